@@ -12,8 +12,8 @@ terrace_library(transport
           frames/frame_receiver.cc frames/region_table.cc frames/run_sums.cc frames/shm_format.cc
           frames/socket_address.cc frames/transfer_check.cc frames/wire_format.cc
           rdma/rdma_memory.cc rdma/rdma_stream.cc rdma/rdma_wire.cc
-          shm/shm_connection.cc shm/shm_listener.cc shm/shm_memory.cc shm/shm_peer.cc
-          shm/shm_peer_receive.cc shm/shm_transport.cc
+          shm/shm_connection.cc shm/shm_copier.cc shm/shm_listener.cc shm/shm_memory.cc
+          shm/shm_peer.cc shm/shm_peer_receive.cc shm/shm_transport.cc
           tcp/socket_request.cc tcp/tcp_connection.cc tcp/tcp_connection_tls.cc
           tcp/tcp_listener.cc tcp/tcp_peer.cc tcp/tcp_peer_receive.cc
           tcp/tcp_send_queue.cc tcp/tcp_transport.cc tls/tls_credentials.cc tls/tls_stream.cc ${rdma_sources}
@@ -25,6 +25,7 @@ terrace_test(rdma/rdma_wire_test DEPS terrace::transport)
 terrace_test(frames/run_sums_test DEPS terrace::transport)
 terrace_test(frames/region_table_test DEPS terrace::transport)
 terrace_test(frames/shm_format_test DEPS terrace::transport)
+terrace_test(shm/shm_copier_test DEPS terrace::transport)
 terrace_test(shm/shm_reset_test DEPS terrace::transport)
 terrace_test(shm/shm_transport_test DEPS terrace::transport)
 terrace_test(tcp/tcp_send_queue_test DEPS terrace::transport)

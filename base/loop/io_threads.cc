@@ -47,8 +47,35 @@ StatusOr<std::unique_ptr<IoThreads>> IoThreads::start(size_t count, const Loop::
               "; raise the limit of tasks (ulimit -u, pids.max), or use fewer I/O threads");
     }
     started->loops_.push_back(borrowed);
+    started->jobs_.push_back(0);
   }
   return started;
+}
+
+/// Owns itself from run() until it has ended.
+struct IoThreads::Job {
+  void work_there() {
+    work();
+    home->hand(&back);
+  }
+  void end_at_home() {
+    const std::unique_ptr<Job> self(this);
+    --*jobs_of_thread;
+    ended();
+  }
+  Loop* home;
+  uint32_t* jobs_of_thread;
+  Task work;
+  Task ended;
+  HandedMethod<Job, &Job::work_there> there{this};
+  HandedMethod<Job, &Job::end_at_home> back{this};
+};
+
+void IoThreads::run(Loop* home, Task work, Task ended) {
+  const auto fewest = std::min_element(jobs_.begin(), jobs_.end());
+  ++*fewest;
+  Job* const job = new Job{home, &*fewest, std::move(work), std::move(ended)};
+  loops_[static_cast<size_t>(fewest - jobs_.begin())]->hand(&job->there);
 }
 
 IoThreads::~IoThreads() {

@@ -1,5 +1,5 @@
-// Threads that move bytes for a loop. The loop decides; its I/O threads send and receive, each with
-// a loop of its own. Thread-confined to the loop that decides.
+// Threads that move bytes for a loop. The loop decides; its I/O threads send, receive, copy and
+// compute checksums, each with a loop of its own. Thread-confined to the loop that decides.
 #pragma once
 #include <cstddef>
 #include <cstdint>
@@ -13,6 +13,8 @@
 namespace terrace {
 
 inline constexpr uint32_t kIoThreadsMax = 64;
+/// A loop copies or checks fewer bytes itself, because waking a thread would take about as long.
+inline constexpr size_t kHandOverBytesMin = size_t{256} << 10;
 
 /// What a configured number of threads means on a machine with `cpus` CPUs. 0 selects one: without
 /// at least eight CPUs the loop does all itself, because further threads would only take turns
@@ -32,18 +34,24 @@ class IoThreads {
   /// Starts `count` threads, at least 1.
   static StatusOr<std::unique_ptr<IoThreads>> start(size_t count, const Loop::Options& options,
                                                     const Clock* clock);
-  /// All their requests have ended. The loop for which they work must still exist.
+  /// All their requests and jobs have ended. The loop for which they work must still exist.
   ~IoThreads();
 
   size_t count() const { return loops_.size(); }
   /// The thread for the next connection, as its loop.
   Loop* next() { return loops_[next_++ % loops_.size()]; }
+  /// Runs `work` on the thread with the fewest such jobs, and then `ended` on `home`, the calling
+  /// loop. Both are destroyed on `home`. `work` must not block. A job cannot be cancelled, so the
+  /// caller keeps its memory until `ended`, and limits the number of jobs. Takes no lock.
+  void run(Loop* home, Task work, Task ended);
 
  private:
+  struct Job;
   IoThreads() = default;
   std::vector<Loop*> loops_;  // each thread owns its loop
   std::vector<std::thread> threads_;
   std::promise<void> released_;  // the threads may destroy their loops
   size_t next_ = 0;
+  std::vector<uint32_t> jobs_;  // of run() that have not ended, by thread
 };
 }  // namespace terrace

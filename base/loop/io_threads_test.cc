@@ -5,6 +5,7 @@
 #include <gtest/gtest.h>
 
 #include <atomic>
+#include <map>
 #include <thread>
 #include <vector>
 
@@ -74,6 +75,29 @@ TEST(IoThreadsTest, a_loop_runs_handed_tasks_in_their_order) {
   }
   while (seen.size() < 100) loop->turn(milliseconds(10));
   for (int i = 0; i < 100; ++i) EXPECT_EQ(seen[static_cast<size_t>(i)], i);
+}
+
+TEST(IoThreadsTest, jobs_are_spread_over_the_threads_and_end_on_the_loop) {
+  const SystemClock clock;
+  const auto home = *Loop::create({}, &clock);
+  const auto threads = *IoThreads::start(3, {}, &clock);
+  const std::thread::id here = std::this_thread::get_id();
+  std::vector<std::thread::id> ran_on(30);
+  std::map<std::thread::id, int> jobs;
+  size_t ended = 0;
+  for (std::thread::id& id : ran_on) {
+    const auto count = [&] {
+      EXPECT_EQ(std::this_thread::get_id(), here);
+      ++jobs[id];
+      ++ended;
+    };
+    threads->run(
+        home.get(), [&id] { id = std::this_thread::get_id(); }, count);
+  }
+  EXPECT_EQ(ended, 0U);
+  while (ended < ran_on.size()) home->turn(milliseconds(10));
+  EXPECT_FALSE(jobs.contains(here));
+  for (const auto& [thread, count] : jobs) EXPECT_EQ(count, 10);
 }
 }  // namespace
 }  // namespace terrace

@@ -15,7 +15,9 @@ struct ClientTransports {
   /// Sets up RDMA only if `path` is DataPath::rdma. If that fails, `rdma_status` has the reason.
   /// `io_threads` may be null; else they outlive this object.
   ClientTransports(Loop* loop, TransportHandler* handler, DataPath path, IoThreads* io_threads)
-      : tcp(loop, handler, tcp_options(io_threads)), shm(loop, handler, {}, nullptr), all(loop) {
+      : tcp(loop, handler, {.io_threads = io_threads}),
+        shm(loop, handler, {.io_threads = io_threads}, nullptr),
+        all(loop) {
     all.add(TransportKind::tcp, &tcp);
     all.add(TransportKind::shm, &shm);
     if (path != DataPath::rdma) return;
@@ -24,11 +26,6 @@ struct ClientTransports {
     if (!made.ok()) return;
     rdma = *std::move(made);
     all.add(TransportKind::rdma, rdma.get());
-  }
-  static TcpOptions tcp_options(IoThreads* io_threads) {
-    TcpOptions options;
-    options.io_threads = io_threads;
-    return options;
   }
   TcpTransport tcp;
   ShmTransport shm;

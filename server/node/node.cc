@@ -268,6 +268,7 @@ StatusOr<std::string> Node::Core::open_shm(
     uint64_t boot_id, std::function<bool(std::span<const std::byte, 16>)> expected) {
   ShmOptions options;
   options.same_user_allowed = config.dev;
+  options.io_threads = io_threads.get();
   ViewOptions viewing;
   viewing.bytes_max =
       config.view_bytes_max != 0 ? config.view_bytes_max : config.store.dram_bytes / 4;

@@ -59,15 +59,17 @@ TransportFactory tcp(uint32_t connections, bool zero_copy, Tls tls = Tls::off,
 }
 
 /// With `node_is_a`, the writing side is the node, which listens. Otherwise it is the client.
-TransportFactory shm(bool node_is_a) {
-  const auto connect = [node_is_a](TestPeer* a, TestPeer* b, uint32_t queue_max) {
+TransportFactory shm(bool node_is_a, bool with_io_threads = false) {
+  const auto connect = [=](TestPeer* a, TestPeer* b, uint32_t queue_max) {
     static int sockets = 0;
     ShmOptions options;
     options.send_queue_bytes_max = queue_max;
     options.same_user_allowed = true;
     TestPeer* const node = node_is_a ? a : b;
     TestPeer* const caller = node_is_a ? b : a;
+    if (with_io_threads) options.io_threads = node->start_io_threads();
     auto server = std::make_unique<ShmTransport>(node->loop.get(), node, options, nullptr);
+    if (with_io_threads) options.io_threads = caller->start_io_threads();
     auto client = std::make_unique<ShmTransport>(caller->loop.get(), caller, options, nullptr);
     const std::string name =
         "@terrace-contract-" + std::to_string(::getpid()) + "-" + std::to_string(++sockets);
@@ -87,7 +89,9 @@ TransportFactory shm(bool node_is_a) {
     node->transport = std::move(server);
     caller->transport = std::move(client);
   };
-  return {.name = node_is_a ? "shm_node" : "shm_caller", .connect = connect};
+  return {.name = std::string(node_is_a ? "shm_node" : "shm_caller") +
+                  (with_io_threads ? "_io_threads" : ""),
+          .connect = connect};
 }
 
 /// `alone` as a member of a TransportSet.
@@ -109,6 +113,7 @@ INSTANTIATE_TEST_SUITE_P(All, TransportContract,
                          ::testing::Values(tcp(2, false), tcp(3, true), tcp(5, false),
                                            tcp(3, false, Tls::on), tcp(3, false, Tls::off, true),
                                            tcp(3, true, Tls::off, true), shm(true), shm(false),
+                                           shm(true, true),
                                            in_a_set(TransportKind::tcp, tcp(3, false))),
                          [](const auto& param_info) { return param_info.param.name; });
 }  // namespace

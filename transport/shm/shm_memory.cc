@@ -93,7 +93,7 @@ std::vector<iovec> ShmArea::memory(uint64_t slots, uint64_t bytes) const {
 }
 
 void copy_bytes(std::span<const iovec> from, std::span<const iovec> to,
-                std::span<const uint32_t> crc_runs, bool streaming, std::vector<uint32_t>* sums) {
+                std::span<const uint32_t> crc_runs, std::vector<uint32_t>* sums) {
   size_t source = 0, target = 0;
   size_t in_source = 0, in_target = 0;  // bytes of these two that are copied already
   uint64_t run_left = crc_runs.empty() ? 0 : crc_runs.front();
@@ -107,7 +107,7 @@ void copy_bytes(std::span<const iovec> from, std::span<const iovec> to,
       std::memcpy(into, out, bytes);
     } else {
       bytes = std::min<size_t>(bytes, run_left);
-      crc = copy_with_crc32c(into, {out, bytes}, crc, streaming && bytes >= kStreamBytesMin);
+      crc = copy_with_crc32c(into, {out, bytes}, crc, bytes >= kStreamBytesMin);
       run_left -= bytes;
       if (run_left == 0) {
         sums->push_back(std::exchange(crc, 0));

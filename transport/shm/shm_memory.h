@@ -63,7 +63,7 @@ class ShmArea {
 static_assert(ShmArea::kSlots == 64, "one bit each");
 
 /// Copies `from` to `to`, in order; equal totals. With `crc_runs`, appends the CRC32C of runs of
-/// these lengths to `sums`. `streaming`: see base/system/copy_crc32c.h.
+/// these lengths to `sums`, and stores large pieces past the caches.
 void copy_bytes(std::span<const iovec> from, std::span<const iovec> to,
-                std::span<const uint32_t> crc_runs, bool streaming, std::vector<uint32_t>* sums);
+                std::span<const uint32_t> crc_runs, std::vector<uint32_t>* sums);
 }  // namespace terrace

@@ -5,6 +5,7 @@
 
 #include "base/clock.h"
 #include "base/loop/counter.h"
+#include "base/loop/io_threads.h"
 #include "transport/frames/close_reason.h"
 
 namespace terrace {
@@ -26,6 +27,8 @@ struct ShmOptions {
   /// Accepts clients that run as the node's own user. They could open a read-only descriptor again
   /// for writing.
   bool same_user_allowed = false;
+  /// They make the large copies. Null: the transport's own loop does. They outlive the transport.
+  IoThreads* io_threads = nullptr;
 };
 
 /// The loop writes these. Any thread may read them.

@@ -159,11 +159,12 @@ Status ShmPeer::read(const Transport::Read& read, Op* op) {
 std::optional<std::vector<ShmPiece>> ShmPeer::lend(std::span<const iovec> memory) {
   if (shared_->exporter == nullptr || state_ != State::open) return std::nullopt;
   std::vector<ShmPiece> pieces;
+  pieces.reserve(memory.size());
   for (const iovec& piece : memory) {
     const std::span<const std::byte> bytes(static_cast<const std::byte*>(piece.iov_base),
                                            piece.iov_len);
     const std::optional<ShmPiece> location = shared_->exporter->locate(id_, bytes);
-    if (!location.has_value() || pieces.size() == kShmPiecesMax) return std::nullopt;
+    if (!location.has_value()) return std::nullopt;
     if (!files_lent_.contains(location->file)) {
       if (files_lent_.size() >= kFilesMax) return std::nullopt;
       StatusOr<ShmExporter::File> file = shared_->exporter->open(location->file);
@@ -189,22 +190,33 @@ void ShmPeer::retract(uint64_t file) {
 
 /// Refers to a shared file if all bytes are in one. Otherwise copies them into the area.
 std::optional<size_t> ShmPeer::announce_next() {
-  if (queued_.empty() || announced_.size() >= kAnnouncedMax) return std::nullopt;
-  QueuedTransfer& first = queued_.front();
+  if (queued_.empty() || announced_.size() + copier_.running() >= kAnnouncedMax) {
+    return std::nullopt;
+  }
+  const QueuedTransfer& first = queued_.front();
   const size_t bytes = first.bytes;
+  std::optional<std::vector<ShmPiece>> lent;
   if (bytes == 0) {
-    announce(&first, {}, 0);
+    lent.emplace();
+  } else if (first.answers == 0 && first.from.size() <= kShmPiecesMax) {
+    lent = lend(first.from);
+  }
+  const uint64_t slots = !lent && copier_.has_room() ? area_.take(bytes) : 0;
+  if (!lent && slots == 0) return std::nullopt;
+  QueuedTransfer next = std::move(queued_.front());
+  queued_.pop_front();
+  if (lent) {
+    announce(&next, *std::move(lent), 0);
     return 0;
   }
-  if (auto pieces = first.answers == 0 ? lend(first.from) : std::nullopt) {
-    announce(&first, *std::move(pieces), 0);
-    return 0;
-  }
-  const uint64_t slots = area_.take(bytes);
-  if (slots == 0) return std::nullopt;
-  copy_bytes(first.from, area_.memory(slots, bytes), {}, false, nullptr);
-  shared_->metrics.bytes_bounced.add(bytes);
-  announce(&first, ShmArea::pieces(slots, bytes), slots);
+  ShmCopy* const copy = copier_.prepare(next.tag, bytes);
+  copy->from.swap(next.from);
+  copy->into = area_.memory(slots, bytes);
+  copier_.start([this, slots, next = std::move(next)](const ShmCopy&) mutable {
+    if (state_ != State::open) return queued_.push_back(std::move(next));  // finish() ends it
+    shared_->metrics.bytes_bounced.add(next.bytes);
+    announce(&next, ShmArea::pieces(slots, next.bytes), slots);
+  });
   return bytes;
 }
 
@@ -228,9 +240,7 @@ void ShmPeer::announce(QueuedTransfer* next, std::vector<ShmPiece> pieces, uint6
   announced_.emplace(transfer.ref, announced);
   shared_->metrics.bytes_out.add(next->bytes);
   if (!answer) shared_->metrics.writes_out.add();
-  QueuedTransfer done = std::move(*next);
-  queued_.pop_front();
-  finish_queued(&done, ok_status());
+  finish_queued(next, ok_status());
 }
 
 /// Call it after the transfer was removed from queued_.
@@ -286,12 +296,13 @@ void ShmPeer::quiesce(uint64_t tag, Op* op) {
     it = queued_.erase(it);
   }
   schedule_work();
-  shared_->loop->defer(op, ok_status());
+  copier_.quiesce(tag, op);
 }
 
 bool ShmPeer::borrows(std::span<const std::byte> memory) const {
   // Announced transfers use shared files, which are not regions, or copies in the area.
-  return std::any_of(queued_.begin(), queued_.end(),
+  return copier_.borrows(memory) ||
+         std::any_of(queued_.begin(), queued_.end(),
                      [memory](const QueuedTransfer& w) { return overlaps(w.from, memory); }) ||
          std::any_of(reads_.begin(), reads_.end(),
                      [memory](const auto& read) { return overlaps(read.second.into, memory); });
@@ -315,26 +326,34 @@ void ShmPeer::closed(ShmConnection*) {
   if (drained()) host_->schedule_finish();
 }
 
+void ShmPeer::copy_ended() {
+  if (state_ == State::open) schedule_work();
+  if (drained()) host_->schedule_finish();
+}
+
+Status ShmPeer::gone() const {
+  return error(StatusCode::kUnavailable, "the peer was closed: " + why_.message());
+}
+
 void ShmPeer::finish() {
   TERRACE_CHECK(drained());
   state_ = State::finished;
-  const Status gone = error(StatusCode::kUnavailable, "the peer was closed: " + why_.message());
   for (QueuedTransfer& queued : std::exchange(queued_, {})) {
     if (queued.answers != 0) shared_->regions.unpin(queued.spans);
-    if (queued.op != nullptr) queued.op->done(gone);
+    if (queued.op != nullptr) queued.op->done(gone());
   }
   for (const auto& [ref, announced] : std::exchange(announced_, {})) {
-    if (announced.op != nullptr) announced.op->done(gone);
+    if (announced.op != nullptr) announced.op->done(gone());
   }
   for (const auto& [ref, read] : std::exchange(reads_, {})) {
-    if (read.op != nullptr) read.op->done(gone);
+    if (read.op != nullptr) read.op->done(gone());
   }
   shared_->metrics.files_mapped.sub(files_.size());
   shared_->metrics.area_bytes.sub(area_bytes_);
   if (was_open_) return shared_->handler->on_peer_closed(id_, why_);
   const bool specific =
       why_.code() == StatusCode::kDeadlineExceeded || why_.code() == StatusCode::kPermissionDenied;
-  end_connect(specific ? why_ : gone);
+  end_connect(specific ? why_ : gone());
 }
 
 void ShmPeer::tick() {

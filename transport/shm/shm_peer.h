@@ -3,8 +3,8 @@
 //
 // The sending side copies the bytes into its area, or names their position in a file that it
 // shares. The receiving side copies them from there. So neither side ever writes into the other's
-// memory. A copy has at most the payload of one frame and ends within one turn of the loop, so a
-// cancel or a quiesce never finds an unfinished copy.
+// memory. A copy has at most the payload of one frame. It is never interrupted: a cancel, a
+// quiesce and the end of the session wait for the copies that I/O threads have begun.
 #pragma once
 #include <array>
 #include <deque>
@@ -16,6 +16,7 @@
 
 #include "transport/frames/region_table.h"
 #include "transport/shm/shm_connection.h"
+#include "transport/shm/shm_copier.h"
 #include "transport/shm/shm_memory.h"
 #include "transport/shm/shm_options.h"
 #include "transport/transport.h"
@@ -48,8 +49,6 @@ struct ShmShared {
   ShmMetrics metrics;
   RegionTable regions;
   Nanos urgent_until{0};
-  std::vector<iovec> from, into;  // scratch
-  std::vector<uint32_t> crc_runs, sums;
   uint32_t turn_bytes() const {
     return loop->now() < urgent_until ? options.turn_bytes_urgent : options.turn_bytes_max;
   }
@@ -107,7 +106,10 @@ class ShmPeer final : public ShmConnection::Owner {
   bool work_scheduled = false;  // set by the Host
 
   void close(CloseReason reason, Status why);
-  bool drained() const { return state_ == State::closing && (!connection_ || connection_->idle()); }
+  bool drained() const {
+    return state_ == State::closing && copier_.running() == 0 &&
+           (!connection_ || connection_->idle());
+  }
   void finish();
   /// Closes a peer that makes no progress.
   void tick();
@@ -147,6 +149,9 @@ class ShmPeer final : public ShmConnection::Owner {
     uint32_t immediate = 0;
     ShmTransfer transfer{};
     std::vector<std::byte> body{};
+    IncomingWrite as_write(std::span<const uint32_t> run_crcs) const {
+      return {tag, immediate, transfer.spans, body, transfer.bytes, run_crcs};
+    }
   };
 
   // ShmConnection::Owner
@@ -165,11 +170,11 @@ class ShmPeer final : public ShmConnection::Owner {
   Status transfer_done(const FrameHeader& header);
   Status cancel_requested(uint64_t ref);
   Status file_arrived(const FrameHeader& header, std::span<const std::byte> body);
-  Status process_incoming(IncomingTransfer incoming);
-  Status copy_write(IncomingTransfer* incoming);
-  Status copy_read_data(IncomingTransfer* incoming);
-  /// kOutOfRange: a piece of an unknown file, or outside of its file.
-  Status find_pieces(std::span<const ShmPiece> pieces, std::vector<iovec>* out) const;
+  Status copy_write(IncomingTransfer incoming);
+  void write_copied(const IncomingTransfer& incoming, const ShmCopy& copy);
+  Status copy_read_data(const IncomingTransfer& incoming);
+  /// Sets the source of `copy`. kOutOfRange: a piece of an unknown file, or outside of its file.
+  Status find_pieces(std::span<const ShmPiece> pieces, ShmCopy* copy) const;
   void send_done(uint64_t ref, StatusCode code);
 
   /// Announces the first queued transfer and returns how many bytes it copied for that. nullopt:
@@ -186,6 +191,9 @@ class ShmPeer final : public ShmConnection::Owner {
   }
   void end_connect(Status result);
   void expire();
+  void copy_ended();
+  /// What the operations of a closed peer complete with.
+  Status gone() const;
 
   const PeerId id_;
   ShmShared* const shared_;
@@ -210,6 +218,7 @@ class ShmPeer final : public ShmConnection::Owner {
   size_t incoming_body_bytes_ = 0;
   std::set<uint64_t> files_lent_;
   std::map<uint64_t, std::shared_ptr<const ShmMapping>> files_;  // shared by the peer
+  ShmCopier copier_{shared_->loop, shared_->options.io_threads, [this] { copy_ended(); }};
   Status why_;
   Timer deadline_{[this] { expire(); }};
 };

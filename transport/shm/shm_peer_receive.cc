@@ -149,7 +149,7 @@ Status ShmPeer::transfer_done(const FrameHeader& header) {
 }
 
 Status ShmPeer::cancel_requested(uint64_t ref) {
-  // A transfer that is not queued any more was copied, and shm_done has confirmed it.
+  // A transfer that is not queued any more was copied or is being copied; shm_done confirms it.
   const auto found =
       std::find_if(incoming_.begin(), incoming_.end(), [ref](const IncomingTransfer& incoming) {
         return incoming.transfer.ref == ref && incoming.transfer.answers == 0;
@@ -179,18 +179,21 @@ std::shared_ptr<const ShmMapping> ShmPeer::mapping(uint64_t file) const {
   return found == files_.end() ? nullptr : found->second;
 }
 
-Status ShmPeer::find_pieces(std::span<const ShmPiece> pieces, std::vector<iovec>* out) const {
+Status ShmPeer::find_pieces(std::span<const ShmPiece> pieces, ShmCopy* copy) const {
   for (const ShmPiece& piece : pieces) {
     std::span<const std::byte> bytes;
     if (piece.file == kAreaFile) {
       bytes = peer_area_.at(piece.offset, piece.length);
     } else if (const auto found = files_.find(piece.file); found != files_.end()) {
       bytes = found->second->at(piece.offset, piece.length);
+      if (copy->files.empty() || copy->files.back() != found->second) {
+        copy->files.push_back(found->second);
+      }
     }
     if (bytes.empty()) {
       return error(StatusCode::kOutOfRange, "bytes of an unknown memory file, or outside of it");
     }
-    out->push_back({const_cast<std::byte*>(bytes.data()), bytes.size()});  // only read from
+    copy->from.push_back({const_cast<std::byte*>(bytes.data()), bytes.size()});  // only read from
   }
   return ok_status();
 }
@@ -200,67 +203,65 @@ void ShmPeer::send_done(uint64_t ref, StatusCode code) {
   schedule_work();
 }
 
-Status ShmPeer::process_incoming(IncomingTransfer incoming) {
-  return incoming.transfer.answers == 0 ? copy_write(&incoming) : copy_read_data(&incoming);
-}
-
-Status ShmPeer::copy_write(IncomingTransfer* incoming) {
-  const ShmTransfer& transfer = incoming->transfer;
-  shared_->from.clear();
-  shared_->into.clear();
-  shared_->crc_runs.clear();
-  shared_->sums.clear();
-  TERRACE_RETURN_IF_ERROR(find_pieces(transfer.pieces, &shared_->from));
-  Status resolved = shared_->regions.resolve(transfer.spans, &shared_->into);
+Status ShmPeer::copy_write(IncomingTransfer incoming) {
+  const ShmTransfer& transfer = incoming.transfer;
+  ShmCopy* const copy = copier_.prepare(incoming.tag, transfer.bytes);
+  TERRACE_RETURN_IF_ERROR(find_pieces(transfer.pieces, copy));
+  Status resolved = shared_->regions.resolve(transfer.spans, &copy->into);
   // The owner quiesced the operation and removed the region while this frame was on its way.
   if (!resolved.ok() && resolved.code() != StatusCode::kNotFound) return resolved;
-  IncomingWrite write{.tag = incoming->tag,
-                      .immediate = incoming->immediate,
-                      .targets = transfer.spans,
-                      .body = incoming->body,
-                      .bytes = transfer.bytes,
-                      .run_crcs = {}};
-  bool wanted = false;
-  if (resolved.ok()) {
-    wanted = shared_->handler->accept_write(id_, write, &shared_->crc_runs);
-    TERRACE_RETURN_IF_ERROR(still_open());
-  }
+  const bool wanted =
+      resolved.ok() && shared_->handler->accept_write(id_, incoming.as_write({}), &copy->crc_runs);
+  TERRACE_RETURN_IF_ERROR(still_open());
   if (!wanted) {
+    copy->files.clear();
     shared_->metrics.writes_dropped.add();
     send_done(transfer.ref, StatusCode::kOk);
     return ok_status();
   }
-  copy_bytes(shared_->from, shared_->into, shared_->crc_runs, true, &shared_->sums);
-  // A peer that gave up on this side may have reused the memory during the copy. It closes the
-  // socket before it does that.
-  if (transfer.bytes > 0 && connection_->peer_closed()) {
-    return error(StatusCode::kUnavailable, "the peer closed while its bytes were copied");
-  }
-  shared_->metrics.bytes_in.add(transfer.bytes);
-  shared_->metrics.writes_in.add();
-  send_done(transfer.ref, StatusCode::kOk);
-  write.run_crcs = shared_->sums;
-  shared_->handler->on_write(id_, write);
-  return still_open();
+  copier_.start([this, write = std::move(incoming)](const ShmCopy& complete) {
+    write_copied(write, complete);
+  });
+  return ok_status();
 }
 
-Status ShmPeer::copy_read_data(IncomingTransfer* incoming) {
-  const ShmTransfer& transfer = incoming->transfer;
+void ShmPeer::write_copied(const IncomingTransfer& incoming, const ShmCopy& copy) {
+  if (state_ != State::open) return;
+  // A peer that gave up on this side may have reused the memory during the copy. It closes the
+  // socket before it does that.
+  if (copy.bytes > 0 && connection_->peer_closed()) {
+    return close(CloseReason::peer_closed,
+                 error(StatusCode::kUnavailable, "the peer closed while its bytes were copied"));
+  }
+  shared_->metrics.bytes_in.add(copy.bytes);
+  shared_->metrics.writes_in.add();
+  send_done(incoming.transfer.ref, StatusCode::kOk);
+  if (!copy.quiesced) shared_->handler->on_write(id_, incoming.as_write(copy.sums));
+}
+
+Status ShmPeer::copy_read_data(const IncomingTransfer& incoming) {
+  const ShmTransfer& transfer = incoming.transfer;
   const auto found = reads_.find(transfer.answers);
   if (found == reads_.end() || found->second.bytes != transfer.bytes) {
     return protocol_error("an answer to an unknown read, or of a wrong length");
   }
-  const PendingRead read = std::move(found->second);
-  reads_.erase(found);
-  if (read.op != nullptr) {
-    shared_->from.clear();
-    TERRACE_RETURN_IF_ERROR(find_pieces(transfer.pieces, &shared_->from));
-    copy_bytes(shared_->from, read.into, {}, false, nullptr);
-    shared_->metrics.bytes_in.add(transfer.bytes);
+  Op* const op = found->second.op;
+  if (op == nullptr) {
+    reads_.erase(found);
+    send_done(transfer.ref, StatusCode::kOk);
+    return ok_status();
   }
-  send_done(transfer.ref, StatusCode::kOk);
-  if (read.op != nullptr) read.op->done(ok_status());
-  return still_open();
+  ShmCopy* const copy = copier_.prepare(incoming.tag, transfer.bytes);
+  TERRACE_RETURN_IF_ERROR(find_pieces(transfer.pieces, copy));  // then finish() ends the read
+  copy->into.swap(found->second.into);
+  reads_.erase(found);
+  copier_.start([this, op, ref = transfer.ref](const ShmCopy& complete) {
+    if (state_ != State::open) return op->done(gone());
+    shared_->metrics.bytes_in.add(complete.bytes);
+    send_done(ref, StatusCode::kOk);
+    op->done(ok_status());
+  });
+  return ok_status();
 }
 
 size_t ShmPeer::work(size_t bytes_max) {
@@ -268,18 +269,17 @@ size_t ShmPeer::work(size_t bytes_max) {
   bool more = true;
   while (more && bytes < bytes_max && state_ == State::open) {
     more = false;
-    if (!incoming_.empty()) {
+    if (!incoming_.empty() && copier_.has_room()) {
       IncomingTransfer incoming = std::move(incoming_.front());
       incoming_.pop_front();
       incoming_body_bytes_ -= incoming.body.size();
       bytes += incoming.transfer.bytes;
       more = true;
-      const Status taken = process_incoming(std::move(incoming));
+      const Status taken = incoming.transfer.answers == 0 ? copy_write(std::move(incoming))
+                                                          : copy_read_data(incoming);
       if (state_ != State::open) break;
       if (!taken.ok()) {
-        close(taken.code() == StatusCode::kUnavailable ? CloseReason::peer_closed
-                                                       : CloseReason::bad_frame,
-              taken);
+        close(CloseReason::bad_frame, taken);
         break;
       }
     }

@@ -243,5 +243,21 @@ TEST_F(ShmTransportTest, only_the_socket_path_of_a_dead_process_is_replaced) {
   EXPECT_TRUE(listen(third.get()).ok());
   close(&third);
 }
+
+TEST_F(ShmTransportTest, a_read_whose_answer_names_no_memory_ends) {
+  const Fd fd = raw_connection(3);
+  ASSERT_TRUE(turn_until([&] { return node.peer != PeerId{}; }));
+  std::array<std::byte, 10> memory{};
+  const iovec into{memory.data(), memory.size()};
+  const RemoteSpan source{RegionId{1}, 0, 10};
+  CountingOp read;
+  ASSERT_TRUE(server->read(node.peer, {1, {&source, 1}, {&into, 1}}, &read).ok());
+  const std::vector<std::byte> body =
+      encode(ShmTransfer{.ref = 1, .answers = 1, .bytes = 10, .pieces = {{3, 0, 10}}});
+  put(fd, {.type = FrameType::shm_read_data, .body_bytes = static_cast<uint32_t>(body.size())},
+      body);
+  ASSERT_TRUE(turn_until([&] { return read.runs == 1; }));
+  EXPECT_EQ(read.result.code(), StatusCode::kUnavailable);
+}
 }  // namespace
 }  // namespace terrace
