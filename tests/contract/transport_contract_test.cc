@@ -111,7 +111,8 @@ TransportFactory in_a_set(TransportKind kind, const TransportFactory& alone) {
 
 INSTANTIATE_TEST_SUITE_P(All, TransportContract,
                          ::testing::Values(tcp(2, false), tcp(3, true), tcp(5, false),
-                                           tcp(3, false, Tls::on), tcp(3, false, Tls::off, true),
+                                           tcp(3, false, Tls::on), tcp(3, false, Tls::on, true),
+                                           tcp(3, false, Tls::off, true),
                                            tcp(3, true, Tls::off, true), shm(true), shm(false),
                                            shm(true, true),
                                            in_a_set(TransportKind::tcp, tcp(3, false))),

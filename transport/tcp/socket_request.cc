@@ -3,12 +3,14 @@
 #include <algorithm>
 #include <utility>
 
+#include <cerrno>
 #include "base/check.h"
 #include "base/limits.h"
 
 namespace terrace {
 namespace {
 
+constexpr size_t kTlsRecordBytesMax = 17 * kKiB;
 constexpr size_t kLowWaterMax = 256 * kKiB;
 constexpr size_t kPartBytes = 256 * kKiB;  // fits into the L2 cache of every server CPU
 
@@ -44,8 +46,8 @@ void SocketRequest::send(int fd, msghdr* message) {
 void SocketRequest::send_zero_copy(int fd, msghdr* message) {
   start(RequestKind::send_zero_copy, fd, message, 0);
 }
-void SocketRequest::poll_readable(int fd, size_t bytes) {
-  start(RequestKind::poll_readable, fd, nullptr, bytes);
+void SocketRequest::poll_readable(int fd, size_t payload) {
+  start(RequestKind::poll_readable, fd, nullptr, payload);
 }
 
 void SocketRequest::start(RequestKind kind, int fd, msghdr* message, size_t payload) {
@@ -65,23 +67,29 @@ void SocketRequest::start(RequestKind kind, int fd, msghdr* message, size_t payl
 void SocketRequest::start_kernel_request(Loop* loop) {
   switch (kind_) {
     case RequestKind::receive:
-      set_low_water();
-      if (where_ != nullptr) cut_part();
+      set_low_water(payload_left_);
+      // What follows the payload comes with its last part.
+      if (where_ != nullptr) cut_part(payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX);
       return loop->receive(fd_, where_ == nullptr ? message_ : &part_, &kernel_);
     case RequestKind::send:
       return loop->send(fd_, message_, &kernel_);
     case RequestKind::send_zero_copy:
       return loop->send_zero_copy(fd_, message_, &kernel_);
     default:
-      set_low_water();
-      return loop->poll_readable(fd_, &kernel_);
+      return poll_for_records(loop);
   }
+}
+
+void SocketRequest::poll_for_records(Loop* loop) {
+  // OpenSSL may have taken a part of the next record from the socket already.
+  set_low_water(payload_left_ - std::min(payload_left_, kTlsRecordBytesMax));
+  loop->poll_readable(fd_, &kernel_);
 }
 
 /// The mark never exceeds the rest of the payload, because the kernel would not report its last
 /// bytes then.
-void SocketRequest::set_low_water() {
-  const auto bytes = static_cast<int>(std::clamp<size_t>(payload_left_, 1, kLowWaterMax));
+void SocketRequest::set_low_water(size_t expected) {
+  const auto bytes = static_cast<int>(std::clamp<size_t>(expected, 1, kLowWaterMax));
   if (bytes == std::exchange(low_water_, bytes)) return;
   // Errors are ignored: the mark only saves work.
   (void)::setsockopt(fd_, SOL_SOCKET, SO_RCVLOWAT, &bytes, sizeof(bytes));
@@ -90,14 +98,21 @@ void SocketRequest::set_low_water() {
 void SocketRequest::kernel_ended(int32_t result) {
   zero_copy_copied_ = kernel_.zero_copy_copied();
   if (result > 0 && message_ != nullptr) {
-    moved_bytes_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
+    progress_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
   }
   if (where_ == nullptr) {
     running_ = false;
     return ended_(result);
   }
-  if (goes_on(result)) return start_kernel_request(where_);
-  result_ = bytes_ > 0 ? static_cast<int32_t>(bytes_) : result;
+  if (tls_ == nullptr) return goes_on(result) ? start_kernel_request(where_) : end_there(result);
+  if (result < 0) return end_there(result);
+  if (kind_ == RequestKind::send) tls_->sent(static_cast<size_t>(result));
+  cancelled_ ? end_there(-ECANCELED) : continue_tls();
+}
+
+/// An error after some bytes returns with the next request.
+void SocketRequest::end_there(int32_t last_result) {
+  result_ = bytes_ > 0 ? static_cast<int32_t>(bytes_) : last_result;
   home_->hand(&end_);
 }
 
@@ -109,7 +124,40 @@ void SocketRequest::cancel() {
 }
 
 void SocketRequest::begin_there() {
-  start_kernel_request(where_);
+  tls_ == nullptr ? start_kernel_request(where_) : continue_tls();
+}
+
+void SocketRequest::continue_tls() {
+  kind_ == RequestKind::receive ? decrypt() : encrypt_and_send();
+}
+
+void SocketRequest::decrypt() {
+  tls_->allow(kPartBytes);  // then the other connections of this thread have their turn
+  while (true) {
+    const StatusOr<size_t> bytes = tls_->read({message_->msg_iov, message_->msg_iovlen});
+    if (!bytes.ok()) {
+      return end_there(bytes.status().code() == StatusCode::kUnavailable ? 0 : -EBADMSG);
+    }
+    if (*bytes == 0) return poll_for_records(where_);
+    if (!goes_on(static_cast<int32_t>(*bytes))) return end_there(0);
+  }
+}
+
+/// Encrypts one part at a time, so that the kernel finds the ciphertext in the cache.
+void SocketRequest::encrypt_and_send() {
+  if (message_->msg_iovlen > 0 && !tls_->has_unsent()) {
+    const size_t bytes = cut_part(kPartBytes);
+    if (!tls_->write(pieces_).ok()) return end_there(-EPROTO);
+    bytes_ += bytes;
+    skip(message_, bytes);
+  }
+  const std::span<const std::byte> ciphertext = tls_->next_to_send();
+  unsent_ = !ciphertext.empty();
+  if (!unsent_) return end_there(0);
+  pieces_ = {{const_cast<std::byte*>(ciphertext.data()), ciphertext.size()}};  // only read from
+  part_.msg_iov = pieces_.data();
+  part_.msg_iovlen = 1;
+  where_->send(fd_, &part_, &kernel_);
 }
 
 void SocketRequest::cancel_there() {
@@ -118,11 +166,10 @@ void SocketRequest::cancel_there() {
   home_->hand(&cancel_end_);
 }
 
-/// Makes `part_` the next bytes of the message, few enough that their checksum finds them in the
-/// cache. What follows the payload comes with its last part.
-void SocketRequest::cut_part() {
+/// Makes `part_` the next bytes of the message, and returns how many.
+size_t SocketRequest::cut_part(size_t bytes_max) {
   pieces_.clear();
-  size_t room = payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX;
+  size_t room = bytes_max;
   for (size_t i = 0; i < message_->msg_iovlen && room > 0; ++i) {
     const iovec& piece = message_->msg_iov[i];
     pieces_.push_back({piece.iov_base, std::min(piece.iov_len, room)});
@@ -131,6 +178,7 @@ void SocketRequest::cut_part() {
   part_ = {};
   part_.msg_iov = pieces_.data();
   part_.msg_iovlen = pieces_.size();
+  return bytes_max - room;
 }
 
 /// Adds the payload among the next `bytes` bytes of the message to the checksums.

@@ -15,6 +15,7 @@
 
 #include "base/loop/loop.h"
 #include "transport/frames/run_sums.h"
+#include "transport/tls/tls_stream.h"
 
 namespace terrace {
 
@@ -27,8 +28,12 @@ class SocketRequest {
   SocketRequest(const SocketRequest&) = delete;
   SocketRequest& operator=(const SocketRequest&) = delete;
 
-  /// The next requests run on this I/O thread, which outlives this object.
-  void move_to(Loop* io_thread) { io_thread_ = io_thread; }
+  /// The next requests run on this I/O thread, which outlives this object. With `tls`, an
+  /// established stream that only this thread uses from now on, receives decrypt and sends encrypt.
+  void move_to(Loop* io_thread, TlsStream* tls) {
+    io_thread_ = io_thread;
+    tls_ = tls;
+  }
   bool moved() const { return io_thread_ != nullptr; }
 
   // `message` and what it points to must live until the request has ended. An I/O thread changes
@@ -42,36 +47,48 @@ class SocketRequest {
   void send(int fd, msghdr* message);
   /// As Loop::send_zero_copy().
   void send_zero_copy(int fd, msghdr* message);
-  /// Ends when about `bytes` bytes can be received.
-  void poll_readable(int fd, size_t bytes);
+  /// For TLS on the connection's own loop: ends when it is worth decrypting more of a
+  /// payload with `payload` bytes left.
+  void poll_readable(int fd, size_t payload);
   /// Requests an early end. The request still ends once, with what it has moved until then.
   void cancel();
 
   bool in_flight() const { return running_ || cancelling_; }
+  /// Whether the last request was poll_readable().
+  bool polled() const { return kind_ == RequestKind::poll_readable; }
   /// After a zero-copy send: as IoOp.
   bool zero_copy_copied() const { return zero_copy_copied_; }
-  /// Bytes that all requests together have moved so far, also those of the running one.
-  uint64_t moved_bytes() const { return moved_bytes_.load(std::memory_order_relaxed); }
+  /// After a cancelled send with TLS: bytes that it counted are encrypted but not sent. The next
+  /// send begins with them, and may have an empty message.
+  bool has_unsent() const { return unsent_; }
+  /// A number that grows whenever a receive or send gets further, also while it runs.
+  uint64_t progress() const { return progress_.load(std::memory_order_relaxed); }
 
  private:
   void start(RequestKind kind, int fd, msghdr* message, size_t payload);
   void end_when_ready();
   // On the loop that runs the request:
   void start_kernel_request(Loop* loop);
-  void set_low_water();
+  void set_low_water(size_t expected);
+  void poll_for_records(Loop* loop);
   void kernel_ended(int32_t result);
   // On the I/O thread:
   void begin_there();
   void cancel_there();
-  void cut_part();
+  size_t cut_part(size_t bytes_max);
   void add_payload(size_t bytes);
   bool goes_on(int32_t result);
+  void end_there(int32_t last_result);
+  void continue_tls();
+  void decrypt();
+  void encrypt_and_send();
   // On `home_`, after the I/O thread is finished with the request, or with its cancellation:
   void ended_there();
   void cancelled_there();
 
   Loop* const home_;
   Loop* io_thread_ = nullptr;
+  TlsStream* tls_ = nullptr;
   const std::function<void(int32_t)> ended_;
   bool running_ = false;
   bool cancelling_ = false;  // the I/O thread has not handled the last cancel() yet
@@ -87,10 +104,11 @@ class SocketRequest {
   int32_t result_ = 0;
   bool cancelled_ = false;
   bool zero_copy_copied_ = false;
+  bool unsent_ = false;
   int low_water_ = 1;  // of the socket
-  msghdr part_{};      // of `message_`, for one receive on an I/O thread
+  msghdr part_{};      // of `message_`, for one step on an I/O thread
   std::vector<iovec> pieces_;
-  std::atomic<uint64_t> moved_bytes_{0};
+  std::atomic<uint64_t> progress_{0};
 
   MethodOp<SocketRequest, &SocketRequest::kernel_ended> kernel_{this};
   HandedMethod<SocketRequest, &SocketRequest::begin_there> begin_{this};

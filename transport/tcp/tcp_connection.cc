@@ -15,7 +15,6 @@
 namespace terrace {
 namespace {
 
-constexpr size_t kTlsRecordBytesMax = 17 * kKiB;
 constexpr size_t kDiscardBytes = 256 * kKiB;
 constexpr size_t kSendBytesMin = 512 * kKiB;  // of several frames; less costs too much CPU
 constexpr size_t kIoThreadBytes = 4 * kMiB;   // of one request on an I/O thread
@@ -113,10 +112,15 @@ TcpConnection::~TcpConnection() {
 }
 
 void TcpConnection::use_io_thread() {
-  if (shared_->options.io_threads == nullptr || tls_ != nullptr) return;
-  Loop* const loop = shared_->options.io_threads->next();
-  receive_.move_to(loop);
-  send_.move_to(loop);
+  if (shared_->options.io_threads == nullptr) return;
+  io_thread_ = shared_->options.io_threads->next();
+  if (tls_ == nullptr) move_to_io_thread();  // else on_sent() does
+}
+
+void TcpConnection::move_to_io_thread() {
+  moved_tls_ = std::move(tls_);
+  receive_.move_to(io_thread_, moved_tls_.get());
+  send_.move_to(io_thread_, moved_tls_.get());
 }
 
 size_t TcpConnection::request_bytes(const SocketRequest& request) const {
@@ -156,11 +160,7 @@ void TcpConnection::receive(ReceiveMode mode) {
 void TcpConnection::arm_receive() {
   if (closing_ || receive_.in_flight() || receiver_.mode() == ReceiveMode::paused) return;
   shared_->metrics.receives.add();
-  if (tls_ != nullptr) {
-    // The last record of the payload may have arrived in part.
-    const size_t left = receiver_.payload_left();
-    return receive_.poll_readable(fd_.get(), left - std::min(left, kTlsRecordBytesMax));
-  }
+  if (tls_ != nullptr) return receive_.poll_readable(fd_.get(), receiver_.payload_left());
   const std::span<iovec> pieces = receiver_.next_buffers(request_bytes(receive_));
   receive_message_ = {};
   receive_message_.msg_iov = pieces.data();
@@ -176,8 +176,8 @@ void TcpConnection::on_received(int32_t result) {
   }
   Status status;
   CloseReason reason = CloseReason::peer_closed;
-  if (tls_ != nullptr && result >= 0) {
-    status = receive_tls(&reason);
+  if (receive_.polled() && result >= 0) {
+    if (tls_ != nullptr) status = receive_tls(&reason);  // else the stream has moved meanwhile
   } else if (result > 0) {
     shared_->metrics.bytes_in.add(static_cast<uint64_t>(result));
     status = receiver_.received(static_cast<size_t>(result));
@@ -236,7 +236,7 @@ void TcpConnection::push(OutFrame frame) {
 void TcpConnection::pump() {
   if (closing_ || scheduled_ || send_.in_flight()) return;
   if (tls_ != nullptr && send_ciphertext()) return;
-  if (queue_.empty()) return;
+  if (!has_bytes_to_send()) return;
   if (index_ == 0 || send_.moved()) {
     send_now(request_bytes(send_));
   } else {
@@ -247,7 +247,7 @@ void TcpConnection::pump() {
 
 size_t TcpConnection::send_now(size_t bytes_max) {
   scheduled_ = false;
-  if (closing_ || send_.in_flight() || queue_.empty()) return 0;
+  if (closing_ || send_.in_flight() || !has_bytes_to_send()) return 0;
   const std::span<iovec> pieces = queue_.gather(bytes_max);
   size_t bytes = 0;
   for (const iovec& piece : pieces) bytes += piece.iov_len;
@@ -285,6 +285,7 @@ void TcpConnection::on_sent(int32_t result) {
   if (tls_ != nullptr) {
     tls_->sent(taken);
     taken = std::exchange(encrypted_, 0);
+    if (io_thread_ != nullptr && tls_->established() && !tls_->has_unsent()) move_to_io_thread();
   }
   const uint64_t before = queue_.bytes();
   std::vector<EndedFrame> ended;
@@ -341,8 +342,8 @@ void TcpConnection::clear_queue(const Status& why, std::vector<EndedFrame>* ende
 TcpConnection::Stall TcpConnection::tick() {
   if (send_.in_flight()) ++stall_.send_ticks;
   if (receiver_.mid_frame() && receive_.in_flight()) ++stall_.receive_ticks;
-  const uint64_t sent = send_.moved_bytes();
-  const uint64_t received = receive_.moved_bytes();
+  const uint64_t sent = send_.progress();
+  const uint64_t received = receive_.progress();
   if (sent != std::exchange(sent_at_tick_, sent) || !send_.in_flight()) stall_.send_ticks = 0;
   if (received != std::exchange(received_at_tick_, received) || !receiver_.mid_frame()) {
     stall_.receive_ticks = 0;

@@ -97,8 +97,8 @@ class TcpConnection final : private FrameSink {
 
   void set_owner(Owner* owner) { owner_ = owner; }
   void set_index(uint32_t index) { index_ = index; }
-  /// Lets an I/O thread, if there are any, move the bytes of this connection from now on. Not with
-  /// TLS, which needs the bytes here.
+  /// Lets an I/O thread, if there are any, move the bytes of this connection from now on; with
+  /// TLS, once the handshake has ended.
   void use_io_thread();
   /// Number within the session. Connection 0 carries messages.
   uint32_t index() const { return index_; }
@@ -152,6 +152,8 @@ class TcpConnection final : private FrameSink {
   void on_received(int32_t result);
   void on_sent(int32_t result);
   void arm_receive();
+  void move_to_io_thread();
+  bool has_bytes_to_send() const { return !queue_.empty() || send_.has_unsent(); }
   /// True: the kernel refused only the zero-copy send, so the bytes can be sent normally.
   bool zero_copy_refused(int32_t result);
   /// How much one request may move.
@@ -180,7 +182,9 @@ class TcpConnection final : private FrameSink {
   bool zero_copy_;                  // false once the kernel has refused or copied
   bool sending_zero_copy_ = false;  // the send in flight is zero-copy
   bool scheduled_ = false;
-  std::unique_ptr<TlsStream> tls_;  // null: without TLS
+  Loop* io_thread_ = nullptr;
+  std::unique_ptr<TlsStream> tls_;        // null: without TLS, or the I/O thread has the stream
+  std::unique_ptr<TlsStream> moved_tls_;  // only the I/O thread uses it
   bool tls_client_ = false;
   size_t encrypted_ = 0;  // payload and heads in the ciphertext that is being sent
   iovec ciphertext_{};
@@ -189,7 +193,7 @@ class TcpConnection final : private FrameSink {
 
   Timer release_timer_;  // limits the wait for reclaimed zero-copy memory
 
-  uint64_t sent_at_tick_ = 0;  // SocketRequest::moved_bytes() at the last tick()
+  uint64_t sent_at_tick_ = 0;  // SocketRequest::progress() at the last tick()
   uint64_t received_at_tick_ = 0;
 
   MethodOp<TcpConnection, &TcpConnection::on_connected> connect_{this};

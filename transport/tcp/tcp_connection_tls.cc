@@ -1,5 +1,6 @@
 // The encrypted connection: the socket is polled, and OpenSSL reads from it. Ciphertext is sent
-// through the loop. Memory of frames is free once it is encrypted.
+// through the loop. Memory of frames is free once it is encrypted. After the handshake an I/O
+// thread may take the stream over; then transport/tcp/socket_request.h does this work.
 #include <algorithm>
 #include <utility>
 

@@ -38,7 +38,7 @@ struct TcpOptions {
   /// more CPU per byte.
   uint32_t turn_bytes_urgent = 256u << 10;
   Nanos urgent_time = milliseconds(10);  // after an urgent message
-  /// They move the bytes of data connections, except with TLS. Null: the transport's own loop does.
+  /// They move the bytes of data connections. Null: the transport's own loop does.
   /// They outlive the transport.
   IoThreads* io_threads = nullptr;
   /// The node's credentials at present, for each accepted connection. Null: without TLS.

@@ -42,6 +42,7 @@ class TlsStream {
   /// The next ciphertext to send, valid until sent(). Other calls may produce more meanwhile.
   std::span<const std::byte> next_to_send();
   void sent(size_t count) { sent_ += count; }
+  bool has_unsent() const { return sent_ < sending_.size() || !out_.empty(); }
 
  private:
   friend struct TlsSocket;  // OpenSSL's view of the socket
