@@ -82,7 +82,7 @@ struct ClientConfig {
   /// one run to the next. It reads the file when it opens, and writes it when it closes and every
   /// five minutes. Empty: each run measures anew.
   std::string rates_file{};
-  /// Threads that receive, check and send for the client's data thread over TCP, at most 64. 1: the
+  /// Threads that move and check bytes for the client's data thread, at most 64. 1: the
   /// data thread itself. 0: 1 with fewer than eight CPUs, else a quarter of them, at most 8. The
   /// client starts no more than it has data connections.
   uint32_t io_threads = 0;

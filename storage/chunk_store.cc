@@ -211,6 +211,10 @@ bool ChunkStore::resident(const ChunkReader& reader, uint32_t section,
   return reads_.resident(reader, section, memory);
 }
 
+void ChunkStore::use_io_threads(IoThreads* io_threads) {
+  store_.io_threads = io_threads;
+}
+
 void ChunkStore::on_quarantine(std::function<void(const ChunkKey& key)> listener) {
   store_.on_quarantine = std::move(listener);
 }
@@ -250,8 +254,8 @@ std::vector<iovec> ChunkStore::memory(ChunkWriter* writer, uint32_t section, uin
 }
 
 Status ChunkStore::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
-                          std::span<const uint32_t> crcs) {
-  return store_.puts->landed(writer, section, first_unit, crcs);
+                          std::span<const uint32_t> crcs, std::span<const uint32_t> computed) {
+  return store_.puts->landed(writer, section, first_unit, crcs, computed);
 }
 
 Status ChunkStore::commit(ChunkWriter* writer, Op* op) {

@@ -38,6 +38,7 @@
 
 namespace terrace {
 
+class IoThreads;
 class Accelerator;
 class ObjectCatalog;
 class ObjectReads;
@@ -210,6 +211,9 @@ class ChunkStore {
   /// or HBM. Bytes that were shown without verification must not be used any more. There is one
   /// listener; nullptr removes it.
   void on_quarantine(std::function<void(const ChunkKey& key)> listener);
+  /// These threads compute the checksums of large reads from NVMe and HBM. They must exist until
+  /// the store has closed. Null: the loop does.
+  void use_io_threads(IoThreads* io_threads);
   /// Appends the addresses of the bytes of `section` in DRAM, in order. They are valid while the
   /// reader exists, but are not verified again. False: the object is not in DRAM, or was
   /// quarantined or erased.
@@ -253,9 +257,10 @@ class ChunkStore {
   std::vector<iovec> memory(ChunkWriter* writer, uint32_t section, uint64_t offset, uint64_t bytes);
   /// Reports that the units from `first_unit` on are complete, and verifies them against their
   /// CRC32Cs. kDataLoss names the first unit that differs; kInvalidArgument: a unit does not exist
-  /// or was reported before.
+  /// or was reported before. `computed`: the result of UnitCrcs over their memory, if another
+  /// thread has done that work.
   Status landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
-                std::span<const uint32_t> crcs);
+                std::span<const uint32_t> crcs, std::span<const uint32_t> computed = {});
   /// Makes the object durable as requested, then visible; then `op` completes. All units must have
   /// landed. Refused: kInvalidArgument (units are missing), kUnavailable (the store is closing). If
   /// a device fails, `op` completes with its error and the object is absent.

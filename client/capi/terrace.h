@@ -96,7 +96,7 @@ typedef struct {
    * node must answer. */
   int32_t require_node;
   const char* rates_file; /* keeps the measured speeds for terrace_estimate() */
-  uint32_t io_threads;    /* that receive, check and send over TCP */
+  uint32_t io_threads;    /* that move and check bytes */
 } terrace_config;
 #define TERRACE_CONFIG_INIT \
   { .size = sizeof(terrace_config) }

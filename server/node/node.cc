@@ -76,7 +76,7 @@ class Node::Core {
   std::unique_ptr<Pacer> pacer;
   std::unique_ptr<ScanQueue> scans;
   std::unique_ptr<Router> router;
-  std::unique_ptr<IoThreads> io_threads;  // null: the loop sends and receives itself
+  std::unique_ptr<IoThreads> io_threads;  // null: the loop moves and checks all bytes itself
   std::unique_ptr<TcpTransport> tcp;
   std::unique_ptr<ViewTable> views;  // null without shared memory, like the next three
   std::unique_ptr<DeviceLoanTable> device_loans;
@@ -138,6 +138,7 @@ Status Node::Core::start() {
   context.config = &config;
   context.credentials = credentials.get();
   context.loop = loop.get();
+  context.io_threads = io_threads.get();
   context.store = store.get();
   context.namespaces = namespaces.get();
   context.counters = &counters;
@@ -203,6 +204,7 @@ Status Node::Core::open_store() {
   TERRACE_ASSIGN_OR_RETURN(
       store, ChunkStore::open(config.store, loop.get(), std::move(nvme), metadata.get(), shared,
                               std::move(retained), std::move(accelerator)));
+  store->use_io_threads(io_threads.get());
   if (!config.hbm_tenant.empty()) store->keep_hbm_for(namespaces->domain_of(config.hbm_tenant));
   namespaces->never_reuse(store->highest_namespace());
   for (const auto& ns : namespaces->all()) store->name_namespace(ns->id, ns->shared_digest);

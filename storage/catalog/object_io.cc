@@ -106,15 +106,6 @@ StatusOr<ObjectHeader> decode_nvme_header(std::span<const std::byte> bytes,
   return header;
 }
 
-uint32_t unit_crc_of(const ChunkKey& key, uint32_t section, uint32_t unit,
-                     std::span<const iovec> memory) {
-  uint32_t crc = unit_crc_seed(key, section, unit);
-  for (const iovec& run : memory) {
-    crc = crc32c({static_cast<const std::byte*>(run.iov_base), run.iov_len}, crc);
-  }
-  return crc;
-}
-
 uint64_t unit_bytes(uint64_t section_bytes, uint32_t unit) {
   return std::min<uint64_t>(kCrcUnitBytes, section_bytes - uint64_t{unit} * kCrcUnitBytes);
 }
@@ -137,10 +128,13 @@ Status ArenaCheck::step(uint64_t bytes, StoreMetrics* metrics) {
   for (uint64_t done = 0; done < bytes && !over();) {
     const uint64_t section_bytes = header_.sections[section_].bytes;
     const uint64_t length = unit_bytes(section_bytes, unit_);
-    memory_.clear();
+    computed_.memory.clear();
     space_->memory(layout_.section_offset(section_) + uint64_t{unit_} * kCrcUnitBytes, length,
-                   &memory_);
-    const uint32_t crc = unit_crc_of(header_.key, section_, unit_, memory_);
+                   &computed_.memory);
+    computed_.section = section_;
+    computed_.first_unit = unit_;
+    computed_.compute();
+    const uint32_t crc = computed_.crcs.front();
     metrics->bytes_verified.add(length);
     if (crc != header_.unit_crcs[layout_.first_unit(section_) + unit_]) {
       return error(StatusCode::kDataLoss, "object " + header_.key.hex() + " section " +

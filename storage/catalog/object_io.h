@@ -12,6 +12,7 @@
 #include "base/system/crc32c.h"
 #include "storage/dram/arena.h"
 #include "storage/format/object_format.h"
+#include "storage/format/unit_crcs.h"
 #include "storage/index/index.h"
 #include "storage/index/metadata_store.h"
 #include "storage/nvme/device_queue.h"
@@ -56,9 +57,6 @@ StatusOr<ObjectHeader> decode_header_of(std::span<const std::byte> bytes, const 
 /// differs from the row's.
 StatusOr<ObjectHeader> decode_nvme_header(std::span<const std::byte> bytes,
                                           const IndexEntry& entry);
-/// The CRC32C of a unit whose bytes are in `memory`.
-uint32_t unit_crc_of(const ChunkKey& key, uint32_t section, uint32_t unit,
-                     std::span<const iovec> memory);
 /// Size of `unit` in a section of `section_bytes`.
 uint64_t unit_bytes(uint64_t section_bytes, uint32_t unit);
 
@@ -84,6 +82,6 @@ class ArenaCheck {
   const ObjectLayout layout_;
   uint32_t section_ = 0;
   uint32_t unit_ = 0;
-  std::vector<iovec> memory_;
+  UnitCrcs computed_{header_.key};
 };
 }  // namespace terrace

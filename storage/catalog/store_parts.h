@@ -25,6 +25,7 @@ class EvictionGuard;
 class Evictor;
 class FirstUseVerifier;
 class HbmTier;
+class IoThreads;
 class MetadataStore;
 class NamespaceQuota;
 class NvmeTier;
@@ -75,6 +76,7 @@ struct StoreParts {
 
   const StoreConfig config;
   Loop* const loop;
+  IoThreads* io_threads = nullptr;  // null: the loop computes all checksums
   StoreMetrics metrics;
   Gate gate;                 // counts running operations; close() waits for them
   CallbackOps callback_ops;  // close() waits for them

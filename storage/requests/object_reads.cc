@@ -24,28 +24,10 @@ struct ObjectReads::UnitRun {
   uint32_t count = 0;
   uint64_t offset = 0;  // in the stored object
   uint64_t bytes = 0;
-  uint64_t skip = 0;     // from the first byte that is read to `offset`
   bool promote = false;  // copy them from the staging buffer to the DRAM copy that is being made
 };
 
 namespace {
-
-/// Removes the first `bytes` from `memory` and returns them.
-std::vector<iovec> cut(std::vector<iovec>* memory, uint64_t bytes) {
-  std::vector<iovec> front;
-  size_t whole = 0;
-  for (; bytes > 0; ++whole) {
-    iovec& run = (*memory)[whole];
-    front.push_back({run.iov_base, std::min<uint64_t>(bytes, run.iov_len)});
-    bytes -= front.back().iov_len;
-    if (front.back().iov_len == run.iov_len) continue;
-    run.iov_base = static_cast<std::byte*>(run.iov_base) + front.back().iov_len;
-    run.iov_len -= front.back().iov_len;
-    break;
-  }
-  memory->erase(memory->begin(), memory->begin() + static_cast<ptrdiff_t>(whole));
-  return front;
-}
 
 /// The bytes of units [first, first + units) in their section. 0 bytes: there are no such units, or
 /// too many for one read.
@@ -60,21 +42,6 @@ ReadRange read_range(const ObjectHeader& header, uint32_t section, uint32_t firs
   const uint64_t begin = uint64_t{first} * kCrcUnitBytes;
   const uint64_t end = std::min(begin + uint64_t{units} * kCrcUnitBytes, section_bytes);
   return end - begin > kFramePayloadBytesMax ? ReadRange() : ReadRange{begin, end - begin};
-}
-
-/// Verifies the units [first, first + count) of a section, whose bytes are in `memory`.
-Status verify_units(const ObjectHeader& header, const ObjectLayout& layout, uint32_t section,
-                    uint32_t first, uint32_t count, std::vector<iovec> memory) {
-  for (uint32_t unit = first; unit < first + count; ++unit) {
-    const uint64_t bytes = unit_bytes(header.sections[section].bytes, unit);
-    const uint32_t crc = unit_crc_of(header.key, section, unit, cut(&memory, bytes));
-    if (crc != header.unit_crcs[layout.first_unit(section) + unit]) {
-      return error(StatusCode::kDataLoss, "object " + header.key.hex() + " section " +
-                                              std::to_string(section) + " unit " +
-                                              std::to_string(unit) + ": checksum differs");
-    }
-  }
-  return ok_status();
 }
 }  // namespace
 
@@ -270,7 +237,9 @@ bool ObjectReads::read_resident(ChunkReader* reader, uint32_t section, uint32_t 
 bool ObjectReads::read_kept(ChunkReader* reader, UnitRun run, ReadBuffer* into) {
   const std::span<std::byte> bytes = reader->kept_.memory().subspan(run.offset, run.bytes);
   into->pieces_.push_back({bytes.data(), bytes.size()});
-  if (!check_run(*reader, run, into->pieces_).ok()) {
+  UnitCrcs units{reader->header().key, run.section, run.first, into->pieces_};
+  units.compute();
+  if (!check_run(*reader, run, units.crcs).ok()) {
     reader->kept_ = {};
     into->release();
     return false;
@@ -310,7 +279,10 @@ Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_u
   const SectorRange sectors = sectors_of(offset, range.bytes);
   read->offset = sectors.offset;
   read->bytes = sectors.bytes;
-  UnitRun run{section, first_unit, units, offset, range.bytes, sectors.skip};
+  UnitRun run{section, first_unit, units, offset, range.bytes};
+  read->units = {reader->header().key, section, first_unit};
+  read->units_skip = sectors.skip;
+  read->units_bytes = range.bytes;
   const uint32_t first = reader->layout().first_unit(section) + first_unit;
   if (reader->promotion_ != nullptr && reader->promotion_->claim(first, units)) {
     // A device may write only to sectors without bytes of other units. Those may already be
@@ -326,24 +298,30 @@ Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_u
 }
 
 Status ObjectReads::check_run(const ChunkReader& reader, const UnitRun& run,
-                              const std::vector<iovec>& memory) {
+                              std::span<const uint32_t> computed) {
   store_.metrics.bytes_verified.add(run.bytes);
-  return verify_units(reader.header(), reader.layout(), run.section, run.first, run.count, memory);
+  TERRACE_CHECK(computed.size() == run.count);
+  const ObjectHeader& header = reader.header();
+  const uint32_t first = reader.layout().first_unit(run.section) + run.first;
+  for (uint32_t i = 0; i < run.count; ++i) {
+    if (computed[i] == header.unit_crcs[first + i]) continue;
+    return error(StatusCode::kDataLoss, "object " + header.key.hex() + " section " +
+                                            std::to_string(run.section) + " unit " +
+                                            std::to_string(run.first + i) + ": checksum differs");
+  }
+  return ok_status();
 }
 
 /// Verifies the bytes of `run` and passes them to the reader.
 Status ObjectReads::take_units(const StagedRead& done, ChunkReader* reader, const UnitRun& run,
                                ReadBuffer* into) {
-  std::vector<iovec> rest = done.memory;  // the read may have to be repeated
-  cut(&rest, run.skip);
-  std::vector<iovec> memory = cut(&rest, run.bytes);
-  if (Status bad = check_run(*reader, run, memory); !bad.ok()) {
+  if (Status bad = check_run(*reader, run, done.units.crcs); !bad.ok()) {
     if (done.from == Tier::nvme) store_.metrics.crc_failures_nvme.add();
     condemn(done);
     return bad;
   }
   into->tier_ = done.from;
-  into->pieces_ = std::move(memory);
+  into->pieces_ = done.units.memory;
   into->lease_ = done.lease;
   into->arena_ = done.arena;
   pass_on(reader, run, into);

@@ -47,7 +47,8 @@ class ObjectReads {
   Status take_units(const StagedRead& done, ChunkReader* reader, const UnitRun& run,
                     ReadBuffer* into);
   bool read_kept(ChunkReader* reader, UnitRun run, ReadBuffer* into);
-  Status check_run(const ChunkReader& reader, const UnitRun& run, const std::vector<iovec>& memory);
+  Status check_run(const ChunkReader& reader, const UnitRun& run,
+                   std::span<const uint32_t> computed);
   void pass_on(ChunkReader* reader, const UnitRun& run, ReadBuffer* into);
   bool on_nvme(uint32_t id) const {
     const IndexEntry& entry = store_.index[id];

@@ -5,6 +5,7 @@
 
 #include "storage/catalog/object_io.h"
 #include "storage/dram/arena.h"
+#include "storage/format/unit_crcs.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/requests/puts.h"
 
@@ -48,7 +49,7 @@ std::vector<iovec> Puts::memory(const ChunkWriter& writer, uint32_t section, uin
 }
 
 Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
-                    std::span<const uint32_t> crcs) {
+                    std::span<const uint32_t> crcs, std::span<const uint32_t> computed) {
   Put& put = *writer->put_;
   if (put.space == nullptr || section >= put.header.sections.size()) {
     return invalid_step("landed in section " + std::to_string(section) + ", which is not open");
@@ -59,15 +60,20 @@ Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
                         std::to_string(crcs.size()) + " of " + std::to_string(units_of(bytes)));
   }
   const ObjectLayout& layout = writer->layout();
-  std::vector<iovec> memory;
+  if (crcs.empty()) return ok_status();
+  const uint64_t first = uint64_t{first_unit} * kCrcUnitBytes;
+  const uint64_t end = std::min<uint64_t>(first + crcs.size() * uint64_t{kCrcUnitBytes}, bytes);
+  UnitCrcs here{put.spec.key, section, first_unit};
+  if (computed.empty()) {
+    here.memory = memory(*writer, section, first, end - first);
+    here.compute();
+    computed = here.crcs;
+  }
+  TERRACE_CHECK(computed.size() == crcs.size());
   for (uint32_t i = 0; i < crcs.size(); ++i) {
     const uint32_t unit = first_unit + i;
-    memory.clear();
-    const uint64_t length = unit_bytes(bytes, unit);
-    put.space->memory(layout.section_offset(section) + uint64_t{unit} * kCrcUnitBytes, length,
-                      &memory);
-    store_.metrics.bytes_verified.add(length);
-    if (unit_crc_of(put.spec.key, section, unit, memory) != crcs[i]) {
+    store_.metrics.bytes_verified.add(unit_bytes(bytes, unit));
+    if (computed[i] != crcs[i]) {
       store_.metrics.puts_failed_crc.add();
       return error(StatusCode::kDataLoss, "put: section " + std::to_string(section) + " unit " +
                                               std::to_string(unit) + " has another checksum");
@@ -78,9 +84,7 @@ Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
     --put.missing;
     put.landed[index] = true;
   }
-  const uint64_t first = uint64_t{first_unit} * kCrcUnitBytes;
-  const uint64_t end = std::min<uint64_t>(first + crcs.size() * uint64_t{kCrcUnitBytes}, bytes);
-  if (put.early != nullptr && end > first) {
+  if (put.early != nullptr) {
     write_landed(put, layout, layout.section_offset(section) + first, end - first);
   }
   return ok_status();

@@ -40,7 +40,7 @@ class Puts {
   std::vector<iovec> memory(const ChunkWriter& writer, uint32_t section, uint64_t offset,
                             uint64_t bytes) const;
   Status landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
-                std::span<const uint32_t> crcs);
+                std::span<const uint32_t> crcs, std::span<const uint32_t> computed);
   Status commit(ChunkWriter* writer, Op* op);
   /// The writer was destroyed. Ends the put, unless its commit has begun.
   void abandon(const std::shared_ptr<Put>& put);

@@ -2,7 +2,9 @@
 
 #include <utility>
 
+#include <algorithm>
 #include "base/check.h"
+#include "base/loop/io_threads.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/hbm/hbm_tier.h"
@@ -24,6 +26,34 @@ std::shared_ptr<void> hold_of(const StagedRead& read) {
   return read.lease;
 }
 
+/// The bytes [skip, skip + bytes) of `memory`.
+std::vector<iovec> part_of(std::span<const iovec> memory, uint64_t skip, uint64_t bytes) {
+  std::vector<iovec> part;
+  for (const iovec& run : memory) {
+    const uint64_t skipped = std::min<uint64_t>(skip, run.iov_len);
+    const uint64_t length = std::min<uint64_t>(bytes, run.iov_len - skipped);
+    if (length > 0) part.push_back({static_cast<std::byte*>(run.iov_base) + skipped, length});
+    skip -= skipped;
+    bytes -= length;
+  }
+  return part;
+}
+
+/// Computes the checksums of the units that have arrived, and calls `then` with the result of
+/// `arrived`, or with `result` if that is an error.
+template <class Then>
+void check_arrival(const std::shared_ptr<StagedRead>& read, const Status& result, Then then) {
+  if (!result.ok()) return then(result);
+  read->units.memory = part_of(read->memory, read->units_skip, read->units_bytes);
+  const auto compute = [units = &read->units] { units->compute(); };
+  const auto take = [read, then] { then(read->arrived(*read)); };
+  if (read->store.io_threads != nullptr && read->units_bytes >= kHandOverBytesMin) {
+    return read->store.io_threads->run(read->store.loop, compute, take);
+  }
+  compute();
+  take();
+}
+
 void read_nvme(const std::shared_ptr<StagedRead>& read) {
   read->from = Tier::nvme;
   read->copy = read->store.index.extents(read->id)[0];
@@ -35,13 +65,14 @@ void read_nvme(const std::shared_ptr<StagedRead>& read) {
     // A medium error is as final as a failed checksum. A device that hangs says nothing about its
     // bytes.
     if (result.code() == StatusCode::kDataLoss) condemn(*read);
-    const Status said = result.ok() ? read->arrived(*read) : result;
-    // The object was moved meanwhile. The header names the extents, so an old header does not match
-    // the new row. Read the new copy.
-    const IndexEntry& entry = read->store.index[read->id];
-    const bool moved = entry.has(IndexEntry::on_nvme) && !(entry.first_extent == read->copy);
-    if (said.code() == StatusCode::kDataLoss && moved) return read_nvme(read);
-    finish(read, said);
+    check_arrival(read, result, [read](const Status& said) {
+      // The object was moved meanwhile. The header names the extents, so an old header does not
+      // match the new row. Read the new copy.
+      const IndexEntry& entry = read->store.index[read->id];
+      const bool moved = entry.has(IndexEntry::on_nvme) && !(entry.first_extent == read->copy);
+      if (said.code() == StatusCode::kDataLoss && moved) return read_nvme(read);
+      finish(read, said);
+    });
   };
   read->store.nvme->transfer(std::move(transfer));
 }
@@ -52,8 +83,7 @@ Status wait_for_buffer(const std::shared_ptr<StagedRead>& read);
 /// is not reused, because a device that hangs may still write to it.
 void read_hbm(const std::shared_ptr<StagedRead>& read) {
   read->from = Tier::hbm;
-  const auto done = [read](const Status& result) {
-    const Status said = result.ok() ? read->arrived(*read) : result;
+  const auto checked = [read](const Status& said) {
     if (said.ok()) return finish(read, said);
     read->store.hbm->drop(read->id);
     if (read->lease != nullptr) read->lease->disown();
@@ -61,6 +91,7 @@ void read_hbm(const std::shared_ptr<StagedRead>& read) {
     read->arena.reset();
     if (Status refused = wait_for_buffer(read); !refused.ok()) finish(read, std::move(refused));
   };
+  const auto done = [read, checked](const Status& result) { check_arrival(read, result, checked); };
   read->store.hbm->read(read->id, read->offset, read->memory, hold_of(*read), done);
 }
 

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "storage/catalog/store_parts.h"
+#include "storage/format/unit_crcs.h"
 #include "storage/nvme/staging.h"
 
 namespace terrace {
@@ -27,6 +28,11 @@ struct StagedRead {
   std::vector<iovec> memory;            // where the bytes arrive
   Tier from = Tier::nvme;
   Extent copy;  // for NVMe: first extent of the copy that is read
+  /// For a read of units: the caller names them, and says where they begin in the bytes that are
+  /// read and how long they are. The read adds their memory and checksums before `arrived`.
+  UnitCrcs units;
+  uint64_t units_skip = 0;
+  uint64_t units_bytes = 0;
   /// Verifies and uses the bytes. Its result is the result of the read.
   std::function<Status(StagedRead&)> arrived;
 };

@@ -127,11 +127,10 @@ std::vector<Option> thread_options(NodeConfig* c) {
       text("cpus",
            "CPUs of the data loop, as 0-3,8. DRAM is allocated on their NUMA node. Empty: any",
            &c->cpus),
-      number(
-          "io-threads",
-          "Threads that send and receive for the data loop over TCP, up to 64. 1: the loop itself. "
-          "0: by the number of CPUs",
-          &c->io_threads),
+      number("io-threads",
+             "Threads that move and check bytes for the data loop, up to 64. 1: the loop itself. "
+             "0: by the number of CPUs",
+             &c->io_threads),
       duration(
           "poll-us",
           "Busy-polling time of the data loop before it sleeps, up to 1 s. Needs a core of its own",

@@ -200,7 +200,7 @@ void PutOp::pump() {
       slot->taken = true;
     }
     reading |= slot->taken;
-    if (slot->busy || !slot->taken) continue;
+    if (slot->busy || !slot->taken || slot->at == slot->group.bytes) continue;
     std::vector<RemoteSpan> sources;
     slot->reading = plan_read(*slot, &sources);
     if (!flow_.acquire(slot->reading)) break;  // pump() runs when the pacer lets this flow continue
@@ -249,15 +249,18 @@ Status PutOp::read_more(Slot* slot, std::span<const RemoteSpan> sources) {
   return ok_status();
 }
 
-/// Verifies the bytes of the group, section by section.
-Status PutOp::landed(const Group& group) {
+/// Verifies the bytes of the group, section by section. Without `computed` the store computes the
+/// checksums.
+Status PutOp::landed(const Group& group, std::span<const UnitCrcs> computed) {
   std::span<const uint32_t> crcs = group.crcs;
   return for_each_part(
       group, 0, group.bytes, [&](uint32_t section, uint64_t offset, uint64_t bytes) {
         const std::span<const uint32_t> own = crcs.first(units_touched(offset, bytes));
         crcs = crcs.subspan(own.size());
+        std::span<const uint32_t> actual;
+        if (!computed.empty()) actual = computed[section - group.section].crcs;
         return context_->store->landed(&writer_, section,
-                                       static_cast<uint32_t>(offset / kCrcUnitBytes), own);
+                                       static_cast<uint32_t>(offset / kCrcUnitBytes), own, actual);
       });
 }
 
@@ -265,16 +268,37 @@ void PutOp::slot_done(Slot* slot, Status result) {
   --busy_;
   slot->busy = false;
   flow_.completed(slot->reading);
-  if (result.ok() && failure_.ok()) {
-    slot->at += slot->reading;
-    if (slot->at == slot->group.bytes) {  // otherwise pump() reads the rest
-      slot->taken = false;
-      result = landed(slot->group);
-      context_->counters->put_bytes.add(slot->group.bytes);
-    }
-  }
   if (!result.ok()) return fail(std::move(result));
-  pump();
+  slot->at += slot->reading;
+  if (!failure_.ok() || slot->at < slot->group.bytes) return pump();
+  if (context_->io_threads == nullptr || slot->group.bytes < kHandOverBytesMin) {
+    return group_arrived(slot);
+  }
+  check_on_io_thread(slot);
+}
+
+void PutOp::check_on_io_thread(Slot* slot) {
+  const auto add_part = [this, slot](uint32_t section, uint64_t offset, uint64_t bytes) {
+    slot->parts.push_back({spec_.key, section, static_cast<uint32_t>(offset / kCrcUnitBytes),
+                           context_->store->memory(&writer_, section, offset, bytes)});
+    return ok_status();
+  };
+  (void)for_each_part(slot->group, 0, slot->group.bytes, add_part);
+  const auto compute = [slot] {
+    for (UnitCrcs& part : slot->parts) part.compute();
+  };
+  ++busy_;  // the writer keeps its memory until then
+  context_->io_threads->run(context_->loop, compute, [this, slot] {
+    --busy_;
+    failure_.ok() ? group_arrived(slot) : pump();
+  });
+}
+
+void PutOp::group_arrived(Slot* slot) {
+  slot->taken = false;
+  context_->counters->put_bytes.add(slot->group.bytes);
+  Status verified = landed(slot->group, std::exchange(slot->parts, {}));
+  verified.ok() ? pump() : fail(std::move(verified));
 }
 
 void PutOp::cancel(StatusCode why) {

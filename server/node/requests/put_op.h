@@ -8,6 +8,7 @@
 #include "proto/data.pb.h"
 #include "proto/fragment_map.h"
 #include "server/node/requests/session.h"
+#include "storage/format/unit_crcs.h"
 
 namespace terrace {
 
@@ -40,10 +41,11 @@ class PutOp final : public Operation {
     void done(Status result) override { owner->slot_done(this, std::move(result)); }
     PutOp* const owner;
     bool busy = false;   // a read is in flight
-    bool taken = false;  // `group` has bytes that are not read yet
+    bool taken = false;  // `group` has bytes that are not read or verified yet
     Group group;
-    uint64_t at = 0;       // bytes of the group that have arrived
-    uint64_t reading = 0;  // bytes of the read in flight
+    uint64_t at = 0;              // bytes of the group that have arrived
+    uint64_t reading = 0;         // bytes of the read in flight
+    std::vector<UnitCrcs> parts;  // of `group`, by section, while an I/O thread computes them
   };
   struct Opened final : Op {
     explicit Opened(PutOp* o) : owner(o) {}
@@ -66,7 +68,9 @@ class PutOp final : public Operation {
   uint64_t plan_read(const Slot& slot, std::vector<RemoteSpan>* sources) const;
   Status read_more(Slot* slot, std::span<const RemoteSpan> sources);
   void slot_done(Slot* slot, Status result);
-  Status landed(const Group& group);
+  void check_on_io_thread(Slot* slot);
+  void group_arrived(Slot* slot);
+  Status landed(const Group& group, std::span<const UnitCrcs> computed);
   void fail(Status why);
   void committed(Status result);
   void end(const Status& result);
@@ -81,7 +85,7 @@ class PutOp final : public Operation {
   std::deque<Group> waiting_;
   std::vector<bool> announced_;  // sections that source_ready() has named
   uint32_t sections_left_ = 0;
-  uint32_t busy_ = 0;  // reads, the open or the commit in flight
+  uint32_t busy_ = 0;  // reads, checks, the open or the commit in flight
   bool admitted_ = false;
   bool committing_ = false;
   PacedFlow flow_;

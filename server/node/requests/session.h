@@ -8,6 +8,7 @@
 #include <unordered_map>
 #include <utility>
 
+#include "base/loop/io_threads.h"
 #include "base/loop/loop.h"
 #include "proto/message_kind.h"
 #include "server/node/accounting/client_account.h"
@@ -40,6 +41,7 @@ struct NodeContext {
   const NodeCredentials* credentials = nullptr;
   const ControllerLinkMetrics* fleet = nullptr;  // null: the node has no controller
   Loop* loop = nullptr;
+  IoThreads* io_threads = nullptr;  // null: the loop does all itself
   ChunkStore* store = nullptr;
   Transport* transport = nullptr;
   NamespaceTable* namespaces = nullptr;
