@@ -73,7 +73,8 @@ class ByteReader {
   template <class T>
   T get() {
     T v = 0;
-    raw(&v, sizeof(T));
+    const std::string_view bytes = raw(sizeof(T));
+    if (!bytes.empty()) std::memcpy(&v, bytes.data(), sizeof(T));
     return v;
   }
   std::string_view bytes_;

@@ -27,40 +27,45 @@ class LentMemory {
   }
   /// Empty: unknown file, or outside it.
   std::span<const std::byte> find(const ShmPiece& piece) {
+    if (last_ != nullptr && piece.file == last_file_) return last_->at(piece.offset, piece.length);
     std::shared_ptr<const ShmMapping> mapping = lent_(piece.file);
     if (mapping == nullptr) return {};
     std::vector<std::shared_ptr<const ShmMapping>>& all = held_.mappings;
     if (std::find(all.begin(), all.end(), mapping) == all.end()) all.push_back(mapping);
+    last_ = mapping.get();
+    last_file_ = piece.file;
     return mapping->at(piece.offset, piece.length);
   }
 
  private:
   const LentFile& lent_;
   Views::Held& held_;
+  const ShmMapping* last_ = nullptr;  // most objects lie in one file
+  uint64_t last_file_ = 0;
 };
 
 /// The pieces must follow each other section by section, and no piece may cross the end of a
 /// section.
 Status read_sections(const proto::ViewReply::View& from, LentMemory* memory, Views::Held* held) {
-  TERRACE_ASSIGN_OR_RETURN(const std::vector<SectionSpec> specs, unpack_sections(from.sections()));
+  TERRACE_ASSIGN_OR_RETURN(held->specs, unpack_sections(from.sections()));
   TERRACE_ASSIGN_OR_RETURN(held->crcs, unpack_words(from.crcs(), kUnitsMax));
   TERRACE_ASSIGN_OR_RETURN(const std::vector<ShmPiece> pieces, unpack_pieces(from.pieces()));
+  held->pieces.clear();
+  held->pieces.reserve(pieces.size());
   size_t next = 0, units = 0;
-  for (const SectionSpec& spec : specs) {
-    ViewedSection section{spec, {}};
+  for (const SectionSpec& spec : held->specs) {
     for (uint64_t left = spec.bytes; left > 0;) {
       if (next == pieces.size() || pieces[next].length > left) {
         return malformed("pieces that do not make up its sections");
       }
       const std::span<const std::byte> bytes = memory->find_bytes(pieces[next]);
       if (bytes.empty()) return malformed("bytes outside lent memory");
-      section.pieces.push_back(bytes);
+      held->pieces.push_back(bytes);
       left -= pieces[next++].length;
     }
     units += units_touched(0, spec.bytes);
-    held->sections.push_back(std::move(section));
   }
-  if (next != pieces.size() || units != held->crcs.size() || specs.empty()) {
+  if (next != pieces.size() || units != held->crcs.size() || held->specs.empty()) {
     return malformed(std::to_string(held->crcs.size()) + " checksums for " + std::to_string(units) +
                      " units");
   }

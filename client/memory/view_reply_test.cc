@@ -64,7 +64,7 @@ void expect_inside(const ViewScenario& scenario, const Views::Held& held) {
   };
   ASSERT_TRUE(inside(*scenario.board, held.counter, 8) || inside(*scenario.data, held.counter, 8));
   size_t units = 0;
-  for (const ViewedSection& section : held.sections) {
+  for (const ViewedSection& section : held.sections()) {
     uint64_t bytes = 0;
     for (const auto& piece : section.pieces) {
       ASSERT_TRUE(inside(*scenario.data, piece.data(), piece.size()) ||
@@ -83,8 +83,8 @@ TEST(ViewReply, a_valid_reply_is_decoded) {
   const Status read = read_view(good(), scenario.lent, &held);
   ASSERT_TRUE(read.ok()) << read.to_string();
   expect_inside(scenario, held);
-  EXPECT_EQ(held.sections[0].pieces.size(), 2u);
-  EXPECT_EQ(held.sections[1].pieces[0].data(), scenario.data->memory().data() + 8);
+  EXPECT_EQ(held.sections()[0].pieces.size(), 2u);
+  EXPECT_EQ(held.sections()[1].pieces[0].data(), scenario.data->memory().data() + 8);
   EXPECT_EQ(held.mappings.size(), 2u) << "both stay mapped";
   EXPECT_EQ(held.remote_id, 5u);
   EXPECT_EQ(held.valid_counter, 7u);
@@ -147,7 +147,7 @@ TEST(ViewReply, of_device_memory_names_the_loan_and_stays_inside) {
   };
   Views::Held held;
   ASSERT_TRUE(read(packed({kLoan, kFileBytes - 100'000, 100'000, kLoan, 8, 50}), &held));
-  EXPECT_EQ(held.sections[0].pieces[0].data(), memory.data() + kFileBytes - 100'000);
+  EXPECT_EQ(held.sections()[0].pieces[0].data(), memory.data() + kFileBytes - 100'000);
   EXPECT_EQ(held.mappings.size(), 1u) << "the word's";
   const auto refused = [&](std::initializer_list<uint64_t> pieces) {
     Views::Held none;

@@ -10,6 +10,18 @@
 
 namespace terrace {
 
+std::vector<ViewedSection> Views::Held::sections() const {
+  std::vector<ViewedSection> all;
+  all.reserve(specs.size());
+  auto next = pieces.begin();
+  for (const SectionSpec& spec : specs) {
+    const auto first = next;
+    for (uint64_t bytes = 0; bytes < spec.bytes; ++next) bytes += next->size();
+    all.push_back({spec, {first, next}});
+  }
+  return all;
+}
+
 ViewId Views::add(Held held) {
   auto shared = std::make_shared<const Held>(std::move(held));
   const std::lock_guard lock(mutex_);
@@ -23,12 +35,9 @@ void Views::record_memory(const Held& held) {
   const auto holds_bytes = [&held](const ShmMapping& mapping) {
     const std::byte* const begin = mapping.memory().data();
     const std::byte* const end = begin + mapping.memory().size();
-    for (const ViewedSection& section : held.sections) {
-      for (const auto& piece : section.pieces) {
-        if (piece.data() >= begin && piece.data() < end) return true;
-      }
-    }
-    return false;
+    return std::any_of(held.pieces.begin(), held.pieces.end(), [begin, end](const auto& piece) {
+      return piece.data() >= begin && piece.data() < end;
+    });
   };
   for (const std::shared_ptr<const ShmMapping>& mapping : held.mappings) {
     const bool known =
@@ -96,11 +105,12 @@ StatusOr<std::span<const std::byte>> Views::in_host_memory(const Held& held,
 
 Status Views::check_units(const Held& held) {
   std::vector<std::byte> from_device(held.device == nullptr ? 0 : kCrcUnitBytes);
+  const std::vector<ViewedSection> sections = held.sections();
   size_t next = 0;
-  for (uint32_t s = 0; s < held.sections.size(); ++s) {
+  for (uint32_t s = 0; s < sections.size(); ++s) {
     uint64_t at = 0;  // in the section
     uint32_t crc = 0;
-    for (std::span<const std::byte> piece : held.sections[s].pieces) {
+    for (std::span<const std::byte> piece : sections[s].pieces) {
       while (!piece.empty()) {
         const auto unit = static_cast<uint32_t>(at / kCrcUnitBytes);
         if (at % kCrcUnitBytes == 0) crc = unit_crc_seed(held.key, s, unit);
@@ -109,7 +119,7 @@ Status Views::check_units(const Held& held) {
         TERRACE_ASSIGN_OR_RETURN(part, in_host_memory(held, part, from_device));
         crc = crc32c(part, crc);
         at += part.size();
-        const bool unit_ends = at % kCrcUnitBytes == 0 || at == held.sections[s].spec.bytes;
+        const bool unit_ends = at % kCrcUnitBytes == 0 || at == sections[s].spec.bytes;
         if (unit_ends && crc != held.crcs[next++]) {
           return error(StatusCode::kDataLoss, "view of " + held.key.hex() + ": section " +
                                                   std::to_string(s) + " unit " +

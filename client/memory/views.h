@@ -27,8 +27,11 @@ class Views {
     uint64_t remote_id = 0;                    // the node's id of the view
     std::shared_ptr<std::atomic<bool>> session_gone = std::make_shared<std::atomic<bool>>(false);
     PeerId peer{};
-    std::vector<ViewedSection> sections;
+    std::vector<SectionSpec> specs;
+    std::vector<std::span<const std::byte>> pieces;  // in order; each lies in one section
     std::vector<uint32_t> crcs;
+    /// As the engine gets them.
+    std::vector<ViewedSection> sections() const;
   };
   ViewId add(Held held);
   /// Whether all bytes that were read from the view before this call were the object's.

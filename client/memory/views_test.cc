@@ -31,13 +31,13 @@ Views::Held view_in(const std::shared_ptr<const ShmMapping>& board,
   Views::Held held;
   held.mappings = {board};
   held.counter = board->memory().data();
-  ViewedSection section;
+  SectionSpec section;
   for (const auto& mapping : data) {
     held.mappings.push_back(mapping);
-    section.pieces.push_back(mapping->at(4096, 100));
-    section.spec.bytes += 100;
+    held.pieces.push_back(mapping->at(4096, 100));
+    section.bytes += 100;
   }
-  held.sections = {section};
+  held.specs = {section};
   return held;
 }
 

@@ -53,8 +53,8 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
       };
       TERRACE_RETURN_IF_ERROR(read_view(reply.views(next), lent, &held));
       out->views.back().on_device = device != nullptr;
-      out->views.back().sections = held.sections;
-      for (const ViewedSection& section : held.sections) out->bytes += section.spec.bytes;
+      out->views.back().sections = held.sections();
+      for (const SectionSpec& section : held.specs) out->bytes += section.bytes;
       shown.emplace_back(i, std::move(held));
     } else {
       if (code == StatusCode::kNotFound) operations->counters()->misses.add();

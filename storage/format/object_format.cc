@@ -275,8 +275,8 @@ StatusOr<ObjectHeader> decode_object_header(std::span<const std::byte> bytes,
   in.u32();  // the CRC
   in.u32();  // reserved
   TERRACE_RETURN_IF_ERROR(read_sections(&in, counts, &out));
-  out.unit_crcs.reserve(counts.units);
-  for (uint32_t i = 0; i < counts.units; ++i) out.unit_crcs.push_back(in.u32());
+  out.unit_crcs.resize(counts.units);
+  in.raw(out.unit_crcs.data(), counts.units * sizeof(uint32_t));
   out.extents.reserve(counts.extents);
   for (uint32_t i = 0; i < counts.extents; ++i) {
     const uint32_t block = in.u32();

@@ -59,15 +59,19 @@ void ViewOp::cancel(StatusCode why) {
 
 StatusOr<ViewOp::Hold> ViewOp::show_dram(Item* item, std::string* pieces) {
   std::shared_ptr<ChunkReader> reader = std::move(item->reader);
-  std::vector<iovec> memory;
-  for (uint32_t s = 0; s < reader->header().sections.size(); ++s) {
-    memory.clear();
-    // One call per section, so that the reader knows where each section begins.
-    const bool there = context_->store->resident(*reader, s, &memory);
-    const auto lent = there ? context_->shm->lend(session_->peer(), memory) : std::nullopt;
-    if (!lent.has_value()) return error(StatusCode::kFailedPrecondition, "not in dram: fetch it");
-    *pieces += pack_pieces(*lent);
+  const size_t sections = reader->header().sections.size();
+  std::vector<iovec> memory, of_section;
+  memory.reserve(sections);
+  bool there = true;
+  for (uint32_t s = 0; there && s < sections; ++s) {
+    // resident() would join adjacent pieces, but no piece may cross the end of a section.
+    of_section.clear();
+    there = context_->store->resident(*reader, s, &of_section);
+    memory.insert(memory.end(), of_section.begin(), of_section.end());
   }
+  const auto lent = there ? context_->shm->lend(session_->peer(), memory) : std::nullopt;
+  if (!lent.has_value()) return error(StatusCode::kFailedPrecondition, "not in dram: fetch it");
+  *pieces = pack_pieces(*lent);
   return Hold(std::move(reader));
 }
 
