@@ -32,6 +32,7 @@ struct Globals {
   int64_t timeout_ms = 10'000;
   std::string client_cpus;  // ClientConfig::cpus and poll_for; set by benchmarks
   std::chrono::microseconds client_poll_for{0};
+  uint32_t client_io_threads = 0;
 };
 
 /// The result of parsing. The chosen command sets `run`, and main() calls it.

@@ -106,6 +106,7 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   config.data_path = globals.data_path;
   config.cpus = globals.client_cpus;
   config.poll_for = globals.client_poll_for;
+  config.io_threads = globals.client_io_threads;
   // Read once, because the file may be a pipe.
   TERRACE_ASSIGN_OR_RETURN(config.token, read_token(globals.token_file));
   config.tls_ca_file = globals.tls_ca;

@@ -2,6 +2,7 @@
 #include <memory>
 
 #include "base/limits.h"
+#include "base/loop/io_threads.h"
 #include "tools/cli/bench/bench.h"
 #include "tools/cli/commands.h"
 
@@ -21,6 +22,11 @@ void add_common(Command command, BenchOptions* options) {
       .show_default();
   command.add_option("--node-cpus", &options->node_cpus, "CPUs of the node's data loop, as in 0-3");
   command.add_option("--client-cpus", &options->client_cpus, "CPUs of the client's data thread");
+  command
+      .add_option("--io-threads", &options->io_threads,
+                  "Of node and client; 1: their loops move the bytes; 0: by the number of CPUs")
+      .range(0u, kIoThreadsMax)
+      .show_default();
   command
       .add_duration("--poll-us", &options->poll_us,
                     "How long both look for work before they sleep; 0: event wait", microseconds(1))

@@ -24,6 +24,7 @@ constexpr double kRdmaRatioMin = 0.7;
 constexpr double kCpuRatioMax = 1.3;
 constexpr double kRedisRatioMin = 1.5;
 constexpr double kCrcCostMax = 0.10;
+constexpr double kLoopCpuMax = 0.01;  // s/GB, with I/O threads
 constexpr double kPagedMin = 0.8;
 constexpr uint64_t kColdDramBytes = 16 * kMiB;
 
@@ -59,6 +60,7 @@ class FetchBench {
   Status finish();
   Status proof_of_device();
   void set_bars();
+  void report_loop_cpu();
 
   const ChunkBenchOptions options_;
   const Globals globals_;
@@ -71,6 +73,7 @@ class FetchBench {
   std::optional<Perftest> perftest_;
   uint64_t read_before_ = 0;
   uint64_t fetched_ = 0;  // by both sessions, since read_before_
+  Nanos loop_cpu_{0};     // of the node's data loop, for total_
   LoopResult total_;      // of the verified rounds
   std::vector<Figure> ours_, unverified_rounds_, paged_, bare_, redis_rounds_, hiredis_rounds_,
       disk_;
@@ -179,11 +182,14 @@ StatusOr<Figure> FetchBench::fetch_round(BenchSession* session, const Submit& su
   loop.depth = options_.depth;
   loop.duration = rig_.duration;
   const Nanos cpu = rig_.node->cpu_time();
+  const Nanos loop_cpu = rig_.node->loop_cpu_time();
   TERRACE_ASSIGN_OR_RETURN(const LoopResult result, session->run(loop, submit));
   const Figure figure = figure_of(result, rig_.node->cpu_time() - cpu);
   TERRACE_RETURN_IF_ERROR(check_tier(result));
   fetched_ += result.bytes;
-  if (total != nullptr) total->add(result);
+  if (total == nullptr) return figure;
+  total->add(result);
+  loop_cpu_ += rig_.node->loop_cpu_time() - loop_cpu;
   return figure;
 }
 
@@ -304,8 +310,21 @@ void FetchBench::set_bars() {
                           Bar::Sense::at_least, kRedisRatioMin});
 }
 
+void FetchBench::report_loop_cpu() {
+  const bool has_bar = options_.io_threads > 1 && !nvme();
+  const std::string what = "CPU s/GB of the node's data loop";
+  if (loop_cpu_ == Nanos(0)) {
+    if (has_bar) report_.unmeasured.push_back(what);
+    return;
+  }
+  const double per_gb = ratio_of(seconds_of(loop_cpu_), static_cast<double>(total_.bytes) / 1e9);
+  report_.extra["loop_cpu_s_per_gb"] = per_gb;
+  if (has_bar) report_.bars.push_back({what, per_gb, Bar::Sense::at_most, kLoopCpuMax});
+}
+
 Status FetchBench::finish() {
   set_bars();
+  report_loop_cpu();
   report_.name = "fetch " + options_.transport + " " + name_of(options_.tier);
   report_.latencies = total_.latencies;
   report_.tier_bytes = total_.tier_bytes;

@@ -2,6 +2,7 @@
 
 #include <filesystem>
 
+#include <fstream>
 #include "storage/types/store_config.h"
 #include "tools/cli/child_process.h"
 #include "tools/cli/output.h"
@@ -41,6 +42,7 @@ StatusOr<std::unique_ptr<BenchNode>> BenchNode::start(const Globals& globals,
   bench->globals_.data_path = DataPath::tcp;  // benchmarks of other transports change it
   bench->globals_.client_cpus = options.client_cpus;
   bench->globals_.client_poll_for = std::chrono::microseconds(options.poll_us);
+  bench->globals_.client_io_threads = options.io_threads;
   if (globals.node_given) return bench;
   bench->own_ = true;
   LocalNodeOptions* const local = &bench->options_;
@@ -48,6 +50,7 @@ StatusOr<std::unique_ptr<BenchNode>> BenchNode::start(const Globals& globals,
   local->nvme_bytes = node.nvme_bytes;
   local->flags = node.flags;
   local->flags.insert(local->flags.end(), {"--poll-us", std::to_string(options.poll_us)});
+  local->flags.insert(local->flags.end(), {"--io-threads", std::to_string(options.io_threads)});
   if (!options.node_cpus.empty()) {
     local->flags.insert(local->flags.end(), {"--cpus", options.node_cpus});
   }
@@ -96,6 +99,13 @@ std::string BenchNode::data_path() const {
   StoreConfig config;
   config.data_directory = options_.data_directory;
   return config.data_paths().front();
+}
+
+Nanos BenchNode::loop_cpu_time() const {
+  int64_t ran_ns = 0;
+  // The file of a process counts its main thread only, which runs the data loop.
+  if (own_) std::ifstream("/proc/" + std::to_string(pid()) + "/schedstat") >> ran_ns;
+  return Nanos(ran_ns);
 }
 
 Nanos BenchNode::cpu_time() const {

@@ -46,6 +46,8 @@ class BenchNode {
   void set_dram_bytes(uint64_t bytes) { options_.dram_bytes = bytes; }
   /// CPU time of this process and, if the node is an own one, of the node.
   Nanos cpu_time() const;
+  /// CPU time of the node's data loop. 0: not an own node, or the kernel does not count it.
+  Nanos loop_cpu_time() const;
 
  private:
   BenchNode(Globals globals, TemporaryDirectory directory)

@@ -47,6 +47,7 @@ class PutBench {
   uint64_t stored_ = 0;  // bytes since written_before_
   uint64_t compared_ = 0;
   Nanos node_cpu_{0};
+  Nanos loop_cpu_{0};
   Latencies latencies_;
   std::vector<Figure> ours_, socket_, disk_, disk_beside_;
   BenchReport report_;
@@ -84,12 +85,14 @@ StatusOr<Figure> PutBench::put_round(bool timed) {
   loop.operations_max = keys.size();
   const Durability durability = nvme() ? Durability::nvme : Durability::memory;
   const Nanos cpu = rig_.node->cpu_time();
+  const Nanos loop_cpu = rig_.node->loop_cpu_time();
   const Nanos node_cpu = rig_.node->own() ? cpu_time_of(rig_.node->pid()) : Nanos(0);
   TERRACE_ASSIGN_OR_RETURN(const LoopResult result, writer_->run(loop, [&](uint64_t n) {
     return writer_->put(keys[n], n % rig_.chunks, rig_.chunk_bytes, durability);
   }));
   const Figure figure = figure_of(result, rig_.node->cpu_time() - cpu);
   const Nanos node_used = rig_.node->own() ? cpu_time_of(rig_.node->pid()) - node_cpu : Nanos(0);
+  if (timed) loop_cpu_ += rig_.node->loop_cpu_time() - loop_cpu;
   const std::span<const ChunkKey> put = std::span(keys).first(result.operations);
   if (result.bytes != put.size() * rig_.chunk_bytes) {
     return error(StatusCode::kFailedPrecondition, "not every byte was stored");
@@ -190,6 +193,8 @@ void PutBench::finish() {
   report_.extra["bytes_read_back_and_compared"] = compared_;
   report_.extra["node_cpu_s_per_gb"] =
       ratio_of(seconds_of(node_cpu_), static_cast<double>(stored_) / 1e9);
+  report_.extra["loop_cpu_s_per_gb"] =
+      ratio_of(seconds_of(loop_cpu_), static_cast<double>(stored_) / 1e9);
   report_.extra["chunk_bytes"] = rig_.chunk_bytes;
   report_.extra["layers"] = options_.layers;
   report_.extra["connections"] = options_.connections;

@@ -23,7 +23,8 @@ struct BenchOptions {
   std::string directory = "/var/tmp";  // for the files of nodes and fio
   std::string node_cpus;               // of the node's and the client's data threads; empty: any
   std::string client_cpus;
-  uint32_t poll_us = 0;  // how long node and client poll before they sleep
+  uint32_t poll_us = 0;     // how long node and client poll before they sleep
+  uint32_t io_threads = 0;  // of node and client, as io_threads_for()
 };
 
 /// A figure for comparison, shown as one line of the table.
