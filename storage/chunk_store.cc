@@ -108,6 +108,10 @@ std::optional<ObjectInfo> ChunkStore::find(NamespaceId ns, const ChunkKey& key) 
   return find_object(store_, ns, key);
 }
 
+void ChunkStore::will_find(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  store_.index.prefetch(ns, keys);
+}
+
 void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
   store_.balancer->used(store_.domains.of(ns));
   uint32_t behind = kNoEntry;

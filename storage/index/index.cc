@@ -31,6 +31,18 @@ uint32_t Index::find(NamespaceId ns, const ChunkKey& key) const {
   return kNoEntry;
 }
 
+void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  if (buckets_used_ == 0) return;
+  for (const ChunkKey& key : keys) __builtin_prefetch(&buckets_[bucket_of(hash_of(ns, key))]);
+  for (const ChunkKey& key : keys) {
+    const uint32_t id = buckets_[bucket_of(hash_of(ns, key))] - 1;
+    if (id == kNoEntry) continue;
+    const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
+    __builtin_prefetch(entry);
+    __builtin_prefetch(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
+  }
+}
+
 void Index::split_one() {
   buckets_.grow_to(buckets_used_ + 1);
   if (buckets_used_ == 2 * mask_ + 2) mask_ = 2 * mask_ + 1;

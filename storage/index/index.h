@@ -66,6 +66,9 @@ class Index {
  public:
   /// kNoEntry if there is none.
   uint32_t find(NamespaceId ns, const ChunkKey& key) const;
+  /// Loads what find() will read for these keys into the CPU's cache. The cache misses of all keys
+  /// then overlap.
+  void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Adds a new entry with this name. The name must not be in the index.
   uint32_t insert(NamespaceId ns, const ChunkKey& key);
   /// Removes the entry from the hash table. The entry stays valid until release().

@@ -22,12 +22,10 @@ void LookedUpKeys::add(NamespaceId ns, const ChunkKey& key) {
   if (sets_.empty()) sets_.resize(kSets);
   const KeyPlace place = place_of(ns, key, kSets);
   auto& tags = sets_[place.set].tags;
-  // Moves the newer ones back by one, up to the key's former place, a free one or the oldest.
-  uint32_t carried = place.tag;
-  for (uint32_t& tag : tags) {
-    std::swap(tag, carried);
-    if (carried == place.tag || carried == 0) return;
-  }
+  // Moves the newer ones back by one, up to the key's former place or the last one.
+  auto* const former = std::find(tags.begin(), tags.end() - 1, place.tag);
+  std::copy_backward(tags.begin(), former, former + 1);
+  tags.front() = place.tag;
 }
 
 bool LookedUpKeys::contains(NamespaceId ns, const ChunkKey& key) const {

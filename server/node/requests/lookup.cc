@@ -43,6 +43,7 @@ std::vector<bool> probe(NodeContext* context, NamespaceId ns, std::span<const Ch
   std::vector<bool> present(keys.size());
   uint64_t found_count = 0;
   if (infos != nullptr) infos->reserve(keys.size() * kWireInfoBytes);
+  context->store->will_find(ns, keys);
   for (size_t i = 0; i < keys.size(); ++i) {
     const std::optional<ObjectInfo> found = context->store->find(ns, keys[i]);
     present[i] = found.has_value();
