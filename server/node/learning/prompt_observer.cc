@@ -3,8 +3,6 @@
 #include <algorithm>
 #include <cmath>
 
-#include "server/node/learning/background_pace.h"
-
 namespace terrace {
 namespace {
 constexpr Nanos kStepLongest = microseconds(100);  // and the rest of one request
@@ -47,11 +45,13 @@ void PromptObserver::stored(NamespaceId ns, const ChunkKey& key, const Retention
 void PromptObserver::asked(const AskedNamespace& ns, std::span<const ChunkKey> keys,
                            const FoundBlocks& found) {
   if (keys.empty()) return;
+  const Nanos now = loop_->now();
+  rate_.add(keys.size(), now);
   const std::span<uint64_t> names = queue_.room_for(keys.size());
   if (names.empty()) return metrics_.left_out.add();
   for (size_t i = 0; i < keys.size(); ++i) names[i] = block_name(ns.id, keys[i]);
   AskedPrompt prompt{.ns = ns.id, .use = {}, .found = found};
-  prompt.use.time_s = std::chrono::duration<double>(loop_->now()).count();
+  prompt.use.time_s = std::chrono::duration<double>(now).count();
   prompt.use.names = names;
   if (ns.tokens >= 1) {
     prompt.use.block_tokens = static_cast<uint32_t>(std::lround(ns.tokens));
@@ -77,7 +77,7 @@ void PromptObserver::step() {
   } while (!queue_.empty() && paused_ - begin < kStepLongest);
   cpu_then_ = thread_cpu_time();
   metrics_.worked_ns.add(static_cast<uint64_t>((cpu_then_ - cpu).count()));
-  if (!queue_.empty()) arm(background_pause(paused_ - begin, busy));
+  if (!queue_.empty()) arm(background_pause(paused_ - begin, rate_.high(begin) ? 1 : busy));
 }
 
 void PromptObserver::learn(AskedPrompt prompt) {

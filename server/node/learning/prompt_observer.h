@@ -10,6 +10,7 @@
 #include "base/loop/loop.h"
 #include "base/retention.h"
 #include "server/node/accounting/client_account.h"
+#include "server/node/learning/background_pace.h"
 #include "server/node/learning/hit_history.h"
 #include "server/node/learning/new_block_counter.h"
 #include "server/node/learning/prompt_queue.h"
@@ -54,6 +55,7 @@ class PromptObserver {
 
   Loop* const loop_;
   ChunkStore* const store_;
+  LookupRate rate_;
   PromptQueue queue_;
   TagTable tags_;
   NewBlockCounter new_blocks_;

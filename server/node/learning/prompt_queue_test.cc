@@ -68,5 +68,22 @@ TEST(BackgroundPace, leaves_a_busy_loop_to_requests_and_uses_an_idle_one) {
     EXPECT_LE(background_share(busy), std::max(0.005, 1 - busy)) << busy;
   }
 }
+
+TEST(LookupRate, is_high_while_half_a_million_keys_arrive_each_second) {
+  LookupRate rate;
+  Nanos now = seconds(5);
+  const auto high_milliseconds = [&](size_t keys_per_ms) {
+    int high = 0;
+    for (int ms = 0; ms < 1000; ++ms, now += milliseconds(1)) {
+      rate.add(keys_per_ms, now);
+      high += rate.high(now) ? 1 : 0;
+    }
+    return high;
+  };
+  EXPECT_EQ(high_milliseconds(499), 0);
+  EXPECT_EQ(high_milliseconds(2000), 976);
+  EXPECT_EQ(high_milliseconds(500), 1000);
+  EXPECT_EQ(high_milliseconds(1), 100);
+}
 }  // namespace
 }  // namespace terrace

@@ -28,7 +28,7 @@ constexpr uint64_t kSpread = 10'007;  // keys from batch to batch, so that CPU c
 constexpr Nanos kLookupPatience = seconds(10);
 constexpr double kLearningShareMax = 0.01;
 constexpr double kLearningUsPerKeyMax = 1;
-constexpr uint32_t kLearningSlices = 10;  // per round, with learning and as many without
+constexpr uint32_t kCountingSlices = 20;  // per round, of counted lookups and as many of others
 
 class LookupBench {
  public:
@@ -42,7 +42,7 @@ class LookupBench {
   StatusOr<OpId> look_up(Client* client, NamespaceId ns, uint64_t n, bool counted = true);
   Status check_found(const Completion& completion);
   Status closed_loop(Json* json);
-  StatusOr<double> lookups_per_s(bool counted);
+  StatusOr<double> lookups_per_s(bool counted, Nanos duration);
   Status learning(Json* json);
   Status paced_beside_fetch(Json* json);
   Status take(uint64_t* paced, uint64_t* fetching, uint64_t* bytes);
@@ -60,7 +60,7 @@ class LookupBench {
   std::vector<Nanos> lateness_;            // per paced lookup: from its due time to its submission
   Latencies latencies_, paced_, raw_latencies_;
   std::vector<double> keys_per_s_, ceiling_keys_per_s_, fetch_gb_per_s_;
-  std::vector<double> learning_shares_, learning_us_per_key_;
+  std::vector<double> counted_ratios_, learning_shares_, learning_us_per_key_;
   std::vector<Figure> ours_, ceiling_;
   uint64_t fetched_bytes_ = 0;
   BenchReport report_;
@@ -147,10 +147,10 @@ Status LookupBench::closed_loop(Json* json) {
   return ok_status();
 }
 
-StatusOr<double> LookupBench::lookups_per_s(bool counted) {
+StatusOr<double> LookupBench::lookups_per_s(bool counted, Nanos duration) {
   LoopOptions loop;
   loop.depth = options_.depth;
-  loop.duration = rig_.duration / (2 * kLearningSlices);
+  loop.duration = duration;
   BenchSession& session = objects_->session();
   TERRACE_ASSIGN_OR_RETURN(const LoopResult result, session.run(loop, [&](uint64_t n) {
     return look_up(&session.client(), session.ns(), n, counted);
@@ -158,27 +158,28 @@ StatusOr<double> LookupBench::lookups_per_s(bool counted) {
   return ratio_of(static_cast<double>(result.operations), result.seconds);
 }
 
-/// The node learns from a lookup after its answer, also while it answers lookups that do not count.
-/// So the share of its time that this takes comes on top of the difference between both.
+/// The share of its time that the node's loop spends on learning while it answers as many lookups
+/// as it can. Also compares with lookups that do not count, which skip the metrics by client, too.
 Status LookupBench::learning(Json* json) {
   const SystemClock clock;
-  const Nanos begin = clock.now();
   TERRACE_ASSIGN_OR_RETURN(const auto before, node_status(rig_.node->globals()));
-  std::vector<double> ratios;
-  for (uint32_t i = 0; i < kLearningSlices; ++i) {
-    const bool first = i % 2 == 0;
-    TERRACE_ASSIGN_OR_RETURN(const double one, lookups_per_s(first));
-    TERRACE_ASSIGN_OR_RETURN(const double other, lookups_per_s(!first));
-    ratios.push_back(first ? ratio_of(one, other) : ratio_of(other, one));
-  }
+  const Nanos begin = clock.now();
+  TERRACE_RETURN_IF_ERROR(lookups_per_s(true, rig_.duration).status());
+  const double passed_us = microseconds_of(clock.now() - begin);
   TERRACE_ASSIGN_OR_RETURN(const auto after, node_status(rig_.node->globals()));
   const auto more = [&](const char* counter) {
     return static_cast<double>(counter_of(after, counter) - counter_of(before, counter));
   };
-  const double later = more("learning_us") * 1e-6 / seconds_of(clock.now() - begin);
-  learning_shares_.push_back(later + (1 - later) * (1 - median(ratios)));
+  learning_shares_.push_back(more("learning_us") / passed_us);
   learning_us_per_key_.push_back(ratio_of(more("learning_us"), more("learned_blocks")));
   (*json)["learning_share"] = learning_shares_.back();
+  const Nanos slice = rig_.duration / (2 * kCountingSlices);
+  for (uint32_t i = 0; i < kCountingSlices; ++i) {
+    const bool first = i % 2 == 0;
+    TERRACE_ASSIGN_OR_RETURN(const double one, lookups_per_s(first, slice));
+    TERRACE_ASSIGN_OR_RETURN(const double other, lookups_per_s(!first, slice));
+    counted_ratios_.push_back(first ? ratio_of(one, other) : ratio_of(other, one));
+  }
   return ok_status();
 }
 
@@ -276,6 +277,7 @@ void LookupBench::finish() {
   report_.extra["keys_per_s"] = median(keys_per_s_);
   report_.extra["ceiling_keys_per_s"] = median(ceiling_keys_per_s_);
   report_.extra["ceiling_p99_us"] = microseconds_of(raw_latencies_.percentile(990));
+  report_.extra["counted_over_uncounted"] = median(counted_ratios_);
   report_.extra["paced_per_s"] = options_.paced_per_second;
   report_.extra["paced_p50_us"] = microseconds_of(paced_.percentile(500));
   report_.extra["paced_p99_us"] = p99;
@@ -285,7 +287,7 @@ void LookupBench::finish() {
       {"keys/s of a loop thread", median(keys_per_s_), Bar::Sense::at_least, kKeysPerSecondMin});
   report_.bars.push_back(
       {"p99 us beside a saturating fetch", p99, Bar::Sense::at_most, kPacedP99UsMax});
-  report_.bars.push_back({"share of the throughput that learning takes", median(learning_shares_),
+  report_.bars.push_back({"share of the loop's time that learning takes", median(learning_shares_),
                           Bar::Sense::at_most, kLearningShareMax});
   report_.bars.push_back({"us to learn from a key", median(learning_us_per_key_),
                           Bar::Sense::at_most, kLearningUsPerKeyMax});
