@@ -219,6 +219,10 @@ void ChunkStore::use_io_threads(IoThreads* io_threads) {
   store_.io_threads = io_threads;
 }
 
+void ChunkStore::on_removal(std::function<void(const Removal&)> listener) {
+  store_.removals.listener = std::move(listener);
+}
+
 void ChunkStore::on_quarantine(std::function<void(const ChunkKey& key)> listener) {
   store_.on_quarantine = std::move(listener);
 }

@@ -32,6 +32,7 @@
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_names.h"
 #include "storage/types/object_info.h"
+#include "storage/types/removal_log.h"
 #include "storage/types/shadow_gains.h"
 #include "storage/types/store_config.h"
 #include "storage/types/store_metrics.h"
@@ -213,6 +214,9 @@ class ChunkStore {
   /// or HBM. Bytes that were shown without verification must not be used any more. There is one
   /// listener; nullptr removes it.
   void on_quarantine(std::function<void(const ChunkKey& key)> listener);
+  /// Calls `listener` whenever a copy leaves a tier. It must not call the store. There is one
+  /// listener; nullptr removes it.
+  void on_removal(std::function<void(const Removal&)> listener);
   /// These threads compute the checksums of large reads from NVMe and HBM. They must exist until
   /// the store has closed. Null: the loop does.
   void use_io_threads(IoThreads* io_threads);

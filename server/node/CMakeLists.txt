@@ -8,7 +8,7 @@ terrace_library(node
           learning/controller_link.cc learning/hit_history.cc learning/local_controller.cc
           learning/new_block_counter.cc learning/open_controller_link.cc learning/prompt_observer.cc
           learning/prompt_queue.cc learning/remote_controller.cc learning/request_log.cc
-          learning/tag_table.cc
+          learning/access_log.cc learning/tag_table.cc
           metrics/accounting_metrics.cc metrics/learning_metrics.cc metrics/metrics.cc
           metrics/nvme_metrics.cc
           metrics/removal_metrics.cc metrics/storage_metrics.cc
@@ -32,6 +32,7 @@ terrace_binary(terraced SOURCES main.cc DEPS terrace::node)
 terrace_test(accounting/accounting_test DEPS terrace::node)
 terrace_test(warm_restart/keeper_test DEPS terrace::node)
 terrace_test(requests/namespace_table_test DEPS terrace::node)
+terrace_test(learning/access_log_test DEPS terrace::node)
 terrace_test(learning/hit_history_test OPTIMIZED DEPS terrace::node)
 terrace_test(learning/controller_link_test DEPS terrace::node LABELS uninstrumented)
 terrace_test(learning/prompt_queue_test DEPS terrace::node)

@@ -47,6 +47,7 @@ const RemovalLog::Slot* RemovalLog::slot(uint64_t number) const {
 }
 
 void RemovalLog::add(const Removal& departure) {
+  if (listener) listener(departure);
   if (capacity_ == 0) return;
   uint64_t* const head = &heads_[head_of(departure.ns, departure.key)];
   const size_t at = count_ % capacity_;

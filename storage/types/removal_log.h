@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <vector>
 
+#include <functional>
 #include "base/chunk_key.h"
 #include "base/clock.h"
 
@@ -49,6 +50,8 @@ class RemovalLog {
   Removal* newest(NamespaceId ns, const ChunkKey& key);
   size_t size() const { return ring_.size(); }
   size_t capacity() const { return capacity_; }
+  /// add() calls it, also if the log remembers nothing. May be empty.
+  std::function<void(const Removal&)> listener;
 
  private:
   struct Slot {

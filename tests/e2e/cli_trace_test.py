@@ -50,6 +50,27 @@ class TraceTest(CliCase):
         self.assertGreater(sim["policies"][0]["prefix_hit"], 0)
         self.assertEqual([path.name for path in self.root.glob("*.part")], [])
 
+    def test_recording_what_happens_to_each_object(self):
+        stored = self.write_file("followed", 5000)
+        trace, accesses = self.root / "beside.kvt", self.root / "accesses.jsonl.gz"
+        refused = self.run_terrace("trace", "record", trace, "--accesses", trace, code=2)
+        self.assertIn("a file of its own", refused.stderr.decode())
+        recording = self.record(trace, "--accesses", accesses)
+        self.run_terrace("put", stored, "--durability", "memory")
+        self.run_terrace("get", stored, "--output", self.root / "back")
+        self.run_terrace("rm", stored)
+        time.sleep(1)
+        recording.send_signal(signal.SIGINT)
+        out, errors = recording.communicate(timeout=30)
+        self.assertEqual(recording.returncode, 0, errors)
+        lines = [json.loads(line) for line in gzip.open(accesses, "rt")]
+        self.assertEqual(json.loads(out)["accesses"], len(lines))
+        self.assertEqual(len({line["block"] for line in lines}), 1)
+        history = iter((line["kind"], line["outcome"], line.get("tier")) for line in lines)
+        for step in (("lookup", "NOT_FOUND", None), ("put", "OK", "dram"), ("lookup", "OK", "dram"),
+                     ("fetch", "OK", "dram"), ("removal", "erased", "dram")):
+            self.assertIn(step, history, lines)  # consumes the iterator, so the order counts
+
     def test_a_recording_without_requests_leaves_no_file(self):
         recording = self.record(self.root / "nothing.kvt", "--seconds", "1")
         out, _ = recording.communicate(timeout=30)

@@ -169,9 +169,10 @@ class AdminService final : public proto::Admin::Service {
     *reply = *std::move(answer);
     return grpc::Status::OK;
   }
-  grpc::Status RecordRequests(grpc::ServerContext* call, const proto::RecordRequestsRequest*,
+  grpc::Status RecordRequests(grpc::ServerContext* call,
+                              const proto::RecordRequestsRequest* request,
                               grpc::ServerWriter<proto::RecordedRequests>* writer) override {
-    return to_grpc(record_requests(*context_, *call, writer));
+    return to_grpc(record_requests(*context_, *call, *request, writer));
   }
 
  private:

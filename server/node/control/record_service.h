@@ -11,5 +11,6 @@ namespace terrace {
 /// Sends what clients ask for until the caller cancels the call or the node shuts down.
 /// kResourceExhausted: too many callers record.
 Status record_requests(const NodeContext& context, const grpc::ServerContext& call,
+                       const proto::RecordRequestsRequest& request,
                        grpc::ServerWriter<proto::RecordedRequests>* writer);
 }  // namespace terrace

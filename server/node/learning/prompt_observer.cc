@@ -30,9 +30,13 @@ PromptObserver::PromptObserver(Loop* loop, ChunkStore* store)
   }
   loop_->arm(&next_update_, loop_->now() + kUpdatePeriod);
   loop_->arm(&next_period_, loop_->now() + kNewBlocksPeriod);
+  store_->on_removal([this](const Removal& removal) {
+    accesses_.add({removal.ns}, removal.key, {"removal", name_of(removal.reason), removal.tier});
+  });
 }
 
 PromptObserver::~PromptObserver() {
+  store_->on_removal(nullptr);
   for (Timer* timer : {&next_step_, &next_update_, &next_period_}) loop_->disarm(timer);
 }
 

@@ -10,6 +10,7 @@
 #include "base/loop/loop.h"
 #include "base/retention.h"
 #include "server/node/accounting/client_account.h"
+#include "server/node/learning/access_log.h"
 #include "server/node/learning/background_pace.h"
 #include "server/node/learning/hit_history.h"
 #include "server/node/learning/new_block_counter.h"
@@ -46,6 +47,7 @@ class PromptObserver {
   void stored(NamespaceId ns, const ChunkKey& key, const Retention& retention);
   const Metrics& metrics() const { return metrics_; }
   RequestLog& log() { return log_; }
+  AccessLog& accesses() { return accesses_; }
 
  private:
   void step();
@@ -61,6 +63,7 @@ class PromptObserver {
   NewBlockCounter new_blocks_;
   HitHistory history_;
   RequestLog log_;
+  AccessLog accesses_{&loop_->clock(), &tags_};
   Metrics metrics_;
   Timer next_step_;
   Timer next_update_;

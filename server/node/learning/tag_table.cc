@@ -28,20 +28,24 @@ int64_t session_of(const std::string& session) {
 void TagTable::add(uint64_t name, const Retention& retention) {
   if (retention.type.empty() && retention.session.empty()) return;
   if (tags_.empty()) tags_.resize(kTags);
-  tags_[name % kTags] = {name, session_of(retention.session), retention.turn,
-                         category_of(retention.type)};
+  tags_[name % kTags] = {
+      name, {session_of(retention.session), retention.turn, category_of(retention.type)}};
+}
+
+std::optional<ObjectTags> TagTable::of(uint64_t name) const {
+  if (tags_.empty() || tags_[name % kTags].name != name) return std::nullopt;
+  return tags_[name % kTags].tags;
 }
 
 void TagTable::describe(size_t found, PromptUse* prompt) const {
   if (tags_.empty()) return;
   const size_t first = found > kTries ? found - kTries : 0;
   for (size_t i = found; i-- > first;) {
-    const uint64_t name = prompt->names[i];
-    const Tags& its = tags_[name % kTags];
-    if (its.name != name) continue;
-    prompt->category = its.category;
-    prompt->session = its.session;
-    if (its.session >= 0) prompt->turn = int64_t{its.turn} + 1;  // it follows what was stored
+    const std::optional<ObjectTags> its = of(prompt->names[i]);
+    if (!its) continue;
+    prompt->category = its->category;
+    prompt->session = its->session;
+    if (its->session >= 0) prompt->turn = int64_t{its->turn} + 1;  // it follows what was stored
     return;
   }
 }

@@ -5,14 +5,22 @@
 #include <cstdint>
 #include <vector>
 
+#include <optional>
 #include "base/retention.h"
 #include "storage/policy/learned/prompt_use.h"
 
 namespace terrace {
 
+struct ObjectTags {
+  int64_t session = -1;  // a hash; -1: none
+  uint32_t turn = 0;
+  uint32_t category = 0;  // of the type; 0: none
+};
+
 class TagTable {
  public:
   void add(uint64_t name, const Retention& retention);
+  std::optional<ObjectTags> of(uint64_t name) const;
   /// Sets type, turn and session of a request whose first `found` blocks are not new. Leaves them
   /// unknown if no tags are known.
   void describe(size_t found, PromptUse* prompt) const;
@@ -20,12 +28,10 @@ class TagTable {
  private:
   static constexpr size_t kTags = 1 << 14;
   static constexpr size_t kTries = 8;  // blocks before the last one that may have the tags
-  struct Tags {
+  struct Entry {
     uint64_t name = 0;
-    int64_t session = -1;
-    uint32_t turn = 0;
-    uint32_t category = 0;
+    ObjectTags tags;
   };
-  std::vector<Tags> tags_;  // by name % kTags; a later object replaces an earlier one
+  std::vector<Entry> tags_;  // by name % kTags; a later object replaces an earlier one
 };
 }  // namespace terrace

@@ -3,6 +3,7 @@
 #include "base/bytes.h"
 #include "base/limits.h"
 #include "proto/request_fragments.h"
+#include "server/node/learning/prompt_observer.h"
 
 namespace terrace {
 namespace {
@@ -162,8 +163,12 @@ void FetchOp::account() {
     account.sent(static_cast<Tier>(t), send_->tier_bytes()[t]);
     context_->counters->fetch_bytes_by_tier[t].add(send_->tier_bytes()[t]);
   }
-  if (uncounted_) return;
   const AskedNamespace& ns = session_->find_namespace(static_cast<uint32_t>(ns_))->asked;
+  AccessLog& accesses = context_->prompts->accesses();
+  for (uint32_t i = 0; accesses.recording() && i < items_.size(); ++i) {
+    accesses.add(ns, items_[i].key, {"fetch", name_of(items_[i].code), items_[i].tier, i});
+  }
+  if (uncounted_) return;
   for (const LayerSender::Item& item : items_) {
     const bool refused =
         item.code == StatusCode::kCancelled || item.code == StatusCode::kOutOfRange;

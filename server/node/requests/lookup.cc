@@ -36,16 +36,25 @@ size_t fastest(TierMask tiers) {
   return static_cast<size_t>(std::countr_zero(tiers));
 }
 
+ObjectAccess lookup_access(const std::optional<ObjectInfo>& found, size_t position) {
+  ObjectAccess access{"lookup", name_of(found ? StatusCode::kOk : StatusCode::kNotFound)};
+  if (found && found->tiers != 0) access.tier = static_cast<Tier>(fastest(found->tiers));
+  access.position = static_cast<uint32_t>(position);
+  return access;
+}
+
 /// Looks up every key, packs the results into `infos` (may be null), and returns which keys are
 /// present. Sets `there` except for `usable`.
-std::vector<bool> probe(NodeContext* context, NamespaceId ns, std::span<const ChunkKey> keys,
-                        std::string* infos, FoundBlocks* there) {
+std::vector<bool> probe(NodeContext* context, const AskedNamespace& ns,
+                        std::span<const ChunkKey> keys, std::string* infos, FoundBlocks* there) {
   std::vector<bool> present(keys.size());
   uint64_t found_count = 0;
   if (infos != nullptr) infos->reserve(keys.size() * kWireInfoBytes);
-  context->store->will_find(ns, keys);
+  context->store->will_find(ns.id, keys);
+  AccessLog& accesses = context->prompts->accesses();
   for (size_t i = 0; i < keys.size(); ++i) {
-    const std::optional<ObjectInfo> found = context->store->find(ns, keys[i]);
+    const std::optional<ObjectInfo> found = context->store->find(ns.id, keys[i]);
+    if (accesses.recording()) accesses.add(ns, keys[i], lookup_access(found, i));
     present[i] = found.has_value();
     found_count += present[i] ? 1 : 0;
     if (found && found->tiers != 0) ++there->by_tier[fastest(found->tiers)];
@@ -84,7 +93,7 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
   TERRACE_ASSIGN_OR_RETURN(const Namespace* ns, namespace_of(session, request.namespace_id()));
   TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(request.keys(), kKeysPerRequestMax));
   FoundBlocks found;
-  const std::vector<bool> present = probe(context, ns->id, keys, reply->mutable_infos(), &found);
+  const std::vector<bool> present = probe(context, ns->asked, keys, reply->mutable_infos(), &found);
   if (!request.uncounted()) {
     found.usable = static_cast<uint32_t>(leading(present));
     context->prompts->asked(ns->asked, keys, found);
@@ -119,7 +128,8 @@ Status fill(NodeContext* context, Session* session, const proto::MatchRequest& r
     }
     std::string* infos = keys.empty() ? reply->mutable_infos() : nullptr;
     found.emplace_back();
-    groups.push_back({probe(context, ns->id, group_keys, infos, &found.back()), group.trailing()});
+    groups.push_back(
+        {probe(context, ns->asked, group_keys, infos, &found.back()), group.trailing()});
     // Only the first missing key counts as a miss, because later keys are useless without it.
     const size_t end = leading(groups.back().present);
     if (end != group_keys.size() && !request.uncounted()) {

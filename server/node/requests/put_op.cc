@@ -329,6 +329,12 @@ void PutOp::committed(Status result) {
 
 void PutOp::end(const Status& result) {
   context_->loop->disarm(&retry_);
+  if (AccessLog& accesses = context_->prompts->accesses(); accesses.recording()) {
+    ObjectAccess access{"put", name_of(result.code())};
+    if (result.ok()) access.tier = Tier::dram;  // every put lands there first
+    accesses.add(session_->find_namespace(static_cast<uint32_t>(spec_.ns))->asked, spec_.key,
+                 access);
+  }
   proto::Outcome outcome;
   outcome.set_code(static_cast<int32_t>(result.code()));
   outcome.set_message(result.message());

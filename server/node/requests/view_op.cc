@@ -1,6 +1,7 @@
 #include "server/node/requests/view_op.h"
 
 #include "base/limits.h"
+#include "server/node/learning/prompt_observer.h"
 #include "server/node/views/device_loan_table.h"
 #include "server/node/views/view_table.h"
 #include "transport/shm/shm_transport.h"
@@ -142,6 +143,17 @@ void ViewOp::account(const Item& item, const ChunkReader& reader) {
   }
 }
 
+void ViewOp::record_accesses() const {
+  AccessLog& accesses = context_->prompts->accesses();
+  if (!accesses.recording()) return;
+  const AskedNamespace& ns = session_->find_namespace(static_cast<uint32_t>(ns_))->asked;
+  for (uint32_t i = 0; i < items_.size(); ++i) {
+    ObjectAccess access{"view", name_of(items_[i].code), std::nullopt, i};
+    if (items_[i].code == StatusCode::kOk) access.tier = device_ ? Tier::hbm : Tier::dram;
+    accesses.add(ns, items_[i].key, access);
+  }
+}
+
 void ViewOp::answer() {
   answered_ = true;
   proto::ViewReply body;
@@ -157,6 +169,7 @@ void ViewOp::answer() {
     account(item, *reader);
     codes += static_cast<char>(item.code);
   }
+  record_accesses();
   session_->account().load_ended(served_, waited());
   body.set_codes(codes);
   body.mutable_outcome()->set_code(static_cast<int32_t>(cancelled_));

@@ -27,6 +27,7 @@ class ViewOp final : public Operation {
   };
   using Hold = std::shared_ptr<const void>;  // keeps the object's bytes in memory
   ViewOp(NodeContext* context, Session* session, uint64_t tag);
+  void record_accesses() const;
   void answer();
   /// Counts what the client asked for and got. `reader` is that of the item.
   void account(const Item& item, const ChunkReader& reader);

@@ -4,11 +4,13 @@
 #include <memory>
 #include <unordered_map>
 
+#include <filesystem>
 #include "base/text/printable.h"
 #include "proto/control.grpc.pb.h"
 #include "tools/cli/admin_call.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/output.h"
+#include "tools/cli/trace/access_lines.h"
 #include "tools/cli/trace/trace_files.h"
 
 namespace terrace {
@@ -17,6 +19,7 @@ constexpr uint64_t kIdsMax = uint64_t{1} << 25;  // 1.5 GB of memory
 
 struct RecordArguments {
   std::string output;
+  std::string accesses;  // empty: they are not recorded
   double seconds = 0;
   OutputFormat format;
 };
@@ -36,8 +39,27 @@ class Recorder {
  public:
   explicit Recorder(const RecordArguments* arguments) : arguments_(*arguments) {}
 
+  Status open_accesses() {
+    const std::string& path = arguments_.accesses;
+    if (path.empty()) return ok_status();
+    std::error_code ignored;  // create_file_sink() names what is wrong with a path
+    const auto whole = [&ignored](const std::string& name) {
+      return std::filesystem::absolute(name, ignored).lexically_normal();
+    };
+    if (path == "-" || whole(path) == whole(arguments_.output)) {
+      return error(StatusCode::kInvalidArgument,
+                   "--accesses " + shown_name(path) + ": name a file of its own");
+    }
+    TERRACE_ASSIGN_OR_RETURN(access_file_, create_file_sink(path));
+    return ok_status();
+  }
   Status write(const proto::RecordedRequests& step) {
     lost_ = step.lost();
+    lost_accesses_ = step.lost_accesses();
+    if (access_file_ && step.accesses_size() > 0) {
+      TERRACE_RETURN_IF_ERROR(access_file_->write(access_lines(step)));
+      accesses_ += static_cast<uint64_t>(step.accesses_size());
+    }
     for (const auto& request : step.requests()) {
       if (!writer_) TERRACE_RETURN_IF_ERROR(begin(request.block_tokens()));
       if (request.block_tokens() != block_tokens_) {
@@ -48,8 +70,9 @@ class Recorder {
     }
     return ok_status();
   }
-  /// kNotFound: there was no request, and there is no file.
+  /// kNotFound: there was no request, and there is no trace.
   Status finish() {
+    if (accesses_ > 0) TERRACE_RETURN_IF_ERROR(access_file_->finish());
     if (!writer_) return error(StatusCode::kNotFound, "no client has asked this node for anything");
     return writer_->finish();
   }
@@ -65,6 +88,8 @@ class Recorder {
             {"found_by_tier", tiers()},
             {"block_tokens", block_tokens_},
             {"lost_requests", lost_},
+            {"accesses", accesses_},
+            {"lost_accesses", lost_accesses_},
             {"other_block_size", other_size_}};
   }
   void print_text() const {
@@ -76,6 +101,10 @@ class Recorder {
     if (lost_ > 0) {
       std::printf("%s requests are missing, because the node was busy\n",
                   human_count(lost_).c_str());
+    }
+    if (access_file_) {
+      std::printf("%s: %s accesses, %s missing\n", shown_name(arguments_.accesses).c_str(),
+                  human_count(accesses_).c_str(), human_count(lost_accesses_).c_str());
     }
     if (other_size_ > 0) {
       std::printf("%s requests for blocks of another size than %s tokens were left out\n",
@@ -135,14 +164,20 @@ class Recorder {
   std::array<uint64_t, kTierCount> by_tier_{};
   uint64_t lost_ = 0;
   uint64_t other_size_ = 0;
+  std::unique_ptr<ByteSink> access_file_;
+  uint64_t accesses_ = 0;
+  uint64_t lost_accesses_ = 0;
 };
 
 /// Returns why the recording ended before it should.
 Status record_from(const Globals& globals, const RecordArguments& arguments, Recorder* recorder) {
+  TERRACE_RETURN_IF_ERROR(recorder->open_accesses());
   TERRACE_ASSIGN_OR_RETURN(const std::string node, node_of_device(globals));
   TERRACE_ASSIGN_OR_RETURN(const AdminCall call, begin_admin_call(globals, node, true));
   const auto stub = proto::Admin::NewStub(call.channel);
-  const auto stream = stub->RecordRequests(call.context.get(), {});
+  proto::RecordRequestsRequest request;
+  request.set_accesses(!arguments.accesses.empty());
+  const auto stream = stub->RecordRequests(call.context.get(), request);
   const SystemClock clock;
   const Nanos begun = clock.now();
   Progress bar("record", static_cast<uint64_t>(arguments.seconds), !globals.json);
@@ -186,9 +221,13 @@ void add_trace_record(Command trace, Invocation* invocation) {
                   "New file, packed if it ends in .gz or .zst; -: standard output")
       .required();
   command.add_duration("--seconds", &arguments->seconds, "Stop after this time");
+  command.add_option(
+      "--accesses", &arguments->accesses,
+      "Second file: a line of JSON for each lookup, fetch, put and removal of an object");
   arguments->format.add_to(command);
   command.footer(examples(
       "  terrace trace record --seconds 3600 monday.kvt.zst\n"
+      "  terrace trace record --accesses objects.jsonl.zst prompts.kvt\n"
       "  terrace --node cache-1:7410 --token-file admin.token trace record busy.kvt.zst\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {
