@@ -85,7 +85,8 @@ def functions(lines):
         indent = len(text) - len(text.lstrip())
         if opened is None and indent <= 4 and re.search(r"\)[^;=]*\{$", text):
             if not re.match(r"\s*(namespace|struct|class|enum|if|for|while|switch)\b", text):
-                opened = (number, indent)
+                # The initializer list of a constructor is indented by 4 more than its end.
+                opened = (number, indent - 4 if text.lstrip().startswith(": ") else indent)
         elif opened and indent == opened[1] and text.lstrip().startswith("}"):
             yield opened[0], number - opened[0] + 1
             opened = None

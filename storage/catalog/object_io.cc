@@ -134,9 +134,9 @@ Status ArenaCheck::step(uint64_t bytes, StoreMetrics* metrics) {
     computed_.section = section_;
     computed_.first_unit = unit_;
     computed_.compute();
-    const uint32_t crc = computed_.crcs.front();
     metrics->bytes_verified.add(length);
-    if (crc != header_.unit_crcs[layout_.first_unit(section_) + unit_]) {
+    if (length > 0 &&
+        computed_.crcs.front() != header_.unit_crcs[layout_.first_unit(section_) + unit_]) {
       return error(StatusCode::kDataLoss, "object " + header_.key.hex() + " section " +
                                               std::to_string(section_) + " unit " +
                                               std::to_string(unit_) + ": checksum differs");
