@@ -52,7 +52,8 @@ struct PlannedLoadRequest {
   /// How many chunks the engine computes in one step. next() returns at most so many.
   uint32_t step_chunks = 1;
   /// The engine can compute the first chunks while the following ones are loaded. Otherwise it
-  /// waits for them, and the load may be cut short.
+  /// waits for them, and the load may be cut short. With it, only short loads use `inputs`, because
+  /// a node that fails wastes the whole of such a load.
   bool token_split = true;
   /// The engine calls wait_layer(). Otherwise next() waits until everything is loaded.
   bool by_layer = true;

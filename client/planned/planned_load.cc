@@ -345,7 +345,16 @@ LoadScheduleOptions schedule_options(const PlannedLoadRequest& request, const Es
     chunks += range.count;
   }
   options.chunk_seconds = chunks == 0 ? 0 : load / chunks;
+  options.prefill = prefill_time(estimate);
   return options;
+}
+
+/// An input split completes no chunk before its last layer, so a node that fails wastes all the
+/// time until then. A token split wastes none.
+bool risks_too_much(const LoadScheduleOptions& options) {
+  if (options.from_inputs == 0 || !options.token_split || !options.prefill.known()) return false;
+  const double compute_all = options.prefill.of_first(static_cast<double>(options.prompt_tokens));
+  return options.chunk_seconds * options.end > LoadSchedule::kWaitShare * compute_all;
 }
 }  // namespace
 
@@ -363,7 +372,13 @@ StatusOr<std::unique_ptr<PlannedLoad>> PlannedLoad::start(Client* client,
   TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
                            client->estimate(request.ns, request.keys, request.found, wanted));
   LoadScheduleOptions options = schedule_options(whole, estimate);
-  options.prefill = prefill_time(estimate);
+  if (risks_too_much(options)) {
+    wanted.inputs = {};
+    TERRACE_ASSIGN_OR_RETURN(estimate,
+                             client->estimate(request.ns, request.keys, request.found, wanted));
+    estimate.plan.reason += "; layer inputs would be faster, but too late if a node failed";
+    options = schedule_options(whole, estimate);
+  }
   const auto stored = std::find_if(request.found.begin(), request.found.end(),
                                    [](const KeyInfo& info) { return info.bytes > 0; });
   const uint64_t chunk_bytes = stored == request.found.end() ? 0 : stored->bytes;

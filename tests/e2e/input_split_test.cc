@@ -91,6 +91,9 @@ class InputSplitTest : public ::testing::Test {
 TEST_F(InputSplitTest, is_faster_than_loading_all_kv_and_can_do_without_inputs) {
   std::vector<double> faster;
   for (int i = 0; i < 3; ++i) by_loading();  // the client measures the node
+  EXPECT_EQ(by_plan().load.plan->from_inputs, 0u)
+      << "a token split loses nothing if the node fails";
+  store_->allow(false, true);
   for (int i = 0; i < kSplitRounds; ++i) {
     const Answer loaded = by_loading();
     const Answer split = by_plan();

@@ -81,6 +81,9 @@ Status PlanBench::run() {
   PlanSweep measured(rig_.get(), sweep, &progress);
   TERRACE_ASSIGN_OR_RETURN(cases_, measured.run());
   bars_ = plan_bars(cases_, {rig_->token_bytes(), rig_->engine().config().layers});
+  const auto differ = std::ranges::count(cases_, false, &PlanCase::same_logits);
+  bars_.push_back({"cases in which a way gave other logits", static_cast<double>(differ),
+                   Bar::Sense::at_most, 0});
   return disturb(&measured);
 }
 

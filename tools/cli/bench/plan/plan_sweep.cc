@@ -80,19 +80,17 @@ StatusOr<std::vector<PlanCase>> PlanSweep::run() {
   return cases;
 }
 
-/// Returns the time to the first token in seconds.
-StatusOr<double> PlanSweep::answer_disturbed(std::span<const uint32_t> prompt, size_t link,
+StatusOr<Answer> PlanSweep::answer_disturbed(std::span<const uint32_t> prompt, size_t link,
                                              Disturbance what, Nanos after) {
   std::thread disturbs([&] {
     pause_for(std::chrono::duration_cast<milliseconds>(after));
     if (what == Disturbance::hangs) rig_->node().freeze();
     if (what == Disturbance::dies) rig_->node().kill();
   });
-  const StatusOr<Answer> answer = rig_->answer(prompt, link, PrefillWay::planned);
+  StatusOr<Answer> answer = rig_->answer(prompt, link, PrefillWay::planned);
   disturbs.join();
   if (what == Disturbance::hangs) rig_->node().thaw();
-  if (!answer.ok()) return answer.status();
-  return seconds_of(answer->time_to_first_token);
+  return answer;
 }
 
 StatusOr<double> PlanSweep::disturbed(size_t link, Disturbance what, size_t before) {
@@ -100,23 +98,27 @@ StatusOr<double> PlanSweep::disturbed(size_t link, Disturbance what, size_t befo
   const std::array<size_t, 2> links{link, before};
   TERRACE_RETURN_IF_ERROR(rig_->store(prompt, static_cast<uint32_t>(prompt.size()),
                                       std::span(links).first(link == before ? 1 : 2)));
-  std::vector<double> computed, disturbed;
-  for (uint32_t round = 0; round < options_.rounds; ++round) {
-    TERRACE_ASSIGN_OR_RETURN(const Answer answer,
-                             rig_->answer(prompt, link, PrefillWay::compute_all));
-    computed.push_back(seconds_of(answer.time_to_first_token));
-    if (what == Disturbance::dies && round + 1 < options_.rounds) continue;
+  std::vector<double> ratios;
+  for (uint32_t round = 0; round < (what == Disturbance::dies ? 1 : options_.rounds); ++round) {
     // The client has to find the node again after it hung, and to know how fast the link was.
     Answer loaded;
     for (int attempt = 0; attempt < kReturnsMax && loaded.hit_tokens == 0; ++attempt) {
       TERRACE_ASSIGN_OR_RETURN(loaded, rig_->answer(prompt, before, PrefillWay::load_all));
     }
+    // The speed of a shared machine changes, so the engine computes just before and just after.
+    TERRACE_ASSIGN_OR_RETURN(const Answer first,
+                             rig_->answer(prompt, link, PrefillWay::compute_all));
     if (what == Disturbance::slows_down) rig_->mistake(link, before);
-    const auto quarter =
-        std::chrono::duration_cast<Nanos>(std::chrono::duration<double>(median(computed) / 4));
-    TERRACE_ASSIGN_OR_RETURN(const double took, answer_disturbed(prompt, link, what, quarter));
-    disturbed.push_back(took);
+    TERRACE_ASSIGN_OR_RETURN(const Answer planned,
+                             answer_disturbed(prompt, link, what, first.time_to_first_token / 4));
+    TERRACE_ASSIGN_OR_RETURN(const Answer last,
+                             rig_->answer(prompt, link, PrefillWay::compute_all));
+    if (!equal_bits(planned.logits, first.logits)) {
+      return error(StatusCode::kDataLoss, "a disturbed load gave other logits than computing");
+    }
+    ratios.push_back(2 * seconds_of(planned.time_to_first_token) /
+                     seconds_of(first.time_to_first_token + last.time_to_first_token));
   }
-  return median(std::move(disturbed)) / median(std::move(computed));
+  return median(std::move(ratios));
 }
 }  // namespace terrace

@@ -29,11 +29,11 @@ class PlanSweep {
   StatusOr<std::vector<PlanCase>> run();
   /// The time to the first token after a disturbance in the middle of the load over `link`,
   /// relative to computing all: the median of some answers. `slows_down`: until now the link was as
-  /// fast as `before`. `dies`: one answer, and the node is gone.
+  /// fast as `before`. `dies`: one answer, and the node is gone. kDataLoss: other logits.
   StatusOr<double> disturbed(size_t link, Disturbance what, size_t before);
 
  private:
-  StatusOr<double> answer_disturbed(std::span<const uint32_t> prompt, size_t link, Disturbance what,
+  StatusOr<Answer> answer_disturbed(std::span<const uint32_t> prompt, size_t link, Disturbance what,
                                     Nanos after);
   StatusOr<PlanCase> measure(size_t link, std::span<const uint32_t> prompt, uint32_t stored);
   std::vector<uint32_t> next_prompt(uint32_t tokens);
