@@ -1,5 +1,5 @@
-// Goal: with I/O threads in node and client, over TCP, every byte arrives, operations can be
-// cancelled while threads move their bytes, and the node's I/O threads move all of them. Method: a
+// Goal: with I/O threads in node and client, every byte arrives, operations can be
+// cancelled while threads move their bytes, and the I/O threads move all of them. Method: a
 // real node, and the CPU time of its threads.
 #include <gtest/gtest.h>
 
@@ -17,15 +17,14 @@ constexpr uint64_t kObject = 4u << 20;
 
 ClientConfig with_io_threads(const NodeProcess& node) {
   ClientConfig config = TestClient::config(node.endpoint());
-  config.data_path = DataPath::tcp;
   config.io_threads = 2;
   return config;
 }
 
-/// CPU time of the node's I/O threads.
-Nanos io_time(const NodeProcess& node) {
+/// CPU time of the I/O threads of a process.
+Nanos io_time(pid_t pid) {
   Nanos sum{0};
-  const std::string process = "/proc/" + std::to_string(node.pid()) + "/task";
+  const std::string process = "/proc/" + std::to_string(pid) + "/task";
   for (const auto& task : std::filesystem::directory_iterator(process)) {
     std::string name;
     std::getline(std::ifstream(task.path() / "comm"), name);
@@ -36,7 +35,9 @@ Nanos io_time(const NodeProcess& node) {
   return sum;
 }
 
-TEST(IoThreads, move_the_bytes) {
+class WithIoThreads : public OverEachPath {};
+
+TEST_P(WithIoThreads, they_move_the_bytes) {
   NodeProcess node({"--io-threads", "2", "--dram-bytes", "256MiB"});
   TestClient client(with_io_threads(node), 64u << 20);
   for (const uint64_t bytes : {uint64_t{1}, uint64_t{65537}, uint64_t{5000001}, kObject}) {
@@ -45,15 +46,17 @@ TEST(IoThreads, move_the_bytes) {
     ASSERT_EQ(client.fetch(name, bytes), StatusCode::kOk) << bytes;
   }
   constexpr int kFetches = 80;
-  const Nanos before = io_time(node);
+  const pid_t copier = GetParam() == DataPath::tcp ? node.pid() : ::getpid();
+  const Nanos before = io_time(copier);
   for (int i = 0; i < kFetches; ++i) {
     ASSERT_EQ(client.fetch("object-" + std::to_string(kObject), kObject), StatusCode::kOk);
   }
-  // No core copies a byte into a socket in less than 0.05 ns.
-  EXPECT_GT(io_time(node) - before, Nanos(kFetches * kObject / 20));
+  // No core copies more than 20 bytes per ns into a socket, or 100 into memory.
+  const uint64_t bytes_per_ns = GetParam() == DataPath::tcp ? 20 : 100;
+  EXPECT_GT(io_time(copier) - before, Nanos(kFetches * kObject / bytes_per_ns));
 }
 
-TEST(IoThreads, give_memory_back_when_a_fetch_is_cancelled) {
+TEST_P(WithIoThreads, a_cancelled_fetch_gives_its_memory_back) {
   NodeProcess node({"--io-threads", "2", "--dram-bytes", "256MiB"});
   TestClient client(with_io_threads(node), 64u << 20);
   ASSERT_EQ(put_surely(&client, "o", kObject), StatusCode::kOk);
@@ -78,5 +81,59 @@ TEST(IoThreads, give_memory_back_when_a_fetch_is_cancelled) {
   EXPECT_GT(cancelled, 0);
   EXPECT_EQ(client.fetch("o", kObject), StatusCode::kOk);
 }
+
+TEST_P(WithIoThreads, a_cancelled_put_is_whole_or_absent) {
+  NodeProcess node({"--io-threads", "2", "--dram-bytes", "256MiB"});
+  TestClient client(with_io_threads(node), 64u << 20);
+  ASSERT_EQ(put_surely(&client, "first", kObject), StatusCode::kOk);
+  for (int i = 0; i < 12; ++i) {
+    const std::string name = "put-" + std::to_string(i);
+    const auto op = client.start_put(name, kObject, Durability::memory, 0);
+    ASSERT_TRUE(op.ok()) << op.status().to_string();
+    std::this_thread::sleep_for(microseconds(300 * i));
+    client.sdk().cancel(*op);
+    ASSERT_TRUE(client.sdk().wait(*op, std::chrono::seconds(10)).ok());
+    const StatusCode code = client.fetch(name, kObject);
+    EXPECT_TRUE(code == StatusCode::kOk || code == StatusCode::kNotFound) << name_of(code);
+  }
+  EXPECT_TRUE(comes_to(node, "operations_in_flight", 0));
+}
+
+/// Changes the first byte of `pattern` in the file.
+void damage_in_file(const std::string& path, std::span<const std::byte> pattern) {
+  std::fstream file(path, std::ios::in | std::ios::out | std::ios::binary);
+  std::string bytes(std::filesystem::file_size(path), '\0');
+  file.read(bytes.data(), static_cast<std::streamsize>(bytes.size()));
+  const size_t at = bytes.find(reinterpret_cast<const char*>(pattern.data()), 0, pattern.size());
+  ASSERT_NE(at, std::string::npos);
+  file.seekp(static_cast<std::streamoff>(at)).put(static_cast<char>(~bytes[at]));
+}
+
+TEST_P(WithIoThreads, the_node_finds_damage_on_nvme) {
+  const ScratchDirectory scratch;
+  const std::string file = scratch.path() + "/objects";
+  const std::vector<std::string> flags = {"--io-threads",     "2",
+                                          "--dram-bytes",     "64MiB",
+                                          "--nvme-bytes",     "64MiB",
+                                          "--data-file",      file,
+                                          "--data-directory", scratch.path() + "/data"};
+  {
+    NodeProcess first(flags);
+    TestClient writer(with_io_threads(first));
+    ASSERT_EQ(put_surely(&writer, "first", kObject), StatusCode::kOk);
+    ASSERT_EQ(writer.put("whole", kObject + 5, Durability::nvme, 3), StatusCode::kOk);
+    ASSERT_EQ(writer.put("damaged", kObject, Durability::nvme), StatusCode::kOk);
+  }
+  const std::vector<std::byte> content = TestClient::content("damaged", kObject);
+  damage_in_file(file, std::span(content).subspan(kObject / 2 + 100, 32));
+  NodeProcess node(flags);
+  TestClient client(with_io_threads(node));
+  EXPECT_EQ(client.fetch("whole", kObject + 5), StatusCode::kOk);
+  EXPECT_NE(client.fetch("damaged", kObject), StatusCode::kOk);
+  EXPECT_EQ(client.sdk().statistics().crc_failures, 0U) << "the node must not send damaged bytes";
+}
+
+INSTANTIATE_TEST_SUITE_P(Paths, WithIoThreads, ::testing::Values(DataPath::tcp, DataPath::shm),
+                         name_of_path);
 }  // namespace
 }  // namespace terrace::e2e
