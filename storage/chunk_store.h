@@ -132,7 +132,7 @@ class ChunkStore {
   /// nor as a miss in the statistics (see touch() and count_miss()). An object that only the shared
   /// tier has, as far as this node knows, has 0 sections, because its header has not been read.
   std::optional<ObjectInfo> find(NamespaceId ns, const ChunkKey& key) const;
-  /// A hint that find() follows for each of these keys. It makes those calls faster.
+  /// A hint that calls with these keys follow. They then find their objects faster.
   void will_find(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Counts a use of each of these keys, which are in prefix order. The last key is touched first,
   /// so that the beginning of a prefix outlives its end. The policy learns that each key follows

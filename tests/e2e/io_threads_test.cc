@@ -8,6 +8,7 @@
 #include <fstream>
 #include <thread>
 
+#include <csignal>
 #include "tests/e2e/harness.h"
 
 namespace terrace::e2e {
@@ -96,7 +97,8 @@ TEST_P(WithIoThreads, a_cancelled_put_is_whole_or_absent) {
     const StatusCode code = client.fetch(name, kObject);
     EXPECT_TRUE(code == StatusCode::kOk || code == StatusCode::kNotFound) << name_of(code);
   }
-  EXPECT_TRUE(comes_to(node, "operations_in_flight", 0));
+  node.signal(SIGTERM);
+  EXPECT_EQ(node.wait(), 0);
 }
 
 /// Changes the first byte of `pattern` in the file.

@@ -100,9 +100,6 @@ class ShmPeer final : public ShmConnection::Owner {
   /// Copies about `bytes_max` bytes and returns how many. Schedules itself again if more bytes are
   /// left.
   size_t work(size_t bytes_max);
-  void flush() {
-    if (connection_ != nullptr) connection_->flush();
-  }
   bool work_scheduled = false;  // set by the Host
 
   void close(CloseReason reason, Status why);
@@ -176,6 +173,7 @@ class ShmPeer final : public ShmConnection::Owner {
   /// Sets the source of `copy`. kOutOfRange: a piece of an unknown file, or outside of its file.
   Status find_pieces(std::span<const ShmPiece> pieces, ShmCopy* copy) const;
   void send_done(uint64_t ref, StatusCode code);
+  void flush();
 
   /// Announces the first queued transfer and returns how many bytes it copied for that. nullopt:
   /// nothing is queued, or the first transfer has to wait.
@@ -216,6 +214,7 @@ class ShmPeer final : public ShmConnection::Owner {
   std::map<uint64_t, PendingRead> reads_;
   std::deque<IncomingTransfer> incoming_;
   size_t incoming_body_bytes_ = 0;
+  size_t unsent_confirmations_ = 0;
   std::set<uint64_t> files_lent_;
   std::map<uint64_t, std::shared_ptr<const ShmMapping>> files_;  // shared by the peer
   ShmCopier copier_{shared_->loop, shared_->options.io_threads, [this] { copy_ended(); }};

@@ -200,7 +200,19 @@ Status ShmPeer::find_pieces(std::span<const ShmPiece> pieces, ShmCopy* copy) con
 
 void ShmPeer::send_done(uint64_t ref, StatusCode code) {
   connection_->push(ref_frame(FrameType::shm_done, ref, code), {});
+  ++unsent_confirmations_;
   schedule_work();
+}
+
+/// Confirmations alone may wait while this side has much left to copy, so that they wake the peer
+/// once for several transfers.
+void ShmPeer::flush() {
+  constexpr size_t kUnsentMax = 8;
+  if (connection_ == nullptr) return;
+  const bool alone = connection_->queued_bytes() == unsent_confirmations_ * kFrameHeaderBytes;
+  if (alone && unsent_confirmations_ < std::min(incoming_.size(), kUnsentMax)) return;
+  unsent_confirmations_ = 0;
+  connection_->flush();
 }
 
 Status ShmPeer::copy_write(IncomingTransfer incoming) {

@@ -69,6 +69,7 @@ void FetchOp::start() {
     keys.push_back(item.key);
     wanted.push_back({item.key, &item.reader, &item.code});
   }
+  context_->store->will_find(ns_, keys);
   context_->store->touch(ns_, keys);
   send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_);
   send_->start([this](uint32_t item) { item_sent(item); }, [this] { queued(); }, &sent_);

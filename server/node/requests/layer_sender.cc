@@ -223,6 +223,16 @@ void LayerSender::send_ready() {
   }
 }
 
+/// The size up to which a frame may have both pieces, and those between them.
+uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) const {
+  // The first layers stay in several frames, which travel on several connections at once.
+  if (first.item == last.item && window_ == context_->config->fetch_window_bytes) {
+    const std::vector<SectionSpec>& sections = items_[first.item].reader.header().sections;
+    if (sections[first.section].layer == sections[last.section].layer) return kFramePayloadBytesMax;
+  }
+  return first.section == last.section ? kOneSectionBytesMax : kCombinedBytesMax;
+}
+
 /// The next slot, and the slots after it as long as they are small: a frame of its own costs more
 /// than the bytes of a small slot. Empty: the next slot's item has failed or the send is cancelled.
 std::vector<LayerSender::Slot*> LayerSender::next_frame() const {
@@ -237,8 +247,7 @@ std::vector<LayerSender::Slot*> LayerSender::next_frame() const {
     bytes += slot->piece.bytes;
     targets += slot->piece.targets.size();
     pieces += slot->buffer.pieces().size();
-    const bool one_section = slot->piece.section == in_order_.front()->piece.section;
-    const bool fits = bytes <= (one_section ? kOneSectionBytesMax : kCombinedBytesMax) &&
+    const bool fits = bytes <= shared_frame_bytes(in_order_.front()->piece, slot->piece) &&
                       frame.size() < kDeliveriesPerFrameMax &&
                       std::max(targets, pieces) <= kFramesFragmentsMax;
     if (!frame.empty() && !fits) break;

@@ -70,6 +70,7 @@ class LayerSender {
   bool read_next(Slot* slot);
   void slot_done(Slot* slot, Status result);
   void send_ready();
+  uint64_t shared_frame_bytes(const Piece& first, const Piece& last) const;
   std::vector<Slot*> next_frame() const;
   Status send(std::vector<Slot*> frame);
   void grow_window(uint64_t bytes);

@@ -199,7 +199,9 @@ void Pacer::run() {
   // No flow waited for a while. The counts of that time say nothing about how peers share the
   // window.
   if (loop_->now() - ticked_ > options_.slow_after) begin_period();
-  loop_->arm(&tick_, loop_->now() + kTickPeriod);
+  // Only token buckets need short ticks. Each tick wakes the loop.
+  const bool buckets = !options_.tenant_bytes_per_s_max.empty();
+  loop_->arm(&tick_, loop_->now() + (buckets ? kTickPeriod : options_.slow_after / 4));
 }
 
 /// Runs while flows wait: refills the token buckets and finds slow peers.
