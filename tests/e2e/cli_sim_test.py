@@ -54,6 +54,8 @@ class SimTest(unittest.TestCase):
         results = json.loads(sim("--trace", self.trace, "--json").stdout)["policies"]
         self.assertEqual([result["policy"] for result in results], ["lru", "value"])
         self.assertGreater(results[0]["nvme_writes"], 0)
+        named = json.loads(sim("--trace", self.trace, "--policy", "learned,lru", "--json").stdout)
+        self.assertEqual([result["policy"] for result in named["policies"]], ["learned", "lru"])
 
     def test_refusals_say_what_to_write(self):
         for arguments, says in (((), "--trace"),

@@ -40,9 +40,10 @@ StatusOr<std::vector<SimResult>> simulate(const SimArguments& arguments, const L
   }
   constexpr size_t kStep = 256;
   const std::span<const TraceRequest> all = trace.requests;
-  Progress progress("simulate", all.size() * arguments.policies.size(), progress_wanted);
+  const std::vector<std::string> policies = split_at_commas(arguments.policies);
+  Progress progress("simulate", all.size() * policies.size(), progress_wanted);
   std::vector<SimResult> results;
-  for (const std::string& name : arguments.policies) {
+  for (const std::string& name : policies) {
     TERRACE_ASSIGN_OR_RETURN(const PolicyKind policy, policy_kind_of(name));
     TierSim sim(policy, options);
     for (size_t at = 0; at < all.size(); at += kStep) {

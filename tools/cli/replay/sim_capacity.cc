@@ -22,18 +22,6 @@ struct CapacityRow {
   CacheSimCounts counts;
 };
 
-std::vector<std::string> split_at_commas(const std::vector<std::string>& words) {
-  std::vector<std::string> parts;
-  for (const std::string& word : words) {
-    size_t begin = 0;
-    for (size_t end = 0; end != std::string::npos; begin = end + 1) {
-      end = word.find(',', begin);
-      parts.push_back(word.substr(begin, end - begin));
-    }
-  }
-  return parts;
-}
-
 template <class Number>
 bool parse_number(std::string_view text, Number* value) {
   const char* const end = text.data() + text.size();
@@ -182,6 +170,18 @@ void SimCapacities::add_to(Command command) {
   command.add_option("--capacity-blocks", &blocks, "The same in blocks");
   command.add_flag("--csv", &csv, "With --capacity: print comma-separated values");
   command.add_option("--plot", &plot, "With --capacity: draw the prefix hits into this PNG file");
+}
+
+std::vector<std::string> split_at_commas(const std::vector<std::string>& words) {
+  std::vector<std::string> parts;
+  for (const std::string& word : words) {
+    size_t begin = 0;
+    for (size_t end = 0; end != std::string::npos; begin = end + 1) {
+      end = word.find(',', begin);
+      parts.push_back(word.substr(begin, end - begin));
+    }
+  }
+  return parts;
 }
 
 int run_sim_capacities(const SimCapacities& capacities, const std::vector<std::string>& policies,

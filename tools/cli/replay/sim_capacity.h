@@ -19,6 +19,9 @@ struct SimCapacities {
   bool given() const { return !shares.empty() || !blocks.empty(); }
 };
 
+/// The values of an option that may be repeated, or be a list such as "lru,arc".
+std::vector<std::string> split_at_commas(const std::vector<std::string>& words);
+
 /// Runs each policy with each capacity and prints the results.
 int run_sim_capacities(const SimCapacities& capacities, const std::vector<std::string>& policies,
                        const LoadedTrace& trace, const SavingModel& saving, const Globals& globals);
