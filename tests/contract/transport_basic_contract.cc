@@ -222,13 +222,13 @@ TEST_P(TransportContract, a_slow_reader_causes_back_pressure) {
     ++messages;
   EXPECT_LT(messages, 20'000u);
   ASSERT_TRUE(turn_until([&] {
-    return b.messages.size() == messages &&
+    return b.messages.size() == messages && b.writes[1] == std::ssize(ops) &&
            std::all_of(ops.begin(), ops.end(), [](const auto& op) { return op->runs == 1; });
   }));
-  EXPECT_EQ(a.transport->queued_bytes(a.peer), 0u);
+  EXPECT_TRUE(turn_until([&] { return a.transport->queued_bytes(a.peer) == 0; }));
   CountingOp op;
   EXPECT_TRUE(a.write(1, {*region, 0, kMiB}, from, &op).ok());
-  EXPECT_TRUE(turn_until([&] { return op.runs == 1; }));
+  EXPECT_TRUE(turn_until([&] { return op.runs == 1 && b.writes[1] > std::ssize(ops); }));
 }
 
 TEST_P(TransportContract, memory_in_use_cannot_be_unregistered) {

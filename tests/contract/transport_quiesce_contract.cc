@@ -43,12 +43,13 @@ TEST_P(TransportContract, a_cancelled_write_frees_its_memory_even_if_the_peer_is
   if (!a.transport->send_message(a.peer, {})
            .ok()) {  // some transports can free the memory only by closing the peer
     ASSERT_TRUE(turn_until([&] { return a.closes == 1; }));
-    return;
+    return TearDown();  // before the region's memory is freed
   }
   CountingOp last;
   ASSERT_TRUE(a.signal(99, &last).ok());
   ASSERT_TRUE(turn_until([&] {
-    return b.writes.contains(99) && static_cast<int>(b.writes.size()) == 41 - cancelled;
+    return last.runs == 1 && b.writes.contains(99) &&
+           static_cast<int>(b.writes.size()) == 41 - cancelled;
   }));
   for (uint64_t i = 0; i < 40; ++i) {
     const std::byte* got = at_b.data() + i * kMiB;
@@ -96,6 +97,7 @@ TEST_P(TransportContract, a_cancelled_read_never_writes_to_its_memory_again) {
     EXPECT_EQ(read.runs, 1);
   }
   EXPECT_GT(cancelled, 20);
+  TearDown();  // the peer may still serve a cancelled read
 }
 
 TEST_P(TransportContract, after_a_quiesce_no_byte_is_written) {
@@ -103,15 +105,16 @@ TEST_P(TransportContract, after_a_quiesce_no_byte_is_written) {
   for (uint64_t seed = 1; seed <= 100; ++seed) {
     SCOPED_TRACE("seed " + std::to_string(seed));
     Prng prng(seed);
-    std::vector<std::byte> memory(2 * kMiB);
-    std::vector<std::byte> local(kMiB, std::byte{1});
+    constexpr uint64_t kBytes = 512 * kKiB;
+    std::vector<std::byte> memory(6 * kBytes);  // a part for each, as threads may write at once
+    std::vector<std::byte> local(kBytes, std::byte{1});
     const StatusOr<RegionId> region = a.register_region(memory);
     ASSERT_TRUE(region.ok());
     std::vector<std::unique_ptr<CountingOp>> ops;
     for (uint64_t i = 0; i < 6; ++i) {
       ops.push_back(std::make_unique<CountingOp>());
-      const RemoteSpan target{*region, (i % 2) * kMiB, kMiB};
-      const iovec from{local.data(), kMiB};
+      const RemoteSpan target{*region, i * kBytes, kBytes};
+      const iovec from{local.data(), kBytes};
       ASSERT_TRUE(
           b.transport
               ->write(b.peer,
@@ -133,11 +136,11 @@ TEST_P(TransportContract, after_a_quiesce_no_byte_is_written) {
     CountingOp last;
     ASSERT_TRUE(b.signal(0, &last).ok());
     ASSERT_TRUE(turn_until([&] {
-      return a.writes[0] == static_cast<int>(seed) &&
+      return last.runs == 1 && a.writes[0] == static_cast<int>(seed) &&
              std::all_of(ops.begin(), ops.end(), [](const auto& op) { return op->runs == 1; });
     }));
     for (int i = 0; i < 50; ++i) turn();
-    EXPECT_EQ(std::count(memory.begin(), memory.end(), kPoison), static_cast<long>(2 * kMiB));
+    EXPECT_EQ(std::count(memory.begin(), memory.end(), kPoison), std::ssize(memory));
   }
   EXPECT_EQ(a.closes + b.closes, 0);
 }
@@ -149,13 +152,16 @@ TEST_P(TransportContract, closing_a_peer_fails_its_operations_once_and_is_report
     a.closes = b.closes = 0;
     a.peer = b.peer = PeerId{};
     open();
-    std::vector<std::byte> memory(kMiB);
+    std::vector<std::byte> memory(30 * kMiB);
+    std::vector<std::byte> local(30 * kMiB);
     const StatusOr<RegionId> region = b.register_region(memory);
     ASSERT_TRUE(region.ok());
-    const RemoteSpan span{*region, 0, kMiB};
-    const iovec piece{memory.data(), kMiB};
+    RemoteSpan span{};
+    iovec piece{};
     std::vector<std::unique_ptr<CountingOp>> ops;
-    for (int i = 0; i < 30; ++i) {
+    for (uint64_t i = 0; i < 30; ++i) {
+      span = {*region, i * kMiB, kMiB};
+      piece = {local.data() + i * kMiB, kMiB};
       ops.push_back(std::make_unique<CountingOp>());
       CountingOp* op = ops.back().get();
       const Status started = i % 2 == 0 ? a.write(1, span, piece, op) : a.read(1, span, piece, op);

@@ -17,6 +17,9 @@ constexpr size_t kSlots = 24;
 constexpr size_t kGuard = 256;
 constexpr size_t kLargest = 256 * kKiB;
 constexpr size_t kStride = kLargest + 2 * kGuard;
+// Reads take their bytes from here. They never change, as the peer may still serve a cancelled
+// read.
+constexpr size_t kSourceAt = kSlots * kStride;
 
 class Stress {
  public:
@@ -24,6 +27,7 @@ class Stress {
       : a_(*a), b_(*b), at_b_(*at_b), region_(region), prng_(seed) {
     for (Slot& slot : slots_) slot.local.assign(kStride, kPoison);
     noise_ = random_bytes(&prng_, kLargest);
+    std::copy(noise_.begin(), noise_.end(), at_b_.data() + kSourceAt);
   }
 
   /// Starts a transfer in each free slot and checks the finished ones.
@@ -60,6 +64,7 @@ class Stress {
   };
   std::byte* remote(size_t i) { return at_b_.data() + i * kStride + kGuard; }
   size_t random_size() {
+    if (prng_.below(200) == 0) return kLargest;  // large enough for a copy on an I/O thread
     const size_t most = prng_.chance(10) ? kLargest : prng_.chance(50) ? 16 * kKiB : 200;
     return 1 + prng_.below(most);
   }
@@ -75,8 +80,9 @@ class Stress {
     slot.tag = ++started_;
     slot.op = std::make_unique<CountingOp>();
     std::byte* const here = slot.local.data() + kGuard;
-    std::copy_n(noise_.data() + slot.noise, slot.bytes, slot.writes ? here : remote(i));
-    const RemoteSpan there{region_, i * kStride + kGuard, slot.bytes};
+    if (slot.writes) std::copy_n(noise_.data() + slot.noise, slot.bytes, here);
+    const RemoteSpan there{region_, slot.writes ? i * kStride + kGuard : kSourceAt + slot.noise,
+                           slot.bytes};
     const iovec local{here, slot.bytes};
     const Status status = slot.writes ? a_.write(slot.tag, there, local, slot.op.get())
                                       : a_.read(slot.tag, there, local, slot.op.get());
@@ -100,8 +106,8 @@ class Stress {
     ASSERT_EQ(b_.writes.contains(slot.tag), slot.writes && ok) << slot.tag;
     b_.writes.erase(slot.tag);
     if (slot.writes && !ok) expect_poison({remote(i), slot.bytes});
-    if (!slot.writes) expect_noise(slot, remote(i));
-    std::fill_n(remote(i), slot.bytes, kPoison);
+    if (!slot.writes) expect_noise(slot, at_b_.data() + kSourceAt + slot.noise);
+    if (slot.writes) std::fill_n(remote(i), slot.bytes, kPoison);
     expect_poison({slot.local.data(), kStride});
     expect_poison({at_b_.data() + i * kStride, kStride});
     ++(ok ? arrived : cancelled);
@@ -129,7 +135,7 @@ class Stress {
 
 TEST_P(TransportContract, many_transfers_cancelled_at_random_move_their_bytes_and_no_other) {
   open();
-  std::vector<std::byte> at_b(kSlots * kStride, kPoison);
+  std::vector<std::byte> at_b(kSourceAt + kLargest, kPoison);
   const StatusOr<RegionId> region = b.register_region(at_b);
   ASSERT_TRUE(region.ok());
   Stress stress(&a, &b, &at_b, *region, 20);
@@ -143,6 +149,7 @@ TEST_P(TransportContract, many_transfers_cancelled_at_random_move_their_bytes_an
   EXPECT_TRUE(stress.over());
   EXPECT_EQ(stress.arrived + stress.cancelled, kTransfers);
   EXPECT_GT(stress.cancelled, kTransfers / 100) << "cancels that came in time";
+  TearDown();  // before the region's memory is freed
 }
 }  // namespace
 }  // namespace terrace
