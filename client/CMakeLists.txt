@@ -8,12 +8,13 @@ terrace_library(client
           ops/put_credits.cc ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc
           ops/split_by_node.cc ops/submit.cc ops/submit_by_node.cc ops/view_op.cc
           plan/load_schedule.cc plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc
-          plan/saved_rates.cc planned/planned_load.cc
+          plan/saved_rates.cc planned/choose_plan.cc planned/planned_load.cc
           session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/session.cc session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels)
 # Tests of engines link these without the Client (tools/reference_engine/fake_client.h).
 set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/planned_load.cc
+                            planned/choose_plan.cc
                             PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi SOURCES capi/client.cc capi/estimate.cc capi/operations.cc capi/results.cc DEPS terrace::client)

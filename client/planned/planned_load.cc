@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "base/limits.h"
 #include "client/plan/load_schedule.h"
+#include "client/planned/choose_plan.h"
 
 namespace terrace {
 namespace {
@@ -19,10 +20,6 @@ constexpr milliseconds kAskAgain{2};
 /// A cancelled fetch ends at once. This only bounds one call.
 constexpr milliseconds kEndOfCancelled{1'000};
 
-double as_seconds(nanoseconds time) {
-  return static_cast<double>(time.count()) * 1e-9;
-}
-
 nanoseconds as_time(double time) {
   return nanoseconds(static_cast<int64_t>(std::min(time, 1e9) * 1e9));
 }
@@ -30,15 +27,6 @@ nanoseconds as_time(double time) {
 const Clock& default_clock() {
   static const SystemClock clock;
   return clock;
-}
-
-PrefillTime prefill_time(const Estimate& estimate) {
-  std::vector<PrefillTime::Point> points;
-  for (const ComputeTime& one : estimate.compute_times) {
-    if (one.time.count() <= 0) return PrefillTime();
-    points.push_back({static_cast<double>(one.tokens), as_seconds(one.time)});
-  }
-  return PrefillTime(points);
 }
 
 /// Of one token and layer; 0: the request has no inputs.
@@ -295,95 +283,14 @@ PlannedLoadReport PlannedLoad::Impl::finish() {
   return report_;
 }
 
-namespace {
-Status check_request(const PlannedLoadRequest& request) {
-  const size_t count = request.keys.size();
-  if (!request.inputs.keys.empty() && request.input_pool.empty()) {
-    return error(StatusCode::kInvalidArgument,
-                 "planned load: " + std::to_string(request.inputs.keys.size()) +
-                     " keys of layer inputs, but input_pool is empty");
-  }
-  const bool blocks_match =
-      count == 0 || (!request.block_ids.empty() && request.block_ids.size() % count == 0);
-  if (blocks_match && request.chunk_tokens > 0 && request.step_chunks > 0) return ok_status();
-  return error(StatusCode::kInvalidArgument,
-               "planned load: " + std::to_string(request.block_ids.size()) + " blocks for " +
-                   std::to_string(count) + " chunks of " + std::to_string(request.chunk_tokens) +
-                   " tokens, " + std::to_string(request.step_chunks) +
-                   " of them in a step; needs the same number of blocks for each chunk, and 1 or "
-                   "more of each");
-}
-
-/// What the schedule needs to know of the estimate.
-LoadScheduleOptions schedule_options(const PlannedLoadRequest& request, const Estimate& estimate) {
-  LoadScheduleOptions options;
-  options.chunk_tokens = request.chunk_tokens;
-  options.prompt_tokens = std::max<uint64_t>(request.prompt_tokens, 1);
-  options.step_chunks = request.step_chunks;
-  options.token_split = request.token_split;
-  options.end = estimate.plan.end;
-  const size_t blocks = request.block_ids.size() / std::max<size_t>(request.keys.size(), 1);
-  options.fetch_chunks = static_cast<uint32_t>(std::clamp<size_t>(
-      kBlockIdsPerRequestMax / std::max<size_t>(blocks, 1), 1, kKeysPerRequestMax));
-  if (estimate.plan.kind == PlanKind::input_split) {
-    options.from_inputs = std::min(estimate.plan.from_inputs, options.fetch_chunks);
-  }
-  // The split moves with the real speeds, so chunks of the same tier behind it may be loaded, too.
-  for (const RangeEstimate& range : estimate.ranges) {
-    const bool has_end = range.first < options.end && options.end <= range.first + range.count;
-    if (has_end && estimate.plan.kind == PlanKind::token_split) {
-      options.end = range.first + range.count;
-      break;
-    }
-  }
-  double load = 0;
-  uint32_t chunks = 0;
-  for (const RangeEstimate& range : estimate.ranges) {
-    options.loadable.insert(options.loadable.end(), range.count, range.loadable);
-    if (!range.loadable || range.first >= options.end) continue;
-    load += as_seconds(range.load_time);
-    chunks += range.count;
-  }
-  options.chunk_seconds = chunks == 0 ? 0 : load / chunks;
-  options.prefill = prefill_time(estimate);
-  return options;
-}
-
-/// An input split completes no chunk before its last layer, so a node that fails wastes all the
-/// time until then. A token split wastes none.
-bool risks_too_much(const LoadScheduleOptions& options) {
-  if (options.from_inputs == 0 || !options.token_split || !options.prefill.known()) return false;
-  const double compute_all = options.prefill.of_first(static_cast<double>(options.prompt_tokens));
-  return options.chunk_seconds * options.end > LoadSchedule::kWaitShare * compute_all;
-}
-}  // namespace
-
 StatusOr<std::unique_ptr<PlannedLoad>> PlannedLoad::start(Client* client,
                                                           const PlannedLoadRequest& request) {
-  TERRACE_RETURN_IF_ERROR(check_request(request));
-  PlannedLoadRequest whole = request;
-  if (whole.prompt_tokens == 0) whole.prompt_tokens = request.keys.size() * request.chunk_tokens;
-  EstimateOptions wanted;
-  wanted.prompt_tokens = whole.prompt_tokens;
-  wanted.deadline = request.deadline;
-  wanted.by_layer = request.by_layer;
-  wanted.token_split = request.token_split;
-  wanted.inputs = request.inputs;
-  TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
-                           client->estimate(request.ns, request.keys, request.found, wanted));
-  LoadScheduleOptions options = schedule_options(whole, estimate);
-  if (risks_too_much(options)) {
-    wanted.inputs = {};
-    TERRACE_ASSIGN_OR_RETURN(estimate,
-                             client->estimate(request.ns, request.keys, request.found, wanted));
-    estimate.plan.reason += "; layer inputs would be faster, but too late if a node failed";
-    options = schedule_options(whole, estimate);
-  }
+  TERRACE_ASSIGN_OR_RETURN(ChosenPlan chosen, choose_plan(client, request));
   const auto stored = std::find_if(request.found.begin(), request.found.end(),
                                    [](const KeyInfo& info) { return info.bytes > 0; });
   const uint64_t chunk_bytes = stored == request.found.end() ? 0 : stored->bytes;
   return std::unique_ptr<PlannedLoad>(new PlannedLoad(std::make_unique<Impl>(
-      client, whole, chunk_bytes, std::move(estimate.plan), std::move(options))));
+      client, request, chunk_bytes, std::move(chosen.plan), std::move(chosen.options))));
 }
 
 PlannedLoad::PlannedLoad(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
