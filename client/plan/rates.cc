@@ -4,6 +4,7 @@
 #include <bit>
 #include <cmath>
 #include <numeric>
+#include <utility>
 
 namespace terrace {
 namespace {
@@ -87,8 +88,17 @@ void NodeMeasurements::add(const TierBytes& bytes, Nanos elapsed, Nanos now) {
   }
   const double longest = std::max(delay, *std::max_element(transfer.begin(), transfer.end()));
   const double expected = std::accumulate(transfer.begin(), transfer.end(), delay);
+  const int surprised = took > kSurpriseMax * expected   ? 1
+                        : expected > kSurpriseMax * took ? -1
+                                                         : 0;
   for (size_t t = 0; t < kTierCount; ++t) {
     if (bytes[t] == 0) continue;
+    // Two surprises of the same kind mean another link, so the earlier samples no longer count.
+    const int before = std::exchange(tiers_[t].surprised, tiers_[t].samples > 0 ? surprised : 0);
+    if (surprised != 0 && surprised == before) {
+      tiers_[t].samples = 0;
+      tiers_[t].surprised = 0;
+    }
     const double samples = samples_left(tiers_[t], now);
     const double factor = std::pow(surprise(took, expected, samples), gain_of(samples));
     set(&tiers_[t],

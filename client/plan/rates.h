@@ -64,6 +64,7 @@ class NodeMeasurements {
     Nanos at{0};  // of the last sample
     /// The delay before loads were given up; 0: the last load delivered.
     double usual_delay_s = 0;
+    int surprised = 0;  // 1: the last load took far longer than expected; -1: far less long
   };
   static double samples_left(const Measured& measured, Nanos now);
   static void set(Measured* measured, const LoadRate& rate, Nanos now);

@@ -196,5 +196,17 @@ TEST(RatesTest, any_clock_and_any_sample_leave_usable_rates) {
     ASSERT_NEAR(rate.delay_s + 1.07e9 / rate.bytes_per_s, 1, 0.1) << "seed=" << seed;
   }
 }
+
+TEST(RatesTest, follows_a_change_by_a_hundred_times_within_two_loads) {
+  NodeMeasurements node;
+  TierBytes gigabyte{};
+  gigabyte[static_cast<size_t>(Tier::dram)] = 1'000'000'000;
+  const Nanos now = seconds(1);
+  for (int i = 0; i < 20; ++i) node.add(gigabyte, seconds(1), now);
+  for (const int took_s : {100, 1}) {
+    for (int i = 0; i < 2; ++i) node.add(gigabyte, seconds(took_s), now);
+    EXPECT_NEAR(node.rate(Tier::dram, now).rate.bytes_per_s * took_s, 1e9, 1e7) << took_s;
+  }
+}
 }  // namespace
 }  // namespace terrace

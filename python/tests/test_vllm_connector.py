@@ -268,7 +268,9 @@ def test_a_slow_node_stops_delaying(model, expected, tmp_path):
             seconds, answer = timed(engine)
             assert answer.tokens == expected
             times.append(seconds)
-            if engine.counters().get("tokens_not_worth_loading", 0) > 5 * 2 * FULL:
+            # At first the node is still storing the blocks, so there is little to load.
+            spared = engine.counters().get("tokens_not_worth_loading", 0)
+            if len(times) >= 10 and spared > 5 * 2 * FULL:
                 break
         print(f"usual {usual}, with a slow node {times}")
         engine.close()
