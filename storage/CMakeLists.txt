@@ -77,7 +77,7 @@ terrace_library(cache_policies
 if(NOT TERRACE_SANITIZE)  # a sanitizer costs more than what it measures
   terrace_test(policy/guard/learning_cost_test DEPS terrace::storage_policy)
 endif()
-terrace_test(policy/guard/policy_guard_test OPTIMIZED DEPS terrace::cache_policies)
+terrace_test(policy/guard/policy_guard_test OPTIMIZED DEPS terrace::cache_policies LABELS one_thread)
 terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::cache_policies)
 foreach(test learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test
              value_policy_stats_test value_policy_test write_budget_test)

@@ -1,3 +1,6 @@
+if(TERRACE_THREAD_SANITIZER)
+  add_compile_definitions(TERRACE_THREAD_SANITIZER)
+endif()
 set(transport_contract
     transport_basic_contract.cc transport_quiesce_contract.cc transport_stress_contract.cc)
 terrace_test(device_contract_test ON_EPOLL DEPS terrace::sim)

@@ -12,7 +12,11 @@
 namespace terrace {
 namespace {
 
+#ifdef TERRACE_THREAD_SANITIZER  // it is slow, and finds a race without an unlucky order
+constexpr uint64_t kTransfers = 7'000;
+#else
 constexpr uint64_t kTransfers = 35'000;  // of each implementation
+#endif
 constexpr size_t kSlots = 24;
 constexpr size_t kGuard = 256;
 constexpr size_t kLargest = 256 * kKiB;

@@ -22,7 +22,8 @@ terrace_test(object_admin_test DEPS terrace::storage terrace::sim LABELS uninstr
 terrace_test(packed_sections_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(pin_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(eviction/policy_replay_test OPTIMIZED DEPS terrace::storage terrace::tier_sim terrace::trace)
-terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented)
+terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented
+             SHARDS 2 TIMEOUT_S 1200)
 terrace_test(read_promotion_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(recovery_slow_test DEPS terrace::storage terrace::sim LABELS slow)
 terrace_test(recovery_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
