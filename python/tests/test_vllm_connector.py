@@ -2,6 +2,7 @@
 the answers are the same; whatever happens to a node, each request is answered in time."""
 
 import contextlib
+import itertools
 import json
 import os
 import statistics
@@ -18,6 +19,7 @@ from vllm_engine import FULL, Engine, prompt, write_model  # before vllm: it set
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
 PROMPTS = [prompt(0), prompt(1)]
+NEW_PROMPTS = map(prompt, itertools.count(100))
 # How much longer the first requests after a fault may take, and the later ones.
 FIRST_DELAY, LATER_DELAY = 1.5, 0.3
 
@@ -138,17 +140,20 @@ def flip_bits(path):
     return changed
 
 
-def timed(engine):
+def timed(engine, prompts=PROMPTS):
     begin = time.monotonic()
-    answer = engine.answer(PROMPTS)
+    answer = engine.answer(prompts)
     return time.monotonic() - begin, answer
 
 
-def check_outages(engine, expected, usual, begin, end):
+def check_outages(engine, expected, begin, end):
     """During an outage all requests are answered, the first one a little later. Other programs can
     only add to the times, so one of three outages must keep to the limits."""
     seen = []
     for _ in range(3):
+        # What computing takes at this moment, because the speed of a shared machine changes.
+        usual = max(timed(engine, [next(NEW_PROMPTS) for _ in PROMPTS])[0] for _ in range(2))
+        until_hits(engine, expected)
         begin()
         times = []
         for _ in range(6):
@@ -158,10 +163,10 @@ def check_outages(engine, expected, usual, begin, end):
             assert answer.reasons == {"length"}
         end()
         until_hits(engine, expected)
-        seen.append(times)
+        seen.append((usual, times))
         if times[0] < usual + FIRST_DELAY and statistics.median(times[1:]) < usual + LATER_DELAY:
             return
-    raise AssertionError(f"usual: {usual}, during three outages: {seen}")
+    raise AssertionError(f"computing, and the answers during three outages: {seen}")
 
 
 def until_hits(engine, expected):
@@ -176,17 +181,16 @@ def until_hits(engine, expected):
 
 
 def test_engines_answer_while_a_node_is_killed_or_frozen(engine, expected, own_node):
-    usual = max(timed(engine)[0] for _ in range(3))
     until_hits(engine, expected)
-    check_outages(engine, expected, usual, own_node.kill, own_node.restart)
-    check_outages(engine, expected, usual, own_node.freeze, own_node.thaw)
+    check_outages(engine, expected, own_node.kill, own_node.restart)
+    check_outages(engine, expected, own_node.freeze, own_node.thaw)
 
 
 def test_a_dead_node_costs_its_own_blocks_only(model, expected, own_node):
     with LocalNode("--dram-bytes", "64MiB") as other:
         engine = Engine(model, {"endpoints": f"{own_node.endpoint},{other.endpoint}"})
         until_hits(engine, expected)
-        check_outages(engine, expected, timed(engine)[0], other.kill, other.start)
+        check_outages(engine, expected, other.kill, other.start)
         engine.close()
 
 
@@ -194,9 +198,8 @@ def test_layers_arrive_while_the_model_runs(model, expected, own_node):
     engine = Engine(model, {"endpoints": own_node.endpoint, "layerwise": True})
     try:
         until_hits(engine, expected)
-        usual = timed(engine)[0]
         # The first answer waits for a lookup or for a layer.
-        check_outages(engine, expected, usual, own_node.freeze, own_node.thaw)
+        check_outages(engine, expected, own_node.freeze, own_node.thaw)
     finally:
         engine.close()
 
@@ -248,11 +251,8 @@ def test_a_full_node_drops_old_blocks_and_delays_nothing(model, expected):
         assert engine.answer(PROMPTS).tokens == expected
         until_hits(engine, expected)
         assert engine.counters()["blocks_saved"] > 256
-        usual = timed(engine)[0]
         with contextlib.ExitStack() as leases:
-            check_outages(
-                engine, expected, usual, lambda: leases.enter_context(full(small)), leases.close
-            )
+            check_outages(engine, expected, lambda: leases.enter_context(full(small)), leases.close)
         engine.close()
 
 
