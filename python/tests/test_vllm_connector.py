@@ -9,6 +9,7 @@ import statistics
 import subprocess
 import sys
 import time
+from unittest import mock
 
 import pytest
 import terrace
@@ -230,6 +231,20 @@ def test_a_lookup_costs_the_scheduler_little(engine):
             break
     print("us of the scheduler's CPU for a lookup, median and 99th percentile:", seen)
     assert seen[-1][1] <= 100, seen
+
+
+def test_an_idle_engine_lets_the_lookup_thread_run(engine, expected):
+    until_hits(engine, expected)
+    connector = engine.llm.llm_engine.engine_core.engine_core.scheduler.connector
+    ask = connector.get_num_new_matched_tokens
+    asked = []
+    with mock.patch.object(connector, "get_num_new_matched_tokens", wraps=ask) as spy:
+        for _ in range(9):
+            spy.reset_mock()
+            engine.answer(PROMPTS, tokens=1)
+            asked.append(spy.call_count)
+    print("times that the scheduler asked for the answers of two lookups:", asked)
+    assert statistics.median(asked) < 100, asked
 
 
 def test_an_engine_starts_and_answers_without_a_node(model, expected, own_node):

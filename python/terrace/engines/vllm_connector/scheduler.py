@@ -1,6 +1,7 @@
 """The connector's part in vLLM's scheduler: which blocks each request loads and saves.
 
-All methods run on the scheduler's thread, so none of them waits or uses the network.
+All methods run on the scheduler's thread, so none of them uses the network or delays a step that
+computes.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 # as long. Afterwards the scheduler asks again.
 _FRESH_SECONDS = 5.0
 LEASE_SECONDS = 2 * _FRESH_SECONDS
+_IDLE_SECONDS = 0.0005
 _NULL_BLOCK = 0  # vLLM's placeholder for a block that the request does not need
 
 
@@ -76,6 +78,7 @@ class SchedulerSide:
         self._known: dict[str, Known] = {}
         self._work = Work()
         self._running: set[str] = set()  # requests that run while their layers arrive
+        self._unanswered = False  # in this step, a request was left out for its lookup
         self.statistics = Statistics()
 
     def open(
@@ -104,12 +107,13 @@ class SchedulerSide:
         known = self._known[request.request_id] = Known(request)
         self._ask(known)
 
-    def _ask(self, known: Known) -> None:
+    def _ask(self, known: Known) -> Lookup:
         self._release(known)
         known.lookup = self._lookups.ask(
             list(known.request.block_hashes), self._hash_tokens, known.request.num_prompt_tokens
         )
         self.statistics.add("lookups")
+        return known.lookup
 
     def _release(self, known: Known) -> None:
         if known.lookup is not None:
@@ -126,9 +130,9 @@ class SchedulerSide:
             return 0
         lookup = known.lookup
         if lookup is None or (lookup.done and time.monotonic() - lookup.asked > _FRESH_SECONDS):
-            self._ask(known)
-            return None
+            lookup = self._ask(known)
         if not lookup.done:
+            self._unanswered = True
             return None
         if lookup.failed:
             self.statistics.add("lookups_failed")
@@ -173,6 +177,11 @@ class SchedulerSide:
 
     def work(self, output: SchedulerOutput) -> Work:
         """The work of the step that vLLM has just planned."""
+        if self._unanswered and not output.num_scheduled_tokens:
+            # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the
+            # lookup thread to take it, which would then need seconds for an answer.
+            time.sleep(_IDLE_SECONDS)
+        self._unanswered = False
         work, self._work = self._work, Work()
         computed = {new.req_id: new.num_computed_tokens for new in output.scheduled_new_reqs}
         cached = output.scheduled_cached_reqs
