@@ -20,9 +20,9 @@ constexpr size_t kChangedMax = 1024;   // objects that wait for their places
 /// than the one that leaves for it.
 constexpr double kWriteWorth = 2;
 constexpr uint32_t kObjectsPerBlock = 2;  // that the learner remembers
-constexpr double kRounding = 1e-6;    // of a score in a heap
-constexpr size_t kRisenMax = 1024;    // objects in one walk
-constexpr uint32_t kRestStep = 4096;  // needed objects that are sorted together
+constexpr double kRounding = 1e-6;        // of a score in a heap
+constexpr size_t kRisenMax = 1024;        // objects in one walk
+constexpr uint32_t kRestStep = 4096;      // needed objects that are sorted together
 
 double seconds_of(Nanos time) {
   return std::chrono::duration<double>(time).count();
