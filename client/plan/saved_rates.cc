@@ -114,7 +114,7 @@ Status save_rates(const std::string& path, std::span<const std::string> nodes, N
   file << text_of_rates(measurements, nodes, now, unix_seconds());
   file.close();
   if (file && std::rename(beside.c_str(), path.c_str()) == 0) return ok_status();
-  const Status failed = errno_status(errno, "write " + path);
+  Status failed = errno_status(errno, "write " + path);
   ::unlink(beside.c_str());
   return failed;
 }

@@ -142,6 +142,7 @@ Status apply_controller_file(const std::string& path, ControllerConfig* config) 
   TERRACE_ASSIGN_OR_RETURN(const toml::table parsed, parse_toml(content, errors));
   const std::vector<Option> options = options_of(config);
   std::vector<std::string> names;
+  names.reserve(options.size());
   for (const Option& option : options) names.push_back(name_in_file(option.name));
   for (const auto& [key, value] : parsed) {
     TERRACE_RETURN_IF_ERROR(apply_option(key, value, options, names, errors));

@@ -64,7 +64,8 @@ TEST(BackgroundPace, leaves_a_busy_loop_to_requests_and_uses_an_idle_one) {
   EXPECT_EQ(background_pause(microseconds(100), 1.0), microseconds(19'900));
   EXPECT_EQ(background_pause(microseconds(100), 1.5), microseconds(19'900));  // clocks differ
   EXPECT_EQ(background_pause(microseconds(100), 0.0), microseconds(400));
-  for (double busy = 0; busy < 1; busy += 0.01) {
+  for (int percent = 0; percent < 100; ++percent) {
+    const double busy = percent / 100.0;
     EXPECT_LE(background_share(busy), std::max(0.005, 1 - busy)) << busy;
   }
 }

@@ -78,7 +78,7 @@ class RemoteController final : public FleetController {
       context.AddMetadata("authorization", "Bearer " + token);
     }
     if (!begin(&context)) return error(StatusCode::kCancelled, "the node stops");
-    const Status result =
+    Status result =
         from_grpc(proto::Controller::NewStub(channel_)->Exchange(&context, request, reply));
     (void)begin(nullptr);
     if (result.ok()) return result;
