@@ -3,8 +3,11 @@ and the node restarts meanwhile. No answer changes, and nothing leaks.
 
 TERRACE_SOAK_REQUESTS=10000 makes it long; TERRACE_SOAK_SEED repeats a run."""
 
+import ctypes
+import gc
 import os
 import random
+import sys
 import time
 import urllib.request
 
@@ -16,13 +19,23 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 REQUESTS = int(os.environ.get("TERRACE_SOAK_REQUESTS", "600"))
 SEED = int(os.environ.get("TERRACE_SOAK_SEED", str(random.randrange(1 << 30))))
 PROMPTS = 40
+STEP_TOKENS = 128
 MIB = 1 << 20
 LEASES = "terrace_server_leases"
 
 
-def resident_mib():
-    with open("/proc/self/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / MIB
+class MallocInfo(ctypes.Structure):
+    _fields_ = (("counts", ctypes.c_size_t * 10),)  # struct mallinfo2
+
+
+def allocated():
+    """The bytes in use of malloc(), and the number of Python's objects. The resident memory would
+    also have the holes between vLLM's tensors, which grow for thousands of requests."""
+    gc.collect()
+    mallinfo = ctypes.CDLL(None).mallinfo2
+    mallinfo.restype = MallocInfo
+    mapped, in_heaps = (mallinfo().counts[field] for field in (4, 7))
+    return mapped + in_heaps, sys.getallocatedblocks()
 
 
 class Load:
@@ -79,6 +92,13 @@ def leases_of(node):
     return next(float(line.split()[1]) for line in lines if line.startswith(f"{LEASES} "))
 
 
+def until_no_lease(node):
+    end = time.monotonic() + 2  # a lease that is not released lasts for 10 s
+    while leases_of(node) > 0:
+        assert time.monotonic() < end, "the connector holds leases"
+        time.sleep(0.02)
+
+
 def blocks_in_use(engine):
     scheduler = engine.llm.llm_engine.engine_core.engine_core.scheduler
     return scheduler, scheduler.kv_cache_manager.usage
@@ -95,14 +115,21 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
 
     # 60 blocks: 24 requests do not fit, so vLLM preempts some of them.
     engine = Engine(
-        model, {"endpoints": own_node.endpoint}, kv_cache_memory_bytes=60 * 65536, max_num_seqs=24
+        model,
+        {"endpoints": own_node.endpoint},
+        kv_cache_memory_bytes=60 * 65536,
+        max_num_seqs=24,
+        max_num_batched_tokens=STEP_TOKENS,
     )
+    # vLLM keeps memory for each size of a step that it has seen.
+    for tokens in range(1, STEP_TOKENS + 1):
+        engine.answer([prompt(1000 + tokens, tokens)], tokens=1)
     load = Load(engine, expected, dice)
     for part in (1, 2, 3, 4):
         load.run(REQUESTS * part // 4)
-        assert leases_of(own_node) == 0  # each request has given back its own
+        until_no_lease(own_node)  # each request has given back its own
         if part == 2:  # until here, vLLM itself allocates
-            memory = resident_mib()
+            bytes_before, objects_before = allocated()
         own_node.restart()
     # The last results are taken in the engine's next steps.
     time.sleep(0.5)
@@ -117,10 +144,23 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
     assert not scheduler.connector._scheduler._known
     assert not worker._loads
     assert len(worker._client._operations) <= 1  # the save of the last answer
-    # vLLM's own memory grows for a while, so only a long run shows a small leak.
-    assert resident_mib() < memory + (64 if REQUESTS >= 5000 else 256)
+    bytes_after, objects_after = allocated()
+    print(f"grew by {bytes_after - bytes_before} bytes, {objects_after - objects_before} objects")
+    assert bytes_after < bytes_before + 4 * MIB
+    assert objects_after < objects_before + 2000
     print(
         f"{load.checked} answers, {load.cancelled} cancelled, {load.cached} tokens loaded or cached"
     )
     print({name: round(value) for name, value in engine.counters().items()})
+    engine.close()
+
+
+def test_a_request_that_is_cancelled_during_its_lookup_leaves_no_lease(tmp_path, own_node):
+    engine = Engine(write_model(tmp_path), {"endpoints": own_node.endpoint})
+    assert any(engine.answer([prompt(0)], tokens=1).cached[0] for _ in range(100))
+    own_node.freeze()
+    engine.run_some([prompt(0)], steps=10)
+    own_node.thaw()
+    assert any(engine.answer([prompt(0)], tokens=1).cached[0] for _ in range(100))
+    until_no_lease(own_node)
     engine.close()

@@ -41,6 +41,7 @@ class Lookup:
     asked: float = field(default_factory=time.monotonic)
     done: bool = False
     failed: bool = False  # for some blocks there was no answer, so they count as missing
+    dropped: bool = False  # the scheduler needs neither the answer nor the leases
     leases: list[int] = field(default_factory=list)
     # For each store: [i] is 0 if all its ranks have block i. Empty: nothing is there.
     codes: list[array[int]] = field(default_factory=list)
@@ -124,6 +125,13 @@ class LookupThread:
         os.eventfd_write(self._wake, 1)
         return lookup
 
+    def drop(self, lookup: Lookup) -> None:
+        """Releases the leases of the lookup, also those that arrive later. Any thread."""
+        lookup.dropped = True
+        with contextlib.suppress(IndexError):  # the other thread took the last one
+            while lookup.leases:
+                self._client.release(lookup.leases.pop())
+
     def close(self) -> None:
         self._ends = True
         os.eventfd_write(self._wake, 1)
@@ -145,6 +153,8 @@ class LookupThread:
                 self._begin(self._queue.popleft())
 
     def _begin(self, lookup: Lookup) -> None:
+        if lookup.dropped:
+            return
         now = time.monotonic()
         if self._silent and now < self._probe_at:
             lookup.failed = lookup.done = True
@@ -180,6 +190,8 @@ class LookupThread:
         self._in_flight -= 1
         if result.lease:
             lookup.leases.append(result.lease)
+        if lookup.dropped:
+            self.drop(lookup)
         codes = lookup.codes[index]
         for i in range(count):  # without a code for each key, none of them is there
             codes[first + i] |= result.codes[i] if i < len(result.codes) else result.status

@@ -117,8 +117,7 @@ class SchedulerSide:
 
     def _release(self, known: Known) -> None:
         if known.lookup is not None:
-            for lease in known.lookup.leases:
-                self._client.release(lease)
+            self._lookups.drop(known.lookup)
             known.lookup = None
 
     def loadable(self, request: Request, computed: int) -> int | None:
