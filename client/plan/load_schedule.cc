@@ -95,6 +95,10 @@ double LoadSchedule::seconds_in_flight() const {
   return load_seconds(chunks);
 }
 
+double LoadSchedule::silent_seconds() const {
+  return seconds_between(progress_at_, now_);
+}
+
 /// Counts the time during which fetches were in flight.
 void LoadSchedule::in_flight_until(Nanos until) {
   if (until <= rate_until_) return;
@@ -137,6 +141,7 @@ void LoadSchedule::ended(uint32_t first, const std::vector<bool>& loaded, Nanos 
     chunks_[i] = whole ? Chunk::loaded : Chunk::open;
     if (!whole && !fetch.given_up) options_.loadable[i] = false;  // it failed
     if (!whole) continue;
+    progress_at_ = std::max(progress_at_, std::min(at, now_));
     ++complete;
     if (options_.prefill.known()) saved_ += chunks_seconds(i, i + 1);
   }
@@ -216,7 +221,9 @@ bool LoadSchedule::computing_is_faster() {
             [](const Fetch& a, const Fetch& b) { return a.first < b.first; });
   double computing = open_seconds(tail());
   double loading = seconds_in_flight();
-  const double planned = std::max(computing, loading);
+  // The rate says little about a node that hangs shortly before the end of a fetch. So a silence is
+  // expected to go on for as long as it has lasted.
+  const double planned = std::max({computing, loading, silent_seconds()});
   for (const Fetch& fetch : fetches_) {
     computing += chunks_seconds(fetch.first, fetch.end);
     loading -= load_seconds(fetch.left());
@@ -230,20 +237,21 @@ double LoadSchedule::layers_seconds() const {
   return whole_ ? options_.chunk_seconds * options_.end / 6 : 0;
 }
 
-/// If nothing arrives, the engine may wait as long as the load has saved, and a small share of the
-/// whole prompt. What still arrives may take longer, but not twice as long as computing it.
+/// Whether nothing arrives, and the engine has spent on the load all that it has saved and a small
+/// share of the whole prompt.
+bool LoadSchedule::hangs() const {
+  double allowed = kWaitShare * compute_all_seconds() + saved_;
+  if (!options_.token_split) allowed += 1.5 * options_.chunk_seconds * options_.end;
+  return waited_ + worked_behind_ > allowed &&
+         silent_seconds() > std::max(allowed / 4, layers_seconds());
+}
+
+/// What still arrives may take longer than hangs() allows, but not twice as long as computing it.
 bool LoadSchedule::waited_too_long() const {
   if (!options_.prefill.known()) return false;  // until the deadline of the fetch
   double computing = 0;
   for (const Fetch& fetch : fetches_) computing += chunks_seconds(fetch.first, fetch.end);
-  double allowed = kWaitShare * compute_all_seconds() + saved_;
-  if (!options_.token_split) {
-    allowed += 1.5 * options_.chunk_seconds * options_.end;
-  } else if (waited_here_ > 2 * computing) {
-    return true;
-  }
-  const double silent = seconds_between(progress_at_, now_);
-  return waited_ > allowed && silent > std::max(allowed / 4, layers_seconds());
+  return hangs() || (options_.token_split && waited_here_ > 2 * computing);
 }
 
 LoadAction LoadSchedule::give_up(Fetch* fetch) {
@@ -281,6 +289,7 @@ LoadAction LoadSchedule::next(Nanos now) {
     if (std::find(arriving, chunks_.begin() + end, Chunk::open) != chunks_.begin() + end) {
       return {Kind::wait};  // the engine needs what arrives to compute the chunks behind it
     }
+    step_began_ = now_;
     return {Kind::rest, end, end};
   }
   if (fetches_.empty()) rate_until_ = progress_at_ = now_;
@@ -294,6 +303,7 @@ LoadAction LoadSchedule::next(Nanos now) {
 
 LoadAction LoadSchedule::overdue(Nanos waited, Nanos now) {
   pass(now);
+  step_began_ = now_;
   waited_ += std::max(seconds_between(Nanos(0), waited), 0.0);
   waited_here_ += std::max(seconds_between(Nanos(0), waited), 0.0);
   limit_rate_period();
@@ -301,6 +311,19 @@ LoadAction LoadSchedule::overdue(Nanos waited, Nanos now) {
   // The first bytes take a moment, so until then their absence says nothing.
   const bool began = waited_ >= std::max(kWaitShare / 2 * compute_all_seconds(), layers_seconds());
   if (!cancelled_ && !(began && computing_is_faster()) && !waited_too_long()) return {Kind::wait};
+  return give_up_late();
+}
+
+LoadAction LoadSchedule::before_layer(Nanos now) {
+  pass(now);
+  if (fetches_.empty() || !options_.prefill.known()) return {Kind::wait};
+  worked_behind_ += seconds_between(std::exchange(step_began_, now_), now_);
+  // The engine still has work, so only a load that should have ended by now is given up.
+  return hangs() && silent_seconds() > seconds_in_flight() ? give_up_late()
+                                                           : LoadAction{Kind::wait};
+}
+
+LoadAction LoadSchedule::give_up_late() {
   late_ = true;
   give_up_all_ = true;  // the others come from the same nodes, and the engine waits once only
   return give_up(first_fetch());

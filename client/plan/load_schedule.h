@@ -9,7 +9,8 @@
 // - A fetch is given up if everything is ready sooner when its chunks are computed.
 // - The engine waits without work at most as long as computing the missing chunks takes. If nothing
 //   arrives, it waits only as long as the load has saved, plus a small share of the time for the
-//   whole prompt. So a node that hangs costs little more than this share.
+//   whole prompt. Work behind the load counts as waiting, because the engine would have to repeat
+//   it. So a node that hangs costs little more than this share.
 //
 // A load that is expected to take less than that share is one fetch of all chunks: its layers
 // arrive in order, and the engine runs the rest of the prompt behind them. So does a load of layer
@@ -70,6 +71,9 @@ class LoadSchedule {
   /// The engine has just waited for so long without work. Returns the fetch to give up now, or
   /// `wait`: go on waiting.
   LoadAction overdue(Nanos waited, Nanos now);
+  /// After `rest`, the engine needs the next layer. Its work since then is lost if the load fails.
+  /// Returns the fetch to give up now, or `wait`: go on.
+  LoadAction before_layer(Nanos now);
   /// No fetch starts any more, and next() gives up those in flight.
   void cancel() { cancelled_ = true; }
 
@@ -104,6 +108,7 @@ class LoadSchedule {
   double step_seconds() const;
   double load_seconds(double chunks) const { return chunks * rate_seconds_ / rate_chunks_; }
   double seconds_in_flight() const;
+  double silent_seconds() const;
 
   bool starts_whole() const;
   uint32_t tail() const;
@@ -113,8 +118,10 @@ class LoadSchedule {
   Fetch* first_fetch();
   bool computing_is_faster();
   double layers_seconds() const;
+  bool hangs() const;
   bool waited_too_long() const;
   LoadAction give_up(Fetch* fetch);
+  LoadAction give_up_late();
 
   LoadScheduleOptions options_;
   std::vector<Chunk> chunks_;
@@ -141,9 +148,10 @@ class LoadSchedule {
   bool speed_known_ = false;  // at the start
   double steps_took_ = 0;
   double steps_expected_ = 0;
-  double waited_ = 0;       // the engine had nothing to do
-  double waited_here_ = 0;  // since the last next()
-  double saved_ = 0;        // time to compute what was loaded
+  double waited_ = 0;         // the engine had nothing to do
+  double waited_here_ = 0;    // since the last next()
+  double worked_behind_ = 0;  // on the rest, while chunks before it were still loading
+  double saved_ = 0;          // time to compute what was loaded
   uint32_t alone_chunks_ = 0;
   double alone_seconds_ = 0;
 };

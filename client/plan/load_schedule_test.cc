@@ -63,8 +63,7 @@ TEST(LoadScheduleTest, layer_inputs_are_a_load_of_their_own_beside_the_rest) {
   s.changes_at = load / 2;  // the node hangs
   s.new_speed = 0;
   Prefill hung(s, options, 1);
-  const double dropped = s.compute(s.chunks, s.chunks + 1);  // computed behind the load
-  EXPECT_LT(hung.run(), 1.10 * s.compute_all() + dropped);
+  EXPECT_LT(hung.run(), 1.10 * s.compute_all());
   EXPECT_EQ(hung.loaded(), 0u);
 }
 
@@ -150,13 +149,36 @@ TEST(LoadScheduleTest, a_link_that_becomes_slow_or_hangs_costs_little) {
     s.changes_at = s.compute_all() * static_cast<double>(prng.below(1000)) / 1000;
     s.new_speed = prng.chance(50) ? 0 : 0.1;
     Prefill prefill(s, options_of(s), seed);
-    // If the last chunks do not arrive, the engine has computed one step behind them in vain.
-    const double dropped = s.compute(s.chunks, s.chunks + 1);
-    of_computing.push_back((prefill.run() - dropped - 0.002) / s.compute_all());
+    of_computing.push_back((prefill.run() - 0.002) / s.compute_all());
     ASSERT_LT(of_computing.back(), 1.15) << "seed=" << seed << " " << text_of(s);
   }
   EXPECT_LT(at_percent(&of_computing, 99), 1.05);
 }
+
+/// The worst time of `steps` steps relative to computing, over links and moments of the fault.
+double worst_after_fault(uint32_t steps, double new_speed) {
+  Scenario s{.chunks = steps - 1, .layers = 8, .chunk_compute = 0.1, .growth = 0.1};
+  s.new_speed = new_speed;
+  double worst = 0;
+  for (const double slower : {0.01, 0.03, 0.1, 0.3, 1.0, 3.0}) {
+    s.chunk_load = s.expected_load = slower * s.compute_all() / steps;
+    for (int moment = 0; moment < 200; ++moment) {
+      s.changes_at = std::min(s.compute_all(), s.chunk_load * s.chunks) * moment / 200;
+      worst = std::max(worst, Prefill(s, options_of(s), 1).run() / s.compute_all());
+    }
+  }
+  return worst;
+}
+
+TEST(LoadScheduleTest, a_fault_costs_little_at_every_moment_of_the_load) {
+  for (const double new_speed : {0.0, 0.1}) {
+    EXPECT_LE(worst_after_fault(41, new_speed), 1.07) << new_speed;
+    EXPECT_LE(worst_after_fault(12, new_speed), 1.10) << new_speed;
+    EXPECT_LE(worst_after_fault(8, new_speed), 1.15) << new_speed;
+    EXPECT_LE(worst_after_fault(4, new_speed), 1.26) << new_speed;
+  }
+}
+
 TEST(LoadScheduleTest, every_chunk_is_loaded_or_computed_whatever_happens) {
   for (uint64_t seed = 0; seed < 1500; ++seed) {
     Prng prng(seed);

@@ -4,6 +4,7 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <cmath>
 #include <functional>
 #include <vector>
 
@@ -152,18 +153,23 @@ class SimulatedPrefill {
       }
       if (missing_) return;
       advance(now_ + s_.compute(first, first_step) / s_.layers);
+      report();
+      const LoadAction late = schedule_.before_layer(clock());
+      if (late.kind == ActionKind::give_up) stop(late.first);
+      if (missing_) return;
     }
-    report();
-    if (missing_) return;
     ASSERT_TRUE(transfers_.empty());
     advance(now_ + s_.compute(first_step, end));
     for (uint32_t i = first; i < state_.size(); ++i) state_[i] = State::ready;
     done_ = true;
   }
+  /// A client sees the progress of a fetch only in whole layers.
+  double layers_of(const Transfer& t) const {
+    return std::floor(t.arrived / (t.end - t.first) * s_.layers * (1 + 1e-10));
+  }
   bool arrived(uint32_t layer) const {
-    return std::all_of(transfers_.begin(), transfers_.end(), [&](const Transfer& t) {
-      return t.arrived >= (t.end - t.first) * (layer + 1.0) / s_.layers * 0.999999;
-    });
+    return std::all_of(transfers_.begin(), transfers_.end(),
+                       [&](const Transfer& t) { return layers_of(t) > layer; });
   }
   /// False: a chunk must be computed.
   bool wait() {
@@ -203,7 +209,7 @@ class SimulatedPrefill {
   void report() {
     for (const Transfer& t : std::vector<Transfer>(transfers_)) {
       if (t.ended < 0) {
-        schedule_.arrived(t.first, t.arrived / (t.end - t.first), clock());
+        schedule_.arrived(t.first, layers_of(t) / s_.layers, clock());
         continue;
       }
       const bool whole = t.arrived > (t.end - t.first) * (1 - 1e-9);

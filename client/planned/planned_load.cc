@@ -245,6 +245,9 @@ bool PlannedLoad::Impl::wait_for(const Fetch& fetch, uint32_t layer) {
 }
 
 bool PlannedLoad::Impl::wait_layer(uint32_t layer) {
+  look();
+  const LoadAction action = schedule_.before_layer(clock_.now());
+  if (action.kind == LoadAction::Kind::give_up) give_up(action.first);
   size_t ready = 0;
   while (!missing_ && ready < fetches_.size()) {
     ready = wait_for(fetches_[ready], layer) ? ready + 1 : 0;
