@@ -54,13 +54,19 @@ Status PrefillRig::start_node(const std::vector<double>& rates, const std::strin
          << "\"\nbytes_per_s_max = " << static_cast<uint64_t>(rates[link]) << "\n";
   }
   file.close();
-  LocalNodeOptions options;
   const uint64_t prompt = engine_->context() * token_bytes_ * (has_inputs_ ? 3 : 2) / 2;
-  options.dram_bytes = rates.size() * std::max(kLinkBytesMin, 2 * prompt);
-  options.log_file = directory_->path() + "/node.log";
-  options.flags = {"--config", config};
-  TERRACE_ASSIGN_OR_RETURN(node_, LocalNode::start(options));
-  for (size_t link = 0; link < rates.size(); ++link) TERRACE_RETURN_IF_ERROR(open_link(link));
+  node_options_.dram_bytes = rates.size() * std::max(kLinkBytesMin, 2 * prompt);
+  node_options_.log_file = directory_->path() + "/node.log";
+  node_options_.flags = {"--config", config};
+  link_count_ = rates.size();
+  return replace_node();
+}
+
+Status PrefillRig::replace_node() {
+  links_.clear();
+  stored_.clear();
+  TERRACE_ASSIGN_OR_RETURN(node_, LocalNode::start(node_options_));
+  for (size_t link = 0; link < link_count_; ++link) TERRACE_RETURN_IF_ERROR(open_link(link));
   return ok_status();
 }
 

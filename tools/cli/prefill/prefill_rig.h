@@ -27,6 +27,8 @@ class PrefillRig {
   StatusOr<double> even_rate(std::span<const uint32_t> prompt);
   /// Starts the node with a tenant for each rate, in bytes per second.
   Status start_node(const std::vector<double>& rates, const std::string& directory);
+  /// After the node was killed: starts an empty one, with new clients.
+  Status replace_node();
 
   /// The tenants of these links store the KV of the first `tokens` tokens. All tenants forget the
   /// last prompt.
@@ -55,6 +57,8 @@ class PrefillRig {
 
   const SystemClock clock_{};
   std::unique_ptr<TemporaryDirectory> directory_;
+  LocalNodeOptions node_options_;
+  size_t link_count_ = 0;
   LocalNode node_;
   uint64_t token_bytes_ = 0;
   std::vector<uint32_t> stored_;  // tokens

@@ -48,7 +48,7 @@ Status PlanBench::disturb(PlanSweep* sweep) {
   const std::pair<Disturbance, const char*> all[] = {
       {Disturbance::slows_down, "the link slows down to a tenth"},
       {Disturbance::hangs, "the node hangs"},
-      {Disturbance::dies, "the node dies"}};  // the last one, because then there is no node
+      {Disturbance::dies, "the node dies"}};
   for (const auto& [what, name] : all) {
     const size_t link = what == Disturbance::slows_down ? kTenth : kEven;
     TERRACE_ASSIGN_OR_RETURN(const double slower, sweep->disturbed(link, what, kEven));

@@ -96,10 +96,12 @@ StatusOr<Answer> PlanSweep::answer_disturbed(std::span<const uint32_t> prompt, s
 StatusOr<double> PlanSweep::disturbed(size_t link, Disturbance what, size_t before) {
   const std::vector<uint32_t> prompt = next_prompt(options_.prompt_tokens.back());
   const std::array<size_t, 2> links{link, before};
-  TERRACE_RETURN_IF_ERROR(rig_->store(prompt, static_cast<uint32_t>(prompt.size()),
-                                      std::span(links).first(link == before ? 1 : 2)));
   std::vector<double> ratios;
-  for (uint32_t round = 0; round < (what == Disturbance::dies ? 1 : options_.rounds); ++round) {
+  for (uint32_t round = 0; round < options_.rounds; ++round) {
+    if (round == 0 || what == Disturbance::dies) {
+      TERRACE_RETURN_IF_ERROR(rig_->store(prompt, static_cast<uint32_t>(prompt.size()),
+                                          std::span(links).first(link == before ? 1 : 2)));
+    }
     // The client has to find the node again after it hung, and to know how fast the link was.
     Answer loaded;
     for (int attempt = 0; attempt < kReturnsMax && loaded.hit_tokens == 0; ++attempt) {
@@ -118,6 +120,7 @@ StatusOr<double> PlanSweep::disturbed(size_t link, Disturbance what, size_t befo
     }
     ratios.push_back(2 * seconds_of(planned.time_to_first_token) /
                      seconds_of(first.time_to_first_token + last.time_to_first_token));
+    if (what == Disturbance::dies) TERRACE_RETURN_IF_ERROR(rig_->replace_node());
   }
   return median(std::move(ratios));
 }

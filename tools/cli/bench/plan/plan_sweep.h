@@ -29,7 +29,7 @@ class PlanSweep {
   StatusOr<std::vector<PlanCase>> run();
   /// The time to the first token after a disturbance in the middle of the load over `link`,
   /// relative to computing all: the median of some answers. `slows_down`: until now the link was as
-  /// fast as `before`. `dies`: one answer, and the node is gone. kDataLoss: other logits.
+  /// fast as `before`. `dies`: a new node follows. kDataLoss: other logits.
   StatusOr<double> disturbed(size_t link, Disturbance what, size_t before);
 
  private:
