@@ -99,6 +99,7 @@ TEST_F(EstimateTest, loads_at_the_same_time_measure_the_link_that_they_share) {
   bool as_fast = false;
   for (int i = 0; i < 40 && !(i > 4 && as_fast); ++i) {  // another program may delay any of them
     std::vector<StatusOr<OpId>> ops;
+    ops.reserve(8);
     for (int j = 0; j < 8; ++j) ops.push_back(fetch(numbers, chunk_bytes_, {}, model_));
     for (const StatusOr<OpId>& op : ops) ASSERT_TRUE(finish(op).status.ok());
     as_fast = estimate().ranges[0].load_time < 4 * alone;
@@ -206,6 +207,7 @@ TEST_F(EstimateTest, threads_may_ask_and_report_during_fetches) {
   for (uint64_t i = 0; i < kChunks; ++i) store(i, chunk_bytes_);
   const std::vector<KeyInfo> infos = found();
   std::vector<std::thread> threads;
+  threads.reserve(3);
   for (int t = 0; t < 3; ++t) {
     threads.emplace_back([&] {
       for (uint64_t i = 1; i < 200; ++i) {

@@ -11,7 +11,7 @@
 namespace terrace {
 namespace {
 
-constexpr const char* kVariable = "TERRACE_CRC32C";
+constexpr const char* kCrc32cVariable = "TERRACE_CRC32C";
 constexpr size_t kProbeBytes = size_t{64} << 10;  // a unit, as most calls have
 struct alignas(64) Line {
   std::byte bytes[64];
@@ -50,7 +50,7 @@ const Crc32cVariant& fastest(const std::vector<Crc32cVariant>& variants, TimeOf 
 Crc32cChoice choose_for_process() {
   const std::vector<Crc32cVariant> variants = crc32c_variants();
   // The SDK runs in programs whose main() is not ours, so no configuration can pass this on.
-  if (const char* const wanted = std::getenv(kVariable); wanted != nullptr) {
+  if (const char* const wanted = std::getenv(kCrc32cVariable); wanted != nullptr) {
     for (const Crc32cVariant& variant : variants) {
       if (variant.name == std::string_view(wanted)) return choose_crc32c({variant});
     }

@@ -57,9 +57,8 @@ bool usable() {
 namespace terrace {
 
 void add_fold128_variants(std::vector<Crc32cVariant>* all) {
-  using namespace fold128;
-  all->push_back({"fold128", usable, sum, copy});
-  all->push_back({"fold128+crc32", usable, sum_mixed, copy});
+  all->push_back({"fold128", fold128::usable, fold128::sum, fold128::copy});
+  all->push_back({"fold128+crc32", fold128::usable, fold128::sum_mixed, fold128::copy});
 }
 }  // namespace terrace
 #else

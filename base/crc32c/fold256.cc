@@ -60,9 +60,8 @@ bool usable() {
 namespace terrace {
 
 void add_fold256_variants(std::vector<Crc32cVariant>* all) {
-  using namespace fold256;
-  all->push_back({"fold256", usable, sum, copy});
-  all->push_back({"fold256+crc32", usable, sum_mixed, copy});
+  all->push_back({"fold256", fold256::usable, fold256::sum, fold256::copy});
+  all->push_back({"fold256+crc32", fold256::usable, fold256::sum_mixed, fold256::copy});
 }
 }  // namespace terrace
 #else

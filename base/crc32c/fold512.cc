@@ -57,9 +57,8 @@ bool usable() {
 namespace terrace {
 
 void add_fold512_variants(std::vector<Crc32cVariant>* all) {
-  using namespace fold512;
-  all->push_back({"fold512", usable, sum, copy});
-  all->push_back({"fold512+crc32", usable, sum_mixed, copy});
+  all->push_back({"fold512", fold512::usable, fold512::sum, fold512::copy});
+  all->push_back({"fold512+crc32", fold512::usable, fold512::sum_mixed, fold512::copy});
 }
 }  // namespace terrace
 #else

@@ -76,9 +76,8 @@ bool usable() {
 namespace terrace {
 
 void add_fold_arm_variants(std::vector<Crc32cVariant>* all) {
-  using namespace fold_arm;
-  all->push_back({"fold128", usable, sum, copy});
-  all->push_back({"fold128+crc32", usable, sum_mixed, copy});
+  all->push_back({"fold128", fold_arm::usable, fold_arm::sum, fold_arm::copy});
+  all->push_back({"fold128+crc32", fold_arm::usable, fold_arm::sum_mixed, fold_arm::copy});
 }
 }  // namespace terrace
 #else

@@ -110,7 +110,7 @@ struct TwiceMapped {
   ~TwiceMapped() {
     for (void* each : address) ::munmap(each, kBytes);
   }
-  void* address[2];
+  void* address[2]{};
 };
 
 TEST(Crc32cVariants, sum_what_they_stored_while_the_source_changes) {

@@ -35,6 +35,7 @@ uint64_t compute_time(const Estimate& estimate) {
 
 namespace capi = terrace::capi;
 
+// NOLINTNEXTLINE(readability-function-size): the parameters are those of the C interface
 int32_t terrace_estimate(terrace_client* client, uint32_t ns, const uint8_t* keys,
                          const terrace_key_info* infos, size_t count, uint64_t prompt_tokens,
                          uint32_t deadline_ms, terrace_plan* plan) {

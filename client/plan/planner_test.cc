@@ -49,7 +49,7 @@ struct PlanCase {
 /// Prefill of a model with `token` seconds for each token and `pair` for each two that attend.
 PrefillTime quadratic(double token, double pair) {
   std::vector<PrefillTime::Point> points;
-  for (double n = 16; n < 3e6; n *= 2) points.push_back({n, token * n + pair * n * n});
+  for (int n = 16; n < 3'000'000; n *= 2) points.push_back({1.0 * n, token * n + pair * n * n});
   return PrefillTime(points);
 }
 

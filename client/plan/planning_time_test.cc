@@ -49,7 +49,7 @@ TEST(PlanningTimeTest, planning_512_keys_takes_at_most_50_us) {
     chunks.push_back({true, Tier::nvme, i * 7 % kNodesMax, request.shape.bytes});
   }
   std::vector<PrefillTime::Point> points;
-  for (double n = 16; n < 1e6; n *= 2) points.push_back({n, 1e-4 * n + 1e-9 * n * n});
+  for (int n = 16; n < 1'000'000; n *= 2) points.push_back({1.0 * n, 1e-4 * n + 1e-9 * n * n});
   const PrefillTime prefill(points);
   request.rates = rates;
   request.chunks = chunks;

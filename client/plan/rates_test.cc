@@ -144,7 +144,7 @@ TEST(RatesTest, prefill_times_by_length) {
     EXPECT_NEAR(engine.times().of_first(tokens) / took(tokens), 1, 0.2) << tokens;
   }
   const PrefillTime times = engine.times();
-  for (double tokens = 1; tokens < 2e6; tokens *= 1.3) {
+  for (int tokens = 1; tokens < 2'000'000; tokens += 1 + tokens / 4) {
     EXPECT_LE(times.of_first(tokens), times.of_first(tokens * 1.3));
   }
   EXPECT_GT(engine.confidence(1000), engine.confidence(1'000'000));
