@@ -1,6 +1,6 @@
 terrace_library(client
   SOURCES config.cc
-          memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
+          memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
           memory/regions.cc memory/view_reply.cc memory/views.cc
           ops/client.cc ops/client_core.cc ops/client_core_open.cc ops/client_op.cc
           ops/completions.cc ops/delivery_check.cc ops/estimate.cc ops/fetch_op.cc ops/joined_operations.cc

@@ -78,6 +78,10 @@ void IoThreads::run(Loop* home, Task work, Task ended) {
   loops_[static_cast<size_t>(fewest - jobs_.begin())]->hand(&job->there);
 }
 
+bool IoThreads::has_room() const {
+  return *std::min_element(jobs_.begin(), jobs_.end()) < 2 * kJobsPerThread;
+}
+
 IoThreads::~IoThreads() {
   for (Loop* const loop : loops_) loop->stop();
   released_.set_value();

@@ -4,7 +4,6 @@
 #include <string>
 
 #include "base/check.h"
-#include "base/system/crc32c.h"
 
 namespace terrace {
 namespace {
@@ -108,35 +107,5 @@ std::span<std::byte> RegionUses::at(const RemoteSpan& span) const {
     return {};
   }
   return use->memory.subspan(span.offset, span.length);
-}
-
-PieceFinder::Pieces PieceFinder::find(const FragmentMap& map, ByteRange range,
-                                      const RegionUses& memory) {
-  spans_.clear();
-  pieces_.clear();
-  const uint64_t found = map.locate(range, FragmentMap::kNoLimit, &spans_);
-  TERRACE_CHECK(found == range.bytes);
-  for (const RemoteSpan& span : spans_) {
-    const std::span<std::byte> bytes = memory.at(span);
-    TERRACE_CHECK(bytes.size() == span.length);
-    pieces_.push_back(bytes);
-  }
-  return pieces_;
-}
-
-uint32_t PieceReader::crc_of_next(uint64_t bytes, uint32_t crc) {
-  while (bytes > 0) {
-    TERRACE_CHECK(!pieces_.empty());
-    const std::span<const std::byte> rest = pieces_.front().subspan(at_);
-    const uint64_t length = std::min<uint64_t>(rest.size(), bytes);
-    crc = crc32c(rest.first(length), crc);
-    bytes -= length;
-    at_ += length;
-    if (at_ == pieces_.front().size()) {
-      pieces_ = pieces_.subspan(1);
-      at_ = 0;
-    }
-  }
-  return crc;
 }
 }  // namespace terrace

@@ -1,5 +1,4 @@
-// The engine's registered memory, the operations that use it, and access to its bytes through
-// fragments.
+// The engine's registered memory, and the operations that use it.
 #pragma once
 #include <cstddef>
 #include <cstdint>
@@ -63,31 +62,5 @@ class RegionUses {
   const Use* find(RegionId region) const;
   MemoryTable* table_;
   std::vector<Use> uses_;  // by region
-};
-
-/// Finds the memory of logical bytes. It reuses its buffers, because small objects need it for
-/// every few KiB.
-class PieceFinder {
- public:
-  using Pieces = std::span<const std::span<const std::byte>>;
-  /// The memory of the logical bytes `range`, in order. The map must cover the range. The result is
-  /// valid until the next call.
-  Pieces find(const FragmentMap& map, ByteRange range, const RegionUses& memory);
-
- private:
-  std::vector<RemoteSpan> spans_;
-  std::vector<std::span<const std::byte>> pieces_;
-};
-
-/// Reads the pieces in order. Each call returns the CRC32C of the next `bytes`, continued from
-/// `crc`.
-class PieceReader {
- public:
-  explicit PieceReader(PieceFinder::Pieces pieces) : pieces_(pieces) {}
-  uint32_t crc_of_next(uint64_t bytes, uint32_t crc);
-
- private:
-  PieceFinder::Pieces pieces_;
-  uint64_t at_ = 0;  // in the first of pieces_
 };
 }  // namespace terrace

@@ -88,7 +88,7 @@ void Client::Core::run(std::promise<Status>* started) {
   {
     Operations operations({loop_, &completions_, &namespaces_, &counters_, &views_, &measurements_,
                            [this](uint32_t node, Status result) { first_attempt(node, result); },
-                           config_.accelerator});
+                           config_.accelerator, io_threads->get()});
     ClientTransports transports(loop_, &operations, config_.data_path, io_threads->get());
     std::vector<std::unique_ptr<NodeSession>> sessions;
     std::vector<NodeSession*> bound;

@@ -69,6 +69,21 @@ void ClientOp::quiesce(uint64_t tag) {
   operations_->links().quiesce(head.node, tag, quiesces_.back().get());
 }
 
+void ClientOp::compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take) {
+  IoThreads* const threads = operations_->io_threads();
+  if (threads == nullptr || !threads->has_room() || job.bytes() < kHandOverBytesMin) {
+    job.compute();
+    return take(job.crcs());
+  }
+  ++quiescing_;
+  const auto shared = std::make_shared<ChecksumJob>(std::move(job));
+  const auto work = [shared] { shared->compute(); };
+  threads->run(operations_->loop(), work, [this, shared, take = std::move(take)] {
+    if (!ending_) take(shared->crcs());
+    quiesce_done();
+  });
+}
+
 void ClientOp::quiesce_done() {
   TERRACE_CHECK(quiescing_ > 0);
   --quiescing_;

@@ -2,11 +2,13 @@
 // operation, or the part for the keys that this node owns. The engine's thread creates it; after
 // that only the loop thread uses it.
 #pragma once
+#include <functional>
 #include <memory>
 #include <span>
 #include <vector>
 
 #include "base/loop/loop.h"
+#include "client/memory/checksum_job.h"
 #include "client/terrace.h"
 #include "proto/message_kind.h"
 #include "transport/transport.h"
@@ -66,7 +68,7 @@ class ClientOp {
   virtual void fill(const Status& why, Completion* completion) = 0;
   /// Releases the engine's memory. Called before the completion is published.
   virtual void release_memory() {}
-  /// A quiesce() has finished, and the operation goes on.
+  /// A quiesce() or a job on an I/O thread has finished, and the operation goes on.
   virtual void on_quiesced() {}
 
   Operations* operations() { return operations_; }
@@ -79,6 +81,10 @@ class ClientOp {
   void close_tag(uint64_t tag);
   /// Ends the node's access to memory under this tag, then calls on_quiesced().
   void quiesce(uint64_t tag);
+  /// Computes the checksums and passes them to `take`, which must not call finish(). A large job
+  /// runs on an I/O thread if one has room, and any other inside this call. A job on a thread
+  /// counts as a quiesce(), because it reads the engine's memory. An early end drops its result.
+  void compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take);
   /// Completes the operation now. No transport may access its memory any more.
   void finish(const Status& why);
   /// Ends the operation in the next turn of the loop. For use inside the transport's callbacks.

@@ -156,33 +156,41 @@ void DeliveryCheck::unit_lengths(std::span<const Delivery> deliveries,
   }
 }
 
-bool DeliveryCheck::matches(const Delivery& d, const RegionUses& memory,
-                            std::span<const uint32_t> unit_sums) {
+ChecksumJob DeliveryCheck::checksums_of(std::span<const Delivery> deliveries,
+                                        const RegionUses& memory) const {
+  ChecksumJob job;
+  for (const Delivery& d : deliveries) {
+    for (uint64_t done = 0; done < d.bytes;) {
+      const uint64_t bytes = unit_bytes_at(d, d.offset + done);
+      job.add(items_[d.item].map, {d.object_offset + done, bytes}, memory, 0);
+      done += bytes;
+    }
+  }
+  return job;
+}
+
+bool DeliveryCheck::matches(const Delivery& d, std::span<const uint32_t> unit_sums) const {
+  TERRACE_CHECK(unit_sums.size() == d.crcs.size());
   const Item& item = items_[d.item];
-  PieceFinder::Pieces pieces;
-  if (unit_sums.empty()) pieces = finder_.find(item.map, {d.object_offset, d.bytes}, memory);
-  PieceReader reader(pieces);
   uint64_t at = d.offset;
   for (size_t i = 0; i < d.crcs.size(); ++i) {
     const auto unit = static_cast<uint32_t>(at / kCrcUnitBytes);
     const auto in_unit = static_cast<uint32_t>(at % kCrcUnitBytes);
     const uint64_t bytes = unit_bytes_at(d, at);
     const uint32_t seed = unit_crc_seed(item.key, d.section, unit, in_unit);
-    const uint32_t crc = unit_sums.empty() ? reader.crc_of_next(bytes, seed)
-                                           : crc32c_join(seed, unit_sums[i], bytes);
-    if (crc != d.crcs[i]) return false;
+    if (crc32c_join(seed, unit_sums[i], bytes) != d.crcs[i]) return false;
     at += bytes;
   }
   return true;
 }
 
-void DeliveryCheck::check_delivered(std::span<const Delivery> deliveries, const RegionUses& memory,
-                                    bool verify, std::span<const uint32_t> unit_sums) {
+void DeliveryCheck::check_delivered(std::span<const Delivery> deliveries, bool verify,
+                                    std::span<const uint32_t> unit_sums) {
   for (const Delivery& d : deliveries) {
     ItemState& state = states_[d.item];
     const auto sums = unit_sums.first(unit_sums.empty() ? 0 : d.crcs.size());
     unit_sums = unit_sums.subspan(sums.size());
-    if (verify && !matches(d, memory, sums)) {
+    if (verify && !matches(d, sums)) {
       state.failed = true;
       ++crc_failures_;
       continue;

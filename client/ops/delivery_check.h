@@ -10,7 +10,7 @@
 #include <span>
 #include <vector>
 
-#include "client/memory/regions.h"
+#include "client/memory/checksum_job.h"
 #include "client/session/namespaces.h"
 #include "proto/fragment_map.h"
 #include "proto/message_kind.h"
@@ -41,12 +41,13 @@ class DeliveryCheck {
   /// once. kInternal: the targets differ from the request's fragments, or bytes were not requested
   /// or delivered before; the message names the position. After an error the fetch cannot go on.
   Status claim(std::span<const Delivery> deliveries, std::span<const RemoteSpan> targets);
-  /// Checks the bytes of claimed deliveries in the engine's memory. A mismatch fails the item with
-  /// kDataLoss and counts in crc_failures(); the other items go on. `verify` = false skips only the
-  /// checksums. `unit_sums` has the CRC32C of each unit as the transport copied it, one per length
-  /// of unit_lengths(). If it is empty, the bytes are read again.
-  void check_delivered(std::span<const Delivery> deliveries, const RegionUses& memory, bool verify,
+  /// Checks claimed deliveries that have arrived. A mismatch fails the item with kDataLoss and
+  /// counts in crc_failures(); the other items go on. `unit_sums` has the CRC32C of the bytes that
+  /// arrived, one per length of unit_lengths(). `verify` = false ignores them.
+  void check_delivered(std::span<const Delivery> deliveries, bool verify,
                        std::span<const uint32_t> unit_sums);
+  /// The job that computes `unit_sums` from the engine's memory, if the transport has none.
+  ChecksumJob checksums_of(std::span<const Delivery> deliveries, const RegionUses& memory) const;
   /// Appends the lengths of the deliveries' units, and of parts of units, in payload order.
   static void unit_lengths(std::span<const Delivery> deliveries, std::vector<uint32_t>* lengths);
 
@@ -74,8 +75,7 @@ class DeliveryCheck {
     std::vector<uint64_t> section_starts;
   };
   Status check_delivery(const Delivery& delivery);
-  bool matches(const Delivery& delivery, const RegionUses& memory,
-               std::span<const uint32_t> unit_sums);
+  bool matches(const Delivery& delivery, std::span<const uint32_t> unit_sums) const;
   void add_needed(const FragmentMap& map);
   void advance();
 
@@ -83,7 +83,6 @@ class DeliveryCheck {
   const std::shared_ptr<const ObjectShape> shape_;
   std::vector<ItemState> states_;
   std::vector<uint64_t> missing_;  // bytes not yet received, by position in the need order
-  PieceFinder finder_;
   uint32_t layers_ready_ = 0;
   std::array<uint64_t, kTierCount> tier_bytes_{};
   uint64_t bytes_good_ = 0, bytes_verified_ = 0, crc_failures_ = 0;

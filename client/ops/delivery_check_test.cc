@@ -114,10 +114,9 @@ struct DeliveryScenario {
     return targets;
   }
 
-  /// The unit checksums that a copying transport would report; none in half of the cases.
-  std::vector<uint32_t> sums_of(const Delivery& d) {
+  /// The unit checksums that a copying transport would report. The job gives the same.
+  std::vector<uint32_t> sums_of(const DeliveryCheck& check, const Delivery& d) {
     std::vector<uint32_t> sums;
-    if (prng.chance(50)) return sums;
     std::vector<std::byte> bytes;
     for (const RemoteSpan& t : targets_of(d)) {
       const auto piece = std::span(memory).subspan(t.offset, t.length);
@@ -131,6 +130,9 @@ struct DeliveryScenario {
       rest = rest.subspan(length);
     }
     EXPECT_TRUE(rest.empty());
+    ChecksumJob job = check.checksums_of({&d, 1}, uses);
+    job.compute();
+    EXPECT_TRUE(std::ranges::equal(job.crcs(), sums));
     return sums;
   }
   void store(const Delivery& d) {
@@ -191,7 +193,7 @@ TEST(DeliveryCheck, valid_deliveries_in_any_order_complete_every_item) {
       ASSERT_TRUE(check.claim({&d, 1}, scenario.targets_of(d)).ok());
       EXPECT_FALSE(check.whole(d.item));
       scenario.store(d);
-      check.check_delivered({&d, 1}, scenario.uses, true, scenario.sums_of(d));
+      check.check_delivered({&d, 1}, true, scenario.sums_of(check, d));
       std::fill_n(good[d.item].begin() + static_cast<ptrdiff_t>(d.object_offset), d.bytes, true);
       bytes += d.bytes;
       if (n % 4 == 0) {
@@ -222,7 +224,7 @@ TEST(DeliveryCheck, one_wrong_bit_or_another_keys_bytes_fail_only_their_item) {
         const RemoteSpan& t = targets[scenario.prng.below(targets.size())];
         scenario.memory[t.offset + scenario.prng.below(t.length)] ^= std::byte{1};
       }
-      check.check_delivered({&d, 1}, scenario.uses, true, scenario.sums_of(d));
+      check.check_delivered({&d, 1}, true, scenario.sums_of(check, d));
       if (n == spoiled) before_spoiled = check.layers_ready();
     }
     const Delivery& d = deliveries[spoiled];
@@ -299,7 +301,7 @@ TEST(DeliveryCheck, without_verifying_only_the_checksum_is_skipped) {
        scenario.valid_deliveries()) {  // nothing is stored: the memory stays zero
     ASSERT_TRUE(check.claim({&d, 1}, scenario.targets_of(d)).ok());
     EXPECT_FALSE(check.claim({&d, 1}, scenario.targets_of(d)).ok());
-    check.check_delivered({&d, 1}, scenario.uses, false, {});
+    check.check_delivered({&d, 1}, false, {});
   }
   for (size_t i = 0; i < scenario.items.size(); ++i) EXPECT_TRUE(check.whole(i));
   EXPECT_EQ(check.bytes_verified(), 0u);

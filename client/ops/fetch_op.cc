@@ -56,18 +56,30 @@ bool ClientFetch::accept_write(const IncomingWrite& write, std::vector<uint32_t>
 
 void ClientFetch::on_write(const IncomingWrite& write) {
   if (ending() || refused_) return;
-  const StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(text_of(write.body));
-  TERRACE_CHECK(deliveries.ok());  // accept_write() has parsed the same bytes
+  StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(text_of(write.body));
+  TERRACE_CHECK(deliveries.ok());                 // accept_write() has parsed the same bytes
+  if (parts_.verify && write.run_crcs.empty()) {  // a network card wrote the bytes
+    ChecksumJob job = parts_.check->checksums_of(*deliveries, parts_.memory);
+    compute(std::move(job), [this, frame = *std::move(deliveries)](std::span<const uint32_t> sums) {
+      check_frame(frame, sums);
+    });
+  } else {
+    check_frame(*deliveries, write.run_crcs);
+  }
+  finish_when_whole();
+}
+
+void ClientFetch::check_frame(std::span<const Delivery> deliveries,
+                              std::span<const uint32_t> unit_sums) {
   DeliveryCheck& check = *parts_.check;
   const uint64_t verified = check.bytes_verified();
   const uint64_t failures = check.crc_failures();
-  check.check_delivered(*deliveries, parts_.memory, parts_.verify, write.run_crcs);
+  check.check_delivered(deliveries, parts_.verify, unit_sums);
   ClientCounters& counters = *operations()->counters();
   counters.bytes_verified.add(check.bytes_verified() - verified);
   counters.crc_failures.add(check.crc_failures() - failures);
   publish_layers();
   ++frames_delivered_;
-  finish_when_whole();
 }
 
 void ClientFetch::publish_layers() {
@@ -105,7 +117,7 @@ Status ClientFetch::unexpected_frame() const {
 }
 
 void ClientFetch::finish_when_whole() {
-  if (!replied_) return;
+  if (!replied_ || refused_) return;
   // An accepted frame may still be on its way into memory. Only a quiesce ends that.
   if (frames_accepted_ > reply_.frames()) return refuse(unexpected_frame());
   if (frames_delivered_ < reply_.frames()) return;

@@ -34,6 +34,8 @@ class ClientFetch final : public ClientOp {
   Status on_start(uint32_t ns) override;
   void fill(const Status& why, Completion* completion) override;
   void release_memory() override { parts_.memory.release(); }
+  void on_quiesced() override { finish_when_whole(); }
+  void check_frame(std::span<const Delivery> deliveries, std::span<const uint32_t> unit_sums);
   void refuse(Status why);
   void finish_when_whole();
   Status unexpected_frame() const;

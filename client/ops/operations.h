@@ -9,6 +9,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "base/loop/io_threads.h"
 #include "client/memory/views.h"
 #include "client/ops/client_op.h"
 #include "client/ops/completions.h"
@@ -31,6 +32,7 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
     Measurements* measurements;
     std::function<void(uint32_t node, Status)> first_attempt;
     std::shared_ptr<Accelerator> accelerator;  // may be null
+    IoThreads* io_threads;                     // may be null
   };
   explicit Operations(Parts parts);
   ~Operations();
@@ -52,6 +54,7 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
 
   // Called by operations.
   Loop* loop() { return parts_.loop; }
+  IoThreads* io_threads() { return parts_.io_threads; }
   ClientCounters* counters() { return parts_.counters; }
   Views* views() { return parts_.views; }
   NodeLinks& links() { return links_; }

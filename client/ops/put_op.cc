@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <string>
+#include <utility>
 
 #include "base/system/crc32c.h"
 #include "client/ops/object_error.h"
@@ -166,68 +167,82 @@ Status ClientPut::accept_read(uint32_t index, std::span<const RemoteSpan> spans)
   return ok_status();
 }
 
-bool ClientPut::slice() {
-  uint64_t budget = kSliceBytes;
-  while (!ending() && !hashing_.empty() && budget > 0) {
-    const uint32_t index = hashing_.front();
-    hashing_.pop_front();
-    if (states_[index].phase != State::Phase::admitted) continue;
-    const uint64_t done = hash(index, budget);
-    budget -= std::min(budget, done);
-    if (done > 0 && !states_[index].to_hash.empty()) hashing_.push_front(index);
-  }
-  return !ending() && !hashing_.empty();
+bool ClientPut::may_hash() {
+  if (ending() || hashing_.empty()) return false;
+  const IoThreads* const threads = operations()->io_threads();
+  // Each put may have one job, so that the end of a job of its own always continues it.
+  return slices_.empty() ||
+         (threads->has_room() && slices_.size() < kJobsPerThread * threads->count());
 }
 
-uint64_t ClientPut::hash(uint32_t index, uint64_t budget) {
+bool ClientPut::slice() {
+  const uint64_t bytes_max =
+      operations()->io_threads() == nullptr ? kSliceBytes : kThreadSliceBytes;
+  ChecksumJob job;
+  std::vector<UnitRun> runs;
+  while (may_hash() && job.bytes() < bytes_max) {
+    const State& state = states_[hashing_.front()];
+    const bool admitted = state.phase == State::Phase::admitted;
+    if (admitted) runs.push_back(add_units(hashing_.front(), bytes_max, &job));
+    if (!admitted || state.to_hash.empty()) hashing_.pop_front();
+  }
+  if (runs.empty()) return false;
+  Slice* const slice = &slices_.emplace_back(Slice{std::move(runs), {}});
+  compute(std::move(job), [this, slice](std::span<const uint32_t> crcs) {
+    slice->crcs.assign(crcs.begin(), crcs.end());
+    send_checksums();
+  });
+  return may_hash();
+}
+
+/// Adds the next units of the item, until the job has `bytes_max` or their checksums fill a
+/// message.
+ClientPut::UnitRun ClientPut::add_units(uint32_t index, uint64_t bytes_max, ChecksumJob* job) {
   const Item& item = parts_.items[index];
   State& state = states_[index];
-  uint64_t done = 0;
-  while (!state.to_hash.empty() && done < budget) {
-    const uint32_t section = state.to_hash.front().first + state.hashed;
+  SectionRange& range = state.to_hash.front();
+  UnitRun run{index};
+  while (state.hashed < range.count && state.unsent_bytes < kSourceBytes) {
+    if (job->bytes() >= bytes_max) return run;
+    const uint32_t section = range.first + state.hashed;
     const uint64_t section_bytes = item.sections[section].bytes;
     const uint64_t bytes = std::min<uint64_t>(kCrcUnitBytes, section_bytes - state.at);
-    const PieceFinder::Pieces pieces =
-        finder_.find(item.map, {state.starts[section] + state.at, bytes}, parts_.memory);
-    const uint32_t seed =
-        unit_crc_seed(item.key, section, static_cast<uint32_t>(state.at / kCrcUnitBytes));
-    state.crcs.push_back(PieceReader(pieces).crc_of_next(bytes, seed));
-    done += bytes;
+    job->add(item.map, {state.starts[section] + state.at, bytes}, parts_.memory,
+             unit_crc_seed(item.key, section, static_cast<uint32_t>(state.at / kCrcUnitBytes)));
+    ++run.units;
     state.at += bytes;
-    if (state.at == section_bytes && !section_done(index)) return 0;
+    if (state.at < section_bytes) continue;
+    state.unsent_bytes += std::exchange(state.at, 0);
+    ++state.hashed;
   }
-  return done;
+  run.send = {range.first, std::exchange(state.hashed, 0)};
+  state.unsent_bytes = 0;
+  range = {range.first + run.send.count, range.count - run.send.count};
+  if (range.count == 0) state.to_hash.erase(state.to_hash.begin());
+  return run;
 }
 
-/// Returns false if the checksums could not be sent. Then the operation is ending.
-bool ClientPut::section_done(uint32_t index) {
-  State& state = states_[index];
-  const SectionRange range = state.to_hash.front();
-  state.unsent_bytes += state.at;
-  state.at = 0;
-  ++state.hashed;
-  const bool range_done = state.hashed == range.count;
-  if (!range_done && state.unsent_bytes < kSourceBytes) return true;
-  const Status sent = send_source(index);
-  if (!sent.ok()) {
-    end_later(sent);
-    return false;
+void ClientPut::send_checksums() {
+  for (; !slices_.empty() && !slices_.front().crcs.empty(); slices_.pop_front()) {
+    auto crc = slices_.front().crcs.begin();
+    for (const UnitRun& run : slices_.front().runs) {
+      State& state = states_[run.item];
+      state.crcs.insert(state.crcs.end(), crc, crc + run.units);
+      crc += run.units;
+      if (run.send.count == 0 || state.phase != State::Phase::admitted) continue;
+      const Status sent = send_source(run.item, run.send);
+      if (!sent.ok()) end_later(sent);
+    }
   }
-  if (range_done) {
-    state.to_hash.erase(state.to_hash.begin());
-    state.hashed = state.sent = 0;
-  }
-  return true;
+  if (may_hash()) operations()->schedule_slices(head.id);
 }
 
-Status ClientPut::send_source(uint32_t index) {
+Status ClientPut::send_source(uint32_t index, SectionRange sections) {
   State& state = states_[index];
   proto::PutSource source;
-  source.set_first(state.to_hash.front().first + state.sent);
-  source.set_count(state.hashed - state.sent);
+  source.set_first(sections.first);
+  source.set_count(sections.count);
   source.set_crcs(pack_words(state.crcs));
-  state.sent = state.hashed;
-  state.unsent_bytes = 0;
   state.crcs.clear();
   return operations()->links().send(head.node, MessageKind::put_source, state.tag, source);
 }

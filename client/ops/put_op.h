@@ -5,7 +5,6 @@
 #include <memory>
 #include <vector>
 
-#include "client/memory/regions.h"
 #include "client/ops/client_op.h"
 #include "proto/data.pb.h"
 #include "proto/fragment_map.h"
@@ -26,6 +25,7 @@ class ClientPut final : public ClientOp {
     bool sources_ready;
   };
   static constexpr uint64_t kSliceBytes = 256 * kKiB;  // hashed per turn of the loop
+  static constexpr uint64_t kThreadSliceBytes = kMiB;  // or per job of an I/O thread
   // Items of one batch that are requested and not settled. An item takes several round trips, so
   // small ones need many in flight.
   static constexpr uint32_t kItemsInFlightMin = 16;
@@ -53,12 +53,22 @@ class ClientPut final : public ClientOp {
     std::vector<RemoteSpan> readable;
     std::vector<uint64_t> starts;       // of the sections, in the object
     std::vector<bool> announced;        // sections that source_ready named
-    std::vector<SectionRange> to_hash;  // announced, not yet sent
-    uint32_t hashed = 0;                // number of sections of to_hash.front() that are hashed
-    uint32_t sent = 0;                  // of these, the number whose checksums are sent
-    uint64_t unsent_bytes = 0;          // of the sections hashed and not sent
-    uint64_t at = 0;                    // bytes hashed of the next section
-    std::vector<uint32_t> crcs;         // of the sections hashed and not sent
+    std::vector<SectionRange> to_hash;  // announced, and no slice sends them yet
+    uint32_t hashed = 0;                // number of sections of to_hash.front() that are in slices
+    uint64_t unsent_bytes = 0;          // of these sections
+    uint64_t at = 0;                    // bytes of the next section that are in slices
+    std::vector<uint32_t> crcs;         // computed and not sent
+  };
+  /// The next units of an item, and the sections whose checksums are sent after them.
+  struct UnitRun {
+    uint32_t item = 0;
+    uint32_t units = 0;
+    SectionRange send{};  // empty: later units complete the message
+  };
+  /// What one ChecksumJob hashes.
+  struct Slice {
+    std::vector<UnitRun> runs;
+    std::vector<uint32_t> crcs;  // empty while the job runs
   };
   Status on_start(uint32_t ns) override;
   void fill(const Status& why, Completion* completion) override;
@@ -71,10 +81,10 @@ class ClientPut final : public ClientOp {
   void admitted(uint32_t index);
   void settle(uint32_t index, const Status& outcome);
   void finish_when_settled();
-  /// Hashes at most `budget` bytes of item `index`. Returns how many; 0: the item has no more.
-  uint64_t hash(uint32_t index, uint64_t budget);
-  bool section_done(uint32_t index);
-  Status send_source(uint32_t index);
+  bool may_hash();
+  UnitRun add_units(uint32_t index, uint64_t bytes_max, ChecksumJob* job);
+  void send_checksums();
+  Status send_source(uint32_t index, SectionRange sections);
 
   Parts parts_;
   std::vector<State> states_;
@@ -83,7 +93,7 @@ class ClientPut final : public ClientOp {
   uint32_t in_flight_ = 0;        // number of items requested and not settled; each holds a credit
   uint64_t bytes_in_flight_ = 0;  // of these items
   uint32_t settled_ = 0;
-  PieceFinder finder_;
+  std::deque<Slice> slices_;      // oldest first; jobs end in any order, but are used in this one
   std::deque<uint32_t> hashing_;  // items with bytes to hash, at most one entry each
   Status first_error_;
 };

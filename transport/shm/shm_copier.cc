@@ -23,8 +23,7 @@ ShmCopy* ShmCopier::prepare(uint64_t tag, uint64_t bytes) {
 }
 
 bool ShmCopier::has_room() const {
-  constexpr size_t kCopiesPerThread = 4;  // so that a thread has work while the loop wakes up
-  return io_threads_ == nullptr || running_.size() < kCopiesPerThread * io_threads_->count();
+  return io_threads_ == nullptr || running_.size() < kJobsPerThread * io_threads_->count();
 }
 
 void ShmCopier::run(ShmCopy* copy) {
