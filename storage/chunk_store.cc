@@ -108,6 +108,23 @@ std::optional<ObjectInfo> ChunkStore::find(NamespaceId ns, const ChunkKey& key) 
   return find_object(store_, ns, key);
 }
 
+/// Each pass follows one pointer for all objects, so that their cache misses overlap.
+void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  will_find(ns, keys);
+  std::vector<const ArenaSpace*> copies;
+  copies.reserve(keys.size());
+  for (const ChunkKey& key : keys) {
+    const uint32_t id = store_.index.find(ns, key);
+    if (id != kNoEntry && store_.dram_copy(id) != nullptr)
+      copies.push_back(store_.dram_copy(id).get());
+  }
+  for (const ArenaSpace* copy : copies) __builtin_prefetch(copy->extents().data());
+  for (const ArenaSpace* copy : copies) {
+    const std::byte* const header = copy->first_run().data();
+    for (size_t at = 0; at < 256; at += 64) __builtin_prefetch(header + at);
+  }
+}
+
 void ChunkStore::will_find(NamespaceId ns, std::span<const ChunkKey> keys) const {
   store_.index.prefetch(ns, keys);
 }

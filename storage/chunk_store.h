@@ -134,6 +134,8 @@ class ChunkStore {
   std::optional<ObjectInfo> find(NamespaceId ns, const ChunkKey& key) const;
   /// A hint that calls with these keys follow. They then find their objects faster.
   void will_find(NamespaceId ns, std::span<const ChunkKey> keys) const;
+  /// The same for open_resident(), with a few dozen keys.
+  void will_open(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Counts a use of each of these keys, which are in prefix order. The last key is touched first,
   /// so that the beginning of a prefix outlives its end. The policy learns that each key follows
   /// the one before it.

@@ -53,6 +53,8 @@ class ChunkReader {
   const ObjectHeader& header() const { return *header_; }
   const ObjectLayout& layout() const { return *layout_; }
   Tier tier() const { return tier_; }
+  /// The object is small, so opening it has read all of it from the device.
+  bool read_whole() const { return kept_.lease() != nullptr; }
 
  private:
   friend class ObjectReads;

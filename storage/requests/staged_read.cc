@@ -2,8 +2,8 @@
 
 #include <utility>
 
-#include <algorithm>
 #include "base/check.h"
+#include "base/gathered.h"
 #include "base/loop/io_threads.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
@@ -26,25 +26,14 @@ std::shared_ptr<void> hold_of(const StagedRead& read) {
   return read.lease;
 }
 
-/// The bytes [skip, skip + bytes) of `memory`.
-std::vector<iovec> part_of(std::span<const iovec> memory, uint64_t skip, uint64_t bytes) {
-  std::vector<iovec> part;
-  for (const iovec& run : memory) {
-    const uint64_t skipped = std::min<uint64_t>(skip, run.iov_len);
-    const uint64_t length = std::min<uint64_t>(bytes, run.iov_len - skipped);
-    if (length > 0) part.push_back({static_cast<std::byte*>(run.iov_base) + skipped, length});
-    skip -= skipped;
-    bytes -= length;
-  }
-  return part;
-}
-
 /// Computes the checksums of the units that have arrived, and calls `then` with the result of
 /// `arrived`, or with `result` if that is an error.
 template <class Then>
 void check_arrival(const std::shared_ptr<StagedRead>& read, const Status& result, Then then) {
   if (!result.ok()) return then(result);
-  read->units.memory = part_of(read->memory, read->units_skip, read->units_bytes);
+  read->units.memory.clear();
+  for_each_run(read->memory, read->units_skip, read->units_bytes,
+               [&read](const iovec& run) { read->units.memory.push_back(run); });
   const auto compute = [units = &read->units] { units->compute(); };
   const auto take = [read, then] { then(read->arrived(*read)); };
   if (read->store.io_threads != nullptr && read->units_bytes >= kHandOverBytesMin) {

@@ -19,18 +19,29 @@ bool DeliveryIterator::next(Piece* piece) {
       if (waits()) return false;
       const Item& item = items_[item_].item;
       if (item.layout == nullptr || section_ >= item.sections) continue;
-      if (cut(item_, piece)) return true;
+      if (cut(item_, section_, piece)) return true;
     }
   }
   return false;
 }
 
-bool DeliveryIterator::cut(uint32_t index, Piece* piece) {
+bool DeliveryIterator::next_ahead(Piece* piece) {
+  for (; waits() && ahead_item_ < item_; ++ahead_item_, ahead_section_ = 1) {
+    const Item& item = items_[ahead_item_].item;
+    if (item.layout == nullptr || !item.may_go_ahead) continue;
+    for (; ahead_section_ < item.sections; ++ahead_section_) {
+      if (cut(ahead_item_, ahead_section_, piece)) return true;
+    }
+  }
+  return false;
+}
+
+bool DeliveryIterator::cut(uint32_t index, uint32_t section, Piece* piece) {
   Entry& position = items_[index];
   const Item& item = position.item;
-  const uint64_t begin = item.layout->logical_offset(section_);
-  const uint64_t end = section_ + 1 < item.sections ? item.layout->logical_offset(section_ + 1)
-                                                    : item.layout->logical_bytes();
+  const uint64_t begin = item.layout->logical_offset(section);
+  const uint64_t end = section + 1 < item.sections ? item.layout->logical_offset(section + 1)
+                                                   : item.layout->logical_bytes();
   const std::vector<ByteRange>& runs = item.map->runs();
   while (position.run < runs.size() && runs[position.run].end() <= position.at) ++position.run;
   if (position.run == runs.size()) return false;
@@ -50,7 +61,8 @@ bool DeliveryIterator::cut(uint32_t index, Piece* piece) {
     }
   }
   piece->item = index;
-  piece->section = section_;
+  piece->section = section;
+  piece->ahead = section != section_;
   piece->offset = from - begin;
   piece->object_offset = from;
   piece->bytes = static_cast<uint32_t>(bytes);

@@ -17,6 +17,7 @@ struct Piece {
   uint64_t offset = 0;         // in the section
   uint64_t object_offset = 0;  // in the object's logical bytes
   uint32_t bytes = 0;
+  bool ahead = false;  // it came from next_ahead()
   std::vector<RemoteSpan> targets;
 };
 
@@ -26,6 +27,7 @@ class DeliveryIterator {
     const ObjectLayout* layout = nullptr;  // null: nothing is delivered of this item
     uint32_t sections = 0;
     const FragmentMap* map = nullptr;
+    bool may_go_ahead = false;  // its later sections cost no read
   };
   explicit DeliveryIterator(size_t items) : items_(items) {}
   /// The item is open, or nothing of it is delivered. Once for each item, in any order.
@@ -35,6 +37,9 @@ class DeliveryIterator {
   /// it or scatters it over more than kFramesFragmentsMax fragments. False at the end, or if it
   /// waits().
   bool next(Piece* piece);
+  /// While it waits(): returns a piece of a later section of an earlier item that may go ahead,
+  /// item by item. next() then skips it. False: there is none.
+  bool next_ahead(Piece* piece);
   /// The next piece belongs to an item that is not open yet.
   bool waits() const { return item_ < items_.size() && !items_[item_].open; }
   /// next() has returned all bytes of `item`.
@@ -53,10 +58,12 @@ class DeliveryIterator {
     size_t run = 0;
     uint64_t at = 0;  // logical bytes before this offset are delivered
   };
-  bool cut(uint32_t item, Piece* piece);
+  bool cut(uint32_t item, uint32_t section, Piece* piece);
   std::vector<Entry> items_;
   uint32_t sections_max_ = 0;
   uint32_t section_ = 0;
   uint32_t item_ = 0;
+  uint32_t ahead_item_ = 0;
+  uint32_t ahead_section_ = 1;
 };
 }  // namespace terrace

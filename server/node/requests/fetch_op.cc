@@ -61,16 +61,11 @@ StatusOr<std::unique_ptr<FetchOp>> FetchOp::create(NodeContext* context, Session
 
 void FetchOp::start() {
   arm_deadline(deadline_ms_);
-  std::vector<ChunkKey> keys;
   std::vector<ObjectOpener::Item> wanted;
-  keys.reserve(items_.size());
   wanted.reserve(items_.size());
   for (LayerSender::Item& item : items_) {
-    keys.push_back(item.key);
     wanted.push_back({item.key, &item.reader, &item.code});
   }
-  context_->store->will_find(ns_, keys);
-  context_->store->touch(ns_, keys);
   send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_);
   send_->start([this](uint32_t item) { item_sent(item); }, [this] { queued(); }, &sent_);
   opener_.start(
@@ -125,6 +120,7 @@ void FetchOp::sent() {
 
 void FetchOp::answer() {
   answered_ = true;
+  opener_.touch();
   proto::FetchReply reply_body;
   std::string codes;
   for (LayerSender::Item& item : items_) {

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/gathered.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
 
@@ -13,27 +14,11 @@ constexpr uint64_t kFirstWindowBytes = kMiB;
 // of them is ready only when the whole frame has arrived.
 constexpr uint64_t kCombinedBytesMax = 128 * kKiB;
 constexpr uint64_t kOneSectionBytesMax = 512 * kKiB;  // all of the same section, in several objects
+constexpr uint64_t kAheadBytesMax = 2 * kMiB;
 constexpr Nanos kRetryPeriod = milliseconds(1);
 
 uint32_t first_unit(const Piece& piece) {
   return static_cast<uint32_t>(piece.offset / kCrcUnitBytes);
-}
-
-/// Calls `take` with bytes [skip, skip + bytes) of a gathered buffer, run by run.
-template <class Take>
-void for_each_run(std::span<const iovec> pieces, uint64_t skip, uint64_t bytes, Take take) {
-  for (const iovec& piece : pieces) {
-    if (skip >= piece.iov_len) {
-      skip -= piece.iov_len;
-      continue;
-    }
-    const uint64_t length = std::min<uint64_t>(piece.iov_len - skip, bytes);
-    if (length == 0) break;
-    take(iovec{static_cast<std::byte*>(piece.iov_base) + skip, length});
-    bytes -= length;
-    skip = 0;
-  }
-  TERRACE_CHECK(bytes == 0);
 }
 
 /// The CRC of each unit that a piece touches: the stored CRC for a whole unit, else that of the
@@ -100,7 +85,7 @@ void LayerSender::opened(uint32_t index) {
   const Item& item = items_[index];
   if (item.code == StatusCode::kOk) {
     const auto sections = static_cast<uint32_t>(item.reader.header().sections.size());
-    pieces_->open(index, {&item.reader.layout(), sections, &item.map});
+    pieces_->open(index, {&item.reader.layout(), sections, &item.map, item.reader.read_whole()});
   } else {
     pieces_->open(index, {});
   }
@@ -141,9 +126,15 @@ bool LayerSender::window_open() {
   return !free_.empty();
 }
 
-/// False: there is nothing left to read.
+/// While the next object is still on its way from a device, later layers of earlier objects keep
+/// the link busy. Only a few are in flight, so that they delay the first layer little.
+bool LayerSender::next_piece(Piece* piece) {
+  return pieces_->next(piece) || (window_used_ < kAheadBytesMax && pieces_->next_ahead(piece));
+}
+
+/// False: there is nothing to read now.
 bool LayerSender::read_next(Slot* slot) {
-  while (pieces_->next(&slot->piece)) {
+  while (next_piece(&slot->piece)) {
     Item& item = items_[slot->piece.item];
     const Piece& piece = slot->piece;
     const uint32_t units = units_touched(piece.offset, piece.bytes);
@@ -226,11 +217,14 @@ void LayerSender::send_ready() {
 /// The size up to which a frame may have both pieces, and those between them.
 uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) const {
   // The first layers stay in several frames, which travel on several connections at once.
-  if (first.item == last.item && window_ == context_->config->fetch_window_bytes) {
+  const bool full_window = window_ == context_->config->fetch_window_bytes;
+  if (first.item == last.item && full_window) {
     const std::vector<SectionSpec>& sections = items_[first.item].reader.header().sections;
     if (sections[first.section].layer == sections[last.section].layer) return kFramePayloadBytesMax;
   }
-  return first.section == last.section ? kOneSectionBytesMax : kCombinedBytesMax;
+  if (first.section == last.section)
+    return full_window ? kFramePayloadBytesMax : kOneSectionBytesMax;
+  return first.ahead || last.ahead ? kOneSectionBytesMax : kCombinedBytesMax;
 }
 
 /// The next slot, and the slots after it as long as they are small: a frame of its own costs more

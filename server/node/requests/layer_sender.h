@@ -2,8 +2,8 @@
 //
 // It reads from the ChunkStore and writes to the transport. A window of bytes limits how far the
 // reads are ahead of the writes. It consists of slots, each of at most one frame. Frames leave in
-// layer order, and small slots share a frame. The window grows as reads from a device and writes
-// complete, so that at first the device reads only the first layer.
+// layer order unless the link would be idle, and small slots share a frame. The window grows as
+// reads from a device and writes complete, so that at first the device reads only the first layer.
 #pragma once
 #include <array>
 #include <cstdint>
@@ -67,6 +67,7 @@ class LayerSender {
   static constexpr size_t kSlotsMax = 256;  // limits the reads in flight if sections are small
   void pump();
   bool window_open();
+  bool next_piece(Piece* piece);
   bool read_next(Slot* slot);
   void slot_done(Slot* slot, Status result);
   void send_ready();

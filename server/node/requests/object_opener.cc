@@ -1,5 +1,6 @@
 #include "server/node/requests/object_opener.h"
 
+#include <algorithm>
 #include <utility>
 
 namespace terrace {
@@ -33,6 +34,7 @@ void ObjectOpener::start(NamespaceId ns, std::vector<Item> items, uint32_t deadl
   items_ = std::move(items);
   over_ = std::move(over);
   each_ = std::move(each);
+  if (items_.size() <= kResidentPerTurn) touch();
   if (deadline_ms > 0) {
     context_->loop->arm(&half_deadline_, context_->loop->now() + milliseconds(deadline_ms) / 2);
   }
@@ -59,11 +61,13 @@ void ObjectOpener::open_more() {
     if (resident == kResidentPerTurn) {
       return context_->loop->arm(&next_turn_, context_->loop->now());
     }
+    if (next_ % kPrefetched == 0) context_->store->will_open(ns_, keys(next_, kPrefetched));
     if (context_->store->open_resident(ns_, item.key, owner_, item.reader)) {
       ++resident;
       set_code(next_++, StatusCode::kOk);
       continue;
     }
+    touch();
     OpenOp* const op = &open_ops_.emplace_back(this, next_);
     const Status started = context_->store->open_reader(ns_, item.key, owner_, item.reader, op);
     if (started.ok()) {
@@ -75,6 +79,19 @@ void ObjectOpener::open_more() {
     }
     ++next_;
   }
+}
+
+std::vector<ChunkKey> ObjectOpener::keys(size_t first, size_t count_max) const {
+  std::vector<ChunkKey> some(std::min(count_max, items_.size() - first));
+  for (size_t i = 0; i < some.size(); ++i) some[i] = items_[first + i].key;
+  return some;
+}
+
+void ObjectOpener::touch() {
+  if (std::exchange(touched_, true)) return;
+  const std::vector<ChunkKey> all = keys(0, items_.size());
+  context_->store->will_find(ns_, all);
+  context_->store->touch(ns_, all);
 }
 
 void ObjectOpener::opened(size_t index, StatusCode code) {

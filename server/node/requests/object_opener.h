@@ -29,16 +29,22 @@ class ObjectOpener {
              std::function<void()> over, std::function<void(uint32_t item)> each = nullptr);
   /// Opens no more objects. Items that have not started, or still wait, get the code `why`.
   void cancel(StatusCode why);
+  /// Counts a use of all objects, unless the opener has done so. It does before it opens an object
+  /// outside DRAM, because promotion depends on the uses, and if there are few objects. Otherwise
+  /// the caller chooses a moment when this delays no bytes.
+  void touch();
 
  private:
   static constexpr uint32_t kRunningMax = 32;
   static constexpr uint32_t kResidentPerTurn = 64;  // opened at once, each in 1 to 2 µs
+  static constexpr size_t kPrefetched = 32;
   struct OpenOp final : Op {
     OpenOp(ObjectOpener* o, size_t i) : owner(o), index(i) {}
     void done(Status result) override { owner->opened(index, result.code()); }
     ObjectOpener* const owner;
     const size_t index;
   };
+  std::vector<ChunkKey> keys(size_t first, size_t count_max) const;
   void open_more();
   void opened(size_t index, StatusCode code);
   void cancel_running(StatusCode why);
@@ -54,6 +60,7 @@ class ObjectOpener {
   std::function<void(uint32_t item)> each_;
   size_t next_ = 0;
   uint32_t running_ = 0;
+  bool touched_ = false;
   bool first_turn_ = true;
   bool past_half_deadline_ = false;
   StatusCode cancelled_ = StatusCode::kOk;

@@ -44,12 +44,12 @@ StatusOr<std::unique_ptr<ViewOp>> ViewOp::create(NodeContext* context, Session* 
 
 void ViewOp::start() {
   arm_deadline(deadline_ms_);
-  std::vector<ChunkKey> keys;
-  for (const Item& item : items_) keys.push_back(item.key);
-  context_->store->touch(ns_, keys);
   std::vector<ObjectOpener::Item> wanted;
   for (Item& item : items_) wanted.push_back({item.key, item.reader.get(), &item.code});
-  opener_.start(ns_, std::move(wanted), deadline_ms_, [this] { answer(); });
+  opener_.start(ns_, std::move(wanted), deadline_ms_, [this] {
+    opener_.touch();
+    answer();
+  });
 }
 
 void ViewOp::cancel(StatusCode why) {
