@@ -1,6 +1,7 @@
 // Little-endian integers and length-prefixed strings, written to and read from byte strings. Every
 // format of this project uses them. Values only.
 #pragma once
+#include <algorithm>
 #include <bit>
 #include <cstdint>
 #include <cstring>
@@ -19,22 +20,32 @@ class ByteWriter {
   void u16(uint16_t v) { put(v); }
   void u32(uint32_t v) { put(v); }
   void u64(uint64_t v) { put(v); }
-  void raw(std::string_view bytes) { out_.append(bytes); }
-  void raw(const void* bytes, size_t count) { out_.append(static_cast<const char*>(bytes), count); }
+  void raw(std::string_view bytes) { raw(bytes.data(), bytes.size()); }
+  void raw(const void* bytes, size_t count) {
+    if (count > out_.size() - size_) out_.resize(std::max(size_ + count, 2 * out_.size()));
+    if (count > 0) std::memcpy(out_.data() + size_, bytes, count);
+    size_ += count;
+  }
+  /// Makes room for so many bytes in all.
+  void reserve(size_t bytes) { out_.resize(std::max(bytes, out_.size())); }
   /// u32 length, then the bytes.
   void text(std::string_view bytes) {
     u32(static_cast<uint32_t>(bytes.size()));
     raw(bytes);
   }
-  size_t size() const { return out_.size(); }
-  std::string take() { return std::move(out_); }
+  size_t size() const { return size_; }
+  std::string take() {
+    out_.resize(std::exchange(size_, 0));
+    return std::move(out_);
+  }
 
  private:
   template <class T>
   void put(T v) {
-    out_.append(reinterpret_cast<const char*>(&v), sizeof(T));
+    raw(&v, sizeof(T));
   }
-  std::string out_;
+  std::string out_;  // has room behind the bytes, because append() is a call into the library
+  size_t size_ = 0;
 };
 
 /// Reads what a ByteWriter wrote. Reads past the end return zero and make ok() false, so the caller
@@ -71,7 +82,7 @@ class ByteReader {
 
  private:
   template <class T>
-  T get() {
+  [[gnu::always_inline]] T get() {
     T v = 0;
     const std::string_view bytes = raw(sizeof(T));
     if (!bytes.empty()) std::memcpy(&v, bytes.data(), sizeof(T));

@@ -190,6 +190,7 @@ uint32_t units_touched(uint64_t offset, uint64_t bytes) {
 
 std::string pack_deliveries(std::span<const Delivery> deliveries) {
   ByteWriter w;
+  w.reserve(deliveries.size() * sizeof(Delivery));
   w.u32(static_cast<uint32_t>(deliveries.size()));
   for (const Delivery& d : deliveries) {
     w.u32(d.item);

@@ -1,7 +1,9 @@
 #include "base/system/crc32c.h"
 
 #include <array>
+#include <bit>
 #include <cstring>
+#include <utility>
 
 #include "base/crc32c/choice.h"
 #include "base/crc32c/polynomial.h"
@@ -19,20 +21,41 @@ constexpr std::array<uint32_t, 256> make_table() {
   return table;
 }
 constexpr std::array<uint32_t, 256> kTable = make_table();
+
+/// Item [k][i][v] is v << 4 * i after 2^k zero bytes. Appending zeros is linear, so eight lookups
+/// replace a multiplication bit by bit.
+using ZerosTable = std::array<std::array<uint32_t, 16>, 8>;
+constexpr size_t kZerosTables = 17;  // up to the length of a unit
+constexpr std::array<ZerosTable, kZerosTables> make_zeros_tables() {
+  std::array<ZerosTable, kZerosTables> tables{};
+  for (size_t k = 0; k < kZerosTables; ++k) {
+    for (uint32_t at = 0; at < 8 * 16; ++at) {
+      const uint32_t value = at % 16 << at / 16 * 4;
+      tables[k][at / 16][at % 16] = crc32c_math::multiply(crc32c_math::kPowers[k + 3], value);
+    }
+  }
+  return tables;
+}
+constexpr std::array<ZerosTable, kZerosTables> kZeros = make_zeros_tables();
+
+/// As crc32c_math::append_zeros().
+uint32_t after_zeros(uint32_t state, uint64_t bytes) {
+  const uint64_t few = bytes % (uint64_t{1} << kZerosTables);
+  for (uint64_t bits = few; bits != 0; bits &= bits - 1) {
+    const ZerosTable& table = kZeros[static_cast<size_t>(std::countr_zero(bits))];
+    const uint32_t before = std::exchange(state, 0);
+    for (size_t i = 0; i < table.size(); ++i) state ^= table[i][before >> 4 * i & 15];
+  }
+  return crc32c_math::append_zeros(state, bytes - few);
+}
 }  // namespace
 
 uint32_t crc32c_join(uint32_t crc_a, uint32_t crc_b, uint64_t b_bytes) {
-  return crc32c_math::append_zeros(crc_a, b_bytes) ^ crc_b;
+  return after_zeros(crc_a, b_bytes) ^ crc_b;
 }
 
 uint32_t crc32c_append_zeros(uint32_t crc_a, uint64_t zeros) {
-  thread_local uint64_t last_zeros = 0;
-  thread_local uint32_t factor = crc32c_math::kOne;
-  if (zeros != last_zeros) {
-    factor = crc32c_math::append_zeros(crc32c_math::kOne, zeros);
-    last_zeros = zeros;
-  }
-  return ~crc32c_math::multiply(factor, ~crc_a);
+  return ~after_zeros(~crc_a, zeros);
 }
 
 uint32_t crc32c_by_table(std::span<const std::byte> bytes, uint32_t crc) {

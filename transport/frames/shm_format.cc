@@ -43,6 +43,7 @@ Status check_sum(const std::vector<Range>& ranges, uint64_t bytes, const char* w
 
 std::string pack_pieces(std::span<const ShmPiece> pieces) {
   ByteWriter out;
+  out.reserve(pieces.size() * kPieceBytes);
   for (const ShmPiece& piece : pieces) {
     out.u64(piece.file);
     out.u64(piece.offset);
@@ -67,6 +68,8 @@ StatusOr<std::vector<ShmPiece>> unpack_pieces(std::string_view bytes) {
 
 std::vector<std::byte> encode(const ShmTransfer& transfer) {
   ByteWriter out;
+  out.reserve(kHeadBytes + transfer.spans.size() * kRemoteSpanBytes +
+              transfer.pieces.size() * kPieceBytes + transfer.body.size());
   out.u64(transfer.ref);
   out.u64(transfer.answers);
   out.u32(transfer.bytes);

@@ -210,7 +210,8 @@ void ShmPeer::flush() {
   constexpr size_t kUnsentMax = 8;
   if (connection_ == nullptr) return;
   const bool alone = connection_->queued_bytes() == unsent_confirmations_ * kFrameHeaderBytes;
-  if (alone && unsent_confirmations_ < std::min(incoming_.size(), kUnsentMax)) return;
+  const size_t left = incoming_.size() + copier_.running();
+  if (alone && unsent_confirmations_ < std::min(left, kUnsentMax)) return;
   unsent_confirmations_ = 0;
   connection_->flush();
 }
