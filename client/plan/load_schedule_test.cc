@@ -63,7 +63,7 @@ TEST(LoadScheduleTest, layer_inputs_are_a_load_of_their_own_beside_the_rest) {
   s.changes_at = load / 2;  // the node hangs
   s.new_speed = 0;
   Prefill hung(s, options, 1);
-  EXPECT_LT(hung.run(), 1.10 * s.compute_all());
+  EXPECT_LT(hung.run(), s.changes_at + 1.06 * s.compute_all());  // no chunk was complete
   EXPECT_EQ(hung.loaded(), 0u);
 }
 
