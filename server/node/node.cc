@@ -2,7 +2,6 @@
 
 #include <thread>
 
-#include "base/crc32c/choice.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"
 #include "base/system/prng.h"
@@ -14,6 +13,7 @@
 #include "server/node/control/node_credentials.h"
 #include "server/node/learning/open_controller_link.h"
 #include "server/node/learning/prompt_observer.h"
+#include "server/node/log_data_path.h"
 #include "server/node/metrics/metrics.h"
 #include "server/node/requests/index_scan_queue.h"
 #include "server/node/requests/router.h"
@@ -37,13 +37,6 @@ namespace {
 
 constexpr Nanos kTurn = milliseconds(10);
 constexpr Nanos kLogPeriod = seconds(1);
-
-void log_event_loop(const Loop& loop) {
-  const char* const backend = name_of(loop.kind());
-  if (loop.io_uring_refusal().empty()) return log_info("event=event_loop backend={}", backend);
-  log_warning("event=event_loop backend={} reason=\"{}\" cure=\"see terrace doctor\"", backend,
-              loop.io_uring_refusal());
-}
 }  // namespace
 
 /// Never destroyed, because a hanging call of the shared tier may use it after the node has ended.
@@ -127,9 +120,8 @@ Status Node::Core::start() {
   TERRACE_ASSIGN_OR_RETURN(options.cpus, parse_cpu_list(config.cpus));
   config.store.numa_node = numa_node_of(options.cpus);
   TERRACE_ASSIGN_OR_RETURN(loop, Loop::create(options, machine_clock()));
-  log_event_loop(*loop);
-  log_info("event=crc32c sum={} copy={}", crc32c_choice().sum.name, crc32c_choice().copy.name);
   TERRACE_RETURN_IF_ERROR(start_io_threads(options));
+  log_data_path(*loop, io_threads.get());
   if (!config.store.data_directory.empty()) TERRACE_RETURN_IF_ERROR(open_data_directory());
   namespaces = std::make_unique<NamespaceTable>(metadata.get(), config.store.data_directory,
                                                 config.namespaces_per_tenant_max);
@@ -161,7 +153,6 @@ Status Node::Core::start_io_threads(Loop::Options options) {
   options.poll_for = Nanos(0);
   TERRACE_ASSIGN_OR_RETURN(
       io_threads, IoThreads::start_for(config.io_threads, kIoThreadsMax, options, machine_clock()));
-  log_info("event=io_threads count={}", io_threads == nullptr ? 0 : io_threads->count());
   return ok_status();
 }
 

@@ -3,9 +3,9 @@
 // its size is limited. Thread-confined.
 #pragma once
 #include <cstdint>
+#include <functional>
 #include <vector>
 
-#include <functional>
 #include "base/chunk_key.h"
 #include "base/clock.h"
 

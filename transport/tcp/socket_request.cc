@@ -1,9 +1,9 @@
 #include "transport/tcp/socket_request.h"
 
 #include <algorithm>
+#include <cerrno>
 #include <utility>
 
-#include <cerrno>
 #include "base/check.h"
 #include "base/limits.h"
 

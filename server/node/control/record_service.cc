@@ -1,10 +1,10 @@
 #include "server/node/control/record_service.h"
 
+#include <algorithm>
 #include <atomic>
 #include <future>
 #include <vector>
 
-#include <algorithm>
 #include "base/system/salted_names.h"
 #include "server/node/control/call_service.h"
 #include "server/node/learning/prompt_observer.h"

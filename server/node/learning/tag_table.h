@@ -3,9 +3,9 @@
 // one. Uses no memory until a client gives tags. Thread-confined.
 #pragma once
 #include <cstdint>
+#include <optional>
 #include <vector>
 
-#include <optional>
 #include "base/retention.h"
 #include "storage/policy/learned/prompt_use.h"
 

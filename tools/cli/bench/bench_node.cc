@@ -1,8 +1,8 @@
 #include "tools/cli/bench/bench_node.h"
 
 #include <filesystem>
-
 #include <fstream>
+
 #include "storage/types/store_config.h"
 #include "tools/cli/child_process.h"
 #include "tools/cli/output.h"

@@ -1,10 +1,10 @@
 // `terrace trace record`: writes what clients ask a running node for into a trace.
 #include <csignal>
 #include <cstdio>
+#include <filesystem>
 #include <memory>
 #include <unordered_map>
 
-#include <filesystem>
 #include "base/text/printable.h"
 #include "proto/control.grpc.pb.h"
 #include "tools/cli/admin_call.h"

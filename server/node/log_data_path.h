@@ -1,0 +1,21 @@
+// Logs what the node has chosen at its start to move and check bytes.
+#pragma once
+#include "base/crc32c/choice.h"
+#include "base/loop/io_threads.h"
+#include "base/system/log.h"
+
+namespace terrace {
+
+/// `io_threads` may be null.
+inline void log_data_path(const Loop& loop, const IoThreads* io_threads) {
+  const char* const backend = name_of(loop.kind());
+  if (loop.io_uring_refusal().empty()) {
+    log_info("event=event_loop backend={}", backend);
+  } else {
+    log_warning("event=event_loop backend={} reason=\"{}\" cure=\"see terrace doctor\"", backend,
+                loop.io_uring_refusal());
+  }
+  log_info("event=crc32c sum={} copy={}", crc32c_choice().sum.name, crc32c_choice().copy.name);
+  log_info("event=io_threads count={}", io_threads == nullptr ? 0 : io_threads->count());
+}
+}  // namespace terrace
