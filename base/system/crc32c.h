@@ -19,10 +19,10 @@ inline uint32_t crc32c(std::string_view text, uint32_t crc = 0) {
 /// The same, computed from a table one byte at a time. Tests use it as reference.
 uint32_t crc32c_by_table(std::span<const std::byte> bytes, uint32_t crc = 0);
 /// The CRC32C of a + b, from the CRCs of a and b and the length of b. Multiplies crc_a by x^(8 *
-/// b_bytes) modulo the polynomial; takes about 50 ns for each set bit of b_bytes.
+/// b_bytes) modulo the polynomial; takes a few ns for each set bit of b_bytes, and 50 ns for
+/// those from 128 KiB on.
 uint32_t crc32c_join(uint32_t crc_a, uint32_t crc_b, uint64_t b_bytes);
-/// The CRC32C of a + `zeros` zero bytes, from the CRC of a. Takes about 50 ns if the thread's last
-/// call had the same number of zeros.
+/// The CRC32C of a + `zeros` zero bytes, from the CRC of a. Takes as long as crc32c_join().
 uint32_t crc32c_append_zeros(uint32_t crc_a, uint64_t zeros);
 
 /// The initial CRC of a unit. It depends on the key, section and unit number, so that a swapped or

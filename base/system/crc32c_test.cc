@@ -52,9 +52,9 @@ TEST(Crc32c, equals_the_table_and_continues) {
 }
 
 TEST(Crc32c, zeros_at_the_end) {
-  const std::vector<std::byte> zeros(5000);
+  const std::vector<std::byte> zeros(400'000);
   const uint32_t crc = crc32c("some text");
-  for (const size_t count : {0u, 1u, 3904u, 3904u, 17u, 5000u}) {
+  for (const size_t count : {0u, 1u, 17u, 3904u, 65536u, 131'071u, 131'072u, 400'000u}) {
     EXPECT_EQ(crc32c_append_zeros(crc, count), crc32c(std::span(zeros).first(count), crc)) << count;
   }
 }
