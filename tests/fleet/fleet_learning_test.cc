@@ -43,7 +43,7 @@ std::vector<Prompt> traffic_of(size_t node, double seconds) {
   std::vector<Prompt> prompts;
   Prng random(node + 1);
   uint64_t name = (node + 1) << 32;
-  for (double new_at_s = 0; new_at_s < seconds; new_at_s += 1) {
+  for (int new_at_s = 0; new_at_s < seconds; ++new_at_s) {
     const auto kind =
         static_cast<uint32_t>(node < kNodes ? 2 * node + random.below(2) : random.below(kKinds));
     name += kPromptBlocks;
@@ -73,7 +73,7 @@ Outlook teach(ReuseLearner* learner, const Prompt& prompt) {
 int hits_with(const LearnedParameters& parameters) {
   constexpr size_t kCached = 40;
   struct Cached {
-    double time_s;
+    double time_s = 0;
     Outlook outlook;
   };
   std::map<uint64_t, Cached> cache;

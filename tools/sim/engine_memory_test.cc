@@ -42,9 +42,9 @@ size_t waiting(double load) {
   const double rate = load * stable_requests_per_s(engine, mean);
   std::deque<EngineRequest> queue;
   std::vector<Running> batch;
-  double due = 0;
+  int arrived = 0;
   for (int i = 0; i < kIterations; ++i) {
-    for (due += rate; due >= 1; --due) queue.push_back(next_request());
+    for (; arrived + 1 <= rate * (i + 1); ++arrived) queue.push_back(next_request());
     uint64_t held = 0;
     for (Running& one : batch) {  // what the next iteration holds
       const bool prefills = one.prefilled < one.request.input_tokens;

@@ -154,7 +154,7 @@ TierAdvice advise_tiers(std::span<const TraceRequest> requests, const AdviceOpti
   const size_t all = sizes.size() + 8 + 2 + 1;
   size_t before = 0;
   const auto simulate = [&](const std::vector<Sizes>& some) {
-    const std::vector<SizedTiers> found = advisor.simulate(some, [&](size_t done) {
+    std::vector<SizedTiers> found = advisor.simulate(some, [&](size_t done) {
       if (progress) progress(before + done, all);
     });
     before += some.size();

@@ -47,7 +47,7 @@ std::string TraceWriter::line_of(const TraceRequest& request) {
 Status TraceWriter::write(const TraceRequest& request) {
   buffer_ += line_of(request) + '\n';
   if (buffer_.size() < kBufferBytes) return ok_status();
-  const Status written = sink_->write(buffer_);
+  Status written = sink_->write(buffer_);
   buffer_.clear();
   return written;
 }

@@ -13,8 +13,6 @@
 
 namespace grpc {
 class Channel;
-class ClientContext;
-class Status;
 }  // namespace grpc
 
 namespace terrace {
