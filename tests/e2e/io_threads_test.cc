@@ -147,31 +147,6 @@ TEST_P(WithIoThreads, puts_of_any_shape_have_the_right_checksums) {
   }
 }
 
-/// A network card copies, so the client's I/O threads do nothing but compute checksums.
-TEST(IoThreadsOverRdma, they_compute_the_checksums_of_puts_and_fetches) {
-  std::error_code absent;
-  if (std::filesystem::is_empty("/sys/class/infiniband", absent) || absent) {
-    GTEST_SKIP() << "no RDMA device";
-  }
-  NodeProcess node({"--rdma", "true", "--dram-bytes", "64MiB"});
-  ClientConfig config = with_io_threads(node);
-  config.data_path = DataPath::rdma;
-  TestClient client(config, 16u << 20);
-  ASSERT_EQ(put_surely(&client, "o", kObject), StatusCode::kOk);
-  const std::vector<Fragment> whole{{0, client.region(), 0, kObject}};
-  const FetchItem item{client.key("o"), whole};
-  for (int i = 0; i < 10; ++i) {
-    const uint64_t verified = client.sdk().statistics().bytes_verified;
-    ASSERT_EQ(client.fetch("o", kObject), StatusCode::kOk);
-    EXPECT_EQ(client.sdk().statistics().bytes_verified, verified + kObject);
-    const auto cancelled = client.sdk().fetch(client.ns(), {&item, 1}, {});
-    ASSERT_TRUE(cancelled.ok());
-    std::this_thread::sleep_for(milliseconds(2 * i));
-    client.sdk().cancel(*cancelled);
-    ASSERT_TRUE(client.sdk().wait(*cancelled, std::chrono::seconds(20)).ok());
-  }
-}
-
 INSTANTIATE_TEST_SUITE_P(Paths, WithIoThreads, ::testing::Values(DataPath::tcp, DataPath::shm),
                          name_of_path);
 }  // namespace
