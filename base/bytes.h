@@ -16,13 +16,16 @@ static_assert(std::endian::native == std::endian::little, "our formats are littl
 
 class ByteWriter {
  public:
+  ByteWriter() = default;
+  /// Continues behind these bytes.
+  explicit ByteWriter(std::string bytes) : out_(std::move(bytes)), size_(out_.size()) {}
   void u8(uint8_t v) { put(v); }
   void u16(uint16_t v) { put(v); }
   void u32(uint32_t v) { put(v); }
   void u64(uint64_t v) { put(v); }
   void raw(std::string_view bytes) { raw(bytes.data(), bytes.size()); }
-  void raw(const void* bytes, size_t count) {
-    if (count > out_.size() - size_) out_.resize(std::max(size_ + count, 2 * out_.size()));
+  [[gnu::always_inline]] void raw(const void* bytes, size_t count) {
+    if (count > out_.size() - size_) grow(count);
     if (count > 0) std::memcpy(out_.data() + size_, bytes, count);
     size_ += count;
   }
@@ -40,6 +43,9 @@ class ByteWriter {
   }
 
  private:
+  [[gnu::noinline]] void grow(size_t count) {
+    out_.resize(std::max({size_ + count, 2 * out_.size(), out_.capacity()}));
+  }
   template <class T>
   void put(T v) {
     raw(&v, sizeof(T));

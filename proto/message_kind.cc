@@ -22,14 +22,15 @@ Status check_count(std::string_view bytes, size_t entry, size_t max, const char*
 }  // namespace
 
 void pack_info(const WireInfo& info, std::string* out) {
-  ByteWriter w;
+  ByteWriter w(std::move(*out));
+  w.reserve(w.size() + kWireInfoBytes);
   w.u8(static_cast<uint8_t>(info.code));
   w.u8(info.tiers);
   w.u16(info.sections);
   w.u32(info.load_us);
   w.u64(info.bytes);
   w.u64(info.generation);
-  out->append(w.take());
+  *out = w.take();
 }
 
 StatusOr<std::vector<WireInfo>> unpack_infos(std::string_view bytes, size_t max) {
