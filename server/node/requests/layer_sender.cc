@@ -222,8 +222,10 @@ uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) 
     const std::vector<SectionSpec>& sections = items_[first.item].reader.header().sections;
     if (sections[first.section].layer == sections[last.section].layer) return kFramePayloadBytesMax;
   }
-  if (first.section == last.section)
-    return full_window ? kFramePayloadBytesMax : kOneSectionBytesMax;
+  if (first.section == last.section) {
+    const bool one_connection = kind_of(peer_) == TransportKind::shm;
+    return full_window && one_connection ? kFramePayloadBytesMax : kOneSectionBytesMax;
+  }
   return first.ahead || last.ahead ? kOneSectionBytesMax : kCombinedBytesMax;
 }
 
