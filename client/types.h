@@ -285,6 +285,9 @@ struct EstimateOptions {
   /// The engine can compute the first chunks while the following ones are loaded.
   bool token_split = false;
   StoredInputs inputs{};  // for PlanKind::input_split; empty: the engine does not use them
+  /// With `by_layer`: how many chunks the engine computes in one step (chunked prefill). Only its
+  /// first step overlaps the load. 0: it computes all other tokens in one step.
+  uint32_t step_chunks = 0;
 };
 
 /// Consecutive chunks in the same tier, or consecutive chunks that cannot be loaded.

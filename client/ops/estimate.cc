@@ -175,6 +175,7 @@ StatusOr<Estimate> Client::Core::estimate(NamespaceId ns, std::span<const ChunkK
   request.inputs = inputs_of(input_places, shape.tokens, inputs.tokens_per_s);
   request.input_chunks = input_places;
   request.by_layer = options.by_layer;
+  request.step_chunks = options.step_chunks;
   request.token_split = options.token_split;
   const PlanOptions plans = plan(request);
   Estimate estimate;

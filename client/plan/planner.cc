@@ -58,6 +58,12 @@ class Planner {
   }
 
  private:
+  /// Times to compute the tokens after the loaded ones.
+  struct Rest {
+    double first_step = 0;   // runs layer by layer while KV arrives
+    double later_steps = 0;  // need all layers of the first step
+  };
+
   static double tokens(uint64_t count) { return static_cast<double>(count); }
 
   void offer(PlanKind kind, const PlanOption& option) {
@@ -70,22 +76,37 @@ class Planner {
   void compute_times() {
     const double prompt = tokens(request_.prompt_tokens);
     const double whole = prefill_.of_first(prompt);
+    front_.reserve(loads_.size() + 1);
+    rest_.reserve(loads_.size() + 1);
     for (size_t i = 0; i <= loads_.size(); ++i) {
       const double begin = tokens(i * request_.shape.tokens);
       front_.push_back(prefill_.of_first(begin));
       const double rest = begin < prompt ? prefill_.of_first(prompt - begin) : 0;
-      rest_.push_back(std::max(whole - front_[i], rest));
+      rest_.push_back({std::max(whole - front_[i], rest), 0});
     }
     if (!loads_.empty() && tokens(loads_.size() * request_.shape.tokens) == prompt) {
-      rest_.back() = prefill_.of_range(prompt - 1, prompt);
+      rest_.back() = {prefill_.of_range(prompt - 1, prompt), 0};
+    }
+    for (size_t i = 0; request_.step_chunks > 0 && i < rest_.size(); ++i) {
+      const size_t second = i + request_.step_chunks;
+      const double begin = tokens(second) * request_.shape.tokens;
+      if (begin >= prompt) break;
+      const double later =
+          whole - (second < front_.size() ? front_[second] : prefill_.of_first(begin));
+      rest_[i] = {rest_[i].first_step - later, later};
     }
   }
 
-  /// The engine computes `front`, then the other tokens layer by layer, each when its KV is there.
-  /// Arrival and computing are both linear in the layers, so the first or the last layer decides.
-  double finish(const LoadTime& kv, double front, double rest) const {
+  /// The engine computes `front`, then a step layer by layer, each when its KV is there.
+  double finish(const LoadTime& kv, double front, const Rest& rest) const {
     if (kv.last_layer() > request_.load_deadline_s) return kNever;
-    return std::max({front + rest, kv.first_layer() + rest, kv.last_layer() + rest / layers_});
+    return std::max(front, start_behind(kv, rest)) + rest.first_step + rest.later_steps;
+  }
+
+  /// From when on the first step can run without waiting for a layer. Arrival and computing are
+  /// both linear in the layers, so the first or the last layer decides.
+  double start_behind(const LoadTime& kv, const Rest& rest) const {
+    return std::max(kv.first_layer(), kv.last_layer() - rest.first_step * (1 - 1 / layers_));
   }
 
   void load_prefix() {
@@ -99,7 +120,8 @@ class Planner {
 
   /// Loads a part of any run of stored chunks, because what is missing before it is computed
   /// anyway. For each end of the part, its best beginning is where computing the front and loading
-  /// take equally long. A later end never has an earlier one, so both move through the prompt once.
+  /// take equally long. A later end has an earlier one only if the step after it takes longer, so
+  /// both move through the prompt about once.
   void split_by_tokens() {
     LoadTime kv(request_.rates.size(), layers_);
     uint32_t first = 0;
@@ -110,7 +132,9 @@ class Planner {
         continue;
       }
       kv.add(loads_[end - 1]);
-      offer_split(kv, first, end);
+      while (offer_split(kv, first, end) && first > 0 && loads_[first - 1].usable) {
+        kv.add(loads_[--first]);
+      }
       while (first + 1 < end) {
         kv.remove(loads_[first]);
         if (offer_split(kv, first + 1, end)) {
@@ -126,7 +150,7 @@ class Planner {
   bool offer_split(const LoadTime& kv, uint32_t first, uint32_t end) {
     const double seconds = finish(kv, front_[first], rest_[end]);
     if (first > 0) offer(PlanKind::token_split, {seconds, first, end});
-    return seconds <= front_[first] + rest_[end];
+    return seconds < kNever && start_behind(kv, rest_[end]) <= front_[first];
   }
 
   struct NodeLink {
@@ -145,7 +169,7 @@ class Planner {
   }
 
   /// The engine computes K and V of the front from the inputs, in `gemm`, then the layer for the
-  /// other tokens, in `rest`. As in finish(), the first or the last layer decides.
+  /// other tokens, in `rest`. As in start_behind(), the first or the last layer decides.
   double finish_inputs(const Latest<4>::Times& arrived, double gemm, double rest) const {
     const auto [first_inputs, last_inputs, first_kv, last_kv] = arrived;
     if (last_kv > request_.load_deadline_s) return kNever;
@@ -189,8 +213,10 @@ class Planner {
       if (chunk.node != input.node) latest.set(chunk.node, arrivals(links[chunk.node]));
       const double gemm =
           inputs.seconds_per_token * tokens(uint64_t{front} * request_.shape.tokens);
+      const Rest& rest = rest_[out_.stored];
       offer(PlanKind::input_split,
-            {finish_inputs(latest(), gemm, rest_[out_.stored]), 0, out_.stored, front});
+            {finish_inputs(latest(), gemm, rest.first_step) + rest.later_steps, 0, out_.stored,
+             front});
     }
   }
 
@@ -198,7 +224,7 @@ class Planner {
   void load_unmeasured() {
     LoadTime kv(request_.rates.size(), layers_);
     for (uint32_t i = 0; i < out_.stored; ++i) kv.add(loads_[i]);
-    offer(PlanKind::load_all, {finish(kv, 0, 0), 0, out_.stored});
+    offer(PlanKind::load_all, {finish(kv, 0, {}), 0, out_.stored});
   }
 
   void choose() {
@@ -223,7 +249,7 @@ class Planner {
   const double layers_;
   std::vector<ChunkLoad> loads_;
   std::vector<double> front_;
-  std::vector<double> rest_;
+  std::vector<Rest> rest_;
   PlanOptions out_;
 };
 }  // namespace

@@ -72,6 +72,7 @@ struct PlanRequest {
   double load_deadline_s = std::numeric_limits<double>::infinity();
   bool by_layer = false;     // the engine runs each layer as soon as its KV has arrived
   bool token_split = false;  // the engine can compute the front while the rest is loaded
+  uint32_t step_chunks = 0;  // that the engine computes at a time; 0: all
 };
 
 /// One way to get the KV of the prompt: load the chunks [first, end) and compute all other tokens,

@@ -81,6 +81,7 @@ PlanCase random_plan_case(Prng* prng) {
   if (prng->chance(50)) {
     c.request.inputs = layer_inputs_of(c.geometry, heads * 128, random_between(prng, 1e10, 1e15));
   }
+  c.request.step_chunks = static_cast<uint32_t>(prng->below(4));
   return c;
 }
 
@@ -104,7 +105,9 @@ double simulate(const PlanCase& c, uint64_t first, uint64_t end, uint64_t inputs
     }
   }
   const double prompt = static_cast<double>(c.request.prompt_tokens);
-  const double rest = c.prefill.of_range(std::min(static_cast<double>(end), prompt - 1), prompt);
+  const uint64_t step = uint64_t{c.request.step_chunks} * shape.tokens;
+  const double step_end = step == 0 ? prompt : std::min(static_cast<double>(end + step), prompt);
+  const double rest = c.prefill.of_range(std::min(static_cast<double>(end), prompt - 1), step_end);
   const double gemm = inputs == 0 ? 0 : c.request.inputs->seconds_per_token * double(inputs);
   double computed = c.prefill.of_first(static_cast<double>(first));
   for (uint32_t layer = 0; layer < layers; ++layer) {
@@ -118,7 +121,7 @@ double simulate(const PlanCase& c, uint64_t first, uint64_t end, uint64_t inputs
     computed = std::max(computed, kv_there) + rest / layers;
     if (layer + 1 == layers && kv_there > c.request.load_deadline_s) return kInfinite;
   }
-  return computed;
+  return computed + c.prefill.of_first(prompt) - c.prefill.of_first(step_end);
 }
 
 double brute_force(const PlanCase& c) {
@@ -167,6 +170,17 @@ PlanCase plain_case(const Geometry& geometry, uint32_t chunks, double bytes_per_
   c.prefill = quadratic(1e-4, 0);
   c.request.prompt_tokens = uint64_t{chunks} * geometry.tokens_per_chunk;
   return c;
+}
+
+TEST(PlannerTest, only_the_first_step_of_the_engine_hides_a_load) {
+  // A chunk takes three times as long to load as to compute.
+  const Geometry geometry = model_geometry(Attention::gqa, 8, 32);
+  PlanCase c = plain_case(geometry, 100, double(chunk_shape_of(geometry).bytes) / (3 * 64e-4));
+  c.request.by_layer = true;
+  c.refer();
+  EXPECT_NEAR(plan(c.request)[PlanKind::cut_short].end, 24, 1);
+  c.request.step_chunks = 1;
+  EXPECT_EQ(plan(c.request).best, PlanKind::compute_all);
 }
 
 TEST(PlannerTest, token_split_ends_when_both_are_done) {

@@ -56,6 +56,7 @@ TEST(PlanningTimeTest, planning_512_keys_takes_at_most_50_us) {
   request.prefill = &prefill;
   request.prompt_tokens = uint64_t{kKeysPerRequestMax} * 64 + 1000;
   request.by_layer = true;
+  request.step_chunks = 32;
   uint64_t value = 1;
   for (const bool inputs : {false, true}) {
     request.token_split = !inputs;

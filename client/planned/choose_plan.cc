@@ -91,6 +91,7 @@ StatusOr<ChosenPlan> choose_plan(Client* client, const PlannedLoadRequest& reque
   wanted.prompt_tokens = whole.prompt_tokens;
   wanted.deadline = request.deadline;
   wanted.by_layer = request.by_layer;
+  wanted.step_chunks = request.step_chunks;
   wanted.token_split = request.token_split;
   wanted.inputs = request.inputs;
   TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
