@@ -58,8 +58,8 @@ void Operations::submit(std::unique_ptr<ClientOp> owned) {
 void Operations::start(ClientOp* op) {
   const StatusOr<uint32_t> ns = parts_.namespaces->remote_id(op->head.ns, op->head.node);
   if (!ns.ok()) return op->end(ns.status());
-  node_bytes_.resize(links_.count());
-  op->head.node_bytes = node_bytes_[op->head.node];
+  delivered_.resize(links_.count());
+  op->head.node_bytes = delivered_[op->head.node].bytes;
   op->start(*ns);
 }
 
@@ -186,15 +186,24 @@ void Operations::count(const Completion& completion) {
   }
 }
 
+/// Whether the fetch expired without a byte, or ended early after its node was silent for most of
+/// the time. A planned load cancels such a fetch long before its deadline.
+bool Operations::waited_in_vain(const ClientOp& op, const Completion& completion) {
+  const bool expired = completion.status.code() == StatusCode::kDeadlineExceeded;
+  if (expired && completion.bytes == 0) return true;
+  if (!expired && completion.status.code() != StatusCode::kCancelled) return false;
+  return op.started() && loop()->now() - delivered_[op.head.node].at > completion.elapsed / 2;
+}
+
 /// Only loads that an engine waits for, because the node serves the others when it has time. Loads
 /// at the same time share the link, so each one counts with all bytes that the node has delivered
 /// meanwhile.
 void Operations::measure(const ClientOp& op, const Completion& completion) {
   if (!op.fetches() || op.head.priority != Priority::load) return;
-  const bool given_up = completion.status.code() == StatusCode::kDeadlineExceeded;
+  const bool given_up = waited_in_vain(op, completion);
   TierBytes bytes = completion.tier_bytes;
   if (completion.bytes > 0) {
-    const uint64_t all = node_bytes_[op.head.node] - op.head.node_bytes;
+    const uint64_t all = delivered_[op.head.node].bytes - op.head.node_bytes;
     const double share = static_cast<double>(all) / static_cast<double>(completion.bytes);
     for (uint64_t& some : bytes) {
       some = static_cast<uint64_t>(static_cast<double>(some) * std::max(share, 1.0));
@@ -224,7 +233,7 @@ bool Operations::accept_write(PeerId peer, const IncomingWrite& write,
 void Operations::on_write(PeerId peer, const IncomingWrite& write) {
   const std::optional<uint32_t> node = links_.record_message_from(peer);
   if (!node) return;
-  node_bytes_[*node] += write.bytes;
+  delivered_[*node] = {delivered_[*node].bytes + write.bytes, loop()->now()};
   const TagOwner* owner = find_tag(*node, write.tag);
   if (owner != nullptr) owner->op->on_write(write);
 }

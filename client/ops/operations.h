@@ -98,6 +98,7 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
   void run_slice();
   void publish(Completion completion);
   void count(const Completion& completion);
+  bool waited_in_vain(const ClientOp& op, const Completion& completion);
   void measure(const ClientOp& op, const Completion& completion);
   /// Oldest first. `node`: only operations on that node.
   std::vector<ClientOp*> all(bool started, std::optional<uint32_t> node = std::nullopt);
@@ -109,7 +110,11 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
   JoinedOperations joined_;
   std::unordered_map<uint64_t, std::unique_ptr<ClientOp>> live_;  // by OpId, parts too
   std::unordered_map<uint64_t, TagOwner> tags_;
-  std::vector<uint64_t> node_bytes_;  // delivered so far, by node
+  struct Delivered {
+    uint64_t bytes = 0;  // so far
+    Nanos at{0};         // of the last ones
+  };
+  std::vector<Delivered> delivered_;  // by node
   uint64_t next_tag_ = 1;
   std::deque<OpId> slices_;  // at most one entry per operation
   bool closed_ = false;

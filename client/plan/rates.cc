@@ -13,6 +13,7 @@ constexpr double kNewestCounts = 0.25;  // at least
 constexpr double kSamplesMax = 16;
 // One load that was held up must not change much, but two in a row must.
 constexpr double kSurpriseMax = 8;
+constexpr double kStalledSurprise = 4;  // at least
 
 // Higher than most machines reach, by tier: a tier without measurements is worth a try.
 constexpr std::array<LoadRate, kTierCount> kUnmeasured{
@@ -71,9 +72,9 @@ void NodeMeasurements::set(Measured* measured, const LoadRate& rate, Nanos now) 
 
 /// The load took longer or shorter than expected by some factor. The part that was expected to take
 /// longest changes by this factor, the others by less. So large loads teach the rate, small ones
-/// the delay.
-void NodeMeasurements::add(const TierBytes& bytes, Nanos elapsed, Nanos now) {
-  const double took = seconds_of(elapsed);
+/// the delay. A load that stalled had begun, so it teaches only the rate.
+void NodeMeasurements::learn(const TierBytes& bytes, bool stalled, Nanos elapsed, Nanos now) {
+  double took = seconds_of(elapsed);
   if (took <= 0) return;
   std::array<LoadRate, kTierCount> rates;
   std::array<double, kTierCount> transfer{};
@@ -84,10 +85,11 @@ void NodeMeasurements::add(const TierBytes& bytes, Nanos elapsed, Nanos now) {
     tiers_[t].usual_delay_s = 0;
     rates[t] = rate(static_cast<Tier>(t), now).rate;
     transfer[t] = static_cast<double>(bytes[t]) / rates[t].bytes_per_s;
-    delay = std::max(delay, rates[t].delay_s);
+    if (!stalled) delay = std::max(delay, rates[t].delay_s);
   }
   const double longest = std::max(delay, *std::max_element(transfer.begin(), transfer.end()));
   const double expected = std::accumulate(transfer.begin(), transfer.end(), delay);
+  if (stalled) took = std::max(took, kStalledSurprise * expected);
   const int surprised = took > kSurpriseMax * expected   ? 1
                         : expected > kSurpriseMax * took ? -1
                                                          : 0;
@@ -103,7 +105,7 @@ void NodeMeasurements::add(const TierBytes& bytes, Nanos elapsed, Nanos now) {
     const double factor = std::pow(surprise(took, expected, samples), gain_of(samples));
     set(&tiers_[t],
         {rates[t].bytes_per_s / std::pow(factor, transfer[t] / longest),
-         rates[t].delay_s * std::pow(factor, rates[t].delay_s / longest)},
+         rates[t].delay_s * std::pow(factor, stalled ? 0 : rates[t].delay_s / longest)},
         now);
   }
 }
@@ -111,8 +113,9 @@ void NodeMeasurements::add(const TierBytes& bytes, Nanos elapsed, Nanos now) {
 void NodeMeasurements::add_given_up(Nanos elapsed, Nanos now) {
   for (size_t t = 0; t < kTierCount; ++t) {
     LoadRate known = rate(static_cast<Tier>(t), now).rate;
+    if (seconds_of(elapsed) < known.delay_s) continue;  // nothing was expected yet
     if (tiers_[t].usual_delay_s == 0) tiers_[t].usual_delay_s = known.delay_s;
-    known.delay_s = std::max(known.delay_s, seconds_of(elapsed));
+    known.delay_s = seconds_of(elapsed);
     set(&tiers_[t], known, now);
   }
 }
@@ -207,7 +210,8 @@ void Measurements::add_load(uint32_t node, const TierBytes& bytes, bool given_up
   if (empty && !given_up) return;
   const std::lock_guard lock(mutex_);
   NodeMeasurements& its = nodes_.at(node).now();
-  empty ? its.add_given_up(elapsed, now) : its.add(bytes, elapsed, now);
+  if (!given_up) return its.add(bytes, elapsed, now);
+  empty ? its.add_given_up(elapsed, now) : its.add_stalled(bytes, elapsed, now);
 }
 
 void Measurements::add_prefill(uint64_t tokens, Nanos elapsed, Nanos now) {

@@ -47,10 +47,16 @@ class NodeMeasurements {
 
   /// Records that the node delivered so many bytes from each tier in `elapsed`. Ignores a load
   /// without bytes, and an `elapsed` of 0 or less.
-  void add(const TierBytes& bytes, Nanos elapsed, Nanos now);
+  void add(const TierBytes& bytes, Nanos elapsed, Nanos now) { learn(bytes, false, elapsed, now); }
   /// Records that nothing had arrived when a load was given up after `elapsed`. So each tier delays
   /// at least as long, until it delivers again: then the delay from before counts.
   void add_given_up(Nanos elapsed, Nanos now);
+  /// As add(), for a load that was given up because no more bytes arrived. Its first bytes may have
+  /// come in a burst, so it always counts as slower than expected. Otherwise the client would try
+  /// the same load for every prompt.
+  void add_stalled(const TierBytes& bytes, Nanos elapsed, Nanos now) {
+    learn(bytes, true, elapsed, now);
+  }
   MeasuredRate rate(Tier tier, Nanos now) const;
   SavedLoadRate saved(Tier tier, Nanos now) const;
   /// Continues with what another client measured, if that is newer. Clamps numbers that are out of
@@ -66,6 +72,7 @@ class NodeMeasurements {
     double usual_delay_s = 0;
     int surprised = 0;  // 1: the last load took far longer than expected; -1: far less long
   };
+  void learn(const TierBytes& bytes, bool stalled, Nanos elapsed, Nanos now);
   static double samples_left(const Measured& measured, Nanos now);
   static void set(Measured* measured, const LoadRate& rate, Nanos now);
   std::array<Measured, kTierCount> tiers_;
@@ -104,7 +111,7 @@ class Measurements {
   explicit Measurements(size_t nodes) : nodes_(nodes) {}
   /// The node is connected over `path` from now on. Loads and rates are those of this path.
   void connected(uint32_t node, DataPath path);
-  /// With `given_up` and no bytes, as NodeMeasurements::add_given_up().
+  /// With `given_up`, as NodeMeasurements::add_stalled(), or as add_given_up() without bytes.
   void add_load(uint32_t node, const TierBytes& bytes, bool given_up, Nanos elapsed, Nanos now);
   void add_prefill(uint64_t tokens, Nanos elapsed, Nanos now);
   std::vector<NodeMeasurements> loads() const;

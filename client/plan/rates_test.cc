@@ -117,6 +117,23 @@ TEST(RatesTest, a_load_that_brought_nothing_delays_every_tier) {
   }
 }
 
+TEST(RatesTest, a_load_that_is_cancelled_at_once_says_nothing) {
+  NodeMeasurements node;
+  node.add_given_up(microseconds(20), Nanos(1));
+  EXPECT_EQ(node.rate(Tier::dram, Nanos(1)).confidence, 0);
+}
+
+TEST(RatesTest, each_load_that_stalls_after_a_burst_lowers_the_rate) {
+  NodeMeasurements node;
+  double before = node.rate(Tier::dram, Nanos(1)).rate.bytes_per_s;
+  for (int i = 0; i < 10; ++i) {
+    node.add_stalled(from_tier(Tier::dram, 128 << 10), milliseconds(20), Nanos(1));
+    const double after = node.rate(Tier::dram, Nanos(1)).rate.bytes_per_s;
+    EXPECT_LT(after, 0.8 * before) << i;
+    before = after;
+  }
+}
+
 TEST(RatesTest, a_node_that_delivers_again_is_as_fast_as_before) {
   Nanos now(0);
   Prng prng(3);
@@ -179,6 +196,7 @@ TEST(RatesTest, any_clock_and_any_sample_leave_usable_rates) {
       for (uint64_t& b : bytes) b = sizes[prng.below(std::size(sizes))];
       node.add(bytes, any(), any());
       if (prng.chance(10)) node.add_given_up(any(), any());
+      if (prng.chance(10)) node.add_stalled(bytes, any(), any());
       engine.add(sizes[prng.below(std::size(sizes))], any(), any());
       for (size_t t = 0; t < kTierCount; ++t) {
         const MeasuredRate measured = node.rate(static_cast<Tier>(t), any());

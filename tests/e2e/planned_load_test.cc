@@ -32,7 +32,7 @@ double to_ms(Nanos time) {
 /// An engine, and a node that sends at most `bytes_per_s`.
 class PlannedAnswers {
  public:
-  explicit PlannedAnswers(const std::string& bytes_per_s) {
+  explicit PlannedAnswers(const std::string& bytes_per_s, uint32_t tokens = kPlannedPrompt) {
     const std::string path = scratch_.path() + "/node.toml";
     std::ofstream(path) << "[[tenant]]\nname = \"default\"\nbytes_per_s_max = \"" << bytes_per_s
                         << "\"\n";
@@ -46,11 +46,11 @@ class PlannedAnswers {
     KvStoreOptions options;
     options.durability = Durability::memory;
     store_ = *KvStore::open(client_.get(), engine_->pool(), engine_->fingerprint(), options);
-    prompt_.resize(kPlannedPrompt);
-    for (uint32_t i = 0; i < kPlannedPrompt; ++i) prompt_[i] = i * i % 251;
+    prompt_.resize(tokens);
+    for (uint32_t i = 0; i < tokens; ++i) prompt_[i] = i * i % 251;
     cold_ = ask({});
     EXPECT_TRUE(holds_within(std::chrono::seconds(60), [&] {
-      return ask({0, store_.get(), false, true}).save.chunks == kPlannedPrompt / kPlannedChunk;
+      return ask({0, store_.get(), false, true}).save.chunks == tokens / kPlannedChunk;
     }));
     compute();
   }
@@ -66,7 +66,7 @@ class PlannedAnswers {
   /// Computes everything and tells the client how long that took.
   Answer compute() {
     Answer answer = ask({});
-    client_->report_compute(kPlannedPrompt, answer.time_to_first_token);
+    client_->report_compute(prompt_.size(), answer.time_to_first_token);
     return answer;
   }
   Answer by_plan() { return ask({0, store_.get(), true, false, true}); }
@@ -135,6 +135,19 @@ void expect_ratio(PlannedAnswers* rig, double limit, const std::string& what,
 TEST(PlannedLoadTest, a_slow_node_still_saves_time) {
   PlannedAnswers rig("20MB");
   expect_ratio(&rig, 0.67, "slow node", [&] { return rig.by_plan(); });
+}
+
+TEST(PlannedLoadTest, a_load_that_is_always_too_late_is_not_tried_for_every_prompt) {
+  PlannedAnswers rig("2MB", kPlannedChunk + 60);
+  uint32_t in_vain = 0;
+  std::ostringstream plans;
+  for (int i = 0; i < 16; ++i) {
+    const PlannedLoadReport plan = *rig.by_plan().load.plan;
+    in_vain += plan.given_up > 0 ? 1 : 0;
+    plans << plan.bytes_vain << " bytes in vain: " << plan.plan.reason << "\n";
+  }
+  RecordProperty("in_vain", static_cast<int>(in_vain));
+  EXPECT_LE(in_vain, 6u) << plans.str();
 }
 
 TEST(PlannedLoadTest, a_node_that_hangs_becomes_slow_or_dies_costs_little) {
