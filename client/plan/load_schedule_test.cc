@@ -67,6 +67,19 @@ TEST(LoadScheduleTest, layer_inputs_are_a_load_of_their_own_beside_the_rest) {
   EXPECT_EQ(hung.loaded(), 0u);
 }
 
+TEST(LoadScheduleTest, a_hang_costs_little_in_the_longest_load_of_inputs_that_a_plan_allows) {
+  Scenario s;
+  const double load = LoadSchedule::kWaitShare * s.compute_all();
+  s.chunk_load = s.expected_load = load / s.chunks;
+  s.new_speed = 0;
+  LoadScheduleOptions options = options_of(s);
+  options.from_inputs = 7;
+  for (int percent = 0; percent < 100; ++percent) {
+    s.changes_at = load * percent / 100;
+    EXPECT_LT(Prefill(s, options, 1).run(), 1.10 * s.compute_all()) << percent;
+  }
+}
+
 TEST(LoadScheduleTest, splits_where_loading_and_computing_take_equally_long) {
   Scenario s;
   s.chunks = 40;
