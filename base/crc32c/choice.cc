@@ -86,7 +86,7 @@ Crc32cChoice choose_crc32c(const std::vector<Crc32cVariant>& variants) {
   choice.copy = fastest(
       fused,
       [&](const Crc32cVariant& variant) {
-        return shortest([&] { result = variant.copy(to, from, kProbeBytes, result, true); });
+        return shortest([&] { result = variant.copy(to, from, kProbeBytes, result, true, from); });
       },
       &time);
   return choice;

@@ -20,6 +20,7 @@ constexpr size_t kLineBytes = 64;
 constexpr size_t kLanes = 4;  // vectors in progress; they hide the latency of the multiplication
 constexpr size_t kStep = kLanes * Vector::kBytes;
 constexpr size_t kPrefetchAhead = 1024;
+constexpr size_t kCopyPrefetchAhead = 2048;
 
 /// For short inputs, and for what is left of others.
 TERRACE_INLINE uint32_t add_words(const std::byte* from, size_t count, uint32_t state) {
@@ -53,12 +54,16 @@ TERRACE_INLINE void begin(Lanes* lanes, std::byte* to, const std::byte* from, ui
   lanes->each[0] = Vector::add_state(lanes->each[0], state);
 }
 
+TERRACE_INLINE void prefetch_step(const std::byte* from) {
+#pragma GCC unroll 8
+  for (size_t at = 0; at < kStep; at += kLineBytes) __builtin_prefetch(from + at);
+}
+
 template <Store kStore>
 TERRACE_INLINE void add_step(Lanes* lanes, Vector::Type by, std::byte* to, const std::byte* from,
                              size_t at) {
 #pragma GCC unroll 8
   for (size_t i = 0; i < kLanes; ++i, at += Vector::kBytes) {
-    if (i * Vector::kBytes % kLineBytes == 0) __builtin_prefetch(from + at + kPrefetchAhead);
     lanes->each[i] = Vector::fold(lanes->each[i], by, take<kStore>(to, from, at));
   }
 }
@@ -73,15 +78,17 @@ TERRACE_INLINE uint32_t end(const Lanes& lanes) {
   return add_words(bytes, sizeof(bytes), 0);
 }
 
-/// Takes the whole steps of `count` bytes.
+/// Takes the whole steps of `count` bytes. The last ones prefetch the bytes at `next`.
 template <Store kStore>
 TERRACE_TARGET uint32_t add_steps(std::byte* to, const std::byte* from, size_t count,
-                                  uint32_t state) {
+                                  uint32_t state, const std::byte* next) {
   if (count < kStep) return state;
+  const size_t ahead = std::min(count, kStore == Store::none ? kPrefetchAhead : kCopyPrefetchAhead);
   const Vector::Type by = Vector::broadcast(crc32c_math::fold_by(kStep));
   Lanes lanes;
   begin<kStore>(&lanes, to, from, state);
   for (size_t at = kStep; at + kStep <= count; at += kStep) {
+    prefetch_step(at + ahead < count ? from + at + ahead : next + (at + ahead - count));
     add_step<kStore>(&lanes, by, to, from, at);
   }
   return end(lanes);
@@ -113,6 +120,7 @@ struct Block {
     add_beside(states, beside);
     for (size_t at = kStep; at < kFolded; at += kStep) {
       beside += kWords * 8;
+      prefetch_step(from + at + kPrefetchAhead);
       add_step<Store::none>(&lanes, by, nullptr, from, at);
       add_beside(states, beside);
     }
@@ -124,7 +132,7 @@ struct Block {
 };
 
 TERRACE_TARGET uint32_t sum(const std::byte* from, size_t count, uint32_t state) {
-  state = add_steps<Store::none>(nullptr, from, count, state);
+  state = add_steps<Store::none>(nullptr, from, count, state, from + count);
   return add_words(from + count / kStep * kStep, count % kStep, state);
 }
 
@@ -142,7 +150,7 @@ TERRACE_TARGET uint32_t sum_mixed(const std::byte* from, size_t count, uint32_t 
 
 /// Reads the CRC of the ends from the copy, because another thread may change the source.
 TERRACE_TARGET uint32_t copy(std::byte* to, const std::byte* from, size_t count, uint32_t state,
-                             bool streaming) {
+                             bool streaming, const std::byte* next) {
   const auto copy_plainly = [&](size_t bytes) {
     std::memcpy(to, from, bytes);
     state = sum(to, bytes, state);
@@ -152,8 +160,8 @@ TERRACE_TARGET uint32_t copy(std::byte* to, const std::byte* from, size_t count,
   };
   if (streaming) copy_plainly(std::min(count, -reinterpret_cast<uintptr_t>(to) % kLineBytes));
   const size_t whole = count / kStep * kStep;
-  state = streaming ? add_steps<Store::streaming>(to, from, whole, state)
-                    : add_steps<Store::cached>(to, from, whole, state);
+  state = streaming ? add_steps<Store::streaming>(to, from, whole, state, next)
+                    : add_steps<Store::cached>(to, from, whole, state, next);
   to += whole;
   from += whole;
   count -= whole;

@@ -29,7 +29,8 @@ uint32_t isal_sum(const std::byte* from, size_t count, uint32_t state) {
 }
 
 /// Copy and CRC take turns. There is no way around the caches, because the CRC reads the copy.
-uint32_t isal_copy(std::byte* to, const std::byte* from, size_t count, uint32_t state, bool) {
+uint32_t isal_copy(std::byte* to, const std::byte* from, size_t count, uint32_t state, bool,
+                   const std::byte*) {
   while (count > 0) {
     const size_t bytes = std::min(count, kCopyPieceBytes);
     std::memcpy(to, from, bytes);

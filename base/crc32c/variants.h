@@ -15,8 +15,9 @@ struct Crc32cVariant {
   uint32_t (*sum)(const std::byte* from, size_t count, uint32_t state);
   /// Copies the bytes to `to`, which must not overlap them, and returns the CRC of what it stored,
   /// even if another thread changes the source meanwhile. `streaming`: bypasses the caches.
+  /// `next`: the source of the next copy, which this one may prefetch.
   uint32_t (*copy)(std::byte* to, const std::byte* from, size_t count, uint32_t state,
-                   bool streaming);
+                   bool streaming, const std::byte* next);
 };
 
 /// Those that this CPU can run. ISA-L's is always the first.

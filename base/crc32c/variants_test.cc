@@ -44,7 +44,9 @@ void expect_copied(const Crc32cVariant& variant, std::span<const std::byte> from
   const size_t to_line = kLine - reinterpret_cast<uintptr_t>(memory.data()) % kLine;
   const auto at = static_cast<ptrdiff_t>(kGuardBytes - kLine + to_line + skew);
   const auto to = memory.begin() + at;
-  ASSERT_EQ(variant.copy(memory.data() + at, from.data(), from.size(), begin, streaming), end);
+  ASSERT_EQ(
+      variant.copy(memory.data() + at, from.data(), from.size(), begin, streaming, from.data()),
+      end);
   ASSERT_TRUE(std::equal(from.begin(), from.end(), to));
   const auto guards = [](auto first, auto last) {
     return std::all_of(first, last, [](std::byte b) { return b == kCrcGuard; });
@@ -127,7 +129,7 @@ TEST(Crc32cVariants, sum_what_they_stored_while_the_source_changes) {
     for (const Crc32cVariant& variant : crc32c_variants()) {
       for (int i = 0; i < 20; ++i) {
         const auto* const from = static_cast<const std::byte*>(memory.address[0]);
-        const uint32_t end = variant.copy(into.data(), from, into.size(), 0, i % 2 == 0);
+        const uint32_t end = variant.copy(into.data(), from, into.size(), 0, i % 2 == 0, from);
         EXPECT_EQ(end, variant.sum(into.data(), into.size(), 0)) << variant.name;
       }
     }

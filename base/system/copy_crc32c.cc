@@ -5,7 +5,8 @@
 namespace terrace {
 
 uint32_t copy_with_crc32c(std::byte* to, std::span<const std::byte> from, uint32_t crc,
-                          bool streaming) {
-  return ~crc32c_choice().copy.copy(to, from.data(), from.size(), ~crc, streaming);
+                          bool streaming, const std::byte* next) {
+  if (next == nullptr) next = from.data() + from.size();
+  return ~crc32c_choice().copy.copy(to, from.data(), from.size(), ~crc, streaming, next);
 }
 }  // namespace terrace

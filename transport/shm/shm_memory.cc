@@ -107,7 +107,11 @@ void copy_bytes(std::span<const iovec> from, std::span<const iovec> to,
       std::memcpy(into, out, bytes);
     } else {
       bytes = std::min<size_t>(bytes, run_left);
-      crc = copy_with_crc32c(into, {out, bytes}, crc, bytes >= kStreamBytesMin);
+      // The CPU cannot predict the jump to the next small object.
+      const bool jumps = in_source + bytes == from[source].iov_len && source + 1 < from.size();
+      const auto* const next =
+          jumps ? static_cast<const std::byte*>(from[source + 1].iov_base) : nullptr;
+      crc = copy_with_crc32c(into, {out, bytes}, crc, bytes >= kStreamBytesMin, next);
       run_left -= bytes;
       if (run_left == 0) {
         sums->push_back(std::exchange(crc, 0));
