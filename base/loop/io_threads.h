@@ -15,8 +15,6 @@ namespace terrace {
 inline constexpr uint32_t kIoThreadsMax = 64;
 /// A loop copies or checks fewer bytes itself, because waking a thread would take about as long.
 inline constexpr size_t kHandOverBytesMin = size_t{256} << 10;
-/// So many jobs keep a thread busy while the loop wakes up.
-inline constexpr size_t kJobsPerThread = 4;
 
 /// What a configured number of threads means on a machine with `cpus` CPUs. 0 selects one: without
 /// at least eight CPUs the loop does all itself, because further threads would only take turns
@@ -46,10 +44,13 @@ class IoThreads {
   /// loop. Both are destroyed on `home`. `work` must not block. A job cannot be cancelled, so the
   /// caller keeps its memory until `ended`, and limits the number of jobs. Takes no lock.
   void run(Loop* home, Task work, Task ended);
+  /// So many jobs keep all threads busy while the loop wakes up.
+  size_t jobs_wanted() const { return kJobsPerThread * count(); }
   /// False if every thread has many jobs. The loop is then faster with one more itself.
   bool has_room() const;
 
  private:
+  static constexpr size_t kJobsPerThread = 4;
   struct Job;
   IoThreads() = default;
   std::vector<Loop*> loops_;  // each thread owns its loop

@@ -171,8 +171,7 @@ bool ClientPut::may_hash() {
   if (ending() || hashing_.empty()) return false;
   const IoThreads* const threads = operations()->io_threads();
   // Each put may have one job, so that the end of a job of its own always continues it.
-  return slices_.empty() ||
-         (threads->has_room() && slices_.size() < kJobsPerThread * threads->count());
+  return slices_.empty() || (threads->has_room() && slices_.size() < threads->jobs_wanted());
 }
 
 bool ClientPut::slice() {

@@ -23,7 +23,7 @@ ShmCopy* ShmCopier::prepare(uint64_t tag, uint64_t bytes) {
 }
 
 bool ShmCopier::has_room() const {
-  return io_threads_ == nullptr || running_.size() < kJobsPerThread * io_threads_->count();
+  return io_threads_ == nullptr || running_.size() < io_threads_->jobs_wanted();
 }
 
 void ShmCopier::run(ShmCopy* copy) {
