@@ -61,15 +61,15 @@ class ByteReader {
   explicit ByteReader(std::string_view bytes) : bytes_(bytes) {}
   uint8_t u8() { return get<uint8_t>(); }
   uint16_t u16() { return get<uint16_t>(); }
-  uint32_t u32() { return get<uint32_t>(); }
-  uint64_t u64() { return get<uint64_t>(); }
-  std::string_view raw(size_t count) {
+  [[gnu::always_inline]] uint32_t u32() { return get<uint32_t>(); }
+  [[gnu::always_inline]] uint64_t u64() { return get<uint64_t>(); }
+  [[gnu::always_inline]] std::string_view raw(size_t count) {
     if (count > bytes_.size()) {
       ok_ = false;
       bytes_ = {};
       return {};
     }
-    const std::string_view out = bytes_.substr(0, count);
+    const std::string_view out(bytes_.data(), count);
     bytes_.remove_prefix(count);
     return out;
   }

@@ -115,8 +115,9 @@ void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const
   copies.reserve(keys.size());
   for (const ChunkKey& key : keys) {
     const uint32_t id = store_.index.find(ns, key);
-    if (id != kNoEntry && store_.dram_copy(id) != nullptr)
+    if (id != kNoEntry && store_.dram_copy(id) != nullptr) {
       copies.push_back(store_.dram_copy(id).get());
+    }
   }
   for (const ArenaSpace* copy : copies) __builtin_prefetch(copy->extents().data());
   for (const ArenaSpace* copy : copies) {

@@ -33,38 +33,48 @@ void ClientFetch::refuse(Status why) {
   end_later(std::move(why));
 }
 
+/// Sets deliveries_ to those of `write`.
+Status ClientFetch::parse(const IncomingWrite& write) {
+  const std::string_view body = text_of(write.body);
+  if (!deliveries_.empty() && body == parsed_body_) return ok_status();
+  StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(body);
+  if (!deliveries.ok()) {
+    return error(StatusCode::kInternal,
+                 "node sent a data frame that does not parse: " + deliveries.status().message());
+  }
+  deliveries_ = *std::move(deliveries);
+  parsed_body_ = body;
+  return ok_status();
+}
+
 bool ClientFetch::accept_write(const IncomingWrite& write, std::vector<uint32_t>* crc_runs) {
   if (ending() || refused_) return false;
   if (replied_ && frames_accepted_ == reply_.frames()) {
     refuse(unexpected_frame());
     return false;
   }
-  const StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(text_of(write.body));
-  const Status claimed =
-      deliveries.ok()
-          ? parts_.check->claim(*deliveries, write.targets)
-          : error(StatusCode::kInternal,
-                  "node sent a data frame that does not parse: " + deliveries.status().message());
+  Status claimed = parse(write);
+  if (claimed.ok()) claimed = parts_.check->claim(deliveries_, write.targets);
   if (!claimed.ok()) {
     refuse(claimed);
     return false;
   }
-  if (parts_.verify) DeliveryCheck::unit_lengths(*deliveries, crc_runs);
+  if (parts_.verify) DeliveryCheck::unit_lengths(deliveries_, crc_runs);
   ++frames_accepted_;
   return true;
 }
 
 void ClientFetch::on_write(const IncomingWrite& write) {
   if (ending() || refused_) return;
-  StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(text_of(write.body));
-  TERRACE_CHECK(deliveries.ok());                 // accept_write() has parsed the same bytes
+  const Status parsed = parse(write);
+  TERRACE_CHECK(parsed.ok());                     // accept_write() has parsed the same bytes
   if (parts_.verify && write.run_crcs.empty()) {  // a network card wrote the bytes
-    ChecksumJob job = parts_.check->checksums_of(*deliveries, parts_.memory);
-    compute(std::move(job), [this, frame = *std::move(deliveries)](std::span<const uint32_t> sums) {
+    ChecksumJob job = parts_.check->checksums_of(deliveries_, parts_.memory);
+    compute(std::move(job), [this, frame = deliveries_](std::span<const uint32_t> sums) {
       check_frame(frame, sums);
     });
   } else {
-    check_frame(*deliveries, write.run_crcs);
+    check_frame(deliveries_, write.run_crcs);
   }
   finish_when_whole();
 }

@@ -6,6 +6,8 @@
 #include <array>
 #include <memory>
 
+#include <string>
+#include <vector>
 #include "client/ops/client_op.h"
 #include "client/ops/delivery_check.h"
 #include "proto/data.pb.h"
@@ -35,6 +37,7 @@ class ClientFetch final : public ClientOp {
   void fill(const Status& why, Completion* completion) override;
   void release_memory() override { parts_.memory.release(); }
   void on_quiesced() override { finish_when_whole(); }
+  Status parse(const IncomingWrite& write);
   void check_frame(std::span<const Delivery> deliveries, std::span<const uint32_t> unit_sums);
   void refuse(Status why);
   void finish_when_whole();
@@ -43,6 +46,9 @@ class ClientFetch final : public ClientOp {
   StatusCode code_of(size_t item, const Status& why) const;
 
   Parts parts_;
+  // The last frame that parse() accepted. Most frames arrive before the next one begins.
+  std::string parsed_body_;
+  std::vector<Delivery> deliveries_;
   uint64_t tag_ = 0;
   uint64_t frames_accepted_ = 0;
   uint64_t frames_delivered_ = 0;

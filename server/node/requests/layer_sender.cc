@@ -282,6 +282,10 @@ Status LayerSender::send(std::vector<Slot*> frame) {
   ++busy_;
   ++frames_;
   Slot* const first = frame.front();
+  // Such a frame only names its bytes, so the following ones do not delay it.
+  if (kind_of(peer_) == TransportKind::shm && first->buffer.tier() == Tier::dram) {
+    grow_window(bytes_of(frame));
+  }
   first->frame = std::move(frame);
   return ok_status();
 }
