@@ -219,6 +219,23 @@ TEST(PlannerTest, input_split_is_that_of_kvpr) {
   }
 }
 
+TEST(PlannerTest, a_decode_step_over_offloaded_kv_is_a_prompt_with_one_new_token) {
+  PlanCase c = plain_case(model_geometry(Attention::mha, 32, 32), 100, 2e10);  // loads in 168 ms
+  ++c.request.prompt_tokens;
+  c.request.by_layer = true;
+  c.request.inputs = layer_inputs_of(c.geometry, 4096, 1e14);
+  // The longer the step itself takes, the less time the engine has to compute K and V.
+  for (const auto& [step, from_inputs] : {std::pair{0.01, 71}, {0.1, 31}}) {
+    const PrefillTime::Point points[] = {{1, step}, {6401, 2}};
+    c.prefill = PrefillTime(points);
+    c.refer();
+    const PlanOptions options = plan(c.request);
+    EXPECT_EQ(options.best, PlanKind::input_split);
+    // All inputs load in 84 ms and are multiplied in 137 ms: 168 - 84 x = step + 137 x.
+    EXPECT_NEAR(options[options.best].from_inputs, from_inputs, 2) << step;
+  }
+}
+
 TEST(PlannerTest, input_split_never_pays_with_grouped_queries) {
   for (const uint16_t kv_heads :
        std::initializer_list<uint16_t>{16, 8, 4, 1}) {  // of 32 query heads
