@@ -36,7 +36,7 @@ LoadSchedule::LoadSchedule(LoadScheduleOptions options, Nanos now)
       now_(now),
       step_began_(now),
       rate_until_(now) {
-  TERRACE_CHECK(options_.step_chunks > 0 && options_.fetch_chunks > 0);
+  TERRACE_CHECK(options_.step_chunks > 0 && options_.fetch_chunks > 0 && options_.layers > 0);
   options_.end = std::min(options_.end, size());
   // Written so that no number becomes a long time.
   const double chunk = options_.chunk_seconds < kNoSpeed ? options_.chunk_seconds : kNoSpeed;
@@ -215,8 +215,16 @@ LoadSchedule::Fetch* LoadSchedule::first_fetch() {
                             [](const Fetch& a, const Fetch& b) { return a.first < b.first; });
 }
 
+/// Whether one load of all chunks is about as far as the plan expected. Its rate looks too low
+/// between two layers, by up to a half.
+bool LoadSchedule::on_time() const {
+  const double unseen = static_cast<double>(options_.end) / options_.layers;
+  return whole_ && kSooner * all_seconds_ <= options_.chunk_seconds * (all_chunks_ + unseen);
+}
+
 /// Whether everything is ready sooner if the first fetches, one or more, are computed instead.
 bool LoadSchedule::computing_is_faster() {
+  if (on_time()) return false;
   std::sort(fetches_.begin(), fetches_.end(),
             [](const Fetch& a, const Fetch& b) { return a.first < b.first; });
   double computing = open_seconds(tail());

@@ -30,6 +30,7 @@ struct LoadScheduleOptions {
   std::vector<bool> loadable;  // by chunk
   uint32_t chunk_tokens = 0;
   uint64_t prompt_tokens = 0;
+  uint32_t layers = 1;        // a fetch shows its progress in whole layers; at least 1
   uint32_t step_chunks = 1;   // that the engine computes at a time; at least 1
   uint32_t fetch_chunks = 1;  // most chunks of one fetch; at least 1
   /// Load no chunk from here on: what is planned.
@@ -118,6 +119,7 @@ class LoadSchedule {
   Fetch* first_fetch();
   bool computing_is_faster();
   double layers_seconds() const;
+  bool on_time() const;
   bool hangs() const;
   bool waited_too_long() const;
   LoadAction give_up(Fetch* fetch);

@@ -80,6 +80,21 @@ TEST(LoadScheduleTest, a_hang_costs_little_in_the_longest_load_of_inputs_that_a_
   }
 }
 
+TEST(LoadScheduleTest, a_load_of_all_chunks_that_is_on_time_is_never_given_up) {
+  for (const uint32_t layers : {1u, 2u, 4u, 8u, 32u}) {
+    for (const double relative : {0.3, 0.6, 0.9, 1.1}) {
+      Scenario s;
+      s.layers = layers;
+      s.chunk_load = s.expected_load = relative * s.chunk_compute;
+      LoadScheduleOptions options = options_of(s);
+      options.token_split = false;
+      Prefill prefill(s, options, 1);
+      EXPECT_LT(prefill.run(), 1.01 * s.compute_all()) << layers << " layers, " << relative;
+      EXPECT_EQ(prefill.loaded(), s.chunks) << layers << " layers, " << relative;
+    }
+  }
+}
+
 TEST(LoadScheduleTest, splits_where_loading_and_computing_take_equally_long) {
   Scenario s;
   s.chunks = 40;

@@ -43,6 +43,7 @@ inline LoadScheduleOptions options_of(const PrefillScenario& s) {
   options.chunk_tokens = 10;
   options.prompt_tokens = 10 * (s.chunks + s.rest_chunks);
   options.step_chunks = s.step_chunks;
+  options.layers = s.layers;
   options.fetch_chunks = 512;
   options.end = s.chunks;
   options.chunk_seconds = s.expected_load;

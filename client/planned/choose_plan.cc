@@ -44,6 +44,9 @@ LoadScheduleOptions schedule_options(const PlannedLoadRequest& request, const Es
   LoadScheduleOptions options;
   options.chunk_tokens = request.chunk_tokens;
   options.prompt_tokens = std::max<uint64_t>(request.prompt_tokens, 1);
+  for (const PoolSegment& plane : request.pool) {
+    options.layers = std::max(options.layers, plane.layer + 1u);
+  }
   options.step_chunks = request.step_chunks;
   options.token_split = request.token_split;
   options.end = estimate.plan.end;

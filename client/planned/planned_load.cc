@@ -82,7 +82,7 @@ class PlannedLoad::Impl {
   uint32_t planned_inputs_;    // chunks; 0 after the load of their inputs has started
   uint32_t from_inputs_ = 0;   // the engine gets K and V of so many chunks from their inputs
   uint32_t input_layers_ = 0;  // wait_inputs() has returned so many layers
-  uint32_t layers_ = 1;
+  const uint32_t layers_;
   const Nanos began_;
   LoadSchedule schedule_;
   std::vector<Fetch> fetches_;
@@ -106,6 +106,7 @@ PlannedLoad::Impl::Impl(Client* client, const PlannedLoadRequest& request, uint6
       input_keys_(request.inputs.keys.begin(), request.inputs.keys.end()),
       input_pool_(request.input_pool.begin(), request.input_pool.end()),
       planned_inputs_(options.from_inputs),
+      layers_(options.layers),
       began_(clock_.now()),
       schedule_(std::move(options), began_) {
   options_.deadline = request.deadline;
@@ -115,7 +116,6 @@ PlannedLoad::Impl::Impl(Client* client, const PlannedLoadRequest& request, uint6
   input_options_.lease = kNoLease;
   input_options_.pool = input_pool_;
   input_options_.layer_input_bytes = input_bytes_per_token(request);
-  for (const PoolSegment& plane : pool_) layers_ = std::max(layers_, plane.layer + 1u);
   report_.plan = std::move(plan);
 }
 
