@@ -5,7 +5,7 @@ while each engine is a new process.
 
 python python/benchmarks/beside_lmcache.py --rounds 2      # needs vLLM and LMCache in this Python
 
-Exit code 1: Terrace had fewer hits, or its median time was over 1.05 times that of LMCache."""
+Exit code 1: Terrace had fewer hits, or the median time of a hit was over 1.05 times LMCache's."""
 
 import argparse
 import json
@@ -173,11 +173,13 @@ def main():
                     warm = run_engine(options, f"{folder}/model", store)
                 finally:
                     store.close()
-                times[kind.name] += [seconds for seconds, _, _ in warm]
+                # A miss counts against the hits, and would hide how long a load takes.
+                found = [result for result in warm if result[1] > 0] or warm
+                times[kind.name] += [seconds for seconds, _, _ in found]
                 hits[kind.name] += sum(cached for _, cached, _ in warm)
                 print(
                     f"{kind.name:8} first token: cold {median(cold):7.0f} ms, warm"
-                    f" {median(warm):7.0f} ms, {[cached for _, cached, _ in warm]} of"
+                    f" {median(found):7.0f} ms, {[cached for _, cached, _ in warm]} of"
                     f" {options.tokens} tokens found, same answers:"
                     f" {[a[2] for a in cold] == [a[2] for a in warm]}",
                     flush=True,
