@@ -5,9 +5,9 @@
 
 #include <array>
 #include <memory>
-
 #include <string>
 #include <vector>
+
 #include "client/ops/client_op.h"
 #include "client/ops/delivery_check.h"
 #include "proto/data.pb.h"

@@ -15,6 +15,7 @@ constexpr size_t kFetchesMax = 8;    // in flight
 constexpr uint8_t kAttemptsMax = 3;  // to load a chunk
 // A change must bring the end forward by this factor, because expectations are not exact.
 constexpr double kSooner = 0.9;
+constexpr double kSilentLayers = 1.5;  // no progress for the time of so many is still normal
 // The bytes in flight last for so many steps of the engine, because fetches start between steps.
 constexpr double kStepsInFlight = 1.5;
 // The rate is that of the last few steps, to follow a node that becomes slow.
@@ -89,10 +90,10 @@ double LoadSchedule::step_seconds() const {
   return options_.prefill.known() ? chunks_seconds(front_, front_ + options_.step_chunks) : 0;
 }
 
-double LoadSchedule::seconds_in_flight() const {
+double LoadSchedule::chunks_in_flight() const {
   double chunks = 0;
   for (const Fetch& fetch : fetches_) chunks += fetch.left();
-  return load_seconds(chunks);
+  return chunks;
 }
 
 double LoadSchedule::silent_seconds() const {
@@ -215,11 +216,27 @@ LoadSchedule::Fetch* LoadSchedule::first_fetch() {
                             [](const Fetch& a, const Fetch& b) { return a.first < b.first; });
 }
 
-/// Whether one load of all chunks is about as far as the plan expected. Its rate looks too low
-/// between two layers, by up to a half.
+/// To load a chunk: as expected, or longer as measured up to the last progress. A fetch shows its
+/// progress in whole layers, so between two of them the rate looks too low, by up to a half.
+double LoadSchedule::steady_chunk_seconds() const {
+  return std::max((all_seconds_ - silent_seconds()) / all_chunks_, options_.chunk_seconds);
+}
+
+/// How long the fetches in flight may be silent although they are about as fast as expected.
+double LoadSchedule::layers_seconds() const {
+  if (!whole_ && fetches_.size() > 1) return 0;  // their layers arrive in turns
+  double chunks = 0;
+  for (const Fetch& fetch : fetches_) chunks += fetch.end - fetch.first;
+  // In a fast load several layers arrive at once.
+  const double share = std::max(kSilentLayers / options_.layers, whole_ ? 1.0 / 6 : 0);
+  return share * chunks * options_.chunk_seconds;
+}
+
+/// Whether one load of all chunks goes on, and ends about as soon as computing them would.
 bool LoadSchedule::on_time() const {
-  const double unseen = static_cast<double>(options_.end) / options_.layers;
-  return whole_ && kSooner * all_seconds_ <= options_.chunk_seconds * (all_chunks_ + unseen);
+  if (!whole_ || silent_seconds() > layers_seconds()) return false;
+  const double left = chunks_in_flight() * steady_chunk_seconds() - silent_seconds();
+  return kSooner * left <= chunks_seconds(front_, options_.end);
 }
 
 /// Whether everything is ready sooner if the first fetches, one or more, are computed instead.
@@ -238,11 +255,6 @@ bool LoadSchedule::computing_is_faster() {
     if (std::max(computing, loading) < kSooner * planned) return true;
   }
   return false;
-}
-
-/// One load of all chunks reports progress by layer. It may be silent for the time of a few layers.
-double LoadSchedule::layers_seconds() const {
-  return whole_ ? options_.chunk_seconds * options_.end / 6 : 0;
 }
 
 /// Whether nothing arrives, and the engine has spent on the load all that it has saved and a small

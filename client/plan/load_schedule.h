@@ -108,7 +108,8 @@ class LoadSchedule {
   double open_seconds(uint32_t end) const;
   double step_seconds() const;
   double load_seconds(double chunks) const { return chunks * rate_seconds_ / rate_chunks_; }
-  double seconds_in_flight() const;
+  double chunks_in_flight() const;
+  double seconds_in_flight() const { return load_seconds(chunks_in_flight()); }
   double silent_seconds() const;
 
   bool starts_whole() const;
@@ -118,6 +119,7 @@ class LoadSchedule {
   bool worth_fetching(uint32_t first, uint32_t end) const;
   Fetch* first_fetch();
   bool computing_is_faster();
+  double steady_chunk_seconds() const;
   double layers_seconds() const;
   bool on_time() const;
   bool hangs() const;

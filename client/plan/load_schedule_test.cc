@@ -85,13 +85,27 @@ TEST(LoadScheduleTest, a_load_of_all_chunks_that_is_on_time_is_never_given_up) {
     for (const double relative : {0.3, 0.6, 0.9, 1.1}) {
       Scenario s;
       s.layers = layers;
-      s.chunk_load = s.expected_load = relative * s.chunk_compute;
+      s.chunk_load = relative * s.chunk_compute;
+      s.expected_load = 0.75 * s.chunk_load;  // as after short loads, which begin with a burst
       LoadScheduleOptions options = options_of(s);
       options.token_split = false;
       Prefill prefill(s, options, 1);
       EXPECT_LT(prefill.run(), 1.01 * s.compute_all()) << layers << " layers, " << relative;
       EXPECT_EQ(prefill.loaded(), s.chunks) << layers << " layers, " << relative;
     }
+  }
+}
+
+TEST(LoadScheduleTest, the_pause_between_two_layers_of_a_short_prompt_is_no_hang) {
+  for (int percent = 10; percent < 130; percent += 5) {
+    Scenario s;
+    s.chunks = 1;
+    s.rest_chunks = 2;
+    s.layers = 8;
+    s.chunk_compute = 0.1;
+    s.chunk_load = s.chunk_compute * percent / 100;
+    s.expected_load = 0.75 * s.chunk_load;
+    EXPECT_LT(Prefill(s, options_of(s), 1).run(), 1.01 * s.compute_all()) << percent;
   }
 }
 
