@@ -142,8 +142,10 @@ TEST(DeviceViewTest, an_engine_that_is_killed_keeps_nothing) {
 
 TEST(DeviceViewTest, who_writes_there_damages_what_a_checksum_sees) {
   ScratchDirectory scratch;
-  NodeProcess node(with_hbm(
-      {"--data-directory", scratch.path(), "--nvme-bytes", "512MiB", "--promote-hits", "0"}));
+  // The node reads its copy in HBM only after "a" has left DRAM. The learned policy may keep it
+  // there, because it was used and the others were not.
+  NodeProcess node(with_hbm({"--data-directory", scratch.path(), "--nvme-bytes", "512MiB",
+                             "--promote-hits", "0", "--policy", "lru"}));
   TestClient client(with_device(node));
   ASSERT_EQ(client.put("a", kDeviceObjectBytes, Durability::nvme, 3), StatusCode::kOk);
   const Completion held = view_surely(&client, {"a"});
@@ -154,7 +156,9 @@ TEST(DeviceViewTest, who_writes_there_damages_what_a_checksum_sees) {
     ASSERT_EQ(client.put("o" + std::to_string(i), kDeviceObjectBytes, Durability::nvme),
               StatusCode::kOk);
   }
-  ASSERT_EQ(client.fetch("a", kDeviceObjectBytes), StatusCode::kOk);
+  Completion fetched;
+  ASSERT_EQ(client.fetch("a", kDeviceObjectBytes, &fetched), StatusCode::kOk);
+  ASSERT_EQ(fetched.tier_bytes[static_cast<size_t>(Tier::dram)], 0u) << "it is still in DRAM";
   EXPECT_EQ(node.counter("crc_failures_hbm"), 1u);
   EXPECT_FALSE(client.sdk().view_valid(held.views[0].id)) << "what was bad is shown no more";
 }

@@ -12,9 +12,10 @@ namespace terrace::e2e {
 /// Every fetched byte is compared.
 inline void expect_served_from(const std::string& hbm_device) {
   ScratchDirectory scratch;
+  // With LRU, because the learned policy may prefer the fetched objects to the newer ones.
   NodeProcess node({"--data-directory", scratch.path(), "--nvme-bytes", "512MiB", "--dram-bytes",
                     "128MiB", "--slab-bytes", "64MiB", "--promote-hits", "0", "--hbm-bytes",
-                    "64MiB", "--hbm-device", hbm_device});
+                    "64MiB", "--hbm-device", hbm_device, "--policy", "lru"});
   TestClient client(node.endpoint());
   constexpr uint64_t kBytes = 8u << 20;
   const auto name = [](int i) { return "o" + std::to_string(i); };

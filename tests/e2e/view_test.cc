@@ -209,7 +209,7 @@ TEST(ViewTest, lie_in_memory_that_an_engine_can_hold_mapped) {
 TEST(ViewTest, need_shared_memory_and_the_dram_tier) {
   ScratchDirectory scratch;
   NodeProcess node({"--data-directory", scratch.path(), "--nvme-bytes", "256MiB", "--dram-bytes",
-                    "64MiB", "--promote-hits", "0"});
+                    "64MiB", "--promote-hits", "0", "--policy", "lru"});  // so the oldest leaves
   TestClient client(node.endpoint());
   for (int i = 0; i < 16; ++i) {  // 128 MiB, more than the 64 MiB of DRAM
     ASSERT_EQ(client.put("o" + std::to_string(i), kViewedBytes, Durability::nvme), StatusCode::kOk);
