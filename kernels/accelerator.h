@@ -64,11 +64,21 @@ class OpenedSlab {
   virtual DeviceResult read(uint64_t offset, std::span<std::byte> into) const = 0;
 };
 
-class Accelerator {
+/// What a client needs to read the slabs of a node.
+class SlabOpener {
  public:
-  virtual ~Accelerator() = default;
+  virtual ~SlabOpener() = default;
   /// For logs and `terrace tier status`: "cuda:0 NVIDIA H100", "host".
   virtual std::string name() const = 0;
+  /// `bytes` is the size that the slab's owner reported. cudaErrorInvalidValue (1) if the handle is
+  /// not that of a live slab, belongs to this process, or names a slab of another size. CUDA cannot
+  /// check the size, so on a GPU the caller must trust the process that sent it.
+  virtual DeviceResult open_slab(const DeviceSlabHandle& handle, uint64_t bytes,
+                                 std::unique_ptr<OpenedSlab>* out) = 0;
+};
+
+class Accelerator : public SlabOpener {
+ public:
   /// The slab is filled with zeros. cudaErrorMemoryAllocation (2): the device has not enough
   /// memory.
   virtual DeviceResult make_slab(uint64_t bytes, std::unique_ptr<DeviceSlab>* out) = 0;
@@ -78,10 +88,5 @@ class Accelerator {
   virtual DeviceResult expect_host(std::span<std::byte> memory) = 0;
   /// `memory` must be a range that was passed to expect_host(), and no copy of it may be running.
   virtual DeviceResult forget_host(std::span<std::byte> memory) = 0;
-  /// `bytes` is the size that the slab's owner reported. cudaErrorInvalidValue (1) if the handle is
-  /// not that of a live slab, belongs to this process, or names a slab of another size. CUDA cannot
-  /// check the size, so on a GPU the caller must trust the process that sent it.
-  virtual DeviceResult open_slab(const DeviceSlabHandle& handle, uint64_t bytes,
-                                 std::unique_ptr<OpenedSlab>* out) = 0;
 };
 }  // namespace terrace

@@ -1,0 +1,34 @@
+// The device of an engine whose KV cache is in host memory. A copy runs on the calling thread, so
+// every event has passed.
+#pragma once
+#include <cstring>
+
+#include "kernels/engine/engine_device.h"
+
+namespace terrace {
+
+class CpuDevice final : public EngineDevice {
+ public:
+  std::string name() const override { return "cpu"; }
+  DeviceResult open_slab(const DeviceSlabHandle&, uint64_t, std::unique_ptr<OpenedSlab>*) override {
+    return {801, "a CPU cannot read the memory of a GPU"};  // cudaErrorNotSupported
+  }
+  /// A CPU has to copy the bytes in any case, and a fetch verifies them on the way.
+  bool reads_views() const override { return false; }
+  DeviceResult register_host(std::span<const std::byte>, HostAccess) override { return {}; }
+  void unregister_host(std::span<const std::byte>) override {}
+
+  DeviceResult make_stream(DeviceStream*) override { return {}; }
+  void destroy_stream(DeviceStream) override {}
+  DeviceResult copy(DeviceStream, std::span<const CopyPiece> table) override {
+    for (const CopyPiece& piece : table) std::memcpy(piece.to, piece.from, piece.bytes);
+    return {};
+  }
+
+  DeviceResult record(DeviceStream, DeviceEvent*) override { return {}; }
+  DeviceResult wait(DeviceStream, DeviceEvent) override { return {}; }
+  bool passed(DeviceEvent) override { return true; }
+  DeviceResult synchronize(DeviceEvent) override { return {}; }
+  void destroy_event(DeviceEvent) override {}
+};
+}  // namespace terrace
