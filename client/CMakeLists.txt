@@ -1,25 +1,29 @@
 terrace_library(client
   SOURCES config.cc
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
-          memory/regions.cc memory/view_reply.cc memory/views.cc
+          memory/delivery_check.cc memory/regions.cc memory/view_reply.cc memory/views.cc
           ops/client.cc ops/client_core.cc ops/client_core_open.cc ops/client_op.cc
-          ops/completions.cc ops/delivery_check.cc ops/estimate.cc ops/fetch_op.cc ops/joined_operations.cc
+          ops/completions.cc ops/core_pool_context.cc ops/estimate.cc ops/fetch_op.cc
+          ops/joined_operations.cc
           ops/lookup_op.cc ops/multi_node_result.cc ops/node_grants.cc ops/operations.cc
           ops/put_credits.cc ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc
           ops/split_by_node.cc ops/submit.cc ops/submit_by_node.cc ops/view_op.cc
           plan/load_schedule.cc plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc
           plan/saved_rates.cc planned/choose_plan.cc planned/planned_load.cc
+          pool/block_loader.cc pool/block_map.cc pool/block_saver.cc pool/copy_queue.cc
+          pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
+          pool/ring.cc pool/view_mappings.cc
           session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/session.cc session/worker.cc
-  DEPS terrace::base terrace::proto terrace::transport terrace::kernels)
+  DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)
 # Tests of engines link these without the Client (tools/reference_engine/fake_client.h).
 set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/planned_load.cc
                             planned/choose_plan.cc
                             PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
-terrace_library(capi SOURCES capi/client.cc capi/estimate.cc capi/operations.cc capi/results.cc DEPS terrace::client)
+terrace_library(capi SOURCES capi/blocks.cc capi/client.cc capi/estimate.cc capi/operations.cc capi/results.cc DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)
-terrace_test(ops/delivery_check_test DEPS terrace::client)
+terrace_test(memory/delivery_check_test DEPS terrace::client)
 terrace_test(memory/device_memory_test DEPS terrace::client)
 terrace_test(ops/fetch_frames_test DEPS terrace::client)
 terrace_test(memory/item_fragments_test DEPS terrace::client)
@@ -40,6 +44,7 @@ terrace_test(client_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(estimate_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(planned/planned_inputs_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(planned/planned_load_test SOURCES ${fakes} DEPS terrace::client)
+terrace_test(pool/pool_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(client_life_test SOURCES ${fakes} DEPS terrace::client)
 # It holds threads in a signal handler and replaces pthread_create, which TSan has replaced too.
 terrace_test(client_limits_test SOURCES ${fakes} DEPS terrace::client LABELS uninstrumented)

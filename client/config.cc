@@ -85,6 +85,12 @@ Status ClientConfig::validate() const {
     return bad_config("io_threads " + std::to_string(io_threads) + "; 0 to " +
                       std::to_string(kIoThreadsMax));
   }
+  for (const uint64_t ring : {load_ring_bytes, save_ring_bytes}) {
+    if (ring < 4 * kKiB || ring > 1024 * kGiB) {
+      return bad_config("a load or save ring of " + std::to_string(ring) +
+                        " bytes; 4 KiB to 1 TiB");
+    }
+  }
   const Status parsed = parse_cpu_list(cpus).status();
   return parsed.ok() ? ok_status() : bad_config("cpus: " + parsed.message());
 }

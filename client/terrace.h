@@ -38,12 +38,21 @@
 #include "base/identity.h"
 #include "base/region.h"
 #include "base/status.h"
+#include "client/pool_types.h"
 #include "client/types.h"
 
 namespace terrace {
 
 class ControlChannel;      // client/session/control_channel.h
 struct PlannedLoadReport;  // client/planned_load.h
+
+/// A device for ClientConfig::device:
+/// - "cpu": host memory.
+/// - "cuda:N": the GPU with this ordinal. Loads the NVIDIA driver's library.
+/// - "test" or "test:MS": host memory that behaves like a GPU at its worst, for tests of engines.
+///   Each copy runs up to MS milliseconds late (default 10).
+/// kInvalidArgument: another name. kUnavailable: no driver, or no such GPU; the message says which.
+StatusOr<std::shared_ptr<EngineDevice>> open_device(std::string_view name);
 
 class Client {
  public:
@@ -188,6 +197,32 @@ class Client {
   /// so LRU eviction removes the end of a prefix before its beginning. A hint: it reports no
   /// errors.
   void touch(NamespaceId ns, std::span<const ChunkKey> keys);
+  /// Tells the nodes how many tokens the engine has generated for a request. `last` is the key of
+  /// the request's last full chunk. A hint for the eviction policy: it reports no errors.
+  void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
+
+  // Blocks of a paged KV cache in the memory of ClientConfig::device, which may be a GPU. These are
+  // submitting calls for any number of keys, and need no registered memory. The completion has one
+  // code per key, batch after batch. They never wait for the engine's stream. kFailedPrecondition:
+  // the config has no device.
+
+  /// Loads chunks into their blocks. The device reads the memory of a node on this host itself.
+  /// Other bytes are verified in the load ring first. After the completion, and for the layers that
+  /// layers_ready() counts, work on any stream sees the bytes. The deadline counts only the time in
+  /// which the load waits for a node, not that in which it waits for the ring or the device.
+  StatusOr<OpId> load_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
+  /// Gathers the blocks into the save ring with one launch, then stores them. The engine must not
+  /// change the blocks before blocks_gathered(). If the ring fills up, the remaining keys get
+  /// kResourceExhausted.
+  StatusOr<OpId> save_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
+  /// Whether the device has read all blocks of a save. Lock-free. Not valid after the completion
+  /// was taken.
+  bool blocks_gathered(OpId save) const { return layers_ready(save) > 0; }
+  /// For a self-test: gathers the blocks `from` into the save ring, and scatters them to the blocks
+  /// `to` of the same pool. Ignores the keys, and needs no node. Blocks until the device is done.
+  /// kResourceExhausted: the ring has no room. kInternal: the device failed.
+  Status copy_blocks(const BlockBatch& from, std::span<const uint32_t> to,
+                     const DeviceOrder& after);
 
   // Load or compute? These calls neither block nor use the network.
 

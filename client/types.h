@@ -20,7 +20,9 @@
 
 namespace terrace {
 
-class Accelerator;  // kernels/accelerator.h
+class Accelerator;   // kernels/accelerator.h
+class EngineDevice;  // kernels/engine/engine_device.h
+class OpObserver;    // client/pool/pool_context.h
 
 enum class OpId : uint64_t {};
 enum class LeaseId : uint64_t {};  // 0 if there is none
@@ -86,6 +88,14 @@ struct ClientConfig {
   /// data thread itself. 0: 1 with fewer than eight CPUs, else a quarter of them, at most 8. The
   /// client starts no more than it has data connections.
   uint32_t io_threads = 0;
+  /// The device whose memory holds the engine's KV cache, from open_device(). If null,
+  /// load_blocks() and save_blocks() are refused. It also serves device_view() if `accelerator` is
+  /// null.
+  std::shared_ptr<EngineDevice> device{};
+  /// Pinned host memory for blocks on their way to the device, and from it; at least 4 KiB each.
+  /// Loads wait for room in their ring. A save drops the blocks that find no room in its ring.
+  uint64_t load_ring_bytes = uint64_t{256} << 20;
+  uint64_t save_ring_bytes = uint64_t{1} << 30;
   Status validate() const;
 };
 
@@ -93,7 +103,8 @@ struct OpOptions {
   /// From now; 0: the client's default. The node shortens it to its `operation_deadline_max_ms`.
   std::chrono::milliseconds deadline{0};
   Priority priority = Priority::load;
-  uint64_t user_tag = 0;  // returned in the completion
+  uint64_t user_tag = 0;           // returned in the completion
+  OpObserver* observer = nullptr;  // for the library's own operations; engines leave it null
 };
 
 struct LookupOptions : OpOptions {
@@ -327,6 +338,9 @@ struct ClientStatistics {  // totals since open
   uint64_t prefill_lost_us = 0;              // of those that were ready later
   uint64_t chunks_given_up = 0;              // loads that came too late, or failed
   uint64_t bytes_in_vain = 0;                // delivered for chunks that were then computed
+  // Of load_blocks() and save_blocks().
+  uint64_t scatters = 0, gathers = 0;  // launches on the device
+  uint64_t bytes_from_views = 0;       // that the device read from a node's DRAM or HBM itself
 };
 
 /// A node's description of itself at the start of its session, and the state of that session.

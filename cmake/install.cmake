@@ -12,7 +12,8 @@ install(TARGETS terrace terraced terrace-controller COMPONENT node)
 # client/terrace.h, client/planned_load.h and all that they include. tests/sdk_headers.py compares.
 set(TERRACE_SDK_HEADERS
   base/check.h base/chunk_key.h base/geometry.h base/identity.h base/limits.h base/region.h
-  base/retention.h base/status.h client/planned_load.h client/terrace.h client/types.h)
+  base/retention.h base/status.h client/planned_load.h client/pool_types.h client/terrace.h
+  client/types.h)
 # LIBRARY:PACKAGE, a library that the SDK calls and the Debian package that an engine's author needs
 # to link it.
 set(TERRACE_SDK_NEEDS
@@ -24,7 +25,7 @@ endif()
 
 # One archive of all parts, so that its user has to know neither the parts nor their order.
 add_library(terrace_sdk STATIC)
-foreach(part client transport proto proto_messages kernels base)
+foreach(part client transport proto proto_messages kernels engine_device base)
   target_sources(terrace_sdk PRIVATE $<TARGET_OBJECTS:terrace_${part}>)
   # An engine may be a shared object, such as a Python module. Calls within a part stay direct.
   set_target_properties(terrace_${part} PROPERTIES POSITION_INDEPENDENT_CODE ON)
@@ -63,9 +64,10 @@ configure_file(cmake/terrace-c.pc.in terrace-c.pc @ONLY)
 install(FILES ${PROJECT_BINARY_DIR}/terrace.pc ${PROJECT_BINARY_DIR}/terrace-c.pc
         DESTINATION ${CMAKE_INSTALL_LIBDIR}/pkgconfig COMPONENT sdk)
 
-# For C. Its header needs no other.
+# For C. Its headers need no others.
 install(TARGETS terrace_shared COMPONENT sdk)
-install(FILES client/capi/terrace.h DESTINATION ${CMAKE_INSTALL_INCLUDEDIR} COMPONENT sdk)
+install(FILES client/capi/terrace.h client/capi/terrace_blocks.h client/capi/terrace_retention.h
+        DESTINATION ${CMAKE_INSTALL_INCLUDEDIR} COMPONENT sdk)
 
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME sdk_headers

@@ -5,6 +5,7 @@
 #include "base/limits.h"
 #include "base/version.h"
 #include "client/capi/handle.h"
+#include "kernels/engine/engine_device.h"
 
 namespace terrace::capi {
 namespace {
@@ -66,6 +67,11 @@ StatusOr<ClientConfig> config_of(const terrace_config* given) {
   config.open_without_node = from.require_node == 0;
   set(&config.rates_file, from.rates_file);
   set(&config.io_threads, from.io_threads);
+  if (from.load_ring_bytes != 0) config.load_ring_bytes = from.load_ring_bytes;
+  if (from.save_ring_bytes != 0) config.save_ring_bytes = from.save_ring_bytes;
+  if (from.device != nullptr) {
+    TERRACE_ASSIGN_OR_RETURN(config.device, open_device(from.device));
+  }
   return config;
 }
 
@@ -187,6 +193,7 @@ int32_t terrace_open(const terrace_config* config, terrace_client** client) {
   if (!opened.ok()) return capi::report(opened.status());
   auto handle = std::make_unique<terrace_client>();
   handle->client = *std::move(opened);
+  if (options->device != nullptr) handle->device_name = options->device->name();
   const Status status = handle->memory.open(handle->client.get(), options->data_path);
   if (status.ok()) *client = handle.release();
   return capi::report(status);
@@ -251,6 +258,9 @@ void terrace_get_statistics(terrace_client* client, terrace_statistics* statisti
   to.crc_failures = from.crc_failures;
   to.puts_deduplicated = from.puts_deduplicated;
   to.reconnects = from.reconnects;
+  to.scatters = from.scatters;
+  to.gathers = from.gathers;
+  to.bytes_from_views = from.bytes_from_views;
   for (const terrace::NodeInfo& node : client->client->nodes()) {
     ++to.nodes;
     to.nodes_up += node.up ? 1 : 0;

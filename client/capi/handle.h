@@ -19,7 +19,7 @@ class Memory {
  public:
   /// Unless the data path is RDMA, one region contains every address of this process, so that
   /// engines need not register memory. That is safe: a node can access only the bytes that an
-  /// operation in flight names (client/ops/delivery_check.h).
+  /// operation in flight names (client/memory/delivery_check.h).
   Status open(Client* client, DataPath path);
   Status add(std::span<std::byte> memory);
   Status remove(const void* address);
@@ -65,10 +65,20 @@ inline std::span<const ChunkKey> keys_of(const uint8_t* keys, size_t count) {
   return {reinterpret_cast<const ChunkKey*>(keys), count};
 }
 
+/// Null: the defaults. kInvalidArgument names a field that is out of range.
+StatusOr<Retention> retention_of(const terrace_retention* given);
+/// kInvalidArgument: not a terrace_durability.
+StatusOr<Durability> durability_of(int32_t given);
+/// The names of a put, one for each object; none if it has no names.
+std::vector<std::string_view> names_of(const terrace_objects& objects);
+/// Reports the result of a submitting call.
+int32_t report_op(const StatusOr<OpId>& op, uint64_t* out);
+
 terrace_result* make_result(Completion completion);
 }  // namespace terrace::capi
 
 struct terrace_client {
   std::unique_ptr<terrace::Client> client;
   terrace::capi::Memory memory;
+  std::string device_name;
 };

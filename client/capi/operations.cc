@@ -18,9 +18,7 @@ StatusOr<terrace_options> read_options(const terrace_options* given) {
   if (options.priority < 0 || options.priority > TERRACE_STORE) {
     return bad("priority " + std::to_string(options.priority) + "; 0 to 3");
   }
-  if (options.durability < TERRACE_MEMORY || options.durability > TERRACE_SHARED) {
-    return bad("durability " + std::to_string(options.durability) + "; 0 to 2");
-  }
+  TERRACE_RETURN_IF_ERROR(durability_of(options.durability).status());
   return options;
 }
 void fill(const terrace_options& from, Priority priority, OpOptions* to) {
@@ -146,11 +144,6 @@ Status divide(const Objects& objects, uint32_t count, std::vector<std::vector<Se
   return ok_status();
 }
 
-int32_t report_op(const StatusOr<OpId>& op, uint64_t* out) {
-  if (op.ok()) *out = static_cast<uint64_t>(*op);
-  return report(op.status());
-}
-
 /// Starts a request that consists of keys or of nothing: `call` gets the options.
 template <class Call>
 int32_t submit(const terrace_options* given, uint64_t* op, const Call& call) {
@@ -181,13 +174,13 @@ StatusOr<OpId> put(const terrace_client& client, NamespaceId ns, const terrace_o
   Objects objects(client, from);
   TERRACE_RETURN_IF_ERROR(objects.resolve());
   std::vector<PutItem> items(from.count);
-  const char* name = static_cast<const char*>(from.names);
+  const std::vector<std::string_view> names = names_of(from);
+  TERRACE_ASSIGN_OR_RETURN(const Retention retention, retention_of(from.retention));
   for (size_t i = 0; i < items.size(); ++i) {
     objects.fill(i, &items[i]);
     if (from.recompute_us != nullptr) items[i].recompute_us = from.recompute_us[i];
-    if (name == nullptr) continue;
-    items[i].raw_key = {name, from.name_bytes[i]};
-    name += from.name_bytes[i];
+    if (!names.empty()) items[i].raw_key = names[i];
+    items[i].retention = retention;
   }
   std::vector<std::vector<SectionSpec>> tables;
   if (objects.pool().empty()) {
@@ -201,6 +194,41 @@ StatusOr<OpId> put(const terrace_client& client, NamespaceId ns, const terrace_o
   return client.client->put(ns, items, to);
 }
 }  // namespace
+
+int32_t report_op(const StatusOr<OpId>& op, uint64_t* out) {
+  if (op.ok()) *out = static_cast<uint64_t>(*op);
+  return report(op.status());
+}
+
+StatusOr<Durability> durability_of(int32_t given) {
+  if (given >= TERRACE_MEMORY && given <= TERRACE_SHARED) return static_cast<Durability>(given);
+  return bad("durability " + std::to_string(given) + "; 0 to 2");
+}
+
+StatusOr<Retention> retention_of(const terrace_retention* given) {
+  TERRACE_ASSIGN_OR_RETURN(const terrace_retention from, read(given));
+  if (from.priority < TERRACE_NORMAL || from.priority > TERRACE_HIGH) {
+    return bad("retention priority " + std::to_string(from.priority) + "; 0 to 2");
+  }
+  const Retention to{static_cast<RetentionPriority>(from.priority),
+                     std::chrono::seconds(std::min<uint64_t>(from.ttl_s, INT64_MAX)),
+                     from.pin != 0,
+                     text(from.type),
+                     from.turn,
+                     text(from.session)};
+  TERRACE_RETURN_IF_ERROR(to.validate());
+  return to;
+}
+
+std::vector<std::string_view> names_of(const terrace_objects& objects) {
+  std::vector<std::string_view> names;
+  const char* name = static_cast<const char*>(objects.names);
+  for (size_t i = 0; name != nullptr && i < objects.count; ++i) {
+    names.emplace_back(name, objects.name_bytes[i]);
+    name += objects.name_bytes[i];
+  }
+  return names;
+}
 }  // namespace terrace::capi
 
 using terrace::NamespaceId;
@@ -260,6 +288,10 @@ int32_t terrace_list(terrace_client* client, uint32_t ns, const char* cursor, ui
 
 void terrace_touch(terrace_client* client, uint32_t ns, const uint8_t* keys, size_t count) {
   client->client->touch(NamespaceId{ns}, capi::keys_of(keys, count));
+}
+void terrace_report_output(terrace_client* client, uint32_t ns, const uint8_t* key,
+                           uint32_t tokens) {
+  client->client->report_output(NamespaceId{ns}, capi::keys_of(key, 1)[0], tokens);
 }
 void terrace_release(terrace_client* client, uint64_t lease) {
   client->client->release(terrace::LeaseId{lease});

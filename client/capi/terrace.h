@@ -27,6 +27,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "terrace_retention.h"
+
 #ifdef __cplusplus
 extern "C" {
 #endif
@@ -97,6 +99,11 @@ typedef struct {
   int32_t require_node;
   const char* rates_file; /* keeps the measured speeds for terrace_estimate() */
   uint32_t io_threads;    /* that move and check bytes */
+  /* For terrace_blocks.h. The device that holds the engine's KV cache: "cpu", "cuda:N", or "test",
+   * which is host memory that behaves like a GPU at its worst. */
+  const char* device;
+  uint64_t load_ring_bytes;
+  uint64_t save_ring_bytes;
 } terrace_config;
 #define TERRACE_CONFIG_INIT \
   { .size = sizeof(terrace_config) }
@@ -231,7 +238,8 @@ typedef struct {
   uint32_t sections; /* raw objects: into how many equal parts they divide; 0: 1 */
   const void* names; /* as in terrace_raw_keys(): what terrace_list() returns; or NULL */
   const uint32_t* name_bytes;
-  const uint64_t* recompute_us; /* how long computing each object again would take; or NULL */
+  const uint64_t* recompute_us;       /* how long computing each object again would take; or NULL */
+  const terrace_retention* retention; /* of all objects; or NULL */
 } terrace_objects;
 #define TERRACE_OBJECTS_INIT \
   { .size = sizeof(terrace_objects) }
@@ -262,6 +270,9 @@ TERRACE_API int32_t terrace_list(terrace_client* client, uint32_t ns, const char
 /* A request used these chunks, in prefix order: eviction then removes the end of a prefix first. */
 TERRACE_API void terrace_touch(terrace_client* client, uint32_t ns, const uint8_t* keys,
                                size_t count);
+/* A request whose last full chunk has this key has ended after so many generated tokens. */
+TERRACE_API void terrace_report_output(terrace_client* client, uint32_t ns, const uint8_t* key,
+                                       uint32_t tokens);
 /* Ends a lease. */
 TERRACE_API void terrace_release(terrace_client* client, uint64_t lease);
 /* Requests an early end. The operation still completes once. */
@@ -360,6 +371,7 @@ typedef struct {
   uint64_t operations, completed_ok, misses, expired, cancelled, failed;
   uint64_t bytes_fetched, bytes_stored, crc_failures, puts_deduplicated, reconnects;
   uint32_t nodes, nodes_up;
+  uint64_t scatters, gathers, bytes_from_views; /* of terrace_blocks.h */
 } terrace_statistics;
 #define TERRACE_STATISTICS_INIT \
   { .size = sizeof(terrace_statistics) }

@@ -18,7 +18,7 @@ Status OpenDevice::read(const std::byte* from, std::span<std::byte> into) const 
   return got.ok() ? ok_status() : error(StatusCode::kUnavailable, got.message);
 }
 
-DeviceMemory::DeviceMemory(Loop* loop, std::shared_ptr<Accelerator> accelerator, Listener* listener)
+DeviceMemory::DeviceMemory(Loop* loop, std::shared_ptr<SlabOpener> accelerator, Listener* listener)
     : loop_(loop),
       accelerator_(std::move(accelerator)),
       listener_(listener),

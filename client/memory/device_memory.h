@@ -18,7 +18,7 @@ namespace terrace {
 /// The device memory of one loan, open in this process. Thread-safe.
 class OpenDevice {
  public:
-  OpenDevice(std::shared_ptr<Accelerator> accelerator, std::unique_ptr<OpenedSlab> slab,
+  OpenDevice(std::shared_ptr<SlabOpener> accelerator, std::unique_ptr<OpenedSlab> slab,
              uint64_t loan, uint64_t bytes)
       : accelerator_(std::move(accelerator)), slab_(std::move(slab)), loan_(loan), bytes_(bytes) {}
   uint64_t loan() const { return loan_; }
@@ -29,7 +29,7 @@ class OpenDevice {
   Status read(const std::byte* from, std::span<std::byte> into) const;
 
  private:
-  const std::shared_ptr<Accelerator> accelerator_;  // outlives the slab
+  const std::shared_ptr<SlabOpener> accelerator_;  // outlives the slab
   const std::unique_ptr<OpenedSlab> slab_;
   const uint64_t loan_;
   const uint64_t bytes_;
@@ -49,7 +49,7 @@ class DeviceMemory {
     ~Listener() = default;
   };
   /// `accelerator` may be null. Then no loan can be opened.
-  DeviceMemory(Loop* loop, std::shared_ptr<Accelerator> accelerator, Listener* listener);
+  DeviceMemory(Loop* loop, std::shared_ptr<SlabOpener> accelerator, Listener* listener);
   ~DeviceMemory();
   /// kFailedPrecondition: no accelerator. kInternal: the node's description of the loan is invalid,
   /// or another loan of this node is still open. kUnavailable: the accelerator cannot open it; the
@@ -67,7 +67,7 @@ class DeviceMemory {
   void close_unused();
 
   Loop* const loop_;
-  const std::shared_ptr<Accelerator> accelerator_;
+  const std::shared_ptr<SlabOpener> accelerator_;
   Listener* const listener_;
   std::map<uint64_t, Open> open_;  // by peer; one loan per node at a time
   Timer timer_;

@@ -31,6 +31,7 @@ StatusOr<std::unique_ptr<Client>> Client::open(
     auto client =
         std::unique_ptr<Client>(new Client(std::make_unique<Core>(config, std::move(controls))));
     TERRACE_RETURN_IF_ERROR(client->core_->open());
+    if (config.device != nullptr) TERRACE_RETURN_IF_ERROR(client->core_->open_pool(client.get()));
     return client;
   } catch (const std::system_error& failed) {  // the machine refuses a thread
     return error(StatusCode::kResourceExhausted,
@@ -146,6 +147,25 @@ void Client::release(LeaseId lease) {
 }
 void Client::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
   core_->touch(ns, keys);
+}
+void Client::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) {
+  core_->report_output(ns, last, tokens);
+}
+
+StatusOr<OpId> Client::load_blocks(std::span<const BlockBatch> batches,
+                                   const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  return pool->load(batches, options);
+}
+StatusOr<OpId> Client::save_blocks(std::span<const BlockBatch> batches,
+                                   const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  return pool->save(batches, options);
+}
+Status Client::copy_blocks(const BlockBatch& from, std::span<const uint32_t> to,
+                           const DeviceOrder& after) {
+  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  return pool->copy(from, to, after);
 }
 
 StatusOr<Estimate> Client::estimate(NamespaceId ns, std::span<const ChunkKey> keys,

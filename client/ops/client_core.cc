@@ -58,6 +58,7 @@ Client::Core::Core(const ClientConfig& config,
 }
 
 Client::Core::~Core() {
+  pool_.reset();
   if (!thread_.joinable()) return;
   loop_->stop();
   released_.set_value();
@@ -86,9 +87,11 @@ void Client::Core::run(std::promise<Status>* started) {
   const auto io_threads = IoThreads::start_for(config_.io_threads, connections, options, &clock_);
   if (!io_threads.ok()) return started->set_value(io_threads.status());
   {
+    std::shared_ptr<SlabOpener> slabs = config_.accelerator;
+    if (slabs == nullptr) slabs = config_.device;
     Operations operations({loop_, &completions_, &namespaces_, &counters_, &views_, &measurements_,
                            [this](uint32_t node, Status result) { first_attempt(node, result); },
-                           config_.accelerator, io_threads->get()});
+                           slabs, io_threads->get()});
     ClientTransports transports(loop_, &operations, config_.data_path, io_threads->get());
     std::vector<std::unique_ptr<NodeSession>> sessions;
     std::vector<NodeSession*> bound;
@@ -127,8 +130,25 @@ Status Client::Core::save_rates() const {
   return terrace::save_rates(config_.rates_file, config_.endpoints, clock_.now(), measurements_);
 }
 
+Status Client::Core::open_pool(Client* client) {
+  pool_context_ = std::make_unique<CorePoolContext>(CorePoolContext::Parts{
+      client, &completions_, &namespaces_, &owners_, &measurements_, &counters_,
+      [this](const OpOptions& options) { return check_submit(options); }});
+  TERRACE_ASSIGN_OR_RETURN(pool_, PoolTransfers::create(client, pool_context_.get(), config_));
+  return ok_status();
+}
+
+StatusOr<PoolTransfers*> Client::Core::pool() const {
+  TERRACE_RETURN_IF_ERROR(check_process());
+  if (pool_ != nullptr) return pool_.get();
+  return error(StatusCode::kFailedPrecondition,
+               "the client has no device: name the one that holds the blocks in its config");
+}
+
 void Client::Core::close() {
   const std::lock_guard lock(close_mutex_);
+  // First, because loads and saves of blocks need the loop to end their requests.
+  if (pool_ != nullptr) pool_context_->close([this](OpId op) { pool_->cancel(op); });
   if (closed_.exchange(true)) return;
   // The sessions close first, so that they do not take the end of the workers for a failure of
   // their nodes.
@@ -263,6 +283,7 @@ Status Client::Core::source_ready(OpId put, uint32_t item, uint32_t first, uint3
 
 void Client::Core::cancel(OpId op) {
   if (!check_usable().ok()) return;
+  if (pool_ != nullptr) pool_->cancel(op);
   const Status posted = loop_->post([this, op] { operations_->cancel(op); });
   if (!posted.ok()) return;  // the loop is overloaded: the deadline ends the operation
 }
@@ -290,6 +311,14 @@ void Client::Core::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
     });
     if (!posted.ok()) return;  // the loop is overloaded: the order of eviction stays as it was
   }
+}
+
+void Client::Core::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) {
+  if (!check_usable().ok()) return;
+  // If the loop is overloaded, the hint is lost.
+  (void)loop_->post([this, ns, last, tokens] {
+    operations_->report_output(ns, owners_.owner(last), last, tokens);
+  });
 }
 
 void Client::Core::release_view(ViewId view) {

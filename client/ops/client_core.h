@@ -10,9 +10,11 @@
 #include "client/memory/regions.h"
 #include "client/memory/views.h"
 #include "client/ops/completions.h"
+#include "client/ops/core_pool_context.h"
 #include "client/ops/operations.h"
 #include "client/ops/split_by_node.h"
 #include "client/plan/rates.h"
+#include "client/pool/pool_transfers.h"
 #include "client/session/control_channel.h"
 #include "client/session/counters.h"
 #include "client/session/namespaces.h"
@@ -30,6 +32,10 @@ class Client::Core {
   ~Core();
   /// Starts the threads and waits until a node answers.
   Status open();
+  /// After open(), if the config has a device. `client` is the owner of this object.
+  Status open_pool(Client* client);
+  /// kFailedPrecondition: no device, or a forked child.
+  StatusOr<PoolTransfers*> pool() const;
   void close();
   /// False in a forked child. The child must not use the loop or the threads.
   bool in_this_process() const;
@@ -67,6 +73,7 @@ class Client::Core {
   void cancel(OpId op);
   void release(LeaseId lease);
   void touch(NamespaceId ns, std::span<const ChunkKey> keys);
+  void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
   void release_view(ViewId view);
   const Views& views() const { return views_; }
 
@@ -154,6 +161,8 @@ class Client::Core {
   Completions completions_;
   Views views_;
   Measurements measurements_;
+  std::unique_ptr<CorePoolContext> pool_context_;  // both are null without a device
+  std::unique_ptr<PoolTransfers> pool_;
   std::atomic<bool> closed_{false};
   std::mutex close_mutex_;  // one close() at a time
   std::mutex open_mutex_;

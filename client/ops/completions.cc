@@ -8,6 +8,7 @@
 
 #include "base/check.h"
 #include "base/limits.h"
+#include "client/pool/pool_context.h"
 
 namespace terrace {
 namespace {
@@ -52,13 +53,14 @@ const Completions::Slot* Completions::find(OpId op) const {
   return slot.state != State::free && slot.version == version_of(op) ? &slot : nullptr;
 }
 
-StatusOr<OpId> Completions::begin(std::vector<uint32_t> put_sections) {
+StatusOr<OpId> Completions::begin(std::vector<uint32_t> put_sections, OpObserver* observer) {
   const std::lock_guard lock(mutex_);
-  if (live_ >= live_max_) {
+  uint32_t& in_flight = observer != nullptr ? observed_ : live_;
+  if (in_flight >= live_max_) {
     return error(StatusCode::kResourceExhausted,
                  "operations in flight: " + std::to_string(live_max_) + " (operations_max)");
   }
-  if (waiting_ + live_ >= live_max_ * kWaitingFactor) {
+  if (observer == nullptr && waiting_ + live_ >= live_max_ * kWaitingFactor) {
     return error(StatusCode::kResourceExhausted,
                  "completions not drained: " + std::to_string(waiting_) + "; at most " +
                      std::to_string(live_max_ * kWaitingFactor) + " (4 x operations_max)");
@@ -68,11 +70,12 @@ StatusOr<OpId> Completions::begin(std::vector<uint32_t> put_sections) {
   Slot& slot = slots_[index];
   slot.state = State::live;
   ++slot.version;
+  slot.observer = observer;
   slot.put_sections = std::move(put_sections);
   slot.lost.clear();
   slot.lost_reason = ok_status();
   slot.layers.store(slot.version << kSlotBits, std::memory_order_release);
-  ++live_;
+  ++in_flight;
   return OpId{slot.version << kSlotBits | index};
 }
 
@@ -85,12 +88,20 @@ void Completions::abandon(OpId op) {
   const std::lock_guard lock(mutex_);
   Slot* slot = find(op);
   TERRACE_CHECK(slot != nullptr && slot->state == State::live);
-  --live_;
+  --(slot->observer != nullptr ? observed_ : live_);
   free_slot(index_of(op));
+}
+
+OpObserver* Completions::end_observed(OpId op) {
+  // Without the lock: only begin() writes the field, before the operation exists.
+  OpObserver* const observer = slots_[index_of(op)].observer;
+  if (observer != nullptr) abandon(op);
+  return observer;
 }
 
 void Completions::publish(Completion completion) {
   const OpId op = completion.op;
+  if (OpObserver* observer = end_observed(op)) return observer->completed(std::move(completion));
   auto boxed = std::make_unique<Completion>(std::move(completion));
   const std::lock_guard lock(mutex_);
   Slot* slot = find(op);
@@ -184,7 +195,7 @@ StatusOr<Completion> Completions::wait(OpId op, std::chrono::milliseconds timeou
 
 void Completions::set_layers(OpId op, uint32_t layers) {
   Slot& slot = slots_[index_of(op)];
-  // Only the loop thread writes the layers of an operation in flight.
+  // Only one thread at a time writes the layers of an operation in flight.
   slot.layers.store(version_of(op) << kSlotBits | (slot.layers.load() & kLostBit) | layers);
   // Sequentially consistent with wait_layer(): either that thread sees the new number, or this one
   // sees it wait.

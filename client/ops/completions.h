@@ -23,15 +23,17 @@ class Completions {
 
   /// Returns the id of a new operation. `put_sections`: for a put, the number of sections of each
   /// item. kResourceExhausted names the limit.
-  StatusOr<OpId> begin(std::vector<uint32_t> put_sections = {});
+  /// With an `observer`, the completion goes to that and not to the engine. At most `live_max` such
+  /// operations are in flight beside the engine's.
+  StatusOr<OpId> begin(std::vector<uint32_t> put_sections = {}, OpObserver* observer = nullptr);
   /// Frees the id of an operation that could not be submitted.
   void abandon(OpId op);
   /// Must be called exactly once for each begin() without abandon().
   void publish(Completion completion);
-  /// Sets the number of ready layers of a fetch, which only grows. Loop thread.
+  /// Sets the number of ready layers of a fetch, which only grows. One thread at a time.
   void set_layers(OpId op, uint32_t layers);
   /// Records that a fetch in flight gives up these items. `why` is the reason of the first one.
-  /// Must be called before set_layers() counts layers that the items lack. Loop thread.
+  /// Must be called before set_layers() counts layers that the items lack.
   void mark_lost(OpId op, std::span<const uint32_t> items, const Status& why);
 
   /// Lock-free. Readable after the completion was taken, until another operation uses the slot.
@@ -54,6 +56,7 @@ class Completions {
     State state = State::free;
     uint64_t version = 0;                     // grows each time the slot is reused
     uint32_t previous = kNone, next = kNone;  // list of waiting completions, oldest first
+    OpObserver* observer = nullptr;
     std::vector<uint32_t> put_sections;
     std::vector<uint32_t> lost;  // items that a fetch in flight gave up
     Status lost_reason;
@@ -78,6 +81,8 @@ class Completions {
                 std::unique_lock<std::mutex>* lock, Ready ready);
   /// Wakes the threads that wait for `op`. True: one of them takes its completion.
   bool wake_waiters(OpId op);
+  /// Frees the slot of an operation that has an observer, and returns that. Otherwise null.
+  OpObserver* end_observed(OpId op);
   Completion take(uint32_t index);
   void free_slot(uint32_t index);
   void signal_event();
@@ -89,6 +94,7 @@ class Completions {
   std::vector<Slot> slots_;       // guarded by mutex_, except `layers`
   std::vector<uint32_t> free_;    // guarded by mutex_
   uint32_t live_ = 0;             // guarded by mutex_
+  uint32_t observed_ = 0;         // guarded by mutex_: in flight, and not in live_
   uint32_t waiting_ = 0;          // guarded by mutex_
   uint32_t unclaimed_ = 0;        // guarded by mutex_: of the waiting ones; event_ reports them
   uint32_t oldest_ = kNone;       // guarded by mutex_

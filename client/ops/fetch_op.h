@@ -8,8 +8,8 @@
 #include <string>
 #include <vector>
 
+#include "client/memory/delivery_check.h"
 #include "client/ops/client_op.h"
-#include "client/ops/delivery_check.h"
 #include "proto/data.pb.h"
 
 namespace terrace {

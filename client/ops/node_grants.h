@@ -18,7 +18,7 @@ namespace terrace {
 class NodeGrants final : public DeviceMemory::Listener {
  public:
   /// `accelerator` may be null. `links` outlives this object.
-  NodeGrants(Loop* loop, std::shared_ptr<Accelerator> accelerator, NodeLinks& links)
+  NodeGrants(Loop* loop, std::shared_ptr<SlabOpener> accelerator, NodeLinks& links)
       : links_(links), devices_(loop, std::move(accelerator), this) {}
 
   /// Convert between a node's id of a lease in the present session and the engine's id.

@@ -100,12 +100,24 @@ void Operations::source_ready(OpId id, uint32_t item, uint32_t first, uint32_t c
 }
 
 void Operations::touch(NamespaceId ns, uint32_t node, std::span<const ChunkKey> keys) {
+  proto::TouchKeys body;
+  body.set_keys(pack_keys(keys));
+  send_touch(ns, node, &body);
+}
+
+void Operations::report_output(NamespaceId ns, uint32_t node, const ChunkKey& last,
+                               uint32_t tokens) {
+  proto::TouchKeys body;
+  body.set_answered(pack_keys({&last, 1}));
+  body.set_output_tokens(tokens);
+  send_touch(ns, node, &body);
+}
+
+void Operations::send_touch(NamespaceId ns, uint32_t node, proto::TouchKeys* body) {
   const StatusOr<uint32_t> remote_id = parts_.namespaces->remote_id(ns, node);
   if (!remote_id.ok()) return;
-  proto::TouchKeys body;
-  body.set_namespace_id(*remote_id);
-  body.set_keys(pack_keys(keys));
-  links_.send_hint(node, MessageKind::touch_keys, body);
+  body->set_namespace_id(*remote_id);
+  links_.send_hint(node, MessageKind::touch_keys, *body);
 }
 
 void Operations::close(std::function<void()> idle) {

@@ -31,8 +31,8 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
     Views* views;
     Measurements* measurements;
     std::function<void(uint32_t node, Status)> first_attempt;
-    std::shared_ptr<Accelerator> accelerator;  // may be null
-    IoThreads* io_threads;                     // may be null
+    std::shared_ptr<SlabOpener> accelerator;  // may be null
+    IoThreads* io_threads;                    // may be null
   };
   explicit Operations(Parts parts);
   ~Operations();
@@ -49,6 +49,8 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
   /// Tells the node that the keys were used. This is not an operation, and the message may get
   /// lost.
   void touch(NamespaceId ns, uint32_t node, std::span<const ChunkKey> keys);
+  /// As Client::report_output(). The message may get lost, too.
+  void report_output(NamespaceId ns, uint32_t node, const ChunkKey& last, uint32_t tokens);
   /// Ends all operations as kCancelled. `idle` runs once when no operation is left.
   void close(std::function<void()> idle);
 
@@ -95,6 +97,7 @@ class Operations final : public TransportHandler, public NodeSession::Listener {
   /// Also null if the tag belongs to an operation on another node.
   const TagOwner* find_tag(uint32_t node, uint64_t tag);
   void start(ClientOp* op);
+  void send_touch(NamespaceId ns, uint32_t node, proto::TouchKeys* body);
   void run_slice();
   void publish(Completion completion);
   void count(const Completion& completion);

@@ -168,7 +168,7 @@ Status Client::Core::check_submit(const OpOptions& options) const {
 StatusOr<ClientOp::Head> Client::Core::begin(NamespaceId ns, const OpOptions& options,
                                              std::vector<uint32_t> put_sections) {
   ClientOp::Head head;
-  TERRACE_ASSIGN_OR_RETURN(head.id, completions_.begin(std::move(put_sections)));
+  TERRACE_ASSIGN_OR_RETURN(head.id, completions_.begin(std::move(put_sections), options.observer));
   head.user_tag = options.user_tag;
   head.submitted = clock_.now();
   head.deadline =
@@ -370,7 +370,7 @@ StatusOr<OpId> Client::Core::list(NamespaceId ns, const std::string& cursor, uin
 StatusOr<OpId> Client::Core::view(NamespaceId ns, std::span<const ChunkKey> keys,
                                   const OpOptions& options, bool device) {
   TERRACE_RETURN_IF_ERROR(check_submit(options));
-  if (device && config_.accelerator == nullptr) {
+  if (device && config_.accelerator == nullptr && config_.device == nullptr) {
     return error(StatusCode::kFailedPrecondition,
                  "device_view: ClientConfig::accelerator is not set");
   }

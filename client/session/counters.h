@@ -24,6 +24,7 @@ struct ClientCounters {
   SharedCounter crc_failures, puts_deduplicated, reconnects;
   std::array<SharedCounter, kPlanKinds> plans;
   SharedCounter prefill_saved_us, prefill_lost_us, chunks_given_up, bytes_in_vain;
+  SharedCounter scatters, gathers, bytes_from_views;
 
   ClientStatistics snapshot() const {
     ClientStatistics out{operations.get(),    completed_ok.get(),      misses.get(),
@@ -35,6 +36,9 @@ struct ClientCounters {
     out.prefill_lost_us = prefill_lost_us.get();
     out.chunks_given_up = chunks_given_up.get();
     out.bytes_in_vain = bytes_in_vain.get();
+    out.scatters = scatters.get();
+    out.gathers = gathers.get();
+    out.bytes_from_views = bytes_from_views.get();
     return out;
   }
 };

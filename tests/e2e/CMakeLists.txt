@@ -7,6 +7,7 @@ add_dependencies(terrace_e2e terraced)
 target_compile_definitions(terrace_e2e PUBLIC TERRACE_NODE_PROGRAM="$<TARGET_FILE:terraced>")
 # Debian's gRPC and RocksDB are not instrumented, so the tsan preset leaves these out.
 terrace_test(admin_test DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(blocks_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(data_path_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(device_view_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(devices_test DEPS terrace_e2e LABELS uninstrumented)
@@ -35,6 +36,7 @@ terrace_test(survival_test DEPS terrace_e2e LABELS uninstrumented)
 # They compare an engine's speed with that of a node. A sanitizer slows the engine by more than ten
 # times, and other tests at the same time would delay both.
 if(NOT TERRACE_SANITIZE)
+  terrace_test(long_hit_test DEPS terrace_e2e)  # 2 GiB of blocks
   foreach(name input_split_test planned_load_test)
     terrace_test(${name} ALONE DEPS terrace_e2e terrace::reference_engine)
     if(TEST ${name})

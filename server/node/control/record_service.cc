@@ -73,6 +73,7 @@ void pack(const LoggedRequest& logged, Nanos begun, SaltedNames* names,
   for (const uint64_t name : logged.names) out->add_blocks(names->of(name));
   out->set_block_tokens(use.block_tokens);
   out->set_input_tokens(use.input_tokens);
+  out->set_output_tokens(use.output_tokens);
   out->set_category(use.category);
   out->set_turn(use.turn);
   out->set_session(salted_session(use.session, names));

@@ -45,6 +45,10 @@ class PromptObserver {
   void asked(const AskedNamespace& ns, std::span<const ChunkKey> keys, const FoundBlocks& found);
   /// A client has stored an object.
   void stored(NamespaceId ns, const ChunkKey& key, const Retention& retention);
+  /// A request whose last block is `key` has ended after so many generated tokens.
+  void answered(NamespaceId ns, const ChunkKey& key, uint32_t tokens) {
+    tags_.add_output(block_name(ns, key), tokens);
+  }
   const Metrics& metrics() const { return metrics_; }
   RequestLog& log() { return log_; }
   AccessLog& accesses() { return accesses_; }

@@ -27,9 +27,21 @@ int64_t session_of(const std::string& session) {
 
 void TagTable::add(uint64_t name, const Retention& retention) {
   if (retention.type.empty() && retention.session.empty()) return;
+  ObjectTags& tags = entry_for(name);
+  tags.session = session_of(retention.session);
+  tags.turn = retention.turn;
+  tags.category = category_of(retention.type);
+}
+
+void TagTable::add_output(uint64_t name, uint32_t tokens) {
+  entry_for(name).output_tokens = tokens;
+}
+
+ObjectTags& TagTable::entry_for(uint64_t name) {
   if (tags_.empty()) tags_.resize(kTags);
-  tags_[name % kTags] = {
-      name, {session_of(retention.session), retention.turn, category_of(retention.type)}};
+  Entry& entry = tags_[name % kTags];
+  if (entry.name != name) entry = {name, {}};
+  return entry.tags;
 }
 
 std::optional<ObjectTags> TagTable::of(uint64_t name) const {
@@ -45,6 +57,7 @@ void TagTable::describe(size_t found, PromptUse* prompt) const {
     if (!its) continue;
     prompt->category = its->category;
     prompt->session = its->session;
+    prompt->output_tokens = its->output_tokens;
     if (its->session >= 0) prompt->turn = int64_t{its->turn} + 1;  // it follows what was stored
     return;
   }

@@ -6,6 +6,7 @@
 #include "proto/data.pb.h"
 #include "proto/field_count.h"
 #include "proto/outcome.h"
+#include "server/node/learning/prompt_observer.h"
 #include "server/node/requests/erase_op.h"
 #include "server/node/requests/fetch_op.h"
 #include "server/node/requests/list_op.h"
@@ -279,7 +280,12 @@ Status Router::dispatch_quick(Session* session, const Message& message) {
       // Keys of a namespace that this session has not opened are ignored, because the message is
       // only a hint.
       const Namespace* ns = session->find_namespace(request.namespace_id());
-      if (ns != nullptr) context_->store->touch(ns->id, keys);
+      if (ns == nullptr) return ok_status();
+      context_->store->touch(ns->id, keys);
+      TERRACE_ASSIGN_OR_RETURN(const auto answered, view_keys(request.answered(), 1));
+      for (const ChunkKey& key : answered) {
+        context_->prompts->answered(ns->id, key, request.output_tokens());
+      }
       return ok_status();
     }
     case MessageKind::cancel_request:

@@ -129,6 +129,7 @@ class Recorder {
     out_.turn = request.turn();
     out_.session = request.session();
     out_.input_tokens = request.input_tokens();
+    out_.output_tokens = request.output_tokens();
     out_.block_ids.clear();
     for (const uint64_t name : request.blocks()) {
       if (ids_.size() == kIdsMax && !ids_.contains(name)) {

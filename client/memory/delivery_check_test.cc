@@ -1,7 +1,7 @@
 // Goal: an item is complete only when every requested byte arrived exactly once, where the request
 // said, with the right checksum; the number of ready layers never passes a byte that did not.
 // Method: seeded requests with valid and damaged deliveries, against a model of one entry per byte.
-#include "client/ops/delivery_check.h"
+#include "client/memory/delivery_check.h"
 
 #include <gtest/gtest.h>
 

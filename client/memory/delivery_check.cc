@@ -1,4 +1,4 @@
-#include "client/ops/delivery_check.h"
+#include "client/memory/delivery_check.h"
 
 #include <algorithm>
 #include <string>

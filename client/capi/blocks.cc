@@ -1,0 +1,93 @@
+// The calls of terrace_blocks.h: they translate C structures into the SDK's batches.
+#include <deque>
+#include <string_view>
+#include <vector>
+
+#include "client/capi/handle.h"
+#include "client/capi/terrace_blocks.h"
+
+namespace terrace::capi {
+namespace {
+
+/// The arguments of one call, and the memory that they point to.
+class BlockCall {
+ public:
+  Status read_all(std::span<const terrace_batch> batches, const terrace_block_options* given) {
+    TERRACE_ASSIGN_OR_RETURN(const terrace_block_options from, read(given));
+    TERRACE_ASSIGN_OR_RETURN(options_.durability, durability_of(from.durability));
+    options_.deadline = std::chrono::milliseconds(from.deadline_ms);
+    options_.user_tag = from.user_tag;
+    options_.after = {from.stream, from.event};
+    options_.by_layer = from.by_layer != 0;
+    for (const terrace_batch& batch : batches) TERRACE_RETURN_IF_ERROR(add(batch));
+    return ok_status();
+  }
+  std::span<const BlockBatch> batches() const { return batches_; }
+  const BlockOptions& options() const { return options_; }
+
+ private:
+  Status add(const terrace_batch& given) {
+    TERRACE_ASSIGN_OR_RETURN(const terrace_objects from, read(given.objects));
+    if (from.segments == nullptr || from.blocks == nullptr) {
+      return error(StatusCode::kInvalidArgument, "a batch without segments or without blocks");
+    }
+    std::vector<DeviceSegment>& pool = pools_.emplace_back();
+    for (const terrace_segment& each : std::span(from.segments, from.segment_count)) {
+      pool.push_back({static_cast<std::byte*>(each.address), each.block_stride, each.block_bytes,
+                      each.block_count, each.layer,
+                      each.v_plane != 0 ? SectionKind::v_plane : SectionKind::k_plane});
+    }
+    BlockBatch& batch = batches_.emplace_back();
+    batch.ns = NamespaceId{given.ns};
+    batch.pool = pool;
+    if (from.keys != nullptr) batch.keys = keys_of(from.keys, from.count);
+    batch.block_ids = {from.blocks, from.count * from.blocks_per_object};
+    batch.raw_keys = names_.emplace_back(names_of(from));
+    if (from.recompute_us != nullptr) batch.recompute_us = {from.recompute_us, from.count};
+    TERRACE_ASSIGN_OR_RETURN(batch.retention, retention_of(from.retention));
+    return ok_status();
+  }
+
+  std::deque<std::vector<DeviceSegment>> pools_;
+  std::deque<std::vector<std::string_view>> names_;
+  std::vector<BlockBatch> batches_;
+  BlockOptions options_;
+};
+}  // namespace
+}  // namespace terrace::capi
+
+namespace capi = terrace::capi;
+
+int32_t terrace_load_blocks(terrace_client* client, const terrace_batch* batches, size_t count,
+                            const terrace_block_options* options, uint64_t* op) {
+  capi::BlockCall call;
+  const terrace::Status status = call.read_all({batches, count}, options);
+  if (!status.ok()) return capi::report(status);
+  return capi::report_op(client->client->load_blocks(call.batches(), call.options()), op);
+}
+
+int32_t terrace_save_blocks(terrace_client* client, const terrace_batch* batches, size_t count,
+                            const terrace_block_options* options, uint64_t* op) {
+  capi::BlockCall call;
+  const terrace::Status status = call.read_all({batches, count}, options);
+  if (!status.ok()) return capi::report(status);
+  return capi::report_op(client->client->save_blocks(call.batches(), call.options()), op);
+}
+
+int32_t terrace_blocks_gathered(terrace_client* client, uint64_t op) {
+  return client->client->blocks_gathered(terrace::OpId{op}) ? 1 : 0;
+}
+
+int32_t terrace_copy_blocks(terrace_client* client, const terrace_batch* from, const uint32_t* to,
+                            const terrace_block_options* options) {
+  capi::BlockCall call;
+  const terrace::Status status = call.read_all({from, 1}, options);
+  if (!status.ok()) return capi::report(status);
+  const terrace::BlockBatch& batch = call.batches()[0];
+  return capi::report(
+      client->client->copy_blocks(batch, {to, batch.block_ids.size()}, call.options().after));
+}
+
+const char* terrace_device_name(terrace_client* client) {
+  return client->device_name.c_str();
+}

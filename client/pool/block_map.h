@@ -1,0 +1,41 @@
+// Where the bytes of a batch's objects are in the engine's pool. Pure.
+#pragma once
+#include <cstdint>
+#include <span>
+#include <vector>
+
+#include "client/pool_types.h"
+#include "client/session/namespaces.h"
+#include "kernels/engine/copy_piece.h"
+#include "kernels/paged_copy.h"
+
+namespace terrace {
+
+class BlockMap {
+ public:
+  /// Copies the description. kInvalidArgument: a raw namespace, segments that do not add up to its
+  /// planes, or block ids that do not match `objects` or the pool; the message says which.
+  static StatusOr<BlockMap> create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
+                                   std::span<const uint32_t> block_ids, size_t objects);
+  uint64_t object_bytes() const { return runs_.back().object_offset + runs_.back().bytes; }
+  /// Appends the copies between `outside` and the pool. `outside` stands for the bytes of object
+  /// `object` from `object_offset` on, and must end within it. A gather writes to it.
+  void add_pieces(size_t object, uint64_t object_offset, std::span<const std::byte> outside,
+                  PagedDirection direction, std::vector<CopyPiece>* out) const;
+
+ private:
+  /// Bytes of every object that are contiguous in the pool.
+  struct Run {
+    uint64_t object_offset = 0;
+    uint64_t bytes = 0;
+    std::byte* address = nullptr;  // in block 0
+    uint64_t block_stride = 0;
+    uint32_t block = 0;  // index among the object's blocks
+  };
+  Status add_section(const SectionSpec& section, std::span<const DeviceSegment* const> segments);
+
+  std::vector<Run> runs_;  // in the order of the object's bytes
+  std::vector<uint32_t> block_ids_;
+  uint32_t blocks_per_object_ = 0;
+};
+}  // namespace terrace

@@ -1,0 +1,170 @@
+// Goal: the parts of client/pool/ hold for any sizes, and their threads do not race. Method: seeded
+// random sizes against a plain reference, and a client with the test device on a FakeNode.
+#include <numeric>
+
+#include "base/limits.h"
+#include "client/pool/load_progress.h"
+#include "client/pool/ring.h"
+#include "client/testing/client_fixture.h"
+#include "kernels/engine/test_device.h"
+
+namespace terrace {
+namespace {
+
+constexpr uint32_t kPoolLayers = 3, kPoolBlocks = 64;
+constexpr uint64_t kPoolPlane = 4096;
+
+Fingerprint pool_model() {
+  Fingerprint model;
+  model.model_id = "pool";
+  model.geometry.tokens_per_chunk = 16;
+  model.geometry.layers.assign(kPoolLayers, {1, 256, Dtype::int8, Attention::mla, 0, -1, 0});
+  return model;
+}
+
+/// Blocks of `block_bytes` in `memory`, layer after layer.
+std::vector<DeviceSegment> pool_in(std::byte* memory, uint64_t block_bytes) {
+  std::vector<DeviceSegment> pool;
+  for (uint16_t layer = 0; layer < kPoolLayers; ++layer) {
+    pool.push_back(
+        {memory + layer * kPoolBlocks * block_bytes, block_bytes, block_bytes, kPoolBlocks, layer});
+  }
+  return pool;
+}
+
+class PoolTest : public ClientFixture {
+ protected:
+  void SetUp() override {
+    ClientFixture::SetUp();
+    client_.reset();
+    ClientConfig config;
+    config.device = device_;
+    config.load_ring_bytes = 64 * kKiB;
+    config.save_ring_bytes = kMiB;
+    open(config);
+    chunks_ = *client_->open_namespace("pool", pool_model());
+    pool_ = pool_in(memory_.data(), kPoolPlane);
+  }
+  const std::shared_ptr<TestDevice> device_ =
+      std::make_shared<TestDevice>(1, std::chrono::microseconds(200));
+  const ObjectShape shape_ = shape_of(pool_model().geometry);
+  NamespaceId chunks_{};
+  std::vector<DeviceSegment> pool_;
+};
+
+TEST_F(PoolTest, any_range_of_an_object_maps_to_its_blocks) {
+  constexpr uint64_t kBlock = kPoolPlane / 4;
+  const std::vector<uint32_t> ids = {9, 2, 40, 7, 1, 63, 0, 30};
+  const auto map = BlockMap::create(shape_, pool_in(memory_.data(), kBlock), ids, 2);
+  ASSERT_TRUE(map.ok()) << map.status().to_string();
+  const std::vector<std::byte> outside(shape_.bytes());
+  Prng random(1);
+  for (int round = 0; round < 200; ++round) {
+    const uint64_t begin = random.below(shape_.bytes());
+    const uint64_t bytes = 1 + random.below(shape_.bytes() - begin);
+    std::vector<CopyPiece> pieces;
+    map->add_pieces(1, begin, std::span(outside).subspan(begin, bytes), PagedDirection::scatter,
+                    &pieces);
+    uint64_t at = begin;
+    for (const CopyPiece& piece : pieces) {
+      const uint64_t block = at / kPoolPlane * kPoolBlocks + ids[4 + at % kPoolPlane / kBlock];
+      ASSERT_EQ(piece.from, &outside[at]);
+      ASSERT_EQ(piece.to, &memory_[block * kBlock + at % kBlock]);
+      ASSERT_LE(at % kBlock + piece.bytes, kBlock);
+      at += piece.bytes;
+    }
+    ASSERT_EQ(at, begin + bytes);
+  }
+}
+
+TEST_F(PoolTest, a_wrong_description_is_refused_with_its_cause) {
+  const std::vector<ChunkKey> keys = {key_of(1), key_of(2)};
+  const auto refusal = [&](std::span<const DeviceSegment> pool, std::vector<uint32_t> ids) {
+    const BlockBatch batch{chunks_, pool, keys, ids};
+    const Status status = client_->load_blocks({&batch, 1}, {}).status();
+    EXPECT_EQ(status.code(), StatusCode::kInvalidArgument);
+    return status.message();
+  };
+  EXPECT_NE(refusal(pool_, {1, 64}).find("block 64 of a cache with 64"), std::string::npos);
+  EXPECT_NE(refusal(pool_, {1, 1}).find("twice"), std::string::npos);
+  EXPECT_NE(refusal(pool_, {1, 2, 3}).find("3 blocks for 2 keys"), std::string::npos);
+  EXPECT_NE(refusal(std::span(pool_).first(2), {1, 2}).find("layer 2"), std::string::npos);
+  EXPECT_EQ(open_device("gpu").status().code(), StatusCode::kInvalidArgument);
+  EXPECT_EQ(open_device("cuda:9999").status().code(), StatusCode::kUnavailable);
+}
+
+TEST_F(PoolTest, slots_never_overlap_and_the_ring_becomes_whole_again) {
+  const std::unique_ptr<Ring> ring = *Ring::create(client_.get(), device_.get(), 64 * kKiB);
+  std::vector<std::span<std::byte>> slots;
+  Prng random(2);
+  for (int round = 0; round < 2000; ++round) {
+    const std::span<std::byte> slot = ring->take(1 + random.below(9000));
+    if (slot.empty()) {
+      std::swap(slots[random.below(slots.size())], slots.back());
+      ring->give_back(slots.back());
+      slots.pop_back();
+      continue;
+    }
+    for (const std::span<std::byte> other : slots) {
+      ASSERT_TRUE(slot.data() >= other.data() + other.size() ||
+                  other.data() >= slot.data() + slot.size());
+    }
+    slots.push_back(slot);
+  }
+  for (const std::span<std::byte> slot : slots) ring->give_back(slot);
+  EXPECT_EQ(ring->take(64 * kKiB).size(), 64 * kKiB);
+  client_.reset();  // before the ring's memory
+}
+
+TEST_F(PoolTest, a_layer_counts_once_it_has_ended_for_all_keys) {
+  const std::vector<uint32_t> ids = {0, 1};
+  std::vector<LoadBatch> batches;
+  batches.push_back({chunks_,
+                     std::make_shared<ObjectShape>(shape_),
+                     *BlockMap::create(shape_, pool_, ids, 2),
+                     {key_of(0), key_of(1)}});
+  LoadProgress progress(std::move(batches), {LoadSource::dram_view, LoadSource::ring}, true, kMiB);
+  const LoadPart first = progress.take(LoadSource::ring, 9);
+  const LoadPart second = progress.take(LoadSource::ring, 9);
+  progress.arrived(second, Tier::dram);
+  progress.arrived(first, Tier::dram);
+  progress.retry(progress.take(LoadSource::dram_view, 9), 0, LoadSource::ring);
+  EXPECT_EQ(progress.layers(), 0u);
+  const LoadPart again = progress.take(LoadSource::ring, 9);
+  EXPECT_EQ(again.begin, 0u) << "the earliest pass goes first";
+  progress.arrived(again, Tier::nvme);
+  EXPECT_EQ(progress.layers(), 1u);
+  progress.fail_waiting(StatusCode::kUnavailable);
+  EXPECT_TRUE(progress.ended());
+  EXPECT_EQ(progress.take_lost(), ids);
+}
+
+TEST_F(PoolTest, threads_save_and_load_at_once) {
+  node_->set_section_bytes(kPoolPlane);
+  Prng(3).fill(std::span(memory_).first(kPoolLayers * kPoolBlocks * kPoolPlane));
+  const auto round_trip = [this](uint32_t first) {
+    std::vector<uint32_t> from(8), to(8);
+    std::iota(from.begin(), from.end(), first);
+    std::iota(to.begin(), to.end(), first + 8);
+    std::vector<ChunkKey> keys;
+    keys.reserve(from.size());
+    for (const uint32_t block : from) keys.push_back(key_of(block));
+    const BlockBatch saved{chunks_, pool_, keys, from}, loaded{chunks_, pool_, keys, to};
+    for (int round = 0; round < 10; ++round) {
+      EXPECT_TRUE(finish(client_->save_blocks({&saved, 1}, {})).status.ok());
+      EXPECT_TRUE(finish(client_->load_blocks({&loaded, 1}, {})).status.ok());
+    }
+    for (const DeviceSegment& segment : pool_) {
+      const std::byte* const at = segment.address + first * kPoolPlane;
+      EXPECT_EQ(std::memcmp(at, at + 8 * kPoolPlane, 8 * kPoolPlane), 0);
+    }
+  };
+  std::vector<std::thread> threads;
+  for (uint32_t first = 0; first < kPoolBlocks; first += 16)
+    threads.emplace_back(round_trip, first);
+  for (std::thread& thread : threads) thread.join();
+  std::array<Completion, 1> stray;
+  EXPECT_EQ(client_->drain(stray), 0u) << "the engine does not see the library's requests";
+}
+}  // namespace
+}  // namespace terrace

@@ -1,0 +1,39 @@
+// Pinned memory for bytes between the nodes and the device. Slots come back in any order, so that a
+// slow node holds only its own. Thread-safe.
+#pragma once
+#include <cstdint>
+#include <map>
+#include <memory>
+#include <span>
+
+#include "client/pool/pinned_memory.h"
+#include "client/terrace.h"
+#include "kernels/mutex.h"
+
+namespace terrace {
+
+class Ring {
+ public:
+  /// Registers the memory with the device, and with the client until that closes. Errors: those of
+  /// PinnedMemory::allocate() and Client::register_memory().
+  static StatusOr<std::unique_ptr<Ring>> create(Client* client, EngineDevice* device,
+                                                uint64_t bytes);
+  uint64_t bytes() const { return memory_->span().size(); }
+  /// A contiguous slot. Empty: there is no room now.
+  std::span<std::byte> take(uint64_t bytes);
+  /// `slot` is from take(). Neither the device nor a transport may use it any more.
+  void give_back(std::span<std::byte> slot);
+  /// `bytes` of the ring, as the bytes of an object from `object_offset` on.
+  Fragment fragment(uint64_t object_offset, std::span<const std::byte> bytes) const;
+
+ private:
+  Ring(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region);
+  uint64_t offset_of(std::span<const std::byte> bytes) const;
+
+  EngineDevice* const device_;
+  const std::unique_ptr<PinnedMemory> memory_;
+  const RegionId region_;
+  Mutex mutex_;
+  std::map<uint64_t, uint64_t> free_ TERRACE_GUARDED_BY(mutex_);  // offset -> bytes; none adjacent
+};
+}  // namespace terrace

@@ -1,0 +1,55 @@
+// The values of Client::load_blocks() and Client::save_blocks(). client/terrace.h includes this
+// file. The calls copy these values, but not the memory of the pool.
+#pragma once
+#include <cstddef>
+#include <cstdint>
+#include <span>
+#include <string_view>
+
+#include "client/types.h"
+
+namespace terrace {
+
+/// One plane of a paged KV cache in the memory of ClientConfig::device: block b is the
+/// `block_bytes` bytes at `address + b * block_stride`. A pool has a segment for each K and V plane
+/// of the namespace's geometry. If the blocks of a plane are not contiguous, for example because
+/// heads lie apart, the plane has several segments, in the order of the object's bytes.
+struct DeviceSegment {
+  std::byte* address = nullptr;
+  uint64_t block_stride = 0;  // bytes, at least block_bytes
+  uint64_t block_bytes = 0;
+  uint32_t block_count = 0;  // a higher block id is refused
+  uint16_t layer = 0;
+  SectionKind kind = SectionKind::k_plane;
+};
+
+/// Chunks of one namespace, and their blocks in a pool.
+struct BlockBatch {
+  NamespaceId ns{};
+  std::span<const DeviceSegment> pool{};
+  std::span<const ChunkKey> keys{};
+  std::span<const uint32_t> block_ids{};  // equally many for each key, first token to last
+  // Only for a save:
+  std::span<const std::string_view> raw_keys{};  // none, or what list() returns for each key
+  std::span<const uint64_t> recompute_us{};      // none, or PutItem::recompute_us of each key
+  Retention retention{};
+};
+
+/// The engine's work that the device must finish before it touches the blocks. On the device "cpu"
+/// both fields are ignored.
+struct DeviceOrder {
+  void* stream = nullptr;  // a cudaStream_t: all work on it so far. Null: the default stream
+  void* event = nullptr;   // a recorded cudaEvent_t, in place of `stream`; free after the call
+};
+
+struct BlockOptions {
+  /// As in OpOptions. That of a save begins when its blocks are gathered.
+  std::chrono::milliseconds deadline{0};
+  uint64_t user_tag = 0;
+  DeviceOrder after{};
+  /// A load of one batch: the first layers of all keys arrive first, for Client::wait_layer(). Such
+  /// a load goes before others, and takes up to eight times as many launches.
+  bool by_layer = false;
+  Durability durability = Durability::memory;  // of a save
+};
+}  // namespace terrace
