@@ -10,15 +10,18 @@ A first round trip:
     ns.fetch(keys, [into]).wait().check()
 """
 
+from terrace.blocks import Blocks
 from terrace.buffers import Buffer
 from terrace.client import Client, Node, version
 from terrace.errors import Error, Status
 from terrace.identity import Fingerprint, Layer
 from terrace.namespace import Estimate, Namespace, Plane, Pool
 from terrace.operation import Entry, KeyInfo, Operation, Result
+from terrace.retention import Retention
 
 __version__ = version()
 __all__ = [
+    "Blocks",
     "Buffer",
     "Client",
     "Entry",
@@ -33,6 +36,7 @@ __all__ = [
     "Plane",
     "Pool",
     "Result",
+    "Retention",
     "Status",
     "version",
 ]

@@ -49,6 +49,9 @@ class Config(ctypes.Structure):
         ("require_node", c_int32),
         ("rates_file", c_char_p),
         ("io_threads", c_uint32),
+        ("device", c_char_p),
+        ("load_ring_bytes", c_uint64),
+        ("save_ring_bytes", c_uint64),
     ]
 
 
@@ -86,6 +89,18 @@ class Options(ctypes.Structure):
     ]
 
 
+class Retention(ctypes.Structure):
+    _fields_ = [
+        ("size", c_size_t),
+        ("priority", c_int32),
+        ("pin", c_uint32),
+        ("ttl_s", c_uint64),
+        ("session", c_char_p),
+        ("type", c_char_p),
+        ("turn", c_uint32),
+    ]
+
+
 class Objects(ctypes.Structure):
     _fields_ = [
         ("size", c_size_t),
@@ -101,6 +116,19 @@ class Objects(ctypes.Structure):
         ("names", c_char_p),
         ("name_bytes", c_void_p),
         ("recompute_us", c_void_p),
+        ("retention", POINTER(Retention)),
+    ]
+
+
+class BlockOptions(ctypes.Structure):
+    _fields_ = [
+        ("size", c_size_t),
+        ("user_tag", c_uint64),
+        ("stream", c_void_p),
+        ("event", c_void_p),
+        ("deadline_ms", c_uint32),
+        ("by_layer", c_uint32),
+        ("durability", c_int32),
     ]
 
 
@@ -160,6 +188,9 @@ class Statistics(ctypes.Structure):
         ("reconnects", c_uint64),
         ("nodes", c_uint32),
         ("nodes_up", c_uint32),
+        ("scatters", c_uint64),
+        ("gathers", c_uint64),
+        ("bytes_from_views", c_uint64),
     ]
 
 
@@ -177,6 +208,7 @@ _OP = POINTER(c_uint64)
 _RESULT = POINTER(ResultStruct)
 _SUBMIT_KEYS = (c_int32, [c_void_p, c_uint32, c_char_p, c_size_t, POINTER(Options), _OP])
 _SUBMIT_OBJECTS = (c_int32, [c_void_p, c_uint32, POINTER(Objects), POINTER(Options), _OP])
+_SUBMIT_BLOCKS = (c_int32, [c_void_p, c_char_p, c_size_t, POINTER(BlockOptions), _OP])
 # name without "terrace_" -> result, arguments
 _FUNCTIONS = {
     "abi_version": (c_uint32, []),
@@ -204,6 +236,12 @@ _FUNCTIONS = {
     "source_ready": (c_int32, [c_void_p, c_uint64, c_uint32, c_uint32, c_uint32]),
     "list": (c_int32, [c_void_p, c_uint32, c_char_p, c_uint32, POINTER(Options), _OP]),
     "touch": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
+    "report_output": (None, [c_void_p, c_uint32, c_char_p, c_uint32]),
+    "load_blocks": _SUBMIT_BLOCKS,
+    "save_blocks": _SUBMIT_BLOCKS,
+    "blocks_gathered": (c_int32, [c_void_p, c_uint64]),
+    "copy_blocks": (c_int32, [c_void_p, c_char_p, c_void_p, POINTER(BlockOptions)]),
+    "device_name": (c_char_p, [c_void_p]),
     "release": (None, [c_void_p, c_uint64]),
     "cancel": (None, [c_void_p, c_uint64]),
     "estimate": (

@@ -7,13 +7,15 @@ import ctypes
 import os
 import threading
 import time
-from collections.abc import Iterable
+from array import array
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any
 
 from terrace import _library
 from terrace._library import LIBRARY, check, number_of
+from terrace.blocks import Blocks, PackedBlocks, block_options
 from terrace.buffers import Buffer, Held
 from terrace.errors import Error, Status
 from terrace.identity import Fingerprint
@@ -74,7 +76,13 @@ class Client:
         deadline: float = 10.0,
         operations_max: int = 1024,
         wait_for_node: bool = False,
+        device: str | None = None,
+        load_ring_bytes: int = 0,
+        save_ring_bytes: int = 0,
     ) -> None:
+        """`device` holds the pools of load_blocks() and save_blocks(): "cpu", "cuda:N", or "test",
+        which is host memory that behaves like a GPU at its worst. The rings are pinned memory for
+        blocks on their way; 0: 256 MiB for loads and 1 GiB for saves."""
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
         path = (_setting(data_path, "DATA_PATH") or b"automatic").decode()
@@ -98,6 +106,9 @@ class Client:
             default_deadline_ms=int(deadline * 1000),
             operations_max=operations_max,
             require_node=wait_for_node,
+            device=None if device is None else device.encode(),
+            load_ring_bytes=load_ring_bytes,
+            save_ring_bytes=save_ring_bytes,
         )
         self._handle = ctypes.c_void_p()
         self._pid = os.getpid()
@@ -123,6 +134,54 @@ class Client:
 
     def unregister(self, memory: Buffer) -> None:
         check(self._call("unregister", Held().address_of(memory, writable=False)[0]))
+
+    @property
+    def device_name(self) -> str:
+        """For logs, such as "cuda:0 NVIDIA H100". Empty: the client has no device."""
+        name: bytes = self._call("device_name")
+        return name.decode(errors="replace")
+
+    def load_blocks(
+        self,
+        batches: Sequence[Blocks],
+        *,
+        stream: int = 0,
+        event: int = 0,
+        by_layer: bool = False,
+        deadline: float | None = None,
+    ) -> Operation:
+        """Loads any number of chunks into pools of the client's device. The device writes after the
+        work so far on `stream`, a cudaStream_t, or after `event`, a cudaEvent_t. No thread waits
+        for either. by_layer: one batch, first layers first, for Operation.wait_layer(). The
+        deadline counts only the time in which the load waits for a node. The result has one code
+        for each key, batch after batch."""
+        packed, options = PackedBlocks(batches), block_options(stream, event, deadline)
+        options.by_layer = by_layer
+        return self._submit("load_blocks", None, packed.batches, len(batches), options)
+
+    def save_blocks(
+        self,
+        batches: Sequence[Blocks],
+        *,
+        stream: int = 0,
+        event: int = 0,
+        durability: str = "memory",
+        deadline: float | None = None,
+    ) -> Operation:
+        """Gathers the blocks with one launch, ordered as in load_blocks(), and stores them. They
+        must not change before Operation.gathered. Keys that find no room in the save ring get
+        RESOURCE_EXHAUSTED."""
+        packed, options = PackedBlocks(batches), block_options(stream, event, deadline, durability)
+        return self._submit("save_blocks", None, packed.batches, len(batches), options)
+
+    def copy_blocks(self, from_: Blocks, to: Sequence[int], *, stream: int = 0) -> None:
+        """For a self-test: copies the blocks of one chunk through the save ring to other blocks of
+        its pool. Needs no node. Blocks until the device is done."""
+        if len(to) != len(from_.ids):
+            raise ValueError(f"{len(from_.ids)} blocks cannot be copied to {len(to)}")
+        packed, ids = PackedBlocks([from_]), array("I", to)
+        options = block_options(stream, 0, None)
+        check(self._call("copy_blocks", packed.batches, ids.buffer_info()[0], options))
 
     def fileno(self) -> int:
         """A descriptor that is readable while results wait for poll(). The client owns it."""

@@ -34,6 +34,9 @@ class Layer:
         for dtype, size in (("int8", 1), ("f16", 2), ("f32", 4)):
             if bytes_per_token % size == 0 and 0 < bytes_per_token // size <= _WIDTH_MAX:
                 return Layer(1, bytes_per_token // size, dtype, "mla")
+        for heads in range(2, _WIDTH_MAX + 1):  # such as the state of a Mamba layer
+            if bytes_per_token % heads == 0 and 0 < bytes_per_token // heads <= _WIDTH_MAX:
+                return Layer(heads, bytes_per_token // heads, "int8", "mla")
         raise ValueError(f"a plane of {bytes_per_token} bytes per token: use raw objects")
 
 

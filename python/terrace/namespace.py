@@ -15,6 +15,7 @@ from terrace._library import KEY_BYTES, check, number_of
 from terrace.buffers import Buffer, Held, parts_of
 from terrace.identity import Fingerprint
 from terrace.operation import Operation, Result
+from terrace.retention import Retention
 
 if TYPE_CHECKING:
     from terrace.client import Client
@@ -35,7 +36,9 @@ class Plane:
 
 
 class Pool:
-    """All planes of a paged KV cache. The memory must live as long as the operations on it."""
+    """All planes of a paged KV cache. The memory must live as long as the operations on it. For
+    Client.load_blocks() and save_blocks() it is memory of the client's device, which may be a GPU,
+    and a layer whose blocks are not contiguous has several planes, in the order of its bytes."""
 
     _SEGMENT = struct.Struct("<QQQHHI")  # terrace_segment
 
@@ -178,12 +181,13 @@ class Namespace:
         deadline: float | None = None,
         later: bool = False,
         recompute_us: Sequence[int] | None = None,
+        retention: Retention | None = None,
     ) -> Operation:
         """Stores each buffer, or list of buffers, as an object. `names` are what list() returns,
         `sections` the equal parts that a fetch can load alone."""
         objects, held, keep = self._objects(keys, buffers, writable=False)
         objects.sections = sections
-        keep += _describe(objects, names, recompute_us)
+        keep += _describe(objects, names, recompute_us, retention)
         options = _options(deadline, durability=_durability(durability), later=later)
         return self._submit("put", held, ctypes.byref(objects), options)
 
@@ -212,10 +216,11 @@ class Namespace:
         deadline: float | None = None,
         later: bool = False,
         recompute_us: Sequence[int] | None = None,
+        retention: Retention | None = None,
     ) -> Operation:
         """Stores chunks from blocks of a paged cache."""
         objects, keep = _paged(keys, pool, blocks)
-        keep += _describe(objects, names, recompute_us)
+        keep += _describe(objects, names, recompute_us, retention)
         options = _options(deadline, durability=_durability(durability), later=later)
         return self._submit("put", None, ctypes.byref(objects), options)
 
@@ -232,6 +237,13 @@ class Namespace:
         """A request used these chunks, in prefix order. Eviction then removes the end of a prefix
         first."""
         self.client._call("touch", self.id, keys, _count(keys))
+
+    def report_output(self, last_key: bytes, tokens: int) -> None:
+        """A request whose last full chunk has this key has ended after so many generated tokens. A
+        hint for the nodes' eviction policy."""
+        if _count(last_key) != 1:
+            raise ValueError(f"{_count(last_key)} keys; one is needed")
+        self.client._call("report_output", self.id, last_key, tokens)
 
     def _submit(self, name: str, held: Held | None, *arguments: object) -> Operation:
         return self.client._submit(name, held, self.id, *arguments)
@@ -315,7 +327,10 @@ def _paged(keys: bytes, pool: Pool, blocks: Sequence[int]) -> tuple[_library.Obj
 
 
 def _describe(
-    objects: _library.Objects, names: Sequence[bytes] | None, recompute_us: Sequence[int] | None
+    objects: _library.Objects,
+    names: Sequence[bytes] | None,
+    recompute_us: Sequence[int] | None,
+    retention: Retention | None,
 ) -> list[object]:
     """Sets what only a put has. Returns what must live as long."""
     keep: list[object] = []
@@ -327,4 +342,6 @@ def _describe(
         times = _numbers("Q", recompute_us, objects.count, "recompute_us")
         objects.recompute_us = times.buffer_info()[0]
         keep.append(times)
+    if retention is not None:
+        objects.retention = ctypes.pointer(retention.to_c())
     return keep

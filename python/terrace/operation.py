@@ -134,6 +134,11 @@ class Operation:
         ready: int = self._client._call("layers_ready", self.id)
         return ready
 
+    @property
+    def gathered(self) -> bool:
+        """Whether the device has read the blocks of a save, so that the engine may change them."""
+        return self.done or bool(self._client._call("blocks_gathered", self.id))
+
     def wait_layer(self, layer: int, timeout: float) -> None:
         """Returns when the layer is ready for every key. terrace.Error: a key is lost, or the time
         is over (DEADLINE_EXCEEDED)."""

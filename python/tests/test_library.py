@@ -10,15 +10,17 @@ import struct
 import subprocess
 
 import pytest
-from terrace import _library, client, identity, namespace, operation
+from terrace import _library, client, identity, namespace, operation, retention
 from terrace.errors import Status
 
-HEADER = pathlib.Path(__file__).parents[2] / "client/capi/terrace.h"
+HEADER = pathlib.Path(__file__).parents[2] / "client/capi/terrace_blocks.h"  # includes terrace.h
 STRUCTURES = {
     "terrace_config": _library.Config,
     "terrace_fingerprint": _library.Fingerprint,
     "terrace_options": _library.Options,
     "terrace_objects": _library.Objects,
+    "terrace_retention": _library.Retention,
+    "terrace_block_options": _library.BlockOptions,
     "terrace_result": _library.ResultStruct,
     "terrace_entry": _library.Entry,
     "terrace_statistics": _library.Statistics,
@@ -43,6 +45,7 @@ NAMES = {
     **{f"TERRACE_{name.upper()}": i for i, name in enumerate(namespace.DURABILITIES)},
     **{f"TERRACE_{name.upper()}": i + 1 for i, name in enumerate(identity.DTYPES)},
     **{f"TERRACE_{name.upper()}": i + 1 for i, name in enumerate(identity.ATTENTIONS)},
+    **{f"TERRACE_{name.upper()}": i for i, name in enumerate(retention.PRIORITIES)},
     "TERRACE_ABI_VERSION": _library.ABI_VERSION,
 }
 SCALARS = {

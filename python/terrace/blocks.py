@@ -1,0 +1,53 @@
+"""The arguments of Client.load_blocks() and Client.save_blocks()."""
+
+from __future__ import annotations
+
+import ctypes
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from terrace import _library
+from terrace.namespace import Namespace, Pool, _describe, _durability, _milliseconds, _paged
+from terrace.retention import Retention
+
+_BATCH = struct.Struct("IP")  # terrace_batch
+
+
+@dataclass(frozen=True)
+class Blocks:
+    """Chunks of one namespace, and their blocks in a pool."""
+
+    namespace: Namespace
+    pool: Pool
+    keys: bytes
+    ids: Sequence[int]  # equally many for each key, first token to last
+    # Only for a save, as in Namespace.put():
+    names: Sequence[bytes] | None = None
+    recompute_us: Sequence[int] | None = None
+    retention: Retention | None = None
+
+
+class PackedBlocks:
+    """An array of terrace_batch, valid as long as this object lives."""
+
+    def __init__(self, batches: Sequence[Blocks]) -> None:
+        self._keep: list[object] = []
+        self.batches = b"".join(map(self._pack, batches))
+
+    def _pack(self, batch: Blocks) -> bytes:
+        objects, _ = _paged(batch.keys, batch.pool, batch.ids)
+        self._keep += objects, _describe(objects, batch.names, batch.recompute_us, batch.retention)
+        return _BATCH.pack(batch.namespace.id, ctypes.addressof(objects))
+
+
+def block_options(
+    stream: int, event: int, deadline: float | None, durability: str = "memory"
+) -> _library.BlockOptions:
+    return _library.BlockOptions(
+        size=ctypes.sizeof(_library.BlockOptions),
+        stream=stream,
+        event=event,
+        deadline_ms=_milliseconds(deadline),
+        durability=_durability(durability),
+    )
