@@ -75,7 +75,7 @@ def test_retention_reaches_the_node(node, client):
         "priority": "high", "pinned": True, "session": "s1", "type": "system", "turn": 3,
     }  # fmt: skip
     end = time.monotonic() + 10
-    while ns.lookup(short).wait().ok:
+    while ns.lookup(short).wait().codes[0] == terrace.Status.OK:
         assert time.monotonic() < end
         time.sleep(0.1)
 

@@ -201,3 +201,8 @@ def test_close_completes_nothing_and_can_be_repeated(driver):
     driver.connector.close()
     driver.connector.close()
     assert driver.connector.drain_completions() == []
+
+
+def test_the_start_says_what_lmcaches_keys_do_not_cover(node, caplog):
+    TerraceConnector(endpoints=node.endpoint).close()
+    assert "not its weights, LoRA adapters" in caplog.text

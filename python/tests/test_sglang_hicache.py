@@ -1,5 +1,6 @@
 """The HiCache backend under SGLang's own controller, threads and host pool. No model, no GPU."""
 
+import contextlib
 import threading
 import time
 
@@ -20,10 +21,11 @@ from sglang.srt.mem_cache.hicache_storage import (
     PoolTransfer,
 )
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+from sglang.srt.mem_cache.memory_pool_host import LogicalHostPool
 from sglang.srt.mem_cache.pool_host.base import host_memory_budget_scope
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
-from sglang.srt.runtime_context import get_parallel
+from sglang.srt.runtime_context import get_context, get_parallel
 from terrace.local_node import LocalNode
 from timing import check_quick
 
@@ -213,3 +215,58 @@ def test_pools_of_mixed_attention(own_node, tmp_path):
         assert got == {PoolName.SWA: [True, True, False, True, True, False]}
         assert engine.has(indices, 4)
         assert not engine.has(indices, 2)
+
+
+def test_options_and_weights_in_effect_separate_engines(own_node, tmp_path):
+    def hits(store=False, **options):
+        options = {"model_path": str(tmp_path), "kv_cache_dtype": "fp8_e4m3"} | options
+        with get_context().override_server_args(**options), Engine(own_node.endpoint) as engine:
+            return engine.store() if store else engine.hits()
+
+    adapter = tmp_path / "adapter"
+    adapter.mkdir()
+    with_adapter = {"lora_paths": [f"support={adapter}"]}
+    for folder in (tmp_path, adapter):
+        (folder / "model.safetensors").write_bytes(b"first")
+    assert hits(store=True) == hits(store=True, **with_adapter) == len(TOKENS)
+    assert hits(port=4711, random_seed=5) == hits(**with_adapter) == len(TOKENS)
+    assert hits(kv_cache_dtype="fp8_e5m2") == 0
+    assert hits(json_model_override_args='{"rope_theta": 5}') == 0
+    (adapter / "model.safetensors").write_bytes(b"again")
+    assert hits(**with_adapter) == 0
+    (tmp_path / "model.safetensors").write_bytes(b"again")
+    assert hits() == 0
+
+
+def test_an_engine_whose_weights_are_unknown_says_so(own_node, caplog):
+    with Engine(own_node.endpoint):
+        assert "cannot tell which weights" in caplog.text
+
+
+def test_new_weights_leave_the_old_keys(own_node, monkeypatch):
+    from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
+
+    with Engine(own_node.endpoint) as engine:
+        updates = engine.controller.storage_backend._updates
+        monkeypatch.setattr(updates, "salt", "")
+        engine.store()
+        with contextlib.suppress(AttributeError):  # there is no model to update
+            WeightUpdater.update_weights_from_tensor(None, [])
+        assert engine.hits() == 0
+        wait_for_hits(engine)
+
+
+def test_a_kv_pool_without_bytes_and_pools_with_other_names(own_node):
+    """As with DeepSeek V4, and with the windows of SGLang 1.0."""
+    keys = [f"{i:064x}" for i in range(PAGES)]
+    with Engine(own_node.endpoint) as engine:
+        ours, indices = engine.controller.storage_backend, engine.memory.alloc(len(TOKENS))
+        ours.register_mem_host_pool_v2(LogicalHostPool(1024, PAGE), PoolName.KV)
+        ours.register_mem_host_pool_v2(engine.memory, "window_4096")
+        wish = [PoolTransfer("window_4096", hit_policy=PoolHitPolicy.ALL_PAGES)]
+        assert ours.batch_exists_v2(keys, wish).kv_hit_pages == 0
+        assert ours.batch_set_v1(keys[:4], indices[: 4 * PAGE]) == [True] * 4
+        stored = PoolTransfer("window_4096", host_indices=indices[: 4 * PAGE], keys=keys[:4])
+        assert ours.batch_set_v2([stored]) == {"window_4096": [True] * 4}
+        assert ours.batch_exists_v2(keys, wish).kv_hit_pages == 4
+        assert ours.batch_get_v1(keys[:4], indices[: 4 * PAGE]) == [True] * 4

@@ -11,11 +11,12 @@ pytest.importorskip(
 )
 from terrace.engines import vllm_plugin
 from vllm_engine import FULL, Engine, prompt, write_model
+from vllm_models import write_adapter
 
 PROMPTS = [prompt(i) for i in range(3)]
 
 
-def engine(model, node):
+def engine(model, node, **arguments):
     """With an empty cache of its own."""
     vllm_plugin.register()  # as the installed package does
     return Engine(
@@ -30,6 +31,7 @@ def engine(model, node):
                 "secondary_tiers": [{"type": "terrace", "endpoints": node.endpoint}],
             },
         },
+        **arguments,
     )
 
 
@@ -60,3 +62,29 @@ def test_another_vllm_hits_until_the_node_dies(own_node, tmp_path):
     assert alone.cached == [0] * len(PROMPTS)
     assert alone.tokens == computed.tokens
     third.close()
+
+
+def test_options_adapters_and_resets_separate(own_node, tmp_path):
+    from vllm.lora.request import LoRARequest
+
+    model = write_model(tmp_path / "model")
+    settings = {"enable_lora": True, "max_lora_rank": 8, "dtype": "bfloat16"}
+    adapter = LoRARequest("support", 1, write_adapter(tmp_path / "adapter", seed=1))
+    first = engine(model, own_node, **settings)
+    first.answer(PROMPTS[:2], lora=adapter)
+    first.answer(PROMPTS[:2])
+    finish_stores(first)
+    first.close()
+
+    other = engine(model, own_node, **settings, hf_overrides={"rms_norm_eps": 0.1})
+    assert other.answer(PROMPTS[:1]).cached == [0]
+    other.close()
+
+    second = engine(model, own_node, **settings)
+    assert second.answer(PROMPTS[:1], lora=adapter).cached == [FULL]
+    write_adapter(tmp_path / "adapter", seed=2)
+    assert second.answer(PROMPTS[1:2], lora=adapter).cached == [0]
+    assert second.answer(PROMPTS[:1]).cached == [FULL]
+    assert second.llm.reset_prefix_cache(reset_connector=True)
+    assert second.answer(PROMPTS[1:2]).cached == [0]
+    second.close()

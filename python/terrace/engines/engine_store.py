@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -20,7 +21,8 @@ from terrace._library import KEYS_PER_REQUEST_MAX
 
 log = logging.getLogger("terrace")
 
-_BYTES_PER_SECOND = 1 << 30
+BYTES_PER_SECOND = 1 << 30  # a deadline grows as if the nodes delivered at this rate
+_RDMA_OPEN_SECONDS = 30.0  # also the limit for registering an engine's host memory
 _WARNING_PERIOD = 60.0  # seconds
 _TEXT_MAX = 900  # bytes; a text of a fingerprint has at most 1024
 
@@ -52,11 +54,13 @@ class Options:
 OPTION_NAMES = (*CLIENT_OPTIONS, "namespace", "find_deadline", "load_deadline", "store_deadline")
 
 
-def read_options(given: Mapping[str, Any]) -> Options:
-    """ValueError: an option that does not exist, or a wrong value."""
+def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
+    """ValueError: an option that does not exist, or a wrong value. `also`: the adapter's own
+    options, for the message."""
     for name, value in given.items():
         if name not in OPTION_NAMES:
-            raise ValueError(f'Terrace has no option "{name}", only {", ".join(OPTION_NAMES)}')
+            names = ", ".join((*OPTION_NAMES, *also))
+            raise ValueError(f'Terrace has no option "{name}", only {names}')
         if name.endswith("_deadline"):
             if type(value) not in (int, float) or value <= 0:
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be a number of seconds")
@@ -66,6 +70,24 @@ def read_options(given: Mapping[str, Any]) -> Options:
         client={name: given[name] for name in CLIENT_OPTIONS if name in given},
         **{name: value for name, value in given.items() if name not in CLIENT_OPTIONS},
     )
+
+
+class Warnings:
+    """Logs at most one line a minute."""
+
+    def __init__(self, logger: logging.Logger) -> None:
+        self._logger = logger
+        self._next = 0.0
+
+    def log(self, text: str) -> None:
+        now = time.monotonic()
+        if now >= self._next:
+            self._next = now + _WARNING_PERIOD
+            self._logger.warning("Terrace: %s", text)
+
+    def warn(self, error: str) -> None:
+        """Says why keys are misses."""
+        self.log(f"{error}: the engine goes on without these keys")
 
 
 class Batch:
@@ -109,6 +131,14 @@ class Batch:
         self._good[first : first + count] = [False] * count
 
 
+def warn_of_unknown_weights(why: object) -> None:
+    log.warning(
+        "Terrace cannot tell which weights this engine has: %s. Engines with other weights under "
+        'the same name get wrong KV, unless their option "namespace" differs',
+        why,
+    )
+
+
 def _is_ok(result: Result) -> list[bool]:
     return [code == Status.OK for code in result.codes]
 
@@ -140,16 +170,18 @@ class EngineStore:
     """The objects of one engine."""
 
     def __init__(self, contents: Contents, options: Options) -> None:
-        """Blocks for at most 4 s. terrace.Error: a node refuses the client, for example its token.
-        A node that does not answer is no error."""
+        """Blocks for at most 4 s, or 60 s with RDMA. terrace.Error: a node refuses the client,
+        for example its token. A node that does not answer is no error."""
         self._options = options
-        self._next_warning = 0.0
+        self.warn = Warnings(log).warn
         model = contents.model
         about = {**asdict(contents), "namespace": options.namespace}
         text = json.dumps(about, sort_keys=True, default=str)
         digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         self.client = terrace.Client(
-            **options.client, open_timeout=2.0, deadline=options.store_deadline
+            **options.client,
+            open_timeout=_RDMA_OPEN_SECONDS if self.uses_rdma else 2.0,
+            deadline=options.store_deadline,
         )
         self._namespace = self.client.namespace(
             f"{contents.engine}-{model.rstrip('/').rsplit('/', 1)[-1][:64]}-{digest}",
@@ -164,6 +196,16 @@ class EngineStore:
         if not any(node.up for node in nodes):
             names = ", ".join(node.endpoint for node in nodes)
             log.warning("Terrace: no node of %s answers: no hits until one does", names)
+
+    @property
+    def uses_rdma(self) -> bool:
+        given = self._options.client.get("data_path", os.environ.get("TERRACE_DATA_PATH"))
+        return bool(given == "rdma")
+
+    def register(self, memory: Memory) -> None:
+        """RDMA moves only bytes of registered memory, which must stay until close(). No effect on
+        other data paths. Blocks. terrace.Error: the network card refuses the memory."""
+        self.client.register(memory)
 
     def find(self, names: Sequence[bytes]) -> Batch:
         deadline = self._options.find_deadline
@@ -182,7 +224,7 @@ class EngineStore:
 
         def start(keys: bytes, part: slice) -> Started:
             wanted = lengths[part]
-            deadline = self._options.load_deadline + sum(wanted) / _BYTES_PER_SECOND
+            deadline = self._options.load_deadline + sum(wanted) / BYTES_PER_SECOND
             started: Started = []
             if exact:  # first: if one of the two is refused, no operation may write to the memory
                 lookup = self._namespace.lookup(keys, deadline=deadline, counted=False)
@@ -194,13 +236,20 @@ class EngineStore:
 
         return self._start(names, start)
 
-    def store(self, names: Sequence[bytes], from_: Sequence[Memory | list[Memory]]) -> Batch:
+    def store(
+        self,
+        names: Sequence[bytes],
+        from_: Sequence[Memory | list[Memory]],
+        retention: terrace.Retention | None = None,
+    ) -> Batch:
         """An object that is there already counts as stored."""
         lengths = [_length(memory) for memory in from_]
 
         def start(keys: bytes, part: slice) -> Started:
-            deadline = self._options.store_deadline + sum(lengths[part]) / _BYTES_PER_SECOND
-            put = self._namespace.put(keys, from_[part], names=names[part], deadline=deadline)
+            deadline = self._options.store_deadline + sum(lengths[part]) / BYTES_PER_SECOND
+            put = self._namespace.put(
+                keys, from_[part], names=names[part], deadline=deadline, retention=retention
+            )
             return [(put, _is_stored)]
 
         return self._start(names, start)
@@ -246,10 +295,3 @@ class EngineStore:
         if batch.error:
             self.warn(batch.error)
         return batch
-
-    def warn(self, error: str) -> None:
-        """Logs why keys are misses, at most once a minute."""
-        now = time.monotonic()
-        if now >= self._next_warning:
-            self._next_warning = now + _WARNING_PERIOD
-            log.warning("Terrace: %s: the engine goes on without these keys", error)

@@ -13,7 +13,8 @@ import select
 import threading
 from typing import Any, TypeAlias
 
-from terrace.engines.engine_store import Batch, Contents, EngineStore, read_options
+from terrace.engines.callers import find_in_callers
+from terrace.engines.engine_store import Batch, Contents, EngineStore, log, read_options
 
 Completion: TypeAlias = "tuple[int, bool, str, list[bool] | None]"  # id, ok, error, one per key
 
@@ -22,14 +23,20 @@ class TerraceConnector:
     """Has exactly one completion for each submit_*(), also without a node. LMCache submits under a
     lock of its own, so no call but close() blocks.
 
-    LMCache's keys name model, ranks and tokens, but not the data type of the KV: engines that
-    differ only in that need the option namespace.
+    LMCache's keys name model, ranks and tokens, and its server knows no more of the engines. So
+    engines that differ in anything else need the option namespace.
     """
 
     def __init__(self, chunk_tokens: int = 256, **options: Any) -> None:
         """chunk_tokens: LMCache's --chunk-size."""
         contents = Contents("lmcache", "all-models", {}, chunk_tokens)
         self._store = EngineStore(contents, read_options(options))
+        self._register_memory()
+        log.warning(
+            "Terrace: LMCache's keys name the model, but not its weights, LoRA adapters, data type "
+            "or options. Engines that differ in these get wrong KV, unless they have LMCache "
+            'servers with different values of "namespace". Do not use LoRA or update weights here'
+        )
         self._ids = itertools.count(1)
         self._lock = threading.Lock()
         self._batches: dict[
@@ -39,6 +46,16 @@ class TerraceConnector:
         self._ready = select.epoll()
         self._ready.register(self._refused, select.EPOLLIN)
         self._ready.register(self._store.client.fileno(), select.EPOLLIN)
+
+    def _register_memory(self) -> None:
+        """LMCache passes its memory to the factory of plug-ins, but not on to them."""
+        if not self._store.uses_rdma:
+            return
+        memory = find_in_callers("l1_memory_desc", "ptr", "size")
+        if memory is None:
+            self._store.close()
+            raise ValueError("Terrace: data_path rdma needs the memory of an LMCache server")
+        self._store.register((memory.ptr, memory.size))
 
     def event_fd(self) -> int:
         return self._ready.fileno()

@@ -30,7 +30,10 @@ from terrace.engines.engine_store import (
     EngineStore,
     Memory,
     read_options,
+    warn_of_unknown_weights,
 )
+from terrace.engines.identity.checkpoint import UnknownCheckpoint
+from terrace.engines.identity.sglang_settings import sglang_settings, sglang_weights, weight_updates
 
 log = logging.getLogger("terrace")
 
@@ -52,18 +55,35 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
                 'Terrace needs "interface_v1": 1 in --hicache-storage-backend-extra-config'
             )
         self._options = read_options({k: v for k, v in given.items() if k in OPTION_NAMES})
+        for name in ("unified_suffixes", "unified_pool_plans", "kv_sharded_store"):  # since 1.0
+            if getattr(storage_config, name, None):
+                raise ValueError(
+                    f"Terrace stores the pages of each rank; it does not support {name}"
+                )
         self._pools: dict[str, Any] = {}
+        self._registered: set[int] = set()  # addresses
+        self._updates = weight_updates()
 
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
         """Comes first. With MLA all tensor-parallel ranks have the same KV."""
         config, pool = self._config, mem_pool_host
+        replicated = getattr(config, "is_rank_replicated", config.is_mla_model)  # since 1.0
         ranks = {
             "pipeline": [config.pp_rank, config.pp_size],
             "context": [config.attn_cp_rank, config.attn_cp_size],
-            "tensor": [0, 1] if config.is_mla_model else [config.tp_rank, config.tp_size],
+            "tensor": [0, 1] if replicated else [config.tp_rank, config.tp_size],
+            "decode context": [getattr(config, "dcp_rank", 0), getattr(config, "dcp_size", 1)],
         }
+        try:
+            weights = sglang_weights()
+        except UnknownCheckpoint as unknown:
+            weights = []
+            warn_of_unknown_weights(unknown)
         identity = {
             **ranks,
+            "weights": weights,
+            "settings": sglang_settings(),  # they tell the fp8 types apart, which dtype does not
+            "layers": [pool.start_layer, pool.end_layer],
             "dtype": str(pool.dtype),
             "layout": pool.layout,
             "page_tokens": pool.page_size,
@@ -77,10 +97,19 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         model = config.model_name or "unnamed"
         contents = Contents("sglang", model, identity, tokens=pool.page_size, parts=parts)
         self._store = EngineStore(contents, self._options)
-        self._pools[PoolName.KV] = pool
+        self.register_mem_host_pool_v2(pool, PoolName.KV)
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: str) -> None:
         self._pools[host_pool_name] = host_pool
+        for tensor in _buffers(host_pool) if self._store.uses_rdma else ():
+            storage = tensor.untyped_storage()
+            if storage.data_ptr() not in self._registered:
+                self._registered.add(storage.data_ptr())
+                self._store.register((storage.data_ptr(), storage.nbytes()))
+
+    def _is_logical(self, pool: str) -> bool:
+        """The KV pool of DeepSeek V4 has no bytes. Its other pools say what is there."""
+        return getattr(self._pools.get(pool), "kv_buffer", ()) is None and pool == PoolName.KV
 
     def batch_exists(self, keys: list[str], extra_info: Any = None) -> int:
         return _run(self._end(self._store.find(self._names(PoolName.KV, keys))))
@@ -112,6 +141,8 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
             for name in (PoolName.KV, *(transfer.name for transfer in transfers))
         ]
         kv, *others = [self._end(batch) for batch in batches]
+        if self._is_logical(PoolName.KV) and transfers:
+            kv = [True] * len(keys)
         usable = list(range(1, _run(kv) + 1))
         hits = {PoolName.KV: len(usable)} if usable else {}
         for transfer, found in zip(transfers, others, strict=True):
@@ -168,7 +199,7 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
     def _names(self, pool: str, keys: list[str]) -> list[bytes]:
         """Ranks with the same KV still have their own Mamba state."""
         rank = f".{self._config.tp_rank}of{self._config.tp_size}" if pool == PoolName.MAMBA else ""
-        return [f"{key}.{PoolName(pool).value}{rank}".encode() for key in keys]
+        return [f"{key}.{pool!s}{rank}{self._updates.salt}".encode() for key in keys]
 
     def _load(self, names: list[bytes], pages: Sequence[list[Memory]]) -> Batch:
         return self._store.load(names, pages, exact=True)  # the identity describes only the KV pool
@@ -176,6 +207,8 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
     def _move(self, move: Move, pool: str, keys: list[str] | None, host_indices: Any) -> list[bool]:
         if not keys:
             return []
+        if self._is_logical(pool):
+            return [True] * len(keys)
         try:
             addresses, lengths = self._pools[pool].get_page_buffer_meta(host_indices)
         except Exception:  # depends on the pool and its layout; SGLang's thread must go on
@@ -191,6 +224,14 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         if batch.error:
             self._store.warn(batch.error)
         return good
+
+
+def _buffers(pool: Any) -> list[Any]:
+    """The tensors in which a host pool has its pages."""
+    several = getattr(pool, "get_hybrid_pool_buffer", None)
+    buffers = several() if several is not None else [getattr(pool, "kv_buffer", None)]
+    tensors = [t for each in buffers for t in (each if isinstance(each, list) else [each])]
+    return [tensor for tensor in tensors if tensor is not None and tensor.numel()]
 
 
 def _run(found: list[bool]) -> int:
