@@ -96,7 +96,7 @@ def test_the_model_uses_the_loaded_bytes(engine, expected, own_node):
 def replace_a_block(endpoint):
     """Replaces the second block of a prompt by zeros, as no engine would."""
     worker = sys.modules["vllm.distributed.kv_transfer"].get_kv_transfer_group()._worker
-    cache = worker._caches[0]
+    cache = worker._caches.groups[0]
     with terrace.Client(endpoint) as client:
         ns = client.namespace(cache.namespace.name, cache.namespace.fingerprint)
         key = ns.list().wait().check().entries[5].key

@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import select
 import threading
 import time
-from array import array
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import terrace
 from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
-from terrace.engines.vllm_connector.layout import GroupRule, key_names
+from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
+from terrace.engines.vllm_connector.messages import StoredGroup, Subject
+from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.rules import GroupRule
 
+log = logging.getLogger(f"vllm.{__name__}")
+
+# An answer of the nodes is used for this long, and the found objects are kept from eviction twice
+# as long. Afterwards the scheduler asks again.
+FRESH_SECONDS = 5.0
 _IN_FLIGHT_MAX = 256  # lookups; the others wait here, because a client has 1024 operations
 _PROBE_SECONDS = 1.0
 _TRIAL_BLOCKS = 4
@@ -27,7 +35,7 @@ class Store:
     """The objects of one KV cache group on some ranks."""
 
     rule: GroupRule
-    ranks: tuple[int, ...]
+    shards: tuple[int, ...]
     namespace: terrace.Namespace
 
 
@@ -37,72 +45,32 @@ class Lookup:
     reads `done` first."""
 
     hashes: Sequence[bytes]
-    hash_tokens: int
+    prompt_tokens: int
+    subject: Callable[[], Subject | None]  # called on the lookup thread; None: nothing is stored
     asked: float = field(default_factory=time.monotonic)
     done: bool = False
     failed: bool = False  # for some blocks there was no answer, so they count as missing
     dropped: bool = False  # the scheduler needs neither the answer nor the leases
     leases: list[int] = field(default_factory=list)
-    # For each store: [i] is 0 if all its ranks have block i. Empty: nothing is there.
-    codes: list[array[int]] = field(default_factory=list)
+    # For each store: [i] is 0 if all its shards have block i, else 1. Empty: nothing is there.
+    missing: list[bytearray] = field(default_factory=list)
     waits_for: int = 0  # operations
-    prompt_tokens: int = 0
     # Loading more tokens would take longer than computing them. None: load all.
     worth_tokens: int | None = None
-    # Of the first store's first rank, in order: keys and what was found. All ranks load alike.
-    sample: list[tuple[bytes, terrace.Result]] = field(default_factory=list)
-
-
-def restorable_tokens(
-    codes: Sequence[array[int]], rules: Sequence[GroupRule], tokens_max: int
-) -> int:
-    """The longest prefix of at most `tokens_max` tokens for which every group has the blocks that
-    it needs."""
-    length = tokens_max
-    while length > 0:
-        shorter = length
-        for missing, rule in zip(codes, rules, strict=True):
-            shorter = min(shorter, _restorable(missing, rule, shorter))
-        if shorter == length:
-            break
-        length = shorter
-    return length
-
-
-def _restorable(missing: array[int], rule: GroupRule, tokens: int) -> int:
-    """The same for one group."""
-    blocks = min(tokens // rule.block_tokens, len(missing))
-    if rule.trailing == 0:
-        first = next((i for i in range(blocks) if missing[i]), blocks)
-        return first * rule.block_tokens
-    while blocks > 0:
-        needed = range(max(0, blocks - rule.trailing), blocks)
-        gap = next((i for i in reversed(needed) if missing[i]), None)
-        if gap is None:
-            break
-        blocks = gap  # every longer prefix needs the missing block, or ends before this one
-    return blocks * rule.block_tokens
-
-
-def _blocks(lookup: Lookup, store: Store) -> Sequence[bytes]:
-    """The hashes of the store's blocks."""
-    step = store.rule.block_tokens // lookup.hash_tokens
-    return lookup.hashes[step - 1 :: step]  # a block's last hash covers all of it
+    # Of the first store's first shard, by first block: keys and what was found. All load alike.
+    sample: dict[int, tuple[bytes, terrace.Result]] = field(default_factory=dict)
 
 
 class LookupThread:
-    """Works through lookups in order. Never raises: a lookup without an answer says that nothing is
-    stored."""
+    """Works through jobs and lookups in order. After any error a lookup says that nothing is
+    stored, and the thread goes on."""
 
-    def __init__(
-        self, client: terrace.Client, timeout: float, load_deadline: float, lease: float
-    ) -> None:
+    def __init__(self, client: terrace.Client, options: Options, hash_tokens: int) -> None:
         self._client = client
-        self._timeout = timeout
-        self._load_deadline = load_deadline
-        self._lease = lease
+        self._options = options
+        self._hash_tokens = hash_tokens
         self.stores: list[Store] = []
-        self._queue: deque[Lookup] = deque()
+        self._queue: deque[Lookup | Callable[[], None]] = deque()
         self._in_flight = 0
         # After a lookup that timed out, one lookup a second tries the nodes. The others fail at
         # once, so that a frozen node delays only the first requests.
@@ -110,20 +78,33 @@ class LookupThread:
         self._silent = False
         self._trial_at = 0.0
         self._trial_seconds = _TRIAL_SECONDS
+        self._warnings = Warnings(log)
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._ends = False
         self._thread = threading.Thread(target=self._run, name="terrace-lookup", daemon=True)
-
-    def start(self, stores: Sequence[Store]) -> None:
-        self.stores = list(stores)
         self._thread.start()
 
-    def ask(self, hashes: Sequence[bytes], hash_tokens: int, prompt_tokens: int) -> Lookup:
+    def add(self, job: Lookup | Callable[[], None]) -> None:
         """Returns at once."""
-        lookup = Lookup(hashes, hash_tokens, prompt_tokens=prompt_tokens)
-        self._queue.append(lookup)
+        self._queue.append(job)
         os.eventfd_write(self._wake, 1)
-        return lookup
+
+    def open(self, groups: Sequence[StoredGroup], rules: Sequence[GroupRule]) -> None:
+        """A job: opens the namespaces of all workers."""
+        stores = []
+        for rule in sorted(rules, key=lambda rule: rule.trailing > 0):  # _compare() uses the first
+            own = {each.namespace: each for each in groups if each.group == rule.group}
+            for name, one in own.items():
+                shards = tuple(sorted({each.shard for each in groups if each.namespace == name}))
+                stores.append(Store(rule, shards, self._client.namespace(name, one.fingerprint)))
+        self.stores = stores
+
+    def report_output(self, hashes: Sequence[bytes], subject: Subject, tokens: int) -> None:
+        """A job: tells the nodes how long the answer was that ended in these stored blocks."""
+        for store in self.stores:
+            for shard in store.shards:
+                if last := subject.names(self._blocks(hashes, store)[-1:], shard):
+                    store.namespace.report_output(store.namespace.raw_keys(last), tokens)
 
     def drop(self, lookup: Lookup) -> None:
         """Releases the leases of the lookup, also those that arrive later. Any thread."""
@@ -133,10 +114,11 @@ class LookupThread:
                 self._client.release(lookup.leases.pop())
 
     def close(self) -> None:
+        if self._ends:
+            return
         self._ends = True
         os.eventfd_write(self._wake, 1)
-        if self._thread.is_alive():
-            self._thread.join()
+        self._thread.join()
         os.close(self._wake)
 
     def _run(self) -> None:
@@ -148,9 +130,29 @@ class LookupThread:
             with contextlib.suppress(BlockingIOError):
                 os.eventfd_read(self._wake)
             for operation in self._client.poll():
-                self._complete(operation)
+                self._in_flight -= 1
+                self._guarded(operation.tag[0], self._complete, operation)
             while self._queue and self._in_flight < _IN_FLIGHT_MAX:
-                self._begin(self._queue.popleft())
+                job = self._queue.popleft()
+                if isinstance(job, Lookup):
+                    self._guarded(job, self._begin, job)
+                else:
+                    self._guarded(None, job)
+
+    def _guarded(self, lookup: Lookup | None, call: Callable[..., None], *given: object) -> None:
+        try:
+            call(*given)
+        except Exception as error:
+            self._warnings.warn(str(error) if isinstance(error, terrace.Error) else repr(error))
+            if lookup is not None:
+                self.drop(lookup)
+                lookup.missing = []
+                lookup.failed = lookup.done = True
+
+    def _blocks(self, hashes: Sequence[bytes], store: Store) -> list[bytes]:
+        """The hashes of the store's blocks."""
+        step = store.rule.block_tokens // self._hash_tokens
+        return list(hashes[step - 1 :: step])  # a block's last hash covers all of it
 
     def _begin(self, lookup: Lookup) -> None:
         if lookup.dropped:
@@ -160,25 +162,22 @@ class LookupThread:
             lookup.failed = lookup.done = True
             return
         self._probe_at = now + _PROBE_SECONDS
-        # For all stores, because a client without a node refuses the first lookup.
-        lookup.codes = [array("i", bytes(4 * len(_blocks(lookup, store)))) for store in self.stores]
-        try:
+        if (subject := lookup.subject()) is not None:
             for index, store in enumerate(self.stores):
-                self._submit(lookup, index, store)
-        except terrace.Error:
-            lookup.failed = True
-            for codes in lookup.codes:
-                codes[:] = array("i", [terrace.Status.UNAVAILABLE] * len(codes))
+                self._submit(lookup, subject, index, store)
         lookup.done = lookup.waits_for == 0
 
-    def _submit(self, lookup: Lookup, index: int, store: Store) -> None:
-        hashes = _blocks(lookup, store)
-        for rank in store.ranks:
+    def _submit(self, lookup: Lookup, subject: Subject, index: int, store: Store) -> None:
+        hashes = self._blocks(lookup.hashes, store)
+        lookup.missing.append(bytearray(len(hashes)))
+        for shard in store.shards:
             for first in range(0, len(hashes), KEYS_PER_REQUEST_MAX):
                 part = hashes[first : first + KEYS_PER_REQUEST_MAX]
-                keys = store.namespace.raw_keys(key_names(part, rank))
-                operation = store.namespace.lookup(keys, lease=self._lease, deadline=self._timeout)
-                sample = keys if index == 0 and rank == store.ranks[0] else None
+                keys = store.namespace.raw_keys(subject.names(part, shard))
+                operation = store.namespace.lookup(
+                    keys, lease=2 * FRESH_SECONDS, deadline=self._options.common.find_deadline
+                )
+                sample = keys if index == 0 and shard == store.shards[0] else None
                 operation.tag = (lookup, index, first, len(part), sample)
                 lookup.waits_for += 1
                 self._in_flight += 1
@@ -187,42 +186,47 @@ class LookupThread:
         result = operation.result
         assert result is not None
         lookup, index, first, count, sample = operation.tag
-        self._in_flight -= 1
+        self._silent = result.status is terrace.Status.DEADLINE_EXCEEDED
         if result.lease:
             lookup.leases.append(result.lease)
         if lookup.dropped:
             self.drop(lookup)
-        codes = lookup.codes[index]
+            return
+        missing = lookup.missing[index]
         for i in range(count):  # without a code for each key, none of them is there
-            codes[first + i] |= result.codes[i] if i < len(result.codes) else result.status
+            missing[first + i] |= i >= len(result.codes) or result.codes[i] != 0
         if result.status not in (terrace.Status.OK, terrace.Status.NOT_FOUND):
             lookup.failed = True
-        self._silent = result.status is terrace.Status.DEADLINE_EXCEEDED
+            self._warnings.warn(result.message)
         if sample is not None and len(result.codes) == count:
-            lookup.sample.append((sample, result))
+            lookup.sample[first] = sample, result
         lookup.waits_for -= 1
         if lookup.waits_for == 0:
-            self._compare(lookup)
+            if not self._options.always_load:
+                self._compare(lookup)
+            lookup.sample = {}
             lookup.done = True
 
     def _compare(self, lookup: Lookup) -> None:
         """Compares loading with computing, by what the workers and the engine measured."""
-        store = self.stores[0]
-        keys = b"".join(part for part, _ in lookup.sample)
-        lookup.sample, found = [], [result for _, result in lookup.sample]
-        if len(keys) != KEY_BYTES * (len(lookup.codes[0])):
+        store, missing = self.stores[0], lookup.missing[0]
+        parts = [lookup.sample[first] for first in sorted(lookup.sample)]
+        keys = b"".join(part for part, _ in parts)
+        if not keys or len(keys) != KEY_BYTES * len(missing):
             return  # a part failed
-        with contextlib.suppress(terrace.Error):
-            estimate = store.namespace.estimate(
-                keys, found, prompt_tokens=lookup.prompt_tokens, deadline=self._load_deadline
-            )
-            codes = lookup.codes[0]
-            stored = next((i for i, code in enumerate(codes) if code), len(codes))
-            if not estimate.compute_seconds or estimate.load >= stored:
-                self._trial_seconds = _TRIAL_SECONDS
-                return
-            blocks = max(estimate.load, self._trial())
-            lookup.worth_tokens = blocks * store.rule.block_tokens
+        found = [result for _, result in parts]
+        seconds = len(missing) * found[0].infos[0].bytes / BYTES_PER_SECOND
+        estimate = store.namespace.estimate(
+            keys,
+            found,
+            prompt_tokens=lookup.prompt_tokens,
+            deadline=self._options.common.load_deadline + seconds,
+        )
+        stored = len(missing) if 1 not in missing else missing.index(1)
+        if not estimate.compute_seconds or estimate.load >= stored:
+            self._trial_seconds = _TRIAL_SECONDS
+            return
+        lookup.worth_tokens = max(estimate.load, self._trial()) * store.rule.block_tokens
 
     def _trial(self) -> int:
         """The blocks to load although it seems slow: a few now and then, less and less often. So

@@ -23,7 +23,7 @@ COUNTERS = {
     "longer.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
-    "blocks_save_dropped": "KV blocks not stored because staging_mib was full.",
+    "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
 }
 

@@ -2,12 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import terrace
 from terrace.engines import engine_store
+
+_MIB_MAX = 1 << 20
+_FLAG = (lambda value: type(value) is bool, "true or false")
+# For each option: its check, and what that wants.
+_OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
+    "staging_mib": (
+        lambda value: type(value) is int and 0 <= value <= _MIB_MAX,
+        f"a number from 0 to {_MIB_MAX}",
+    ),
+    "load_ring_mib": (
+        lambda value: type(value) is int and 1 <= value <= _MIB_MAX,
+        f"a number from 1 to {_MIB_MAX}",
+    ),
+    "layerwise": _FLAG,
+    "always_load": _FLAG,
+    "test_device": (
+        lambda value: isinstance(value, str) and bool(re.fullmatch(r"(test(:\d{1,4})?)?", value)),
+        '"test" or "test:MS"',
+    ),
+}
 
 
 @dataclass(frozen=True)
@@ -15,26 +36,31 @@ class Options:
     """The common options of all engines, and those of this connector."""
 
     common: engine_store.Options
-    # Host memory for blocks on their way to the nodes. 0: as much as two steps of the model can
+    # Pinned memory for blocks on their way to the nodes. 0: as much as two steps of the model can
     # compute, at most 4 GiB. Blocks that do not fit are not stored.
     staging_mib: int = 0
     # False: a request starts when its blocks are there. True: it starts at once, and each layer
     # waits for its own blocks. Then a node that stops answering delays the whole batch, by
     # load_deadline at most.
     layerwise: bool = False
+    # Pinned memory for blocks on their way to the engine. Loads of any length stream through it.
+    load_ring_mib: int = 256
+    # True: load what is stored, also if computing it seems faster.
+    always_load: bool = False
+    # "test" or "test:MS": an engine on a CPU runs over the library's test device.
+    test_device: str = ""
 
     @staticmethod
     def read(given: Mapping[str, Any]) -> Options:
         """ValueError names an option that does not exist, or a wrong value."""
-        rest = dict(given)
-        staging_mib = rest.pop("staging_mib", 0)
-        layerwise = rest.pop("layerwise", False)
-        if type(staging_mib) is not int or staging_mib < 0:
-            raise ValueError(f"Terrace: staging_mib is {staging_mib!r}; it must be a number from 0")
-        if type(layerwise) is not bool:
-            raise ValueError(f"Terrace: layerwise is {layerwise!r}; it must be true or false")
-        return Options(engine_store.read_options(rest), staging_mib, layerwise)
+        own = {name: given[name] for name in _OWN if name in given}
+        for name, value in own.items():
+            valid, wanted = _OWN[name]
+            if not valid(value):
+                raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+        rest = {name: value for name, value in given.items() if name not in _OWN}
+        return Options(engine_store.read_options(rest, also=tuple(_OWN)), **own)
 
-    def connect(self) -> terrace.Client:
+    def connect(self, **device: Any) -> terrace.Client:
         """A client. It waits a second for the nodes: the engine starts without them, too."""
-        return terrace.Client(**self.common.client, open_timeout=1.0)
+        return terrace.Client(**self.common.client, open_timeout=1.0, **device)

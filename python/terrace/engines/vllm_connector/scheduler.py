@@ -6,112 +6,119 @@ computes.
 
 from __future__ import annotations
 
-import hashlib
+import functools
+import logging
 import time
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-import terrace
-from terrace.engines.vllm_connector.layout import GroupLayout, GroupRule, group_rules
-from terrace.engines.vllm_connector.lookup import Lookup, LookupThread, Store, restorable_tokens
+from vllm.v1.core.kv_cache_utils import resolve_kv_cache_block_sizes
+
+from terrace.engines.engine_store import Warnings
+from terrace.engines.vllm_connector import rules
+from terrace.engines.vllm_connector.engine_identity import EngineIdentity
+from terrace.engines.vllm_connector.held_saves import HeldSaves
+from terrace.engines.vllm_connector.lookup import FRESH_SECONDS, Lookup, LookupThread
+from terrace.engines.vllm_connector.messages import GroupBlocks, Hello, Load, Report, Save, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.prefill_timer import PrefillTimer
+from terrace.engines.vllm_connector.requests import Known
+from terrace.engines.vllm_retention import retention_of
 
 if TYPE_CHECKING:
-    from vllm.v1.core.kv_cache_manager import KVCacheBlocks
-    from vllm.v1.core.sched.output import SchedulerOutput
+    from vllm.config import VllmConfig
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
+    from vllm.v1.core.sched.output import KVConnectorBlockState, SchedulerOutput
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
 
-# An answer of the nodes is used for this long, and the found objects are kept from eviction twice
-# as long. Afterwards the scheduler asks again.
-_FRESH_SECONDS = 5.0
-LEASE_SECONDS = 2 * _FRESH_SECONDS
+log = logging.getLogger(f"vllm.{__name__}")
+
 _IDLE_SECONDS = 0.0005
-_NULL_BLOCK = 0  # vLLM's placeholder for a block that the request does not need
-
-
-@dataclass(frozen=True)
-class Blocks:
-    """Blocks of one KV cache group: their hashes and their places in the engine's cache."""
-
-    group: int
-    hashes: list[bytes]
-    ids: list[int]
-
-
-@dataclass
-class Work:
-    """What the workers do in one step."""
-
-    loads: dict[str, list[Blocks]] = field(default_factory=dict)  # by request
-    saves: list[Blocks] = field(default_factory=list)
-
-
-@dataclass
-class Known:
-    """A request that vLLM has not finished."""
-
-    request: Request
-    lookup: Lookup | None = None
-    gave_up: bool = False  # a load failed: vLLM computes, else it would ask for ever
-    loading: list[Blocks] = field(default_factory=list)
-    local_tokens: int = 0  # found in vLLM's own prefix cache
-    stored_tokens: int = 0  # that the nodes have or were sent
+_PATIENCE_SECONDS = 1.0  # with the lookup thread, beyond find_deadline
 
 
 class SchedulerSide:
-    def __init__(self, options: Options, config: KVCacheConfig, hash_tokens: int) -> None:
-        self._rules = group_rules(config)
-        self._hash_tokens = hash_tokens
-        self._client = options.connect()
-        self._lookups = LookupThread(
-            self._client,
-            options.common.find_deadline,
-            options.common.load_deadline,
-            LEASE_SECONDS,
-        )
-        self._timer = PrefillTimer()
-        self._options = options
-        self._known: dict[str, Known] = {}
-        self._work = Work()
-        self._running: set[str] = set()  # requests that run while their layers arrive
-        self._unanswered = False  # in this step, a request was left out for its lookup
-        self.statistics = Statistics()
-
-    def open(
-        self, layouts: dict[tuple[int, int], list[GroupLayout]], model: dict[str, Any]
+    def __init__(
+        self, options: Options, config: VllmConfig, caches: KVCacheConfig, manager: KVCacheManager
     ) -> None:
-        """`layouts` says what the workers store, by pipeline and tensor-parallel rank."""
-        rules = {rule.group: rule for rule in self._rules}
-        ranks: dict[tuple[int, GroupLayout], list[int]] = {}
-        for (pipeline, tensor), groups in sorted(layouts.items()):
-            for layout in groups:
-                ranks.setdefault((pipeline, layout), []).append(tensor)
-        self._lookups.start(
-            [
-                Store(rules[layout.group], tuple(tensors), open_namespace(
-                    self._client, self._options, layout, model, pipeline))
-                for (pipeline, layout), tensors in ranks.items()
-            ]
-        )  # fmt: skip
+        """Raises rules.Refusal."""
+        _, self._hash_tokens = resolve_kv_cache_block_sizes(caches, config)
+        managers = manager.coordinator.single_type_managers
+        self._rules = rules.group_rules(config, caches, managers, self._hash_tokens)
+        self._keeps_prefix = rules.keeps_prefix(caches, self._rules)
+        self._speculates = config.speculative_config is not None
+        self._options = options
+        self._manager = manager
+        self._client = options.connect()
+        self._lookups = LookupThread(self._client, options, self._hash_tokens)
+        self._identity = EngineIdentity()
+        self._held = HeldSaves(manager.block_pool)
+        self._timer = PrefillTimer()
+        self._warnings = Warnings(log)
+        self._known: dict[str, Known] = {}
+        self._work = Work(step=1)
+        self._reported_step = 0
+        self._last_sync_load = 0  # the step in which a request ran before its blocks were there
+        self._unverified: list[Known] = []  # requests that do so now
+        self._unanswered = False  # in this step, a request was left out for the connector's sake
+        self._opened = self._off = False
+        self._by_layer = options.layerwise
+        self.loads = True  # False: the connector only stores
+        self.statistics = Statistics()
+        self._refuse_layers(rules.layer_refusal(config, caches, self._rules))
+        # vLLM has no hook for this. Held blocks would make the reset fail, and new weights come
+        # with a reset that does not reach the connector by default.
+        self._reset_prefix_cache = manager.reset_prefix_cache
+        manager.reset_prefix_cache = self._reset
 
     def close(self) -> None:
         self._lookups.close()
         self._client.close()
 
+    def _refuse_layers(self, reason: str) -> None:
+        if reason and self._by_layer:
+            self._by_layer = False
+            log.warning("Terrace: layerwise is off, so blocks load before the step: %s", reason)
+
+    def _reset(self) -> bool:
+        emptied = self._held.without_holds(self._reset_prefix_cache)
+        self._identity.invalidate(cache_empty=emptied)
+        return emptied
+
+    def reset(self) -> None:
+        """The weights may have changed."""
+        self._held.drop_unsent()
+        self._identity.invalidate()
+
+    def holds_blocks(self) -> bool:
+        return bool(self._held)
+
+    def would_free_blocks(self) -> bool:
+        return self._held.would_free_blocks()
+
+    def may_load(self, request: Request) -> bool:
+        return self.loads and not self._off and not request.skip_reading_prefix_cache
+
+    def may_load_async(self, request: Request) -> bool:
+        return self.may_load(request) and not self._by_layer
+
     def add(self, request: Request) -> None:
         """Asks the nodes as early as possible, so that the answer is there when vLLM wants it."""
-        known = self._known[request.request_id] = Known(request)
-        self._ask(known)
+        known = self._known[request.request_id] = Known(request, self._hash_tokens)
+        known.retention = retention_of(request.kv_transfer_params, self._warnings)
+        if request.lora_request is not None:
+            self._lookups.add(known.find_adapter)
+        if self._opened and self.may_load(request):
+            self._ask(known)
 
     def _ask(self, known: Known) -> Lookup:
         self._release(known)
-        known.lookup = self._lookups.ask(
-            list(known.request.block_hashes), self._hash_tokens, known.request.num_prompt_tokens
-        )
+        request, known.update = known.request, self._identity.update
+        subject = functools.partial(known.subject, known.update)
+        known.lookup = Lookup(list(request.block_hashes), request.num_prompt_tokens, subject)
+        self._lookups.add(known.lookup)
         self.statistics.add("lookups")
         return known.lookup
 
@@ -120,92 +127,147 @@ class SchedulerSide:
             self._lookups.drop(known.lookup)
             known.lookup = None
 
-    def loadable(self, request: Request, computed: int) -> int | None:
-        """The tokens after the first `computed` ones that the workers can load. None: not known
-        yet."""
+    def loadable(self, request: Request, computed: int) -> tuple[int | None, bool]:
+        """The tokens after the first `computed` ones that the workers can load, and whether the
+        request waits for them. None: not known yet."""
         known = self._known[request.request_id]
-        known.local_tokens = known.stored_tokens = computed
-        if known.gave_up:
-            return 0
-        lookup = known.lookup
-        if lookup is None or (lookup.done and time.monotonic() - lookup.asked > _FRESH_SECONDS):
-            lookup = self._ask(known)
-        if not lookup.done:
-            self._unanswered = True
-            return None
+        known.local_tokens = computed
+        tokens = None
+        if not any(self._shares_load(known, other) for other in self._unverified):
+            tokens = self._loadable(known) if self.may_load(request) and not known.gave_up else 0
+        self._unanswered |= tokens is None
+        return tokens, bool(tokens) and not self._by_layer
+
+    def _shares_load(self, known: Known, other: Known) -> bool:
+        """Whether vLLM's own cache offers the request blocks that the other one is still loading.
+        If that load failed, vLLM would let the request read them before they are computed."""
+        end = other.local_tokens + self._hash_tokens
+        return known.local_tokens >= end and known.hash_before(end) == other.hash_before(end)
+
+    def _loadable(self, known: Known) -> int | None:
+        lookup = self._answer(known)
+        if lookup is None:
+            return 0 if known.gave_up else None
+        computed = known.local_tokens
         if lookup.failed:
             self.statistics.add("lookups_failed")
             lookup.failed = False  # it is counted
-        if not lookup.codes:
+        if not lookup.missing:
+            known.stored_tokens = computed
             return 0
-        rules = [store.rule for store in self._lookups.stores]
+        of_stores = [store.rule for store in self._lookups.stores]
         # vLLM computes at least one token.
-        tokens = restorable_tokens(lookup.codes, rules, request.num_tokens - 1)
+        tokens = rules.restorable_tokens(lookup.missing, of_stores, known.request.num_tokens - 1)
         known.stored_tokens = tokens  # vLLM's own cache may have blocks that the nodes lost
-        if lookup.worth_tokens is not None and lookup.worth_tokens < tokens:
-            worth = restorable_tokens(lookup.codes, rules, max(lookup.worth_tokens, computed))
+        if lookup.worth_tokens is not None and max(lookup.worth_tokens, computed) < tokens:
+            limit = max(lookup.worth_tokens, computed)
+            worth = rules.restorable_tokens(lookup.missing, of_stores, limit)
             self.statistics.add("tokens_not_worth_loading", tokens - max(worth, computed))
             tokens = worth
         return max(0, tokens - computed)
 
+    def _answer(self, known: Known) -> Lookup | None:
+        """The request's lookup, if it is done and still holds."""
+        if not self._identity.current:
+            return None
+        lookup = known.lookup
+        age = 0 if lookup is None else time.monotonic() - lookup.asked
+        outdated = known.update != self._identity.update
+        if lookup is None or outdated or (lookup.done and age > FRESH_SECONDS):
+            self._ask(known)
+        elif lookup.done:
+            return lookup
+        elif age > self._options.common.find_deadline + _PATIENCE_SECONDS:
+            self.statistics.add("lookups_failed")
+            self._release(known)
+            known.gave_up = True
+        return None
+
     def allocated(self, request: Request, blocks: KVCacheBlocks, tokens: int) -> None:
         """vLLM has given the request blocks for `tokens` tokens that the workers load."""
-        if not tokens:
-            return
         known = self._known[request.request_id]
-        ids = blocks.get_block_ids()
-        begin = known.local_tokens
-        known.loading = [
-            found
-            for rule in self._rules
-            if (found := self._blocks(request, rule, ids[rule.group], begin, begin + tokens)).ids
-        ]
-        self._work.loads[request.request_id] = known.loading
-        if self._options.layerwise:
-            self._running.add(request.request_id)
-
-    def _blocks(
-        self, request: Request, rule: GroupRule, ids: list[int], begin: int, end: int
-    ) -> Blocks:
-        """The full blocks between two positions of a request, without those that vLLM skips."""
-        step = rule.block_tokens // self._hash_tokens
-        last = min(end // rule.block_tokens, len(request.block_hashes) // step, len(ids))
-        wanted = [i for i in range(begin // rule.block_tokens, last) if ids[i] != _NULL_BLOCK]
-        hashes = [bytes(request.block_hashes[(i + 1) * step - 1]) for i in wanted]
-        return Blocks(rule.group, hashes, [ids[i] for i in wanted])
+        if not tokens:
+            self._release(known)
+            return
+        ids, begin = blocks.get_block_ids(), known.local_tokens
+        wanted = [known.blocks(r, ids[r.group], begin, begin + tokens) for r in self._rules]
+        subject = known.subject(known.update)
+        assert subject is not None  # the lookup has found blocks with it
+        self._work.loads.append(
+            Load(
+                request.request_id,
+                subject,
+                [each for each in wanted if each.ids],
+                self._by_layer,
+                self._keeps_prefix,
+            )
+        )
+        if self._by_layer:
+            known.unverified = ids[0][begin // self._rules[0].block_tokens :]
+            self._unverified.append(known)
 
     def work(self, output: SchedulerOutput) -> Work:
         """The work of the step that vLLM has just planned."""
-        if self._unanswered and not output.num_scheduled_tokens:
+        work, self._work = self._work, Work(self._work.step + 1)
+        computes = bool(output.num_scheduled_tokens)
+        if self._off:
+            return work
+        self._identity.plan(work, needed=self._unanswered, computes=computes)
+        if self._unanswered and not computes:
             # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the
             # lookup thread to take it, which would then need seconds for an answer.
             time.sleep(_IDLE_SECONDS)
         self._unanswered = False
-        work, self._work = self._work, Work()
+        if output.has_sync_kv_loads:  # also those of another connector
+            self._last_sync_load = work.step
         computed = {new.req_id: new.num_computed_tokens for new in output.scheduled_new_reqs}
         cached = output.scheduled_cached_reqs
         computed |= zip(cached.req_ids, cached.num_computed_tokens, strict=True)
-        state = output.kv_connector_block_state
         now = time.monotonic()
         for request_id, scheduled in output.num_scheduled_tokens.items():
-            known = self._known.get(request_id)
-            if known is None:
+            if (known := self._known.get(request_id)) is None:
                 continue
-            # The KV of the prompt is final after this step. That of generated tokens is so one step
-            # later, because vLLM may reject a speculated token.
-            before = computed[request_id]
-            self._time(known.request, before, scheduled, now)
-            final = max(before, min(before + scheduled, known.request.num_prompt_tokens))
-            begin = known.stored_tokens
-            if final // self._hash_tokens <= begin // self._hash_tokens:
-                continue
-            ids = state.get_block_ids(request_id)
-            for rule in self._rules:
-                blocks = self._blocks(known.request, rule, ids[rule.group], begin, final)
-                if blocks.ids:
-                    work.saves.append(blocks)
-            known.stored_tokens = final // self._hash_tokens * self._hash_tokens
+            self._time(known.request, computed[request_id], scheduled, now)
+            if self._identity.current:
+                self._plan_save(
+                    known, computed[request_id] + scheduled, output.kv_connector_block_state
+                )
+        work.saves = self._held.send(work.step, self._reported_step)
         return work
+
+    def _plan_save(self, known: Known, computed: int, state: KVConnectorBlockState) -> None:
+        """`computed`: the request's tokens after this step. They may include speculated ones, but
+        those have no hash before vLLM has accepted them."""
+        request_id = known.request.request_id
+        end = min(computed, known.hashed_tokens()) // self._hash_tokens * self._hash_tokens
+        offers = state.boundary_state_offloads.get(request_id, ())
+        if end <= known.stored_tokens and not offers:
+            return
+        if (subject := known.subject(self._identity.update)) is None:
+            return
+        ids = state.get_block_ids(request_id)
+        blocks = [
+            known.blocks(rule, ids[rule.group], known.stored_tokens, end)
+            for rule in self._rules
+            if not rule.state
+        ]
+        blocks += [self._state(known, group, block, tokens, end) for group, block, tokens in offers]
+        if blocks := [each for each in blocks if each.ids]:
+            self._held.add(Save(subject, blocks, known.retention), known, self._last_sync_load)
+        known.stored_tokens = max(known.stored_tokens, end)
+
+    def _state(self, known: Known, group: int, block: int, tokens: int, end: int) -> GroupBlocks:
+        """The state of Mamba layers after `tokens` tokens, which vLLM offers in `block`. A block
+        table does not say which state a block holds."""
+        usable = (
+            any(rule.group == group and tokens % rule.block_tokens == 0 for rule in self._rules)
+            and self._manager.block_pool.blocks[block].block_hash_num_tokens == tokens
+            # With drafts, the step computes beyond the accepted tokens.
+            and tokens <= (min(end, known.request.num_prompt_tokens) if self._speculates else end)
+        )
+        if not usable:
+            return GroupBlocks(group, [], [])
+        return GroupBlocks(group, [known.hash_before(tokens)], [block])
 
     def _time(self, request: Request, computed: int, scheduled: int, now: float) -> None:
         if request.num_output_tokens == 0:
@@ -219,50 +281,52 @@ class SchedulerSide:
         if (measured := self._timer.answered(request.request_id, now)) is not None:
             self._client.report_compute(*measured)
 
-    def add_rates(self, rates: bytes) -> None:
-        """What a worker has measured."""
-        self._client.add_rates(rates)
-
-    def update(self, output: KVConnectorOutput) -> None:
-        """Takes what the workers report of the last step."""
-        failed = set(getattr(output, "failed_recving", None) or ())
-        invalid = output.invalid_block_ids or set()
-        running, self._running = self._running, set()
-        for request_id in running.union(output.finished_recving or ()):
-            known = self._known.get(request_id)
-            if known is None:
-                continue
-            if invalid and any(not invalid.isdisjoint(blocks.ids) for blocks in known.loading):
-                failed.add(request_id)
-            if request_id in failed:
-                known.gave_up = True
-                known.stored_tokens = known.local_tokens
-            known.loading = []
+    def update(self, output: KVConnectorOutput, reports: list[Report]) -> None:
+        """Takes what all workers report of one step."""
+        failed = {request for report in reports for request in report.failed}
+        if output.invalid_block_ids and self._reported_step < self._last_sync_load:
+            self._held.drop_unsent()
+        self._reported_step = reports[0].step
+        self._held.gathered(min(report.gathered for report in reports))
+        for known in self._unverified:
+            if known.request.request_id in failed:
+                # vLLM leaves them in its own cache, where other requests would find them.
+                self._manager.evict_blocks(set(known.unverified))
             self._release(known)
+        self._unverified = []
+        for request_id in failed.union(output.finished_recving or ()):
+            if (loaded := self._known.get(request_id)) is None:
+                continue
+            self._release(loaded)
+            if request_id in failed:
+                loaded.gave_up, loaded.stored_tokens = True, 0
+        for report in reports:
+            self._refuse_layers(report.layer_refusal)
+            if report.rates:
+                self._client.add_rates(report.rates)
+        if (hellos := self._identity.take(reports)) and not self._opened:
+            self._open(hellos)
+        if not self._identity.current:
+            self._held.drop_unsent()
+
+    def _open(self, hellos: list[Hello]) -> None:
+        if refusals := [hello.refusal for hello in hellos if hello.refusal]:
+            self._off = True
+            log.error("Terrace caches nothing: %s", refusals[0])
+            return
+        self._opened = True
+        groups = [group for hello in hellos for group in hello.groups]
+        self._lookups.add(functools.partial(self._lookups.open, groups, self._rules))
 
     def remove(self, request: Request) -> None:
         if request.num_output_tokens > 0:
             self._report(request, time.monotonic())
         self._timer.drop(request.request_id)
-        known = self._known.pop(request.request_id, None)
-        if known is not None:
-            self._release(known)
-
-
-def open_namespace(
-    client: terrace.Client,
-    options: Options,
-    layout: GroupLayout,
-    model: dict[str, Any],
-    pipeline_rank: int,
-) -> terrace.Namespace:
-    """The namespace of a group's blocks. Its name has a digest of the model and the layout: engines
-    that differ use different namespaces, and none is refused."""
-    fingerprint = layout.fingerprint(model)
-    name = f"vllm-{model['model_id'][:64]}-{digest(fingerprint, pipeline_rank, options)}"
-    return client.namespace(name, fingerprint)
-
-
-def digest(fingerprint: terrace.Fingerprint, pipeline_rank: int, options: Options) -> str:
-    text = f"{fingerprint} {pipeline_rank} {options.common.namespace}"
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
+        if (known := self._known.pop(request.request_id, None)) is None:
+            return
+        self._release(known)
+        subject = known.subject(self._identity.update)
+        if subject is not None and known.stored_tokens and request.num_output_tokens:
+            hashes = request.block_hashes[: known.stored_tokens // self._hash_tokens]
+            report = self._lookups.report_output
+            self._lookups.add(functools.partial(report, hashes, subject, request.num_output_tokens))

@@ -1,324 +1,295 @@
-"""The connector's part in a worker: moves blocks between the engine's KV cache and the nodes.
+"""The connector's part in a worker: passes loads and saves to the library, and reports their ends.
 
-All methods run on the worker's thread, between the steps of the model. Only the layer-by-layer mode
-waits, for the bytes of the next layer.
+All methods run on the worker's thread. None waits for the device. Only a load by layer waits for
+the nodes.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import time
+from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-import torch
-
 import terrace
-from terrace._library import KEYS_PER_REQUEST_MAX
-from terrace.engines.vllm_connector.layout import (
-    GroupLayout,
-    cacheable_groups,
-    key_names,
-    plane_bytes,
-    planes_of,
-)
+from terrace import Status
+from terrace.engines.callers import find_in_callers
+from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
+from terrace.engines.vllm_connector.messages import Hello, Load, Report, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.scheduler import Blocks, Work, open_namespace
-from terrace.engines.vllm_connector.staging import Staging, pool_of
+from terrace.engines.vllm_connector.rules import Refusal
+from terrace.engines.vllm_connector.weights import Adapters, Weights
+from terrace.engines.vllm_connector.worker_setup import WorkerCaches, open_caches, worker_place
 
 if TYPE_CHECKING:
+    from vllm.config import VllmConfig
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
-_RETRY_SECONDS = 1.0
+log = logging.getLogger(f"vllm.{__name__}")
+
+_RETRY_SECONDS = 1.0  # without saves, after the nodes failed
 _RATES_SECONDS = 1.0
-_STAGING_MIB_MAX = 4096
-
-
-@dataclass
-class GroupCache:
-    """The engine's cache of one KV cache group, and where its blocks are stored."""
-
-    layout: GroupLayout
-    plane_of: dict[str, int]  # of each layer, the last one if it has several
-    namespace: terrace.Namespace
-    staging: Staging
-    pool: terrace.Pool | None  # None: the nodes' bytes must go through the staging memory
+_CLOSE_SECONDS = 1.0  # for the last saves
+_SAVES_MAX = 256  # in flight; loads get the client's other operations
+_LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
 
 
 @dataclass(eq=False)
-class Transfer:
-    """One operation. It uses `slots` of the staging memory."""
-
-    cache: GroupCache
-    blocks: list[int]
-    slots: range | None = None
-    load: Load | None = None  # None: a save
-    names: list[bytes] = field(default_factory=list)  # of a save whose copy is under way
-    copied: torch.cuda.Event | None = None
-    operation: terrace.Operation | None = None
-
-
-@dataclass(eq=False)
-class Load:
-    """The blocks that one request waits for."""
-
-    request: str
-    layerwise: bool = False  # the request runs already
+class _Loading:
+    load: Load
+    ids: list[int]  # the blocks of this worker
+    bytes: int
     begun: float = field(default_factory=time.monotonic)
-    open: int = 0  # transfers
-    good: int = 0  # blocks that arrived
-    bad: set[int] = field(default_factory=set)  # blocks that did not arrive
+    operation: terrace.Operation | None = None
+    spoiled: bool = False  # the model has run a layer that was not there
 
 
 class WorkerSide:
-    def __init__(
-        self, options: Options, config: KVCacheConfig, rank: int, step_tokens: int
-    ) -> None:
-        """`step_tokens`: the most tokens that the model computes in one step."""
+    """Until register() has succeeded it only tells the scheduler why it cannot cache."""
+
+    def __init__(self, options: Options) -> None:
         self._options = options
-        self._step_tokens = step_tokens
-        self._config = config
-        self._rank = rank
-        self._client = options.connect()
-        self._caches: dict[int, GroupCache] = {}
-        self._copies: list[Transfer] = []  # of which the copy on the GPU is under way
-        self._loads: dict[str, Load] = {}
-        self._running: list[Transfer] = []  # layerwise loads of this step
-        self._no_saves_until = 0.0
-        self.bad_blocks: set[int] = set()
-        self.failed: set[str] = set()
+        self._place = worker_place()
+        self._caches: WorkerCaches | None = None
+        self._refusal = "vLLM has not registered its KV cache"
+        self._layer_refusal = ""
+        self._waiting: deque[_Loading] = deque()  # for an operation of the client
+        self._running: list[_Loading] = []  # by layer, in this step
+        self._layers_run: set[str] = set()  # in this step
+        self._bytes_loading = 0
+        self._saves: set[terrace.Operation] = set()
+        self._gathering: deque[tuple[int, terrace.Operation]] = deque()  # by step
+        self._step = self._saved_step = 0
+        self._no_saves_until = self._rates_at = 0.0
         self._loaded_some = False
+        self._hello: Hello | None = None
+        # Of the loads that have ended in this step:
+        self._finished: set[str] = set()
+        self._failed: set[str] = set()
+        self._restart: set[str] = set()
+        self._bad_blocks: set[int] = set()
+        self._warnings = Warnings(log)
         self.statistics = Statistics()
-        self._rates_at = 0.0  # when rates() may return something again
 
-    def rates(self) -> bytes:
-        """What the client has measured, at most once a second; empty: no load since then."""
-        if not self._loaded_some or time.monotonic() < self._rates_at:
-            return b""
-        self._loaded_some, self._rates_at = False, time.monotonic() + _RATES_SECONDS
-        return self._client.rates()
-
-    def register(
-        self, kv_caches: dict[str, Any], model: dict[str, Any], pipeline_rank: int
-    ) -> list[GroupLayout]:
+    def register(self, config: VllmConfig, caches: KVCacheConfig, tensors: dict[str, Any]) -> None:
         """Takes the engine's caches, by layer."""
-        for group in cacheable_groups(self._config):
-            planes, plane_of = self._planes(group, kv_caches)
-            if planes:
-                self._caches[group] = self._cache(group, planes, plane_of, model, pipeline_rank)
-        return [cache.layout for cache in self._caches.values()]
-
-    def _planes(
-        self, group: int, kv_caches: dict[str, Any]
-    ) -> tuple[list[torch.Tensor], dict[str, int]]:
-        planes: dict[int, torch.Tensor] = {}  # by address, because layers may share a cache
-        plane_of = {}
-        for name in self._config.kv_cache_groups[group].layer_names:
-            if name in kv_caches:
-                for plane in planes_of(kv_caches[name], self._config.num_blocks):
-                    planes.setdefault(plane.data_ptr(), plane)
-                    plane_of[name] = list(planes).index(plane.data_ptr())
-        return list(planes.values()), plane_of
-
-    def _cache(
-        self,
-        group: int,
-        planes: list[torch.Tensor],
-        plane_of: dict[str, int],
-        model: dict[str, Any],
-        pipeline_rank: int,
-    ) -> GroupCache:
-        tokens = self._config.kv_cache_groups[group].kv_cache_spec.block_size
-        shapes = {f"{list(plane.shape[1:])} {plane.dtype}" for plane in planes}
-        layout = GroupLayout(
-            group, tokens, tuple(map(plane_bytes, planes)), " ".join(sorted(shapes))
-        )
-        slots = 2 * self._step_tokens // tokens + 1
-        limit = (self._options.staging_mib or _STAGING_MIB_MAX) << 20
-        direct = all(plane.device.type == "cpu" and plane[0].is_contiguous() for plane in planes)
-        return GroupCache(
-            layout,
-            plane_of,
-            open_namespace(self._client, self._options, layout, model, pipeline_rank),
-            Staging(planes, max(1, min(slots, limit // layout.block_bytes))),
-            pool_of(planes) if direct else None,
-        )
+        try:
+            worker = find_in_callers("self", "model_runner", "get_model")
+            if worker is None:
+                raise Refusal("the connector cannot find the model in this release of vLLM")
+            self._weights, self._adapters = Weights(worker), Adapters(worker)
+            self._caches = open_caches(
+                self._options, config, caches, tensors, self._weights.at_start
+            )
+        except Refusal as refusal:
+            self._refusal = str(refusal)
+            log.error("Terrace caches nothing: %s", refusal)
+            return
+        log.info("Terrace: the self-test on %s has passed", self._caches.client.device_name)
+        layers = config.compilation_config.static_forward_context
+        for cache in self._caches.groups.values():
+            for name in cache.layout.plane_of:
+                if type(layers[name]).__name__ not in ("Attention", "MLAAttention"):
+                    self._layer_refusal = f"layer {name} does not wait for its blocks"
 
     def close(self) -> None:
-        self._client.close()
-
-    def fence(self) -> None:
-        """Called before the engine may write to freed blocks."""
-        for cache in self._caches.values():
-            cache.staging.fence()
-
-    def start(self, work: Work) -> None:
-        """Begins the loads of a step."""
-        for request, groups in work.loads.items():
-            load = self._loads[request] = Load(request, self._options.layerwise)
-            for blocks in groups:
-                cache = self._caches[blocks.group]
-                for hashes, ids in _parts(blocks, self._part_of(cache)):
-                    self._fetch(load, cache, hashes, ids)
-
-    def _part_of(self, cache: GroupCache) -> int:
-        if cache.pool is not None:
-            return KEYS_PER_REQUEST_MAX
-        return min(KEYS_PER_REQUEST_MAX, max(1, cache.staging.slots // 4))
-
-    def _fetch(self, load: Load, cache: GroupCache, hashes: list[bytes], ids: list[int]) -> None:
-        transfer = Transfer(cache, ids, load=load)
-        pool, places = cache.pool, ids
-        if pool is None:
-            transfer.slots = cache.staging.take(len(ids))
-            if transfer.slots is None:  # the staging memory is full: vLLM computes
-                load.bad.update(ids)
-                return
-            pool, places = cache.staging.pool, list(transfer.slots)
-        keys = cache.namespace.raw_keys(key_names(hashes, self._rank))
-        try:
-            transfer.operation = cache.namespace.fetch_blocks(
-                keys, pool, places, deadline=self._options.common.load_deadline
-            )
-        except terrace.Error:
-            load.bad.update(ids)
-            self._free(transfer)
+        if self._caches is None:
             return
-        transfer.operation.tag = transfer
-        load.open += 1
-        if load.layerwise:
-            self._running.append(transfer)
+        end = time.monotonic() + _CLOSE_SECONDS
+        with contextlib.suppress(TimeoutError):
+            for save in self._saves:
+                save.wait(max(0, end - time.monotonic()))
+        self._caches.client.close()
+
+    def begin_step(self, work: Work) -> None:
+        self._step = work.step
+        if not work.identify:
+            return
+        if self._caches is None:
+            self._hello = Hello(refusal=self._refusal)
+            return
+        if work.cache_empty:
+            self._adapters.cache_emptied()
+        groups = [cache.stored for cache in self._caches.groups.values()]
+        self._hello = Hello(groups, self._weights.identify(work.cache_empty))
+
+    def start_loads(self, work: Work) -> None:
+        if self._caches is None:
+            return
+        groups = self._caches.groups
+        for load in work.loads:
+            own = [blocks for blocks in load.blocks if blocks.group in groups]
+            size = sum(len(blocks.ids) * groups[blocks.group].block_bytes for blocks in own)
+            self._waiting.append(_Loading(load, [i for blocks in own for i in blocks.ids], size))
+        while self._waiting and self._submit(self._caches, self._waiting[0]):
+            self._waiting.popleft()
+
+    def _submit(self, caches: WorkerCaches, loading: _Loading) -> bool:
+        """False: the client has too many operations, so the load waits for a later step."""
+        load = loading.load
+        outdated = self._weights.changed or not self._adapters.may_load(load.subject.adapter)
+        if outdated or not loading.ids:
+            self._end_load(loading, loading.ids)
+            return True
+        batches = [
+            caches.groups[blocks.group].batch(blocks, load.subject)
+            for blocks in load.blocks
+            if blocks.group in caches.groups
+        ]
+        # Loads share the link, so each may take as long as all of them.
+        seconds = (self._bytes_loading + loading.bytes) / BYTES_PER_SECOND
+        try:
+            loading.operation = caches.client.load_blocks(
+                batches,
+                stream=caches.stream(),
+                by_layer=load.by_layer,
+                deadline=self._options.common.load_deadline + seconds,
+            )
+        except terrace.Error as error:
+            if error.status is Status.RESOURCE_EXHAUSTED and not load.by_layer:
+                return False
+            self._warnings.warn(str(error))
+            self._end_load(loading, loading.ids)
+            return True
+        loading.operation.tag = loading
+        self._bytes_loading += loading.bytes
+        if load.by_layer:
+            self._running.append(loading)
+        return True
 
     def wait_for_layer(self, name: str) -> None:
         """Returns when the layer's blocks are there for all requests that run, or will not be."""
-        for transfer in self._running:
-            plane = transfer.cache.plane_of.get(name)
-            if plane is None or transfer.operation is None:
+        if not self._running or self._caches is None:
+            return
+        (cache,) = self._caches.groups.values()
+        self._layers_run.add(name)
+        plane = cache.layout.plane_of.get(name)
+        for loading in self._running:
+            if plane is None or loading.spoiled or loading.operation is None:
                 continue
-            with contextlib.suppress(terrace.Error):  # finish_running() reports the blocks
-                transfer.operation.wait_layer(plane, self._options.common.load_deadline + 1)
-                if transfer.slots is not None:
-                    transfer.cache.staging.copy_layer(transfer.slots, transfer.blocks, plane)
-
-    def finish_running(self) -> None:
-        """After the model has run: takes the results of its layerwise loads."""
-        running, self._running = self._running, []
-        for transfer in running:
-            assert transfer.operation is not None
-            self._complete(transfer, transfer.operation.wait())
+            try:
+                timeout = self._options.common.load_deadline + _LAYER_SECONDS
+                loading.operation.wait_layer(plane, timeout)
+            except terrace.Error:
+                loading.spoiled = True
 
     def save(self, work: Work) -> None:
-        """Copies the new blocks of a step, and sends them. Called after the model has run."""
-        if not work.saves or time.monotonic() < self._no_saves_until:
+        """Starts one gather of all saves of the step. Called after the model's work is enqueued."""
+        self._saved_step = work.step
+        if not work.saves or self._caches is None or self._weights.changed or self._weights.mixed:
             return
-        self._take_results()  # frees staging memory
-        for blocks in work.saves:
-            cache = self._caches[blocks.group]
-            for hashes, ids in _parts(blocks, self._part_of(cache)):
-                slots = cache.staging.take(len(ids))
-                if slots is None:
-                    self.statistics.add("blocks_save_dropped", len(ids))
-                    continue
-                transfer = Transfer(cache, ids, slots)
-                transfer.copied = cache.staging.copy_in(slots, ids)
-                names = key_names(hashes, self._rank)
-                if transfer.copied is None:
-                    self._put(transfer, names)
-                else:
-                    transfer.names = names
-                    self._copies.append(transfer)
-
-    def _put(self, transfer: Transfer, names: list[bytes]) -> None:
-        cache = transfer.cache
-        assert transfer.slots is not None
+        groups = self._caches.groups
+        own = [
+            (groups[blocks.group], blocks, save)
+            for save in work.saves
+            if self._adapters.may_save(save.subject.adapter)
+            for blocks in save.blocks
+            if blocks.group in groups and groups[blocks.group].saves
+        ]
+        if not own:
+            return
+        count = sum(len(blocks.ids) for _, blocks, _ in own)
+        if time.monotonic() < self._no_saves_until or len(self._saves) >= _SAVES_MAX:
+            self.statistics.add("blocks_save_failed", count)
+            return
+        size = sum(len(blocks.ids) * cache.block_bytes for cache, blocks, _ in own)
         try:
-            transfer.operation = cache.namespace.put_blocks(
-                cache.namespace.raw_keys(names),
-                cache.staging.pool,
-                transfer.slots,
-                names=names,
-                deadline=self._options.common.store_deadline,
+            operation = self._caches.client.save_blocks(
+                [cache.batch(blocks, save.subject, save.retention) for cache, blocks, save in own],
+                stream=self._caches.stream(),
+                deadline=self._options.common.store_deadline + size / BYTES_PER_SECOND,
             )
-        except terrace.Error:
+        except terrace.Error as error:
+            self._warnings.warn(str(error))
             self._no_saves_until = time.monotonic() + _RETRY_SECONDS
-            self.statistics.add("blocks_save_failed", len(names))
-            self._free(transfer)
+            self.statistics.add("blocks_save_failed", count)
             return
-        transfer.operation.tag = transfer
+        self._saves.add(operation)
+        self._gathering.append((work.step, operation))
 
-    def loaded(self) -> set[str]:
-        """The requests whose loads have ended since the last call, also those that failed: vLLM
-        computes `bad_blocks`, or all of the requests in `failed`."""
-        self._take_results()
-        copies, self._copies = self._copies, []
-        for transfer in copies:
-            assert transfer.copied is not None
-            if not transfer.copied.query():
-                self._copies.append(transfer)
-            elif transfer.load is None:
-                self._put(transfer, transfer.names)
-            else:
-                self._end_load(transfer)
-        ended = [load for load in self._loads.values() if load.open == 0]
-        for load in ended:
-            self._report(self._loads.pop(load.request))
-        return {load.request for load in ended if not load.layerwise}
+    def take_ended_loads(self) -> tuple[set[str], set[str]]:
+        """After the model has run. Returns the waiting requests whose loads have ended, also by a
+        failure, and those of them that vLLM must compute from the beginning."""
+        self._poll()
+        ended, self._finished, self._restart = (self._finished, self._restart), set(), set()
+        return ended
 
-    def _take_results(self) -> None:
-        for operation in self._client.poll():
+    def take_bad_blocks(self) -> set[int]:
+        """Blocks that did not arrive. vLLM computes their requests from the first of them on."""
+        bad, self._bad_blocks = self._bad_blocks, set()
+        return bad
+
+    def _poll(self) -> None:
+        if self._caches is None:
+            return
+        running, self._running = self._running, []
+        layers_run, self._layers_run = self._layers_run, set()
+        for loading in running:
+            (cache,) = self._caches.groups.values()
+            if skipped := cache.layout.plane_of.keys() - layers_run:
+                self._layer_refusal = f"layer {min(skipped)} does not wait for its blocks"
+                loading.spoiled = True
+            assert loading.operation is not None
+            self._loaded(loading, loading.operation.wait())
+        for operation in self._caches.client.poll():
             assert operation.result is not None
-            self._complete(operation.tag, operation.result)
+            if operation.tag is None:
+                self._saves.remove(operation)
+                self._saved(operation.result)
+            else:
+                self._loaded(operation.tag, operation.result)
 
-    def _complete(self, transfer: Transfer, result: terrace.Result) -> None:
-        good = sum(code in (0, terrace.Status.ALREADY_EXISTS) for code in result.codes)
-        if transfer.load is None:
-            self.statistics.add("blocks_saved", good)
-            self.statistics.add("bytes_saved", result.bytes)
-            self.statistics.add("blocks_save_failed", len(transfer.blocks) - good)
-            if result.status is terrace.Status.DEADLINE_EXCEEDED:
-                self._no_saves_until = time.monotonic() + _RETRY_SECONDS
-            self._free(transfer)
-            return
+    def _saved(self, result: terrace.Result) -> None:
+        good = result.codes.count(Status.OK) + result.codes.count(Status.ALREADY_EXISTS)
+        dropped = result.codes.count(Status.RESOURCE_EXHAUSTED)
+        self.statistics.add("blocks_saved", good)
+        self.statistics.add("bytes_saved", result.bytes)
+        self.statistics.add("blocks_save_dropped", dropped)
+        self.statistics.add("blocks_save_failed", len(result.codes) - good - dropped)
+        if good < len(result.codes):
+            self._warnings.warn(result.message)
+        if result.status is Status.DEADLINE_EXCEEDED:
+            self._no_saves_until = time.monotonic() + _RETRY_SECONDS
+
+    def _loaded(self, loading: _Loading, result: terrace.Result) -> None:
+        self._bytes_loading -= loading.bytes
         self._loaded_some = True
         self.statistics.add("bytes_loaded", result.bytes)
-        codes = result.codes or [result.status] * len(transfer.blocks)
-        transfer.load.good += sum(code == 0 for code in codes)
-        transfer.load.bad.update(
-            block for block, code in zip(transfer.blocks, codes, strict=True) if code
-        )
-        if transfer.slots is not None and not transfer.load.layerwise:
-            transfer.copied = transfer.cache.staging.copy_out(transfer.slots, transfer.blocks)
-            if transfer.copied is not None:
-                self._copies.append(transfer)
-                return
-        self._end_load(transfer)
+        bad = [block for block, code in zip(loading.ids, result.codes, strict=True) if code]
+        if bad:
+            self._warnings.warn(result.message)
+        # vLLM discards a request's step only if one of its blocks is bad.
+        self._end_load(loading, bad or (loading.ids[-1:] if loading.spoiled else []))
 
-    def _end_load(self, transfer: Transfer) -> None:
-        assert transfer.load is not None
-        transfer.load.open -= 1
-        self._free(transfer)
-
-    def _free(self, transfer: Transfer) -> None:
-        if transfer.slots is not None:
-            transfer.cache.staging.free(transfer.slots)
-
-    def _report(self, load: Load) -> None:
-        self.statistics.add("load_seconds", time.monotonic() - load.begun)
-        self.statistics.add("blocks_loaded", load.good)
-        self.statistics.add("blocks_load_failed", len(load.bad))
-        if not load.bad:
+    def _end_load(self, loading: _Loading, bad: list[int]) -> None:
+        load = loading.load
+        self.statistics.add("load_seconds", time.monotonic() - loading.begun)
+        self.statistics.add("blocks_loaded", len(loading.ids) - len(bad))
+        self.statistics.add("blocks_load_failed", len(bad))
+        if not load.by_layer:
+            self._finished.add(load.request)
+        if not bad:
             return
-        if (
-            len(self._config.kv_cache_groups) > 1
-        ):  # the numbers of blocks are unique in a group only
-            self.failed.add(load.request)
+        self._failed.add(load.request)
+        if load.keeps_prefix:
+            self._bad_blocks.update(bad)
         else:
-            self.bad_blocks |= load.bad
+            self._restart.add(load.request)
 
-
-def _parts(blocks: Blocks, size: int) -> list[tuple[list[bytes], list[int]]]:
-    return [
-        (blocks.hashes[i : i + size], blocks.ids[i : i + size])
-        for i in range(0, len(blocks.ids), size)
-    ]
+    def report(self) -> Report:
+        while self._gathering and self._gathering[0][1].gathered:
+            self._gathering.popleft()
+        gathered = self._gathering[0][0] - 1 if self._gathering else self._saved_step
+        report = Report(self._place, self._step, gathered, self._hello, failed=self._failed)
+        self._hello, self._failed = None, set()
+        if self._caches is None:
+            return report
+        report.weights_changed = self._weights.changed
+        report.layer_refusal = self._layer_refusal
+        if self._loaded_some and time.monotonic() >= self._rates_at:
+            self._loaded_some, self._rates_at = False, time.monotonic() + _RATES_SECONDS
+            report.rates = self._caches.client.rates()
+        return report

@@ -1,0 +1,65 @@
+"""What the scheduler knows of a request."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import terrace
+from terrace.engines.identity.checkpoint import adapter_digest
+from terrace.engines.vllm_connector.lookup import Lookup
+from terrace.engines.vllm_connector.messages import Adapter, GroupBlocks, Subject
+from terrace.engines.vllm_connector.rules import GroupRule
+
+if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
+_NULL_BLOCK = 0  # vLLM's placeholder for a block that the request does not need
+
+
+@dataclass(eq=False)
+class Known:
+    """A request that vLLM has not finished."""
+
+    request: Request
+    hash_tokens: int
+    retention: terrace.Retention | None = None
+    adapter: Adapter | None = None  # of a request with one, after find_adapter()
+    lookup: Lookup | None = None
+    update: str = ""  # the weights for which `lookup` was made
+    gave_up: bool = False  # a load or lookup failed: vLLM computes, else it would ask for ever
+    local_tokens: int = 0  # found in vLLM's own prefix cache
+    stored_tokens: int = 0  # that the nodes have or were sent
+    unverified: list[int] = field(default_factory=list)  # blocks that depend on a load by layer
+
+    def find_adapter(self) -> None:
+        """Reads files, so it is a job for the lookup thread. Raises UnknownCheckpoint."""
+        lora = self.request.lora_request
+        self.adapter = Adapter(lora.lora_int_id, adapter_digest(lora.lora_path))
+
+    def subject(self, update: str) -> Subject | None:
+        """`update`: a digest of the weights, if they have changed. None: the adapter is unknown."""
+        adapter = self.adapter
+        if adapter is None and self.request.lora_request is not None:
+            return None
+        if adapter is None and not update:
+            return Subject()
+        text = f"{update} {adapter.digest if adapter else ''}"
+        return Subject(hashlib.sha256(text.encode()).digest()[:16], adapter)
+
+    def hashed_tokens(self) -> int:
+        return len(self.request.block_hashes) * self.hash_tokens
+
+    def hash_before(self, tokens: int) -> bytes:
+        """The hash that covers the first `tokens` tokens."""
+        return bytes(self.request.block_hashes[tokens // self.hash_tokens - 1])
+
+    def blocks(self, rule: GroupRule, ids: Sequence[int], begin: int, end: int) -> GroupBlocks:
+        """The blocks that end after token `begin` and by token `end`, without those that vLLM
+        skips. `ids` is the request's block table."""
+        size = rule.block_tokens
+        wanted = [i for i in range(begin // size, end // size) if ids[i] != _NULL_BLOCK]
+        hashes = [self.hash_before((i + 1) * size) for i in wanted]
+        return GroupBlocks(rule.group, hashes, [ids[i] for i in wanted])

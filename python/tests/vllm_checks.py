@@ -1,0 +1,64 @@
+"""Shared by the tests of the connector's identity and limits."""
+
+import contextlib
+import logging
+import time
+
+from vllm_engine import Engine
+
+# A busy machine must not hide a hit.
+PATIENT = {"always_load": True, "find_deadline": 10, "load_deadline": 10}
+
+
+@contextlib.contextmanager
+def engine_on(node, model, options=None, **arguments):
+    """`node` None: without a connector."""
+    ours = None if node is None else {"endpoints": node.endpoint, **PATIENT, **(options or {})}
+    engine = Engine(model, ours, **arguments)
+    try:
+        yield engine
+    finally:
+        engine.close()
+
+
+def scheduler_of(engine):
+    return engine.llm.llm_engine.engine_core.engine_core.scheduler
+
+
+def worker_side():
+    from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+    return get_kv_transfer_group()._worker
+
+
+def settle(engine):
+    """Steps until the nodes have answered all saves."""
+    end = time.monotonic() + 20
+    while scheduler_of(engine).has_requests() or not all(
+        save.wait() for save in worker_side()._saves
+    ):
+        assert time.monotonic() < end
+        engine.llm.llm_engine.step()
+
+
+def store(engine, prompts, **more):
+    answer = engine.answer(prompts, **more)
+    settle(engine)
+    return answer
+
+
+@contextlib.contextmanager
+def vllm_log():
+    """All messages. vLLM passes none on to pytest, and removes the handlers of its loggers."""
+    lines, make = [], logging.getLogRecordFactory()
+
+    def noting(*arguments, **named):
+        record = make(*arguments, **named)
+        lines.append(record.getMessage())
+        return record
+
+    logging.setLogRecordFactory(noting)
+    try:
+        yield lines
+    finally:
+        logging.setLogRecordFactory(make)

@@ -1,0 +1,77 @@
+"""Tiny models with random weights, one for each kind of KV cache, and LoRA adapters for them."""
+
+import json
+
+from vllm_engine import write_model
+
+SIZES = dict(
+    vocab_size=320, hidden_size=128, intermediate_size=256, num_attention_heads=4,
+    max_position_embeddings=4096, initializer_range=0.2,
+)  # fmt: skip
+
+
+def write_state_model(folder):
+    """LFM2: every second layer has a state, which vLLM treats as that of Mamba."""
+    import torch
+    from transformers import Lfm2Config, Lfm2ForCausalLM
+
+    torch.manual_seed(1)
+    config = Lfm2Config(
+        **SIZES, num_hidden_layers=4, num_key_value_heads=2, conv_dim=128, block_dim=128,
+        layer_types=["conv", "full_attention"] * 2, block_ff_dim=256,
+    )  # fmt: skip
+    Lfm2ForCausalLM(config).save_pretrained(folder)
+    return str(folder)
+
+
+def write_mla_model(folder):
+    """DeepSeek V2 without experts. vLLM's kernels know only this size of the latent."""
+    import torch
+    from transformers import DeepseekV2Config, DeepseekV2ForCausalLM
+
+    torch.manual_seed(1)
+    config = DeepseekV2Config(
+        **SIZES | {"initializer_range": 0.08}, num_hidden_layers=2, num_key_value_heads=4,
+        kv_lora_rank=512, q_lora_rank=None, qk_rope_head_dim=64, qk_nope_head_dim=128,
+        v_head_dim=128, first_k_dense_replace=2, n_routed_experts=2, num_experts_per_tok=1,
+    )  # fmt: skip
+    DeepseekV2ForCausalLM(config).save_pretrained(folder)
+    return str(folder)
+
+
+def write_model_with_tokenizer(folder):
+    """vLLM needs a tokenizer for pooling, also if the prompts are tokens."""
+    from tokenizers import Tokenizer, models
+    from transformers import PreTrainedTokenizerFast
+
+    words = models.WordLevel({f"w{number}": number for number in range(320)}, unk_token="w0")
+    PreTrainedTokenizerFast(tokenizer_object=Tokenizer(words)).save_pretrained(folder)
+    return write_model(folder)
+
+
+WRITERS = {
+    "dense": write_model,
+    "window": lambda folder: write_model(folder, window=64),
+    "state": write_state_model,
+    "mla": write_mla_model,
+    "pooling": write_model_with_tokenizer,
+}
+
+
+def write_adapter(folder, seed):
+    """A LoRA adapter for write_model()."""
+    import torch
+    from safetensors.torch import save_file
+
+    torch.manual_seed(seed)
+    folder.mkdir(exist_ok=True)
+    tensors = {}
+    for layer in range(4):
+        for name, width in (("q_proj", 128), ("v_proj", 64)):
+            stem = f"base_model.model.model.layers.{layer}.self_attn.{name}"
+            tensors[f"{stem}.lora_A.weight"] = 0.2 * torch.randn(8, 128)
+            tensors[f"{stem}.lora_B.weight"] = 0.2 * torch.randn(width, 8)
+    save_file(tensors, folder / "adapter_model.safetensors")
+    config = {"peft_type": "LORA", "r": 8, "lora_alpha": 8, "target_modules": ["q_proj", "v_proj"]}
+    (folder / "adapter_config.json").write_text(json.dumps(config))
+    return str(folder)
