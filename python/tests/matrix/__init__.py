@@ -1,0 +1,1 @@
+"""The matrix of vLLM over Terrace; see __main__.py."""

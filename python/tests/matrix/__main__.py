@@ -1,0 +1,123 @@
+"""Compares the tokens and log-probabilities of vLLM over Terrace with those of a vLLM without a
+connector, over model x path x scheduling x fault x moment.
+"""
+
+import argparse
+import dataclasses
+import os
+import pathlib
+import shutil
+import sys
+import tempfile
+import time
+from multiprocessing.connection import wait
+
+import conftest  # noqa: F401 (finds the package and its library)
+import vllm_engine  # noqa: F401 (sets the environment, before vllm)
+
+os.environ.update(VLLM_CPU_OMP_THREADS_BIND="nobind", TQDM_DISABLE="1")
+
+from vllm.platforms import current_platform
+from vllm_models import WRITERS
+
+from matrix import plan
+from matrix.processes import Child, in_own_process
+from matrix.run import NO_VICTIM, ask_oracle, run_setup
+
+EXAMPLES = """examples:
+  tools/check-engines --matrix                           the sample that CI runs
+  tools/check-engines --matrix --all                     everything
+  tools/check-engines --matrix --all window async kill   what has all these values
+
+exit codes: 0 every case passed, 1 a case failed, 2 wrong usage"""
+
+
+def chosen(options):
+    setups = plan.whole() if options.all else plan.sample(options.seed)
+    wanted = set(options.values)
+    narrowed = [
+        dataclasses.replace(
+            setup,
+            cases=tuple(c for c in setup.cases if wanted <= set(f"{setup}/{c}".split("/"))),
+        )
+        for setup in setups
+    ]
+    return [setup for setup in narrowed if setup.cases]
+
+
+def run_all(jobs, at_once, folder):
+    """jobs: {name: (function, arguments...)}. Yields name, and result or AssertionError."""
+    waiting, running = list(jobs.items()), {}
+    while waiting or running:
+        while waiting and len(running) < at_once:
+            name, job = waiting.pop(0)
+            child = Child(*job, log=folder / f"{str(name).replace('/', '.')}.log")
+            running[child.pipe] = name, child
+        for pipe in wait(list(running)):
+            name, child = running.pop(pipe)
+            try:
+                yield name, child.result()
+            except AssertionError as error:
+                yield name, error
+
+
+def import_engine():
+    """What every engine would import."""
+    import terrace.engines.vllm_connector  # noqa: F401
+    import vllm.entrypoints.llm
+    import vllm.model_executor.models.llama
+    import vllm.v1.engine.core
+    import vllm.v1.worker.gpu_model_runner  # noqa: F401
+
+
+def main():
+    parser = argparse.ArgumentParser(
+        prog="tools/check-engines --matrix",
+        description=__doc__,
+        epilog=EXAMPLES,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("values", nargs="*", help="only cases that have all these values")
+    parser.add_argument("--all", action="store_true", help="the whole matrix, not the sample")
+    parser.add_argument("--seed", type=int, default=1, help="of prompts and sample (default 1)")
+    parser.add_argument("--jobs", type=int, default=3, help="engines at once (default 3)")
+    options = parser.parse_args()
+    setups = chosen(options)
+    if not setups:
+        parser.error(f"no case has all of {', '.join(options.values)}")
+    passed = failed = skipped = 0
+    for setup in list(setups):
+        if reason := setup.impossible(current_platform.is_cpu()):
+            print(f"skipped {setup}: {reason}")
+            skipped += len(setup.cases)
+            setups.remove(setup)
+    began, folder = time.monotonic(), pathlib.Path(tempfile.mkdtemp(prefix="terrace-matrix-"))
+    import_engine()
+    oracles, models = {}, {}
+    for model in dict.fromkeys(setup.model for setup in setups):
+        cases = {case for setup in setups if setup.model == model for case in setup.cases}
+        models[model] = in_own_process(WRITERS[model], folder / model)
+        oracles[model] = ask_oracle, models[model], model, options.seed, cases
+    answers = dict(run_all(oracles, options.jobs, folder))
+    for model, result in answers.items():
+        if isinstance(result, AssertionError):
+            sys.exit(f"vLLM without a connector fails on model {model}; see {folder}\n{result}")
+    jobs = {s: (run_setup, s, models[s.model], options.seed, answers[s.model]) for s in setups}
+    for setup, result in run_all(jobs, options.jobs, folder):
+        if isinstance(result, AssertionError):
+            failed += len(setup.cases)
+            print(f"FAILED {setup}, seed {options.seed}\n{str(result)[-1500:]}", flush=True)
+            continue
+        left_out = sum(line.endswith(NO_VICTIM) for line in result)
+        passed, skipped = passed + len(result) - left_out, skipped + left_out
+        print(f"ok {setup} at {time.monotonic() - began:.0f} s", *result, sep="\n   ", flush=True)
+    if failed:
+        print(f"the engines' output is in {folder}")
+    else:
+        shutil.rmtree(folder)
+    print(f"matrix: {passed} passed, {failed} failed, {skipped} skipped")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

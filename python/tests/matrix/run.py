@@ -1,0 +1,144 @@
+"""The three engines of a setup, each in a process of its own: the oracle, the engine that meets the
+faults, and a fresh one that reads what that has stored."""
+
+import functools
+import itertools
+import time
+
+from terrace.local_node import LocalNode
+from vllm.platforms import current_platform
+
+from matrix.engine import MatrixEngine, draft_from, dtype_and_slack
+from matrix.faults import Saboteur
+from matrix.plan import PREFIX_TOKENS
+from matrix.processes import in_own_process
+
+# A client holds half of the views' quota, so loads of views wait for it as others do for the ring.
+NODE = ("--dram-bytes", "64MiB", "--slab-bytes", "64MiB", "--view-bytes-max", "1MiB")
+DEADLINE_SECONDS = 2.0
+RECOVERY_SECONDS = 45
+NO_VICTIM = "skipped: the failing node has no block of this prompt"
+STORED_TOKENS = PREFIX_TOKENS // 32 * 32
+NEXT_TURN, NEXT_TOKENS = [5, 6], 4
+
+
+def ask_oracle(folder, model, seed, cases):
+    """The answers of an engine without a connector, by prompt."""
+    engine = MatrixEngine(folder, model, "plain")
+    answers = {}
+    for case in cases:
+        for prompt in case.prompts(seed)[1]:
+            engine.forget()
+            (answers[tuple(prompt)],) = engine.ask([prompt])
+            engine.forget()
+            longer = next_turn(prompt, answers)
+            (answers[tuple(longer)],) = engine.ask([longer], NEXT_TOKENS)
+    return answers
+
+
+def next_turn(prompt, answers):
+    """Needs the blocks of the answer, too."""
+    return prompt + answers[tuple(prompt)].tokens + NEXT_TURN
+
+
+def options_of(setup, nodes):
+    options = {
+        "endpoints": [node.endpoint for node in nodes],
+        "data_path": "tcp" if setup.path == "ring" else "automatic",
+        "layerwise": setup.mode == "by-layer",
+        "always_load": True,
+        "load_ring_mib": 1,
+        "staging_mib": 2,
+        "find_deadline": DEADLINE_SECONDS,
+        "load_deadline": DEADLINE_SECONDS,
+        "store_deadline": DEADLINE_SECONDS,
+    }
+    if setup.path != "host" and current_platform.is_cpu():
+        options["test_device"] = "test:20"
+    return options
+
+
+def run_setup(setup, folder, seed, answers):
+    """Raises AssertionError, or returns a line for each case."""
+    with LocalNode(*NODE) as healthy, LocalNode(*NODE) as failing:
+        nodes = healthy, failing
+        lines = in_own_process(meet_faults, setup, folder, seed, answers, nodes, serves=failing)
+        in_own_process(read_all, setup, folder, seed, answers, nodes)
+    return lines
+
+
+def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
+    if setup.scheduling == "speculation":
+        draft_from(answers)
+    engine = MatrixEngine(folder, setup.model, setup.scheduling, options_of(setup, nodes))
+    reads_views = setup.path == "views" or (setup.path == "host" and not current_platform.is_cpu())
+    saboteur = Saboteur(engine, failing, damages=not reads_views)
+    lines = []
+    for case in setup.cases:
+        print(f"case {case}", flush=True)
+        lines.append(f"{case}: {run_case(engine, saboteur, setup, case, seed, answers)}")
+    if setup.scheduling == "preemption":
+        assert engine.metric("num_preemptions") > 0
+    if setup.scheduling == "speculation":
+        accepted = engine.metric("spec_decode_num_accepted_tokens")
+        assert 0 < accepted < engine.metric("spec_decode_num_draft_tokens")
+    engine.close()
+    return lines
+
+
+def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
+    prefix, prompts = case.prompts(seed)
+    until_stored(engine, prefix, STORED_TOKENS)
+    assert saboteur.last_load.by_layer == setup.loads_by_layer()
+    if not saboteur.choose_victim():  # one prompt in a thousand
+        return NO_VICTIM
+    engine.forget()
+    loaded = engine.counters()["blocks_loaded"]
+    saboteur.arm(case, prompts[0])
+    said = engine.ask(prompts)
+    saboteur.end()
+    for prompt, one in zip(prompts, said, strict=True):
+        check(one, answers[tuple(prompt)], setup)
+    loaded = engine.counters()["blocks_loaded"] - loaded
+    seen = f"offered {saboteur.offered} tokens, failed {saboteur.failed}, loaded {loaded} blocks"
+    harms = case.fault != "full-ring"
+    assert saboteur.struck, seen
+    if harms and case.moment == "before-lookup":
+        assert saboteur.offered < STORED_TOKENS, seen
+    else:
+        assert saboteur.offered == STORED_TOKENS, seen
+        assert saboteur.failed == (harms and case.moment != "during-save"), seen
+        assert saboteur.failed or (said[0].cached == STORED_TOKENS and loaded > 0), seen
+    return seen
+
+
+def check(said, right, setup):
+    wrong = said.differs(right, dtype_and_slack(setup.model)[1])
+    assert not wrong, f"WRONG ANSWER after {said.cached} cached tokens: {wrong}"
+
+
+def until_stored(engine, prompt, tokens, tokens_out=1, each=lambda _: None):
+    """Asks until the engine loads so many tokens without a failure."""
+    end = time.monotonic() + RECOVERY_SECONDS
+    for attempt in itertools.count():
+        engine.forget()
+        failed = engine.counters().get("blocks_load_failed", 0)
+        (said,) = engine.ask([prompt], tokens_out)
+        each(said)
+        if said.cached == tokens and engine.counters()["blocks_load_failed"] == failed:
+            return
+        assert time.monotonic() < end, f"{said.cached} of {tokens} tokens; {engine.counters()}"
+        time.sleep(min(0.05 * attempt, 0.5))
+
+
+def read_all(setup, folder, seed, answers, nodes):
+    """A failed node leaves gaps, behind which no engine would look. So this engine fills them, and
+    then must load everything. The nodes keep the first version of each block."""
+    engine = MatrixEngine(folder, setup.model, setup.scheduling, options_of(setup, nodes))
+    block = engine.scheduler.block_size
+    for case in setup.cases:
+        for prompt in case.prompts(seed)[1]:
+            asked = next_turn(prompt, answers)
+            each = functools.partial(check, right=answers[tuple(asked)], setup=setup)
+            until_stored(engine, asked, (len(asked) - 1) // block * block, NEXT_TOKENS, each)
+    engine.close()
