@@ -1,5 +1,5 @@
-"""Asks a real model about a long text, in two vLLM processes. The second one loads the KV that the
-first one computed:
+"""Asks a real model about a long text, over HTTP, in two OpenAI servers of vLLM. The second one
+loads the KV that the first one computed. Then the node is killed during a load.
 
 python -m terrace.engines.vllm_demo
 """
@@ -9,105 +9,114 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
-import os
 import pathlib
-import subprocess
 import sys
+import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from terrace.engines.vllm_server import BLOCK_TOKENS, VllmServer, metric
 from terrace.local_node import LocalNode
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 MODEL_BYTES = "270 MB"
 QUESTIONS = ("What is this text about?", "Which words does it define?")
-BLOCK_TOKENS = 32
 ANSWER_TOKENS = 24
+LOAD_SECONDS = 0.8  # of the load that is cut; its deadline is longer
 EXAMPLES = """examples:
   python -m terrace.engines.vllm_demo
   python -m terrace.engines.vllm_demo --text book.txt --tokens 8000
   python -m terrace.engines.vllm_demo --model /models/llama-8b --endpoints 10.0.0.1:7410
 
 exit codes: 0 every check passed, 1 a check failed, 2 wrong usage or it could not run"""
-ENVIRONMENT = {
-    "VLLM_LOGGING_LEVEL": "ERROR",
-    "VLLM_NO_USAGE_STATS": "1",
-    "VLLM_HOST_IP": "127.0.0.1",
-    "VLLM_ENABLE_V1_MULTIPROCESSING": "0",  # starts faster
-}
 
 
-def answer(options: argparse.Namespace) -> None:
-    """Runs in a process of its own. Prints a line of JSON for each question."""
-    from vllm import LLM, SamplingParams
-    from vllm.platforms import current_platform
+def ask(server: VllmServer, text: list[int], question: str) -> dict[str, Any]:
+    prompt = text + server.tokenize(f"\n\n{question}\n")
+    line = {"question": question, "prompt_tokens": len(prompt)}
+    return line | server.complete(prompt, ANSWER_TOKENS)
 
-    on_cpu = current_platform.is_cpu()
-    llm = LLM(
-        model=options.model,
-        dtype="float32" if on_cpu else "auto",
-        enforce_eager=on_cpu,
-        block_size=BLOCK_TOKENS,
-        max_model_len=options.tokens + 256,
-        max_num_seqs=2,
-        max_num_batched_tokens=max(2048, options.tokens + 256),
-        disable_log_stats=False,
-        kv_transfer_config={
-            "kv_connector": "TerraceConnector",
-            "kv_connector_module_path": "terrace.engines.vllm_connector",
-            "kv_role": "kv_both",
-            "kv_connector_extra_config": {"endpoints": options.endpoints},
-        },
-        **({"kv_cache_memory_bytes": 1 << 30} if on_cpu else {}),
+
+def until_saved(server: VllmServer, blocks: float) -> None:
+    """The connector stores in the background, and counts that in the engine's next steps."""
+    end = time.monotonic() + 30
+    while server.counter("blocks_saved") < blocks and time.monotonic() < end:
+        server.complete([0], 1)
+        time.sleep(0.2)
+
+
+def kill_during_a_load(
+    server: VllmServer, node: LocalNode, config: pathlib.Path, text: list[int]
+) -> dict[str, Any]:
+    """A load takes milliseconds. So the node starts again with a limit on its speed, and without
+    views, which no limit slows down."""
+    size = server.counter("bytes_loaded") / len(QUESTIONS)
+    config.write_text(
+        f'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\n'
+        f"bytes_per_s_max = {max(1 << 20, int(size / LOAD_SECONDS))}\n"
     )
-    tokenizer = llm.get_tokenizer()
-    text = tokenizer.encode(pathlib.Path(options.text).read_text(errors="replace"))
-    sampling = SamplingParams(temperature=0, max_tokens=ANSWER_TOKENS)
-    other = list(reversed(text[:40]))
-    llm.generate([{"prompt_token_ids": other}], sampling, use_tqdm=False)  # warms up
-    for question in QUESTIONS[: options.questions]:
-        prompt = text[: options.tokens] + tokenizer.encode(f"\n\n{question}\n")
-        llm.reset_prefix_cache()  # only Terrace may help
-        output = llm.generate([{"prompt_token_ids": prompt}], sampling, use_tqdm=False)[0]
-        line = {
-            "question": question,
-            "prompt_tokens": len(prompt),
-            "cached_tokens": output.num_cached_tokens,
-            "first_token_s": output.metrics.first_token_latency,
-            "answer": output.outputs[0].text.strip(),
-        }
-        print("ANSWER " + json.dumps(line), flush=True)
-        time.sleep(0.5)  # the connector stores in the background
-    llm.llm_engine.engine_core.shutdown()
+    node.restart()
+    end = time.monotonic() + 60
+    while metric(node.metrics_port, "terrace_server_sessions") < 2 and time.monotonic() < end:
+        time.sleep(0.2)  # the scheduler and the worker connect again
+    saved = server.counter("blocks_saved")
+    ask(server, text, QUESTIONS[0])  # stores what vLLM's own cache has
+    until_saved(server, saved + len(text) // BLOCK_TOKENS)
+    server.forget()
+    before = {name: server.counter(name) for name in ("blocks_loaded", "blocks_load_failed")}
+    sent = "terrace_server_paced_bytes_total"
+    kill_at = metric(node.metrics_port, sent) + size / 2
+    with ThreadPoolExecutor(1) as thread:
+        asked = thread.submit(ask, server, text, QUESTIONS[0])
+        while metric(node.metrics_port, sent) < kill_at and not asked.done():
+            time.sleep(0.01)
+        node.kill()
+        line = asked.result()
+    server.complete([0], 1)  # the counters are a step behind
+    return line | {name: server.counter(name) - count for name, count in before.items()}
 
 
-def run_engine(options: argparse.Namespace, endpoints: str, questions: int) -> list[dict[str, Any]]:
-    """Starts an engine, and returns its answers."""
-    command = [
-        *(sys.executable, "-m", "terrace.engines.vllm_demo", "--answer", "--model", options.model),
-        *("--text", options.text, "--tokens", str(options.tokens), "--endpoints", endpoints),
-        *("--questions", str(questions)),
-    ]
-    run = subprocess.run(
-        command, env=os.environ | ENVIRONMENT, text=True, capture_output=True, check=False
-    )
-    lines = [line[7:] for line in run.stdout.splitlines() if line.startswith("ANSWER ")]
-    if len(lines) != questions:
-        raise RuntimeError(f"vLLM ended with code {run.returncode}:\n{run.stderr[-3000:]}")
-    return [json.loads(line) for line in lines]
+def run(options: argparse.Namespace, stack: contextlib.ExitStack) -> dict[str, Any]:
+    """The answers: "cold", "warm", and with a node of its own "killed"."""
+    endpoints, node = options.endpoints, None
+    config = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory())) / "node.toml"
+    if not endpoints:
+        config.touch()
+        node = stack.enter_context(LocalNode("--dram-bytes", "2GiB", "--config", str(config)))
+        endpoints = node.endpoint
+    content = pathlib.Path(options.text).read_text(errors="replace")
+    print(f"first server: computes the KV of {options.tokens} tokens", file=sys.stderr)
+    with VllmServer(options.model, options.tokens + 256, endpoints) as server:
+        # No token has 16 characters on average, and the server refuses long texts.
+        text = server.tokenize(content[: 16 * options.tokens])[: options.tokens]
+        answers: dict[str, Any] = {"cold": ask(server, text, QUESTIONS[0]), "warm": []}
+        until_saved(server, len(text) // BLOCK_TOKENS)
+    print("second server: a new process, which loads them", file=sys.stderr)
+    with VllmServer(options.model, options.tokens + 256, endpoints) as server:
+        for question in QUESTIONS:
+            server.forget()  # only Terrace may help
+            answers["warm"].append(ask(server, text, question))
+        if node is not None:
+            print("second server: the node is killed during a load", file=sys.stderr)
+            answers["killed"] = kill_during_a_load(server, node, config, text)
+    return answers
 
 
-def report(cold: dict[str, Any], warm: list[dict[str, Any]]) -> dict[str, bool]:
-    """Prints both engines side by side. Returns the checks."""
-    print(f"\n{'':30}{'tokens found':>14}{'first token':>14}   answer")
-    for name, line in [("first engine", cold), *(("second engine", line) for line in warm)]:
+def report(
+    cold: dict[str, Any], warm: list[dict[str, Any]], killed: dict[str, Any] | None = None
+) -> dict[str, bool]:
+    """Prints the answers side by side. Returns the checks."""
+    rows = [("first server", cold), *(("second server", line) for line in warm)]
+    print(f"\n{'':32}{'tokens found':>14}{'first token':>14}   answer")
+    for name, line in rows + ([("node killed", killed)] if killed else []):
         found = f"{line['cached_tokens']} of {line['prompt_tokens']}"
         print(
-            f"{name + ', ' + line['question'][:14] + '..':30}{found:>14}"
+            f"{name + ', ' + line['question'][:14] + '..':32}{found:>14}"
             f"{line['first_token_s']:>12.2f} s   {line['answer'][:50]!r}"
         )
     full = cold["prompt_tokens"] // BLOCK_TOKENS * BLOCK_TOKENS
-    return {
+    checks = {
         "the first engine found nothing": cold["cached_tokens"] == 0,
         "the second engine found every full block": warm[0]["cached_tokens"] >= 0.95 * full,
         "it gave the same answer": warm[0]["answer"] == cold["answer"],
@@ -116,6 +125,12 @@ def report(cold: dict[str, Any], warm: list[dict[str, Any]]) -> dict[str, bool]:
         "another question about the text was faster, too":
             warm[1]["first_token_s"] <= cold["first_token_s"] / 3,
     }  # fmt: skip
+    if killed:
+        loaded, failed = killed["blocks_loaded"], killed["blocks_load_failed"]
+        cut = f"the node died during a load: {loaded:.0f} blocks arrived, {failed:.0f} did not"
+        checks[cut] = failed > 0
+        checks["the answer was the same then, too"] = killed["answer"] == cold["answer"]
+    return checks
 
 
 def default_text() -> str:
@@ -128,8 +143,8 @@ def default_text() -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m terrace.engines.vllm_demo",
-        description="Two vLLM processes answer questions about a text. The second one loads the KV "
-        "that the first one computed.",
+        description="Two vLLM servers answer questions about a text. The second one loads the KV "
+        "that the first one computed. Then the node is killed during a load.",
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -142,25 +157,14 @@ def main() -> int:
     parser.add_argument(
         "--tokens", type=int, default=4000, help="of the text (default %(default)s)"
     )
-    parser.add_argument("--endpoints", help="running nodes (default: starts one)")
+    parser.add_argument("--endpoints", help="running nodes (default: starts one, and kills it)")
     parser.add_argument("--json", action="store_true", help="print the figures as JSON")
-    parser.add_argument("--answer", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--questions", type=int, default=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.answer:
-        answer(options)
-        return 0
     with contextlib.ExitStack() as stack:
-        endpoints = options.endpoints
-        if not endpoints:
-            endpoints = stack.enter_context(LocalNode("--dram-bytes", "2GiB")).endpoint
-        print(f"first engine: computes the KV of {options.tokens} tokens", file=sys.stderr)
-        cold = run_engine(options, endpoints, 1)[0]
-        print("second engine: a new process, which loads them", file=sys.stderr)
-        warm = run_engine(options, endpoints, 2)
-    checks = report(cold, warm)
+        answers = run(options, stack)
+    checks = report(**answers)
     if options.json:
-        print(json.dumps({"cold": cold, "warm": warm, "checks": checks}))
+        print(json.dumps(answers | {"checks": checks}))
     for text, passed in checks.items():
         print(f"{'ok    ' if passed else 'FAILED'} {text}")
     count = sum(checks.values())
