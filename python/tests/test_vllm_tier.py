@@ -118,6 +118,10 @@ class Scheduler:
         while self.manager.has_pending_work():
             self.step()
 
+    def empty_pool(self):
+        """As eviction would. The manager's own reset_cache() may mean new weights."""
+        self.manager.primary_tier.reset_cache()
+
     def look_up(self, keys, request):
         """Steps until vLLM knows which keys it can load."""
         end = time.monotonic() + 10
@@ -169,6 +173,16 @@ def test_engines_with_other_bytes_share_nothing(own_node):
             assert not any(second.hits(KEYS))
 
 
+def test_after_a_reset_an_engine_shares_nothing_with_earlier_weights(own_node):
+    with Scheduler(own_node.endpoint) as engine:
+        engine.compute()
+        engine.manager.reset_cache()
+        assert not any(engine.hits(KEYS))
+        engine.compute()
+        engine.empty_pool()
+        assert all(engine.hits(KEYS))
+
+
 def test_a_node_that_freezes_dies_and_comes_back(own_node):
     with Scheduler(own_node.endpoint) as first:
         first.compute()
@@ -182,7 +196,7 @@ def test_a_node_that_freezes_dies_and_comes_back(own_node):
             for _ in range(3):
                 check_quick(misses, 1)
             engine.compute()  # stores fail, but not the request
-            engine.manager.reset_cache()
+            engine.empty_pool()
             assert engine.usual_step() < 0.01
             mend()
             wait_for_hits(engine)
@@ -193,7 +207,7 @@ def wait_for_hits(engine):
     while not all(engine.hits(KEYS)):  # a new node is empty
         assert time.monotonic() < end, "no hits after 10 s"
         engine.compute()
-        engine.manager.reset_cache()
+        engine.empty_pool()
 
 
 def test_a_node_that_is_full():
@@ -203,7 +217,7 @@ def test_a_node_that_is_full():
     ):
         with full(node):
             engine.compute()
-            engine.manager.reset_cache()
+            engine.empty_pool()
             assert not any(engine.hits(KEYS))
         wait_for_hits(engine)
 
@@ -226,7 +240,7 @@ def test_a_node_that_was_never_there(own_node):
     own_node.kill()
     with Scheduler(own_node.endpoint) as engine:
         engine.compute()
-        engine.manager.reset_cache()
+        engine.empty_pool()
         assert not any(engine.hits(KEYS))
         assert engine.usual_step() < 0.01
 

@@ -1,0 +1,44 @@
+"""An adapter over RDMA. Needs a device: `.ci/run` has a software one in a virtual machine."""
+
+import ctypes
+import mmap
+import os
+import pathlib
+import types
+
+import pytest
+from terrace.engines.lmcache import TerraceConnector
+from terrace.local_node import LocalNode
+from test_lmcache_connector import Driver
+
+pytestmark = pytest.mark.skipif(
+    not any(pathlib.Path("/sys/class/infiniband").glob("*")), reason="no RDMA device"
+)
+BYTES = 100_000
+
+
+def make_plugin(node, l1_memory_desc):
+    """As the factory of LMCache, in whose arguments the adapter finds the memory."""
+    return Driver(node.endpoint, data_path="rdma", load_deadline=4, store_deadline=4)
+
+
+def test_an_adapter_moves_the_engines_memory_and_no_other():
+    memory = mmap.mmap(-1, 2 * BYTES)
+    address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+    stored, loaded = memoryview(memory)[:BYTES], memoryview(memory)[BYTES:]
+    stored[:] = os.urandom(BYTES)
+    with LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node:
+        driver = make_plugin(node, types.SimpleNamespace(ptr=address, size=len(memory)))
+        assert driver.set(["key"], [stored])[:2] == (True, [True])
+        assert driver.get(["key"], [loaded])[:2] == (True, [True])
+        assert loaded == stored
+        assert driver.get(["key"], [bytearray(BYTES)])[1] == [False], "only RDMA would refuse it"
+        driver.connector.close()
+
+
+def test_without_the_engines_memory_the_start_fails():
+    with (
+        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
+        pytest.raises(ValueError, match="needs the memory"),
+    ):
+        TerraceConnector(endpoints=node.endpoint, data_path="rdma")
