@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 
 import torch
+import vllm
 from vllm import PoolingParams, SamplingParams
 from vllm.platforms import current_platform
 from vllm_engine import Engine
@@ -77,6 +78,17 @@ def draft_from(answers):
         return [draft(rows[i], int(lengths[i])) if new else [] for i, new in enumerate(sampled)]
 
     NgramProposer.propose = propose
+    if current_platform.is_cpu() and vllm.__version__.startswith("0.30."):
+        verify_drafts_without_triton()
+
+
+def verify_drafts_without_triton():
+    """vLLM 0.30 has a kernel for the CPU, but does not call it."""
+    from vllm.utils.cpu_triton_utils import _rejection_greedy_sample_kernel_impl as kernel
+    from vllm.v1.sample import rejection_sampler
+
+    kernel.register_warmup = lambda **_: None
+    rejection_sampler._rejection_greedy_sample = kernel
 
 
 def arguments_of(model, scheduling):
