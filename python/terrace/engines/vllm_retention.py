@@ -31,4 +31,5 @@ def _read(given: object) -> terrace.Retention:
     session = str(values.get("session", ""))
     if not is_tag(session, SESSION_BYTES_MAX):  # such as a UUID; only equality matters
         session = hashlib.sha256(session.encode(errors="replace")).hexdigest()[:SESSION_BYTES_MAX]
-    return terrace.Retention(**values | {"session": session})
+    values["session"] = session
+    return terrace.Retention(**values)
