@@ -12,7 +12,7 @@ terrace_library(client
           plan/saved_rates.cc planned/choose_plan.cc planned/planned_load.cc
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc pool/copy_queue.cc
           pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
-          pool/ring.cc pool/view_mappings.cc
+          pool/slot_ring.cc pool/view_mappings.cc
           session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/session.cc session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)

@@ -21,7 +21,7 @@ std::vector<ChunkKey> keys_of(const LoadPart& part) {
 }
 
 /// One half of the ring fills while the device reads the other.
-uint64_t part_bytes(const Ring& ring) {
+uint64_t part_bytes(const SlotRing& ring) {
   return std::min(ring.bytes() / 2, kPartBytesMax);
 }
 

@@ -11,7 +11,7 @@
 #include "client/pool/copy_queue.h"
 #include "client/pool/load_progress.h"
 #include "client/pool/pool_thread.h"
-#include "client/pool/ring.h"
+#include "client/pool/slot_ring.h"
 #include "client/pool/view_mappings.h"
 
 namespace terrace {
@@ -24,7 +24,7 @@ class BlockLoader {
     PoolContext* context;
     EngineDevice* device;
     PoolThread* thread;
-    Ring* ring;
+    SlotRing* ring;
     CopyQueue* scatters;
     /// Waits for the engine's work. On the stream of the scatters, each new load would make all
     /// others wait for the end of the engine's step.

@@ -9,7 +9,7 @@
 #include "client/pool/block_map.h"
 #include "client/pool/copy_queue.h"
 #include "client/pool/pool_thread.h"
-#include "client/pool/ring.h"
+#include "client/pool/slot_ring.h"
 
 namespace terrace {
 
@@ -20,7 +20,7 @@ class BlockSaver {
     Client* client;
     PoolContext* context;
     PoolThread* thread;
-    Ring* ring;
+    SlotRing* ring;
     CopyQueue* gathers;
   };
   explicit BlockSaver(const Parts& parts) : parts_(parts) {}

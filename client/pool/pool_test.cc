@@ -4,7 +4,7 @@
 
 #include "base/limits.h"
 #include "client/pool/load_progress.h"
-#include "client/pool/ring.h"
+#include "client/pool/slot_ring.h"
 #include "client/testing/client_fixture.h"
 #include "kernels/engine/test_device.h"
 
@@ -94,7 +94,7 @@ TEST_F(PoolTest, a_wrong_description_is_refused_with_its_cause) {
 }
 
 TEST_F(PoolTest, slots_never_overlap_and_the_ring_becomes_whole_again) {
-  const std::unique_ptr<Ring> ring = *Ring::create(client_.get(), device_.get(), 64 * kKiB);
+  const std::unique_ptr<SlotRing> ring = *SlotRing::create(client_.get(), device_.get(), 64 * kKiB);
   std::vector<std::span<std::byte>> slots;
   Prng random(2);
   for (int round = 0; round < 2000; ++round) {

@@ -23,8 +23,10 @@ StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Client* client, P
   for (std::unique_ptr<CopyQueue>* queue : {&self->gate_, &self->scatters_, &self->gathers_}) {
     TERRACE_ASSIGN_OR_RETURN(*queue, CopyQueue::create(device));
   }
-  TERRACE_ASSIGN_OR_RETURN(self->load_ring_, Ring::create(client, device, config.load_ring_bytes));
-  TERRACE_ASSIGN_OR_RETURN(self->save_ring_, Ring::create(client, device, config.save_ring_bytes));
+  TERRACE_ASSIGN_OR_RETURN(self->load_ring_,
+                           SlotRing::create(client, device, config.load_ring_bytes));
+  TERRACE_ASSIGN_OR_RETURN(self->save_ring_,
+                           SlotRing::create(client, device, config.save_ring_bytes));
   self->loader_ = std::make_unique<BlockLoader>(
       BlockLoader::Parts{client, context, device, &self->thread_, self->load_ring_.get(),
                          self->scatters_.get(), self->gate_.get()});

@@ -10,7 +10,8 @@ namespace terrace {
 
 class PoolTransfers {
  public:
-  /// `config.device` is set. `client` and `context` outlive the object. Errors: of Ring::create().
+  /// `config.device` is set. `client` and `context` outlive the object. Errors: of
+  /// SlotRing::create().
   static StatusOr<std::unique_ptr<PoolTransfers>> create(Client* client, PoolContext* context,
                                                          const ClientConfig& config);
   /// All operations must have been published.
@@ -30,7 +31,7 @@ class PoolTransfers {
   PoolContext* const context_;
   const std::shared_ptr<EngineDevice> device_;
   const std::chrono::milliseconds default_deadline_;
-  std::unique_ptr<Ring> load_ring_, save_ring_;
+  std::unique_ptr<SlotRing> load_ring_, save_ring_;
   std::unique_ptr<BlockLoader> loader_;
   std::unique_ptr<BlockSaver> saver_;
   // The queues end first and the thread next, because each posts to what is declared before it.

@@ -12,12 +12,12 @@
 
 namespace terrace {
 
-class Ring {
+class SlotRing {
  public:
   /// Registers the memory with the device, and with the client until that closes. Errors: those of
   /// PinnedMemory::allocate() and Client::register_memory().
-  static StatusOr<std::unique_ptr<Ring>> create(Client* client, EngineDevice* device,
-                                                uint64_t bytes);
+  static StatusOr<std::unique_ptr<SlotRing>> create(Client* client, EngineDevice* device,
+                                                    uint64_t bytes);
   uint64_t bytes() const { return memory_->span().size(); }
   /// A contiguous slot. Empty: there is no room now.
   std::span<std::byte> take(uint64_t bytes);
@@ -27,7 +27,7 @@ class Ring {
   Fragment fragment(uint64_t object_offset, std::span<const std::byte> bytes) const;
 
  private:
-  Ring(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region);
+  SlotRing(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region);
   uint64_t offset_of(std::span<const std::byte> bytes) const;
 
   EngineDevice* const device_;

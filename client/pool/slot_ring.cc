@@ -1,4 +1,4 @@
-#include "client/pool/ring.h"
+#include "client/pool/slot_ring.h"
 
 #include <algorithm>
 #include <iterator>
@@ -11,16 +11,17 @@ uint64_t slot_bytes(uint64_t bytes) {
 }
 }  // namespace
 
-StatusOr<std::unique_ptr<Ring>> Ring::create(Client* client, EngineDevice* device, uint64_t bytes) {
+StatusOr<std::unique_ptr<SlotRing>> SlotRing::create(Client* client, EngineDevice* device,
+                                                     uint64_t bytes) {
   TERRACE_ASSIGN_OR_RETURN(auto memory, PinnedMemory::allocate(device, bytes));
   TERRACE_ASSIGN_OR_RETURN(const RegionId region, client->register_memory(memory->span()));
-  return std::unique_ptr<Ring>(new Ring(device, std::move(memory), region));
+  return std::unique_ptr<SlotRing>(new SlotRing(device, std::move(memory), region));
 }
 
-Ring::Ring(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region)
+SlotRing::SlotRing(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region)
     : device_(device), memory_(std::move(memory)), region_(region), free_({{0, bytes()}}) {}
 
-std::span<std::byte> Ring::take(uint64_t bytes) {
+std::span<std::byte> SlotRing::take(uint64_t bytes) {
   const uint64_t needed = slot_bytes(bytes);
   const MutexLock lock(&mutex_);
   const auto found = std::find_if(free_.begin(), free_.end(),
@@ -32,7 +33,7 @@ std::span<std::byte> Ring::take(uint64_t bytes) {
   return memory_->span().subspan(offset, bytes);
 }
 
-void Ring::give_back(std::span<std::byte> slot) {
+void SlotRing::give_back(std::span<std::byte> slot) {
   device_->discard(slot);
   const MutexLock lock(&mutex_);
   const auto run = free_.emplace(offset_of(slot), slot_bytes(slot.size())).first;
@@ -49,11 +50,11 @@ void Ring::give_back(std::span<std::byte> slot) {
   }
 }
 
-uint64_t Ring::offset_of(std::span<const std::byte> bytes) const {
+uint64_t SlotRing::offset_of(std::span<const std::byte> bytes) const {
   return static_cast<uint64_t>(bytes.data() - memory_->span().data());
 }
 
-Fragment Ring::fragment(uint64_t object_offset, std::span<const std::byte> bytes) const {
+Fragment SlotRing::fragment(uint64_t object_offset, std::span<const std::byte> bytes) const {
   return {object_offset, region_, offset_of(bytes), bytes.size()};
 }
 }  // namespace terrace
