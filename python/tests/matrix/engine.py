@@ -117,6 +117,8 @@ class MatrixEngine(Engine):
     def __init__(self, folder, model, scheduling, options=None):
         if current_platform.is_cpu():
             undo_cpu_defaults(scheduling)
+        if scheduling == "speculation" or (options and options["layerwise"]):
+            os.environ["VLLM_USE_V2_MODEL_RUNNER"] = "0"  # V2 is the default on GPUs
         super().__init__(folder, options, **arguments_of(model, scheduling))
         self.pools = model == "pooling"
         self.preempts = scheduling == "preemption"
