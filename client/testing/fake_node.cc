@@ -278,6 +278,10 @@ void FakeNode::put(PeerId peer, uint64_t tag, const proto::PutRequest& request) 
   put->key = (*view_keys(request.key(), 1))[0];
   put->map = *RequestFragments::create(request.pool())->next(request.fragments(), request.blocks());
   put->sections = *unpack_sections(request.sections());
+  if (put->sections.empty() && section_bytes_ > 0) {  // a chunk: those of its namespace
+    put->sections.resize(put->map.bytes() / section_bytes_);
+    for (SectionSpec& section : put->sections) section.bytes = section_bytes_;
+  }
   put->crcs.resize(put->sections.size());
   put->missing = static_cast<uint32_t>(put->sections.size());
   put->bytes.resize(put->map.bytes());
