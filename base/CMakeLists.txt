@@ -1,6 +1,6 @@
 terrace_library(base
   SOURCES chunk_key.cc clock.cc digest.cc geometry.cc host_port.cc identity.cc prefix_rule.cc rendezvous.cc system/salted_names.cc
-          retention.cc status.cc
+          retention.cc status.cc version.cc
           crc32c/choice.cc crc32c/fold128.cc crc32c/fold256.cc crc32c/fold512.cc crc32c/fold_arm.cc
           crc32c/isal.cc crc32c/variants.cc
           loop/backend.cc loop/epoll.cc loop/file_threads.cc loop/io_threads.cc loop/loop.cc
@@ -13,6 +13,7 @@ terrace_library(base
           text/nearest.cc text/printable.cc text/quantity.cc text/text_decoder.cc text/utf8.cc
   DEPS Threads::Threads
   PRIVATE_DEPS spdlog::spdlog OpenSSL::Crypto PkgConfig::uring PkgConfig::isal)
+set_property(SOURCE version.cc PROPERTY COMPILE_DEFINITIONS TERRACE_VERSION="${PROJECT_VERSION}")
 terrace_test(system/buffer_test DEPS terrace::base)
 terrace_test(bytes_test DEPS terrace::base)
 terrace_test(system/copy_crc32c_test DEPS terrace::base)

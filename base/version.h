@@ -2,5 +2,6 @@
 #pragma once
 
 namespace terrace {
-inline constexpr char kVersion[] = "0.1.0";
+/// From project() in CMakeLists.txt.
+extern const char kVersion[];
 }

@@ -48,7 +48,8 @@ set(package_folder ${CMAKE_INSTALL_LIBDIR}/cmake/Terrace)
 configure_package_config_file(cmake/TerraceConfig.cmake.in TerraceConfig.cmake
                               INSTALL_DESTINATION ${package_folder}
                               NO_CHECK_REQUIRED_COMPONENTS_MACRO)
-write_basic_package_version_file(TerraceConfigVersion.cmake COMPATIBILITY SameMinorVersion)
+# A project that asks for an earlier release gets this one.
+write_basic_package_version_file(TerraceConfigVersion.cmake COMPATIBILITY AnyNewerVersion)
 install(FILES ${PROJECT_BINARY_DIR}/TerraceConfig.cmake
               ${PROJECT_BINARY_DIR}/TerraceConfigVersion.cmake
         DESTINATION ${package_folder} COMPONENT sdk)

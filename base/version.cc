@@ -1,0 +1,5 @@
+#include "base/version.h"
+
+namespace terrace {
+const char kVersion[] = TERRACE_VERSION;
+}
