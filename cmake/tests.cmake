@@ -13,17 +13,32 @@
 # one too.
 #
 # Each folder has one kind of tests, TERRACE_TEST_KIND: "system" tests start real processes, "crash"
-# tests run a store through many power cuts, all others are "unit". The cache variable TERRACE_TESTS
-# (CMakePresets.json) says which kinds a build runs; a test of another kind is built on demand only.
+# tests run a store through many power cuts, all others are "unit". Python scripts are "script". A
+# test that says UNSANITIZED is of the kind "unsanitized", whatever its folder: a sanitizer would be
+# most of its time. The cache variable TERRACE_TESTS (CMakePresets.json) says which kinds a build
+# runs; a test of another kind is built on demand only.
 set(TERRACE_TEST_KIND unit)
-set(TERRACE_TESTS "unit;system;crash" CACHE STRING "Kinds of tests that are built and run")
+set(TERRACE_TESTS "unit;system;crash;script;unsanitized" CACHE STRING
+    "Kinds of tests that are built and run")
+find_package(Python3 REQUIRED COMPONENTS Interpreter)
+set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/count-tests
+# For tools/check-changed, a line for each entry: its name, its program, its sources.
+set(TERRACE_TEST_LIST ${PROJECT_BINARY_DIR}/tests.txt)
+file(WRITE ${TERRACE_TEST_LIST} "")
+
 function(terrace_test path)
   get_filename_component(name ${path} NAME)
-  cmake_parse_arguments(ARG "OPTIMIZED;ALONE;ON_EPOLL" "TIMEOUT_S;SHARDS" "DEPS;LABELS;SOURCES" ${ARGN})
+  cmake_parse_arguments(ARG "OPTIMIZED;ALONE;ON_EPOLL;UNSANITIZED" "TIMEOUT_S;SHARDS" "DEPS;LABELS;SOURCES" ${ARGN})
   # "uninstrumented": over libraries that Debian builds without the thread sanitizer, which then
   # sees races that are none. "one_thread": there is nothing to see.
   if(TERRACE_THREAD_SANITIZER AND "${ARG_LABELS}" MATCHES "uninstrumented|one_thread")
     return()
+  endif()
+  if(ARG_UNSANITIZED)
+    if(TERRACE_SANITIZE)
+      return()
+    endif()
+    set(TERRACE_TEST_KIND unsanitized)
   endif()
   set(sources ${path}.cc ${ARG_SOURCES})
   if(ARG_ALONE OR "${ARG_LABELS}" MATCHES "slow|gpu|rdma")
@@ -33,6 +48,8 @@ function(terrace_test path)
     set(program ${folder}_tests)
     if(ARG_OPTIMIZED AND TERRACE_SANITIZE)
       set(program ${folder}_optimized_tests)
+    elseif(ARG_UNSANITIZED)
+      set(program ${folder}_unsanitized_tests)
     endif()
     terrace_test_suites(suites ${sources})
     string(REGEX REPLACE "([^;]+)" "\\1.*:*/\\1.*" filter "${suites}")
@@ -73,12 +90,41 @@ function(terrace_test path)
       endif()
       math(EXPR index "${shard} - 1")
       list(APPEND environment "GTEST_SHARD_INDEX=${index}")
-      add_test(NAME ${entry} COMMAND ${program} --gtest_brief=1 ${filter})
+      add_test(NAME ${entry} COMMAND ${program} --gtest_brief=1 ${filter}
+               --gtest_output=xml:${TERRACE_REPORTS}/${entry}.xml)
+      if(NOT "${ARG_LABELS}" MATCHES "slow|gpu|rdma")
+        terrace_list_test(${entry} ${program} ${sources})
+      endif()
       set_tests_properties(${entry} PROPERTIES TIMEOUT ${ARG_TIMEOUT_S} LABELS "${ARG_LABELS}"
         COST ${ARG_SHARDS}  # those that run long start first
         ENVIRONMENT "${environment}")
     endforeach()
   endforeach()
+endfunction()
+
+# Adds the unittest script NAME.py as a test. Its argument is the directory of the programs.
+function(terrace_python_test name)
+  set(kind script)
+  if(UNSANITIZED IN_LIST ARGN)
+    set(kind unsanitized)
+  endif()
+  if(NOT kind IN_LIST TERRACE_TESTS)
+    return()
+  endif()
+  add_test(NAME ${name} COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/run_unittest.py
+           ${TERRACE_REPORTS}/${name}.xml ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py
+           ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10
+    ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lsan.supp:print_suppressions=0")
+  terrace_list_test(${name} - ${name}.py)
+endfunction()
+
+# PROGRAM: the target that the entry runs, or - for a script. Further arguments: its sources.
+function(terrace_list_test entry program)
+  file(RELATIVE_PATH folder ${PROJECT_SOURCE_DIR} ${CMAKE_CURRENT_SOURCE_DIR})
+  list(TRANSFORM ARGN PREPEND ${folder}/)
+  list(JOIN ARGN " " sources)
+  file(APPEND ${TERRACE_TEST_LIST} "${entry} ${program} ${sources}\n")
 endfunction()
 
 # The names of the suites in some sources. A suite in two sources of a folder would run twice.

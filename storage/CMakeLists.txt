@@ -28,7 +28,7 @@ terrace_test(device/data_file_test DEPS terrace::storage_media)
 terrace_test(device/device_files_test DEPS terrace::storage_media)
 terrace_test(device/device_list_test DEPS terrace::storage_media)
 terrace_test(device/discard_thread_test DEPS terrace::storage_media)
-terrace_test(allocator/extent_map_test DEPS terrace::storage_media)
+terrace_test(allocator/extent_map_test DEPS terrace::storage_media LABELS one_thread)
 terrace_test(index/metadata_row_test DEPS terrace::storage_media)
 terrace_test(index/metadata_store_test DEPS terrace::storage_media terrace::sim RocksDB::rocksdb-shared
              LABELS uninstrumented)
@@ -62,7 +62,8 @@ terrace_library(storage_policy
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/value_policy.cc
           policy/write_budget.cc
   DEPS terrace::base)
-terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy)
+terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy
+             LABELS one_thread)
 # Policies that only the simulator runs.
 terrace_library(cache_policies
   SOURCES policy/baselines/arc.cc policy/baselines/baselines.cc policy/baselines/belady.cc
@@ -74,14 +75,12 @@ terrace_library(cache_policies
           policy/baselines/two_queue.cc policy/baselines/w_tinylfu.cc
           policy/baselines/workload_aware.cc policy/learned/learned_cache.cc
   DEPS terrace::storage_policy)
-if(NOT TERRACE_SANITIZE)  # a sanitizer costs more than what it measures
-  terrace_test(policy/guard/learning_cost_test DEPS terrace::storage_policy)
-endif()
-terrace_test(policy/guard/policy_guard_test OPTIMIZED DEPS terrace::cache_policies LABELS one_thread)
-terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::cache_policies)
+terrace_test(policy/guard/learning_cost_test UNSANITIZED DEPS terrace::storage_policy)
+terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::cache_policies)
+terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::cache_policies LABELS one_thread)
 foreach(test learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test
              value_policy_stats_test value_policy_test write_budget_test)
-  terrace_test(policy/${test} DEPS terrace::storage_policy)
+  terrace_test(policy/${test} DEPS terrace::storage_policy LABELS one_thread)
 endforeach()
 
 # The tiers, on top of the media.
@@ -125,7 +124,7 @@ terrace_test(dram/arena_test DEPS terrace::storage)
 terrace_test(dram/hold_queue_test DEPS terrace::storage)
 terrace_test(types/removal_log_test DEPS terrace::storage)
 terrace_test(nvme/device_selection_test DEPS terrace::storage)
-terrace_test(index/index_test DEPS terrace::storage)
+terrace_test(index/index_test DEPS terrace::storage LABELS one_thread)
 terrace_test(shared/medium/shared_set_test DEPS terrace::storage)
 terrace_test(nvme/staging_test DEPS terrace::storage)
 terrace_test(requests/kept_objects_test DEPS terrace::storage terrace::sim LABELS uninstrumented)

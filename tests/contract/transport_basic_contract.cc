@@ -5,6 +5,7 @@
 // overwritten with a pattern as soon as the transport reports it free.
 #include "base/limits.h"
 #include "tests/contract/transport_pair.h"
+#include "tests/long_run.h"
 
 namespace terrace {
 namespace {
@@ -34,7 +35,7 @@ TEST_P(TransportContract, messages_arrive_in_order_both_ways) {
 
 TEST_P(TransportContract, random_writes_and_reads_move_every_byte_and_no_other) {
   open();
-  for (uint64_t seed = 1; seed <= 8; ++seed) {
+  for (uint64_t seed = 1; seed <= (testing::is_long_run() ? 8 : 3); ++seed) {
     SCOPED_TRACE("seed " + std::to_string(seed));
     Prng prng(seed);
     std::vector<std::byte> at_b(6 * kMiB, kPoison);

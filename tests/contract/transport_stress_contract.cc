@@ -8,15 +8,17 @@
 
 #include "base/limits.h"
 #include "tests/contract/transport_pair.h"
+#include "tests/long_run.h"
 
 namespace terrace {
 namespace {
 
 #ifdef TERRACE_THREAD_SANITIZER  // it is slow, and finds a race without an unlucky order
-constexpr uint64_t kTransfers = 7'000;
+constexpr uint64_t kTransfersOfLongRun = 7'000;
 #else
-constexpr uint64_t kTransfers = 35'000;  // of each implementation
+constexpr uint64_t kTransfersOfLongRun = 35'000;  // of each implementation
 #endif
+const uint64_t kTransfers = kTransfersOfLongRun / (testing::is_long_run() ? 1 : 5);
 constexpr size_t kSlots = 24;
 constexpr size_t kGuard = 256;
 constexpr size_t kLargest = 256 * kKiB;

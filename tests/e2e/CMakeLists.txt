@@ -45,19 +45,10 @@ if(NOT TERRACE_SANITIZE)
   endforeach()
 endif()
 
-# Adds NAME.py as a test. Its argument is the directory of the programs.
-function(terrace_python_test name)
-  if(TERRACE_TEST_KIND IN_LIST TERRACE_TESTS)
-    add_test(NAME ${name} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py
-             ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
-    set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10 LABELS uninstrumented
-      ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lsan.supp:print_suppressions=0")
-  endif()
-endfunction()
 terrace_python_test(cli_input_test)
 terrace_python_test(addresses_test)
 terrace_python_test(cli_sim_test)
-terrace_python_test(cli_test)
+terrace_python_test(cli_test UNSANITIZED)
 terrace_python_test(cli_trace_test)
 terrace_python_test(cli_writers_test)
 terrace_python_test(epoll_test)

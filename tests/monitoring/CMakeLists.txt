@@ -1,6 +1,3 @@
-# Dashboards, rules and a real Prometheus. terrace_python_test is in tests/e2e.
-if(NOT TERRACE_SANITIZE)  # they test queries, not C++
-  set(TERRACE_TEST_KIND system)
-  terrace_python_test(dashboards_test)
-  terrace_python_test(prometheus_test)
-endif()
+# Dashboards, rules and a real Prometheus. They test queries, not C++.
+terrace_python_test(dashboards_test UNSANITIZED)
+terrace_python_test(prometheus_test UNSANITIZED)

@@ -21,7 +21,8 @@ terrace_test(nvme_devices_test DEPS terrace::storage terrace::sim LABELS uninstr
 terrace_test(object_admin_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(packed_sections_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(pin_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
-terrace_test(eviction/policy_replay_test OPTIMIZED DEPS terrace::storage terrace::tier_sim terrace::trace)
+terrace_test(eviction/policy_replay_test OPTIMIZED DEPS terrace::storage terrace::tier_sim terrace::trace
+             LABELS one_thread)
 terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented
              SHARDS 2 TIMEOUT_S 1200)
 terrace_test(read_promotion_test DEPS terrace::storage terrace::sim LABELS uninstrumented)

@@ -11,6 +11,7 @@
 
 #include "base/system/prng.h"
 #include "storage/chunk_store.h"
+#include "tests/long_run.h"
 #include "tests/sim/store_world.h"
 
 namespace terrace {
@@ -140,8 +141,9 @@ TEST_P(PressureTest, full_tiers_take_puts_in_bounded_time) {
   pins_.clear();
 }
 
-INSTANTIATE_TEST_SUITE_P(Seeds, PressureTest,
-                         ::testing::Combine(::testing::ValuesIn(kPolicyKinds),
-                                            ::testing::Values(1, 2)));
+INSTANTIATE_TEST_SUITE_P(
+    Seeds, PressureTest,
+    ::testing::Combine(::testing::ValuesIn(kPolicyKinds),
+                       ::testing::Range<uint64_t>(1, testing::is_long_run() ? 3 : 2)));
 }  // namespace
 }  // namespace terrace
