@@ -16,7 +16,7 @@ terrace_library(client
           session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/session.cc session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)
-# Tests of engines link these without the Client (tools/reference_engine/fake_client.h).
+# Tests of engines link these without the Client (tools/evaluation/reference_engine/fake_client.h).
 set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/planned_load.cc
                             planned/choose_plan.cc
                             PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)

@@ -7,7 +7,7 @@ endif()
 include(GNUInstallDirs)
 include(CMakePackageConfigHelpers)
 
-install(TARGETS terrace terraced terrace-controller COMPONENT node)
+install(TARGETS terrace terrace-evaluation terraced terrace-controller COMPONENT node)
 
 # client/terrace.h, client/planned_load.h and all that they include. tests/sdk_headers.py compares.
 set(TERRACE_SDK_HEADERS

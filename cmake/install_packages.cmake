@@ -33,7 +33,7 @@ set(CPACK_DEBIAN_NODE_PACKAGE_NAME terrace)
 set(CPACK_DEBIAN_NODE_PACKAGE_SECTION database)
 set(CPACK_COMPONENT_NODE_DESCRIPTION "KV-cache store for language-model inference
  The storage node terraced, the controller of a fleet, their systemd units, and the command line
- terrace.")
+ terrace with its benchmarks and simulations in terrace-evaluation.")
 set(CPACK_DEBIAN_NODE_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_NODE_PACKAGE_DEPENDS adduser)
 set(CPACK_DEBIAN_NODE_PACKAGE_CONTROL_EXTRA

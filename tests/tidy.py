@@ -23,6 +23,7 @@ ALLOWED = {
 # folder -> the only folders that it may include, where that is less than its top-level folder may
 ONLY_INCLUDES = {
     "server/controller/": ("base/", "proto/", "storage/policy/", "server/service/", "server/controller/"),
+    "tools/cli/": ("base/", "proto/", "client/", "kernels/", "storage/", "tools/cli/", "tools/trace/"),
     "server/service/": ("base/", "transport/", "server/service/"),
 }
 # header of a library -> the files that may include it
@@ -43,10 +44,10 @@ ONLY_IN = {
     "grpcpp/": r"(server/.*(_service|service/grpc_\w+)\.(h|cc)|client/session/grpc_(channel|control)\.(h|cc)|tools/cli/.*|tests/e2e/.*)",
     "toml++/": r"server/(.*config\.cc|service/option_file\.(h|cc))",
     "zstd.h": r"tools/trace/.*",
-    "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/reference_engine/.*)",
+    "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/evaluation/reference_engine/.*)",
     "CLI/": r"tools/cli/options\.cc",
-    "nlohmann/": r"tools/(cli/(json|bench/bench_math|node/local_node)\.cc|trace/json_format\.cc|"
-                 r"reference_engine/bounded_json\.h)|storage/shared/s3/s3_credential_source\.cc",
+    "nlohmann/": r"tools/(cli/json\.cc|trace/json_format\.cc|evaluation/(bench/math\.cc|local_node\.cc|"
+                 r"reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
     "absl/": r"(?!)",
 }
 BANNED = {

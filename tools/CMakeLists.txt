@@ -1,4 +1,3 @@
 add_subdirectory(trace)
-add_subdirectory(sim)
-add_subdirectory(reference_engine)
 add_subdirectory(cli)
+add_subdirectory(evaluation)

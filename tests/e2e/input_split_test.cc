@@ -11,8 +11,8 @@
 
 #include "base/clock.h"
 #include "tests/e2e/harness.h"
-#include "tools/reference_engine/engine.h"
-#include "tools/reference_engine/kv_store.h"
+#include "tools/evaluation/reference_engine/engine.h"
+#include "tools/evaluation/reference_engine/kv_store.h"
 
 namespace terrace::e2e {
 namespace {

@@ -8,8 +8,8 @@
 
 #include "base/check.h"
 #include "server/node/config/config.h"
-#include "tools/reference_engine/config.h"
-#include "tools/reference_engine/safetensors.h"
+#include "tools/evaluation/reference_engine/config.h"
+#include "tools/evaluation/reference_engine/safetensors.h"
 
 namespace terrace {
 namespace {

@@ -16,6 +16,7 @@
 #include <cerrno>
 #include <csignal>
 #include <ctime>
+#include <filesystem>
 #include <fstream>
 #include <sstream>
 
@@ -144,6 +145,15 @@ StatusOr<std::string> run_program(std::vector<std::string> argv, milliseconds ti
   const size_t from = text.size() - std::min(text.size(), kQuotedBytes);
   return error(StatusCode::kUnavailable,
                name + " ended with code " + std::to_string(code) + ": " + text.substr(from));
+}
+
+StatusOr<std::string> find_beside(const std::string& program) {
+  std::error_code problem;
+  const std::filesystem::path self = std::filesystem::read_symlink("/proc/self/exe", problem);
+  if (problem) return errno_status(problem.value(), "read /proc/self/exe");
+  const std::string path = self.parent_path() / program;
+  if (::access(path.c_str(), X_OK) == 0) return path;
+  return error(StatusCode::kNotFound, path + ": no such program");
 }
 
 Nanos cpu_time_of(pid_t pid) {

@@ -43,6 +43,10 @@ class ChildProcess {
 /// longer than `timeout`.
 StatusOr<std::string> run_program(std::vector<std::string> argv, milliseconds timeout);
 
+/// The path of `program` in the directory of this executable. kNotFound: it does not exist; the
+/// message has the path.
+StatusOr<std::string> find_beside(const std::string& program);
+
 /// CPU time of all threads of a process so far; 0 if there is no such process.
 Nanos cpu_time_of(pid_t pid);
 /// The value in bytes of a field of /proc/PID/status, such as "VmRSS", or of /proc/PID/io, such as

@@ -1,10 +1,10 @@
-// The interface of the commands of `terrace`. Each command has its own file, and commands.cc has
-// the only list of them. Single-threaded.
+// The interface of the commands of `terrace` and `terrace-evaluation`. Each command has its own
+// file, and a program's main.cc lists them. Single-threaded.
 #pragma once
 #include <chrono>
 #include <cstdint>
 #include <functional>
-#include <span>
+#include <initializer_list>
 #include <string>
 
 #include "base/status.h"
@@ -35,7 +35,7 @@ struct Globals {
   uint32_t client_io_threads = 0;
 };
 
-/// The result of parsing. The chosen command sets `run`, and main() calls it.
+/// The result of parsing. The chosen command sets `run`, and run_command_line() calls it.
 struct Invocation {
   Globals globals;
   std::function<int(const Globals&)> run;
@@ -44,8 +44,10 @@ struct Invocation {
 /// Adds one command with its options, help and examples to `app`. If the command is chosen, it sets
 /// invocation->run. `invocation` exists until the command has run.
 using AddCommand = void (*)(Command app, Invocation* invocation);
-/// All commands, in the order of the help text.
-std::span<const AddCommand> all_commands();
+/// Parses the command line, runs the chosen command and returns its exit code. `title` is the first
+/// line of the help text, which lists `commands` in their order.
+int run_command_line(int argc, char** argv, const char* title,
+                     std::initializer_list<AddCommand> commands);
 
 /// Prints the error of a command on stderr, or with --json as an object on stdout. Returns the exit
 /// code: kExitNo for kNotFound, kAlreadyExists, kDataLoss and kAborted, else kExitError.

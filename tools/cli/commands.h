@@ -1,9 +1,8 @@
-// The functions that add the commands, for the table in commands.cc.
+// The functions that add the commands of `terrace`, for the table in main.cc.
 #pragma once
 #include "tools/cli/command.h"
 
 namespace terrace {
-void add_demo(Command app, Invocation* invocation);
 void add_put(Command app, Invocation* invocation);
 void add_get(Command app, Invocation* invocation);
 void add_ls(Command app, Invocation* invocation);
@@ -17,10 +16,6 @@ void add_clear(Command app, Invocation* invocation);
 void add_tier(Command app, Invocation* invocation);
 void add_node(Command app, Invocation* invocation);
 void add_controller(Command app, Invocation* invocation);
-void add_bench(Command app, Invocation* invocation);
-void add_replay(Command app, Invocation* invocation);
-void add_sim(Command app, Invocation* invocation);
-void add_advise(Command app, Invocation* invocation);
 void add_trace(Command app, Invocation* invocation);
 void add_fsck(Command app, Invocation* invocation);
 void add_doctor(Command app, Invocation* invocation);

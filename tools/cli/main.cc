@@ -1,82 +1,82 @@
-// The program `terrace`: parses the command line, runs one command and returns its exit code.
-#include <grpc/support/log.h>
+// The program `terrace`: the administrator's commands. For demos, benchmarks and simulations it
+// starts `terrace-evaluation`.
+#include <unistd.h>
 
-#include <csignal>
+#include <array>
+#include <cerrno>
 #include <cstdio>
-#include <exception>
+#include <string_view>
 
-#include "base/system/log.h"
-#include "base/text/printable.h"
-#include "base/version.h"
-#include "tools/cli/command.h"
+#include "tools/cli/child_process.h"
+#include "tools/cli/commands.h"
 
+namespace terrace {
 namespace {
-using terrace::Globals;
-using terrace::Invocation;
+constexpr const char* kEvaluationProgram = "terrace-evaluation";
 
-/// Returns the option --node.
-terrace::Option add_globals(const terrace::Command& program, Globals* globals) {
-  const terrace::Option node =
-      program
-          .add_option("--node", &globals->node,
-                      "The control ports of the nodes, HOST:PORT,HOST:PORT,...")
-          .show_default();
-  program.add_option("--tenant", &globals->tenant, "Whose namespaces").show_default();
-  program.add_option("--client-name", &globals->client_name,
-                     "Name in the node's metrics instead of this host's address");
-  program.add_option("--token-file", &globals->token_file, "File that holds the tenant's token");
-  program.add_option("--tls-ca", &globals->tls_ca,
-                     "Use TLS; file with the CA that signed the nodes' certificates");
-  program.add_option("--tls-certificate", &globals->tls_certificate,
-                     "File with a client certificate, for nodes that ask for one");
-  program.add_option("--tls-key", &globals->tls_key, "File with its key");
-  program.add_option("--tls-name", &globals->tls_name,
-                     "Name in the nodes' certificates, if it is not that of --node");
-  program.add_choice("--transport", &globals->data_path,
-                     {{"auto", terrace::DataPath::automatic},
-                      {"tcp", terrace::DataPath::tcp},
-                      {"shm", terrace::DataPath::shm},
-                      {"rdma", terrace::DataPath::rdma}},
-                     "How bytes travel (default auto)");
-  program.add_flag("--json", &globals->json, "Print one JSON object instead of text");
-  program
-      .add_duration("--timeout-ms", &globals->timeout_ms, "How long an operation may take",
-                    terrace::milliseconds(1))
-      .range(int64_t{1}, int64_t{3'600'000})
-      .show_default();
-  return node;
+struct EvaluationCommand {
+  const char* name;
+  const char* help;
+};
+constexpr auto kEvaluationCommands = std::to_array<EvaluationCommand>(
+    {{"demo", "An engine answers over documents, out of a node of its own"},
+     {"bench", "Measure a node beside this machine's own ceilings"},
+     {"replay", "Replay a trace against a node, every byte compared"},
+     {"sim", "What each eviction policy would save on a trace; moves nothing"},
+     {"advise", "Sizes of dram and nvme that cost least for a trace, and how many engines"}});
+
+/// Only for the help text. main() starts the other program before the parse.
+void list_evaluation_commands(Command app, Invocation* /*invocation*/) {
+  for (const EvaluationCommand& command : kEvaluationCommands) {
+    app.add_command(command.name, command.help);
+  }
 }
 
-int parse_and_run(int argc, char** argv) {
-  const terrace::CommandLine line(
-      "terrace - keeps the KV cache of language models; talks to a node",
-      std::string("terrace ") + terrace::kVersion);
-  const terrace::Command program = line.program();
-  program.require_command();
-  program.footer(
-      "Run `terrace COMMAND --help` for options and examples.\n"
-      "Exit codes: 0 done, 1 the answer is no or a check failed, 2 wrong usage or it could "
-      "not run");
-  Invocation invocation;
-  const terrace::Option node = add_globals(program, &invocation.globals);
-  for (const terrace::AddCommand add : terrace::all_commands()) add(program, &invocation);
-  const auto outcome = line.parse(argc, argv);
-  if (outcome == terrace::CommandLine::Outcome::answered) return terrace::kExitOk;
-  if (outcome == terrace::CommandLine::Outcome::wrong) return terrace::kExitError;
-  invocation.globals.node_given = node.given();
-  return invocation.run ? invocation.run(invocation.globals) : terrace::kExitError;
+/// The first argument that is neither a global option nor its value; empty if there is none.
+std::string_view command_named(int argc, char** argv) {
+  for (int i = 1; i < argc; ++i) {
+    const std::string_view word = argv[i];
+    if (!word.starts_with('-')) return word;
+    const bool is_flag =
+        word == "--json" || word == "--help" || word == "--version" || word == "--";
+    if (word.starts_with("--") && !is_flag && word.find('=') == std::string_view::npos) ++i;
+  }
+  return {};
+}
+
+/// Replaces this process, so that signals and the exit code need no forwarding. argv[0] stays,
+/// because help texts name it. Returns only if the program cannot be started.
+int become_evaluation_program(const char* command, char** argv) {
+  const StatusOr<std::string> beside = find_beside(kEvaluationProgram);
+  ::execvp(beside.ok() ? beside->c_str() : kEvaluationProgram, argv);
+  const int problem = errno;
+  Globals globals;
+  for (char** word = argv; *word != nullptr; ++word) {
+    if (std::string_view(*word) == "--json") globals.json = true;
+  }
+  const std::string why =
+      problem == ENOENT ? "is neither in the directory of terrace nor in PATH; install or build it"
+                        : "does not start: " + errno_status(problem, "exec").message();
+  return report_failure(
+      globals, command,
+      error(StatusCode::kUnavailable, std::string("this command needs the program ") +
+                                          kEvaluationProgram + ", which " + why));
+}
+
+int run_terrace(int argc, char** argv) {
+  const std::string_view named = command_named(argc, argv);
+  for (const EvaluationCommand& command : kEvaluationCommands) {
+    if (named == command.name) return become_evaluation_program(command.name, argv);
+  }
+  return run_command_line(argc, argv,
+                          "terrace - keeps the KV cache of language models; talks to a node",
+                          {add_put, add_get, add_ls, add_stat, add_rm, add_explain, add_pin,
+                           add_unpin, add_move, add_clear, add_tier, add_node, add_controller,
+                           add_trace, add_fsck, add_doctor, list_evaluation_commands});
 }
 }  // namespace
+}  // namespace terrace
 
 int main(int argc, char** argv) {
-  std::signal(SIGPIPE, SIG_IGN);
-  gpr_set_log_function([](gpr_log_func_args*) {});  // the commands report the same in plain words
-  const terrace::Status logging = terrace::set_up_logging("terrace", "warn");
-  if (!logging.ok()) std::fprintf(stderr, "terrace: %s\n", logging.to_string().c_str());
-  try {
-    return parse_and_run(argc, argv);
-  } catch (const std::exception& problem) {
-    std::fprintf(stderr, "terrace: %s\n", terrace::printable_lines(problem.what()).c_str());
-  }
-  return terrace::kExitError;
+  return terrace::run_terrace(argc, argv);
 }

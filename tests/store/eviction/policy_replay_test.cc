@@ -9,7 +9,7 @@
 #include <cstdlib>
 
 #include "tests/sim/dram_store_fixture.h"
-#include "tools/sim/cache_sim.h"
+#include "tools/evaluation/sim/cache_sim.h"
 #include "tools/trace/trace_generator.h"
 #include "tools/trace/trace_reader.h"
 

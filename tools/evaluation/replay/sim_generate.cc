@@ -1,0 +1,137 @@
+// `terrace sim generate`: writes a synthetic trace with the statistics that the options state.
+#include <cstdio>
+#include <fstream>
+#include <iostream>
+
+#include "tools/cli/output.h"
+#include "tools/evaluation/replay/sim_capacity.h"
+#include "tools/evaluation/sim/cache_trace.h"
+#include "tools/trace/trace_format.h"
+#include "tools/trace/trace_generator.h"
+
+namespace terrace {
+namespace {
+
+enum class GeneratedFormat : uint8_t { kvt, mooncake };
+
+struct GenerateArguments {
+  TraceShape shape;
+  uint64_t seed = 1;
+  std::string output;
+  GeneratedFormat format = GeneratedFormat::kvt;
+};
+
+void write_trace(const GenerateArguments& arguments, const std::vector<TraceRequest>& requests,
+                 std::ostream* out) {
+  const bool kvt = arguments.format == GeneratedFormat::kvt;
+  if (kvt) *out << "# block_tokens=" << arguments.shape.block_tokens << '\n';
+  for (const TraceRequest& request : requests) {
+    *out << (kvt ? to_kvt_line(request) : to_mooncake_line(request)) << '\n';
+  }
+  out->flush();
+}
+
+/// What the trace has, to compare with what the options asked for.
+Json statistics_of(const GenerateArguments& arguments, const std::vector<TraceRequest>& requests) {
+  const CacheTrace trace(requests, arguments.shape.block_tokens);
+  const auto references = static_cast<double>(trace.references());
+  uint64_t continued = 0;
+  for (const TraceRequest& request : requests) continued += request.turn > 1 ? 1 : 0;
+  const auto count = static_cast<double>(requests.size());
+  return {{"command", "sim generate"},
+          {"ok", true},
+          {"requests", uint64_t{requests.size()}},
+          {"references", trace.references()},
+          {"unique_blocks", trace.unique_blocks()},
+          {"seconds", seconds_of(requests.back().time)},
+          {"continued", 100 * static_cast<double>(continued) / count},
+          {"block_hit_max",
+           100 * (references - static_cast<double>(trace.unique_blocks())) / references}};
+}
+
+int run_generate(const GenerateArguments& arguments, const Globals& globals) {
+  if (arguments.format == GeneratedFormat::mooncake &&
+      arguments.shape.block_tokens != kMooncakeBlockTokens) {
+    return report_failure(globals, "sim generate",
+                          error(StatusCode::kInvalidArgument,
+                                "format=mooncake has blocks of 512 tokens: leave --block-tokens "
+                                "out, or use --format kvt"));
+  }
+  const std::vector<TraceRequest> requests = generate_trace(arguments.shape, arguments.seed);
+  if (arguments.output.empty()) {
+    write_trace(arguments, requests, &std::cout);
+    return kExitOk;
+  }
+  std::ofstream file(arguments.output, std::ios::trunc);
+  write_trace(arguments, requests, &file);
+  if (!file) {
+    return report_failure(globals, "sim generate",
+                          error(StatusCode::kPermissionDenied,
+                                "cannot write " + arguments.output + ": check folder and space"));
+  }
+  const Json statistics = statistics_of(arguments, requests);
+  if (globals.json) {
+    print_json(statistics);
+    return kExitOk;
+  }
+  for (const auto& [name, value] : statistics.fields()) {
+    if (name != "command" && name != "ok") std::printf("%-14s %s\n", name.c_str(), value.c_str());
+  }
+  return kExitOk;
+}
+
+void add_shape(Command command, TraceShape* shape) {
+  command.add_option("--requests", &shape->requests, "Number of requests")
+      .range(1u, 10'000'000u)
+      .show_default();
+  command.add_option("--block-tokens", &shape->block_tokens, "Tokens of a block")
+      .range(1u, kTraceBlockTokensMax)
+      .show_default();
+  command.add_option("--requests-per-s", &shape->requests_per_second, "Mean rate")
+      .range(1e-6, 1e6)
+      .show_default();
+  command
+      .add_option("--return-percent", &shape->return_percent,
+                  "Share of requests that continue a conversation")
+      .range(0u, 100u)
+      .show_default();
+  command.add_option("--system-prompts", &shape->system_prompts, "Number of different ones")
+      .range(0u, 1'000'000u)
+      .show_default();
+  command.add_option("--system-prompt-blocks", &shape->system_prompt_blocks, "Length of each")
+      .range(0u, 10'000u)
+      .show_default();
+  command.add_option("--new-blocks", &shape->new_blocks_max, "Most blocks that one turn adds")
+      .range(1u, 10'000u)
+      .show_default();
+  command
+      .add_option("--blocks-per-request", &shape->blocks_per_request_max,
+                  "A conversation ends before it exceeds this")
+      .range(1u, 100'000u)
+      .show_default();
+}
+}  // namespace
+
+void add_sim_generate(Command sim, Invocation* invocation, std::shared_ptr<bool> chosen) {
+  const Command command = sim.add_command("generate", "Write a synthetic trace");
+  auto arguments = std::make_shared<GenerateArguments>();
+  add_shape(command, &arguments->shape);
+  command.add_option("--seed", &arguments->seed, "The same seed gives the same trace")
+      .show_default();
+  command.add_option("--output", &arguments->output, "File; without it, standard output");
+  command
+      .add_choice("--format", &arguments->format,
+                  {{"kvt", GeneratedFormat::kvt}, {"mooncake", GeneratedFormat::mooncake}},
+                  "Format of the trace")
+      .show_default();
+  command.footer(examples(
+      "  terrace sim generate --requests 5000 --output synthetic.kvt\n"
+      "  terrace sim generate --return-percent 80 --format mooncake | zstd >agents.zst\n"));
+  command.when_chosen([arguments, invocation, chosen] {
+    *chosen = true;
+    invocation->run = [arguments](const Globals& globals) {
+      return run_generate(*arguments, globals);
+    };
+  });
+}
+}  // namespace terrace
