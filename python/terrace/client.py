@@ -2,30 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import ctypes
 import os
-import threading
-import time
 from array import array
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any
 
 from terrace import _library
 from terrace._library import LIBRARY, check, number_of
 from terrace.blocks import Blocks, PackedBlocks, block_options
 from terrace.buffers import Buffer, Held
-from terrace.errors import Error, Status
 from terrace.identity import Fingerprint
 from terrace.namespace import Namespace
-from terrace.operation import Operation, Result
+from terrace.operation import Connection, Operation
 
 DATA_PATHS = ("automatic", "tcp", "shm", "rdma")
-_TAKEN_AT_ONCE = 64  # completions
-# A blocked call ends after this time to let Python handle signals such as Ctrl-C.
-_WAIT_SLICE_MS = 200
 
 
 @dataclass(frozen=True)
@@ -42,7 +34,13 @@ def _setting(given: str | None, name: str) -> bytes | None:
     return value.encode() if value else None
 
 
-class Client:
+def data_path_of(given: str | None) -> str:
+    """The data path that a client asks for if its option `data_path` is `given`."""
+    path = (_setting(given, "DATA_PATH") or b"auto").decode().lower()
+    return "automatic" if path == "auto" else path  # the command line's word
+
+
+class Client(Connection):
     """A connection to storage nodes. One serves a process. Thread-safe.
 
     Operations end at once with UNAVAILABLE while no node answers, so an engine can start before its
@@ -85,7 +83,8 @@ class Client:
         blocks on their way; 0: 256 MiB for loads and 1 GiB for saves."""
         if endpoints is not None and not isinstance(endpoints, str):
             endpoints = ",".join(endpoints)
-        path = (_setting(data_path, "DATA_PATH") or b"automatic").decode()
+        if token or token_file:  # an argument wins over both variables
+            token, token_file = token or "", token_file or ""
         config = _library.Config(
             size=ctypes.sizeof(_library.Config),
             endpoints=_setting(endpoints, "ENDPOINTS"),
@@ -100,7 +99,7 @@ class Client:
             tls_name=_setting(tls_name, "TLS_NAME"),
             rates_file=_setting(rates_file, "RATES_FILE"),
             io_threads=io_threads,
-            data_path=number_of("data_path", path, DATA_PATHS),
+            data_path=number_of("data_path", data_path_of(data_path), DATA_PATHS),
             data_connections=data_connections,
             open_timeout_ms=int(open_timeout * 1000),
             default_deadline_ms=int(deadline * 1000),
@@ -110,13 +109,7 @@ class Client:
             load_ring_bytes=load_ring_bytes,
             save_ring_bytes=save_ring_bytes,
         )
-        self._handle = ctypes.c_void_p()
-        self._pid = os.getpid()
-        self._lock = threading.Lock()
-        self._taken = threading.Condition(self._lock)
-        self._operations: dict[int, Operation] = {}  # in flight; guarded by _lock
-        self._readers: dict[asyncio.AbstractEventLoop, int] = {}  # awaited operations
-        self._results = (ctypes.POINTER(_library.ResultStruct) * _TAKEN_AT_ONCE)()
+        super().__init__()
         check(LIBRARY.terrace_open(ctypes.byref(config), ctypes.byref(self._handle)))
 
     def namespace(self, name: str, fingerprint: Fingerprint) -> Namespace:
@@ -182,23 +175,6 @@ class Client:
         packed, ids = PackedBlocks([from_]), array("I", to)
         options = block_options(stream, 0, None)
         check(self._call("copy_blocks", packed.batches, ids.buffer_info()[0], options))
-
-    def fileno(self) -> int:
-        """A descriptor that is readable while results wait for poll(). The client owns it."""
-        fd: int = self._call("event_fd")
-        return fd
-
-    def poll(self) -> list[Operation]:
-        """Takes the results that are there, and returns their operations. Never blocks."""
-        finished: list[Operation] = []
-        self._check_process()
-        with self._lock:
-            while True:
-                count = self._call("drain", self._results, _TAKEN_AT_ONCE)
-                taken = [self._take(result) for result in self._results[:count]]
-                finished.extend(operation for operation in taken if operation is not None)
-                if count < _TAKEN_AT_ONCE:
-                    return finished
 
     def report_compute(self, tokens: int, seconds: float) -> None:
         """The engine computed the first `tokens` tokens of a prompt in this time, without loaded
@@ -267,88 +243,6 @@ class Client:
         if getattr(self, "_handle", None) and os.getpid() == self._pid:
             self.close()  # so that the buffers of operations in flight are free
             LIBRARY.terrace_free(self._handle)
-
-    def _check_process(self) -> None:
-        """Before _lock, which a fork may have copied in its locked state."""
-        if os.getpid() != self._pid:
-            raise Error(
-                Status.FAILED_PRECONDITION,
-                f"this client belongs to process {self._pid}: a forked process must open its own",
-            )
-
-    def _call(self, name: str, *arguments: Any) -> Any:
-        self._check_process()
-        return getattr(LIBRARY, f"terrace_{name}")(self._handle, *arguments)
-
-    def _submit(self, name: str, held: Held | None, *arguments: Any) -> Operation:
-        """Starts an operation that borrows what `held` has."""
-        id_ = ctypes.c_uint64()
-        self._check_process()
-        with self._lock:  # so that no other thread takes the result of an unknown operation
-            if held is not None:
-                held.borrowed = True  # before the call: Ctrl-C may interrupt what follows it
-            code = self._call(name, *arguments, ctypes.byref(id_))
-            if code != Status.OK and held is not None:
-                held.borrowed = False
-            check(code)
-            operation = Operation(self, id_.value, held)
-            self._operations[operation.id] = operation
-        return operation
-
-    def _take(self, from_: Any) -> Operation | None:
-        """Completes the operation of a C result, which it frees. Under _lock. None: Ctrl-C has
-        interrupted the call that started it."""
-        operation = self._operations.pop(from_.contents.op, None)
-        if operation is not None:
-            operation._finish(Result(from_.contents))
-        LIBRARY.terrace_result_free(from_)
-        self._taken.notify_all()
-        return operation
-
-    def _wait(self, operation: Operation, timeout: float | None) -> Result:
-        end = None if timeout is None else time.monotonic() + timeout
-        while operation.result is None:
-            left = _WAIT_SLICE_MS
-            if end is not None:
-                left = min(left, max(0, round((end - time.monotonic()) * 1000)))
-            result = ctypes.POINTER(_library.ResultStruct)()
-            try:
-                code = self._call("wait", operation.id, left, ctypes.byref(result))
-            finally:  # also if Ctrl-C came meanwhile
-                if result:
-                    with self._lock:
-                        self._take(result)
-            if code == Status.NOT_FOUND:  # another thread takes it
-                with self._lock:
-                    self._taken.wait_for(lambda: operation.done, _WAIT_SLICE_MS / 1000)
-            elif code != Status.DEADLINE_EXCEEDED:  # which is `left`, not the operation's own
-                check(code)
-            if operation.result is None and end is not None and time.monotonic() >= end:
-                raise TimeoutError(f"operation {operation.id} is not complete after {timeout} s")
-        return operation.result
-
-    def _future(self, operation: Operation) -> asyncio.Future[Result]:
-        """Completes when the operation does. Meanwhile the event loop polls this client."""
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[Result] = loop.create_future()
-        self._check_process()
-        with self._lock:
-            if operation.result is not None:
-                future.set_result(operation.result)
-                return future
-            operation._waiters.append(future)
-        if not self._readers.get(loop):
-            loop.add_reader(self.fileno(), self.poll)
-        self._readers[loop] = self._readers.get(loop, 0) + 1
-        future.add_done_callback(self._end_future)
-        return future
-
-    def _end_future(self, future: asyncio.Future[Result]) -> None:
-        loop = future.get_loop()
-        self._readers[loop] -= 1
-        if self._readers[loop] == 0:
-            del self._readers[loop]
-            loop.remove_reader(self.fileno())
 
 
 def version() -> str:

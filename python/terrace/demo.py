@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.client import Client
@@ -24,9 +24,7 @@ from terrace.errors import Error, Status
 from terrace.identity import Fingerprint, Layer
 from terrace.local_node import LocalNode
 from terrace.namespace import Plane, Pool
-
-if TYPE_CHECKING:
-    from terrace.operation import Result
+from terrace.operation import Result
 
 LAYERS = 16
 BLOCK_TOKENS = 16  # also of a chunk

@@ -8,17 +8,13 @@ import struct
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from terrace import _library
 from terrace._library import KEY_BYTES, check, number_of
 from terrace.buffers import Buffer, Held, parts_of
 from terrace.identity import Fingerprint
-from terrace.operation import Operation, Result
+from terrace.operation import Connection, Operation, Result
 from terrace.retention import Retention
-
-if TYPE_CHECKING:
-    from terrace.client import Client
 
 DURABILITIES = ("memory", "nvme", "shared")
 
@@ -68,7 +64,7 @@ class Namespace:
     the client's deadline.
     """
 
-    def __init__(self, client: Client, name: str, fingerprint: Fingerprint, id_: int) -> None:
+    def __init__(self, client: Connection, name: str, fingerprint: Fingerprint, id_: int) -> None:
         self.client = client
         self.name = name
         self.fingerprint = fingerprint

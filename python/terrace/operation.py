@@ -1,25 +1,29 @@
-"""Operations in flight and their results."""
+"""Operations in flight, their results, and the connection that completes them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import ctypes
+import os
 import struct
+import threading
+import time
 from array import array
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from terrace import _library
+from terrace._library import LIBRARY, check
 from terrace.buffers import Held
 from terrace.errors import Error, Status
 
-if TYPE_CHECKING:
-    from terrace.client import Client
-
 _INFO = struct.Struct("<iIQQ")  # terrace_key_info
 TIERS = ("hbm", "dram", "nvme", "shared")
+_TAKEN_AT_ONCE = 64  # completions
+# A blocked call ends after this time to let Python handle signals such as Ctrl-C.
+_WAIT_SLICE_MS = 200
 
 
 @dataclass(frozen=True)
@@ -103,7 +107,7 @@ class Operation:
 
     __slots__ = ("_client", "_held", "_waiters", "id", "result", "tag")
 
-    def __init__(self, client: Client, id_: int, held: Held | None) -> None:
+    def __init__(self, client: Connection, id_: int, held: Held | None) -> None:
         self._client = client
         self._held = held
         self._waiters: list[asyncio.Future[Result]] = []
@@ -142,11 +146,11 @@ class Operation:
     def wait_layer(self, layer: int, timeout: float) -> None:
         """Returns when the layer is ready for every key. terrace.Error: a key is lost, or the time
         is over (DEADLINE_EXCEEDED)."""
-        _library.check(self._client._call("wait_layer", self.id, layer, int(timeout * 1000)))
+        check(self._client._call("wait_layer", self.id, layer, int(timeout * 1000)))
 
     def source_ready(self, object_: int, first: int, count: int) -> None:
         """Of a put with later=True: sections [first, first + count) of an object can be read."""
-        _library.check(self._client._call("source_ready", self.id, object_, first, count))
+        check(self._client._call("source_ready", self.id, object_, first, count))
 
     def _finish(self, result: Result) -> None:
         if self._held is not None:
@@ -160,6 +164,119 @@ class Operation:
 
     def __repr__(self) -> str:
         return f"<terrace.Operation {self.id}: {self.result or 'in flight'}>"
+
+
+class Connection:
+    """The base of Client, and all that namespaces and operations need of it: calls into the
+    library, and the operations in flight. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._handle = ctypes.c_void_p()
+        self._pid = os.getpid()
+        self._lock = threading.Lock()
+        self._taken = threading.Condition(self._lock)
+        self._operations: dict[int, Operation] = {}  # in flight; guarded by _lock
+        self._readers: dict[asyncio.AbstractEventLoop, int] = {}  # awaited operations
+        self._results = (ctypes.POINTER(_library.ResultStruct) * _TAKEN_AT_ONCE)()
+
+    def fileno(self) -> int:
+        """A descriptor that is readable while results wait for poll(). The client owns it."""
+        fd: int = self._call("event_fd")
+        return fd
+
+    def poll(self) -> list[Operation]:
+        """Takes the results that are there, and returns their operations. Never blocks."""
+        finished: list[Operation] = []
+        self._check_process()
+        with self._lock:
+            while True:
+                count = self._call("drain", self._results, _TAKEN_AT_ONCE)
+                taken = [self._take(result) for result in self._results[:count]]
+                finished.extend(operation for operation in taken if operation is not None)
+                if count < _TAKEN_AT_ONCE:
+                    return finished
+
+    def _check_process(self) -> None:
+        """Before _lock, which a fork may have copied in its locked state."""
+        if os.getpid() != self._pid:
+            raise Error(
+                Status.FAILED_PRECONDITION,
+                f"this client belongs to process {self._pid}: a forked process must open its own",
+            )
+
+    def _call(self, name: str, *arguments: Any) -> Any:
+        self._check_process()
+        return getattr(LIBRARY, f"terrace_{name}")(self._handle, *arguments)
+
+    def _submit(self, name: str, held: Held | None, *arguments: Any) -> Operation:
+        """Starts an operation that borrows what `held` has."""
+        id_ = ctypes.c_uint64()
+        self._check_process()
+        with self._lock:  # so that no other thread takes the result of an unknown operation
+            if held is not None:
+                held.borrowed = True  # before the call: Ctrl-C may interrupt what follows it
+            code = self._call(name, *arguments, ctypes.byref(id_))
+            if code != Status.OK and held is not None:
+                held.borrowed = False
+            check(code)
+            operation = Operation(self, id_.value, held)
+            self._operations[operation.id] = operation
+        return operation
+
+    def _take(self, from_: Any) -> Operation | None:
+        """Completes the operation of a C result, which it frees. Under _lock. None: Ctrl-C has
+        interrupted the call that started it."""
+        operation = self._operations.pop(from_.contents.op, None)
+        if operation is not None:
+            operation._finish(Result(from_.contents))
+        LIBRARY.terrace_result_free(from_)
+        self._taken.notify_all()
+        return operation
+
+    def _wait(self, operation: Operation, timeout: float | None) -> Result:
+        end = None if timeout is None else time.monotonic() + timeout
+        while operation.result is None:
+            left = _WAIT_SLICE_MS
+            if end is not None:
+                left = min(left, max(0, round((end - time.monotonic()) * 1000)))
+            result = ctypes.POINTER(_library.ResultStruct)()
+            try:
+                code = self._call("wait", operation.id, left, ctypes.byref(result))
+            finally:  # also if Ctrl-C came meanwhile
+                if result:
+                    with self._lock:
+                        self._take(result)
+            if code == Status.NOT_FOUND:  # another thread takes it
+                with self._lock:
+                    self._taken.wait_for(lambda: operation.done, _WAIT_SLICE_MS / 1000)
+            elif code != Status.DEADLINE_EXCEEDED:  # which is `left`, not the operation's own
+                check(code)
+            if operation.result is None and end is not None and time.monotonic() >= end:
+                raise TimeoutError(f"operation {operation.id} is not complete after {timeout} s")
+        return operation.result
+
+    def _future(self, operation: Operation) -> asyncio.Future[Result]:
+        """Completes when the operation does. Meanwhile the event loop polls this client."""
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[Result] = loop.create_future()
+        self._check_process()
+        with self._lock:
+            if operation.result is not None:
+                future.set_result(operation.result)
+                return future
+            operation._waiters.append(future)
+        if not self._readers.get(loop):
+            loop.add_reader(self.fileno(), self.poll)
+        self._readers[loop] = self._readers.get(loop, 0) + 1
+        future.add_done_callback(self._end_future)
+        return future
+
+    def _end_future(self, future: asyncio.Future[Result]) -> None:
+        loop = future.get_loop()
+        self._readers[loop] -= 1
+        if self._readers[loop] == 0:
+            del self._readers[loop]
+            loop.remove_reader(self.fileno())
 
 
 def _resolve(waiter: asyncio.Future[Result], result: Result) -> None:

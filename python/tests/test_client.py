@@ -238,3 +238,21 @@ def test_memory_stays_flat(files, keys):
     run(OPERATIONS // 3)
     grown = resident_bytes() - before
     assert grown < 1 << 20, f"{grown} bytes more after {OPERATIONS} operations"
+
+
+def test_an_argument_wins_over_both_variables_of_the_token(node, monkeypatch, tmp_path):
+    monkeypatch.setenv("TERRACE_TOKEN_FILE", str(tmp_path / "absent"))
+    terrace.Client(node.endpoint, token="any", wait_for_node=True).close()
+    monkeypatch.setenv("TERRACE_TOKEN", "any")
+    (tmp_path / "token").write_text("any")
+    terrace.Client(node.endpoint, token_file=str(tmp_path / "token"), wait_for_node=True).close()
+
+
+def test_variables_as_people_type_them(node, monkeypatch):
+    monkeypatch.setenv("TERRACE_ENDPOINTS", f" {node.endpoint}")
+    for word, paths in (("TCP", {"tcp"}), ("auto", {"tcp", "shm"})):
+        monkeypatch.setenv("TERRACE_DATA_PATH", word)
+        with terrace.Client(wait_for_node=True) as client:
+            (found,) = client.nodes()
+            assert found.endpoint == node.endpoint
+            assert found.data_path in paths

@@ -115,7 +115,8 @@ def test_every_layout_of_gpus_passes_the_self_test(node, order):
     layout = GroupLayout.of(list(layers), layers, blocks=8)
     with terrace.Client(node.endpoint, device="test:0", save_ring_bytes=1 << 20) as client:
         fingerprint = terrace.Fingerprint(model_id="layouts", **layout.geometry(32))
-        check_copies(client.namespace("layouts", fingerprint), layout.pool(), layout.tensors, 0)
+        namespace = client.namespace("layouts", fingerprint)
+        check_copies(client, namespace, layout.pool(), layout.tensors, 0)
     assert not memory.any()
 
 

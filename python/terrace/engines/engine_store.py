@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
-import os
+import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -18,6 +18,7 @@ from typing import Any, TypeAlias
 import terrace
 from terrace import Operation, Result, Status
 from terrace._library import KEYS_PER_REQUEST_MAX
+from terrace.client import data_path_of
 
 log = logging.getLogger("terrace")
 
@@ -62,7 +63,7 @@ def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
             names = ", ".join((*OPTION_NAMES, *also))
             raise ValueError(f'Terrace has no option "{name}", only {names}')
         if name.endswith("_deadline"):
-            if type(value) not in (int, float) or value <= 0:
+            if type(value) not in (int, float) or not 0 < value < math.inf:
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be a number of seconds")
         elif not isinstance(value, str) and name != "endpoints":  # these can be a list
             raise ValueError(f"Terrace: {name} is {value!r}; it must be a text")
@@ -199,8 +200,7 @@ class EngineStore:
 
     @property
     def uses_rdma(self) -> bool:
-        given = self._options.client.get("data_path", os.environ.get("TERRACE_DATA_PATH"))
-        return bool(given == "rdma")
+        return data_path_of(self._options.client.get("data_path")) == "rdma"
 
     def register(self, memory: Memory) -> None:
         """RDMA moves only bytes of registered memory, which must stay until close(). No effect on

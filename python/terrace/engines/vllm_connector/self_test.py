@@ -15,7 +15,11 @@ _FROM, _TO = 1, 2
 
 
 def check_copies(
-    namespace: terrace.Namespace, pool: terrace.Pool, tensors: Sequence[torch.Tensor], stream: int
+    client: terrace.Client,
+    namespace: terrace.Namespace,
+    pool: terrace.Pool,
+    tensors: Sequence[torch.Tensor],
+    stream: int,
 ) -> None:
     """Sends a pattern from one block through gather, ring and scatter to another. torch writes and
     reads the blocks, so a wrong description of the pool shows too. Restores the blocks. Raises
@@ -33,12 +37,12 @@ def check_copies(
         for each, pattern in zip(blocks, patterns, strict=True):
             each.copy_(pattern)
         source = terrace.Blocks(namespace, pool, bytes(KEY_BYTES), [_FROM])
-        namespace.client.copy_blocks(source, [_TO], stream=stream)
+        client.copy_blocks(source, [_TO], stream=stream)
         for plane, (each, pattern) in enumerate(zip(blocks, patterns, strict=True)):
             pattern[_TO] = pattern[_FROM]
             if wrong := int((each.cpu() != pattern).sum()):
                 raise Refusal(
-                    f"the self-test on {namespace.client.device_name} found {wrong} wrong bytes in "
+                    f"the self-test on {client.device_name} found {wrong} wrong bytes in "
                     f"plane {plane} of the KV cache"
                 )
     except terrace.Error as error:

@@ -94,7 +94,7 @@ def open_caches(
         identity = _identity(options, config, weights_in_memory)
         for group, layout in layouts.items():
             cache = _open_group(client, identity, group, caches.kv_cache_groups[group], layout)
-            check_copies(cache.namespace, cache.pool, layout.tensors, opened.stream())
+            check_copies(client, cache.namespace, cache.pool, layout.tensors, opened.stream())
             opened.groups[group] = cache
     except BaseException:
         client.close()
