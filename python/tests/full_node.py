@@ -11,7 +11,7 @@ from terrace import Status
 @contextlib.contextmanager
 def full(node):
     """Refuses objects of 16 KiB and more until the end of the with-statement."""
-    with terrace.Client(node.endpoint, deadline=1.0) as client:
+    with terrace.Client(node.endpoint, deadline=30) as client:
         files = client.namespace("filler", terrace.Fingerprint(model_id="files"))
         names = itertools.count()
         for size in (1 << 20, 16 << 10):

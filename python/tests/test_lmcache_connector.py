@@ -5,25 +5,22 @@ import select
 import time
 
 import pytest
+from deadlines import PATIENT, SHORT, never_blocks, waits_at_most
 from full_node import full
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
-from timing import check_quick
-
-FAST = {"find_deadline": 0.1, "load_deadline": 0.3, "store_deadline": 0.3}
-DEADLINE = 1.0  # seconds; more than any deadline above
 
 
 class Driver:
     """Submits, and waits for the completions as LMCache's thread does."""
 
     def __init__(self, endpoint, **options):
-        self.connector = TerraceConnector(endpoints=endpoint, **{**FAST, **options})
+        self.connector = TerraceConnector(endpoints=endpoint, **{**PATIENT, **options})
         self.poller = select.poll()
         self.poller.register(self.connector.event_fd(), select.POLLIN)
 
     def collect(self, ids):
-        done, end = {}, time.monotonic() + 5
+        done, end = {}, time.monotonic() + 20
         while len(done) < len(ids) and time.monotonic() < end:
             if self.poller.poll(500):
                 for id_, ok, error, good in self.connector.drain_completions():
@@ -118,18 +115,15 @@ def test_a_node_that_is_full():
 def check_misses(driver):
     """Quick misses and no exception, whatever the node does."""
     into = bytearray(b"untouched")
-    for act in (
-        lambda: driver.exists(["key"]),
-        lambda: driver.get(["key"], [into]),
-        lambda: driver.set(["other"], [b"data"]),
+    for act, seconds in (
+        (lambda: driver.exists(["key"]), 0.1),
+        (lambda: driver.get(["key"], [into]), 2 * 0.3),  # the length and the bytes, side by side
+        (lambda: driver.set(["other"], [b"data"]), 0.3),
     ):
-
-        def misses(act=act):
+        with waits_at_most(seconds), never_blocks():
             _, good, error = act()
-            assert good == [False]
-            assert error
-
-        check_quick(misses, DEADLINE)
+        assert good == [False]
+        assert error
     assert into == b"untouched"
 
 
@@ -147,8 +141,9 @@ def wait_until_stored(driver, key, data=b"data"):
         time.sleep(0.05)
 
 
-def test_a_node_that_freezes_dies_and_comes_back(own_node, driver):
-    driver.set(["key"], [b"data"])
+def test_a_node_that_freezes_dies_and_comes_back(own_node):
+    driver = Driver(own_node.endpoint, **SHORT)
+    wait_until_stored(driver, "key")
     for _ in range(2):
         own_node.freeze()
         check_misses(driver)
@@ -161,12 +156,13 @@ def test_a_node_that_freezes_dies_and_comes_back(own_node, driver):
     own_node.start()
     wait_until_stored(driver, "key")
     wait_for_hit(driver, "key")
+    driver.connector.close()
 
 
 def test_a_node_that_comes_later(own_node):
     own_node.kill()
     begin = time.monotonic()
-    driver = Driver(own_node.endpoint)
+    driver = Driver(own_node.endpoint, **SHORT)
     assert time.monotonic() - begin < 5
     check_misses(driver)
     own_node.start()
@@ -181,6 +177,7 @@ def test_a_node_that_comes_later(own_node):
         ({"endpoint": "127.0.0.1:1"}, 'no option "endpoint", only endpoints, '),
         ({"find_deadline": "1"}, "find_deadline is '1'; it must be a number of seconds"),
         ({"load_deadline": 0}, "load_deadline is 0"),
+        ({"load_deadline": float("nan")}, "load_deadline is nan"),
         ({"namespace": 7}, "namespace is 7; it must be a text"),
     ],
 )

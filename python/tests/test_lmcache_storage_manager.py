@@ -14,6 +14,7 @@ pytest.importorskip(
     exc_type=ImportError,
 )
 import torch
+from deadlines import PATIENT, SHORT, waits_at_most
 from lmcache.v1.distributed.api import (
     GroupedObjectKeys,
     MemoryLayoutDesc,
@@ -29,26 +30,24 @@ from lmcache.v1.distributed.config import (
 from lmcache.v1.distributed.l2_adapters.config import L2AdaptersConfig
 from lmcache.v1.distributed.l2_adapters.native_plugin_l2_adapter import NativePluginL2AdapterConfig
 from lmcache.v1.distributed.storage_manager import StorageManager
-from timing import check_quick
 
 LAYOUT = MemoryLayoutDesc([torch.Size([2, 4, 256, 64])], [torch.float32])  # 512 KiB
 RANK = ObjectKey.ComputeKVRank(1, 0, 1, 0)
 KEYS = [ObjectKey(hashlib.sha256(bytes([i])).digest(), "tiny", RANK) for i in range(6)]
 DATA = [torch.randn(LAYOUT.shapes[0], generator=torch.Generator().manual_seed(i)) for i in range(6)]
-FAST = {"find_deadline": 0.1, "load_deadline": 0.3, "store_deadline": 0.3}
 managers = itertools.count()
 
 
 class Engine:
     """A StorageManager with nothing in memory yet."""
 
-    def __init__(self, endpoint):
+    def __init__(self, endpoint, deadlines=PATIENT):
         connector = NativePluginL2AdapterConfig.from_dict(
             {
                 "type": "native_plugin",
                 "module_path": "terrace.engines.lmcache",
                 "class_name": "TerraceConnector",
-                "adapter_params": {"endpoints": endpoint, **FAST},
+                "adapter_params": {"endpoints": endpoint, **deadlines},
             }
         )
         memory = L1MemoryManagerConfig(
@@ -113,14 +112,11 @@ def test_a_node_that_freezes_dies_and_comes_back(own_node):
         first.store(KEYS)
         wait_for_hits(own_node.endpoint, len(KEYS))
         for fail in (own_node.freeze, own_node.kill):
-            with Engine(own_node.endpoint) as engine:
-
-                def misses(engine=engine):
-                    assert engine.hits(KEYS) == 0
-
+            with Engine(own_node.endpoint, SHORT) as engine:
                 fail()
                 for _ in range(3):
-                    check_quick(misses, 1.5)
+                    with waits_at_most(SHORT["find_deadline"]):
+                        assert engine.hits(KEYS) == 0
                 if fail == own_node.freeze:
                     own_node.thaw()
                     wait_for_hits(own_node.endpoint, len(KEYS))

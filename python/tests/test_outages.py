@@ -8,15 +8,15 @@ import time
 import pytest
 import terrace
 from terrace import Status
-from timing import check_quick
 
 FILES = terrace.Fingerprint(model_id="files")
-AT_ONCE = 1.0  # seconds, on a busy machine
+# Seconds. An operation that ends during a test has not waited for this deadline.
+NEVER = 3600
 
 
 @pytest.fixture
 def client(own_node):
-    with terrace.Client(own_node.endpoint, deadline=1.0) as client:
+    with terrace.Client(own_node.endpoint, deadline=NEVER) as client:
         yield client
 
 
@@ -44,12 +44,8 @@ def test_a_killed_node_misses_until_it_is_back(own_node, client, files):
     keys = files.raw_keys([b"a"])
     files.put(keys, [b"content"]).wait().check()
     own_node.kill()
-
-    def misses():
-        assert status_of(lambda: files.lookup(keys)) is Status.UNAVAILABLE
-
     for _ in range(20):
-        check_quick(misses, AT_ONCE)
+        assert status_of(lambda: files.lookup(keys)) is Status.UNAVAILABLE
     assert [node.up for node in client.nodes()] == [False]
     own_node.start()
     until(Status.OK, lambda: files.lookup(keys))
@@ -60,12 +56,9 @@ def test_a_frozen_node_costs_no_more_than_the_deadline(own_node, files):
     keys, into = files.raw_keys([b"a"]), bytearray(7)
     files.put(keys, [b"content"]).wait().check()
     own_node.freeze()
-
-    def expires():
-        fetched = status_of(lambda: files.fetch(keys, [into], deadline=0.3))
-        assert fetched is Status.DEADLINE_EXCEEDED
-
-    check_quick(expires, 0.3 + AT_ONCE)
+    fetched = files.fetch(keys, [into], deadline=0.3).wait(10)
+    assert fetched.status is Status.DEADLINE_EXCEEDED
+    assert into == bytes(7)
     own_node.thaw()
     until(Status.OK, lambda: files.fetch(keys, [into]))
     assert into == b"content"
@@ -75,14 +68,10 @@ def test_a_node_that_was_never_there():
     with socket.socket() as unused:  # bound, but nothing listens
         unused.bind(("127.0.0.1", 0))
         endpoint = f"127.0.0.1:{unused.getsockname()[1]}"
-        with terrace.Client(endpoint, open_timeout=0.5) as client:
+        with terrace.Client(endpoint, open_timeout=0.5, deadline=NEVER) as client:
             files = client.namespace("files", FILES)
             keys = files.raw_keys([b"a"])
-
-            def misses():
-                assert status_of(lambda: files.lookup(keys)) is Status.UNAVAILABLE
-
-            check_quick(misses, AT_ONCE)
+            assert status_of(lambda: files.lookup(keys)) is Status.UNAVAILABLE
         with pytest.raises(terrace.Error, match=endpoint) as refused:
             terrace.Client(endpoint, open_timeout=0.5, wait_for_node=True)
         assert refused.value.status is Status.UNAVAILABLE

@@ -19,7 +19,7 @@ BYTES = 100_000
 
 def make_plugin(node, l1_memory_desc):
     """As the factory of LMCache, in whose arguments the adapter finds the memory."""
-    return Driver(node.endpoint, data_path="rdma", load_deadline=4, store_deadline=4)
+    return Driver(node.endpoint, data_path="rdma")
 
 
 def test_an_adapter_moves_the_engines_memory_and_no_other():

@@ -12,6 +12,7 @@ pytest.importorskip(
     exc_type=ImportError,
 )
 import torch
+from deadlines import PATIENT, SHORT, waits_at_most
 from full_node import full
 from sglang.srt.managers.cache_controller import HiCacheController
 from sglang.srt.mem_cache.hicache_storage import (
@@ -27,13 +28,11 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
 from terrace.local_node import LocalNode
-from timing import check_quick
 
 PAGE = 64  # tokens
 PAGES = 6
 TOKENS = [(7 * i) % 1000 for i in range(PAGES * PAGE)]
 HASHES = get_hash_str(TOKENS, None, page_size=PAGE)  # first compiles its C++ code, for 10 s
-FAST = {"find_deadline": 0.1, "load_deadline": 0.3, "store_deadline": 0.3}
 
 
 class Allocator:
@@ -65,7 +64,7 @@ class Engine:
             storage_backend_extra_config={
                 "backend_name": "terrace", "interface_v1": 1,
                 "module_path": "terrace.engines.sglang", "class_name": "TerraceHiCache",
-                "endpoints": endpoint, **FAST, **options,
+                "endpoints": endpoint, **PATIENT, **options,
             },
         )  # fmt: skip
 
@@ -140,20 +139,18 @@ def test_engines_with_other_bytes_share_nothing(own_node):
 
 
 def test_a_node_that_freezes_dies_and_comes_back(own_node):
-    with Engine(own_node.endpoint) as engine:
-        engine.store()
-
-        def misses():
-            assert engine.hits() == 0
-            assert engine.store() == 0
-
+    with Engine(own_node.endpoint, **SHORT) as engine:
+        wait_for_hits(engine)
         for fail, mend in (
             (own_node.freeze, own_node.thaw),
             (own_node.kill, own_node.start),
         ):
             fail()
             for _ in range(3):
-                check_quick(misses, 1.5)
+                with waits_at_most(SHORT["find_deadline"]):
+                    assert engine.hits() == 0
+                with waits_at_most(SHORT["store_deadline"] + 0.01):  # and a second for each GiB
+                    assert engine.store() == 0
             mend()
             wait_for_hits(engine)
 

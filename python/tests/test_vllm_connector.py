@@ -2,7 +2,6 @@
 the answers are the same; whatever happens to a node, each request is answered in time."""
 
 import contextlib
-import itertools
 import json
 import os
 import statistics
@@ -13,16 +12,18 @@ from unittest import mock
 
 import pytest
 import terrace
+from deadlines import operations
 from full_node import full
 from terrace.local_node import LocalNode
-from vllm_engine import FULL, Engine, prompt, write_model  # before vllm: it sets the environment
+from vllm_checks import PATIENT, engine_on, scheduler_of, store, worker_side
+from vllm_engine import BLOCK_TOKENS, FULL, Engine, prompt, write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
 PROMPTS = [prompt(0), prompt(1)]
-NEW_PROMPTS = map(prompt, itertools.count(100))
-# How much longer the first requests after a fault may take, and the later ones.
+# Seconds that the first requests after a fault may wait for a node, and the later ones.
 FIRST_DELAY, LATER_DELAY = 1.5, 0.3
+LOOKUP_CALLS_MAX = 40  # 19 today. A call for each block would make it 50
 
 
 @pytest.fixture(scope="module")
@@ -41,9 +42,8 @@ def expected(model):
 
 @pytest.fixture
 def engine(model, own_node):
-    engine = Engine(model, {"endpoints": own_node.endpoint})
-    yield engine
-    engine.close()
+    with engine_on(own_node, model) as engine:
+        yield engine
 
 
 def until_stored(engine, blocks):
@@ -60,9 +60,9 @@ def test_another_process_loads_what_one_engine_computed(engine, expected, model,
     assert cold.tokens == expected
     until_stored(engine, 18)
     script = (
-        "import sys, json; from vllm_engine import *\n"
+        "import sys, json; from vllm_engine import *; from vllm_checks import PATIENT\n"
         "if __name__ == '__main__':\n"
-        "  engine = Engine(sys.argv[1], {'endpoints': sys.argv[2]})\n"
+        "  engine = Engine(sys.argv[1], {'endpoints': sys.argv[2], **PATIENT})\n"
         "  answer = engine.answer([prompt(0), prompt(1)])\n"
         "  print('RESULT', json.dumps([answer.tokens, answer.cached]), flush=True)\n"
         "  engine.close()\n"
@@ -95,8 +95,7 @@ def test_the_model_uses_the_loaded_bytes(engine, expected, own_node):
 
 def replace_a_block(endpoint):
     """Replaces the second block of a prompt by zeros, as no engine would."""
-    worker = sys.modules["vllm.distributed.kv_transfer"].get_kv_transfer_group()._worker
-    cache = worker._caches.groups[0]
+    cache = worker_side()._caches.groups[0]
     with terrace.Client(endpoint) as client:
         ns = client.namespace(cache.namespace.name, cache.namespace.fingerprint)
         key = ns.list().wait().check().entries[5].key
@@ -147,27 +146,29 @@ def timed(engine, prompts=PROMPTS):
     return time.monotonic() - begin, answer
 
 
-def check_outages(engine, expected, begin, end):
-    """During an outage all requests are answered, the first one a little later. Other programs can
-    only add to the times, so one of three outages must keep to the limits."""
-    seen = []
-    for _ in range(3):
-        # What computing takes at this moment, because the speed of a shared machine changes.
-        usual = max(timed(engine, [next(NEW_PROMPTS) for _ in PROMPTS])[0] for _ in range(2))
-        until_hits(engine, expected)
-        begin()
-        times = []
-        for _ in range(6):
-            seconds, answer = timed(engine)
-            times.append(seconds)
-            assert answer.tokens == expected
-            assert answer.reasons == {"length"}
-        end()
-        until_hits(engine, expected)
-        seen.append((usual, times))
-        if times[0] < usual + FIRST_DELAY and statistics.median(times[1:]) < usual + LATER_DELAY:
-            return
-    raise AssertionError(f"computing, and the answers during three outages: {seen}")
+def check_outage(engine, expected, begin, end):
+    """During an outage all requests are answered, the first ones a little later."""
+    until_hits(engine, expected)
+    begin()
+    for delay in (FIRST_DELAY, *[LATER_DELAY] * 5):
+        with operations() as started:
+            answer = engine.answer(PROMPTS)
+        assert answer.tokens == expected
+        assert answer.reasons == {"length"}
+        # A request waits for one lookup and then for one load, side by side with the others.
+        waited = 0
+        for call in ("lookup", "load_blocks"):
+            deadlines = [one.deadline for one in started if one.call == call and not served(one)]
+            assert len(deadlines) <= len(PROMPTS), started
+            waited += max(deadlines, default=0)
+        assert waited <= delay, started
+        assert not any(one.blocked for one in started if one.call == "save_blocks")
+    end()
+    until_hits(engine, expected)
+
+
+def served(started):
+    return started.operation.done and started.operation.result.ok
 
 
 def until_hits(engine, expected):
@@ -181,56 +182,81 @@ def until_hits(engine, expected):
         time.sleep(0.1)
 
 
-def test_engines_answer_while_a_node_is_killed_or_frozen(engine, expected, own_node):
-    until_hits(engine, expected)
-    check_outages(engine, expected, own_node.kill, own_node.restart)
-    check_outages(engine, expected, own_node.freeze, own_node.thaw)
-
-
-def test_a_dead_node_costs_its_own_blocks_only(model, expected, own_node):
-    with LocalNode("--dram-bytes", "64MiB") as other:
-        engine = Engine(model, {"endpoints": f"{own_node.endpoint},{other.endpoint}"})
-        until_hits(engine, expected)
-        check_outages(engine, expected, other.kill, other.start)
+def test_engines_answer_while_a_node_is_killed_or_frozen(model, expected, own_node):
+    engine = Engine(model, {"endpoints": own_node.endpoint})
+    try:
+        check_outage(engine, expected, own_node.kill, own_node.restart)
+        check_outage(engine, expected, own_node.freeze, own_node.thaw)
+    finally:
         engine.close()
+
+
+def test_a_dead_node_costs_its_own_blocks_only(model, own_node):
+    """Each prompt hits up to its first block on the dead node."""
+    prompts = [prompt(number) for number in range(24)]  # all begin there once in 2**24 runs
+    with (
+        LocalNode("--dram-bytes", "64MiB") as other,
+        engine_on(own_node, model, {"endpoints": [own_node.endpoint, other.endpoint]}) as engine,
+    ):
+        cold = store(engine, prompts, tokens=1)
+        with operations() as started:
+            assert engine.answer(prompts, tokens=1).cached == [FULL] * len(prompts)
+        keys = [one.arguments[1] for one in started if one.call == "lookup"][: len(prompts)]
+        hits = [BLOCK_TOKENS * match_on(own_node, each) for each in keys]
+        assert 0 < sum(hits) < FULL * len(prompts)
+        other.kill()
+        answer = engine.answer(prompts, tokens=1)
+        assert answer.cached == hits
+        assert answer.tokens == cold.tokens
+        other.start()
+        end = time.monotonic() + 30
+        while store(engine, prompts, tokens=1).cached != [FULL] * len(prompts):
+            assert time.monotonic() < end, "hits do not return"
+
+
+def match_on(node, keys):
+    """How many of the first keys this node has."""
+    namespace = worker_side()._caches.groups[0].namespace
+    with terrace.Client(node.endpoint) as client:
+        return client.namespace(namespace.name, namespace.fingerprint).match(keys).wait().longest
 
 
 def test_layers_arrive_while_the_model_runs(model, expected, own_node):
     engine = Engine(model, {"endpoints": own_node.endpoint, "layerwise": True})
     try:
-        until_hits(engine, expected)
         # The first answer waits for a lookup or for a layer.
-        check_outages(engine, expected, own_node.freeze, own_node.thaw)
+        check_outage(engine, expected, own_node.freeze, own_node.thaw)
     finally:
         engine.close()
 
 
 def test_a_lookup_costs_the_scheduler_little(engine):
-    """CPU time of vLLM's scheduler thread for each of 1,000 requests that wait."""
-    connector = engine.llm.llm_engine.engine_core.engine_core.scheduler.connector
-    costs = []
+    """Counts the function calls in vLLM's scheduler thread while 1,000 requests wait. Another
+    thread hashes the keys and asks the nodes."""
+    connector = scheduler_of(engine).connector
+    counts, functions = [], set()
 
-    def measured(call):
+    def count(frame, event, _):
+        counts[-1] += event in ("call", "c_call")
+        functions.add(frame.f_code.co_name)
+
+    def counted(call):
         def run(*arguments):
-            begin = time.thread_time_ns()
-            result = call(*arguments)
-            costs.append((time.thread_time_ns() - begin) / 1000)
-            return result
+            counts.append(0)
+            sys.setprofile(count)
+            try:
+                return call(*arguments)
+            finally:
+                sys.setprofile(None)
 
         return run
 
     for name in ("on_new_request", "get_num_new_matched_tokens"):
-        setattr(connector, name, measured(getattr(connector, name)))
-    seen = []
-    for turn in range(3):  # a busy machine takes longer for the same work
-        costs.clear()
-        engine.run_some([prompt(1000 * turn + number, 1000) for number in range(1000)], steps=50)
-        costs.sort()
-        seen.append((costs[len(costs) // 2], costs[len(costs) * 99 // 100]))
-        if seen[-1][1] <= 100:
-            break
-    print("us of the scheduler's CPU for a lookup, median and 99th percentile:", seen)
-    assert seen[-1][1] <= 100, seen
+        setattr(connector, name, counted(getattr(connector, name)))
+    engine.run_some([prompt(number, 1000) for number in range(1000)], steps=10)
+    assert len(counts) > 1000
+    assert max(counts) <= LOOKUP_CALLS_MAX
+    assert not functions & {"raw_keys", "_submit", "_wait"}
 
 
 def test_an_idle_engine_lets_the_lookup_thread_run(engine, expected):
@@ -267,7 +293,7 @@ def test_a_full_node_drops_old_blocks_and_delays_nothing(model, expected):
         until_hits(engine, expected)
         assert engine.counters()["blocks_saved"] > 256
         with contextlib.ExitStack() as leases:
-            check_outages(engine, expected, lambda: leases.enter_context(full(small)), leases.close)
+            check_outage(engine, expected, lambda: leases.enter_context(full(small)), leases.close)
         engine.close()
 
 
@@ -296,7 +322,7 @@ def test_a_slow_node_stops_delaying(model, expected, tmp_path):
 def test_hybrid_models_load_what_each_layer_needs(tmp_path, own_node):
     """Half of the layers see 64 tokens. Their last blocks are enough."""
     hybrid = write_model(tmp_path, window=64)
-    engine = Engine(hybrid, {"endpoints": own_node.endpoint})
+    engine = Engine(hybrid, {"endpoints": own_node.endpoint, **PATIENT})
     cold = engine.answer(PROMPTS)
     until_stored(engine, 20)
     warm = engine.answer(PROMPTS)

@@ -10,7 +10,6 @@ import dataclasses
 import hashlib
 import inspect
 import itertools
-import statistics
 import time
 
 import numpy
@@ -21,10 +20,10 @@ pytest.importorskip(
     reason="pip install --no-deps -r python/tests/requirements-engines.txt",
     exc_type=ImportError,
 )
+from deadlines import PATIENT, SHORT, never_blocks, waits_at_most
 from full_node import full
 from terrace.engines import vllm_plugin
 from terrace.local_node import LocalNode
-from timing import check_quick
 from vllm.v1.kv_offload import base
 from vllm.v1.kv_offload import config as vllm_config
 from vllm.v1.kv_offload.base import LookupResult, ReqContext, ScheduleEndContext, make_offload_key
@@ -36,7 +35,6 @@ CHUNKS = 8
 KEYS = [make_offload_key(hashlib.sha256(bytes([i])).digest(), 0) for i in range(CHUNKS)]
 ROWS = [numpy.random.default_rng(i).integers(0, 256, PAGE, numpy.uint8) for i in range(CHUNKS)]
 ABSENT = make_offload_key(bytes(32), 0)
-FAST = {"find_deadline": 0.1, "load_deadline": 0.3, "store_deadline": 0.3}
 engines = itertools.count()
 requests = itertools.count()
 
@@ -76,9 +74,8 @@ class Scheduler:
     """Does with the manager what vLLM's scheduler and worker do. A new one has an empty pool."""
 
     def __init__(self, endpoint, dtype="float32", **options):
-        tier = {"type": "terrace", "endpoints": endpoint, **FAST, **options}
+        tier = {"type": "terrace", "endpoints": endpoint, **PATIENT, **options}
         self.manager = TieringOffloadingSpec(offloading_config(tier, dtype)).get_manager()
-        self.steps = []
 
     def __enter__(self):
         return self
@@ -86,19 +83,13 @@ class Scheduler:
     def __exit__(self, *_):
         self.manager.shutdown()
 
-    def usual_step(self):
-        """Seconds. A step that waited for a node would take as long each time."""
-        return statistics.median(self.steps)
-
     def begin(self):
         request = ReqContext(f"request {next(requests)}")
         self.manager.on_new_request(request)
         return request
 
     def step(self):
-        begin = time.monotonic()
         self.manager.on_schedule_end(ScheduleEndContext(new_req_ids=(), preempted_req_ids=()))
-        self.steps.append(time.monotonic() - begin)
         time.sleep(0.002)
 
     def rows(self):
@@ -187,17 +178,13 @@ def test_a_node_that_freezes_dies_and_comes_back(own_node):
     with Scheduler(own_node.endpoint) as first:
         first.compute()
     for fail, mend in ((own_node.freeze, own_node.thaw), (own_node.kill, own_node.start)):
-        with Scheduler(own_node.endpoint) as engine:
-
-            def misses(engine=engine):
-                assert not any(engine.hits(KEYS))
-
+        with Scheduler(own_node.endpoint, **SHORT) as engine, never_blocks():
             fail()
             for _ in range(3):
-                check_quick(misses, 1)
+                with waits_at_most(SHORT["find_deadline"]):
+                    assert not any(engine.hits(KEYS))
             engine.compute()  # stores fail, but not the request
             engine.empty_pool()
-            assert engine.usual_step() < 0.01
             mend()
             wait_for_hits(engine)
 
@@ -238,11 +225,10 @@ def test_a_chunk_that_is_lost_after_the_lookup_is_a_miss(own_node):
 
 def test_a_node_that_was_never_there(own_node):
     own_node.kill()
-    with Scheduler(own_node.endpoint) as engine:
+    with Scheduler(own_node.endpoint) as engine, never_blocks():
         engine.compute()
         engine.empty_pool()
         assert not any(engine.hits(KEYS))
-        assert engine.usual_step() < 0.01
 
 
 def test_an_unknown_option_is_refused(own_node):
