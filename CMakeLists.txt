@@ -8,7 +8,7 @@ set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/bin)
 set(TERRACE_SANITIZE "" CACHE STRING "address,undefined | thread | empty")
 
-# Debian 12 packages only (versions: docs/install.md); nothing is downloaded here.
+# Debian 12 packages only (tools/packages.txt); nothing is downloaded here.
 find_package(Threads REQUIRED)
 find_package(OpenSSL REQUIRED)
 find_package(spdlog CONFIG REQUIRED)
