@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Goal: the manual's tables of options and metrics match the programs.
+"""Goal: the manual's tables of options and metrics match the programs, and its links work.
 Method: compares the option table with `terraced --help`, and the metrics table with /metrics of
 real nodes, in both directions. Tables of the configuration file and RDMA metrics are compared with
 the source code, because no node here reports them.
@@ -38,6 +38,17 @@ def number_of(text):
     """Converts text like `64MiB` to a number. Returns other text unchanged."""
     found = re.fullmatch(r"(\d+)([KMGT]iB|)", text)
     return int(found[1]) * UNITS[found[2]] if found else text
+
+
+def prose_of(page):
+    """The text of a page without its code blocks."""
+    return re.sub(r"(?ms)^```.*?^```", "", page.read_text())
+
+
+def anchors_of(page):
+    """The anchors that GitHub makes of the headings of a page."""
+    headings = re.findall(r"(?m)^#+ (.*)$", prose_of(page))
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def metrics_of(*flags):
@@ -170,6 +181,18 @@ class ManualTest(unittest.TestCase):
         for page in sorted(DOCS.glob("*.md")):
             named = re.findall(r"\bterrace_(?:server|storage|transport)_[a-z0-9_]*[a-z0-9]", page.read_text())
             self.assertFalse(set(named) - known, page.name)
+
+    def test_links_lead_to_files_and_headings(self):
+        links = [(page, link) for page in sorted([*ROOT.glob("*.md"), *DOCS.glob("*.md")])
+                 for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", prose_of(page))]
+        self.assertGreater(len(links), 100)
+        broken = []
+        for page, link in links:
+            name, _, anchor = link.partition("#")
+            target = page.parent / name if name else page
+            if not target.exists() or (anchor and anchor not in anchors_of(target)):
+                broken.append(f"{page.name}: {link}")
+        self.assertEqual(broken, [])
 
 
 if __name__ == "__main__":
