@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
-"""Times the first token of warm prompts in vLLM: with Terrace, and with LMCache over its own local
-disk backend. The same model and prompts, in turns. The stores have equal memory and keep running,
-while each engine is a new process.
+"""Times the first token of warm prompts in vLLM: with Terrace, and with LMCache's server. The same
+model and prompts, in turns. Both stores hold all prompts in equal memory, and use their default
+chunks. They keep running, while each engine is a new process.
 
-python python/benchmarks/beside_lmcache.py --rounds 2      # needs vLLM and LMCache in this Python
+python python/benchmarks/beside_lmcache.py      # needs vLLM and LMCache in this Python
 
-Exit code 1: Terrace had fewer hits, or the median time of a hit was over 1.05 times LMCache's."""
+Exit codes: 0 done; 1 the median time of a hit was over 1.05 times LMCache's (not with --json);
+2 an answer was wrong or a store missed a prompt, so the times say nothing."""
 
 import argparse
+import contextlib
 import json
 import os
 import pathlib
@@ -28,7 +30,8 @@ ENVIRONMENT = {
     "LMCACHE_TRACK_USAGE": "false",
     "PYTHONPATH": os.pathsep.join(sys.path[:2]),
 }
-MEMORY_MIB = 256  # of each store; the prompts need more, so both use the disk
+MEMORY_MIB = 1024  # of each store
+CHUNK_TOKENS = 256  # LMCache's default, and a multiple of vLLM's block
 SLOWER_MAX = 1.05
 
 
@@ -82,12 +85,10 @@ def free_port():
 class Terrace:
     name = "Terrace"
 
-    def __init__(self, folder):
+    def __init__(self):
         from terrace.local_node import LocalNode
 
-        self.node = LocalNode(
-            "--dram-bytes", f"{MEMORY_MIB}MiB", "--data-directory", folder, "--nvme-bytes", "4GiB"
-        )  # fmt: skip
+        self.node = LocalNode("--dram-bytes", f"{MEMORY_MIB}MiB")
         self.transfer = {
             "kv_connector": "TerraceConnector",
             "kv_connector_module_path": "terrace.engines.vllm_connector",
@@ -102,17 +103,15 @@ class Terrace:
 class LmCache:
     name = "LMCache"
 
-    def __init__(self, folder):
+    def __init__(self):
         port, http = free_port(), free_port()
-        disk = json.dumps({"type": "fs", "base_path": folder})
         self.process = subprocess.Popen(
             [
                 pathlib.Path(sys.executable).parent / "lmcache", "server",
                 "--host", "127.0.0.1", "--port", str(port), "--http-host", "127.0.0.1",
                 "--http-port", str(http), "--l1-size-gb", str(MEMORY_MIB / 1024),
-                "--no-l1-use-lazy", "--eviction-policy", "LRU", "--chunk-size", "64",
+                "--no-l1-use-lazy", "--eviction-policy", "LRU",
                 "--disable-observability", "--supported-transfer-mode", "auto",
-                "--l2-adapter", disk,
             ],
             env=os.environ | ENVIRONMENT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             start_new_session=True,
@@ -147,50 +146,65 @@ def run_engine(options, model, store):
     )  # fmt: skip
     lines = [line for line in run.stdout.splitlines() if line.startswith("RESULT ")]
     if not lines:
-        sys.exit(f"{store.name}: no result\n{run.stdout[-3000:]}\n{run.stderr[-3000:]}")
+        raise RuntimeError(f"{store.name}: no result\n{run.stdout[-3000:]}\n{run.stderr[-3000:]}")
     return json.loads(lines[0][7:])
+
+
+def measure(options: argparse.Namespace) -> tuple[dict, dict]:
+    """By store: the seconds of the cold prompts, and of the warm ones."""
+    cold, warm = {}, {Terrace.name: [], LmCache.name: []}
+    stored = (options.tokens - 1) // CHUNK_TOKENS * CHUNK_TOKENS
+    right = None
+    with contextlib.ExitStack() as stack:
+        model = stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp"))
+        write_larger_model(model)
+        stores = [stack.enter_context(contextlib.closing(kind())) for kind in (Terrace, LmCache)]
+        for number in range(options.rounds + 1):  # the first computes
+            for store in stores if number % 2 == 0 else reversed(stores):
+                seconds, found, answers = zip(*run_engine(options, model, store), strict=True)
+                print(f"{store.name}, round {number}: {found} tokens found", file=sys.stderr)
+                right = right or answers
+                if answers != right:
+                    raise RuntimeError(f"{store.name} answers {answers}; computed was {right}")
+                if set(found) != {stored if number else 0}:
+                    raise RuntimeError(f"{store.name} found {found} of {stored} stored tokens")
+                (warm if number else cold).setdefault(store.name, []).extend(seconds)
+    return cold, warm
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n\n")[0])
-    parser.add_argument("--rounds", type=int, default=2)
-    parser.add_argument("--prompts", type=int, default=6)
-    parser.add_argument("--tokens", type=int, default=4000, help="of each prompt")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--prompts", type=int, default=4)
+    parser.add_argument("--tokens", type=int, default=3850, help="of each prompt")
+    parser.add_argument("--json", action="store_true", help="a report as of `terrace bench`")
     parser.add_argument("--engine", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.engine:
         engine(options.engine[0], json.loads(options.engine[1]), options.prompts, options.tokens)
         return 0
-    times, hits = {"Terrace": [], "LMCache": []}, {"Terrace": 0, "LMCache": 0}
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
-        write_larger_model(f"{folder}/model")
-        for number in range(options.rounds):
-            for kind in (Terrace, LmCache) if number % 2 == 0 else (LmCache, Terrace):
-                os.makedirs(place := f"{folder}/{kind.name}{number}")
-                store = kind(place)
-                try:
-                    cold = run_engine(options, f"{folder}/model", store)
-                    warm = run_engine(options, f"{folder}/model", store)
-                finally:
-                    store.close()
-                # A miss counts against the hits, and would hide how long a load takes.
-                found = [result for result in warm if result[1] > 0] or warm
-                times[kind.name] += [seconds for seconds, _, _ in found]
-                hits[kind.name] += sum(cached for _, cached, _ in warm)
-                print(
-                    f"{kind.name:8} first token: cold {median(cold):7.0f} ms, warm"
-                    f" {median(found):7.0f} ms, {[cached for _, cached, _ in warm]} of"
-                    f" {options.tokens} tokens found, same answers:"
-                    f" {[a[2] for a in cold] == [a[2] for a in warm]}",
-                    flush=True,
-                )
-    ratio = statistics.median(times["Terrace"]) / statistics.median(times["LMCache"])
-    print(f"warm, Terrace over LMCache: {ratio:.2f} times; tokens found: {hits}")
-    return 0 if ratio <= SLOWER_MAX and hits["Terrace"] >= hits["LMCache"] else 1
-
-
-def median(results):
-    return 1000 * statistics.median(seconds for seconds, _, _ in results)
+    if not 0 < options.tokens % CHUNK_TOKENS < 32:
+        parser.error(f"--tokens must be 1 to 31 over a multiple of {CHUNK_TOKENS}, so that both"
+                     " stores load the same tokens")  # fmt: skip
+    try:
+        cold, warm = measure(options)
+    except RuntimeError as problem:
+        print(problem, file=sys.stderr)
+        return 2
+    figures = {
+        f"first token, {state}, {name}, ms": 1000 * statistics.median(seconds)
+        for state, times in (("cold", cold), ("warm", warm))
+        for name, seconds in times.items()
+    }
+    ratio = statistics.median(warm[Terrace.name]) / statistics.median(warm[LmCache.name])
+    target = {"what": "warm, Terrace over LMCache", "value": ratio, "sense": "at most"}
+    target |= {"limit": SLOWER_MAX, "held": ratio <= SLOWER_MAX}
+    if options.json:
+        print(json.dumps({"figures": figures, "bars": [target]}))
+        return 0
+    for what, value in (figures | {target["what"]: ratio}).items():
+        print(f"{what}: {value:.2f}")
+    return 0 if target["held"] else 1
 
 
 if __name__ == "__main__":
