@@ -6,6 +6,7 @@ if(unsanitized IN_LIST TERRACE_TESTS)  # no build changes their result, so one r
            ${CMAKE_CURRENT_SOURCE_DIR}/crc32c_on_arm.py ${PROJECT_SOURCE_DIR})
   set_tests_properties(crc32c_on_arm PROPERTIES SKIP_RETURN_CODE 77 TIMEOUT 600)
 endif()
+terrace_python_test(checks_test UNSANITIZED)
 foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet)
   add_subdirectory(${part})
 endforeach()

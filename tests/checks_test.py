@@ -1,0 +1,104 @@
+"""The tools that decide what CI and a developer run, and what counts as passed."""
+
+import pathlib
+import runpy
+import subprocess
+import sys
+import tempfile
+import unittest
+
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT / "tools"))
+
+SCRIPT = """import unittest
+class T(unittest.TestCase):
+    def test_good(self): pass
+    def test_gpu(self): self.skipTest("no GPU")
+    def test_bad(self):
+        for number in 1, 2:
+            with self.subTest(number): self.fail("\\x1b")
+unittest.main()
+"""
+
+
+def case(name, inside=""):
+    return f'<testcase classname="{name}" name="{name}">{inside}</testcase>'
+
+
+def skip(reason):
+    return f'<skipped message="{reason}"/>'
+
+
+class CountTest(unittest.TestCase):
+    def setUp(self):
+        self.folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def count(self, **reports):
+        for name, cases in reports.items():
+            (self.folder / f"{name}.xml").write_text(f"<testsuite>{cases}</testsuite>")
+        command = [ROOT / "tools/count-tests", self.folder]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout.splitlines()
+
+    def test_a_skip_for_hardware_is_named_and_passes(self):
+        self.assertEqual(
+            self.count(a=case("one") + case("two", skip("a.cc:3 no GPU"))),
+            (0, ["skipped: two: no GPU", "tests: 1 passed, 0 failed, 1 skipped"]),
+        )
+
+    def test_a_missing_package_fails_unless_another_run_has_it(self):
+        missing = case("one", skip("could not import 'torch'"))
+        self.assertEqual(self.count(a=missing)[0], 1)
+        self.assertEqual(self.count(b=case("one")), (0, ["tests: 1 passed, 0 failed, 0 skipped"]))
+
+    def test_a_failure_stays_beside_a_pass(self):
+        self.assertEqual(self.count(a=case("one", "<failure/>"), b=case("one"))[0], 1)
+
+    def test_an_entry_of_ctest_counts_if_its_own_report_says_less(self):
+        entries = case("a") + case("leaks", "<failure/>") + case("fuzzer")
+        code, lines = self.count(ctest=entries, a=case("one"), leaks=case("two"))
+        self.assertEqual((code, lines[-1]), (1, "tests: 3 passed, 1 failed, 0 skipped"))
+
+    def test_no_report_fails(self):
+        self.assertEqual(self.count()[0], 1)
+
+    def test_a_unittest_script_reports_each_test(self):
+        (self.folder / "some_test.py").write_text(SCRIPT)
+        command = [sys.executable, ROOT / "tests/run_unittest.py", "a.xml", "some_test.py"]
+        done = subprocess.run(command, cwd=self.folder, capture_output=True, check=False)
+        self.assertEqual(done.returncode, 1)
+        self.assertEqual(self.count()[1][-1], "tests: 1 passed, 1 failed, 1 skipped")
+
+
+class ChoiceTest(unittest.TestCase):
+    def test_a_source_reaches_its_test_first_and_no_lower_part(self):
+        from source_graph import distances_from
+
+        distances = distances_from({"storage/allocator/extent_map.cc"})
+        own = distances["storage/allocator/extent_map_test.cc"]
+        self.assertLess(own, distances["tests/store/pin_test.cc"])
+        self.assertIn("server/node/main.cc", distances)
+        self.assertFalse([name for name in distances if name.startswith(("base/", "transport/"))])
+
+    def test_the_linter_reads_a_changed_header_through_a_source(self):
+        sources_for = runpy.run_path(ROOT / "tools/lint")["sources_for"]
+        compiled = {"base/clock.cc", "base/status.cc"}
+        self.assertEqual(sources_for({"base/clock.h"}, compiled), {"base/clock.cc"})
+
+
+class TableTest(unittest.TestCase):
+    def test_each_benchmark_replaces_its_own_table_and_marks_a_miss(self):
+        bench = runpy.run_path(ROOT / "tools/bench-all")
+        target = {"what": "ratio", "value": 0.5, "sense": "at least", "limit": 0.85, "held": False}
+        page = bench["PAGE"].read_text()
+        for name in bench["BENCHMARKS"]:
+            table = bench["table_of"](name, {"origin": "a CPU", "bars": [target]})
+            page = bench["with_table"](page, name, table)
+        rows = [line for line in page.splitlines() if line.startswith("| ratio |")]
+        missed = "| ratio | **0.5, missed** | at least 0.85 |"
+        self.assertEqual(rows, [missed] * len(bench["BENCHMARKS"]))
+        self.assertEqual(page.count("| | measured | target |"), len(rows))
+
+
+if __name__ == "__main__":
+    unittest.main(argv=sys.argv[:1])
