@@ -9,7 +9,7 @@ terrace_library(base
           system/buffer.cc system/copy_crc32c.cc system/cpu.cc system/crc32c.cc
           system/durable_file.cc system/host.cc
           system/log.cc system/machine_memory.cc system/memory_file.cc system/prng.cc
-          system/text_file.cc
+          system/text_file.cc system/token_file.cc
           text/nearest.cc text/printable.cc text/quantity.cc text/text_decoder.cc text/utf8.cc
   DEPS Threads::Threads
   PRIVATE_DEPS spdlog::spdlog OpenSSL::Crypto PkgConfig::uring PkgConfig::isal)
@@ -32,6 +32,7 @@ terrace_test(prefix_rule_test DEPS terrace::base)
 terrace_test(rendezvous_test DEPS terrace::base)
 terrace_test(loop/ring_test DEPS terrace::base PkgConfig::uring)
 terrace_test(status_test DEPS terrace::base)
+terrace_test(system/token_file_test DEPS terrace::base)
 terrace_test(loop/workers_test DEPS terrace::base)
 terrace_test(text/ascii_test DEPS terrace::base)
 terrace_test(text/nearest_test DEPS terrace::base)

@@ -45,11 +45,12 @@ Status write_durably(const std::string& directory, const std::string& name,
 }
 
 StatusOr<std::string> read_whole(const std::string& path, size_t bytes_max) {
-  const Fd fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  const Fd fd(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
   if (!fd && errno == ENOENT) return error(StatusCode::kNotFound, "no file " + path);
   if (!fd) return errno_status(errno, "open " + path);
   struct stat found {};
   if (::fstat(fd.get(), &found) != 0) return errno_status(errno, "stat " + path);
+  if (S_ISFIFO(found.st_mode)) return error(StatusCode::kDataLoss, path + " is a pipe, not a file");
   if (static_cast<uint64_t>(found.st_size) > bytes_max) {
     return error(StatusCode::kDataLoss, path + " has " + std::to_string(found.st_size) +
                                             " bytes; at most " + std::to_string(bytes_max));

@@ -1,6 +1,8 @@
 #include "base/system/text_file.h"
 
 #include <fcntl.h>
+#include <poll.h>
+#include <sys/stat.h>
 
 #include <algorithm>
 #include <array>
@@ -11,24 +13,41 @@
 
 namespace terrace {
 namespace {
+constexpr int kWriterStartMs = 1'000;     // until a program has opened a named pipe
+constexpr int kWriterSilenceMs = 30'000;  // it may ask for a passphrase first
 
+bool becomes_readable(const Fd& file, int timeout_ms) {
+  pollfd wanted{file.get(), POLLIN, 0};
+  return ::poll(&wanted, 1, timeout_ms) != 0;
+}
+
+/// Reads pipes too, because shells pass secrets as <(COMMAND), but never waits without a limit.
 StatusOr<std::string> read_bytes(const std::string& path, size_t bytes_max) {
-  const Fd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));
+  const auto refuse = [&path](const std::string& why) {
+    return error(StatusCode::kInvalidArgument, path + ": " + why);
+  };
+  const Fd file(::open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
   if (!file && errno == ENOENT) return error(StatusCode::kNotFound, path + ": no such file");
-  if (!file) return errno_status(errno, path);
+  struct stat found {};
+  if (!file || ::fstat(file.get(), &found) != 0) return errno_status(errno, path);
+  if (S_ISDIR(found.st_mode)) return refuse("is a directory, not a file");
+  const bool silent = S_ISFIFO(found.st_mode) && !becomes_readable(file, kWriterStartMs);
   std::string bytes;
   std::array<char, 16384> chunk{};
-  for (;;) {
+  while (bytes.size() <= bytes_max) {
     const ssize_t n = ::read(file.get(), chunk.data(), chunk.size());
-    if (n < 0 && errno == EINTR) continue;
-    if (n < 0) return errno_status(errno, path);
-    if (n == 0) return bytes;
-    bytes.append(chunk.data(), static_cast<size_t>(n));
-    if (bytes.size() > bytes_max) {
-      return error(StatusCode::kInvalidArgument,
-                   path + ": has more than " + std::to_string(bytes_max) + " bytes");
+    if (n > 0) {
+      bytes.append(chunk.data(), static_cast<size_t>(n));
+    } else if (n == 0) {
+      if (silent && bytes.empty()) return refuse("is a pipe to which no program writes");
+      return bytes;
+    } else if (errno == EAGAIN) {
+      if (!becomes_readable(file, kWriterSilenceMs)) return refuse("gave no data for 30 s");
+    } else if (errno != EINTR) {
+      return errno_status(errno, path);
     }
   }
+  return refuse("has more than " + std::to_string(bytes_max) + " bytes");
 }
 }  // namespace
 

@@ -7,8 +7,7 @@
 
 namespace terrace {
 
-/// The token in the file; empty if `path` is empty. kNotFound: the file cannot be read.
-/// kInvalidArgument: it contains no token or is too long.
+/// The token in the file; empty if `path` is empty. Errors as read_token_file().
 StatusOr<std::string> read_token(const std::string& path);
 /// How to reach `endpoint` with TLS, or without if `files` names no CA. `name`: which the node's
 /// certificate must have; empty: the endpoint's host. Errors as TlsCredentials::load().

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/host_port.h"
+#include "base/system/last_good.h"
 #include "base/version.h"
 #include "client/session/access.h"
 #include "client/session/grpc_channel.h"
@@ -110,7 +111,7 @@ class GrpcControl final : public ControlChannel {
   }
   Status read_token_again() {
     if (config_.token_file.empty()) return ok_status();
-    TERRACE_ASSIGN_OR_RETURN(std::string token, read_token(config_.token_file));
+    TERRACE_ASSIGN_OR_RETURN(std::string token, file_token_.update(read_token(config_.token_file)));
     const std::lock_guard lock(mutex_);
     token_ = std::move(token);
     return ok_status();
@@ -162,6 +163,7 @@ class GrpcControl final : public ControlChannel {
 
   const std::string endpoint_;
   const ClientConfig config_;
+  LastGood<std::string> file_token_;
   std::mutex mutex_;
   std::string token_;                           // guarded by mutex_
   std::shared_ptr<proto::Control::Stub> stub_;  // of the last session; guarded by mutex_

@@ -1,6 +1,6 @@
 #include "server/controller/stores/etcd_client.h"
 
-#include "base/system/text_file.h"
+#include "base/system/token_file.h"
 #include "proto/etcd.grpc.pb.h"
 #include "server/service/grpc_client.h"
 #include "server/service/option.h"
@@ -8,7 +8,6 @@
 namespace terrace {
 namespace {
 constexpr Nanos kCallTimeout = seconds(3);
-constexpr size_t kPasswordBytesMax = 4096;
 
 EtcdClient::Entry entry_of(const etcdserverpb::KeyValue& found) {
   return {found.value(), found.create_revision(), found.lease()};
@@ -30,9 +29,8 @@ EtcdClient::EtcdClient(const EtcdConfig& config)
 /// etcd gives a token for the password. It expires, and a restarted server forgets it.
 Status EtcdClient::log_in() {
   if (config_.user.empty() || !token_.empty()) return ok_status();
-  TERRACE_ASSIGN_OR_RETURN(std::string password,
-                           read_text_file(config_.password_file, kPasswordBytesMax));
-  password.erase(password.find_last_not_of("\r\n") + 1);
+  TERRACE_ASSIGN_OR_RETURN(const std::string password,
+                           password_.update(read_password_file(config_.password_file)));
   etcdserverpb::AuthenticateRequest request;
   request.set_name(config_.user);
   request.set_password(password);

@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "base/status.h"
+#include "base/system/last_good.h"
 #include "server/controller/stores/etcd_config.h"
 
 namespace grpc {
@@ -51,6 +52,7 @@ class EtcdClient {
   Status call_once(Call function);
   Status log_in();
 
+  LastGood<std::string> password_;
   const EtcdConfig config_;
   const std::vector<std::string> endpoints_;
   size_t current_ = 0;

@@ -3,7 +3,8 @@
 #include <mutex>
 #include <vector>
 
-#include "base/system/text_file.h"
+#include "base/system/last_good.h"
+#include "base/system/token_file.h"
 #include "proto/controller.grpc.pb.h"
 #include "server/node/config/config.h"
 #include "server/node/learning/fleet_controller.h"
@@ -13,7 +14,6 @@
 namespace terrace {
 namespace {
 constexpr Nanos kCallTimeout = seconds(40);  // longer than a controller needs to refuse
-constexpr size_t kTokenBytesMax = 4096;
 
 class RemoteController final : public FleetController {
  public:
@@ -73,8 +73,8 @@ class RemoteController final : public FleetController {
     grpc::ClientContext context;
     limit_call(&context, kCallTimeout);
     if (!token_file_.empty()) {
-      TERRACE_ASSIGN_OR_RETURN(std::string token, read_text_file(token_file_, kTokenBytesMax));
-      token.erase(token.find_last_not_of(" \r\n") + 1);
+      TERRACE_ASSIGN_OR_RETURN(const std::string token,
+                               token_.update(read_token_file(token_file_)));
       context.AddMetadata("authorization", "Bearer " + token);
     }
     if (!begin(&context)) return error(StatusCode::kCancelled, "the node stops");
@@ -94,6 +94,7 @@ class RemoteController final : public FleetController {
 
   const std::vector<std::string> endpoints_;
   const std::string token_file_;
+  LastGood<std::string> token_;
   const TlsFiles tls_;
   std::string current_;  // that answered last
   std::shared_ptr<grpc::Channel> channel_;

@@ -2,7 +2,6 @@
 
 #include <algorithm>
 #include <array>
-#include <fstream>
 #include <limits>
 #include <nlohmann/json.hpp>
 #include <optional>
@@ -10,12 +9,12 @@
 #include <utility>
 
 #include "base/system/text_file.h"
+#include "base/system/token_file.h"
 #include "storage/shared/s3/s3_xml.h"
 
 namespace terrace {
 namespace {
 
-constexpr size_t kFileBytesMax = 65536;
 constexpr size_t kCredentialsFileBytesMax = size_t{1} << 20;
 constexpr size_t kAnswerBytesMax = size_t{256} << 10;
 constexpr Nanos kFilePeriod = seconds(30);    // other programs replace the keys in it
@@ -24,23 +23,11 @@ constexpr Nanos kRetryPeriod = seconds(10);   // after a failed renewal, while t
 constexpr Nanos kAnswerTimeout = seconds(5);  // of a lender
 constexpr Nanos kNever{std::numeric_limits<Nanos::rep>::max()};
 
-/// The content of a file, without white space around it; nullopt: it cannot be read.
-std::optional<std::string> content_of(const std::string& path) {
-  std::ifstream file(path, std::ios::binary);
-  if (!file) return std::nullopt;
-  std::string text(kFileBytesMax, '\0');
-  file.read(text.data(), static_cast<std::streamsize>(text.size()));
-  text.resize(static_cast<size_t>(file.gcount()));
-  const size_t begin = std::min(text.find_first_not_of(" \t\r\n"), text.size());
-  return text.substr(begin, text.find_last_not_of(" \t\r\n") + 1 - begin);
-}
-
 /// A token for a header or a form. kUnavailable.
 StatusOr<std::string> token_of(const char* variable, const std::string& path) {
-  std::optional<std::string> token = content_of(path);
-  if (token && !token->empty() && is_header_value(*token)) return *std::move(token);
-  return error(StatusCode::kUnavailable,
-               std::string(variable) + "=" + path + (token ? ": no token" : ": cannot be read"));
+  StatusOr<std::string> token = read_token_file(path);
+  if (token.ok()) return token;
+  return error(StatusCode::kUnavailable, std::string(variable) + ": " + token.status().message());
 }
 
 Status refusal(const std::string& lender, int status, const std::string& why) {
