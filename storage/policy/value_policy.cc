@@ -64,7 +64,16 @@ void ValuePolicy::used(uint32_t id, Nanos now) {
 }
 
 void ValuePolicy::follows(uint32_t id, uint32_t parent) {
-  tree_.follow(id, parent);
+  const uint32_t before = tree_.parent_of(id);
+  if (tree_.follow(id, parent)) lost_child(before);
+}
+
+/// A walk does not look at the parents again that an earlier one passed, unless it is told.
+void ValuePolicy::lost_child(uint32_t parent) {
+  if (parent == kNoEntry) return;
+  for (size_t i = 0; i < kTierCount; ++i) {
+    if (!needed(Tier{static_cast<uint8_t>(i)}, parent)) tiers_[i].order.ask_again(parent);
+  }
 }
 
 void ValuePolicy::entered(Tier tier, uint32_t list, uint32_t id) {
@@ -94,6 +103,7 @@ void ValuePolicy::left(Tier tier, uint32_t id) {
   if (!tree_.has(tier, id)) return;
   unlink(tier, id, class_of(id));
   tree_.leave(tier, id);
+  lost_child(tree_.parent_of(id));
 }
 
 void ValuePolicy::walk(Tier tier, uint32_t list, Nanos now,
@@ -110,8 +120,8 @@ void ValuePolicy::walk(Tier tier, uint32_t list, Nanos now,
     }
   };
   std::priority_queue<Next> heap;
-  uint32_t skipped = 0;
   const auto push_leaf = [&](uint32_t id) {  // the first object without children, from `id` on
+    uint32_t skipped = 0;
     while (id != kNoEntry && needed(tier, id) && ++skipped < kSkipMax) {
       id = there.order.younger(id);
     }
@@ -119,8 +129,8 @@ void ValuePolicy::walk(Tier tier, uint32_t list, Nanos now,
   };
   for (uint32_t c = 0; c < kClasses; ++c) {
     if (classes->second.of_class[c] == 0) continue;
-    skipped = 0;
-    push_leaf(there.order.oldest(key_of(list, c)));
+    push_leaf(there.order.oldest_not(key_of(list, c), kSkipMax,
+                                     [&](uint32_t id) { return needed(tier, id); }));
   }
   std::unordered_set<uint32_t> shown;
   PlannedLeaves planned(tree_, tier, list);
@@ -130,7 +140,6 @@ void ValuePolicy::walk(Tier tier, uint32_t list, Nanos now,
     const Visit answer = visit(next.id);
     if (answer == Visit::stop) return;
     shown.insert(next.id);
-    skipped = 0;
     if (next.from_list) push_leaf(there.order.younger(next.id));
     if (answer == Visit::passed) continue;
     const uint32_t parent = planned.take(next.id);

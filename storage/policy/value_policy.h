@@ -62,7 +62,7 @@ class ValuePolicy final : public EvictionPolicy {
     std::array<uint32_t, kClasses> of_class{};  // copies
   };
   struct TierState {
-    LruLists order;                            // copies by list and class
+    mutable LruLists order;                    // copies by list and class
     std::unordered_map<uint32_t, List> lists;  // lists that have copies
   };
 
@@ -72,6 +72,7 @@ class ValuePolicy final : public EvictionPolicy {
   static uint64_t key_of(uint32_t list, uint32_t object_class);
   void link(Tier tier, uint32_t id);
   void unlink(Tier tier, uint32_t id, uint32_t its_class);
+  void lost_child(uint32_t parent);
   void walk_rest(const TierState& there, uint32_t list,
                  const std::function<Visit(uint32_t id)>& visit,
                  const std::unordered_set<uint32_t>& shown) const;

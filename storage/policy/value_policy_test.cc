@@ -272,5 +272,51 @@ TEST_P(PolicyLifeTest, counts_stay_right_over_random_lives) {
 }
 INSTANTIATE_TEST_SUITE_P(Policies, PolicyLifeTest,
                          ::testing::Values(PolicyKind::value, PolicyKind::learned));
+
+TEST(PassedParentsTest, a_search_asks_for_each_object_once_until_its_answer_changes) {
+  LruLists lists;
+  for (uint32_t id = 0; id < 300; ++id) lists.push_youngest(id, kList);
+  uint32_t leaf = 200;
+  uint64_t asked = 0;
+  const auto search = [&] {
+    return lists.oldest_not(kList, 256, [&](uint32_t id) { return ++asked, id != leaf; });
+  };
+  for (int i = 0; i < 1000; ++i) ASSERT_EQ(search(), 200U);
+  EXPECT_EQ(asked, 200U + 1000);
+  leaf = 150;
+  lists.ask_again(leaf);
+  EXPECT_EQ(search(), 150U);
+  EXPECT_EQ(asked, 200U + 1000 + 1);
+}
+
+TEST(PassedParentsTest, a_search_finds_what_a_scan_from_the_oldest_finds) {
+  constexpr uint32_t kLimit = 6;
+  LruLists lists;
+  std::array<bool, 20> passes{};
+  Prng prng(1);
+  for (int i = 0; i < 20'000; ++i) {
+    const auto id = static_cast<uint32_t>(prng.below(passes.size()));
+    const uint64_t action = prng.below(5);
+    if (action < 2 && !lists.contains(id)) lists.push_youngest(id, kList);
+    if (action == 2) prng.chance(50) ? lists.remove(id) : lists.touch(id);
+    if (action == 3) passes[id] = prng.chance(80);
+    if (action == 3 && !passes[id]) lists.ask_again(id);
+    uint32_t want = lists.oldest(kList);
+    for (uint32_t seen = 1; want != kNoEntry && passes[want]; ++seen) {
+      want = seen == kLimit ? kNoEntry : lists.younger(want);
+    }
+    ASSERT_EQ(lists.oldest_not(kList, kLimit, [&](uint32_t each) { return passes[each]; }), want);
+  }
+}
+
+TEST_F(ValuePolicyTest, a_parent_that_a_walk_has_passed_leaves_once_it_has_no_child) {
+  for (uint32_t id = 0; id < 4; ++id) add(id, id == 0 ? 1.0 : 100.0 * id);
+  policy_.follows(3, 0);
+  EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{1, 2, 3, 0}));
+  policy_.follows(3, 1);
+  EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{0, 2, 3, 1}));
+  policy_.left(Tier::dram, 3);
+  EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{0, 1, 2}));
+}
 }  // namespace
 }  // namespace terrace
