@@ -16,10 +16,17 @@
 namespace terrace {
 namespace {
 constexpr size_t kReadBytes = 64 * 1024;
-constexpr size_t kMagicBytes = 6;  // of the longest mark of a compressed format
-constexpr int kZstdWindowLogMax = 27;
+constexpr size_t kMagicBytes = 6;      // of the longest mark of a compressed format
+constexpr int kZstdWindowLogMax = 31;  // the format's limit, as in `zstd --long=31`
 constexpr std::string_view kZstdMagic = "\x28\xB5\x2F\xFD";
 constexpr std::string_view kGzipMagic = "\x1F\x8B";
+
+/// A zstd file may begin with a frame that decoders skip; pzstd writes one.
+bool begins_zstd(std::string_view bytes) {
+  const bool skippable =
+      bytes.size() >= 4 && (bytes[0] & 0xF0) == 0x50 && bytes.substr(1).starts_with("\x2A\x4D\x18");
+  return skippable || bytes.starts_with(kZstdMagic);
+}
 
 class FileSource final : public ByteSource {
  public:
@@ -164,7 +171,7 @@ StatusOr<std::unique_ptr<ByteSource>> decompress(std::unique_ptr<ByteSource> sou
     have += n;
   }
   magic.resize(have);
-  const bool zstd = magic.starts_with(kZstdMagic);
+  const bool zstd = begins_zstd(magic);
   const bool gzip = magic.starts_with(kGzipMagic);
   if (!zstd && !gzip) TERRACE_RETURN_IF_ERROR(check_unpacked(magic));
   std::unique_ptr<ByteSource> whole =

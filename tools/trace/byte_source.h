@@ -23,8 +23,8 @@ class ByteSource {
 StatusOr<std::unique_ptr<ByteSource>> open_file_source(const std::string& path);
 /// Borrows `bytes`.
 std::unique_ptr<ByteSource> make_memory_source(std::string_view bytes);
-/// Checks the first bytes of `source`. Returns a source that decompresses gzip and zstd (windows up
-/// to 128 MiB), and passes all other data through unchanged. kInvalidArgument: the data is another
+/// Checks the first bytes of `source`. Returns a source that decompresses gzip and zstd,
+/// and passes all other data through unchanged. kInvalidArgument: the data is another
 /// archive, which the message names.
 StatusOr<std::unique_ptr<ByteSource>> decompress(std::unique_ptr<ByteSource> source);
 /// Returns the text of `source` in UTF-8, without a byte-order mark (see TextDecoder).

@@ -1,149 +1,184 @@
+#include <algorithm>
 #include <array>
 #include <cmath>
 #include <nlohmann/json.hpp>
 
+#include "base/text/printable.h"
 #include "tools/trace/trace_format.h"
 
 namespace terrace {
 namespace {
-constexpr double kSecondsMax = 1e9;
 constexpr double kExactMax = 9007199254740992;  // 2^53: a double has every whole number up to it
 constexpr std::array<std::string_view, 4> kQwenTypes = {"text", "search", "image", "file"};
 
 /// Collects the fields of one request from the parser's events. It builds no JSON tree, so its
-/// memory is bounded by the ids that a request may have.
+/// memory is bounded by the ids that a request may have. A number in quotes counts as a number.
 class RequestHandler final : public nlohmann::json_sax<nlohmann::json> {
  public:
-  RequestHandler(TraceFormat format, TraceRequest* request, ChatLink* link)
-      : format_(format), out_(request), link_(link) {}
+  explicit RequestHandler(TraceRecord* record) : out_(record) {}
 
-  bool null() override { return value_seen("null"); }
-  bool boolean(bool) override { return value_seen("a boolean"); }
-  bool number_integer(int64_t value) override { return negative(value); }
-  bool number_unsigned(uint64_t value) override { return whole(value); }
-  bool number_float(double value, const std::string&) override { return real(value); }
-  bool binary(binary_t&) override { return value_seen("binary"); }
-  bool string(std::string& value) override {
-    if (depth_ == 1 && field_ == "type") {
-      out_->category = static_cast<uint32_t>(kQwenTypes.size());
-      for (uint32_t i = 0; i < kQwenTypes.size(); ++i) {
-        if (kQwenTypes[i] == value) out_->category = i;
-      }
-      return true;
+  bool null() override {
+    const bool needed = field_ == Field::timestamp || field_ == Field::hash_ids;
+    return !needed || scalar("null");
+  }
+  bool boolean(bool value) override { return scalar(value ? "true" : "false"); }
+  bool number_integer(int64_t value) override { return scalar(std::to_string(value)); }
+  bool number_unsigned(uint64_t value) override {
+    return in_ids_ ? keep(out_->add_blocks(value, value)) : scalar(std::to_string(value));
+  }
+  bool number_float(double value, const std::string& text) override {
+    if (field_ == Field::timestamp || text.find_first_of(".eE") == text.npos) return scalar(text);
+    if (std::trunc(value) == value && std::fabs(value) <= kExactMax) {
+      return scalar(std::to_string(static_cast<int64_t>(value)));
     }
-    return value_seen("a string");
+    return refuse(text, "want a whole number with all its digits");
+  }
+  bool binary(binary_t&) override { return scalar("binary"); }
+  bool string(std::string& value) override {
+    if (depth_ == 1 && field_ == Field::type) {
+      out_->request.category = static_cast<uint32_t>(
+          std::find(kQwenTypes.begin(), kQwenTypes.end(), value) - kQwenTypes.begin());
+    }
+    return scalar(without_blanks(value));
   }
   bool start_object(std::size_t) override {
-    if (in_ids_) return wrong("want an array of integers");
     if (depth_ == 0) object_seen_ = true;
-    if (depth_ == 1 && known()) return wrong("an object");
-    return ++depth_ <= kDepthMax || wrong("nested too deep");
+    return refuse("{...}", "want no object here") && enter();
   }
   bool end_object() override { return --depth_, true; }
   bool start_array(std::size_t) override {
-    if (in_ids_) return wrong("want an array of integers");
-    in_ids_ = depth_ == 1 && field_ == "hash_ids";
-    if (in_ids_) ids_seen_ = true;
-    if (depth_ == 1 && !in_ids_ && known()) return wrong("an array");
-    return ++depth_ <= kDepthMax || wrong("nested too deep");
+    if (depth_ != 1 || field_ != Field::hash_ids) {
+      return refuse("[...]", "want no array here") && enter();
+    }
+    in_ids_ = ids_seen_ = true;
+    return enter();
   }
   bool end_array() override {
-    if (depth_ == 2) in_ids_ = false;
+    in_ids_ = false;
     return --depth_, true;
   }
   bool key(std::string& name) override {
-    if (depth_ == 1) field_ = name;
+    if (depth_ != 1) return true;
+    const auto place = std::find(kNames.begin(), kNames.end(), name) - kNames.begin();
+    field_ = static_cast<Field>(place);
+    if (field_ == Field::parent_chat_id) out_->names_parent = true;
     return true;
   }
   bool parse_error(std::size_t at, const std::string&, const nlohmann::json::exception&) override {
-    problem_ = "not JSON from byte " + std::to_string(at);
+    error_at_ = at;
     return false;
   }
 
-  Status finish(bool parsed) {
-    if (!parsed && problem_.empty()) problem_ = "not JSON";
-    if (problem_.empty() && !object_seen_) problem_ = "want an object";
-    if (problem_.empty() && !time_seen_) problem_ = "timestamp is missing";
-    if (problem_.empty() && !ids_seen_) problem_ = "hash_ids is missing";
-    if (problem_.empty() && format_ == TraceFormat::qwen_jsonl && link_->chat < 0) {
-      problem_ = "chat_id is missing";
+  Status finish(std::string_view text) const {
+    TERRACE_RETURN_IF_ERROR(problem_);
+    std::string what;
+    if (!ids_seen_) what = "hash_ids is missing";
+    if (!time_seen_) what = "timestamp is missing";
+    if (!object_seen_) what = "not a trace: want a JSON object with timestamp and hash_ids";
+    if (error_at_ > 0) {
+      what = "not JSON from byte " + std::to_string(error_at_) + ": \"" +
+             printable(text.substr(std::min(error_at_ - 1, text.size()), 20)) + "\"";
+      if (object_seen_ && depth_ == 0) what += "; begin a new line after each request";
     }
-    if (!problem_.empty()) return error(StatusCode::kInvalidArgument, problem_);
-    return ok_status();
+    return what.empty() ? ok_status() : error(StatusCode::kInvalidArgument, what);
   }
 
  private:
   static constexpr int kDepthMax = 32;
+  enum class Field : uint8_t {
+    timestamp,
+    hash_ids,
+    input_length,
+    output_length,
+    block_size,
+    block_tokens,
+    chat_id,
+    parent_chat_id,
+    turn,
+    type,
+    other
+  };
+  static constexpr std::array<std::string_view, 10> kNames = {
+      "timestamp",    "hash_ids", "input_length",   "output_length", "block_size",
+      "block_tokens", "chat_id",  "parent_chat_id", "turn",          "type"};
 
-  bool known() const {
-    return field_ == "timestamp" || field_ == "input_length" || field_ == "output_length" ||
-           field_ == "hash_ids" ||
-           (format_ == TraceFormat::qwen_jsonl &&
-            (field_ == "chat_id" || field_ == "parent_chat_id" || field_ == "turn"));
+  std::string_view field_name() const { return kNames[static_cast<size_t>(field_)]; }
+  bool enter() {
+    return ++depth_ <= kDepthMax || keep(error(StatusCode::kInvalidArgument, "nested too deep"));
   }
-  bool wrong(const std::string& what) {
-    problem_ = field_.substr(0, 40) + ": " + what;
-    return false;
+  /// Returns whether the parse goes on.
+  bool keep(const Status& status) {
+    problem_.update(status);
+    return status.ok();
   }
-  /// Called for a value of a type that no known field has.
-  bool value_seen(const char* what) {
-    if (in_ids_ || (depth_ == 1 && known())) return wrong(std::string("is ") + what);
+  /// The current field cannot have this value. Returns whether the parse goes on.
+  bool refuse(std::string_view text, const std::string& want) {
+    if (field_ >= Field::type) return true;
+    if (field_ < Field::chat_id) return keep(bad_field(field_name(), text, want));
+    out_->chat_problem.update(bad_field(field_name(), text, want));
     return true;
   }
-  bool negative(int64_t value) {
-    if (depth_ == 1 && format_ == TraceFormat::qwen_jsonl && value == -1 &&
-        (field_ == "parent_chat_id" || field_ == "turn")) {
-      return true;
-    }
-    return value_seen("negative");
-  }
-  /// Accepts whole numbers with a point, such as 1200.0, which spreadsheets and pandas write.
-  bool real(double value) {
-    if (in_ids_ || field_ != "timestamp") {
-      const bool exact = std::trunc(value) == value && std::fabs(value) <= kExactMax;
-      if (!exact) return value_seen("not an integer");
-      return value < 0 ? negative(static_cast<int64_t>(value))
-                       : whole(static_cast<uint64_t>(value));
-    }
-    return time(value);
-  }
-  bool time(double value) {
-    if (depth_ != 1) return true;
-    const double time_s = format_ == TraceFormat::mooncake_jsonl ? value / 1e3 : value;
-    if (!(time_s >= 0 && time_s <= kSecondsMax)) return wrong("want 0 to 1e9 seconds");
-    out_->time = Nanos(std::llround(time_s * 1e9));
-    time_seen_ = true;
-    return true;
-  }
-  bool whole(uint64_t value) {
+  bool scalar(std::string_view text) {
     if (in_ids_) {
-      if (out_->block_ids.size() >= kTraceIdsPerRequestMax) {
-        return wrong("a request has at most " + std::to_string(kTraceIdsPerRequestMax) + " blocks");
-      }
-      out_->block_ids.push_back(value);
-      return true;
+      const std::optional<uint64_t> id = parse_block_id(text);
+      return id ? keep(out_->add_blocks(*id, *id))
+                : refuse(text, "want whole numbers, in decimal or hexadecimal");
     }
-    if (depth_ != 1) return true;
-    if (field_ == "timestamp") return time(static_cast<double>(value));
-    if (field_ == "hash_ids") return wrong("want an array of integers");
-    if (field_ == "input_length") out_->input_tokens = value;
-    if (field_ == "output_length") out_->output_tokens = value;
-    return format_ != TraceFormat::qwen_jsonl || chat_number(value);
+    return depth_ != 1 || set_field(text);
   }
-  bool chat_number(uint64_t value) {
-    if (!known()) return true;
-    if (value > INT64_MAX) return wrong("want an i64");
-    if (field_ == "chat_id") link_->chat = static_cast<int64_t>(value);
-    if (field_ == "parent_chat_id") link_->parent = static_cast<int64_t>(value);
-    if (field_ == "turn") out_->turn = static_cast<int64_t>(value);
+  bool set_field(std::string_view text) {
+    switch (field_) {
+      case Field::timestamp:
+        time_seen_ = true;
+        return set(parse_stated_time(field_name(), text), &out_->time);
+      case Field::hash_ids:
+        return refuse(text, "want an array of ids");
+      case Field::input_length:
+        return set_tokens(text, &out_->request.input_tokens);
+      case Field::output_length:
+        return set_tokens(text, &out_->request.output_tokens);
+      case Field::block_size:
+      case Field::block_tokens:
+        return set(parse_block_tokens(field_name(), text), &out_->block_tokens);
+      case Field::chat_id:
+        return out_->link.chat = chat_of(text), true;
+      case Field::parent_chat_id:
+        return out_->link.parent = chat_of(text), true;
+      case Field::turn:
+        return set_turn(text);
+      case Field::type:
+      case Field::other:
+        break;
+    }
     return true;
   }
+  template <class Value>
+  bool set(const StatusOr<Value>& parsed, Value* value) {
+    if (parsed.ok()) *value = *parsed;
+    return keep(parsed.status());
+  }
+  bool set_tokens(std::string_view text, uint64_t* tokens) {
+    const std::optional<uint64_t> value = parse_whole_number(text);
+    *tokens = value.value_or(0);
+    return value || refuse(text, "want a whole number from 0");
+  }
+  bool set_turn(std::string_view text) {
+    const uint64_t turn = parse_whole_number(text).value_or(UINT64_MAX);
+    if (turn > INT64_MAX) return text == "-1" || refuse(text, "want a whole number from -1");
+    out_->request.turn = static_cast<int64_t>(turn);
+    return true;
+  }
+  /// Any text can name a chat.
+  static int64_t chat_of(std::string_view text) {
+    if (text.empty() || text == "-1") return -1;
+    const uint64_t number = parse_whole_number(text).value_or(UINT64_MAX);
+    return static_cast<int64_t>(number <= INT64_MAX ? number : id_of_text(text) >> 1);
+  }
 
-  const TraceFormat format_;
-  TraceRequest* const out_;
-  ChatLink* const link_;
-  std::string field_;
-  std::string problem_;
+  TraceRecord* const out_;
+  Field field_ = Field::other;
+  Status problem_;
+  size_t error_at_ = 0;  // the byte, from 1, at which the text is no JSON
   int depth_ = 0;
   bool in_ids_ = false;
   bool object_seen_ = false;
@@ -152,16 +187,10 @@ class RequestHandler final : public nlohmann::json_sax<nlohmann::json> {
 };
 }  // namespace
 
-Status parse_json_line(std::string_view line, TraceFormat format, TraceRequest* request,
-                       ChatLink* link) {
-  std::vector<uint64_t> ids = std::move(request->block_ids);
-  ids.clear();
-  *request = TraceRequest{};
-  request->block_ids = std::move(ids);  // keeps its capacity
-  *link = ChatLink{};
-  RequestHandler handler(format, request, link);
-  const bool parsed = nlohmann::json::sax_parse(line.begin(), line.end(), &handler);
-  return handler.finish(parsed);
+Status parse_json_record(std::string_view text, TraceRecord* record) {
+  RequestHandler handler(record);
+  nlohmann::json::sax_parse(text.begin(), text.end(), &handler);
+  return handler.finish(text);
 }
 
 std::string to_qwen_line(const TraceRequest& request, const ChatLink& link) {

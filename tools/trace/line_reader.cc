@@ -43,6 +43,14 @@ Status LineReader::fill() {
   buffer_.resize(have + (n.ok() ? *n : 0));
   if (!n.ok()) return std::move(n).status();
   ended_ = *n == 0;
+  if (!after_cr_ && buffer_.find('\r', have) == std::string::npos) return ok_status();
+  size_t kept = have;  // every kind of line end becomes LF
+  for (size_t at = have; at < buffer_.size(); ++at) {
+    const char c = buffer_[at];
+    if (c != '\n' || !after_cr_) buffer_[kept++] = c == '\r' ? '\n' : c;
+    after_cr_ = c == '\r';
+  }
+  buffer_.resize(kept);
   return ok_status();
 }
 
@@ -68,7 +76,7 @@ StatusOr<bool> LineReader::next(std::string_view* line) {
       TERRACE_RETURN_IF_ERROR(fill());
       continue;
     }
-    *line = found.ends_with('\r') ? found.substr(0, length - 1) : found;
+    *line = found;
     begin_ = std::min(buffer_.size(), begin_ + length + 1);
     searched_ = begin_;
     ++next_line_;
@@ -80,10 +88,10 @@ StatusOr<bool> LineReader::next(std::string_view* line) {
 StatusOr<char> LineReader::skip_blanks() {
   for (;; ++begin_) {
     searched_ = begin_;
-    if (begin_ == buffer_.size() && !ended_) TERRACE_RETURN_IF_ERROR(fill());
+    while (begin_ == buffer_.size() && !ended_) TERRACE_RETURN_IF_ERROR(fill());
     if (begin_ == buffer_.size()) return '\0';
     const char c = buffer_[begin_];
-    if (c != ' ' && c != '\t' && c != '\r' && c != '\n') return c;
+    if (c != ' ' && c != '\t' && c != '\n') return c;
     if (c == '\n') ++next_line_;
   }
 }
@@ -91,26 +99,29 @@ StatusOr<char> LineReader::skip_blanks() {
 StatusOr<bool> LineReader::has_values() {
   TERRACE_ASSIGN_OR_RETURN(const char first, skip_blanks());
   if (first != '{') return first == '[';
-  constexpr size_t kBraceAndLineEnd = 3;
+  constexpr size_t kBraceAndLineEnd = 2;
   while (buffer_.size() - begin_ < kBraceAndLineEnd && !ended_) TERRACE_RETURN_IF_ERROR(fill());
   const std::string_view rest = std::string_view(buffer_).substr(begin_ + 1);
-  return rest.starts_with('\n') || rest.starts_with("\r\n");
+  return rest.starts_with('\n');
 }
 
 StatusOr<bool> LineReader::next_value(std::string_view* value) {
   TERRACE_ASSIGN_OR_RETURN(char next, skip_blanks());
-  if (next == (in_array_ ? ',' : '[')) {
-    in_array_ = true;
-    ++begin_;
-    TERRACE_ASSIGN_OR_RETURN(next, skip_blanks());
-  }
-  line_number_ = next_line_;
-  if (next == ']' && in_array_) {
+  for (;;) {
+    if (next == (in_array_ ? ',' : '[')) {
+      in_array_ = true;
+      ++begin_;
+      TERRACE_ASSIGN_OR_RETURN(next, skip_blanks());
+    }
+    line_number_ = next_line_;
+    if (next != ']' || !in_array_) break;
     in_array_ = false;
     ++begin_;
     TERRACE_ASSIGN_OR_RETURN(next, skip_blanks());
     line_number_ = next_line_;
-    if (next != '\0') return error(StatusCode::kInvalidArgument, "there is text after the array");
+    if (next != '\0' && next != '[') {
+      return error(StatusCode::kInvalidArgument, "there is text after the array");
+    }
   }
   if (next == '\0' && in_array_) {
     return error(StatusCode::kInvalidArgument, "the array has no end: the file is cut short");

@@ -15,10 +15,10 @@ class LineReader {
  public:
   LineReader(std::unique_ptr<ByteSource> source, size_t line_bytes_max)
       : source_(std::move(source)), line_bytes_max_(line_bytes_max) {}
-  /// Sets `line` to the next line without its end (LF or CRLF), valid until the next call. False at
-  /// the end.
+  /// Sets `line` to the next line without its end (LF, CRLF or CR), valid until the next call.
+  /// False at the end.
   StatusOr<bool> next(std::string_view* line);
-  /// Sets `value` to the next value of a JSON array, or of JSON values that stand one after the
+  /// Sets `value` to the next value of JSON arrays, or of JSON values that stand one after the
   /// other. A value may have several lines. Else as next(). kInvalidArgument: the array has no end.
   StatusOr<bool> next_value(std::string_view* value);
   /// Whether the rest of the text is such JSON, and not one value a line: it begins with an array,
@@ -39,6 +39,7 @@ class LineReader {
   uint64_t line_number_ = 0;
   uint64_t next_line_ = 1;  // the number of the line at `begin_`
   bool in_array_ = false;   // next_value() is between '[' and ']'
+  bool after_cr_ = false;   // the last byte from the source was CR
   bool ended_ = false;
 };
 }  // namespace terrace

@@ -14,6 +14,7 @@ namespace terrace {
 inline constexpr size_t kTraceLineBytesMax = size_t{8} << 20;
 inline constexpr size_t kTraceIdsPerRequestMax = size_t{1} << 20;
 inline constexpr uint32_t kTraceBlockTokensMax = 1u << 20;
+inline constexpr Nanos kTraceSpanMax = seconds(1'000'000'000);  // far below the overflow of Nanos
 
 struct TraceRequest {
   Nanos time{0};          // arrival, since the start of the trace
@@ -27,6 +28,23 @@ struct TraceRequest {
   /// its id.
   std::vector<uint64_t> block_ids;
   bool operator==(const TraceRequest&) const = default;
+};
+
+/// How to read several logs in one file, if the time begins again with each.
+enum class JoinedLogs : uint8_t {
+  refuse,
+  merge,  // they ran at the same time
+  append  // each begins when the one before it ends
+};
+
+/// What a file may leave open. Messages name each field by its option of the commands.
+struct TraceReading {
+  Nanos time_unit{0};         // of times that are numbers; 0: by the format and their magnitude
+  uint32_t block_tokens = 0;  // 0: as the file states, or as usual in its format
+  JoinedLogs joined = JoinedLogs::refuse;
+  bool separate_ids = false;  // equal ids in two joined logs mean different blocks and sessions
+  uint64_t sort_bytes = uint64_t{256}
+                        << 20;  // memory for requests that are read ahead to sort them
 };
 
 enum class TraceFormat : uint8_t { mooncake_jsonl, qwen_jsonl, kvt };

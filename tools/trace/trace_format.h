@@ -1,4 +1,4 @@
-// Converts a line of a trace to a request and back. Pure functions.
+// Converts a line of a trace to a record, and a request to a line. docs/traces.md has the formats.
 //
 //   kvt       time_s TAB category TAB turn TAB session TAB input TAB output TAB ids ("0-11,57")
 //   mooncake  {"timestamp": ms, "input_length": n, "output_length": n, "hash_ids": [..]}
@@ -9,36 +9,40 @@
 #include <string_view>
 
 #include "base/status.h"
-#include "tools/trace/trace.h"
+#include "tools/trace/trace_record.h"
 
 namespace terrace {
 
 inline constexpr uint32_t kMooncakeBlockTokens = 512;
 inline constexpr uint32_t kQwenBlockTokens = 16;
 
-/// Detects the format from the first line that is not blank. kInvalidArgument: unknown; the message
-/// names the known formats.
-StatusOr<TraceFormat> detect_format(std::string_view line);
-/// Returns N of "# block_tokens=N ...". kInvalidArgument: N is missing or out of range.
-StatusOr<uint32_t> parse_kvt_header(std::string_view line);
+/// Parses the lines of one .kvt file, in their order. Thread-confined.
+class KvtParser {
+ public:
+  enum class Line : uint8_t {
+    request,
+    header,   // "# block_tokens=N"; the record has only `block_tokens`
+    nothing,  // a comment, the names of the columns, or empty cells
+    text      // anything else, such as a title
+  };
+  /// `record` must be new. kInvalidArgument: the message names the field, its value and the limit.
+  StatusOr<Line> parse(std::string_view line, TraceRecord* record);
 
-/// kInvalidArgument: the message names the field and the limit, and `request` is undefined.
-Status parse_kvt_line(std::string_view line, TraceRequest* request);
-/// The conversation fields of a Qwen line; -1 if a field is missing.
-struct ChatLink {
-  int64_t chat = -1;
-  int64_t parent = -1;
+ private:
+  Status parse_row(const std::vector<std::string_view>& cells, TraceRecord* record);
+  StatusOr<StatedTime> time_of(std::string_view cell);
+  StatusOr<uint64_t> tokens_of(std::string_view field, std::string_view cell) const;
+
+  bool decimal_comma_ = false;  // a line has shown that the file writes 1.5 as 1,5
 };
-/// `format` is one of the two JSON formats. Unknown fields are ignored. Leaves `session` at -1:
-/// TraceReader derives it from the `link` of this line and of earlier ones. Errors as
-/// parse_kvt_line().
-Status parse_json_line(std::string_view line, TraceFormat format, TraceRequest* request,
-                       ChatLink* link);
 
-/// parse_kvt_line() converts the result back to the same request, with times rounded down to
+/// Parses an object of either JSON format, and ignores unknown fields. Errors as KvtParser's.
+Status parse_json_record(std::string_view text, TraceRecord* record);
+
+/// TraceReader converts the result back to the same request, with times rounded down to
 /// milliseconds.
 std::string to_kvt_line(const TraceRequest& request);
-/// As to_kvt_line(), for parse_json_line(). The format has no category, turn and session.
+/// As to_kvt_line(). The format has no category, turn and session.
 std::string to_mooncake_line(const TraceRequest& request);
 /// The same with all fields. TraceReader names the session after the first chat of the
 /// conversation.

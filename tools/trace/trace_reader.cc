@@ -1,97 +1,172 @@
 #include "tools/trace/trace_reader.h"
 
-#include "tools/trace/trace_format.h"
+#include <algorithm>
+#include <numeric>
 
 namespace terrace {
 namespace {
 constexpr size_t kChatsMax = size_t{1} << 22;  // a reply to a later chat starts a new session
+constexpr size_t kMapNodeBytes = 64;
+constexpr uint64_t kLogIdStep = 0x9E3779B97F4A7C15;  // its multiples are far from each other
 
-bool blank(std::string_view line) {
-  return line.find_first_not_of(" \t") == std::string_view::npos;
+size_t held_bytes(const TraceRecord& record) {
+  return kMapNodeBytes + sizeof(record) + record.runs.capacity() * sizeof(BlockRun);
+}
+
+void offset_tag(uint64_t offset, int64_t* tag) {
+  if (*tag >= 0) *tag = static_cast<int64_t>((static_cast<uint64_t>(*tag) + offset) & INT64_MAX);
 }
 }  // namespace
 
-StatusOr<TraceReader> TraceReader::open(const std::string& path) {
+StatusOr<TraceReader> TraceReader::open(const std::string& path, const TraceReading& reading) {
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<ByteSource> file, open_file_source(path));
-  return read_from(std::move(file), path);
+  return read_from(std::move(file), path, reading);
 }
 
-StatusOr<TraceReader> TraceReader::read_from(std::unique_ptr<ByteSource> source, std::string name) {
+StatusOr<TraceReader> TraceReader::read_from(std::unique_ptr<ByteSource> source, std::string name,
+                                             const TraceReading& reading) {
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<ByteSource> plain, decompress(std::move(source)));
-  TraceReader reader(LineReader(decode_text(std::move(plain)), kTraceLineBytesMax),
-                     std::move(name));
-  if (Status begun = reader.begin(); !begun.ok()) return reader.located(begun);
+  TraceReader reader(
+      RecordReader(decode_text(std::move(plain)), std::move(name), reading.block_tokens), reading);
+  TERRACE_RETURN_IF_ERROR(reader.begin());
   return reader;
 }
 
-Status TraceReader::located(const Status& status) const {
-  // A whole array often stands in one line.
-  const std::string request = has_values_ ? "request " + std::to_string(records_) + ": " : "";
-  return error(status.code(), name_ + ":" + std::to_string(lines_.line_number()) + ": " + request +
-                                  status.message());
-}
-
-StatusOr<bool> TraceReader::next_record(std::string_view* record) {
-  ++records_;
-  return has_values_ ? lines_.next_value(record) : lines_.next(record);
-}
-
-Status TraceReader::begin() {
-  TERRACE_ASSIGN_OR_RETURN(has_values_, lines_.has_values());
-  std::string_view line;
-  do {
-    TERRACE_ASSIGN_OR_RETURN(const bool more, next_record(&line));
-    if (!more) return error(StatusCode::kInvalidArgument, "the trace is empty");
-  } while (blank(line));
-  TERRACE_ASSIGN_OR_RETURN(format_, detect_format(line));
-  if (format_ == TraceFormat::kvt) {
-    TERRACE_ASSIGN_OR_RETURN(block_tokens_, parse_kvt_header(line));
-    return ok_status();
-  }
-  block_tokens_ = format_ == TraceFormat::qwen_jsonl ? kQwenBlockTokens : kMooncakeBlockTokens;
-  first_line_ = line;
-  first_line_waits_ = true;
-  return ok_status();
-}
-
-StatusOr<bool> TraceReader::next(TraceRequest* request) {
-  if (ended_) return false;
-  StatusOr<bool> more = parse_next(request);
-  ended_ = !more.ok() || !*more;
-  if (!more.ok()) return located(more.status());
+/// False: the file has ended, or the memory for sorting is full.
+StatusOr<bool> TraceReader::read_ahead(TraceRecord* record) {
+  if (file_ended_ || ahead_bytes_ > reading_.sort_bytes) return false;
+  TERRACE_ASSIGN_OR_RETURN(const bool more, file_.next(record));
+  file_ended_ = !more;
+  if (more) ahead_bytes_ += held_bytes(*record);
   return more;
 }
 
-/// The session of a Qwen request is the id of the conversation's first chat.
-Status TraceReader::parse_json(std::string_view line, TraceRequest* request) {
-  ChatLink link;
-  TERRACE_RETURN_IF_ERROR(parse_json_line(line, format_, request, &link));
-  if (format_ != TraceFormat::qwen_jsonl) return ok_status();
-  const auto root = session_of_chat_.find(link.parent);
-  request->session = root != session_of_chat_.end() ? root->second
-                     : link.parent >= 0             ? link.parent
-                                                    : link.chat;
-  if (session_of_chat_.size() < kChatsMax) session_of_chat_[link.chat] = request->session;
+Status TraceReader::begin() {
+  TraceRecords records;
+  for (;;) {
+    TraceRecord record;
+    TERRACE_ASSIGN_OR_RETURN(const bool more, read_ahead(&record));
+    if (!more) break;
+    records.push_back(std::move(record));
+  }
+  TERRACE_ASSIGN_OR_RETURN(conventions_, conventions_of(records, file_, reading_));
+  if (file_.block_tokens() == 0) file_.assume_block_tokens(conventions_.block_tokens);
+  for (TraceRecord& record : records) TERRACE_RETURN_IF_ERROR(interpret(&record));
+  // Sorting alone would leave requests with equal times in the reverse order.
+  if (is_newest_first(records)) {
+    std::reverse(records.begin(), records.end());
+    for (TraceRecord& record : records) record.follows_header = false;
+  }
+  return hold_logs(std::move(records));
+}
+
+Status TraceReader::interpret(TraceRecord* record) {
+  TraceRequest& request = record->request;
+  TERRACE_ASSIGN_OR_RETURN(request.time, conventions_.time_of(*record, file_));
+  if (request.time < latest_stated_) ++out_of_order_;
+  latest_stated_ = std::max(latest_stated_, request.time);
+  if (request.input_tokens == 0) request.input_tokens = record->blocks * block_tokens();
+  if (format() == TraceFormat::mooncake_jsonl) request.turn = -1;
+  if (format() != TraceFormat::qwen_jsonl) return ok_status();
+  if (!record->chat_problem.ok()) return file_.refuse(*record, record->chat_problem.message());
+  return record->link.chat < 0 ? file_.refuse(*record, "chat_id is missing") : ok_status();
+}
+
+Status TraceReader::hold_logs(TraceRecords records) {
+  std::vector<size_t> ends = log_starts(records);
+  // Dates and Unix times say how the logs lie to each other.
+  if (!ends.empty() && reading_.joined == JoinedLogs::refuse && conventions_.origin_ns == 0) {
+    const TraceRecord& first = records[ends.front()];
+    return file_.refuse(
+        first, "the time goes back from " + stated_time_text(records[ends.front() - 1]) + " to " +
+                   stated_time_text(first) +
+                   ", as if another log began: give --joined merge if the logs ran at the same "
+                   "time, or --joined append if one followed the other; add --separate-ids if each "
+                   "numbers its blocks anew");
+  }
+  ends.push_back(records.size());
+  size_t start = 0;
+  for (const size_t end : ends) {
+    if (start > 0 && reading_.separate_ids) id_offset_ += kLogIdStep;
+    if (start > 0 && reading_.joined == JoinedLogs::append) {
+      Nanos earliest = Nanos::max();
+      for (size_t i = 0; i < end - start; ++i) {
+        earliest = std::min(earliest, records[i].request.time);
+      }
+      log_shift_ = latest_held_ - earliest;
+    }
+    for (; start < end; ++start, records.pop_front()) {
+      TERRACE_RETURN_IF_ERROR(hold(std::move(records.front())));
+    }
+  }
   return ok_status();
 }
 
-StatusOr<bool> TraceReader::parse_next(TraceRequest* request) {
-  std::string_view line;
-  if (first_line_waits_) {
-    first_line_waits_ = false;
-    TERRACE_RETURN_IF_ERROR(parse_json(first_line_, request));
-    first_line_ = {};
-    return true;
+Status TraceReader::hold(TraceRecord record) {
+  const Nanos time = record.request.time += log_shift_;
+  if (time < returned_) {
+    return file_.refuse(record, "time " + stated_time_text(record) +
+                                    " is too far out of order to be sorted in " +
+                                    std::to_string(reading_.sort_bytes >> 20) +
+                                    " MiB: raise --sort-memory, or sort the file by time");
   }
-  do {
-    TERRACE_ASSIGN_OR_RETURN(const bool more, next_record(&line));
-    if (!more) return false;
-  } while (blank(line) || (format_ == TraceFormat::kvt && line.front() == '#'));
-  if (format_ == TraceFormat::kvt) {
-    TERRACE_RETURN_IF_ERROR(parse_kvt_line(line, request));
-  } else {
-    TERRACE_RETURN_IF_ERROR(parse_json(line, request));
+  if (time > kTraceSpanMax) return file_.refuse(record, "the logs last more than 1e9 seconds");
+  for (BlockRun& run : record.runs) run.first += id_offset_;
+  for (int64_t* tag : {&record.request.session, &record.link.chat, &record.link.parent}) {
+    offset_tag(id_offset_, tag);
   }
+  latest_held_ = std::max(latest_held_, time);
+  ahead_.emplace_hint(ahead_.end(), time, std::move(record));
+  return ok_status();
+}
+
+Status TraceReader::refill() {
+  for (;;) {
+    TraceRecord record;
+    TERRACE_ASSIGN_OR_RETURN(const bool more, read_ahead(&record));
+    if (!more) return ok_status();
+    TERRACE_RETURN_IF_ERROR(interpret(&record));
+    TERRACE_RETURN_IF_ERROR(hold(std::move(record)));
+  }
+}
+
+StatusOr<bool> TraceReader::next(TraceRequest* request) {
+  if (Status refilled = refill(); !refilled.ok()) {
+    file_ended_ = true;
+    ahead_.clear();
+    return refilled;
+  }
+  if (ahead_.empty()) return false;
+  const TraceRecord& record = ahead_.begin()->second;
+  *request = record.request;
+  request->block_ids.resize(record.blocks);
+  uint64_t* id = request->block_ids.data();
+  for (const BlockRun& run : record.runs) {
+    std::iota(id, id + run.count, run.first);
+    id += run.count;
+  }
+  if (format() == TraceFormat::qwen_jsonl) request->session = session_of(record.link);
+  returned_ = request->time;
+  ahead_bytes_ -= held_bytes(record);
+  ahead_.erase(ahead_.begin());
   return true;
+}
+
+/// The session of a Qwen request is the id of the conversation's first chat.
+int64_t TraceReader::session_of(const ChatLink& link) {
+  const auto root = session_of_chat_.find(link.parent);
+  const int64_t session = root != session_of_chat_.end() ? root->second
+                          : link.parent >= 0             ? link.parent
+                                                         : link.chat;
+  if (session_of_chat_.size() < kChatsMax) session_of_chat_[link.chat] = session;
+  return session;
+}
+
+uint64_t TraceReader::blocks_ahead(uint64_t requests) const {
+  uint64_t blocks = 0;
+  for (auto it = ahead_.begin(); it != ahead_.end() && requests > 0; ++it, --requests) {
+    blocks += it->second.blocks;
+  }
+  return blocks;
 }
 }  // namespace terrace

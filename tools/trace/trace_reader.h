@@ -1,52 +1,66 @@
-// Reads a trace of any supported format, plain or compressed with gzip or zstd, request by request.
+// Reads a trace of any supported format, plain or compressed with gzip or zstd, request by request
+// and in order of time.
 //
-// The reader holds one line or JSON object at a time in memory. It detects the format from the
-// content, never from the file name. Thread-confined.
+// The reader reads ahead until it holds TraceReading::sort_bytes. It sorts these requests, and
+// derives from them what the file leaves open (trace_conventions.h). Thread-confined.
 #pragma once
+#include <map>
 #include <memory>
 #include <string>
 #include <unordered_map>
 
 #include "base/status.h"
-#include "tools/trace/line_reader.h"
-#include "tools/trace/trace.h"
+#include "tools/trace/trace_conventions.h"
 
 namespace terrace {
 
 class TraceReader {
  public:
-  /// kNotFound: no such file. kInvalidArgument: the file is not a trace. kDataLoss: its compressed
-  /// data is damaged.
-  static StatusOr<TraceReader> open(const std::string& path);
+  /// kNotFound: no such file. Other errors as next().
+  static StatusOr<TraceReader> open(const std::string& path, const TraceReading& reading = {});
   /// Messages use `name` as the file's name.
-  static StatusOr<TraceReader> read_from(std::unique_ptr<ByteSource> source, std::string name);
+  static StatusOr<TraceReader> read_from(std::unique_ptr<ByteSource> source, std::string name,
+                                         const TraceReading& reading = {});
 
-  /// Reads the next request; false at the end. kInvalidArgument, kDataLoss: the message is
-  /// "file:line: what is wrong", and all later calls return false.
+  /// Reads the next request; false at the end. A request without a length gets that of its blocks.
+  /// Dates and Unix times count from the earliest request.
+  /// kInvalidArgument: the file is no trace, is ambiguous, or has a request too far out of order.
+  /// kDataLoss: its compressed data is damaged. The message is "file:line: what is wrong", and all
+  /// later calls return false.
   StatusOr<bool> next(TraceRequest* request);
 
-  TraceFormat format() const { return format_; }
+  const std::string& name() const { return file_.name(); }
+  TraceFormat format() const { return conventions_.format; }
   /// Tokens per block id.
-  uint32_t block_tokens() const { return block_tokens_; }
+  uint32_t block_tokens() const { return conventions_.block_tokens; }
+  /// The requests so far that the file has after a later one.
+  uint64_t out_of_order() const { return out_of_order_; }
+  /// The block ids in the next `requests` requests, as far as they were read ahead.
+  uint64_t blocks_ahead(uint64_t requests) const;
 
  private:
-  TraceReader(LineReader lines, std::string name)
-      : lines_(std::move(lines)), name_(std::move(name)) {}
+  TraceReader(RecordReader file, const TraceReading& reading)
+      : file_(std::move(file)), reading_(reading) {}
   Status begin();
-  StatusOr<bool> next_record(std::string_view* record);
-  StatusOr<bool> parse_next(TraceRequest* request);
-  Status located(const Status& status) const;
-  Status parse_json(std::string_view line, TraceRequest* request);
+  StatusOr<bool> read_ahead(TraceRecord* record);
+  Status interpret(TraceRecord* record);
+  Status hold_logs(TraceRecords records);
+  Status hold(TraceRecord record);
+  Status refill();
+  int64_t session_of(const ChatLink& link);
 
-  LineReader lines_;
-  std::string name_;
-  TraceFormat format_ = TraceFormat::kvt;
-  uint32_t block_tokens_ = 0;
-  std::string first_line_;  // of a JSON trace; the first next() parses it
-  bool first_line_waits_ = false;
-  bool has_values_ = false;  // the requests are not one per line, but JSON values (LineReader)
-  uint64_t records_ = 0;     // lines or values that were read
-  bool ended_ = false;
+  RecordReader file_;
+  TraceReading reading_;
+  TraceConventions conventions_;
+  std::multimap<Nanos, TraceRecord> ahead_;  // equal times keep their order
+  size_t ahead_bytes_ = 0;
+  bool file_ended_ = false;
+  Nanos latest_stated_{0};
+  Nanos latest_held_{0};
+  Nanos returned_{0};       // the time of the last result of next()
+  Nanos log_shift_{0};      // added to the times of the current log
+  uint64_t id_offset_ = 0;  // added to its ids
+  uint64_t out_of_order_ = 0;
   std::unordered_map<int64_t, int64_t> session_of_chat_;
 };
 }  // namespace terrace

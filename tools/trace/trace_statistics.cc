@@ -23,7 +23,6 @@ double ValueClasses::quantile(double share) const {
 
 void TraceStatistics::add(const TraceRequest& request) {
   if (sums_.requests++ == 0) first_ = last_ = request.time;
-  if (request.time < last_) ++sums_.out_of_order;
   first_ = std::min(first_, request.time);
   last_ = std::max(last_, request.time);
   sums_.references += request.block_ids.size();

@@ -36,7 +36,6 @@ class TraceStatistics {
     uint64_t sessions = 0;  // 0 if the trace names none
     uint64_t input_tokens = 0;
     uint64_t output_tokens = 0;
-    uint64_t out_of_order = 0;   // requests that are earlier than one before them
     double seconds = 0;          // from the earliest to the latest request
     double block_hit_max = 0;    // percent of the references that an unlimited cache hits
     bool estimated = false;      // the figures that depend on equal blocks

@@ -49,6 +49,13 @@ std::string packed(const std::string& text) {
   return out;
 }
 
+/// As `zstd --long=30` packs a pipe: a frame header that states the window, and one raw block.
+std::string packed_with_long_window(const std::string& text) {
+  const size_t block = text.size() << 3 | 1;
+  return std::string("\x28\xB5\x2F\xFD\0\xA0", 6) + static_cast<char>(block & 0xFF) +
+         static_cast<char>(block >> 8) + '\0' + text;
+}
+
 std::string gzipped(const std::string& text) {
   z_stream stream{};
   EXPECT_EQ(deflateInit2(&stream, 6, Z_DEFLATED, 15 + 16, 8, Z_DEFAULT_STRATEGY), Z_OK);
@@ -153,20 +160,21 @@ TEST(Trace, refuses_with_file_and_line) {
       {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t1\n1\t0\t0\t0\t0\t0\t5-1\n", "t:3:"},
       {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t0-18446744073709551615\n", "t:2:"},
       {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t0-1048575,7\n", "t:2:"},
-      {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t18446744073709551616\n", "t:2:"},
+      {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t0-18446744073709551616\n", "t:2:"},
       {"# block_tokens=512\n1\t0\t0\t0\t0\t0\t1,\n", "t:2:"},
-      {"{\"timestamp\": 1, \"hash_ids\": [1]}\n{\"timestamp\": 1, \"hash_ids\": [-1]}\n", "t:2:"},
+      {"{\"timestamp\": 1, \"hash_ids\": [1]}\n{\"timestamp\": 1, \"hash_ids\": [null]}\n", "t:2:"},
       {"{\"timestamp\": 1, \"hash_ids\": [1.5]}\n", "t:1:"},
       {"{\"timestamp\": 1, \"hash_ids\": [[1]]}\n", "t:1:"},
-      {"{\"timestamp\": 1, \"hash_ids\": [\"1\"]}\n", "t:1:"},
+      {"{\"timestamp\": 1, \"hash_ids\": [\"one\"]}\n", "t:1:"},
       {"{\"timestamp\": 1, \"hash_ids\": 1}\n", "t:1:"},
-      {"{\"timestamp\": \"1\", \"hash_ids\": [1]}\n", "t:1:"},
+      {"{\"timestamp\": \"01/02/2024\", \"hash_ids\": [1]}\n", "t:1:"},
       {"{\"timestamp\": 1e400, \"hash_ids\": [1]}\n", "t:1:"},
       {"{\"timestamp\": -5, \"hash_ids\": [1]}\n", "t:1:"},
       {"{\"timestamp\": 1, \"hash_ids\": [1]\n", "t:1:"},
       {"{\"timestamp\": 1, \"hash_ids\": [1]} {}\n", "t:1:"},
-      {"{\"chat_id\": {}, \"timestamp\": 1, \"hash_ids\": [1]}\n", "t:1:"},
-      {"{\"chat_id\": 99999999999999999999, \"timestamp\": 1, \"hash_ids\": [1]}\n", "t:1:"},
+      {"{\"chat_id\": {}, \"parent_chat_id\": -1, \"timestamp\": 1, \"hash_ids\": [1]}\n", "t:1:"},
+      {"{\"chat_id\": 1e19, \"parent_chat_id\": -1, \"timestamp\": 1, \"hash_ids\": [1]}\n",
+       "t:1:"},
   };
   for (const auto& c : cases) {
     const ReadResult read = read_text(c.text);
@@ -184,6 +192,7 @@ TEST(Trace, reads_files_as_people_save_them) {
   const std::string floats = replaced(replaced(clean, "1025", "1025.0"), "[0, 9]", "[0.0, 9.0]");
   const std::string indented = replaced(replaced(clean, "{\"", "{\n  \""), ", \"", ",\r\n  \"");
   const std::string array = "[" + first + ", " + second + "]";
+  const std::string skippable("\x5A\x2A\x4D\x18\x02\0\0\0xy", 10);
   const ReadResult want = read_text(clean);
   ASSERT_EQ(want.requests.size(), 2u) << want.status.to_string();
   const std::pair<const char*, std::string> files[] = {
@@ -201,6 +210,10 @@ TEST(Trace, reads_files_as_people_save_them) {
       {"gzip", gzipped(clean)},
       {"two gzip members", gzipped(first) + gzipped("\n" + second)},
       {"UTF-16 in gzip", gzipped(utf16(array, false))},
+      {"CR", replaced(clean, "\n", "\r")},
+      {"two arrays", "[" + first + "]\n[]\n[" + second + "]"},
+      {"zstd with skippable frames", skippable + packed(first) + skippable + packed("\n" + second)},
+      {"zstd with a window of 1 GiB", packed_with_long_window(clean)},
       {"zstd", packed("\xef\xbb\xbf" + array)}};
   for (const auto& [what, file] : files) {
     const ReadResult read = read_text(file);
@@ -324,6 +337,9 @@ TEST(TraceGenerator, has_the_shape_of_conversations) {
   }
   EXPECT_GT(hits * 100, references * 25);
   EXPECT_LT(hits * 100, references * 75);
+  TraceGenerator generator({}, 7);
+  for (const TraceRequest& request : requests) ASSERT_EQ(generator.next(), request);
+  EXPECT_EQ(generator.unique_blocks(), seen.size());
   EXPECT_EQ(generate_trace({}, 7), requests);
   EXPECT_NE(generate_trace({}, 8), requests);
 }

@@ -7,6 +7,7 @@
 #include "base/text/printable.h"
 #include "tools/cli/clean_up.h"
 #include "tools/cli/output.h"
+#include "tools/cli/trace/reading_options.h"
 #include "tools/cli/trace/trace_files.h"
 #include "tools/trace/trace_format.h"
 #include "tools/trace/trace_reader.h"
@@ -17,6 +18,7 @@ namespace {
 struct CopyArguments {
   std::string input, output;
   OutputFormat format;
+  TraceReading reading;
 };
 using Change = std::function<void(TraceRequest*)>;
 
@@ -26,7 +28,8 @@ struct Copied {
 };
 
 StatusOr<Copied> copy_trace(const CopyArguments& arguments, const Change& change, bool progress) {
-  TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(arguments.input));
+  TERRACE_ASSIGN_OR_RETURN(TraceReader reader,
+                           TraceReader::open(arguments.input, arguments.reading));
   const TraceFormat json =
       reader.format() == TraceFormat::qwen_jsonl || reader.block_tokens() == kQwenBlockTokens
           ? TraceFormat::qwen_jsonl
@@ -81,6 +84,7 @@ std::shared_ptr<CopyArguments> add_files(Command command) {
                   "New file, packed if it ends in .gz or .zst; -: standard output")
       .required();
   arguments->format.add_to(command);
+  add_reading_options(command, &arguments->reading);
   return arguments;
 }
 }  // namespace

@@ -3,6 +3,7 @@
 #include <memory>
 
 #include "tools/cli/output.h"
+#include "tools/cli/trace/reading_options.h"
 #include "tools/cli/trace/trace_files.h"
 #include "tools/trace/trace_reader.h"
 #include "tools/trace/trace_statistics.h"
@@ -13,11 +14,13 @@ namespace {
 struct TraceFacts {
   TraceFormat format = TraceFormat::kvt;
   uint32_t block_tokens = 0;
+  uint64_t out_of_order = 0;
   TraceStatistics::Result result;
 };
 
-StatusOr<TraceFacts> read_trace(const std::string& path, bool progress) {
-  TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(path));
+StatusOr<TraceFacts> read_trace(const std::string& path, const TraceReading& reading,
+                                bool progress) {
+  TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(path, reading));
   const auto statistics = std::make_unique<TraceStatistics>();
   Progress bar("trace", 0, progress);
   TraceRequest request;
@@ -27,7 +30,8 @@ StatusOr<TraceFacts> read_trace(const std::string& path, bool progress) {
     statistics->add(request);
     if (read % 1000 == 0) bar.show(read, human_count(read) + " requests");
   }
-  return TraceFacts{reader.format(), reader.block_tokens(), statistics->result()};
+  return TraceFacts{reader.format(), reader.block_tokens(), reader.out_of_order(),
+                    statistics->result()};
 }
 
 Json to_json(const std::string& path, const TraceFacts& facts) {
@@ -50,7 +54,7 @@ Json to_json(const std::string& path, const TraceFacts& facts) {
           {"blocks_p99", r.blocks.quantile(0.99)},
           {"reuse_seconds_p50", r.reuse_seconds.quantile(0.5)},
           {"reuse_seconds_p90", r.reuse_seconds.quantile(0.9)},
-          {"out_of_order", r.out_of_order}};
+          {"out_of_order", facts.out_of_order}};
 }
 
 void print_text(const TraceFacts& facts) {
@@ -73,9 +77,8 @@ void print_text(const TraceFacts& facts) {
   table.add({"tokens",
              human_count(r.input_tokens) + " input, " + human_count(r.output_tokens) + " output"});
   if (r.sessions > 0) table.add({"conversations", about + human_count(r.sessions)});
-  if (r.out_of_order > 0) {
-    table.add(
-        {"out of order", human_count(r.out_of_order) + " requests are earlier than one before"});
+  if (facts.out_of_order > 0) {
+    table.add({"out of order", human_count(facts.out_of_order) + " requests, sorted by time"});
   }
   std::printf("%s", table.text().c_str());
 }
@@ -87,12 +90,14 @@ void add_trace_stats(Command trace, Invocation* invocation) {
   command
       .add_option("FILE", path.get(), "Mooncake or Qwen-Bailian JSON, or .kvt; plain, .gz or .zst")
       .required();
+  const auto reading = std::make_shared<TraceReading>();
+  add_reading_options(command, reading.get());
   command.footer(
       examples("  terrace trace stats mooncake_conversation.kvt.zst\n"
                "  terrace trace stats requests.jsonl --json\n"));
-  command.when_chosen([path, invocation] {
-    invocation->run = [path](const Globals& globals) {
-      const StatusOr<TraceFacts> facts = read_trace(*path, !globals.json);
+  command.when_chosen([path, reading, invocation] {
+    invocation->run = [path, reading](const Globals& globals) {
+      const StatusOr<TraceFacts> facts = read_trace(*path, *reading, !globals.json);
       if (!facts.ok()) return report_failure(globals, "trace stats", facts.status());
       if (globals.json) {
         print_json(to_json(*path, *facts));

@@ -1,0 +1,28 @@
+// The options of every command that reads a trace. They decide what its file leaves open.
+#pragma once
+#include "tools/cli/options.h"
+#include "tools/trace/trace.h"
+
+namespace terrace {
+
+/// `reading` must exist until the parse has ended.
+inline void add_reading_options(Command command, TraceReading* reading) {
+  command.add_choice<Nanos>(
+      "--time-unit", &reading->time_unit,
+      {{"s", seconds(1)}, {"ms", milliseconds(1)}, {"us", microseconds(1)}, {"ns", Nanos(1)}},
+      "Of the trace's times; default: by its format, or Unix time");
+  command
+      .add_option("--block-tokens", &reading->block_tokens,
+                  "Tokens of a block, if the trace does not state them")
+      .range(1U, kTraceBlockTokensMax);
+  command.add_choice("--joined", &reading->joined,
+                     {{"merge", JoinedLogs::merge}, {"append", JoinedLogs::append}},
+                     "Several logs in the file ran at the same time, or one after the other");
+  command.add_flag("--separate-ids", &reading->separate_ids,
+                   "Each of these logs numbers its blocks anew");
+  command
+      .add_size("--sort-memory", &reading->sort_bytes,
+                "For sorting requests by time; default: 256MiB")
+      .range(uint64_t{1} << 20, uint64_t{1} << 48);
+}
+}  // namespace terrace
