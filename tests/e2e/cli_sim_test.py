@@ -15,9 +15,13 @@ import unittest
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 
 
-def sim(*arguments):
-    return subprocess.run([PROGRAMS / "terrace", "sim", *map(str, arguments)], timeout=120,
+def terrace(*arguments):
+    return subprocess.run([PROGRAMS / "terrace", *map(str, arguments)], timeout=120,
                           capture_output=True, text=True, check=False)
+
+
+def sim(*arguments):
+    return terrace("sim", *arguments)
 
 
 class SimTest(unittest.TestCase):
@@ -68,6 +72,47 @@ class SimTest(unittest.TestCase):
             done = sim(*arguments)
             self.assertEqual(done.returncode, 2, arguments)
             self.assertIn(says, done.stderr)
+
+    def test_an_unordered_trace_in_unix_time_gives_the_results_of_the_clean_one(self):
+        requests = [{"timestamp": 500 * i, "input_length": 1024, "output_length": 200,
+                     "hash_ids": [i % 3, 3 + i % 7]} for i in range(30)]
+        clean = self.trace.with_name("clean.jsonl")
+        clean.write_text("".join(json.dumps(request) + "\n" for request in requests))
+        other = self.trace.with_name("other.jsonl")
+        other.write_text("".join(
+            json.dumps({**request, "timestamp": 1714731600 + request["timestamp"] / 1000,
+                        "chat_id": 5}) + "\n" for request in reversed(requests)))
+        for command in (("advise", "--policy", "lru"), ("sim", "--dram-percent", 50)):
+            want = terrace(*command, "--trace", clean, "--json")
+            self.assertEqual(want.returncode, 0, want.stdout)
+            self.assertEqual(terrace(*command, "--trace", other, "--json").stdout, want.stdout)
+        other.write_text(clean.read_text() * 2)
+        self.assertIn("other.jsonl:31: the time goes back", sim("--trace", other).stderr)
+        for joined, rate in (("merge", 60 / 14.5), ("append", 60 / 29)):
+            done = terrace("advise", "--policy", "lru", "--trace", other, "--joined", joined,
+                           "--json")
+            engines = json.loads(done.stdout)["engine_memory"]
+            self.assertAlmostEqual(engines["no_cache"]["requests_per_s"], rate, places=3)
+            self.assertTrue(engines["counts_answers"])
+
+    def test_input_past_a_limit_is_refused(self):
+        many = self.trace.with_name("many.kvt")
+        many.write_text("# block_tokens=16\n" + "0\t0\t1\t1\t0\t0\t0-999999\n" * 2000)
+        for command in ("sim", "advise", "replay"):
+            for trace in ((many,), ("generated", "--requests", 100_000_000)):
+                done = terrace(command, "--trace", *trace)
+                self.assertEqual(done.returncode, 2, done.stderr)
+                self.assertRegex(done.stderr, "the limit is 1000000000: .*--requests")
+        self.assertIn("--requests-per-s", sim("generate", "--requests-per-s", 1e-6).stderr)
+
+    def test_numbers_outside_their_range_are_refused(self):
+        for command, option in (("advise", "--dram-price"), ("advise", "--goal"),
+                                ("advise", "--iteration"), ("sim", "--nvme-percent"),
+                                ("replay", "--speed"), ("replay", "--scale")):
+            for value in ("-1", "inf", "1e300"):
+                done = terrace(command, "--trace", self.trace, f"{option}={value}")
+                self.assertEqual(done.returncode, 2, (option, value))
+                self.assertIn(option[2:], done.stderr)
 
 
 if __name__ == "__main__":

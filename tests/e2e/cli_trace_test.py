@@ -131,6 +131,10 @@ class TraceTest(CliCase):
         backwards = self.root / "backwards.kvt"
         backwards.write_text(KVT + "0.5\t0\t2\t7\t48\t5\t0-2\n")
         self.assertEqual(self.run_json("trace", "stats", backwards, node=False)["out_of_order"], 1)
+        ordered = self.run_terrace("trace", "convert", backwards, "-", "--time-unit", "ms",
+                                   node=False).stdout.decode()
+        self.assertEqual([line.split("\t")[0] for line in ordered.splitlines()[1:]],
+                         ["0.000", "0.000", "0.001"])
 
 
 if __name__ == "__main__":

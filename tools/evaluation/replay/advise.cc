@@ -52,6 +52,7 @@ class AdviceReport {
     double tokens = 0;
     for (const TraceRequest& request : trace.requests) {
       tokens += static_cast<double>(request.input_tokens);
+      has_answers_ = has_answers_ || request.output_tokens > 0;
     }
     without_ = load_of(arguments, trace, 0);
     with_ = load_of(arguments, trace, tokens > 0 ? advice.best.hit_tokens / tokens : 0);
@@ -76,6 +77,7 @@ class AdviceReport {
   const TierAdvice& advice_;
   EngineLoad without_;
   EngineLoad with_;
+  bool has_answers_ = false;  // the trace has their lengths
 };
 
 Json AdviceReport::json_of_tiers(const SizedTiers& tiers) const {
@@ -104,7 +106,8 @@ Json AdviceReport::to_json() const {
               {"tried", Json::array()}};
   for (const SizedTiers& tiers : advice_.tried) out["tried"].push_back(json_of_tiers(tiers));
   out["engine_memory"] = {{"with_cache", json_of_engines(with_)},
-                          {"no_cache", json_of_engines(without_)}};
+                          {"no_cache", json_of_engines(without_)},
+                          {"counts_answers", has_answers_}};
   return out;
 }
 
@@ -141,6 +144,7 @@ void AdviceReport::print() const {
               fixed(advice_.dram_gib_gain, 2).c_str(), fixed(advice_.nvme_gib_gain, 2).c_str());
   std::printf("KV memory of the engines: %s\n  without a cache: %s\n", engines_text(with_).c_str(),
               engines_text(without_).c_str());
+  if (!has_answers_) std::puts("  for prompts only: the trace has no lengths of answers");
 }
 
 int run_advise(AdviseArguments* arguments, const Globals& globals) {
@@ -156,7 +160,7 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
   AdviceOptions& options = arguments->options;
   options.policy = *policy;
   options.block_tokens = trace->block_tokens;
-  options.threads = std::max(std::thread::hardware_concurrency(), 1U);
+  options.threads = std::clamp(std::thread::hardware_concurrency(), 1U, trace->simulations_max);
   arguments->engine.tokens = arguments->engine_bytes / options.saving.kv_bytes_per_token;
   Progress progress("advise", 1000, !globals.json);
   const TierAdvice advice = advise_tiers(trace->requests, options, [&](size_t done, size_t all) {
@@ -197,6 +201,7 @@ void add_engine(Command command, AdviseArguments* arguments) {
   command
       .add_duration("--iteration", &arguments->engine.iteration_s,
                     "Mean time of an engine's iteration")
+      .range(1e-6, 1e3)
       .show_default();
   command
       .add_option("--prefill-chunk", &arguments->engine.prefill_tokens,
@@ -215,6 +220,7 @@ void add_advise(Command app, Invocation* invocation) {
   command
       .add_duration("--goal", &arguments->options.goal_s,
                     "An answer begins within this time, if no engine is busy")
+      .range(0.0, 1e6)
       .show_default();
   command.add_option("--percentile", &arguments->options.percentile, "Of answers that reach it")
       .range(1.0, 100.0)

@@ -1,5 +1,6 @@
 #include "tools/evaluation/replay/sim_capacity.h"
 
+#include <algorithm>
 #include <charconv>
 #include <cstdio>
 #include <thread>
@@ -142,7 +143,7 @@ Status draw_hits(const std::vector<CapacityRow>& rows, const CacheTrace& trace,
 StatusOr<std::vector<CapacityRow>> simulate_all(const SimCapacities& capacities,
                                                 const std::vector<std::string>& policies,
                                                 const CacheTrace& trace, const SavingModel& saving,
-                                                bool progress_wanted) {
+                                                unsigned threads, bool progress_wanted) {
   TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
                            chosen_policies(split_at_commas(policies)));
   TERRACE_ASSIGN_OR_RETURN(const std::vector<Capacity> sizes,
@@ -152,9 +153,8 @@ StatusOr<std::vector<CapacityRow>> simulate_all(const SimCapacities& capacities,
     for (const Capacity& size : sizes) jobs.push_back({name, size.blocks});
   }
   Progress progress("simulate", jobs.size() * trace.requests().size(), progress_wanted);
-  const std::vector<CacheSimCounts> counts =
-      run_cache_sims(trace, jobs, saving, std::thread::hardware_concurrency(),
-                     [&progress](uint64_t done) { progress.show(done); });
+  const std::vector<CacheSimCounts> counts = run_cache_sims(
+      trace, jobs, saving, threads, [&progress](uint64_t done) { progress.show(done); });
   std::vector<CapacityRow> rows;
   for (size_t i = 0; i < jobs.size(); ++i) {
     rows.push_back({jobs[i], sizes[i % sizes.size()].percent, counts[i]});
@@ -188,8 +188,9 @@ int run_sim_capacities(const SimCapacities& capacities, const std::vector<std::s
                        const LoadedTrace& trace, const SavingModel& saving,
                        const Globals& globals) {
   const CacheTrace prepared(trace.requests, trace.block_tokens);
-  const StatusOr<std::vector<CapacityRow>> rows =
-      simulate_all(capacities, policies, prepared, saving, !globals.json);
+  const StatusOr<std::vector<CapacityRow>> rows = simulate_all(
+      capacities, policies, prepared, saving,
+      std::min(std::thread::hardware_concurrency(), trace.simulations_max), !globals.json);
   if (!rows.ok()) return report_failure(globals, "sim", rows.status());
   if (globals.json) {
     print_rows(*rows, prepared);

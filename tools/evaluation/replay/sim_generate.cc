@@ -5,7 +5,6 @@
 
 #include "tools/cli/output.h"
 #include "tools/evaluation/replay/sim_capacity.h"
-#include "tools/evaluation/sim/cache_trace.h"
 #include "tools/trace/trace_format.h"
 #include "tools/trace/trace_generator.h"
 
@@ -21,32 +20,30 @@ struct GenerateArguments {
   GeneratedFormat format = GeneratedFormat::kvt;
 };
 
-void write_trace(const GenerateArguments& arguments, const std::vector<TraceRequest>& requests,
-                 std::ostream* out) {
+/// Returns what the trace has, to compare with what the options asked for.
+Json write_trace(const GenerateArguments& arguments, std::ostream* out) {
   const bool kvt = arguments.format == GeneratedFormat::kvt;
   if (kvt) *out << "# block_tokens=" << arguments.shape.block_tokens << '\n';
-  for (const TraceRequest& request : requests) {
+  TraceGenerator generator(arguments.shape, arguments.seed);
+  TraceRequest request;
+  uint64_t references = 0;
+  uint64_t continued = 0;
+  for (uint32_t i = 0; i < arguments.shape.requests && *out; ++i) {
+    request = generator.next();
+    references += request.block_ids.size();
+    continued += request.turn > 1 ? 1 : 0;
     *out << (kvt ? to_kvt_line(request) : to_mooncake_line(request)) << '\n';
   }
   out->flush();
-}
-
-/// What the trace has, to compare with what the options asked for.
-Json statistics_of(const GenerateArguments& arguments, const std::vector<TraceRequest>& requests) {
-  const CacheTrace trace(requests, arguments.shape.block_tokens);
-  const auto references = static_cast<double>(trace.references());
-  uint64_t continued = 0;
-  for (const TraceRequest& request : requests) continued += request.turn > 1 ? 1 : 0;
-  const auto count = static_cast<double>(requests.size());
+  const auto all = static_cast<double>(references);
   return {{"command", "sim generate"},
           {"ok", true},
-          {"requests", uint64_t{requests.size()}},
-          {"references", trace.references()},
-          {"unique_blocks", trace.unique_blocks()},
-          {"seconds", seconds_of(requests.back().time)},
-          {"continued", 100 * static_cast<double>(continued) / count},
-          {"block_hit_max",
-           100 * (references - static_cast<double>(trace.unique_blocks())) / references}};
+          {"requests", uint64_t{arguments.shape.requests}},
+          {"references", references},
+          {"unique_blocks", generator.unique_blocks()},
+          {"seconds", seconds_of(request.time)},
+          {"continued", 100 * static_cast<double>(continued) / arguments.shape.requests},
+          {"block_hit_max", 100 * (all - static_cast<double>(generator.unique_blocks())) / all}};
 }
 
 int run_generate(const GenerateArguments& arguments, const Globals& globals) {
@@ -57,19 +54,24 @@ int run_generate(const GenerateArguments& arguments, const Globals& globals) {
                                 "format=mooncake has blocks of 512 tokens: leave --block-tokens "
                                 "out, or use --format kvt"));
   }
-  const std::vector<TraceRequest> requests = generate_trace(arguments.shape, arguments.seed);
+  // The gaps are random, so the mean must stay well below kTraceSpanMax.
+  if (arguments.shape.requests / arguments.shape.requests_per_second > 1e8) {
+    return report_failure(globals, "sim generate",
+                          error(StatusCode::kInvalidArgument,
+                                "the trace would last more than 1e8 seconds: raise "
+                                "--requests-per-s, or lower --requests"));
+  }
   if (arguments.output.empty()) {
-    write_trace(arguments, requests, &std::cout);
+    write_trace(arguments, &std::cout);
     return kExitOk;
   }
   std::ofstream file(arguments.output, std::ios::trunc);
-  write_trace(arguments, requests, &file);
+  const Json statistics = write_trace(arguments, &file);
   if (!file) {
     return report_failure(globals, "sim generate",
                           error(StatusCode::kPermissionDenied,
                                 "cannot write " + arguments.output + ": check folder and space"));
   }
-  const Json statistics = statistics_of(arguments, requests);
   if (globals.json) {
     print_json(statistics);
     return kExitOk;

@@ -1,7 +1,6 @@
 #include "tools/evaluation/replay/trace_option.h"
 
-#include "tools/trace/trace_generator.h"
-#include "tools/trace/trace_reader.h"
+#include "tools/cli/trace/reading_options.h"
 
 namespace terrace {
 namespace {
@@ -20,11 +19,12 @@ void TraceOption::add_to(Command command, bool required) {
       "--trace", &name,
       "Mooncake or Qwen-Bailian JSON, or .kvt, plain, .gz or .zst; or: generated");
   if (required) trace.required();
-  command.add_option("--requests", &requests_max, "At most so many; 0: all")
+  command.add_option("--requests", &requests_max, "Only so many, the earliest; 0: all")
       .range(uint64_t{0}, uint64_t{100'000'000})
       .show_default();
   command.add_flag("--drop-partial-tail", &drop_partial_tail,
                    "Leave out a request's last block when its tokens do not fill it");
+  add_reading_options(command, &reading);
 }
 
 StatusOr<LoadedTrace> TraceOption::load(uint64_t seed) const {
@@ -32,17 +32,10 @@ StatusOr<LoadedTrace> TraceOption::load(uint64_t seed) const {
   if (name == "generated") {
     TraceShape shape;
     if (requests_max > 0) shape.requests = static_cast<uint32_t>(requests_max);
-    out.requests = generate_trace(shape, seed);
-    out.block_tokens = shape.block_tokens;
+    TERRACE_ASSIGN_OR_RETURN(out, load_generated_trace(shape, seed, memory_for_traces()));
   } else {
-    TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(name));
-    out.block_tokens = reader.block_tokens();
-    TraceRequest request;
-    while (requests_max == 0 || out.requests.size() < requests_max) {
-      TERRACE_ASSIGN_OR_RETURN(const bool more, reader.next(&request));
-      if (!more) break;
-      out.requests.push_back(request);
-    }
+    TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(name, reading));
+    TERRACE_ASSIGN_OR_RETURN(out, load_trace(std::move(reader), requests_max, memory_for_traces()));
   }
   if (drop_partial_tail) {
     for (TraceRequest& request : out.requests) drop_tail(out.block_tokens, &request);
