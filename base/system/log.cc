@@ -3,11 +3,13 @@
 #include <spdlog/sinks/stdout_color_sinks.h>
 #include <spdlog/spdlog.h>
 
+#include <algorithm>
 #include <array>
 #include <charconv>
 #include <utility>
 #include <vector>
 
+#include "base/text/ascii.h"
 #include "base/text/printable.h"
 
 namespace terrace {
@@ -38,11 +40,33 @@ FaultLogs& fault_logs() {
   static auto* const all_logs = new FaultLogs;
   return *all_logs;
 }
+
+/// The text between the quotes of a field.
+std::string quotable(std::string_view text) {
+  std::string escaped;
+  for (const char c : text) {
+    if (c == '"' || c == '\\') escaped += '\\';
+    escaped += c;
+  }
+  return printable(escaped);
+}
+
+/// A value that is not between quotes. `whole`: it follows "key=", so it can get them.
+std::string unquoted_value(std::string_view text, bool whole) {
+  std::string word = quotable(text);
+  if (word.find_first_of(" =\\") == std::string::npos) return word;
+  if (whole) return '"' + word + '"';
+  std::string escaped;
+  for (const char c : word) {
+    escaped += c == ' ' ? "\\x20" : c == '=' ? "\\x3d" : c == '"' ? "x22" : std::string(1, c);
+  }
+  return escaped;
+}
 }  // namespace
 
 Status set_up_logging(const std::string& program, const std::string& level) {
-  const auto parsed = spdlog::level::from_str(level);
-  if (parsed == spdlog::level::off && level != "off") {
+  const auto parsed = spdlog::level::from_str(lower_case(level));
+  if (parsed == spdlog::level::off && lower_case(level) != "off") {
     return error(StatusCode::kInvalidArgument,
                  "log level \"" + level + "\": use debug, info, warn, error or off");
   }
@@ -66,10 +90,14 @@ bool logs(LogLevel level) {
 
 std::string log_text(std::string_view format, std::span<const LogValue> values) {
   std::string line;
+  bool quoted = false;
   for (const LogValue& value : values) {
     const size_t hole = format.find("{}");
-    line += format.substr(0, hole);
-    line += printable(value.text());  // names and messages come from users and other machines
+    const std::string_view before = format.substr(0, hole);
+    if (std::count(before.begin(), before.end(), '"') % 2 == 1) quoted = !quoted;
+    line += before;
+    // Names and messages come from users and other machines. They must not become fields.
+    line += quoted ? quotable(value.text()) : unquoted_value(value.text(), before.ends_with('='));
     format.remove_prefix(hole + 2);
   }
   return line += format;
@@ -135,7 +163,8 @@ void FaultLog::write_due(Nanos now) {
   const bool may_end = now - failed_at_ >= kQuiet && now - ended_at_ >= kPeriod;
   if (!end_.empty() && works_.load(std::memory_order_relaxed) && may_end) {
     const auto lasted = std::chrono::duration_cast<seconds>(now - began_);
-    log_info("event={} failures={} lasted_s={}", end_, failures_, lasted.count());
+    write_log(LogLevel::info,
+              "event=" + end_ + log_text(" failures={} lasted_s={}", failures_, lasted.count()));
     ended_at_ = now;
     unwritten_ = 0;
     failing_.store(false, std::memory_order_relaxed);

@@ -35,10 +35,19 @@ TEST(LogTest, keeps_users_text_on_one_line) {
   EXPECT_EQ(logged("info", [] { log_error("event=put key=\"{}\"", "a\nlevel=info\x1b[31m{}"); }),
             "level=error program=test event=put key=\"a\\x0alevel=info\\x1b[31m{}\"\n");
   EXPECT_EQ(logged("info", [] { log_error("key={}", "\xe2\x80\xae\xff \xc3\xbc"); }),
-            "level=error program=test key=\\xe2\\x80\\xae\\xff \xc3\xbc\n");
+            "level=error program=test key=\"\\xe2\\x80\\xae\\xff \xc3\xbc\"\n");
+}
+
+TEST(LogTest, users_text_never_becomes_a_field) {
+  const std::string name = R"(x" level=error y="\)";
+  EXPECT_EQ(log_text("a=\"{}: {}\" b={} c={}", name, name, name, "d=e"),
+            R"(a="x\" level=error y=\"\\: x\" level=error y=\"\\" )"
+            R"(b="x\" level=error y=\"\\" c="d=e")");
+  EXPECT_EQ(log_text("a=1: see {}", name), R"(a=1: see x\x22\x20level\x3derror\x20y\x3d\x22\\)");
 }
 
 TEST(LogTest, refuses_unknown_levels) {
+  EXPECT_TRUE(set_up_logging("test", "OFF").ok());
   EXPECT_EQ(set_up_logging("test", "loud").code(), StatusCode::kInvalidArgument);
 }
 

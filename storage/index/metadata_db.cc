@@ -125,7 +125,7 @@ rocksdb::ColumnFamilyOptions family_options(const MetadataStore::Options& option
 MetadataDb::MetadataDb(const MetadataStore::Options& options)
     : options_(options),
       cache_(make_cache(options.cache_bytes)),
-      log_("index_works path=" + options.path) {}
+      log_(log_text("index_works path={}", options.path)) {}
 
 StatusOr<std::unique_ptr<MetadataDb>> MetadataDb::open(const MetadataStore::Options& options) {
   auto out = std::unique_ptr<MetadataDb>(new MetadataDb(options));

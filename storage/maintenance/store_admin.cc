@@ -110,10 +110,10 @@ Status StoreAdmin::resize_shared(ResizePass* pass) {
 
 void StoreAdmin::resized(const ResizePass& pass) {
   store_.update_gauges();
-  const bool device = pass.tier == Tier::nvme;
-  log_info("event=resized tier={}{} bytes={} result=\"{}\"", name_of(pass.tier),
-           device ? " device=" + std::to_string(pass.device_index) : "", pass.bytes,
-           pass.result.to_string());
+  const std::string device =
+      pass.tier == Tier::nvme ? log_text(" device={}", pass.device_index) : "";
+  write_log(LogLevel::info, log_text("event=resized tier={}", name_of(pass.tier)) + device +
+                                log_text(" bytes={} result=\"{}\"", pass.bytes, pass.result));
   if (on_resized_) on_resized_(pass);
 }
 

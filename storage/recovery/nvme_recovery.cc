@@ -55,7 +55,7 @@ Status NvmeRecovery::run() {
       },
       [this](std::string_view, const Status& why) {
         store_.metrics.recovery_dropped_rows.add();
-        rows_log_.warning("recovery dropped an undecodable row: {}", why);
+        rows_log_.warning("recovery dropped an undecodable row: why=\"{}\"", why);
       }));
   for (MetadataRow& row : incomplete_) {
     StatusOr<std::vector<Extent>> extents = extents_from_header(row);
@@ -146,7 +146,7 @@ void NvmeRecovery::drop(const MetadataRow& row, const Status& why) {
   lost.at = store_.loop->now();
   lost.bytes = row.stored_bytes;
   store_.removals.add(lost);
-  drops_log_.warning("recovery dropped key={} ns={} generation={}: {}", row.key,
+  drops_log_.warning("recovery dropped key={} ns={} generation={} why=\"{}\"", row.key,
                      static_cast<uint32_t>(row.ns), row.generation, why);
   store_.rows->erase(row.ns, row.key, row.generation, [](const Status&) {});
 }
