@@ -14,7 +14,7 @@ terrace_library(transport
           rdma/rdma_memory.cc rdma/rdma_stream.cc rdma/rdma_wire.cc
           shm/shm_connection.cc shm/shm_copier.cc shm/shm_listener.cc shm/shm_memory.cc
           shm/shm_peer.cc shm/shm_peer_receive.cc shm/shm_transport.cc
-          tcp/socket_request.cc tcp/tcp_connection.cc tcp/tcp_connection_tls.cc
+          tcp/socket_request.cc tcp/tcp_connection.cc
           tcp/tcp_listener.cc tcp/tcp_peer.cc tcp/tcp_peer_receive.cc
           tcp/tcp_send_queue.cc tcp/tcp_transport.cc tls/tls_credentials.cc tls/tls_stream.cc ${rdma_sources}
   DEPS terrace::base

@@ -46,9 +46,6 @@ void SocketRequest::send(int fd, msghdr* message) {
 void SocketRequest::send_zero_copy(int fd, msghdr* message) {
   start(RequestKind::send_zero_copy, fd, message, 0);
 }
-void SocketRequest::poll_readable(int fd, size_t payload) {
-  start(RequestKind::poll_readable, fd, nullptr, payload);
-}
 
 void SocketRequest::start(RequestKind kind, int fd, msghdr* message, size_t payload) {
   TERRACE_CHECK(!in_flight());
@@ -59,31 +56,33 @@ void SocketRequest::start(RequestKind kind, int fd, msghdr* message, size_t payl
   payload_left_ = payload;
   bytes_ = 0;
   cancelled_ = false;
-  where_ = io_thread_;
-  if (where_ == nullptr) return start_kernel_request(home_);
-  where_->hand(&begin_);
+  where_ = moved() ? io_thread_ : home_;
+  if (moved()) return where_->hand(&begin_);
+  starting_ = true;
+  proceed();
+  starting_ = false;
 }
 
-void SocketRequest::start_kernel_request(Loop* loop) {
-  switch (kind_) {
-    case RequestKind::receive:
-      set_low_water(payload_left_);
-      // What follows the payload comes with its last part.
-      if (where_ != nullptr) cut_part(payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX);
-      return loop->receive(fd_, where_ == nullptr ? message_ : &part_, &kernel_);
-    case RequestKind::send:
-      return loop->send(fd_, message_, &kernel_);
-    case RequestKind::send_zero_copy:
-      return loop->send_zero_copy(fd_, message_, &kernel_);
-    default:
-      return poll_for_records(loop);
-  }
+void SocketRequest::proceed() {
+  if (tls_ == nullptr) return start_kernel_request();
+  if (!tls_failure_.ok()) return end_there(-EPROTO);
+  if (message_ == nullptr) return continue_handshake();
+  kind_ == RequestKind::receive ? decrypt() : encrypt_and_send();
 }
 
-void SocketRequest::poll_for_records(Loop* loop) {
+void SocketRequest::start_kernel_request() {
+  if (kind_ == RequestKind::send) return where_->send(fd_, message_, &kernel_);
+  if (kind_ == RequestKind::send_zero_copy) return where_->send_zero_copy(fd_, message_, &kernel_);
+  set_low_water(payload_left_);
+  // What follows the payload comes with its last part.
+  if (!at_home()) cut_part(payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX);
+  where_->receive(fd_, at_home() ? message_ : &part_, &kernel_);
+}
+
+void SocketRequest::poll_for_records() {
   // OpenSSL may have taken a part of the next record from the socket already.
   set_low_water(payload_left_ - std::min(payload_left_, kTlsRecordBytesMax));
-  loop->poll_readable(fd_, &kernel_);
+  where_->poll_readable(fd_, &kernel_);
 }
 
 /// The mark never exceeds the rest of the payload, because the kernel would not report its last
@@ -100,45 +99,48 @@ void SocketRequest::kernel_ended(int32_t result) {
   if (result > 0 && message_ != nullptr) {
     progress_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
   }
-  if (where_ == nullptr) {
-    running_ = false;
-    return ended_(result);
-  }
-  if (tls_ == nullptr) return goes_on(result) ? start_kernel_request(where_) : end_there(result);
+  if (tls_ == nullptr) return !at_home() && goes_on(result) ? proceed() : end_there(result);
   if (result < 0) return end_there(result);
-  if (kind_ == RequestKind::send) tls_->sent(static_cast<size_t>(result));
-  cancelled_ ? end_there(-ECANCELED) : continue_tls();
+  if (unsent_) tls_->sent(static_cast<size_t>(result));
+  cancelled_ ? end_there(-ECANCELED) : proceed();
 }
 
 /// An error after some bytes returns with the next request.
 void SocketRequest::end_there(int32_t last_result) {
   result_ = bytes_ > 0 ? static_cast<int32_t>(bytes_) : last_result;
-  home_->hand(&end_);
+  if (!at_home()) return home_->hand(&end_);
+  starting_ ? home_->defer([this] { ended_there(); }) : ended_there();
+}
+
+Status SocketRequest::error_of(int32_t result, const char* call) const {
+  if (!tls_failure_.ok()) return tls_failure_;
+  return error(StatusCode::kUnavailable, errno_status(-result, call).message());
 }
 
 void SocketRequest::cancel() {
   if (!running_ || cancelling_) return;
-  if (where_ == nullptr) return home_->cancel(&kernel_);
+  if (at_home()) return cancel_there();
   cancelling_ = true;
   where_->hand(&cancel_);
 }
 
-void SocketRequest::begin_there() {
-  tls_ == nullptr ? start_kernel_request(where_) : continue_tls();
-}
-
-void SocketRequest::continue_tls() {
-  kind_ == RequestKind::receive ? decrypt() : encrypt_and_send();
+/// Also sends the alert that tells the peer why the handshake failed.
+void SocketRequest::continue_handshake() {
+  tls_->allow(kPartBytes);
+  tls_failure_ = tls_->shake_hands();
+  if (send_ciphertext()) return;
+  if (!tls_failure_.ok()) return end_there(-EPROTO);
+  tls_->established() ? end_there(0) : poll_for_records();
 }
 
 void SocketRequest::decrypt() {
   tls_->allow(kPartBytes);  // then the other connections of this thread have their turn
   while (true) {
     const StatusOr<size_t> bytes = tls_->read({message_->msg_iov, message_->msg_iovlen});
-    if (!bytes.ok()) {
-      return end_there(bytes.status().code() == StatusCode::kUnavailable ? 0 : -EBADMSG);
-    }
-    if (*bytes == 0) return poll_for_records(where_);
+    if (bytes.status().code() == StatusCode::kUnavailable) return end_there(0);  // peer closed
+    tls_failure_ = bytes.status();
+    if (!bytes.ok()) return end_there(-EPROTO);
+    if (*bytes == 0) return poll_for_records();
     if (!goes_on(static_cast<int32_t>(*bytes))) return end_there(0);
   }
 }
@@ -147,23 +149,30 @@ void SocketRequest::decrypt() {
 void SocketRequest::encrypt_and_send() {
   if (message_->msg_iovlen > 0 && !tls_->has_unsent()) {
     const size_t bytes = cut_part(kPartBytes);
-    if (!tls_->write(pieces_).ok()) return end_there(-EPROTO);
+    tls_failure_ = tls_->write(pieces_);
+    if (!tls_failure_.ok()) return end_there(-EPROTO);
     bytes_ += bytes;
     skip(message_, bytes);
   }
+  if (!send_ciphertext()) end_there(0);
+}
+
+/// False: there is none.
+bool SocketRequest::send_ciphertext() {
   const std::span<const std::byte> ciphertext = tls_->next_to_send();
   unsent_ = !ciphertext.empty();
-  if (!unsent_) return end_there(0);
+  if (!unsent_) return false;
   pieces_ = {{const_cast<std::byte*>(ciphertext.data()), ciphertext.size()}};  // only read from
   part_.msg_iov = pieces_.data();
   part_.msg_iovlen = 1;
   where_->send(fd_, &part_, &kernel_);
+  return true;
 }
 
 void SocketRequest::cancel_there() {
   cancelled_ = true;
   where_->cancel(&kernel_);
-  home_->hand(&cancel_end_);
+  if (!at_home()) home_->hand(&cancel_end_);
 }
 
 /// Makes `part_` the next bytes of the message, and returns how many.
@@ -193,7 +202,7 @@ void SocketRequest::add_payload(size_t bytes) {
 
 /// Handles the result of one kernel request, and tells whether there is more to do.
 bool SocketRequest::goes_on(int32_t result) {
-  if (result <= 0 || message_ == nullptr) return false;
+  if (result <= 0) return false;
   const auto bytes = static_cast<size_t>(result);
   bytes_ += bytes;
   if (kind_ == RequestKind::receive) add_payload(bytes);

@@ -113,14 +113,20 @@ TcpConnection::~TcpConnection() {
 
 void TcpConnection::use_io_thread() {
   if (shared_->options.io_threads == nullptr) return;
-  io_thread_ = shared_->options.io_threads->next();
-  if (tls_ == nullptr) move_to_io_thread();  // else on_sent() does
+  Loop* const thread = shared_->options.io_threads->next();
+  receive_.move_to(thread);
+  if (tls_ == nullptr || !receive_.in_flight()) return send_.move_to(thread);
+  next_thread_ = thread;  // one thread at a time may use the stream
+  receive_.cancel();
 }
 
-void TcpConnection::move_to_io_thread() {
-  moved_tls_ = std::move(tls_);
-  receive_.move_to(io_thread_, moved_tls_.get());
-  send_.move_to(io_thread_, moved_tls_.get());
+Status TcpConnection::use_tls(TlsCredentials::Shared credentials, const std::string& peer_name) {
+  TERRACE_ASSIGN_OR_RETURN(tls_, TlsStream::open(fd_.get(), std::move(credentials), peer_name));
+  receive_.use_tls(tls_.get());
+  send_.use_tls(tls_.get());
+  shaking_hands_ = true;
+  zero_copy_ = false;
+  return ok_status();
 }
 
 size_t TcpConnection::request_bytes(const SocketRequest& request) const {
@@ -137,11 +143,7 @@ void TcpConnection::on_connected(int32_t result) {
     if (idle()) owner_->closed(this);
     return;
   }
-  if (result == 0 && tls_ == nullptr) return owner_->connected(this);
-  if (result == 0) {
-    const Status begun = shake_hands();
-    return begun.ok() ? arm_receive() : owner_->failed(this, CloseReason::handshake, begun);
-  }
+  if (result == 0) return shaking_hands_ ? arm_receive() : owner_->connected(this);
   Status why = error(StatusCode::kUnavailable, errno_status(-result, "connect").message());
   owner_->failed(this, CloseReason::peer_closed, std::move(why));
 }
@@ -160,7 +162,7 @@ void TcpConnection::receive(ReceiveMode mode) {
 void TcpConnection::arm_receive() {
   if (closing_ || receive_.in_flight() || receiver_.mode() == ReceiveMode::paused) return;
   shared_->metrics.receives.add();
-  if (tls_ != nullptr) return receive_.poll_readable(fd_.get(), receiver_.payload_left());
+  if (shaking_hands_) return receive_.shake_hands(fd_.get());
   const std::span<iovec> pieces = receiver_.next_buffers(request_bytes(receive_));
   receive_message_ = {};
   receive_message_.msg_iov = pieces.data();
@@ -174,10 +176,15 @@ void TcpConnection::on_received(int32_t result) {
     if (idle()) owner_->closed(this);
     return;
   }
+  if (next_thread_ != nullptr) {
+    send_.move_to(std::exchange(next_thread_, nullptr));
+    pump();
+  }
   Status status;
-  CloseReason reason = CloseReason::peer_closed;
-  if (receive_.polled() && result >= 0) {
-    if (tls_ != nullptr) status = receive_tls(&reason);  // else the stream has moved meanwhile
+  CloseReason reason = shaking_hands_ ? CloseReason::handshake : CloseReason::peer_closed;
+  if (shaking_hands_ && result == 0) {
+    shaking_hands_ = false;
+    if (address_.length > 0) return owner_->connected(this);  // this side has connected
   } else if (result > 0) {
     shared_->metrics.bytes_in.add(static_cast<uint64_t>(result));
     status = receiver_.received(static_cast<size_t>(result));
@@ -187,7 +194,7 @@ void TcpConnection::on_received(int32_t result) {
                                                  ? "the peer closed in the middle of a frame"
                                                  : "the peer closed");
   } else if (!was_interrupted(result)) {
-    status = error(StatusCode::kUnavailable, errno_status(-result, "receive").message());
+    status = receive_.error_of(result, "receive");
   }
   if (release != 0) {
     // The payload may have been completed meanwhile, and another frame begun.
@@ -203,7 +210,7 @@ void TcpConnection::on_received(int32_t result) {
 }
 
 bool TcpConnection::release_payload() {
-  if (tls_ != nullptr || !receive_.in_flight()) {  // the kernel never has the memory, or not now
+  if (!receive_.in_flight()) {
     receiver_.discard_payload();
     return true;
   }
@@ -234,8 +241,7 @@ void TcpConnection::push(OutFrame frame) {
 }
 
 void TcpConnection::pump() {
-  if (closing_ || scheduled_ || send_.in_flight()) return;
-  if (tls_ != nullptr && send_ciphertext()) return;
+  if (closing_ || scheduled_ || send_.in_flight() || next_thread_ != nullptr) return;
   if (!has_bytes_to_send()) return;
   if (index_ == 0 || send_.moved()) {
     send_now(request_bytes(send_));
@@ -251,7 +257,6 @@ size_t TcpConnection::send_now(size_t bytes_max) {
   const std::span<iovec> pieces = queue_.gather(bytes_max);
   size_t bytes = 0;
   for (const iovec& piece : pieces) bytes += piece.iov_len;
-  if (tls_ != nullptr) return encrypt_and_send(pieces, bytes);
   send_message_ = {};
   send_message_.msg_iov = pieces.data();
   send_message_.msg_iovlen = pieces.size();
@@ -281,12 +286,7 @@ bool TcpConnection::zero_copy_refused(int32_t result) {
 void TcpConnection::on_sent(int32_t result) {
   shared_->loop->disarm(&release_timer_);
   const bool again = zero_copy_refused(result) || was_interrupted(result);
-  auto taken = static_cast<size_t>(std::max(result, 0));
-  if (tls_ != nullptr) {
-    tls_->sent(taken);
-    taken = std::exchange(encrypted_, 0);
-    if (io_thread_ != nullptr && tls_->established() && !tls_->has_unsent()) move_to_io_thread();
-  }
+  const auto taken = static_cast<size_t>(std::max(result, 0));
   const uint64_t before = queue_.bytes();
   std::vector<EndedFrame> ended;
   queue_.advance(taken, &ended);
@@ -298,8 +298,7 @@ void TcpConnection::on_sent(int32_t result) {
     return;
   }
   if (result < 0 && !again) {
-    Status why = error(StatusCode::kUnavailable, errno_status(-result, "send").message());
-    return owner_->failed(this, CloseReason::peer_closed, std::move(why));
+    return owner_->failed(this, CloseReason::peer_closed, send_.error_of(result, "send"));
   }
   pump();
 }

@@ -97,8 +97,8 @@ class TcpConnection final : private FrameSink {
 
   void set_owner(Owner* owner) { owner_ = owner; }
   void set_index(uint32_t index) { index_ = index; }
-  /// Lets an I/O thread, if there are any, move the bytes of this connection from now on; with
-  /// TLS, once the handshake has ended.
+  /// Lets an I/O thread, if there are any, move the bytes of this connection from now on.
+  /// Before the first push().
   void use_io_thread();
   /// Number within the session. Connection 0 carries messages.
   uint32_t index() const { return index_; }
@@ -152,19 +152,11 @@ class TcpConnection final : private FrameSink {
   void on_received(int32_t result);
   void on_sent(int32_t result);
   void arm_receive();
-  void move_to_io_thread();
   bool has_bytes_to_send() const { return !queue_.empty() || send_.has_unsent(); }
   /// True: the kernel refused only the zero-copy send, so the bytes can be sent normally.
   bool zero_copy_refused(int32_t result);
   /// How much one request may move.
   size_t request_bytes(const SocketRequest& request) const;
-
-  // tcp_connection_tls.cc
-  Status receive_tls(CloseReason* reason);
-  Status shake_hands();
-  /// Starts to send waiting ciphertext. False: there is none.
-  bool send_ciphertext();
-  size_t encrypt_and_send(std::span<const iovec> pieces, size_t bytes);
 
   TcpShared* const shared_;
   Fd fd_;
@@ -182,12 +174,9 @@ class TcpConnection final : private FrameSink {
   bool zero_copy_;                  // false once the kernel has refused or copied
   bool sending_zero_copy_ = false;  // the send in flight is zero-copy
   bool scheduled_ = false;
-  Loop* io_thread_ = nullptr;
-  std::unique_ptr<TlsStream> tls_;        // null: without TLS, or the I/O thread has the stream
-  std::unique_ptr<TlsStream> moved_tls_;  // only the I/O thread uses it
-  bool tls_client_ = false;
-  size_t encrypted_ = 0;  // payload and heads in the ciphertext that is being sent
-  iovec ciphertext_{};
+  Loop* next_thread_ = nullptr;     // of `send_`, which waits until `receive_` has left this loop
+  std::unique_ptr<TlsStream> tls_;  // only the requests use it; null: without TLS
+  bool shaking_hands_ = false;
   uint64_t release_frame_ = 0;  // the frame whose payload is to be released; 0: none
   Stall stall_;
 
