@@ -40,13 +40,14 @@ class TestCertificates {
         " -extfile " + names + " -days " + std::to_string(days) + " -out " + file(name));
     return {file(name), key(name), accepts.empty() ? "" : file(accepts)};
   }
+  /// Runs `openssl`, which must succeed.
+  static void run(const std::string& arguments) {
+    TERRACE_CHECK(std::system(("openssl " + arguments + " >/dev/null 2>&1").c_str()) == 0);
+  }
 
  private:
   std::string new_key(const std::string& name) const {
     return "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout " + key(name);
-  }
-  static void run(const std::string& arguments) {
-    TERRACE_CHECK(std::system(("openssl " + arguments + " >/dev/null 2>&1").c_str()) == 0);
   }
   std::string directory_;
 };

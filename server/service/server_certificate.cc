@@ -12,6 +12,10 @@ StatusOr<std::unique_ptr<ServerCertificate>> ServerCertificate::start(const TlsF
   std::unique_ptr<ServerCertificate> made(new ServerCertificate(files));
   if (files.certificate.empty()) return made;
   TERRACE_ASSIGN_OR_RETURN(made->now_, TlsCredentials::load(files, TlsCredentials::Side::node));
+  // No error, because the certificate may be valid in a moment.
+  if (const Status tried = made->now_->try_handshake(files.certificate); !tried.ok()) {
+    log_warning("event=certificate_unusable error=\"{}\"", tried.message());
+  }
   std::vector<std::string> watched = {files.certificate, files.key};
   if (!files.ca.empty()) watched.push_back(files.ca);
   made->watch_ =
@@ -26,9 +30,10 @@ TlsCredentials::Shared ServerCertificate::now() const {
 
 bool ServerCertificate::read() {
   StatusOr<TlsCredentials::Shared> fresh = TlsCredentials::load(files_, TlsCredentials::Side::node);
-  refused_ = !fresh.ok();
-  if (!fresh.ok()) {
-    log_error("event=certificate_refused kept=old error=\"{}\"", fresh.status().message());
+  const Status usable = fresh.ok() ? (*fresh)->try_handshake(files_.certificate) : fresh.status();
+  refused_ = !usable.ok();
+  if (!usable.ok()) {
+    log_warning("event=certificate_refused kept=old error=\"{}\"", usable.message());
     return false;
   }
   log_info("event=certificate_read file={} expires={}", files_.certificate, (*fresh)->expires());

@@ -5,10 +5,10 @@
 #include <openssl/ssl.h>
 #include <openssl/x509.h>
 
-#include <fstream>
-#include <iterator>
+#include <string_view>
 
 #include "base/clock.h"
+#include "base/system/text_file.h"
 
 namespace terrace {
 namespace {
@@ -24,6 +24,8 @@ struct FreeOpenssl {
   void operator()(BIO* bio) const { BIO_free(bio); }
   void operator()(X509* certificate) const { X509_free(certificate); }
   void operator()(EVP_PKEY* key) const { EVP_PKEY_free(key); }
+  void operator()(SSL_CTX* context) const { SSL_CTX_free(context); }
+  void operator()(SSL* ssl) const { SSL_free(ssl); }
 };
 template <class T>
 using Owned = std::unique_ptr<T, FreeOpenssl>;
@@ -33,14 +35,29 @@ Status bad_file(const std::string& file, const std::string& why) {
   return error(StatusCode::kInvalidArgument, "TLS: " + file + " " + why);
 }
 
+/// The file's lines without blanks around them, and without empty ones. OpenSSL accepts neither
+/// within a certificate, but text that was copied from a page or from YAML has them.
 StatusOr<std::string> read_pem(const std::string& file) {
-  std::ifstream in(file, std::ios::binary);
-  std::string text{std::istreambuf_iterator<char>(in), std::istreambuf_iterator<char>()};
-  if (!in.good() && !in.eof()) {
-    return error(StatusCode::kNotFound, "TLS: " + file + " cannot be read");
+  const StatusOr<std::string> text = read_text_file(file, kPemBytesMax, BadLines::keep);
+  if (!text.ok()) {
+    const bool wrong = text.status().code() == StatusCode::kInvalidArgument;
+    if (wrong) return error(StatusCode::kInvalidArgument, "TLS: " + text.status().message());
+    return error(StatusCode::kNotFound,
+                 "TLS: " + file + " cannot be read (" + text.status().message() + ")");
   }
-  if (text.size() > kPemBytesMax) return bad_file(file, "is too long for certificates");
-  return text;
+  std::string pem;
+  std::string_view line;
+  for (size_t at = 0; (at = text->find_first_not_of(" \t\r\n", at)) != std::string::npos;
+       at += line.size()) {
+    line = std::string_view(*text).substr(at, text->find_first_of("\r\n", at) - at);
+    pem.append(line.substr(0, line.find_last_not_of(" \t") + 1)) += '\n';
+  }
+  // OpenSSL would take the beginning of the next certificate for a comment.
+  if (!line.empty() && text->ends_with(line) &&
+      std::string_view("-----BEGIN CERTIFICATE-----").starts_with(line)) {
+    return bad_file(file, "is incomplete: it ends in the first line of a certificate");
+  }
+  return pem;
 }
 
 Owned<BIO> reader_of(const std::string& pem) {
@@ -61,6 +78,16 @@ bool at_end_of_pem() {
 /// A key with a passphrase is refused, because a service cannot ask for it.
 int no_passphrase(char*, int, int, void*) {
   return -1;
+}
+
+/// Fails only for what every client refuses, whichever CAs it has. Clients may know another path
+/// above the certificate's issuer.
+int verify_without_trust(int good, X509_STORE_CTX* store) {
+  const int fault = X509_STORE_CTX_get_error(store);
+  const bool for_all =
+      fault == X509_V_ERR_CERT_NOT_YET_VALID || fault == X509_V_ERR_CERT_HAS_EXPIRED ||
+      fault == X509_V_ERR_INVALID_PURPOSE || fault == X509_V_ERR_CERT_SIGNATURE_FAILURE;
+  return good == 1 || !for_all || X509_STORE_CTX_get_error_depth(store) > 1 ? 1 : 0;
 }
 }  // namespace
 
@@ -90,6 +117,35 @@ StatusOr<TlsCredentials::Shared> TlsCredentials::load(const TlsFiles& files, Sid
   return TlsCredentials::Shared(made);
 }
 
+Status TlsCredentials::try_handshake(const std::string& file) const {
+  const Owned<SSL_CTX> trusting(SSL_CTX_new(TLS_client_method()));
+  const Owned<SSL> client(trusting == nullptr ? nullptr : SSL_new(trusting.get()));
+  const Owned<SSL> node(SSL_new(context_));
+  BIO* near = nullptr;
+  BIO* far = nullptr;
+  if (!client || !node || BIO_new_bio_pair(&near, 0, &far, kPemBytesMax) != 1) {
+    return error(StatusCode::kResourceExhausted, "TLS: no memory");
+  }
+  SSL_set_bio(client.get(), near, near);
+  SSL_set_bio(node.get(), far, far);
+  SSL_set_verify(client.get(), SSL_VERIFY_PEER, verify_without_trust);
+  // OpenSSL checks the dates of the chain's last certificate only if it trusts that one.
+  STACK_OF(X509)* chain = nullptr;
+  SSL_CTX_get0_chain_certs(context_, &chain);
+  for (int i = 0; i < sk_X509_num(chain); ++i) {
+    X509_STORE_add_cert(SSL_CTX_get_cert_store(trusting.get()), sk_X509_value(chain, i));
+  }
+  X509_VERIFY_PARAM_set_flags(SSL_get0_param(client.get()), X509_V_FLAG_PARTIAL_CHAIN);
+  ERR_clear_error();
+  (void)SSL_connect(client.get());
+  (void)SSL_accept(node.get());
+  if (SSL_connect(client.get()) == 1) return ok_status();
+  const long verdict = SSL_get_verify_result(client.get());
+  if (verdict == X509_V_OK) return bad_file(file, "has a type of key that TLS 1.3 cannot use");
+  return bad_file(
+      file, std::string("would be refused by clients: ") + X509_verify_cert_error_string(verdict));
+}
+
 Status TlsCredentials::add_certificate(const std::string& file) {
   TERRACE_ASSIGN_OR_RETURN(pem_.certificate, read_pem(file));
   const Owned<BIO> bio = reader_of(pem_.certificate);
@@ -116,7 +172,9 @@ Status TlsCredentials::add_key(const TlsFiles& files) {
   const Owned<BIO> bio = reader_of(pem_.key);
   const Owned<EVP_PKEY> key(PEM_read_bio_PrivateKey(bio.get(), nullptr, no_passphrase, nullptr));
   if (key == nullptr) return bad_file(files.key, "has no private key in PEM form, or a passphrase");
-  if (SSL_CTX_use_PrivateKey(context_, key.get()) == 1) return ok_status();
+  // OpenSSL has a place for each type of key, and compares a key only with a certificate there.
+  if (SSL_CTX_use_PrivateKey(context_, key.get()) == 1 && SSL_CTX_check_private_key(context_) == 1)
+    return ok_status();
   return bad_file(files.key, "is not the key of the certificate in " + files.certificate);
 }
 
@@ -124,13 +182,16 @@ Status TlsCredentials::add_authorities(const std::string& file) {
   TERRACE_ASSIGN_OR_RETURN(pem_.ca, read_pem(file));
   const Owned<BIO> bio = reader_of(pem_.ca);
   size_t count = 0;
+  bool one_valid = false;
   while (const Owned<X509> authority = next_certificate(bio.get())) {
     if (X509_STORE_add_cert(SSL_CTX_get_cert_store(context_), authority.get()) != 1) {
       return bad_file(file, "cannot be used");
     }
     ++count;
+    one_valid |= X509_cmp_current_time(X509_get0_notAfter(authority.get())) > 0;
   }
   if (!at_end_of_pem()) return bad_file(file, "has a damaged certificate");
-  return count > 0 ? ok_status() : bad_file(file, "has no certificate in PEM form");
+  if (count == 0) return bad_file(file, "has no certificate in PEM form");
+  return one_valid ? ok_status() : bad_file(file, "has only CAs that have expired");
 }
 }  // namespace terrace

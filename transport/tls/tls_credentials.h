@@ -23,9 +23,14 @@ class TlsCredentials {
   using Shared = std::shared_ptr<const TlsCredentials>;
   enum class Side : uint8_t { node, client };
   /// kNotFound: a file cannot be read. kInvalidArgument: a file is damaged, the key belongs to
-  /// another certificate, or the certificate has expired. Messages name the file. Blocks.
+  /// another certificate, or the certificate or all CAs have expired. Messages name the file.
+  /// Blocks.
   static StatusOr<Shared> load(const TlsFiles& files, Side side);
   ~TlsCredentials();
+
+  /// For the node's side: shakes hands in memory with a client that trusts every CA.
+  /// kInvalidArgument says why clients cannot connect now. `file` is the certificate's, for it.
+  Status try_handshake(const std::string& file) const;
 
   /// The contents of the files, for gRPC.
   const TlsFiles& pem() const { return pem_; }

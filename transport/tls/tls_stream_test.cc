@@ -10,6 +10,7 @@
 
 #include "base/system/handle.h"
 #include "base/system/prng.h"
+#include "base/system/text_file.h"
 #include "tests/certificates.h"
 
 namespace terrace {
@@ -144,7 +145,58 @@ TEST_F(TlsStreamTest, files_that_cannot_be_used_are_named) {
   expect({good.certificate, good.certificate, ""}, good.certificate, "has no private key");
   expect({good.certificate, good.key, good.key}, good.key, "has no certificate");
   expect(made->make("old", "", "ca", -1), made->file("old"), "has expired");
+  expect({good.certificate, good.key, made->file("old")}, made->file("old"), "has only CAs that");
+  const std::string whole = *read_text_file(good.certificate, 10'000);
+  for (const size_t more : {size_t{12}, size_t{100}, whole.size() - 10}) {
+    std::ofstream(made->file("half")) << whole << whole.substr(0, more);
+    expect({made->file("half"), good.key, ""}, made->file("half"),
+           more == 12 ? "is incomplete" : "is damaged");
+  }
   EXPECT_TRUE(why(good).empty());
+}
+
+TEST_F(TlsStreamTest, pem_files_may_be_indented_and_in_utf16) {
+  const TlsFiles files = made->make("node");
+  for (const std::string& file : {files.certificate, files.key}) {
+    const std::string text = "\n" + *read_text_file(file, 10'000);
+    std::ofstream out(file);
+    out << "\xff\xfe";
+    for (const char c : text) {
+      for (const char wide : c == '\n' ? std::string(" \r\n\r\n  ") : std::string(1, c))
+        out << wide << '\0';
+    }
+  }
+  EXPECT_TRUE(between(trusting("ca"), files).ok());
+}
+
+TEST_F(TlsStreamTest, a_trial_finds_what_every_client_would_refuse) {
+  const auto trial = [](const TlsFiles& files) {
+    const auto loaded = TlsCredentials::load(files, Side::node);
+    return (loaded.ok() ? (*loaded)->try_handshake("F") : loaded.status()).message();
+  };
+  const auto self_signed = [](const std::string& arguments) {
+    TestCertificates::run("req -x509 -nodes -subj /CN=a -out " + made->file("own") + " -keyout " +
+                          made->key("own") + " -newkey " + arguments);
+    return TlsFiles{made->file("own"), made->key("own"), ""};
+  };
+  const std::string curve = "ec -pkeyopt ec_paramgen_curve:";
+  EXPECT_EQ(trial(made->make("node", "ca")), "");
+  for (const std::string days : {"1", "-1"}) {  // of the issuer
+    const TlsFiles chain = made->make("chain");
+    TestCertificates::run("x509 -in " + made->file("ca") + " -signkey " + made->key("ca") +
+                          " -days " + days + " -out " + made->file("issuer"));
+    std::ofstream(chain.certificate, std::ios::app)
+        << *read_text_file(made->file("issuer"), 10'000);
+    EXPECT_EQ(trial(chain),
+              days == "1" ? "" : "TLS: F would be refused by clients: certificate has expired");
+  }
+  EXPECT_EQ(trial(self_signed("rsa:2048")), "");
+  EXPECT_NE(trial({made->file("own"), made->key("node"), ""}).find("is not the key"),
+            std::string::npos);
+  EXPECT_EQ(trial(self_signed(curve + "secp256k1")),
+            "TLS: F has a type of key that TLS 1.3 cannot use");
+  EXPECT_TRUE(trial(self_signed(curve + "prime256v1 -addext extendedKeyUsage=clientAuth"))
+                  .ends_with("certificate purpose"));
 }
 }  // namespace
 }  // namespace terrace
