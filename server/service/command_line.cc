@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "base/text/nearest.h"
-#include "server/service/environment_options.h"
 
 namespace terrace {
 
@@ -63,20 +62,5 @@ Status read_command_line(int argc, const char* const* argv, const std::vector<Op
   }
   for (const auto& [option, value] : given) TERRACE_RETURN_IF_ERROR(option->set(value));
   return ok_status();
-}
-
-ProgramArguments::ProgramArguments(int argc, const char* const* argv,
-                                   const char* const* environment, const std::string& its_prefix)
-    : prefix(its_prefix), variables(flags_from_environment(environment, its_prefix)) {
-  all.push_back(argv[0]);
-  for (const std::string& flag : variables) all.push_back(flag.c_str());
-  all.insert(all.end(), argv + 1, argv + argc);
-}
-
-Status ProgramArguments::explain(const Status& failed) const {
-  if (failed.ok() || variables.empty()) return failed;
-  std::string message = failed.message() + "; " + prefix + "* variables set";
-  for (const std::string& flag : variables) message += " " + flag.substr(0, flag.find('='));
-  return error(failed.code(), message);
 }
 }  // namespace terrace

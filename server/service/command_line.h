@@ -1,4 +1,4 @@
-// The command line and the environment of a server program: flags, --config FILE, --help.
+// The command line of a server program: flags, --config FILE, --help.
 #pragma once
 #include <functional>
 #include <string>
@@ -23,18 +23,23 @@ Status read_command_line(int argc, const char* const* argv, const std::vector<Op
                          const std::function<Status(const std::string& path)>& apply_file,
                          bool* help);
 
-/// The command line with the flags that variables of the environment stand for before its own, so
-/// that its own win.
-struct ProgramArguments {
-  /// `prefix`: of the variables, for example "TERRACED_".
-  ProgramArguments(int argc, const char* const* argv, const char* const* environment,
-                   const std::string& prefix);
-  int count() const { return static_cast<int>(all.size()); }
-  /// An error, with the names of the variables: they are easily overlooked.
-  Status explain(const Status& failed) const;
-
-  std::string prefix;
-  std::vector<std::string> variables;  // as flags
-  std::vector<const char*> all;
-};
+/// Reads and validates the configuration of a program. If `help` is not empty afterwards, the
+/// caller prints it and exits. Errors as read_command_line() and Config::validate().
+template <class Config>
+StatusOr<Config> parse_options(int argc, const char* const* argv, const ProgramHelp& program,
+                               std::vector<Option> (*options_of)(Config*),
+                               Status (*apply_file)(const std::string&, Config*),
+                               std::string* help) {
+  Config config;
+  const std::vector<Option> options = options_of(&config);
+  const auto read_file = [&](const std::string& path) {
+    config.config_files.push_back(path);
+    return apply_file(path, &config);
+  };
+  bool help_wanted = false;
+  TERRACE_RETURN_IF_ERROR(read_command_line(argc, argv, options, read_file, &help_wanted));
+  if (help_wanted) *help = usage_of(program, options);
+  if (!help_wanted) TERRACE_RETURN_IF_ERROR(config.validate());
+  return config;
+}
 }  // namespace terrace
