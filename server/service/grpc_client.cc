@@ -7,8 +7,8 @@ namespace {
 constexpr int kReconnectMsMax = 2'000;  // the default is two minutes
 }
 
-StatusOr<std::shared_ptr<grpc::Channel>> open_server_channel(const std::string& server,
-                                                             const TlsFiles& tls) {
+StatusOr<std::shared_ptr<grpc::Channel>> open_server_channel(
+    const std::string& server, const TlsFiles& tls, LastGood<TlsCredentials::Shared>* kept) {
   grpc::ChannelArguments arguments;
   // Otherwise the reconnect backoff of an earlier channel delays this one.
   arguments.SetInt(GRPC_ARG_USE_LOCAL_SUBCHANNEL_POOL, 1);
@@ -16,8 +16,8 @@ StatusOr<std::shared_ptr<grpc::Channel>> open_server_channel(const std::string& 
   arguments.SetInt(GRPC_ARG_MAX_RECONNECT_BACKOFF_MS, kReconnectMsMax);
   std::shared_ptr<grpc::ChannelCredentials> credentials = grpc::InsecureChannelCredentials();
   if (!tls.ca.empty()) {
-    TERRACE_ASSIGN_OR_RETURN(const TlsCredentials::Shared read,
-                             TlsCredentials::load(tls, TlsCredentials::Side::client));
+    const auto fresh = TlsCredentials::load(tls, TlsCredentials::Side::client);
+    TERRACE_ASSIGN_OR_RETURN(const auto read, kept == nullptr ? fresh : kept->update(fresh));
     credentials = grpc::SslCredentials({read->pem().ca, read->pem().key, read->pem().certificate});
   }
   return grpc::CreateCustomChannel(server, credentials, arguments);

@@ -4,6 +4,7 @@
 #include <array>
 #include <cstdio>
 
+#include "base/text/ascii.h"
 #include "base/text/printable.h"
 #include "base/text/utf8.h"
 
@@ -87,8 +88,9 @@ Option text(const std::string& name, const std::string& help, std::string* targe
 
 Option boolean(const std::string& name, const std::string& help, bool* target) {
   const auto set = [name, target](const std::string& value) -> Status {
-    if (value != "true" && value != "false") return bad_value(name, value, "true or false");
-    *target = value == "true";
+    const std::string lower = lower_case(value);
+    if (lower != "true" && lower != "false") return bad_value(name, value, "true or false");
+    *target = lower == "true";
     return ok_status();
   };
   return {name, help, set, [target] { return *target ? "true" : "false"; }, true};

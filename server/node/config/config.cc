@@ -1,6 +1,8 @@
 #include "server/node/config/config.h"
 
 #include <algorithm>
+#include <cmath>
+#include <unordered_map>
 
 #include "base/system/text_file.h"
 #include "base/text/ascii.h"
@@ -42,6 +44,8 @@ std::vector<TableWord> token_words(TokenConfig* token) {
 
 std::vector<TableWord> tenant_words(TenantConfig* tenant) {
   const auto rate = [tenant](const toml::node& node) {
+    // The library converts a float without a check of its range. The comparison also refuses nan.
+    if (node.is_floating_point() && !(std::abs(node.value_or(0.0)) < 0x1p63)) return false;
     std::optional<int64_t> bytes = node.value<int64_t>();
     if (const auto* text = node.as_string()) {
       const StatusOr<uint64_t> size = parse_size(text->get());
@@ -86,8 +90,11 @@ Status apply_words(const toml::table& table, const std::string& name,
   return ok_status();
 }
 
+/// Where each digest or name is in its list of the configuration.
+using TablePlaces = std::unordered_map<std::string, size_t>;
+
 Status add_token(TokenConfig token, const toml::table& table, const FileErrors& errors,
-                 NodeConfig* config) {
+                 TablePlaces* places, NodeConfig* config) {
   token.where = errors.place(table.source());
   token.sha256 = lower_case(token.sha256);
   // The value may be the token itself, so no message contains it.
@@ -96,8 +103,8 @@ Status add_token(TokenConfig token, const toml::table& table, const FileErrors& 
                                              "\": needs tenant, and sha256 with the 64 hex digits "
                                              "that `printf %s TOKEN | sha256sum` prints");
   }
-  for (const TokenConfig& other : config->tokens) {
-    if (other.sha256 != token.sha256) continue;
+  if (const auto [place, is_new] = places->emplace(token.sha256, config->tokens.size()); !is_new) {
+    const TokenConfig& other = config->tokens[place->second];
     if (other.tenant == token.tenant && other.admin == token.admin) return ok_status();
     return errors.refuse(table.source(), "[[token]] of tenant \"" + token.tenant +
                                              "\": " + other.where + " has the same token, for \"" +
@@ -108,15 +115,15 @@ Status add_token(TokenConfig token, const toml::table& table, const FileErrors& 
 }
 
 Status add_tenant(TenantConfig tenant, const toml::table& table, const FileErrors& errors,
-                  NodeConfig* config) {
+                  TablePlaces* places, NodeConfig* config) {
   tenant.where = errors.place(table.source());
   if (tenant.name.empty() || tenant.bytes_per_s_max < kMiB) {
     return errors.refuse(
         table.source(),
         "[[tenant]] \"" + tenant.name + "\": needs name, and bytes_per_s_max of at least 1048576");
   }
-  for (const TenantConfig& other : config->tenants) {
-    if (other.name != tenant.name) continue;
+  if (const auto [place, is_new] = places->emplace(tenant.name, config->tenants.size()); !is_new) {
+    const TenantConfig& other = config->tenants[place->second];
     return errors.refuse(table.source(), "[[tenant]] \"" + tenant.name + "\": " + other.where +
                                              " has it already; a tenant has one table");
   }
@@ -134,16 +141,21 @@ Status apply_tables(const toml::node& node, const std::string& name,
     return errors.refuse(node.source(), name + ": want a table that begins with [[" + name +
                                             "]] in double brackets");
   }
+  TablePlaces places;  // begins with those of earlier files
+  const size_t earlier = name == "token" ? config->tokens.size() : config->tenants.size();
+  for (size_t i = 0; i < earlier; ++i) {
+    places.emplace(name == "token" ? config->tokens[i].sha256 : config->tenants[i].name, i);
+  }
   for (const toml::node& each : *tables) {
     const toml::table& table = *each.as_table();
     if (name == "token") {
       TokenConfig token;
       TERRACE_RETURN_IF_ERROR(apply_words(table, name, token_words(&token), options, errors));
-      TERRACE_RETURN_IF_ERROR(add_token(std::move(token), table, errors, config));
+      TERRACE_RETURN_IF_ERROR(add_token(std::move(token), table, errors, &places, config));
     } else {
       TenantConfig tenant;
       TERRACE_RETURN_IF_ERROR(apply_words(table, name, tenant_words(&tenant), options, errors));
-      TERRACE_RETURN_IF_ERROR(add_tenant(std::move(tenant), table, errors, config));
+      TERRACE_RETURN_IF_ERROR(add_tenant(std::move(tenant), table, errors, &places, config));
     }
   }
   return ok_status();
@@ -191,19 +203,6 @@ std::string to_toml(const NodeConfig& config) {
 }
 
 StatusOr<NodeConfig> parse_command_line(int argc, const char* const* argv, std::string* help) {
-  NodeConfig config;
-  const std::vector<Option> options = options_of(&config);
-  const auto read_file = [&config](const std::string& path) {
-    config.config_files.push_back(path);
-    return apply_file(path, &config);
-  };
-  bool help_wanted = false;
-  TERRACE_RETURN_IF_ERROR(read_command_line(argc, argv, options, read_file, &help_wanted));
-  if (help_wanted) {
-    *help = usage_of(help_of_node(), options);
-    return config;
-  }
-  TERRACE_RETURN_IF_ERROR(config.validate());
-  return config;
+  return parse_options(argc, argv, help_of_node(), options_of, apply_file, help);
 }
 }  // namespace terrace

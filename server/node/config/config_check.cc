@@ -65,14 +65,14 @@ Status check_tokens(const std::vector<TokenConfig>& tokens) {
 std::vector<std::string> NodeConfig::warnings() const {
   std::vector<std::string> with_token;
   for (const TokenConfig& token : tokens) with_token.push_back(token.tenant);
+  std::sort(with_token.begin(), with_token.end());
+  constexpr size_t kSuggestionsMax = 20;  // each reads all tokens
   std::vector<std::string> out;
   for (const TenantConfig& tenant : tenants) {
-    const bool known =
-        std::find(with_token.begin(), with_token.end(), tenant.name) != with_token.end();
-    if (known || dev) continue;
+    if (dev || std::binary_search(with_token.begin(), with_token.end(), tenant.name)) continue;
     out.push_back(tenant.where + ": [[tenant]] \"" + tenant.name +
                   "\" caps no client: no [[token]] has this tenant" +
-                  did_you_mean(tenant.name, with_token));
+                  (out.size() < kSuggestionsMax ? did_you_mean(tenant.name, with_token) : ""));
   }
   return out;
 }

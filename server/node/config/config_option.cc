@@ -1,13 +1,21 @@
 #include "server/node/config/config_option.h"
 
+#include "base/text/ascii.h"
 #include "server/node/config/config.h"
 
 namespace terrace {
 namespace {
 
+/// One of several words, in any letter case. NodeConfig::validate() checks it.
+Option choice(const std::string& name, const std::string& help, std::string* target) {
+  Option option = text(name, help, target);
+  option.set = [set = option.set](const std::string& value) { return set(lower_case(value)); };
+  return option;
+}
+
 Option policy(PolicyKind* target) {
   const auto set = [target](const std::string& value) -> Status {
-    TERRACE_ASSIGN_OR_RETURN(*target, policy_kind_of(value));
+    TERRACE_ASSIGN_OR_RETURN(*target, policy_kind_of(lower_case(value)));
     return ok_status();
   };
   return {"policy",
@@ -92,8 +100,8 @@ std::vector<Option> namespace_and_history_options(NodeConfig* c) {
 
 std::vector<Option> warm_recovery_options(NodeConfig* c) {
   return {
-      text("warm-restart", "What holds DRAM while no node runs: off, keeper, systemd or auto",
-           &c->warm_restart),
+      choice("warm-restart", "What holds DRAM while no node runs: off, keeper, systemd or auto",
+             &c->warm_restart),
       text("keeper-socket", "Socket of the keeper process. Empty: KEEPER in data_directory",
            &c->keeper_socket),
       duration("keeper-linger-s", "Time that the keeper waits for the next node, up to 7 days",
@@ -115,7 +123,7 @@ std::vector<Option> memory_options(NodeConfig* c) {
             "GPU memory for second copies of hot objects, taken at start: a multiple of 2 MiB. 0: "
             "no HBM tier",
             &s->hbm_bytes),
-      text("hbm-device", "GPU that provides it. host is for tests", &c->hbm_device),
+      choice("hbm-device", "GPU that provides it. host is for tests", &c->hbm_device),
       text("hbm-tenant",
            "Hold only this tenant's objects and lend them to its engines. Empty: all tenants",
            &c->hbm_tenant),

@@ -29,6 +29,48 @@ TEST(NodeConfigTest, printed_configuration_reads_back) {
   EXPECT_EQ(to_toml(again), to_toml(config));
 }
 
+TEST(NodeConfigTest, choices_have_any_letter_case) {
+  NodeConfig config;
+  ASSERT_TRUE(
+      apply_text("policy = 'LRU'\nwarm_restart = 'Off'\nhbm_device = 'CUDA:1'\ndev = 'True'",
+                 &config)
+          .ok());
+  EXPECT_EQ(config.store.policy, PolicyKind::lru);
+  EXPECT_EQ(config.warm_restart, "off");
+  EXPECT_EQ(config.hbm_device, "cuda:1");
+  EXPECT_TRUE(config.dev);
+}
+
+TEST(NodeConfigTest, nan_and_inf_are_no_numbers) {
+  for (const char* option :
+       {"dram_bytes", "sessions_max", "lease_max_ms", "nvme_trim_interval_hours",
+        "[[tenant]]\nname = 'a'\nbytes_per_s_max"}) {
+    for (const char* value : {"nan", "inf", "-inf", "1e300", "'nan'", "'inf'"}) {
+      NodeConfig config;
+      const Status refused = apply_toml(std::string(option) + " = " + value, "n", &config);
+      EXPECT_NE(refused.message().find("want"), std::string::npos) << option << " = " << value;
+    }
+  }
+}
+
+TEST(NodeConfigTest, only_dots_outside_strings_and_comments_are_limited) {
+  const std::string dots(300, '.');
+  std::string key = "a";
+  for (int i = 0; i < 200'000; ++i) key += ".a";
+  for (const std::string& value :
+       {"'" + dots + "\\'", "\"\\\"#" + dots + "\"", "'''\n'" + dots + "''''",
+        R"("""\""")" + dots + R"(""""")", "'' # it's " + dots}) {
+    NodeConfig config;
+    const std::string line = "node_id = " + value + "\n";
+    EXPECT_TRUE(apply_toml(line, "n", &config).ok()) << value;
+    for (const std::string& deep : {key + " = 1", "[" + key + "]", "b = {" + key + " = 1}"}) {
+      EXPECT_NE(apply_toml(line + deep, "n", &config).message().find("more than 256 dots"),
+                std::string::npos)
+          << value;
+    }
+  }
+}
+
 TEST(NodeConfigTest, errors_name_their_option) {
   const auto message = [](const std::string& text) {
     NodeConfig config;
@@ -37,6 +79,8 @@ TEST(NodeConfigTest, errors_name_their_option) {
     EXPECT_EQ(status.code(), StatusCode::kInvalidArgument) << text;
     return std::string(status.message());
   };
+  EXPECT_NE(message("\npolicy\u00a0= 'lru'").find("no-break space"), std::string::npos);
+  EXPECT_NE(message("policy = \u201clru\u201d").find("curly quotes"), std::string::npos);
   EXPECT_NE(message("wire_window_bytes = 1000").find("wire-window-bytes=1000"), std::string::npos);
   EXPECT_NE(message("[[tenant]]\nname = \"t\"").find("bytes_per_s_max"), std::string::npos);
   EXPECT_NE(message("[[tenant]]\nname = \"t\"\nbytes_per_s_max = -5").find("\"t\""),

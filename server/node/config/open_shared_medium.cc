@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/system/log.h"
+#include "base/system/text_file.h"
 #include "base/system/thread_name.h"
 #include "storage/shared/medium/file_calls.h"
 #include "storage/shared/medium/shared_directory.h"
@@ -25,6 +26,14 @@ StatusOr<std::shared_ptr<SharedMedium>> make_medium(const StoreConfig& config, c
   if (!config.shared_s3.used()) {
     return std::shared_ptr<SharedMedium>(
         SharedDirectory::make(config.shared_directory, std::make_unique<FileCalls>(), clock));
+  }
+  if (!config.shared_s3.ca_file.empty()) {  // curl reads it later, and has no limits
+    constexpr size_t kCaBytesMax = size_t{4} << 20;
+    const Status read =
+        read_text_file(config.shared_s3.ca_file, kCaBytesMax, BadLines::keep).status();
+    if (read.code() == StatusCode::kInvalidArgument) {
+      return error(read.code(), "shared_s3_ca_file " + read.message());
+    }
   }
   S3Options options;
   options.config = config.shared_s3;

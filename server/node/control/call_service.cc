@@ -44,13 +44,18 @@ StatusOr<std::vector<Status>> run_each_on_loop(Loop* loop, size_t count, Nanos t
 
 namespace {
 
+Status refuse_call(const NodeContext& context, const grpc::ServerContext& call, StatusCode code,
+                   const std::string& why) {
+  return context.credentials->refuse(call.peer(), error(code, why));
+}
+
 /// The configured token that the caller sent. kUnauthenticated.
 StatusOr<TokenConfig> token_of(const NodeContext& context, const grpc::ServerContext& call) {
   const auto header = call.client_metadata().find("authorization");
   const std::string prefix = "Bearer ";
   if (header == call.client_metadata().end() || !header->second.starts_with(prefix)) {
-    return error(StatusCode::kUnauthenticated,
-                 "no token: set ClientConfig::token, or --token-file of the command line");
+    return refuse_call(context, call, StatusCode::kUnauthenticated,
+                       "no token: set ClientConfig::token, or --token-file of the command line");
   }
   const std::string token(header->second.data() + prefix.size(),
                           header->second.size() - prefix.size());
@@ -59,7 +64,7 @@ StatusOr<TokenConfig> token_of(const NodeContext& context, const grpc::ServerCon
   for (const TokenConfig& known : *tokens) {
     if (known.sha256 == digest) return known;
   }
-  return error(StatusCode::kUnauthenticated, "unknown token");
+  return refuse_call(context, call, StatusCode::kUnauthenticated, "unknown token");
 }
 }  // namespace
 
@@ -71,8 +76,9 @@ Status authenticate(const NodeContext& context, const grpc::ServerContext& call,
   }
   TERRACE_ASSIGN_OR_RETURN(const TokenConfig known, token_of(context, call));
   if (!asked_tenant.empty() && asked_tenant != known.tenant) {
-    return error(StatusCode::kPermissionDenied,
-                 "this token is for tenant \"" + known.tenant + "\", not \"" + asked_tenant + "\"");
+    return refuse_call(context, call, StatusCode::kPermissionDenied,
+                       "this token is for tenant \"" + known.tenant + "\", not \"" +
+                           asked_tenant.substr(0, 256) + "\"");
   }
   *tenant = known.tenant;
   return ok_status();
@@ -82,8 +88,8 @@ Status authenticate_admin(const NodeContext& context, const grpc::ServerContext&
   if (context.config->dev) return ok_status();
   TERRACE_ASSIGN_OR_RETURN(const TokenConfig known, token_of(context, call));
   if (known.admin) return ok_status();
-  return error(StatusCode::kPermissionDenied,
-               "the token of tenant \"" + known.tenant +
-                   "\" is not an administrator's: set admin = true in its [[token]]");
+  return refuse_call(context, call, StatusCode::kPermissionDenied,
+                     "the token of tenant \"" + known.tenant +
+                         "\" is not an administrator's: set admin = true in its [[token]]");
 }
 }  // namespace terrace

@@ -2,8 +2,6 @@
 
 #include <utility>
 
-#include "base/system/log.h"
-
 namespace terrace {
 
 NodeCredentials::NodeCredentials(const NodeConfig& config)
@@ -28,6 +26,11 @@ NodeCredentials::Tokens NodeCredentials::tokens() const {
   return tokens_;
 }
 
+Status NodeCredentials::refuse(const std::string& peer, Status why) const {
+  refusals_.warning("event=access_refused peer={} error=\"{}\"", peer, why.message());
+  return why;
+}
+
 /// Of the configuration file only the tokens count before the next start.
 bool NodeCredentials::read_tokens() {
   NodeConfig fresh;
@@ -38,7 +41,7 @@ bool NodeCredentials::read_tokens() {
   if (status.ok()) status = check_tokens(fresh.tokens);
   tokens_refused_ = !status.ok();
   if (!status.ok()) {
-    log_error("event=tokens_refused kept=old error=\"{}\"", status.message());
+    log_warning("event=tokens_refused kept=old error=\"{}\"", status.message());
     return false;
   }
   log_info("event=tokens_read tokens={}", fresh.tokens.size());

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/status.h"
+#include "base/system/log.h"
 #include "server/node/config/config.h"
 #include "server/service/file_watch.h"
 #include "server/service/server_certificate.h"
@@ -27,6 +28,8 @@ class NodeCredentials {
   /// Whether the newest files could not be used.
   bool certificate_refused() const { return certificate_->refused(); }
   bool tokens_refused() const { return tokens_refused_; }
+  /// Logs that `peer` was refused, at a limited rate. Returns `why`, which contains no token.
+  Status refuse(const std::string& peer, Status why) const;
 
  private:
   explicit NodeCredentials(const NodeConfig& config);
@@ -37,6 +40,7 @@ class NodeCredentials {
   mutable std::mutex mutex_;
   Tokens tokens_;  // guarded by mutex_
   std::atomic<bool> tokens_refused_{false};
+  mutable FaultLog refusals_;
   std::unique_ptr<ServerCertificate> certificate_;
   std::unique_ptr<FileWatch> watch_;
 };

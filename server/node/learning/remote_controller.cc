@@ -15,6 +15,29 @@ namespace terrace {
 namespace {
 constexpr Nanos kCallTimeout = seconds(40);  // longer than a controller needs to refuse
 
+/// The cause and the option, in place of gRPC's words for a failed connection.
+std::string cause_of(const Status& failed, const TlsFiles& tls) {
+  const auto says = [&failed](const char* part) {
+    return failed.message().find(part) != std::string::npos;
+  };
+  if (failed.code() == StatusCode::kUnimplemented)
+    return "it is no controller: check the option controller";
+  if (says("Connection refused")) return "nothing listens there: is the controller running?";
+  if (says("DNS resolution failed")) return "its name cannot be looked up";
+  if (says("wrong version number")) return "it does not use TLS: leave out controller_ca";
+  if (says("not in peer certificate") || says("ostname Verification")) {
+    return "its certificate is for another name: use that name in the option controller";
+  }
+  if (says("certificate verify failed")) {
+    return "its certificate has expired, or no CA in controller_ca has signed it";
+  }
+  if (!says("Socket closed") && !says("Connection reset") && !says("Broken pipe"))
+    return failed.message();
+  return tls.ca.empty() ? "it closed the connection: if it uses TLS, set controller_ca"
+                        : "it closed the connection: if it has tls_client_ca, the node needs a "
+                          "tls_certificate from that CA";
+}
+
 class RemoteController final : public FleetController {
  public:
   explicit RemoteController(const NodeConfig& config)
@@ -67,7 +90,7 @@ class RemoteController final : public FleetController {
   Status call(const std::string& endpoint, const proto::ExchangeRequest& request,
               proto::ExchangeReply* reply) {
     if (channel_ == nullptr || endpoint != current_) {
-      TERRACE_ASSIGN_OR_RETURN(channel_, open_server_channel(endpoint, tls_));
+      TERRACE_ASSIGN_OR_RETURN(channel_, open_server_channel(endpoint, tls_, &credentials_));
       current_ = endpoint;
     }
     grpc::ClientContext context;
@@ -83,7 +106,7 @@ class RemoteController final : public FleetController {
     (void)begin(nullptr);
     if (result.ok()) return result;
     channel_.reset();  // the next call reads the certificates again
-    return error(result.code(), "controller " + endpoint + ": " + result.message());
+    return error(result.code(), "controller " + endpoint + ": " + cause_of(result, tls_));
   }
   /// Lets stop() end this call. False: stop() was called.
   bool begin(grpc::ClientContext* context) {
@@ -96,6 +119,7 @@ class RemoteController final : public FleetController {
   const std::string token_file_;
   LastGood<std::string> token_;
   const TlsFiles tls_;
+  LastGood<TlsCredentials::Shared> credentials_;
   std::string current_;  // that answered last
   std::shared_ptr<grpc::Channel> channel_;
   std::mutex mutex_;
