@@ -1,11 +1,10 @@
-#include <algorithm>
 #include <string>
 
-#include "base/host_port.h"
 #include "base/limits.h"
 #include "base/loop/io_threads.h"
 #include "base/system/cpu.h"
 #include "base/text/ascii.h"
+#include "client/endpoints.h"
 #include "client/terrace.h"
 
 namespace terrace {
@@ -13,25 +12,6 @@ namespace {
 
 Status bad_config(const std::string& what) {
   return error(StatusCode::kInvalidArgument, "client config: " + what);
-}
-
-Status check_endpoints(const std::vector<std::string>& endpoints) {
-  if (endpoints.empty() || endpoints.size() > kNodesMax) {
-    return bad_config(std::to_string(endpoints.size()) + " endpoints; 1 to " +
-                      std::to_string(kNodesMax));
-  }
-  std::vector<std::string> names;
-  for (const std::string& endpoint : endpoints) {
-    const StatusOr<HostPort> parts = split_host_port(endpoint, kDefaultControlPort);
-    if (!parts.ok()) return bad_config("endpoint " + parts.status().message());
-    if (parts->port == 0) return bad_config("endpoint \"" + endpoint + "\" has port 0");
-    const std::string name = node_name_of(endpoint);
-    if (std::find(names.begin(), names.end(), name) != names.end()) {
-      return bad_config("endpoint \"" + endpoint + "\" is named twice: name each node once");
-    }
-    names.push_back(name);
-  }
-  return ok_status();
 }
 
 std::string in_milliseconds(std::chrono::milliseconds time) {
@@ -42,7 +22,8 @@ std::string in_milliseconds(std::chrono::milliseconds time) {
 Status ClientConfig::validate() const {
   constexpr uint32_t kConnectionsMax = kConnectionsPerSessionMax - 1;
   constexpr std::chrono::milliseconds kLongest = std::chrono::hours(1);
-  TERRACE_RETURN_IF_ERROR(check_endpoints(endpoints));
+  const Status named = node_names_of(endpoints, !tls_ca_file.empty()).status();
+  if (!named.ok()) return bad_config(named.message());
   if (tenant.empty() || tenant.size() > 128) {
     return bad_config("tenant of " + std::to_string(tenant.size()) + " bytes; 1 to 128");
   }

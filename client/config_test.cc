@@ -4,6 +4,7 @@
 
 #include <functional>
 
+#include "client/endpoints.h"
 #include "client/terrace.h"
 
 namespace terrace {
@@ -11,6 +12,18 @@ namespace {
 
 TEST(ClientConfig, defaults_are_valid) {
   EXPECT_TRUE(ClientConfig{}.validate().ok());
+}
+
+TEST(ClientConfig, endpoints_as_people_write_them_give_the_same_names) {
+  const std::vector<std::string> expected = {"A:7410", "[::1]:9"};
+  for (const char* list :
+       {"A,[::1]:9", " A:7410 , [::1]:9,", "A [::1]:9", "A;[::1]:9", "A\r\n[::1]:9\r\n",
+        "http://A/,GRPC://[::1]:9", "dns:///A,https://[::1]:9/"}) {
+    const std::vector<std::string> lists = {list, ""};
+    const auto names = node_names_of(lists, true);
+    ASSERT_TRUE(names.ok()) << names.status().to_string();
+    EXPECT_EQ(*names, expected) << list;
+  }
 }
 
 TEST(ClientConfig, each_mistake_names_its_field) {
@@ -27,7 +40,11 @@ TEST(ClientConfig, each_mistake_names_its_field) {
       {"endpoint", [](ClientConfig* c) { c->endpoints = {"h:12a"}; }},
       {"endpoints", [](ClientConfig* c) { c->endpoints.clear(); }},
       {"64", [](ClientConfig* c) { c->endpoints.resize(65, "a:1"); }},
-      {"\"http://a:1\" is not HOST:PORT", [](ClientConfig* c) { c->endpoints = {"http://a:1"}; }},
+      {"\"s3://a:1\" is not HOST:PORT", [](ClientConfig* c) { c->endpoints = {"s3://a:1"}; }},
+      {"is not HOST:PORT", [](ClientConfig* c) { c->endpoints = {"http://a:1/metrics"}; }},
+      {"asks for TLS", [](ClientConfig* c) { c->endpoints = {"https://a:1"}; }},
+      {"has no host", [](ClientConfig* c) { c->endpoints = {"a 7410"}; }},
+      {"0 endpoints", [](ClientConfig* c) { c->endpoints = {" , "}; }},
       {"\"b:2\" is named twice",
        [](ClientConfig* c) {
          c->endpoints = {"a:1", "b:2", "b:2"};

@@ -41,9 +41,9 @@ inline constexpr size_t kDataPaths = 4;
 
 struct ClientConfig {
   /// The control ports of the nodes as host or host:port, with port 7410 by default; at most
-  /// kNodesMax (64). An IPv6 address with a port needs brackets. The owner of a key is computed
-  /// from these strings, so all clients must use the same host and port for a node. Their order
-  /// does not matter.
+  /// kNodesMax (64). An IPv6 address with a port needs brackets. A string may also be a list such
+  /// as "a, b", or a URL such as "grpc://a:7410". The owner of a key is computed from host and
+  /// port, so all clients must use the same ones for a node. Their order does not matter.
   std::vector<std::string> endpoints = {"127.0.0.1:7410"};
   std::string tenant = "default";
   std::string token{};  // may be empty only if the node runs with --dev

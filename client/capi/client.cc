@@ -24,27 +24,10 @@ void set(Unit* field, uint32_t value) {
   if (value != 0) *field = Unit(value);
 }
 
-/// "a, b" as {"a", "b"}.
-std::vector<std::string> split_list(std::string_view list) {
-  constexpr std::string_view kBlank = " \t\n";
-  std::vector<std::string> parts;
-  while (true) {
-    const size_t comma = list.find(',');
-    const std::string_view part = list.substr(0, comma);
-    const size_t first = part.find_first_not_of(kBlank);
-    const size_t last = part.find_last_not_of(kBlank);
-    parts.emplace_back(first == part.npos ? "" : part.substr(first, last + 1 - first));
-    if (comma == list.npos) return parts;
-    list.remove_prefix(comma + 1);
-  }
-}
-
 StatusOr<ClientConfig> config_of(const terrace_config* given) {
   TERRACE_ASSIGN_OR_RETURN(const terrace_config from, read(given));
   ClientConfig config;
-  if (from.endpoints != nullptr && *from.endpoints != 0) {
-    config.endpoints = split_list(from.endpoints);
-  }
+  if (from.endpoints != nullptr && *from.endpoints != 0) config.endpoints = {from.endpoints};
   set(&config.tenant, from.tenant);
   set(&config.token, from.token);
   set(&config.token_file, from.token_file);

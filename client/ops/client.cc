@@ -1,7 +1,7 @@
 // The SDK's public class, which forwards client/terrace.h to client/ops/client_core.h.
 #include <system_error>
 
-#include "base/host_port.h"
+#include "client/endpoints.h"
 #include "client/ops/client_core.h"
 #include "client/session/grpc_control.h"
 #include "client/terrace.h"
@@ -11,7 +11,8 @@ namespace terrace {
 StatusOr<std::unique_ptr<Client>> Client::open(const ClientConfig& given) {
   TERRACE_RETURN_IF_ERROR(given.validate());
   ClientConfig config = given;
-  for (std::string& endpoint : config.endpoints) endpoint = node_name_of(endpoint);
+  TERRACE_ASSIGN_OR_RETURN(config.endpoints,
+                           node_names_of(given.endpoints, !given.tls_ca_file.empty()));
   std::vector<std::unique_ptr<ControlChannel>> controls;
   for (const std::string& endpoint : config.endpoints) {
     controls.push_back(grpc_control(endpoint, config));

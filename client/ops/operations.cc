@@ -44,14 +44,16 @@ void Operations::submit(std::unique_ptr<ClientOp> owned) {
   live_.emplace(static_cast<uint64_t>(op->head.id), std::move(owned));
   op->adopt(this);
   if (closed_) return op->end(error(StatusCode::kCancelled, "client closed"));
-  switch (links_.session(op->head.node).state()) {
+  const NodeSession& session = links_.session(op->head.node);
+  switch (session.state()) {
     case NodeSession::State::up:
       return start(op);
     case NodeSession::State::connecting:
       return;  // session_up() starts it
     case NodeSession::State::skipped:
     case NodeSession::State::closed:
-      return op->end(error(StatusCode::kUnavailable, "node does not answer"));
+      return op->end(
+          error(StatusCode::kUnavailable, "node " + session.endpoint() + " does not answer"));
   }
 }
 

@@ -10,8 +10,8 @@ constexpr int kKeepaliveMs = 10'000;
 constexpr int kKeepaliveTimeoutMs = 5'000;
 
 constexpr char kNotGrpc[] =
-    "is this the control port? If it is, the node uses TLS: name a CA file, and a client "
-    "certificate if the node asks for one";
+    "is this the control port? If it is, the node uses TLS: name a CA file (--tls-ca, "
+    "TERRACE_TLS_CA_FILE), and a client certificate if the node asks for one";
 
 /// A part of gRPC's message, and what it means. The first match counts.
 struct Meaning {
@@ -29,8 +29,8 @@ constexpr Meaning kMeanings[] = {
     {"ostname Verification",
      "its certificate is for another name: use that name for the node, or give it as TLS name"},
     {"wrong version number",
-     "it does not use TLS: leave out the CA file, or give the node a "
-     "certificate"},
+     "it does not use TLS: leave out the CA file (--tls-ca, TERRACE_TLS_CA_FILE), or give the "
+     "node a certificate"},
     // What the data port, the metrics port and a node with TLS do with gRPC's first bytes.
     {"Socket closed", kNotGrpc},
     {"Connection reset", kNotGrpc},
@@ -74,6 +74,8 @@ Status status_of_call(const grpc::Status& status, const std::string& node) {
     }
   } else if (code == StatusCode::kDeadlineExceeded && message == "Deadline Exceeded") {
     message = "it did not answer in time";
+  } else if (code == StatusCode::kUnimplemented && message.empty()) {
+    message = "it does not know this call: it is a controller, another program or an older release";
   }
   return error(code, "node " + node + ": " + message);
 }

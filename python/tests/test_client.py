@@ -249,7 +249,7 @@ def test_an_argument_wins_over_both_variables_of_the_token(node, monkeypatch, tm
 
 
 def test_variables_as_people_type_them(node, monkeypatch):
-    monkeypatch.setenv("TERRACE_ENDPOINTS", f" {node.endpoint}")
+    monkeypatch.setenv("TERRACE_ENDPOINTS", f" grpc://{node.endpoint}/, ")
     for word, paths in (("TCP", {"tcp"}), ("auto", {"tcp", "shm"})):
         monkeypatch.setenv("TERRACE_DATA_PATH", word)
         with terrace.Client(wait_for_node=True) as client:
