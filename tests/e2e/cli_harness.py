@@ -3,12 +3,17 @@ the test must be the directory of the programs."""
 import json
 import os
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
 import unittest
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
+# The commands would take the nodes, tenant and token of the user who runs the tests.
+for _name in list(os.environ):
+    if re.fullmatch("TERRACE_(ENDPOINTS|TENANT|TOKEN.*|NAME|DATA_PATH|TLS_.*)", _name):
+        del os.environ[_name]
 
 
 class Node:
@@ -51,7 +56,7 @@ class CliCase(unittest.TestCase):
                               stdin=subprocess.DEVNULL)
         if code is not None:
             self.assertEqual(done.returncode, code,
-                             f"{arguments}\n{done.stdout.decode()}{done.stderr.decode()}")
+                             f"{arguments}\n{(done.stdout + done.stderr).decode(errors='replace')}")
         return done
 
     def run_json(self, *arguments, **options):

@@ -17,7 +17,7 @@ import tempfile
 import time
 import unittest
 
-from cli_harness import PROGRAMS, CliCase
+from cli_harness import PROGRAMS, CliCase, Node
 
 HIDDEN = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u200e\u202a-\u202e\u2066-\u2069]")
 NAMES = ("\x1b[31mred", "two\nlines", os.fsdecode(b"\xff\xfe"), "\u202efdp.exe", "$'a'", "it's \\\t")
@@ -82,6 +82,182 @@ class SizesTest(CliCase):
         self.run_terrace("ls", "--timeout-ms", "20s")
         self.assertIn(b"want a time", self.run_terrace("ls", "--timeout-ms", "-1", code=2).stderr)
         self.assertIn(b"negative", self.run_terrace("ls", "--limit", "-1", code=2).stderr)
+
+
+class OptionsTest(CliCase):
+    def refusal(self, *arguments, **options):
+        return self.run_terrace(*arguments, code=2, **options).stderr.decode()
+
+    def namespaces(self, *arguments, **options):
+        listed = self.run_json("ls", "--namespaces", *arguments, **options)
+        return [entry["name"] for entry in listed["namespaces"]]
+
+    def test_only_a_put_of_a_file_creates_a_namespace(self):
+        path = self.write_file("content", 5000)
+        self.run_terrace("put", self.root / "absent", "--namespace", "new", code=1)
+        self.run_terrace("put", self.write_file("empty", 0), "--namespace", "new", code=2)
+        self.run_terrace("get", "k", "--namespace", "new", code=1)
+        self.assertNotIn("new", self.namespaces())
+        self.run_terrace("put", path, "--key", "k", "--namespace", "new")
+        self.assertEqual(self.run_terrace("get", "k", "--namespace", "new").stdout,
+                         path.read_bytes())
+
+    def test_get_replaces_regular_files_only(self):
+        path, pipe = self.write_file("piped", 5000), self.root / "pipe"
+        self.run_terrace("put", path)
+        self.assertEqual(self.run_terrace("get", path, "-o", "-").stdout, path.read_bytes())
+        self.assertIn("is a directory", self.refusal("get", path, "-o", self.root))
+        os.mkfifo(pipe)
+        with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+            self.run_terrace("get", path, "-o", pipe)
+            self.assertEqual(reader.read(), path.read_bytes())
+
+    def test_a_mistyped_command_is_named(self):
+        self.assertIn('no command "stats"; did you mean status?', self.refusal("tier", "stats"))
+        self.assertIn("Commands: status, health", self.refusal("node"))
+        for command, option in (("put", b"--replace"), ("advise", b"--dram-price")):
+            self.assertIn(option, self.run_terrace("help", command, node=False).stdout)
+
+    def test_variables_apply_unless_there_is_an_option(self):
+        blue = ("env", f"TERRACE_ENDPOINTS={self.node.name}", "TERRACE_TENANT=blue",
+                "TERRACE_DATA_PATH=TCP", "TERRACE_TLS_CA_FILE=")
+        self.run_terrace("put", self.write_file("content", 10), "--namespace", "of-blue",
+                         node=False, before=blue)
+        self.assertEqual(self.namespaces("--tenant", "blue"), ["of-blue"])
+        self.assertEqual(self.namespaces("--tenant", "red", before=blue), [])
+        self.run_terrace("ls", "--transport", "tcp",
+                         before=("env", "TERRACE_ENDPOINTS=:", "TERRACE_DATA_PATH=udp"))
+        self.assertIn("TERRACE_DATA_PATH",
+                      self.refusal("ls", before=("env", "TERRACE_DATA_PATH=udp")))
+
+    def test_the_help_names_the_variables_of_the_python_package(self):
+        source = pathlib.Path(__file__).parents[2] / "python/terrace/client.py"
+        variables = set(re.findall(r"TERRACE_[A-Z_]+", source.read_text()))
+        text = self.run_terrace("--help").stdout.decode()
+        # No command estimates a load, so none has rates to keep.
+        self.assertEqual(set(re.findall(r"TERRACE_[A-Z_]+", text)),
+                         variables - {"TERRACE_RATES_FILE"})
+
+    def test_a_replay_keeps_to_its_own_node_whatever_the_variables_say(self):
+        before = self.namespaces()
+        self.run_terrace("replay", "--trace", "generated", "--requests", "1", "--dram-mib", "64",
+                         "--nvme-mib", "64", "--directory", self.root, node=False,
+                         before=("env", f"TERRACE_ENDPOINTS={self.node.name}",
+                                 f"TERRACE_TLS_CA_FILE={self.root}/absent"))
+        self.assertEqual(self.namespaces(), before)
+
+    def test_lists_of_nodes_as_people_type_them(self):
+        other = Node(self.root / "other")
+        self.addCleanup(other.stop)
+        a, b = self.node.name, other.name
+        paths = [self.write_file(f"file-{number}", 10) for number in range(12)]
+        self.run_terrace("--node", f"{a},{b}", "put", *paths, node=False)
+        for nodes in (f"{a}, {b}", f" {b} {a}, ", f"http://{a}/,grpc://{b}"):
+            self.run_terrace("--node", nodes, "pin", *paths, node=False)
+            self.run_terrace("--node", nodes, "stat", paths[0], node=False)
+            health = self.run_json("--node", nodes, "node", "health", node=False)
+            self.assertCountEqual([entry["node"] for entry in health["nodes"]], [a, b])
+        for nodes, why in ((f"https://{a}", "--tls-ca"), (f"{a},http://{a}", "twice"),
+                           (",", "0 endpoints")):
+            for command in (("ls",), ("node", "status"), ("tier", "status")):
+                self.assertIn(why, self.refusal("--node", nodes, *command, node=False))
+
+    def test_numbers_are_finite_and_decimal(self):
+        for text in ("nan", "NaN", "inf", "-inf", "1e999", ""):
+            for command in (("advise", "--dram-price"), ("replay", "--speed")):
+                self.assertIn("want a finite number", self.refusal(*command, text))
+        self.run_terrace("put", *(self.write_file(f"ten-{number}", 10) for number in range(11)),
+                         "--namespace", "ten", "--durability", "memory")
+        listed = self.run_json("ls", "--namespace", "ten", "--limit", "010")
+        self.assertEqual(len(listed["objects"]), 10)
+
+    def test_choices_in_any_letter_case(self):
+        stored = self.run_json("put", self.write_file("choice", 10), "--durability", "NVMe",
+                               "--transport", "TCP")
+        self.assertEqual(stored["objects"][0]["durability"], "nvme")
+        self.assertEqual(self.run_json("tier", "resize", "DRAM", "128MiB")["tier"], "dram")
+
+    def test_a_file_that_is_huge_or_no_file_is_refused(self):
+        huge = self.root / "huge"
+        with huge.open("wb") as file:
+            file.truncate(1 << 40)  # sparse; no program could read it within the timeout
+        for option in ("--token-file",):
+            for path in (huge, self.root, "/dev/zero", self.root / "absent"):
+                for command in (("ls",), ("node", "status")):
+                    self.assertIn(str(path), self.refusal(option, path, *command, timeout=20))
+
+
+class WrongServerTest(CliCase):
+    def start(self, program, *arguments):
+        process = subprocess.Popen([PROGRAMS / program, *arguments], stdout=subprocess.PIPE,
+                                   stderr=subprocess.DEVNULL)
+        self.addCleanup(end, process)
+        return json.loads(process.stdout.readline())
+
+    def refusal(self, address, *arguments):
+        return self.run_terrace("--node", address, *arguments, node=False, code=2).stderr.decode()
+
+    def test_a_controller_is_no_node(self):
+        ready = self.start("terrace-controller", "--dev", "--control-port", "0",
+                           "--metrics-port", "0")
+        address = f"127.0.0.1:{ready['control_port']}"
+        for command in (("node", "status"), ("node", "health"), ("tier", "status"), ("ls",),
+                        ("tier", "verify", "dram"), ("ls", "--namespaces")):
+            said = self.refusal(address, *command)
+            self.assertIn(f"{address} is a controller", said)
+            self.assertIn("controller status", said)
+
+    def test_tls_on_one_side_only(self):
+        certificate, key = self.root / "node.pem", self.root / "node.key"
+        subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
+                        "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", key, "-out",
+                        certificate, "-subj", "/CN=node", "-addext", "subjectAltName=IP:127.0.0.1"],
+                       check=True, capture_output=True)
+        node = Node(self.root / "tls", "--tls-certificate", certificate, "--tls-key", key)
+        self.addCleanup(node.stop)
+        for command in (("ls",), ("node", "status")):
+            self.assertIn("uses TLS: name a CA file (--tls-ca", self.refusal(node.name, *command))
+            self.assertIn("does not use TLS: leave out the CA file (--tls-ca",
+                          self.refusal(self.node.name, "--tls-ca", certificate, *command))
+            self.run_terrace("--node", f"https://{node.name}", *command, node=False,
+                             before=("env", f"TERRACE_TLS_CA_FILE={certificate}"))
+
+
+class TokensTest(CliCase):
+    """A node without --dev, which wants a token and has no controller inside."""
+
+    TOKEN = "s3cret-token"
+
+    def setUp(self):
+        config = self.root / "node.toml"
+        config.write_text('dram_bytes = "64MiB"\n[[token]]\ntenant = "default"\n'
+                          f'sha256 = "{hashlib.sha256(self.TOKEN.encode()).hexdigest()}"\n')
+        node, ready = start_node("--config", config)
+        self.addCleanup(end, node)
+        self.address = f"127.0.0.1:{ready['control_port']}"
+
+    def said(self, variables, *arguments, code=0):
+        return self.run_terrace("--node", self.address, *arguments, node=False, code=code,
+                                before=("env", *variables)).stderr.decode()
+
+    def test_the_token_comes_from_option_or_variable(self):
+        path = self.root / "token"
+        path.write_text(self.TOKEN)
+        for command in (("ls",), ("ls", "--namespaces")):
+            self.assertIn("--token-file", self.said([], *command, code=2))
+            self.said([f"TERRACE_TOKEN={self.TOKEN}"], *command)
+            self.said([f"TERRACE_TOKEN_FILE={path}"], *command)
+            self.said(["TERRACE_TOKEN=wrong"], "--token-file", path, *command)
+            self.assertIn("both set", self.said(
+                ["TERRACE_TOKEN=a", f"TERRACE_TOKEN_FILE={path}"], *command, code=2))
+            said = self.said([f"TERRACE_TOKEN={self.TOKEN}\n2"], *command, code=2)
+            self.assertIn("printable ASCII", said)
+            self.assertNotIn(self.TOKEN, said)
+
+    def test_a_node_is_no_controller(self):
+        said = self.said([], "controller", "status", code=2)
+        self.assertIn(f"{self.address} is a node", said)
+        self.assertIn("node status", said)
 
 
 class FirstStepsTest(unittest.TestCase):

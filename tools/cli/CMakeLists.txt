@@ -7,8 +7,8 @@ terrace_test(cli_units_test DEPS terrace::cli_parts LABELS one_thread)
 
 # What `terrace` and `terrace-evaluation` share: global options, parsing, the connection to nodes.
 terrace_library(cli_program
-  SOURCES command.cc connection.cc options.cc objects/files.cc
-  DEPS terrace::cli_parts terrace::client terrace::proto
+  SOURCES command.cc connection.cc global_options.cc options.cc objects/files.cc
+  DEPS terrace::cli_parts terrace::client terrace::controller_messages terrace::proto
   PRIVATE_DEPS CLI11::CLI11)
 
 terrace_binary(terrace
@@ -18,4 +18,4 @@ terrace_binary(terrace
           objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/pin_move.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
-  DEPS terrace::cli_program terrace::controller_messages terrace::storage terrace::trace)
+  DEPS terrace::cli_program terrace::storage terrace::trace)

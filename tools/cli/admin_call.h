@@ -38,7 +38,7 @@ struct AdminCall {
   std::unique_ptr<grpc::ClientContext> context;
 };
 /// Connects first, within --timeout-ms. `endless`: no deadline after that, for a call that reports
-/// its progress. Errors as read_token(), and kDeadlineExceeded: the node does not answer.
+/// its progress. Errors as client_config(), and kDeadlineExceeded: the node does not answer.
 StatusOr<AdminCall> begin_admin_call(const Globals& globals, const std::string& node,
                                      bool endless = false);
 

@@ -21,9 +21,10 @@ inline constexpr int kExitError = 2;  // wrong usage, or the command could not r
 /// The options that all commands have. They may be before or after the command's name.
 struct Globals {
   std::string node = "127.0.0.1:7410";
-  bool node_given = false;
+  bool node_given = false;  // by the option or its variable
   std::string tenant = "default";
-  std::string token_file;
+  /// Empty: none. A token file that cannot be read fails only the commands that call a node.
+  StatusOr<std::string> token = std::string();
   std::string client_name;                       // ClientConfig::name
   std::string tls_ca, tls_certificate, tls_key;  // files
   std::string tls_name;
@@ -41,17 +42,24 @@ struct Invocation {
   std::function<int(const Globals&)> run;
 };
 
+/// The environment variables, which stand in for global options.
+struct Environment {
+  char** variables = nullptr;  // as main() gets them
+  /// For commands that start a node of their own, to which the user's token and CA do not apply.
+  bool only_with_node_option = false;
+};
+
 /// Adds one command with its options, help and examples to `app`. If the command is chosen, it sets
 /// invocation->run. `invocation` exists until the command has run.
 using AddCommand = void (*)(Command app, Invocation* invocation);
 /// Parses the command line, runs the chosen command and returns its exit code. `title` is the first
 /// line of the help text, which lists `commands` in their order.
-int run_command_line(int argc, char** argv, const char* title,
+int run_command_line(int argc, char** argv, const Environment& environment, const char* title,
                      std::initializer_list<AddCommand> commands);
 
 /// Prints the error of a command on stderr, or with --json as an object on stdout. Returns the exit
 /// code: kExitNo for kNotFound, kAlreadyExists, kDataLoss and kAborted, else kExitError.
-int report_failure(const Globals& globals, const std::string& command, const Status& status);
+int report_failure(const Globals& globals, const std::string& command, const Status& failure);
 /// The help text below a command's options: `lines` as examples, and the exit codes.
 std::string examples(const std::string& lines);
 }  // namespace terrace

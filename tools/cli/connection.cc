@@ -7,8 +7,9 @@
 #include <map>
 
 #include "base/clock.h"
-#include "base/host_port.h"
+#include "client/endpoints.h"
 #include "proto/control.grpc.pb.h"
+#include "proto/controller.grpc.pb.h"
 #include "tools/cli/admin_call.h"
 
 namespace terrace {
@@ -17,6 +18,12 @@ constexpr std::string_view kKeyPrefix = "key:";
 // How long finish() waits after an operation's deadline for its completion.
 constexpr milliseconds kGrace{2'000};
 constexpr milliseconds kNoticeAfter{2'000};
+
+/// A refusal of the token shows that a server has a service, as an answer does.
+bool has_service(const Status& answer) {
+  return answer.ok() || answer.code() == StatusCode::kUnauthenticated ||
+         answer.code() == StatusCode::kPermissionDenied;
+}
 }  // namespace
 
 WaitNotice::WaitNotice(std::string what) : what_(std::move(what)), thread_([this] { run(); }) {}
@@ -67,7 +74,7 @@ Status await_connection(grpc::Channel* channel, const std::string& node, int64_t
 
 StatusOr<AdminCall> begin_admin_call(const Globals& globals, const std::string& node,
                                      bool endless) {
-  TERRACE_ASSIGN_OR_RETURN(const std::string token, read_token(globals.token_file));
+  TERRACE_ASSIGN_OR_RETURN(const ClientConfig config, client_config(globals));
   AdminCall call;
   TERRACE_ASSIGN_OR_RETURN(
       const TlsPeer tls,
@@ -78,7 +85,7 @@ StatusOr<AdminCall> begin_admin_call(const Globals& globals, const std::string& 
   call.context = std::make_unique<grpc::ClientContext>();
   const gpr_timespec timeout = gpr_time_from_millis(globals.timeout_ms, GPR_TIMESPAN);
   if (!endless) call.context->set_deadline(gpr_time_add(gpr_now(GPR_CLOCK_MONOTONIC), timeout));
-  if (!token.empty()) call.context->AddMetadata("authorization", "Bearer " + token);
+  if (!config.token.empty()) call.context->AddMetadata("authorization", "Bearer " + config.token);
   return call;
 }
 
@@ -89,13 +96,8 @@ Fingerprint files_fingerprint() {
 }
 
 std::vector<std::string> node_names(const Globals& globals) {
-  std::vector<std::string> names;
-  for (size_t at = 0; at <= globals.node.size();) {
-    const size_t comma = std::min(globals.node.find(',', at), globals.node.size());
-    names.push_back(node_name_of(globals.node.substr(at, comma - at)));
-    at = comma + 1;
-  }
-  return names;
+  const auto names = node_names_of({&globals.node, 1}, !globals.tls_ca.empty());
+  return names.ok() ? *names : std::vector<std::string>{globals.node};
 }
 
 StatusOr<ClientConfig> client_config(const Globals& globals) {
@@ -107,14 +109,15 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   config.cpus = globals.client_cpus;
   config.poll_for = globals.client_poll_for;
   config.io_threads = globals.client_io_threads;
-  // Read once, because the file may be a pipe.
-  TERRACE_ASSIGN_OR_RETURN(config.token, read_token(globals.token_file));
+  if (!globals.token.ok()) return globals.token.status();
+  config.token = *globals.token;
   config.tls_ca_file = globals.tls_ca;
   config.tls_certificate_file = globals.tls_certificate;
   config.tls_key_file = globals.tls_key;
   config.tls_name = globals.tls_name;
   config.default_deadline = milliseconds(globals.timeout_ms);
   config.open_timeout = std::min(milliseconds(globals.timeout_ms), config.open_timeout);
+  TERRACE_RETURN_IF_ERROR(config.validate());
   return config;
 }
 
@@ -173,6 +176,28 @@ StatusOr<proto::NodeStatusReply> node_status(const Globals& globals) {
   }
   return admin_call<proto::Admin>(globals, node_names(globals)[0], proto::NodeStatusRequest(),
                                   &proto::Admin::Stub::NodeStatus);
+}
+
+bool is_node(const Globals& globals, const std::string& name) {
+  return has_service(admin_call<proto::Admin>(globals, name, proto::NodeStatusRequest(),
+                                              &proto::Admin::Stub::NodeStatus)
+                         .status());
+}
+
+Status name_wrong_server(const Globals& globals, const Status& failure) {
+  if (failure.code() != StatusCode::kUnimplemented) return failure;
+  for (const std::string& name : node_names(globals)) {
+    if (failure.message().find("node " + name + ":") == std::string::npos) continue;
+    const auto status =
+        admin_call<proto::Controller>(globals, name, proto::ControllerStatusRequest(),
+                                      &proto::Controller::Stub::ControllerStatus);
+    if (has_service(status.status()) && !is_node(globals, name)) {
+      return error(failure.code(), name +
+                                       " is a controller, not a node: use `terrace controller "
+                                       "status`, or name a node's control port (7410 by default)");
+    }
+  }
+  return failure;
 }
 
 uint64_t counter_of(const proto::NodeStatusReply& status, const std::string& name) {

@@ -16,9 +16,11 @@ inline constexpr const char* kFilesNamespace = "files";
 /// The fingerprint of this namespace. It has raw objects, with any sections and keyed by name.
 Fingerprint files_fingerprint();
 
-/// The nodes of --node, which is a list separated by commas. Each has a port (base/host_port.h).
+/// The nodes of --node (client/endpoints.h); at least one. A malformed list stays one name, which
+/// client_config() and all calls refuse.
 std::vector<std::string> node_names(const Globals& globals);
-/// The client's configuration according to the global options. Errors as read_token().
+/// The client's configuration according to the global options. Errors: those of Globals::token and
+/// ClientConfig::validate().
 StatusOr<ClientConfig> client_config(const Globals& globals);
 StatusOr<std::unique_ptr<Client>> connect(const Globals& globals);
 
@@ -36,6 +38,10 @@ StatusOr<Completion> finish(Client* client, const StatusOr<OpId>& op, const Glob
 
 /// The status of one node. kInvalidArgument: --node names several.
 StatusOr<proto::NodeStatusReply> node_status(const Globals& globals);
+/// Whether a storage node answers at this address.
+bool is_node(const Globals& globals, const std::string& name);
+/// `failure`, or a plainer error if a call failed because --node names a controller.
+Status name_wrong_server(const Globals& globals, const Status& failure);
 /// A counter of the status; 0 if there is none of that name.
 uint64_t counter_of(const proto::NodeStatusReply& status, const std::string& name);
 /// The tenant's namespaces on all nodes that answer, with the sums of their objects and bytes.

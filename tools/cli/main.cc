@@ -63,12 +63,14 @@ int become_evaluation_program(const char* command, char** argv) {
                                           kEvaluationProgram + ", which " + why));
 }
 
-int run_terrace(int argc, char** argv) {
+int run_terrace(int argc, char** argv, char** environment) {
+  static std::string help = "--help";  // for `terrace help COMMAND`
+  if (argc > 1 && std::string_view(argv[1]) == "help") argv[1] = help.data();
   const std::string_view named = command_named(argc, argv);
   for (const EvaluationCommand& command : kEvaluationCommands) {
     if (named == command.name) return become_evaluation_program(command.name, argv);
   }
-  return run_command_line(argc, argv,
+  return run_command_line(argc, argv, {.variables = environment},
                           "terrace - keeps the KV cache of language models; talks to a node",
                           {add_put, add_get, add_ls, add_stat, add_rm, add_explain, add_pin,
                            add_unpin, add_move, add_clear, add_tier, add_node, add_controller,
@@ -77,6 +79,6 @@ int run_terrace(int argc, char** argv) {
 }  // namespace
 }  // namespace terrace
 
-int main(int argc, char** argv) {
-  return terrace::run_terrace(argc, argv);
+int main(int argc, char** argv, char** environment) {
+  return terrace::run_terrace(argc, argv, environment);
 }

@@ -2,9 +2,13 @@
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
+#include <cmath>
+#include <cstdlib>
 #include <iostream>
 #include <sstream>
+#include <type_traits>
 
+#include "base/text/nearest.h"
 #include "base/text/printable.h"
 #include "base/text/quantity.h"
 
@@ -22,12 +26,41 @@ std::string refuse_negative(const std::string& text) {
   return text.starts_with('-') ? text + " is negative" : std::string();
 }
 
+/// Needed because CLI11 reads "010" as 8.
+std::string drop_leading_zeros(std::string& text) {
+  if (text.size() > 1 && text.find_first_not_of("0123456789") == std::string::npos) {
+    text.erase(0, std::min(text.find_first_not_of('0'), text.size() - 1));
+  }
+  return {};
+}
+
+/// Needed because CLI11 reads "nan", "inf" and "1e999", and nan passes every range.
+std::string refuse_not_finite(const std::string& text) {
+  char* end = nullptr;
+  const double number = std::strtod(text.c_str(), &end);
+  if (!text.empty() && *end == '\0' && std::isfinite(number)) return {};
+  return "\"" + text + "\": want a finite number, such as 2.5";
+}
+
+template <class Value>
+CLI::Option* add_number(CLI::App* app, const std::string& names, Value* value,
+                        const std::string& help) {
+  CLI::Option* const option = app->add_option(names, *value, help);
+  if constexpr (std::is_floating_point_v<Value>) {
+    option->check(CLI::Validator(refuse_not_finite, ""));
+  } else {
+    option->transform(CLI::Validator(drop_leading_zeros, ""));
+  }
+  if constexpr (std::is_unsigned_v<Value>) option->check(CLI::Validator(refuse_negative, ""));
+  return option;
+}
+
 /// Makes an option whose text `to_number` converts to the number that CLI11 then reads, so that
 /// range() sees a plain number. `to_number` returns StatusOr<std::string>.
 template <class Value, class ToNumber>
 Option add_quantity(CLI::App* app, const std::string& names, Value* value, const std::string& help,
                     const char* type, ToNumber to_number) {
-  CLI::Option* const option = app->add_option(names, *value, help);
+  CLI::Option* const option = add_number(app, names, value, help);
   const auto convert = [to_number](std::string& text) {
     const StatusOr<std::string> number = to_number(text);
     if (!number.ok()) return number.status().message();
@@ -54,6 +87,22 @@ bool is_plain(const std::string& text) {
   return !text.empty() && text.find_first_not_of("0123456789.eE+-") == std::string::npos &&
          text.back() >= '0' && text.back() <= '9';
 }
+
+/// Why the command line names no command of `app`; empty if it does, or needs none. CLI11 says only
+/// that a subcommand is required.
+std::string missing_command(const CLI::App* app) {
+  while (!app->get_subcommands().empty()) app = app->get_subcommands().front();
+  if (app->get_require_subcommand_min() == 0) return {};
+  std::vector<std::string> names;
+  for (const CLI::App* command : app->get_subcommands({})) names.push_back(command->get_name());
+  while (app->remaining().empty() && app->get_parent() != nullptr) app = app->get_parent();
+  const std::vector<std::string> rest = app->remaining();
+  const std::string cause =
+      rest.empty() || rest.front().starts_with('-')
+          ? "A command is required"
+          : "There is no command \"" + rest.front() + "\"" + did_you_mean(rest.front(), names);
+  return cause + "\nCommands: " + CLI::detail::join(names, ", ");
+}
 }  // namespace
 
 Option Option::required() const {
@@ -78,7 +127,7 @@ template Option Option::range(uint64_t, uint64_t) const;
 template Option Option::range(double, double) const;
 
 Option Option::one_of(const std::vector<std::string>& words) const {
-  option_->check(CLI::IsMember(words));
+  option_->transform(CLI::IsMember(words, CLI::ignore_case));
   return *this;
 }
 
@@ -111,23 +160,21 @@ Option Command::add_option(const std::string& names, std::vector<std::string>* v
 
 Option Command::add_option(const std::string& names, uint32_t* value,
                            const std::string& help) const {
-  return add(app_, names, value, help);
+  return Option(add_number(app_, names, value, help));
 }
 
 Option Command::add_option(const std::string& names, int64_t* value,
                            const std::string& help) const {
-  return add(app_, names, value, help);
+  return Option(add_number(app_, names, value, help));
 }
 
 Option Command::add_option(const std::string& names, uint64_t* value,
                            const std::string& help) const {
-  CLI::Option* const option = app_->add_option(names, *value, help);
-  option->transform(CLI::Validator(refuse_negative, ""));
-  return Option(option);
+  return Option(add_number(app_, names, value, help));
 }
 
 Option Command::add_option(const std::string& names, double* value, const std::string& help) const {
-  return add(app_, names, value, help);
+  return Option(add_number(app_, names, value, help));
 }
 
 Option Command::add_size(const std::string& names, uint64_t* value, const std::string& help,
@@ -175,7 +222,8 @@ Option Command::add_words(const std::string& names, const std::vector<std::strin
     choose(static_cast<size_t>(std::find(words.begin(), words.end(), word) - words.begin()));
   };
   CLI::Option* const option = app_->add_option_function(names, take, help);
-  option->check(CLI::IsMember(words).description(""));  // the type's name lists the words
+  // No description, because the type's name lists the words.
+  option->transform(CLI::IsMember(words, CLI::ignore_case).description(""));
   option->type_name(CLI::detail::join(words, "|"));
   return Option(option);
 }
@@ -211,11 +259,21 @@ CommandLine::Outcome CommandLine::parse(int argc, char** argv) const {
   } catch (const CLI::ParseError& problem) {
     std::ostringstream refusal;
     if (app_->exit(problem, std::cout, refusal) == 0) return Outcome::answered;
-    std::string text = refusal.str();
+    std::string text = problem.get_name() == "RequiredError" ? missing_command(app_.get()) : "";
+    if (text.empty()) text = refusal.str();
     while (text.ends_with('\n')) text.pop_back();
     std::cerr << printable_lines(text) << '\n';
     return Outcome::wrong;
   }
   return Outcome::chosen;
+}
+
+std::string CommandLine::chosen() const {
+  std::string words;
+  for (const CLI::App* app = app_.get(); !app->get_subcommands().empty();) {
+    app = app->get_subcommands().front();
+    words += (words.empty() ? "" : " ") + app->get_name();
+  }
+  return words;
 }
 }  // namespace terrace

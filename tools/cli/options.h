@@ -31,7 +31,8 @@ class Option {
   /// Refuses numbers outside [min, max]. Number: int, uint32_t, int64_t, uint64_t or double.
   template <class Number>
   Option range(Number min, Number max) const;
-  /// Refuses words that are not in the list.
+  /// Refuses words that are not in the list. Letter case does not matter: the variable gets the
+  /// list's word.
   Option one_of(const std::vector<std::string>& words) const;
   /// Refuses a command line that has both options.
   Option excludes(const Option& other) const;
@@ -45,7 +46,7 @@ class Option {
 
 /// A handle of a command, like Option. `names` of options are "--long", "-s,--long", or "NAME" for
 /// a positional argument. The parse writes the values to the given variables, which must exist
-/// until then.
+/// until then. Floating-point options refuse nan and infinity.
 class Command {
  public:
   explicit Command(CLI::App* app) : app_(app) {}
@@ -117,6 +118,8 @@ class CommandLine {
   /// chosen: a command was chosen. answered: help or the version was printed. wrong: the command
   /// line was refused, and stderr says why.
   Outcome parse(int argc, char** argv) const;
+  /// The command that the parse chose, such as "tier status".
+  std::string chosen() const;
 
  private:
   std::unique_ptr<CLI::App> app_;

@@ -75,6 +75,13 @@ int run_controller_status(const Globals& globals) {
   const StatusOr<proto::ControllerStatusReply> status =
       admin_call<proto::Controller>(globals, controller, proto::ControllerStatusRequest(),
                                     &proto::Controller::Stub::ControllerStatus);
+  if (status.status().code() == StatusCode::kUnimplemented && is_node(globals, controller)) {
+    return report_failure(
+        globals, "controller status",
+        error(StatusCode::kUnimplemented,
+              controller + " is a node, not a controller: use `terrace node status`, or name a "
+                           "controller's control port (7413 by default)"));
+  }
   if (!status.ok()) return report_failure(globals, "controller status", status.status());
   if (globals.json) {
     print_json(to_json(*status));

@@ -117,7 +117,7 @@ std::vector<Check> all_checks(const DoctorArguments& arguments, const Globals& g
                                check_clock()};
   const std::vector<Check> node = check_node(globals);
   const bool reached = node.front().verdict == Verdict::ok;
-  const bool here = reached && globals.node.starts_with("127.0.0.1:");
+  const bool here = reached && node_names(globals).front().starts_with("127.0.0.1:");
   for (const uint16_t port : kDefaultPorts) checks.push_back(check_port(port, here));
   checks.insert(checks.end(), node.begin(), node.end());
   if (!arguments.engine.empty()) {

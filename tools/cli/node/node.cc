@@ -54,7 +54,7 @@ std::string hits_text(const proto::NodeStatusReply& status, const std::string& w
 }
 
 void print_text(const proto::NodeStatusReply& status, const Globals& globals, bool all) {
-  Table facts({"node", status.node_id() + " at " + globals.node}, true);
+  Table facts({"node", status.node_id() + " at " + node_names(globals).front()}, true);
   facts.add({"version", status.version()});
   facts.add({"up", human_duration(milliseconds(status.uptime_ms()))});
   facts.add({"sessions", human_count(status.sessions())});

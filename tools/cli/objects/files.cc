@@ -84,7 +84,13 @@ StatusOr<uint64_t> file_bytes(const std::string& path) {
   if (!S_ISREG(info.st_mode)) {
     return error(StatusCode::kInvalidArgument, path + ": not a regular file");
   }
-  return static_cast<uint64_t>(info.st_size);
+  const auto bytes = static_cast<uint64_t>(info.st_size);
+  if (bytes == 0 || bytes > kObjectBytesMax) {
+    return error(StatusCode::kInvalidArgument, path + ": has " + std::to_string(bytes) +
+                                                   " bytes; an object has 1 to " +
+                                                   std::to_string(kObjectBytesMax));
+  }
+  return bytes;
 }
 
 bool Retries::again(const Status& result) {
@@ -95,10 +101,14 @@ bool Retries::again(const Status& result) {
   return true;
 }
 
-StatusOr<FileMover> FileMover::open(const Globals& globals, const std::string& ns) {
+StatusOr<FileMover> FileMover::open(const Globals& globals, const std::string& ns, bool create) {
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<Client> client, connect(globals));
-  TERRACE_ASSIGN_OR_RETURN(const NamespaceId id, open_existing(globals, client.get(), ns));
-  return FileMover(globals, std::move(client), id);
+  StatusOr<NamespaceId> id = open_existing(globals, client.get(), ns);
+  if (create && id.status().code() == StatusCode::kNotFound) {
+    id = client->open_namespace(ns, files_fingerprint());
+  }
+  if (!id.ok()) return id.status();
+  return FileMover(globals, std::move(client), *id);
 }
 
 Status FileMover::reserve(uint64_t bytes) {
@@ -138,11 +148,6 @@ StatusOr<KeyInfo> FileMover::look_up(const ChunkKey& key, const LookupOptions& o
 Status FileMover::put(const std::string& path, const std::string& name, Durability durability,
                       const Retention& retention) {
   TERRACE_ASSIGN_OR_RETURN(const uint64_t bytes, file_bytes(path));
-  if (bytes == 0 || bytes > kObjectBytesMax) {
-    return error(StatusCode::kInvalidArgument, path + ": has " + std::to_string(bytes) +
-                                                   " bytes; an object has 1 to " +
-                                                   std::to_string(kObjectBytesMax));
-  }
   TERRACE_ASSIGN_OR_RETURN(const Fd file, open_to_read(path));
   TERRACE_RETURN_IF_ERROR(reserve(bytes));
   const auto content = memory_.span().first(static_cast<size_t>(bytes));

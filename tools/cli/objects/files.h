@@ -25,8 +25,9 @@ using OnBytes = std::function<void(uint64_t done)>;
 /// A client with a namespace and registered memory for file contents.
 class FileMover {
  public:
-  /// Errors as connect() and open_existing().
-  static StatusOr<FileMover> open(const Globals& globals, const std::string& ns);
+  /// `create`: also if the namespace does not exist yet. Errors as connect() and open_existing().
+  static StatusOr<FileMover> open(const Globals& globals, const std::string& ns,
+                                  bool create = false);
 
   /// The node's hit ratio leaves out all lookups and fetches from now on. For commands that do not
   /// want the object's bytes.
@@ -99,6 +100,7 @@ class Retries {
   std::optional<Nanos> first_;
 };
 
-/// The size of a file. kNotFound: it does not exist. kInvalidArgument: it is not a regular file.
+/// The size of a file. kNotFound: it does not exist. kInvalidArgument: it is not a regular file, or
+/// no object can have its size.
 StatusOr<uint64_t> file_bytes(const std::string& path);
 }  // namespace terrace

@@ -33,14 +33,27 @@ Status write_all(int file, std::span<const std::byte> bytes) {
   return ok_status();
 }
 
+/// Whether the output is stdout, a pipe or a device, which no new file may replace.
+bool is_stream(const std::string& path) {
+  struct stat info {};
+  return path.empty() || (::stat(path.c_str(), &info) == 0 && !S_ISREG(info.st_mode));
+}
+
 /// Writes to a temporary file and renames it to `path`, so that `path` never has a partial object.
+/// Writes to a stream directly.
 class OutputFile {
  public:
   static StatusOr<OutputFile> create(const std::string& path) {
     if (path.empty()) return OutputFile({}, {}, Fd(::dup(STDOUT_FILENO)));
+    if (is_stream(path)) {
+      Fd stream(::open(path.c_str(), O_WRONLY | O_CLOEXEC));
+      if (stream) return OutputFile({}, {}, std::move(stream));
+      if (errno != EISDIR) return errno_status(errno, "open " + path);
+      return error(StatusCode::kInvalidArgument, path + " is a directory: name a file with -o");
+    }
     std::string temporary = path + ".XXXXXX";
     Fd file(::mkostemp(temporary.data(), O_CLOEXEC));
-    if (!file) return errno_status(errno, "make " + temporary);
+    if (!file) return errno_status(errno, "make " + path);
     remove_at_end(temporary);
     ::fchmod(file.get(), 0644);
     return OutputFile(path, temporary, std::move(file));
@@ -101,8 +114,8 @@ StatusOr<KeyInfo> get_object(FileMover* mover, const GetArguments& arguments, bo
   for (;;) {
     uint64_t written = 0;
     StatusOr<KeyInfo> info = get_once(mover, arguments, key, bar, &written);
-    // After a write to stdout there is no second try.
-    const bool printed = written > 0 && arguments.output.empty();
+    // After a write to a stream there is no second try.
+    const bool printed = written > 0 && is_stream(arguments.output);
     if (printed || !retries.again(info.status())) return info;
   }
 }
@@ -142,12 +155,13 @@ void add_get(Command app, Invocation* invocation) {
   const Command command = app.add_command("get", "Fetch a raw object, every byte verified");
   auto arguments = std::make_shared<GetArguments>();
   command.add_option("KEY", &arguments->key, "Its name, or key: and 64 hex digits").required();
-  command.add_option("-o,--output", &arguments->output, "File to write; default: stdout");
+  command.add_option("-o,--output", &arguments->output, "File to write; default, or -: stdout");
   command.add_option("--namespace", &arguments->ns, "Where to look").show_default();
   command.footer(
       examples("  terrace get report.pdf -o copy.pdf\n"
                "  terrace get notes.txt | less\n"));
   command.when_chosen([arguments, invocation] {
+    if (arguments->output == "-" || arguments->output == "/dev/stdout") arguments->output.clear();
     invocation->run = [arguments](const Globals& globals) { return run_get(*arguments, globals); };
   });
 }

@@ -109,12 +109,20 @@ StatusOr<PutOutcome> put_one(FileMover* mover, PutArguments arguments, const std
   return outcome;
 }
 
+int report_file_failure(const Globals& globals, const std::string& file, const Status& status) {
+  const std::string prefix = status.message().starts_with(file + ": ") ? "" : file + ": ";
+  return report_failure(globals, "put", error(status.code(), prefix + status.message()));
+}
+
 int run_put(const PutArguments& arguments, const Globals& globals) {
   if (!arguments.key.empty() && arguments.files.size() != 1) {
     return report_failure(globals, "put",
                           error(StatusCode::kInvalidArgument, "--key goes with one file only"));
   }
-  StatusOr<FileMover> mover = FileMover::open(globals, arguments.ns);
+  // Namespaces cannot be removed, so a mistyped file name must not create one.
+  const StatusOr<uint64_t> first = file_bytes(arguments.files.front());
+  if (!first.ok()) return report_file_failure(globals, arguments.files.front(), first.status());
+  StatusOr<FileMover> mover = FileMover::open(globals, arguments.ns, /*create=*/true);
   if (!mover.ok()) return report_failure(globals, "put", mover.status());
   mover->leave_uncounted();
   Json objects = Json::array();
@@ -122,11 +130,7 @@ int run_put(const PutArguments& arguments, const Globals& globals) {
   for (size_t i = 0; i < arguments.files.size(); ++i) {
     progress.show(i, arguments.files[i]);
     const StatusOr<PutOutcome> outcome = put_one(&*mover, arguments, arguments.files[i]);
-    if (!outcome.ok()) {
-      return report_failure(
-          globals, "put",
-          error(outcome.status().code(), arguments.files[i] + ": " + outcome.status().message()));
-    }
+    if (!outcome.ok()) return report_file_failure(globals, arguments.files[i], outcome.status());
     objects.push_back({{"key", outcome->key},
                        {"bytes", outcome->bytes},
                        {"outcome", outcome->what},
@@ -175,7 +179,9 @@ void add_put(Command app, Invocation* invocation) {
   command.add_option("FILE", &arguments->files, "Files to store; each one's path is its key")
       .required();
   command.add_option("--key", &arguments->key, "Key of a single file, instead of its path");
-  command.add_option("--namespace", &arguments->ns, "Where to store").show_default();
+  command
+      .add_option("--namespace", &arguments->ns, "Where to store; a new name creates the namespace")
+      .show_default();
   const Option durability = command.add_choice(
       "--durability", &arguments->durability,
       {{"memory", Durability::memory}, {"nvme", Durability::nvme}, {"shared", Durability::shared}},
