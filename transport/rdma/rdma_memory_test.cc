@@ -10,11 +10,20 @@
 #include <condition_variable>
 #include <mutex>
 
-#include "transport/bench/bench_parts.h"
+#include "base/limits.h"
 #include "transport/tcp/tcp_transport.h"
 
 namespace terrace {
 namespace {
+
+struct DoneFlag final : Op {
+  void done(Status status) override {
+    result = std::move(status);
+    finished = true;
+  }
+  Status result;
+  bool finished = false;
+};
 
 /// Threads that register memory wait while the NIC is blocked.
 class SlowNic final : public RdmaNic {
@@ -166,7 +175,13 @@ class RdmaMemoryTest : public ::testing::Test {
   std::vector<std::byte> bytes = std::vector<std::byte>(64 * kKiB);
 };
 
-struct Echo final : IgnoringHandler {
+struct Echo final : TransportHandler {
+  bool accept_write(PeerId, const IncomingWrite&, std::vector<uint32_t>*) override { return true; }
+  void on_write(PeerId, const IncomingWrite&) override {}
+  Status accept_read(PeerId, uint64_t, std::span<const RemoteSpan>) override {
+    return StatusCode::kPermissionDenied;
+  }
+  void on_peer_closed(PeerId, const Status&) override {}
   void on_message(PeerId, const Message&) override { ++messages; }
   void on_peer(PeerId id, std::span<const std::byte, 16>) override { peer = id; }
   PeerId peer{};
@@ -181,7 +196,7 @@ TEST_F(RdmaMemoryTest, registration_does_not_block_the_loop) {
   const auto port = b.listen("127.0.0.1:0", [](std::span<const std::byte, 16>) { return true; });
   ASSERT_TRUE(port.ok()) << port.status().to_string();
   DoneFlag connected;
-  const auto peer = a.connect("127.0.0.1:" + std::to_string(*port), kSecret, 2,
+  const auto peer = a.connect("127.0.0.1:" + std::to_string(*port), std::array<std::byte, 16>{}, 2,
                               clock.now() + seconds(5), &connected);
   ASSERT_TRUE(peer.ok());
   ASSERT_TRUE(turn_until([&] { return connected.finished && there.peer != PeerId{}; }));
@@ -203,7 +218,9 @@ TEST_F(RdmaMemoryTest, registration_does_not_block_the_loop) {
   EXPECT_TRUE(covers(bytes));
   EXPECT_EQ(finished, 1);
   for (Transport* transport : {static_cast<Transport*>(&a), static_cast<Transport*>(&b)}) {
-    close_and_wait(loop.get(), transport);
+    DoneFlag closed;
+    transport->close(&closed);
+    ASSERT_TRUE(turn_until([&] { return closed.finished; }));
   }
 }
 
