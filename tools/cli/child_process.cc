@@ -32,12 +32,12 @@ int exit_code_of(int status) {
 }
 
 /// Runs between fork and exec, so it makes only calls that are safe there.
-[[noreturn]] void become(char* const* argv, int output, pid_t parent) {
+[[noreturn]] void become(char* const* argv, int output, int errors, pid_t parent) {
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   if (::getppid() != parent) ::_exit(127);  // the parent has already ended
   ::signal(SIGPIPE, SIG_DFL);
   ::dup2(output, STDOUT_FILENO);
-  ::dup2(output, STDERR_FILENO);
+  ::dup2(errors < 0 ? output : errors, STDERR_FILENO);
   ::execvp(argv[0], argv);
   ::_exit(127);
 }
@@ -72,7 +72,7 @@ StatusOr<uint64_t> field_of(const std::string& path, const std::string& field) {
 }
 }  // namespace
 
-StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int output) {
+StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int output, int errors) {
   const Fd nowhere(::open("/dev/null", O_WRONLY | O_CLOEXEC));
   std::vector<char*> words;
   words.reserve(argv.size());
@@ -82,7 +82,7 @@ StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int ou
   const pid_t parent = ::getpid();
   child.pid_ = ::fork();
   if (child.pid_ < 0) return errno_status(errno, "fork");
-  if (child.pid_ == 0) become(words.data(), output < 0 ? nowhere.get() : output, parent);
+  if (child.pid_ == 0) become(words.data(), output < 0 ? nowhere.get() : output, errors, parent);
   kill_at_end(child.pid_);
   return child;
 }

@@ -17,9 +17,11 @@ namespace terrace {
 class ChildProcess {
  public:
   ChildProcess() = default;
-  /// `argv[0]` is searched in PATH. stdout and stderr go to `output`; -1: to /dev/null. If the
-  /// program does not exist, the child ends at once with exit code 127.
-  static StatusOr<ChildProcess> start(std::vector<std::string> argv, int output = -1);
+  /// `argv[0]` is searched in PATH. stdout goes to `output`; -1: to /dev/null. stderr goes to
+  /// `errors`; -1: with stdout. If the program does not exist, the child ends at once with exit
+  /// code 127.
+  static StatusOr<ChildProcess> start(std::vector<std::string> argv, int output = -1,
+                                      int errors = -1);
   ChildProcess(ChildProcess&& other) noexcept;
   ChildProcess& operator=(ChildProcess&& other) noexcept;
   /// Kills the program if it still runs.

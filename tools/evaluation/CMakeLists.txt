@@ -4,8 +4,8 @@ add_subdirectory(reference_engine)
 # The parts that do not use the client.
 terrace_library(evaluation_parts
   SOURCES local_node.cc plot.cc temporary_directory.cc
-          bench/fio.cc bench/hiredis.cc bench/math.cc bench/memcpy.cc bench/perftest.cc bench/redis.cc
-          bench/report.cc bench/resp.cc bench/socket.cc
+          bench/fio.cc bench/math.cc bench/memcpy.cc bench/perftest.cc bench/redis.cc
+          bench/report.cc bench/socket.cc
           replay/geometry_option.cc replay/schedule.cc
   DEPS terrace::cli_parts terrace::trace nlohmann_json::nlohmann_json PkgConfig::hiredis)
 terrace_test(latencies_test DEPS terrace::base LABELS one_thread)
@@ -15,15 +15,15 @@ terrace_test(bench/plan/plan_figures_test SOURCES bench/plan/plan_figures.cc
 terrace_test(replay/replay_options_test DEPS terrace::evaluation_parts LABELS one_thread)
 
 terrace_binary(terrace-evaluation
-  SOURCES bench/chunks.cc bench/command.cc bench/fetch.cc bench/index.cc bench/layers.cc
-          bench/lookup.cc bench/node.cc bench/pressure.cc bench/promotion.cc bench/put.cc
-          bench/restart.cc bench/session.cc bench/small_objects.cc bench/view.cc
+  SOURCES bench/command.cc bench/fetch.cc bench/index.cc bench/layers.cc bench/lookup.cc
+          bench/pressure.cc bench/promotion.cc bench/put.cc bench/restart.cc bench/rig.cc
+          bench/session.cc bench/small_objects.cc bench/view.cc
           bench/plan/plan.cc bench/plan/plan_figures.cc bench/plan/plan_sweep.cc
           bench/small/latency.cc bench/small/small.cc bench/small/object_batches.cc
-          demo/demo.cc demo/documents.cc demo/report.cc demo/rig.cc demo/slow_link.cc
-          demo/tier_rig.cc demo/tiers.cc
+          demo/answers.cc demo/demo.cc demo/documents.cc demo/engine_demo.cc demo/engine_rig.cc
+          demo/slow_link.cc demo/tier_calls.cc demo/tier_demo.cc
           prefill/prefill_rig.cc
-          main.cc
+          main.cc scratch_node.cc
           replay/advise.cc replay/content_worker.cc replay/replay.cc replay/replay_driver.cc
           replay/replay_report.cc replay/sim.cc replay/sim_capacity.cc replay/sim_generate.cc
           replay/trace_option.cc

@@ -2,19 +2,12 @@
 
 #include <fcntl.h>
 #include <poll.h>
-#include <sys/prctl.h>
-#include <sys/syscall.h>
-#include <sys/wait.h>
 
 #include <array>
 #include <cerrno>
 #include <csignal>
-#include <cstdlib>
 #include <fstream>
 #include <nlohmann/json.hpp>
-
-#include "tools/cli/child_process.h"
-#include "tools/cli/clean_up.h"
 
 namespace terrace {
 namespace {
@@ -31,9 +24,10 @@ std::string log_tail(const std::string& path) {
   return "; its log ends:\n" + tail;
 }
 
-std::string how_it_ended(int status) {
-  if (WIFSIGNALED(status)) return "killed by signal " + std::to_string(WTERMSIG(status));
-  return "exit code " + std::to_string(WEXITSTATUS(status));
+/// `code`: of ChildProcess::wait().
+std::string how_it_ended(int code) {
+  return code > 128 ? "killed by signal " + std::to_string(code - 128)
+                    : "exit code " + std::to_string(code);
 }
 
 std::vector<std::string> arguments_of(const std::string& program, const LocalNodeOptions& options) {
@@ -42,25 +36,11 @@ std::vector<std::string> arguments_of(const std::string& program, const LocalNod
       "--control-port", "0",     "--data-port",   "0",
       "--metrics-port", "0",     "--dram-bytes",  std::to_string(options.dram_bytes)};
   if (!options.data_directory.empty()) {
-    for (const std::string& more :
-         {std::string("--data-directory"), options.data_directory, std::string("--nvme-bytes"),
-          std::to_string(options.nvme_bytes)}) {
-      arguments.push_back(more);
-    }
+    arguments.insert(arguments.end(), {"--data-directory", options.data_directory, "--nvme-bytes",
+                                       std::to_string(options.nvme_bytes)});
   }
   arguments.insert(arguments.end(), options.flags.begin(), options.flags.end());
   return arguments;
-}
-
-/// Runs between fork and exec, so it makes only calls that are safe there.
-[[noreturn]] void become(char* const* argv, int output, int log, pid_t parent) {
-  ::prctl(PR_SET_PDEATHSIG, SIGKILL);
-  if (::getppid() != parent) ::_exit(127);  // the parent has already ended
-  ::signal(SIGPIPE, SIG_DFL);
-  ::dup2(output, STDOUT_FILENO);
-  ::dup2(log, STDERR_FILENO);
-  ::execv(argv[0], argv);
-  ::_exit(127);
 }
 }  // namespace
 
@@ -73,12 +53,10 @@ StatusOr<LocalNode> LocalNode::start(const LocalNodeOptions& options) {
   LocalNode node;
   TERRACE_RETURN_IF_ERROR(node.spawn(*program, options));
   if (Status ready = node.wait_ready(options); !ready.ok()) {
-    int status = 0;
-    const bool ended =
-        ready.code() == StatusCode::kUnavailable && node.wait_exit(milliseconds(1'000), &status);
+    const bool ended = ready.code() == StatusCode::kUnavailable && node.ends_within(seconds(1));
+    const std::string how = ended ? " (" + how_it_ended(node.process_.wait()) + ")" : "";
     node.kill();
-    return error(ready.code(), ready.message() + (ended ? " (" + how_it_ended(status) + ")" : "") +
-                                   log_tail(options.log_file));
+    return error(ready.code(), ready.message() + how + log_tail(options.log_file));
   }
   return node;
 }
@@ -91,23 +69,8 @@ Status LocalNode::spawn(const std::string& program, const LocalNodeOptions& opti
   if (::pipe2(pipe.data(), O_CLOEXEC) != 0) return errno_status(errno, "pipe");
   output_.reset(pipe[0]);
   const Fd write_end(pipe[1]);
-  std::vector<std::string> arguments = arguments_of(program, options);
-  std::vector<char*> argv;
-  argv.reserve(arguments.size());
-  for (std::string& argument : arguments) argv.push_back(argument.data());
-  argv.push_back(nullptr);
-  const pid_t parent = ::getpid();
-  pid_ = ::fork();
-  if (pid_ < 0) return errno_status(errno, "fork");
-  if (pid_ == 0) become(argv.data(), write_end.get(), log.get(), parent);
-  pidfd_.reset(static_cast<int>(::syscall(SYS_pidfd_open, pid_, 0)));
-  if (!pidfd_) {
-    const int problem = errno;
-    ::kill(pid_, SIGKILL);
-    ::waitpid(pid_, nullptr, 0);
-    return errno_status(problem, "pidfd_open");
-  }
-  kill_at_end(pid_);
+  TERRACE_ASSIGN_OR_RETURN(
+      process_, ChildProcess::start(arguments_of(program, options), write_end.get(), log.get()));
   return ok_status();
 }
 
@@ -140,81 +103,35 @@ Status LocalNode::wait_ready(const LocalNodeOptions& options) {
 
 Status LocalNode::parse_ready(const std::string& line) {
   const auto ready = nlohmann::json::parse(line, nullptr, false);
-  const auto port = [&ready](const char* name, uint16_t* value) {
-    const auto found = ready.find(name);
-    if (found == ready.end() || !found->is_number_unsigned()) return false;
-    *value = found->get<uint16_t>();
-    return true;
-  };
-  if (ready.is_object() && port("control_port", &control_port_) && port("data_port", &data_port_) &&
-      port("metrics_port", &metrics_port_)) {
+  const auto port = ready.find("control_port");
+  if (port != ready.end() && port->is_number_unsigned()) {
+    control_port_ = port->get<uint16_t>();
     return ok_status();
   }
   return error(StatusCode::kInternal, "terraced's ready line is not understood: " + line);
 }
 
-bool LocalNode::wait_exit(milliseconds timeout, int* status) {
-  if (!pidfd_) return true;
+bool LocalNode::ends_within(milliseconds timeout) {
   const SystemClock clock;
   const Nanos deadline = clock.now() + timeout;
-  pollfd poll{pidfd_.get(), POLLIN, 0};
-  for (;;) {
-    const auto left = std::chrono::duration_cast<milliseconds>(deadline - clock.now());
-    const int n = ::poll(&poll, 1, static_cast<int>(std::max<int64_t>(0, left.count())));
-    if (n > 0) break;
-    if (n == 0 || errno != EINTR) return false;
-  }
-  *status = reap(pid_);
-  pidfd_.reset();
-  return true;
+  while (process_.running() && clock.now() < deadline) pause_for(milliseconds(5));
+  return !process_.running();
 }
 
-void LocalNode::signal(int number) {
-  if (pidfd_) ::syscall(SYS_pidfd_send_signal, pidfd_.get(), number, nullptr, 0);
+void LocalNode::signal(int number) const {
+  if (pid() > 0) ::kill(pid(), number);  // not reaped yet, so no other process has this pid
 }
 
 Status LocalNode::stop(milliseconds timeout) {
-  if (!pidfd_) return ok_status();
+  if (pid() < 0) return ok_status();
   signal(SIGTERM);
-  int status = 0;
-  if (!wait_exit(timeout, &status)) {
+  if (!ends_within(timeout)) {
     kill();
     return error(
         StatusCode::kDeadlineExceeded,
         "terraced did not stop within " + std::to_string(timeout.count()) + " ms and was killed");
   }
-  if (WIFEXITED(status) && WEXITSTATUS(status) == 0) return ok_status();
-  return error(StatusCode::kUnavailable, "terraced: " + how_it_ended(status));
-}
-
-void LocalNode::kill() {
-  int status = 0;
-  signal(SIGKILL);
-  while (!wait_exit(milliseconds(1000), &status)) {
-  }
-}
-
-void LocalNode::freeze() {
-  signal(SIGSTOP);
-}
-void LocalNode::thaw() {
-  signal(SIGCONT);
-}
-
-LocalNode& LocalNode::operator=(LocalNode&& other) noexcept {
-  if (this != &other) {
-    kill();
-    pid_ = other.pid_;
-    pidfd_ = std::move(other.pidfd_);
-    output_ = std::move(other.output_);
-    control_port_ = other.control_port_;
-    data_port_ = other.data_port_;
-    metrics_port_ = other.metrics_port_;
-  }
-  return *this;
-}
-
-LocalNode::~LocalNode() {
-  kill();
+  if (process_.wait() == 0) return ok_status();
+  return error(StatusCode::kUnavailable, "terraced: " + how_it_ended(process_.wait()));
 }
 }  // namespace terrace

@@ -1,6 +1,6 @@
 // Goal: a benchmark computes the right figures from its rounds, and reads the output of other
-// programs correctly. Method: pure functions with results computed by hand; RESP streams split at
-// every position; a report of fio 3.33, complete and truncated at every byte.
+// programs correctly. Method: pure functions with results computed by hand; a real redis-server; a
+// report of fio 3.33, complete and truncated at every byte.
 #include <gtest/gtest.h>
 
 #include <cmath>
@@ -11,11 +11,15 @@
 #include <limits>
 #include <nlohmann/json.hpp>
 
+#include "base/limits.h"
+#include "base/system/buffer.h"
 #include "tools/cli/child_process.h"
+#include "tools/cli/objects/content.h"
 #include "tools/evaluation/bench/math.h"
+#include "tools/evaluation/bench/memcpy.h"
 #include "tools/evaluation/bench/perftest.h"
+#include "tools/evaluation/bench/redis.h"
 #include "tools/evaluation/bench/report.h"
-#include "tools/evaluation/bench/resp.h"
 #include "tools/evaluation/bench/socket.h"
 #include "tools/evaluation/plot.h"
 
@@ -23,7 +27,7 @@ namespace terrace {
 namespace {
 
 TEST(BenchMath, median_is_the_middle_of_the_sorted_values) {
-  EXPECT_EQ(median(std::vector<double>{}), 0);
+  EXPECT_TRUE(std::isnan(median(std::vector<double>{})));
   EXPECT_EQ(median(std::vector<double>{7}), 7);
   EXPECT_EQ(median(std::vector<double>{9, 1, 5}), 5);
   EXPECT_EQ(median(std::vector<double>{4, 1, 3, 2}), 2.5);
@@ -36,27 +40,31 @@ TEST(BenchMath, median_of_figures_takes_each_field_by_itself) {
   EXPECT_EQ(middle.cpu_s_per_gb, 20);
 }
 
-TEST(BenchMath, no_bar_holds_for_a_ratio_to_what_was_not_measured) {
+TEST(BenchMath, no_target_holds_for_a_ratio_to_what_was_not_measured) {
   EXPECT_EQ(ratio_of(3, 2), 1.5);
+  EXPECT_EQ(larger_of(3, 2), 3);
+  EXPECT_TRUE(std::isnan(larger_of(20, percentile_us(Latencies(), 500))));
+  EXPECT_TRUE(std::isnan(larger_of(kNotMeasured, 20)));
   const std::vector<Figure> ours = {{1, 1}, {2, 2}, {3, 3}};
   const std::vector<Figure> ceiling = {{1, 1}, {0, 0}, {1, 1}};
   for (const double ratio : {ratio_of(3, 0), median_ratio(ours, ceiling).cpu_s_per_gb}) {
-    EXPECT_FALSE((Bar{"", ratio, Bar::Sense::at_most, 9}.held()));
-    EXPECT_FALSE((Bar{"", ratio, Bar::Sense::at_least, 0}.held()));
+    EXPECT_FALSE((Target{"", ratio, Target::Sense::at_most, 9}.held()));
+    EXPECT_FALSE((Target{"", ratio, Target::Sense::at_least, 0}.held()));
   }
 }
 
-TEST(BenchMath, bar_holds_at_its_limit_and_never_without_a_number) {
+TEST(BenchMath, target_holds_at_its_limit_and_never_without_a_number) {
   const double nan = std::numeric_limits<double>::quiet_NaN();
-  EXPECT_TRUE((Bar{"", 0.85, Bar::Sense::at_least, 0.85}.held()));
-  EXPECT_FALSE((Bar{"", 0.849, Bar::Sense::at_least, 0.85}.held()));
-  EXPECT_TRUE((Bar{"", 1.3, Bar::Sense::at_most, 1.3}.held()));
-  EXPECT_FALSE((Bar{"", 1.31, Bar::Sense::at_most, 1.3}.held()));
-  EXPECT_FALSE((Bar{"", nan, Bar::Sense::at_least, 0}.held()));
-  EXPECT_FALSE((Bar{"", nan, Bar::Sense::at_most, 0}.held()));
-  const std::vector<Bar> bars = {{"", 1, Bar::Sense::at_least, 0}, {"", 1, Bar::Sense::at_most, 0}};
-  EXPECT_FALSE(all_held(bars));
-  EXPECT_TRUE(all_held(std::span(bars).first(1)));
+  EXPECT_TRUE((Target{"", 0.85, Target::Sense::at_least, 0.85}.held()));
+  EXPECT_FALSE((Target{"", 0.849, Target::Sense::at_least, 0.85}.held()));
+  EXPECT_TRUE((Target{"", 1.3, Target::Sense::at_most, 1.3}.held()));
+  EXPECT_FALSE((Target{"", 1.31, Target::Sense::at_most, 1.3}.held()));
+  EXPECT_FALSE((Target{"", nan, Target::Sense::at_least, 0}.held()));
+  EXPECT_FALSE((Target{"", nan, Target::Sense::at_most, 0}.held()));
+  const std::vector<Target> targets = {{"", 1, Target::Sense::at_least, 0},
+                                       {"", 1, Target::Sense::at_most, 0}};
+  EXPECT_FALSE(all_held(targets));
+  EXPECT_TRUE(all_held(std::span(targets).first(1)));
 }
 
 constexpr const char* kFioReport = R"(fio: this is a note
@@ -122,81 +130,61 @@ TEST(BenchPerftest, the_first_ipv4_address_is_chosen) {
   std::filesystem::remove_all(directory);
 }
 
-/// Feeds `stream` in steps of `step` bytes to a reader that expects `values` of `bytes` each.
-Status read_values(const std::string& stream, size_t step, size_t bytes,
-                   std::vector<std::string>* values) {
-  RespReader reader;
-  size_t at = 0;
-  for (std::string& value : *values) {
-    value.assign(bytes, '?');
-    TERRACE_RETURN_IF_ERROR(reader.start(std::as_writable_bytes(std::span(value))));
-    while (!reader.done()) {
-      const std::span<std::byte> room = reader.room();
-      const size_t n = std::min({step, room.size(), stream.size() - at});
-      if (n == 0) return error(StatusCode::kUnavailable, "the stream ended");
-      std::memcpy(room.data(), stream.data() + at, n);
-      at += n;
-      TERRACE_RETURN_IF_ERROR(reader.received(n));
-    }
-  }
-  return ok_status();
-}
-
-TEST(BenchResp, values_come_whole_however_the_stream_is_cut) {
-  for (const size_t bytes : {size_t{1}, size_t{7}, size_t{61}, size_t{300}}) {
-    const std::string first(bytes, 'a');
-    const std::string second(bytes, '\r');  // looks like a line end
-    const std::string third(bytes, '$');
-    std::string stream;
-    for (const std::string& value : {first, second, third}) {
-      stream += "$" + std::to_string(bytes) + "\r\n" + value + "\r\n";
-    }
-    for (size_t step = 1; step <= stream.size(); ++step) {
-      std::vector<std::string> values(3);
-      const Status status = read_values(stream, step, bytes, &values);
-      ASSERT_TRUE(status.ok()) << status.to_string() << " bytes " << bytes << " step " << step;
-      EXPECT_EQ(values, (std::vector<std::string>{first, second, third})) << "step " << step;
-    }
+TEST(BenchRedis, both_receivers_put_every_value_in_its_place) {
+  std::vector<std::byte> content(6 * kMiB);
+  fill_content(1, 0, content);
+  RedisPeer redis(content, 2);
+  for (const auto receiver : {RedisPeer::Receiver::direct, RedisPeer::Receiver::hiredis}) {
+    std::vector<std::byte> into(content.size());
+    const StatusOr<Figure> figure = redis.fetch_for(milliseconds(200), into, receiver);
+    ASSERT_TRUE(figure.ok()) << figure.status().to_string();
+    EXPECT_GT(figure->gb_per_s, 0);
+    EXPECT_EQ(count_differences(1, 0, into), 0u);
   }
 }
 
-TEST(BenchResp, lines_come_one_by_one) {
-  RespReader reader;
-  const std::string stream = "+OK\r\n:12\r\n";
-  ASSERT_TRUE(reader.start({}).ok());
-  std::memcpy(reader.room().data(), stream.data(), stream.size());
-  ASSERT_TRUE(reader.received(stream.size()).ok());
-  EXPECT_TRUE(reader.done());
-  EXPECT_EQ(reader.line(), "+OK");
-  ASSERT_TRUE(reader.start({}).ok());
-  EXPECT_TRUE(reader.done()) << "the second line had arrived with the first";
-  EXPECT_EQ(reader.line(), ":12");
-}
-
-TEST(BenchResp, anything_else_is_refused) {
-  const std::string longest(400, 'x');
-  for (const std::string& stream :
-       {std::string("-ERR no\r\n"), std::string("$-1\r\n"), std::string("$5\r\nhello\r\n"),
-        std::string("$4\r\nhellX\n"), std::string("+OK\r\n"), std::string("$4x\r\n"),
-        std::string("\r\n"), longest}) {
-    std::vector<std::string> values(1);
-    const Status status = read_values(stream, 5, 4, &values);
-    EXPECT_EQ(status.code(), StatusCode::kInvalidArgument) << stream.substr(0, 20);
+TEST(BenchCopy, every_kind_copies_every_byte) {
+  std::vector<std::byte> from(kMiB);
+  fill_content(2, 0, from);
+  for (const CopyKind kind : {CopyKind::library, CopyKind::verifying, CopyKind::streaming}) {
+    StatusOr<AlignedBuffer> into = AlignedBuffer::allocate(from.size());
+    ASSERT_TRUE(into.ok());
+    std::memset(into->data(), 0, from.size());
+    while (copy_for(milliseconds(1), from, into->span(), kind).gb_per_s == 0) {
+    }
+    EXPECT_EQ(count_differences(2, 0, into->span()), 0u);
   }
 }
 
-BenchReport report_with(std::vector<Bar> bars) {
+TEST(BenchRounds, fields_are_kept_by_round_in_any_order) {
+  Rounds rounds;
+  for (const double speed : {2, 9, 4}) rounds.add("put", Figure{speed, 1});
+  for (const double speed : {1, 1, 2}) {
+    rounds.add("raw", Figure{speed, 1});
+    rounds.add("us", 10 * speed);
+  }
+  EXPECT_EQ(rounds.figure("put").gb_per_s, 4);
+  EXPECT_EQ(rounds.ratio("put", "raw").gb_per_s, 2);
+  EXPECT_EQ(rounds.value("us"), 10);
+  const nlohmann::json json = nlohmann::json::parse(rounds.to_json().text());
+  ASSERT_EQ(json.size(), 3u);
+  EXPECT_EQ(json[1]["round"], 2);
+  EXPECT_EQ(json[1]["put"]["gb_per_s"], 9);
+  EXPECT_EQ(json[2]["us"], 20);
+}
+
+BenchReport report_with(std::vector<Target> targets) {
   BenchReport report;
   report.name = "test";
   report.ours = {1, 2};
   report.ceiling = {4, 1};
   report.tier_bytes[static_cast<size_t>(Tier::nvme)] = 5;
-  report.bars = std::move(bars);
+  report.targets = std::move(targets);
   return report;
 }
 
 TEST(BenchReportJson, has_every_promised_field) {
-  const Json report = report_with({{"x", 1, Bar::Sense::at_least, 2}}).to_json();
+  const Json report = report_with({{"x", 1, Target::Sense::at_least, 2}}).to_json();
   const nlohmann::json json = nlohmann::json::parse(report.text());
   for (const char* field : {"name", "gb_per_s", "ceiling_gb_per_s", "ratio", "cpu_s_per_gb",
                             "ceiling_cpu_s_per_gb", "p50_us", "p99_us", "p999_us", "bytes_verified",
@@ -209,24 +197,32 @@ TEST(BenchReportJson, has_every_promised_field) {
   EXPECT_EQ(json["bars"][0]["held"], false);
 }
 
-TEST(BenchReportExit, check_tells_a_missed_bar_from_a_missing_measurement) {
+TEST(BenchReportExit, check_tells_a_missed_target_from_a_missing_measurement) {
   const auto exit_of = [](BenchReport report, bool check) {
-    BenchOptions options;
-    options.check = check;
     Globals globals;
     testing::internal::CaptureStdout();
-    const int code = print_report(report, globals, options);
+    const int code = print_report(report, globals, check);
     testing::internal::GetCapturedStdout();
     return code;
   };
-  const Bar good{"good", 2, Bar::Sense::at_least, 1};
-  const Bar bad{"bad", 0, Bar::Sense::at_least, 1};
+  const Target good{"good", 2, Target::Sense::at_least, 1};
+  const Target bad{"bad", 0, Target::Sense::at_least, 1};
   BenchReport blind = report_with({good});
   blind.unmeasured = {"something"};
   EXPECT_EQ(exit_of(report_with({good}), true), kExitOk);
   EXPECT_EQ(exit_of(report_with({bad}), true), kExitNo);
   EXPECT_EQ(exit_of(report_with({bad}), false), kExitOk);
   EXPECT_EQ(exit_of(blind, true), kExitError);
+  const Target unknown{"unknown", kNotMeasured, Target::Sense::at_most, 1};
+  EXPECT_EQ(exit_of(report_with({good, unknown}), true), kExitError);
+  EXPECT_EQ(exit_of(report_with({unknown, bad}), true), kExitNo);
+  BenchReport no_ceiling = report_with({good});
+  no_ceiling.set_ceiling("fio", "never measured");
+  EXPECT_EQ(exit_of(no_ceiling, true), kExitError);
+  const nlohmann::json json = nlohmann::json::parse(no_ceiling.to_json().text());
+  EXPECT_TRUE(json["ceiling_gb_per_s"].is_null());
+  EXPECT_EQ(json["held"], false);
+  EXPECT_EQ(json["unmeasured"][0], "ceiling: fio");
 }
 
 TEST(BenchProcess, programs_run_and_are_told_apart_from_missing_ones) {
@@ -267,8 +263,8 @@ TEST(BenchSocket, ping_pong_counts_round_trips) {
   options.duration = milliseconds(50);
   const auto result = ping_pong_over_sockets(options);
   ASSERT_TRUE(result.ok()) << result.status().to_string();
-  EXPECT_GT(result->round_trips, 0u);
-  EXPECT_EQ(result->latencies.count(), result->round_trips);
+  EXPECT_GT(result->latencies.count(), 0u);
+  EXPECT_GE(result->seconds, 0.05);
 }
 
 Plot two_lines() {

@@ -5,27 +5,24 @@
 #include <span>
 #include <vector>
 
-#include "tools/evaluation/bench/chunks.h"
-#include "tools/evaluation/bench/report.h"
+#include "tools/evaluation/bench/rig.h"
 
 namespace terrace {
 
 class LayerBench {
  public:
   /// Runs one round: fetches of layer 0 alone, fetches of whole chunks layer by layer, and the raw
-  /// stream. The memory of `session` must be the rig's destination.
-  Status round(ChunkRig* rig, const ChunkBenchOptions& options, BenchSession* session,
-               std::span<const ChunkKey> keys);
+  /// stream for `stream_for`. The memory of `session` must be the destination of `chunks`.
+  Status round(Chunks* chunks, const BenchOptions& options, Nanos stream_for,
+               BenchSession* session);
   /// Bytes fetched in all rounds.
   uint64_t bytes() const { return bytes_; }
-  /// Adds the times to the report, and with `bars` also their limits.
-  void report(bool bars, BenchReport* report) const;
+  /// Adds the times to the report, and for DRAM also their targets.
+  void report(const BenchOptions& options, BenchReport* report) const;
 
  private:
-  Status alone(const ChunkRig& rig, uint32_t layers, BenchSession* session,
-               std::span<const ChunkKey> keys);
-  Status whole(const ChunkRig& rig, uint32_t layers, BenchSession* session,
-               std::span<const ChunkKey> keys);
+  /// Fetches the first `layers` of some chunks. Records the time until layer 0 in `first`.
+  Status fetch(const Chunks& chunks, uint32_t layers, BenchSession* session, Latencies* first);
 
   uint64_t bytes_ = 0;
   Latencies alone_, first_, gaps_, raw_gaps_;  // of all rounds, for the printed percentiles
@@ -33,14 +30,14 @@ class LayerBench {
   std::vector<double> jitters_;                // per round: p99 gap / its limit
 };
 
-/// A paged KV cache in the rig's destination. The planes follow each other, and each has the blocks
-/// of all chunks. The blocks of a chunk are at random positions in it.
+/// A paged KV cache in the destination of the chunks. The planes follow each other, and each has
+/// the blocks of all chunks. The blocks of a chunk are at random positions in it.
 struct PagedCache {
   std::vector<PoolSegment> pool;
   std::vector<std::vector<uint32_t>> blocks;  // by chunk
 };
 /// kInvalidArgument: a chunk is not a whole number of blocks of `tokens_per_block`.
-StatusOr<PagedCache> paged_cache(const ChunkRig& rig, uint32_t tokens_per_block, RegionId region);
+StatusOr<PagedCache> paged_cache(const Chunks& chunks, uint32_t tokens_per_block, RegionId region);
 /// Compares the cache with the source. kDataLoss: a block differs.
-Status expect_in_cache(ChunkRig* rig, const PagedCache& cache);
+Status expect_in_cache(Chunks* chunks, const PagedCache& cache);
 }  // namespace terrace

@@ -2,19 +2,29 @@
 
 #include <algorithm>
 #include <cmath>
-#include <limits>
 #include <nlohmann/json.hpp>
 
 #include "base/check.h"
+#include "tools/cli/child_process.h"
+#include "tools/cli/output.h"
 
 namespace terrace {
-namespace {
-constexpr double kNotMeasured = std::numeric_limits<double>::quiet_NaN();
-}  // namespace
+
+Figure figure_of(uint64_t bytes, double wall_s, Nanos cpu) {
+  const double gb = static_cast<double>(bytes) / 1e9;
+  return {.gb_per_s = ratio_of(gb, wall_s), .cpu_s_per_gb = ratio_of(seconds_of(cpu), gb)};
+}
+
+Figure Stopwatch::figure(uint64_t bytes) const {
+  return figure_of(bytes, seconds_of(elapsed()), cpu());
+}
+
+Nanos Stopwatch::other_cpu_so_far() const {
+  return other_ < 0 ? Nanos(0) : cpu_time_of(other_);
+}
 
 double median(std::vector<double> values) {
-  if (values.empty()) return 0;
-  if (std::any_of(values.begin(), values.end(), [](double v) { return std::isnan(v); })) {
+  if (values.empty() || std::ranges::any_of(values, [](double v) { return std::isnan(v); })) {
     return kNotMeasured;
   }
   std::sort(values.begin(), values.end());
@@ -47,8 +57,13 @@ double ratio_of(double a, double b) {
   return b > 0 ? a / b : kNotMeasured;
 }
 
-bool all_held(std::span<const Bar> bars) {
-  return std::all_of(bars.begin(), bars.end(), [](const Bar& bar) { return bar.held(); });
+double larger_of(double a, double b) {
+  return std::isnan(a) || a > b ? a : b;
+}
+
+bool all_held(std::span<const Target> targets) {
+  return std::all_of(targets.begin(), targets.end(),
+                     [](const Target& target) { return target.held(); });
 }
 
 StatusOr<Figure> parse_fio(std::string_view json, const std::string& direction) {

@@ -1,26 +1,49 @@
 #include "tools/evaluation/bench/memcpy.h"
 
-#include <algorithm>
+#if defined(__x86_64__)
+#include <emmintrin.h>
+#endif
+
 #include <cstring>
 
 #include "base/limits.h"
-#include "tools/cli/output.h"
+#include "base/system/copy_crc32c.h"
 
 namespace terrace {
-
-Figure copy_for(Nanos duration, std::span<const std::byte> from, std::span<std::byte> into) {
-  const SystemClock clock;
-  const Nanos begin = clock.now();
-  const Nanos cpu = thread_cpu_time();
-  uint64_t bytes = 0;
-  for (size_t at = 0; clock.now() - begin < duration;
-       at = at + kMiB < from.size() ? at + kMiB : 0) {
-    const size_t piece = std::min<size_t>(kMiB, from.size() - at);
-    std::memcpy(into.data() + at, from.data() + at, piece);
-    bytes += piece;
+namespace {
+/// As base/crc32c/fold.inc, which stores past the caches only on x86.
+void copy_past_caches(std::byte* to, std::span<const std::byte> from) {
+#if defined(__x86_64__)
+  constexpr size_t kLineBytes = 64;
+  constexpr size_t kAheadBytes = 2048;
+  for (size_t line = 0; line < from.size(); line += kLineBytes) {
+    if (line + kAheadBytes < from.size()) __builtin_prefetch(&from[line + kAheadBytes]);
+#pragma GCC unroll 4
+    for (size_t at = 0; at < kLineBytes; at += sizeof(__m128i)) {
+      _mm_stream_si128(reinterpret_cast<__m128i*>(to + line + at),
+                       _mm_loadu_si128(reinterpret_cast<const __m128i*>(&from[line + at])));
+    }
   }
-  const double gb = static_cast<double>(bytes) / 1e9;
-  return {.gb_per_s = ratio_of(gb, seconds_of(clock.now() - begin)),
-          .cpu_s_per_gb = ratio_of(seconds_of(thread_cpu_time() - cpu), gb)};
+  _mm_sfence();
+#else
+  std::memcpy(to, from.data(), from.size());
+#endif
+}
+}  // namespace
+
+Figure copy_for(Nanos duration, std::span<const std::byte> from, std::span<std::byte> into,
+                CopyKind kind) {
+  const Stopwatch watch;
+  uint64_t bytes = 0;
+  for (; watch.elapsed() < duration; bytes += kMiB) {
+    const std::span<const std::byte> piece = from.subspan(bytes % from.size(), kMiB);
+    std::byte* const to = &into[bytes % from.size()];
+    if (kind == CopyKind::library) std::memcpy(to, piece.data(), kMiB);
+    if (kind == CopyKind::streaming) copy_past_caches(to, piece);
+    for (size_t at = 0; kind == CopyKind::verifying && at < kMiB; at += kCrcUnitBytes) {
+      (void)copy_with_crc32c(to + at, piece.subspan(at, kCrcUnitBytes), 0, true);
+    }
+  }
+  return watch.figure(bytes);
 }
 }  // namespace terrace

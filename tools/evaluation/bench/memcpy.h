@@ -1,5 +1,5 @@
-// Measures the ceiling of shared memory on this machine: one thread that copies with memcpy.
-// Blocking; single-threaded.
+// Measures the ceiling of shared memory on this machine, and what a checksum costs there: one
+// thread that copies. Blocking; single-threaded.
 #pragma once
 #include <cstddef>
 #include <span>
@@ -9,7 +9,14 @@
 
 namespace terrace {
 
-/// Copies `from` to `into`, which must have the same size, in pieces of 1 MiB. Repeats this until
-/// `duration` has passed.
-Figure copy_for(Nanos duration, std::span<const std::byte> from, std::span<std::byte> into);
+enum class CopyKind {
+  library,    // memcpy
+  verifying,  // the copy of a fetch over shared memory: with CRC32C, and stores past the caches
+  streaming,  // the same loads and stores without the checksum
+};
+
+/// Copies `from` to `into` in pieces of 1 MiB, repeatedly until `duration` has passed. Both must
+/// have the same size of whole MiB, and `into` must be aligned to a cache line.
+Figure copy_for(Nanos duration, std::span<const std::byte> from, std::span<std::byte> into,
+                CopyKind kind);
 }  // namespace terrace

@@ -13,6 +13,7 @@ namespace terrace {
 
 class Perftest {
  public:
+  Perftest() = default;
   /// Selects the first RDMA device of this machine. kUnavailable: there is none.
   static StatusOr<Perftest> find();
   /// Writes for about `duration`; the first call does 128 writes. Both processes poll all the time,

@@ -1,60 +1,36 @@
 // Measures Redis for comparison: Debian's redis-server on loopback, which stores as many bytes as
-// the node. The clients receive every byte. Blocking; single-threaded.
+// the node, in values of 2 MiB. The clients receive every byte. Blocking; single-threaded.
 #pragma once
 #include <cstdint>
 #include <memory>
-#include <optional>
 #include <span>
-#include <string>
 #include <vector>
 
-#include "base/status.h"
-#include "base/system/handle.h"
 #include "tools/cli/child_process.h"
-#include "tools/evaluation/bench/hiredis.h"
 #include "tools/evaluation/bench/math.h"
-#include "tools/evaluation/bench/resp.h"
+
+struct redisContext;
 
 namespace terrace {
 
-struct RedisOptions {
-  uint32_t connections = 2;
-  uint32_t gets_in_flight = 4;  // over all connections
-  size_t value_bytes = size_t{2} << 20;
-};
-
 class RedisPeer {
  public:
-  /// Starts redis-server and stores `content` in values of value_bytes; its size must be a multiple
-  /// of that. kUnavailable: redis-server is not installed or did not answer.
-  static StatusOr<RedisPeer> start(const RedisOptions& options, std::span<std::byte> content);
-  /// GETs the values repeatedly with a client of the benchmark's own, which receives each value
-  /// directly at its offset in `into`. `into` must be as long as the content.
-  StatusOr<Figure> fetch_for(Nanos duration, std::span<std::byte> into);
-  /// As fetch_for(), but through hiredis and over one connection.
-  StatusOr<Figure> fetch_by_hiredis(Nanos duration, std::span<std::byte> into);
+  /// Starts redis-server and stores `content`. If that fails, fetch_for() returns the error.
+  RedisPeer(std::span<const std::byte> content, uint32_t connections);
+
+  enum class Receiver {
+    hiredis,  // as programs do: one connection; hiredis allocates each value, and we copy it
+    direct,   // what the server alone can do: all connections, straight into the destination
+  };
+  /// GETs the values repeatedly, four in flight, each to its offset in `into`, which must be as
+  /// long as the content. kUnavailable: redis-server is not installed or did not answer.
+  StatusOr<Figure> fetch_for(Nanos duration, std::span<std::byte> into, Receiver receiver);
 
  private:
-  struct Connection {
-    Fd socket;
-    RespReader reader;
-    std::string unsent;  // requests; the first `sent` bytes are sent
-    size_t sent = 0;
-    std::vector<size_t> in_flight;  // requested values, oldest first
-    bool reading = false;           // `reader` expects a reply
-  };
-  explicit RedisPeer(const RedisOptions& options) : options_(options) {}
-  Status connect(uint16_t port);
-  Status store(Connection* connection, size_t value, std::span<std::byte> bytes);
-  Status ask(Connection* connection, size_t value);
-  Status flush(Connection* connection);
-  /// Receives the available bytes, and adds the number of completed values to `values`.
-  Status receive(Connection* connection, std::span<std::byte> into, uint64_t* values);
+  Status start(std::span<const std::byte> content, uint32_t connections);
 
-  RedisOptions options_;
   ChildProcess server_;
-  std::vector<Connection> connections_;
-  std::optional<HiredisClient> hiredis_;
-  size_t values_ = 0;
+  std::vector<std::shared_ptr<redisContext>> connections_;
+  Status status_;  // the first error
 };
 }  // namespace terrace

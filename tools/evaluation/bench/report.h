@@ -1,7 +1,8 @@
 // The report of a benchmark as JSON or text, with the same fields for all benchmarks, and the exit
-// code that follows from its bars.
+// code that follows from its targets.
 #pragma once
 #include <array>
+#include <map>
 #include <span>
 #include <string>
 #include <utility>
@@ -15,54 +16,75 @@
 
 namespace terrace {
 
-/// Options that every benchmark takes.
-struct BenchOptions {
-  uint32_t rounds = 5;
-  double seconds_per_round = 2;
-  bool check = false;
-  std::string directory = "/var/tmp";  // for the files of nodes and fio
-  std::string node_cpus;               // of the node's and the client's data threads; empty: any
-  std::string client_cpus;
-  uint32_t poll_us = 0;     // how long node and client poll before they sleep
-  uint32_t io_threads = 0;  // of node and client, as io_threads_for()
-};
+/// What a benchmark measures in each round, by the name of its field in the JSON of the round.
+class Rounds {
+ public:
+  /// The nth call for a field is for round n.
+  void add(const std::string& field, const Figure& figure);
+  void add(const std::string& field, double value);
+  const std::vector<Figure>& figures(const std::string& field) { return figures_[field]; }
+  /// The medians of the rounds.
+  Figure figure(const std::string& field) { return median(figures_[field]); }
+  double value(const std::string& field) { return median(values_[field]); }
+  Figure ratio(const std::string& a, const std::string& b) {
+    return median_ratio(figures_[a], figures_[b]);
+  }
+  Json to_json() const;
 
-/// A figure for comparison, shown as one line of the table.
-struct Competitor {
-  std::string name;
-  Figure figure;
+ private:
+  Json& round(size_t number);
+
+  std::map<std::string, std::vector<Figure>> figures_;
+  std::map<std::string, std::vector<double>> values_;
+  std::vector<Json> rounds_;
 };
 
 struct BenchReport {
   std::string name;  // "fetch tcp dram"
   Figure ours;
-  Figure ceiling;            // the lowest one that was measured
-  std::string ceiling_name;  // "raw socket"
+  Figure ceiling;            // the lowest one
+  std::string ceiling_name;  // "raw socket"; empty: the benchmark has no ceiling
   Latencies latencies;       // per operation, of all rounds
   uint64_t bytes_verified = 0;
   std::string bytes_verified_by;
   std::array<uint64_t, kTierCount> tier_bytes{};
-  std::vector<Bar> bars;
-  std::vector<std::string> unmeasured;  // values for bars that this run could not measure
-  std::vector<Competitor> competitors;  // ceilings, other programs and variants
-  Json extra = Json::object();          // fields of this benchmark only
-  Json rounds = Json::array();
+  std::vector<Target> targets;
+  std::vector<std::string> unmeasured;  // what this run could not measure, and why
+  /// Ceilings, other programs and variants. Each is one line of the table.
+  std::vector<std::pair<std::string, Figure>> beside;
+  Json extra = Json::object();  // fields of this benchmark only
+  Rounds rounds;
 
-  bool held() const { return all_held(bars); }
+  void at_least(std::string what, double value, double limit) {
+    targets.push_back({std::move(what), value, Target::Sense::at_least, limit});
+  }
+  void at_most(std::string what, double value, double limit) {
+    targets.push_back({std::move(what), value, Target::Sense::at_most, limit});
+  }
+  /// Adds the median of a field of the rounds to `beside`.
+  void show(std::string line, const std::string& field) {
+    beside.emplace_back(std::move(line), rounds.figure(field));
+  }
+  void set_ceiling(std::string its_name, const std::string& field) {
+    ceiling_name = std::move(its_name);
+    ceiling = rounds.figure(field);
+  }
+  bool has_its_ceiling() const { return ceiling_name.empty() || ceiling.gb_per_s > 0; }
+  bool held() const { return has_its_ceiling() && all_held(targets); }
   Json to_json() const;
   std::string to_text() const;
 };
 
 /// Prints the report as text, or with --json as JSON, and returns the exit code.
-int print_report(const BenchReport& report, const Globals& globals, const BenchOptions& options);
-/// The bars as JSON, and as a table with those that this run could not measure.
-Json json_of(std::span<const Bar> bars);
-std::string text_of(std::span<const Bar> bars, std::span<const std::string> unmeasured = {});
-/// The exit code with --check: kExitNo if a bar does not hold, else kExitError if a value could not
-/// be measured.
-int exit_code_of(std::span<const Bar> bars, std::span<const std::string> unmeasured = {});
-/// {"gb_per_s": ..., "cpu_s_per_gb": ...}
-Json json_of(const Figure& figure);
+int print_report(const BenchReport& report, const Globals& globals, bool check);
+/// The targets as JSON, and as a table with what this run could not measure.
+Json json_of(std::span<const Target> targets);
+std::string text_of(std::span<const Target> targets, std::span<const std::string> unmeasured = {});
+/// The exit code with --check: kExitNo if a measured figure misses its target, else kExitError if a
+/// figure could not be measured.
+int exit_code_of(std::span<const Target> targets, std::span<const std::string> unmeasured = {});
+/// As Latencies::percentile(), in microseconds. kNotMeasured if nothing was recorded.
+double percentile_us(const Latencies& latencies, double per_mille);
 /// Kernel, CPU, cores and memory of this machine.
 Json machine_facts();
 }  // namespace terrace

@@ -3,8 +3,11 @@
 #include <poll.h>
 
 #include <algorithm>
+#include <fstream>
+#include <numeric>
 
 #include "base/system/prng.h"
+#include "tools/cli/child_process.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/output.h"
 
@@ -12,6 +15,14 @@ namespace terrace {
 namespace {
 constexpr size_t kDrainMax = 64;
 constexpr milliseconds kStuck{30'000};  // a run fails after this time without a completion
+
+/// CPU time of a node's data loop. The file of a process counts only its main thread, which runs
+/// that loop. 0: the kernel does not count it.
+Nanos loop_cpu_time(pid_t node) {
+  int64_t ran_ns = 0;
+  if (node >= 0) std::ifstream("/proc/" + std::to_string(node) + "/schedstat") >> ran_ns;
+  return Nanos(ran_ns);
+}
 }  // namespace
 
 void LoopResult::add(const LoopResult& other) {
@@ -20,37 +31,55 @@ void LoopResult::add(const LoopResult& other) {
   bytes += other.bytes;
   for (size_t i = 0; i < kTierCount; ++i) tier_bytes[i] += other.tier_bytes[i];
   seconds += other.seconds;
+  cpu += other.cpu;
+  node_cpu += other.node_cpu;
+  loop_cpu += other.loop_cpu;
   latencies.merge(other.latencies);
 }
 
-StatusOr<std::unique_ptr<BenchSession>> BenchSession::open(const Globals& globals,
-                                                           const SessionOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(globals));
-  config.data_connections = options.connections;
-  config.verify = options.verify;
-  TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<Client> client, Client::open(config));
-  std::unique_ptr<BenchSession> session(
-      new BenchSession(std::move(client), milliseconds(globals.timeout_ms)));
-  TERRACE_ASSIGN_OR_RETURN(session->ns_,
-                           session->client_->open_namespace(options.ns, options.fingerprint));
-  if (!options.memory.empty()) {
-    TERRACE_ASSIGN_OR_RETURN(session->region_, session->client_->register_memory(options.memory));
-  }
-  return session;
+Figure LoopResult::figure() const {
+  return figure_of(bytes, seconds, cpu);
+}
+
+double LoopResult::per_gb(Nanos time) const {
+  return time == Nanos(0) ? kNotMeasured : figure_of(bytes, seconds, time).cpu_s_per_gb;
+}
+
+Status LoopResult::expect_from(Tier tier) const {
+  const uint64_t from_tier = tier_bytes[static_cast<size_t>(tier)];
+  if (from_tier == bytes) return ok_status();
+  return error(StatusCode::kFailedPrecondition, "only " + human_bytes(from_tier) + " of " +
+                                                    human_bytes(bytes) + " came from " +
+                                                    name_of(tier));
+}
+
+Status BenchSession::open(const NodeAccess& node, const std::string& name,
+                          const Fingerprint& fingerprint, std::span<std::byte> memory,
+                          bool verify) {
+  client_.reset();
+  node_ = node;
+  TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(node.globals));
+  config.data_connections = node.connections;
+  config.verify = verify;
+  TERRACE_ASSIGN_OR_RETURN(client_, Client::open(config));
+  TERRACE_ASSIGN_OR_RETURN(ns_, client_->open_namespace(name, fingerprint));
+  if (memory.empty()) return ok_status();
+  TERRACE_ASSIGN_OR_RETURN(region_, client_->register_memory(memory));
+  return ok_status();
 }
 
 StatusOr<LoopResult> BenchSession::run(const LoopOptions& options, const Submit& submit) {
-  const SystemClock clock;
   LoopResult result;
   std::array<Completion, kDrainMax> completions;
   Status status;
-  const Nanos begin = clock.now();
-  Nanos last_progress = begin;
+  const Nanos loop_cpu = loop_cpu_time(node_.pid);
+  const Stopwatch watch(node_.pid);
+  Nanos last_progress{0};
   uint64_t submitted = 0;
   uint64_t in_flight = 0;
   const auto more = [&] {
     return status.ok() && submitted < options.operations_max &&
-           (options.duration.count() == 0 || clock.now() - begin < options.duration);
+           (options.duration.count() == 0 || watch.elapsed() < options.duration);
   };
   for (;;) {
     while (in_flight < options.depth && more()) {
@@ -78,19 +107,31 @@ StatusOr<LoopResult> BenchSession::run(const LoopOptions& options, const Submit&
       for (size_t t = 0; t < kTierCount; ++t) result.tier_bytes[t] += completion.tier_bytes[t];
       result.latencies.record(completion.elapsed);
     }
-    if (count > 0) last_progress = clock.now();
-    if (clock.now() - last_progress > kStuck) {
+    if (count > 0) last_progress = watch.elapsed();
+    if (watch.elapsed() - last_progress > kStuck) {
       return error(StatusCode::kDeadlineExceeded, "operations in flight do not complete");
     }
   }
-  result.seconds = seconds_of(clock.now() - begin);
+  result.seconds = seconds_of(watch.elapsed());
+  result.cpu = watch.cpu();
+  result.node_cpu = watch.other_cpu();
+  result.loop_cpu = loop_cpu_time(node_.pid) - loop_cpu;
   if (!status.ok()) return status;
   return result;
 }
 
+StatusOr<Completion> BenchSession::wait(const StatusOr<OpId>& op) {
+  TERRACE_RETURN_IF_ERROR(op.status());
+  const milliseconds timeout = milliseconds(node_.globals.timeout_ms) + kStuck;
+  TERRACE_ASSIGN_OR_RETURN(Completion completion, client_->wait(*op, timeout));
+  TERRACE_RETURN_IF_ERROR(completion.status);
+  return completion;
+}
+
 StatusOr<OpId> BenchSession::fetch(const ChunkKey& key, uint64_t place, uint64_t bytes_each) {
   const Fragment whole{0, region_, place * bytes_each, bytes_each};
-  return fetch(key, std::span(&whole, 1));
+  const FetchItem item{key, {&whole, 1}};
+  return client_->fetch(ns_, {&item, 1}, {});
 }
 
 StatusOr<OpId> BenchSession::fetch(std::span<const ChunkKey> keys, uint64_t place,
@@ -101,25 +142,7 @@ StatusOr<OpId> BenchSession::fetch(std::span<const ChunkKey> keys, uint64_t plac
   }
   std::vector<FetchItem> items;
   for (size_t i = 0; i < keys.size(); ++i) items.push_back({keys[i], {&wholes[i], 1}});
-  FetchOptions options;
-  options.deadline = timeout_;
-  return client_->fetch(ns_, items, options);
-}
-
-StatusOr<OpId> BenchSession::fetch(const ChunkKey& key, std::span<const Fragment> places) {
-  const FetchItem item{key, places};
-  FetchOptions options;
-  options.deadline = timeout_;
-  return client_->fetch(ns_, std::span(&item, 1), options);
-}
-
-StatusOr<OpId> BenchSession::fetch(const ChunkKey& key, std::span<const PoolSegment> pool,
-                                   std::span<const uint32_t> block_ids) {
-  const FetchItem item{key, {}, block_ids};
-  FetchOptions options;
-  options.deadline = timeout_;
-  options.pool = pool;
-  return client_->fetch(ns_, std::span(&item, 1), options);
+  return client_->fetch(ns_, items, {});
 }
 
 StatusOr<OpId> BenchSession::put(const ChunkKey& key, uint64_t place, uint64_t bytes_each,
@@ -127,7 +150,6 @@ StatusOr<OpId> BenchSession::put(const ChunkKey& key, uint64_t place, uint64_t b
   const Fragment whole{0, region_, place * bytes_each, bytes_each};
   const PutItem item{key, {}, std::span(&whole, 1), {}};
   PutOptions options;
-  options.deadline = timeout_;
   options.durability = durability;
   return client_->put(ns_, std::span(&item, 1), options);
 }
@@ -135,10 +157,8 @@ StatusOr<OpId> BenchSession::put(const ChunkKey& key, uint64_t place, uint64_t b
 Status BenchSession::erase_all(std::span<const ChunkKey> keys) {
   for (size_t at = 0; at < keys.size(); at += kKeysPerRequestMax) {
     const auto some = keys.subspan(at, std::min<size_t>(kKeysPerRequestMax, keys.size() - at));
-    TERRACE_ASSIGN_OR_RETURN(const OpId op, client_->erase(ns_, some, {}));
-    TERRACE_ASSIGN_OR_RETURN(const Completion completion, client_->wait(op, timeout_));
-    if (completion.status.ok() || completion.status.code() == StatusCode::kNotFound) continue;
-    return completion.status;
+    Status erased = wait(client_->erase(ns_, some, {})).status();
+    if (!erased.ok() && erased.code() != StatusCode::kNotFound) return erased;
   }
   return ok_status();
 }
@@ -146,9 +166,7 @@ Status BenchSession::erase_all(std::span<const ChunkKey> keys) {
 Status BenchSession::expect_in(std::span<const ChunkKey> keys, Tier tier) {
   for (size_t at = 0; at < keys.size(); at += kKeysPerRequestMax) {
     const auto some = keys.subspan(at, std::min<size_t>(kKeysPerRequestMax, keys.size() - at));
-    TERRACE_ASSIGN_OR_RETURN(const OpId op, client_->lookup(ns_, some, {}));
-    TERRACE_ASSIGN_OR_RETURN(const Completion completion, client_->wait(op, timeout_));
-    TERRACE_RETURN_IF_ERROR(completion.status);
+    TERRACE_ASSIGN_OR_RETURN(const Completion completion, wait(client_->lookup(ns_, some, {})));
     for (size_t i = 0; i < completion.keys.size(); ++i) {
       if ((completion.keys[i].tiers & mask_of(tier)) != 0) continue;
       return error(StatusCode::kFailedPrecondition,
@@ -171,6 +189,14 @@ uint64_t random_run() {
   uint64_t run = 0;
   secure_random(std::as_writable_bytes(std::span(&run, 1)));
   return run;
+}
+
+std::vector<uint32_t> scattered_blocks(size_t count) {
+  std::vector<uint32_t> blocks(count);
+  std::iota(blocks.begin(), blocks.end(), 0);
+  Prng prng(1);
+  for (size_t i = count; i > 1; --i) std::swap(blocks[i - 1], blocks[prng.below(i)]);
+  return blocks;
 }
 
 StatusOr<Fingerprint> chunk_fingerprint(uint64_t bytes, uint32_t layers) {

@@ -1,6 +1,8 @@
 // A client with a namespace and registered memory, and a closed loop that keeps a fixed number of
 // operations in flight. Single-threaded.
 #pragma once
+#include <sys/types.h>
+
 #include <array>
 #include <functional>
 #include <memory>
@@ -15,25 +17,23 @@
 
 namespace terrace {
 
-struct SessionOptions {
-  std::string ns;
-  Fingerprint fingerprint;
+/// How sessions reach a node.
+struct NodeAccess {
+  Globals globals;
   uint32_t connections = 2;
-  bool verify = true;
-  std::span<std::byte> memory;  // must outlive the session; empty: none
+  pid_t pid = -1;  // -1: this program did not start the node, so its CPU time is unknown
 };
 
 /// Submits operation `n` (0, 1, 2, ...) of a run.
 using Submit = std::function<StatusOr<OpId>(uint64_t n)>;
-/// Receives every completion of a run, also failed ones.
-using OnCompletion = std::function<void(const Completion&)>;
 
 struct LoopOptions {
   uint32_t depth = 2;                      // operations in flight
   Nanos duration{0};                       // 0: until operations_max
   uint64_t operations_max = ~uint64_t{0};  // to submit
   bool refusals_fail = true;               // false: counts RESOURCE_EXHAUSTED and continues
-  OnCompletion on_completion;              // may be empty
+  /// Receives every completion, also failed ones. May be empty.
+  std::function<void(const Completion&)> on_completion = nullptr;
 };
 
 /// The result of a run in which no operation failed. Latencies exclude refused operations.
@@ -43,16 +43,26 @@ struct LoopResult {
   uint64_t bytes = 0;
   std::array<uint64_t, kTierCount> tier_bytes{};
   double seconds = 0;
+  Nanos cpu{0};       // of this process and the node
+  Nanos node_cpu{0};  // 0: unknown
+  Nanos loop_cpu{0};  // of the node's data loop; 0: unknown
   Latencies latencies;
+
   /// Adds the result of a later run.
   void add(const LoopResult& other);
+  Figure figure() const;
+  /// Seconds of `time` per GB of this run. kNotMeasured if `time` is 0.
+  double per_gb(Nanos time) const;
+  /// kFailedPrecondition: some bytes came from another tier, so this is no result of `tier`.
+  Status expect_from(Tier tier) const;
 };
 
 class BenchSession {
  public:
-  /// Errors as Client::open(), open_namespace() and register_memory().
-  static StatusOr<std::unique_ptr<BenchSession>> open(const Globals& globals,
-                                                      const SessionOptions& options);
+  /// Ends the session before, if any. `memory` must outlive the session; empty: none. Errors as
+  /// Client::open(), open_namespace() and register_memory().
+  Status open(const NodeAccess& node, const std::string& name, const Fingerprint& fingerprint,
+              std::span<std::byte> memory, bool verify = true);
   Client& client() { return *client_; }
   NamespaceId ns() const { return ns_; }
   RegionId region() const { return region_; }
@@ -61,16 +71,13 @@ class BenchSession {
   /// reached, then waits for the last ones. After a failure it submits no more operations, waits
   /// for those in flight, and returns the first error.
   StatusOr<LoopResult> run(const LoopOptions& options, const Submit& submit);
+  /// Waits for one operation. Returns the error of its submission or of its completion.
+  StatusOr<Completion> wait(const StatusOr<OpId>& op);
 
   /// Fetches a whole object to offset place * bytes_each of the memory. put() stores it from there.
   StatusOr<OpId> fetch(const ChunkKey& key, uint64_t place, uint64_t bytes_each);
   /// Fetches several objects in one operation, one after the other from offset place * bytes_each.
   StatusOr<OpId> fetch(std::span<const ChunkKey> keys, uint64_t place, uint64_t bytes_each);
-  /// Fetches the parts of an object that `places` describes.
-  StatusOr<OpId> fetch(const ChunkKey& key, std::span<const Fragment> places);
-  /// Fetches a whole chunk into these blocks of a paged pool.
-  StatusOr<OpId> fetch(const ChunkKey& key, std::span<const PoolSegment> pool,
-                       std::span<const uint32_t> block_ids);
   StatusOr<OpId> put(const ChunkKey& key, uint64_t place, uint64_t bytes_each,
                      Durability durability);
   /// Erases the objects. Ignores those that do not exist.
@@ -80,10 +87,8 @@ class BenchSession {
   Status expect_in(std::span<const ChunkKey> keys, Tier tier);
 
  private:
-  BenchSession(std::unique_ptr<Client> client, milliseconds timeout)
-      : client_(std::move(client)), timeout_(timeout) {}
   std::unique_ptr<Client> client_;
-  milliseconds timeout_;
+  NodeAccess node_;
   NamespaceId ns_{};
   RegionId region_{};
 };
@@ -92,6 +97,8 @@ class BenchSession {
 /// other run has the same keys.
 std::vector<ChunkKey> bench_keys(uint64_t run, uint64_t first, size_t count);
 uint64_t random_run();
+/// The numbers below `count` in an order that is random, but the same in every run.
+std::vector<uint32_t> scattered_blocks(size_t count);
 /// A model whose chunks have `bytes` bytes in `layers` layers, with K and V planes of bf16.
 /// kInvalidArgument: `bytes` is not a whole number of tokens.
 StatusOr<Fingerprint> chunk_fingerprint(uint64_t bytes, uint32_t layers);

@@ -13,6 +13,7 @@
 #include <thread>
 
 #include "base/limits.h"
+#include "base/system/handle.h"
 #include "tools/cli/output.h"
 
 namespace terrace {
@@ -20,30 +21,42 @@ namespace {
 constexpr size_t kPieceBytes = kMiB;
 constexpr int kPollMs = 100;
 
-sockaddr_in loopback(uint16_t port) {
+/// True if errno says that the socket call transferred nothing and must be repeated.
+bool would_block() {
+  return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
+}
+
+/// Both ends of TCP connections over loopback, with TCP_NODELAY and buffers that the kernel sizes.
+struct SocketPairs {
+  std::vector<Fd> left;
+  std::vector<Fd> right;
+};
+
+StatusOr<SocketPairs> connect_pairs(uint32_t connections) {
+  const Fd door(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
   sockaddr_in address{};
   address.sin_family = AF_INET;
   address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  address.sin_port = htons(port);
-  return address;
-}
-
-StatusOr<Fd> dial(uint16_t port) {
-  sockaddr_in address = loopback(port);
-  Fd socket(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
-  if (!socket ||
-      ::connect(socket.get(), reinterpret_cast<sockaddr*>(&address), sizeof(address)) != 0) {
-    return errno_status(errno, "connect to 127.0.0.1:" + std::to_string(port));
+  socklen_t length = sizeof(address);
+  auto* const raw = reinterpret_cast<sockaddr*>(&address);
+  if (!door || ::bind(door.get(), raw, length) != 0 || ::listen(door.get(), 64) != 0 ||
+      ::getsockname(door.get(), raw, &length) != 0) {
+    return errno_status(errno, "listen on loopback");
   }
-  return socket;
-}
-
-Status make_ready(const Fd& socket) {
-  const int one = 1;
-  if (::setsockopt(socket.get(), IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one)) == 0) {
-    return ok_status();
+  const auto no_delay = [](const Fd& socket) {
+    const int one = 1;
+    return socket && ::setsockopt(socket.get(), IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one)) == 0;
+  };
+  SocketPairs pairs;
+  for (uint32_t i = 0; i < connections; ++i) {
+    const Fd& near = pairs.left.emplace_back(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
+    if (!no_delay(near) || ::connect(near.get(), raw, length) != 0 ||
+        !no_delay(
+            pairs.right.emplace_back(::accept4(door.get(), nullptr, nullptr, SOCK_CLOEXEC)))) {
+      return errno_status(errno, "connect on loopback");
+    }
   }
-  return errno_status(errno, "TCP_NODELAY");
+  return pairs;
 }
 
 /// The current piece of a connection, and how much of it was transferred.
@@ -175,67 +188,29 @@ bool transfer(int fd, std::byte* memory, size_t bytes, bool out) {
 }
 }  // namespace
 
-bool would_block() {
-  return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
-}
-
-StatusOr<Fd> connect_to(uint16_t port) {
-  TERRACE_ASSIGN_OR_RETURN(Fd socket, dial(port));
-  TERRACE_RETURN_IF_ERROR(make_ready(socket));
-  return socket;
-}
-
-StatusOr<SocketPairs> connect_pairs(uint32_t connections) {
-  const Fd door(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
-  sockaddr_in address = loopback(0);
-  socklen_t length = sizeof(address);
-  auto* const raw = reinterpret_cast<sockaddr*>(&address);
-  if (!door || ::bind(door.get(), raw, sizeof(address)) != 0 || ::listen(door.get(), 64) != 0 ||
-      ::getsockname(door.get(), raw, &length) != 0) {
-    return errno_status(errno, "listen on loopback");
-  }
-  SocketPairs pairs;
-  for (uint32_t i = 0; i < connections; ++i) {
-    TERRACE_ASSIGN_OR_RETURN(Fd near, connect_to(ntohs(address.sin_port)));
-    Fd far(::accept4(door.get(), nullptr, nullptr, SOCK_CLOEXEC));
-    if (!far) return errno_status(errno, "accept");
-    TERRACE_RETURN_IF_ERROR(make_ready(far));
-    pairs.left.push_back(std::move(near));
-    pairs.right.push_back(std::move(far));
-  }
-  return pairs;
-}
-
 StatusOr<Figure> stream_over_sockets(const StreamOptions& options, std::span<const std::byte> from,
                                      std::span<std::byte> into) {
   if (from.size() != into.size() || from.size() % kPieceBytes != 0 || from.empty()) {
     return error(StatusCode::kInvalidArgument, "stream: want equal memories of whole MiB");
   }
   TERRACE_ASSIGN_OR_RETURN(SocketPairs pairs, connect_pairs(options.connections));
-  const SystemClock clock;
   std::atomic<bool> stop{false};
   uint64_t bytes = 0;
-  const Nanos begin = clock.now();
-  const Nanos cpu = process_cpu_time();
+  const Stopwatch watch;
   std::thread sender([&] { send_pieces(pairs.left, from, options.bytes_per_s_max, &stop); });
   std::thread receiver([&] { bytes = receive_pieces(pairs.right, into, options.piece_gaps); });
   // This thread only waits, so that it does not disturb the two others.
-  for (Nanos left = options.duration; left.count() > 0;
-       left = begin + options.duration - clock.now()) {
+  for (Nanos left = options.duration; left.count() > 0; left = options.duration - watch.elapsed()) {
     ::poll(nullptr, 0, static_cast<int>(left.count() / 1'000'000) + 1);
   }
   stop = true;
   sender.join();
   receiver.join();
-  const double gb = static_cast<double>(bytes) / 1e9;
-  if (bytes == 0) return error(StatusCode::kUnavailable, "stream: nothing arrived");
-  return Figure{.gb_per_s = gb / seconds_of(clock.now() - begin),
-                .cpu_s_per_gb = seconds_of(process_cpu_time() - cpu) / gb};
+  return watch.figure(bytes);
 }
 
 StatusOr<PingPong> ping_pong_over_sockets(const PingPongOptions& options) {
   TERRACE_ASSIGN_OR_RETURN(SocketPairs pairs, connect_pairs(1));
-  const SystemClock clock;
   PingPong result;
   std::thread answering([&] {
     std::vector<std::byte> request(options.request_bytes);
@@ -249,22 +224,20 @@ StatusOr<PingPong> ping_pong_over_sockets(const PingPongOptions& options) {
   std::vector<std::byte> reply(options.reply_bytes);
   const int fd = pairs.left.front().get();
   std::deque<Nanos> sent;
-  const Nanos begin = clock.now();
-  const Nanos cpu = process_cpu_time();
+  const Stopwatch watch;
   bool good = true;
-  while (good && (clock.now() - begin < options.duration || !sent.empty())) {
-    while (good && sent.size() < options.depth && clock.now() - begin < options.duration) {
-      sent.push_back(clock.now());
+  while (good && (watch.elapsed() < options.duration || !sent.empty())) {
+    while (good && sent.size() < options.depth && watch.elapsed() < options.duration) {
+      sent.push_back(watch.elapsed());
       good = transfer(fd, request.data(), request.size(), true);
     }
     if (sent.empty()) break;
     good = good && transfer(fd, reply.data(), reply.size(), false);
-    result.latencies.record(clock.now() - sent.front());
+    result.latencies.record(watch.elapsed() - sent.front());
     sent.pop_front();
-    ++result.round_trips;
   }
-  result.seconds = seconds_of(clock.now() - begin);
-  result.cpu_seconds = seconds_of(process_cpu_time() - cpu);
+  result.seconds = seconds_of(watch.elapsed());
+  result.cpu = watch.cpu();
   ::shutdown(fd, SHUT_RDWR);
   answering.join();
   if (!good) return error(StatusCode::kUnavailable, "ping-pong: the connection ended");

@@ -3,25 +3,13 @@
 #pragma once
 #include <cstddef>
 #include <span>
-#include <utility>
-#include <vector>
 
 #include "base/clock.h"
 #include "base/status.h"
-#include "base/system/handle.h"
 #include "tools/evaluation/bench/math.h"
 #include "tools/evaluation/latencies.h"
 
 namespace terrace {
-
-/// Both ends of TCP connections over loopback, with TCP_NODELAY and buffers that the kernel sizes.
-struct SocketPairs {
-  std::vector<Fd> left;
-  std::vector<Fd> right;
-};
-StatusOr<SocketPairs> connect_pairs(uint32_t connections);
-/// Connects to a port on loopback, with TCP_NODELAY. kUnavailable: no program listens there.
-StatusOr<Fd> connect_to(uint16_t port);
 
 struct StreamOptions {
   uint32_t connections = 2;
@@ -41,14 +29,10 @@ struct PingPongOptions {
   Nanos duration{0};
 };
 struct PingPong {
-  uint64_t round_trips = 0;
   double seconds = 0;
-  double cpu_seconds = 0;
-  Latencies latencies;
+  Nanos cpu{0};
+  Latencies latencies;  // of all round trips
 };
 /// Exchanges requests and replies of these sizes over one connection. A separate thread answers.
 StatusOr<PingPong> ping_pong_over_sockets(const PingPongOptions& options);
-
-/// True if errno says that the socket call transferred nothing and must be repeated.
-bool would_block();
 }  // namespace terrace

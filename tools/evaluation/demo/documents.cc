@@ -4,7 +4,7 @@
 #include <filesystem>
 
 #include "base/system/text_file.h"
-#include "tools/evaluation/local_node.h"
+#include "tools/cli/child_process.h"
 
 namespace terrace {
 namespace {
@@ -36,7 +36,7 @@ std::vector<Found> find_texts(const std::string& directory) {
 }  // namespace
 
 StatusOr<std::string> default_documents_directory() {
-  TERRACE_ASSIGN_OR_RETURN(const std::string self, find_beside("terrace"));
+  TERRACE_ASSIGN_OR_RETURN(const std::string self, find_beside("terrace-evaluation"));
   fs::path at = fs::path(self).parent_path();
   for (int level = 0; level < kLevelsUp; ++level, at = at.parent_path()) {
     const fs::path docs = at / "docs";

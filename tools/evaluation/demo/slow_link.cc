@@ -1,19 +1,11 @@
 #include "tools/evaluation/demo/slow_link.h"
 
-#include <algorithm>
 #include <array>
 #include <vector>
 
 #include "tools/evaluation/prefill/prefill_rig.h"
 
 namespace terrace {
-namespace {
-
-Nanos middle(std::vector<Nanos> times) {
-  std::sort(times.begin(), times.end());
-  return times[times.size() / 2];
-}
-}  // namespace
 
 StatusOr<SlowLinkTimes> ask_over_slow_link(LoadedModel model, std::span<const uint32_t> prompt,
                                            uint32_t rounds, const std::string& directory) {
@@ -32,14 +24,14 @@ StatusOr<SlowLinkTimes> ask_over_slow_link(LoadedModel model, std::span<const ui
          {PrefillWay::compute_all, PrefillWay::load_all, PrefillWay::planned}) {
       TERRACE_ASSIGN_OR_RETURN(const Answer answer, rig->answer(prompt, 0, way));
       if (logits.empty()) logits = answer.logits;
-      out.same_logits &= answer.logits == logits;
+      out.same_logits &= same_bits(answer.logits, logits);
       if (round > 0) times[static_cast<size_t>(way)].push_back(answer.time_to_first_token);
       if (way == PrefillWay::planned) out.loaded_tokens = answer.hit_tokens;
     }
   }
-  out.computed = middle(times[static_cast<size_t>(PrefillWay::compute_all)]);
-  out.loaded = middle(times[static_cast<size_t>(PrefillWay::load_all)]);
-  out.planned = middle(times[static_cast<size_t>(PrefillWay::planned)]);
+  out.computed = middle_time(times[static_cast<size_t>(PrefillWay::compute_all)]);
+  out.loaded = middle_time(times[static_cast<size_t>(PrefillWay::load_all)]);
+  out.planned = middle_time(times[static_cast<size_t>(PrefillWay::planned)]);
   return out;
 }
 }  // namespace terrace

@@ -19,6 +19,15 @@ std::string tenant_of(size_t link) {
 }
 }  // namespace
 
+bool same_bits(const std::vector<float>& a, const std::vector<float>& b) {
+  return std::ranges::equal(std::as_bytes(std::span(a)), std::as_bytes(std::span(b)));
+}
+
+Nanos middle_time(std::vector<Nanos> times) {
+  std::sort(times.begin(), times.end());
+  return times[times.size() / 2];
+}
+
 StatusOr<std::unique_ptr<PrefillRig>> PrefillRig::create(LoadedModel model, uint32_t context) {
   std::unique_ptr<PrefillRig> rig(new PrefillRig());
   EngineOptions options;
@@ -32,21 +41,18 @@ StatusOr<std::unique_ptr<PrefillRig>> PrefillRig::create(LoadedModel model, uint
 }
 
 StatusOr<double> PrefillRig::even_rate(std::span<const uint32_t> prompt) {
-  std::array<Nanos, 3> times{};
+  std::vector<Nanos> times(3);
   for (Nanos& time : times) {
     TERRACE_ASSIGN_OR_RETURN(const Answer answer, engine_->answer(prompt, {}));
     time = answer.time_to_first_token;
   }
-  std::sort(times.begin(), times.end());
   const auto bytes = static_cast<double>(token_bytes_ * prompt.size());
-  return std::max(bytes / std::chrono::duration<double>(times[1]).count(), kLinkRateMin);
+  return std::max(bytes / std::chrono::duration<double>(middle_time(times)).count(), kLinkRateMin);
 }
 
 Status PrefillRig::start_node(const std::vector<double>& rates, const std::string& directory) {
-  TERRACE_ASSIGN_OR_RETURN(TemporaryDirectory made,
-                           TemporaryDirectory::create("prefill", directory));
-  directory_ = std::make_unique<TemporaryDirectory>(std::move(made));
-  const std::string config = directory_->path() + "/node.toml";
+  TERRACE_RETURN_IF_ERROR(node_.make_directory("prefill", directory));
+  const std::string config = node_.directory() + "/node.toml";
   std::ofstream file(config);
   for (size_t link = 0; link < rates.size(); ++link) {
     if (rates[link] == 0) continue;
@@ -55,9 +61,8 @@ Status PrefillRig::start_node(const std::vector<double>& rates, const std::strin
   }
   file.close();
   const uint64_t prompt = engine_->context() * token_bytes_ * (has_inputs_ ? 3 : 2) / 2;
-  node_options_.dram_bytes = rates.size() * std::max(kLinkBytesMin, 2 * prompt);
-  node_options_.log_file = directory_->path() + "/node.log";
-  node_options_.flags = {"--config", config};
+  node_.options().dram_bytes = rates.size() * std::max(kLinkBytesMin, 2 * prompt);
+  node_.options().flags = {"--config", config};
   link_count_ = rates.size();
   return replace_node();
 }
@@ -65,14 +70,14 @@ Status PrefillRig::start_node(const std::vector<double>& rates, const std::strin
 Status PrefillRig::replace_node() {
   links_.clear();
   stored_.clear();
-  TERRACE_ASSIGN_OR_RETURN(node_, LocalNode::start(node_options_));
+  TERRACE_RETURN_IF_ERROR(node_.start());
   for (size_t link = 0; link < link_count_; ++link) TERRACE_RETURN_IF_ERROR(open_link(link));
   return ok_status();
 }
 
 Status PrefillRig::open_link(size_t index) {
   ClientConfig config;
-  config.endpoints = {node_.endpoint()};
+  config.endpoints = {node().endpoint()};
   config.tenant = tenant_of(index);
   config.data_path = DataPath::tcp;
   config.default_deadline = kSlowestLoad;

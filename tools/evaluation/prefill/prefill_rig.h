@@ -7,16 +7,20 @@
 
 #include "client/terrace.h"
 #include "tools/cli/command.h"
-#include "tools/evaluation/local_node.h"
 #include "tools/evaluation/prefill/prefill_way.h"
 #include "tools/evaluation/reference_engine/engine.h"
 #include "tools/evaluation/reference_engine/kv_store.h"
-#include "tools/evaluation/temporary_directory.h"
+#include "tools/evaluation/scratch_node.h"
 
 namespace terrace {
 
 /// The node caps a tenant at this rate at least; 0: no cap.
 inline constexpr double kLinkRateMin = 1 << 20;
+
+/// Whether two answers have the same logits, bit by bit.
+bool same_bits(const std::vector<float>& a, const std::vector<float>& b);
+/// The middle one, or the later of the two middle ones. `times` must not be empty.
+Nanos middle_time(std::vector<Nanos> times);
 
 /// The order of the members matters: they are destroyed from last to first.
 class PrefillRig {
@@ -42,7 +46,7 @@ class PrefillRig {
   /// does.
   bool has_inputs() const { return has_inputs_; }
   Engine& engine() { return *engine_; }
-  LocalNode& node() { return node_; }
+  LocalNode& node() { return node_.process(); }
   /// Of one token's KV.
   uint64_t token_bytes() const { return token_bytes_; }
 
@@ -56,10 +60,8 @@ class PrefillRig {
   Status erase(const Link& link) const;
 
   const SystemClock clock_{};
-  std::unique_ptr<TemporaryDirectory> directory_;
-  LocalNodeOptions node_options_;
   size_t link_count_ = 0;
-  LocalNode node_;
+  ScratchNode node_;
   uint64_t token_bytes_ = 0;
   std::vector<uint32_t> stored_;  // tokens
   bool has_inputs_ = false;

@@ -26,22 +26,22 @@ std::string rate_text(double link) {
 
 class PlanBench {
  public:
-  PlanBench(const PlanBenchOptions& options, const Globals& globals)
+  PlanBench(const BenchOptions& options, const Globals& globals)
       : options_(options), talk_(!globals.json) {}
   Status run();
   Json to_json() const;
   std::string to_text() const;
   Status plot() const;
-  const std::vector<Bar>& bars() const { return bars_; }
+  const std::vector<Target>& targets() const { return targets_; }
 
  private:
   Status disturb(PlanSweep* sweep);
 
-  const PlanBenchOptions options_;
+  const BenchOptions options_;
   const bool talk_;
   std::unique_ptr<PrefillRig> rig_;
   std::vector<PlanCase> cases_;
-  std::vector<Bar> bars_;
+  std::vector<Target> targets_;
 };
 
 Status PlanBench::disturb(PlanSweep* sweep) {
@@ -52,8 +52,8 @@ Status PlanBench::disturb(PlanSweep* sweep) {
   for (const auto& [what, name] : all) {
     const size_t link = what == Disturbance::slows_down ? kTenth : kEven;
     TERRACE_ASSIGN_OR_RETURN(const double slower, sweep->disturbed(link, what, kEven));
-    bars_.push_back({std::string("time when ") + name + ", relative to computing", slower,
-                     Bar::Sense::at_most, kDisturbedMax});
+    targets_.push_back({std::string("time when ") + name + ", relative to computing", slower,
+                        Target::Sense::at_most, kDisturbedMax});
   }
   return ok_status();
 }
@@ -80,10 +80,10 @@ Status PlanBench::run() {
                     talk_);
   PlanSweep measured(rig_.get(), sweep, &progress);
   TERRACE_ASSIGN_OR_RETURN(cases_, measured.run());
-  bars_ = plan_bars(cases_, {rig_->token_bytes(), rig_->engine().config().layers});
+  targets_ = plan_targets(cases_, {rig_->token_bytes(), rig_->engine().config().layers});
   const auto differ = std::ranges::count(cases_, false, &PlanCase::same_logits);
-  bars_.push_back({"cases in which a way gave other logits", static_cast<double>(differ),
-                   Bar::Sense::at_most, 0});
+  targets_.push_back({"cases in which a way gave other logits", static_cast<double>(differ),
+                      Target::Sense::at_most, 0});
   return disturb(&measured);
 }
 
@@ -107,8 +107,8 @@ Json PlanBench::to_json() const {
   }
   Json out = {{"command", "bench plan"}, {"ok", true}, {"model", options_.model}};
   out["cases"] = cases;
-  out["bars"] = json_of(bars_);
-  out["held"] = all_held(bars_);
+  out["bars"] = json_of(targets_);
+  out["held"] = all_held(targets_);
   out["machine"] = machine_facts();
   return out;
 }
@@ -135,7 +135,7 @@ std::string PlanBench::to_text() const {
     row.push_back(fixed(*std::max_element(slower.begin(), slower.end()), 2));
     table.add(row);
   }
-  return table.text() + "\n" + text_of(bars_);
+  return table.text() + "\n" + text_of(targets_);
 }
 
 /// The longest prompt, fully stored.
@@ -161,7 +161,7 @@ Status PlanBench::plot() const {
 }
 }  // namespace
 
-int bench_plan(const PlanBenchOptions& options, const Globals& globals) {
+int bench_plan(const BenchOptions& options, const Globals& globals) {
   PlanBench bench(options, globals);
   Status status = bench.run();
   if (status.ok()) {
@@ -173,6 +173,6 @@ int bench_plan(const PlanBenchOptions& options, const Globals& globals) {
     report_failure(globals, "bench plan", status);
     return kExitError;
   }
-  return options.check ? exit_code_of(bench.bars()) : kExitOk;
+  return options.check ? exit_code_of(bench.targets()) : kExitOk;
 }
 }  // namespace terrace

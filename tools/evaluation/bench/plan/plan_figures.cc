@@ -16,7 +16,7 @@ constexpr double kOverlapMax = 1.10;
 constexpr double kEvenMax = 1.25;  // "equally long": load and computation differ by less
 
 double percentile(std::vector<double> values, double share) {
-  if (values.empty()) return std::nan("");
+  if (values.empty()) return kNotMeasured;
   std::sort(values.begin(), values.end());
   const double rank = std::ceil(share * static_cast<double>(values.size()));
   return values[static_cast<size_t>(std::max(rank, 1.0)) - 1];
@@ -34,7 +34,7 @@ std::vector<double> relative_times(std::span<const PlanCase> cases, PrefillWay w
 /// How much sooner than with the better of loading and computing alone, where both take equally
 /// long and all but the last tokens are stored.
 double split_gain(std::span<const PlanCase> cases) {
-  double best = std::nan("");
+  double best = kNotMeasured;
   for (const PlanCase& one : cases) {
     const double load = one.seconds(PrefillWay::load_all);
     const double compute = one.seconds(PrefillWay::compute_all);
@@ -47,7 +47,7 @@ double split_gain(std::span<const PlanCase> cases) {
 /// The same for layer inputs beside loading alone, on limited links that load faster than the
 /// engine computes.
 double input_gain(std::span<const PlanCase> cases) {
-  double best = std::nan("");
+  double best = kNotMeasured;
   for (const PlanCase& one : cases) {
     const double load = one.seconds(PrefillWay::load_all);
     if (!one.all_stored || one.link == 0 || load > one.seconds(PrefillWay::compute_all)) continue;
@@ -64,7 +64,7 @@ double overlap(std::span<const PlanCase> cases, const PlanModel& model) {
     points.push_back({static_cast<double>(one.tokens), one.seconds(PrefillWay::compute_all)});
   }
   const PrefillTime compute(points);
-  double worst = std::nan("");
+  double worst = kNotMeasured;
   for (const PlanCase& one : cases) {
     const double loaded = one.loaded_tokens();
     if (one.link == 0 || loaded == 0 || loaded >= one.stored_tokens) continue;
@@ -84,7 +84,7 @@ double PlanCase::seconds(PrefillWay way) const {
     const double seconds = round.seconds[static_cast<size_t>(way)];
     if (seconds > 0) all.push_back(seconds);
   }
-  return median(std::move(all));
+  return all.empty() ? 0 : median(std::move(all));
 }
 
 double PlanCase::loaded_tokens() const {
@@ -102,24 +102,24 @@ std::vector<double> PlanCase::relative(PrefillWay way) const {
   return ratios;
 }
 
-std::vector<Bar> plan_bars(std::span<const PlanCase> cases, const PlanModel& model) {
-  std::vector<Bar> bars;
+std::vector<Target> plan_targets(std::span<const PlanCase> cases, const PlanModel& model) {
+  std::vector<Target> targets;
   const std::vector<double> with = relative_times(cases, PrefillWay::planned);
   const std::vector<double> without = relative_times(cases, PrefillWay::compute_all);
-  bars.push_back({"time with the cache, relative to computing, median", median(with),
-                  Bar::Sense::at_most, kSlowerMedianMax});
+  targets.push_back({"time with the cache, relative to computing, median", median(with),
+                     Target::Sense::at_most, kSlowerMedianMax});
   // On a busy machine the slowest answers are slow without a cache, too.
-  bars.push_back({"99th percentile relative to that of computing",
-                  percentile(with, 0.99) / percentile(without, 0.99), Bar::Sense::at_most,
-                  kSlowerWorstMax});
-  bars.push_back({"gain of a split where both take equally long", split_gain(cases),
-                  Bar::Sense::at_least, kSplitGainMin});
+  targets.push_back({"99th percentile relative to that of computing",
+                     percentile(with, 0.99) / percentile(without, 0.99), Target::Sense::at_most,
+                     kSlowerWorstMax});
+  targets.push_back({"gain of a split where both take equally long", split_gain(cases),
+                     Target::Sense::at_least, kSplitGainMin});
   if (cases.front().seconds(PrefillWay::input_split) > 0) {
-    bars.push_back({"gain of layer inputs over loading all", input_gain(cases),
-                    Bar::Sense::at_least, kInputGainMin});
+    targets.push_back({"gain of layer inputs over loading all", input_gain(cases),
+                       Target::Sense::at_least, kInputGainMin});
   }
-  bars.push_back({"time relative to the longer part of a split", overlap(cases, model),
-                  Bar::Sense::at_most, kOverlapMax});
-  return bars;
+  targets.push_back({"time relative to the longer part of a split", overlap(cases, model),
+                     Target::Sense::at_most, kOverlapMax});
+  return targets;
 }
 }  // namespace terrace

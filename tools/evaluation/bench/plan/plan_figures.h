@@ -1,4 +1,4 @@
-// What `terrace bench plan` has measured, and the bars that follow from it. Pure functions.
+// What `terrace bench plan` has measured, and the targets that follow from it. Pure functions.
 #pragma once
 #include <array>
 #include <cstdint>
@@ -26,7 +26,7 @@ struct PlanCase {
   /// All but the tokens that the engine always computes.
   bool all_stored = false;
 
-  /// The median of the rounds.
+  /// The median of the rounds; 0: the sweep leaves this way out.
   double seconds(PrefillWay way) const;
   double loaded_tokens() const;
   /// The time of each round relative to the median of computing all.
@@ -38,5 +38,5 @@ struct PlanModel {
   uint32_t layers = 1;
 };
 /// `cases`: at least one.
-std::vector<Bar> plan_bars(std::span<const PlanCase> cases, const PlanModel& model);
+std::vector<Target> plan_targets(std::span<const PlanCase> cases, const PlanModel& model);
 }  // namespace terrace

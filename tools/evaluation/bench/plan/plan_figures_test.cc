@@ -1,5 +1,5 @@
-// Goal: the bars of `terrace bench plan` hold for a plan that splits well, and fail for one that is
-// slower than computing. Method: measurements of an ideal engine and link, by formula.
+// Goal: the targets of `terrace bench plan` hold for a plan that splits well, and fail for one that
+// is slower than computing. Method: measurements of an ideal engine and link, by formula.
 #include "tools/evaluation/bench/plan/plan_figures.h"
 
 #include <gtest/gtest.h>
@@ -37,16 +37,17 @@ std::vector<PlanCase> ideal_cases(double waste) {
   return out;
 }
 
-TEST(PlanFigures, bars_hold_for_an_ideal_split_and_fail_for_a_slow_one) {
-  EXPECT_TRUE(all_held(plan_bars(ideal_cases(1), kIdealModel)));
-  for (const Bar& bar : plan_bars(ideal_cases(5), kIdealModel))
-    EXPECT_FALSE(bar.held()) << bar.what;
+TEST(PlanFigures, targets_hold_for_an_ideal_split_and_fail_for_a_slow_one) {
+  EXPECT_TRUE(all_held(plan_targets(ideal_cases(1), kIdealModel)));
+  for (const Target& target : plan_targets(ideal_cases(5), kIdealModel))
+    EXPECT_FALSE(target.held()) << target.what;
 }
 
 TEST(PlanFigures, no_gain_without_a_link_that_is_as_fast_as_the_engine) {
   const std::vector<PlanCase> fast = {ideal_case(2000, 30, 1)};
-  const std::vector<Bar> bars = plan_bars(fast, kIdealModel);
-  EXPECT_TRUE(std::any_of(bars.begin(), bars.end(), [](const Bar& bar) { return !bar.held(); }));
+  const std::vector<Target> targets = plan_targets(fast, kIdealModel);
+  EXPECT_TRUE(std::any_of(targets.begin(), targets.end(),
+                          [](const Target& target) { return !target.held(); }));
 }
 
 TEST(PlanFigures, the_median_leaves_out_what_was_not_measured) {

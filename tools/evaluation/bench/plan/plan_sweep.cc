@@ -1,7 +1,7 @@
 #include "tools/evaluation/bench/plan/plan_sweep.h"
 
 #include <algorithm>
-#include <cstring>
+#include <csignal>
 #include <thread>
 
 #include "base/system/prng.h"
@@ -15,10 +15,6 @@ constexpr uint64_t kPlanSeed = 20;
 constexpr uint32_t kByteTokens = 256;
 constexpr int kReturnsMax = 10;   // answers until a node has returned
 constexpr uint32_t kWarmUps = 1;  // then the client has measured the link
-
-bool equal_bits(const std::vector<float>& a, const std::vector<float>& b) {
-  return a.size() == b.size() && std::memcmp(a.data(), b.data(), a.size() * sizeof(float)) == 0;
-}
 }  // namespace
 
 std::vector<uint32_t> PlanSweep::next_prompt(uint32_t tokens) {
@@ -49,7 +45,7 @@ StatusOr<PlanCase> PlanSweep::measure(size_t link, std::span<const uint32_t> pro
       times.seconds[static_cast<size_t>(way)] = seconds_of(answer.time_to_first_token);
       if (way == PrefillWay::planned) times.loaded_tokens = answer.hit_tokens;
       if (logits.empty()) logits = answer.logits;
-      out.same_logits &= equal_bits(answer.logits, logits);
+      out.same_logits &= same_bits(answer.logits, logits);
     }
     if (round >= kWarmUps) out.rounds.push_back(times);
   }
@@ -84,12 +80,12 @@ StatusOr<Answer> PlanSweep::answer_disturbed(std::span<const uint32_t> prompt, s
                                              Disturbance what, Nanos after) {
   std::thread disturbs([&] {
     pause_for(std::chrono::duration_cast<milliseconds>(after));
-    if (what == Disturbance::hangs) rig_->node().freeze();
+    if (what == Disturbance::hangs) rig_->node().signal(SIGSTOP);
     if (what == Disturbance::dies) rig_->node().kill();
   });
   StatusOr<Answer> answer = rig_->answer(prompt, link, PrefillWay::planned);
   disturbs.join();
-  if (what == Disturbance::hangs) rig_->node().thaw();
+  if (what == Disturbance::hangs) rig_->node().signal(SIGCONT);
   return answer;
 }
 
@@ -115,7 +111,7 @@ StatusOr<double> PlanSweep::disturbed(size_t link, Disturbance what, size_t befo
                              answer_disturbed(prompt, link, what, first.time_to_first_token / 4));
     TERRACE_ASSIGN_OR_RETURN(const Answer last,
                              rig_->answer(prompt, link, PrefillWay::compute_all));
-    if (!equal_bits(planned.logits, first.logits)) {
+    if (!same_bits(planned.logits, first.logits)) {
       return error(StatusCode::kDataLoss, "a disturbed load gave other logits than computing");
     }
     ratios.push_back(2 * seconds_of(planned.time_to_first_token) /

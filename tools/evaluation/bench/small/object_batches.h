@@ -1,7 +1,6 @@
 // The same bytes stored and fetched as objects of different shapes: whole chunks, or batches of
 // small objects. One operation moves one batch. Single-threaded.
 #pragma once
-#include <memory>
 #include <span>
 #include <string>
 #include <vector>
@@ -29,29 +28,25 @@ struct BatchShape {
 class ObjectBatches {
  public:
   /// `memory` has the bytes to store in its first half and receives fetched bytes in its second
-  /// half. Each half has a whole number of batches. `memory` must outlive the object. Errors as
-  /// BenchSession::open().
-  static StatusOr<std::unique_ptr<ObjectBatches>> open(const Globals& globals, BatchShape shape,
-                                                       uint32_t connections,
-                                                       std::span<std::byte> memory);
+  /// half. Each half has a whole number of batches. `memory` must outlive the object.
+  ObjectBatches(BatchShape shape, std::span<std::byte> memory);
+  /// Opens a new session; the objects stay. Errors as BenchSession::open().
+  Status open(const NodeAccess& node);
   const BatchShape& shape() const { return shape_; }
-  BenchSession& session() { return *session_; }
-  /// Opens a new session, with the node of `globals`.
-  Status reconnect(const Globals& globals);
+  BenchSession& session() { return session_; }
 
   /// Stores all batches under new keys. The previous ones must have been erased.
   StatusOr<LoopResult> store(uint32_t depth, Durability durability);
-  Status erase();
+  Status erase() { return session_.erase_all(keys_); }
   /// Fetches the batches in turn, as `loop` says.
   StatusOr<LoopResult> fetch(const LoopOptions& loop);
   /// Clears the second half of the memory, fetches every batch, and compares every byte.
   /// kDataLoss: a byte differs.
   Status compare();
   /// kFailedPrecondition: the message names the first object that is not in `tier`.
-  Status expect_in(Tier tier) { return session_->expect_in(keys_, tier); }
+  Status expect_in(Tier tier) { return session_.expect_in(keys_, tier); }
 
  private:
-  ObjectBatches(BatchShape shape, uint32_t connections, std::span<std::byte> memory);
   uint64_t batches() const { return keys_.size() / shape_.objects; }
   /// Describes the memory from `base` on: the pool, or the fragments of each object.
   struct Half {
@@ -61,20 +56,16 @@ class ObjectBatches {
   Half describe(uint64_t base) const;
   template <class Item>
   Item item_of(size_t object, const Half& half) const;
-  StatusOr<OpId> put_batch(uint64_t batch, Durability durability);
-  StatusOr<OpId> fetch_batch(uint64_t batch);
 
   const BatchShape shape_;
-  const uint32_t connections_;
   const std::span<std::byte> memory_;
-  const uint64_t run_;
+  const uint64_t run_ = random_run();
   uint64_t next_key_ = 0;
   std::vector<ChunkKey> keys_;
   std::vector<uint32_t> blocks_;  // of each object, in random order
   Half source_, destination_;
   std::vector<PutItem> puts_;
   std::vector<FetchItem> fetches_;
-  milliseconds timeout_{0};
-  std::unique_ptr<BenchSession> session_;
+  BenchSession session_;
 };
 }  // namespace terrace
