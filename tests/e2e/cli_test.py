@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Goal: every command of `terrace` does what its help says: text and --json output, exit codes 0, 1
-and 2, and the contents of files.
+"""Goal: every administrator's command does what its help says: text and --json output, exit codes
+0, 1 and 2, and the contents of files.
 Method: a real node with DRAM and NVMe in a scratch directory. Each test runs real commands.
 
 Usage: cli_test.py DIRECTORY_OF_PROGRAMS"""
@@ -75,21 +75,10 @@ class CliTest(CliCase):
             refused = self.run_terrace(*both, "node", "status", node=False, code=2)
             self.assertIn(b"name one", refused.stderr)
             self.run_terrace(*both, "ls", "--namespaces", node=False)
-            self.run_terrace(*both, "bench", "fetch", "--rounds", 1,
-                             "--seconds-per-round", 0.3, "--working-set-mib", 32, node=False)
             self.run_terrace(*both, "rm", *paths, node=False)
         finally:
             other.stop()
         self.run_terrace(*both, "ls", node=False, code=2)
-
-    def test_bench_compares_small_objects_with_a_large_one(self):
-        for transport in ("tcp", "shm"):
-            report = self.run_json("bench", "small", "--transport", transport, "--objects", 8,
-                                   "--working-set-mib", 4, "--rounds", 1,
-                                   "--seconds-per-round", 0.05)
-            self.assertEqual(len(report["bars"]), 4, "fetch and put of two kinds of objects")
-            self.assertTrue(all(bar["value"] > 0 for bar in report["bars"]), report["bars"])
-            self.assertGreater(report["bytes_verified"], 0)
 
     def test_node_status_and_metrics_agree(self):
         status = self.run_json("node", "status")
@@ -404,9 +393,7 @@ class CliTest(CliCase):
         self.assertRegex(done.stdout.decode(), r"ok\s+node 127")
 
     def test_wrong_usage_is_two_and_says_what(self):
-        for arguments in (("no-such-command",), ("put",), ("get", "k", "--bogus"),
-                          ("replay", "--trace", "generated", "--speed", "-1"),
-                          ("bench", "fetch", "--layers", "0")):
+        for arguments in (("no-such-command",), ("put",), ("get", "k", "--bogus")):
             done = self.run_terrace(*arguments, code=2)
             self.assertTrue(done.stderr or done.stdout, arguments)
         unreachable = self.run_terrace("--node", "127.0.0.1:1", "ls", code=2, node=False)
@@ -432,25 +419,6 @@ class CliTest(CliCase):
     def test_a_negative_size_is_refused(self):
         refused = self.run_terrace("tier", "resize", "dram", "-1", code=2)
         self.assertIn(b"-1 is negative", refused.stderr)
-
-    def test_replay_of_a_generated_trace(self):
-        report = self.run_json("replay", "--trace", "generated", "--requests", "150",
-                               "--speed", "100")
-        self.assertEqual(report["requests"], 150)
-        self.assertEqual(report["wrong_bytes"], 0)
-        self.assertGreater(report["prefix_hit"], 0.05)
-        self.assertGreater(report["bytes_checked"], 0)
-        self.assertEqual(report["fetch"]["count"] > 0, True)
-
-    def test_replay_reads_the_formats(self):
-        (self.root / "m.jsonl").write_text(
-            '{"timestamp": 0, "input_length": 1024, "output_length": 3, "hash_ids": [1, 2]}\n'
-            '{"timestamp": 900, "input_length": 1536, "output_length": 3, "hash_ids": [1, 2, 3]}\n')
-        report = self.run_json("replay", "--trace", self.root / "m.jsonl", "--seed", "7",
-                               "--speed", "0")
-        self.assertEqual((report["blocks"], report["prefix_hit"]), (5, 0.4))
-        (self.root / "bad.jsonl").write_text('{"timestamp": "x"}\n')
-        self.run_terrace("replay", "--trace", self.root / "bad.jsonl", code=2)
 
 
 class OwnNodeTest(unittest.TestCase):
@@ -509,20 +477,6 @@ class OwnNodeTest(unittest.TestCase):
                 if loss != "names too":
                     self.assertEqual((root / "back").read_bytes(), content)
                 self.node.stop()
-
-    def test_the_demo_of_the_tiers(self):
-        report = self.run_json("demo", "--tiers", node=False, timeout=300)
-        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
-        self.assertEqual(len(report["checks"]), 14)
-
-    def test_a_small_demo(self):
-        with tempfile.TemporaryDirectory(prefix="terrace-docs-") as scratch:
-            words = "KV caches are kept in chunks; a chunk is an immutable object. " * 40
-            (pathlib.Path(scratch) / "page.md").write_text(words)
-            report = self.run_json("demo", "--docs", scratch, "--rounds", "1", "--no-slow-link",
-                                   "--document-tokens", "1280", node=False, timeout=600)
-            self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
-            self.assertEqual(len(report["checks"]), 11)
 
 
 if __name__ == "__main__":
