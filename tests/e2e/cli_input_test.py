@@ -181,7 +181,7 @@ class OptionsTest(CliCase):
         huge = self.root / "huge"
         with huge.open("wb") as file:
             file.truncate(1 << 40)  # sparse; no program could read it within the timeout
-        for option in ("--token-file",):
+        for option in ("--tls-ca", "--token-file"):
             for path in (huge, self.root, "/dev/zero", self.root / "absent"):
                 for command in (("ls",), ("node", "status")):
                     self.assertIn(str(path), self.refusal(option, path, *command, timeout=20))

@@ -19,6 +19,13 @@ constexpr std::string_view kKeyPrefix = "key:";
 constexpr milliseconds kGrace{2'000};
 constexpr milliseconds kNoticeAfter{2'000};
 
+/// A token file or TLS file that is missing is wrong usage. kNotFound would give the exit code of a
+/// missing object.
+Status as_wrong_usage(const Status& failure) {
+  if (failure.code() != StatusCode::kNotFound) return failure;
+  return error(StatusCode::kInvalidArgument, failure.message());
+}
+
 /// A refusal of the token shows that a server has a service, as an answer does.
 bool has_service(const Status& answer) {
   return answer.ok() || answer.code() == StatusCode::kUnauthenticated ||
@@ -76,11 +83,10 @@ StatusOr<AdminCall> begin_admin_call(const Globals& globals, const std::string& 
                                      bool endless) {
   TERRACE_ASSIGN_OR_RETURN(const ClientConfig config, client_config(globals));
   AdminCall call;
-  TERRACE_ASSIGN_OR_RETURN(
-      const TlsPeer tls,
-      tls_peer_of(node, {globals.tls_certificate, globals.tls_key, globals.tls_ca},
-                  globals.tls_name));
-  TERRACE_ASSIGN_OR_RETURN(call.channel, open_channel(node, tls));
+  const StatusOr<TlsPeer> tls = tls_peer_of(
+      node, {globals.tls_certificate, globals.tls_key, globals.tls_ca}, globals.tls_name);
+  if (!tls.ok()) return as_wrong_usage(tls.status());
+  TERRACE_ASSIGN_OR_RETURN(call.channel, open_channel(node, *tls));
   TERRACE_RETURN_IF_ERROR(await_connection(call.channel.get(), node, globals.timeout_ms));
   call.context = std::make_unique<grpc::ClientContext>();
   const gpr_timespec timeout = gpr_time_from_millis(globals.timeout_ms, GPR_TIMESPAN);
@@ -109,7 +115,7 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   config.cpus = globals.client_cpus;
   config.poll_for = globals.client_poll_for;
   config.io_threads = globals.client_io_threads;
-  if (!globals.token.ok()) return globals.token.status();
+  if (!globals.token.ok()) return as_wrong_usage(globals.token.status());
   config.token = *globals.token;
   config.tls_ca_file = globals.tls_ca;
   config.tls_certificate_file = globals.tls_certificate;
@@ -124,7 +130,9 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
 StatusOr<std::unique_ptr<Client>> connect(const Globals& globals) {
   TERRACE_ASSIGN_OR_RETURN(const ClientConfig config, client_config(globals));
   const WaitNotice notice("node " + globals.node);
-  return Client::open(config);
+  StatusOr<std::unique_ptr<Client>> client = Client::open(config);
+  if (!client.ok()) return as_wrong_usage(client.status());
+  return client;
 }
 
 StatusOr<NamespaceId> open_existing(const Globals& globals, Client* client,
