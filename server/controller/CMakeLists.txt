@@ -3,9 +3,11 @@ terrace_library(controller
           exchange/controller_service.cc exchange/node_table.cc exchange/parameter_exchange.cc
           parameters/fleet_parameters.cc parameters/influence_limit.cc
           parameters/parameter_changes.cc parameters/parameter_message.cc
-          stores/directory_store.cc stores/election.cc stores/etcd_client.cc stores/etcd_store.cc
+          stores/directory_store.cc stores/election.cc stores/etcd_client.cc
+          stores/etcd_config.cc stores/etcd_store.cc
   DEPS terrace::base terrace::service terrace::storage_policy terrace::controller_messages
   PRIVATE_DEPS PkgConfig::tomlplusplus)
 terrace_binary(terrace-controller SOURCES main.cc DEPS terrace::controller)
 terrace_test(stores/election_test DEPS terrace::controller)
+terrace_test(stores/etcd_config_test DEPS terrace::controller)
 terrace_test(parameters/fleet_parameters_test DEPS terrace::controller)

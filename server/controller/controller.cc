@@ -19,6 +19,7 @@
 
 namespace terrace {
 namespace {
+constexpr Nanos kStoreCheckPeriod = seconds(1);
 
 std::string host_name() {
   std::array<char, HOST_NAME_MAX + 1> name{};
@@ -39,7 +40,8 @@ class Controller::Core {
         certificate_, ServerCertificate::start(
                           {config_.tls_certificate, config_.tls_key, config_.tls_client_ca}));
     TERRACE_RETURN_IF_ERROR(open_store());
-    exchange_ = std::make_unique<ParameterExchange>(store_.get(), &clock_, config_.merge_period);
+    exchange_ = std::make_unique<ParameterExchange>(store_.get(), &clock_, config_.merge_period,
+                                                    kStoreCheckPeriod);
     service_ =
         make_controller_service(exchange_.get(), store_.get(), &clock_,
                                 [this](const std::string& token) { return tokens_.check(token); });
@@ -67,7 +69,8 @@ class Controller::Core {
  private:
   Status open_store() {
     if (!config_.etcd.endpoints.empty()) {
-      store_ = std::make_unique<EtcdStore>(config_.etcd, &clock_);
+      TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> servers, config_.etcd.servers());
+      store_ = std::make_unique<EtcdStore>(config_.etcd, servers, &clock_);
       return ok_status();
     }
     TERRACE_ASSIGN_OR_RETURN(store_, DirectoryStore::open(config_.data_directory));
@@ -75,7 +78,8 @@ class Controller::Core {
   }
   /// Under which nodes reach this controller.
   std::string address() const {
-    if (!config_.advertise.empty()) return config_.advertise;
+    const StatusOr<HostPort> advertised = split_host_port(config_.advertise, port());
+    if (advertised.ok()) return join_host_port(advertised->host, advertised->port);
     const std::string& host = config_.listen_host;
     const bool single = host != "0.0.0.0" && host != "::" && host != "[::]";
     return join_host_port(single ? host : host_name(), port());

@@ -17,7 +17,8 @@ constexpr std::chrono::seconds kLeaseMax{600};
 
 std::vector<Option> etcd_options(EtcdConfig* e) {
   return {
-      text("etcd", "Keep the parameters in etcd: HOST:PORT, comma-separated. Empty: no etcd",
+      text("etcd",
+           "Keep the parameters in etcd: HOST:PORT or URLs, comma-separated. Empty: no etcd",
            &e->endpoints),
       text("etcd-prefix", "Begin of its keys. Controllers of one fleet have the same", &e->prefix),
       text("etcd-user", "User of etcd. Empty: without a password", &e->user),
@@ -26,7 +27,8 @@ std::vector<Option> etcd_options(EtcdConfig* e) {
       text("etcd-certificate", "PEM file with the certificate for etcd. Empty: none",
            &e->certificate),
       text("etcd-key", "PEM file with its key", &e->key),
-      duration("etcd-lease-s", "Time until another controller replaces one that hangs, 2 to 600",
+      duration("etcd-lease-s",
+               "Time until another controller replaces one that dies or hangs, 2 to 600",
                &e->lease),
   };
 }
@@ -39,8 +41,8 @@ std::vector<Option> options_of(ControllerConfig* c) {
       number("metrics-port", "Prometheus metrics at /metrics, and /health. 0 picks a free port",
              &c->metrics_port),
       text("advertise",
-           "HOST:PORT under which nodes reach this controller when it leads. Empty: listen-host, "
-           "or the name of the machine if that is no single address",
+           "HOST or HOST:PORT under which nodes reach this controller when it leads. Empty: "
+           "listen-host, or the name of the machine if that is no single address",
            &c->advertise),
       text("data-directory", "Keep the parameters in this directory, without other controllers",
            &c->data_directory),
@@ -71,12 +73,7 @@ ProgramHelp help_of_controller() {
 }
 
 Status validate_etcd(const EtcdConfig& etcd) {
-  for (const std::string& endpoint : split_list(etcd.endpoints)) {
-    const StatusOr<HostPort> parts = split_host_port(endpoint, 0);
-    if (!parts.ok() || !parts->port_given) {
-      return bad_value("etcd", endpoint, "want HOST:PORT, separated by commas");
-    }
-  }
+  if (!etcd.endpoints.empty()) TERRACE_RETURN_IF_ERROR(etcd.servers().status());
   if (etcd.user.empty() != etcd.password_file.empty()) {
     return bad_value("etcd-password-file", etcd.password_file,
                      "etcd-user and etcd-password-file belong together");
@@ -129,9 +126,8 @@ Status ControllerConfig::validate() const {
   if (merge_period > std::chrono::seconds(20)) {
     return bad_value("merge-period-ms", std::to_string(merge_period.count()), "at most 20000");
   }
-  if (!advertise.empty()) {
-    const StatusOr<HostPort> parts = split_host_port(advertise, 0);
-    if (!parts.ok() || !parts->port_given) return bad_value("advertise", advertise, "HOST:PORT");
+  if (!advertise.empty() && !split_host_port(advertise, 0).ok()) {
+    return bad_value("advertise", advertise, "want HOST or HOST:PORT");
   }
   return validate_etcd(etcd);
 }

@@ -14,7 +14,7 @@ struct ControllerConfig {
   std::string listen_host = "127.0.0.1";
   uint16_t control_port = 7413;  // gRPC; 0 picks a free one
   uint16_t metrics_port = 7414;  // Prometheus and health; 0 picks a free one
-  std::string advertise;         // HOST:PORT under which nodes reach it; empty: see advertised()
+  std::string advertise;         // HOST[:PORT] under which nodes reach it; empty: its own name
   std::string data_directory;    // of a controller that is alone; empty: see `etcd`
   EtcdConfig etcd;
   std::chrono::milliseconds merge_period{10'000};

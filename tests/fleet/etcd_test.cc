@@ -1,6 +1,7 @@
 // Goal: several controllers share their parameters through etcd. One leads, another takes over when
 // it dies, and no version is lost or repeated, also while etcd is away. Method: real controllers
 // and a real etcd; a node reports one observation at a time, so the sum says how many were merged.
+#include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 
 #include <atomic>
@@ -8,8 +9,10 @@
 #include <thread>
 
 #include "proto/controller.pb.h"
+#include "proto/etcd.grpc.pb.h"
 #include "server/controller/parameters/parameter_changes.h"
 #include "server/controller/parameters/parameter_message.h"
+#include "server/controller/stores/etcd_client.h"
 #include "server/node/config/config.h"
 #include "server/node/learning/fleet_controller.h"
 #include "tests/e2e/harness.h"
@@ -135,6 +138,30 @@ TEST_F(ControllersOnEtcd, a_controller_with_an_empty_store_learns_from_the_nodes
   node.report_surely();
   EXPECT_EQ(node.version(), 1u);
   EXPECT_EQ(node.observations(), 6u);
+}
+
+/// Answers as a learner of etcd 3.6 does. One of etcd 3.4 answers UNAVAILABLE.
+class EtcdLearner final : public etcdserverpb::KV::Service {
+ public:
+  grpc::Status Range(grpc::ServerContext*, const etcdserverpb::RangeRequest*,
+                     etcdserverpb::RangeResponse*) override {
+    ++asked;
+    return {grpc::StatusCode::FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"};
+  }
+  std::atomic<int> asked{0};
+};
+
+TEST_F(ControllersOnEtcd, the_next_server_answers_in_place_of_a_learner) {
+  EtcdLearner learner;
+  int port = 0;
+  grpc::ServerBuilder builder;
+  builder.AddListeningPort("127.0.0.1:0", grpc::InsecureServerCredentials(), &port);
+  const std::unique_ptr<grpc::Server> server = builder.RegisterService(&learner).BuildAndStart();
+  const EtcdConfig config = etcd_->config();
+  EtcdClient client(config, {"127.0.0.1:" + std::to_string(port), config.endpoints},
+                    kTakeOverLimit);
+  for (int i = 0; i < 3; ++i) EXPECT_TRUE(client.get("key").ok());
+  EXPECT_EQ(learner.asked.load(), 1);
 }
 }  // namespace
 }  // namespace terrace

@@ -126,7 +126,7 @@ void EtcdProcess::start() {
                                "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                                "--initial-cluster", "default=" + peer},
       directory_ + "/etcd.log");
-  EtcdClient asks(config());
+  EtcdClient asks(config(), {config().endpoints}, std::chrono::seconds(3));
   for (int waited = 0; !asks.get("anything").ok(); waited += kPollMs) {
     TERRACE_CHECK(waited < kPatienceMs);
     std::this_thread::sleep_for(std::chrono::milliseconds(kPollMs));

@@ -1,5 +1,6 @@
 #include "server/controller/exchange/parameter_exchange.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "base/system/prng.h"
@@ -9,17 +10,21 @@
 
 namespace terrace {
 namespace {
+constexpr seconds kStoreSilenceMax{30};
 
 Status nobody_leads() {
   return error(StatusCode::kUnavailable, "no controller leads at the moment");
 }
 }  // namespace
 
-ParameterExchange::ParameterExchange(StateStore* store, const Clock* clock, Nanos merge_period)
+ParameterExchange::ParameterExchange(StateStore* store, const Clock* clock, Nanos merge_period,
+                                     Nanos check_period)
     : store_(store),
       clock_(clock),
       merge_period_(merge_period),
+      check_period_(check_period),
       stored_at_(clock->now() - merge_period),
+      store_answered_at_(clock->now() - check_period),
       thread_([this] { run(); }) {}
 
 ParameterExchange::~ParameterExchange() {
@@ -69,25 +74,53 @@ StatusOr<ParameterExchange::Answer> ParameterExchange::exchange(NodeReport repor
 
 ParameterExchange::Overview ParameterExchange::overview() const {
   const std::lock_guard lock(mutex_);
-  return {store_->term() != 0, newest_, nodes_.all(), store_failures_, store_status_};
+  Overview now{store_->term() != 0, newest_, nodes_.all(), store_failures_, store_status_};
+  const Nanos silence = clock_->now() - store_answered_at_;
+  if (check_period_ > Nanos(0) && silence > check_period_ + kStoreSilenceMax) {
+    now.store = error(StatusCode::kUnavailable, store_->name() + " has not answered for " +
+                                                    std::to_string(silence / seconds(1)) + " s");
+  }
+  return now;
 }
 
 void ParameterExchange::run() {
   name_this_thread("merge-reports");
   std::unique_lock lock(mutex_);
   while (!stopping_) {
-    changed_.wait(lock, [this] { return stopping_ || !waiting_.empty(); });
-    const Nanos left = stored_at_ + merge_period_ - clock_->now();
-    if (left > Nanos(0)) changed_.wait_for(lock, left, [this] { return stopping_; });
-    if (stopping_) break;
-    Waitings taken = std::exchange(waiting_, {});
+    const Nanos now = clock_->now();
+    const Nanos idle = now + std::chrono::hours(1);
+    const Nanos merge_at = waiting_.empty() ? idle : stored_at_ + merge_period_;
+    const Nanos check_at = check_period_ == Nanos(0) ? idle : store_answered_at_ + check_period_;
+    const Nanos due = std::min(merge_at, check_at);
+    if (now < due) {
+      changed_.wait_for(lock, due - now);
+      continue;
+    }
+    Waitings taken = now >= merge_at ? std::exchange(waiting_, {}) : Waitings();
     lock.unlock();
-    answer_all(std::move(taken));
+    if (!taken.empty()) {
+      answer_all(std::move(taken));
+    } else {
+      check_store();
+    }
     lock.lock();
   }
   for (Waiting& each : waiting_) {
     each.answer.set_value(error(StatusCode::kUnavailable, "the controller stops"));
   }
+}
+
+/// Without this, a store that fails or recovers would be noticed only with a report. A follower
+/// gets none, and neither does a controller that a load balancer has dropped for its health.
+void ParameterExchange::check_store() {
+  const Status checked = store_->check();
+  const uint64_t term = store_->term();
+  if (!checked.ok() || term == 0 || has_loaded(term)) return note_store(checked);
+  (void)take_over(term);  // notes its result
+}
+
+bool ParameterExchange::has_loaded(uint64_t term) const {
+  return fleet_ != nullptr && term == term_ && !in_doubt_;
 }
 
 void ParameterExchange::answer_all(Waitings waiting) {
@@ -118,7 +151,7 @@ void ParameterExchange::answer_all(Waitings waiting) {
 
 Status ParameterExchange::take_over(uint64_t term) {
   if (term == 0) return nobody_leads();
-  if (fleet_ != nullptr && term == term_ && !in_doubt_) return ok_status();
+  if (has_loaded(term)) return ok_status();
   StatusOr<FleetState> loaded = load();
   note_store(loaded.status());
   if (!loaded.ok()) return loaded.status();
@@ -213,6 +246,7 @@ void ParameterExchange::note_store(const Status& status) {
   }
   const std::lock_guard lock(mutex_);
   store_status_ = status;
+  store_answered_at_ = clock_->now();
   if (!status.ok()) ++store_failures_;
 }
 }  // namespace terrace

@@ -31,12 +31,14 @@ class ParameterExchange {
     Newest newest;  // null: nothing is loaded
     std::map<std::string, NodeRecord> nodes;
     uint64_t store_failures = 0;
-    Status store;  // the latest call of the store
+    Status store;  // of the latest call of the store; an error if that call hangs
   };
 
   /// Makes at most one version in each `merge_period`, so that a large fleet does not fill the
-  /// store. `store` and `clock` outlive the object.
-  ParameterExchange(StateStore* store, const Clock* clock, Nanos merge_period);
+  /// store. Checks the store when it was not called for `check_period`; 0: never. `store` and
+  /// `clock` outlive the object.
+  ParameterExchange(StateStore* store, const Clock* clock, Nanos merge_period,
+                    Nanos check_period = Nanos(0));
   ~ParameterExchange();
   ParameterExchange(const ParameterExchange&) = delete;
   ParameterExchange& operator=(const ParameterExchange&) = delete;
@@ -58,6 +60,8 @@ class ParameterExchange {
   using Waitings = std::vector<Waiting>;
 
   void run();
+  void check_store();
+  bool has_loaded(uint64_t term) const;
   void answer_all(Waitings waiting);
   /// Loads the parameters if this controller has just become the leader.
   Status take_over(uint64_t term);
@@ -71,6 +75,7 @@ class ParameterExchange {
   StateStore* const store_;
   const Clock* const clock_;
   const Nanos merge_period_;
+  const Nanos check_period_;
 
   // Of the merging thread.
   std::unique_ptr<FleetParameters> fleet_;
@@ -89,7 +94,8 @@ class ParameterExchange {
   uint64_t newest_term_ = 0;  // in which it was the newest
   NodeTable nodes_;
   uint64_t store_failures_ = 0;
-  Status store_status_;
+  Status store_status_ = error(StatusCode::kUnavailable, "the store has not answered yet");
+  Nanos store_answered_at_;
   std::thread thread_;
 };
 }  // namespace terrace

@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <sys/file.h>
+#include <unistd.h>
 
 #include <cerrno>
 #include <filesystem>
@@ -13,6 +14,7 @@ namespace terrace {
 namespace {
 constexpr char kFile[] = "PARAMETERS";
 constexpr size_t kBytesMax = size_t{16} << 20;
+constexpr off_t kCheckedBytes = 64 << 10;  // a little more than one version
 }  // namespace
 
 StatusOr<std::unique_ptr<DirectoryStore>> DirectoryStore::open(const std::string& directory) {
@@ -32,6 +34,17 @@ StatusOr<std::unique_ptr<DirectoryStore>> DirectoryStore::open(const std::string
 
 std::string DirectoryStore::path() const {
   return directory_ + "/" + kFile;
+}
+
+/// Reserves space in place of writing, so that a check each second does not wear the device.
+Status DirectoryStore::check() {
+  if (directory_.empty()) return ok_status();
+  const std::string probe = path() + ".check";
+  const Fd fd(::open(probe.c_str(), O_WRONLY | O_CREAT | O_CLOEXEC, 0600));
+  if (!fd) return errno_status(errno, "create " + probe);
+  const int failed = ::posix_fallocate(fd.get(), 0, kCheckedBytes);
+  ::unlink(probe.c_str());
+  return failed == 0 ? ok_status() : errno_status(failed, "reserve space in " + directory_);
 }
 
 StatusOr<std::string> DirectoryStore::load() {

@@ -19,6 +19,7 @@ class DirectoryStore final : public StateStore {
   std::string name() const override {
     return directory_.empty() ? "memory" : "directory " + directory_;
   }
+  Status check() override;
   StatusOr<std::string> load() override;
   Status save(const std::string& bytes) override;
   StatusOr<std::string> set_aside() override;

@@ -7,7 +7,14 @@ namespace {
 constexpr Nanos kRetryPause = seconds(1);
 constexpr int kAsksPerLease = 5;
 constexpr int kExtensionsPerLease = 3;
+constexpr Nanos kCallTimeoutMax = seconds(5);  // a controller that stops waits for its call
 }  // namespace
+
+Nanos Election::call_timeout(Nanos lease, size_t servers) {
+  const Nanos left = lease - lease / kExtensionsPerLease;  // when an extension begins
+  // A single server gets a second call.
+  return std::min(left / std::max<int64_t>(static_cast<int64_t>(servers), 2), kCallTimeoutMax);
+}
 
 Election::Step Election::next(Nanos now) const {
   // If its lease is about to expire, but the key is still there, no other controller has led.

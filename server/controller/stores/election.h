@@ -1,6 +1,7 @@
 // Decides what a controller does next to become or stay the leader: the one whose key etcd has. The
 // key disappears with the controller's lease. Pure: no I/O, no clock.
 #pragma once
+#include <cstddef>
 #include <cstdint>
 
 #include "base/clock.h"
@@ -17,6 +18,10 @@ class Election {
   };
   /// `lease`: how long etcd keeps the key of a controller that is silent.
   explicit Election(Nanos lease) : lease_(lease) {}
+
+  /// How long a step waits for one of etcd's `servers`. A leader can then ask each of them before
+  /// its lease ends.
+  static Nanos call_timeout(Nanos lease, size_t servers);
 
   Step next(Nanos now) const;
   /// How long to wait before that step. 0 if it can bring the leadership nearer.

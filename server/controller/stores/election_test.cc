@@ -107,5 +107,18 @@ TEST(Election, without_answers_the_term_ends_before_etcd_removes_the_key) {
   for (int step = 0; step < 4; ++step) take_step(&election, &etcd, now);
   EXPECT_GT(election.term(now), term);
 }
+
+TEST(Election, a_leader_can_ask_every_server_before_its_lease_ends) {
+  for (const Nanos lease : {seconds(2), seconds(10), seconds(600)}) {
+    Election election(lease);
+    election.has_lease(1, Nanos(0));
+    election.won(1);
+    for (const int servers : {1, 3, 5, 7}) {
+      const Nanos timeout = Election::call_timeout(lease, static_cast<size_t>(servers));
+      EXPECT_LE(election.pause() + servers * timeout, lease) << servers;
+      EXPECT_GE(timeout, std::min<Nanos>(lease / 11, seconds(5))) << servers;
+    }
+  }
+}
 }  // namespace
 }  // namespace terrace

@@ -1,13 +1,14 @@
 #include "server/controller/stores/etcd_client.h"
 
+#include <string_view>
+#include <utility>
+
 #include "base/system/token_file.h"
 #include "proto/etcd.grpc.pb.h"
 #include "server/service/grpc_client.h"
-#include "server/service/option.h"
 
 namespace terrace {
 namespace {
-constexpr Nanos kCallTimeout = seconds(3);
 
 EtcdClient::Entry entry_of(const etcdserverpb::KeyValue& found) {
   return {found.value(), found.create_revision(), found.lease()};
@@ -21,14 +22,58 @@ void require_created(const std::string& key, int64_t revision, etcdserverpb::Txn
   compare->set_key(key);
   compare->set_create_revision(revision);
 }
+
+/// The codes of etcd's errors differ between its versions, so its own client compares texts too.
+bool etcd_says(const Status& status, std::string_view text) {
+  return status.message().find(text) != std::string::npos;
+}
+
+/// The token has expired, users or roles have changed, or authentication was turned on.
+bool needs_new_login(const Status& status) {
+  return status.code() == StatusCode::kUnauthenticated ||
+         etcd_says(status, "revision of auth store is old") ||
+         etcd_says(status, "revision in header is old") || etcd_says(status, "user name is empty");
+}
+
+bool another_server_may_answer(const Status& status) {
+  return status.code() == StatusCode::kUnavailable ||
+         status.code() == StatusCode::kDeadlineExceeded ||
+         etcd_says(status, "not supported for learner");
+}
+
+std::string cure_for_etcd(const Status& status, const EtcdConfig& config) {
+  if (etcd_says(status, "database space exceeded")) {
+    return "etcd is full: compact and defragment it, then run `etcdctl alarm disarm`";
+  }
+  if (etcd_says(status, "user name is empty")) return "set etcd-user and etcd-password-file";
+  if (etcd_says(status, "authentication failed")) return "check etcd-user and etcd-password-file";
+  if (etcd_says(status, "etcdserver: permission denied")) {
+    return "the user must read and write the keys that begin with " + config.prefix;
+  }
+  if (etcd_says(status, "Ssl handshake failed")) {
+    return "TLS failed: etcd must use TLS, with a certificate for this host from a CA in etcd-ca";
+  }
+  const bool closed = etcd_says(status, "Socket closed") || etcd_says(status, "reset by peer") ||
+                      etcd_says(status, "Broken pipe");
+  if (!closed || !config.certificate.empty()) return {};
+  return config.ca.empty() ? "if etcd uses TLS, set etcd-ca"
+                           : "if etcd asks for a certificate, set etcd-certificate and etcd-key";
+}
 }  // namespace
 
-EtcdClient::EtcdClient(const EtcdConfig& config)
-    : config_(config), endpoints_(split_list(config.endpoints)) {}
+EtcdClient::EtcdClient(EtcdConfig config, std::vector<std::string> servers, Nanos timeout)
+    : config_(std::move(config)), endpoints_(std::move(servers)), timeout_(timeout) {}
+
+Status EtcdClient::explained(const Status& failed) const {
+  const std::string cure = cure_for_etcd(failed, config_);
+  return error(
+      another_server_may_answer(failed) ? StatusCode::kUnavailable : failed.code(),
+      "etcd " + endpoints_[current_] + ": " + failed.message() + (cure.empty() ? "" : "; " + cure));
+}
 
 /// etcd gives a token for the password. It expires, and a restarted server forgets it.
 Status EtcdClient::log_in() {
-  if (config_.user.empty() || !token_.empty()) return ok_status();
+  if (config_.user.empty() || logged_in_) return ok_status();
   TERRACE_ASSIGN_OR_RETURN(const std::string password,
                            password_.update(read_password_file(config_.password_file)));
   etcdserverpb::AuthenticateRequest request;
@@ -36,10 +81,12 @@ Status EtcdClient::log_in() {
   request.set_password(password);
   etcdserverpb::AuthenticateResponse reply;
   grpc::ClientContext context;
-  limit_call(&context, kCallTimeout);
-  TERRACE_RETURN_IF_ERROR(
-      from_grpc(etcdserverpb::Auth::NewStub(channel_)->Authenticate(&context, request, &reply)));
+  limit_call(&context, timeout_);
+  Status status =
+      from_grpc(etcdserverpb::Auth::NewStub(channel_)->Authenticate(&context, request, &reply));
+  if (!status.ok() && !etcd_says(status, "authentication is not enabled")) return status;
   token_ = reply.token();
+  logged_in_ = true;
   return ok_status();
 }
 
@@ -52,7 +99,7 @@ Status EtcdClient::call_once(Call function) {
   }
   TERRACE_RETURN_IF_ERROR(log_in());
   grpc::ClientContext context;
-  limit_call(&context, kCallTimeout);
+  limit_call(&context, timeout_);
   if (!token_.empty()) context.AddMetadata("token", token_);
   return from_grpc(function(&context));
 }
@@ -62,15 +109,13 @@ Status EtcdClient::call(Call function) {
   Status result;
   for (size_t tried = 0; tried < endpoints_.size(); ++tried) {
     result = call_once(function);
-    if (result.code() == StatusCode::kUnauthenticated && !token_.empty()) {
-      token_.clear();
+    if (logged_in_ && needs_new_login(result)) {
+      logged_in_ = false;
       result = call_once(function);
     }
     if (result.ok()) return result;
-    result = error(result.code(), "etcd " + endpoints_[current_] + ": " + result.message());
-    const bool silent =
-        result.code() == StatusCode::kUnavailable || result.code() == StatusCode::kDeadlineExceeded;
-    if (!silent) return result;
+    result = explained(result);
+    if (result.code() != StatusCode::kUnavailable) return result;
     channel_.reset();
     current_ = (current_ + 1) % endpoints_.size();
   }

@@ -1,5 +1,4 @@
-// The calls of etcd's v3 API that the controller needs. Blocking, each for a few seconds at most;
-// thread-confined.
+// The calls of etcd's v3 API that the controller needs. Blocking; thread-confined.
 #pragma once
 #include <cstdint>
 #include <memory>
@@ -20,7 +19,8 @@ namespace terrace {
 
 class EtcdClient {
  public:
-  explicit EtcdClient(const EtcdConfig& config);
+  /// `servers`: those of `config`. A call waits `timeout` for each of them.
+  EtcdClient(EtcdConfig config, std::vector<std::string> servers, Nanos timeout);
   EtcdClient(const EtcdClient&) = delete;
   EtcdClient& operator=(const EtcdClient&) = delete;
 
@@ -51,12 +51,16 @@ class EtcdClient {
   template <class Call>
   Status call_once(Call function);
   Status log_in();
+  /// Adds the server, and the cure if one is known.
+  Status explained(const Status& failed) const;
 
   LastGood<std::string> password_;
   const EtcdConfig config_;
   const std::vector<std::string> endpoints_;
+  const Nanos timeout_;
   size_t current_ = 0;
   std::shared_ptr<grpc::Channel> channel_;  // to endpoints_[current_]
-  std::string token_;
+  bool logged_in_ = false;
+  std::string token_;  // empty: etcd needs none
 };
 }  // namespace terrace

@@ -1,18 +1,26 @@
 #include "server/controller/stores/etcd_store.h"
 
+#include <algorithm>
 #include <utility>
 
 #include "base/system/thread_name.h"
 
 namespace terrace {
+namespace {
+/// The lease does not wait for loads and saves, so a short lease does not shorten their calls.
+constexpr Nanos kKeyCallTimeoutMin = seconds(3);
+constexpr int64_t kNoSuchRevision = -1;
+}  // namespace
 
-EtcdStore::EtcdStore(const EtcdConfig& config, const Clock* clock)
+EtcdStore::EtcdStore(const EtcdConfig& config, const std::vector<std::string>& servers,
+                     const Clock* clock)
     : config_(config),
       clock_(clock),
       leader_key_(config.prefix + "leader"),
       parameters_key_(config.prefix + "parameters"),
-      keys_(config),
-      votes_(config),
+      keys_(config, servers,
+            std::max(Election::call_timeout(config.lease, servers.size()), kKeyCallTimeoutMin)),
+      votes_(config, servers, Election::call_timeout(config.lease, servers.size())),
       election_(config.lease) {}
 
 EtcdStore::~EtcdStore() {
@@ -37,6 +45,16 @@ uint64_t EtcdStore::term() const {
 std::string EtcdStore::leader() const {
   const std::lock_guard lock(mutex_);
   return leader_;
+}
+
+/// A full etcd still answers reads and extends leases. So the check is a write whose condition
+/// never holds: etcd tests quorum, permission and space, and makes no revision.
+Status EtcdStore::check() {
+  {
+    const std::lock_guard lock(mutex_);
+    if (!last_step_.ok()) return last_step_;
+  }
+  return keys_.put_if(parameters_key_, "", leader_key_, kNoSuchRevision).status();
 }
 
 StatusOr<std::string> EtcdStore::load() {
@@ -75,6 +93,7 @@ void EtcdStore::stand_for_election() {
     lock.unlock();
     const Status status = take(step);
     lock.lock();
+    last_step_ = status;
     if (!status.ok()) election_.failed();
     const uint64_t now = election_.term(clock_->now());
     if (now == 0 && last_term_ != 0) leader_.clear();

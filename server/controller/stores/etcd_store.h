@@ -7,6 +7,7 @@
 #include <mutex>
 #include <string>
 #include <thread>
+#include <vector>
 
 #include "base/system/log.h"
 #include "server/controller/stores/election.h"
@@ -17,15 +18,17 @@ namespace terrace {
 
 class EtcdStore final : public StateStore {
  public:
-  /// `clock` outlives the store. Begins to stand for election with serve().
-  EtcdStore(const EtcdConfig& config, const Clock* clock);
-  /// Gives the leadership back, so that another controller takes over at once.
+  /// `servers`: those of `config`. `clock` outlives the store. Begins to stand for election with
+  /// serve().
+  EtcdStore(const EtcdConfig& config, const std::vector<std::string>& servers, const Clock* clock);
+  /// Gives the leadership back, so that no other controller waits for the lease to end.
   ~EtcdStore() override;
 
   void serve(const std::string& address) override;
   uint64_t term() const override;
   std::string leader() const override;
   std::string name() const override { return "etcd " + config_.endpoints; }
+  Status check() override;
   StatusOr<std::string> load() override;
   Status save(const std::string& bytes) override;
   StatusOr<std::string> set_aside() override;
@@ -35,7 +38,6 @@ class EtcdStore final : public StateStore {
   void stand_for_election();
   Status take(Election::Step step);
   Status ask();
-  void note_leader(const std::string& address);
   void note(const Status& status, uint64_t term);
 
   const EtcdConfig config_;
@@ -49,6 +51,7 @@ class EtcdStore final : public StateStore {
   mutable std::mutex mutex_;  // guards all below
   Election election_;
   std::string leader_;
+  Status last_step_;
   std::condition_variable woken_;
   bool stopping_ = false;
 

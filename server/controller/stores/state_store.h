@@ -7,8 +7,8 @@
 
 namespace terrace {
 
-/// load(), save() and set_aside() block, and belong to one thread. term(), leader() and name() are
-/// thread-safe and return at once.
+/// check(), load(), save() and set_aside() block, and belong to one thread. term(), leader() and
+/// name() are thread-safe and return at once.
 class StateStore {
  public:
   virtual ~StateStore() = default;
@@ -24,6 +24,8 @@ class StateStore {
   /// For the status: "memory", "directory PATH", "etcd HOST:PORT".
   virtual std::string name() const = 0;
 
+  /// Whether the store would take parameters now, if this controller led. Changes nothing.
+  virtual Status check() = 0;
   /// kNotFound: there are none yet. Other errors: the store does not answer.
   virtual StatusOr<std::string> load() = 0;
   /// Stores them for good before it returns. kFailedPrecondition: this controller does not lead any
