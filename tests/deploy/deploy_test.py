@@ -35,6 +35,8 @@ SMALL = ["--control-port", "0", "--data-port", "0", "--metrics-port", "0", "--li
          "127.0.0.1", "--dram-bytes", "64MiB", "--nvme-bytes", "64MiB"]
 # A clean stop takes drain_timeout_ms and up to three steps of this length.
 CLOSE_STEPS_S = 3 * 30
+# A probe that runs a command took 27 ms of its container's CPU time. This allows a slower machine.
+PROBE_CPU_S = 0.1
 
 
 def run(*command, **options):
@@ -97,6 +99,16 @@ def by_kind(resources):
     return {resource["kind"]: resource for resource in resources}
 
 
+def containers_of(resources):
+    pods = [each["spec"]["template"]["spec"] for each in resources
+            if each["kind"] in ("StatefulSet", "Deployment")]
+    return [each for pod in pods for each in pod["containers"] + pod.get("initContainers", [])]
+
+
+def cores(text):
+    return int(text[:-1]) / 1000 if text.endswith("m") else float(text)
+
+
 class Kubernetes(unittest.TestCase):
     def check_each(self, check):
         for folder in (BASE, *OVERLAYS):
@@ -109,6 +121,37 @@ class Kubernetes(unittest.TestCase):
                 for version in KUBERNETES:
                     kubernetes_validate.validate(resource, version, strict=True)
         self.check_each(check)
+
+    def test_kustomizations_have_no_deprecated_field(self):
+        for folder in (BASE, *OVERLAYS):
+            fields = set(yaml.safe_load((folder / "kustomization.yaml").read_text()))
+            self.assertLessEqual(fields, {"resources", "patches", "configMapGenerator"}, folder)
+
+    def test_images_have_the_version_of_the_project(self):
+        version = re.search(r"project\(terrace\s+VERSION (\S+)",
+                            (ROOT / "CMakeLists.txt").read_text())[1]
+        self.check_each(lambda _, resources: self.assertEqual(
+            {each["image"] for each in containers_of(resources)},
+            {f"registry.example.org/terrace:{version}"}))
+
+    def test_probes_have_the_cpu_time_for_their_commands(self):
+        def check(_, resources):
+            for container in containers_of(resources):
+                for name, probe in container.items():
+                    if name.endswith("Probe") and "exec" in probe:
+                        share = cores(container["resources"]["requests"]["cpu"])
+                        self.assertGreaterEqual(share * probe.get("timeoutSeconds", 1), PROBE_CPU_S)
+        self.check_each(check)
+
+    def test_a_controller_advertises_its_address_and_outlives_its_store(self):
+        deployment = by_kind(render(DEPLOY / "kubernetes/overlays/controller"))["Deployment"]
+        [container] = containers_of([deployment])
+        self.assertIn({"name": "TERRACE_CONTROLLER_ADVERTISE",
+                       "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, container["env"])
+        self.assertEqual(container["readinessProbe"]["httpGet"]["path"], "/health")
+        self.assertEqual([name for name, probe in container.items()
+                          if name.endswith("Probe") and "tcpSocket" not in probe],
+                         ["readinessProbe"])
 
     def test_memory_volume_and_times_fit_the_configuration(self):
         def check(_, resources):

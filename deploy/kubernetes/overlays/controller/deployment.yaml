@@ -32,11 +32,15 @@ spec:
           type: RuntimeDefault
       containers:
       - name: terrace-controller
-        image: registry.example.org/terrace:0.1.0
+        image: registry.example.org/terrace:0.2.0
         command: [terrace-controller]
         env:
         - name: TERRACE_CONTROLLER_LISTEN_HOST
           value: 0.0.0.0
+        - name: TERRACE_CONTROLLER_ADVERTISE  # DNS does not have the name of a Deployment's pod
+          valueFrom:
+            fieldRef:
+              fieldPath: status.podIP
         - name: TERRACE_CONTROLLER_DATA_DIRECTORY
           value: /var/lib/terrace-controller
         - name: TERRACE_CONTROLLER_TOKEN_SHA256
@@ -60,10 +64,10 @@ spec:
             memory: 128Mi
           limits:
             memory: 256Mi
-        livenessProbe:
+        livenessProbe:  # not /health: a restart does not bring etcd back
           tcpSocket:
             port: control
-        readinessProbe:
+        readinessProbe:  # the Service leaves out a controller whose store fails
           httpGet:
             path: /health
             port: metrics

@@ -2,10 +2,9 @@
 #   openssl rand -hex 32 | tr -d '\n' >token
 #   sha256sum <token | cut -d' ' -f1 | tr -d '\n' >sha256
 #   kubectl create secret generic terrace-controller --from-file=token --from-file=sha256
-bases:
-- ../../base
 resources:
+- ../../base
 - deployment.yaml
 - service.yaml
-patchesStrategicMerge:
-- statefulset.yaml
+patches:
+- path: statefulset.yaml

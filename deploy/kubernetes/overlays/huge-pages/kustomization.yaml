@@ -1,5 +1,5 @@
 # DRAM in pages of 2 MiB. The machines must have them: vm.nr_hugepages, before kubelet starts.
-bases:
+resources:
 - ../../base
-patchesStrategicMerge:
-- statefulset.yaml
+patches:
+- path: statefulset.yaml

@@ -1,6 +1,6 @@
 # Allows io_uring, which the default seccomp profiles of container runtimes deny. Copy
 # deploy/container/seccomp.json to /var/lib/kubelet/seccomp/terrace.json on every machine first.
-bases:
+resources:
 - ../../base
-patchesStrategicMerge:
-- statefulset.yaml
+patches:
+- path: statefulset.yaml

@@ -8,23 +8,26 @@ spec:
       initContainers:
       - name: keeper
         restartPolicy: Always  # runs as long as the pod
-        image: registry.example.org/terrace:0.1.0
+        image: registry.example.org/terrace:0.2.0
         command: [terraced, --keeper, /run/terrace/keeper]
         startupProbe:  # the node would start a keeper of its own
           exec:
             command: [test, -S, /run/terrace/keeper]
           periodSeconds: 1
+          timeoutSeconds: 5
+          failureThreshold: 30
         securityContext:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
-        resources:  # the memory that it holds counts for the node
+        # The memory that it holds counts for the node. The CPU is for its start and its probe.
+        resources:
           requests:
-            cpu: 10m
+            cpu: 100m
             memory: 64Mi
           limits:
-            cpu: 10m
+            cpu: 100m
             memory: 64Mi
         volumeMounts:
         - name: keeper
