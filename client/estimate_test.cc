@@ -89,22 +89,35 @@ TEST_F(EstimateTest, chooses_by_what_fetches_and_the_engine_took) {
   EXPECT_EQ(fast_engine.plan.end, 0u);
 }
 
+/// Eight loads share the link, so each takes about as long as all. A client that counted only a
+/// load's own bytes would expect several times as long. The limits are the times that these loads
+/// took, so they hold on a machine of any speed.
 TEST_F(EstimateTest, loads_at_the_same_time_measure_the_link_that_they_share) {
-  for (uint64_t i = 0; i < kChunks; ++i) store(i, chunk_bytes_);
-  const std::vector<uint64_t> numbers = {0, 1};
-  // Alone, then eight at the same time: each takes longer, but the link is as fast.
-  for (int i = 0; i < 10; ++i)
-    ASSERT_TRUE(finish(fetch(numbers, chunk_bytes_, {}, model_)).status.ok());
-  const nanoseconds alone = estimate().ranges[0].load_time;
-  bool as_fast = false;
-  for (int i = 0; i < 40 && !(i > 4 && as_fast); ++i) {  // another program may delay any of them
-    std::vector<StatusOr<OpId>> ops;
-    ops.reserve(8);
-    for (int j = 0; j < 8; ++j) ops.push_back(fetch(numbers, chunk_bytes_, {}, model_));
-    for (const StatusOr<OpId>& op : ops) ASSERT_TRUE(finish(op).status.ok());
-    as_fast = estimate().ranges[0].load_time < 4 * alone;
+  const std::vector<uint64_t> numbers = numbers_on(0, 16);
+  keys_ = keys_of(numbers);
+  for (const uint64_t number : numbers) store(number, chunk_bytes_);
+  nodes_[0]->set(Fault::frozen);
+  FetchOptions options;
+  options.deadline = seconds(15);
+  std::vector<StatusOr<OpId>> ops;
+  ops.reserve(numbers.size() / 2);
+  for (size_t i = 0; i < numbers.size(); i += 2) {
+    ops.push_back(fetch({numbers[i], numbers[i + 1]}, chunk_bytes_, options, model_));
   }
-  EXPECT_TRUE(as_fast);
+  // The client starts operations in order, so all loads have begun when another node answers.
+  ASSERT_EQ(finish(client_->lookup(model_, keys_of(numbers_on(1, 1)), {})).keys.size(), 1u);
+  std::this_thread::sleep_for(milliseconds(200));  // their times become similar
+  nodes_[0]->set(Fault::none);
+  nanoseconds shortest = nanoseconds::max(), longest{0};
+  for (const StatusOr<OpId>& op : ops) {
+    const Completion done = finish(op);
+    ASSERT_TRUE(done.status.ok()) << done.status.to_string();
+    shortest = std::min(shortest, done.elapsed);
+    longest = std::max(longest, done.elapsed);
+  }
+  const nanoseconds expected = estimate().ranges.at(0).load_time;
+  EXPECT_LT(expected, 5 * longest / 2);
+  EXPECT_GT(expected, shortest / 2);
 }
 
 TEST_F(EstimateTest, after_a_node_hung_its_chunks_are_computed) {

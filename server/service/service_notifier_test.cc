@@ -39,14 +39,13 @@ TEST_F(ServiceNotifierTest, reports_that_the_loop_runs_until_it_stops) {
   ServiceNotifier notifier(facts, loop.get());
   EXPECT_EQ(heard(), "READY=1\n");
   EXPECT_EQ(heard(), "WATCHDOG=1\n");
-  bool paced = false;
-  for (int i = 0; i < 20 && !paced; ++i) {  // another program may have held up the turn before
-    const Nanos begin = clock.now();
+  const Nanos begin = clock.now();
+  for (int i = 0; i < 21; ++i) {
     while (loop->turn(seconds(1)) == 0) continue;
     EXPECT_EQ(heard(), "WATCHDOG=1\n");
-    paced = clock.now() - begin >= microseconds(900);
   }
-  EXPECT_TRUE(paced) << "twice in the interval, not more often";
+  // The first of them may have been due before `begin`. A busy machine only adds time.
+  EXPECT_GE(clock.now() - begin, milliseconds(20)) << "twice in the interval, not more often";
   notifier.stopping();
   EXPECT_EQ(heard(), "STOPPING=1\n");
 }

@@ -311,33 +311,28 @@ TEST(OverloadTest, stores_are_refused_first_then_prefetches) {
   EXPECT_EQ(fetch(Priority::load), StatusCode::kResourceExhausted);
 }
 
-TEST(OverloadTest, is_said_within_a_millisecond) {
+/// A node refuses an invalid request when it reads it. So a refusal for overload that arrives
+/// before that of a later, invalid request has waited for no timer, queue or other operation.
+TEST(OverloadTest, is_said_before_the_next_request_is_read) {
   NodeProcess node({"--operations-in-flight-max", "4"});
   TestClient honest(node.endpoint());
   ASSERT_EQ(honest.put("large", 32u << 20, Durability::memory), StatusCode::kOk);
   RawClient greedy(node.endpoint(), node.data_port());
   const proto::FetchRequest request = fetch_of(greedy, honest.key("large"), 32u << 20);
-  std::vector<Nanos> times;
-  const SystemClock clock;
-  int accepted = 0;
-  for (uint64_t tag = 1; tag <= 60; ++tag) {  // the client reads no data of the first four
-    const Nanos begin = clock.now();
+  proto::FetchRequest invalid = request;
+  invalid.mutable_items(0)->set_key("short");
+  uint64_t tag = 1;
+  for (; tag <= 4; ++tag) greedy.send(MessageKind::fetch_request, tag, request);  // never read
+  for (; tag <= 100; tag += 2) {
     greedy.send(MessageKind::fetch_request, tag, request);
-    if (tag <= 4) {
-      ++accepted;
-      continue;
-    }
-    proto::FetchReply reply;
-    ASSERT_TRUE(greedy.receive(MessageKind::fetch_reply, &reply)) << tag;
-    ASSERT_EQ(status_code_of(reply.outcome().code()), StatusCode::kResourceExhausted);
-    EXPECT_NE(reply.outcome().message().find("in flight"), std::string::npos);
-    times.push_back(clock.now() - begin);
+    greedy.send(MessageKind::fetch_request, tag + 1, invalid);
+    proto::FetchReply refusal;
+    ASSERT_TRUE(greedy.receive(MessageKind::fetch_reply, &refusal)) << tag;
+    ASSERT_EQ(status_code_of(refusal.outcome().code()), StatusCode::kResourceExhausted);
+    EXPECT_NE(refusal.outcome().message().find("in flight"), std::string::npos);
+    ASSERT_TRUE(greedy.receive(MessageKind::fetch_reply, &refusal)) << tag;
+    ASSERT_EQ(status_code_of(refusal.outcome().code()), StatusCode::kInvalidArgument);
   }
-  EXPECT_EQ(accepted, 4);
-  std::sort(times.begin(), times.end());
-  // A quarter of the answers, because other processes may occupy the core for longer than one
-  // takes.
-  EXPECT_LE(times[times.size() / 4], milliseconds(1));
 }
 }  // namespace
 }  // namespace terrace::e2e

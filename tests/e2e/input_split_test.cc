@@ -1,11 +1,10 @@
-// Goal: on a slow link, a multi-head model answers at least 1.3 times faster if it loads layer
+// Goal: on a slow link, a multi-head model needs at least 1.3 times fewer bytes if it loads layer
 // inputs for a part of the prompt and computes their K and V, than if it loads all KV. The logits
 // are those of a full prefill, bit by bit, also after inputs were removed. Method: the reference
-// engine and a real node with a limited rate. Both ways run in turns, because other programs may
-// run, too.
+// engine and a real node with a limited rate. The test tells the client the engine's speeds, so
+// that the plans do not depend on the machine; `terrace bench plan` takes times.
 #include <gtest/gtest.h>
 
-#include <algorithm>
 #include <cstring>
 #include <fstream>
 
@@ -17,14 +16,23 @@
 namespace terrace::e2e {
 namespace {
 
-constexpr uint32_t kSplitChunk = 128;
+constexpr uint32_t kSplitChunk = 32;
 constexpr uint32_t kSplitChunks = 8;
 constexpr uint32_t kSplitPrompt = kSplitChunks * kSplitChunk + 5;
-constexpr int kSplitRounds = 7;
-constexpr double kFasterMin = 1.3;
+constexpr double kFewerBytesMin = 1.3;
 
-double ms(const Answer& answer) {
-  return std::chrono::duration<double, std::milli>(answer.time_to_first_token).count();
+/// All that the engine measures takes a millisecond.
+class TickingClock final : public Clock {
+ public:
+  Nanos now() const override { return milliseconds(++readings_); }
+
+ private:
+  mutable int64_t readings_ = 0;
+};
+
+PlannedLoadReport plan_of(const Answer& answer) {
+  EXPECT_TRUE(answer.load.plan.has_value());
+  return answer.load.plan.value_or(PlannedLoadReport{});
 }
 
 class InputSplitTest : public ::testing::Test {
@@ -36,14 +44,13 @@ class InputSplitTest : public ::testing::Test {
     prompt_.resize(kSplitPrompt);
     for (uint32_t i = 0; i < kSplitPrompt; ++i) prompt_[i] = i * i % 251;
     cold_ = ask({});
-    start_node(2 * kSplitPrompt / std::chrono::duration<double>(cold_.time_to_first_token).count());
+    start_node(4 * kSplitPrompt);
     ClientConfig config = TestClient::config(node_->endpoint());
     config.data_path = DataPath::tcp;
     client_ = *Client::open(config);
-    client_->report_compute(kSplitPrompt, cold_.time_to_first_token);
     KvStoreOptions store;
     store.durability = Durability::memory;
-    store.load_deadline = std::chrono::seconds(60);
+    store.lookup_deadline = store.load_deadline = std::chrono::seconds(60);
     store_ = *KvStore::open(client_.get(), engine_->pool(), engine_->fingerprint(), store);
     ASSERT_TRUE(holds_within(std::chrono::seconds(60), [this] {
       return ask({0, store_.get(), false, true}).save.inputs == kSplitChunks;
@@ -80,7 +87,7 @@ class InputSplitTest : public ::testing::Test {
 
   ScratchDirectory scratch_;
   std::optional<NodeProcess> node_;
-  SystemClock clock_;
+  TickingClock clock_;
   std::unique_ptr<Engine> engine_;
   std::unique_ptr<Client> client_;
   std::unique_ptr<KvStore> store_;
@@ -88,32 +95,36 @@ class InputSplitTest : public ::testing::Test {
   Answer cold_;
 };
 
-TEST_F(InputSplitTest, is_faster_than_loading_all_kv_and_can_do_without_inputs) {
-  std::vector<double> faster;
-  for (int i = 0; i < 3; ++i) by_loading();  // the client measures the node
-  EXPECT_EQ(by_plan().load.plan->from_inputs, 0u)
-      << "a token split loses nothing if the node fails";
+TEST_F(InputSplitTest, needs_fewer_bytes_than_loading_all_kv_and_can_do_without_inputs) {
+  // Computing the prompt takes long, and its last tokens no time.
+  client_->report_compute(kSplitChunk, microseconds(1));
+  client_->report_compute(kSplitPrompt / 2, seconds(100));
+  client_->report_compute(4096, seconds(100));
+  Answer loaded;
+  for (int i = 0; i < 3; ++i) loaded = by_loading();  // the client measures the node
+  ASSERT_EQ(loaded.load.chunks, kSplitChunks);
   store_->allow(false, true);
-  for (int i = 0; i < kSplitRounds; ++i) {
-    const Answer loaded = by_loading();
-    const Answer split = by_plan();
-    ASSERT_EQ(loaded.load.chunks, kSplitChunks);
-    const PlannedLoadReport& plan = *split.load.plan;
-    EXPECT_EQ(plan.plan.kind, PlanKind::input_split) << plan.plan.reason;
-    EXPECT_EQ(plan.loaded, kSplitChunks);
-    EXPECT_GT(plan.from_inputs, 0u);
-    faster.push_back(ms(loaded) / ms(split));
-    std::printf("compute %.0f ms, load %.0f ms, split %.0f ms with %u of %u chunks from inputs\n",
-                ms(cold_), ms(loaded), ms(split), plan.from_inputs, kSplitChunks);
-  }
-  std::ranges::nth_element(faster, faster.begin() + kSplitRounds / 2);
-  EXPECT_GE(faster[kSplitRounds / 2], kFasterMin);
+  const PlannedLoadReport split = plan_of(by_plan());
+  EXPECT_EQ(split.plan.kind, PlanKind::input_split) << split.plan.reason;
+  EXPECT_EQ(split.loaded, kSplitChunks);
+  EXPECT_GT(split.from_inputs, 0u);
+  EXPECT_GE(static_cast<double>(loaded.load.bytes),
+            kFewerBytesMin * static_cast<double>(split.bytes));
 
   constexpr uint32_t kKept = 2;
   remove_inputs_from(kKept);
-  const PlannedLoadReport plan = *by_plan().load.plan;
+  const PlannedLoadReport plan = plan_of(by_plan());
   EXPECT_LE(plan.from_inputs, kKept);
   EXPECT_TRUE(plan.status.ok()) << plan.status.to_string();
+}
+
+TEST_F(InputSplitTest, a_token_split_is_preferred_because_it_loses_nothing_if_the_node_fails) {
+  for (int i = 0; i < 3; ++i) by_loading();
+  // Loading takes half as long as computing.
+  client_->report_compute(kSplitPrompt, milliseconds(500));
+  const PlannedLoadReport report = plan_of(by_plan());
+  EXPECT_EQ(report.plan.from_inputs, 0u) << report.plan.reason;
+  EXPECT_EQ(report.from_inputs, 0u);
 }
 }  // namespace
 }  // namespace terrace::e2e

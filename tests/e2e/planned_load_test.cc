@@ -1,20 +1,22 @@
 // Goal: an answer by a plan has the logits of a full prefill, bit by bit, and is not much slower
 // than one without a cache, also if the node is slow, or is killed, frozen or slowed down in the
-// middle. Method: the reference engine and a real node with a limited rate. The times of each case
-// are compared with those of prefills in the same seconds, because other programs may run.
+// middle. Method: a real node. The logits are those of the reference engine. The times are those of
+// a simulated engine, on its clock; `terrace bench plan` takes real ones.
 #include <gtest/gtest.h>
+#include <sys/wait.h>
 
 #include <algorithm>
 #include <condition_variable>
 #include <csignal>
 #include <cstring>
 #include <fstream>
-#include <iostream>
 #include <mutex>
+#include <numeric>
 #include <sstream>
 #include <thread>
 
 #include "base/clock.h"
+#include "client/planned_load.h"
 #include "tests/e2e/harness.h"
 #include "tools/evaluation/reference_engine/engine.h"
 #include "tools/evaluation/reference_engine/kv_store.h"
@@ -23,11 +25,7 @@ namespace terrace::e2e {
 namespace {
 
 constexpr uint32_t kPlannedChunk = 64;
-constexpr uint32_t kPlannedPrompt = 16 * kPlannedChunk + 20;
-
-double to_ms(Nanos time) {
-  return static_cast<double>(time.count()) * 1e-6;
-}
+constexpr uint32_t kPlannedPrompt = 8 * kPlannedChunk + 20;
 
 /// An engine, and a node that sends at most `bytes_per_s`.
 class PlannedAnswers {
@@ -109,40 +107,13 @@ class Interruption {
   std::thread thread_;
 };
 
-/// Answers by a plan, and compares the time with those of prefills before and after. Other programs
-/// may disturb a measurement, so one of several must reach the limit.
-void expect_ratio(PlannedAnswers* rig, double limit, const std::string& what,
-                  const std::function<Answer()>& answer) {
-  std::ostringstream attempts;
-  for (int attempt = 0; attempt < 5; ++attempt) {
-    const Nanos before = rig->compute().time_to_first_token;
-    const Answer planned = answer();
-    const Nanos computing = (before + rig->compute().time_to_first_token) / 2;
-    const double ratio = to_ms(planned.time_to_first_token) / to_ms(computing);
-    const PlannedLoadReport& plan = *planned.load.plan;
-    attempts << "\n"
-             << ratio << " of " << to_ms(computing) << " ms, " << plan.loaded << " loaded, "
-             << plan.given_up << " given up, " << plan.bytes_vain << " of " << plan.bytes
-             << " bytes in vain: " << plan.plan.reason;
-    if (ratio < limit) {
-      std::cout << what << ":" << attempts.str() << "\n";
-      return;
-    }
-  }
-  ADD_FAILURE() << what << ": not below " << limit << attempts.str();
-}
-
-TEST(PlannedLoadTest, a_slow_node_still_saves_time) {
-  PlannedAnswers rig("20MB");
-  expect_ratio(&rig, 0.67, "slow node", [&] { return rig.by_plan(); });
-}
-
 TEST(PlannedLoadTest, a_load_that_is_always_too_late_is_not_tried_for_every_prompt) {
   PlannedAnswers rig("2MB", kPlannedChunk + 60);
   uint32_t in_vain = 0;
   std::ostringstream plans;
   for (int i = 0; i < 16; ++i) {
-    const PlannedLoadReport plan = *rig.by_plan().load.plan;
+    const PlannedLoadReport plan = rig.by_plan().load.plan.value_or(PlannedLoadReport{});
+    EXPECT_FALSE(plan.plan.reason.empty());
     in_vain += plan.given_up > 0 ? 1 : 0;
     plans << plan.bytes_vain << " bytes in vain: " << plan.plan.reason << "\n";
   }
@@ -150,15 +121,12 @@ TEST(PlannedLoadTest, a_load_that_is_always_too_late_is_not_tried_for_every_prom
   EXPECT_LE(in_vain, 6u) << plans.str();
 }
 
-TEST(PlannedLoadTest, a_node_that_hangs_becomes_slow_or_dies_costs_little) {
-  constexpr double kSlowest = 1.10;  // times the prefill without a cache
+/// The rig compares the logits of each answer.
+TEST(PlannedLoadTest, a_node_that_hangs_becomes_slow_or_dies_changes_no_logit) {
   PlannedAnswers rig("20MB");
   const auto disturbed = [&](Nanos after, const std::function<Nanos()>& disturb) {
-    std::optional<Interruption> interruption(std::in_place, after, disturb);
-    Answer answer = rig.by_plan();
-    interruption.reset();
-    rig.node().signal(SIGCONT);
-    return answer;
+    const Interruption interruption(after, disturb);
+    EXPECT_TRUE(rig.by_plan().load.plan.has_value());
   };
   const auto hang = [&] {
     rig.node().signal(SIGSTOP);
@@ -170,16 +138,177 @@ TEST(PlannedLoadTest, a_node_that_hangs_becomes_slow_or_dies_costs_little) {
     rig.node().signal(runs ? SIGCONT : SIGSTOP);
     return Nanos(milliseconds(runs ? 2 : 18));
   };
-  expect_ratio(&rig, kSlowest, "hangs", [&] { return disturbed(Nanos(0), hang); });
-  expect_ratio(&rig, kSlowest, "hangs later", [&] { return disturbed(milliseconds(100), hang); });
-  expect_ratio(&rig, kSlowest, "slow", [&] { return disturbed(milliseconds(50), slow_down); });
-  expect_ratio(&rig, kSlowest, "dies", [&] {
-    const Interruption death(milliseconds(100), [&] {
-      rig.node().kill();
-      return Nanos(std::chrono::hours(1));
-    });
-    return rig.by_plan();
+  rig.by_plan();
+  for (const Nanos after : {milliseconds(0), milliseconds(50)}) {
+    disturbed(after, hang);
+    rig.node().signal(SIGCONT);
+  }
+  disturbed(milliseconds(25), slow_down);
+  rig.node().signal(SIGCONT);
+  disturbed(milliseconds(50), [&] {
+    rig.node().kill();
+    return Nanos(std::chrono::hours(1));
   });
+}
+
+/// The time of a simulated engine. It passes when the engine computes, and when the engine waits
+/// for a node that has failed. A plan waits 2 ms at a time, and each wait counts as kWait. A pause
+/// of the machine also counts as one wait, however long it is.
+class EngineTime final : public Clock {
+ public:
+  static constexpr Nanos kStep = seconds(10);  // to compute one chunk
+  static constexpr Nanos kWait = kStep / 100;
+
+  Nanos now() const override {
+    const Nanos real = machine_.now();
+    if (real - std::exchange(read_at_, real) >= milliseconds(1) && node_failed) now_ += kWait;
+    return now_;
+  }
+  void advance(Nanos time) { now_ += time; }
+  bool node_failed = false;
+
+ private:
+  SystemClock machine_;
+  mutable Nanos read_at_{0};
+  mutable Nanos now_{0};
+};
+
+/// A simulated engine, and a real node that has all of its prompt but the last chunk.
+class TimedPrefill {
+ public:
+  static constexpr uint32_t kChunks = 20, kLayers = 8, kTokens = 16;
+  static constexpr uint64_t kPlane = uint64_t{kTokens} * 2 * 32 * 2;
+  static constexpr uint64_t kChunkBytes = kPlane * 2 * kLayers;
+
+  /// The client expects that loading a chunk takes this share of computing it.
+  explicit TimedPrefill(double load_share)
+      : node_({"--dram-bytes", "64MiB"}), client_(over_tcp(node_), 1 << 22, model()) {
+    std::vector<Fragment> fragments;
+    std::vector<PutItem> items;
+    fragments.reserve(kChunks);
+    for (uint32_t i = 0; i < kChunks; ++i) {
+      keys_.push_back(client_.key(std::to_string(i)));
+      fragments.push_back({0, client_.region(), 0, kChunkBytes});
+      items.push_back({keys_.back(), {}, {&fragments.back(), 1}});
+    }
+    Client& sdk = client_.sdk();
+    EXPECT_TRUE(holds_within(seconds(60), [&] {
+      return sdk.wait(*sdk.put(client_.ns(), items, {}), seconds(60))->status.ok();
+    }));
+    found_ = sdk.wait(*sdk.lookup(client_.ns(), keys_, {}), seconds(60))->keys;
+    for (uint32_t chunks = kChunks + 1; chunks > 0; chunks /= 2) {
+      sdk.report_compute(uint64_t{chunks} * kTokens, chunks * EngineTime::kStep);
+    }
+    const double load_s = load_share * std::chrono::duration<double>(EngineTime::kStep).count();
+    sdk.add_rates("terrace-rates 1 " + std::to_string(unix_seconds()) + "\nload " +
+                  node_.endpoint() + " tcp dram " + std::to_string(kChunkBytes / load_s) +
+                  " 0.001 16 0\n");
+  }
+
+  /// The time to the first token, relative to computing all. The node gets `signal` after the
+  /// engine's step number `step`; 0: before the load.
+  double run(int signal = 0, uint32_t step = 0) {
+    const std::unique_ptr<PlannedLoad> load = start();
+    for (uint32_t steps = 0;; ++steps) {
+      if (!time_.node_failed) deliver();
+      if (signal != 0 && steps == step) {
+        node_.signal(signal);
+        siginfo_t happened{};
+        EXPECT_EQ(::waitid(P_PID, static_cast<id_t>(node_.pid()), &happened,
+                           WSTOPPED | WEXITED | WNOWAIT),
+                  0);
+        time_.node_failed = true;
+      }
+      const PrefillStep next = load->next();
+      if (next.kind == PrefillStep::Kind::compute) {
+        time_.advance((next.end - next.first) * EngineTime::kStep);
+      } else if (compute_from(next.first, load.get())) {
+        break;
+      }
+    }
+    report = load->finish();
+    return std::chrono::duration<double>(report.elapsed) / ((kChunks + 1) * EngineTime::kStep);
+  }
+  PlannedLoadReport report;
+
+ private:
+  static ClientConfig over_tcp(const NodeProcess& node) {
+    ClientConfig config = TestClient::config(node.endpoint());
+    config.data_path = DataPath::tcp;
+    return config;
+  }
+  static Fingerprint model() {
+    Fingerprint model;
+    model.model_id = "simulated";
+    model.geometry.tokens_per_chunk = kTokens;
+    model.geometry.layers.assign(kLayers, {2, 32, Dtype::bf16, Attention::mha, 0, -1, 0});
+    return model;
+  }
+  std::unique_ptr<PlannedLoad> start() {
+    std::vector<PoolSegment> pool;
+    for (uint16_t layer = 0; layer < kLayers; ++layer) {
+      for (const SectionKind kind : {SectionKind::k_plane, SectionKind::v_plane}) {
+        pool.push_back(
+            {layer, kind, client_.region(), pool.size() * kChunks * kPlane, kPlane, kPlane});
+      }
+    }
+    std::vector<uint32_t> blocks(kChunks);
+    std::iota(blocks.begin(), blocks.end(), 0);
+    PlannedLoadRequest request;
+    request.ns = client_.ns();
+    request.keys = keys_;
+    request.found = found_;
+    request.pool = pool;
+    request.block_ids = blocks;
+    request.chunk_tokens = kTokens;
+    request.prompt_tokens = uint64_t{kChunks + 1} * kTokens;
+    request.deadline = std::chrono::minutes(10);
+    request.clock = &time_;
+    return *PlannedLoad::start(&client_.sdk(), request);
+  }
+  /// A node that works delivers during a step what was requested before it.
+  void deliver() {
+    EXPECT_TRUE(holds_within(seconds(60), [this] {
+      const ClientStatistics all = client_.sdk().statistics();
+      return all.operations ==
+             all.completed_ok + all.misses + all.expired + all.cancelled + all.failed;
+    }));
+  }
+  bool compute_from(uint32_t first, PlannedLoad* load) {
+    for (uint32_t layer = 0; layer < kLayers; ++layer) {
+      if (!load->wait_layer(layer)) return false;
+      time_.advance(EngineTime::kStep / kLayers);
+    }
+    time_.advance((kChunks - first) * EngineTime::kStep);
+    return true;
+  }
+
+  NodeProcess node_;
+  TestClient client_;
+  EngineTime time_;
+  std::vector<ChunkKey> keys_;
+  std::vector<KeyInfo> found_;
+};
+
+/// client/plan/load_schedule_test.cc has the times for links of all speeds.
+TEST(PlannedLoadTest, a_node_that_delivers_while_the_engine_computes_saves_time) {
+  TimedPrefill prefill(1);
+  EXPECT_LT(prefill.run(), 0.67) << prefill.report.plan.reason;
+  EXPECT_EQ(prefill.report.plan.kind, PlanKind::token_split);
+}
+
+TEST(PlannedLoadTest, a_node_that_hangs_or_dies_costs_little) {
+  // The engine waits for a fast node, and computes beside a slow one.
+  for (const auto& [load_share, step] : {std::pair{0.01, 0u}, {0.3, 0u}, {1.0, 1u}}) {
+    for (const int signal : {SIGSTOP, SIGKILL}) {
+      TimedPrefill prefill(load_share);
+      const double ratio = prefill.run(signal, step);
+      std::printf("load %.2f, signal %d after step %u: %.3f of computing, %u chunks loaded\n",
+                  load_share, signal, step, ratio, prefill.report.loaded);
+      EXPECT_LT(ratio, 1.10) << prefill.report.plan.reason;
+      EXPECT_GT(prefill.report.given_up, 0u) << "the fault met no load";
+    }
+  }
 }
 }  // namespace
 }  // namespace terrace::e2e

@@ -87,12 +87,12 @@ int hits_with(const LearnedParameters& parameters) {
     if (cache.contains(prompt.name)) ++hits;
     cache[prompt.name] = {prompt.time_s, teach(&learner, prompt)};
     if (cache.size() <= kCached) continue;
-    cache.erase(std::min_element(cache.begin(), cache.end(), [&](const auto& a, const auto& b) {
-      const auto rate = [&](const Cached& its) {
-        return learner.rate(its.outlook, prompt.time_s - its.time_s);
-      };
-      return rate(a.second) < rate(b.second);
-    }));
+    std::vector<std::pair<double, uint64_t>> rates;
+    rates.reserve(cache.size());
+    for (const auto& [name, its] : cache) {
+      rates.emplace_back(learner.rate(its.outlook, prompt.time_s - its.time_s), name);
+    }
+    cache.erase(std::min_element(rates.begin(), rates.end())->second);
   }
   return hits;
 }
@@ -155,11 +155,11 @@ TEST(FleetLearning, nodes_learn_together_what_one_learns_that_sees_all_requests)
     }
   }
   const int by_one = hits_with(one.parameters());
-  const int by_fleet = hits_with(nodes[2]->learner.parameters());
+  const int by_fleet = hits_with(nodes[0]->learner.parameters());
   const int by_one_node = hits_with(alone.parameters());
   std::printf("hits: one learner %d, fleet %d, one node alone %d\n", by_one, by_fleet, by_one_node);
-  EXPECT_GE(by_fleet, 0.95 * by_one);
-  EXPECT_LT(by_one_node, 0.97 * by_one);
+  EXPECT_GE(by_fleet, 0.99 * by_one);
+  EXPECT_GE(by_fleet, 1.03 * by_one_node) << "the same node without the fleet";
 }
 }  // namespace
 }  // namespace terrace
