@@ -146,7 +146,7 @@ class Directory(StoreTest):
         def limit_files():  # in place of a full device, which only root can make
             signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
             resource.setrlimit(resource.RLIMIT_FSIZE, (32 << 10, 32 << 10))
-        controller = Controller(self, "--data-directory", self.root / "data", preexec_fn=limit_files)
+        controller = Controller(self, "--data-directory", self.root, preexec_fn=limit_files)
         controller.fails_with("reserve space in")
 
     def test_parameters_that_cannot_be_read_are_not_healthy(self):
@@ -237,7 +237,8 @@ class WithEtcd(StoreTest):
         flags = ["--etcd", Etcd(self).address, "--etcd-lease-s", "600", "--advertise", "::1"]
         leader, follower = self.leader_and_follower(*flags)
         leader.process.terminate()
-        follower.logs(rf"event=controller_leads .*address=\"?\[::1\]:{follower.ports['control_port']}")
+        port = follower.ports["control_port"]
+        follower.logs(rf'event=controller_leads .*address="?\[::1\]:{port}')
 
     def test_the_leader_keeps_its_lease_when_a_server_hangs(self):
         peers = [f"http://127.0.0.1:{free_port()}" for _ in range(3)]
