@@ -5,7 +5,6 @@
 
 #include "base/system/token_file.h"
 #include "proto/etcd.grpc.pb.h"
-#include "server/service/grpc_client.h"
 
 namespace terrace {
 namespace {
@@ -95,7 +94,8 @@ Status EtcdClient::call_once(Call function) {
   if (channel_ == nullptr) {
     TERRACE_ASSIGN_OR_RETURN(
         channel_,
-        open_server_channel(endpoints_[current_], {config_.certificate, config_.key, config_.ca}));
+        open_server_channel(endpoints_[current_], {config_.certificate, config_.key, config_.ca},
+                            &credentials_));
   }
   TERRACE_RETURN_IF_ERROR(log_in());
   grpc::ClientContext context;

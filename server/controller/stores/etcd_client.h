@@ -10,10 +10,7 @@
 #include "base/status.h"
 #include "base/system/last_good.h"
 #include "server/controller/stores/etcd_config.h"
-
-namespace grpc {
-class Channel;
-}  // namespace grpc
+#include "server/service/grpc_client.h"
 
 namespace terrace {
 
@@ -55,6 +52,7 @@ class EtcdClient {
   Status explained(const Status& failed) const;
 
   LastGood<std::string> password_;
+  LastGood<TlsCredentials::Shared> credentials_;
   const EtcdConfig config_;
   const std::vector<std::string> endpoints_;
   const Nanos timeout_;
