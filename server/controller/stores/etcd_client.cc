@@ -53,10 +53,11 @@ std::string cure_for_etcd(const Status& status, const EtcdConfig& config) {
     return "TLS failed: etcd must use TLS, with a certificate for this host from a CA in etcd-ca";
   }
   const bool closed = etcd_says(status, "Socket closed") || etcd_says(status, "reset by peer") ||
-                      etcd_says(status, "Broken pipe");
-  if (!closed || !config.certificate.empty()) return {};
-  return config.ca.empty() ? "if etcd uses TLS, set etcd-ca"
-                           : "if etcd asks for a certificate, set etcd-certificate and etcd-key";
+                      etcd_says(status, "Broken pipe") || etcd_says(status, "Endpoint read failed");
+  if (!closed) return {};
+  if (config.ca.empty()) return "if etcd uses TLS, set etcd-ca";
+  return "if etcd does not use TLS, remove etcd-ca; if it asks for a certificate, check "
+         "etcd-certificate and etcd-key";
 }
 }  // namespace
 
