@@ -1,16 +1,13 @@
 // The gRPC service of proto/controller.proto over a ParameterExchange. Runs on gRPC threads, which
 // wait for the exchange.
 #pragma once
+#include <grpcpp/impl/service_type.h>
+
 #include <functional>
 #include <memory>
 #include <string>
 
 #include "server/controller/exchange/parameter_exchange.h"
-
-namespace grpc {
-class Service;
-class ServerContext;
-}  // namespace grpc
 
 namespace terrace {
 namespace proto {
