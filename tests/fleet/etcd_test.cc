@@ -13,8 +13,10 @@
 #include "server/controller/parameters/parameter_changes.h"
 #include "server/controller/parameters/parameter_message.h"
 #include "server/controller/stores/etcd_client.h"
+#include "server/controller/stores/etcd_store.h"
 #include "server/node/config/config.h"
 #include "server/node/learning/fleet_controller.h"
+#include "server/service/grpc_client.h"
 #include "tests/e2e/harness.h"
 #include "tests/fleet/server_process.h"
 
@@ -138,6 +140,30 @@ TEST_F(ControllersOnEtcd, a_controller_with_an_empty_store_learns_from_the_nodes
   node.report_surely();
   EXPECT_EQ(node.version(), 1u);
   EXPECT_EQ(node.observations(), 6u);
+}
+
+TEST_F(ControllersOnEtcd, the_leader_compacts_only_an_etcd_without_other_users) {
+  const SystemClock clock;
+  const EtcdConfig config = etcd_->config();
+  EtcdStore store(config, {config.endpoints}, &clock);
+  store.serve("127.0.0.1:1");
+  ASSERT_TRUE(e2e::holds_within(kTakeOverLimit, [&] { return store.term() != 0; }));
+  const auto reader = etcdserverpb::KV::NewStub(*open_server_channel(config.endpoints, {}));
+  const auto has_revision = [&](int64_t revision) {
+    etcdserverpb::RangeRequest request;
+    request.set_key("any");
+    request.set_revision(revision);
+    etcdserverpb::RangeResponse reply;
+    grpc::ClientContext context;
+    return reader->Range(&context, request, &reply).ok();
+  };
+  for (int i = 0; i <= 100; ++i) ASSERT_TRUE(store.save("version").ok());  // revisions 3 to 103
+  EXPECT_FALSE(has_revision(2));
+  EXPECT_TRUE(has_revision(3));
+  EtcdClient other(config, {config.endpoints}, kTakeOverLimit);
+  ASSERT_TRUE(other.create(config.prefix + "zz of another user", "", 0).ok());
+  for (int i = 0; i < 100; ++i) ASSERT_TRUE(store.save("version").ok());
+  EXPECT_TRUE(has_revision(3));
 }
 
 /// Answers as a learner of etcd 3.6 does. One of etcd 3.4 answers UNAVAILABLE.

@@ -168,6 +168,32 @@ StatusOr<bool> EtcdClient::put_if(const std::string& key, const std::string& val
   return reply.succeeded();
 }
 
+StatusOr<EtcdClient::Keys> EtcdClient::first_keys(int64_t limit) {
+  etcdserverpb::RangeRequest request;
+  request.set_key(std::string(1, '\0'));
+  request.set_range_end(request.key());
+  request.set_limit(limit);
+  request.set_keys_only(true);
+  etcdserverpb::RangeResponse reply;
+  TERRACE_RETURN_IF_ERROR(call([&](grpc::ClientContext* context) {
+    return etcdserverpb::KV::NewStub(channel_)->Range(context, request, &reply);
+  }));
+  Keys keys{{}, reply.header().revision()};
+  for (const etcdserverpb::KeyValue& found : reply.kvs()) keys.names.push_back(found.key());
+  return keys;
+}
+
+Status EtcdClient::compact(int64_t revision) {
+  etcdserverpb::CompactionRequest request;
+  request.set_revision(revision);
+  etcdserverpb::CompactionResponse reply;
+  Status status = call([&](grpc::ClientContext* context) {
+    return etcdserverpb::KV::NewStub(channel_)->Compact(context, request, &reply);
+  });
+  if (etcd_says(status, "has been compacted")) return ok_status();
+  return status;
+}
+
 StatusOr<int64_t> EtcdClient::grant_lease(std::chrono::seconds time) {
   etcdserverpb::LeaseGrantRequest request;
   request.set_ttl(time.count());

@@ -35,6 +35,15 @@ class EtcdClient {
   StatusOr<bool> put_if(const std::string& key, const std::string& value, const std::string& guard,
                         int64_t guard_created);
 
+  struct Keys {
+    std::vector<std::string> names;
+    int64_t revision = 0;  // the newest
+  };
+  /// The first `limit` keys of all users. kPermissionDenied: this user may not read all keys.
+  StatusOr<Keys> first_keys(int64_t limit);
+  /// Removes the history of all keys before `revision`, unless that has been done.
+  Status compact(int64_t revision);
+
   StatusOr<int64_t> grant_lease(std::chrono::seconds time);
   /// False: the lease has expired.
   StatusOr<bool> keep_lease(int64_t id);

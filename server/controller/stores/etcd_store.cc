@@ -1,6 +1,7 @@
 #include "server/controller/stores/etcd_store.h"
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "base/system/thread_name.h"
@@ -10,6 +11,7 @@ namespace {
 /// The lease does not wait for loads and saves, so a short lease does not shorten their calls.
 constexpr Nanos kKeyCallTimeoutMin = seconds(3);
 constexpr int64_t kNoSuchRevision = -1;
+constexpr int64_t kRevisionsKept = 100;  // and as many saves between two compactions
 }  // namespace
 
 EtcdStore::EtcdStore(const EtcdConfig& config, const std::vector<std::string>& servers,
@@ -70,15 +72,43 @@ Status EtcdStore::save(const std::string& bytes) {
     TERRACE_ASSIGN_OR_RETURN(
         leads, keys_.put_if(parameters_key_, bytes, leader_key_, static_cast<int64_t>(now)));
   }
-  if (leads) return ok_status();
+  if (leads) {
+    if (saves_++ % kRevisionsKept == 0) limit_history();
+    return ok_status();
+  }
   const std::lock_guard lock(mutex_);
   if (now != 0 && election_.term(clock_->now()) == now) election_.key_exists();
   return error(StatusCode::kFailedPrecondition, "another controller leads now");
 }
 
+/// etcd keeps every version until it is compacted, and a fleet fills it in days.
+void EtcdStore::limit_history() {
+  const StatusOr<bool> alone = compact_if_alone();
+  if (!alone.ok()) return log_warning("event=etcd_not_compacted error=\"{}\"", alone.status());
+  if (std::exchange(shared_, !*alone) || *alone) return;
+  log_info(
+      "event=etcd_not_compacted reason=\"etcd may have other users\" "
+      "cure=\"start etcd with --auto-compaction-retention=1h\"");
+}
+
+/// A compaction removes the history of all keys, which the watches of other users may need.
+StatusOr<bool> EtcdStore::compact_if_alone() {
+  const std::set<std::string> ours = {leader_key_, parameters_key_, damaged_key()};
+  const StatusOr<EtcdClient::Keys> keys = keys_.first_keys(std::ssize(ours) + 1);
+  if (keys.status().code() == StatusCode::kPermissionDenied) return false;
+  TERRACE_RETURN_IF_ERROR(keys.status());
+  for (const std::string& name : keys->names) {
+    if (!ours.contains(name)) return false;
+  }
+  if (keys->revision > kRevisionsKept) {
+    TERRACE_RETURN_IF_ERROR(keys_.compact(keys->revision - kRevisionsKept));
+  }
+  return true;
+}
+
 StatusOr<std::string> EtcdStore::set_aside() {
   TERRACE_ASSIGN_OR_RETURN(const std::string bytes, load());
-  const std::string aside = parameters_key_ + ".damaged";
+  const std::string aside = damaged_key();
   TERRACE_ASSIGN_OR_RETURN(const bool leads,
                            keys_.put_if(aside, bytes, leader_key_, static_cast<int64_t>(term())));
   if (leads) return aside;

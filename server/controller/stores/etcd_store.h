@@ -34,6 +34,11 @@ class EtcdStore final : public StateStore {
   StatusOr<std::string> set_aside() override;
 
  private:
+  std::string damaged_key() const { return parameters_key_ + ".damaged"; }
+  void limit_history();
+  /// False: etcd may have other users.
+  StatusOr<bool> compact_if_alone();
+
   /// Of the election's thread.
   void stand_for_election();
   Status take(Election::Step step);
@@ -46,6 +51,8 @@ class EtcdStore final : public StateStore {
   const std::string parameters_key_;
   std::string address_;  // before the thread begins
   EtcdClient keys_;      // of the thread that calls load() and save()
+  int64_t saves_ = 0;    // of that thread
+  bool shared_ = false;  // of that thread: the log says that etcd may have other users
   EtcdClient votes_;     // of the election's thread
 
   mutable std::mutex mutex_;  // guards all below
