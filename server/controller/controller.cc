@@ -51,11 +51,13 @@ class Controller::Core {
                                    !config_.tls_client_ca.empty(), {service_.get()}));
     TERRACE_ASSIGN_OR_RETURN(Fd bound,
                              open_port("metrics-port", config_.listen_host, config_.metrics_port));
-    TERRACE_ASSIGN_OR_RETURN(
-        metrics_,
-        ScrapeServer::start(
-            std::move(bound), [this](MetricSink* out) { add_controller_metrics(*exchange_, out); },
-            [this] { return health(); }));
+    TERRACE_ASSIGN_OR_RETURN(metrics_, ScrapeServer::start(
+                                           std::move(bound),
+                                           [this](MetricSink* out) {
+                                             add_controller_metrics(*exchange_, out);
+                                             add_credential_metrics(tokens_, *certificate_, out);
+                                           },
+                                           [this] { return health(); }));
     store_->serve(address());
     return ok_status();
   }

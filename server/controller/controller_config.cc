@@ -158,19 +158,6 @@ std::string to_toml(const ControllerConfig& config) {
 
 StatusOr<ControllerConfig> parse_controller_options(int argc, const char* const* argv,
                                                     std::string* help) {
-  ControllerConfig config;
-  const std::vector<Option> options = options_of(&config);
-  const auto read_file = [&config](const std::string& path) {
-    config.config_files.push_back(path);
-    return apply_controller_file(path, &config);
-  };
-  bool help_wanted = false;
-  TERRACE_RETURN_IF_ERROR(read_command_line(argc, argv, options, read_file, &help_wanted));
-  if (help_wanted) {
-    *help = usage_of(help_of_controller(), options);
-    return config;
-  }
-  TERRACE_RETURN_IF_ERROR(config.validate());
-  return config;
+  return parse_options(argc, argv, help_of_controller(), options_of, apply_controller_file, help);
 }
 }  // namespace terrace

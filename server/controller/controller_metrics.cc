@@ -30,4 +30,12 @@ void add_controller_metrics(const ParameterExchange& exchange, MetricSink* out) 
   out->add_gauge("terrace_controller_build_info", "Version of the controller.", 1,
                  {{"version", kVersion}});
 }
+
+void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,
+                            MetricSink* out) {
+  const char* const name = "terrace_controller_credentials_refused";
+  const char* const help = "1 while the newest file cannot be used and the old one stays.";
+  out->add_gauge(name, help, tokens.refused() ? 1 : 0, {{"file", "tokens"}});
+  out->add_gauge(name, help, certificate.refused() ? 1 : 0, {{"file", "certificate"}});
+}
 }  // namespace terrace

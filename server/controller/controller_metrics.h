@@ -1,9 +1,13 @@
 // Exports the controller's state to Prometheus.
 #pragma once
 #include "server/controller/exchange/parameter_exchange.h"
+#include "server/controller/node_tokens.h"
 #include "server/service/metric_sink.h"
+#include "server/service/server_certificate.h"
 
 namespace terrace {
 
 void add_controller_metrics(const ParameterExchange& exchange, MetricSink* out);
+void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,
+                            MetricSink* out);
 }  // namespace terrace

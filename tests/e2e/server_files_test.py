@@ -178,6 +178,8 @@ class ServerFilesTest(unittest.TestCase):
         for server in (controller, node):
             self.assertIn("is not the key", self.await_line(server, "event=certificate_refused"))
         self.assertEqual(node.metric('terrace_server_credentials_refused{file="certificate"}'), 1)
+        self.assertEqual(
+            controller.metric('terrace_controller_credentials_refused{file="certificate"}'), 1)
         self.assertEqual(self.terrace(node, SECRET, "--tls-ca", certificate, "--transport", "tcp",
                                       "put", certificate, "--durability", "memory"), 0)
         self.await_exchanges(self.node_of(controller, "--controller-ca", certificate))
