@@ -4,4 +4,4 @@
 namespace terrace {
 /// From project() in CMakeLists.txt.
 extern const char kVersion[];
-}
+}  // namespace terrace

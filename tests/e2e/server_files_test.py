@@ -4,6 +4,7 @@ no log contains a secret.
 Method: real programs, whose files the test replaces while they run.
 
 Usage: server_files_test.py DIRECTORY_OF_PROGRAMS"""
+
 import hashlib
 import json
 import os
@@ -29,8 +30,9 @@ class Server:
     def __init__(self, log, program, *flags):
         self.log = log
         with log.open("w") as errors:
-            self.process = subprocess.Popen([PROGRAMS / program, *flags], stdout=subprocess.PIPE,
-                                            stderr=errors)
+            self.process = subprocess.Popen(
+                [PROGRAMS / program, *flags], stdout=subprocess.PIPE, stderr=errors
+            )
         with self.process.stdout as output:
             self.ready = json.loads(output.readline() or "null")
         assert self.ready, log.read_text()
@@ -72,8 +74,9 @@ class ServerFilesTest(unittest.TestCase):
         return self.start(*CONTROLLER, "--data-directory", self.root / "controller", *flags)
 
     def node_of(self, controller, *flags):
-        return self.start(*NODE, "--dev", "--controller", controller.name,
-                          "--controller-period-ms", "100", *flags)
+        return self.start(
+            *NODE, "--dev", "--controller", controller.name, "--controller-period-ms", "100", *flags
+        )
 
     def until(self, condition, server):
         end = time.monotonic() + 30
@@ -90,22 +93,45 @@ class ServerFilesTest(unittest.TestCase):
         self.until(lambda: node.metric(EXCHANGES) >= wanted, node)
 
     def terrace(self, server, token, *arguments):
-        command = [PROGRAMS / "terrace", "--node", server.name, "--token-file",
-                   self.write("client-token", token), *arguments]
+        command = [
+            PROGRAMS / "terrace",
+            "--node",
+            server.name,
+            "--token-file",
+            self.write("client-token", token),
+            *arguments,
+        ]
         return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode
 
     def certificate(self, name, *key):
         files = self.root / f"{name}.pem", self.root / f"{name}.key"
-        subprocess.run(["openssl", "req", "-x509", "-nodes", "-subj", f"/CN={name}", "-addext",
-                        "subjectAltName=IP:127.0.0.1", "-out", files[0], "-keyout", files[1],
-                        "-newkey", *(key or ("ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"))],
-                       check=True, capture_output=True)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-nodes",
+                "-subj",
+                f"/CN={name}",
+                "-addext",
+                "subjectAltName=IP:127.0.0.1",
+                "-out",
+                files[0],
+                "-keyout",
+                files[1],
+                "-newkey",
+                *(key or ("ec", "-pkeyopt", "ec_paramgen_curve:prime256v1")),
+            ],
+            check=True,
+            capture_output=True,
+        )
         return files
 
     def test_a_bad_token_file_leaves_the_old_token(self):
         token = self.write("token", f"\r\n# of the fleet\r\n{SECRET} \r\n", "utf-16")
-        node = self.node_of(self.controller("--token-sha256", DIGEST),
-                            "--controller-token-file", token)
+        node = self.node_of(
+            self.controller("--token-sha256", DIGEST), "--controller-token-file", token
+        )
         self.await_exchanges(node)
         self.write("token", f"{SECRET}\n{SECRET}-2\n")
         self.assertIn("token:2: a second token", self.await_line(node, "event=file_refused"))
@@ -132,16 +158,25 @@ class ServerFilesTest(unittest.TestCase):
         name = 'x" level=error y="'
         self.assertNotEqual(self.terrace(node, SECRET, "--tenant", name, "ls"), 0)
         words = shlex.split(self.await_line(node, "event=access_refused"))[1:]
-        self.assertEqual([word.split("=")[0] for word in words],
-                         ["level", "program", "event", "peer", "error"])
+        self.assertEqual(
+            [word.split("=")[0] for word in words], ["level", "program", "event", "peer", "error"]
+        )
         self.assertIn(name, words[-1])
 
     def test_a_configuration_past_a_limit_leaves_the_old_tokens(self):
         controller = self.controller(
-            "--config", self.write("controller.toml", f'token_sha256 = "{DIGEST}"'))
+            "--config", self.write("controller.toml", f'token_sha256 = "{DIGEST}"')
+        )
         config = self.write("node.toml", f'[[token]]\ntenant = "chat"\nsha256 = "{DIGEST}"\n')
-        node = self.node_of(controller, "--dev", "false", "--config", config,
-                            "--controller-token-file", self.write("token", SECRET))
+        node = self.node_of(
+            controller,
+            "--dev",
+            "false",
+            "--config",
+            config,
+            "--controller-token-file",
+            self.write("token", SECRET),
+        )
         self.await_exchanges(node)
         for name in ("controller.toml", "node.toml"):
             self.write(name, "a." * 200_000 + "a = 1\n")
@@ -156,14 +191,20 @@ class ServerFilesTest(unittest.TestCase):
         certificate, key = self.certificate("server")
         with_ca = ("--tls-certificate", certificate, "--tls-key", key, "--tls-client-ca")
         for program, flags, path, why in (
-                (NODE, with_ca, self.root / "huge", "has more than 4194304 bytes"),
-                (CONTROLLER, with_ca, self.root / "pipe", "is a pipe"),
-                (CONTROLLER, ("--config",), self.root / "huge", "has more than 1048576 bytes"),
-                (NODE, ("--config",), self.root, "is a directory"),
-                (NODE, ("--config",), self.write("deep", "a = " + "[" * 200_000), "depth of 256")):
+            (NODE, with_ca, self.root / "huge", "has more than 4194304 bytes"),
+            (CONTROLLER, with_ca, self.root / "pipe", "is a pipe"),
+            (CONTROLLER, ("--config",), self.root / "huge", "has more than 1048576 bytes"),
+            (NODE, ("--config",), self.root, "is a directory"),
+            (NODE, ("--config",), self.write("deep", "a = " + "[" * 200_000), "depth of 256"),
+        ):
             with self.subTest(why=why):
-                done = subprocess.run([PROGRAMS / program[0], *program[1:], "--dev", *flags, path],
-                                      capture_output=True, text=True, timeout=30, check=False)
+                done = subprocess.run(
+                    [PROGRAMS / program[0], *program[1:], "--dev", *flags, path],
+                    capture_output=True,
+                    text=True,
+                    timeout=30,
+                    check=False,
+                )
                 self.assertEqual(done.returncode, 2, done.stderr)
                 self.assertIn(why, done.stderr.splitlines()[-1])
                 self.assertIn(str(path), done.stderr.splitlines()[-1])
@@ -179,9 +220,23 @@ class ServerFilesTest(unittest.TestCase):
             self.assertIn("is not the key", self.await_line(server, "event=certificate_refused"))
         self.assertEqual(node.metric('terrace_server_credentials_refused{file="certificate"}'), 1)
         self.assertEqual(
-            controller.metric('terrace_controller_credentials_refused{file="certificate"}'), 1)
-        self.assertEqual(self.terrace(node, SECRET, "--tls-ca", certificate, "--transport", "tcp",
-                                      "put", certificate, "--durability", "memory"), 0)
+            controller.metric('terrace_controller_credentials_refused{file="certificate"}'), 1
+        )
+        self.assertEqual(
+            self.terrace(
+                node,
+                SECRET,
+                "--tls-ca",
+                certificate,
+                "--transport",
+                "tcp",
+                "put",
+                certificate,
+                "--durability",
+                "memory",
+            ),
+            0,
+        )
         self.await_exchanges(self.node_of(controller, "--controller-ca", certificate))
 
     def test_a_node_names_the_option_for_tls_to_its_controller(self):
@@ -189,10 +244,13 @@ class ServerFilesTest(unittest.TestCase):
         encrypted = self.controller("--dev", "--tls-certificate", certificate, "--tls-key", key)
         plain = self.start(*CONTROLLER, "--dev")
         for node, cure in (
-                (self.node_of(encrypted), "if it uses TLS, set controller_ca"),
-                (self.node_of(plain, "--controller-ca", certificate), "leave out controller_ca"),
-                (self.node_of(encrypted, "--controller-ca", self.certificate("other")[0]),
-                 "no CA in controller_ca")):
+            (self.node_of(encrypted), "if it uses TLS, set controller_ca"),
+            (self.node_of(plain, "--controller-ca", certificate), "leave out controller_ca"),
+            (
+                self.node_of(encrypted, "--controller-ca", self.certificate("other")[0]),
+                "no CA in controller_ca",
+            ),
+        ):
             self.assertIn(cure, self.await_line(node, "event=controller_unavailable"))
 
 

@@ -4,6 +4,7 @@ recovers without a report. The controller follows changes of etcd's users, and k
 a server hangs. Method: real controllers, and real servers of etcd on loopback.
 
 Usage: controller_store_test.py DIRECTORY_OF_PROGRAMS"""
+
 import base64
 import json
 import pathlib
@@ -68,8 +69,15 @@ class StoreTest(unittest.TestCase):
 class Controller:
     def __init__(self, test, *flags, **options):
         self.process, self.log = test.start(
-            PROGRAMS / "terrace-controller", "--dev", "--control-port", "0", "--metrics-port", "0",
-            *flags, **options)
+            PROGRAMS / "terrace-controller",
+            "--dev",
+            "--control-port",
+            "0",
+            "--metrics-port",
+            "0",
+            *flags,
+            **options,
+        )
         self.logs(r'"ready".*}')
         self.ports = json.loads(re.search(r'{"event":"ready".*}', self.log.read_text())[0])
 
@@ -99,19 +107,37 @@ class Etcd:
         self.url = f"{'https' if trust else 'http'}://{self.address}"
         self.test, self.trust = test, trust
         self.words = [
-            "etcd", "--name", str(number), "--data-dir", test.root / f"etcd-{number}",
-            "--listen-client-urls", self.url, "--advertise-client-urls", self.url,
-            "--listen-peer-urls", peers[number], "--initial-advertise-peer-urls", peers[number],
-            "--initial-cluster", ",".join(f"{i}={peer}" for i, peer in enumerate(peers)),
-            "--bcrypt-cost", "4", *flags]
+            "etcd",
+            "--name",
+            str(number),
+            "--data-dir",
+            test.root / f"etcd-{number}",
+            "--listen-client-urls",
+            self.url,
+            "--advertise-client-urls",
+            self.url,
+            "--listen-peer-urls",
+            peers[number],
+            "--initial-advertise-peer-urls",
+            peers[number],
+            "--initial-cluster",
+            ",".join(f"{i}={peer}" for i, peer in enumerate(peers)),
+            "--bcrypt-cost",
+            "4",
+            *flags,
+        ]
         self.start()
 
     def start(self):
         self.process, _ = self.test.start(*self.words)
 
     def post(self, call, token=None, **body):
-        return read(f"{self.url}/v3/{call}", token and {"Authorization": token},
-                    json.dumps(body).encode(), self.trust)
+        return read(
+            f"{self.url}/v3/{call}",
+            token and {"Authorization": token},
+            json.dumps(body).encode(),
+            self.trust,
+        )
 
     def ask(self, call, token=None, **body):
         wait_for("^200", lambda: str(read(f"{self.url}/health", context=self.trust)[0]))
@@ -146,6 +172,7 @@ class Directory(StoreTest):
         def limit_files():  # in place of a full device, which only root can make
             signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
             resource.setrlimit(resource.RLIMIT_FSIZE, (32 << 10, 32 << 10))
+
         controller = Controller(self, "--data-directory", self.root, preexec_fn=limit_files)
         controller.fails_with("reserve space in")
 
@@ -194,15 +221,19 @@ class WithEtcd(StoreTest):
 
     def test_it_logs_in_again_or_not_at_all(self):
         key = self.root / "key"  # a signed token contains the revision of the users
-        subprocess.run(["openssl", "ecparam", "-genkey", "-name", "prime256v1", "-noout", "-out",
-                        key], check=True)
+        subprocess.run(
+            ["openssl", "ecparam", "-genkey", "-name", "prime256v1", "-noout", "-out", key],
+            check=True,
+        )
         etcd = Etcd(self, "--auth-token", f"jwt,priv-key={key},sign-method=ES256")
         flags = ["--etcd", etcd.address, "--etcd-lease-s", "60", *etcd.add_root()]
         controller = Controller(self, *flags)
         controller.leads()  # authentication is not enabled
         # Only a new login notices a wrong password, so each failure proves one.
-        for change in (lambda: etcd.ask("auth/enable"),
-                       lambda: etcd.as_root("auth/role/add", name="another")):
+        for change in (
+            lambda: etcd.ask("auth/enable"),
+            lambda: etcd.as_root("auth/role/add", name="another"),
+        ):
             (self.root / "password").write_text("wrong\n")
             change()
             controller.fails_with("authentication failed.*etcd-password-file")
@@ -217,18 +248,46 @@ class WithEtcd(StoreTest):
 
     def test_tls_and_password_or_the_option_that_is_missing(self):
         for name in ("etcd", "other"):
-            subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
-                            "ec_paramgen_curve:prime256v1", "-nodes", "-subj", f"/CN={name}",
-                            "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", f"{name}.key",
-                            "-out", name], cwd=self.root, check=True, capture_output=True)
+            subprocess.run(
+                [
+                    "openssl",
+                    "req",
+                    "-x509",
+                    "-newkey",
+                    "ec",
+                    "-pkeyopt",
+                    "ec_paramgen_curve:prime256v1",
+                    "-nodes",
+                    "-subj",
+                    f"/CN={name}",
+                    "-addext",
+                    "subjectAltName=IP:127.0.0.1",
+                    "-keyout",
+                    f"{name}.key",
+                    "-out",
+                    name,
+                ],
+                cwd=self.root,
+                check=True,
+                capture_output=True,
+            )
         ca = self.root / "etcd"
-        etcd = Etcd(self, "--cert-file", ca, "--key-file", self.root / "etcd.key",
-                    trust=ssl.create_default_context(cafile=ca))
+        etcd = Etcd(
+            self,
+            "--cert-file",
+            ca,
+            "--key-file",
+            self.root / "etcd.key",
+            trust=ssl.create_default_context(cafile=ca),
+        )
         login = etcd.add_root()
         etcd.ask("auth/enable")
         Controller(self, "--etcd", etcd.url, "--etcd-ca", ca, *login).leads()
-        for flags, cure in (([], "set etcd-ca"), (["--etcd-ca", ca], "set etcd-user"),
-                            (["--etcd-ca", self.root / "other"], "a CA in etcd-ca")):
+        for flags, cure in (
+            ([], "set etcd-ca"),
+            (["--etcd-ca", ca], "set etcd-user"),
+            (["--etcd-ca", self.root / "other"], "a CA in etcd-ca"),
+        ):
             controller = Controller(self, "--etcd", etcd.address, *flags)
             controller.fails_with(cure)
             controller.logs(f"event=election_failed.*{cure}")
@@ -248,10 +307,12 @@ class WithEtcd(StoreTest):
         def leads_etcd(server):
             status = server.ask("maintenance/status")
             return status["leader"] == status["header"]["member_id"]
+
         servers.sort(key=leads_etcd)  # a new leader of etcd would renew all leases
         lease_s = 4  # a call of 3 s would outlast it
-        controller = Controller(self, "--etcd", " ".join(each.url for each in servers),
-                                "--etcd-lease-s", str(lease_s))
+        controller = Controller(
+            self, "--etcd", " ".join(each.url for each in servers), "--etcd-lease-s", str(lease_s)
+        )
         controller.leads()
         servers[0].process.send_signal(signal.SIGSTOP)
         until = time.monotonic() + lease_s + 1
