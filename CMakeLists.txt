@@ -68,6 +68,12 @@ enable_testing()
 foreach(room base proto kernels transport storage server client tools tests)
   add_subdirectory(${room})
 endforeach()
+if(TERRACE_SANITIZE)  # tests spend less time in these than optimizing them takes
+  foreach(target terrace terrace_cli_program terrace-evaluation terrace_evaluation_parts
+                 terrace_controller terrace_controller_messages)
+    target_compile_options(${target} PRIVATE -O0)
+  endforeach()
+endif()
 include(cmake/shared_library.cmake)
 include(cmake/python_package.cmake)
 include(cmake/install.cmake)

@@ -51,7 +51,4 @@ terrace_test(client_limits_test SOURCES ${fakes} DEPS terrace::client LABELS uni
 terrace_test(multi_node_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(multi_node_life_test SOURCES ${fakes} DEPS terrace::client)
 terrace_test(capi/capi_test SOURCES ${fakes} DEPS terrace::capi)
-if(NOT TERRACE_SANITIZE)  # a sanitizer would be most of the time
-  set(TERRACE_TEST_KIND system)
-  terrace_test(plan/planning_time_test ALONE DEPS terrace::client)
-endif()
+terrace_test(plan/planning_time_test ALONE UNSANITIZED DEPS terrace::client)

@@ -18,8 +18,7 @@ if(TERRACE_HAS_CUDA)
   target_include_directories(terrace_engine_device SYSTEM PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
   target_compile_definitions(terrace_engine_device PRIVATE TERRACE_HAS_COPY_KERNEL)
 
-  set(TERRACE_TEST_KIND system)  # builds with sanitizers have no CUDA
-  terrace_test(cuda_driver_test ALONE DEPS terrace::engine_device CUDA::toolkit)
+  terrace_test(cuda_driver_test ALONE UNSANITIZED DEPS terrace::engine_device CUDA::toolkit)
   target_compile_definitions(cuda_driver_test PRIVATE
                              TERRACE_CUDA_DRIVER_LIBRARY="${CUDA_cuda_driver_LIBRARY}")
 endif()

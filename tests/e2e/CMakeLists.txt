@@ -35,15 +35,13 @@ terrace_test(survival_test DEPS terrace_e2e LABELS uninstrumented)
 
 # They compare an engine's speed with that of a node. A sanitizer slows the engine by more than ten
 # times, and other tests at the same time would delay both.
-if(NOT TERRACE_SANITIZE)
-  terrace_test(long_hit_test DEPS terrace_e2e)  # 2 GiB of blocks
-  foreach(name input_split_test planned_load_test)
-    terrace_test(${name} ALONE DEPS terrace_e2e terrace::reference_engine)
-    if(TEST ${name})
-      set_tests_properties(${name} PROPERTIES RUN_SERIAL TRUE)
-    endif()
-  endforeach()
-endif()
+foreach(name input_split_test planned_load_test)
+  terrace_test(${name} ALONE UNSANITIZED DEPS terrace_e2e terrace::reference_engine)
+  if(TEST ${name})
+    set_tests_properties(${name} PROPERTIES RUN_SERIAL TRUE)
+  endif()
+endforeach()
+terrace_test(long_hit_test UNSANITIZED DEPS terrace_e2e)  # 2 GiB of blocks
 
 terrace_python_test(cli_input_test)
 terrace_python_test(addresses_test)
