@@ -96,7 +96,8 @@ void SocketRequest::set_low_water(size_t expected) {
 
 void SocketRequest::kernel_ended(int32_t result) {
   zero_copy_copied_ = kernel_.zero_copy_copied();
-  if (result > 0 && message_ != nullptr) {
+  const bool shakes_hands = tls_ != nullptr && message_ == nullptr;
+  if (result > 0 && !shakes_hands) {
     progress_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
   }
   if (tls_ == nullptr) return !at_home() && goes_on(result) ? proceed() : end_there(result);

@@ -1,5 +1,7 @@
 #include "server/node/control/record_service.h"
 
+#include <grpcpp/support/sync_stream.h>
+
 #include <algorithm>
 #include <atomic>
 #include <future>
