@@ -212,11 +212,12 @@ class RealTraceTest : public ::testing::Test {
   void SetUp() override {
     const char* directory = std::getenv("TERRACE_TRACES");
     if (directory == nullptr || *directory == '\0') GTEST_SKIP() << "TERRACE_TRACES is not set";
-    load(directory, "mooncake_conversation.kvt.zst");
+    directory_ = directory;
+    load("mooncake_conversation.kvt.zst");
   }
-  void load(const std::string& directory, const std::string& name) {
+  void load(const std::string& name) {
     requests_.clear();
-    StatusOr<TraceReader> reader = TraceReader::open(directory + "/" + name);
+    StatusOr<TraceReader> reader = TraceReader::open(directory_ + "/" + name);
     ASSERT_TRUE(reader.ok()) << reader.status().to_string();
     TraceRequest request;
     while (true) {
@@ -235,6 +236,7 @@ class RealTraceTest : public ::testing::Test {
   }
   std::vector<TraceRequest> requests_;
   double blocks_ = 0;
+  std::string directory_;
 };
 
 TEST_F(RealTraceTest, lru_hits_what_others_counted) {
@@ -272,7 +274,7 @@ void expect_gain(const std::vector<TraceRequest>& requests, const TierSimOptions
 
 TEST_F(RealTraceTest, learned_saves_more_and_writes_less) {
   expect_gain(requests_, sized(1, 5), 1.3);
-  load(std::getenv("TERRACE_TRACES"), "agentic_v6_512_dense.kvt.zst");
+  load("agentic_v6_512_dense.kvt.zst");
   expect_gain(requests_, sized(1, 5), 1.02);
 }
 }  // namespace
