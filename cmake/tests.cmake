@@ -61,7 +61,7 @@ function(terrace_test path)
   if(NOT TERRACE_TEST_KIND IN_LIST TERRACE_TESTS)
     return()
   endif()
-  if(NOT "${ARG_LABELS}" MATCHES rdma)  # .ci/run builds those by name
+  if(NOT "${ARG_LABELS}" MATCHES "rdma|slow")  # .ci/run and tools/check-long build those by name
     set_target_properties(${program} PROPERTIES EXCLUDE_FROM_ALL OFF)
   endif()
   if(NOT ARG_TIMEOUT_S)
