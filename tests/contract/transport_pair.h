@@ -3,6 +3,7 @@
 #pragma once
 #include <gtest/gtest.h>
 
+#include <cstring>
 #include <functional>
 #include <map>
 #include <memory>
@@ -19,6 +20,13 @@ namespace terrace {
 
 /// Fills memory that a transfer must not change.
 inline constexpr std::byte kPoison{0xA5};
+
+/// Whether every byte is kPoison. Under a sanitizer memcmp is many times faster than a loop.
+inline bool is_poison(std::span<const std::byte> memory) {
+  // If the memory equals itself shifted by one byte, all bytes equal the first one.
+  return memory.empty() || (memory[0] == kPoison &&
+                            std::memcmp(memory.data(), memory.data() + 1, memory.size() - 1) == 0);
+}
 
 /// Counts how often it is done.
 struct CountingOp final : Op {

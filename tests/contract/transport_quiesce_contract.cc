@@ -2,6 +2,8 @@
 // peer, with the peer alive or frozen. Method: transfers are interrupted after a random number of
 // turns. Their memory is overwritten with a pattern as soon as it is reported free, and checked
 // again after all other transfers.
+#include <cstring>
+
 #include "base/limits.h"
 #include "tests/contract/transport_pair.h"
 
@@ -92,8 +94,8 @@ TEST_P(TransportContract, a_cancelled_read_never_writes_to_its_memory_again) {
     ASSERT_TRUE(a.read(0, source, other, &next).ok());
     ASSERT_TRUE(turn_until([&] { return next.runs == 1; }));
     ASSERT_TRUE(next.result.ok()) << next.result.to_string();
-    EXPECT_TRUE(good == at_b);
-    EXPECT_EQ(std::count(into.begin(), into.end(), kPoison), static_cast<long>(kMiB));
+    EXPECT_EQ(std::memcmp(good.data(), at_b.data(), kMiB), 0);
+    EXPECT_TRUE(is_poison(into));
     EXPECT_EQ(read.runs, 1);
   }
   EXPECT_GT(cancelled, 20);
@@ -140,7 +142,7 @@ TEST_P(TransportContract, after_a_quiesce_no_byte_is_written) {
              std::all_of(ops.begin(), ops.end(), [](const auto& op) { return op->runs == 1; });
     }));
     for (int i = 0; i < 50; ++i) turn();
-    EXPECT_EQ(std::count(memory.begin(), memory.end(), kPoison), std::ssize(memory));
+    EXPECT_TRUE(is_poison(memory));
   }
   EXPECT_EQ(a.closes + b.closes, 0);
 }

@@ -122,12 +122,7 @@ class Stress {
   void expect_noise(const Slot& slot, const std::byte* got) {
     ASSERT_EQ(std::memcmp(got, noise_.data() + slot.noise, slot.bytes), 0) << slot.tag;
   }
-  static void expect_poison(std::span<const std::byte> memory) {
-    // If the memory equals itself shifted by one byte, all bytes equal the first one.
-    ASSERT_EQ(memory[0], kPoison);
-    if (memory.size() == 1) return;
-    ASSERT_EQ(std::memcmp(memory.data(), memory.data() + 1, memory.size() - 1), 0);
-  }
+  static void expect_poison(std::span<const std::byte> memory) { ASSERT_TRUE(is_poison(memory)); }
 
   TestPeer& a_;
   TestPeer& b_;
