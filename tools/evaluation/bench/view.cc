@@ -49,7 +49,7 @@ class ViewBench final : public Bench {
       reply_bytes_ = 32 + pieces * 24 + view.sections.size() * 12 + done.bytes / kCrcUnitBytes * 4;
     }
     if (!client.view_valid(view.id)) {
-      return error(StatusCode::kAborted, "a view was revoked though nobody else wants memory");
+      return error(StatusCode::kAborted, "a view was revoked though no other client wants memory");
     }
     client.release_view(view.id);
     return ok_status();
