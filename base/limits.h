@@ -7,6 +7,7 @@ namespace terrace {
 inline constexpr uint64_t kKiB = 1024;
 inline constexpr uint64_t kMiB = 1024 * kKiB;
 inline constexpr uint64_t kGiB = 1024 * kMiB;
+inline constexpr uint64_t kHugePageBytes = 2 * kMiB;
 
 // Objects
 inline constexpr uint64_t kObjectBytesMax = kGiB;

@@ -9,9 +9,6 @@
 #include "storage/dram/arena_slab.h"
 
 namespace terrace {
-namespace {
-constexpr uint64_t kHugePageBytes = 2 * kMiB;
-}
 
 /// Reserves addresses for `bytes`, in whole slabs. False: errno has the reason.
 bool Arena::reserve(uint64_t bytes) {

@@ -19,10 +19,14 @@
 #ifndef MADV_POPULATE_WRITE
 #define MADV_POPULATE_WRITE 23
 #endif
+#ifndef MADV_COLLAPSE
+#define MADV_COLLAPSE 25
+#endif
 
 namespace terrace {
 namespace {
 constexpr uint64_t kPopulateStep = 16 * kMiB;  // between checks of the stop flag
+constexpr size_t kPageBytes = 4096;
 
 StatusOr<Fd> make_memfd(uint64_t bytes, bool huge) {
   TERRACE_ASSIGN_OR_RETURN(Fd fd, make_memory_file("terrace-slab", bytes, huge));
@@ -45,9 +49,18 @@ void reserve(std::byte* at, uint64_t bytes) {
   const int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE | MAP_FIXED;
   TERRACE_CHECK(::mmap(at, bytes, PROT_NONE, flags, -1, 0) != MAP_FAILED);
 }
+
+/// Makes transparent huge pages of `memory`, as far as the kernel can (Linux 6.1). Most hosts give
+/// none to memory files unless a program asks like this. The kernel needs a first page of each.
+void collapse(std::span<std::byte> memory) {
+  for (size_t at = 0; at < memory.size(); at += kHugePageBytes) {
+    (void)::madvise(memory.data() + at, kPageBytes, MADV_POPULATE_WRITE);
+  }
+  (void)::madvise(memory.data(), memory.size(), MADV_COLLAPSE);
+}
+
 /// Writes to every page without changing its contents.
 void touch(std::span<std::byte> memory) {
-  constexpr size_t kPageBytes = 4096;
   for (size_t at = 0; at < memory.size(); at += kPageBytes) {
     std::atomic_ref<uint8_t>(reinterpret_cast<uint8_t&>(memory[at])).fetch_or(0);
   }
@@ -157,6 +170,7 @@ Status SlabMemory::populate(bool lock, const std::atomic<bool>& stop,
   for (uint64_t at = 0; at < bytes_; at += kPopulateStep) {
     if (stop.load(std::memory_order_relaxed)) return ok_status();
     const uint64_t bytes = std::min(kPopulateStep, bytes_ - at);
+    if (huge_pages_) collapse({data_ + at, bytes});
     if (::madvise(data_ + at, bytes, MADV_POPULATE_WRITE) != 0) {
       const int why = errno;
       if (why == ENOMEM || why == EFAULT || why == EHWPOISON) {

@@ -12,6 +12,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/limits.h"
 #include "base/system/copy_crc32c.h"
 
 namespace terrace {
@@ -23,6 +24,20 @@ struct Unmap {
   size_t bytes;
   void operator()(std::byte* begin) const { ::munmap(begin, bytes); }
 };
+
+/// As mmap(). The kernel maps the file's huge pages as such only if address and offset are equally
+/// far from the beginning of one.
+void* map_aligned(const Fd& file, const ShmFileRange& range, int protection) {
+  const size_t room = range.bytes + kHugePageBytes;
+  void* const reserved =
+      ::mmap(nullptr, room, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+  if (reserved == MAP_FAILED) return reserved;
+  ::munmap(reserved, room);
+  const size_t skip = (range.offset - reinterpret_cast<uintptr_t>(reserved)) % kHugePageBytes;
+  // A hint: if another thread has taken the address meanwhile, the kernel chooses one.
+  return ::mmap(static_cast<std::byte*>(reserved) + skip, range.bytes, protection, MAP_SHARED,
+                file.get(), static_cast<off_t>(range.offset));
+}
 }  // namespace
 
 ShmMapping::ShmMapping(std::span<std::byte> memory)
@@ -46,8 +61,7 @@ StatusOr<ShmMapping> ShmMapping::map(const Fd& file, const ShmFileRange& range, 
         StatusCode::kInvalidArgument,
         "not a sealed memory file of " + std::to_string(range.offset + range.bytes) + " bytes");
   }
-  void* const memory = ::mmap(nullptr, range.bytes, writable ? PROT_READ | PROT_WRITE : PROT_READ,
-                              MAP_SHARED, file.get(), static_cast<off_t>(range.offset));
+  void* const memory = map_aligned(file, range, writable ? PROT_READ | PROT_WRITE : PROT_READ);
   if (memory == MAP_FAILED) {
     return error(
         StatusCode::kResourceExhausted,
