@@ -328,7 +328,9 @@ bool Evictor::step_domain(DomainId domain) {
   const auto it = dram_wanted_.find(static_cast<uint32_t>(domain));
   uint64_t wanted = it == dram_wanted_.end() ? 0 : it->second.bytes;
   if (wanted > 0 && store_.arena->allocate(domain, wanted) != nullptr) {
-    freed_after(Tier::dram, it->second.since);
+    const auto waited =
+        std::chrono::duration_cast<microseconds>(store_.loop->now() - it->second.since);
+    store_.metrics.time_to_free[kDram].record_us(static_cast<uint64_t>(waited.count()));
     dram_wanted_.erase(it);
     wanted = 0;
   }
@@ -342,11 +344,6 @@ bool Evictor::step_domain(DomainId domain) {
   // Now only a write-back or a new slab can help. The evictor runs again after either.
   if (won == 0 && wanted > 0 && !coming) dram_wanted_.erase(it);
   return won > 0 && wanted > 0;
-}
-
-void Evictor::freed_after(Tier tier, Nanos since) const {
-  const auto us = std::chrono::duration_cast<microseconds>(store_.loop->now() - since).count();
-  store_.metrics.time_to_free[static_cast<size_t>(tier)].record_us(static_cast<uint64_t>(us));
 }
 
 bool Evictor::step_nvme() {

@@ -53,8 +53,6 @@ class Evictor final : public CatalogObserver {
   }
   /// Evicts the cold part of a hot part too, on a later turn.
   void object_evicted(uint32_t id) override;
-  /// Records that a request which waited for space in `tier` since `since` has it.
-  void freed_after(Tier tier, Nanos since) const;
 
  private:
   static constexpr uint32_t kScanMax = 4096;     // unpinned candidates per step

@@ -8,7 +8,6 @@
 #include "storage/device/sector_memory.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/evictor.h"
 
 namespace terrace {
 
@@ -21,11 +20,11 @@ struct NvmeWriter::Job {
 };
 
 std::shared_ptr<EarlyWrite> NvmeWriter::begin_early(const std::shared_ptr<ArenaSpace>& source) {
-  if (!waiting_.empty() || !store_.rows->failure().ok()) return nullptr;
+  if (!waiting_.empty() || !parts_.rows->failure().ok()) return nullptr;
   auto early = std::make_shared<EarlyWrite>();
-  early->space = store_.nvme->allocate(source->bytes());
+  early->space = parts_.nvme->allocate(source->bytes());
   if (early->space == nullptr) return nullptr;
-  store_.evictor->kick();
+  parts_.needs_space();
   early->source = source;
   return early;
 }
@@ -49,16 +48,16 @@ void NvmeWriter::write_early(const std::shared_ptr<EarlyWrite>& early, uint64_t 
     early->status.update(result);
     if (--early->running == 0 && early->idle) std::exchange(early->idle, nullptr)();
   };
-  store_.nvme->transfer(std::move(transfer));
+  parts_.nvme->transfer(std::move(transfer));
 }
 
 void NvmeWriter::start(NvmeWriteSpec spec) {
   ++running_;
   auto job = std::make_shared<Job>();
   job->spec = std::move(spec);
-  if (Status index = store_.rows->failure(); !index.ok()) {
+  if (Status index = parts_.rows->failure(); !index.ok()) {
     // The object could not be found after a restart, so its bytes are not written either.
-    store_.later([this, job, index = std::move(index)] { end(job, index); });
+    parts_.later([this, job, index = std::move(index)] { end(job, index); });
     return;
   }
   if (const std::shared_ptr<EarlyWrite> early = job->spec.early; early != nullptr) {
@@ -67,49 +66,50 @@ void NvmeWriter::start(NvmeWriteSpec spec) {
     early->idle = [this, job] { write(job); };
     return;
   }
-  if (waiting_.empty()) job->space = store_.nvme->allocate(job->spec.source->bytes());
+  if (waiting_.empty()) job->space = parts_.nvme->allocate(job->spec.source->bytes());
   if (job->space != nullptr) return write(job);
   if (too_large(*job)) {
-    store_.later([this, job] { refuse(job); });
+    parts_.later([this, job] { refuse(job); });
     return;
   }
   if (waiting_.size() >= kWaitingMax) {
-    store_.later([this, job] {
+    parts_.later([this, job] {
       end(job, error(StatusCode::kResourceExhausted, "4096 writes wait for nvme space"));
     });
     return;
   }
-  job->since = store_.loop->now();
+  job->since = parts_.clock->now();
   waiting_.push_back(job);
-  store_.evictor->kick();
+  parts_.needs_space();
 }
 
 void NvmeWriter::retry() {
   while (!waiting_.empty()) {
     const std::shared_ptr<Job> job = waiting_.front();
-    job->space = store_.nvme->allocate(job->spec.source->bytes());
+    job->space = parts_.nvme->allocate(job->spec.source->bytes());
     if (job->space == nullptr && !too_large(*job)) return;
     waiting_.pop_front();
     if (job->space == nullptr) {
       refuse(job);
       continue;
     }
-    store_.evictor->freed_after(Tier::nvme, job->since);
+    const auto waited = std::chrono::duration_cast<microseconds>(parts_.clock->now() - job->since);
+    parts_.metrics->time_to_free[kNvme].record_us(static_cast<uint64_t>(waited.count()));
     write(job);
   }
 }
 
 bool NvmeWriter::too_large(const Job& job) const {
-  return ExtentMap::allocated_bytes(job.spec.source->bytes()) > store_.nvme->object_bytes_max();
+  return ExtentMap::allocated_bytes(job.spec.source->bytes()) > parts_.nvme->object_bytes_max();
 }
 
 void NvmeWriter::refuse(const std::shared_ptr<Job>& job) {
-  store_.metrics.nvme_too_large.add();
+  parts_.metrics->nvme_too_large.add();
   end(job, error(StatusCode::kResourceExhausted,
                  "object " + job->spec.header.key.hex() + " of " +
                      std::to_string(job->spec.source->bytes()) +
                      " bytes: no device of nvme has more than " +
-                     std::to_string(store_.nvme->object_bytes_max()) + " bytes"));
+                     std::to_string(parts_.nvme->object_bytes_max()) + " bytes"));
 }
 
 void NvmeWriter::give_up_first() {
@@ -118,8 +118,8 @@ void NvmeWriter::give_up_first() {
   waiting_.pop_front();
   end(job, error(StatusCode::kResourceExhausted,
                  "the nvme tier has no room for " + std::to_string(job->spec.source->bytes()) +
-                     " bytes: " + std::to_string(store_.nvme->held_bytes()) + " of its " +
-                     std::to_string(store_.nvme->capacity_bytes()) +
+                     " bytes: " + std::to_string(parts_.nvme->held_bytes()) + " of its " +
+                     std::to_string(parts_.nvme->capacity_bytes()) +
                      " are pinned, or in use by readers, leases and writes; it does not fit beside "
                      "them: unpin objects, try again later, or make the tier larger"));
 }
@@ -131,34 +131,37 @@ uint64_t NvmeWriter::wanted_bytes() const {
 void NvmeWriter::write(const std::shared_ptr<Job>& job) {
   NvmeWriteSpec& spec = job->spec;
   if (spec.early != nullptr && !spec.early->status.ok()) {
-    store_.later([this, job] { elsewhere(job, job->spec.early->status); });
+    parts_.later([this, job] { elsewhere(job, job->spec.early->status); });
     return;
   }
-  store_.evictor->kick();
+  parts_.needs_space();
   spec.header.extents = job->space->extents();
-  auto header = std::make_shared<SectorMemory>(spec.header_bytes);
-  encode(spec.header, header->span());
-  job->header_crc = header_crc_of(header->span());
-
   TransferSpec transfer;
   transfer.kind = IoKind::write;
   transfer.priority = spec.priority;
-  const iovec head{header->span().data(), header->span().size()};
-  add_pieces(spec.header.extents, 0, {&head, 1}, &transfer.pieces);
-  if (spec.early == nullptr) {
-    std::vector<iovec> data;
-    spec.source->memory(spec.header_bytes, spec.source->bytes() - spec.header_bytes, &data);
-    add_pieces(spec.header.extents, spec.header_bytes, data, &transfer.pieces);
+  transfer.holds = {spec.source, job->space};
+  std::vector<iovec> memory;
+  spec.source->memory(0, spec.header_bytes, &memory);
+  if (!spec.header_unused || memory.size() > 1) {
+    const auto own = std::make_shared<SectorMemory>(spec.header_bytes);
+    memory = {{own->span().data(), own->span().size()}};
+    transfer.holds.push_back(own);
   }
-  transfer.holds = {header, spec.source, job->space};
+  const std::span header(static_cast<std::byte*>(memory[0].iov_base), memory[0].iov_len);
+  encode(spec.header, header);
+  job->header_crc = header_crc_of(header);
+  if (spec.early == nullptr) {
+    spec.source->memory(spec.header_bytes, spec.source->bytes() - spec.header_bytes, &memory);
+  }
+  add_pieces(spec.header.extents, 0, memory, &transfer.pieces);
   transfer.done = [this, job](const Status& result) { written(job, result); };
-  store_.nvme->transfer(std::move(transfer));
+  parts_.nvme->transfer(std::move(transfer));
 }
 
 /// After a medium error, withholds the space, so that no other object gets the bad blocks.
 void NvmeWriter::give_up_space(const std::shared_ptr<NvmeSpace>& space, const Status& why) {
   if (why.code() != StatusCode::kDataLoss) return;
-  store_.nvme->withhold(space->extents());
+  parts_.nvme->withhold(space->extents());
   space->keep();
 }
 
@@ -167,8 +170,8 @@ void NvmeWriter::written(const std::shared_ptr<Job>& job, const Status& result) 
     give_up_space(job->space, result);
     return elsewhere(job, result);
   }
-  if (!store_.config.flush_before_acknowledge) return put_row(job);
-  store_.nvme->sync(*job->space, [this, job](const Status& synced) {
+  if (!parts_.flush) return put_row(job);
+  parts_.nvme->sync(*job->space, [this, job](const Status& synced) {
     if (!synced.ok()) return elsewhere(job, synced);
     put_row(job);
   });
@@ -177,9 +180,9 @@ void NvmeWriter::written(const std::shared_ptr<Job>& job, const Status& result) 
 /// The whole object is in DRAM, so it does not matter how much of it was written.
 void NvmeWriter::elsewhere(const std::shared_ptr<Job>& job, const Status& why) {
   job->failed.push_back(job->space->device_index());
-  std::shared_ptr<NvmeSpace> space = store_.nvme->allocate(job->spec.source->bytes(), job->failed);
+  std::shared_ptr<NvmeSpace> space = parts_.nvme->allocate(job->spec.source->bytes(), job->failed);
   if (space == nullptr) return end(job, why);
-  store_.metrics.device_retries.add();
+  parts_.metrics->device_retries.add();
   job->spec.early.reset();
   job->space = std::move(space);
   write(job);
@@ -188,7 +191,7 @@ void NvmeWriter::elsewhere(const std::shared_ptr<Job>& job, const Status& why) {
 void NvmeWriter::put_row(const std::shared_ptr<Job>& job) {
   const NvmeWriteSpec& spec = job->spec;
   // Then the row is certainly not written, and the space is free again.
-  if (const Status index = store_.rows->failure(); !index.ok()) return end(job, index);
+  if (const Status index = parts_.rows->failure(); !index.ok()) return end(job, index);
   if (spec.wanted && !spec.wanted()) return end(job, StatusCode::kNotFound);
   MetadataRow row;
   row.key = spec.header.key;
@@ -203,9 +206,9 @@ void NvmeWriter::put_row(const std::shared_ptr<Job>& job) {
   row.kept = spec.kept ? spec.kept : hints.kept;
   row.worth = hints.worth;
   set_extents(&row, job->space->extents());
-  store_.rows->put(std::move(row), spec.durable, [this, job](const Status& result) {
+  parts_.rows->put(std::move(row), spec.durable, [this, job](const Status& result) {
     if (!result.ok()) {
-      store_.metrics.device_errors.add();
+      parts_.metrics->device_errors.add();
       return take_back(job, result);
     }
     end(job, NvmeCopy{job->space, job->header_crc, job->spec.durable});
@@ -215,14 +218,14 @@ void NvmeWriter::put_row(const std::shared_ptr<Job>& job) {
 /// The row may have been written or not. Its space is free only when the row is certainly deleted.
 void NvmeWriter::take_back(const std::shared_ptr<Job>& job, const Status& why) {
   if (job->spec.has_row) {
-    store_.nvme->withhold(job->space->extents());
+    parts_.nvme->withhold(job->space->extents());
     job->space->keep();
     return end(job, why);
   }
   const ObjectHeader& header = job->spec.header;
-  store_.rows->erase(header.ns, header.key, header.generation, [this, job, why](const Status& s) {
+  parts_.rows->erase(header.ns, header.key, header.generation, [this, job, why](const Status& s) {
     if (!s.ok()) {
-      store_.nvme->withhold(job->space->extents());
+      parts_.nvme->withhold(job->space->extents());
       job->space->keep();
     }
     end(job, why);

@@ -7,7 +7,6 @@
 #include <memory>
 #include <vector>
 
-#include "storage/catalog/store_parts.h"
 #include "storage/dram/arena.h"
 #include "storage/format/object_format.h"
 #include "storage/format/retention_record.h"
@@ -15,6 +14,9 @@
 #include "storage/nvme/nvme_space.h"
 
 namespace terrace {
+
+class NvmeTier;
+class RowQueue;
 
 /// The data of an object that is written to the device while the rest of it still arrives. The put
 /// and the running writes share this object. Space that no row names is free again when the last of
@@ -35,6 +37,9 @@ struct NvmeWriteSpec {
   std::shared_ptr<ArenaSpace> source;
   std::shared_ptr<EarlyWrite> early;  // has got all of the data; null if there was no early write
   bool durable = false;
+  /// `source` has no header yet. The writer may build its own there, so that header and data share
+  /// a request.
+  bool header_unused = false;
   /// A row of this generation already names a good copy, which must stay if the new copy cannot be
   /// written. If writing the new row fails, the row may name either copy. Both are correct, and the
   /// space of the new one is withheld until a restart.
@@ -55,7 +60,17 @@ struct NvmeWriteSpec {
 class NvmeWriter {
  public:
   static constexpr size_t kWaitingMax = 4096;
-  explicit NvmeWriter(StoreParts& store) : store_(store) {}
+  /// All outlive the writer.
+  struct Parts {
+    NvmeTier* nvme;
+    RowQueue* rows;
+    StoreMetrics* metrics;
+    const Clock* clock;
+    bool flush;                       // as StoreConfig::flush_before_acknowledge
+    std::function<void(Task)> later;  // runs a task on a later turn
+    Task needs_space;                 // a write has taken space, or waits for it
+  };
+  explicit NvmeWriter(Parts parts) : parts_(std::move(parts)) {}
 
   /// Begins to write an object. `spec.done` gets the result.
   void start(NvmeWriteSpec spec);
@@ -89,7 +104,7 @@ class NvmeWriter {
   void take_back(const std::shared_ptr<Job>& job, const Status& why);
   void end(const std::shared_ptr<Job>& job, StatusOr<NvmeCopy> result);
 
-  StoreParts& store_;
+  const Parts parts_;
   std::deque<std::shared_ptr<Job>> waiting_;  // for space
   size_t running_ = 0;
 };

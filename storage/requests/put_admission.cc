@@ -78,10 +78,11 @@ Status Puts::check_quotas(const Put& put) const {
 std::shared_ptr<void> Puts::reserve(const Put& put) {
   const NamespaceId ns = put.spec.ns;
   const uint64_t pinned = put.spec.retention.pin ? put.logical_bytes : 0;
-  if (pinned > 0) store_.retention->reserve(ns, pinned);
+  if (pinned == 0) return store_.quota->reserve(ns, put.stored_bytes);
+  store_.retention->reserve(ns, pinned);
   return std::shared_ptr<void>(
       nullptr, [this, ns, pinned, stored = store_.quota->reserve(ns, put.stored_bytes)](void*) {
-        if (pinned > 0) store_.retention->release(ns, pinned);
+        store_.retention->release(ns, pinned);
       });
 }
 

@@ -48,6 +48,7 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
   spec.source = put->space;
   spec.early = std::move(put->early);
   spec.durable = true;
+  spec.header_unused = true;
   spec.priority = IoPriority::foreground;
   spec.done = [this, put](StatusOr<NvmeCopy> result) {
     if (result.ok()) {

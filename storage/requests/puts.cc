@@ -122,8 +122,10 @@ Status Puts::take_space(Put& put) {
   }
   clear_padding(*put.space, ObjectLayout(put.header_bytes, put.header));
   put.reserved = reserve(put);
-  if (put.spec.durability == Durability::nvme)
+  // A smaller object arrives at once, and then takes one request to the device.
+  if (put.spec.durability == Durability::nvme && put.logical_bytes > kFramePayloadBytesMax) {
     put.early = store_.nvme_writer->begin_early(put.space);
+  }
   return ok_status();
 }
 
@@ -131,7 +133,7 @@ void Puts::over(const std::shared_ptr<Put>& put) {
   forget(*put);
   const auto it = lines_.find({put->spec.ns, put->spec.key});
   if (it == lines_.end() || it->second.first != put) return;
-  std::deque<std::shared_ptr<Put>> waiting = std::move(it->second.waiting);
+  std::list<std::shared_ptr<Put>> waiting = std::move(it->second.waiting);
   lines_.erase(it);
   while (!waiting.empty()) {
     const std::shared_ptr<Put> next = waiting.front();

@@ -1,7 +1,7 @@
 // The running puts: which one writes a key, and which ones wait for it. Thread-confined.
 #pragma once
 #include <cstdint>
-#include <deque>
+#include <list>
 #include <memory>
 #include <unordered_map>
 #include <vector>
@@ -52,7 +52,7 @@ class Puts {
   StatusOr<std::shared_ptr<Put>> open(PutSpec spec, Op* op);
   struct Line {  // the puts of one key
     std::shared_ptr<Put> first;
-    std::deque<std::shared_ptr<Put>> waiting;
+    std::list<std::shared_ptr<Put>> waiting;
     std::vector<ChunkKey> children;  // became visible before this object, their parent
   };
   Status validate(const PutSpec& spec) const;
