@@ -1,7 +1,9 @@
 #include "storage/index/index.h"
 
 #include <algorithm>
+#include <array>
 #include <bit>
+#include <utility>
 
 #include "base/check.h"
 
@@ -33,13 +35,29 @@ uint32_t Index::find(NamespaceId ns, const ChunkKey& key) const {
 
 void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
   if (buckets_used_ == 0) return;
-  for (const ChunkKey& key : keys) __builtin_prefetch(&buckets_[bucket_of(hash_of(ns, key))]);
-  for (const ChunkKey& key : keys) {
-    const uint32_t id = buckets_[bucket_of(hash_of(ns, key))] - 1;
-    if (id == kNoEntry) continue;
-    const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
-    __builtin_prefetch(entry);
-    __builtin_prefetch(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
+  struct Walk {
+    const ChunkKey* key;
+    uint32_t at;  // a bucket at first, then an entry of its chain
+  };
+  std::array<Walk, 128> walks{};
+  for (size_t first = 0; first < keys.size(); first += walks.size()) {
+    size_t count = std::min(walks.size(), keys.size() - first);
+    for (size_t i = 0; i < count; ++i) {
+      walks[i] = {&keys[first + i], bucket_of(hash_of(ns, keys[first + i]))};
+      __builtin_prefetch(&buckets_[walks[i].at]);
+    }
+    // Each pass takes all chains one step further, until they reach their keys.
+    for (bool in_bucket = true; count > 0; in_bucket = false) {
+      for (const Walk walk : std::span(walks).first(std::exchange(count, 0))) {
+        if (!in_bucket && entries_[walk.at].key == *walk.key) continue;
+        const uint32_t id = in_bucket ? buckets_[walk.at] - 1 : entries_[walk.at].chain;
+        if (id == kNoEntry) continue;
+        const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
+        __builtin_prefetch(entry);
+        __builtin_prefetch(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
+        walks[count++] = {walk.key, id};
+      }
+    }
   }
 }
 
