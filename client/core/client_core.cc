@@ -83,7 +83,7 @@ void Client::Core::run(std::promise<Status>* started) {
     if (slabs == nullptr) slabs = config_.device;
     Operations operations({loop_, &completions_, &namespaces_, &counters_, &views_, &measurements_,
                            slabs, io_threads->get()});
-    ClientTransports transports(loop_, &operations, config_.data_path, io_threads->get());
+    ClientTransports transports(loop_, &operations, config_, io_threads->get());
     operations.bind(&transports);
     RoutingContext routing{&operations, &nodes_, &places_, config_.node_patience, nullptr};
     if (copier_ != nullptr) routing.copy = [this](CopyJob job) { copier_->add(std::move(job)); };

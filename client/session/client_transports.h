@@ -12,15 +12,17 @@
 namespace terrace {
 
 struct ClientTransports {
-  /// Sets up RDMA only if `path` is DataPath::rdma. If that fails, `rdma_status` has the reason.
+  /// Sets up RDMA only for DataPath::rdma. If that fails, `rdma_status` has the reason.
   /// `io_threads` may be null; else they outlive this object.
-  ClientTransports(Loop* loop, TransportHandler* handler, DataPath path, IoThreads* io_threads)
+  ClientTransports(Loop* loop, TransportHandler* handler, const ClientConfig& config,
+                   IoThreads* io_threads)
       : tcp(loop, handler, {.io_threads = io_threads}),
-        shm(loop, handler, {.io_threads = io_threads}, nullptr),
+        shm(loop, handler, {.io_threads = io_threads, .second_thread = config.io_threads == 0},
+            nullptr),
         all(loop) {
     all.add(TransportKind::tcp, &tcp);
     all.add(TransportKind::shm, &shm);
-    if (path != DataPath::rdma) return;
+    if (config.data_path != DataPath::rdma) return;
     StatusOr<std::unique_ptr<RdmaTransport>> made = RdmaTransport::create(loop, handler, {});
     rdma_status = made.status();
     if (!made.ok()) return;

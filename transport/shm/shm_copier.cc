@@ -3,9 +3,23 @@
 #include <algorithm>
 
 #include "base/check.h"
+#include "base/system/cpu.h"
 #include "transport/frames/transfer_check.h"
 
 namespace terrace {
+
+IoThreads* SecondCopyThread::take(uint64_t bytes, bool more_wait, size_t running,
+                                  const Clock* clock) {
+  if (!std::exchange(more_waited_, more_wait) && running == 0) run_bytes_ = 0;
+  const bool behind = more_wait && run_bytes_ >= kRunBytesMin;
+  run_bytes_ += bytes;
+  if (!behind || bytes < kHandOverBytesMin || running >= kRunningMax) return nullptr;
+  if (!std::exchange(tried_, true) && cpus_of_this_thread().size() > 1) {
+    StatusOr<std::unique_ptr<IoThreads>> started = IoThreads::start(1, {}, clock);
+    if (started.ok()) thread_ = *std::move(started);
+  }
+  return thread_.get();
+}
 
 ShmCopier::~ShmCopier() {
   TERRACE_CHECK(running_.empty());
@@ -30,7 +44,7 @@ void ShmCopier::run(ShmCopy* copy) {
   copy_bytes(copy->from, copy->into, copy->crc_runs, &copy->sums);
 }
 
-void ShmCopier::hand_over(std::function<void(const ShmCopy&)> ended) {
+void ShmCopier::hand_over(IoThreads* thread, std::function<void(const ShmCopy&)> ended) {
   const auto copy = running_.insert(running_.end(), std::exchange(next_, {}));
   auto end = [this, copy, ended = std::move(ended)] {
     const ShmCopy complete = std::move(*copy);
@@ -39,7 +53,7 @@ void ShmCopier::hand_over(std::function<void(const ShmCopy&)> ended) {
     complete_quiesces();
     progressed_();
   };
-  io_threads_->run(
+  thread->run(
       loop_, [copy] { run(&*copy); }, std::move(end));
 }
 

@@ -26,6 +26,24 @@ struct ShmCopy {
   bool quiesced = false;  // quiesce() named its tag while it ran
 };
 
+/// One core does not reach the bandwidth of memory, so a second thread copies while the loop is
+/// behind. It starts when it is first wanted. One for each transport.
+class SecondCopyThread {
+ public:
+  /// The thread, if it should make the next copy of `bytes`, or null. `more_wait`: the loop has
+  /// another copy to make meanwhile. `running`: copies of this session that the thread has.
+  IoThreads* take(uint64_t bytes, bool more_wait, size_t running, const Clock* clock);
+
+ private:
+  // The first bytes of a run are a first layer, which should not wait for a thread to wake up.
+  static constexpr uint64_t kRunBytesMin = uint64_t{2} << 20;
+  static constexpr size_t kRunningMax = 3;
+  uint64_t run_bytes_ = 0;    // copied since both threads last had nothing to copy
+  bool more_waited_ = false;  // at the last call
+  bool tried_ = false;
+  std::unique_ptr<IoThreads> thread_;  // null after a try: one CPU, or the system refuses
+};
+
 class ShmCopier {
  public:
   /// `io_threads` may be null. `progressed` runs after each copy of an I/O thread has ended.
@@ -37,11 +55,11 @@ class ShmCopier {
   /// The next copy, for the caller to fill in. Valid until start() or the next call.
   ShmCopy* prepare(uint64_t tag, uint64_t bytes);
   /// Starts the prepared copy. Calls `ended(copy)` when it is complete, maybe inside this call.
+  /// `thread`, if given, makes the copy.
   template <class Ended>
-  void start(Ended ended) {
-    if (io_threads_ != nullptr && next_.bytes >= kHandOverBytesMin) {
-      return hand_over(std::move(ended));
-    }
+  void start(Ended ended, IoThreads* thread = nullptr) {
+    if (thread == nullptr && next_.bytes >= kHandOverBytesMin) thread = io_threads_;
+    if (thread != nullptr) return hand_over(thread, std::move(ended));
     run(&next_);
     next_.files.clear();
     ended(next_);
@@ -57,7 +75,7 @@ class ShmCopier {
 
  private:
   static void run(ShmCopy* copy);
-  void hand_over(std::function<void(const ShmCopy&)> ended);
+  void hand_over(IoThreads* thread, std::function<void(const ShmCopy&)> ended);
   void complete_quiesces();
 
   Loop* const loop_;

@@ -3,8 +3,11 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <cstring>
 #include <future>
 
+#include "base/system/cpu.h"
+#include "base/system/prng.h"
 #include "tests/contract/shm_fixture.h"
 
 namespace terrace {
@@ -63,6 +66,40 @@ TEST_F(ShmCopierTest, a_session_ends_after_its_copy_and_does_not_deliver_it) {
   go_.set_value();
   ASSERT_TRUE(turn_until([&] { return client->metrics().peers.get() == 0; }));
   EXPECT_EQ(client->metrics().writes_in.get(), 0U);
+}
+
+class SecondCopyThreadTest : public ShmFixture {
+ protected:
+  void SetUp() override { start({.second_thread = true}); }
+  /// Returns the bytes that the second thread has copied of `count` writes that arrive together.
+  uint64_t write_together(size_t count) {
+    const std::span<std::byte> from = exporter.memory().first(kMiB);
+    Prng(count).fill(from);
+    std::vector<std::byte> into(count * kMiB);
+    const RegionId region = register_at_engine(into);
+    const uint64_t before = client->metrics().bytes_second_thread.get();
+    CountingOp written[8];
+    for (size_t i = 0; i < count; ++i) {
+      EXPECT_TRUE(write(server.get(), node.peer, from, {region, i * kMiB, kMiB}, &written[i]).ok());
+    }
+    int turns = 0;
+    turn_until([&] { return ++turns > 20; }, false);
+    const auto ended = [](const CountingOp& op) { return op.runs == 1; };
+    EXPECT_TRUE(turn_until([&] { return std::all_of(written, written + count, ended); }));
+    for (size_t i = 0; i < count; ++i) {
+      EXPECT_EQ(std::memcmp(&into[i * kMiB], from.data(), kMiB), 0) << i;
+    }
+    EXPECT_TRUE(client->unregister_region(region).ok());
+    return client->metrics().bytes_second_thread.get() - before;
+  }
+};
+
+TEST_F(SecondCopyThreadTest, it_takes_a_part_of_a_long_run_and_nothing_of_a_short_one) {
+  ASSERT_TRUE(connect().ok());
+  EXPECT_EQ(write_together(2), 0U);
+  const uint64_t taken = write_together(8);
+  EXPECT_EQ(taken > 0, cpus_of_this_thread().size() > 1);
+  EXPECT_LE(taken, 5 * kMiB) << "the loop copies the first two and the last one";
 }
 }  // namespace
 }  // namespace terrace

@@ -29,13 +29,16 @@ struct ShmOptions {
   bool same_user_allowed = false;
   /// They make the large copies. Null: the transport's own loop does. They outlive the transport.
   IoThreads* io_threads = nullptr;
+  /// Without `io_threads`: one more thread takes a part of long runs of incoming writes.
+  bool second_thread = false;
 };
 
 /// The loop writes these. Any thread may read them.
 struct ShmMetrics {
-  Counter bytes_in;       // copied into memory of this side
-  Counter bytes_out;      // that the peer copied, or can read in a shared file
-  Counter bytes_bounced;  // of these, copied through the bounce area
+  Counter bytes_in;             // copied into memory of this side
+  Counter bytes_out;            // that the peer copied, or can read in a shared file
+  Counter bytes_bounced;        // of these, copied through the bounce area
+  Counter bytes_second_thread;  // of bytes_in
   Counter messages_in;
   Counter messages_out;
   Counter writes_in;

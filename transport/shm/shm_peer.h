@@ -48,6 +48,7 @@ struct ShmShared {
   ShmExporter* exporter = nullptr;  // null: no file is shared
   ShmMetrics metrics;
   RegionTable regions;
+  SecondCopyThread second_thread;
   Nanos urgent_until{0};
   uint32_t turn_bytes() const {
     return loop->now() < urgent_until ? options.turn_bytes_urgent : options.turn_bytes_max;

@@ -232,9 +232,16 @@ Status ShmPeer::copy_write(IncomingTransfer incoming) {
     send_done(transfer.ref, StatusCode::kOk);
     return ok_status();
   }
-  copier_.start([this, write = std::move(incoming)](const ShmCopy& complete) {
+  IoThreads* second = nullptr;
+  if (shared_->options.second_thread && shared_->options.io_threads == nullptr) {
+    second = shared_->second_thread.take(transfer.bytes, !incoming_.empty(), copier_.running(),
+                                         &shared_->loop->clock());
+  }
+  if (second != nullptr) shared_->metrics.bytes_second_thread.add(transfer.bytes);
+  auto ended = [this, write = std::move(incoming)](const ShmCopy& complete) {
     write_copied(write, complete);
-  });
+  };
+  copier_.start(std::move(ended), second);
   return ok_status();
 }
 
