@@ -1,10 +1,11 @@
 #include "base/identity.h"
 
-#include <openssl/sha.h>
+#include <openssl/evp.h>
 
 #include <bit>
 
 #include "base/bytes.h"
+#include "base/check.h"
 
 namespace terrace {
 namespace {
@@ -170,8 +171,10 @@ StatusOr<Fingerprint> parse_fingerprint(std::string_view canonical) {
 
 ChunkKey sha256(std::string_view bytes) {
   ChunkKey out;
-  ::SHA256(reinterpret_cast<const unsigned char*>(bytes.data()), bytes.size(),
-           reinterpret_cast<unsigned char*>(out.digest.data()));
+  // OpenSSL's SHA256() looks the algorithm up each time, which takes longer than hashing a key.
+  static const EVP_MD* const algorithm = ::EVP_MD_fetch(nullptr, "SHA256", nullptr);
+  auto* const digest = reinterpret_cast<unsigned char*>(out.digest.data());
+  TERRACE_CHECK(::EVP_Digest(bytes.data(), bytes.size(), digest, nullptr, algorithm, nullptr) == 1);
   return out;
 }
 

@@ -21,6 +21,9 @@ constexpr size_t kLanes = 4;  // vectors in progress; they hide the latency of t
 constexpr size_t kStep = kLanes * Vector::kBytes;
 constexpr size_t kPrefetchAhead = 1024;
 constexpr size_t kCopyPrefetchAhead = 2048;
+/// The CPU's own prefetcher needs most of such a piece to get up to speed after a jump. So its copy
+/// prefetches all of the next piece.
+constexpr size_t kSmallPieceBytes = 32768;
 
 /// For short inputs, and for what is left of others.
 TERRACE_INLINE uint32_t add_words(const std::byte* from, size_t count, uint32_t state) {
@@ -83,7 +86,8 @@ template <Store kStore>
 TERRACE_TARGET uint32_t add_steps(std::byte* to, const std::byte* from, size_t count,
                                   uint32_t state, const std::byte* next) {
   if (count < kStep) return state;
-  const size_t ahead = std::min(count, kStore == Store::none ? kPrefetchAhead : kCopyPrefetchAhead);
+  size_t ahead = std::min(count, kStore == Store::none ? kPrefetchAhead : kCopyPrefetchAhead);
+  if (next != from + count && count <= kSmallPieceBytes) ahead = count;
   const Vector::Type by = Vector::broadcast(crc32c_math::fold_by(kStep));
   Lanes lanes;
   begin<kStore>(&lanes, to, from, state);

@@ -1,9 +1,8 @@
 // The device of an engine whose KV cache is in host memory. A copy runs on the calling thread, so
 // every event has passed.
 #pragma once
-#include <cstring>
-
 #include "kernels/engine/engine_device.h"
+#include "kernels/engine/streaming_copy.h"
 
 namespace terrace {
 
@@ -21,7 +20,7 @@ class CpuDevice final : public EngineDevice {
   DeviceResult make_stream(DeviceStream*) override { return {}; }
   void destroy_stream(DeviceStream) override {}
   DeviceResult copy(DeviceStream, std::span<const CopyPiece> table) override {
-    for (const CopyPiece& piece : table) std::memcpy(piece.to, piece.from, piece.bytes);
+    copy_past_caches(table);
     return {};
   }
   DeviceResult decode(DeviceStream, std::span<DecodeJob> table) override {

@@ -64,9 +64,8 @@ class Batch:
             result = operation.result
             if result is None or not result.codes:
                 self.lose(objects)
-            else:
-                for i, good in zip(objects, verdict(result), strict=True):
-                    self._good[i] &= good
+            elif not all(verdicts := verdict(result)):
+                self.lose([i for i, good in zip(objects, verdicts, strict=True) if not good])
             if result and result.status not in (Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS):
                 self.error = result.message
         return self._good

@@ -124,16 +124,18 @@ def warn_of_unknown_weights(why: object) -> None:
 
 
 def _is_ok(result: Result) -> list[bool]:
-    return [code == Status.OK for code in result.codes]
+    return [not code for code in result.codes]
 
 
 def _is_stored(result: Result) -> list[bool]:
-    return [code in (Status.OK, Status.ALREADY_EXISTS) for code in result.codes]
+    stored = {Status.OK, Status.ALREADY_EXISTS}
+    return [code in stored for code in result.codes]
 
 
 def _length(memory: Memory | list[Memory]) -> int:
-    parts = memory if isinstance(memory, list) else [memory]
-    return sum(part[1] if isinstance(part, tuple) else part.nbytes for part in parts)
+    if isinstance(memory, tuple):
+        return memory[1]
+    return sum(map(_length, memory)) if isinstance(memory, list) else memory.nbytes
 
 
 def _erase_all(namespace: terrace.Namespace) -> None:
