@@ -2,6 +2,7 @@
 // results. client/terrace.h includes this file.
 #pragma once
 #include <array>
+#include <atomic>
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
@@ -89,7 +90,8 @@ struct ClientConfig {
   std::string rates_file{};
   /// Threads that move and check bytes for the client's data thread, at most 64. 1: the
   /// data thread itself. 0: 1 with fewer than eight CPUs, else a quarter of them, at most 8. The
-  /// client starts no more than it has data connections.
+  /// client starts no more than it has data connections. Where 0 gives 1, a second thread still
+  /// takes a part of long fetches over shared memory.
   uint32_t io_threads = 0;
   /// The device whose memory holds the engine's KV cache, from open_device(). If null,
   /// load_blocks() and save_blocks() are refused. It also serves device_view() if `accelerator` is
@@ -164,6 +166,12 @@ struct FetchOptions : OpOptions {
   /// The items are layer inputs, not chunks: their keys are those of Client::layer_input_keys() for
   /// this number of bytes per token and layer. They do not count in the nodes' hit ratio.
   uint32_t layer_input_bytes = 0;
+  /// The engine waits for no layer before the end. The nodes then send object after object, which
+  /// is faster for small planes. Raw objects always come like that.
+  bool by_object = false;
+  /// If not null, the fetch adds the bytes that it has verified while it runs. It must live until
+  /// the completion.
+  std::atomic<uint64_t>* bytes_arrived = nullptr;
 };
 
 /// One object to store from registered memory. The object's logical bytes are its sections one

@@ -30,9 +30,10 @@ protobuf_generate(TARGET terrace_controller_messages LANGUAGE grpc
 terrace_compile_together(terrace_controller_messages)
 set_source_files_properties(${controller_messages} PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
-terrace_library(proto SOURCES cluster_messages.cc field_count.cc fragment_map.cc message_kind.cc
+terrace_library(proto SOURCES cluster_messages.cc fetch_items.cc field_count.cc fragment_map.cc message_kind.cc
                 request_fragments.cc retention_hints.cc
                 DEPS terrace::base terrace::cluster terrace_proto_messages)
+terrace_test(fetch_items_test DEPS terrace::proto)
 terrace_test(field_count_test DEPS terrace::proto)
 terrace_test(fragment_map_test DEPS terrace::proto)
 terrace_test(request_fragments_test DEPS terrace::proto)

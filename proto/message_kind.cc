@@ -61,6 +61,7 @@ StatusOr<std::span<const ChunkKey>> view_keys(std::string_view bytes, size_t max
 
 std::string pack_fragments(std::span<const Fragment> fragments) {
   ByteWriter w;
+  w.reserve(fragments.size() * kWireFragmentBytes);
   for (const Fragment& f : fragments) {
     w.u64(f.object_offset);
     w.u64(static_cast<uint64_t>(f.region));
@@ -124,6 +125,7 @@ StatusOr<std::vector<PoolPlane>> unpack_planes(std::string_view bytes, size_t ma
 
 std::string pack_sections(std::span<const SectionSpec> sections) {
   ByteWriter w;
+  w.reserve(sections.size() * kWireSectionBytes);
   for (const SectionSpec& s : sections) {
     w.u8(static_cast<uint8_t>(s.kind));
     w.u8(static_cast<uint8_t>(s.codec));

@@ -199,8 +199,8 @@ class ChunkStore {
   /// Ends the wait of an open_reader() for the shared tier: its Op completes with `why`. Does
   /// nothing if the reader does not wait for that tier.
   void cancel_open(ChunkReader* reader, StatusCode why);
-  /// Reads the units [first_unit, first_unit + units) of `section`, at most kFramePayloadBytesMax,
-  /// from the fastest tier that has them. Verifies all units that do not come from resident memory.
+  /// Reads the units of ObjectLayout::run_of_units(), at most kFramePayloadBytesMax, from the
+  /// fastest tier that has them. Verifies all units that do not come from resident memory.
   /// If all staging buffers are in use, the read waits for one. `reader` and `into` must not move
   /// until `op` completes.
   ///
@@ -269,11 +269,11 @@ class ChunkStore {
   /// kCancelled. Does nothing if the writer does not wait for one.
   void cancel_open(ChunkWriter* writer);
   /// The memory for the bytes [offset, offset + bytes) of `section`, in order. The caller writes
-  /// them there. Valid until commit().
+  /// them there. They may continue in the sections that join this one. Valid until commit().
   std::vector<iovec> memory(ChunkWriter* writer, uint32_t section, uint64_t offset, uint64_t bytes);
-  /// Reports that the units from `first_unit` on are complete, and verifies them against their
-  /// CRC32Cs. kDataLoss names the first unit that differs; kInvalidArgument: a unit does not exist
-  /// or was reported before. `computed`: the result of UnitCrcs over their memory, if another
+  /// Reports that the units of ObjectLayout::run_of_units() are complete, and verifies them against
+  /// their CRC32Cs. kDataLoss names the first unit that differs; kInvalidArgument: a unit does not
+  /// exist or was reported before. `computed`: the result of UnitCrcs over their memory, if another
   /// thread has done that work.
   Status landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
                 std::span<const uint32_t> crcs, std::span<const uint32_t> computed = {});

@@ -165,6 +165,7 @@ StatusOr<OpId> fetch(const terrace_client& client, NamespaceId ns, const terrace
   fill(options, Priority::load, &to);
   to.lease = static_cast<LeaseId>(options.lease);
   to.uncounted = options.uncounted != 0;
+  to.by_object = options.by_object != 0;
   to.pool = objects.pool();
   to.place = place_of(from);
   return client.client->fetch(ns, items, to);

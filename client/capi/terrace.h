@@ -190,6 +190,7 @@ typedef struct {
   int32_t durability; /* put: what a result OK guarantees */
   uint32_t later;     /* put: 1: each section is read after terrace_source_ready() */
   uint64_t node;      /* use only the node with this terrace_member.id, for tools; 0: any */
+  uint64_t by_object; /* fetch: 1: no layer is needed before the end; faster for small planes */
 } terrace_options;
 #define TERRACE_OPTIONS_INIT \
   { .size = sizeof(terrace_options) }

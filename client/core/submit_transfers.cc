@@ -80,16 +80,6 @@ StatusOr<std::vector<SectionSpec>> sections_for(const NamespaceInfo& ns, const P
   return sections;
 }
 
-/// Encodes `map` as the `fragments` or `blocks` of a request or of its item.
-template <class Message>
-void pack_map(const FragmentMap& map, Message* message) {
-  if (map.paged()) {
-    message->set_blocks(pack_words(map.blocks()));
-  } else {
-    message->set_fragments(pack_fragments(map.fragments()));
-  }
-}
-
 StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
                                    const PutOptions& options, ItemFragments* item_fragments) {
   ClientPut::Item item;
@@ -116,8 +106,12 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
   if (!from.sections.empty() || options.layer_input_bytes > 0) {
     item.request->set_sections(pack_sections(item.sections));
   }
-  pack_map(item.map, item.request.get());
-  if (item.map.paged()) item.request->set_pool(item_fragments->packed_pool());
+  if (item.map.paged()) {
+    item.request->set_pool(item_fragments->packed_pool());
+    item.request->set_blocks(pack_words(item.map.blocks()));
+  } else {
+    item.request->set_fragments(pack_fragments(item.map.fragments()));
+  }
   item.request->set_durability(static_cast<uint32_t>(options.durability));
   item.request->set_recompute_us(from.recompute_us);
   if (from.importance != 1) item.request->set_importance(from.importance);
@@ -140,26 +134,20 @@ struct FetchSetting {
   LeaseId lease = kNoLease;
   bool uncounted = false;
   bool verify = true;
+  bool by_object = false;
+  std::atomic<uint64_t>* bytes_arrived = nullptr;
 };
 
 ClientFetch::Parts fetch_parts(const FetchSetting& setting, std::vector<DeliveryCheck::Item> items,
                                bool looked_up) {
-  auto memory = std::make_unique<google::protobuf::Arena>();
-  auto* const request = google::protobuf::Arena::CreateMessage<proto::FetchRequest>(memory.get());
-  request->set_pool(setting.packed_pool);
-  request->set_uncounted(setting.uncounted);
-  request->set_announced(looked_up);
-  for (const DeliveryCheck::Item& from : items) {
-    proto::FetchRequest::Item* item = request->add_items();
-    item->set_key(pack_keys({&from.key, 1}));
-    pack_map(from.map, item);
-  }
-  return {std::move(memory),
-          request,
-          std::make_unique<DeliveryCheck>(std::move(items), setting.shape),
-          setting.memory,
-          setting.lease,
-          setting.verify};
+  proto::FetchRequest request;
+  request.set_pool(setting.packed_pool);
+  request.set_uncounted(setting.uncounted);
+  request.set_announced(looked_up);
+  request.set_by_object(setting.by_object);
+  return {std::move(request), std::make_unique<DeliveryCheck>(std::move(items), setting.shape),
+          setting.memory,     setting.lease,
+          setting.verify,     setting.bytes_arrived};
 }
 
 StatusOr<std::vector<DeliveryCheck::Item>> fetch_items(const NamespaceInfo& ns,
@@ -217,7 +205,9 @@ StatusOr<OpId> Client::Core::fetch(NamespaceId ns, std::span<const FetchItem> it
                        std::make_shared<const RegionUses>(item_fragments.take_memory()),
                        options.lease,
                        options.uncounted || options.layer_input_bytes > 0,
-                       config_.verify};
+                       config_.verify,
+                       options.by_object || info->shape->raw(),
+                       options.bytes_arrived};
   if (slot) {
     auto op = std::make_unique<ClientFetch>(
         fetch_parts(setting, std::move(checked), options.place.home != kAnyNode));

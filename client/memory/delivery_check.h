@@ -12,7 +12,7 @@
 
 #include "client/memory/checksum_job.h"
 #include "client/session/namespaces.h"
-#include "proto/fragment_map.h"
+#include "proto/fetch_items.h"
 #include "proto/message_kind.h"
 
 namespace terrace {
@@ -31,10 +31,7 @@ class RangeSet {
 
 class DeliveryCheck {
  public:
-  struct Item {
-    ChunkKey key;
-    FragmentMap map;
-  };
+  using Item = WantedObject;
   DeliveryCheck(std::vector<Item> items, std::shared_ptr<const ObjectShape> shape);
 
   /// Checks that a write with `deliveries` may go to `targets`, and claims those bytes, each only
@@ -55,6 +52,7 @@ class DeliveryCheck {
   /// in which a failed item has wrong bytes.
   uint32_t layers_ready() const { return layers_ready_; }
   size_t items() const { return items_.size(); }
+  std::span<const Item> wanted() const { return items_; }
   const ChunkKey& key(size_t item) const { return items_[item].key; }
   bool whole(size_t item) const;
   bool failed(size_t item) const { return states_[item].failed; }

@@ -14,17 +14,16 @@ std::string_view text_of(std::span<const std::byte> bytes) {
 }  // namespace
 
 Status ClientFetch::on_start(uint32_t ns) {
-  proto::FetchRequest& request = *parts_.request;
+  proto::FetchRequest request = std::move(parts_.request);
+  add_fetch_items(parts_.check->wanted(),
+                  operations()->links().session(head.node).takes_packed_fetch(), &request);
   request.set_namespace_id(ns);
   request.set_lease(operations()->grants().remote_id_of(parts_.lease, head.node));
   request.set_deadline_ms(deadline_ms());
   request.set_priority(static_cast<uint32_t>(head.priority));
   tag_ = open_tag(0, true);
   publish_layers();  // layers without requested bytes are ready at once
-  Status sent = operations()->links().send(head.node, MessageKind::fetch_request, tag_, request);
-  parts_.request = nullptr;
-  parts_.request_memory.reset();  // large, and no longer needed
-  return sent;
+  return operations()->links().send(head.node, MessageKind::fetch_request, tag_, request);
 }
 
 void ClientFetch::refuse(Status why) {
@@ -84,7 +83,11 @@ void ClientFetch::check_frame(std::span<const Delivery> deliveries,
   DeliveryCheck& check = *parts_.check;
   const uint64_t verified = check.bytes_verified();
   const uint64_t failures = check.crc_failures();
+  const uint64_t good = check.bytes_good();
   check.check_delivered(deliveries, parts_.verify, unit_sums);
+  if (parts_.bytes_arrived != nullptr) {
+    parts_.bytes_arrived->fetch_add(check.bytes_good() - good, std::memory_order_relaxed);
+  }
   ClientCounters& counters = *operations()->counters();
   counters.bytes_verified.add(check.bytes_verified() - verified);
   counters.crc_failures.add(check.crc_failures() - failures);

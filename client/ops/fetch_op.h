@@ -1,8 +1,6 @@
 // One fetch. It lets the node write only where the request said, checks every delivery in the
 // engine's memory, and reports how many layers are ready. Loop thread after submission.
 #pragma once
-#include <google/protobuf/arena.h>
-
 #include <array>
 #include <memory>
 #include <string>
@@ -17,13 +15,12 @@ namespace terrace {
 class ClientFetch final : public ClientOp {
  public:
   struct Parts {
-    std::unique_ptr<google::protobuf::Arena> request_memory;  // frees hundreds of items at once
-    // Has the items and the pool; on_start() adds the other fields.
-    proto::FetchRequest* request;
+    proto::FetchRequest request;  // has the pool and the flags; on_start() adds the other fields
     std::unique_ptr<DeliveryCheck> check;
     std::shared_ptr<const RegionUses> memory;
     LeaseId lease;
     bool verify;
+    std::atomic<uint64_t>* bytes_arrived = nullptr;  // as in FetchOptions
   };
   explicit ClientFetch(Parts parts) : parts_(std::move(parts)) {}
 

@@ -32,7 +32,7 @@ class ClientPut final : public ClientOp {
   // Items of one batch that are requested and not settled. An item takes several round trips, so
   // small ones need many in flight.
   static constexpr uint32_t kItemsInFlightMin = 16;
-  static constexpr uint32_t kItemsInFlightMax = 128;
+  static constexpr uint32_t kItemsInFlightMax = 256;
   static constexpr uint64_t kBytesInFlightMax = 16 * kMiB;  // of more than kItemsInFlightMin items
 
   explicit ClientPut(Parts parts);

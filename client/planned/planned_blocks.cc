@@ -170,7 +170,7 @@ void PlannedBlockLoad::Impl::look() {
   }
   // After the ends, because the link was busy only until each of them.
   for (const auto& [first, fetch] : fetches_) {
-    schedule_.arrived(first, fetch.meter->share(*client_), clock_.now());
+    schedule_.arrived(first, fetch.meter->share(), clock_.now());
   }
 }
 

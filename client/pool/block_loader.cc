@@ -81,7 +81,7 @@ StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> batches,
     TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
                              BlockMap::create(*ns, batch.pool, batch.block_ids, count));
     TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
-    if (options.meter != nullptr) options.meter->expect(count * bytes);
+    if (options.meter != nullptr) options.meter->expected += count * bytes;
     own.push_back({batch.ns,
                    ns->chunk_shape,
                    std::move(blocks),
@@ -195,6 +195,7 @@ bool BlockLoader::begin_fetch(Load* load, LoadSource source) {
   if (!next || ring_parts_ == kRingPartsMax) return false;
   const LoadBatch& batch = *next->batch;
   if (batch.coded != nullptr && load->asking.size() >= kCodedRequestsMax) return false;
+  if (load->bytes_fetching >= fetched_bytes_max(parts_.ring->bytes())) return false;
   // One slot for the whole part: parts do not shrink to the gaps that others leave.
   const size_t objects = objects_to_fetch(*next, parts_.ring->bytes());
   const std::span<std::byte> slot = parts_.ring->take(objects * next->bytes);
@@ -202,12 +203,8 @@ bool BlockLoader::begin_fetch(Load* load, LoadSource source) {
   ++ring_parts_;
   const auto part = std::make_shared<Part>(Part{load, load->progress.take(source, objects)});
   part->slot = slot;
+  load->bytes_fetching += slot.size();
   ask(part, [this, &part](const OpOptions& given) { return fetch(*part, given); });
-  if (load->meter != nullptr) {
-    // A raw object counts as one layer.
-    load->meter->began(part->request, slot.size(),
-                       batch.coded ? 1 : batch.shape->layer_source.size());
-  }
   return true;
 }
 
@@ -228,6 +225,10 @@ StatusOr<OpId> BlockLoader::fetch(const Part& part, const OpOptions& given) cons
   }
   FetchOptions options{given};
   options.uncounted = work.begin > 0;
+  options.by_object = true;
+  if (part.load->meter != nullptr && work.source == LoadSource::ring) {
+    options.bytes_arrived = &part.load->meter->arrived;
+  }
   return parts_.client->fetch(work.batch->ns, items, options);
 }
 
@@ -254,6 +255,7 @@ void BlockLoader::answered(const PartPointer& part, Completion answer) {
   load.asking.erase(load.asking.find(part->request));
   if (load.asking.empty()) load.time_left -= clock_.now() - load.asking_since;
   part->answer = std::move(answer);
+  load.bytes_fetching -= part->slot.size();
   const LoadPart& work = part->work;
   if (work.source == LoadSource::find_hot || work.source == LoadSource::find_cold) {
     --load.parts;
@@ -266,12 +268,12 @@ void BlockLoader::answered(const PartPointer& part, Completion answer) {
   if (is_view(work.source)) check_views(part.get());
   if (work.source == LoadSource::parts) {
     part->jobs = work.batch->coded->arrived(work, part->slot, &codes);
-    advance();  // the next fetch runs while a CPU decodes
   }
-  if (load.meter != nullptr) {
+  if (!part->slot.empty()) advance();  // the next fetch runs while a CPU copies or decodes
+  if (load.meter != nullptr && work.source != LoadSource::ring) {
     const auto good =
         static_cast<uint64_t>(std::count(codes.begin(), codes.end(), StatusCode::kOk));
-    load.meter->ended(part->request, good * part->work.bytes_each());
+    load.meter->arrived += good * work.bytes_each();
   }
   if (load.gate_open) {
     scatter(part);

@@ -47,6 +47,7 @@ class BlockLoader {
     Nanos time_left{0};  // of the deadline, at `asking_since`
     Nanos asking_since{0};
     std::multiset<OpId> asking{};  // its requests in flight
+    uint64_t bytes_fetching = 0;   // of their slots
     size_t parts = 0;
     bool gate_open = false;
     Nanos opened{0};                               // the gate

@@ -17,6 +17,12 @@ inline uint64_t part_bytes(uint64_t ring_bytes) {
   return std::min(ring_bytes / 2, kPartBytesMax);
 }
 
+/// Of one load. If its fetches filled the ring, they would take turns and end together, and the
+/// link would be idle while the device reads.
+inline uint64_t fetched_bytes_max(uint64_t ring_bytes) {
+  return ring_bytes * 3 / 8;
+}
+
 inline size_t objects_in(uint64_t bytes, uint64_t bytes_each) {
   return std::clamp<uint64_t>(bytes / bytes_each, 1, kKeysPerRequestMax);
 }

@@ -31,6 +31,7 @@ struct SessionOffer {
   NodeInfo node;
   bool takes_prompts = false;  // it knows the messages of version 0.2
   bool takes_prefetch = false;
+  bool takes_packed_fetch = false;
   bool joins = false;                  // it is a member of a cluster, or will be
   std::optional<ClusterView> cluster;  // if it has a newer one than the client
 };

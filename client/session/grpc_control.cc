@@ -71,6 +71,7 @@ class GrpcControl final : public ControlChannel {
     offer.node = {reply.node_id(), reply.version(), reply.boot_id(), DataPath::automatic};
     offer.takes_prompts = reply.takes_prompts();
     offer.takes_prefetch = reply.takes_prefetch();
+    offer.takes_packed_fetch = reply.takes_packed_fetch();
     offer.joins = reply.joins();
     if (reply.has_cluster()) {
       TERRACE_ASSIGN_OR_RETURN(offer.cluster, unpack_cluster_view(reply.cluster()));

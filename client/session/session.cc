@@ -243,6 +243,7 @@ void NodeSession::connected(Status result) {
   }
   takes_prompts_ = offer_.takes_prompts;
   takes_prefetch_ = offer_.takes_prefetch;
+  takes_packed_fetch_ = offer_.takes_packed_fetch;
   joins_ = offer_.joins;
   local_.store(trying_ == DataPath::shm, std::memory_order_relaxed);
   was_up_.store(true, std::memory_order_relaxed);

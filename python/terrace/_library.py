@@ -94,6 +94,7 @@ class Options(ctypes.Structure):
         ("durability", c_int32),
         ("later", c_uint32),
         ("node", c_uint64),
+        ("by_object", c_uint64),
     ]
 
 

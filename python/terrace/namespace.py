@@ -165,12 +165,15 @@ class Namespace:
         lease: int = 0,
         deadline: float | None = None,
         place: Place | None = None,
+        by_object: bool = False,
     ) -> Operation:
         """Loads each object into its buffer, or into its list of buffers. `place`: Result.place of
-        their prompt's lookup, if another client made it."""
+        their prompt's lookup, if another client made it. by_object: the engine waits for no layer
+        before the end, which is faster for small planes."""
         objects, held, _keep = self._objects(keys, buffers, writable=True)
         _locate(objects, place)
-        return self._submit("fetch", held, ctypes.byref(objects), _options(deadline, lease=lease))
+        options = _options(deadline, lease=lease, by_object=by_object)
+        return self._submit("fetch", held, ctypes.byref(objects), options)
 
     def put(
         self,
@@ -207,12 +210,14 @@ class Namespace:
         lease: int = 0,
         deadline: float | None = None,
         place: Place | None = None,
+        by_object: bool = False,
     ) -> Operation:
         """Loads chunks into blocks of a paged cache: the same number for each chunk, first token to
-        last."""
+        last. The options are those of fetch()."""
         objects, _keep = _paged(keys, pool, blocks)
         _locate(objects, place)
-        return self._submit("fetch", None, ctypes.byref(objects), _options(deadline, lease=lease))
+        options = _options(deadline, lease=lease, by_object=by_object)
+        return self._submit("fetch", None, ctypes.byref(objects), options)
 
     def put_blocks(
         self,
@@ -272,15 +277,21 @@ class Namespace:
     ) -> tuple[_library.Objects, Held, builtins.list[object]]:
         if len(buffers) != _count(keys):
             raise ValueError(f"{len(buffers)} buffers for {_count(keys)} keys")
-        held, fragments, counts = Held(), array("Q"), array("I")
-        for buffer in buffers:
+        held, counts = Held(), array("I", [1]) * len(buffers)
+        flat: builtins.list[int] = []
+        for i, buffer in enumerate(buffers):
+            if type(buffer) is tuple:  # what engines pass for thousands of blocks
+                address, length = buffer
+                flat += 0, address, length
+                continue
             offset = 0
             parts = parts_of(buffer)
-            counts.append(len(parts))
+            counts[i] = len(parts)
             for part in parts:
                 address, length = held.address_of(part, writable=writable)
-                fragments.extend((offset, address, length))
+                flat += offset, address, length
                 offset += length
+        fragments = array("Q", flat)
         objects = _library.Objects(
             size=ctypes.sizeof(_library.Objects),
             keys=keys,

@@ -61,10 +61,11 @@ def test_a_second_put_finds_the_object(files, keys):
     assert list(result.codes) == [Status.ALREADY_EXISTS]
 
 
-def test_paged_cache_layer_by_layer(client):
+@pytest.mark.parametrize("by_object", [False, True])
+def test_paged_cache_layer_by_layer(client, by_object):
     layers = [terrace.Layer(2, 8, "f32", joined=True)] * 4
     fingerprint = terrace.Fingerprint("tiny", tokens_per_chunk=TOKENS_PER_CHUNK, layers=layers)
-    ns = client.namespace("chunks", fingerprint)
+    ns = client.namespace(f"chunks-{by_object}", fingerprint)
     block = 2 * 2 * 8 * 4 * TOKENS_PER_CHUNK
     cache = [bytearray(os.urandom(block * BLOCKS)) for _ in layers]
     expected = [bytes(plane[: block * BLOCKS // 2]) for plane in cache]
@@ -74,7 +75,7 @@ def test_paged_cache_layer_by_layer(client):
     )
     keys = ns.prefix_keys(range(TOKENS_PER_CHUNK * BLOCKS // 2))
     ns.put_blocks(keys, pool, range(BLOCKS // 2)).wait().check()
-    fetch = ns.fetch_blocks(keys, pool, range(BLOCKS // 2, BLOCKS))
+    fetch = ns.fetch_blocks(keys, pool, range(BLOCKS // 2, BLOCKS), by_object=by_object)
     for layer, plane in enumerate(expected):
         fetch.wait_layer(layer, 10)
         assert cache[layer][block * BLOCKS // 2 :] == plane

@@ -106,10 +106,6 @@ StatusOr<ObjectHeader> decode_nvme_header(std::span<const std::byte> bytes,
   return header;
 }
 
-uint64_t unit_bytes(uint64_t section_bytes, uint32_t unit) {
-  return std::min<uint64_t>(kCrcUnitBytes, section_bytes - uint64_t{unit} * kCrcUnitBytes);
-}
-
 void clear_padding(const ArenaSpace& space, const ObjectLayout& layout) {
   std::vector<iovec> memory;
   for (uint32_t s = 0; s < layout.sections(); ++s) {
@@ -131,6 +127,7 @@ Status ArenaCheck::step(uint64_t bytes, StoreMetrics* metrics) {
     computed_.memory.clear();
     space_->memory(layout_.section_offset(section_) + uint64_t{unit_} * kCrcUnitBytes, length,
                    &computed_.memory);
+    computed_.sections = header_.sections;
     computed_.section = section_;
     computed_.first_unit = unit_;
     computed_.compute();

@@ -57,8 +57,6 @@ StatusOr<ObjectHeader> decode_header_of(std::span<const std::byte> bytes, const 
 /// differs from the row's.
 StatusOr<ObjectHeader> decode_nvme_header(std::span<const std::byte> bytes,
                                           const IndexEntry& entry);
-/// Size of `unit` in a section of `section_bytes`.
-uint64_t unit_bytes(uint64_t section_bytes, uint32_t unit);
 
 /// Fills the padding between and after the sections with zeros. It is written to devices and to the
 /// shared tier, so it must not contain bytes of an earlier object.
@@ -82,6 +80,6 @@ class ArenaCheck {
   const ObjectLayout layout_;
   uint32_t section_ = 0;
   uint32_t unit_ = 0;
-  UnitCrcs computed_{header_.key};
+  UnitCrcs computed_{header_.key, {}};
 };
 }  // namespace terrace

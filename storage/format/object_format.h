@@ -90,6 +90,20 @@ class ObjectLayout {
     uint32_t count = 0;
   };
   UnitRange units_in(uint64_t begin, uint64_t end) const;
+  /// The section that has this unit (< units()), an index in ObjectHeader::unit_crcs.
+  uint32_t section_of_unit(uint32_t unit) const;
+  /// For messages: its section, and its number there.
+  std::string unit_name(uint32_t unit) const;
+  /// Whether the next section follows this one without padding.
+  bool joins_next(uint32_t section) const;
+  /// Bytes of the stored object.
+  struct StoredRange {
+    uint64_t offset = 0;
+    uint64_t bytes = 0;
+  };
+  /// Where `count` units lie, from unit `first` of `section` on. They may continue in the sections
+  /// that join it. 0 bytes: there are no such units.
+  StoredRange run_of_units(uint32_t section, uint32_t first, uint32_t count) const;
 
  private:
   /// Where a section begins.

@@ -71,6 +71,37 @@ ObjectLayout::UnitRange ObjectLayout::units_in(uint64_t begin, uint64_t end) con
   return out;
 }
 
+uint32_t ObjectLayout::section_of_unit(uint32_t unit) const {
+  const auto after = std::ranges::upper_bound(places_, unit, {}, &Place::first_unit);
+  return static_cast<uint32_t>(after - places_.begin()) - 1;
+}
+
+std::string ObjectLayout::unit_name(uint32_t unit) const {
+  const uint32_t section = section_of_unit(unit);
+  return "section " + std::to_string(section) + " unit " +
+         std::to_string(unit - first_unit(section));
+}
+
+bool ObjectLayout::joins_next(uint32_t section) const {
+  return section + 1 < places_.size() && section_end(section) == padding_end(section);
+}
+
+ObjectLayout::StoredRange ObjectLayout::run_of_units(uint32_t section, uint32_t first,
+                                                     uint32_t count) const {
+  if (section >= places_.size() || count == 0) return {};
+  const uint64_t begin = places_[section].stored + uint64_t{first} * kCrcUnitBytes;
+  if (begin >= section_end(section)) return {};
+  const uint64_t end_unit = uint64_t{places_[section].first_unit} + first + count;
+  for (;; ++section) {
+    const uint64_t units = end_unit - places_[section].first_unit;
+    const uint64_t bytes = section_end(section) - places_[section].stored;
+    if (units <= units_of(bytes)) {
+      return {begin, places_[section].stored + std::min(units * kCrcUnitBytes, bytes) - begin};
+    }
+    if (!joins_next(section)) return {};
+  }
+}
+
 std::vector<Extent> slice(std::span<const Extent> extents, uint64_t offset, uint64_t bytes) {
   TERRACE_CHECK(offset % kSectorBytes == 0 && bytes % kSectorBytes == 0);
   uint64_t skip = offset / kSectorBytes;

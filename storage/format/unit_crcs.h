@@ -1,4 +1,4 @@
-// Computes the checksums of consecutive units of a section. It refers to nothing but their bytes,
+// Computes the checksums of consecutive units of an object. It reads only their bytes and sizes,
 // so any thread can do that while the store goes on. For one thread at a time.
 #pragma once
 #include <sys/uio.h>
@@ -8,28 +8,35 @@
 #include <span>
 #include <vector>
 
+#include "base/geometry.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
 
 namespace terrace {
 
+inline uint64_t unit_bytes(uint64_t section_bytes, uint32_t unit) {
+  return std::min<uint64_t>(kCrcUnitBytes, section_bytes - uint64_t{unit} * kCrcUnitBytes);
+}
+
 struct UnitCrcs {
   ChunkKey key;
-  uint32_t section = 0;
-  uint32_t first_unit = 0;
-  std::vector<iovec> memory{};   // of the units, in order; only the last one may be short
-  std::vector<uint32_t> crcs{};  // the result, as unit_crc()
+  std::span<const SectionSpec> sections;  // of the object; borrowed
+  uint32_t section = 0;                   // of the first unit
+  uint32_t first_unit = 0;                // in that section
+  std::vector<iovec> memory{};            // of whole units, in order
+  std::vector<uint32_t> crcs{};           // the result, as unit_crc()
 
   void compute() {
     crcs.clear();
+    uint32_t in_section = section, unit = first_unit;
     size_t unit_left = 0;
     for (const iovec& run : memory) {
       std::span rest(static_cast<const std::byte*>(run.iov_base), run.iov_len);
       while (!rest.empty()) {
         if (unit_left == 0) {
-          crcs.push_back(
-              unit_crc_seed(key, section, first_unit + static_cast<uint32_t>(crcs.size())));
-          unit_left = kCrcUnitBytes;
+          for (; unit == units_of(sections[in_section].bytes); unit = 0) ++in_section;
+          unit_left = unit_bytes(sections[in_section].bytes, unit);
+          crcs.push_back(unit_crc_seed(key, in_section, unit++));
         }
         const size_t bytes = std::min(unit_left, rest.size());
         crcs.back() = crc32c(rest.first(bytes), crcs.back());

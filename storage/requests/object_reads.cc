@@ -32,19 +32,11 @@ struct ObjectReads::UnitRun {
 
 namespace {
 
-/// The bytes of units [first, first + units) in their section. 0 bytes: there are no such units, or
-/// too many for one read.
-struct ReadRange {
-  uint64_t begin = 0;
-  uint64_t bytes = 0;
-};
-ReadRange read_range(const ObjectHeader& header, uint32_t section, uint32_t first, uint32_t units) {
-  if (section >= header.sections.size()) return {};
-  const uint64_t section_bytes = header.sections[section].bytes;
-  if (units == 0 || uint64_t{first} + units > units_of(section_bytes)) return {};
-  const uint64_t begin = uint64_t{first} * kCrcUnitBytes;
-  const uint64_t end = std::min(begin + uint64_t{units} * kCrcUnitBytes, section_bytes);
-  return end - begin > kFramePayloadBytesMax ? ReadRange() : ReadRange{begin, end - begin};
+/// 0 bytes: there are no such units, or too many for one read.
+ObjectLayout::StoredRange read_range(const ObjectLayout& layout, uint32_t section, uint32_t first,
+                                     uint32_t units) {
+  const ObjectLayout::StoredRange range = layout.run_of_units(section, first, units);
+  return range.bytes > kFramePayloadBytesMax ? ObjectLayout::StoredRange() : range;
 }
 }  // namespace
 
@@ -190,20 +182,19 @@ bool ObjectReads::read_resident(ChunkReader* reader, uint32_t section, uint32_t 
   const bool in_dram = space != nullptr && space->verified();
   const ReadPromotion* const promotion = in_dram ? nullptr : reader->promotion();
   if (!in_dram && promotion == nullptr && !reader->read_whole()) return false;
-  const ReadRange range = read_range(reader->header(), section, first_unit, units);
+  const auto range = read_range(reader->layout(), section, first_unit, units);
   if (range.bytes == 0) return false;
-  const uint64_t offset = reader->layout().section_offset(section) + range.begin;
   into->release();
-  const UnitRun run{section, first_unit, units, offset, range.bytes};
+  const UnitRun run{section, first_unit, units, range.offset, range.bytes};
   if (promotion != nullptr && promotion->claimed(run.in(reader->layout()))) {
     if (!promotion->has(run.in(reader->layout()))) return false;
     into->tier_ = Tier::nvme;
     into->arena_ = promotion->space();
-    into->arena_->memory(offset, range.bytes, &into->pieces_);
+    into->arena_->memory(range.offset, range.bytes, &into->pieces_);
     return true;
   }
   if (!in_dram) return reader->read_whole() && read_kept(reader, run, into);
-  space->memory(offset, range.bytes, &into->pieces_);
+  space->memory(range.offset, range.bytes, &into->pieces_);
   into->tier_ = reader->loaded_from_;
   store_.metrics.reads[kDram].add();
   store_.metrics.read_bytes[kDram].add(range.bytes);
@@ -215,7 +206,8 @@ bool ObjectReads::read_resident(ChunkReader* reader, uint32_t section, uint32_t 
 bool ObjectReads::read_kept(ChunkReader* reader, UnitRun run, ReadBuffer* into) {
   const std::span<std::byte> bytes = reader->kept_.memory().subspan(run.offset, run.bytes);
   into->pieces_.push_back({bytes.data(), bytes.size()});
-  UnitCrcs units{reader->header().key, run.section, run.first, into->pieces_};
+  const ObjectHeader& header = reader->header();
+  UnitCrcs units{header.key, header.sections, run.section, run.first, into->pieces_};
   units.compute();
   if (!check_run(*reader, run, units.crcs).ok()) {
     reader->kept_ = {};
@@ -233,7 +225,7 @@ bool ObjectReads::read_kept(ChunkReader* reader, UnitRun run, ReadBuffer* into) 
 
 Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_unit, uint32_t units,
                          ReadBuffer* into, Op* op) {
-  const ReadRange range = read_range(reader->header(), section, first_unit, units);
+  const auto range = read_range(reader->layout(), section, first_unit, units);
   if (range.bytes == 0) {
     return error(StatusCode::kInvalidArgument,
                  "read of units " + std::to_string(first_unit) + " + " + std::to_string(units) +
@@ -245,8 +237,7 @@ Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_u
     return ok_status();
   }
   into->release();
-  const uint64_t offset = reader->layout().section_offset(section) + range.begin;
-  const UnitRun run{section, first_unit, units, offset, range.bytes};
+  const UnitRun run{section, first_unit, units, range.offset, range.bytes};
   ReadPromotion* const promotion = reader->promotion();
   if (promotion == nullptr || !promotion->claimed(run.in(reader->layout()))) {
     return read_device(reader, run, into, op);
@@ -271,7 +262,7 @@ Status ObjectReads::read_device(ChunkReader* reader, UnitRun run, ReadBuffer* in
   const SectorRange sectors = sectors_of(run.offset, run.bytes);
   read->offset = sectors.offset;
   read->bytes = sectors.bytes;
-  read->units = {reader->header().key, run.section, run.first};
+  read->units = {reader->header().key, reader->header().sections, run.section, run.first};
   read->units_skip = sectors.skip;
   read->units_bytes = run.bytes;
   const ReadPromotion::Units units = run.in(reader->layout());
@@ -306,9 +297,9 @@ Status ObjectReads::check_run(const ChunkReader& reader, const UnitRun& run,
   const uint32_t first = reader.layout().first_unit(run.section) + run.first;
   for (uint32_t i = 0; i < run.count; ++i) {
     if (computed[i] == header.unit_crcs[first + i]) continue;
-    return error(StatusCode::kDataLoss, "object " + header.key.hex() + " section " +
-                                            std::to_string(run.section) + " unit " +
-                                            std::to_string(run.first + i) + ": checksum differs");
+    return error(StatusCode::kDataLoss, "object " + header.key.hex() + " " +
+                                            reader.layout().unit_name(first + i) +
+                                            ": checksum differs");
   }
   return ok_status();
 }

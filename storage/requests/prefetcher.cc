@@ -58,17 +58,18 @@ void Prefetcher::step(Job* job) {
   store_.promoter->promote(id, [this, job](const Status& result) { end(job, result); });
 }
 
-/// Reads the next units, as a fetch cuts them. False: the job's Op gets the result later.
+/// Reads as many of the next units as one read takes. False: the job's Op gets the result later.
 bool Prefetcher::read_lacking(Job* job, const ReadPromotion& promotion) {
-  constexpr uint32_t kUnitsPerRead = kFramePayloadBytesMax / kCrcUnitBytes;
   ChunkReader* const reader = &job->reader;
+  const ObjectLayout& layout = reader->layout();
   const ReadPromotion::Units lacking = promotion.lacking();
-  const std::vector<SectionSpec>& sections = reader->header().sections;
-  uint32_t section = 0;
-  uint32_t first = lacking.first;
-  while (first >= units_of(sections[section].bytes)) first -= units_of(sections[section++].bytes);
-  const uint32_t units =
-      std::min({lacking.count, kUnitsPerRead, units_of(sections[section].bytes) - first});
+  const uint32_t section = layout.section_of_unit(lacking.first);
+  const uint32_t first = lacking.first - layout.first_unit(section);
+  uint32_t units = 1;
+  for (; units < lacking.count; ++units) {
+    const uint64_t bytes = layout.run_of_units(section, first, units + 1).bytes;
+    if (bytes == 0 || bytes > kFramePayloadBytesMax) break;
+  }
   if (reads_.read_resident(reader, section, first, units, &job->buffer)) return true;
   const Status started = reads_.read(reader, section, first, units, &job->buffer, job);
   if (!started.ok()) store_.defer(job, started);

@@ -43,7 +43,6 @@ std::vector<iovec> Puts::memory(const ChunkWriter& writer, uint32_t section, uin
   const Put& put = *writer.put_;
   std::vector<iovec> memory;
   TERRACE_CHECK(put.space != nullptr && section < put.header.sections.size());
-  TERRACE_CHECK(offset + bytes <= put.header.sections[section].bytes);
   put.space->memory(writer.layout().section_offset(section) + offset, bytes, &memory);
   return memory;
 }
@@ -54,39 +53,35 @@ Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
   if (put.space == nullptr || section >= put.header.sections.size()) {
     return invalid_step("landed in section " + std::to_string(section) + ", which is not open");
   }
-  const uint64_t bytes = put.header.sections[section].bytes;
-  if (uint64_t{first_unit} + crcs.size() > units_of(bytes)) {
-    return invalid_step("landed units " + std::to_string(first_unit) + " + " +
-                        std::to_string(crcs.size()) + " of " + std::to_string(units_of(bytes)));
-  }
-  const ObjectLayout& layout = writer->layout();
   if (crcs.empty()) return ok_status();
-  const uint64_t first = uint64_t{first_unit} * kCrcUnitBytes;
-  const uint64_t end = std::min<uint64_t>(first + crcs.size() * uint64_t{kCrcUnitBytes}, bytes);
-  UnitCrcs here{put.spec.key, section, first_unit};
+  const ObjectLayout& layout = writer->layout();
+  const auto range = layout.run_of_units(section, first_unit, static_cast<uint32_t>(crcs.size()));
+  if (range.bytes == 0) {
+    return invalid_step("landed units " + std::to_string(first_unit) + " + " +
+                        std::to_string(crcs.size()) + " of section " + std::to_string(section) +
+                        ", which do not exist");
+  }
+  UnitCrcs here{put.spec.key, put.header.sections, section, first_unit};
   if (computed.empty()) {
-    here.memory = memory(*writer, section, first, end - first);
+    put.space->memory(range.offset, range.bytes, &here.memory);
     here.compute();
     computed = here.crcs;
   }
   TERRACE_CHECK(computed.size() == crcs.size());
+  store_.metrics.bytes_verified.add(range.bytes);
   for (uint32_t i = 0; i < crcs.size(); ++i) {
-    const uint32_t unit = first_unit + i;
-    store_.metrics.bytes_verified.add(unit_bytes(bytes, unit));
+    const uint32_t index = layout.first_unit(section) + first_unit + i;
     if (computed[i] != crcs[i]) {
       store_.metrics.puts_failed_crc.add();
-      return error(StatusCode::kDataLoss, "put: section " + std::to_string(section) + " unit " +
-                                              std::to_string(unit) + " has another checksum");
+      return error(StatusCode::kDataLoss,
+                   "put: " + layout.unit_name(index) + " has another checksum");
     }
-    const uint32_t index = layout.first_unit(section) + unit;
     put.header.unit_crcs[index] = crcs[i];
-    if (put.landed[index]) return invalid_step("unit " + std::to_string(unit) + " landed twice");
+    if (put.landed[index]) return invalid_step(layout.unit_name(index) + " landed twice");
     --put.missing;
     put.landed[index] = true;
   }
-  if (put.early != nullptr) {
-    write_landed(put, layout, layout.section_offset(section) + first, end - first);
-  }
+  if (put.early != nullptr) write_landed(put, layout, range.offset, range.bytes);
   return ok_status();
 }
 }  // namespace terrace

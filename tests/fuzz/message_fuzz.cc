@@ -14,6 +14,7 @@
 #include "cluster/prompt_index.h"
 #include "proto/cluster_messages.h"
 #include "proto/data.pb.h"
+#include "proto/fetch_items.h"
 #include "proto/field_count.h"
 #include "proto/fragment_map.h"
 #include "proto/message_kind.h"
@@ -75,6 +76,9 @@ void try_requests(std::string_view bytes) {
     auto places = RequestFragments::create(fetch.pool());
     for (int i = 0; places.ok() && i < fetch.items_size(); ++i) {
       try_map(places->next(fetch.items(i).fragments(), fetch.items(i).blocks()));
+    }
+    if (const auto items = read_fetch_items(fetch); items.ok()) {
+      for (const WantedObject& item : *items) try_map(item.map);
     }
   }
   proto::PutRequest put;
@@ -227,6 +231,12 @@ extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
   fetch.set_pool(pack_planes(planes));
   fetch.add_items()->set_blocks(pack_words(blocks));
   const ChunkKey key;
+  if (i == kParsers) {  // the packed form of the same parser's input
+    fetch.clear_items();
+    fetch.set_keys(pack_keys({&key, 1}) + pack_keys({&key, 1}));
+    fetch.set_blocks(pack_words(blocks) + pack_words(blocks));
+    i = 3;
+  }
   std::string infos;
   pack_info({}, &infos);
   const uint32_t words[] = {1, 2, 3};

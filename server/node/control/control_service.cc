@@ -99,6 +99,7 @@ class ControlService final : public proto::Control::Service {
     reply->set_protocol_version(kProtocolVersion);
     reply->set_takes_prompts(true);
     reply->set_takes_prefetch(true);
+    reply->set_takes_packed_fetch(true);
     reply->set_joins(context_->cluster != nullptr);
     add_cluster_view(request.cluster_epoch(), reply);
     return ok_status();

@@ -5,6 +5,18 @@
 #include "base/limits.h"
 
 namespace terrace {
+namespace {
+
+uint64_t logical_end(const ObjectLayout& layout, uint32_t section) {
+  return section + 1 < layout.sections() ? layout.logical_offset(section + 1)
+                                         : layout.logical_bytes();
+}
+
+/// The logical offset at which the unit with the byte at `offset` of `section` begins.
+uint64_t unit_begin(const ObjectLayout& layout, uint32_t section, uint64_t offset) {
+  return offset - (offset - layout.logical_offset(section)) % kCrcUnitBytes;
+}
+}  // namespace
 
 void DeliveryIterator::open(uint32_t item, const Item& opened) {
   items_[item].item = opened;
@@ -13,14 +25,16 @@ void DeliveryIterator::open(uint32_t item, const Item& opened) {
 }
 
 bool DeliveryIterator::next(Piece* piece) {
+  const bool by_object = order_ == DeliveryOrder::by_object;
   // After section 0 every item is open, so sections_max_ is final.
   for (; section_ == 0 || section_ < sections_max_; ++section_, item_ = 0) {
     for (; item_ < items_.size(); ++item_) {
       if (waits()) return false;
       const Item& item = items_[item_].item;
       if (item.layout == nullptr || section_ >= item.sections) continue;
-      if (cut(item_, section_, piece)) return true;
+      if (cut(item_, by_object ? item.sections : section_ + 1, piece)) return true;
     }
+    if (by_object) break;
   }
   return false;
 }
@@ -30,43 +44,54 @@ bool DeliveryIterator::next_ahead(Piece* piece) {
     const Item& item = items_[ahead_item_].item;
     if (item.layout == nullptr || !item.may_go_ahead) continue;
     for (; ahead_section_ < item.sections; ++ahead_section_) {
-      if (cut(ahead_item_, ahead_section_, piece)) return true;
+      piece->ahead = cut(ahead_item_, ahead_section_ + 1, piece);
+      if (piece->ahead) return true;
     }
   }
   return false;
 }
 
-bool DeliveryIterator::cut(uint32_t index, uint32_t section, Piece* piece) {
+/// Cuts the item's next piece from its sections before `sections_end`.
+bool DeliveryIterator::cut(uint32_t index, uint32_t sections_end, Piece* piece) {
   Entry& position = items_[index];
-  const Item& item = position.item;
-  const uint64_t begin = item.layout->logical_offset(section);
-  const uint64_t end = section + 1 < item.sections ? item.layout->logical_offset(section + 1)
-                                                   : item.layout->logical_bytes();
-  const std::vector<ByteRange>& runs = item.map->runs();
+  const ObjectLayout& layout = *position.item.layout;
+  const FragmentMap& map = *position.item.map;
+  const std::vector<ByteRange>& runs = map.runs();
   while (position.run < runs.size() && runs[position.run].end() <= position.at) ++position.run;
   if (position.run == runs.size()) return false;
-  const uint64_t from = std::max({position.at, runs[position.run].offset, begin});
-  if (from >= end) return false;
+  const uint64_t from = std::max(position.at, runs[position.run].offset);
+  if (from >= logical_end(layout, sections_end - 1)) return false;
+  while (logical_end(layout, position.section) <= from) ++position.section;
 
-  const uint64_t first_unit = (from - begin) / kCrcUnitBytes;
-  const uint64_t frame_end = begin + first_unit * kCrcUnitBytes + kFramePayloadBytesMax;
-  const uint64_t to = std::min({runs[position.run].end(), end, frame_end});
+  const uint32_t first = position.section;
+  const uint64_t frame_end = unit_begin(layout, first, from) + kFramePayloadBytesMax;
+  const uint32_t last_max = std::min(sections_end, first + kDeliveriesPerFrameMax) - 1;
+  uint32_t last = first;
+  while (last < last_max && layout.joins_next(last) && logical_end(layout, last + 1) <= frame_end) {
+    ++last;
+  }
+  const uint64_t wanted =
+      std::min({runs[position.run].end(), logical_end(layout, last), frame_end});
   piece->targets.clear();
-  uint64_t bytes = item.map->locate({from, to - from}, kFramesFragmentsMax, &piece->targets);
-  if (from + bytes < to) {  // too many fragments: end on a unit if there is a whole one
-    const uint64_t unit_end = (from + bytes - begin) / kCrcUnitBytes * kCrcUnitBytes + begin;
-    if (unit_end > from && unit_end < from + bytes) {
+  uint64_t to = from + map.locate({from, wanted - from}, kFramesFragmentsMax, &piece->targets);
+  if (to < wanted) {  // too many fragments: end on a unit if there is a whole one
+    const uint64_t unit_end = unit_begin(layout, layout.section_at(to), to);
+    if (unit_end > from && unit_end < to) {
       piece->targets.clear();
-      bytes = item.map->locate({from, unit_end - from}, kFramesFragmentsMax, &piece->targets);
+      to = from + map.locate({from, unit_end - from}, kFramesFragmentsMax, &piece->targets);
     }
   }
+  while (layout.logical_offset(last) >= to) --last;
   piece->item = index;
-  piece->section = section;
-  piece->ahead = section != section_;
-  piece->offset = from - begin;
+  piece->section = first;
+  piece->sections = last - first + 1;
+  piece->ahead = false;
+  piece->offset = from - layout.logical_offset(first);
+  piece->units = layout.first_unit(last) + units_of(to - layout.logical_offset(last)) -
+                 layout.first_unit(first) - piece->first_unit();
   piece->object_offset = from;
-  piece->bytes = static_cast<uint32_t>(bytes);
-  position.at = from + bytes;
+  piece->bytes = static_cast<uint32_t>(to - from);
+  position.at = to;
   return true;
 }
 }  // namespace terrace

@@ -21,6 +21,8 @@ struct FetchedObject {
     header.sections.resize(1 + prng->below(5));
     for (SectionSpec& section : header.sections) {
       section.bytes = static_cast<uint32_t>(1 + prng->below(prng->chance(10) ? 3'000'000 : 20'000));
+      if (prng->chance(50))
+        section.bytes = (section.bytes / 4096 + 1) * 4096;  // no padding follows
     }
     return header;
   }
@@ -35,7 +37,7 @@ TEST(DeliveryIteratorTest, later_sections_go_ahead_only_while_an_item_is_not_ope
   for (uint64_t seed = 0; seed < 300; ++seed) {
     Prng prng(seed);
     const size_t items = 1 + prng.below(12);
-    DeliveryIterator pieces(items);
+    DeliveryIterator pieces(items, DeliveryOrder::by_layer);
     std::deque<FetchedObject> open;
     uint32_t section = 0;
     Piece piece;
@@ -59,6 +61,32 @@ TEST(DeliveryIteratorTest, later_sections_go_ahead_only_while_an_item_is_not_ope
     for (const FetchedObject& object : open) ASSERT_EQ(object.delivered, object.map.bytes());
   }
   EXPECT_GT(pieces_ahead, 0U);
+}
+
+TEST(DeliveryIteratorTest, by_object_each_piece_is_one_read_of_the_next_bytes) {
+  uint64_t pieces_over_sections = 0;
+  for (uint64_t seed = 0; seed < 300; ++seed) {
+    Prng prng(seed);
+    DeliveryIterator pieces(3, DeliveryOrder::by_object);
+    std::deque<FetchedObject> open;
+    for (uint32_t i = 0; i < 3; ++i) {
+      const FetchedObject& added = open.emplace_back(&prng);
+      pieces.open(i, {&added.layout, added.layout.sections(), &added.map, added.may_go_ahead});
+    }
+    uint32_t item = 0;
+    for (Piece piece; pieces.next(&piece); pieces_over_sections += piece.sections > 1) {
+      ASSERT_LE(std::exchange(item, piece.item), piece.item) << "seed=" << seed;
+      FetchedObject& object = open.at(item);
+      ASSERT_EQ(piece.object_offset, object.delivered) << "seed=" << seed;
+      object.delivered += piece.bytes;
+      const auto read = object.layout.run_of_units(piece.section, piece.first_unit(), piece.units);
+      ASSERT_EQ(read.offset, object.layout.section_offset(piece.section) + piece.offset);
+      ASSERT_EQ(read.bytes, piece.bytes) << "seed=" << seed;
+      ASSERT_LE(piece.bytes, kFramePayloadBytesMax);
+    }
+    for (const FetchedObject& object : open) ASSERT_EQ(object.delivered, object.map.bytes());
+  }
+  EXPECT_GT(pieces_over_sections, 0U);
 }
 }  // namespace
 }  // namespace terrace

@@ -3,7 +3,7 @@
 #include "base/bytes.h"
 #include "base/cold_key.h"
 #include "base/limits.h"
-#include "proto/request_fragments.h"
+#include "proto/fetch_items.h"
 #include "server/node/learning/prompt_observer.h"
 
 namespace terrace {
@@ -33,30 +33,18 @@ StatusOr<std::unique_ptr<FetchOp>> FetchOp::create(NodeContext* context, Session
                                                    uint64_t tag,
                                                    const proto::FetchRequest& request) {
   TERRACE_ASSIGN_OR_RETURN(const Namespace* ns, session->opened_namespace(request.namespace_id()));
-  if (request.items_size() == 0 || request.items_size() > static_cast<int>(kKeysPerRequestMax)) {
-    return error(StatusCode::kInvalidArgument, "fetch of " + std::to_string(request.items_size()) +
-                                                   " keys: 1 to " +
-                                                   std::to_string(kKeysPerRequestMax));
-  }
+  TERRACE_ASSIGN_OR_RETURN(std::vector<WantedObject> wanted, read_fetch_items(request));
   TERRACE_ASSIGN_OR_RETURN(const OpPriority priority, priority_of(request.priority()));
-  auto op = std::unique_ptr<FetchOp>(
-      new FetchOp(context, session, priority, tag, static_cast<size_t>(request.items_size())));
+  auto op = std::unique_ptr<FetchOp>(new FetchOp(context, session, priority, tag, wanted.size()));
   op->ns_ = ns->id;
   op->deadline_ms_ = request.deadline_ms();
   op->uncounted_ = request.uncounted();
   op->announced_ = request.announced();
+  if (request.by_object()) op->order_ = DeliveryOrder::by_object;
   op->lease_lost_ = request.lease() != 0 && !session->leases().holds(request.lease());
-  TERRACE_ASSIGN_OR_RETURN(RequestFragments places, RequestFragments::create(request.pool()));
-  for (int i = 0; i < request.items_size(); ++i) {
-    const proto::FetchRequest::Item& wanted = request.items(i);
-    LayerSender::Item& item = op->items_[static_cast<size_t>(i)];
-    TERRACE_ASSIGN_OR_RETURN(const auto key, view_keys(wanted.key(), 1));
-    if (key.size() != 1) {
-      return error(StatusCode::kInvalidArgument,
-                   "fetch: a key has 32 bytes, not " + std::to_string(wanted.key().size()));
-    }
-    item.key = key[0];
-    TERRACE_ASSIGN_OR_RETURN(item.map, places.next(wanted.fragments(), wanted.blocks()));
+  for (size_t i = 0; i < wanted.size(); ++i) {
+    op->items_[i].key = wanted[i].key;
+    op->items_[i].map = std::move(wanted[i].map);
   }
   return op;
 }
@@ -69,7 +57,7 @@ void FetchOp::start() {
     item.reader.want_bytes(item.map.bytes());
     wanted.push_back({item.key, &item.reader, &item.code});
   }
-  send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_);
+  send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_, order_);
   send_->start([this](uint32_t item) { item_sent(item); }, [this] { queued(); }, &sent_);
   opener_.start(
       ns_, std::move(wanted), deadline_ms_, [this] { all_opened(); },

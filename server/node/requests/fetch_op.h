@@ -42,6 +42,7 @@ class FetchOp final : public Operation {
   bool lease_lost_ = false;
   bool uncounted_ = false;
   bool announced_ = false;  // a PromptUsed has counted the keys as requested
+  DeliveryOrder order_ = DeliveryOrder::by_layer;
   uint32_t deadline_ms_ = 0;
   std::vector<LayerSender::Item> items_;
   ObjectOpener opener_;

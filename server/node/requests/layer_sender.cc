@@ -5,6 +5,7 @@
 #include "base/gathered.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
+#include "storage/format/unit_crcs.h"
 
 namespace terrace {
 namespace {
@@ -17,36 +18,42 @@ constexpr uint64_t kOneSectionBytesMax = 512 * kKiB;  // all of the same section
 constexpr uint64_t kAheadBytesMax = 2 * kMiB;
 constexpr Nanos kRetryPeriod = milliseconds(1);
 
-uint32_t first_unit(const Piece& piece) {
-  return static_cast<uint32_t>(piece.offset / kCrcUnitBytes);
-}
-
-/// The CRC of each unit that a piece touches: the stored CRC for a whole unit, else that of the
-/// touched part.
-decltype(Delivery::crcs) crcs_of(const LayerSender::Item& item, const Piece& piece,
-                                 std::span<const iovec> from) {
+/// Sets the CRC of each unit that a delivery touches: the stored CRC for a whole unit, else that of
+/// the touched part. The delivery's bytes follow the first `skip` bytes of `from`.
+void set_crcs(const LayerSender::Item& item, std::span<const iovec> from, uint64_t skip,
+              Delivery* delivery) {
   const ObjectHeader& header = item.reader.header();
-  const uint64_t section_bytes = header.sections[piece.section].bytes;
-  decltype(Delivery::crcs) crcs;
-  uint64_t done = 0;
-  for (uint32_t unit = first_unit(piece); done < piece.bytes; ++unit) {
-    const uint64_t unit_begin = uint64_t{unit} * kCrcUnitBytes;
-    const uint64_t unit_end = std::min<uint64_t>(unit_begin + kCrcUnitBytes, section_bytes);
-    const uint64_t begin = std::max(unit_begin, piece.offset);
-    const uint64_t end = std::min(unit_end, piece.offset + piece.bytes);
-    if (begin == unit_begin && end == unit_end) {
-      crcs.push_back(header.unit_crcs[item.reader.layout().first_unit(piece.section) + unit]);
-    } else {
-      uint32_t crc =
-          unit_crc_seed(item.key, piece.section, unit, static_cast<uint32_t>(begin - unit_begin));
-      for_each_run(from, begin - piece.offset, end - begin, [&crc](const iovec& run) {
+  const uint32_t section = delivery->section;
+  const uint64_t last = delivery->offset + delivery->bytes;
+  for (uint64_t begin = delivery->offset; begin < last;) {
+    const auto unit = static_cast<uint32_t>(begin / kCrcUnitBytes);
+    const auto in_unit = static_cast<uint32_t>(begin % kCrcUnitBytes);
+    const uint64_t whole = unit_bytes(header.sections[section].bytes, unit);
+    const uint64_t bytes = std::min(whole - in_unit, last - begin);
+    uint32_t crc = header.unit_crcs[item.reader.layout().first_unit(section) + unit];
+    if (bytes < whole) {
+      crc = unit_crc_seed(item.key, section, unit, in_unit);
+      for_each_run(from, skip + begin - delivery->offset, bytes, [&crc](const iovec& run) {
         crc = crc32c({static_cast<const std::byte*>(run.iov_base), run.iov_len}, crc);
       });
-      crcs.push_back(crc);
     }
-    done += end - begin;
+    delivery->crcs.push_back(crc);
+    begin += bytes;
   }
-  return crcs;
+}
+
+/// Appends a delivery for each section of the piece. `from` has its bytes.
+void add_deliveries(const LayerSender::Item& item, const Piece& piece, Tier tier,
+                    std::span<const iovec> from, std::vector<Delivery>* deliveries) {
+  uint64_t offset = piece.offset;
+  for (uint32_t done = 0, section = piece.section; done < piece.bytes; ++section, offset = 0) {
+    const auto bytes = static_cast<uint32_t>(std::min<uint64_t>(
+        item.reader.header().sections[section].bytes - offset, piece.bytes - done));
+    deliveries->push_back(
+        {piece.item, section, offset, piece.object_offset + done, bytes, tier, {}});
+    set_crcs(item, from, done, &deliveries->back());
+    done += bytes;
+  }
 }
 
 template <class Slots>
@@ -55,16 +62,21 @@ uint64_t bytes_of(const Slots& slots) {
   for (const auto* slot : slots) bytes += slot->piece.bytes;
   return bytes;
 }
+
+/// A small window lets the first layer overtake the others, but takes round trips to grow.
+uint64_t first_window(DeliveryOrder order, uint64_t full) {
+  return order == DeliveryOrder::by_object ? full : std::min(kFirstWindowBytes, full);
+}
 }  // namespace
 
 LayerSender::LayerSender(NodeContext* context, const Session& session, OpPriority priority,
-                         uint64_t tag, std::span<Item> items)
+                         uint64_t tag, std::span<Item> items, DeliveryOrder order)
     : context_(context),
       peer_(session.peer()),
       tag_(tag),
       items_(items),
-      pieces_(std::make_unique<DeliveryIterator>(items.size())),
-      window_(std::min(kFirstWindowBytes, context->config->fetch_window_bytes)),
+      pieces_(std::make_unique<DeliveryIterator>(items.size(), order)),
+      window_(first_window(order, context->config->fetch_window_bytes)),
       flow_(context->pacer, priority, session.tenant(), session.peer(), [this] { pump(); }),
       retry_([this] { pump(); }) {}
 
@@ -137,12 +149,11 @@ bool LayerSender::read_next(Slot* slot) {
   while (next_piece(&slot->piece)) {
     Item& item = items_[slot->piece.item];
     const Piece& piece = slot->piece;
-    const uint32_t units = units_touched(piece.offset, piece.bytes);
-    const bool here = context_->store->read_resident(&item.reader, piece.section, first_unit(piece),
-                                                     units, &slot->buffer);
+    const bool here = context_->store->read_resident(
+        &item.reader, piece.section, piece.first_unit(), piece.units, &slot->buffer);
     if (!here) {
-      const Status started = context_->store->read(&item.reader, piece.section, first_unit(piece),
-                                                   units, &slot->buffer, slot);
+      const Status started = context_->store->read(&item.reader, piece.section, piece.first_unit(),
+                                                   piece.units, &slot->buffer, slot);
       if (!started.ok()) {
         fail_item(piece.item, started.code());
         continue;
@@ -216,13 +227,10 @@ void LayerSender::send_ready() {
 
 /// The size up to which a frame may have both pieces, and those between them.
 uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) const {
-  // The first layers stay in several frames, which travel on several connections at once.
+  if (pieces_->order() == DeliveryOrder::by_object) return kFramePayloadBytesMax;
   const bool full_window = window_ == context_->config->fetch_window_bytes;
-  if (first.item == last.item && full_window) {
-    const std::vector<SectionSpec>& sections = items_[first.item].reader.header().sections;
-    if (sections[first.section].layer == sections[last.section].layer) return kFramePayloadBytesMax;
-  }
   if (first.section == last.section) {
+    // The first layers stay in several frames, which travel on several connections at once.
     const bool one_connection = kind_of(peer_) == TransportKind::shm;
     return full_window && one_connection ? kFramePayloadBytesMax : kOneSectionBytesMax;
   }
@@ -237,14 +245,16 @@ std::vector<LayerSender::Slot*> LayerSender::next_frame() const {
   uint64_t bytes = 0;
   size_t targets = 0;
   size_t pieces = 0;
+  size_t deliveries = 0;
   for (Slot* slot : in_order_) {
     const bool wanted = !cancelled_ && items_[slot->piece.item].code == StatusCode::kOk;
     if (slot->state != Slot::State::ready || !wanted) break;
     bytes += slot->piece.bytes;
     targets += slot->piece.targets.size();
     pieces += slot->buffer.pieces().size();
+    deliveries += slot->piece.sections;
     const bool fits = bytes <= shared_frame_bytes(in_order_.front()->piece, slot->piece) &&
-                      frame.size() < kDeliveriesPerFrameMax &&
+                      deliveries <= kDeliveriesPerFrameMax &&
                       std::max(targets, pieces) <= kFramesFragmentsMax;
     if (!frame.empty() && !fits) break;
     frame.push_back(slot);
@@ -258,13 +268,12 @@ Status LayerSender::send(std::vector<Slot*> frame) {
   from_.clear();
   for (const Slot* slot : frame) {
     const Piece& piece = slot->piece;
-    const uint64_t skip = piece.offset - uint64_t{first_unit(piece)} * kCrcUnitBytes;
+    const uint64_t skip = piece.offset % kCrcUnitBytes;
     const size_t first = from_.size();
     for_each_run(slot->buffer.pieces(), skip, piece.bytes,
                  [this](const iovec& run) { from_.push_back(run); });
-    deliveries_.push_back({piece.item, piece.section, piece.offset, piece.object_offset,
-                           piece.bytes, slot->buffer.tier(),
-                           crcs_of(items_[piece.item], piece, std::span(from_).subspan(first))});
+    add_deliveries(items_[piece.item], piece, slot->buffer.tier(), std::span(from_).subspan(first),
+                   &deliveries_);
     targets_.insert(targets_.end(), piece.targets.begin(), piece.targets.end());
   }
   const std::string body = pack_deliveries(deliveries_);
@@ -292,6 +301,10 @@ Status LayerSender::send(std::vector<Slot*> frame) {
 
 void LayerSender::grow_window(uint64_t bytes) {
   window_ = std::min(window_ + bytes, context_->config->fetch_window_bytes);
+  // The first layers have left, so the sections of a single object may now share pieces.
+  if (items_.size() == 1 && window_ == context_->config->fetch_window_bytes) {
+    pieces_->set_order(DeliveryOrder::by_object);
+  }
 }
 
 /// Reports the item if this was its last piece, so that little is left to do at the end.

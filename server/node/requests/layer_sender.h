@@ -1,8 +1,9 @@
-// Streams sections from the tiers to a client's memory, layer by layer. Loop thread only.
+// Streams sections from the tiers to a client's memory, in the order that it asks for. Loop thread
+// only.
 //
 // It reads from the ChunkStore and writes to the transport. A window of bytes limits how far the
 // reads are ahead of the writes. It consists of slots, each of at most one frame. Frames leave in
-// layer order unless the link would be idle, and small slots share a frame. The window grows as
+// that order unless the link would be idle, and small slots share a frame. The window grows as
 // reads from a device and writes complete, so that at first the device reads only the first layer.
 #pragma once
 #include <array>
@@ -35,7 +36,7 @@ class LayerSender {
   /// `items` outlive this object. Their readers may be opened later. The first error of an item
   /// replaces its code kOk.
   LayerSender(NodeContext* context, const Session& session, OpPriority priority, uint64_t tag,
-              std::span<Item> items);
+              std::span<Item> items, DeliveryOrder order);
   ~LayerSender();
   /// Calls `whole` for every item that was sent completely; it may close the item's reader.
   /// Completes `op` once, when no read or write is in flight any more. Before that, it calls
@@ -52,7 +53,7 @@ class LayerSender {
   const std::array<uint64_t, kTierCount>& tier_bytes() const { return tier_bytes_; }
 
  private:
-  /// One piece: it is read, and then sent in layer order.
+  /// One piece: it is read, and then sent in order.
   struct Slot final : Op {
     enum class State : uint8_t { free, reading, ready, writing };
     explicit Slot(LayerSender* o) : owner(o) {}

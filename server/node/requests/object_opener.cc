@@ -56,10 +56,13 @@ void ObjectOpener::cancel_running(StatusCode why) {
 
 void ObjectOpener::open_more() {
   if (next_turn_.armed()) return;
+  // With many objects, the client copies the first ones while the node opens the others.
+  const bool first_of_many = next_ == 0 && items_.size() > kResidentPerTurn;
+  const uint32_t resident_max = first_of_many ? kResidentPerTurn / 4 : kResidentPerTurn;
   uint32_t resident = 0;
   while (cancelled_ == StatusCode::kOk && running_ < kRunningMax && next_ < items_.size()) {
     const Item& item = items_[next_];
-    if (resident == kResidentPerTurn) {
+    if (resident == resident_max) {
       return context_->loop->arm(&next_turn_, context_->loop->now());
     }
     if (next_ % kPrefetched == 0) context_->store->will_open(ns_, keys(next_, kPrefetched));

@@ -64,8 +64,8 @@ uint64_t Pacer::in_flight() const {
   return bytes;
 }
 
-std::deque<Pacer::TenantQueue>::iterator Pacer::tenant_queue_of(const PacedFlow* flow,
-                                                                PriorityQueue* queue) {
+std::list<Pacer::TenantQueue>::iterator Pacer::tenant_queue_of(const PacedFlow* flow,
+                                                               PriorityQueue* queue) {
   return std::find_if(
       queue->tenants.begin(), queue->tenants.end(),
       [&](const TenantQueue& tenant_queue) { return tenant_queue.tenant == flow->tenant_; });
@@ -81,8 +81,7 @@ void Pacer::enqueue(PacedFlow* flow) {
     auto position = tenant_queue->flows.end();
     if (flow->priority_ == OpPriority::store) {
       position =
-          std::find_if(tenant_queue->flows.begin(), tenant_queue->flows.end(),
-                       [&](const PacedFlow* other) { return other->sequence_ > flow->sequence_; });
+          std::ranges::upper_bound(tenant_queue->flows, flow->sequence_, {}, &PacedFlow::sequence_);
     }
     tenant_queue->flows.insert(position, flow);
   } else {
@@ -117,8 +116,8 @@ void Pacer::refill(Tenant* tenant) const {
 /// Returns the first flow whose tenant and peer have room. Tenants take turns.
 PacedFlow* Pacer::next_of(PriorityQueue* queue) {
   for (size_t left = queue->tenants.size(); left > 0; --left) {
-    TenantQueue tenant_queue = std::move(queue->tenants.front());
-    queue->tenants.pop_front();
+    queue->tenants.splice(queue->tenants.end(), queue->tenants, queue->tenants.begin());
+    TenantQueue& tenant_queue = queue->tenants.back();
     if (tenant_queue.tenant->bytes_per_s_max > 0) refill(tenant_queue.tenant);
     PacedFlow* found = nullptr;
     const bool capped = tenant_queue.tenant->bytes_per_s_max > 0 && tenant_queue.tenant->tokens < 0;
@@ -134,22 +133,38 @@ PacedFlow* Pacer::next_of(PriorityQueue* queue) {
         found = flow;
       }
     }
-    if (!tenant_queue.flows.empty()) queue->tenants.push_back(std::move(tenant_queue));
+    if (tenant_queue.flows.empty()) queue->tenants.pop_back();
     if (found != nullptr) return found;
   }
   return nullptr;
 }
 
+bool Pacer::has_its_share(const PriorityQueue& queue) const {
+  const bool stores = &queue == &queues_[static_cast<size_t>(OpPriority::store)];
+  return stores && queue.in_flight >= options_.window_bytes / 2;
+}
+
+/// Grants the only request there is, if the window has room. Most need no queue for that.
+void Pacer::grant_or_enqueue(PacedFlow* flow) {
+  PriorityQueue& queue = queues_[static_cast<size_t>(flow->priority_)];
+  const bool alone = waiting_ == 1 && has_room();
+  if (alone && !has_its_share(queue) && flow->tenant_->bytes_per_s_max == 0 &&
+      !peer_of(flow).slow) {
+    queue.tag = std::max(queue.tag, virtual_time_);
+    return grant(flow);
+  }
+  enqueue(flow);
+  if (alone && next() == flow) grant(flow);
+}
+
 PacedFlow* Pacer::next() {
   std::array<PriorityQueue*, kPriorities> order{};
   for (size_t i = 0; i < kPriorities; ++i) order[i] = &queues_[i];
-  std::stable_sort(order.begin(), order.end(),
-                   [](const PriorityQueue* a, const PriorityQueue* b) { return a->tag < b->tag; });
+  std::ranges::sort(order, {}, [](const PriorityQueue* q) { return std::pair(q->tag, q); });
   for (size_t i = 0; i < kPriorities; ++i) {
     PriorityQueue* const queue = order[i];
     if (queue->tenants.empty()) continue;
-    const bool stores = queue == &queues_[static_cast<size_t>(OpPriority::store)];
-    if (stores && queue->in_flight >= options_.window_bytes / 2) continue;
+    if (has_its_share(*queue)) continue;
     PacedFlow* const flow = next_of(queue);
     if (flow == nullptr) continue;
     // A priority whose flows cannot move now does not save up its share.
@@ -328,9 +343,7 @@ bool PacedFlow::acquire(uint64_t bytes) {
     wanted_ = bytes;
     ++pacer_->waiting_;
     pacer_->metrics_.waiting[static_cast<size_t>(priority_)].add();
-    pacer_->enqueue(this);
-    const bool alone = pacer_->waiting_ == 1 && pacer_->has_room();
-    if (alone && pacer_->next() == this) pacer_->grant(this);
+    pacer_->grant_or_enqueue(this);
   }
   if (state_ != State::granted) {
     pacer_->schedule();

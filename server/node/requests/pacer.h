@@ -11,6 +11,7 @@
 #include <cstdint>
 #include <deque>
 #include <functional>
+#include <list>
 #include <map>
 #include <string>
 #include <unordered_map>
@@ -76,7 +77,7 @@ class Pacer {
     Nanos changed{0};  // byte_seconds counts up to this time
     bool slow = false;
     uint32_t flows = 0;
-    std::deque<PacedFlow*> blocked;  // flows that wait until this slow peer has room again
+    std::vector<PacedFlow*> blocked;  // flows that wait until this slow peer has room again
   };
   struct TenantQueue {  // the waiting flows of one tenant, of one priority
     Tenant* tenant = nullptr;
@@ -85,14 +86,16 @@ class Pacer {
   struct PriorityQueue {
     double tag = 0;          // virtual start time of its next grant
     uint64_t in_flight = 0;  // of peers that are not slow
-    std::deque<TenantQueue> tenants;
+    std::list<TenantQueue> tenants;
   };
-  static std::deque<TenantQueue>::iterator tenant_queue_of(const PacedFlow* flow,
-                                                           PriorityQueue* queue);
+  static std::list<TenantQueue>::iterator tenant_queue_of(const PacedFlow* flow,
+                                                          PriorityQueue* queue);
+  void grant_or_enqueue(PacedFlow* flow);
   void enqueue(PacedFlow* flow);
   void remove(PacedFlow* flow);
   uint64_t in_flight() const;
   bool has_room() const { return in_flight() < options_.window_bytes; }
+  bool has_its_share(const PriorityQueue& queue) const;
   void run();
   void schedule();
   PacedFlow* next_of(PriorityQueue* queue);

@@ -10,9 +10,7 @@
 namespace terrace {
 namespace {
 
-constexpr size_t kReadsInFlight = 8;                    // groups of one put that are read at once
-constexpr uint64_t kCombinedReadBytesMax = 256 * kKiB;  // of a group with several sections
-constexpr uint32_t kCombinedSectionsMax = 64;           // a read takes a limited number of pieces
+constexpr size_t kReadsInFlight = 8;  // groups of one put that are read at once
 // A session may have an eighth of the node's puts. It may always have as many as the SDK sends at
 // once, and some more that have ended for the client but not yet for the node.
 constexpr uint32_t kSessionShare = 8;
@@ -136,50 +134,31 @@ void PutOp::source_ready(const proto::PutSource& source) {
     --sections_left_;
     const uint64_t bytes = spec_.sections[s].bytes;
     for (uint64_t at = 0; at < bytes; at += kFramePayloadBytesMax) {
-      Group group{s, at, std::min<uint64_t>(kFramePayloadBytesMax, bytes - at), s + 1, {}};
-      const size_t units = units_touched(at, group.bytes);
+      const uint64_t part = std::min<uint64_t>(kFramePayloadBytesMax, bytes - at);
+      const size_t units = units_touched(at, part);
       if (next + units > crcs->size()) {
         return fail(bad(std::to_string(crcs->size()) + " CRCs are too few for the sections"));
       }
-      group.crcs.assign(crcs->begin() + static_cast<ptrdiff_t>(next),
-                        crcs->begin() + static_cast<ptrdiff_t>(next + units));
+      add_to_groups(s, at, part, std::span(*crcs).subspan(next, units));
       next += units;
-      add_group(std::move(group));
     }
   }
   if (next != crcs->size()) return fail(bad("more CRCs than units"));
   pump();
 }
 
-/// Each read costs as much as many bytes, so small sections share one.
-void PutOp::add_group(Group group) {
-  Group* const last = waiting_.empty() ? nullptr : &waiting_.back();
-  const bool joins = last != nullptr && group.offset == 0 && group.section == last->next_section &&
-                     last->bytes + group.bytes <= kCombinedReadBytesMax &&
-                     group.section - last->section < kCombinedSectionsMax &&
-                     group.bytes == spec_.sections[group.section].bytes;
-  if (!joins) {
-    waiting_.push_back(std::move(group));
-    return;
-  }
-  last->bytes += group.bytes;
-  last->next_section = group.next_section;
-  last->crcs.insert(last->crcs.end(), group.crcs.begin(), group.crcs.end());
-}
-
-template <class Take>
-Status PutOp::for_each_part(const Group& group, uint64_t at, uint64_t bytes, Take take) const {
-  uint32_t section = group.section;
-  uint64_t offset = group.offset + at;
-  for (; offset >= spec_.sections[section].bytes; ++section) {
-    offset -= spec_.sections[section].bytes;
-  }
-  for (; bytes > 0; ++section, offset = 0) {
-    const uint64_t part = std::min(bytes, spec_.sections[section].bytes - offset);
-    TERRACE_RETURN_IF_ERROR(take(section, offset, part));
-    bytes -= part;
-  }
-  return ok_status();
+/// Adds `bytes` at `offset` of the section. Each read costs as much as many bytes, so small
+/// sections share one.
+void PutOp::add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
+                          std::span<const uint32_t> crcs) {
+  const Group* const last = waiting_.empty() ? nullptr : &waiting_.back();
+  const bool joins = last != nullptr && last->bytes + bytes <= kFramePayloadBytesMax &&
+                     last->object_end == writer_.layout().logical_offset(section) + offset &&
+                     offset == 0 && writer_.layout().joins_next(section - 1);
+  Group& group = joins ? waiting_.back() : waiting_.emplace_back(Group{section, offset});
+  group.bytes += bytes;
+  group.object_end = writer_.layout().logical_offset(section) + offset + bytes;
+  group.crcs.insert(group.crcs.end(), crcs.begin(), crcs.end());
 }
 
 void PutOp::pump() {
@@ -233,33 +212,14 @@ uint64_t PutOp::plan_read(const Slot& slot, std::vector<RemoteSpan>* sources) co
 }
 
 Status PutOp::read_more(Slot* slot, std::span<const RemoteSpan> sources) {
-  std::vector<iovec> into;
-  TERRACE_RETURN_IF_ERROR(for_each_part(
-      slot->group, slot->at, slot->reading, [&](uint32_t section, uint64_t offset, uint64_t bytes) {
-        const std::vector<iovec> part = context_->store->memory(&writer_, section, offset, bytes);
-        into.insert(into.end(), part.begin(), part.end());
-        return ok_status();
-      }));
+  const Group& group = slot->group;
+  const std::vector<iovec> into =
+      context_->store->memory(&writer_, group.section, group.offset + slot->at, slot->reading);
   TERRACE_RETURN_IF_ERROR(
       context_->transport->read(session_->peer(), {tag(), sources, into}, slot));
   slot->busy = true;
   ++busy_;
   return ok_status();
-}
-
-/// Verifies the bytes of the group, section by section. Without `computed` the store computes the
-/// checksums.
-Status PutOp::landed(const Group& group, std::span<const UnitCrcs> computed) {
-  std::span<const uint32_t> crcs = group.crcs;
-  return for_each_part(
-      group, 0, group.bytes, [&](uint32_t section, uint64_t offset, uint64_t bytes) {
-        const std::span<const uint32_t> own = crcs.first(units_touched(offset, bytes));
-        crcs = crcs.subspan(own.size());
-        std::span<const uint32_t> actual;
-        if (!computed.empty()) actual = computed[section - group.section].crcs;
-        return context_->store->landed(&writer_, section,
-                                       static_cast<uint32_t>(offset / kCrcUnitBytes), own, actual);
-      });
 }
 
 void PutOp::slot_done(Slot* slot, Status result) {
@@ -276,15 +236,10 @@ void PutOp::slot_done(Slot* slot, Status result) {
 }
 
 void PutOp::check_on_io_thread(Slot* slot) {
-  const auto add_part = [this, slot](uint32_t section, uint64_t offset, uint64_t bytes) {
-    slot->parts.push_back({spec_.key, section, static_cast<uint32_t>(offset / kCrcUnitBytes),
-                           context_->store->memory(&writer_, section, offset, bytes)});
-    return ok_status();
-  };
-  (void)for_each_part(slot->group, 0, slot->group.bytes, add_part);
-  const auto compute = [slot] {
-    for (UnitCrcs& part : slot->parts) part.compute();
-  };
+  const Group& group = slot->group;
+  slot->computed = {spec_.key, spec_.sections, group.section, group.first_unit(),
+                    context_->store->memory(&writer_, group.section, group.offset, group.bytes)};
+  const auto compute = [slot] { slot->computed.compute(); };
   ++busy_;  // the writer keeps its memory until then
   context_->io_threads->run(context_->loop, compute, [this, slot] {
     --busy_;
@@ -295,7 +250,9 @@ void PutOp::check_on_io_thread(Slot* slot) {
 void PutOp::group_arrived(Slot* slot) {
   slot->taken = false;
   context_->counters->put_bytes.add(slot->group.bytes);
-  Status verified = landed(slot->group, std::exchange(slot->parts, {}));
+  Status verified = context_->store->landed(&writer_, slot->group.section, slot->group.first_unit(),
+                                            slot->group.crcs, slot->computed.crcs);
+  slot->computed.crcs.clear();
   verified.ok() ? pump() : fail(std::move(verified));
 }
 

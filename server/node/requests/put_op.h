@@ -1,7 +1,7 @@
 // One put: admits it, reads the bytes from the client, verifies each unit, commits and
 // acknowledges.
 #pragma once
-#include <deque>
+#include <list>
 #include <memory>
 #include <vector>
 
@@ -33,8 +33,9 @@ class PutOp final : public Operation {
     uint32_t section = 0;  // the first one
     uint64_t offset = 0;   // in it
     uint64_t bytes = 0;
-    uint32_t next_section = 0;  // the first one that is not in the group
-    std::vector<uint32_t> crcs;
+    uint64_t object_end = 0;  // the logical offset behind its last byte
+    std::vector<uint32_t> crcs{};
+    uint32_t first_unit() const { return static_cast<uint32_t>(offset / kCrcUnitBytes); }
   };
   struct Slot final : Op {
     explicit Slot(PutOp* o) : owner(o) {}
@@ -43,9 +44,9 @@ class PutOp final : public Operation {
     bool busy = false;   // a read is in flight
     bool taken = false;  // `group` has bytes that are not read or verified yet
     Group group;
-    uint64_t at = 0;              // bytes of the group that have arrived
-    uint64_t reading = 0;         // bytes of the read in flight
-    std::vector<UnitCrcs> parts;  // of `group`, by section, while an I/O thread computes them
+    uint64_t at = 0;       // bytes of the group that have arrived
+    uint64_t reading = 0;  // bytes of the read in flight
+    UnitCrcs computed{};   // of `group`, if an I/O thread computes them
   };
   struct Opened final : Op {
     explicit Opened(PutOp* o) : owner(o) {}
@@ -59,18 +60,14 @@ class PutOp final : public Operation {
   };
   PutOp(NodeContext* context, Session* session, OpPriority priority, uint64_t tag);
   void opened(Status result);
-  void add_group(Group group);
+  void add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
+                     std::span<const uint32_t> crcs);
   void pump();
-  /// Calls `take(section, offset, bytes)` for each section's part of the bytes [at, at + bytes) of
-  /// the group, until it returns an error.
-  template <class Take>
-  Status for_each_part(const Group& group, uint64_t at, uint64_t bytes, Take take) const;
   uint64_t plan_read(const Slot& slot, std::vector<RemoteSpan>* sources) const;
   Status read_more(Slot* slot, std::span<const RemoteSpan> sources);
   void slot_done(Slot* slot, Status result);
   void check_on_io_thread(Slot* slot);
   void group_arrived(Slot* slot);
-  Status landed(const Group& group, std::span<const UnitCrcs> computed);
   void fail(Status why);
   void committed(Status result);
   void end(const Status& result);
@@ -82,7 +79,7 @@ class PutOp final : public Operation {
   Opened opened_;
   Committed committed_;
   std::vector<std::unique_ptr<Slot>> slots_;
-  std::deque<Group> waiting_;
+  std::list<Group> waiting_;
   std::vector<bool> announced_;  // sections that source_ready() has named
   uint32_t sections_left_ = 0;
   uint32_t busy_ = 0;  // reads, checks, the open or the commit in flight

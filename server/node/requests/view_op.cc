@@ -12,6 +12,25 @@ namespace {
 
 // Limit for adding another object to a reply: the largest object still fits after it.
 constexpr uint64_t kReplyBytesMax = kBodyBytesMax - 512 * kKiB;
+
+/// `runs` have the bytes of all sections. In a view no piece may cross the end of a section.
+std::vector<ShmPiece> cut_at_sections(std::span<const ShmPiece> runs,
+                                      std::span<const SectionSpec> sections) {
+  std::vector<ShmPiece> pieces;
+  pieces.reserve(runs.size() + sections.size());
+  auto section = sections.begin();
+  uint64_t left = 0;  // of the section before it
+  for (ShmPiece run : runs) {
+    while (run.length > 0) {
+      while (left == 0) left = (section++)->bytes;
+      const uint64_t bytes = std::min(left, run.length);
+      pieces.push_back({run.file, run.offset, bytes});
+      run = {run.file, run.offset + bytes, run.length - bytes};
+      left -= bytes;
+    }
+  }
+  return pieces;
+}
 }  // namespace
 
 ViewOp::ViewOp(NodeContext* context, Session* session, uint64_t tag)
@@ -60,19 +79,15 @@ void ViewOp::cancel(StatusCode why) {
 
 StatusOr<ViewOp::Hold> ViewOp::show_dram(Item* item, std::string* pieces) {
   std::shared_ptr<ChunkReader> reader = std::move(item->reader);
-  const size_t sections = reader->header().sections.size();
-  std::vector<iovec> memory, of_section;
-  memory.reserve(sections);
+  const std::vector<SectionSpec>& sections = reader->header().sections;
+  std::vector<iovec> memory;  // resident() joins adjacent sections, so few runs are lent
   bool there = true;
-  for (uint32_t s = 0; there && s < sections; ++s) {
-    // resident() would join adjacent pieces, but no piece may cross the end of a section.
-    of_section.clear();
-    there = context_->store->resident(*reader, s, &of_section);
-    memory.insert(memory.end(), of_section.begin(), of_section.end());
+  for (uint32_t s = 0; there && s < sections.size(); ++s) {
+    there = context_->store->resident(*reader, s, &memory);
   }
   const auto lent = there ? context_->shm->lend(session_->peer(), memory) : std::nullopt;
   if (!lent.has_value()) return error(StatusCode::kFailedPrecondition, "not in dram: fetch it");
-  *pieces = pack_pieces(*lent);
+  *pieces = pack_pieces(cut_at_sections(*lent, sections));
   return Hold(std::move(reader));
 }
 
