@@ -32,7 +32,7 @@ ONLY_IN = {
     "liburing.h": r"base/loop/ring\.h",
     "isa-l/": r"base/crc32c/isal\.cc",
     "spdlog/": r"base/system/log\.cc",
-    "openssl/": r"(base/(identity|digest)|transport/tls/.*|tools/cli/cluster/certificates)\.cc",
+    "openssl/": r"(base/(identity|digest)|transport/tls/.*|tools/(cli/cluster/certificates|evaluation/bench/tls))\.cc",
     "curl/": r"storage/shared/s3/s3_http\.cc",
     "expat.h": r"storage/shared/s3/s3_xml\.cc",
     "microhttpd.h": r"server/service/serve_metrics\.cc",
@@ -67,6 +67,7 @@ EXCEPT = {
     ("base/crc32c/choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("base/loop/backend.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("client/session/grpc_control.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
+    ("tools/evaluation/bench/socket.cc", "the loop's timer"): "a ceiling runs without our loop",
     ("tools/cli/node/node.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
 }
 FILE_LINES_MAX = 400

@@ -110,6 +110,12 @@ class BenchTest(CliCase):
         for part in ("lookup_tcp", "fetch_tcp", "lookup_shm", "fetch_shm"):
             self.assertGreater(report[f"{part}_ping_pongs"], 0)
 
+    def test_scale_compares_two_stores(self):
+        report = self.run_json("bench", "scale", *BRIEFLY, "--objects", 2000, node=False)
+        self.assertAlmostEqual(
+            report["bars"][1]["value"], report["ns_per_key"] / report["ns_per_key_of_a_tenth"]
+        )
+
     def test_small_objects_are_compared_with_a_large_one(self):
         for transport in ("tcp", "shm"):
             report = self.run_json(
@@ -126,7 +132,7 @@ class BenchTest(CliCase):
                 "--seconds-per-round",
                 0.05,
             )
-            self.assertEqual(len(report["bars"]), 4, "fetch and put of two kinds of objects")
+            self.assertEqual(len(report["bars"]), 5, "two kinds of objects, and by object")
             self.assertTrue(all(each["value"] > 0 for each in report["bars"]), report["bars"])
             self.assertGreater(report["bytes_verified"], 0)
 

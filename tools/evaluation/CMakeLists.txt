@@ -5,21 +5,23 @@ add_subdirectory(reference_engine)
 terrace_library(evaluation_parts
   SOURCES local_node.cc plot.cc temporary_directory.cc
           bench/fio.cc bench/math.cc bench/memcpy.cc bench/perftest.cc bench/redis.cc
-          bench/report.cc bench/socket.cc
+          bench/report.cc bench/socket.cc bench/tls.cc
           replay/geometry_option.cc replay/schedule.cc
-  DEPS terrace::cli_parts terrace::trace nlohmann_json::nlohmann_json PkgConfig::hiredis)
+  DEPS terrace::cli_parts terrace::trace nlohmann_json::nlohmann_json PkgConfig::hiredis OpenSSL::SSL)
 terrace_test(latencies_test DEPS terrace::base LABELS one_thread)
 terrace_test(bench/bench_test DEPS terrace::evaluation_parts)
 terrace_test(bench/plan/plan_figures_test SOURCES bench/plan/plan_figures.cc
              DEPS terrace::evaluation_parts terrace::client)
 terrace_test(replay/replay_options_test DEPS terrace::evaluation_parts LABELS one_thread)
 
+# Apart from the others, because the headers of the store and of the client share names.
+terrace_library(filled_store SOURCES bench/filled_store.cc DEPS terrace::cli_parts terrace::storage)
 terrace_library(chat_engine SOURCES demo/chat_engine.cc DEPS terrace::client)
 
 terrace_binary(terrace-evaluation
   SOURCES bench/command.cc bench/fetch.cc bench/index.cc bench/layers.cc bench/lookup.cc
           bench/pressure.cc bench/promotion.cc bench/put.cc bench/restart.cc bench/rig.cc
-          bench/session.cc bench/small_objects.cc bench/view.cc
+          bench/scale.cc bench/session.cc bench/small_objects.cc bench/view.cc
           bench/plan/plan.cc bench/plan/plan_figures.cc bench/plan/plan_sweep.cc
           bench/small/latency.cc bench/small/small.cc bench/small/object_batches.cc
           demo/answers.cc demo/demo.cc demo/documents.cc demo/engine_demo.cc demo/engine_rig.cc
@@ -30,4 +32,4 @@ terrace_binary(terrace-evaluation
           replay/replay_report.cc replay/sim.cc replay/sim_capacity.cc replay/sim_cluster.cc replay/sim_generate.cc
           replay/trace_option.cc
   DEPS terrace::cli_program terrace::evaluation_parts terrace::reference_engine terrace::storage
-       terrace::chat_engine terrace::tier_sim)
+       terrace::chat_engine terrace::filled_store terrace::tier_sim)

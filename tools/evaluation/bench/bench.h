@@ -51,6 +51,7 @@ StatusOr<BenchReport> bench_small(const BenchOptions& options, const Globals& gl
 StatusOr<BenchReport> bench_latency(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_lookup(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_index(const BenchOptions& options, const Globals& globals);
+StatusOr<BenchReport> bench_scale(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_restart(const BenchOptions& options, const Globals& globals);
 /// Measures times instead of throughput, so it prints a report of its own. Returns the exit code.
 int bench_plan(const BenchOptions& options, const Globals& globals);

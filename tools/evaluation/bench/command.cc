@@ -23,11 +23,15 @@ void add_report_options(Command command, BenchOptions* options) {
       .show_default();
 }
 
-void add_common(Command command, BenchOptions* options) {
-  add_report_options(command, options);
+void add_round_length(Command command, BenchOptions* options) {
   command.add_duration("--seconds-per-round", &options->seconds_per_round, "Length of each part")
       .range(0.05, 3600.0)
       .show_default();
+}
+
+void add_common(Command command, BenchOptions* options) {
+  add_report_options(command, options);
+  add_round_length(command, options);
   command.add_option("--node-cpus", &options->node_cpus, "CPUs of the node's data loop, as in 0-3");
   command.add_option("--client-cpus", &options->client_cpus, "CPUs of the client's data thread");
   command
@@ -177,6 +181,19 @@ void index_options(Command command, BenchOptions* options) {
                "  terrace bench index --objects 100000 --json\n"));
 }
 
+void scale_options(Command command, BenchOptions* options) {
+  options->objects = 10'000'000;
+  options->batch = 128;
+  options->seconds_per_round = 1;
+  add_report_options(command, options);
+  add_round_length(command, options);
+  add_count(command, "--objects", &options->objects, 100'000'000, "Objects of the larger store");
+  add_count(command, "--batch", &options->batch, kKeysPerRequestMax, "Keys of one lookup");
+  command.footer(
+      examples("  terrace bench scale --check\n"
+               "  terrace bench scale --objects 1000000 --json\n"));
+}
+
 void plan_options(Command command, BenchOptions* options) {
   options->rounds = 3;
   add_report_options(command, options);
@@ -223,6 +240,7 @@ constexpr Benchmark kBenchmarks[] = {
      bench_latency},
     {"lookup", "Batches of keys, alone and beside a fetch", lookup_options, bench_lookup},
     {"index", "Memory per object, and recovery after SIGKILL", index_options, bench_index},
+    {"scale", "Lookups and memory with ten times as many objects", scale_options, bench_scale},
     {"plan", "Load or compute: prompts over links of any speed", plan_options, nullptr},
     {"restart", "DRAM hits after SIGKILL, the memory kept meanwhile", restart_options,
      bench_restart}};

@@ -9,6 +9,7 @@
 #include "tools/evaluation/bench/memcpy.h"
 #include "tools/evaluation/bench/perftest.h"
 #include "tools/evaluation/bench/redis.h"
+#include "tools/evaluation/bench/tls.h"
 
 namespace terrace {
 namespace {
@@ -25,7 +26,8 @@ struct BareTransport {
   const char* field;
   double ratio_min;
 };
-constexpr BareTransport kBareTcp{"raw socket", "raw_socket", 0.85};
+constexpr BareTransport kBareTcp{"raw socket", "raw_socket", 0.95};
+constexpr BareTransport kBareTls{"OpenSSL over a raw socket", "openssl", 0.8};
 constexpr BareTransport kBareShm{"memcpy", "memcpy", 0.9};
 constexpr BareTransport kBareRdma{"ib_write_bw 1 MiB", "ib_write_bw", 0.7};
 
@@ -37,7 +39,11 @@ class FetchBench final : public Bench {
   bool tcp() const { return options_.transport == "tcp"; }
   bool shm() const { return options_.transport == "shm"; }
   bool rdma() const { return options_.transport == "rdma"; }
-  const BareTransport& bare() const { return shm() ? kBareShm : rdma() ? kBareRdma : kBareTcp; }
+  bool tls() const { return tcp() && !access_.globals.tls_ca.empty(); }
+  const BareTransport& bare() const {
+    if (tls()) return kBareTls;
+    return shm() ? kBareShm : rdma() ? kBareRdma : kBareTcp;
+  }
 
   Status fill_node() {
     const uint64_t bytes = options_.working_set_mib * kMiB;
@@ -119,6 +125,10 @@ class FetchBench final : public Bench {
 
   Status round() override {
     if (tcp()) add_comparison(kBareTcp.field, raw_sockets());
+    if (tls()) {
+      add_comparison(kBareTls.field,
+                     stream_over_tls(duration_, chunks_.source.span(), chunks_.destination.span()));
+    }
     if (shm()) add_comparison(kBareShm.field, copy(CopyKind::library, duration_));
     if (shm() && !nvme()) compare_copies();
     if (rdma()) add_comparison(kBareRdma.field, perftest_.write_for(duration_));
@@ -134,6 +144,7 @@ class FetchBench final : public Bench {
                      redis_->fetch_for(duration_, into, RedisPeer::Receiver::hiredis));
     }
     if (nvme()) add_comparison("fio", fio_.read_for(duration_));
+    if (nvme() && tcp()) compare_with_both(fio_);
     return ok_status();
   }
 
@@ -178,12 +189,14 @@ class FetchBench final : public Bench {
     report_.extra["loop_cpu_s_per_gb"] = total_.per_gb(total_.loop_cpu);
     report_.set_ceiling(bare().name, bare().field);
     report_.show(bare().name, bare().field);
+    if (tls()) report_.show(kBareTcp.name, kBareTcp.field);
     if (nvme()) report_.show("fio 1 MiB read", "fio");
     report_.show("terrace, CRC off", "terrace_unverified");
     report_.show("terrace, paged, " + std::to_string(options_.block_tokens) + " tokens",
                  "terrace_paged");
     layers_.report(options_, &report_);
     hold_to_ceiling(bare().field, bare().ratio_min, "fio 1 MiB read");
+    if (nvme() && tcp()) hold_to_both();
     if (nvme()) {
       TERRACE_RETURN_IF_ERROR(prove_device(false, read_before_, fetched_ + layers_.bytes()));
     } else {

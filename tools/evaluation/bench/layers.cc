@@ -6,9 +6,9 @@
 
 namespace terrace {
 namespace {
-constexpr double kFirstLayerMax = 1.3;  // relative to one layer alone
-constexpr double kMedianGapsMax = 3;    // p99 gap relative to the median gap, or ...
-constexpr double kRawGapsMax = 1.5;     // ... to the raw stream's p99 gap; the larger limit
+constexpr double kFirstLayerMax = 1.15;  // relative to one layer alone
+constexpr double kMedianGapsMax = 3;     // p99 gap relative to the median gap, or ...
+constexpr double kRawGapsMax = 1.5;      // ... to the raw stream's p99 gap; the larger limit
 constexpr milliseconds kLayerTimeout{10'000};
 constexpr uint32_t kTimesEach = 64;  // fetches of each kind per round
 }  // namespace

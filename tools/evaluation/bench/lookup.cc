@@ -13,7 +13,7 @@
 namespace terrace {
 namespace {
 constexpr double kKeysPerSecondMin = 300'000;
-constexpr double kPacedP99UsMax = 2'000;
+constexpr double kPacedP99UsMax = 1'000;
 constexpr uint32_t kFetchDepth = 2;
 constexpr uint64_t kFrameBytes = 32;  // header
 constexpr uint64_t kRequestKeyBytes = 32;
@@ -156,6 +156,21 @@ class LookupBench final : public Bench {
     return ok_status();
   }
 
+  /// The ceiling under the same load.
+  Status paced_beside_raw_sockets(PingPongOptions messages) {
+    messages.depth = 1;
+    messages.interval = Nanos(seconds(1)) / options_.paced_per_second;
+    StatusOr<PingPong> paced = PingPong();
+    const auto exchange = [&] {
+      const PromptThread generator;
+      paced = ping_pong_over_sockets(messages);
+    };
+    TERRACE_RETURN_IF_ERROR(raw_sockets_beside(exchange).status());
+    TERRACE_RETURN_IF_ERROR(paced.status());
+    raw_paced_.merge(paced->latencies);
+    return ok_status();
+  }
+
   Status round() override {
     const PingPongOptions raw{kFrameBytes + options_.batch * kRequestKeyBytes,
                               kFrameBytes + options_.batch * kReplyKeyBytes, options_.depth,
@@ -172,6 +187,7 @@ class LookupBench final : public Bench {
     report_.rounds.add("p99_us", percentile_us(result.latencies, 990));
     report_.latencies.merge(result.latencies);
     TERRACE_RETURN_IF_ERROR(learning());
+    TERRACE_RETURN_IF_ERROR(paced_beside_raw_sockets(raw));
     return paced_beside_fetch();
   }
 
@@ -193,6 +209,8 @@ class LookupBench final : public Bench {
     report_.extra["ceiling_p99_us"] = percentile_us(raw_latencies_, 990);
     report_.extra["counted_over_uncounted"] = median(counted_ratios_);
     report_.extra["paced_per_s"] = options_.paced_per_second;
+    report_.extra["ceiling_paced_p50_us"] = percentile_us(raw_paced_, 500);
+    report_.extra["ceiling_paced_p99_us"] = percentile_us(raw_paced_, 990);
     report_.extra["paced_p50_us"] = percentile_us(paced_, 500);
     report_.extra["paced_p99_us"] = percentile_us(paced_, 990);
     report_.extra["paced_p999_us"] = percentile_us(paced_, 999);
@@ -210,7 +228,7 @@ class LookupBench final : public Bench {
   BenchSession fetcher_;         // fetches and paced lookups, as the client of one engine
   NamespaceId objects_ns_{};     // the objects' namespace, opened by fetcher_
   std::vector<Nanos> lateness_;  // per paced lookup: from its due time to its submission
-  Latencies paced_, raw_latencies_;
+  Latencies paced_, raw_paced_, raw_latencies_;
   std::vector<double> counted_ratios_;
 };
 }  // namespace

@@ -4,7 +4,9 @@
 #include <emmintrin.h>
 #endif
 
+#include <atomic>
 #include <cstring>
+#include <thread>
 
 #include "base/limits.h"
 #include "base/system/copy_crc32c.h"
@@ -29,21 +31,30 @@ void copy_past_caches(std::byte* to, std::span<const std::byte> from) {
   std::memcpy(to, from.data(), from.size());
 #endif
 }
+
+void copy_piece(std::byte* to, std::span<const std::byte> piece, CopyKind kind) {
+  if (kind == CopyKind::library) std::memcpy(to, piece.data(), piece.size());
+  if (kind == CopyKind::streaming) copy_past_caches(to, piece);
+  for (size_t at = 0; kind == CopyKind::verifying && at < piece.size(); at += kCrcUnitBytes) {
+    (void)copy_with_crc32c(to + at, piece.subspan(at, kCrcUnitBytes), 0, true);
+  }
+}
 }  // namespace
 
 Figure copy_for(Nanos duration, std::span<const std::byte> from, std::span<std::byte> into,
                 CopyKind kind) {
   const Stopwatch watch;
-  uint64_t bytes = 0;
-  for (; watch.elapsed() < duration; bytes += kMiB) {
-    const std::span<const std::byte> piece = from.subspan(bytes % from.size(), kMiB);
-    std::byte* const to = &into[bytes % from.size()];
-    if (kind == CopyKind::library) std::memcpy(to, piece.data(), kMiB);
-    if (kind == CopyKind::streaming) copy_past_caches(to, piece);
-    for (size_t at = 0; kind == CopyKind::verifying && at < kMiB; at += kCrcUnitBytes) {
-      (void)copy_with_crc32c(to + at, piece.subspan(at, kCrcUnitBytes), 0, true);
+  std::atomic<uint64_t> bytes = 0;
+  const auto copy = [&](uint64_t first) {
+    // Each thread has every second piece, so that no two threads write the same memory.
+    for (uint64_t at = first; first < from.size() && watch.elapsed() < duration; bytes += kMiB) {
+      copy_piece(&into[at], from.subspan(at, kMiB), kind);
+      at = at + 2 * kMiB < from.size() ? at + 2 * kMiB : first;
     }
-  }
+  };
+  std::thread second(copy, kMiB);
+  copy(0);
+  second.join();
   return watch.figure(bytes);
 }
 }  // namespace terrace

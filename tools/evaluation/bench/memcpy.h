@@ -1,5 +1,5 @@
-// Measures the ceiling of shared memory on this machine, and what a checksum costs there: one
-// thread that copies. Blocking; single-threaded.
+// Measures the ceiling of shared memory on this machine, and what a checksum costs there: two
+// threads that copy, as in a fetch. Blocking.
 #pragma once
 #include <cstddef>
 #include <span>

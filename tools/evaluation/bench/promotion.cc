@@ -62,6 +62,7 @@ class PromotionBench final : public Bench {
     report_.rounds.add("terrace", result.figure());
     total_.add(result);
     add_comparison("fio", fio_.read_for(duration_));
+    compare_with_both(fio_);
     return ok_status();
   }
 
@@ -74,6 +75,7 @@ class PromotionBench final : public Bench {
     report_.show("raw socket", "raw_socket");
     report_.show("fio 1 MiB read", "fio");
     hold_to_ceiling("raw_socket", kPromotionRatioMin, "fio 1 MiB read");
+    hold_to_both();
     const auto fetched = static_cast<double>(total_.bytes);
     const auto from_nvme = static_cast<double>(total_.tier_bytes[static_cast<size_t>(Tier::nvme)]);
     const uint64_t promoted =

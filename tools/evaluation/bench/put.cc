@@ -1,16 +1,13 @@
 // `terrace bench put`: puts whole chunks from registered memory into one tier of a node. The
 // ceilings are raw sockets and, for NVMe, fio with the same durability.
 #include <algorithm>
-#include <thread>
 
 #include "tools/evaluation/bench/fio.h"
 #include "tools/evaluation/bench/rig.h"
-#include "tools/evaluation/bench/socket.h"
 
 namespace terrace {
 namespace {
 constexpr double kPutRatioMin = 0.85;
-constexpr milliseconds kFioStartsWithin{1'000};
 // The tiers are larger than the chunks of a round, so that no put waits for an eviction.
 constexpr uint64_t kPutDramBytes = 3 * kGiB;
 constexpr uint64_t kPutNvmeBytes = 6 * kGiB;
@@ -62,15 +59,9 @@ class PutBench final : public Bench {
   /// The disk's throughput while raw sockets transfer as much as the puts did. A put needs both at
   /// once, and they share cores and memory.
   StatusOr<Figure> disk_beside_socket(double gb_per_s) {
-    const StreamOptions stream{options_.connections, duration_ + kFioStartsWithin, gb_per_s * 1e9};
-    Status streamed;
-    std::thread streaming([&] {
-      streamed =
-          stream_over_sockets(stream, chunks_.source.span(), chunks_.destination.span()).status();
-    });
-    StatusOr<Figure> disk = fio_.write_for(duration_);
-    streaming.join();
-    TERRACE_RETURN_IF_ERROR(streamed);
+    StatusOr<Figure> disk = Figure();
+    TERRACE_RETURN_IF_ERROR(
+        raw_sockets_beside([&] { disk = fio_.write_for(duration_); }, gb_per_s * 1e9).status());
     return disk;
   }
 

@@ -3,14 +3,17 @@
 #include <algorithm>
 #include <cmath>
 #include <cstring>
+#include <future>
 
 #include "tools/cli/objects/content.h"
+#include "tools/evaluation/bench/fio.h"
 #include "tools/evaluation/bench/socket.h"
 
 namespace terrace {
 namespace {
 constexpr milliseconds kZeroTimeout{300'000};
 constexpr milliseconds kMemoryTimeout{120'000};
+constexpr milliseconds kOtherStartsWithin{1'000};
 constexpr uint64_t kSlabBytes = 256 * kMiB;
 constexpr double kDiskRatioMin = 0.85;
 constexpr double kDeviceShareMin = 0.99;
@@ -166,6 +169,34 @@ StatusOr<Figure> Bench::raw_sockets() {
                              chunks_.destination.span());
 }
 
+StatusOr<Figure> Bench::raw_sockets_beside(const std::function<void()>& other,
+                                           double bytes_per_s_max) {
+  const StreamOptions stream{options_.connections, duration_ + kOtherStartsWithin, bytes_per_s_max};
+  std::future<StatusOr<Figure>> streamed = std::async(std::launch::async, [&] {
+    return stream_over_sockets(stream, chunks_.source.span(), chunks_.destination.span());
+  });
+  other();
+  return streamed.get();
+}
+
+void Bench::compare_with_both(const FioFile& fio) {
+  StatusOr<Figure> disk = Figure();
+  // fio runs as long as the sockets, which would otherwise have the cores alone for a while.
+  const StatusOr<Figure> sockets =
+      raw_sockets_beside([&] { disk = fio.read_for(duration_ + kOtherStartsWithin); });
+  if (!disk.ok() || !sockets.ok()) {
+    return add_comparison("fio_and_raw_socket", disk.ok() ? sockets : disk);
+  }
+  add_comparison("fio_and_raw_socket", Figure{std::min(disk->gb_per_s, sockets->gb_per_s),
+                                              disk->cpu_s_per_gb + sockets->cpu_s_per_gb});
+}
+
+void Bench::hold_to_both() {
+  report_.show("fio and raw sockets at once, the slower", "fio_and_raw_socket");
+  report_.at_least("GB/s / fio and raw sockets at once",
+                   report_.rounds.ratio("terrace", "fio_and_raw_socket").gb_per_s, kDiskRatioMin);
+}
+
 void Bench::hold_to_ceiling(const std::string& field, double ratio_min,
                             const std::string& disk_name) {
   const double disk = report_.rounds.figure("fio").gb_per_s;
@@ -174,7 +205,7 @@ void Bench::hold_to_ceiling(const std::string& field, double ratio_min,
   if (by_disk) report_.set_ceiling(disk_name, "fio");
   report_.at_least("GB/s / " + report_.ceiling_name,
                    report_.rounds.ratio("terrace", by_disk ? "fio" : field).gb_per_s,
-                   by_disk ? kDiskRatioMin : ratio_min);
+                   nvme() ? kDiskRatioMin : ratio_min);
 }
 
 void Bench::report_chunks(const LoopResult& total) {

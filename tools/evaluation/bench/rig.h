@@ -14,6 +14,8 @@
 
 namespace terrace {
 
+class FioFile;
+
 /// The working set of a benchmark.
 struct Chunks {
   uint64_t bytes = 0;  // of one
@@ -75,8 +77,17 @@ class Bench {
   void add_comparison(const std::string& field, const StatusOr<Figure>& figure);
   /// Streams the source over raw sockets for a round.
   StatusOr<Figure> raw_sockets();
+  /// Streams them while `other` runs, which must begin within a second and then take a round.
+  /// `bytes_per_s_max` as in StreamOptions.
+  StatusOr<Figure> raw_sockets_beside(const std::function<void()>& other,
+                                      double bytes_per_s_max = 0);
+  /// Adds the field "fio_and_raw_socket": the slower of both when they run at once. Both need the
+  /// same cores, and a fetch from NVMe over TCP does the work of both.
+  void compare_with_both(const FioFile& fio);
+  /// Reports that field, and the ratio of the field "terrace" to it.
+  void hold_to_both();
   /// Sets the target of the field "terrace" relative to the ceiling: `ratio_min`, or a ratio of its
-  /// own if the field "fio" is lower and so becomes the ceiling, with the name `disk_name`.
+  /// own for NVMe. There the field "fio" becomes the ceiling if it is lower, named `disk_name`.
   void hold_to_ceiling(const std::string& field, double ratio_min, const std::string& disk_name);
   /// Reports `total` as the figure "terrace", and the options of the chunks.
   void report_chunks(const LoopResult& total);

@@ -26,39 +26,6 @@ bool would_block() {
   return errno == EAGAIN || errno == EWOULDBLOCK || errno == EINTR;
 }
 
-/// Both ends of TCP connections over loopback, with TCP_NODELAY and buffers that the kernel sizes.
-struct SocketPairs {
-  std::vector<Fd> left;
-  std::vector<Fd> right;
-};
-
-StatusOr<SocketPairs> connect_pairs(uint32_t connections) {
-  const Fd door(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
-  sockaddr_in address{};
-  address.sin_family = AF_INET;
-  address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  socklen_t length = sizeof(address);
-  auto* const raw = reinterpret_cast<sockaddr*>(&address);
-  if (!door || ::bind(door.get(), raw, length) != 0 || ::listen(door.get(), 64) != 0 ||
-      ::getsockname(door.get(), raw, &length) != 0) {
-    return errno_status(errno, "listen on loopback");
-  }
-  const auto no_delay = [](const Fd& socket) {
-    const int one = 1;
-    return socket && ::setsockopt(socket.get(), IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one)) == 0;
-  };
-  SocketPairs pairs;
-  for (uint32_t i = 0; i < connections; ++i) {
-    const Fd& near = pairs.left.emplace_back(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
-    if (!no_delay(near) || ::connect(near.get(), raw, length) != 0 ||
-        !no_delay(
-            pairs.right.emplace_back(::accept4(door.get(), nullptr, nullptr, SOCK_CLOEXEC)))) {
-      return errno_status(errno, "connect on loopback");
-    }
-  }
-  return pairs;
-}
-
 /// The current piece of a connection, and how much of it was transferred.
 struct Position {
   uint64_t piece = 0;
@@ -82,6 +49,11 @@ void wait_for_any(const std::vector<Fd>& sockets, const std::vector<Position>& p
   ::poll(polls.data(), polls.size(), kPollMs);
 }
 
+void sleep_for(Nanos time) {
+  const timespec pause{time / seconds(1), (time % seconds(1)).count()};
+  if (time > Nanos(0)) ::ppoll(nullptr, 0, &pause, nullptr);
+}
+
 /// Sleeps while the sender is more than a piece ahead of its rate.
 class Pace {
  public:
@@ -91,9 +63,7 @@ class Pace {
     if (rate_ <= 0) return;
     const double ahead =
         bytes_ - static_cast<double>(kPieceBytes) - rate_ * seconds_of(clock_.now() - begin_);
-    if (ahead <= 0) return;
-    const timespec pause{0, static_cast<long>(std::min(ahead / rate_, 0.1) * 1e9)};
-    ::ppoll(nullptr, 0, &pause, nullptr);
+    sleep_for(Nanos(static_cast<int64_t>(std::min(ahead / rate_, 0.1) * 1e9)));
   }
 
  private:
@@ -188,6 +158,33 @@ bool transfer(int fd, std::byte* memory, size_t bytes, bool out) {
 }
 }  // namespace
 
+StatusOr<SocketPairs> connect_pairs(uint32_t connections) {
+  const Fd door(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
+  sockaddr_in address{};
+  address.sin_family = AF_INET;
+  address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+  socklen_t length = sizeof(address);
+  auto* const raw = reinterpret_cast<sockaddr*>(&address);
+  if (!door || ::bind(door.get(), raw, length) != 0 || ::listen(door.get(), 64) != 0 ||
+      ::getsockname(door.get(), raw, &length) != 0) {
+    return errno_status(errno, "listen on loopback");
+  }
+  const auto no_delay = [](const Fd& socket) {
+    const int one = 1;
+    return socket && ::setsockopt(socket.get(), IPPROTO_TCP, TCP_NODELAY, &one, sizeof(one)) == 0;
+  };
+  SocketPairs pairs;
+  for (uint32_t i = 0; i < connections; ++i) {
+    const Fd& near = pairs.left.emplace_back(::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0));
+    if (!no_delay(near) || ::connect(near.get(), raw, length) != 0 ||
+        !no_delay(
+            pairs.right.emplace_back(::accept4(door.get(), nullptr, nullptr, SOCK_CLOEXEC)))) {
+      return errno_status(errno, "connect on loopback");
+    }
+  }
+  return pairs;
+}
+
 StatusOr<Figure> stream_over_sockets(const StreamOptions& options, std::span<const std::byte> from,
                                      std::span<std::byte> into) {
   if (from.size() != into.size() || from.size() % kPieceBytes != 0 || from.empty()) {
@@ -225,10 +222,13 @@ StatusOr<PingPong> ping_pong_over_sockets(const PingPongOptions& options) {
   const int fd = pairs.left.front().get();
   std::deque<Nanos> sent;
   const Stopwatch watch;
+  Nanos due{0};
   bool good = true;
   while (good && (watch.elapsed() < options.duration || !sent.empty())) {
     while (good && sent.size() < options.depth && watch.elapsed() < options.duration) {
-      sent.push_back(watch.elapsed());
+      due += options.interval;
+      sent.push_back(options.interval == Nanos(0) ? watch.elapsed() : due);
+      sleep_for(sent.back() - watch.elapsed());
       good = transfer(fd, request.data(), request.size(), true);
     }
     if (sent.empty()) break;

@@ -3,13 +3,22 @@
 #pragma once
 #include <cstddef>
 #include <span>
+#include <vector>
 
 #include "base/clock.h"
 #include "base/status.h"
+#include "base/system/handle.h"
 #include "tools/evaluation/bench/math.h"
 #include "tools/evaluation/latencies.h"
 
 namespace terrace {
+
+/// Both ends of TCP connections over loopback, with TCP_NODELAY and buffers that the kernel sizes.
+struct SocketPairs {
+  std::vector<Fd> left;
+  std::vector<Fd> right;
+};
+StatusOr<SocketPairs> connect_pairs(uint32_t connections);
 
 struct StreamOptions {
   uint32_t connections = 2;
@@ -27,6 +36,7 @@ struct PingPongOptions {
   size_t reply_bytes = 0;
   uint32_t depth = 1;  // requests in flight on the one connection
   Nanos duration{0};
+  Nanos interval{0};  // not 0: a request is due so often, and its latency counts from then
 };
 struct PingPong {
   double seconds = 0;

@@ -84,8 +84,9 @@ StatusOr<LoopResult> ObjectBatches::store(uint32_t depth, Durability durability)
   });
 }
 
-StatusOr<LoopResult> ObjectBatches::fetch(const LoopOptions& loop) {
+StatusOr<LoopResult> ObjectBatches::fetch(const LoopOptions& loop, bool by_object) {
   FetchOptions options;
+  options.by_object = by_object;
   options.pool = destination_.pool;
   return session_.run(loop, [&](uint64_t n) {
     const auto items = std::span(fetches_).subspan(n % batches() * shape_.objects, shape_.objects);

@@ -38,8 +38,8 @@ class ObjectBatches {
   /// Stores all batches under new keys. The previous ones must have been erased.
   StatusOr<LoopResult> store(uint32_t depth, Durability durability);
   Status erase() { return session_.erase_all(keys_); }
-  /// Fetches the batches in turn, as `loop` says.
-  StatusOr<LoopResult> fetch(const LoopOptions& loop);
+  /// Fetches the batches in turn, as `loop` says. `by_object` as in FetchOptions.
+  StatusOr<LoopResult> fetch(const LoopOptions& loop, bool by_object = false);
   /// Clears the second half of the memory, fetches every batch, and compares every byte.
   /// kDataLoss: a byte differs.
   Status compare();

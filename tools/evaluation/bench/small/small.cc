@@ -11,8 +11,8 @@
 
 namespace terrace {
 namespace {
-constexpr double kSmallFetchRatioMin = 0.7;
-constexpr double kSmallPutRatioMin = 0.35;
+constexpr double kSmallFetchRatioMin = 0.8;
+constexpr double kSmallPutRatioMin = 0.6;
 constexpr uint32_t kLargeLayers = 32;
 constexpr uint32_t kSmallChunkTokens = 16;    // of a small chunk
 constexpr uint64_t kSmallHeadBytes = 64 * 4;  // K and V of one token and head: 64 wide, bf16
@@ -122,7 +122,11 @@ class SmallBench final : public Bench {
       TERRACE_RETURN_IF_ERROR(result.expect_from(options_.tier));
       report_.rounds.add("fetch_" + part.shape().field, result.figure());
       report_.tier_bytes[static_cast<size_t>(options_.tier)] += result.bytes;
-      if (part.shape().field == "blocks") report_.latencies.merge(result.latencies);
+      if (part.shape().field != "blocks") continue;
+      report_.latencies.merge(result.latencies);
+      TERRACE_ASSIGN_OR_RETURN(const LoopResult by_object, part.fetch(timed_loop(), true));
+      TERRACE_RETURN_IF_ERROR(by_object.expect_from(options_.tier));
+      report_.rounds.add("fetch_by_object", by_object.figure());
     }
     return ok_status();
   }
@@ -144,6 +148,11 @@ class SmallBench final : public Bench {
       TERRACE_RETURN_IF_ERROR(report_verified(&part.session()));
       TERRACE_RETURN_IF_ERROR(part.erase());
     }
+    const std::string by_object = "fetch " + std::to_string(options_.objects) + " chunks by object";
+    report_.show(by_object, "fetch_by_object");
+    report_.at_least(by_object + " / " + report_.ceiling_name,
+                     report_.rounds.ratio("fetch_by_object", "fetch_large").gb_per_s,
+                     kSmallFetchRatioMin);
     report_.extra["objects"] = options_.objects;
     report_.extra["object_bytes"] = options_.object_kib * kKiB;
     report_.extra["layers"] = options_.layers;
