@@ -1,0 +1,301 @@
+#!/usr/bin/env python3
+"""Saves and loads a prompt with the adapters' own calls, in the blocks of real deployments, and as
+many rounds of large chunks beside them. No model runs. Every loaded byte is compared.
+
+python python/benchmarks/engine_shapes.py      # needs vLLM in this Python, and 12 GiB of memory
+python python/benchmarks/engine_shapes.py --paths cpu-shm --tokens 8000 --rounds 3"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import functools
+import os
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import torch
+from bench_report import Report, Unmeasurable, positive, ready_node, run
+
+# isort: split
+import terrace
+from terrace._library import LIBRARY
+from terrace.engines.engine_store import Contents, EngineStore, Memory, read_options
+from terrace.engines.vllm_connector.layout import GroupLayout
+from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
+from terrace.engines.vllm_connector.worker_setup import GroupCache
+
+KIB, MIB = 1 << 10, 1 << 20
+STEP_BYTES = 256 * MIB  # of one save: what a step of 2,048 tokens of the 8B model computes
+NVME_DRAM_BYTES = 768 * MIB  # of a node with NVMe: enough for the puts in flight
+DEADLINE = 120.0  # seconds
+RATIO_MIN, PYTHON_US_MAX = 0.85, 2.0
+# Who moves the bytes, over which transport, and from which tier.
+PATHS = ("cpu-shm", "cpu-tcp", "test-shm", "test-tcp", "host-shm", "host-tcp", "cpu-shm-nvme")
+
+
+@dataclass(frozen=True)
+class Group:
+    """A KV cache group of one rank."""
+
+    layers: int
+    plane_bytes: int  # of one block of one layer, K and V together
+    block_tokens: int = 16
+    window: int = sys.maxsize  # a prompt needs only so many last tokens
+
+    def blocks(self, tokens: int) -> int:
+        return min(tokens, self.window) // self.block_tokens
+
+
+LARGE = "large chunks"
+SHAPES = {
+    LARGE: [Group(32, MIB, block_tokens=512)],  # 32 MiB each
+    "8B": [Group(32, 64 * KIB)],  # Llama 3.1: 8 heads of 128
+    "70B on 8 ranks": [Group(80, 8 * KIB)],  # Llama 3.1: 1 head of 128 on each rank
+    "MLA": [Group(61, 72 * KIB, block_tokens=64)],  # DeepSeek-V3: 576 values for each token
+    "hybrid": [Group(18, 32 * KIB), Group(18, 32 * KIB, window=128)],  # gpt-oss-120b
+}
+FILLER_TOKENS = NVME_DRAM_BYTES // (32 * MIB) * 512  # of large chunks
+
+
+def bytes_of(groups: list[Group], tokens: int) -> int:
+    return sum(group.blocks(tokens) * group.layers * group.plane_bytes for group in groups)
+
+
+def scattered(count: int) -> list[int]:
+    """The blocks of a prompt in a cache that has been in use for a while."""
+    return list(torch.randperm(count, generator=torch.Generator().manual_seed(1)).tolist())
+
+
+class LibraryClock:
+    """The CPU time of this thread inside the library's calls for a load."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        for name in ("terrace_raw_keys", "terrace_load_blocks", "terrace_fetch", "terrace_wait"):
+            setattr(LIBRARY, name, functools.partial(self._timed, getattr(LIBRARY, name)))
+
+    def _timed(self, call: Callable[..., Any], *arguments: Any) -> Any:
+        began = time.thread_time()
+        result = call(*arguments)
+        self.seconds += time.thread_time() - began
+        return result
+
+
+IN_LIBRARY = LibraryClock()
+
+
+class PoolCalls:
+    """What a worker of the vLLM connector does."""
+
+    def __init__(self, client: terrace.Client, name: str, caches: list[torch.Tensor]) -> None:
+        """`caches`: layers, blocks and bytes of each group."""
+        self._client = client
+        self._groups = []
+        for number, cache in enumerate(caches):
+            layers = {str(i): layer for i, layer in enumerate(cache)}
+            layout = GroupLayout.of(list(layers), layers, cache.shape[1])
+            fingerprint = terrace.Fingerprint(model_id=name, **layout.geometry(512))
+            stored = StoredGroup(number, f"{name}-{number}".replace(" ", "-"), fingerprint, 0)
+            size = sum(layout.plane_bytes)
+            self._groups.append(
+                GroupCache(stored, layout, stored.open(client), layout.pool(), size, True, "exact")
+            )
+
+    def save(self, blocks: GroupBlocks, durability: str) -> Callable[[], bool]:
+        batch = self._groups[blocks.group].batch(blocks, Subject(), None)
+        save = self._client.save_blocks([batch], durability=durability, deadline=DEADLINE)
+        return lambda: save.wait().ok
+
+    def load(self, prompt: list[GroupBlocks], tier: str) -> bool:
+        batches = [self._groups[each.group].batch(each, Subject(), None) for each in prompt]
+        result = self._client.load_blocks(batches, deadline=DEADLINE).wait()
+        return not any(result.codes) and result.tier_bytes[tier] >= 0.99 * result.bytes
+
+    def erase(self, blocks: GroupBlocks) -> None:
+        cache = self._groups[blocks.group]
+        keys = cache.batch(blocks, Subject(), None).keys
+        for first in range(0, len(keys), 512 * 32):
+            cache.namespace.erase(keys[first : first + 512 * 32]).wait().check()
+
+
+class HostCalls:
+    """What the vLLM tier, SGLang and LMCache do. Their blocks are contiguous, in host memory."""
+
+    def __init__(self, store: EngineStore, caches: list[torch.Tensor]) -> None:
+        self._store = store
+        self._places = [(c.data_ptr(), c.shape[0] * c.shape[2]) for c in caches]
+
+    def _memory(self, blocks: GroupBlocks) -> list[Memory | list[Memory]]:
+        address, size = self._places[blocks.group]
+        return [(address + block * size, size) for block in blocks.ids]
+
+    def save(self, blocks: GroupBlocks, _durability: str) -> Callable[[], bool]:
+        batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
+        return lambda: all(batch.wait())
+
+    def load(self, prompt: list[GroupBlocks], _tier: str) -> bool:
+        batches = [self._store.load(each.hashes, self._memory(each)) for each in prompt]
+        return all(all(batch.wait()) for batch in batches)
+
+    def erase(self, blocks: GroupBlocks) -> None:
+        self._store.erase(blocks.hashes).wait()
+
+
+Calls = PoolCalls | HostCalls
+
+
+def number_words(memory: torch.Tensor, *, compare: bool) -> None:
+    """Gives each word its own number, or checks that it has it."""
+    words, step = memory.view(torch.int64), MIB // 8
+    numbers = torch.arange(step)
+    for part in words.split(step):
+        if not compare:
+            part.copy_(numbers[: len(part)])
+        elif not torch.equal(part, numbers[: len(part)]):
+            raise Unmeasurable("a load has delivered wrong bytes")
+        numbers += step
+
+
+class Prompt:
+    """The KV of one shape in `memory`, and the seconds that its calls took."""
+
+    def __init__(self, groups: list[Group], tokens: int, memory: torch.Tensor) -> None:
+        self.memory = memory[: bytes_of(groups, tokens)]
+        parts = self.memory.split([bytes_of([group], tokens) for group in groups])
+        self.caches = [
+            part.view(group.layers, -1, group.plane_bytes)
+            for part, group in zip(parts, groups, strict=True)
+        ]
+        self.rates: dict[str, list[float]] = {"save": [], "load": []}  # GB/s of each round
+        self.python_us: list[float] = []  # of a load, for each block
+        self.library_us: list[float] = []  # likewise, on the engine's thread
+        self._stored: list[GroupBlocks] = []
+
+    def save(self, calls: Calls, tier: str) -> None:
+        """Under new keys, step after step, with two steps in flight."""
+        self._stored = [
+            GroupBlocks(group, [os.urandom(32) for _ in cache[0]], scattered(cache.shape[1]))
+            for group, cache in enumerate(self.caches)
+        ]
+        began, stored = time.monotonic(), True
+        waits: list[Callable[[], bool]] = []
+        for blocks, cache in zip(self._stored, self.caches, strict=True):
+            step = STEP_BYTES // (cache.shape[0] * cache.shape[2])
+            for first in range(0, len(blocks.ids), step):
+                some = slice(first, first + step)
+                part = GroupBlocks(blocks.group, blocks.hashes[some], blocks.ids[some])
+                waits.append(calls.save(part, "nvme" if tier == "nvme" else "memory"))
+                stored &= len(waits) < 2 or waits.pop(0)()
+        if not (stored and waits.pop()()):
+            raise Unmeasurable("a save has failed")
+        self.rates["save"].append(len(self.memory) / (time.monotonic() - began) / 1e9)
+
+    def load(self, calls: Calls, tier: str) -> None:
+        self.memory.zero_()
+        began, thread, library = time.monotonic(), time.thread_time(), IN_LIBRARY.seconds
+        if not calls.load(self._stored, tier):
+            raise Unmeasurable(f"a load has missed blocks, or they did not come from {tier}")
+        thread, library = time.thread_time() - thread, IN_LIBRARY.seconds - library
+        self.rates["load"].append(len(self.memory) / (time.monotonic() - began) / 1e9)
+        blocks = sum(len(each.ids) for each in self._stored)
+        self.python_us.append(1e6 * (thread - library) / blocks)
+        self.library_us.append(1e6 * library / blocks)
+        number_words(self.memory, compare=True)
+
+    def erase(self, calls: Calls) -> None:
+        for blocks in self._stored:
+            calls.erase(blocks)
+
+
+@contextlib.contextmanager
+def node_for(tier: str, stored_bytes: int, directory: str) -> Iterator[str]:
+    """Yields the endpoint."""
+    room = str((stored_bytes + NVME_DRAM_BYTES) * 9 // 8 >> 26 << 26)
+    with tempfile.TemporaryDirectory(dir=directory) as folder:
+        options = ["--dram-bytes", room]
+        if tier == "nvme":
+            options = ["--dram-bytes", str(NVME_DRAM_BYTES), "--promote-hits", "255"]
+            options += ["--data-directory", folder, "--nvme-bytes", room, "--policy", "lru"]
+        with ready_node(*options) as node:
+            yield node.endpoint
+
+
+def measure(path: str, endpoint: str, memory: torch.Tensor, options: Any) -> dict[str, Prompt]:
+    caller, transport, tier, *_ = f"{path}-dram".split("-")
+    prompts = {name: Prompt(groups, options.tokens, memory) for name, groups in SHAPES.items()}
+    filler = Prompt(SHAPES[LARGE], FILLER_TOKENS, memory)
+    store = None
+    if caller == "host":
+        given = {"endpoints": endpoint, "data_path": transport, "load_deadline": DEADLINE}
+        store = EngineStore(Contents("bench", "shapes", {}, 16), read_options(given))
+    device = "test:0" if caller == "test" else caller
+    with (
+        store.client
+        if store
+        else terrace.Client(endpoint, data_path=transport, device=device) as client
+    ):
+        calls: dict[Prompt, Calls] = {
+            prompt: HostCalls(store, prompt.caches)
+            if store
+            else PoolCalls(client, name, prompt.caches)
+            for name, prompt in {**prompts, "filler": filler}.items()
+        }
+        for prompt in list(prompts.values()) * options.rounds:
+            prompt.save(calls[prompt], tier)
+            if tier == "nvme":  # pushes the prompt out of DRAM
+                filler.save(calls[filler], tier)
+                filler.erase(calls[filler])
+            prompt.load(calls[prompt], tier)
+            prompt.erase(calls[prompt])
+    return prompts
+
+
+def add_results(report: Report, path: str, prompts: dict[str, Prompt]) -> None:
+    for verb, ceilings in prompts.pop(LARGE).rates.items():
+        report.figures[f"{path}: {verb} of {LARGE}, GB/s"] = statistics.median(ceilings)
+        for name, prompt in prompts.items():
+            ratio = Report.ratio(prompt.rates[verb], ceilings)
+            report.at_least(f"{path}: {verb}, {name}", ratio, RATIO_MIN)
+    # The shape with the most blocks, because a load also has costs that do not grow with them.
+    most = prompts["70B on 8 ranks"]
+    report.at_most(
+        f"{path}: Python, µs per block", statistics.median(most.python_us), PYTHON_US_MAX
+    )
+    report.figures[f"{path}: library, µs per block"] = statistics.median(most.library_us)
+
+
+def main(options: argparse.Namespace) -> Report:
+    if options.tokens < SHAPES[LARGE][0].block_tokens:
+        raise Unmeasurable(f"--tokens {options.tokens}: a large chunk has 512")
+    torch.set_num_threads(1)
+    largest = max(bytes_of(groups, options.tokens) for groups in SHAPES.values())
+    memory = torch.empty(max(largest, NVME_DRAM_BYTES), dtype=torch.uint8)
+    number_words(memory, compare=False)
+    report = Report()
+    for tier in ("dram", "nvme"):
+        paths = [path for path in options.paths if path.endswith("nvme") == (tier == "nvme")]
+        if not paths:
+            continue
+        with node_for(tier, largest, options.directory) as endpoint:
+            for path in paths:
+                print(f"engine_shapes: {path}", file=sys.stderr)
+                add_results(report, path, measure(path, endpoint, memory, options))
+    return report
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--paths", nargs="+", choices=PATHS, default=PATHS, metavar="PATH", help="%(choices)s"
+    )
+    parser.add_argument("--tokens", type=positive, default=32_000, help="of the prompt")
+    parser.add_argument("--directory", default="/var/tmp", help="on the disk to measure")
+
+
+if __name__ == "__main__":
+    sys.exit(run(__doc__, add_options, main))
