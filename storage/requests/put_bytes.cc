@@ -81,6 +81,11 @@ Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
     --put.missing;
     put.landed[index] = true;
   }
+  // An object that arrives at once takes one request to the device, together with its header.
+  const bool first_part = put.missing > 0 && put.missing + crcs.size() == put.landed.size();
+  if (first_part && put.spec.durability == Durability::nvme) {
+    put.early = store_.nvme_writer->begin_early(put.space);
+  }
   if (put.early != nullptr) write_landed(put, layout, range.offset, range.bytes);
   return ok_status();
 }

@@ -122,10 +122,6 @@ Status Puts::take_space(Put& put) {
   }
   clear_padding(*put.space, ObjectLayout(put.header_bytes, put.header));
   put.reserved = reserve(put);
-  // A smaller object arrives at once, and then takes one request to the device.
-  if (put.spec.durability == Durability::nvme && put.logical_bytes > kFramePayloadBytesMax) {
-    put.early = store_.nvme_writer->begin_early(put.space);
-  }
   return ok_status();
 }
 

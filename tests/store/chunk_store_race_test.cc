@@ -73,15 +73,18 @@ TEST(StoreRaceTest, a_medium_error_is_a_miss_once_and_the_object_can_be_stored_a
 }
 
 TEST(StoreRaceTest, space_that_could_not_be_written_is_not_used_again) {
-  StoreWorld world(35);
-  ASSERT_TRUE(world.start().ok());
-  const uint64_t before = world.store->tier_use(Tier::nvme).used;
-  world.device.fail(1, error(StatusCode::kDataLoss, "a medium error"));
-  EXPECT_EQ(world.driver->put(TestObject(1, {300'000}), Durability::nvme).code(),
-            StatusCode::kDataLoss);
-  for (int i = 0; i < 20; ++i) world.turn();
-  EXPECT_GE(world.store->tier_use(Tier::nvme).used, before + 300'000);
-  EXPECT_TRUE(world.driver->put(TestObject(1, {300'000}), Durability::nvme).ok());
+  // One section is one request. Of two, the second one fails while the object still arrives.
+  for (const TestObject& object : {TestObject(1, {300'000}), TestObject(1, {150'000, 150'000})}) {
+    StoreWorld world(35);
+    ASSERT_TRUE(world.start().ok());
+    const uint64_t before = world.store->tier_use(Tier::nvme).used;
+    world.device.fail(object.section_bytes.size() - 1,
+                      error(StatusCode::kDataLoss, "a medium error"));
+    EXPECT_EQ(world.driver->put(object, Durability::nvme).code(), StatusCode::kDataLoss);
+    for (int i = 0; i < 20; ++i) world.turn();
+    EXPECT_GE(world.store->tier_use(Tier::nvme).used, before + 300'000);
+    EXPECT_TRUE(world.driver->put(object, Durability::nvme).ok());
+  }
 }
 
 TEST(StoreRaceTest, a_put_leaves_its_line_when_asked_to) {
