@@ -233,7 +233,10 @@ Status ShmPeer::copy_write(IncomingTransfer incoming) {
     return ok_status();
   }
   IoThreads* second = nullptr;
-  if (shared_->options.second_thread && shared_->options.io_threads == nullptr) {
+  // With short pieces the node's loop needs a core too, and a second thread would take it.
+  constexpr uint64_t kLongPieceBytes = 128 * kKiB;
+  if (shared_->options.second_thread && shared_->options.io_threads == nullptr &&
+      transfer.bytes >= transfer.pieces.size() * kLongPieceBytes) {
     second = shared_->second_thread.take(transfer.bytes, !incoming_.empty(), copier_.running(),
                                          &shared_->loop->clock());
   }
