@@ -259,6 +259,14 @@ void ChunkStore::on_removal(std::function<void(const Removal&)> listener) {
   store_.removals.listener = std::move(listener);
 }
 
+void ChunkStore::on_tier_change(std::function<void(const TierChange&)> listener) {
+  store_.on_tier_change = std::move(listener);
+}
+
+uint32_t ChunkStore::readable_devices() const {
+  return store_.nvme->readable_devices();
+}
+
 void ChunkStore::on_quarantine(std::function<void(const ChunkKey& key)> listener) {
   store_.on_quarantine = std::move(listener);
 }

@@ -16,6 +16,7 @@
 #include <vector>
 
 #include "base/chunk_key.h"
+#include "base/events/tier_change.h"
 #include "base/loop/loop.h"
 #include "base/loop/op.h"
 #include "base/status.h"
@@ -227,6 +228,10 @@ class ChunkStore {
   /// Calls `listener` whenever a copy leaves a tier. It must not call the store. There is one
   /// listener; nullptr removes it.
   void on_removal(std::function<void(const Removal&)> listener);
+  /// The same whenever a visible object enters or leaves a tier of this node.
+  void on_tier_change(std::function<void(const TierChange&)> listener);
+  /// Bit i is set while the objects on the i-th device can be read.
+  uint32_t readable_devices() const;
   /// These threads compute the checksums of large reads from NVMe and HBM. They must exist until
   /// the store has closed. Null: the loop does.
   void use_io_threads(IoThreads* io_threads);

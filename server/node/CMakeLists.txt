@@ -6,6 +6,8 @@ terrace_library(node
           config/node_identity.cc config/open_accelerator.cc config/open_shared_medium.cc
           control/call_service.cc control/control_service.cc control/node_credentials.cc
           control/record_service.cc control/status_counters.cc control/tier_service.cc control/tier_status_report.cc
+          control/event_service.cc control/status_activity.cc
+          events/event_logs.cc events/node_events.cc
           learning/controller_link.cc learning/hit_history.cc learning/local_controller.cc
           learning/new_block_counter.cc learning/open_controller_link.cc learning/prompt_observer.cc
           learning/prompt_queue.cc learning/prompt_used.cc learning/remote_controller.cc learning/request_log.cc
@@ -32,6 +34,8 @@ if(TERRACE_HAS_CUDA)
 endif()
 terrace_binary(terraced SOURCES main.cc DEPS terrace::node)
 terrace_test(accounting/accounting_test DEPS terrace::node)
+terrace_test(events/event_logs_test DEPS terrace::node)
+terrace_test(events/node_events_test DEPS terrace::node terrace::sim LABELS uninstrumented)
 terrace_test(warm_restart/keeper_test DEPS terrace::node)
 terrace_test(requests/namespace_table_test DEPS terrace::node)
 terrace_test(learning/access_log_test DEPS terrace::node)

@@ -10,6 +10,7 @@
 #include "server/node/config/open_shared_medium.h"
 #include "server/node/control/control_service.h"
 #include "server/node/control/node_credentials.h"
+#include "server/node/events/node_events.h"
 #include "server/node/learning/open_controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/log_data_path.h"
@@ -64,6 +65,7 @@ class Node::Core {
   std::unique_ptr<WarmRecovery> warm;
   std::unique_ptr<ViewBoard> board;
   std::unique_ptr<ChunkStore> store;
+  std::unique_ptr<NodeEvents> events;
   std::unique_ptr<PromptObserver> prompts;
   std::unique_ptr<PromptAdvisor> advisor;
   std::unique_ptr<Pacer> pacer;
@@ -134,6 +136,8 @@ Status Node::Core::start() {
   context.store = store.get();
   context.namespaces = namespaces.get();
   context.counters = &counters;
+  events = std::make_unique<NodeEvents>(store.get(), namespaces.get(), machine_clock());
+  context.events = events.get();
   prompts = std::make_unique<PromptObserver>(loop.get(), store.get());
   context.prompts = prompts.get();
   advisor = std::make_unique<PromptAdvisor>(store.get(), loop.get(), config.store.data_directory);
@@ -349,6 +353,7 @@ void Node::Core::shut_down() {
   if (advisor != nullptr) advisor->save_hints();
   prompts.reset();
   close_part(store.get(), loop.get(), "store");
+  events.reset();
   store.reset();
   metadata.reset();
   loop->disarm(&log_timer);

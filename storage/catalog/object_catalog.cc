@@ -129,6 +129,9 @@ void ObjectCatalog::unlink(uint32_t id, bool withhold, Then gone) {
   if (entry.resident != kNoEntry) store_.dram_copies.of(entry)->uncommit();
   store_.usage.remove(entry.ns, entry.stored_bytes());
   for (CatalogObserver* const observer : observers_) observer->object_unlinked(id);
+  if (store_.on_tier_change && entry.tiers() != 0) {
+    store_.on_tier_change({entry.key, entry.ns, entry.tiers(), 0});
+  }
   store_.policy->left(Tier::dram, id);
   store_.policy->left(Tier::nvme, id);
   store_.policy->forgotten(id);

@@ -97,6 +97,8 @@ class ObjectCatalog {
   /// Adds an entry to the removal log; call it before the copy is removed. `last`: this node has no
   /// other copy. `price`: the price of the tier, if that is the reason.
   void log_removal(uint32_t id, Tier tier, RemovalReason reason, bool last, double price = 0);
+  /// Tells the store's listener that `tier` has just got or lost its copy of the object.
+  void report_copy(uint32_t id, Tier tier);
   /// Returns a new object version. Versions only grow, over restarts too.
   uint64_t next_generation() { return ++generation_; }
   uint64_t last_generation() const { return generation_; }

@@ -8,6 +8,13 @@
 
 namespace terrace {
 
+void ObjectCatalog::report_copy(uint32_t id, Tier tier) {
+  const IndexEntry& entry = index_[id];
+  if (!store_.on_tier_change || entry.has(IndexEntry::unlinked)) return;
+  const TierMask after = entry.tiers();
+  store_.on_tier_change({entry.key, entry.ns, static_cast<TierMask>(after ^ mask_of(tier)), after});
+}
+
 void ObjectCatalog::attach_dram(uint32_t id, std::shared_ptr<ArenaSpace> space) {
   IndexEntry& entry = index_[id];
   TERRACE_CHECK(entry.resident == kNoEntry);
@@ -19,6 +26,7 @@ void ObjectCatalog::attach_dram(uint32_t id, std::shared_ptr<ArenaSpace> space) 
   if (!entry.has(IndexEntry::unlinked)) store_.policy->entered(Tier::dram, domain, id);
   update_hold(id);
   store_.metrics.objects[kDram].add();
+  report_copy(id, Tier::dram);
 }
 
 void ObjectCatalog::drop_dram(uint32_t id) {
@@ -32,6 +40,7 @@ void ObjectCatalog::drop_dram(uint32_t id) {
   space.set_hold(ArenaSpace::Hold::in_use);
   store_.dram_copies.remove(&entry);
   store_.metrics.objects[kDram].sub();
+  report_copy(id, Tier::dram);
 }
 
 void ObjectCatalog::attach_nvme(uint32_t id, const NvmeCopy& copy) {
@@ -45,6 +54,7 @@ void ObjectCatalog::attach_nvme(uint32_t id, const NvmeCopy& copy) {
   if (!entry.has(IndexEntry::unlinked)) store_.policy->entered(Tier::nvme, nvme_list_of(entry), id);
   update_hold(id);
   store_.metrics.objects[kNvme].add();
+  report_copy(id, Tier::nvme);
 }
 
 void ObjectCatalog::rewrite_nvme_copy(uint32_t id) {
@@ -63,6 +73,7 @@ void ObjectCatalog::remove_nvme_copy(uint32_t id, Then then) {
   entry.clear(IndexEntry::durable);
   entry.set(IndexEntry::persisting);  // no new row before the old one is gone
   store_.metrics.objects[kNvme].sub();
+  report_copy(id, Tier::nvme);
   pin(id);
   store_.rows->erase(entry.ns, entry.key, entry.generation,
                      [this, id, then = std::move(then)](const Status& result) {

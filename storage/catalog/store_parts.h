@@ -6,6 +6,7 @@
 #include <memory>
 #include <utility>
 
+#include "base/events/tier_change.h"
 #include "base/loop/callback_ops.h"
 #include "base/loop/gate.h"
 #include "base/loop/loop.h"
@@ -121,5 +122,6 @@ struct StoreParts {
   // Listeners that the user of the store set; may be empty.
   std::function<void(const ChunkKey&)> on_quarantine;
   std::function<void(uint64_t loan)> on_device_recall;
+  std::function<void(const TierChange&)> on_tier_change;
 };
 }  // namespace terrace

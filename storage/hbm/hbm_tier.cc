@@ -1,4 +1,5 @@
 #include "storage/hbm/hbm_tier.h"
+#include "storage/catalog/object_catalog.h"
 
 #include <algorithm>
 #include <utility>
@@ -86,6 +87,7 @@ void HbmTier::came(uint32_t id, uint64_t generation, const std::shared_ptr<HbmSp
   const bool whole = space->bytes() == store_.index[id].stored_bytes();
   store_.index[id].hbm = whole ? IndexEntry::HbmCopy::whole : IndexEntry::HbmCopy::part;
   store_.policy->entered(Tier::hbm, kList, id);
+  store_.catalog->report_copy(id, Tier::hbm);
   store_.metrics.writes[kHbm].add();
   store_.metrics.write_bytes[kHbm].add(space->bytes());
   const std::optional<uint32_t> hot = store_.policy->hot_part_of(id);
@@ -154,6 +156,7 @@ void HbmTier::drop(uint32_t id) {
   if (copies_.erase(id) == 0) return;
   store_.index[id].hbm = IndexEntry::HbmCopy::none;
   store_.policy->left(Tier::hbm, id);
+  store_.catalog->report_copy(id, Tier::hbm);
 }
 
 void HbmTier::damaged(uint32_t id) {

@@ -59,6 +59,12 @@ struct IndexEntry {
   bool has(Flag flag) const { return (flags & flag) != 0; }
   void set(Flag flag) { flags = static_cast<uint8_t>(flags | flag); }
   void clear(Flag flag) { flags = static_cast<uint8_t>(flags & ~flag); }
+  /// The tiers of this node that hold a copy.
+  TierMask tiers() const {
+    return static_cast<TierMask>((hbm != HbmCopy::none ? mask_of(Tier::hbm) : 0) |
+                                 (resident != kNoEntry ? mask_of(Tier::dram) : 0) |
+                                 (has(on_nvme) ? mask_of(Tier::nvme) : 0));
+  }
   uint64_t stored_bytes() const { return uint64_t{stored_blocks} * kSectorBytes; }
 };
 static_assert(sizeof(IndexEntry) <= 96, "the memory budget of a cold object");

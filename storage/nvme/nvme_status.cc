@@ -25,6 +25,12 @@ std::vector<DeviceStatus> NvmeTier::status() const {
   return out;
 }
 
+uint32_t NvmeTier::readable_devices() const {
+  uint32_t mask = 0;
+  for (const auto& unit : units_) mask |= readable(*unit) ? uint32_t{1} << unit->index : 0;
+  return mask;
+}
+
 void NvmeTier::update_gauges() {
   for (const DeviceStatus& each : status()) {
     NvmeDeviceMetrics& counts = metrics_->devices[unit_of(each.device_index)->index];

@@ -75,6 +75,8 @@ class NvmeTier {
   void sync(const NvmeSpace& space, std::function<void(Status)> done);
   /// True if objects in these extents can be read.
   bool serves(std::span<const Extent> extents) const;
+  /// Bit i is set if the i-th device can be read.
+  uint32_t readable_devices() const;
   /// True if the node has an NVMe tier.
   bool present() const { return !units_.empty(); }
   /// True if a device accepts writes.

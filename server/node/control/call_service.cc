@@ -11,6 +11,11 @@ Status no_answer() {
   return error(StatusCode::kUnavailable, "node is busy: no answer from its loop within 5 s");
 }
 
+void pause_call(Nanos duration) {
+  std::promise<void> never;
+  (void)never.get_future().wait_for(duration);
+}
+
 StatusOr<std::vector<Status>> run_each_on_loop(Loop* loop, size_t count, Nanos timeout,
                                                const std::function<bool()>& wanted,
                                                std::function<void(size_t, LoopCallback)> start) {
@@ -88,6 +93,12 @@ bool acts_for_any_tenant(const NodeContext& context, const grpc::ServerContext& 
   if (context.config->dev) return true;
   const StatusOr<TokenConfig> known = token_of(context, call);
   return known.ok() && known->any_tenant;
+}
+
+bool is_administrator(const NodeContext& context, const grpc::ServerContext& call) {
+  if (context.config->dev) return true;
+  const StatusOr<TokenConfig> known = token_of(context, call);
+  return known.ok() && known->admin;
 }
 
 Status authenticate_admin(const NodeContext& context, const grpc::ServerContext& call) {

@@ -23,6 +23,9 @@ inline constexpr Nanos kLoopAnswerTimeout = seconds(5);
 /// The status of a call when the loop did not answer in time: kUnavailable.
 Status no_answer();
 
+/// Blocks the gRPC thread of a call that polls the loop.
+void pause_call(Nanos duration);
+
 /// Runs `work` on the loop and returns its value. kUnavailable: the loop did not answer in time.
 template <class Work>
 auto on_loop(Loop* loop, Work work) -> StatusOr<std::invoke_result_t<Work>> {
@@ -49,6 +52,8 @@ Status authenticate(const NodeContext& context, const grpc::ServerContext& call,
                     const std::string& asked_tenant, std::string* tenant);
 /// Whether the caller's token has any_tenant, or the node runs with --dev.
 bool acts_for_any_tenant(const NodeContext& context, const grpc::ServerContext& call);
+/// Whether the caller's token has admin, or the node runs with --dev.
+bool is_administrator(const NodeContext& context, const grpc::ServerContext& call);
 /// Checks that the caller may administer the node for all tenants. With --dev every caller may.
 /// kPermissionDenied.
 Status authenticate_admin(const NodeContext& context, const grpc::ServerContext& call);

@@ -10,8 +10,10 @@
 #include "proto/control.grpc.pb.h"
 #include "server/node/cluster/heartbeat_link.h"
 #include "server/node/control/call_service.h"
+#include "server/node/control/event_service.h"
 #include "server/node/control/node_credentials.h"
 #include "server/node/control/record_service.h"
+#include "server/node/control/status_activity.h"
 #include "server/node/control/status_counters.h"
 #include "server/node/control/tier_service.h"
 #include "server/service/grpc_server.h"
@@ -45,6 +47,10 @@ class ControlService final : public proto::Control::Service {
                                                    : tenant_of_session(request->secret()).status();
     if (known.ok()) add_cluster_view(request->cluster_epoch(), reply);
     return to_grpc(known);
+  }
+  grpc::Status ReadEvents(grpc::ServerContext* call, const proto::ReadEventsRequest* request,
+                          proto::ReadEventsReply* reply) override {
+    return to_grpc(read_events(*context_, *call, *request, reply));
   }
 
  private:
@@ -178,12 +184,18 @@ class AdminService final : public proto::Admin::Service {
   AdminService(NodeContext* context, Router* router, const ControlServer::Facts& facts)
       : context_(context), router_(router), facts_(facts) {}
 
-  grpc::Status NodeStatus(grpc::ServerContext* call, const proto::NodeStatusRequest*,
+  grpc::Status NodeStatus(grpc::ServerContext* call, const proto::NodeStatusRequest* request,
                           proto::NodeStatusReply* reply) override {
     std::string tenant;
     const Status authenticated = authenticate(*context_, *call, "", &tenant);
     if (!authenticated.ok()) return to_grpc(authenticated);
-    auto answer = on_loop(context_->loop, [this] { return status(); });
+    std::optional<std::string> only_tenant;
+    if (request->activity() && !is_administrator(*context_, *call)) only_tenant = tenant;
+    auto answer = on_loop(context_->loop, [this, activity = request->activity(), only_tenant] {
+      proto::NodeStatusReply out = status();
+      if (activity) fill_activity(*context_, only_tenant, out.mutable_activity());
+      return out;
+    });
     if (!answer.ok()) return to_grpc(answer.status());
     *reply = *std::move(answer);
     return grpc::Status::OK;

@@ -4,7 +4,6 @@
 
 #include <algorithm>
 #include <atomic>
-#include <future>
 #include <vector>
 
 #include "base/system/salted_names.h"
@@ -27,11 +26,6 @@ struct Slot {
   ~Slot() { --recorders; }
   const bool free;
 };
-
-void pause_between_messages() {
-  std::promise<void> never;
-  (void)never.get_future().wait_for(kMessagePause);
-}
 
 /// How far a caller has read the logs, and how much was overwritten in them before that.
 struct LogCursor {
@@ -130,7 +124,7 @@ Status record_requests(const NodeContext& context, const grpc::ServerContext& ca
     message.set_lost_accesses(next.lost_accesses);
     message.set_lost(next.lost_requests + read->left_out - *left_out);
     if (!writer->Write(message)) break;
-    if (read->requests.empty() && read->accesses.empty()) pause_between_messages();
+    if (read->requests.empty() && read->accesses.empty()) pause_call(kMessagePause);
   }
   return ok_status();
 }

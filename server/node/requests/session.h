@@ -29,6 +29,7 @@ namespace terrace {
 class DeviceLoanTable;
 class HeartbeatLink;
 class NodeCredentials;
+class NodeEvents;
 class PromptAdvisor;
 class PromptObserver;
 struct ControllerLinkMetrics;
@@ -49,6 +50,7 @@ struct NodeContext {
   Transport* transport = nullptr;
   NamespaceTable* namespaces = nullptr;
   NodeCounters* counters = nullptr;
+  NodeEvents* events = nullptr;
   PromptObserver* prompts = nullptr;
   PromptAdvisor* advisor = nullptr;
   Pacer* pacer = nullptr;
