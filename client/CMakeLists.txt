@@ -5,7 +5,7 @@ terrace_library(client
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
           memory/delivery_check.cc memory/regions.cc memory/view_reply.cc memory/views.cc
           core/client.cc core/client_core.cc core/client_core_open.cc core/core_pool_context.cc
-          core/estimate.cc core/submit.cc core/submit_transfers.cc
+          core/estimate.cc core/event_reader.cc core/submit.cc core/submit_transfers.cc
           ops/client_op.cc ops/completions.cc ops/describe_op.cc ops/fetch_op.cc ops/lookup_op.cc
           ops/node_grants.cc ops/operations.cc ops/put_credits.cc ops/put_op.cc ops/request_op.cc
           ops/single_flight_op.cc ops/view_op.cc
@@ -30,8 +30,8 @@ set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/p
                             PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi
-  SOURCES capi/blocks.cc capi/client.cc capi/documents.cc capi/estimate.cc capi/hot_cold.cc
-          capi/kernels.cc capi/operations.cc capi/planned.cc capi/results.cc
+  SOURCES capi/blocks.cc capi/client.cc capi/documents.cc capi/estimate.cc capi/events.cc
+          capi/hot_cold.cc capi/kernels.cc capi/operations.cc capi/planned.cc capi/results.cc
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)

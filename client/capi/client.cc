@@ -188,6 +188,7 @@ int32_t terrace_open(const terrace_config* config, terrace_client** client) {
   if (!opened.ok()) return capi::report(opened.status());
   auto handle = std::make_unique<terrace_client>();
   handle->client = *std::move(opened);
+  handle->config = *options;
   if (options->device != nullptr) handle->device_name = options->device->name();
   const Status status = handle->memory.open(handle->client.get(), options->data_path);
   if (status.ok()) *client = handle.release();

@@ -102,4 +102,5 @@ struct terrace_client {
   std::unique_ptr<terrace::Client> client;
   terrace::capi::Memory memory;
   std::string device_name;
+  terrace::ClientConfig config;
 };

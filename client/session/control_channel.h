@@ -12,6 +12,7 @@
 
 #include "base/clock.h"
 #include "base/status.h"
+#include "client/events.h"
 #include "client/terrace.h"
 #include "cluster/cluster_view.h"
 #include "transport/tcp/tcp_options.h"
@@ -58,6 +59,11 @@ class ControlChannel {
   /// transport/rdma/rdma_transport.h. Errors as above, and kUnavailable: the node has no RDMA.
   virtual StatusOr<std::string> open_rdma(const SessionSecret& secret, const std::string& endpoint,
                                           Nanos timeout) = 0;
+  /// As EventReader::read(). Needs no session.
+  virtual StatusOr<EventBatch> read_events(const std::string& /*tenant*/, EventCursor /*from*/,
+                                           milliseconds /*wait*/, Nanos /*timeout*/) {
+    return error(StatusCode::kUnimplemented, "this channel has no events");
+  }
   /// Closes the connection until the next open_session().
   virtual void disconnect() {}
   /// Makes present and later calls return soon with kCancelled.

@@ -21,6 +21,24 @@
 namespace terrace {
 namespace {
 
+StatusOr<EventBatch> unpack_events(const proto::ReadEventsReply& reply, const std::string& node) {
+  const auto malformed = [&node](const char* what) {
+    return error(StatusCode::kInternal, "node " + node + " sent " + what);
+  };
+  const std::string& packed = reply.events();
+  if (packed.size() % sizeof(TierChange) != 0) return malformed("a part of an event");
+  EventBatch batch;
+  batch.gap = reply.gap();
+  batch.next = {reply.log(), reply.sequence()};
+  batch.events.resize(packed.size() / sizeof(TierChange));
+  std::ranges::copy(packed, reinterpret_cast<char*>(batch.events.data()));
+  for (const auto& [id, name] : reply.namespaces()) batch.namespaces[NamespaceId{id}] = name;
+  for (const TierChange& event : batch.events) {
+    if (!batch.namespaces.contains(event.ns)) return malformed("an event without its namespace");
+  }
+  return batch;
+}
+
 class GrpcControl final : public ControlChannel {
  public:
   GrpcControl(const std::string& endpoint, const ClientConfig& config)
@@ -29,14 +47,7 @@ class GrpcControl final : public ControlChannel {
   StatusOr<SessionOffer> open_session(const std::string& tenant, uint64_t cluster_epoch,
                                       Nanos timeout) override {
     SessionOffer offer;
-    TERRACE_ASSIGN_OR_RETURN(offer.tls, tls_peer_of(endpoint_,
-                                                    {config_.tls_certificate_file,
-                                                     config_.tls_key_file, config_.tls_ca_file},
-                                                    config_.tls_name));
-    TERRACE_RETURN_IF_ERROR(read_token_again());
-    TERRACE_ASSIGN_OR_RETURN(const auto channel, open_channel(endpoint_, offer.tls));
-    const std::shared_ptr<proto::Control::Stub> stub = proto::Control::NewStub(channel);
-    set_current(stub);
+    TERRACE_ASSIGN_OR_RETURN(const auto stub, connect(&offer.tls));
     proto::OpenSessionRequest request;
     request.set_protocol_version(kProtocolVersion);
     request.set_tenant(tenant);
@@ -95,6 +106,27 @@ class GrpcControl final : public ControlChannel {
     return std::optional(std::move(view));
   }
 
+  StatusOr<EventBatch> read_events(const std::string& tenant, EventCursor from, milliseconds wait,
+                                   Nanos timeout) override {
+    std::shared_ptr<proto::Control::Stub> stub = current();
+    if (stub == nullptr) {
+      TlsPeer tls;
+      TERRACE_ASSIGN_OR_RETURN(stub, connect(&tls));
+    }
+    proto::ReadEventsRequest request;
+    request.set_tenant(tenant);
+    request.set_log(from.log);
+    request.set_sequence(from.sequence);
+    request.set_wait_ms(static_cast<uint32_t>(wait.count()));
+    proto::ReadEventsReply reply;
+    const Status called = call(timeout, [&](grpc::ClientContext* context) {
+      return stub->ReadEvents(context, request, &reply);
+    });
+    if (called.ok()) return unpack_events(reply, endpoint_);
+    disconnect();  // the next read has no backoff of gRPC, and reads the token and TLS files again
+    return called;
+  }
+
   void disconnect() override { set_current(nullptr); }
 
   StatusOr<uint32_t> open_namespace(const SessionSecret& secret, const std::string& name,
@@ -133,6 +165,16 @@ class GrpcControl final : public ControlChannel {
   }
 
  private:
+  /// Reads the token and the TLS files, and makes a new channel the current one.
+  StatusOr<std::shared_ptr<proto::Control::Stub>> connect(TlsPeer* tls) {
+    const TlsFiles files{config_.tls_certificate_file, config_.tls_key_file, config_.tls_ca_file};
+    TERRACE_ASSIGN_OR_RETURN(*tls, tls_peer_of(endpoint_, files, config_.tls_name));
+    TERRACE_RETURN_IF_ERROR(read_token_again());
+    TERRACE_ASSIGN_OR_RETURN(const auto channel, open_channel(endpoint_, *tls));
+    const std::shared_ptr<proto::Control::Stub> stub = proto::Control::NewStub(channel);
+    set_current(stub);
+    return stub;
+  }
   std::shared_ptr<proto::Control::Stub> current() {
     const std::lock_guard lock(mutex_);
     return stub_;

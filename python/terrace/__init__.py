@@ -15,6 +15,7 @@ from terrace.buffers import Buffer
 from terrace.client import Client, Node, version
 from terrace.documents import DocumentId, Documents
 from terrace.errors import Error, Status
+from terrace.events import Event, EventBatch, EventCursor, EventReader
 from terrace.hot_cold import CodedPlane, Scores, cold_keys
 from terrace.identity import Fingerprint, Layer
 from terrace.namespace import Estimate, Namespace, Plane, Pool
@@ -34,6 +35,10 @@ __all__ = [
     "Entry",
     "Error",
     "Estimate",
+    "Event",
+    "EventBatch",
+    "EventCursor",
+    "EventReader",
     "Fingerprint",
     "KeyInfo",
     "Layer",

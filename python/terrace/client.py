@@ -14,6 +14,7 @@ from terrace._library import LIBRARY, check, number_of
 from terrace.blocks import Blocks, PackedBlocks, block_options
 from terrace.buffers import Buffer, Held
 from terrace.documents import Documents
+from terrace.events import EventCursor, EventReader
 from terrace.hot_cold import FORMS, CodedPlane
 from terrace.identity import Fingerprint
 from terrace.namespace import Namespace, _options
@@ -286,6 +287,11 @@ class Client(Connection):
             ]
         finally:
             LIBRARY.terrace_members_free(members)
+
+    def events(self, endpoint: str, cursor: EventCursor | None = None) -> EventReader:
+        """A reader of what the node at `endpoint` stores, moves and removes for this client's
+        tenant: from now on, or from the `cursor` of an earlier reader. Does not use the network."""
+        return EventReader(self, endpoint, cursor or EventCursor())
 
     def statistics(self) -> dict[str, int]:
         """Totals since the client was opened, and how many nodes answer."""
