@@ -35,7 +35,7 @@ ONLY_IN = {
     "openssl/": r"(base/(identity|digest)|transport/tls/.*|tools/(cli/cluster/certificates|evaluation/bench/tls))\.cc",
     "curl/": r"storage/shared/s3/s3_http\.cc",
     "expat.h": r"storage/shared/s3/s3_xml\.cc",
-    "microhttpd.h": r"server/service/serve_metrics\.cc",
+    "microhttpd.h": r"(server/service/serve_metrics|tools/cli/fleet/http_server)\.cc",
     "infiniband/": r"transport/rdma/.*",
     "rdma/": r"transport/rdma/.*",
     "rocksdb/": r"(storage/index/metadata.*\.cc|tests/sim/.*)",
@@ -47,8 +47,8 @@ ONLY_IN = {
     "zstd.h": r"tools/trace/.*",
     "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/evaluation/reference_engine/.*)",
     "CLI/": r"tools/cli/options\.cc",
-    "nlohmann/": r"tools/(cli/json\.cc|trace/json_format\.cc|evaluation/(bench/math\.cc|local_node\.cc|"
-                 r"reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
+    "nlohmann/": r"tools/(cli/(json|fleet/locate_query)\.cc|trace/json_format\.cc|"
+                 r"evaluation/(bench/math\.cc|local_node\.cc|reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
     "absl/": r"(?!)",
 }
 BANNED = {

@@ -49,6 +49,7 @@ endforeach()
 terrace_test(long_hit_test UNSANITIZED DEPS terrace_e2e)  # 2 GiB of blocks
 
 terrace_python_test(cli_cluster_test)
+terrace_python_test(cli_fleet_test)
 terrace_python_test(cli_input_test)
 terrace_python_test(addresses_test)
 terrace_python_test(cli_sim_test)

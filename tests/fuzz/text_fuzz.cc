@@ -1,6 +1,6 @@
 // Goal: no file from a user or a download (a node's configuration, a model's config.json, a
-// safetensors header) crashes its parser or makes it accept values outside their limits. Method:
-// byte 0 selects the parser, and the rest is the file.
+// safetensors header) and no query of a router crashes its parser or makes it accept values outside
+// their limits. Method: byte 0 selects the parser, and the rest is the file.
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
@@ -8,13 +8,14 @@
 
 #include "base/check.h"
 #include "server/node/config/config.h"
+#include "tools/cli/fleet/locate_query.h"
 #include "tools/evaluation/reference_engine/config.h"
 #include "tools/evaluation/reference_engine/safetensors.h"
 
 namespace terrace {
 namespace {
 
-constexpr uint8_t kReaders = 3;
+constexpr uint8_t kReaders = 4;
 
 void try_node_config(const std::string& text) {
   NodeConfig config;
@@ -38,6 +39,13 @@ void try_safetensors(const std::string& file) {
   }
 }
 
+void try_locate_query(const std::string& body) {
+  const auto query = parse_locate_query(body);
+  if (!query.ok()) return;
+  TERRACE_CHECK(query->tokens.empty() || query->keys.empty());
+  TERRACE_CHECK(query->ranks >= 1 && query->ranks <= kLocateRanksMax);
+}
+
 std::string safetensors_seed() {
   const std::string header =
       R"({"a":{"dtype":"F32","shape":[2,2],"data_offsets":[0,16]},)"
@@ -58,8 +66,11 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
     case 1:
       try_model_config(input);
       break;
-    default:
+    case 2:
       try_safetensors(input);
+      break;
+    default:
+      try_locate_query(input);
   }
   return 0;
 }
@@ -72,7 +83,8 @@ extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
       R"("intermediate_size":128,"num_hidden_layers":2,"num_attention_heads":4,)"
       R"("num_key_value_heads":2,"vocab_size":300,"max_position_embeddings":512,)"
       R"("rms_norm_eps":1e-5,"rope_theta":10000.0,"hidden_act":"silu"})",
-      safetensors_seed()};
+      safetensors_seed(),
+      R"({"namespace": "a", "model": "b", "ranks": 2, "token_ids": [1, 20, 300], "keys": null})"};
   if (i >= kReaders) return 0;
   TERRACE_CHECK(seeds[i].size() + 1 <= out_max);
   out[0] = static_cast<uint8_t>(i);

@@ -1,7 +1,6 @@
 #include "tools/cli/connection.h"
 
 #include <algorithm>
-#include <charconv>
 #include <cstdio>
 #include <iterator>
 #include <map>
@@ -12,6 +11,7 @@
 #include "proto/control.grpc.pb.h"
 #include "proto/controller.grpc.pb.h"
 #include "tools/cli/admin_call.h"
+#include "tools/cli/hex_key.h"
 #include "tools/cli/node_round.h"
 
 namespace terrace {
@@ -190,16 +190,7 @@ StatusOr<NamespaceId> open_existing(const Globals& globals, Client* client,
 
 StatusOr<ChunkKey> key_for(const Client& client, NamespaceId ns, const std::string& text) {
   if (!text.starts_with(kKeyPrefix)) return client.raw_key(ns, text);
-  const std::string_view hex = std::string_view(text).substr(kKeyPrefix.size());
-  ChunkKey key;
-  bool good = hex.size() == key.digest.size() * 2;
-  for (size_t i = 0; good && i < key.digest.size(); ++i) {
-    uint8_t value = 0;
-    const char* const end = hex.data() + 2 * i + 2;
-    good = std::from_chars(end - 2, end, value, 16).ptr == end;
-    key.digest[i] = std::byte{value};
-  }
-  if (good) return key;
+  if (const auto key = key_of_hex(std::string_view(text).substr(kKeyPrefix.size()))) return *key;
   return error(StatusCode::kInvalidArgument, "\"" + text + "\": want key: and 64 hex digits");
 }
 

@@ -70,12 +70,15 @@ int run_terrace(int argc, char** argv, char** environment) {
   for (const EvaluationCommand& command : kEvaluationCommands) {
     if (named == command.name) return become_evaluation_program(command.name, argv);
   }
-  return run_command_line(
-      argc, argv, {.variables = environment},
-      "terrace - keeps the KV cache of language models; talks to a node",
-      {add_put, add_get, add_ls, add_stat, add_rm, add_explain, add_pin, add_unpin, add_move,
-       add_clear, add_tier, add_node, add_cluster, add_controller, add_trace, add_fsck, add_doctor,
-       list_evaluation_commands});
+  return run_command_line(argc, argv, {.variables = environment},
+                          "terrace - keeps the KV cache of language models; talks to a node",
+                          {add_put,     add_get,        add_ls,
+                           add_stat,    add_rm,         add_explain,
+                           add_pin,     add_unpin,      add_move,
+                           add_clear,   add_tier,       add_node,
+                           add_cluster, add_controller, add_top,
+                           add_events,  add_locate,     add_trace,
+                           add_fsck,    add_doctor,     list_evaluation_commands});
 }
 }  // namespace
 }  // namespace terrace

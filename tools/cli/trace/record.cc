@@ -1,5 +1,4 @@
 // `terrace trace record`: writes what clients ask a running node for into a trace.
-#include <csignal>
 #include <cstdio>
 #include <filesystem>
 #include <memory>
@@ -10,6 +9,7 @@
 #include "tools/cli/admin_call.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/output.h"
+#include "tools/cli/stop_signal.h"
 #include "tools/cli/trace/access_lines.h"
 #include "tools/cli/trace/trace_files.h"
 
@@ -23,16 +23,6 @@ struct RecordArguments {
   double seconds = 0;
   OutputFormat format;
 };
-
-volatile std::sig_atomic_t stop_asked = 0;
-
-/// The first signal ends the recording, and the trace is complete. A second one ends the program.
-void stop_on_signals() {
-  struct sigaction action {};
-  action.sa_handler = [](int) { stop_asked = 1; };
-  action.sa_flags = static_cast<int>(SA_RESTART | SA_RESETHAND);
-  for (const int number : {SIGINT, SIGTERM, SIGHUP}) ::sigaction(number, &action, nullptr);
-}
 
 /// Writes the requests of a node as a trace. The first request decides the tokens of a block.
 class Recorder {
@@ -189,7 +179,7 @@ Status record_from(const Globals& globals, const RecordArguments& arguments, Rec
     written = recorder->write(step);
     const double passed_s = seconds_of(clock.now() - begun);
     bar.show(static_cast<uint64_t>(passed_s), human_count(recorder->requests()) + " requests");
-    enough = stop_asked != 0 || (arguments.seconds > 0 && passed_s >= arguments.seconds);
+    enough = stop_asked() || (arguments.seconds > 0 && passed_s >= arguments.seconds);
   }
   call.context->TryCancel();
   const grpc::Status ended = stream->Finish();

@@ -1,0 +1,21 @@
+// What nodes did between two of their status replies, as text and as JSON. Pure.
+#pragma once
+#include <map>
+#include <string>
+
+#include "base/status.h"
+#include "proto/control.pb.h"
+#include "tools/cli/json.h"
+
+namespace terrace {
+
+/// By endpoint. The replies have NodeStatusReply::activity, unless the node is of an older release.
+using StatusSample = std::map<std::string, StatusOr<proto::NodeStatusReply>>;
+
+struct ActivityReport {
+  std::string text;
+  Json json;
+};
+/// A node that is not in `before`, or has restarted since, has no rates.
+ActivityReport activity_between(const StatusSample& before, const StatusSample& after);
+}  // namespace terrace

@@ -1,0 +1,167 @@
+#include "tools/cli/fleet/locator.h"
+
+#include <algorithm>
+#include <bit>
+#include <tuple>
+
+#include "base/clock.h"
+#include "base/limits.h"
+
+namespace terrace {
+namespace {
+/// Lookups in flight for one query, so that many queries fit into the client's operations.
+constexpr size_t kNodesAskedAtOnce = 32;
+
+/// The connector names a model by the last part of its path.
+std::string_view model_name(std::string_view path) {
+  while (path.ends_with('/')) path.remove_suffix(1);
+  return path.substr(path.rfind('/') + 1);
+}
+}  // namespace
+
+Status Locator::add_namespace(const std::string& name, const Fingerprint& fingerprint) {
+  {
+    const MutexLock lock(&mutex_);
+    if (namespaces_.contains(name)) return ok_status();
+  }
+  Opened ns{name, {}, fingerprint.model_id, fingerprint.geometry.tokens_per_chunk};
+  TERRACE_ASSIGN_OR_RETURN(ns.id, client_->open_namespace(name, fingerprint));
+  // Beside the namespace of its blocks, an engine has those of documents and of layer inputs.
+  const std::string& layout = fingerprint.engine_layout;
+  const bool of_vllm = layout.starts_with("vllm, ");
+  const bool of_blocks =
+      of_vllm ? layout.find(" tokens, ") != std::string::npos : !layout.starts_with("documents, ");
+  ns.of_prompts = of_blocks && ns.block_tokens > 0;
+  if (ns.of_prompts && of_vllm) {
+    if (ns.block_tokens <= kVllmBlockTokensMax) ns.keys = Opened::Keys::vllm;
+  } else if (ns.of_prompts && !fingerprint.raw()) {
+    ns.keys = Opened::Keys::sdk;
+  }
+  const MutexLock lock(&mutex_);
+  namespaces_[name] = std::move(ns);
+  return ok_status();
+}
+
+StatusOr<Locator::Opened> Locator::choose(const LocateQuery& query) const {
+  constexpr size_t kNamesBytesMax = 2000;
+  const MutexLock lock(&mutex_);
+  if (const auto named = namespaces_.find(query.ns); named != namespaces_.end()) {
+    return named->second;
+  }
+  std::vector<const Opened*> fitting;
+  std::string all, candidates;
+  for (const auto& [name, ns] : namespaces_) {
+    if (all.size() < kNamesBytesMax) all += (all.empty() ? "" : ", ") + name;
+    const bool of_model = query.model.empty() || model_name(query.model) == model_name(ns.model);
+    if (!query.ns.empty() || !ns.of_prompts || !of_model) continue;
+    fitting.push_back(&ns);
+    if (candidates.size() < kNamesBytesMax) candidates += (candidates.empty() ? "" : ", ") + name;
+  }
+  if (fitting.size() == 1) return *fitting[0];
+  if (fitting.empty()) {
+    return error(StatusCode::kNotFound,
+                 "no namespace of the tenant fits; there are: " + (all.empty() ? "none" : all));
+  }
+  return error(StatusCode::kInvalidArgument,
+               "several namespaces fit; give one as \"namespace\": " + candidates);
+}
+
+StatusOr<std::vector<ChunkKey>> Locator::keys_of(const Opened& ns, const LocateQuery& query) const {
+  if (query.tokens.empty()) return query.keys;
+  if (ns.keys == Opened::Keys::own) {
+    return error(StatusCode::kInvalidArgument,
+                 "the engine of namespace " + ns.name + " makes its own keys: give \"keys\"");
+  }
+  const size_t count = query.tokens.size() / ns.block_tokens * query.ranks;
+  if (count > kPromptKeysMax) {
+    return error(StatusCode::kInvalidArgument, "the prompt has " + std::to_string(count) +
+                                                   " keys on all ranks; at most " +
+                                                   std::to_string(kPromptKeysMax));
+  }
+  std::vector<ChunkKey> keys(count), blocks;
+  const bool of_vllm = ns.keys == Opened::Keys::vllm;
+  if (of_vllm) blocks = vllm_block_hashes(options_.vllm, query.tokens, ns.block_tokens);
+  for (uint16_t rank = 0; rank < query.ranks; ++rank) {
+    if (!of_vllm) {
+      TERRACE_ASSIGN_OR_RETURN(blocks, client_->prefix_keys(ns.id, query.tokens, rank));
+    }
+    for (size_t i = 0; i < blocks.size(); ++i) {
+      TERRACE_ASSIGN_OR_RETURN(keys[i * query.ranks + rank],
+                               of_vllm ? client_->raw_key(ns.id, vllm_object_name(blocks[i], rank))
+                                       : StatusOr<ChunkKey>(blocks[i]));
+    }
+  }
+  return keys;
+}
+
+/// False: the prefix ends among these blocks.
+bool Locator::add_blocks(std::span<const KeyInfo> infos, uint32_t ranks, NodePrefix* prefix) const {
+  const auto missing = [](const KeyInfo& key) {
+    return key.code != StatusCode::kOk || key.tiers == 0;
+  };
+  for (; !infos.empty(); infos = infos.subspan(ranks)) {
+    const std::span<const KeyInfo> block = infos.first(ranks);
+    if (std::ranges::any_of(block, missing)) return false;
+    size_t slowest = 0;
+    for (const KeyInfo& key : block) {
+      const auto tier = std::min(static_cast<size_t>(std::countr_zero(key.tiers)), kTierCount - 1);
+      slowest = std::max(slowest, tier);
+      prefix->bytes += key.bytes;
+      prefix->load_s += static_cast<double>(key.bytes) / options_.bytes_per_s[tier];
+    }
+    // A load waits once for the first byte of each tier, which includes the node's queue.
+    if (prefix->blocks_by_tier[slowest]++ == 0) {
+      prefix->load_s += 1e-6 * std::ranges::max(block, {}, &KeyInfo::load_us).load_us;
+    }
+    ++prefix->blocks;
+  }
+  return true;
+}
+
+void Locator::extend(NamespaceId ns, std::span<const ChunkKey> keys, uint32_t ranks,
+                     std::vector<NodePrefix*>* nodes) {
+  LookupOptions options;
+  options.deadline = options_.deadline;
+  options.uncounted = true;
+  std::vector<NodePrefix*> complete;
+  for (size_t begin = 0; begin < nodes->size(); begin += kNodesAskedAtOnce) {
+    std::vector<StatusOr<OpId>> ops;
+    for (size_t i = begin; i < std::min(nodes->size(), begin + kNodesAskedAtOnce); ++i) {
+      options.node = (*nodes)[i]->node.id;
+      ops.push_back(client_->lookup(ns, keys, options));
+    }
+    for (size_t i = 0; i < ops.size(); ++i) {
+      NodePrefix* const prefix = (*nodes)[begin + i];
+      // Every operation completes by its deadline, so the wait has no limit of its own.
+      const StatusOr<Completion> done =
+          ops[i].ok() ? client_->wait(*ops[i], std::chrono::hours(1)) : ops[i].status();
+      const Status& status = done.ok() ? done->status : done.status();
+      if (!done.ok() || (!status.ok() && status.code() != StatusCode::kNotFound)) {
+        prefix->failure = status;
+      } else if (done->keys.size() == keys.size() && add_blocks(done->keys, ranks, prefix)) {
+        complete.push_back(prefix);
+      }
+    }
+  }
+  *nodes = std::move(complete);
+}
+
+StatusOr<Location> Locator::locate(const LocateQuery& query) {
+  TERRACE_ASSIGN_OR_RETURN(const Opened ns, choose(query));
+  TERRACE_ASSIGN_OR_RETURN(const std::vector<ChunkKey> keys, keys_of(ns, query));
+  Location location{ns.name, ns.block_tokens, keys.size() / query.ranks, {}};
+  for (NodeInfo& node : client_->nodes()) location.nodes.emplace_back().node = std::move(node);
+  std::vector<NodePrefix*> asked;
+  asked.reserve(location.nodes.size());
+  for (NodePrefix& prefix : location.nodes) asked.push_back(&prefix);
+  const size_t step = size_t{kKeysPerRequestMax} / query.ranks * query.ranks;
+  for (size_t at = 0; at < keys.size() && !asked.empty(); at += step) {
+    extend(ns.id, std::span(keys).subspan(at, std::min(step, keys.size() - at)), query.ranks,
+           &asked);
+  }
+  std::ranges::stable_sort(location.nodes, [](const NodePrefix& a, const NodePrefix& b) {
+    return std::tie(b.blocks, a.load_s) < std::tie(a.blocks, b.load_s);
+  });
+  return location;
+}
+}  // namespace terrace

@@ -1,0 +1,28 @@
+// The names under which the vLLM connector stores the blocks of a text prompt, for the base model
+// and without a cache salt. Pure. python/tests/test_vllm_events.py compares them with vLLM's.
+#pragma once
+#include <cstdint>
+#include <span>
+#include <string>
+#include <vector>
+
+#include "base/chunk_key.h"
+
+namespace terrace {
+
+struct VllmHashing {
+  /// vLLM's --prefix-caching-hash-algo: SHA-256 of a block as Python's pickle or as CBOR.
+  enum class Algorithm : uint8_t { sha256, sha256_cbor };
+  Algorithm algorithm = Algorithm::sha256;
+  std::string seed = "vllm-none-hash";  // the engines' PYTHONHASHSEED, if they have one
+};
+inline constexpr size_t kVllmSeedBytesMax = 255;
+/// Python's pickle splits larger blocks into frames.
+inline constexpr uint32_t kVllmBlockTokensMax = 8192;
+
+/// vLLM's hash of each full block. `block_tokens`: 1 to kVllmBlockTokensMax.
+std::vector<ChunkKey> vllm_block_hashes(const VllmHashing& hashing,
+                                        std::span<const uint32_t> tokens, uint32_t block_tokens);
+/// The name of a block's object on one rank, for Client::raw_key().
+std::string vllm_object_name(const ChunkKey& hash, uint16_t rank);
+}  // namespace terrace
