@@ -91,6 +91,11 @@ class Result:
             for code, tiers, size, load_us in _INFO.iter_unpack(self.packed_infos)
         ]
 
+    @property
+    def tier_masks(self) -> bytes:
+        """The tiers of `infos`, much faster: in byte i, bit t is set if TIERS[t] has key i."""
+        return self.packed_infos[4 :: _INFO.size]
+
     def first(self, count: int) -> Result:
         """The result of a lookup with only its first keys, such as those of a prompt's first part
         for Namespace.estimate()."""

@@ -73,6 +73,7 @@ class TerraceConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             logger.error("Terrace caches nothing: %s", refusal)
             return
         if find_in_callers("self", "_connectors") is not None:
+            self._scheduler.handover.beside_others = True
             self._scheduler.documents.refusal = (
                 "the other connectors of a MultiConnector would store approximate KV as exact"
             )
@@ -128,6 +129,10 @@ class TerraceConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self, request: Request, block_ids: tuple[list[int], ...]
     ) -> tuple[bool, dict[str, Any] | None]:
         return self.request_finished(request, [])
+
+    def take_events(self) -> list[Any]:
+        announcer = self._scheduler and self._scheduler.announcer
+        return announcer.take_events() if announcer else []
 
     def has_pending_push_work(self) -> bool:
         return self._scheduler is not None and self._scheduler.needs_steps()

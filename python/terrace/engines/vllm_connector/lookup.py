@@ -62,6 +62,7 @@ class Lookup:
     counted: bool = True  # False: the nodes have counted its request already
     loads: bool = True  # False: only the place is needed
     has_ids: bool = True  # False: its prompt has embeddings, which no side pass can compute
+    compares: bool = True  # False: load all, also if computing seems faster
     asked: float = field(default_factory=time.monotonic)
     begun: bool = False
     done: bool = False
@@ -273,7 +274,8 @@ class LookupThread:
             operation.tag = (lookup, number == 0, asked)
             lookup.waits_for += 1
             self._in_flight += 1
-        if self._inputs is not None and self.uses_inputs and lookup.loads and lookup.waits_for:
+        may_split = lookup.loads and lookup.compares and lookup.waits_for
+        if self._inputs is not None and self.uses_inputs and may_split:
             self._resume(_Task(self._find_inputs(self._inputs, lookup, subject)))
 
     def _find_inputs(self, inputs: terrace.Namespace, lookup: Lookup, subject: Subject) -> Waits:
@@ -320,7 +322,7 @@ class LookupThread:
         if lookup.waits_for == 0 and self._probes(lookup):
             self._continue_behind_exact(lookup)
         if lookup.waits_for == 0:
-            if lookup.loads and not self._options.always_load:
+            if lookup.loads and lookup.compares and not self._options.always_load:
                 self._compare(lookup)
             lookup.sample = None
             lookup.done = True

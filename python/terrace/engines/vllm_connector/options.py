@@ -29,6 +29,16 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
         ),
     ),
     "kv_form": (lambda value: value in KV_FORMS, f"one of {', '.join(KV_FORMS)}"),
+    "role": (lambda value: value in ("", "prefill", "decode"), '"prefill" or "decode"'),
+    "prefill_deadline": (
+        lambda value: type(value) in (int, float) and 0 <= value <= 3600,
+        "0 to 3600 seconds",
+    ),
+    "announced_blocks": (
+        lambda value: type(value) is int and 0 <= value <= 1 << 26,
+        f"a number from 0 to {1 << 26}",
+    ),
+    "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
     "layerwise": _FLAG,
     "always_load": _FLAG,
     "side_pass": _FLAG,
@@ -74,6 +84,11 @@ class Options:
     document_variants: int = 3  # of each document, for "cachecraft"
     auxiliary_model: str = ""  # for "cacheclip"
     kv_form: str = "plain"  # or a form of a coded namespace
+    # For routers that pass no kv_transfer_params: the engine takes this part in every request.
+    role: str = ""
+    prefill_deadline: float = 1.0  # seconds that decode waits for the next block of prefill
+    announced_blocks: int = 1 << 18  # that the scheduler remembers for KV events. 0: no events
+    host_node: str = ""  # whose blocks it announces. Empty: the nodes of this host
 
     @property
     def approximate(self) -> bool:

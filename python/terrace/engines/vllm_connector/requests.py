@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import terrace
 from terrace.engines.identity.checkpoint import adapter_digest
 from terrace.engines.vllm_connector.document_requests import DocumentRequest
+from terrace.engines.vllm_connector.handover import Awaited, PartialBlock
 from terrace.engines.vllm_connector.lookup import Lookup
 from terrace.engines.vllm_connector.messages import (
     Adapter,
@@ -54,6 +55,9 @@ class Known:
     hot: bool = False  # its engine's form
     exact_hashes: int = 0  # in `hot`: it loads so many first hashes from exact writers
     scores: TokenScores | None = None  # of the first tokens of its prompt
+    awaited: Awaited | None = None  # in decode, until vLLM gives it blocks
+    unsaved_partial: PartialBlock | None = None  # in prefill
+    partial_end: int = 0  # tokens, once that block was sent
 
     @property
     def approximate(self) -> bool:

@@ -13,16 +13,20 @@ from typing import TYPE_CHECKING, Any
 
 from vllm.v1.core.kv_cache_utils import resolve_kv_cache_block_sizes
 
+import terrace
 from terrace.engines.engine_store import Warnings
 from terrace.engines.vllm_connector import rules
+from terrace.engines.vllm_connector.announcer import Announcer
 from terrace.engines.vllm_connector.document_requests import DocumentRequests
 from terrace.engines.vllm_connector.engine_identity import EngineIdentity
+from terrace.engines.vllm_connector.handover import Handover
 from terrace.engines.vllm_connector.held_saves import HeldSaves
-from terrace.engines.vllm_connector.lookup import FRESH_SECONDS, Lookup, LookupThread
+from terrace.engines.vllm_connector.lookup import LookupThread
 from terrace.engines.vllm_connector.messages import Hello, Load, Report, Save, Subject, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.prefill_timer import PrefillTimer
+from terrace.engines.vllm_connector.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.requests import Known
 from terrace.engines.vllm_connector.save_rules import SaveRules
 from terrace.engines.vllm_connector.scores import TokenScores
@@ -40,7 +44,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(f"vllm.{__name__}")
 
 _IDLE_SECONDS = 0.0005
-_PATIENCE_SECONDS = 1.0  # with the lookup thread, beyond find_deadline
+_PARTIAL_BLOCK = terrace.Retention(ttl=600)  # only the same prompt can use it
 
 
 class SchedulerSide:
@@ -56,7 +60,6 @@ class SchedulerSide:
         self._saves = SaveRules(self._rules, manager.block_pool, speculates=speculates)
         self._step_tokens = config.scheduler_config.max_num_batched_tokens
         self._options = options
-        self._patience = options.common.find_deadline + _PATIENCE_SECONDS
         self._manager = manager
         self._client = options.connect()
         self._lookups = LookupThread(self._client, options, self._hash_tokens)
@@ -74,6 +77,14 @@ class SchedulerSide:
         self._by_layer = options.layerwise
         self.loads = True  # False: the connector only stores
         self.statistics = Statistics()
+        self._search = PrefixSearch(
+            self._lookups, self._identity, self.statistics, options.common.find_deadline
+        )
+        # A draft model's KV depends on the next token, and coding on all slots of a block.
+        inside_blocks = self._keeps_prefix and not speculates and options.kv_form == "plain"
+        inside_blocks &= self._rules[0].block_tokens == self._hash_tokens
+        self.handover = Handover(options, self._hash_tokens if inside_blocks else 0)
+        self.announcer = self._start_announcer(config)
         self.documents = DocumentRequests(
             options, self._lookups, self.statistics, self._hash_tokens, lambda: tokenizer_of(config)
         )
@@ -84,7 +95,18 @@ class SchedulerSide:
         self._reset_prefix_cache = manager.reset_prefix_cache
         manager.reset_prefix_cache = self._reset
 
+    def _start_announcer(self, config: VllmConfig) -> Announcer | None:
+        events = config.kv_events_config
+        if not (events and events.enable_kv_cache_events and self._options.announced_blocks):
+            return None
+        if (rule := next((rule for rule in self._rules if rule.full), None)) is None:
+            log.warning("Terrace sends no KV events: no layer of the model has full attention")
+            return None
+        return Announcer(self._client, self._options, rule, self._manager, self.statistics)
+
     def close(self) -> None:
+        if self.announcer is not None:
+            self.announcer.close()
         self._lookups.close()
         self._client.close()
 
@@ -96,6 +118,8 @@ class SchedulerSide:
     def _reset(self) -> bool:
         emptied = self._held.without_holds(self._reset_prefix_cache)
         self._identity.invalidate(cache_empty=emptied)
+        if emptied and self.announcer is not None:
+            self.announcer.repeat()
         return emptied
 
     def reset(self) -> None:
@@ -104,7 +128,8 @@ class SchedulerSide:
         self._identity.invalidate()
 
     def needs_steps(self) -> bool:
-        return bool(self._held) or self._workers_busy
+        announces = self.announcer is not None and self.announcer.has_events()
+        return bool(self._held) or self._workers_busy or announces
 
     def would_free_blocks(self) -> bool:
         return self._held.would_free_blocks()
@@ -125,38 +150,17 @@ class SchedulerSide:
         known.hot = self._options.approximate
         if request.lora_request is not None:
             self._lookups.add(known.find_adapter)
+        known.awaited = self.handover.awaited(request, by_layer=self._by_layer)
+        if self.handover.gives(request):
+            known.unsaved_partial = self.handover.partial_block(request)
         known.documents = self.documents.read(request, known.retention)
         if self._opened and not self._find_documents(known) and self.may_load(request):
-            self._ask(known)
+            self._search.ask(known)
 
     def _find_documents(self, known: Known) -> bool:
         """After the workers' first answer. False: the request reuses no documents."""
         subject = known.subject(self._identity.update) or Subject()
         return known.documents is not None and self.documents.find(known.documents, subject.salt)
-
-    def _ask(self, known: Known) -> None:
-        self._release(known)
-        known.update = self._identity.update
-        known.lookup = self._look_up(known, loads=True)
-
-    def _look_up(self, known: Known, *, loads: bool) -> Lookup:
-        request, earlier = known.request, known.counted
-        subject = functools.partial(known.subject, self._identity.update)
-        counted = earlier is None or not earlier.begun
-        hashes, tokens = list(request.block_hashes), request.num_prompt_tokens
-        lookup = Lookup(hashes, tokens, subject, known.retention, counted, loads)
-        lookup.has_ids = request.prompt_embeds is None
-        if earlier is None:
-            self.statistics.add("lookups")
-        if counted:
-            known.counted = lookup
-        self._lookups.add(lookup)
-        return lookup
-
-    def _release(self, known: Known) -> None:
-        if known.lookup is not None:
-            self._lookups.drop(known.lookup)
-            known.lookup = None
 
     def loadable(self, request: Request, computed: int) -> tuple[int | None, bool]:
         """The tokens after the first `computed` ones that the workers can load, and whether the
@@ -169,7 +173,8 @@ class SchedulerSide:
         elif reuses:
             tokens = self._loadable_documents(known)
         else:
-            tokens = self._loadable(known) if self.may_load(request) and not known.gave_up else 0
+            searches = self.may_load(request) and not known.gave_up
+            tokens = self._search.loadable(known) if searches else 0
         self._unanswered |= tokens is None
         return tokens, bool(tokens) and (reuses or not self._by_layer)
 
@@ -190,57 +195,12 @@ class SchedulerSide:
         end = other.local_tokens + self._hash_tokens
         return known.local_tokens >= end and known.hash_before(end) == other.hash_before(end)
 
-    def _loadable(self, known: Known) -> int | None:
-        lookup = self._answer(known)
-        if lookup is None:
-            return 0 if known.gave_up else None
-        computed = known.local_tokens
-        if lookup.place is not None or lookup.failed:  # neither: the prompt has no full block
-            known.place, known.needs_place = lookup.place or known.place, False
-        if lookup.failed:
-            self.statistics.add("lookups_failed")
-            lookup.failed = False  # it is counted
-        if not lookup.missing:
-            known.stored_tokens = computed
-            return 0
-        known.exact_hashes = lookup.exact_hashes or 0
-        of_stores = [store.rule for store in self._lookups.stores]
-        # vLLM computes at least one token.
-        tokens = rules.restorable_tokens(lookup.missing, of_stores, known.request.num_tokens - 1)
-        known.stored_tokens = tokens  # vLLM's own cache may have blocks that the nodes lost
-        if lookup.split is not None:
-            end = lookup.split_end(known.request.num_tokens - 1, self._rules[0].block_tokens)
-            self.statistics.add("tokens_not_worth_loading", max(0, tokens - max(end, computed)))
-            return max(0, end - computed)
-        if lookup.worth_tokens is not None and max(lookup.worth_tokens, computed) < tokens:
-            limit = max(lookup.worth_tokens, computed)
-            worth = rules.restorable_tokens(lookup.missing, of_stores, limit)
-            self.statistics.add("tokens_not_worth_loading", tokens - max(worth, computed))
-            tokens = worth
-        return max(0, tokens - computed)
-
-    def _answer(self, known: Known) -> Lookup | None:
-        """The request's lookup, if it is done and still holds."""
-        if not self._identity.current:
-            return None
-        lookup = known.lookup
-        age = 0 if lookup is None else time.monotonic() - lookup.asked
-        outdated = known.update != self._identity.update
-        if lookup is None or outdated or (lookup.done and age > FRESH_SECONDS):
-            self._ask(known)
-        elif lookup.done:
-            return lookup
-        elif age > self._patience:
-            self.statistics.add("lookups_failed")
-            self._release(known)
-            known.gave_up, known.needs_place = True, False
-        return None
-
     def allocated(self, request: Request, blocks: KVCacheBlocks, tokens: int) -> None:
         """vLLM has given the request blocks for `tokens` tokens that the workers load."""
         known = self._known[request.request_id]
+        awaited, known.awaited = known.awaited, None
         if not tokens:
-            self._release(known)
+            self._search.release(known)
             return
         ids, begin = blocks.get_block_ids(), known.local_tokens
         if known.documents is not None and known.approximate:
@@ -249,6 +209,8 @@ class SchedulerSide:
         split = known.split(begin + tokens, self._rules[0].block_tokens, self._client.rates)
         first = 0 if split else begin
         wanted = [known.blocks(r, ids[r.group], first, begin + tokens) for r in self._rules]
+        if awaited and awaited.partial and awaited.partial.end == begin + tokens:
+            wanted.append(awaited.partial.of(ids[0]))
         subject = known.subject(known.update)
         assert subject is not None  # the lookup has found blocks with it
         self._work.loads.append(
@@ -303,13 +265,18 @@ class SchedulerSide:
     def _plan_save(self, known: Known, computed: int, state: KVConnectorBlockState) -> None:
         """`computed`: the request's tokens after this step."""
         end, blocks = self._saves.new_blocks(known, computed, state)
-        if blocks:
+        saves = [(blocks, known.retention)] if blocks else []
+        if (partial := known.unsaved_partial) is not None and computed >= partial.end:
+            table = state.get_block_ids(known.request.request_id)[0]
+            saves.append(([partial.of(table)], _PARTIAL_BLOCK))
+            known.unsaved_partial, known.partial_end = None, partial.end
+        if saves:
             if (subject := known.subject(self._identity.update)) is None:
                 return
-            self._held.add(Save(subject, blocks, known.retention), known, self._last_sync_load)
+            for some, retention in saves:
+                self._held.add(Save(subject, some, retention), known, self._last_sync_load)
             if known.needs_place:
-                known.needs_place, known.placing = False, self._look_up(known, loads=False)
-                known.placing_until = known.placing.asked + self._patience
+                self._search.find_place(known)
         known.stored_tokens = max(known.stored_tokens, end)
 
     def _time(self, request: Request, computed: int, scheduled: int, now: float) -> None:
@@ -335,12 +302,12 @@ class SchedulerSide:
             if known.request.request_id in failed:
                 # vLLM leaves them in its own cache, where other requests would find them.
                 self._manager.evict_blocks(set(known.unverified))
-            self._release(known)
+            self._search.release(known)
         self._unverified = []
         for request_id in failed.union(output.finished_recving or ()):
             if (loaded := self._known.get(request_id)) is None:
                 continue
-            self._release(loaded)
+            self._search.release(loaded)
             loaded.gave_up |= request_id in reports[0].cut_short
             if request_id in failed:
                 loaded.gave_up, loaded.stored_tokens = True, 0
@@ -354,8 +321,13 @@ class SchedulerSide:
             self._refuse_layers(report.layer_refusal)
             if report.rates:
                 self._client.add_rates(report.rates)
+        self._identify(reports)
+
+    def _identify(self, reports: list[Report]) -> None:
         if (hellos := self._identity.take(reports)) and not self._opened:
             self._open(hellos)
+        if self.announcer is not None:
+            self.announcer.use_weights(self._identity.update)
         if not self._identity.current:
             self._held.drop_unsent()
 
@@ -380,9 +352,14 @@ class SchedulerSide:
         self._timer.drop(request.request_id)
         if (known := self._known.pop(request.request_id, None)) is None:
             return None
-        self._release(known)
+        self._search.release(known)
         subject = known.subject(self._identity.update)
         if subject is not None and known.stored_tokens and request.num_output_tokens:
             hashes, report = known.stored_hashes(), self._lookups.report_output
             self._lookups.add(functools.partial(report, hashes, subject, request.num_output_tokens))
-        return known.documents.outcome.for_response() if known.documents else None
+        response = known.documents.outcome.for_response() if known.documents else {}
+        if subject is not None and not known.approximate:
+            response |= self.handover.response(request, max(known.stored_tokens, known.partial_end))
+            if self.announcer is not None and self.loads and self._identity.current:
+                self.announcer.add(known, subject, self._lookups.stores)
+        return response or None

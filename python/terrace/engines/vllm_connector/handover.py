@@ -1,0 +1,112 @@
+"""Prefill and decode in separate engines: what prefill stores, and how long decode waits for it.
+
+Decode computes whatever does not come, so no failure here fails a request.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from array import array
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from terrace.engines.vllm_connector.messages import GroupBlocks
+from terrace.engines.vllm_connector.options import Options
+
+if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
+_PARAMETER = "terrace_prefill"  # in kv_transfer_params
+_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.002, 0.05  # between lookups
+
+
+@dataclass(frozen=True)
+class PartialBlock:
+    """The end of a prompt behind its full blocks, without the last token, which decode computes.
+    It is stored as a whole block. No engine reads the slots behind `end`."""
+
+    hash: bytes
+    index: int  # among the request's blocks
+    end: int  # tokens of the prompt up to its end
+
+    def of(self, table: Sequence[int]) -> GroupBlocks:
+        """`table`: the request's blocks in the model's only KV cache group."""
+        return GroupBlocks(0, [self.hash], [table[self.index]])
+
+
+@dataclass
+class Awaited:
+    """Decode's wait for the blocks of one request."""
+
+    tokens: int  # that it waits for
+    partial: PartialBlock | None  # it loads this one if it is there
+    patience: float  # seconds without a further block
+    begun: float = field(default_factory=time.monotonic)
+    over: bool = False
+    ask_at: float = 0.0
+    _found: int | None = None  # tokens, by the last lookup
+    _idle_since: float = field(default_factory=time.monotonic)
+
+    def goes_on(self, found: int, now: float) -> bool:
+        """A lookup has found too few tokens. True: look up again at `ask_at`."""
+        if self._found is not None and found > self._found:
+            self._idle_since = now
+        self._found = max(found, self._found or 0)
+        idle = now - self._idle_since
+        self.ask_at = now + min(max(idle / 4, _PAUSE_SECONDS_MIN), _PAUSE_SECONDS_MAX)
+        return idle < self.patience
+
+
+def _parameters(request: Request) -> Mapping[str, Any]:
+    given = request.kv_transfer_params
+    return given if isinstance(given, Mapping) else {}
+
+
+class Handover:
+    def __init__(self, options: Options, partial_block_tokens: int) -> None:
+        """`partial_block_tokens`: of a block, if the engine can continue inside one; else 0."""
+        self._options, self._block_tokens = options, partial_block_tokens
+        self.beside_others = False  # in a MultiConnector
+
+    def gives(self, request: Request) -> bool:
+        """Whether another engine decodes the request."""
+        return self._options.role == "prefill" or bool(_parameters(request).get("do_remote_decode"))
+
+    def partial_block(self, request: Request) -> PartialBlock | None:
+        """None also if more than tokens decide its KV. The hash of the block before it covers the
+        adapter and the cache salt."""
+        size, end = self._block_tokens, request.num_prompt_tokens - 1
+        is_text = not request.mm_features and request.prompt_embeds is None
+        if not size or end < size or end % size == 0 or not is_text:
+            return None
+        index = end // size
+        tokens = array("I", request.all_token_ids[index * size : end])
+        digest = hashlib.sha256(bytes(request.block_hashes[index - 1]) + tokens.tobytes()).digest()
+        return PartialBlock(digest + b"~partial", index, end)
+
+    def response(self, request: Request, tokens: int) -> dict[str, Any]:
+        """The kv_transfer_params that tell decode of so many stored tokens."""
+        if not tokens or not _parameters(request).get("do_remote_decode"):
+            return {}
+        # vLLM stops if two connectors return the same field.
+        common = {} if self.beside_others else {"do_remote_prefill": True}
+        return common | {_PARAMETER: {"tokens": tokens}}
+
+    def awaited(self, request: Request, *, by_layer: bool) -> Awaited | None:
+        """None: no other engine has prefilled the request, or another connector brings its KV."""
+        parameters = _parameters(request)
+        brought = self.beside_others and parameters.get("remote_engine_id")
+        if brought or parameters.get("do_remote_decode"):
+            return None
+        said = parameters.get(_PARAMETER)
+        tokens = said.get("tokens") if isinstance(said, Mapping) else None
+        partial = None if by_layer else self.partial_block(request)
+        if type(tokens) is not int:
+            if self._options.role != "decode":
+                return None
+            # Nothing says that prefill stores a partial block, so decode does not wait for one.
+            tokens = request.num_prompt_tokens if partial is None else partial.end - 1
+        tokens = max(0, min(tokens, request.num_prompt_tokens - 1))
+        return Awaited(tokens, partial, self._options.prefill_deadline)

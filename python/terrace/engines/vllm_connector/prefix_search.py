@@ -1,0 +1,140 @@
+"""How many tokens of a request the workers should load, by the answers of the lookup thread.
+
+All methods run on the scheduler's thread and return at once.
+"""
+
+from __future__ import annotations
+
+import functools
+import time
+
+from terrace.engines.vllm_connector import rules
+from terrace.engines.vllm_connector.engine_identity import EngineIdentity
+from terrace.engines.vllm_connector.handover import Awaited
+from terrace.engines.vllm_connector.lookup import FRESH_SECONDS, Lookup, LookupThread
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.requests import Known
+
+_PATIENCE_SECONDS = 1.0  # with the lookup thread, beyond find_deadline
+
+
+class PrefixSearch:
+    def __init__(
+        self,
+        lookups: LookupThread,
+        identity: EngineIdentity,
+        statistics: Statistics,
+        find_deadline: float,
+    ) -> None:
+        self._lookups, self._identity, self._statistics = lookups, identity, statistics
+        self._patience = find_deadline + _PATIENCE_SECONDS
+
+    def ask(self, known: Known) -> None:
+        self.release(known)
+        known.update = self._identity.update
+        known.lookup = self._look_up(known, loads=True)
+
+    def find_place(self, known: Known) -> None:
+        """For the saves of a request that has no answer of a lookup."""
+        known.needs_place, known.placing = False, self._look_up(known, loads=False)
+        known.placing_until = known.placing.asked + self._patience
+
+    def release(self, known: Known) -> None:
+        if known.lookup is not None:
+            self._lookups.drop(known.lookup)
+            known.lookup = None
+
+    def _look_up(self, known: Known, *, loads: bool) -> Lookup:
+        request, earlier, awaited = known.request, known.counted, known.awaited
+        subject = functools.partial(known.subject, self._identity.update)
+        first = earlier is None or not earlier.begun
+        hashes, tokens = list(request.block_hashes), request.num_prompt_tokens
+        if awaited is not None and awaited.partial is not None:
+            hashes[awaited.partial.index :] = [awaited.partial.hash]
+        # The nodes have counted the request when prefill looked it up.
+        lookup = Lookup(hashes, tokens, subject, known.retention, first and not awaited, loads)
+        lookup.has_ids = request.prompt_embeds is None
+        lookup.compares = awaited is None  # a prefill would stall the other requests of decode
+        if earlier is None:
+            self._statistics.add("lookups")
+        if first:
+            known.counted = lookup
+        self._lookups.add(lookup)
+        return lookup
+
+    def loadable(self, known: Known) -> int | None:
+        """The tokens after those of vLLM's own cache. None: not known yet."""
+        lookup = self._answer(known)
+        if lookup is None:
+            return 0 if known.gave_up else None
+        computed, failed = known.local_tokens, lookup.failed
+        if lookup.place is not None or failed:  # neither: the prompt has no full block
+            known.place, known.needs_place = lookup.place or known.place, False
+        if failed:
+            self._statistics.add("lookups_failed")
+            lookup.failed = False  # it is counted
+        tokens = 0
+        if lookup.missing:
+            known.exact_hashes = lookup.exact_hashes or 0
+            # vLLM computes at least one token.
+            tokens = self._restorable(lookup.missing, known.request.num_tokens - 1)
+        # vLLM's own cache may have blocks that the nodes lost.
+        known.stored_tokens = tokens if lookup.missing else computed
+        if known.awaited is not None:
+            return self._handed_over(known, known.awaited, tokens, failed=failed)
+        return max(0, self._worth_loading(known, lookup, tokens) - computed)
+
+    def _restorable(self, missing: list[bytearray], limit: int) -> int:
+        of_stores = [store.rule for store in self._lookups.stores]
+        return rules.restorable_tokens(missing, of_stores, limit) if missing else 0
+
+    def _worth_loading(self, known: Known, lookup: Lookup, stored: int) -> int:
+        """The end of the load, in tokens."""
+        computed, end = known.local_tokens, stored
+        if lookup.missing and lookup.split is not None:
+            block_tokens = self._lookups.stores[0].rule.block_tokens
+            end = lookup.split_end(known.request.num_tokens - 1, block_tokens)
+        elif lookup.worth_tokens is not None and max(lookup.worth_tokens, computed) < stored:
+            end = self._restorable(lookup.missing, max(lookup.worth_tokens, computed))
+        self._statistics.add("tokens_not_worth_loading", max(0, stored - max(end, computed)))
+        return end
+
+    def _handed_over(
+        self, known: Known, awaited: Awaited, stored: int, *, failed: bool
+    ) -> int | None:
+        """As loadable(). `stored`: the tokens of full blocks that the nodes have."""
+        assert known.lookup is not None
+        missing, partial = known.lookup.missing, awaited.partial
+        wanted = self._restorable([bytearray(len(each)) for each in missing], awaited.tokens)
+        if partial is not None and missing:
+            wanted = partial.end if awaited.tokens == partial.end else wanted
+            if not any(1 in each for each in missing):
+                stored = partial.end
+        found, now = max(stored, known.local_tokens), time.monotonic()
+        if not awaited.over:
+            if found < wanted and not failed and awaited.goes_on(found, now):
+                self.release(known)
+                return None
+            awaited.over = True
+            self._statistics.add("handovers")
+            self._statistics.add("handovers_incomplete", int(found < wanted or failed))
+            self._statistics.add("handover_seconds", now - awaited.begun)
+        return found - known.local_tokens
+
+    def _answer(self, known: Known) -> Lookup | None:
+        """The request's lookup, if it is done and still holds."""
+        now = time.monotonic()
+        if not self._identity.current or (known.awaited and now < known.awaited.ask_at):
+            return None
+        lookup = known.lookup
+        age = 0 if lookup is None else now - lookup.asked
+        outdated = known.update != self._identity.update
+        if lookup is None or outdated or (lookup.done and age > FRESH_SECONDS):
+            self.ask(known)
+        elif lookup.done:
+            return lookup
+        elif age > self._patience:
+            self._statistics.add("lookups_failed")
+            self.release(known)
+            known.gave_up, known.needs_place = True, False
+        return None

@@ -1,0 +1,153 @@
+"""Prefill and decode through a real node. One engine takes both parts in turn, and empties its own
+cache between them. The oracle is that engine before anything is stored."""
+
+import time
+
+import pytest
+from vllm_checks import PATIENT, engine_on, scheduler_of, store
+from vllm_engine import BLOCK_TOKENS, prompt, write_model  # sets the environment
+
+pytest.importorskip("vllm", reason="run it with tools/check-engines")
+
+FOR_DECODE = {"do_remote_decode": True, "do_remote_prefill": False, "remote_engine_id": None}
+# The connector must load although it thinks that computing is faster.
+OPTIONS = {"always_load": False, "prefill_deadline": 30, "staging_mib": 16}
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    return write_model(tmp_path_factory.mktemp("model"))
+
+
+def ask(engine, one, parameters, tokens):
+    """vLLM's whole output."""
+    from vllm import SamplingParams
+
+    assert engine.llm.reset_prefix_cache()
+    sampling = SamplingParams(
+        temperature=0, max_tokens=tokens, ignore_eos=True, detokenize=False,
+        extra_args={"kv_transfer_params": parameters},
+    )  # fmt: skip
+    return engine.llm.generate([one], sampling, use_tqdm=False)[0]
+
+
+def prefill(engine, one):
+    return ask(engine, one, dict(FOR_DECODE), 1).kv_transfer_params
+
+
+def decode(engine, one, parameters):
+    """The answer, and the tokens of the prompt that the engine has computed."""
+    before = computed_tokens(engine)
+    tokens = list(ask(engine, one, parameters, 8).outputs[0].token_ids)
+    return tokens, computed_tokens(engine) - before
+
+
+def computed_tokens(engine):
+    by_source = (m for m in engine.llm.get_metrics() if m.name == "vllm:prompt_tokens_by_source")
+    return sum(each.value for each in by_source if each.labels["source"] == "local_compute")
+
+
+def alone(engine, one):
+    """Under a cache salt, so that the same prompt without it finds nothing."""
+    return engine.answer([one | {"cache_salt": "oracle"}], 8).tokens[0]
+
+
+def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(model, own_node):
+    with engine_on(own_node, model, OPTIONS, max_num_batched_tokens=64) as engine:
+        side = scheduler_of(engine).connector._scheduler
+        for length in (2, 32, 33, 34, 64, 65, 66, 127, 300):
+            one = prompt(length, length)
+            right, said = alone(engine, one), prefill(engine, one)
+            assert (said or {}).get("do_remote_prefill", False) == (length >= BLOCK_TOKENS)
+            computed = 1 if length > BLOCK_TOKENS else length
+            assert decode(engine, one, said) == (right, computed), length
+        assert engine.counters()["handovers"] == 8
+        assert engine.counters()["handovers_incomplete"] == 0
+
+        # The same full blocks with another end must not get the stored partial block.
+        other = {"prompt_token_ids": [*one["prompt_token_ids"][:-2], 7, 7]}
+        object.__setattr__(side._options, "prefill_deadline", 0.2)
+        began = time.monotonic()
+        assert decode(engine, other, said) == (alone(engine, other), 300 % BLOCK_TOKENS)
+        assert time.monotonic() - began > 0.2
+        assert engine.counters()["handovers_incomplete"] == 1
+
+        # The partial block is lost between the lookup and the load.
+        allocated, namespace = side.allocated, side._lookups.stores[0].namespace
+
+        def erase_first(request, blocks, tokens):
+            if tokens:
+                name = side.handover.partial_block(request).hash + b"\0\0"
+                namespace.erase(namespace.raw_keys([name])).wait().check()
+            allocated(request, blocks, tokens)
+
+        side.allocated, failed = erase_first, engine.counters()["blocks_load_failed"]
+        assert decode(engine, one, said)[0] == right
+        assert engine.counters()["blocks_load_failed"] == failed + 1
+        side.allocated = allocated
+        for nonsense in (-5, 10**15, "9", None):
+            assert decode(engine, one, {"terrace_prefill": {"tokens": nonsense}})[0] == right
+
+
+def test_roles_need_no_parameters(model, own_node):
+    one = prompt(1)
+    with engine_on(own_node, model, {"role": "prefill"}) as engine:
+        right = store(engine, [one], tokens=8).tokens[0]
+    with engine_on(own_node, model, {"role": "decode", "prefill_deadline": 0.3}) as engine:
+        assert decode(engine, one, None) == (right, 1)
+        assert decode(engine, prompt(2), None)[1] == 300  # no engine has prefilled it
+        counters = engine.counters()
+        assert (counters["handovers"], counters["handovers_incomplete"]) == (2, 1)
+
+
+def test_a_sliding_window_hands_over_its_full_blocks(tmp_path, own_node):
+    with engine_on(own_node, write_model(tmp_path, window=64), OPTIONS) as engine:
+        for length, computed in ((300, 300 % BLOCK_TOKENS), (320, BLOCK_TOKENS)):
+            one = prompt(length, length)
+            right = alone(engine, one)
+            assert decode(engine, one, prefill(engine, one)) == (right, computed)
+        assert engine.counters()["handovers_incomplete"] == 0
+
+
+def test_inside_a_multi_connector(model, own_node, tmp_path):
+    ours = {"endpoints": own_node.endpoint, **PATIENT, **OPTIONS}
+    connectors = [
+        {
+            "kv_connector": "TerraceConnector",
+            "kv_connector_module_path": "terrace.engines.vllm_connector",
+            "kv_connector_extra_config": ours,
+        },
+        {
+            "kv_connector": "ExampleConnector",
+            "kv_connector_extra_config": {"shared_storage_path": str(tmp_path)},
+        },
+    ]
+    outer = {
+        "kv_connector": "MultiConnector",
+        "kv_role": "kv_both",
+        "kv_load_failure_policy": "recompute",
+        "kv_connector_extra_config": {
+            "connectors": [each | {"kv_role": "kv_both"} for each in connectors]
+        },
+    }
+    with engine_on(None, model, kv_transfer_config=outer) as engine:
+        one = prompt(1)
+        right, said = alone(engine, one), prefill(engine, one)
+        assert said == {"terrace_prefill": {"tokens": 299}}  # no field of another connector
+        while scheduler_of(engine).has_requests():  # the saves wait for the other connector's load
+            engine.llm.llm_engine.step()
+        assert decode(engine, one, said) == (right, 1)
+        # Another connector brings the KV, so this one must not wait for 30 s.
+        decode(engine, prompt(2), said | {"remote_engine_id": "other"})
+        assert engine.counters()["handovers"] == 1
+
+
+def test_a_wrong_option_names_its_values():
+    from terrace.engines.vllm_connector.options import Options
+
+    for name, value, wanted in (
+        ("role", "both", '"decode"'),
+        ("prefill_deadline", "1s", "seconds"),
+    ):
+        with pytest.raises(ValueError, match=f"{name} is .*{wanted}"):
+            Options.read({name: value})
