@@ -1,0 +1,302 @@
+"""Two real vLLM servers, each with its node, behind the real vllm-router and Dynamo's indexer.
+Every answer must be that of an engine without a cache. `pytest -s` prints the figures."""
+
+import contextlib
+import random
+import subprocess
+import time
+import urllib.error
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import terrace
+from fleet_hosts import HOSTS, NVME_BYTES, Fleet
+from locate_service import locate
+from network import NotPermittedError
+from several_nodes import until
+from terrace import programs
+from terrace.engines.vllm_server import Router
+from vllm_engine import BLOCK_TOKENS, Engine, write_model  # sets the environment
+
+pytest.importorskip("vllm", reason="run it with tools/check-engines")
+
+ANSWER_TOKENS, CONVERSATIONS, STORED = 6, 40, 5 * BLOCK_TOKENS
+FOR_DECODE = {"do_remote_decode": True}
+
+
+class Prompts:
+    """Random prompts behind one system prompt, with the answers of an engine without a cache."""
+
+    def __init__(self, model):
+        self._oracle, self._draw = Engine(model), random.Random(1)
+        self._system = self._draw.choices(range(3, 250), k=BLOCK_TOKENS)
+
+    def new(self, tokens):
+        return (self._system + self._draw.choices(range(3, 250), k=tokens))[:tokens]
+
+    def check(self, prompt, reply):
+        right = self._oracle.answer([{"prompt_token_ids": prompt}], ANSWER_TOKENS).tokens[0]
+        assert reply["choices"][0]["logprobs"]["tokens"] == [f"token_id:{each}" for each in right]
+        return right
+
+    def close(self):
+        self._oracle.close()
+
+
+def ask(server, prompt, tokens=ANSWER_TOKENS, **more):
+    request = {"model": "tiny", "prompt": prompt, "max_tokens": tokens, "temperature": 0}
+    # The router would not route a request with return_token_ids by cache.
+    request |= {"ignore_eos": True, "logprobs": 0}
+    return server.call("/v1/completions", request | more)
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    return write_model(tmp_path_factory.mktemp("model"))
+
+
+@pytest.fixture(scope="module")
+def prompts(model):
+    with contextlib.closing(Prompts(model)) as prompts:
+        yield prompts
+
+
+@pytest.fixture(scope="module")
+def fleet(model, prompts, tmp_path_factory):
+    with contextlib.ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(terrace.__path__[0] + "/.."))
+        try:
+            fleet = Fleet(stack, tmp_path_factory.mktemp("nodes"), model)
+        except NotPermittedError as refusal:
+            pytest.skip(f"needs root for network namespaces: {refusal}")
+        fleet.until_connected()
+        yield fleet
+
+
+class Routing:
+    """What routers know, beside what lookups find."""
+
+    def __init__(self, fleet, prompts, router, ask_locate):
+        self._fleet, self._prompts, self._router = fleet, prompts, router
+        self._indexed, self._ask_locate = fleet.start_indexer(), ask_locate
+
+    def namespace(self):
+        return self._ask_locate(token_ids=[])["namespace"]
+
+    def looked_up(self, prompt):
+        """For each host the first tokens in DRAM, and in any tier."""
+
+        def of(tokens):
+            return {each["node"]: each for each in self._ask_locate(token_ids=tokens)["nodes"]}
+
+        found = {host: [0, each["tokens"]] for host, each in of(prompt).items()}
+        for end in range(BLOCK_TOKENS, len(prompt) + 1, BLOCK_TOKENS):
+            for host, each in of(prompt[:end]).items():
+                if host in found and each["blocks_by_tier"]["dram"] * BLOCK_TOKENS == end:
+                    found[host][0] = end
+        return {host: tuple(tokens) for host, tokens in found.items()}
+
+    def until_known(self, prompt, host, tokens):
+        """Until the indexer and a lookup both give `tokens` for the host. Returns the seconds."""
+        began = time.monotonic()
+        until(lambda: self._indexed(prompt).get(host) == tokens, f"{host} is known at {tokens}", 20)
+        seconds = time.monotonic() - began
+        until(lambda: self.looked_up(prompt).get(host) == tokens, f"{host} has {tokens}", 20)
+        return seconds
+
+    def empty_engines(self):
+        for server in self._fleet.servers.values():
+            server.forget()
+
+    def route(self, prompt):
+        """The host that got the request, and the tokens that it found."""
+        name = "vllm:request_success_total"
+        before = self._fleet.servers["a"].metric(name)
+        reply = ask(self._router, prompt)
+        self._prompts.check(prompt, reply)
+        host = "a" if self._fleet.servers["a"].metric(name) > before else "b"
+        return host, reply["usage"]["prompt_tokens_details"]["cached_tokens"]
+
+    def begin(self, host, prompt):
+        """A first turn. Returns the prompt of the second."""
+        answer = self._prompts.check(prompt, ask(self._fleet.servers[host], prompt))
+        return [*prompt, *answer, 5]
+
+
+@pytest.fixture(scope="module")
+def routing(fleet, prompts):
+    with (
+        Router.by_cache(list(fleet.servers.values()), "tiny") as router,
+        locate(fleet.nodes["b"].endpoint, "--deadline-ms", "2s") as ask_locate,
+    ):
+        yield Routing(fleet, prompts, router, ask_locate)
+
+
+def test_returning_conversations_reach_the_host_that_has_their_kv(routing, prompts):
+    # The answer fills the last block.
+    homes = [HOSTS[number % 2] for number in range(CONVERSATIONS)]
+    talks = [(host, routing.begin(host, prompts.new(STORED - 3))) for host in homes]
+    routing.empty_engines()
+    for host, prompt in talks:
+        routing.until_known(prompt, host, (STORED, STORED))
+    random.Random(2).shuffle(talks)
+    right = sum(routing.route(prompt) == (host, STORED) for host, prompt in talks)
+    print(f"{right} of {CONVERSATIONS} conversations reached their KV")
+    assert right >= 0.95 * CONVERSATIONS
+
+
+def on_both_hosts(routing, prompts):
+    """A prompt of which host a has all, and host b three blocks."""
+    prompt = prompts.new(12 * BLOCK_TOKENS + 1)
+    routing.begin("b", prompt[: 3 * BLOCK_TOKENS + 1])
+    routing.until_known(prompt, "b", (3 * BLOCK_TOKENS,) * 2)
+    routing.begin("a", prompt)
+    routing.empty_engines()
+    routing.until_known(prompt, "a", (12 * BLOCK_TOKENS,) * 2)
+    return prompt
+
+
+def test_routers_follow_an_eviction_while_the_engines_are_idle(fleet, routing, prompts):
+    prompt = on_both_hosts(routing, prompts)
+    with terrace.Client(fleet.nodes["a"].endpoint, follow_cluster=False) as client:
+        other = client.namespace("other", terrace.Fingerprint(model_id="any"))
+        for number in range(2 * NVME_BYTES >> 20):
+            key = other.raw_keys([b"%d" % number])
+            other.put(key, [bytes(1 << 20)], durability="nvme").wait().check()
+    print(f"known {routing.until_known(prompt, 'a', None):.2f} s after the last put")
+    assert routing.route(prompt) == ("b", 3 * BLOCK_TOKENS)
+
+
+def test_routers_follow_a_node_that_freezes_and_restarts(fleet, routing, prompts):
+    node, whole = fleet.nodes["a"], 12 * BLOCK_TOKENS
+    first, second = (on_both_hosts(routing, prompts) for _ in range(2))
+    command = [programs.path_of("terrace"), "--node", node.endpoint, "--scope", "named"]
+    clear = ("clear", "--namespace", routing.namespace(), "--tier", "dram", "--yes")
+    for words in (("tier", "drain", "dram"), clear):
+        subprocess.run([*command, *words], check=True, capture_output=True)
+    times = {"move to NVMe": routing.until_known(first, "a", (0, whole))}
+    node.freeze()
+    times["freeze"] = routing.until_known(first, "a", None)
+    node.thaw()
+    times["thaw"] = routing.until_known(first, "a", (0, whole))
+    node.kill()
+    times["kill"] = routing.until_known(first, "a", None)
+    assert routing.route(first) == ("b", 3 * BLOCK_TOKENS)
+    node.start()
+    times["restart"] = routing.until_known(second, "a", (0, whole))
+    fleet.until_connected()
+    routing.empty_engines()
+    routing.until_known(second, "a", (0, whole))
+    assert routing.route(second) == ("a", whole)
+    print("known after", ", ".join(f"{name}: {seconds:.2f} s" for name, seconds in times.items()))
+
+
+def disaggregated(fleet, *, second_prefill=False):
+    """Host a prefills, and b decodes."""
+    prefill, decode = (fleet.servers[host].url for host in HOSTS)
+    arguments = ["--vllm-pd-disaggregation", "--prefill", prefill, "--decode", decode]
+    if second_prefill:  # the router knows a server by its URL, so b needs a second one
+        address = fleet.nodes["b"].address
+        arguments += ["--prefill", decode.replace(address, f"[::ffff:{address}]")]
+    return Router([*arguments, "--policy", "round_robin"])
+
+
+def computed_by_decode(fleet, prompts, prompt, send):
+    """Checks the answer of send()."""
+    name = "vllm:prompt_tokens_by_source_total"
+    decode = fleet.servers["b"]
+    before = decode.metric(name, 'source="local_compute"')
+    prompts.check(prompt, send())
+    return decode.metric(name, 'source="local_compute"') - before
+
+
+def test_decode_computes_one_token_behind_the_router(fleet, prompts):
+    with disaggregated(fleet) as router:
+        for length in (40, 64, 65, 333, 1000):
+            prompt = prompts.new(length)
+            assert computed_by_decode(fleet, prompts, prompt, lambda p=prompt: ask(router, p)) == 1
+    assert fleet.servers["b"].counter("handovers") == 5
+
+
+def while_decode_waits(fleet, prompt, event):
+    """Decode gets the request before any block is stored, and `event` happens during its wait."""
+    decode, said = fleet.servers["b"], {"terrace_prefill": {"tokens": len(prompt) - 1}}
+    lookups = decode.counter("lookups")
+    with ThreadPoolExecutor(1) as thread:
+        reply = thread.submit(ask, decode, prompt, kv_transfer_params=said)
+        until(lambda: decode.counter("lookups") > lookups, "decode has looked the request up")
+        assert not reply.done()
+        event()
+        return reply.result()
+
+
+def test_decode_waits_for_blocks_that_come_later(fleet, prompts):
+    prompt = prompts.new(500)
+
+    def prefill():
+        ask(fleet.servers["a"], prompt, 1, kv_transfer_params=FOR_DECODE)
+
+    def send():
+        return while_decode_waits(fleet, prompt, prefill)
+
+    assert computed_by_decode(fleet, prompts, prompt, send) == 1
+
+
+def test_the_node_of_prefill_dies_at_any_moment(fleet, routing, prompts):
+    node, decode = fleet.nodes["a"], fleet.servers["b"]
+    with disaggregated(fleet) as router, ThreadPoolExecutor(1) as thread:
+        prompt = prompts.new(900)  # at its first stored block, while the others are on their way
+        with terrace.Client(node.endpoint, follow_cluster=False) as client:
+            events = client.events(node.endpoint)
+            events.read()
+            reply = thread.submit(ask, router, prompt)
+            while not (events.read(0).keys or reply.done()):
+                pass
+        node.kill()
+        prompts.check(prompt, reply.result())
+        prompt = prompts.new(300)  # before the request: prefill stores on the other node
+        assert computed_by_decode(fleet, prompts, prompt, lambda: ask(router, prompt)) == 1
+    node.start()
+    fleet.until_connected()
+
+    prompt, lost = prompts.new(300), decode.counter("handovers_incomplete")  # after its saves
+    said = ask(fleet.servers["a"], prompt, 1, kv_transfer_params=FOR_DECODE)["kv_transfer_params"]
+    until(lambda: routing.looked_up(prompt).get("a", (0, 0))[1] == 288, "prefill has stored")
+    node.kill()
+    prompts.check(prompt, ask(decode, prompt, kv_transfer_params=said))
+    assert decode.counter("handovers_incomplete") == lost + 1
+    node.start()
+    fleet.until_connected()
+
+
+def test_prefill_dies(fleet, prompts):
+    """The last test, because the server stays dead."""
+    prefill, decode = fleet.servers["a"], fleet.servers["b"]
+    held, unsaved = prompts.new(300), prompts.new(300)
+    lost, failures = decode.counter("handovers_incomplete"), []
+
+    def with_one_retry():
+        """vllm-router 0.1.17 does not repeat a prefill that fails. OpenAI's clients do."""
+        try:
+            return ask(router, held)
+        except urllib.error.HTTPError as failure:
+            failures.append(failure.code)
+            return ask(router, held)
+
+    with disaggregated(fleet, second_prefill=True) as router, ThreadPoolExecutor(1) as thread:
+        for _ in range(2):  # until the next request is the turn of prefill a
+            lookups = prefill.counter("lookups")
+            ask(router, prompts.new(40))
+            if prefill.counter("lookups") == lookups:
+                break
+        # One request is inside prefill, whose node holds it up. Decode waits for another one.
+        fleet.nodes["a"].freeze()
+        lookups, reply = prefill.counter("lookups"), thread.submit(with_one_retry)
+        try:
+            until(lambda: prefill.counter("lookups") > lookups, "prefill has the request")
+            prompts.check(unsaved, while_decode_waits(fleet, unsaved, prefill.kill))
+        finally:
+            prefill.kill()
+        prompts.check(held, reply.result())
+    assert failures == [500]
+    assert decode.counter("handovers_incomplete") > lost
