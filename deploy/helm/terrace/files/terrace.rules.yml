@@ -1,0 +1,1 @@
+../../../prometheus/terrace.rules.yml

@@ -1,0 +1,54 @@
+# docs/deploy.md, "Helm", describes the chart. NAME below stands for the release's name.
+image:
+  repository: registry.example.org/terrace  # build it from deploy/container/Containerfile
+  tag: ""  # empty: the chart's appVersion
+  pullSecrets: []  # names
+
+# gpuHosts: a DaemonSet, whose engines get shared memory. pool: a StatefulSet on other machines.
+mode: gpuHosts
+
+node:
+  dram: 16Gi  # a multiple of 64Mi
+  nvme: 400Gi  # 0: no NVMe tier
+  extraMemory: 4Gi  # beside dram: buffers, and 220 bytes for each object
+  cpu: 4
+  options: {}  # more options of docs/configure.md, such as {policy: lru}
+  seccompProfile: ""  # a profile on the machine that allows io_uring. Empty: the runtime's
+
+gpuHosts:
+  nodeSelector: {}  # empty: nvidia.com/gpu.present=true
+  tolerations:
+  - {key: nvidia.com/gpu, operator: Exists}
+  dataPath: /var/lib/terrace-pod  # a folder on the machine's NVMe
+  socketPath: /run/terrace-shm  # engines mount it at the same path
+
+pool:
+  replicas: 3  # drain the last nodes before you lower it
+  storageClassName: ""  # of local NVMe volumes. Empty: the default class
+  nodeSelector: {}
+  tolerations: []
+
+# The token of each is in the Secret NAME-tenant-TENANT. NAME-admin has one for all tenants.
+tenants: [default]
+
+# false: you make the Secrets. Needed with `helm template` and Argo CD, which cannot read the
+# existing ones, and would make new tokens each time.
+createSecrets: true
+
+tls:
+  enabled: true
+  # A Secret with tls.crt, tls.key and ca.crt, for the names NAME-cluster and NAME-controller.
+  # Empty: NAME-tls, which the chart makes, valid for five years.
+  secretName: ""
+
+locate:  # the HTTP service for routers (docs/fleet.md)
+  enabled: false
+  tenant: default
+  replicas: 2
+  arguments: []  # more options, such as [--vllm-hash, sha256_cbor]
+
+monitoring:
+  serviceMonitor: false  # this and alerts need the Prometheus Operator
+  alerts: false
+  dashboards: false  # a ConfigMap for Grafana's sidecar
+  labels: {}  # by which your Prometheus selects them, such as {release: kube-prometheus-stack}

@@ -1,0 +1,225 @@
+#!/usr/bin/env python3
+"""Goal: the Helm chart installs, keeps its secrets over an upgrade, and fits the programs.
+Method: a real API server takes the chart and the pods of its workloads. The programs start with the
+arguments, variables and files of those pods.
+
+Usage: helm_test.py DIRECTORY_OF_PROGRAMS; tools/check-deploy installs what it needs."""
+
+import base64
+import contextlib
+import json
+import re
+import subprocess
+import time
+import unittest
+
+import kubernetes_validate
+import tomllib
+import yaml
+from api_server import KUBECTL, api_server
+from deploy_test import DEPLOY, KUBERNETES, PROGRAMS, ROOT, below, container_files, run, running
+
+CHART = DEPLOY / "helm/terrace"
+EXAMPLE = DEPLOY / "helm/examples/vllm-and-router.yaml"
+ALL = "locate.enabled=true,monitoring.serviceMonitor=true,monitoring.alerts=true"
+ALL += ",monitoring.dashboards=true,tenants={default,chat}"
+OPERATOR = "monitoring.coreos.com"
+
+
+def render(values, name="terrace"):
+    text = run("helm", "template", name, CHART, "--kube-version", KUBERNETES[0], "--set", values)
+    return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(text)}
+
+
+def pods_of(resources):
+    return {
+        name: each["spec"]["template"]
+        for (_, name), each in resources.items()
+        if "template" in each.get("spec", {})
+    }
+
+
+def data_of(resources, kind, name):
+    data = resources[kind, name]["data"]
+    if kind == "Secret":
+        return {key: base64.b64decode(text).decode() for key, text in data.items()}
+    return dict(data)
+
+
+def inside(pod, resources):
+    """The variables and the files of the first container."""
+    container, files, variables = pod["spec"]["containers"][0], {}, {}
+    volumes = {each["name"]: each for each in pod["spec"]["volumes"]}
+    for mount in container["volumeMounts"]:
+        volume, data = volumes.get(mount["name"], {}), {}
+        if secret := volume.get("secret"):
+            data = data_of(resources, "Secret", secret["secretName"])
+            if "items" in secret:
+                data = {item["path"]: data[item["key"]] for item in secret["items"]}
+        elif "configMap" in volume:
+            data = data_of(resources, "ConfigMap", volume["configMap"]["name"])
+        files[mount["mountPath"]] = data
+    for source in container.get("envFrom", []):
+        variables |= data_of(resources, "ConfigMap", source["configMapRef"]["name"])
+    for each in container["env"]:
+        source = each.get("valueFrom", {})
+        if key := source.get("secretKeyRef"):
+            variables[each["name"]] = data_of(resources, "Secret", key["name"])[key["key"]]
+        else:
+            variables[each["name"]] = each.get("value", "127.0.0.1")
+    return variables, files
+
+
+def operator_kind(kind):
+    """Stands in for the Prometheus Operator's definition, and accepts any fields."""
+    plural, schema = f"{kind.lower()}s", {"type": "object"}
+    schema["x-kubernetes-preserve-unknown-fields"] = True
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
+    names = {"kind": kind, "plural": plural}
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{OPERATOR}"},
+        "spec": {"group": OPERATOR, "scope": "Namespaced", "names": names, "versions": [version]},
+    }
+
+
+class Chart(unittest.TestCase):
+    def test_an_api_server_takes_it_and_an_upgrade_keeps_the_secrets(self):
+        with api_server() as config:
+
+            def kubectl(*words, give=()):
+                given = yaml.safe_dump_all(give)
+                return run(KUBECTL, "--kubeconfig", config, *words, input=given)
+
+            kinds = map(operator_kind, ("ServiceMonitor", "PrometheusRule"))
+            kubectl("create", "-f", "-", give=kinds)
+            kubectl("wait", "--for=condition=Established", "crd", "--all")
+            for mode, level in (("gpuHosts", "privileged"), ("pool", "restricted")):
+                there, values = ("-n", mode.lower()), f"{ALL},mode={mode}"
+                kubectl("create", "namespace", there[1])
+                kubectl("label", "ns", there[1], f"pod-security.kubernetes.io/enforce={level}")
+                helm = ("helm", "--kubeconfig", config, *there, "upgrade", "--install", "terrace")
+                run(*helm, CHART, "--set", values)
+                secrets = (*there, "get", "secrets", "-l", "owner!=helm", "-o", "json")
+                before = [each["data"] for each in json.loads(kubectl(*secrets))["items"]]
+                run(*helm, CHART, "--set", f"{values},node.dram=32Gi")
+                after = [each["data"] for each in json.loads(kubectl(*secrets))["items"]]
+                self.assertEqual((after, len(after)), (before, 6))
+                self.assertIn("32768MiB", kubectl(*there, "get", "cm", "terrace", "-o", "json"))
+                pods = []
+                for name, pod in pods_of(render(values)).items():
+                    if (mode, name) == ("pool", "terrace"):  # as the StatefulSet's controller does
+                        claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
+                        pod["spec"]["volumes"].append(claim)
+                    pods.append({**pod, "apiVersion": "v1", "kind": "Pod"})
+                    pod["metadata"]["name"] = name
+                kubectl(*there, "create", "-f", "-", give=pods)
+            kubectl("-n", "gpuhosts", "apply", "-f", EXAMPLE)
+            for overlay in ("controller", "gpu-hosts"):
+                kubectl("apply", "--dry-run=server", "-k", DEPLOY / "kubernetes/overlays" / overlay)
+
+    def test_resources_follow_the_oldest_schemas(self):
+        plain = "mode=pool,tls.enabled=false,node.nvme=0,image.pullSecrets={mine}"
+        for values in (f"{ALL},node.seccompProfile=terrace.json", plain):
+            for resource in render(values).values():
+                if not resource["apiVersion"].startswith(OPERATOR):
+                    kubernetes_validate.validate(resource, KUBERNETES[0], strict=True)
+
+    def test_the_programs_run_with_the_options_of_the_pods(self):
+        for values in (ALL, f"{ALL},mode=pool,tls.enabled=false,node.options.promote-hits=3"):
+            resources = render(values)
+            if "pool" not in values:
+                example = yaml.safe_load_all(EXAMPLE.read_text())
+                resources |= {(each["kind"], each["metadata"]["name"]): each for each in example}
+            with self.subTest(values), contextlib.ExitStack() as stack:
+                self.run_pods(resources, stack)
+
+    def run_pods(self, resources, stack):
+        pods = pods_of(resources)
+
+        def environment(name):
+            variables, files = inside(pods[name], resources)
+            scratch = stack.enter_context(container_files(files))
+            return dict(zip(variables, below(scratch, variables.values()), strict=True))
+
+        variables, files = inside(pods["terrace-controller"], resources)
+        variables["TERRACE_CONTROLLER_ADVERTISE"] = "127.0.0.1"  # there is no DNS
+        controller = stack.enter_context(running("terrace-controller", [], variables, files))
+        variables, files = inside(pods["terrace"], resources)
+        for option, value in tomllib.loads(files["/etc/terrace"]["node.toml"]).items():
+            if str(value).startswith("/"):  # running() moves the paths of variables
+                variables[f"TERRACED_{option.upper()}"] = value
+        container = pods["terrace"]["spec"]["containers"][0]
+        variables["TERRACED_JOIN"] = controller
+        node = stack.enter_context(running("terraced", container["args"], variables, files))
+        terrace, here = PROGRAMS / "terrace", {"TERRACE_ENDPOINTS": node}
+        probe = container["livenessProbe"]["exec"]["command"]
+        run(terrace, *probe[1:], env=environment("terrace") | here)
+        admin = environment("terrace") | here
+        admin["TERRACE_TOKEN"] = data_of(resources, "Secret", "terrace-admin")["token"]
+        end = time.monotonic() + 30
+        status = [terrace, "--json", "cluster", "status"]
+        while (
+            b'"up"'
+            not in subprocess.run(status, env=admin, capture_output=True, check=False).stdout
+        ):
+            self.assertLess(time.monotonic(), end, "the node has not joined")
+            time.sleep(0.1)
+        run(terrace, "--tenant", "chat", "put", EXAMPLE, env=admin)
+        if "vllm" in pods:
+            run(terrace, "put", EXAMPLE, env=environment("vllm") | here)
+            socket = variables["TERRACED_SHM_SOCKET"].removesuffix("/socket")
+            for name in ("vllm", "terrace"):
+                folders = [each.get("hostPath") for each in pods[name]["spec"]["volumes"]]
+                self.assertIn({"path": socket, "type": "DirectoryOrCreate"}, folders)
+        container = pods["terrace-locate"]["spec"]["containers"][0]
+        self.assertEqual(container["args"], ["--listen-host", "0.0.0.0"])
+        command = [terrace, *container["command"][1:], "--port", "0"]
+        variables = environment("terrace-locate") | here
+        with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE) as locate:
+            self.assertIn(b"/query", locate.stdout.readline())
+            locate.terminate()
+
+    def test_monitoring_has_the_alerts_the_dashboards_and_their_jobs(self):
+        resources = render(ALL, "cache")
+        rules = (DEPLOY / "prometheus/terrace.rules.yml").read_text()
+        self.assertEqual(resources["PrometheusRule", "cache"]["spec"], yaml.safe_load(rules))
+        dashboards = (DEPLOY / "grafana/dashboards").iterdir()
+        self.assertEqual(
+            resources["ConfigMap", "cache-dashboards"]["data"],
+            {f"terrace-{path.name}": path.read_text() for path in dashboards},
+        )
+        jobs = set()
+        for name in ("cache", "cache-controller"):
+            monitor, service = resources["ServiceMonitor", name]["spec"], resources["Service", name]
+            self.assertEqual(monitor["selector"]["matchLabels"], service["metadata"]["labels"])
+            ports = [each["name"] for each in service["spec"]["ports"]]
+            self.assertIn(monitor["endpoints"][0]["port"], ports)
+            jobs.add(service["metadata"]["labels"][monitor["jobLabel"]])
+        self.assertEqual(jobs, set(re.findall(r'job="([^"]+)"', rules)))
+
+    def test_sizes_decide_memory_and_volume(self):
+        nodes = render("mode=pool,node.dram=1.5TiB,node.nvme=2Ti")["StatefulSet", "terrace"]["spec"]
+        container = nodes["template"]["spec"]["containers"][0]
+        self.assertEqual(container["resources"]["limits"]["memory"], f"{(1536 + 4) << 10}Mi")
+        volume = nodes["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+        self.assertEqual(volume, f"{(2 << 20) * 21 // 20}Mi")
+        project = re.search(r"terrace\s+VERSION (\S+)", (ROOT / "CMakeLists.txt").read_text())
+        self.assertEqual(container["image"], f"registry.example.org/terrace:{project[1]}")
+
+    def test_wrong_values_are_named(self):
+        for values, said in (
+            ("node.dram=16", "node.dram is 16; give a size in Mi, Gi or Ti"),
+            ("node.dram=100Mi", "multiple of 64Mi"),
+            ("node.drum=1Gi", "drum"),
+            ("mode=daemonset", "gpuHosts"),
+            ("node.options.dram_bytes=1GiB", "the chart sets"),
+            ("locate.enabled=true,tenants={chat}", "one of tenants: chat"),
+        ):
+            with self.subTest(values), self.assertRaisesRegex(AssertionError, f"(?s)\n.*{said}"):
+                render(values)
+
+
+if __name__ == "__main__":
+    unittest.main()
