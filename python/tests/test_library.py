@@ -14,6 +14,7 @@ from terrace import (
     _library,
     client,
     documents,
+    events,
     hot_cold,
     identity,
     kernels,
@@ -42,6 +43,8 @@ STRUCTURES = {
     "terrace_node": _library.Node,
     "terrace_member": _library.Member,
     "terrace_prompt": _library.Prompt,
+    "terrace_cursor": events._Cursor,
+    "terrace_event_batch": events._Batch,
     "terrace_document": documents._Document,
     "terrace_strided_plane": kernels._Plane,
     "terrace_rope_scatter": kernels._RopeScatter,
@@ -68,6 +71,7 @@ PACKED = {
         "first_head first_token",
     ),
     "terrace_part": (prompt._PART, "keys count ns trailing"),
+    "terrace_event": (events._EVENT, "key ns before after unused"),
     "terrace_key_info": (operation._INFO, "code tiers bytes load_us"),
     "terrace_fragment": (struct.Struct("<QQQ"), "object_offset address bytes"),
 }
@@ -105,7 +109,7 @@ def layouts():
             {field: (place.offset, place.size) for field, place in places.items()},
         )
     for name, (format_, fields) in PACKED.items():
-        codes, offset, places = format_.format.lstrip("<"), 0, {}
+        codes, offset, places = re.findall(r"\d*\w", format_.format), 0, {}
         for field, code in zip(fields.split(), codes, strict=True):
             places[field] = (offset, struct.calcsize(f"<{code}"))
             offset += places[field][1]

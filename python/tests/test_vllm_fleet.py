@@ -216,6 +216,7 @@ def test_decode_computes_one_token_behind_the_router(fleet, prompts):
             prompt = prompts.new(length)
             assert computed_by_decode(fleet, prompts, prompt, lambda p=prompt: ask(router, p)) == 1
     assert fleet.servers["b"].counter("handovers") == 5
+    print(f"decode waited {fleet.servers['b'].counter('handover_seconds') / 5:.3f} s on average")
 
 
 def while_decode_waits(fleet, prompt, event):

@@ -86,7 +86,7 @@ class FleetTest(CliCase):
 
     def test_events_refuse_a_foreign_token_and_a_wrong_cursor(self):
         foreign = (*self.of("chat")[:-1], self.root / "code", "events")
-        self.assertIn(b"PERMISSION_DENIED", self.run_terrace(*foreign, node=False, code=2).stdout)
+        self.assertIn(b"PERMISSION_DENIED", self.run_terrace(*foreign, node=False, code=2).stderr)
         for cursor in ("5", "5:", ":5", "a:b", "1:2:3", "-1:2"):
             done = self.run_as("chat", "events", f"--from={cursor}", code=2)
             self.assertIn(b"LOG:SEQUENCE", done.stderr)
@@ -118,7 +118,7 @@ class FleetTest(CliCase):
         own = self.run_as("chat", "top", "--interval", "100ms", "--count", 1).stdout
         self.assertRegex(own, rb"chat +\d")
         self.assertNotIn(b"code", own)
-        self.assertIn(b"5s", self.run_as("chat", "top", "--interval", "5", code=2).stderr)
+        self.assertIn(b"100ms", self.run_as("chat", "top", "--interval", "5ms", code=2).stderr)
 
     def test_top_ends_with_q_and_restores_the_terminal(self):
         outside, terminal = pty.openpty()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import importlib.util
-import json
 import pathlib
 import statistics
 import sys
@@ -18,7 +17,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from terrace.engines.vllm_demo import MODEL, MODEL_BYTES, default_text
+from terrace.engines.vllm_demo import add_model_and_text, conclude
 from terrace.engines.vllm_server import BLOCK_TOKENS, EVENTS, Router, VllmServer
 from terrace.local_node import LocalNode
 
@@ -147,12 +146,7 @@ def main() -> int:
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument(
-        "--model",
-        default=MODEL,
-        help=f"a folder, or a name on the model hub (default {MODEL}, {MODEL_BYTES})",
-    )
-    parser.add_argument("--text", default=default_text(), metavar="FILE")
+    add_model_and_text(parser)
     parser.add_argument("--tokens", type=int, default=1000, help="of a first turn (default 1000)")
     parser.add_argument("--conversations", type=int, default=8, help="at least 4 (default 8)")
     parser.add_argument("--json", action="store_true", help="print the figures as JSON")
@@ -163,13 +157,7 @@ def main() -> int:
         raise RuntimeError("the router is missing: pip install vllm-router==0.1.17")
     with contextlib.ExitStack() as stack:
         figures = run(options, stack)
-    checks = report(figures)
-    if options.json:
-        print(json.dumps(figures | {"checks": checks}))
-    for text, passed in checks.items():
-        print(f"{'ok    ' if passed else 'FAILED'} {text}")
-    print(f"{sum(checks.values())} of {len(checks)} checks passed")
-    return 0 if all(checks.values()) else 1
+    return conclude(report(figures), figures if options.json else None)
 
 
 if __name__ == "__main__":

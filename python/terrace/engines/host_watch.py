@@ -66,7 +66,7 @@ class HostWatch:
         self._readers: dict[tuple[int, str], tuple[terrace.EventReader, threading.Thread]] = {}
         self._jobs: deque[Callable[[HostBlocks], None]] = deque()
         self._wake = threading.Event()
-        self._telling = self._ends = False
+        self._telling = self._ends = self._has_had_node = False
         self._thread = threading.Thread(target=self._run, name="terrace-host", daemon=True)
         self._thread.start()
 
@@ -125,6 +125,10 @@ class HostWatch:
 
     def _follow(self, nodes: Sequence[terrace.Node]) -> None:
         wanted = {(node.id, node.endpoint) for node in nodes}
+        self._has_had_node |= bool(wanted)
+        if not self._has_had_node:  # a dedicated pool: remembering prompts would only take memory
+            with self._lock:
+                self._blocks.forget()
         for name in self._readers.keys() - wanted:
             reader, thread = self._readers.pop(name)
             reader.close()

@@ -140,6 +140,26 @@ def default_text() -> str:
     return str(page if page.exists() else pathlib.Path(argparse.__file__))
 
 
+def add_model_and_text(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--model",
+        default=MODEL,
+        help=f"a folder, or a name on the model hub (default {MODEL}, {MODEL_BYTES})",
+    )
+    parser.add_argument("--text", default=default_text(), metavar="FILE")
+
+
+def conclude(checks: dict[str, bool], figures: dict[str, Any] | None) -> int:
+    """Prints the figures as JSON, if there are any, and the checks. Returns the exit code."""
+    if figures is not None:
+        print(json.dumps(figures | {"checks": checks}))
+    for text, passed in checks.items():
+        print(f"{'ok    ' if passed else 'FAILED'} {text}")
+    count = sum(checks.values())
+    print(f"{count} of {len(checks)} checks passed")
+    return 0 if count == len(checks) else 1
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="python -m terrace.engines.vllm_demo",
@@ -148,12 +168,7 @@ def main() -> int:
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument(
-        "--model",
-        default=MODEL,
-        help=f"a folder, or a name on the model hub (default {MODEL}, {MODEL_BYTES})",
-    )
-    parser.add_argument("--text", default=default_text(), metavar="FILE")
+    add_model_and_text(parser)
     parser.add_argument(
         "--tokens", type=int, default=4000, help="of the text (default %(default)s)"
     )
@@ -162,14 +177,7 @@ def main() -> int:
     options = parser.parse_args()
     with contextlib.ExitStack() as stack:
         answers = run(options, stack)
-    checks = report(**answers)
-    if options.json:
-        print(json.dumps(answers | {"checks": checks}))
-    for text, passed in checks.items():
-        print(f"{'ok    ' if passed else 'FAILED'} {text}")
-    count = sum(checks.values())
-    print(f"{count} of {len(checks)} checks passed")
-    return 0 if count == len(checks) else 1
+    return conclude(report(**answers), answers if options.json else None)
 
 
 if __name__ == "__main__":

@@ -1,12 +1,15 @@
 #include "server/node/events/event_logs.h"
 
 #include <algorithm>
+#include <span>
 #include <utility>
+
+#include "base/system/prng.h"
 
 namespace terrace {
 
-EventLogs::EventLogs(TenantOf tenant_of, const Clock* clock, uint64_t seed)
-    : tenant_of_(std::move(tenant_of)), clock_(clock), log_names_(seed) {}
+EventLogs::EventLogs(TenantOf tenant_of, const Clock* clock)
+    : tenant_of_(std::move(tenant_of)), clock_(clock) {}
 
 EventLogs::Log* EventLogs::log_of(NamespaceId ns) {
   const auto [entry, is_new] = by_namespace_.try_emplace(static_cast<uint32_t>(ns), nullptr);
@@ -51,8 +54,9 @@ StatusOr<EventLogs::Part> EventLogs::read(const std::string& tenant, EventCursor
                        "and wait 10 minutes");
     }
     Log& made = logs_[tenant];
-    made.end.log = log_names_.next() | 1;  // never 0
-    made.ring.reserve(kEventsKept);        // so that add() never copies it
+    secure_random(std::as_writable_bytes(std::span(&made.end.log, 1)));
+    made.end.log |= 1;               // never 0
+    made.ring.reserve(kEventsKept);  // so that add() never copies it
   }
   Log& log = logs_[tenant];
   log.last_read = clock_->now();

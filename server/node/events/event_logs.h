@@ -13,7 +13,6 @@
 #include "base/events/event_cursor.h"
 #include "base/events/tier_change.h"
 #include "base/status.h"
-#include "base/system/prng.h"
 
 namespace terrace {
 
@@ -26,8 +25,8 @@ class EventLogs {
 
   /// Returns the tenant of a namespace; empty if it is unknown.
   using TenantOf = std::function<std::string(NamespaceId)>;
-  /// `seed` must differ between runs of the node. `clock` outlives this object.
-  EventLogs(TenantOf tenant_of, const Clock* clock, uint64_t seed);
+  /// `clock` outlives this object.
+  EventLogs(TenantOf tenant_of, const Clock* clock);
 
   void add(const TierChange& change);
   /// Gives every reader a gap. For objects that appear or vanish without events.
@@ -54,7 +53,6 @@ class EventLogs {
 
   const TenantOf tenant_of_;
   const Clock* const clock_;
-  Prng log_names_;
   std::map<std::string, Log> logs_;                  // by tenant
   std::unordered_map<uint32_t, Log*> by_namespace_;  // emptied whenever logs_ changes
 };

@@ -5,6 +5,8 @@
 
 #include <cstring>
 
+#include "base/system/prng.h"
+
 namespace terrace {
 namespace {
 
@@ -25,8 +27,8 @@ class EventLogsTest : public ::testing::Test {
   }
 
   ManualClock clock_;
-  EventLogs logs_{[](NamespaceId ns) { return std::to_string(static_cast<uint32_t>(ns)); }, &clock_,
-                  1};
+  EventLogs logs_{[](NamespaceId ns) { return std::to_string(static_cast<uint32_t>(ns)); },
+                  &clock_};
   std::map<uint32_t, uint64_t> added_;
 };
 

@@ -1,18 +1,8 @@
 #include "server/node/events/node_events.h"
 
-#include <span>
 #include <utility>
 
-#include "base/system/prng.h"
-
 namespace terrace {
-namespace {
-uint64_t seed_of_this_run() {
-  uint64_t seed = 0;
-  secure_random(std::as_writable_bytes(std::span(&seed, 1)));
-  return seed;
-}
-}  // namespace
 
 NodeEvents::NodeEvents(ChunkStore* store, const NamespaceTable* namespaces, const Clock* clock)
     : store_(store),
@@ -21,7 +11,7 @@ NodeEvents::NodeEvents(ChunkStore* store, const NamespaceTable* namespaces, cons
             const std::shared_ptr<const Namespace> ns = namespaces->find(id);
             return ns == nullptr ? std::string() : ns->tenant;
           },
-          clock, seed_of_this_run()),
+          clock),
       readable_devices_(store->readable_devices()) {
   store_->on_tier_change([this](const TierChange& change) { logs_.add(change); });
 }

@@ -162,7 +162,11 @@ StatusOr<int> follow_nodes(const EventsArguments& arguments, const Globals& glob
     threads.emplace_back([&, i] {
       const Status ended = follow_node(readers[i].get(), nodes[i], from, &printer);
       if (ended.ok()) return;
-      printer.note(nodes[i], "error", {}, ended.to_string());
+      if (globals.json) {
+        printer.note(nodes[i], "error", {}, ended.to_string());
+      } else {
+        report_failure(globals, "events", ended);
+      }
       if (++failed == nodes.size()) ask_to_stop();
     });
   }

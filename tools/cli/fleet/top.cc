@@ -22,7 +22,7 @@ namespace {
 constexpr int64_t kTopPatienceMs = 1'000;  // a frozen node delays a report by no more
 
 struct TopArguments {
-  int64_t interval_ms = 2'000;
+  double interval_s = 2;
   uint64_t count = 0;  // 0: until stopped
 };
 
@@ -108,7 +108,8 @@ int run_top(const TopArguments& arguments, Globals globals) {
     screen.emplace();
     TopScreen::show(activity_between({}, before).text);
   }
-  const milliseconds interval(arguments.interval_ms);
+  const auto interval =
+      std::chrono::round<Nanos>(std::chrono::duration<double>(arguments.interval_s));
   for (uint64_t shown = 0; arguments.count == 0 || shown < arguments.count; ++shown) {
     if (std::fflush(stdout) != 0) return kExitError;
     if (screen ? screen->wait(interval) : wait_for_stop(interval)) break;
@@ -130,18 +131,15 @@ void add_top(Command app, Invocation* invocation) {
   const Command command =
       app.add_command("top", "Show hits, throughput and latency of nodes and tenants, live");
   const auto arguments = std::make_shared<TopArguments>();
-  command.add_duration("--interval", &arguments->interval_ms,
-                       "Time between reports, 100ms to 1h; a plain number is in ms (default 2s)",
-                       milliseconds(1));
+  command.add_duration("--interval", &arguments->interval_s, "Time between reports (default 2s)");
   command.add_option("--count", &arguments->count, "Stop after so many reports");
   command.footer(examples(
       "  terrace top\n"
       "  terrace --node cache-1 --token-file admin.token top    # all tenants\n"
       "  terrace top --interval 10s --count 6 --json            # one object on each line\n"));
   command.when_chosen([command, arguments, invocation] {
-    if (arguments->interval_ms < 100 || arguments->interval_ms > 3'600'000) {
-      command.refuse("--interval is " + std::to_string(arguments->interval_ms) +
-                     " ms; give 100ms to 1h, such as 5s");
+    if (arguments->interval_s < 0.1 || arguments->interval_s > 3600) {
+      command.refuse("--interval must be from 100ms to 1h");
     }
     invocation->run = [arguments](const Globals& globals) { return run_top(*arguments, globals); };
   });

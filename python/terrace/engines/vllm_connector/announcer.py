@@ -71,6 +71,7 @@ class Announcer:
         self._kind = {"kv_cache_spec_kind": kinds[rule.group][0]} if kinds else {}
         self._wake_engine = _engine_waker()
         self._events: deque[list[Any]] = deque()
+        self._of_step: list[Any] = []
         self._update = ""
         blocks = HostBlocks(options.announced_blocks)
         self._watch = HostWatch(client, blocks, options.host_node, self._tell, Warnings(log))
@@ -97,14 +98,18 @@ class Announcer:
     def has_events(self) -> bool:
         return bool(self._events)
 
-    def take_events(self) -> list[Any]:
+    def begin_step(self) -> None:
+        """Chooses the events of a step. Later they would miss its statistics."""
         if not self._events:
-            return []
-        events = self._events.popleft()
-        self._watch.told()
-        for event in events:
+            return
+        for event in self._events.popleft():
             name = "blocks_announced" if isinstance(event, BlockStored) else "blocks_withdrawn"
             self._statistics.add(name, len(event.block_hashes))
+            self._of_step.append(event)
+        self._watch.told()
+
+    def take_events(self) -> list[Any]:
+        events, self._of_step = self._of_step, []
         return events
 
     # On the watch's thread.

@@ -234,6 +234,8 @@ class SchedulerSide:
         computes = bool(output.num_scheduled_tokens)
         if self._off:
             return work
+        if self.announcer is not None:
+            self.announcer.begin_step()
         # A full batch leaves side passes a quarter, so that they make progress.
         left = self._step_tokens - output.total_num_scheduled_tokens
         work.side_tokens = max(left, self._step_tokens // 4, 1)
