@@ -18,6 +18,7 @@ import time
 import tracemalloc
 from array import array
 from collections import deque
+from collections.abc import Sequence
 from typing import Any
 
 from bench_report import Report, Unmeasurable, positive, ready_node, run
@@ -30,7 +31,7 @@ from terrace.engines.host_blocks import Change, HostBlocks
 from terrace.engines.host_watch import HostWatch
 
 TENANTS = ("none", "none again", "stopped", "reading")
-BATCH, DEPTH, BATCHES_PER_TURN, TURNS_PER_ROUND = 512, 2, 16, 12
+BATCH, DEPTH, BATCHES_PER_TURN = 512, 2, 16
 PROMPT_BLOCKS = 256
 RAW = terrace.Fingerprint(model_id="bench")
 
@@ -70,35 +71,40 @@ class Putter:
         return BATCH * BATCHES_PER_TURN / (time.perf_counter() - began)
 
 
-def measure_puts(rounds: int, report: Report) -> None:
+def put_round(tenants: Sequence[str], rates: dict[str, list[float]]) -> None:
+    """On a new node, because where a tenant's memory lies changes its speed."""
     with contextlib.ExitStack() as stack:
-        node = stack.enter_context(
-            ready_node("--dram-bytes", "2GiB", "--namespace-bytes-max", "128MiB")
-        )
+        node = ready_node("--dram-bytes", "1GiB", "--namespace-bytes-max", "32MiB")
+        stack.callback(node.kill)
         context = multiprocessing.get_context("spawn")
         count = context.Value("q", 0, lock=False)
         reader = context.Process(target=read_events, args=(node.endpoint, count))
         reader.start()
         stack.callback(reader.kill)
         until(lambda: count.value, "the reader reads")
-        clients = {n: stack.enter_context(terrace.Client(node.endpoint, tenant=n)) for n in TENANTS}
+        clients = {n: stack.enter_context(terrace.Client(node.endpoint, tenant=n)) for n in tenants}
         clients["stopped"].events(node.endpoint).read()
         putters = {name: Putter(client) for name, client in clients.items()}
-        rates: dict[str, list[float]] = {name: [] for name in TENANTS}
-        orders = itertools.cycle(itertools.permutations(TENANTS))
-        for turn in range(-2, rounds * TURNS_PER_ROUND):  # the first ones fill the namespaces
-            for name in next(orders):
-                rate = putters[name].turn()
-                rates[name] += [rate] * (turn >= 0)
-                time.sleep(0.11)  # the reader finishes, and slows no other tenant
+        for putter in putters.values():
+            putter.turn()  # fills its namespace
+        for order in itertools.permutations(tenants):
+            for name in order:
+                rates[name].append(putters[name].turn())
+        time.sleep(0.3)  # for the last events
         if count.value < 1.9 * putters["reading"].puts:
             raise Unmeasurable(f"{count.value} events for {putters['reading'].puts} puts")
+
+
+def measure_puts(rounds: int, report: Report) -> None:
+    rates: dict[str, list[float]] = {name: [] for name in TENANTS}
+    for round_ in range(rounds):
+        first = round_ % len(TENANTS)
+        put_round(TENANTS[first:] + TENANTS[:first], rates)
     report.figures["puts per second without a reader"] = statistics.median(rates["none"])
     report.figures["a second tenant without one"] = Report.ratio(rates["none again"], rates["none"])
     for name in ("stopped", "reading"):
-        report.at_least(
-            f"puts with a reader, {name}", Report.ratio(rates[name], rates["none"]), 0.98
-        )
+        ratio = Report.ratio(rates[name], rates["none"])
+        report.at_least(f"puts with a reader, {name}", ratio, 0.98)
 
 
 def add_prompts(blocks: HostBlocks, keys: list[bytes]) -> None:

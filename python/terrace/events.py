@@ -8,11 +8,12 @@ from ctypes import POINTER, c_char_p, c_int32, c_size_t, c_uint32, c_uint64, c_v
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from terrace._library import KEY_BYTES, LIBRARY, check, declare
+from terrace._library import LIBRARY, check, declare
 from terrace.operation import TIERS, Connection
 
 WAIT_SECONDS_MAX = 10
 _EVENT = struct.Struct("<32sIBBH")  # terrace_event
+_KEY_OF_EVENT = struct.Struct("32s8x")
 _TIER_NAMES = [
     tuple(name for bit, name in enumerate(TIERS) if mask >> bit & 1) for mask in range(256)
 ]
@@ -81,9 +82,8 @@ class EventBatch:
 
     @property
     def keys(self) -> list[bytes]:
-        """The key of each event. Ten times as fast as `events`."""
-        packed = self._packed
-        return [packed[at : at + KEY_BYTES] for at in range(0, len(packed), _EVENT.size)]
+        """The key of each event. Much faster than `events`."""
+        return [key for (key,) in _KEY_OF_EVENT.iter_unpack(self._packed)]
 
     @property
     def events(self) -> list[Event]:

@@ -106,13 +106,13 @@ class Fleet:
         until(answers, "Dynamo's indexer answers")
         return query
 
-    def until_connected(self):
-        """Each node has the sessions of both engines: of a scheduler and a worker."""
+    def until_connected(self, others=0):
+        """Each node has the sessions of both engines: of a scheduler and a worker each."""
         for node in self.nodes.values():
             command = [programs.path_of("terrace"), "--node", node.endpoint, "--json", "node"]
             until(
                 lambda its=command: json.loads(
                     subprocess.run([*its, "status"], capture_output=True, check=False).stdout
-                ).get("sessions", 0) >= 2 * len(HOSTS),
+                ).get("sessions", 0) >= 2 * len(HOSTS) + others,
                 "the engines have connected",
             )  # fmt: skip

@@ -95,6 +95,7 @@ SCALARS = {
     "uint32_t": ctypes.c_uint32,
     "uint64_t": ctypes.c_uint64,
     "size_t": ctypes.c_size_t,
+    "terrace_cursor": events._Cursor,
 }
 
 

@@ -2,7 +2,9 @@
 Every answer must be that of an engine without a cache. `pytest -s` prints the figures."""
 
 import contextlib
+import os
 import random
+import signal
 import subprocess
 import time
 import urllib.error
@@ -104,6 +106,18 @@ class Routing:
         until(lambda: self.looked_up(prompt).get(host) == tokens, f"{host} has {tokens}", 20)
         return seconds
 
+    def until_back(self, host):
+        """After a restart of the host's node: until its engine stores there again."""
+        self._fleet.until_connected(others=1)  # terrace locate
+
+        def stores():
+            prompt = self._prompts.new(2 * BLOCK_TOKENS)
+            ask(self._fleet.servers[host], prompt, 1)
+            time.sleep(0.3)
+            return self.looked_up(prompt).get(host, (0, 0))[1] == len(prompt)
+
+        until(stores, f"the engine of {host} stores on its node")
+
     def empty_engines(self):
         for server in self._fleet.servers.values():
             server.forget()
@@ -163,7 +177,7 @@ def test_routers_follow_an_eviction_while_the_engines_are_idle(fleet, routing, p
         for number in range(2 * NVME_BYTES >> 20):
             key = other.raw_keys([b"%d" % number])
             other.put(key, [bytes(1 << 20)], durability="nvme").wait().check()
-    print(f"known {routing.until_known(prompt, 'a', None):.2f} s after the last put")
+    routing.until_known(prompt, "a", None)
     assert routing.route(prompt) == ("b", 3 * BLOCK_TOKENS)
 
 
@@ -184,7 +198,7 @@ def test_routers_follow_a_node_that_freezes_and_restarts(fleet, routing, prompts
     assert routing.route(first) == ("b", 3 * BLOCK_TOKENS)
     node.start()
     times["restart"] = routing.until_known(second, "a", (0, whole))
-    fleet.until_connected()
+    routing.until_back("a")
     routing.empty_engines()
     routing.until_known(second, "a", (0, whole))
     assert routing.route(second) == ("a", whole)
@@ -258,7 +272,7 @@ def test_the_node_of_prefill_dies_at_any_moment(fleet, routing, prompts):
         prompt = prompts.new(300)  # before the request: prefill stores on the other node
         assert computed_by_decode(fleet, prompts, prompt, lambda: ask(router, prompt)) == 1
     node.start()
-    fleet.until_connected()
+    routing.until_back("a")
 
     prompt, lost = prompts.new(300), decode.counter("handovers_incomplete")  # after its saves
     said = ask(fleet.servers["a"], prompt, 1, kv_transfer_params=FOR_DECODE)["kv_transfer_params"]
@@ -267,7 +281,7 @@ def test_the_node_of_prefill_dies_at_any_moment(fleet, routing, prompts):
     prompts.check(prompt, ask(decode, prompt, kv_transfer_params=said))
     assert decode.counter("handovers_incomplete") == lost + 1
     node.start()
-    fleet.until_connected()
+    routing.until_back("a")
 
 
 def test_prefill_dies(fleet, prompts):
@@ -295,6 +309,8 @@ def test_prefill_dies(fleet, prompts):
         lookups, reply = prefill.counter("lookups"), thread.submit(with_one_retry)
         try:
             until(lambda: prefill.counter("lookups") > lookups, "prefill has the request")
+            os.killpg(prefill._process.pid, signal.SIGSTOP)
+            fleet.nodes["a"].thaw()
             prompts.check(unsaved, while_decode_waits(fleet, unsaved, prefill.kill))
         finally:
             prefill.kill()

@@ -267,6 +267,7 @@ class FirstStepsTest(unittest.TestCase):
     # machine.
     OTHERS = {"demo", "bench", "replay", "fsck", "doctor", "trace"}
     LAST = ("rm", "clear")
+    UNTIL_CTRL_C = {"top", "events", "locate"}
     SAY_WHY_NOT = {("tier", "drain"): "no nvme tier", ("tier", "trim"): "no nvme tier",
                    ("cluster", "drain"): "joined no cluster",
                    ("cluster", "remove"): "joined no cluster"}
@@ -295,6 +296,14 @@ class FirstStepsTest(unittest.TestCase):
         with tempfile.TemporaryDirectory(prefix="terrace-first-") as scratch:
             (pathlib.Path(scratch) / "report.pdf").write_bytes(os.urandom(100_000))
             for command, example in examples:
+                if command[0] in self.UNTIL_CTRL_C:
+                    words = example.replace("terrace", program, 1).split()
+                    with subprocess.Popen(words, stdout=subprocess.PIPE) as running:
+                        self.assertTrue(running.stdout.readline(), example)
+                        running.terminate()
+                        running.communicate(timeout=60)
+                    self.assertEqual(running.returncode, 0, example)
+                    continue
                 done = subprocess.run(["bash", "-c", example.replace("terrace", program, 1)],
                                       cwd=scratch, input=b"y\n", capture_output=True, timeout=60,
                                       check=False)

@@ -21,6 +21,8 @@ from terrace.operation import TIERS
 
 _READ_SECONDS = 0.25  # a frozen node counts as lost after this and the client's open_timeout
 _RETRY_SECONDS = 0.1
+_REFUSED_SECONDS = 2.0  # for example by a node of a release without events
+_PASSING = (terrace.Status.UNAVAILABLE, terrace.Status.DEADLINE_EXCEEDED, terrace.Status.CANCELLED)
 _MEMBERS_SECONDS = 0.5
 _LOOKUP_SECONDS = 1.0
 _LOOKUPS_PER_ROUND = 16  # then the routers hear what is known so far
@@ -150,7 +152,7 @@ class HostWatch:
                 if error.status is terrace.Status.CANCELLED and self._is_dropped(reader):
                     return
                 self._warnings.log(f"{error}: routers do not see its blocks until it answers")
-                time.sleep(_RETRY_SECONDS)
+                time.sleep(_RETRY_SECONDS if error.status in _PASSING else _REFUSED_SECONDS)
             else:
                 self._note(node, batch)
 

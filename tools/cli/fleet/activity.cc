@@ -83,6 +83,7 @@ class ActivityRow {
  private:
   static std::string text_of(double value, FigureUnit unit) {
     if (unit == FigureUnit::share) return fixed(100 * value, 0) + " %";
+    if (unit == FigureUnit::count && value < 10) return fixed(value, 1);
     const auto whole = static_cast<uint64_t>(std::llround(value));
     if (unit == FigureUnit::time_us) return human_duration(microseconds(whole));
     return unit == FigureUnit::bytes ? human_bytes(whole) : human_count(whole);
@@ -96,8 +97,10 @@ ActivityRow node_row(const std::string& endpoint, const proto::NodeActivity& bef
   const auto known = [elapsed_s](Figure value) { return elapsed_s > 0 ? value : std::nullopt; };
   UseRates use;
   if (elapsed_s > 0) use.add(before.all(), after.all(), elapsed_s);
-  ActivityRow row("node", status.node_id().empty() ? endpoint : status.node_id());
+  ActivityRow row("node", status.node_id());
   row.json["endpoint"] = endpoint;
+  // Nodes outside a cluster may all have the default name.
+  if (status.node_id() != endpoint) row.cells[0] += " " + endpoint;
   row.add("dram_full", fullness(status, "dram"), FigureUnit::share);
   row.add("nvme_full", fullness(status, "nvme"), FigureUnit::share);
   row.add("keys_per_s", known(use.found + use.missed), FigureUnit::count);
@@ -128,6 +131,7 @@ ActivityRow tenant_row(const std::string& name, const UseRates& use) {
 void add_tenants(const proto::NodeActivity& before, const proto::NodeActivity& after,
                  double elapsed_s, std::map<std::string, UseRates>* tenants) {
   for (const auto& [name, use] : after.tenants()) {
+    if (use.ByteSizeLong() == 0) continue;  // it has done nothing on this node
     UseRates& sum = (*tenants)[name];
     sum.stored_bytes += use.stored_bytes();
     if (elapsed_s <= 0) continue;

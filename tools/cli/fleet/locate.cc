@@ -168,7 +168,8 @@ void add_locate(Command app, Invocation* invocation) {
   const auto arguments = std::make_shared<LocateArguments>();
   add_locate_options(command, arguments.get());
   command.footer(
-      examples("  terrace --node cache-1 --tenant chat --token-file chat.token locate &\n"
+      examples("  terrace locate\n"
+               "  terrace --node cache-1 --tenant chat --token-file chat.token locate &\n"
                "  curl -d '{\"model\": \"Llama-3.1-8B\", \"token_ids\": [1, 2, 3]}' "
                "127.0.0.1:7415/query\n"));
   command.when_chosen([command, arguments, invocation] {
