@@ -2,8 +2,10 @@
 cache between them. The oracle is that engine before anything is stored."""
 
 import time
+from unittest import mock
 
 import pytest
+from several_nodes import until
 from vllm_checks import PATIENT, engine_on, scheduler_of, store
 from vllm_engine import BLOCK_TOKENS, prompt, write_model  # sets the environment
 
@@ -90,6 +92,8 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
 
 
 def test_roles_need_no_parameters(model, own_node):
+    from vllm import SamplingParams
+
     one = prompt(1)
     with engine_on(own_node, model, {"role": "prefill"}) as engine:
         right = store(engine, [one], tokens=8).tokens[0]
@@ -98,6 +102,17 @@ def test_roles_need_no_parameters(model, own_node):
         assert decode(engine, prompt(2), None)[1] == 300  # no engine has prefilled it
         counters = engine.counters()
         assert (counters["handovers"], counters["handovers_incomplete"]) == (2, 1)
+
+        # A request that has queued beyond the deadline must not go by the lookup of its arrival.
+        client = scheduler_of(engine).connector._scheduler._client
+        with mock.patch.object(client, "lookup_prompt", wraps=client.lookup_prompt) as lookups:
+            core = engine.llm.llm_engine
+            core.add_request("queued", prompt(3), SamplingParams(max_tokens=1, detokenize=False))
+            until(lambda: lookups.call_count == 1, "the request is looked up")
+            time.sleep(0.4)
+            while core.has_unfinished_requests():
+                core.step()
+        assert lookups.call_count == 2
 
 
 def test_a_sliding_window_hands_over_its_full_blocks(tmp_path, own_node):

@@ -46,7 +46,7 @@ _LEVELS = [_level_of(mask) for mask in range(1 << len(TIERS))]
 
 
 class HostWatch:
-    """All methods return at once, and any thread may call them."""
+    """Any thread may call its methods. Only close() waits."""
 
     def __init__(
         self,

@@ -49,13 +49,14 @@ class Awaited:
     _found: int | None = None  # tokens, by the last lookup
     _idle_since: float = field(default_factory=time.monotonic)
 
-    def goes_on(self, found: int, now: float) -> bool:
-        """A lookup has found too few tokens. True: look up again at `ask_at`."""
+    def goes_on(self, found: int, asked: float) -> bool:
+        """A lookup that began at `asked` has found too few tokens. True: look up again at `ask_at`.
+        In a busy engine that may be long ago, and the blocks may have come since."""
         if self._found is not None and found > self._found:
-            self._idle_since = now
+            self._idle_since = asked
         self._found = max(found, self._found or 0)
-        idle = now - self._idle_since
-        self.ask_at = now + min(max(idle / 4, _PAUSE_SECONDS_MIN), _PAUSE_SECONDS_MAX)
+        idle = asked - self._idle_since
+        self.ask_at = asked + min(max(idle / 4, _PAUSE_SECONDS_MIN), _PAUSE_SECONDS_MAX)
         return idle < self.patience
 
 

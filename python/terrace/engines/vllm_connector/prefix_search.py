@@ -110,15 +110,15 @@ class PrefixSearch:
             wanted = partial.end if awaited.tokens == partial.end else wanted
             if not any(1 in each for each in missing):
                 stored = partial.end
-        found, now = max(stored, known.local_tokens), time.monotonic()
+        found = max(stored, known.local_tokens)
         if not awaited.over:
-            if found < wanted and not failed and awaited.goes_on(found, now):
+            if found < wanted and not failed and awaited.goes_on(found, known.lookup.asked):
                 self.release(known)
                 return None
             awaited.over = True
             self._statistics.add("handovers")
             self._statistics.add("handovers_incomplete", int(found < wanted or failed))
-            self._statistics.add("handover_seconds", now - awaited.begun)
+            self._statistics.add("handover_seconds", time.monotonic() - awaited.begun)
         return found - known.local_tokens
 
     def _answer(self, known: Known) -> Lookup | None:
