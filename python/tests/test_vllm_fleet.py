@@ -171,13 +171,16 @@ def on_both_hosts(routing, prompts):
 
 
 def test_routers_follow_an_eviction_while_the_engines_are_idle(fleet, routing, prompts):
-    prompt = on_both_hosts(routing, prompts)
+    prompt, seconds = on_both_hosts(routing, prompts), None
     with terrace.Client(fleet.nodes["a"].endpoint, follow_cluster=False) as client:
         other = client.namespace("other", terrace.Fingerprint(model_id="any"))
         for number in range(2 * NVME_BYTES >> 20):
             key = other.raw_keys([b"%d" % number])
             other.put(key, [bytes(1 << 20)], durability="nvme").wait().check()
+            if seconds is None and "a" not in routing.looked_up(prompt):
+                seconds = routing.until_known(prompt, "a", None)
     routing.until_known(prompt, "a", None)
+    print(f"known after an eviction: {seconds:.2f} s")
     assert routing.route(prompt) == ("b", 3 * BLOCK_TOKENS)
 
 
