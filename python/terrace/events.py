@@ -9,14 +9,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from terrace._library import LIBRARY, check, declare
-from terrace.operation import TIERS, Connection
+from terrace.operation import TIERS_OF_MASK, Connection
 
 WAIT_SECONDS_MAX = 10
 _EVENT = struct.Struct("<32sIBBH")  # terrace_event
 _KEY_OF_EVENT = struct.Struct("32s8x")
-_TIER_NAMES = [
-    tuple(name for bit, name in enumerate(TIERS) if mask >> bit & 1) for mask in range(256)
-]
 
 
 class _Cursor(ctypes.Structure):
@@ -90,7 +87,7 @@ class EventBatch:
         """In the order in which they happened."""
         first = self.next.sequence - len(self._packed) // _EVENT.size
         return [
-            Event(first + i, self._names[ns], key, _TIER_NAMES[before], _TIER_NAMES[after])
+            Event(first + i, self._names[ns], key, TIERS_OF_MASK[before], TIERS_OF_MASK[after])
             for i, (key, ns, before, after, _) in enumerate(_EVENT.iter_unpack(self._packed))
         ]
 

@@ -23,6 +23,10 @@ from terrace.errors import Error, Status
 
 _INFO = struct.Struct("<iIQQ")  # terrace_key_info
 TIERS = ("hbm", "dram", "nvme", "shared")
+# By a mask of tiers, in which bit t stands for TIERS[t]: their names, fastest first.
+TIERS_OF_MASK = [
+    tuple(name for bit, name in enumerate(TIERS) if mask >> bit & 1) for mask in range(256)
+]
 _TAKEN_AT_ONCE = 64  # completions
 # A blocked call ends after this time to let Python handle signals such as Ctrl-C.
 _WAIT_SLICE_MS = 200
@@ -84,7 +88,7 @@ class Result:
         return [
             KeyInfo(
                 Status(code),
-                tuple(name for bit, name in enumerate(TIERS) if tiers >> bit & 1),
+                TIERS_OF_MASK[tiers],
                 size,
                 load_us / 1e6,
             )
@@ -93,7 +97,7 @@ class Result:
 
     @property
     def tier_masks(self) -> bytes:
-        """The tiers of `infos`, much faster: in byte i, bit t is set if TIERS[t] has key i."""
+        """The tiers of `infos`, much faster: for each key an index of TIERS_OF_MASK."""
         return self.packed_infos[4 :: _INFO.size]
 
     def first(self, count: int) -> Result:

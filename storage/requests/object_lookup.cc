@@ -11,11 +11,10 @@ namespace terrace {
 ObjectInfo info_of(const StoreParts& store, uint32_t id) {
   const IndexEntry& entry = store.index[id];
   ObjectInfo info;
-  if (entry.resident != kNoEntry) info.tiers |= mask_of(Tier::dram);
-  if (entry.hbm != IndexEntry::HbmCopy::none) info.tiers |= mask_of(Tier::hbm);
-  const bool served =
-      entry.has(IndexEntry::on_nvme) && store.nvme->serves({&entry.first_extent, 1});
-  if (served) info.tiers |= mask_of(Tier::nvme);
+  info.tiers = entry.tiers();
+  if (entry.has(IndexEntry::on_nvme) && !store.nvme->serves({&entry.first_extent, 1})) {
+    info.tiers ^= mask_of(Tier::nvme);
+  }
   if (store.shared->has(entry.ns, entry.key)) info.tiers |= mask_of(Tier::shared);
   info.sections = entry.sections;
   info.logical_bytes = entry.logical_bytes;

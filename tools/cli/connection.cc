@@ -263,13 +263,18 @@ std::vector<proto::ListNamespacesReply::Namespace> list_namespaces(const Globals
   return all;
 }
 
-std::string tiers_text(TierMask tiers) {
-  std::string text;
+std::vector<std::string> tier_names(TierMask tiers) {
+  std::vector<std::string> names;
   for (size_t i = 0; i < kTierCount; ++i) {
     const Tier tier = static_cast<Tier>(i);
-    if ((tiers & mask_of(tier)) != 0)
-      text += (text.empty() ? "" : ", ") + std::string(name_of(tier));
+    if ((tiers & mask_of(tier)) != 0) names.emplace_back(name_of(tier));
   }
+  return names;
+}
+
+std::string tiers_text(TierMask tiers) {
+  std::string text;
+  for (const std::string& name : tier_names(tiers)) text += (text.empty() ? "" : ", ") + name;
   return text.empty() ? "none" : text;
 }
 }  // namespace terrace

@@ -56,6 +56,8 @@ uint64_t counter_of(const proto::NodeStatusReply& status, const std::string& nam
 std::vector<proto::ListNamespacesReply::Namespace> list_namespaces(const Globals& globals,
                                                                    NodeRound* round);
 
+/// Fastest first.
+std::vector<std::string> tier_names(TierMask tiers);
 /// For example "dram, nvme"; "none" for no tier.
 std::string tiers_text(TierMask tiers);
 }  // namespace terrace

@@ -1,5 +1,5 @@
 """Two vLLM servers, each with its own node, behind vllm-router. Conversations return after the
-servers have emptied their own caches. The router sends them by cache, and then in turn.
+servers have emptied their own caches. The router sends them in turn, and then by cache.
 
 python -m terrace.engines.fleet_demo
 """

@@ -17,7 +17,7 @@ import terrace
 from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.engines.engine_store import Warnings
 from terrace.engines.host_blocks import Block, Change, HostBlocks, Level
-from terrace.operation import TIERS
+from terrace.operation import TIERS_OF_MASK
 
 _READ_SECONDS = 0.25  # a frozen node counts as lost after this and the client's open_timeout
 _RETRY_SECONDS = 0.1
@@ -35,14 +35,13 @@ def _is_loopback(endpoint: str) -> bool:
     return host == "localhost"
 
 
-def _level_of(tier_mask: int) -> Level:
-    tiers = {name for bit, name in enumerate(TIERS) if tier_mask >> bit & 1}
-    if tiers & {"hbm", "dram"}:
+def _level_of(tiers: Sequence[str]) -> Level:
+    if "hbm" in tiers or "dram" in tiers:
         return Level.MEMORY
     return Level.DISK if "nvme" in tiers else Level.ABSENT
 
 
-_LEVELS = [_level_of(mask) for mask in range(1 << len(TIERS))]
+_LEVELS = [_level_of(tiers) for tiers in TIERS_OF_MASK]
 
 
 class HostWatch:

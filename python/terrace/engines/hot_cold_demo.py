@@ -6,7 +6,6 @@ python -m terrace.engines.hot_cold_demo
 from __future__ import annotations
 
 import argparse
-import json
 import pathlib
 import random
 import statistics
@@ -14,7 +13,7 @@ import sys
 from dataclasses import asdict, dataclass
 from pydoc_data.topics import topics
 
-from terrace.engines.vllm_demo import MODEL, until_saved
+from terrace.engines.vllm_demo import MODEL, conclude, until_saved
 from terrace.engines.vllm_server import BLOCK_TOKENS, VllmServer
 from terrace.local_node import LocalNode
 
@@ -139,13 +138,8 @@ def main() -> int:
         rows = {form: measure(form, options) for form in FORMS}
     except (RuntimeError, OSError, ValueError) as error:
         parser.exit(2, f"{parser.prog}: {error}\n")
-    checks = report(rows, options.conversations)
-    if options.json:
-        print(json.dumps({form: asdict(row) for form, row in rows.items()} | {"checks": checks}))
-    for text, passed in checks.items():
-        print(f"{'ok    ' if passed else 'FAILED'} {text}")
-    print(f"{sum(checks.values())} of {len(checks)} checks passed")
-    return 0 if all(checks.values()) else 1
+    figures = {form: asdict(row) for form, row in rows.items()}
+    return conclude(report(rows, options.conversations), figures if options.json else None)
 
 
 if __name__ == "__main__":

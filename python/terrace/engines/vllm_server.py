@@ -189,7 +189,8 @@ class VllmServer(OpenAiServer):
 class Router(OpenAiServer):
     """vllm-router."""
 
-    def __init__(self, arguments: Sequence[str], host: str = "127.0.0.1") -> None:
+    def __init__(self, arguments: Sequence[str]) -> None:
+        host = "127.0.0.1"
         more = ["--prometheus-host", host, "--prometheus-port", str(_free_port(host))]
         more += ["--worker-startup-check-interval", "1"]
         super().__init__("vllm_router.launch_router", [*arguments, *more], {}, host)

@@ -44,12 +44,9 @@ StatusOr<EventCursor> parse_cursor(const std::string& text) {
                "--from " + shown_name(text) + ": want LOG:SEQUENCE, as an earlier run printed it");
 }
 
-Json tier_list(TierMask tiers) {
-  Json names = Json::array();
-  for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme}) {
-    if ((tiers & mask_of(tier)) != 0) names.push_back(name_of(tier));
-  }
-  return names;
+/// The position of the batch's first event.
+EventCursor begin_of(const EventBatch& batch) {
+  return {batch.next.log, batch.next.sequence - batch.events.size()};
 }
 
 /// Prints the lines of all nodes. Thread-safe.
@@ -60,7 +57,7 @@ class EventPrinter {
   /// Returns the cursor behind the last event that it has handled.
   EventCursor print(const std::string& node, const EventBatch& batch) {
     const MutexLock lock(&mutex_);
-    EventCursor at{batch.next.log, batch.next.sequence - batch.events.size()};
+    EventCursor at = begin_of(batch);
     for (const TierChange& event : batch.events) {
       if (enough()) break;
       const std::string& ns = batch.namespaces.at(event.ns);
@@ -92,10 +89,10 @@ class EventPrinter {
                    EventCursor next) TERRACE_REQUIRES(mutex_) {
     ++printed_;
     if (json_) {
-      const Json line = {{"event", name_of(event.kind())},  {"node", node},
-                         {"sequence", next.sequence - 1},   {"namespace", ns},
-                         {"key", event.key.hex()},          {"before", tier_list(event.before)},
-                         {"tiers", tier_list(event.after)}, {"cursor", cursor_text(next)}};
+      const Json line = {{"event", name_of(event.kind())},   {"node", node},
+                         {"sequence", next.sequence - 1},    {"namespace", ns},
+                         {"key", event.key.hex()},           {"before", tier_names(event.before)},
+                         {"tiers", tier_names(event.after)}, {"cursor", cursor_text(next)}};
       std::printf("%s\n", line.text().c_str());
       return;
     }
@@ -127,7 +124,7 @@ Status follow_node(EventReader* reader, const std::string& node, EventCursor cur
       wait_for_stop(kEventsRetry);
       continue;
     }
-    const EventCursor first{batch->next.log, batch->next.sequence - batch->events.size()};
+    const EventCursor first = begin_of(*batch);
     if (!std::exchange(begun, true))
       printer->note(node, "begin", first, "at " + cursor_text(first));
     if (std::exchange(silent, false)) printer->note(node, "up", first, "it answers again");

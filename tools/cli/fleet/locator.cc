@@ -43,27 +43,29 @@ Status Locator::add_namespace(const std::string& name, const Fingerprint& finger
 }
 
 StatusOr<Locator::Opened> Locator::choose(const LocateQuery& query) const {
-  constexpr size_t kNamesBytesMax = 2000;
   const MutexLock lock(&mutex_);
   if (const auto named = namespaces_.find(query.ns); named != namespaces_.end()) {
     return named->second;
   }
-  std::vector<const Opened*> fitting;
-  std::string all, candidates;
-  for (const auto& [name, ns] : namespaces_) {
-    if (all.size() < kNamesBytesMax) all += (all.empty() ? "" : ", ") + name;
+  const auto fits = [&query](const auto& entry) {
+    const Opened& ns = entry.second;
     const bool of_model = query.model.empty() || model_name(query.model) == model_name(ns.model);
-    if (!query.ns.empty() || !ns.of_prompts || !of_model) continue;
-    fitting.push_back(&ns);
-    if (candidates.size() < kNamesBytesMax) candidates += (candidates.empty() ? "" : ", ") + name;
+    return query.ns.empty() && ns.of_prompts && of_model;
+  };
+  const auto fitting = std::ranges::count_if(namespaces_, fits);
+  if (fitting == 1) return std::ranges::find_if(namespaces_, fits)->second;
+  constexpr size_t kNamesBytesMax = 2000;
+  std::string names;  // of those that fit, or else of all
+  for (const auto& entry : namespaces_) {
+    if (names.size() >= kNamesBytesMax) break;
+    if (fitting == 0 || fits(entry)) names += (names.empty() ? "" : ", ") + entry.first;
   }
-  if (fitting.size() == 1) return *fitting[0];
-  if (fitting.empty()) {
+  if (fitting == 0) {
     return error(StatusCode::kNotFound,
-                 "no namespace of the tenant fits; there are: " + (all.empty() ? "none" : all));
+                 "no namespace of the tenant fits; there are: " + (names.empty() ? "none" : names));
   }
   return error(StatusCode::kInvalidArgument,
-               "several namespaces fit; give one as \"namespace\": " + candidates);
+               "several namespaces fit; give one as \"namespace\": " + names);
 }
 
 StatusOr<std::vector<ChunkKey>> Locator::keys_of(const Opened& ns, const LocateQuery& query) const {

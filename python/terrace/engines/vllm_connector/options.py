@@ -15,29 +15,27 @@ from terrace.hot_cold import KV_FORMS
 
 _MIB_MAX = 1 << 20
 _FLAG = (lambda value: type(value) is bool, "true or false")
+
+
+def _whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
+    return (
+        lambda value: type(value) is int and least <= value <= most,
+        f"a number from {least} to {most}",
+    )
+
+
 # For each option: its check, and what that wants.
 _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "staging_mib": (
-        lambda value: type(value) is int and 0 <= value <= _MIB_MAX,
-        f"a number from 0 to {_MIB_MAX}",
-    ),
-    **dict.fromkeys(
-        ("load_ring_mib", "document_mib"),
-        (
-            lambda value: type(value) is int and 1 <= value <= _MIB_MAX,
-            f"a number from 1 to {_MIB_MAX}",
-        ),
-    ),
+    "staging_mib": _whole(0, _MIB_MAX),
+    "load_ring_mib": _whole(1, _MIB_MAX),
+    "document_mib": _whole(1, _MIB_MAX),
     "kv_form": (lambda value: value in KV_FORMS, f"one of {', '.join(KV_FORMS)}"),
     "role": (lambda value: value in ("", "prefill", "decode"), '"prefill" or "decode"'),
     "prefill_deadline": (
         lambda value: type(value) in (int, float) and 0 <= value <= 3600,
         "0 to 3600 seconds",
     ),
-    "announced_blocks": (
-        lambda value: type(value) is int and 0 <= value <= 1 << 26,
-        f"a number from 0 to {1 << 26}",
-    ),
+    "announced_blocks": _whole(0, 1 << 26),
     "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
     "layerwise": _FLAG,
     "always_load": _FLAG,
