@@ -20,6 +20,8 @@ terrace_library(client
           pool/coded_batch.cc pool/copy_queue.cc pool/object_puts.cc
           pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
           pool/slot_ring.cc pool/view_mappings.cc
+          ranked/blocking_call.cc ranked/page_bounds.cc ranked/profile_format.cc ranked/profiles.cc
+          ranked/rank_layout.cc ranked/tables.cc
           session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/node_set.cc session/session.cc
           session/worker.cc
@@ -31,7 +33,8 @@ set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/p
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi
   SOURCES capi/blocks.cc capi/client.cc capi/documents.cc capi/estimate.cc capi/events.cc
-          capi/hot_cold.cc capi/kernels.cc capi/operations.cc capi/planned.cc capi/results.cc
+          capi/hot_cold.cc capi/kernels.cc capi/operations.cc capi/planned.cc capi/ranked.cc
+          capi/results.cc
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)
@@ -44,6 +47,7 @@ terrace_test(session/lease_ids_test DEPS terrace::client)
 terrace_test(memory/memory_registration_test DEPS terrace::client)
 terrace_test(plan/load_schedule_test DEPS terrace::client OPTIMIZED)
 terrace_test(plan/planner_test DEPS terrace::client OPTIMIZED)
+terrace_test(ranked/rank_layout_test DEPS terrace::client)
 terrace_test(plan/rates_test DEPS terrace::client)
 terrace_test(plan/saved_rates_test DEPS terrace::client)
 terrace_test(config_test DEPS terrace::client LABELS uninstrumented)

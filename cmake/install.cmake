@@ -13,7 +13,7 @@ install(TARGETS terrace terrace-evaluation terraced terrace-controller COMPONENT
 set(TERRACE_SDK_HEADERS
   base/check.h base/chunk_key.h base/cold_key.h base/geometry.h base/identity.h base/limits.h base/node_id.h
   base/region.h base/retention.h base/status.h base/events/event_cursor.h base/events/tier_change.h
-  client/documents.h client/events.h client/planned_blocks.h
+  client/documents.h client/events.h client/planned_blocks.h client/ranked.h client/ranked_types.h
   client/estimate_types.h client/hot_cold.h client/planned_load.h client/pool_types.h
   client/prompt_types.h client/terrace.h client/types.h)
 # LIBRARY:PACKAGE, a library that the SDK calls and the Debian package that an engine's author needs

@@ -7,7 +7,8 @@ import re
 import sys
 
 # The headers that engines include.
-ENTRIES = ("client/terrace.h", "client/documents.h", "client/events.h", "client/planned_blocks.h")
+ENTRIES = ("client/terrace.h", "client/documents.h", "client/events.h", "client/planned_blocks.h",
+           "client/ranked.h")
 
 
 def included(root, header, found):

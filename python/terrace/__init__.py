@@ -22,6 +22,7 @@ from terrace.namespace import Estimate, Namespace, Plane, Pool
 from terrace.operation import Entry, KeyInfo, Operation, Place, Result
 from terrace.planned_load import PlannedLoad
 from terrace.prompt import Part
+from terrace.ranked import Profile, RankedStore, RankedTable, TableShape, page_bounds
 from terrace.retention import Retention
 
 __version__ = version()
@@ -50,10 +51,15 @@ __all__ = [
     "Plane",
     "PlannedLoad",
     "Pool",
+    "Profile",
+    "RankedStore",
+    "RankedTable",
     "Result",
     "Retention",
     "Scores",
     "Status",
+    "TableShape",
     "cold_keys",
+    "page_bounds",
     "version",
 ]

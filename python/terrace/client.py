@@ -20,6 +20,7 @@ from terrace.identity import Fingerprint
 from terrace.namespace import Namespace, _options
 from terrace.operation import Connection, Operation
 from terrace.prompt import Part, pack_prompt
+from terrace.ranked import RankedStore
 from terrace.retention import Retention
 
 DATA_PATHS = ("automatic", "tcp", "shm", "rdma")
@@ -156,6 +157,10 @@ class Client(Connection):
     def documents(self, name: str, model: Fingerprint) -> Documents:
         """As namespace(), for the documents of this model."""
         return Documents(self, name, model, self._open("open_documents", name, model))
+
+    def ranked(self, name: str, model: Fingerprint) -> RankedStore:
+        """As namespace(), for this model's tables in the order of importance, and its profiles."""
+        return RankedStore(self, name, model)
 
     def _open(self, call: str, name: str, fingerprint: Fingerprint, *more: object) -> int:
         id_ = ctypes.c_uint32()

@@ -22,6 +22,7 @@ from terrace import (
     operation,
     planned_load,
     prompt,
+    ranked,
     retention,
 )
 from terrace.errors import Status
@@ -54,6 +55,10 @@ STRUCTURES = {
     "terrace_planned_request": planned_load._Request,
     "terrace_planned_report": planned_load._Report,
     "terrace_step": planned_load._Step,
+    "terrace_table_shape": ranked._Shape,
+    "terrace_table_contents": ranked._Contents,
+    "terrace_ranked_options": ranked._Options,
+    "terrace_profile": ranked._Profile,
 }
 # Those that Python packs itself, with their fields in the order of the format.
 PACKED = {
@@ -90,6 +95,7 @@ NAMES = {
     "TERRACE_ABI_VERSION": _library.ABI_VERSION,
 }
 SCALARS = {
+    "double": ctypes.c_double,
     "int": ctypes.c_int,
     "int32_t": ctypes.c_int32,
     "uint32_t": ctypes.c_uint32,
