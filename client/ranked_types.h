@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <span>
+#include <string_view>
 #include <vector>
 
 #include "base/chunk_key.h"
@@ -53,7 +54,9 @@ struct RankedOptions {
   // For put() and report().
   Durability durability = Durability::memory;
   Retention retention{};
-  uint64_t seed = 0;  // tables with the same seed go to the same node; 0: the name chooses
+  /// For put(): the name of a stored table. The new one goes to its node, so that a context with
+  /// several tables depends on one node.
+  std::string_view beside{};
 };
 
 /// Bytes that a call has read, from each tier.

@@ -31,13 +31,17 @@ class OwnedProfile : public terrace_profile {
   Profile profile_;
 };
 
+std::string_view name_at(const void* name, size_t bytes) {
+  return {static_cast<const char*>(name), bytes};
+}
+
 StatusOr<RankedOptions> ranked_options_of(const terrace_ranked_options* given) {
   TERRACE_ASSIGN_OR_RETURN(const terrace_ranked_options from, read(given));
   RankedOptions options;
   if (from.deadline_ms > 0) options.deadline = std::chrono::milliseconds(from.deadline_ms);
   TERRACE_ASSIGN_OR_RETURN(options.durability, durability_of(from.durability));
   TERRACE_ASSIGN_OR_RETURN(options.retention, retention_of(from.retention));
-  options.seed = from.seed;
+  options.beside = name_at(from.beside, from.beside_bytes);
   return options;
 }
 
@@ -53,10 +57,6 @@ Status add_bytes(const StatusOr<TierBytes>& read, uint64_t* to) {
     to[tier] += (*read)[tier];
   }
   return read.status();
-}
-
-std::string_view name_at(const void* name, size_t bytes) {
-  return {static_cast<const char*>(name), bytes};
 }
 
 std::span<std::byte> rows_at(const terrace_table* table, void* rows, size_t count) {

@@ -35,7 +35,9 @@ typedef struct {
   /* For a put and a report: */
   int32_t durability;
   const terrace_retention* retention; /* or NULL */
-  uint64_t seed;                      /* tables with the same seed go to the same node; 0: none */
+  /* For a put: the name of a table to whose node the new one goes; or NULL */
+  const void* beside;
+  size_t beside_bytes;
 } terrace_ranked_options;
 #define TERRACE_RANKED_OPTIONS_INIT \
   { .size = sizeof(terrace_ranked_options) }

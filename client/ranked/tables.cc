@@ -13,15 +13,16 @@ constexpr uint64_t kStagingBytes = 2 * uint64_t{kRowBytesMax};
 constexpr size_t kExtentsPerFetch = 32'768;
 constexpr size_t kFetchesAtOnce = 16;
 
-/// Looks up a table's index, and tells `call` the table's node.
+/// Looks up a table's index. If a node has it, the call's later operations go there.
 StatusOr<KeyInfo> find_index(Client* client, NamespaceId ns, const ChunkKey& key,
-                             PromptOptions options, BlockingCall* call) {
-  const PromptPart part{ns, {&key, 1}};
-  call->started(client->lookup_prompt({&part, 1}, options));
+                             BlockingCall* call) {
+  auto options = call->options<LookupOptions>();
+  options.uncounted = true;
+  call->started(client->lookup(ns, {&key, 1}, options));
   const Completion found = call->wait();
   if (!found.status.ok() && found.status.code() != StatusCode::kNotFound) return found.status;
-  call->place = found.place;
-  return found.keys.at(0);
+  if (found.keys.at(0).code == StatusCode::kOk) call->place = found.place;
+  return found.keys[0];
 }
 
 Status put_parts(const RankLayout& layout, const ChunkKey& table, std::span<const std::byte> rows,
@@ -144,13 +145,16 @@ Status RankedStore::put(std::string_view name, const TableContents& contents,
   TERRACE_ASSIGN_OR_RETURN(const auto layout, RankLayout::make(contents));
   std::vector<std::byte> staging(std::min(kStagingBytes, contents.shape.bytes()));
   BlockingCall call(client_, tables_, options);
-  auto lookup = call.options<PromptOptions>();
-  lookup.uncounted = true;
-  lookup.seed = options.seed;
-  TERRACE_ASSIGN_OR_RETURN(const KeyInfo old, find_index(client_, tables_, key, lookup, &call));
+  TERRACE_ASSIGN_OR_RETURN(const KeyInfo old, find_index(client_, tables_, key, &call));
   // The stored index may have another order, and then names other parts. A node that misses the
   // erase costs a miss at most.
   if (old.code == StatusCode::kOk) (void)call.for_keys(&Client::erase, {&key, 1});
+  if (old.code != StatusCode::kOk && !options.beside.empty()) {
+    TERRACE_ASSIGN_OR_RETURN(const ChunkKey other, client_->raw_key(tables_, options.beside));
+    TERRACE_RETURN_IF_ERROR(find_index(client_, tables_, other, &call).status());
+  }
+  call.place.home = call.place.holders[0];  // without a holder, the put chooses as for any prompt
+  if (call.place.home != kAnyNode) client_->add_hints(tables_, {&key, 1}, call.place.home);
   TERRACE_RETURN_IF_ERROR(call.put({.key = key, .raw_key = name}, layout->index()));
   return put_parts(*layout, key, contents.rows, &call, staging);
 }
@@ -158,8 +162,7 @@ Status RankedStore::put(std::string_view name, const TableContents& contents,
 StatusOr<RankedTable> RankedStore::find(std::string_view name, const RankedOptions& options) const {
   TERRACE_ASSIGN_OR_RETURN(const ChunkKey key, client_->raw_key(tables_, name));
   BlockingCall call(client_, tables_, options);
-  TERRACE_ASSIGN_OR_RETURN(const KeyInfo info,
-                           find_index(client_, tables_, key, call.options<PromptOptions>(), &call));
+  TERRACE_ASSIGN_OR_RETURN(const KeyInfo info, find_index(client_, tables_, key, &call));
   if (info.code != StatusCode::kOk) return error(info.code, "no node has the table's index");
   TERRACE_ASSIGN_OR_RETURN(std::string index, call.fetch(key, info.bytes));
   TERRACE_ASSIGN_OR_RETURN(auto layout, RankLayout::parse(std::move(index)));

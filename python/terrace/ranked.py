@@ -62,7 +62,8 @@ class _Options(ctypes.Structure):
         ("deadline_ms", c_uint32),
         ("durability", c_int32),
         ("retention", POINTER(_library.Retention)),
-        ("seed", c_uint64),
+        ("beside", c_char_p),
+        ("beside_bytes", c_size_t),
     ]
 
 
@@ -147,19 +148,19 @@ class RankedStore:
         band_ends: Buffer | None = None,
         durability: str = "memory",
         retention: Retention | None = None,
-        seed: int = 0,
+        beside: bytes = b"",
         deadline: float | None = None,
     ) -> None:
         """Stores `rows` in the order of `scores`; both are [head][token]. `name` must cover all
         that determines the rows. `band_ends`, [band][head], are budgets that read whole objects.
-        Tables with the same `seed` go to the same node."""
+        `beside`: the name of a stored table, to whose node this one goes."""
         held, contents = Held(), _Contents(ctypes.sizeof(_Contents), _to_c(shape))
         contents.rows = _sized(held, "rows", rows, shape.bytes)
         if scores is not None:
             contents.scores = _sized(held, "scores", scores, 4 * shape.heads * shape.tokens)
         if band_ends is not None:
             contents.band_ends, contents.bands = _counted(held, "band_ends", band_ends, shape.heads)
-        options = _options(deadline, durability, retention, seed)
+        options = _options(deadline, durability, retention, beside)
         self._call("ranked_put", self._handle, name, len(name), byref(contents), options)
 
     def find(self, name: bytes, *, deadline: float | None = None) -> RankedTable:
@@ -311,10 +312,10 @@ def _options(
     deadline: float | None,
     durability: str = "memory",
     retention: Retention | None = None,
-    seed: int = 0,
+    beside: bytes = b"",
 ) -> Any:
     options = _Options(ctypes.sizeof(_Options), _milliseconds(deadline), _durability(durability))
-    options.seed = seed
+    options.beside, options.beside_bytes = beside, len(beside)
     if retention is not None:
         options.retention = ctypes.pointer(retention.to_c())
     return byref(options)

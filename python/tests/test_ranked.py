@@ -99,10 +99,10 @@ def test_a_table_is_on_one_node_and_a_lost_node_costs_only_its_tables():
     with running(3) as nodes, terrace.Client(**options_for(nodes)) as writer:
         store = writer.ranked("spread", MODEL)
         for i, (rows, scores) in enumerate(tables):
-            store.put(b"%d" % i, shape, rows, scores)
+            store.put(b"%d" % i, shape, rows, scores, beside=b"%d" % (i - i % 2))
         objects = writer.namespace("spread", terrace.Fingerprint("ranked", tokens_per_chunk=1))
         held = [keys_on(node, objects) for node in nodes]
-        assert all(keys and len(keys) % 33 == 0 for keys in held)
+        assert all(keys and len(keys) % 66 == 0 for keys in held)  # pairs, of an index and 32 bands
         with terrace.Client(**options_for(nodes)) as reader:
             store = reader.ranked("spread", MODEL)
             found = [store.find(b"%d" % i) for i in range(24)]
