@@ -232,7 +232,8 @@ def test_a_target_is_computed_again_only_if_what_it_saw_has_changed(model, conne
 
 def test_more_documents_than_a_client_has_operations(model, connect, monkeypatch):
     monkeypatch.setattr(terrace, "Client", functools.partial(terrace.Client, operations_max=16))
-    monkeypatch.setattr("terrace.engines.transformers.store._AT_ONCE", 4)
+    for module in ("store", "model_client"):
+        monkeypatch.setattr(f"terrace.engines.transformers.{module}.AT_ONCE", 4)
     rag, documents = connect(model), [(1, i) for i in range(30)]
     first, second = (ask(rag, KvFusion(), [*documents, documents[0]]) for _ in range(2))
     assert (first.loaded_tokens, second.loaded_tokens) == (0, 60)

@@ -1,5 +1,11 @@
-"""Reuse of documents with Hugging Face transformers, for the methods that need other positions or
-masks than vLLM has. docs/transformers.md is the manual.
+"""Terrace for Hugging Face transformers. docs/transformers.md is the manual.
+
+KvStore gives model.generate() a cache, exact or within a budget:
+
+    with KvStore(model, endpoints="10.0.0.1:7410") as store:
+        model.generate(ids, past_key_values=store.cache(ids))
+
+DocumentModel reuses documents, by methods that need other positions or masks than vLLM has:
 
     with DocumentModel(model, tokenizer, endpoints="10.0.0.1:7410") as rag:
         print(rag.generate(system_prompt, documents, question).text)
@@ -7,6 +13,7 @@ masks than vLLM has. docs/transformers.md is the manual.
 
 from terrace.engines.transformers.decoder import UnsupportedModel
 from terrace.engines.transformers.engine import Answer, DocumentModel, Prefill
+from terrace.engines.transformers.kv_store import KvStore
 from terrace.engines.transformers.methods.ape import Ape
 from terrace.engines.transformers.methods.concatenation import Concatenation, FullPrefill
 from terrace.engines.transformers.methods.graph_kv import GraphKv
@@ -20,6 +27,7 @@ __all__ = [
     "FullPrefill",
     "GraphKv",
     "KvFusion",
+    "KvStore",
     "Prefill",
     "UnsupportedModel",
 ]

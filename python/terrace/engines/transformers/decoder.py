@@ -26,7 +26,7 @@ LayerAttention = Callable[[int, torch.Tensor, torch.Tensor, torch.Tensor], torch
 
 class UnsupportedModel(ValueError):
     def __init__(self, model: Any, reason: str) -> None:
-        super().__init__(f"Terrace cannot reuse documents with {type(model).__name__}: {reason}")
+        super().__init__(f"Terrace cannot reuse KV with {type(model).__name__}: {reason}")
 
 
 def _refusal(model: Any) -> str:
@@ -68,23 +68,33 @@ class Decoder:
         """The hidden states of the tokens after the last layer."""
         x = self.model.model.embed_tokens(torch.tensor(tokens, device=self.device))
         for number, layer in enumerate(self._layers):
-            attention, normed = layer.self_attn, layer.input_layernorm(x)
-            q, k, v = (
-                project(normed).unflatten(1, (-1, self.shape.head_size))
-                for project in (attention.q_proj, attention.k_proj, attention.v_proj)
-            )
-            if hasattr(attention, "q_norm"):
-                q, k = attention.q_norm(q), attention.k_norm(k)
-            x = x + attention.o_proj(attend(number, q, k, v).flatten(1))
+            normed = layer.input_layernorm(x)
+            q, k, v = (self.project(number, what, normed) for what in "qkv")
+            x = x + layer.self_attn.o_proj(attend(number, q, k, v).flatten(1))
             x = x + layer.mlp(layer.post_attention_layernorm(x))
         return x
+
+    @property
+    def attentions(self) -> list[Any]:
+        """The attention module of each layer."""
+        return [layer.self_attn for layer in self._layers]
+
+    def project(self, layer: int, what: str, inputs: torch.Tensor) -> torch.Tensor:
+        """`what` is "q", "k" or "v". `inputs` are those of the layer's attention."""
+        attention = self._layers[layer].self_attn
+        x = getattr(attention, f"{what}_proj")(inputs).unflatten(1, (-1, self.shape.head_size))
+        norm = getattr(attention, f"{what}_norm", None)
+        return x if norm is None else norm(x)
 
     def logits(self, hidden: torch.Tensor) -> torch.Tensor:
         return self.model.lm_head(self.model.model.norm(hidden)).float()
 
     def rope(self, position: int, tokens: int) -> Callable[[torch.Tensor], torch.Tensor]:
         """Rotates Q or K, [..., tokens, heads, head_size], to the positions from `position` on."""
-        positions = torch.arange(position, position + tokens, device=self.device)
+        return self.rope_at(torch.arange(position, position + tokens, device=self.device))
+
+    def rope_at(self, positions: torch.Tensor) -> Callable[[torch.Tensor], torch.Tensor]:
+        """As rope(), with a position for each token."""
         like = torch.empty(0, dtype=self.shape.dtype, device=self.device)
         cos, sin = (part[0, :, None] for part in self.model.model.rotary_emb(like, positions[None]))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +11,7 @@ import torch
 from terrace.engines.engine_store import read_options
 from terrace.engines.transformers.assembly import Assembly
 from terrace.engines.transformers.cache import Cache, kv_of
+from terrace.engines.transformers.checks import check_positions, checked_decoder, checked_tokens
 from terrace.engines.transformers.decoder import Decoder, UnsupportedModel
 from terrace.engines.transformers.methods.ape import Ape
 from terrace.engines.transformers.plan import Method, Tokens, end_of
@@ -25,7 +25,6 @@ from terrace.namespace import DURABILITIES
 SEPARATOR = "\n\n"  # generate() ends each document with it
 _MARK = "\0"  # stands for the user's message in a chat template
 _APE = Ape()
-_CHECK_TOKENS = 8
 
 
 @dataclass(frozen=True)
@@ -52,8 +51,8 @@ class Prefill:
 
     def append(self, tokens: Sequence[int]) -> None:
         """Continues the sequence with these tokens, and updates `logits`."""
-        checked = _checked(self._decoder, "the continuation", tokens)
-        _check_positions(self._decoder, self._cache.position + len(checked))
+        checked = checked_tokens(self._decoder, "the continuation", tokens)
+        check_positions(self._decoder, self._cache.position + len(checked))
         with torch.inference_mode():
             logits = self._decoder.logits(self._cache.append(checked))
         self.logits = logits.clone()  # a sampler may change them, outside of inference mode
@@ -91,9 +90,9 @@ class DocumentModel:
                 f'basis_version is {basis_version!r}; it must be at least 1, and needs form="small"'
             )
         self._tokenizer = tokenizer
-        self._reader = self._writer = _checked_decoder(model)
+        self._reader = self._writer = checked_decoder(model)
         if document_model is not None:
-            self._writer = _checked_decoder(document_model)
+            self._writer = checked_decoder(document_model)
             has, needs = (f"{each.shape} on {each.device}" for each in (self._writer, self._reader))
             if has != needs:
                 raise UnsupportedModel(document_model, f"it has {has}; the model needs {needs}")
@@ -161,12 +160,12 @@ class DocumentModel:
         reader = self._reader
         self._check_weights()
         plan = method.plan(
-            _checked(reader, "the prefix", prefix) if len(prefix) else (),
-            [_checked(reader, f"document {i}", each) for i, each in enumerate(documents)],
-            _checked(reader, "the question", question),
+            checked_tokens(reader, "the prefix", prefix) if len(prefix) else (),
+            [checked_tokens(reader, f"document {i}", each) for i, each in enumerate(documents)],
+            checked_tokens(reader, "the question", question),
         )
         position = end_of(plan.context)
-        _check_positions(reader, position + len(plan.tokens))
+        check_positions(reader, position + len(plan.tokens))
         assembly = Assembly(self._writer, self.store)
         with torch.inference_mode():
             cache = Cache(reader, assembly.parts(plan.context), position, plan.attention)
@@ -211,8 +210,8 @@ class DocumentModel:
     def _kv_of(self, samples: Iterable[Sequence[int]]) -> Iterator[torch.Tensor]:
         """Without the first tokens: their KV is unlike the rest, and is stored exactly."""
         for i, sample in enumerate(samples):
-            tokens = _checked(self._writer, f"sample {i}", sample)
-            _check_positions(self._writer, len(tokens))
+            tokens = checked_tokens(self._writer, f"sample {i}", sample)
+            check_positions(self._writer, len(tokens))
             yield kv_of(self._writer, tokens)[:, :, EXACT_FIRST:]
 
     def _check_weights(self) -> None:
@@ -232,38 +231,3 @@ class DocumentModel:
 
     def __exit__(self, *error: object) -> None:
         self.close()
-
-
-def _checked_decoder(model: Any) -> Decoder:
-    """Custom code or a new release of transformers may compute other logits than a Decoder does."""
-    decoder = Decoder(model)
-    tokens = [model.config.vocab_size * i // _CHECK_TOKENS for i in range(_CHECK_TOKENS)]
-    with torch.inference_mode():
-        want = model(torch.tensor([tokens], device=decoder.device)).logits[0, -1].float()
-        got = decoder.logits(Cache(decoder).append(tokens))
-    error = float((got - want).norm() / want.norm())
-    limit = 1e-3 if model.dtype == torch.float32 else 0.1
-    if not error <= limit:
-        raise UnsupportedModel(
-            model,
-            f"its logits differ from those of its layers alone by {error:.2g} of their size, and "
-            f"the limit is {limit}; use it in eval mode and without custom code",
-        )
-    return decoder
-
-
-def _checked(decoder: Decoder, name: str, tokens: Sequence[int]) -> Tokens:
-    checked, size = tuple(map(operator.index, tokens)), decoder.model.config.vocab_size
-    if not checked:
-        raise ValueError(f"{name} is empty; it needs at least one token")
-    for token in (min(checked), max(checked)):
-        if not 0 <= token < size:
-            raise ValueError(f"{name} has the token {token}; the model has 0 to {size - 1}")
-    return checked
-
-
-def _check_positions(decoder: Decoder, needed: int) -> None:
-    if needed > (limit := decoder.model.config.max_position_embeddings):
-        raise ValueError(
-            f"the sequence needs {needed} positions; the model has {limit}: shorten it"
-        )

@@ -1,0 +1,1 @@
+"""Methods that leave the KV on a node, and fetch rows again while they decode."""

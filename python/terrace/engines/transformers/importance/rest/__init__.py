@@ -1,0 +1,1 @@
+"""What stands for the rows that a budget drops."""

@@ -1,0 +1,123 @@
+"""KvStore's exact cache on real nodes. The oracle is generate() without a cache."""
+
+import copy
+
+import pytest
+import torch
+from importance_rig import CONTEXT, NO_NODE, QUESTION, assert_close, stores, tiny
+from several_nodes import each_key, keys_on, options_for, running
+from terrace.engines.transformers import KvStore
+
+PROMPT = torch.tensor([CONTEXT + QUESTION])  # ten chunks, and some tokens
+
+
+@pytest.fixture(scope="module")
+def model():
+    return tiny()
+
+
+@pytest.fixture
+def connect(model, node):
+    with stores(model, node.endpoint) as connect:
+        yield connect
+
+
+def check(model, store, ids, loaded, **options):
+    """Also counts the tokens that the model computes."""
+    options |= dict(max_new_tokens=5, output_logits=True, return_dict_in_generate=True)
+    want, computed = model.generate(ids, **options), []
+    with model.model.embed_tokens.register_forward_hook(lambda *x: computed.append(x[2].shape[1])):
+        cache = store.cache(ids)
+        got = model.generate(ids, past_key_values=cache, **options)
+    store.flush()
+    assert (cache.loaded_tokens, sum(computed)) == (loaded, ids.shape[1] - loaded + 4)
+    assert torch.equal(got.sequences, want.sequences)
+    assert_close(torch.stack(got.logits), torch.stack(want.logits))
+
+
+@pytest.mark.parametrize("kind", ["llama", "qwen2", "qwen3"])
+def test_another_engine_loads_the_longest_prefix(kind, connect):
+    model = tiny(kind)
+    check(model, connect(model), PROMPT[:, :100], 0)
+    check(model, connect(model), PROMPT, 96)
+    store = connect(model)
+    check(model, store, PROMPT, 320)
+    check(model, store, PROMPT[:, :320], 288)  # generate() needs a token
+    check(model, store, torch.cat([PROMPT[:, :70], PROMPT], 1), 64)
+    check(model, store, PROMPT[:, :1], 0)
+    check(model, store, PROMPT, 320, num_beams=3)
+
+
+def test_what_generate_gets_is_never_stored(model, connect):
+    store = connect()
+    model.generate(PROMPT.flip(1), past_key_values=store.cache(PROMPT), max_new_tokens=40)
+    store.flush()
+    check(model, store, PROMPT, 320)
+
+
+def test_other_weights_miss(model, connect):
+    check(model, connect(), PROMPT, 0)
+    other = copy.deepcopy(model)
+    store = connect(other)
+    other.model.layers[1].self_attn.v_proj.weight[0, 0] += 1
+    with pytest.raises(RuntimeError, match="make a new KvStore"):
+        store.cache(PROMPT)
+    check(other, connect(other), PROMPT, 0)
+
+
+def test_a_chunk_that_goes_after_the_lookup_ends_the_prefix(model, connect, monkeypatch):
+    store = connect()
+    check(model, store, PROMPT, 0)
+    chunks, load = store.prefixes.namespace, store.prefixes.client.load_blocks
+
+    def erase_and_load(*arguments, **options):
+        chunks.erase(each_key(chunks.prefix_keys(CONTEXT))[3]).wait().check()
+        return load(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store.prefixes.client, "load_blocks", erase_and_load)
+        check(model, store, PROMPT, 96)
+    check(model, store, PROMPT, 320)
+
+
+@pytest.mark.parametrize("fault", ["kill", "freeze"])
+def test_a_node_that_fails_after_the_lookup_is_a_miss(model, fault, monkeypatch):
+    with running(3) as nodes, stores(model, None) as connect:
+        store = connect(**options_for(nodes), data_path="tcp", load_deadline=0.5, store_deadline=1)
+        check(model, store, PROMPT, 0)
+        (home,) = (node for node in nodes if keys_on(node, store.prefixes.namespace))
+        load = store.prefixes.client.load_blocks
+
+        def fail_and_load(*arguments, **options):
+            getattr(home, fault)()
+            return load(*arguments, **options)
+
+        monkeypatch.setattr(store.prefixes.client, "load_blocks", fail_and_load)
+        check(model, store, PROMPT, 0)
+
+
+def test_an_engine_runs_without_a_node(model):
+    with KvStore(model, endpoints=NO_NODE) as store:
+        check(model, store, PROMPT, 0)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (("a text",), "token ids of one sequence"),
+        ((PROMPT.expand(2, -1),), "token ids of one sequence"),
+        (([],), "is empty"),
+        (([1, 256],), "has the token 256"),
+        (([1] * 20_000,), "needs 20000 positions"),
+        ((PROMPT, None, 0.5), "a budget needs a Method"),
+        ((PROMPT, 0.5), "must be a Method, a name or a press"),
+        ((PROMPT, "kvzip"), "budget is None"),
+        ((PROMPT, "kvzip", 25), "at most 1, such as 0.25"),
+        ((PROMPT, "kv-zip", 0.5), "join some of streaming-llm, h2o"),
+        ((PROMPT, "lexico", 0.5), "python -m terrace train"),
+        ((PROMPT, "kvzip+impress", 0.5), "needs the uniform budget"),
+    ],
+)
+def test_wrong_arguments_are_named(connect, arguments, words):
+    with pytest.raises(ValueError, match=words):
+        connect().cache(*arguments)
