@@ -121,7 +121,7 @@ def test_one_pass_predicts_as_a_pass_for_each_part_does(tokenizer):
         assert re.fullmatch(r"\d{4,5}", tokenizer.decode(part.tokens[part.given :]))
     kv = kv_of(decoder, task.context)
     kv[:, 0] = decoder.rope(0, 512)(kv[:, 0])
-    for part, got in zip(task.parts, tasks.predict(model, task, kv), strict=True):
+    for part, got in zip(task.parts, tasks.predict(model, task, tasks.cache_of(kv)), strict=True):
         logits = model(torch.tensor([task.context + part.tokens])).logits[0]
         want = logits[511 + part.given : -1].log_softmax(-1)
         torch.testing.assert_close(got, want, atol=1e-4, rtol=0)

@@ -1,11 +1,13 @@
 """What the stored forms of KV need a model for: the small form, scores, and measures of quality.
 
-docs/small-form.md is the manual. All modules but `commands`, `report` and `texts` need torch.
+docs/small-form.md is the manual. `commands`, `memory`, `report` and `texts` need no torch.
 """
 
 # Of the small form, for each value: the default and the limits.
 BITS, BITS_MIN, BITS_MAX = 3.1, 1.5, 6.0
 CALIBRATION_CONTEXTS = 8
+# Of the importance methods. The first two read about as many bytes as the modes fp8 and hot.
+BUDGETS = (0.5, 0.35, 0.25, 0.1)
 
 MODES = {
     "plain": "the KV as it is, through a node",

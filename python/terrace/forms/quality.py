@@ -29,7 +29,7 @@ from terrace.forms.texts import counted, default_texts, windows
 from terrace.local_node import LocalNode
 
 _FP8_MAX = 448.0
-_PATIENT = dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), DEADLINE)
+PATIENT = dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), DEADLINE)
 _SPARE_POSITIONS = 128  # for the continuation and the questions
 
 
@@ -66,8 +66,7 @@ def measure(
     decoder, modes = Decoder(model), list(dict.fromkeys(modes))
     _check(decoder, modes, contexts, tokens)
     check_bits(bits)
-    runs = windows(tokenizer, texts or default_texts("quality"), tokens, contexts)
-    planted = [tasks.plant(tokenizer, run, tokens, seed * 1000 + i) for i, run in enumerate(runs)]
+    planted = tasks.plant_all(tokenizer, texts, tokens, contexts, seed)
     samples: dict[str, list[_Sample]] = {mode: [] for mode in modes}
     right = 0
     with _Forms(decoder, tokenizer, tokens) as forms, torch.inference_mode():
@@ -78,11 +77,11 @@ def measure(
         for task in counted(planted, "context", progress):
             unrotated = kv_of(decoder, task.context)
             kv = forms.rotated(unrotated)
-            exact = tasks.predict(model, task, kv)
+            exact = tasks.predict(model, task, tasks.cache_of(kv))
             right += tasks.grade(task, exact, exact).right
             for mode, loaded in forms.round_trips(modes, task.context, unrotated):
                 same = torch.equal(loaded.kv.view(torch.int16), kv.view(torch.int16))
-                got = exact if same else tasks.predict(model, task, loaded.kv)
+                got = exact if same else tasks.predict(model, task, tasks.cache_of(loaded.kv))
                 grade, errors = tasks.grade(task, got, exact), _errors(loaded.kv, kv)
                 samples[mode].append(
                     _Sample(grade, loaded.bits, loaded.bits_with_ends, errors, same)
@@ -136,7 +135,7 @@ class _Forms(contextlib.ExitStack):
         options: dict[str, Any] = {
             "endpoints": self._node.endpoint,
             "node_patience": 10,
-            **_PATIENT,
+            **PATIENT,
         }
         return self.enter_context(DocumentModel(self._decoder.model, form="small", **options))
 

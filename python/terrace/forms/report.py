@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pathlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 
@@ -44,6 +45,29 @@ class Report:
         return [r.mode for r in self.rows if r.mode in ("plain", "exact") and not r.identical]
 
 
+@dataclass(frozen=True)
+class Costs:
+    """On the first context. Bytes are shares of its KV."""
+
+    read: float  # from the node, up to the first token
+    read_per_token: float  # afterwards
+    memory: float  # that the engine frees with the cache
+    load_seconds: float
+    token_seconds: float
+
+
+@dataclass(frozen=True)
+class MethodRow:
+    """One importance method at one budget."""
+
+    method: str
+    budget: float
+    right: int  # as in Row
+    kl: float
+    first_use_seconds: float  # to compute, score and store a context
+    costs: Costs
+
+
 def table(report: Report) -> str:
     """Markdown, aligned for a terminal."""
     fp8 = next((row.kl for row in report.rows if row.mode == "fp8"), 0)
@@ -62,10 +86,36 @@ def table(report: Report) -> str:
                 "same bits" if row.identical else f"{row.k_error:.3f} / {row.v_error:.3f}",
             ]
         )
+    return _markdown(report.title, lines)
+
+
+def methods_table(report: Report, rows: Sequence[MethodRow]) -> str:
+    """As table(). The modes of `report` are the yardsticks."""
+    head = ["method", "budget %", f"right of {report.questions}", "KL, 0.001 nat", "read %"]
+    lines = [[*head, "then per token %", "memory %", "first use, s", "load, ms", "token, ms"]]
+    yardsticks = [("exact KV", report.right_with_exact_kv, 0.0, 16.0)]
+    yardsticks += [(row.mode, row.right, row.kl, row.bits_with_ends) for row in report.rows]
+    for name, right, kl, bits in yardsticks:
+        lines.append([name, "", str(right), f"{1000 * kl:.1f}", f"{bits / 0.16:.1f}", *[""] * 5])
+    for row in rows:
+        costs = row.costs
+        shares = (costs.read, costs.read_per_token, costs.memory)
+        lines.append(
+            [
+                *(row.method, f"{100 * row.budget:g}", str(row.right), f"{1000 * row.kl:.1f}"),
+                *(f"{100 * share:.1f}" for share in shares),
+                f"{row.first_use_seconds:.1f}",
+                *(f"{1000 * each:.0f}" for each in (costs.load_seconds, costs.token_seconds)),
+            ]
+        )
+    return _markdown(report.title, lines)
+
+
+def _markdown(title: str, lines: list[list[str]]) -> str:
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
     rows = (f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
-    return "\n".join([report.title, "", *rows])
+    return "\n".join([title, "", *rows])
 
 
 def plot(report: Report, file: pathlib.Path) -> None:

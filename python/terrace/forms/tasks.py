@@ -11,7 +11,7 @@ from typing import Any
 import torch
 import transformers
 
-from terrace.forms.texts import encode
+from terrace.forms.texts import default_texts, encode, windows
 
 CONTINUATION = 64  # tokens whose prediction is compared
 _ANIMALS = (
@@ -71,6 +71,14 @@ def plant(tokenizer: Any, text: Sequence[int], tokens: int, seed: int) -> Task:
     return Task(context, [continuation, *(_question(tokenizer, *each) for each in asked)])
 
 
+def plant_all(
+    tokenizer: Any, texts: Sequence[str], tokens: int, contexts: int, seed: int
+) -> list[Task]:
+    """At most `contexts` tasks. Without texts, it takes some that come with Python."""
+    runs = windows(tokenizer, texts or default_texts("quality"), tokens, contexts)
+    return [plant(tokenizer, run, tokens, seed * 1000 + i) for i, run in enumerate(runs)]
+
+
 def _question(tokenizer: Any, question: str, answer: str) -> Part:
     """A tokenizer may join the question's last blank with the answer."""
     alone, whole = encode(tokenizer, question), encode(tokenizer, question + answer)
@@ -86,9 +94,9 @@ def cache_of(kv: torch.Tensor) -> Any:
     return cache
 
 
-def predict(model: Any, task: Task, kv: torch.Tensor) -> list[torch.Tensor]:
+def predict(model: Any, task: Task, cache: Any) -> list[torch.Tensor]:
     """For each part, the log-probabilities at the tokens that it does not give. One pass of the
-    model serves all parts: each attends to `kv` and to itself."""
+    model serves all parts: each attends to the context in `cache`, and to itself."""
     past, device = len(task.context), model.device
     tokens, positions, numbers, outputs = torch.tensor(
         [
@@ -102,7 +110,7 @@ def predict(model: Any, task: Task, kv: torch.Tensor) -> list[torch.Tensor]:
     mask[:, past:].masked_fill_(~(numbers[:, None] == numbers).tril(), -torch.inf)
     logits = model(
         tokens[None], position_ids=positions[None], attention_mask=mask[None, None],
-        past_key_values=cache_of(kv), logits_to_keep=outputs.nonzero()[:, 0],
+        past_key_values=cache, logits_to_keep=outputs.nonzero()[:, 0],
     ).logits[0]  # fmt: skip
     counts = [len(part.tokens) - part.given for part in task.parts]
     return list(logits.float().log_softmax(-1).split(counts))
