@@ -11,6 +11,7 @@ import sys
 import pytest
 import torch
 import transformers
+from importance_rig import byte_tokenizer
 from terrace.__main__ import main
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers.cache import kv_of
@@ -18,7 +19,6 @@ from terrace.engines.transformers.decoder import Decoder
 from terrace.forms import MODES, kvzip, round_trips, tasks, texts
 from terrace.forms.quality import measure
 from test_transformers_documents import PATIENT
-from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 
 ROOT = pathlib.Path(__file__).parents[2]
 TEXT = "".join(f"Line {i} has the square {i * i}.\n" for i in range(80))
@@ -27,13 +27,7 @@ SHORT = ("--tokens", "512", "--contexts", "1")
 
 @pytest.fixture(scope="module")
 def tokenizer():
-    """A token for each byte."""
-    alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
-    bytes_ = Tokenizer(models.BPE({each: i for i, each in enumerate(alphabet)}, []))
-    bytes_.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
-    bytes_.decoder = decoders.ByteLevel()
-    template = "{% for m in messages %}{{ m.content }}\n{% endfor %}"
-    return transformers.PreTrainedTokenizerFast(tokenizer_object=bytes_, chat_template=template)
+    return byte_tokenizer()
 
 
 def tiny(kind="llama", **settings):
@@ -178,6 +172,30 @@ def test_quality_of_all_modes(run, folder):
     assert rows["small"]["bits_with_ends"] == pytest.approx((80 * 16 + 432 * 3.2) / 512, abs=0.15)
 
 
+def test_quality_of_methods(run, folder, tmp_path):
+    file, common = tmp_path / "tiny.safetensors", ("--tokens", 512, "--contexts", 1, "--json")
+    code, out, _ = run("train", folder, file, "--tokens", 128, "--contexts", 1, "--json")
+    assert (code, json.loads(out)["bytes"]) == (0, file.stat().st_size)
+    methods = ("--methods", "hae, Lexico,specache", "--trained", file)
+    code, out, _ = run("quality", folder, *common, *methods, "--budgets", "1,25%")
+    report = json.loads(out)
+    rows = {(row["method"], row["budget"]): row for row in report["methods"]}
+    assert (code, len(rows), [row["mode"] for row in report["rows"]]) == (0, 6, ["fp8", "hot"])
+    for name in ("hae", "lexico", "specache"):
+        assert rows[name, 1]["kl"] < 1e-3 < rows[name, 0.25]["kl"]
+    hae, lexico, specache = (rows[name, 0.25]["costs"] for name in ("hae", "lexico", "specache"))
+    assert 0.25 < hae["read"] < 0.28
+    assert 0.25 < hae["memory"] < 0.5
+    assert lexico["read"] > hae["read"] + 0.75 * 64 / 128
+    assert specache["read_per_token"] > hae["read_per_token"] == 0
+
+    long = ("--methods", "streaming-llm,evict-h2o", "--generated", 384, "--step", 16)
+    code, out, _ = run("quality", folder, *common[:-1], *long, "--budgets", 0.25)
+    cells = {line.split()[1]: line.split("|") for line in out.splitlines() if "|" in line}
+    assert (code, list(cells)[2:5]) == (0, ["exact", "fp8", "hot"])
+    assert float(cells["evict-h2o"][7]) < 0.6 * float(cells["streaming-llm"][7])  # memory
+
+
 def test_quality_fails_if_exact_changes_one_bit(run, folder, monkeypatch):
     round_trip = round_trips.Paged.round_trip
 
@@ -237,6 +255,11 @@ def test_wrong_input_gets_a_message(run, folder, tmp_path, monkeypatch):
         (("quality", folder, "--plot", "a.png"), "pip install matplotlib"),
         (("quality", tmp_path), "cannot load"),
         (("calibrate", folder), "--endpoints"),
+        (("quality", folder, "--methods", "kvzap"), "join some of streaming-llm"),
+        (("quality", folder, *SHORT, "--methods", "lexico", "--trained", "short"), "no result of"),
+        (("quality", folder, *SHORT, "--methods", "hae", "--generated", 500), "128 must be left"),
+        (("train", folder, "short"), "name a new .safetensors file"),
+        (("train", folder, "a.safetensors", "--tokens", 64), "it needs 128"),
     ):
         code, out, log = run(*arguments)
         assert (code, out) == (2, "")

@@ -28,6 +28,8 @@ from terrace.engines.transformers import KvStore
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance import Method, budgets, method_of, presses, scores
 from terrace.engines.transformers.importance.catalog import NAMES
+from terrace.engines.transformers.importance.fetch.kvpr import Kvpr
+from terrace.engines.transformers.importance.fetch.racc import Racc
 from terrace.engines.transformers.importance.training import train
 from terrace.forms.memory import heap_bytes
 
@@ -297,9 +299,10 @@ def long_context(node):
 def test_decoding_over_8000_tokens_holds_at_most_a_quarter(name, long_context, trained):
     """The heap of the whole process, after each layer of each token."""
     model, store, whole = long_context
-    method = method_of(f"streaming-llm+{name}", trained)
-    if name == "kvpr":
-        method = Method(fetch=type(method.fetch)(recomputed=0))
+    few_clusters = Method(fetch=Racc(cluster_tokens=64))  # they take less time to find
+    method = {"kvpr": Method(fetch=Kvpr(0)), "racc": few_clusters}.get(name) or method_of(
+        name, trained
+    )
     context, heap = (CONTEXT * 25)[:8000], []
     decode(model, cache_of(store, method, 0.05, context), answer=ANSWER[:1])
     before = heap_bytes()
@@ -312,7 +315,6 @@ def test_decoding_over_8000_tokens_holds_at_most_a_quarter(name, long_context, t
     decode(model, cache, answer=ANSWER[:2])
     for hook in hooks:
         hook.remove()
-    print("known", name, (max(heap) - before) / whole)
     assert 0.02 < (max(heap) - before) / whole <= 0.25
 
 

@@ -15,14 +15,14 @@ class Eviction:
     below 1 stands for SnapKV's window. A bin is HAE's: tokens wait in it, and attention that they
     get meanwhile can rescue them."""
 
-    recent: int = 32
+    recent: int = 32  # twice as many tokens stay, however small the budget is
     decay: float = 1.0  # of the attention so far, for each new token
     bin: int = 1  # tokens are evicted when so many are over the budget
 
     def keep(self, weights: torch.Tensor, budget: int) -> torch.Tensor | None:
         """The indexes, in their order, of the tokens that stay; None: all. `weights` are [heads,
         tokens], oldest first."""
-        count, tokens = max(budget, self.recent), weights.shape[1]
+        count, tokens = max(budget, 2 * self.recent), weights.shape[1]
         if tokens < count + self.bin:
             return None
         age = torch.arange(tokens, 0, -1, device=weights.device).expand_as(weights)
