@@ -1,0 +1,370 @@
+"""The semantic cache: check, store and feedback."""
+
+from __future__ import annotations
+
+import logging
+import random
+import threading
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from terrace._library import number_of
+from terrace.client import Client
+from terrace.documents import QUALITIES
+from terrace.errors import Error, Status
+from terrace.namespace import DURABILITIES
+from terrace.semantic import guards
+from terrace.semantic.answers import same_words
+from terrace.semantic.decisions import Decision, LearnedThreshold
+from terrace.semantic.entries import Answer, Entries, Entry, StoredKv
+from terrace.semantic.plans import Plan, Planner, Recent
+from terrace.semantic.query import EmbeddingOption, Queries, Query
+from terrace.semantic.request import Prompt, digest_of, parse
+from terrace.semantic.worth import check_ttl, ttl_of, worth_of
+
+ANSWER_CHARS_MAX = 1_000_000
+DATA_BYTES_MAX = 16 << 20
+REASONS = (
+    *("identical", "similar"),  # of hits
+    *("empty", "uncertain", "audit", "guard", "dialogue", "judge", "rejected", "gone"),
+    *("unsupported", "unavailable"),
+)
+_TOTALS = ("checks", "hits", "misses", "stores", "failures", "seconds_saved", "cost_saved")
+_COMPARISONS = ("compared", "agreed", "audited", "audited_wrong", "reported_wrong")
+_PLANS_KEPT = 8192
+_COMPARED_BEFORE_WARNING = 500
+_OPEN_SECONDS = 2.0
+
+_log = logging.getLogger("terrace.semantic")
+
+
+@dataclass(frozen=True)
+class Lookup:
+    """What check() found. True if it is a hit. It can be pickled."""
+
+    hit: bool
+    reason: str  # one of REASONS; docs/semantic-cache.md explains them
+    answer: str | None = None  # None for a miss
+    data: bytes = b""  # as given to store()
+    question: str = ""  # the stored one
+    similarity: float = 0.0
+    seconds: float = 0.0  # as given to store()
+    cost: float = 0.0  # as given to store()
+    kv: StoredKv | None = None  # only with check(quality="approximate")
+    _made: tuple[Query, Plan] | None = field(default=None, repr=False, compare=False)
+
+    def __bool__(self) -> bool:
+        return self.hit
+
+
+class SemanticCache:
+    """Answers in the nodes, and the vectors of their questions in the index. Thread-safe.
+
+    A node or service that fails is a miss, and is logged. Bad input raises ValueError. What the
+    caller's own functions raise passes through."""
+
+    def __init__(
+        self,
+        client: Client | str | Iterable[str] | None = None,
+        *,
+        name: str = "semantic",
+        error_rate: float | None = None,
+        decision: Decision | None = None,
+        embedding: EmbeddingOption = None,
+        same_answer: Callable[[str, str], bool] | None = None,
+        judge: Callable[[str, str, str], bool] | None = None,
+        dialogue: str = "similar",
+        dialogue_similarity: float = 0.9,
+        ttl: float | None = None,
+        durability: str = "memory",
+        index_endpoints: str | Iterable[str] | None = None,
+        deadline: float = 0.25,
+        seed: int | None = None,
+    ) -> None:
+        """`client`: a Client, or the endpoints of nodes; None: TERRACE_ENDPOINTS. Caches of one
+        tenant and `name` share their entries and what they learn.
+
+        `error_rate` (0.02 unless given) is that of the default `decision`, LearnedThreshold.
+        `embedding`: an Embedding, a function from a text to its vector, or the name or folder of an
+        ONNX model. None: MiniLM, loaded at the first call that has no `vector`.
+        same_answer(stored, fresh) says whether two answers agree; None: answers.same_words.
+        judge(question, stored question, its answer) must accept each hit that is not identical.
+        `dialogue`: earlier messages must be "similar", each with a cosine of `dialogue_similarity`,
+        or "exact"; or "ignore" them. `deadline`: seconds for each read; writes get four times that.
+        `seed` makes the choice of audits repeatable."""
+        if decision is not None and error_rate is not None:
+            raise ValueError("give error_rate or decision, not both: the decision has its own rate")
+        if not 0.5 <= dialogue_similarity <= 1:
+            raise ValueError(f"dialogue_similarity is {dialogue_similarity}; it must be 0.5 to 1")
+        if not 0.001 <= deadline <= 600:
+            raise ValueError(f"deadline is {deadline}; it must be 0.001 to 600 seconds")
+        number_of("durability", durability, DURABILITIES)
+        self._decision = decision or LearnedThreshold(0.02 if error_rate is None else error_rate)
+        self._same_answer, self._judge = same_answer or same_words, judge
+        self._ttl = check_ttl(ttl)
+        self._queries = Queries(name, embedding, dialogue)
+        self._random = random.Random(seed)
+        # store() and feedback() learn from what check() saw, and other stores may come between.
+        self._plans = Recent[Plan](_PLANS_KEPT)
+        self._lock = threading.Lock()
+        self._counts: dict[str, float] = dict.fromkeys((*_TOTALS, *_COMPARISONS, *REASONS), 0)
+        self._logged: set[Status] = set()
+        self._own_client = None
+        if not isinstance(client, Client):
+            client = self._own_client = Client(client, open_timeout=_OPEN_SECONDS)
+        self._entries = Entries(client, name, index_endpoints, deadline, durability)
+        self._planner = Planner(self._entries, self._decision, dialogue_similarity)
+
+    def check(
+        self,
+        prompt: Prompt,
+        *,
+        model: str = "",
+        tools: object = None,
+        scope: object = None,
+        vector: Iterable[float] | None = None,
+        quality: str = "exact",
+    ) -> Lookup:
+        """Looks for an answer to a question, or to a chat's messages in OpenAI's form.
+
+        `model`, `tools`, `scope` and the system messages must equal those of store(). `scope` is
+        any JSON value: put there what else changes the answer, such as the user or sampling
+        options. `vector` replaces the embedding of the question. quality="approximate": a hit may
+        name KV. A request with tool calls, their results or parts that are no text is a miss."""
+        number_of("quality", quality, QUALITIES)
+        query = self._query(prompt, model, tools, scope, vector)
+        try:
+            found = self._check(query, quality) if query else Lookup(False, "unsupported")
+        except Error as error:
+            self._failed(error)
+            found = Lookup(False, "unavailable")
+        self._count("checks", "hits" if found.hit else "misses", found.reason)
+        self._count(seconds_saved=found.seconds, cost_saved=found.cost)
+        return found
+
+    def store(
+        self,
+        prompt: Prompt,
+        answer: str | None,
+        *,
+        model: str = "",
+        tools: object = None,
+        scope: object = None,
+        vector: Iterable[float] | None = None,
+        data: bytes = b"",
+        ttl: float | None = None,
+        staticity: float | None = None,
+        seconds: float = 0.0,
+        cost: float = 0.0,
+        kv: StoredKv | None = None,
+        after: Lookup | None = None,
+    ) -> bool:
+        """Keeps the model's fresh answer, and learns from it. Call it after every miss, and never
+        with an answer from the cache. False: not stored, as the request is unsupported or a node
+        or service failed.
+
+        `answer` is the text that is compared; `data`, such as the whole response, is only returned.
+        `staticity`, 1 to 10, scales the ttl: 10 keeps all of it. `seconds` and `cost` (in dollars)
+        are what the answer took; dear answers are evicted last. `after`: the result of check(),
+        which helps if another process made it. answer=None: the model gave something that is not
+        to be kept, such as a tool call; the cache only learns that its candidate was wrong."""
+        _check_answer(answer, data)
+        ttl = ttl_of(self._ttl if ttl is None else ttl, staticity)
+        worth = worth_of(seconds, cost, staticity)
+        if (query := self._query(prompt, model, tools, scope, vector)) is None:
+            return False
+        plan = self._plans.take(_key_of(query))
+        if after is not None and after._made and _key_of(after._made[0]) == _key_of(query):
+            plan = after._made[1]
+        try:
+            plan = plan or self._planner.plan(query)
+            group = self._learn(query, plan, answer)
+            if answer is None:
+                return False
+            kept = Answer(answer, query.texts, bytes(data), float(seconds), float(cost), kv)
+            self._entries.add(query, kept, group, ttl, worth)
+        except Error as error:
+            self._failed(error)
+            return False
+        if plan.reason == "identical" and plan.entry:
+            self._entries.erase_answer(plan.entry)
+        self._queries.dimensions = query.dimensions or self._queries.dimensions
+        self._count("stores")
+        return True
+
+    def feedback(
+        self,
+        asked: Lookup | Prompt,
+        correct: bool,
+        *,
+        model: str = "",
+        tools: object = None,
+        scope: object = None,
+        vector: Iterable[float] | None = None,
+    ) -> bool:
+        """Reports whether a hit was right. `asked` is its Lookup, or else give the arguments of
+        its check(). After a wrong one, that request is a miss until store() brings its own answer.
+        False: there was no hit to report on, or a service failed."""
+        if isinstance(asked, Lookup):
+            query, plan = asked._made if asked.hit and asked._made else (None, None)
+        else:
+            query = self._query(asked, model, tools, scope, vector)
+            plan = self._plans.get(_key_of(query)) if query else None
+        if query is None:
+            return False
+        try:
+            now = self._planner.plan(query)
+            plan = plan if plan and plan.served else now
+            if plan.entry is None:
+                return False
+            # The request may have got an answer of its own since the hit.
+            if not correct and (now.reason != "identical" or now.entry == plan.entry):
+                self._entries.reject(query)
+                if plan.reason == "identical":
+                    self._entries.erase_answer(plan.entry)
+            if plan.choice and self._decision.learns:
+                note = self._decision.note(plan.choice, bool(correct), True)
+                self._entries.add_note(query.scope, plan.entry, note)
+        except Error as error:
+            self._failed(error)
+            return False
+        self._plans.take(_key_of(query))
+        self._count(reported_wrong=not correct)
+        return True
+
+    def clear(self) -> None:
+        """Removes the answers of this cache's name, in all scopes and for all processes, with what
+        was learned from them. terrace.Error: a node or service failed, and some may be left."""
+        self._entries.clear()
+
+    def statistics(self) -> dict[str, float]:
+        """Totals of this object, with a count for each of REASONS. The manual lists them."""
+        with self._lock:
+            return dict(self._counts)
+
+    def close(self) -> None:
+        """Closes the client if the cache opened it. Idempotent."""
+        if self._own_client is not None:
+            self._own_client.close()
+
+    def __enter__(self) -> SemanticCache:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _query(
+        self,
+        prompt: Prompt,
+        model: str,
+        tools: object,
+        scope: object,
+        vector: Iterable[float] | None,
+    ) -> Query | None:
+        request = parse(prompt, model, tools, scope)
+        return None if request is None else self._queries.make(request, vector)
+
+    def _check(self, query: Query, quality: str) -> Lookup:
+        self._plans.take(_key_of(query))  # an older plan must not outlive a failure
+        plan = self._planner.plan(query)
+        reason, answer = self._serve(query, plan)
+        if answer is None and plan.choice and reason != "audit":
+            # No chance sent this request to the model, so it stands for no other.
+            plan = plan._replace(choice=plan.choice._replace(serve=0.0))
+        plan = plan._replace(served=answer is not None)
+        self._plans.put(_key_of(query), plan)
+        if answer is None or plan.entry is None:
+            return Lookup(False, reason, similarity=plan.similarity, _made=(query, plan))
+        self._entries.count_use(query.scope, plan.entry)
+        return Lookup(
+            True, reason, answer.text, answer.data, answer.asked[-1], plan.similarity,
+            answer.seconds, answer.cost, answer.kv if quality == "approximate" else None,
+            (query, plan),
+        )  # fmt: skip
+
+    def _serve(self, query: Query, plan: Plan) -> tuple[str, Answer | None]:
+        """The reason, and the answer of a hit."""
+        if plan.entry is None or not plan.entry.key:
+            return plan.reason, None
+        if plan.choice and self._random.random() >= plan.choice.serve:
+            return "audit" if plan.choice.serve else "uncertain", None
+        if (answer := self._entries.load(query.scope, plan.entry)) is None:
+            return "gone", None
+        if plan.reason == "similar":
+            if _opposed(query, answer):
+                return "guard", None
+            if self._judge and not self._judge(query.texts[-1], answer.asked[-1], answer.text):
+                return "judge", None
+        return plan.reason, answer
+
+    def _learn(self, query: Query, plan: Plan, fresh: str | None) -> int:
+        """Notes whether the plan's entry had the right answer. Returns the fresh answer's group."""
+        own = int.from_bytes(digest_of(fresh)[:8], "little")
+        if not (self._decision.learns and plan.entry and plan.entry.key):
+            return own
+        stored = self._entries.load(query.scope, plan.entry)
+        same = stored is not None and self._agree(stored.text, fresh)
+        if stored and plan.choice and not _opposed(query, stored):
+            note = self._decision.note(plan.choice, same, plan.served)
+            self._entries.add_note(query.scope, plan.entry, note)
+            self._count_comparison(same, audit=plan.choice.serve > 0 and not plan.served)
+        if same:
+            return plan.entry.group
+        if fresh is None or any(rival.group == own for rival in plan.rivals):
+            return own
+        return next((r.group for r in plan.rivals if self._has_answer(query, r, fresh)), own)
+
+    def _has_answer(self, query: Query, entry: Entry, fresh: str | None) -> bool:
+        stored = self._entries.load(query.scope, entry)
+        return stored is not None and self._agree(stored.text, fresh)
+
+    def _agree(self, stored: str, fresh: str | None) -> bool:
+        return fresh is not None and (stored == fresh or bool(self._same_answer(stored, fresh)))
+
+    def _count_comparison(self, same: bool, *, audit: bool) -> None:
+        self._count("compared", agreed=same, audited=audit, audited_wrong=audit and not same)
+        counts = self.statistics()
+        if counts["compared"] == _COMPARED_BEFORE_WARNING and counts["agreed"] < 5:
+            _log.warning(
+                "%d of %d fresh answers agreed with that of the nearest question, so similar "
+                "questions will not hit. If the model rewords its answers, set same_answer",
+                counts["agreed"], counts["compared"],
+            )  # fmt: skip
+
+    def _count(self, *ones: str, **amounts: float) -> None:
+        with self._lock:
+            for name, amount in (dict.fromkeys(ones, 1) | amounts).items():
+                self._counts[name] += amount
+
+    def _failed(self, error: Error) -> None:
+        if error.status is Status.INVALID_ARGUMENT:
+            raise ValueError(str(error)) from None
+        self._count("failures")
+        if error.status not in self._logged:
+            self._logged.add(error.status)
+            _log.warning("the semantic cache misses while this lasts: %s", error)
+
+
+def _key_of(query: Query) -> bytes:
+    return query.scope + query.digest
+
+
+def _opposed(query: Query, answer: Answer) -> bool:
+    return any(map(guards.opposed, query.texts, answer.asked))
+
+
+def _check_answer(answer: str | None, data: bytes) -> None:
+    if answer is None:
+        return
+    if not isinstance(answer, str) or not isinstance(data, bytes | bytearray):
+        raise ValueError(
+            f"the answer is a {type(answer).__name__} and its data a {type(data).__name__}; they "
+            "must be a string and bytes"
+        )
+    if len(answer) > ANSWER_CHARS_MAX or len(data) > DATA_BYTES_MAX:
+        raise ValueError(
+            f"the answer has {len(answer)} characters and {len(data)} bytes of data; the cache "
+            f"takes at most {ANSWER_CHARS_MAX} and {DATA_BYTES_MAX}"
+        )
+    if not answer.strip():
+        raise ValueError("the answer is empty; store only answers that have some text")

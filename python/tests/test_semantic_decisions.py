@@ -1,0 +1,237 @@
+"""The pure parts of the semantic cache: decisions on simulated streams, guards, and answers."""
+
+import random
+import time
+
+import numpy as np
+import pytest
+from semantic_data import MISS, RIGHT, WRONG, score, thirds
+from terrace.semantic import FixedThreshold, LearnedThreshold, guards, same_words
+from terrace.semantic.decisions import Candidate
+from terrace.semantic.request import digest_of
+from terrace.semantic.worth import ttl_of, worth_of
+
+REQUESTS = 3000
+DIMENSIONS = 32
+
+
+def simulate(decision, stream, seed):
+    """The cache's loop over (vector, answer), with an exact search."""
+    coin, learner = random.Random(seed), decision.learner()
+    vectors, entries, outcomes = np.zeros((len(stream), DIMENSIONS)), [], []
+    for vector, answer in stream:
+        similarities = vectors[: len(entries)] @ vector
+        nearest = np.argsort(-similarities)[: decision.neighbors].tolist()
+        if nearest:
+            seen = [
+                Candidate(float(similarities[i]), entries[i][0], True, entries[i][1][-32:])
+                for i in nearest
+            ]
+            choice = learner.choose(seen)
+            stored, notes = entries[nearest[choice.candidate]]
+            if coin.random() < choice.serve:
+                outcomes.append(RIGHT if stored == answer else WRONG)
+                continue
+            if decision.learns:
+                notes.append(decision.note(choice, stored == answer, False))
+                learner.learn(notes[-1])
+        outcomes.append(MISS)
+        vectors[len(entries)] = vector
+        entries.append((answer, []))
+    return outcomes
+
+
+def near(rng, center, spread):
+    vector = center + spread * rng.normal(size=DIMENSIONS) / DIMENSIONS**0.5
+    return vector / np.linalg.norm(vector)
+
+
+def centers(rng, count):
+    return [near(rng, 0, 1) for _ in range(count)]
+
+
+def topics(rng, answer_of):
+    """Questions about 20 topics. answer_of(request, topic)."""
+    around = centers(rng, 20)
+    chosen = rng.integers(20, size=REQUESTS).tolist()
+    return [(near(rng, around[t], 0.2), answer_of(i, t)) for i, t in enumerate(chosen)]
+
+
+def twins(rng):
+    """Each question comes twice. A third of the second ones only look like the first."""
+    stream = []
+    for i, center in enumerate(centers(rng, REQUESTS // 2)):
+        stream += [(center, i), (near(rng, center, 0.2), i if rng.random() < 2 / 3 else -1 - i)]
+    return stream
+
+
+def in_runs(rng):
+    """One answer after the other, each for 60 requests, to questions that look alike."""
+    center = near(rng, 0, 1)
+    return [(near(rng, center, 0.2), i // 60) for i in range(REQUESTS)]
+
+
+def narrow(rng):
+    """An embedding in which all questions are near each other, and 8 % of the answers vary."""
+    common = near(rng, 0, 1)
+    stream = topics(rng, lambda i, t: t if rng.random() > 0.08 else -1 - i)
+    return [(near(rng, vector + 3 * common, 0), answer) for vector, answer in stream]
+
+
+HOSTILE = {
+    "twins": twins,
+    "in runs": in_runs,
+    "narrow": narrow,
+    "answers change": lambda rng: topics(rng, lambda i, t: t + 20 * (i // 1000)),
+    "trust, then all differ": lambda rng: topics(rng, lambda i, t: t if i < 2000 else -i),
+    "rare exceptions": lambda rng: topics(rng, lambda i, t: t if rng.random() > 0.06 else -1 - i),
+}
+
+
+@pytest.mark.parametrize("name", HOSTILE)
+def test_the_rate_holds_on_streams_that_break_a_fixed_threshold(name):
+    rate, stream = 0.03, HOSTILE[name](np.random.default_rng(1))
+    assert score(simulate(FixedThreshold(0.9), stream, 1)).wrong > rate
+    assert score(simulate(LearnedThreshold(rate), stream, 1)).wrong <= rate
+
+
+def test_a_stream_without_surprises_hits_but_for_the_audits():
+    outcomes = simulate(LearnedThreshold(0.05), topics(np.random.default_rng(2), lambda _, t: t), 2)
+    assert WRONG not in outcomes
+    assert 0.85 < thirds(outcomes)[2].hits < 0.93
+
+
+def trusting(decision):
+    """A learner that has seen near candidates right and far ones wrong."""
+    learner, rng = decision.learner(), random.Random(3)
+    for _ in range(1500):
+        similarity = rng.uniform(0.5, 1)
+        choice = learner.choose([Candidate(similarity, 1), Candidate(0.4, 2)])
+        correct = similarity + rng.gauss(0, 0.03) > 0.7
+        learner.learn(decision.note(choice._replace(serve=0.0), correct, False))
+    return learner
+
+
+def test_each_entry_has_its_own_threshold_around_the_shared_one():
+    decision = LearnedThreshold(0.02)
+    learner = trusting(decision)
+
+    def choice(similarity, notes=()):
+        return learner.choose([Candidate(similarity, 1, True, notes), Candidate(0.4, 2)])
+
+    def threshold(notes):
+        return min(s / 200 for s in range(100, 201) if choice(s / 200, notes).serve)
+
+    right = [decision.note(choice(0.68), True, False)] * 10
+    wrong = [decision.note(choice(0.85), False, False)] * 3
+    assert 0.7 < threshold([]) < 0.85  # an entry without notes has the prior
+    assert threshold(right) < threshold([]) < threshold(wrong)
+
+
+def test_nothing_is_served_before_anything_is_known_and_foreign_notes_are_skipped():
+    learner = LearnedThreshold(0.05).learner()
+    for note in (b"", b"x", b"\x01" + b"\xff" * 34, bytes(35)):
+        learner.learn(note)
+    assert learner.choose([Candidate(1.0, 1, True, [b"x"])]).serve == 0
+
+
+@pytest.mark.parametrize("rate", [0, 1, 2, -0.1, float("nan")])
+def test_a_rate_must_be_a_share(rate):
+    with pytest.raises(ValueError, match="between 0 and 1"):
+        LearnedThreshold(rate)
+
+
+def barred(first, second):
+    return guards.signature(first) != guards.signature(second) or guards.opposed(first, second)
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        "Send 100 euros|Send 1000 euros",
+        "Send five euros|Send nine euros",
+        "Wait twenty days|Wait twenty-one days",
+        "From 3 to 5|From 5 to 3",
+        "Is it -5 outside?|Is it 5 outside?",
+        "What is 2+3?|What is 2*3?",
+        "What is 7 plus 2?|What is 7 minus 2?",
+        "Take .5 mg|Take 5 mg",
+        "Take 1.5 mg|Take 15 mg",
+        "Pay $5|Pay €5",
+        "The second president|The third president",
+        "Wives of Henry VII|Wives of Henry VIII",
+        "End of World War I|End of World War II",
+        "Price of an A100|Price of an H100",
+        "Derive x²|Derive x³",
+        "等三天|等五天",
+        "Why is my card working?|Why is my card not working?",
+        "Why does it work?|Why doesn\u2019t it work?",
+        "I can pay|I cant pay",
+        "Coffee with milk|Coffee without milk",
+        "Is it safe?|Is it unsafe?",
+        "Is it harmful?|Is it harmless?",
+        "How do I enable it?|How do I disable it?",
+        "It was paid but not sent|It was sent but not paid",
+        "Warum geht das?|Warum geht das nicht?",
+    ],
+)
+def test_numbers_and_negations_bar_a_hit(pair):
+    first, second = pair.split("|")
+    assert barred(first, second)
+    assert barred(second, first)
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        "I waited 2 weeks.|It has been two weeks",
+        "My card hasn't arrived|I did not get my card",
+        "How do I top-up?|How can I add money - quickly?",
+    ],
+)
+def test_other_words_do_not(pair):
+    assert not barred(*pair.split("|"))
+
+
+LONG = "Open the app, choose your card, and then press the button that is labelled {} at the top."
+
+
+@pytest.mark.parametrize(
+    ("stored", "fresh", "same"),
+    [
+        ("The capital is Paris.", "the capital is **Paris**", True),
+        (LONG.format("Freeze"), "Of course! " + LONG.format("Freeze"), True),
+        (LONG.format("Freeze"), LONG.format("Close"), False),
+        (LONG.format("Freeze"), "Never " + LONG.format("Freeze"), False),
+        ("top_up", "pending_top_up", False),
+        ("A", "B", False),
+        ("1.5", "15", False),
+        ("x - y", "x * y", False),
+        ("Ann pays Bob", "Bob pays Ann", False),
+        (".", "!", False),
+    ],
+)
+def test_the_default_comparison_of_answers(stored, fresh, same):
+    assert same_words(stored, fresh) == same_words(fresh, stored) == same
+
+
+@pytest.mark.parametrize("unit", ["a", "1.", "not ", "-", "n'", "unab "])
+def test_guards_take_linear_time(unit):
+    text, begin = unit * (100_000 // len(unit)), time.process_time()
+    assert not barred(text, text)
+    assert time.process_time() - begin < 10  # a quadratic one takes minutes
+
+
+def test_digests_are_unambiguous():
+    values = [None, "", "null", 1, "1", True, b"1", ["bytes", "31"], [], {}, ["a", "b"], ["ab"]]
+    values += [{1: 2}, {"1": 2}, [[1, 2]], ["map"], "\ud800"]
+    assert len({digest_of(value) for value in values}) == len(values)
+    assert digest_of({"a": 1, "b": 2}) == digest_of({"b": 2, "a": 1})
+
+
+def test_static_and_dear_answers_stay_longer():
+    assert (ttl_of(None, None), ttl_of(100, None), ttl_of(100, 2)) == (None, 100, 20)
+    assert ttl_of(None, 1) == pytest.approx(ttl_of(None, 10) / 10)
+    assert (
+        worth_of(0, 0, 1) < worth_of(0, 0, None) == 1 < worth_of(2, 0, 10) < worth_of(2, 0.01, 10)
+    )
