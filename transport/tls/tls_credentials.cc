@@ -4,6 +4,7 @@
 #include <openssl/pem.h>
 #include <openssl/ssl.h>
 #include <openssl/x509.h>
+#include <openssl/x509v3.h>
 
 #include <string_view>
 
@@ -184,6 +185,9 @@ Status TlsCredentials::add_authorities(const std::string& file) {
   size_t count = 0;
   bool one_valid = false;
   while (const Owned<X509> authority = next_certificate(bio.get())) {
+    // Decodes the extensions before threads share the certificate. OpenSSL would do it in the first
+    // handshake, behind an atomic flag that the thread sanitizer cannot see.
+    X509_check_purpose(authority.get(), -1, 0);
     if (X509_STORE_add_cert(SSL_CTX_get_cert_store(context_), authority.get()) != 1) {
       return bad_file(file, "cannot be used");
     }
