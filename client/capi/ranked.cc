@@ -153,10 +153,11 @@ int32_t terrace_table_erase(const terrace_table* table, const terrace_ranked_opt
 }
 
 int32_t terrace_ranked_report(const terrace_ranked_store* store, const void* name,
-                              size_t name_bytes, uint64_t id, uint32_t heads, const float* scores,
-                              size_t count, const terrace_ranked_options* options) {
+                              size_t name_bytes, uint64_t id, const terrace_table_shape* shape,
+                              const float* scores, const terrace_ranked_options* options) {
   return capi::with_options(options, [&](const RankedOptions& with) {
-    return store->store.report(capi::name_at(name, name_bytes), id, heads, {scores, count}, with);
+    return store->store.report(capi::name_at(name, name_bytes), id, shape->heads,
+                               {scores, size_t{shape->heads} * shape->tokens}, with);
   });
 }
 
@@ -164,10 +165,11 @@ int32_t terrace_ranked_profile(const terrace_ranked_store* store, const void* na
                                size_t name_bytes, const terrace_ranked_options* options,
                                terrace_profile** profile) {
   *profile = nullptr;
-  return capi::with_options(options, [&](const RankedOptions& with) {
-    auto found = store->store.profile(capi::name_at(name, name_bytes), with);
-    if (found.ok()) *profile = new capi::OwnedProfile(*std::move(found));
-    return found.status();
+  return capi::with_options(options, [&](const RankedOptions& with) -> terrace::Status {
+    TERRACE_ASSIGN_OR_RETURN(terrace::Profile found,
+                             store->store.profile(capi::name_at(name, name_bytes), with));
+    *profile = new capi::OwnedProfile(std::move(found));
+    return terrace::ok_status();
   });
 }
 

@@ -84,10 +84,10 @@ TERRACE_API int32_t terrace_table_prefetch(const terrace_table* table,
 TERRACE_API int32_t terrace_table_erase(const terrace_table* table,
                                         const terrace_ranked_options* options);
 
-/* Merges `count` scores, [head][token], into a profile. */
+/* Merges scores, [head][token], into a profile. The shape's row_bytes is ignored. */
 TERRACE_API int32_t terrace_ranked_report(const terrace_ranked_store* store, const void* name,
-                                          size_t name_bytes, uint64_t id, uint32_t heads,
-                                          const float* scores, size_t count,
+                                          size_t name_bytes, uint64_t id,
+                                          const terrace_table_shape* shape, const float* scores,
                                           const terrace_ranked_options* options);
 /* The caller frees the profile with terrace_profile_free(). */
 TERRACE_API int32_t terrace_ranked_profile(const terrace_ranked_store* store, const void* name,

@@ -75,14 +75,14 @@ Status BlockingCall::put(std::span<PutItem> items, std::span<const Fragment> fra
   auto put = options<PutOptions>();
   put.durability = options_.durability;
   started(client_->put(ns_, items, put));
-  const Status status = wait().status;
+  Status status = wait().status;
   return status.code() == StatusCode::kAlreadyExists ? ok_status() : status;
 }
 
 Status BlockingCall::put(PutItem item, std::string_view bytes) {
   TERRACE_ASSIGN_OR_RETURN(const RegionId region, use(std::as_bytes(std::span(bytes))));
   const Fragment all{0, region, 0, bytes.size()};
-  const Status status = put({&item, 1}, {&all, 1});
+  Status status = put({&item, 1}, {&all, 1});
   release();
   return status;
 }
@@ -93,7 +93,7 @@ StatusOr<std::string> BlockingCall::fetch(const ChunkKey& key, uint64_t bytes) {
   const Fragment all{0, region, 0, object.size()};
   const FetchItem item{key, {&all, 1}};
   started(client_->fetch(ns_, {&item, 1}, options<FetchOptions>()));
-  const Status status = wait().status;
+  Status status = wait().status;
   release();
   if (!status.ok()) return status;
   return object;

@@ -14,7 +14,7 @@ namespace terrace {
 namespace {
 constexpr std::string_view kIndexMagic = "TRANKED1";
 constexpr uint32_t kDefaultBands = 32;
-constexpr uint64_t kPartBytesMax = kRowBytesMax;
+constexpr uint64_t kFragmentBytesMax = kRowBytesMax;
 
 size_t token_bytes(const TableShape& shape) {
   return shape.tokens <= 65'536 ? 2 : 4;
@@ -166,7 +166,7 @@ Status RankLayout::read_bands(std::string_view bytes) {
   }
   for (size_t run = 0; run < ends_.size(); run += shape_.heads) {
     for (uint64_t slot = run_slots_[run]; slot < run_slots_[run + shape_.heads];
-         slot += kPartBytesMax / shape_.row_bytes) {
+         slot += kFragmentBytesMax / shape_.row_bytes) {
       part_slots_.push_back(slot);
     }
   }

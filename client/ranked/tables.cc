@@ -122,7 +122,7 @@ Status RankedTable::prefetch(const RankedOptions& options) const {
 }
 
 Status RankedTable::erase(const RankedOptions& options) const {
-  const Status status =
+  Status status =
       BlockingCall(state_->client, state_->ns, options).for_keys(&Client::erase, state_->keys);
   return status.code() == StatusCode::kNotFound ? ok_status() : status;
 }

@@ -97,7 +97,7 @@ _library.declare(
         ),
         "table_prefetch": (c_int32, [c_void_p, _WITH]),
         "table_erase": (c_int32, [c_void_p, _WITH]),
-        "ranked_report": (c_int32, [*_NAMED, c_uint64, c_uint32, c_void_p, c_size_t, _WITH]),
+        "ranked_report": (c_int32, [*_NAMED, c_uint64, _SHAPE, c_void_p, _WITH]),
         "ranked_profile": (c_int32, [*_NAMED, _WITH, POINTER(POINTER(_Profile))]),
         "profile_free": (None, [POINTER(_Profile)]),
         "page_bounds": (c_int32, [_SHAPE, c_int32, c_void_p, c_uint32, c_void_p, c_size_t]),
@@ -188,10 +188,8 @@ class RankedStore:
         64-bit id the profile has already changes nothing."""
         held, options = Held(), _options(deadline, durability, retention)
         address, tokens = _counted(held, "scores", scores, heads)
-        self._call(
-            "ranked_report", self._handle, name, len(name), id_, heads, address, heads * tokens,
-            options,
-        )  # fmt: skip
+        shape = byref(_to_c(TableShape(heads, tokens, 4)))
+        self._call("ranked_report", self._handle, name, len(name), id_, shape, address, options)
 
     def profile(self, name: bytes, *, deadline: float | None = None) -> Profile:
         made, options = POINTER(_Profile)(), _options(deadline)
