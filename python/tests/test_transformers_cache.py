@@ -55,6 +55,14 @@ def test_what_generate_gets_is_never_stored(model, connect):
     check(model, store, PROMPT, 320)
 
 
+def test_autocast_does_not_reach_the_stored_kv(model, connect):
+    store = connect()
+    with torch.autocast("cpu"):
+        store.cache(PROMPT)
+    store.flush()
+    check(model, store, PROMPT, 320)
+
+
 def test_other_weights_miss(model, connect):
     check(model, connect(), PROMPT, 0)
     other = copy.deepcopy(model)

@@ -2,6 +2,9 @@
 same method without a node, and kvpress."""
 
 import copy
+import dataclasses
+import pathlib
+import re
 import threading
 
 import pytest
@@ -12,6 +15,7 @@ from importance_rig import (
     ANSWER,
     CONTEXT,
     NO_NODE,
+    PATIENT,
     QUESTION,
     TOKENS,
     assert_close,
@@ -26,7 +30,14 @@ from importance_rig import (
 from several_nodes import keys_on, options_for, running
 from terrace.engines.transformers import KvStore
 from terrace.engines.transformers.decoder import Decoder
-from terrace.engines.transformers.importance import Method, budgets, method_of, presses, scores
+from terrace.engines.transformers.importance import (
+    Method,
+    budgets,
+    method_of,
+    presses,
+    scores,
+    tables,
+)
 from terrace.engines.transformers.importance.catalog import NAMES
 from terrace.engines.transformers.importance.fetch.kvpr import Kvpr
 from terrace.engines.transformers.importance.fetch.racc import Racc
@@ -72,6 +83,13 @@ def connect(model, node):
 def in_memory(model):
     with KvStore(model, byte_tokenizer(), endpoints=NO_NODE) as store:
         yield store
+
+
+def objects_of(store):
+    """The namespace of its tables."""
+    prefixes = store.prefixes
+    model = dataclasses.replace(prefixes._model, tokens_per_chunk=1)
+    return prefixes.client.namespace(f"{prefixes._name}-ranked", model)
 
 
 def loaded(store, *arguments):
@@ -215,9 +233,8 @@ def test_a_node_that_fails_while_decoding_changes_no_logit(name, fault, model, i
         store = connect(**options_for(nodes), data_path="tcp", load_deadline=1, store_deadline=1)
         cache_of(store, method, 0.25)
         cache, passes = loaded(store, method, 0.25), []
-        model_of = terrace.Fingerprint(**{**vars(store.prefixes._model), "tokens_per_chunk": 1})
-        tables = store.prefixes.client.namespace(f"{store.prefixes._name}-ranked", model_of)
-        (home,) = (node for node in nodes if keys_on(node, tables))
+        objects = objects_of(store)
+        (home,) = (node for node in nodes if keys_on(node, objects))
         embedding = model.model.embed_tokens
         with embedding.register_forward_hook(lambda *x: passes.append(x[2].shape[-2])):
             got = decode(model, cache, lambda at: at == 3 and getattr(home, fault)(), answer)
@@ -240,17 +257,46 @@ def test_rows_for_the_next_token_do_not_delay_this_one(name, model, connect, tra
 def test_a_lost_band_is_computed_and_stored_again(model, connect, node):
     store = connect()
     want = decode(model, cache_of(store, "kvzip", 0.5))
-    model_of = terrace.Fingerprint(**{**vars(store.prefixes._model), "tokens_per_chunk": 1})
-    tables = store.prefixes.client.namespace(f"{store.prefixes._name}-ranked", model_of)
-    entries = tables.list().wait().entries
+    objects = objects_of(store)
+    entries = objects.list().wait().entries
     bands = [each.key for each in entries if not each.name and each.bytes != 4 * 9 * TOKENS]
-    tables.erase(b"".join(bands)).wait().check()
+    objects.erase(b"".join(bands)).wait().check()
     passes = []
     with model.model.embed_tokens.register_forward_hook(lambda *_: passes.append(1)):
         cache = cache_of(store, "kvzip", 0.5)
     assert (cache.loaded_tokens, passes) == (0, [1])  # a prefill, and no scoring
     assert torch.equal(decode(model, cache), want)
     assert torch.equal(decode(model, loaded(store, "kvzip", 0.5)), want)
+
+
+def test_saves_that_wait_are_bounded(connect, monkeypatch):
+    monkeypatch.setattr(tables, "_WAITING_BYTES_MAX", 100_000)
+    store, go_on = connect(), threading.Event()
+    store._tables.saver.submit(go_on.wait, 30)
+    for context in (CONTEXT, CONTEXT[1:]):
+        store.cache([*context, 0], "hae", 0.5)
+    go_on.set()
+    store.flush()
+    assert [cache_of(store, "hae", 0.5, x).loaded_tokens for x in (CONTEXT, CONTEXT[1:])] == [
+        TOKENS,
+        0,
+    ]
+
+
+def test_the_programs_of_the_manual(model, node, tmp_path):
+    model.save_pretrained(tmp_path)
+    (tmp_path / "handbook.txt").write_text("The code of the gate is 4711. " * 8)
+    byte_tokenizer().save_pretrained(tmp_path)
+    for page in ("transformers", "importance"):
+        text = (pathlib.Path(__file__).parents[2] / f"docs/{page}.md").read_text()
+        program = re.findall(r"```python\n(.*?)```", text, re.DOTALL)[0]
+        program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(tmp_path))
+        program = program.replace('"127.0.0.1:7410"', f'"{node.endpoint}", **PATIENT')
+        runs = [{"PATIENT": PATIENT}, {"PATIENT": PATIENT}]
+        for names in runs:
+            exec(program.replace("handbook.txt", str(tmp_path / "handbook.txt")), names)
+        assert runs[1]["cache"].loaded_tokens > 200
+        assert torch.equal(runs[0]["output"], runs[1]["output"])
 
 
 def test_approximate_kv_never_reaches_an_exact_cache(model, connect):
@@ -339,6 +385,15 @@ def test_misuse_of_a_cache_is_refused(model, connect):
         store.cache(ids, kvpress.DecodingPress(kvpress.KnormPress()))
     with pytest.raises(ValueError, match="shape"):
         store.cache(ids, Method(scores.Given(torch.ones(3))), 0.5)
-    with pytest.raises(ValueError, match="has no counts"):
-        Method(budget=scores.Hae())
+    with kvpress.ThinKPress(0.5)(model), pytest.raises(RuntimeError, match="kvpress is active"):
+        store.cache(ids)
+    for fields, words in (
+        ({"budget": scores.Hae()}, "has no counts"),
+        ({"score": scores.Hae}, "an object of a dataclass"),
+        ({"score": presses.SnapKv(pool=4)}, "pool .* must be odd"),
+        ({"fetch": Racc(0)}, "a whole number from 1"),
+        ({"budget": budgets.AdaKv(-1)}, "a number from 0"),
+    ):
+        with pytest.raises(ValueError, match=words):
+            Method(**fields)
     assert isinstance(store.cache(ids[:, :100], "snapkv", 0.5), transformers.DynamicCache)

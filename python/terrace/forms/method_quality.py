@@ -58,7 +58,9 @@ def measure_methods(
     for number, (name, method) in enumerate(methods.items(), 1):
         progress(f"method {number} of {len(methods)}: {name}")
         with _store(model, tokenizer, _TABLES_BYTES * len(planted) * whole) as store:
-            runs = [_Run(model, store, method, task, generated, step) for task in planted]
+            runs = [
+                _Run(model, store, method, task, generated=generated, step=step) for task in planted
+            ]
             first_use = statistics.median(run.store_once() for run in runs)
             for budget in budgets:
                 grades = [
@@ -84,11 +86,17 @@ class _Run:
     """One method on one context."""
 
     def __init__(
-        self, model: Any, store: KvStore, method: Method, task: tasks.Task, *feed: int
+        self,
+        model: Any,
+        store: KvStore,
+        method: Method,
+        task: tasks.Task,
+        *,
+        generated: int,
+        step: int,
     ) -> None:
         self.task, self._model, self._store, self._method = task, model, store, method
-        generated, self._step = feed
-        self._stored = len(task.context) - generated
+        self._stored, self._step = len(task.context) - generated, step
         self._cache = functools.partial(store.cache, [*task.context, 0], context=self._stored)
 
     def store_once(self) -> float:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -14,6 +16,7 @@ from terrace.engines.transformers.importance.cache import AttentionSwitch, budge
 from terrace.engines.transformers.importance.catalog import method_of
 from terrace.engines.transformers.importance.context import Context
 from terrace.engines.transformers.importance.method import Method
+from terrace.engines.transformers.importance.presses import is_pressed
 from terrace.engines.transformers.importance.scores import Given
 from terrace.engines.transformers.importance.tables import Tables
 from terrace.engines.transformers.plan import Tokens
@@ -39,7 +42,6 @@ class KvStore:
         self._tables = Tables(self.ranked, store_options)
         self._switch = AttentionSwitch(model)
 
-    @torch.no_grad()  # type: ignore[untyped-decorator]
     def cache(
         self,
         ids: Any,
@@ -57,7 +59,8 @@ class KvStore:
         0 and up to 1. `method` is a Method, a name such as "kvzip", or a press of kvpress, which
         takes no budget. Such a cache takes one sequence, so no beams.
 
-        ValueError: a wrong argument. RuntimeError: the weights have changed."""
+        ValueError: a wrong argument. RuntimeError: the weights have changed, or a press is
+        active."""
         tokens = self._tokens("the prompt", ids)
         context = len(tokens) - 1 if context is None else context
         if not 0 <= context < len(tokens):
@@ -76,15 +79,15 @@ class KvStore:
             raise ValueError(
                 f"budget is {budget!r}; it must be above 0 and at most 1, such as 0.25"
             )
-        if method is None or context < CONTEXT_TOKENS_MIN:
-            return self.prefixes.cache(tokens[:context])
-        self._switch.install()
-        of = Context(self._decoder, self._tokenizer, tokens[:context])
-        if budget is None:
-            return press_cache(self._tables, of, method)
-        return budget_cache(self._tables, of, method, budget)
+        with self._computing():
+            if method is None or context < CONTEXT_TOKENS_MIN:
+                return self.prefixes.cache(tokens[:context])
+            self._switch.install()
+            of = Context(self._decoder, self._tokenizer, tokens[:context])
+            if budget is None:
+                return press_cache(self._tables, of, method)
+            return budget_cache(self._tables, of, method, budget)
 
-    @torch.no_grad()  # type: ignore[untyped-decorator]
     def report(self, context: Any, following: Any) -> None:
         """Adds to the context's profile how much attention the tokens `following`, such as a
         question and its answer, pay to each of its tokens. Computes the context, and blocks until
@@ -93,7 +96,8 @@ class KvStore:
         more = self._tokens("what follows", following)
         if len(more) > REPORT_TOKENS_MAX:
             raise ValueError(f"{len(more)} tokens follow; report at most {REPORT_TOKENS_MAX}")
-        scores = of.observe(more, lambda _, attention: attention.amax((1, 2))).flatten(0, 1)
+        with self._computing():
+            scores = of.observe(more, lambda _, attention: attention.amax((1, 2))).flatten(0, 1)
         self.ranked.report(of.digest, secrets.randbits(64), len(scores), scores.cpu().contiguous())
 
     def reported(self, context: Any, merge: str = "max") -> Given:
@@ -106,9 +110,19 @@ class KvStore:
         scores = torch.frombuffer(getattr(profile, merge), dtype=torch.float32)
         return Given(scores.view(of.shape))
 
-    def _tokens(self, name: str, ids: Any) -> Tokens:
+    @contextlib.contextmanager
+    def _computing(self) -> Iterator[None]:
+        """Other engines get what the store computes, so the caller's modes must not apply."""
         if self._decoder.changed:
             raise RuntimeError("the weights have changed or moved; make a new KvStore")
+        if is_pressed(self._decoder):
+            raise RuntimeError(
+                "a press of kvpress is active; call cache() before `with press(model)`"
+            )
+        with torch.no_grad(), torch.autocast(self._decoder.device.type, enabled=False):
+            yield
+
+    def _tokens(self, name: str, ids: Any) -> Tokens:
         try:
             rows = torch.atleast_2d(torch.as_tensor(ids))
             (row,) = rows.tolist()

@@ -6,8 +6,9 @@ A plug-in is a frozen dataclass. Its repr() names what it stores, so that must s
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Callable, Iterable, Sequence
-from typing import ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 import torch
 
@@ -52,5 +53,23 @@ class Method:
                 raise ValueError(f"{kind} is {plug_in!r}; it must be an object of a dataclass")
             if not hasattr(plug_in, call):
                 raise ValueError(f"{kind} is {plug_in!r}, which has no {call}()")
+            _check_numbers(plug_in)
         if self.fetch is not None and (self.rest is not None or self.budget != Uniform()):
             raise ValueError("a method that fetches again needs the uniform budget, and no rest")
+
+
+def _check_numbers(plug_in: Any) -> None:
+    """Of the plug-ins of this package."""
+    if not type(plug_in).__module__.startswith(__package__):
+        return
+    for field in dataclasses.fields(plug_in):
+        value, least = getattr(plug_in, field.name), int(field.name != "sinks")
+        wanted = {
+            f"a whole number from {least}": field.type == "int"
+            and not (isinstance(value, int) and value >= least),
+            "a number from 0": field.type == "float"
+            and not (isinstance(value, (int, float)) and 0 <= value < math.inf),
+            "odd": field.name == "pool" and isinstance(value, int) and value % 2 == 0,
+        }
+        for text in (text for text, violated in wanted.items() if violated):
+            raise ValueError(f"{field.name} of {plug_in!r} must be {text}")

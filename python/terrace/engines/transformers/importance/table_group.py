@@ -118,12 +118,11 @@ class Table:
 
         def save() -> None:
             ends = None if band_ends is None else band_ends().int().cpu().contiguous()
-            self._saved = self._tables.put(self._name, table, ends, self._group.anchor)
-            if self._saved:
-                self._group.anchor = self._name
+            self._tables.put(self._name, table, ends, self._group.anchor)
+            self._saved, self._group.anchor = True, self._name
 
         self._saved = False
-        self._tables.saver.submit(save)
+        self._tables.save(table.shape.bytes, save)
         return table
 
     def _move_to_nodes(self) -> None:

@@ -5,13 +5,15 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Protocol
 
 import torch
 
 import terrace
 from terrace.engines.engine_store import BYTES_PER_SECOND, Options, Warnings
+
+_WAITING_BYTES_MAX = 4 << 30
 
 
 def order_of(scores: torch.Tensor) -> torch.Tensor:
@@ -87,6 +89,7 @@ class Tables:
         self._warn = Warnings(logging.getLogger("terrace")).warn
         self.fetcher = ThreadPoolExecutor(1, "terrace-fetch")
         self.saver = ThreadPoolExecutor(1, "terrace-save")
+        self._waiting: list[tuple[Future[None], int]] = []  # saves, and their bytes
         self._closed = False
 
     def find(self, name: bytes) -> OnNodes | None:
@@ -97,19 +100,30 @@ class Tables:
             self.failed(error)
             return None
 
+    def save(self, size: int, put: Callable[[], object]) -> None:
+        """Runs `put`, which holds `size` bytes, in the background. Drops it if too many wait."""
+        self._waiting = [(save, its) for save, its in self._waiting if not save.done()]
+        if sum(its for _, its in self._waiting) > _WAITING_BYTES_MAX:
+            self._warn(f"saves of over {_WAITING_BYTES_MAX >> 30} GiB wait for the nodes")
+            return
+
+        def run() -> None:
+            try:
+                put()
+            except Exception as error:  # no caller would see it
+                self._warn(str(error))
+
+        self._waiting.append((self.saver.submit(run), size))
+
     def put(
         self, name: bytes, table: InMemory, band_ends: torch.Tensor | None, beside: bytes
-    ) -> bool:
+    ) -> None:
+        """Raises terrace.Error."""
         deadline = self._options.store_deadline + table.shape.bytes / BYTES_PER_SECOND
-        try:
-            self._store.put(
-                name, table.shape, table.bytes, table.scores, band_ends=band_ends, beside=beside,
-                deadline=deadline,
-            )  # fmt: skip
-        except terrace.Error as error:
-            self.failed(error)
-            return False
-        return True
+        self._store.put(
+            name, table.shape, table.bytes, table.scores, band_ends=band_ends, beside=beside,
+            deadline=deadline,
+        )  # fmt: skip
 
     def failed(self, error: terrace.Error) -> None:
         if error.status is not terrace.Status.NOT_FOUND:

@@ -57,8 +57,14 @@ class ShadowKv:
         similar = torch.cosine_similarity(chunks, means, -1).amin(2, keepdim=True)
         return torch.cat([means[:, :, 0], similar], -1).to(kv.dtype)
 
-    def _step(self, context: Context, layer: WorkingSet, *tensors: torch.Tensor) -> Iterable[Rows]:
-        marks, factors, query = tensors
+    def _step(
+        self,
+        context: Context,
+        layer: WorkingSet,
+        marks: torch.Tensor,
+        factors: torch.Tensor,
+        query: torch.Tensor,
+    ) -> Iterable[Rows]:
         chunks = logits_of(query, marks[..., :-1]).softmax(-1).sum(2).amax(1)
         outliers = (-marks[..., -1]).topk(int(self.outliers * chunks.shape[1])).indices
         chunks.scatter_(1, outliers, torch.inf)

@@ -38,10 +38,12 @@ class Coded(abc.ABC):
         counts = dropped.sum(2)
         sizes = counts.sum(1).tolist()
         layers = zip(codes.split(sizes), tokens.int().to(device).split(sizes), counts, strict=True)
-        return [functools.partial(self._rows, context, i, *each) for i, each in enumerate(layers)]
+        return [functools.partial(self._rows, context, i, each) for i, each in enumerate(layers)]
 
-    def _rows(self, context: Context, layer: int, *dropped: torch.Tensor) -> list[Rows]:
-        codes, tokens, counts, _query = dropped
+    def _rows(
+        self, context: Context, layer: int, dropped: Sequence[torch.Tensor], _query: torch.Tensor
+    ) -> list[Rows]:
+        codes, tokens, counts = dropped
         if not len(codes):
             return []
         return by_head(self.decode(context, layer, codes, tokens), counts.tolist())
