@@ -70,7 +70,7 @@ foreach(room base cluster proto kernels transport storage server client tools te
 endforeach()
 if(TERRACE_SANITIZE)  # tests spend less time in these than optimizing them takes
   foreach(target terrace terrace_cli_program terrace-evaluation terrace_evaluation_parts
-                 terrace_controller terrace_controller_messages)
+                 terrace_controller terrace_controller_messages terrace_proto_messages)
     target_compile_options(${target} PRIVATE -O0)
   endforeach()
 endif()

@@ -2,6 +2,7 @@ terrace_library(client
   SOURCES config.cc documents.cc endpoints.cc
           coded/chunk_codec.cc coded/planes.cc
           copies/background_copier.cc copies/copier.cc copies/hand_over.cc
+          index/index.cc index/index_services.cc
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
           memory/delivery_check.cc memory/regions.cc memory/view_reply.cc memory/views.cc
           core/client.cc core/client_core.cc core/client_core_open.cc core/core_pool_context.cc
@@ -33,8 +34,8 @@ set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/p
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi
   SOURCES capi/blocks.cc capi/client.cc capi/documents.cc capi/estimate.cc capi/events.cc
-          capi/hot_cold.cc capi/kernels.cc capi/operations.cc capi/planned.cc capi/ranked.cc
-          capi/results.cc
+          capi/hot_cold.cc capi/index.cc capi/kernels.cc capi/operations.cc capi/planned.cc
+          capi/ranked.cc capi/results.cc
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)

@@ -43,7 +43,7 @@ std::vector<std::string> addresses_in(std::span<const std::string> lists) {
   return addresses;
 }
 
-StatusOr<std::string> name_at(const std::string& address, bool tls) {
+StatusOr<std::string> name_at(const std::string& address, bool tls, uint16_t default_port) {
   const std::string lower = lower_case(address);
   std::string plain = address;
   for (const UrlScheme& scheme : kUrlSchemes) {
@@ -54,18 +54,19 @@ StatusOr<std::string> name_at(const std::string& address, bool tls) {
     plain.erase(0, scheme.prefix.size());
   }
   if (plain.ends_with('/')) plain.pop_back();
-  const StatusOr<HostPort> parts = split_host_port(plain, kDefaultControlPort);
+  const StatusOr<HostPort> parts = split_host_port(plain, default_port);
   if (!parts.ok()) return error(parts.status().code(), "endpoint " + parts.status().message());
   if (parts->port == 0) return bad_endpoint(address, "has port 0");
   // The resolver would read it as an IPv4 address: 7410 is 0.0.28.242.
   if (parts->host.find_first_not_of("0123456789") == std::string::npos && parts->host != "0") {
     return bad_endpoint(address, "has no host: write HOST:PORT, such as 127.0.0.1:7410");
   }
-  return node_name_of(plain);
+  return parts->port_given ? plain : join_host_port(parts->host, parts->port);
 }
 }  // namespace
 
-StatusOr<std::vector<std::string>> node_names_of(std::span<const std::string> lists, bool tls) {
+StatusOr<std::vector<std::string>> node_names_of(std::span<const std::string> lists, bool tls,
+                                                 uint16_t default_port) {
   const std::vector<std::string> addresses = addresses_in(lists);
   if (addresses.empty() || addresses.size() > kNodesMax) {
     return error(StatusCode::kInvalidArgument, std::to_string(addresses.size()) +
@@ -73,7 +74,7 @@ StatusOr<std::vector<std::string>> node_names_of(std::span<const std::string> li
   }
   std::vector<std::string> names;
   for (const std::string& address : addresses) {
-    TERRACE_ASSIGN_OR_RETURN(std::string name, name_at(address, tls));
+    TERRACE_ASSIGN_OR_RETURN(std::string name, name_at(address, tls, default_port));
     if (std::find(names.begin(), names.end(), name) != names.end()) {
       return bad_endpoint(address, "is named twice: name each node once");
     }

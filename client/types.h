@@ -317,5 +317,6 @@ struct NodeInfo {
   NodeState state = NodeState::up;  // in the cluster view, like the next two
   double weight = 1;
   std::string failure_domain{};
+  std::string index_endpoint{};  // HOST:PORT of the index service that it names; empty: none
 };
 }  // namespace terrace

@@ -19,6 +19,7 @@ struct ClusterMember {
   std::string failure_domain;  // empty: the node is a domain by itself
   std::string host;            // host_identity(false), by which an engine finds its own node
   NodeState state = NodeState::up;
+  std::string index_endpoint{};  // HOST:PORT of the index service that it names; empty: none
   bool operator==(const ClusterMember&) const = default;
 };
 

@@ -1,15 +1,16 @@
 # Generated headers are included as "proto/control.grpc.pb.h", like every other header.
-add_library(terrace_proto_messages STATIC cluster.proto control.proto data.proto tiers.proto)
+add_library(terrace_proto_messages STATIC cluster.proto control.proto data.proto index.proto
+            tiers.proto)
 target_link_libraries(terrace_proto_messages PUBLIC protobuf::libprotobuf gRPC::grpc++)
 target_include_directories(terrace_proto_messages SYSTEM PUBLIC ${PROJECT_BINARY_DIR}
                            ${CMAKE_CURRENT_BINARY_DIR})
 protobuf_generate(TARGET terrace_proto_messages LANGUAGE cpp OUT_VAR messages
                   PROTOC_OUT_DIR ${CMAKE_CURRENT_BINARY_DIR})
-protobuf_generate(TARGET terrace_proto_messages LANGUAGE grpc PROTOS control.proto tiers.proto
+protobuf_generate(TARGET terrace_proto_messages LANGUAGE grpc PROTOS control.proto index.proto tiers.proto
                   PROTOC_OUT_DIR ${CMAKE_CURRENT_BINARY_DIR}
                   GENERATE_EXTENSIONS .grpc.pb.h .grpc.pb.cc
                   PLUGIN protoc-gen-grpc=$<TARGET_FILE:gRPC::grpc_cpp_plugin>)
-# Compiles the sources of both services together, so that gRPC's headers are read once. The sources
+# Compiles the sources of the services together, so that gRPC's headers are read once. The sources
 # of the messages stay apart, because they have equal names at file scope.
 terrace_compile_together(terrace_proto_messages)
 set_source_files_properties(${messages} PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)

@@ -15,6 +15,7 @@ void pack_member(const ClusterMember& member, proto::ClusterMember* out) {
   out->set_failure_domain(member.failure_domain);
   out->set_host(member.host);
   out->set_state(static_cast<uint32_t>(member.state));
+  out->set_index_endpoint(member.index_endpoint);
 }
 
 StatusOr<ClusterMember> unpack_member(const proto::ClusterMember& message) {
@@ -26,15 +27,20 @@ StatusOr<ClusterMember> unpack_member(const proto::ClusterMember& message) {
   if (!address.ok() || address->port == 0) {
     return wrong("endpoint \"" + message.endpoint() + "\" is not HOST:PORT");
   }
+  const StatusOr<HostPort> index = split_host_port(message.index_endpoint(), 0);
+  if (!message.index_endpoint().empty() && (!index.ok() || index->port == 0)) {
+    return wrong("index service \"" + message.index_endpoint() + "\" is not HOST:PORT");
+  }
   if (!(message.weight() > 0) || !std::isfinite(message.weight())) {
     return wrong("its weight must be above 0");
   }
   if (message.state() > static_cast<uint32_t>(NodeState::gone)) {
     return wrong("state " + std::to_string(message.state()) + " is unknown");
   }
-  return ClusterMember{message.name(),   message.endpoint(),
-                       message.weight(), message.failure_domain(),
-                       message.host(),   static_cast<NodeState>(message.state())};
+  return ClusterMember{message.name(),          message.endpoint(),
+                       message.weight(),        message.failure_domain(),
+                       message.host(),          static_cast<NodeState>(message.state()),
+                       message.index_endpoint()};
 }
 
 void pack_cluster_view(const ClusterView& view, proto::ClusterView* out) {

@@ -59,7 +59,8 @@ StatusOr<std::shared_ptr<grpc::Channel>> open_channel(const std::string& endpoin
   return grpc::CreateCustomChannel(join_host_port(parts.host, parts.port), credentials, arguments);
 }
 
-Status status_of_call(const grpc::Status& status, const std::string& node) {
+Status status_of_call(const grpc::Status& status, const std::string& node,
+                      const std::string& kind) {
   if (status.ok()) return ok_status();
   const StatusCode code = status_code_of(static_cast<int32_t>(status.error_code()));
   std::string message = status.error_message();
@@ -77,6 +78,6 @@ Status status_of_call(const grpc::Status& status, const std::string& node) {
   } else if (code == StatusCode::kUnimplemented && message.empty()) {
     message = "it does not know this call: it is a controller, another program or an older release";
   }
-  return error(code, "node " + node + ": " + message);
+  return error(code, kind + " " + node + ": " + message);
 }
 }  // namespace terrace

@@ -16,5 +16,6 @@ namespace terrace {
 StatusOr<std::shared_ptr<grpc::Channel>> open_channel(const std::string& endpoint,
                                                       const TlsPeer& tls);
 /// The status of a call to `node`. The message names the node, and the cure if gRPC failed.
-Status status_of_call(const grpc::Status& status, const std::string& node);
+Status status_of_call(const grpc::Status& status, const std::string& node,
+                      const std::string& kind = "node");
 }  // namespace terrace

@@ -4,15 +4,12 @@
 
 #include <algorithm>
 #include <cstring>
-#include <mutex>
 #include <utility>
 #include <vector>
 
 #include "base/host_port.h"
-#include "base/system/last_good.h"
 #include "base/version.h"
-#include "client/session/access.h"
-#include "client/session/grpc_channel.h"
+#include "client/session/grpc_caller.h"
 #include "proto/cluster_messages.h"
 #include "proto/control.grpc.pb.h"
 #include "proto/message_kind.h"
@@ -42,21 +39,21 @@ StatusOr<EventBatch> unpack_events(const proto::ReadEventsReply& reply, const st
 class GrpcControl final : public ControlChannel {
  public:
   GrpcControl(const std::string& endpoint, const ClientConfig& config)
-      : endpoint_(endpoint), config_(config), token_(config.token) {}
+      : endpoint_(endpoint), client_name_(config.name), caller_("node", endpoint, config) {}
 
   StatusOr<SessionOffer> open_session(const std::string& tenant, uint64_t cluster_epoch,
                                       Nanos timeout) override {
     SessionOffer offer;
-    TERRACE_ASSIGN_OR_RETURN(const auto stub, connect(&offer.tls));
+    TERRACE_ASSIGN_OR_RETURN(const auto stub, caller_.connect(&offer.tls));
     proto::OpenSessionRequest request;
     request.set_protocol_version(kProtocolVersion);
     request.set_tenant(tenant);
     request.set_client(std::string("terrace/") + kVersion);
-    request.set_client_name(config_.name);
+    request.set_client_name(client_name_);
     request.set_cluster_epoch(cluster_epoch);
     proto::OpenSessionReply reply;
     std::string reached;
-    TERRACE_RETURN_IF_ERROR(call(timeout, [&](grpc::ClientContext* context) {
+    TERRACE_RETURN_IF_ERROR(caller_.call(timeout, [&](grpc::ClientContext* context) {
       grpc::Status status = stub->OpenSession(context, request, &reply);
       reached = context->peer();
       return status;
@@ -80,6 +77,8 @@ class GrpcControl final : public ControlChannel {
     offer.shm_host = reply.shm_host();
     offer.shm_user = reply.shm_user();
     offer.node = {reply.node_id(), reply.version(), reply.boot_id(), DataPath::automatic};
+    offer.node.index_endpoint = reply.index_endpoint();
+    if (reply.index_endpoint().empty() && reply.has_index()) offer.node.index_endpoint = endpoint_;
     offer.takes_prompts = reply.takes_prompts();
     offer.takes_prefetch = reply.takes_prefetch();
     offer.takes_packed_fetch = reply.takes_packed_fetch();
@@ -92,13 +91,13 @@ class GrpcControl final : public ControlChannel {
 
   StatusOr<std::optional<ClusterView>> cluster_view(const SessionSecret& secret, uint64_t epoch,
                                                     Nanos timeout) override {
-    const std::shared_ptr<proto::Control::Stub> stub = current();
+    const std::shared_ptr<proto::Control::Stub> stub = caller_.current();
     if (stub == nullptr) return error(StatusCode::kUnavailable, "no session with " + endpoint_);
     proto::GetClusterViewRequest request;
     request.set_secret(secret.data(), secret.size());
     request.set_cluster_epoch(epoch);
     proto::GetClusterViewReply reply;
-    TERRACE_RETURN_IF_ERROR(call(timeout, [&](grpc::ClientContext* context) {
+    TERRACE_RETURN_IF_ERROR(caller_.call(timeout, [&](grpc::ClientContext* context) {
       return stub->GetClusterView(context, request, &reply);
     }));
     if (!reply.has_cluster()) return std::optional<ClusterView>();
@@ -108,18 +107,14 @@ class GrpcControl final : public ControlChannel {
 
   StatusOr<EventBatch> read_events(const std::string& tenant, EventCursor from, milliseconds wait,
                                    Nanos timeout) override {
-    std::shared_ptr<proto::Control::Stub> stub = current();
-    if (stub == nullptr) {
-      TlsPeer tls;
-      TERRACE_ASSIGN_OR_RETURN(stub, connect(&tls));
-    }
+    TERRACE_ASSIGN_OR_RETURN(const auto stub, caller_.current_or_new());
     proto::ReadEventsRequest request;
     request.set_tenant(tenant);
     request.set_log(from.log);
     request.set_sequence(from.sequence);
     request.set_wait_ms(static_cast<uint32_t>(wait.count()));
     proto::ReadEventsReply reply;
-    const Status called = call(timeout, [&](grpc::ClientContext* context) {
+    const Status called = caller_.call(timeout, [&](grpc::ClientContext* context) {
       return stub->ReadEvents(context, request, &reply);
     });
     if (called.ok()) return unpack_events(reply, endpoint_);
@@ -127,18 +122,18 @@ class GrpcControl final : public ControlChannel {
     return called;
   }
 
-  void disconnect() override { set_current(nullptr); }
+  void disconnect() override { caller_.disconnect(); }
 
   StatusOr<uint32_t> open_namespace(const SessionSecret& secret, const std::string& name,
                                     const std::string& canonical, Nanos timeout) override {
-    const std::shared_ptr<proto::Control::Stub> stub = current();
+    const std::shared_ptr<proto::Control::Stub> stub = caller_.current();
     if (stub == nullptr) return error(StatusCode::kUnavailable, "no session with " + endpoint_);
     proto::OpenNamespaceRequest request;
     request.set_secret(secret.data(), secret.size());
     request.set_name(name);
     request.set_fingerprint(canonical);
     proto::OpenNamespaceReply reply;
-    TERRACE_RETURN_IF_ERROR(call(timeout, [&](grpc::ClientContext* context) {
+    TERRACE_RETURN_IF_ERROR(caller_.call(timeout, [&](grpc::ClientContext* context) {
       return stub->OpenNamespace(context, request, &reply);
     }));
     return reply.namespace_id();
@@ -146,51 +141,21 @@ class GrpcControl final : public ControlChannel {
 
   StatusOr<std::string> open_rdma(const SessionSecret& secret, const std::string& endpoint,
                                   Nanos timeout) override {
-    const std::shared_ptr<proto::Control::Stub> stub = current();
+    const std::shared_ptr<proto::Control::Stub> stub = caller_.current();
     if (stub == nullptr) return error(StatusCode::kUnavailable, "no session with " + endpoint_);
     proto::OpenRdmaRequest request;
     request.set_secret(secret.data(), secret.size());
     request.set_endpoint(endpoint);
     proto::OpenRdmaReply reply;
-    TERRACE_RETURN_IF_ERROR(call(timeout, [&](grpc::ClientContext* context) {
+    TERRACE_RETURN_IF_ERROR(caller_.call(timeout, [&](grpc::ClientContext* context) {
       return stub->OpenRdma(context, request, &reply);
     }));
     return reply.endpoint();
   }
 
-  void shut_down() override {
-    const std::lock_guard lock(mutex_);
-    shut_down_ = true;
-    for (grpc::ClientContext* context : running_) context->TryCancel();
-  }
+  void shut_down() override { caller_.shut_down(); }
 
  private:
-  /// Reads the token and the TLS files, and makes a new channel the current one.
-  StatusOr<std::shared_ptr<proto::Control::Stub>> connect(TlsPeer* tls) {
-    const TlsFiles files{config_.tls_certificate_file, config_.tls_key_file, config_.tls_ca_file};
-    TERRACE_ASSIGN_OR_RETURN(*tls, tls_peer_of(endpoint_, files, config_.tls_name));
-    TERRACE_RETURN_IF_ERROR(read_token_again());
-    TERRACE_ASSIGN_OR_RETURN(const auto channel, open_channel(endpoint_, *tls));
-    const std::shared_ptr<proto::Control::Stub> stub = proto::Control::NewStub(channel);
-    set_current(stub);
-    return stub;
-  }
-  std::shared_ptr<proto::Control::Stub> current() {
-    const std::lock_guard lock(mutex_);
-    return stub_;
-  }
-  Status read_token_again() {
-    if (config_.token_file.empty()) return ok_status();
-    TERRACE_ASSIGN_OR_RETURN(std::string token, file_token_.update(read_token(config_.token_file)));
-    const std::lock_guard lock(mutex_);
-    token_ = std::move(token);
-    return ok_status();
-  }
-  void set_current(std::shared_ptr<proto::Control::Stub> stub) {
-    const std::lock_guard lock(mutex_);
-    stub_ = std::move(stub);
-  }
-
   /// Where the node's data port may be, best first. The session is on the machine that gRPC
   /// reached. The data port may listen on another address of the same name, such as IPv4 only.
   /// Blocks.
@@ -211,34 +176,9 @@ class GrpcControl final : public ControlChannel {
     return addresses;
   }
 
-  template <class Call>
-  Status call(Nanos timeout, Call run) {
-    grpc::ClientContext context;
-    context.set_deadline(
-        gpr_time_add(gpr_now(GPR_CLOCK_MONOTONIC),
-                     gpr_time_from_nanos(std::max<int64_t>(timeout.count(), 0), GPR_TIMESPAN)));
-    {
-      const std::lock_guard lock(mutex_);
-      if (!token_.empty()) context.AddMetadata("authorization", "Bearer " + token_);
-      if (shut_down_) return error(StatusCode::kCancelled, "client is closing");
-      running_.push_back(&context);
-    }
-    const grpc::Status status = run(&context);
-    {
-      const std::lock_guard lock(mutex_);
-      running_.erase(std::find(running_.begin(), running_.end(), &context));
-    }
-    return status_of_call(status, endpoint_);
-  }
-
   const std::string endpoint_;
-  const ClientConfig config_;
-  LastGood<std::string> file_token_;
-  std::mutex mutex_;
-  std::string token_;                           // guarded by mutex_
-  std::shared_ptr<proto::Control::Stub> stub_;  // of the last session; guarded by mutex_
-  std::vector<grpc::ClientContext*> running_;   // guarded by mutex_
-  bool shut_down_ = false;                      // guarded by mutex_
+  const std::string client_name_;
+  GrpcCaller<proto::Control> caller_;  // its channel is that of the last session
 };
 }  // namespace
 

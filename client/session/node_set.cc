@@ -311,6 +311,7 @@ std::vector<NodeInfo> NodeSet::infos() const {
     info.state = member.about.state;
     info.weight = member.about.weight;
     info.failure_domain = member.about.failure_domain;
+    if (!member.about.index_endpoint.empty()) info.index_endpoint = member.about.index_endpoint;
   }
   return infos;
 }

@@ -18,6 +18,7 @@ from terrace.errors import Error, Status
 from terrace.events import Event, EventBatch, EventCursor, EventReader
 from terrace.hot_cold import CodedPlane, Scores, cold_keys
 from terrace.identity import Fingerprint, Layer
+from terrace.index import Index, IndexEntry, Neighbor, NoteCursor
 from terrace.namespace import Estimate, Namespace, Plane, Pool
 from terrace.operation import Entry, KeyInfo, Operation, Place, Result
 from terrace.planned_load import PlannedLoad
@@ -41,10 +42,14 @@ __all__ = [
     "EventCursor",
     "EventReader",
     "Fingerprint",
+    "Index",
+    "IndexEntry",
     "KeyInfo",
     "Layer",
     "Namespace",
+    "Neighbor",
     "Node",
+    "NoteCursor",
     "Operation",
     "Part",
     "Place",

@@ -17,6 +17,7 @@ from terrace.documents import Documents
 from terrace.events import EventCursor, EventReader
 from terrace.hot_cold import FORMS, CodedPlane
 from terrace.identity import Fingerprint
+from terrace.index import Index
 from terrace.namespace import Namespace, _options
 from terrace.operation import Connection, Operation
 from terrace.prompt import Part, pack_prompt
@@ -161,6 +162,13 @@ class Client(Connection):
     def ranked(self, name: str, model: Fingerprint) -> RankedStore:
         """As namespace(), for this model's tables in the order of importance, and its profiles."""
         return RankedStore(self, name, model)
+
+    def index(self, endpoints: str | Iterable[str] | None = None) -> Index:
+        """The index services at `endpoints`. None: those of TERRACE_INDEX_ENDPOINTS, or else those
+        that the nodes name. Does not use the network."""
+        if endpoints is None:
+            endpoints = os.environ.get("TERRACE_INDEX_ENDPOINTS", "")
+        return Index(self, endpoints if isinstance(endpoints, str) else ",".join(endpoints))
 
     def _open(self, call: str, name: str, fingerprint: Fingerprint, *more: object) -> int:
         id_ = ctypes.c_uint32()

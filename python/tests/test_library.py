@@ -17,6 +17,7 @@ from terrace import (
     events,
     hot_cold,
     identity,
+    index,
     kernels,
     namespace,
     operation,
@@ -59,6 +60,12 @@ STRUCTURES = {
     "terrace_table_contents": ranked._Contents,
     "terrace_ranked_options": ranked._Options,
     "terrace_profile": ranked._Profile,
+    "terrace_bytes": index._Bytes,
+    "terrace_scope": index._Scope,
+    "terrace_index_entry": index._Entry,
+    "terrace_neighbor": index._Neighbor,
+    "terrace_note_cursor": index._Cursor,
+    "terrace_index_reply": index._Reply,
 }
 # Those that Python packs itself, with their fields in the order of the format.
 PACKED = {
@@ -102,6 +109,8 @@ SCALARS = {
     "uint64_t": ctypes.c_uint64,
     "size_t": ctypes.c_size_t,
     "terrace_cursor": events._Cursor,
+    "terrace_bytes": index._Bytes,
+    "terrace_note_cursor": index._Cursor,
 }
 
 
