@@ -1,0 +1,219 @@
+#include "server/index/store/binary_index.h"
+
+#include <algorithm>
+#include <cmath>
+#include <numeric>
+#include <utility>
+
+#include "server/index/store/vector_math.h"
+
+namespace terrace::vectors {
+namespace {
+// Eight even levels fit a normal distribution best at this step, in standard deviations. They keep
+// this share of its variance (Max 1960).
+constexpr float kQueryStep = 0.586F;
+constexpr float kQueryKept = 0.963F;
+// The standard error of an estimate is this * |r| * |query - centroid| / sqrt(bits):
+// sqrt(pi / 2 / kQueryKept - 1).
+constexpr float kEstimateError = 0.794F;
+// A vector is ranked again if its estimate is within so many standard errors of the result.
+constexpr float kErrorsAllowed = 2.5F;
+
+// A list is scanned if its border is nearer to the query than this share of the distance to the
+// result. In many dimensions, little of the way to a neighbor leads across any one border.
+constexpr float kBorderShare = 0.3F;
+constexpr size_t kProbesMin = 4;
+// Bound the time of a search in data without structure.
+constexpr size_t kScannedMax = 160'000;
+constexpr size_t kRankedMax = 3000;
+
+/// A vector doubles its capacity, which would waste a third of the index.
+template <class T>
+void grow_gently(std::vector<T>* items, size_t more) {
+  if (items->size() + more > items->capacity()) items->reserve(items->size() * 9 / 8 + 8 * more);
+}
+}  // namespace
+
+/// The state of one search.
+struct BinaryIndex::Probe {
+  const float* query = nullptr;
+  Nearest* nearest = nullptr;
+  std::vector<float> rotated;
+  std::vector<uint64_t> planes;
+  std::vector<uint32_t> distances;
+  std::vector<std::pair<float, uint32_t>> candidates;  // highest likely similarity, place in list
+  size_t scanned = 0;
+  size_t ranked = 0;
+  size_t ranked_max = 0;
+
+  bool spent() const { return nearest->full() && (scanned >= kScannedMax || ranked >= ranked_max); }
+};
+
+BinaryIndex::BinaryIndex(Centroids centroids, uint64_t next_serial, uint64_t trained_on)
+    : centroids_(std::move(centroids)),
+      next_serial_(next_serial),
+      trained_on_(trained_on),
+      bits_(rotated_size(centroids_.dimensions())),
+      rotated_(centroids_.lists() * bits_),
+      lists_(centroids_.lists()) {
+  for (size_t list = 0; list < centroids_.lists(); ++list) {
+    rotate({centroids_.centroid(list), centroids_.dimensions()}, {&rotated_[list * bits_], bits_});
+  }
+}
+
+size_t BinaryIndex::size() const {
+  const ReadLock lock(&mutex_);
+  return size_;
+}
+
+bool BinaryIndex::outdated() const {
+  const ReadLock lock(&mutex_);
+  return 2 * newer_ > size_ || 4 * (size_ - newer_) < trained_on_;
+}
+
+std::vector<EntryRef> BinaryIndex::members(size_t list) const {
+  const ReadLock lock(&mutex_);
+  return lists_[list].entries;
+}
+
+void BinaryIndex::insert(std::span<const EntryRef> entries) {
+  insert(entries, centroids_.assign(entries));
+}
+
+void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint16_t> lists) {
+  const size_t dimensions = centroids_.dimensions();
+  const std::vector<float> origin(bits_);
+  std::vector<float> rest(dimensions);
+  std::vector<float> rotated(bits_);
+  std::vector<uint64_t> code(bits_ / 64);
+  for (size_t i = 0; i < entries.size(); ++i) {
+    if (i + 1 < entries.size()) prefetch(entries[i + 1]->vector.get(), dimensions * sizeof(float));
+    const float* centroid = centroids_.centroid(lists[i]);
+    const float* vector = entries[i]->vector.get();
+    for (size_t d = 0; d < dimensions; ++d) rest[d] = vector[d] - centroid[d];
+    const float square = dot(rest.data(), rest.data(), dimensions);
+    rotate(rest, rotated);
+    const float step = std::max(std::sqrt(square), 1e-12F);
+    const float sum = quantize(rotated, origin.data(), step, 1, code.data());
+    const Factors factors = {dot(centroid, rest.data(), dimensions), sum > 0 ? square / sum : 0,
+                             std::sqrt(square)};
+    const WriteLock lock(&mutex_);
+    List& list = lists_[lists[i]];
+    grow_gently(&list.codes, code.size());
+    grow_gently(&list.factors, 1);
+    grow_gently(&list.entries, 1);
+    list.codes.insert(list.codes.end(), code.begin(), code.end());
+    list.factors.push_back(factors);
+    list.entries.push_back(entries[i]);
+    ++size_;
+    newer_ += entries[i]->serial >= next_serial_ ? 1 : 0;
+  }
+}
+
+void BinaryIndex::sweep() {
+  const size_t words = bits_ / 64;
+  for (size_t number = 0; number < centroids_.lists(); ++number) {
+    std::vector<EntryRef> gone;  // freed after the lock
+    const WriteLock lock(&mutex_);
+    List& list = lists_[number];
+    for (size_t at = list.entries.size(); at-- > 0;) {
+      if (!list.entries[at]->gone) continue;
+      --size_;
+      newer_ -= list.entries[at]->serial >= next_serial_ ? 1 : 0;
+      const size_t last = list.entries.size() - 1;
+      gone.push_back(list.entries[at]);
+      list.entries[at] = list.entries[last];
+      list.factors[at] = list.factors[last];
+      for (size_t w = 0; w < words; ++w) list.codes[at * words + w] = list.codes[last * words + w];
+      list.entries.pop_back();
+      list.factors.pop_back();
+      list.codes.resize(last * words);
+    }
+  }
+}
+
+void BinaryIndex::search(const float* query, Nearest* nearest) const {
+  Probe probe;
+  probe.query = query;
+  probe.nearest = nearest;
+  probe.rotated.resize(bits_);
+  probe.planes.resize(kQueryBits * bits_ / 64);
+  probe.ranked_max = kRankedMax + 16 * nearest->count();
+  rotate({query, centroids_.dimensions()}, probe.rotated);
+
+  const std::vector<float> scores = centroids_.scores(query);
+  std::vector<std::pair<float, size_t>> order(scores.size());
+  for (size_t list = 0; list < scores.size(); ++list) order[list] = {scores[list], list};
+  std::make_heap(order.begin(), order.end());
+  const size_t home = order.front().second;
+  for (size_t probes = 0; !order.empty() && !probe.spent(); ++probes, order.pop_back()) {
+    std::pop_heap(order.begin(), order.end());
+    const size_t list = order.back().second;
+    if (probes >= kProbesMin && nearest->full()) {
+      const float reach = kBorderShare * std::sqrt(std::max(0.0F, 2 - 2 * nearest->bar()));
+      const float behind = scores[home] - scores[list];
+      if (behind >= reach * std::sqrt(2.0F)) break;  // the slope between unrelated lists
+      if (behind >= reach * centroids_.slope(home, list)) continue;
+    }
+    const ReadLock lock(&mutex_);
+    estimate(list, &probe);
+    rank_again(lists_[list], &probe);
+  }
+}
+
+/// dot(query, vector) = dot(query, centroid) + dot(centroid, r) + dot(query - centroid, r). The
+/// code estimates the last term.
+void BinaryIndex::estimate(size_t list, Probe* probe) const {
+  const size_t dimensions = centroids_.dimensions();
+  const float* centroid = centroids_.centroid(list);
+  const float base = dot(probe->query, centroid, dimensions);
+  const float square = std::max(1e-7F, 1 - 2 * base + dot(centroid, centroid, dimensions));
+  const float deviation = std::sqrt(square / static_cast<float>(bits_));
+  const float step = kQueryStep * deviation;
+  quantize(probe->rotated, &rotated_[list * bits_], step, kQueryBits, probe->planes.data());
+
+  const std::vector<Factors>& factors = lists_[list].factors;
+  probe->distances.resize(factors.size());
+  vector_math().hamming(probe->planes.data(), lists_[list].codes.data(), bits_ / 64,
+                        probe->distances);
+  probe->scanned += factors.size();
+
+  const float unit = step / kQueryKept;
+  const float middle = static_cast<float>(bits_ * ((1 << kQueryBits) - 1)) / 2;
+  // Half of the budget is spent: the rest is for the likelier vectors.
+  const float errors = 2 * probe->ranked < probe->ranked_max ? kErrorsAllowed : kErrorsAllowed / 2;
+  const float margin = errors * kEstimateError * deviation;
+  const float bar = probe->nearest->bar() - base;
+  probe->candidates.clear();
+  const uint32_t* distance = probe->distances.data();
+  for (const Factors& of : factors) {
+    const float product = unit * (middle - static_cast<float>(*distance++));
+    const float likely = of.offset + of.scale * product + of.length * margin;
+    if (likely >= bar) probe->candidates.emplace_back(base + likely, &of - factors.data());
+  }
+}
+
+void BinaryIndex::rank_again(const List& list, Probe* probe) const {
+  constexpr size_t kGroup = 8;  // vectors that come from memory together
+  const size_t dimensions = centroids_.dimensions();
+  auto& left = probe->candidates;
+  std::make_heap(left.begin(), left.end());
+  while (!probe->nearest->full() || probe->ranked < probe->ranked_max) {
+    const EntryRef* group[kGroup];
+    size_t count = 0;
+    while (count < kGroup && !left.empty() && left.front().first >= probe->nearest->bar()) {
+      group[count] = &list.entries[left.front().second];
+      __builtin_prefetch(group[count++]->get());
+      std::pop_heap(left.begin(), left.end());
+      left.pop_back();
+    }
+    if (count == 0) return;
+    for (const EntryRef* entry : std::span(group, count)) prefetch((*entry)->vector.get(), 256);
+    for (const EntryRef* entry : std::span(group, count)) {
+      if (!(*entry)->live(probe->nearest->now_ms())) continue;
+      probe->nearest->offer(dot(probe->query, (*entry)->vector.get(), dimensions), *entry);
+      ++probe->ranked;
+    }
+  }
+}
+}  // namespace terrace::vectors

@@ -1,0 +1,47 @@
+// The inner loops of the search. They use the widest instructions that the CPU has. Pure functions.
+#pragma once
+#include <cstddef>
+#include <cstdint>
+#include <span>
+
+namespace terrace::vectors {
+
+/// Bits of each value of a query that is compared with binary codes.
+inline constexpr size_t kQueryBits = 3;
+
+struct VectorMath {
+  float (*dot)(const float* a, const float* b, size_t size);
+  /// out[i] = dot(a, four[i]).
+  void (*dot4)(const float* a, const float* const* four, size_t size, float* out);
+  /// For each code of `words` words: the sum over b < kQueryBits of 2^b times its Hamming distance
+  /// to planes[b * words ...].
+  void (*hamming)(const uint64_t* planes, const uint64_t* codes, size_t words,
+                  std::span<uint32_t> out);
+};
+/// All that this CPU can run, the fastest last.
+std::span<const VectorMath> vector_math_variants();
+inline const VectorMath& vector_math() {
+  static const VectorMath fastest = vector_math_variants().back();
+  return fastest;
+}
+inline float dot(const float* a, const float* b, size_t size) {
+  return vector_math().dot(a, b, size);
+}
+
+/// The number of values after rotate(): the next multiple of 64.
+inline size_t rotated_size(size_t dimensions) {
+  return (dimensions + 63) / 64 * 64;
+}
+/// A fixed pseudo-random rotation. It spreads the length of a vector over all values, so that each
+/// sign says equally much. `out` has rotated_size() values.
+void rotate(std::span<const float> vector, std::span<float> out);
+
+/// Rounds (a - b) / step down to one of 2^bits levels around zero. Bit p of the level of value i
+/// goes to plane p. `a` has a multiple of 64 values. Returns the sum of |a - b|.
+float quantize(std::span<const float> a, const float* b, float step, size_t bits, uint64_t* planes);
+
+inline void prefetch(const void* start, size_t bytes) {
+  for (size_t at = 0; at < bytes; at += 64)
+    __builtin_prefetch(static_cast<const char*>(start) + at);
+}
+}  // namespace terrace::vectors
