@@ -5,7 +5,7 @@
 //   auto nearest = (*index)->search("handbook", question, 5);
 //
 // A scope is a set of entries of one tenant. No call sees another scope. One service holds a whole
-// scope, and scopes spread over the services by their names. base/index_limits.h has the limits.
+// scope, and scopes spread over the services by their names. proto/index_limits.h has the limits.
 //
 // Rules for all calls:
 // - They are thread-safe, and block for their `deadline` at most.
@@ -22,8 +22,8 @@
 #include <string_view>
 #include <vector>
 
-#include "base/index_limits.h"
 #include "client/terrace.h"
+#include "proto/index_limits.h"
 
 namespace terrace {
 
