@@ -9,6 +9,7 @@
 #include "base/text/ascii.h"
 #include "server/service/command_line.h"
 #include "server/service/option_file.h"
+#include "server/service/server_certificate.h"
 
 namespace terrace {
 namespace {
@@ -151,12 +152,7 @@ Status ControllerConfig::validate() const {
   if (data_directory.empty() && etcd.endpoints.empty() && !dev) {
     return bad_value("data-directory", "", "choose where the parameters are: this, or etcd");
   }
-  if (tls_certificate.empty() != tls_key.empty()) {
-    return bad_value("tls-key", tls_key, "tls-certificate and tls-key belong together");
-  }
-  if (tls_certificate.empty() && !tls_client_ca.empty()) {
-    return bad_value("tls-client-ca", tls_client_ca, "needs tls-certificate and tls-key");
-  }
+  TERRACE_RETURN_IF_ERROR(check_tls_options({tls_certificate, tls_key, tls_client_ca}));
   if (merge_period > std::chrono::seconds(20)) {
     return bad_value("merge-period-ms", std::to_string(merge_period.count()), "at most 20000");
   }

@@ -3,8 +3,9 @@ terrace_library(node
           accounting/account_table.cc accounting/client_account.cc accounting/looked_up_keys.cc
           cluster/checked_file.cc cluster/heartbeat_link.cc cluster/prompt_advisor.cc
           config/config.cc config/config_check.cc config/config_option.cc config/node_devices.cc
-          config/node_identity.cc config/open_accelerator.cc config/open_shared_medium.cc
-          control/call_service.cc control/control_service.cc control/node_credentials.cc
+          config/node_identity.cc config/open_accelerator.cc config/open_index_service.cc
+          config/open_shared_medium.cc
+          control/call_service.cc control/control_service.cc
           control/record_service.cc control/status_counters.cc control/tier_service.cc control/tier_status_report.cc
           control/event_service.cc control/status_activity.cc
           events/event_logs.cc events/node_events.cc
@@ -26,8 +27,7 @@ terrace_library(node
           warm_restart/keeper_protocol.cc warm_restart/systemd_store.cc
           warm_restart/warm_recovery.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::storage terrace::service
-       terrace::controller
-  PRIVATE_DEPS PkgConfig::tomlplusplus)
+       terrace::controller terrace::index_service)
 if(TERRACE_HAS_CUDA)
   target_link_libraries(terrace_node PRIVATE terrace::kernels_cuda)
   target_compile_definitions(terrace_node PRIVATE TERRACE_HAS_CUDA)

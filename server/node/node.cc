@@ -7,9 +7,9 @@
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/config/node_devices.h"
 #include "server/node/config/open_accelerator.h"
+#include "server/node/config/open_index_service.h"
 #include "server/node/config/open_shared_medium.h"
 #include "server/node/control/control_service.h"
-#include "server/node/control/node_credentials.h"
 #include "server/node/events/node_events.h"
 #include "server/node/learning/open_controller_link.h"
 #include "server/node/learning/prompt_observer.h"
@@ -23,6 +23,7 @@
 #include "server/node/views/view_table.h"
 #include "server/node/warm_restart/warm_recovery.h"
 #include "server/service/listen_port.h"
+#include "server/service/server_credentials.h"
 #include "server/service/service_notifier.h"
 #include "storage/maintenance/memory_check.h"
 #include "storage/maintenance/store_admin.h"
@@ -56,7 +57,7 @@ class Node::Core {
   NodeConfig config;
   NodeCounters counters;
   NodeContext context;
-  std::unique_ptr<NodeCredentials> credentials;
+  std::unique_ptr<ServerCredentials> credentials;
   std::unique_ptr<Loop> loop;
   std::unique_ptr<DirectoryLock> lock;
   std::unique_ptr<NodeDevices> devices;
@@ -81,6 +82,7 @@ class Node::Core {
   std::unique_ptr<TransportSet> transports;
   std::unique_ptr<ControllerLink> fleet;   // null without a controller
   std::unique_ptr<HeartbeatLink> cluster;  // null without `join`
+  std::unique_ptr<IndexService> index;     // null without `dev`, and with the option index
   std::unique_ptr<ControlServer> control;
   std::unique_ptr<MetricsServer> metrics;
   uint16_t data_port = 0;
@@ -115,7 +117,7 @@ Status Node::Core::start() {
       config.listen_host, {{"control-port", config.control_port},
                            {"data-port", config.data_port},
                            {"metrics-port", config.metrics ? config.metrics_port : uint16_t{0}}}));
-  TERRACE_ASSIGN_OR_RETURN(credentials, NodeCredentials::start(config));
+  TERRACE_ASSIGN_OR_RETURN(credentials, ServerCredentials::start(config, apply_file));
   Loop::Options options;
   options.ring_entries = 4096;
   options.poll_for = config.poll_for;
@@ -145,7 +147,7 @@ Status Node::Core::start() {
   PacerOptions pacing;
   pacing.window_bytes = config.wire_window_bytes;
   for (const TenantConfig& tenant : config.tenants) {
-    pacing.tenant_bytes_per_s_max[tenant.name] = tenant.bytes_per_s_max;
+    pacing.tenant_bytes_per_s_max[tenant.name] = tenant.limit;
   }
   pacer = std::make_unique<Pacer>(loop.get(), std::move(pacing));
   context.pacer = pacer.get();
@@ -245,8 +247,11 @@ Status Node::Core::open_ports() {
     cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get());
   }
   context.cluster = cluster.get();
+  index = open_index_service(config, credentials.get(), machine_clock());
+  if (index != nullptr) facts.index = index->calls();
+  context.index = index.get();
   TERRACE_ASSIGN_OR_RETURN(control, ControlServer::start(&context, router.get(), facts));
-  if (cluster != nullptr) cluster->start(control->port(), facts.boot_id);
+  if (cluster != nullptr) cluster->start(control->port(), facts.boot_id, index != nullptr);
   if (config.metrics) {
     TERRACE_ASSIGN_OR_RETURN(metrics, MetricsServer::start(&context, transport_metrics()));
   }
@@ -329,6 +334,7 @@ void Node::Core::shut_down() {
   context.draining = true;
   metrics.reset();
   if (control != nullptr) close_control(&control, loop.get());
+  index.reset();
   cluster.reset();
   fleet.reset();
   close_part(transports.get(), loop.get(), "transports");

@@ -5,8 +5,19 @@
 #include <vector>
 
 #include "base/system/log.h"
+#include "server/service/option.h"
 
 namespace terrace {
+
+Status check_tls_options(const TlsFiles& files) {
+  if (files.certificate.empty() != files.key.empty()) {
+    return bad_value("tls-key", files.key, "tls-certificate and tls-key belong together");
+  }
+  if (files.certificate.empty() && !files.ca.empty()) {
+    return bad_value("tls-client-ca", files.ca, "needs tls-certificate and tls-key");
+  }
+  return ok_status();
+}
 
 StatusOr<std::unique_ptr<ServerCertificate>> ServerCertificate::start(const TlsFiles& files) {
   std::unique_ptr<ServerCertificate> made(new ServerCertificate(files));

@@ -12,6 +12,9 @@
 
 namespace terrace {
 
+/// Checks the options tls-certificate, tls-key and tls-client-ca. kInvalidArgument.
+Status check_tls_options(const TlsFiles& files);
+
 class ServerCertificate {
  public:
   /// Without a certificate in `files`, the program does not use TLS. Errors as

@@ -1,4 +1,4 @@
-// What main() of the node and of the controller have in common.
+// What main() of the server programs has in common.
 #pragma once
 #include <atomic>
 #include <csignal>

@@ -24,15 +24,18 @@ StatusOr<NodeHeartbeat> unpack_heartbeat(const proto::HeartbeatRequest& request)
         StatusCode::kInvalidArgument,
         "node \"" + printable(member.name().substr(0, kShownTextBytesMax)) + "\": " + what);
   };
-  const std::string text =
-      member.name() + member.endpoint() + member.failure_domain() + member.host();
-  if (text.size() > kMemberTextBytesMax) {
-    return wrong("its node_id, address, failure_domain and host identity have " +
-                 std::to_string(text.size()) + " bytes together; at most " +
-                 std::to_string(kMemberTextBytesMax) + ". Choose shorter names");
+  const std::string text = member.name() + member.endpoint() + member.failure_domain() +
+                           member.host() + member.index_endpoint();
+  // The tag and the length of a further field count too.
+  const size_t limit = kMemberTextBytesMax - (member.index_endpoint().empty() ? 0 : 2);
+  if (text.size() > limit) {
+    return wrong("its node_id, address, failure_domain, index and host identity have " +
+                 std::to_string(text.size()) + " bytes together; at most " + std::to_string(limit) +
+                 ". Choose shorter names");
   }
   if (printable(text) != text) {
-    return wrong("its node_id, address or failure_domain has a character that is not printable");
+    return wrong(
+        "its node_id, address, failure_domain or index has a character that is not printable");
   }
   if (request.bytes_by_rate_size() > static_cast<int>(StoredLoad::kRates)) {
     return wrong("it reports more than " + std::to_string(StoredLoad::kRates) + " lookup rates");

@@ -29,10 +29,10 @@ void log_view_changes(const ClusterView& before, const ClusterView& now) {
     if (old != nullptr && *old == member) continue;
     log_at(member.state == NodeState::suspect ? LogLevel::warning : LogLevel::info,
            "event={} node=\"{}\" state={} was={} endpoint=\"{}\" weight={} failure_domain=\"{}\" "
-           "epoch={}",
+           "epoch={} index=\"{}\"",
            old == nullptr ? "member_joined" : "member_changed", member.name, name_of(member.state),
            old == nullptr ? "unknown" : name_of(old->state), member.endpoint, member.weight,
-           member.failure_domain, now.epoch);
+           member.failure_domain, now.epoch, member.index_endpoint);
   }
   for (const ClusterMember& member : before.members) {
     if (in(now, member.name) != nullptr) continue;

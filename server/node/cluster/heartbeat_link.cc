@@ -46,12 +46,13 @@ HeartbeatLink::~HeartbeatLink() {
   if (thread_.joinable()) thread_.join();
 }
 
-void HeartbeatLink::start(uint16_t control_port, uint64_t boot_id) {
+void HeartbeatLink::start(uint16_t control_port, uint64_t boot_id, bool has_index) {
   boot_id_ = boot_id;
   random_ = Prng(boot_id);
   member_.name = config_.node_id;
   member_.endpoint = advertised_endpoint(config_, control_port);
   member_.failure_domain = config_.failure_domain;
+  member_.index_endpoint = has_index ? member_.endpoint : named_index_endpoint(config_);
   member_.host = host_identity(false);
   log_info("event=joining node=\"{}\" endpoint={}", member_.name, member_.endpoint);
   thread_ = std::thread([this] { run(); });

@@ -38,7 +38,8 @@ class HeartbeatLink {
   HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor);
   ~HeartbeatLink();
   /// Sends heartbeats from the next turn of the loop on.
-  void start(uint16_t control_port, uint64_t boot_id);
+  /// `has_index`: the index service answers on the control port.
+  void start(uint16_t control_port, uint64_t boot_id, bool has_index);
 
   /// Null: the node has none. Thread-safe.
   std::shared_ptr<const ClusterView> view() const;

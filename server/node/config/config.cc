@@ -1,174 +1,12 @@
 #include "server/node/config/config.h"
 
-#include <algorithm>
-#include <cmath>
-#include <unordered_map>
-
-#include "base/system/text_file.h"
-#include "base/text/ascii.h"
-#include "base/text/nearest.h"
-#include "base/text/quantity.h"
 #include "server/node/config/config_option.h"
 #include "server/node/config/node_identity.h"
 #include "server/service/command_line.h"
-#include "server/service/option_file.h"
 
 namespace terrace {
 namespace {
-constexpr size_t kFileBytesMax = size_t{16} << 20;
-
-/// A word of the tables [[token]] and [[tenant]].
-struct TableWord {
-  std::string name;
-  std::string wanted;  // its type, for messages
-  std::function<bool(const toml::node&)> set;
-};
-
-std::function<bool(const toml::node&)> text_into(std::string* target) {
-  return [target](const toml::node& node) {
-    if (const auto* text = node.as_string()) *target = text->get();
-    return node.is_string();
-  };
-}
-
-std::function<bool(const toml::node&)> flag_into(bool* target) {
-  return [target](const toml::node& node) {
-    const std::optional<bool> value = node.value<bool>();
-    *target = value.value_or(false);
-    return value.has_value();
-  };
-}
-
-std::vector<TableWord> token_words(TokenConfig* token) {
-  return {
-      {"tenant", "text in quotes", text_into(&token->tenant)},
-      {"sha256", "64 hex digits in quotes: the SHA-256 of the token", text_into(&token->sha256)},
-      {"admin", "true or false, without quotes", flag_into(&token->admin)},
-      {"any_tenant", "true or false, without quotes", flag_into(&token->any_tenant)}};
-}
-
-std::vector<TableWord> tenant_words(TenantConfig* tenant) {
-  const auto rate = [tenant](const toml::node& node) {
-    // The library converts a float without a check of its range. The comparison also refuses nan.
-    if (node.is_floating_point() && !(std::abs(node.value_or(0.0)) < 0x1p63)) return false;
-    std::optional<int64_t> bytes = node.value<int64_t>();
-    if (const auto* text = node.as_string()) {
-      const StatusOr<uint64_t> size = parse_size(text->get());
-      if (size.ok() && *size <= INT64_MAX) bytes = static_cast<int64_t>(*size);
-    }
-    if (bytes && *bytes > 0) tenant->bytes_per_s_max = static_cast<uint64_t>(*bytes);
-    return bytes.has_value();
-  };
-  return {{"name", "text in quotes", text_into(&tenant->name)},
-          {"bytes_per_s_max", "bytes, as 500000000 or \"500MB\"", rate}};
-}
-
-std::vector<std::string> names_in_file(const std::vector<Option>& options) {
-  std::vector<std::string> names = {"token", "tenant"};
-  for (const Option& option : options) names.push_back(name_in_file(option.name));
-  return names;
-}
-
-/// Sets the words of one table. `options`: the names of the node's options.
-Status apply_words(const toml::table& table, const std::string& name,
-                   const std::vector<TableWord>& words, const std::vector<std::string>& options,
-                   const FileErrors& errors) {
-  std::vector<std::string> known;
-  known.reserve(words.size());
-  for (const TableWord& word : words) known.push_back(word.name);
-  for (const auto& [key, node] : table) {
-    const std::string said(key.str());
-    const auto found = std::find(known.begin(), known.end(), said);
-    if (found != known.end()) {
-      const TableWord& word = words[static_cast<size_t>(found - known.begin())];
-      if (word.set(node)) continue;
-      return errors.refuse(node.source(), "[[" + name + "]] " + said + ": want " + word.wanted);
-    }
-    const bool option = std::find(options.begin(), options.end(), said) != options.end();
-    std::string list;
-    for (const std::string& each : known) list += (list.empty() ? "" : ", ") + each;
-    return errors.refuse(key.source(),
-                         "[[" + name + "]] has no " + said +
-                             (option ? ": put this option of the node above the first [[...]]"
-                                     : ", only " + list + did_you_mean(said, known)));
-  }
-  return ok_status();
-}
-
-/// Where each digest or name is in its list of the configuration.
-using TablePlaces = std::unordered_map<std::string, size_t>;
-
-Status add_token(TokenConfig token, const toml::table& table, const FileErrors& errors,
-                 TablePlaces* places, NodeConfig* config) {
-  token.where = errors.place(table.source());
-  token.sha256 = lower_case(token.sha256);
-  // The value may be the token itself, so no message contains it.
-  if (token.tenant.empty() || !is_sha256(token.sha256)) {
-    return errors.refuse(table.source(), "[[token]] of tenant \"" + token.tenant +
-                                             "\": needs tenant, and sha256 with the 64 hex digits "
-                                             "that `printf %s TOKEN | sha256sum` prints");
-  }
-  if (const auto [place, is_new] = places->emplace(token.sha256, config->tokens.size()); !is_new) {
-    const TokenConfig& other = config->tokens[place->second];
-    if (other.tenant == token.tenant && other.admin == token.admin &&
-        other.any_tenant == token.any_tenant) {
-      return ok_status();
-    }
-    return errors.refuse(table.source(), "[[token]] of tenant \"" + token.tenant +
-                                             "\": " + other.where + " has the same token, for \"" +
-                                             other.tenant +
-                                             "\" or with another admin or any_tenant");
-  }
-  config->tokens.push_back(std::move(token));
-  return ok_status();
-}
-
-Status add_tenant(TenantConfig tenant, const toml::table& table, const FileErrors& errors,
-                  TablePlaces* places, NodeConfig* config) {
-  tenant.where = errors.place(table.source());
-  if (tenant.name.empty() || tenant.bytes_per_s_max < kMiB) {
-    return errors.refuse(
-        table.source(),
-        "[[tenant]] \"" + tenant.name + "\": needs name, and bytes_per_s_max of at least 1048576");
-  }
-  if (const auto [place, is_new] = places->emplace(tenant.name, config->tenants.size()); !is_new) {
-    const TenantConfig& other = config->tenants[place->second];
-    return errors.refuse(table.source(), "[[tenant]] \"" + tenant.name + "\": " + other.where +
-                                             " has it already; a tenant has one table");
-  }
-  config->tenants.push_back(std::move(tenant));
-  return ok_status();
-}
-
-/// Reads all tables [[token]] or [[tenant]].
-Status apply_tables(const toml::node& node, const std::string& name,
-                    const std::vector<std::string>& options, const FileErrors& errors,
-                    NodeConfig* config) {
-  const toml::array* const tables = node.as_array();
-  if (tables != nullptr && tables->empty()) return ok_status();
-  if (tables == nullptr || !tables->is_homogeneous<toml::table>()) {
-    return errors.refuse(node.source(), name + ": want a table that begins with [[" + name +
-                                            "]] in double brackets");
-  }
-  TablePlaces places;  // begins with those of earlier files
-  const size_t earlier = name == "token" ? config->tokens.size() : config->tenants.size();
-  for (size_t i = 0; i < earlier; ++i) {
-    places.emplace(name == "token" ? config->tokens[i].sha256 : config->tenants[i].name, i);
-  }
-  for (const toml::node& each : *tables) {
-    const toml::table& table = *each.as_table();
-    if (name == "token") {
-      TokenConfig token;
-      TERRACE_RETURN_IF_ERROR(apply_words(table, name, token_words(&token), options, errors));
-      TERRACE_RETURN_IF_ERROR(add_token(std::move(token), table, errors, &places, config));
-    } else {
-      TenantConfig tenant;
-      TERRACE_RETURN_IF_ERROR(apply_words(table, name, tenant_words(&tenant), options, errors));
-      TERRACE_RETURN_IF_ERROR(add_tenant(std::move(tenant), table, errors, &places, config));
-    }
-  }
-  return ok_status();
-}
+constexpr char kRateName[] = "bytes_per_s_max";
 
 ProgramHelp help_of_node() {
   return {
@@ -180,35 +18,18 @@ ProgramHelp help_of_node() {
 }  // namespace
 
 Status apply_toml(const std::string& toml_text, const std::string& source, NodeConfig* config) {
-  const FileErrors errors{source};
-  TERRACE_ASSIGN_OR_RETURN(const toml::table parsed, parse_toml(toml_text, errors));
-  const std::vector<Option> options = options_of(config);
-  const std::vector<std::string> names = names_in_file(options);
-  for (const auto& [key, node] : parsed) {
-    const std::string name(key.str());
-    if (name == "token" || name == "tenant") {
-      TERRACE_RETURN_IF_ERROR(apply_tables(node, name, names, errors, config));
-      continue;
-    }
-    TERRACE_RETURN_IF_ERROR(apply_option(key, node, options, names, errors));
-  }
-  return ok_status();
+  return apply_tenant_toml(toml_text, source, options_of(config),
+                           {"node", kRateName, &config->tokens, &config->tenants});
 }
 
 Status apply_file(const std::string& path, NodeConfig* config) {
-  TERRACE_ASSIGN_OR_RETURN(const std::string content, read_text_file(path, kFileBytesMax));
+  TERRACE_ASSIGN_OR_RETURN(const std::string content, read_tenant_file(path));
   return apply_toml(content, path, config);
 }
 
 std::string to_toml(const NodeConfig& config) {
   NodeConfig copy = config;
-  std::string out;
-  for (const Option& o : options_of(&copy)) out += name_in_file(o.name) + " = " + o.show() + "\n";
-  for (const TenantConfig& tenant : config.tenants) {
-    out += "[[tenant]]\nname = " + quoted_toml(tenant.name) +
-           "\nbytes_per_s_max = " + std::to_string(tenant.bytes_per_s_max) + "\n";
-  }
-  return out;
+  return tenant_toml_of(options_of(&copy), config.tenants, kRateName);
 }
 
 StatusOr<NodeConfig> parse_command_line(int argc, const char* const* argv, std::string* help) {

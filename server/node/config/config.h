@@ -8,25 +8,10 @@
 
 #include "base/status.h"
 #include "server/service/systemd_environment.h"
+#include "server/service/tenant_config.h"
 #include "storage/types/store_config.h"
 
 namespace terrace {
-
-/// The tenant that a token belongs to.
-struct TokenConfig {
-  std::string tenant;
-  std::string sha256;       // of the token, 64 hex digits, so that the file holds no secret
-  bool admin = false;       // may administer tiers: verify, drain, resize
-  bool any_tenant = false;  // may act as every tenant, which a hand-over of objects needs
-  std::string where;        // FILE:LINE of its table, for messages
-};
-
-/// The limits of one tenant.
-struct TenantConfig {
-  std::string name;
-  uint64_t bytes_per_s_max = 0;  // to and from its clients together
-  std::string where;             // as in TokenConfig
-};
 
 struct NodeConfig {
   std::string node_id = "node-0";  // with `join`, parse_command_line() makes the default unique
@@ -52,10 +37,11 @@ struct NodeConfig {
   std::string advertise;  // HOST[:PORT] for clients; empty: from listen_host or the host's name
   double weight = 0;      // 0: its capacity in GiB
   std::string failure_domain;
+  std::string index;  // HOST[:PORT] of an index service; empty: none, or with `dev` its own
   std::vector<std::string> config_files;  // that --config named; not an option
   std::string log_level = "info";
   std::vector<TokenConfig> tokens;
-  std::vector<TenantConfig> tenants;  // tenants with a limit
+  std::vector<TenantConfig> tenants;  // limits: bytes per second, to and from all their clients
   StoreConfig store;
   std::string cpus;                       // CPUs of the data loop, "0-3,8"; empty: any
   std::chrono::microseconds poll_for{0};  // how long the data loop polls before it sleeps
@@ -88,8 +74,6 @@ struct NodeConfig {
   std::vector<std::string> warnings() const;
 };
 
-/// kInvalidArgument: there is none.
-Status check_tokens(const std::vector<TokenConfig>& tokens);
 /// Reads the command line. Flags override the file that --config names. kInvalidArgument names the
 /// flag and the allowed values; kNotFound names a missing file. If `help` is not empty afterwards,
 /// the caller prints it and exits.

@@ -1,14 +1,12 @@
 // Validates a node's configuration.
-#include <algorithm>
-
 #include "base/host_port.h"
 #include "base/loop/io_threads.h"
 #include "base/system/cpu.h"
-#include "base/text/nearest.h"
 #include "server/node/config/config.h"
 #include "server/node/config/config_option.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/config/open_accelerator.h"
+#include "server/service/server_certificate.h"
 
 namespace terrace {
 namespace {
@@ -30,12 +28,8 @@ Status validate_warm_restart(const NodeConfig& config) {
 }
 
 Status validate_tls(const NodeConfig& config) {
-  if (config.tls_certificate.empty() != config.tls_key.empty()) {
-    return bad_value("tls-key", config.tls_key, "tls-certificate and tls-key belong together");
-  }
-  if (config.tls_certificate.empty() && !config.tls_client_ca.empty()) {
-    return bad_value("tls-client-ca", config.tls_client_ca, "needs tls-certificate and tls-key");
-  }
+  TERRACE_RETURN_IF_ERROR(
+      check_tls_options({config.tls_certificate, config.tls_key, config.tls_client_ca}));
   if (!config.tls_certificate.empty() && config.rdma && !config.unencrypted_rdma) {
     return bad_value("rdma", "true",
                      "RDMA is not encrypted, but TLS is on: false, or add --unencrypted-rdma");
@@ -57,25 +51,8 @@ Status validate_controller(const NodeConfig& config) {
 }
 }  // namespace
 
-Status check_tokens(const std::vector<TokenConfig>& tokens) {
-  if (!tokens.empty()) return ok_status();
-  return error(StatusCode::kInvalidArgument,
-               "no tokens configured: add [[token]] tables to the config file, or --dev");
-}
-
 std::vector<std::string> NodeConfig::warnings() const {
-  std::vector<std::string> with_token;
-  for (const TokenConfig& token : tokens) with_token.push_back(token.tenant);
-  std::sort(with_token.begin(), with_token.end());
-  constexpr size_t kSuggestionsMax = 20;  // each reads all tokens
-  std::vector<std::string> out;
-  for (const TenantConfig& tenant : tenants) {
-    if (dev || std::binary_search(with_token.begin(), with_token.end(), tenant.name)) continue;
-    out.push_back(tenant.where + ": [[tenant]] \"" + tenant.name +
-                  "\" caps no client: no [[token]] has this tenant" +
-                  (out.size() < kSuggestionsMax ? did_you_mean(tenant.name, with_token) : ""));
-  }
-  return out;
+  return dev ? std::vector<std::string>() : tenants_without_token(tenants, tokens);
 }
 
 Status NodeConfig::validate() const {

@@ -215,6 +215,10 @@ std::vector<Option> controller_options(NodeConfig* c) {
       text("failure-domain",
            "Nodes that may fail together, such as a rack, have the same one. Empty: the node alone",
            &c->failure_domain),
+      text("index",
+           "HOST[:PORT] of an index service, which clients learn from this node. Empty: none, or "
+           "with dev one inside the node",
+           &c->index),
       text("controller",
            "Controllers of the fleet, with which nodes learn together: HOST:PORT, comma-separated. "
            "Empty: none",

@@ -23,7 +23,7 @@ TEST(NodeConfigTest, printed_configuration_reads_back) {
   EXPECT_EQ(config.wire_window_bytes, 4194304u);
   ASSERT_EQ(config.tenants.size(), 1u);
   EXPECT_EQ(config.tenants[0].name, "batch");
-  EXPECT_EQ(config.tenants[0].bytes_per_s_max, 500000000u);
+  EXPECT_EQ(config.tenants[0].limit, 500000000u);
   NodeConfig again;
   ASSERT_TRUE(apply_text(to_toml(config), &again).ok());
   EXPECT_EQ(to_toml(again), to_toml(config));
@@ -183,11 +183,11 @@ TEST(NodeConfigTest, released_spellings_keep_their_meaning) {
   EXPECT_EQ(config.store.objects_max, 1u << 20);
   ASSERT_EQ(config.tokens.size(), 1u);
   EXPECT_TRUE(config.tokens[0].admin);
-  EXPECT_EQ(config.tenants.at(0).bytes_per_s_max, 500'000'000u);
+  EXPECT_EQ(config.tenants.at(0).limit, 500'000'000u);
   NodeConfig open;  // where every client may name any tenant, a cap needs no token
   EXPECT_TRUE(
       apply_text("dev = true\n[[tenant]]\nname = \"x\"\nbytes_per_s_max = \"2MB\"", &open).ok());
-  EXPECT_EQ(open.tenants.at(0).bytes_per_s_max, 2 * kMiB);
+  EXPECT_EQ(open.tenants.at(0).limit, 2 * kMiB);
 }
 
 TEST(NodeConfigTest, sizes_and_times_have_one_grammar) {

@@ -12,6 +12,7 @@
 #include "base/identity.h"
 #include "base/system/prng.h"
 #include "base/text/printable.h"
+#include "proto/index_limits.h"
 #include "server/service/option.h"
 
 namespace terrace {
@@ -80,6 +81,22 @@ Status validate_join(const NodeConfig& config) {
   }
   return validate_member_text("node-id", config.node_id_given ? config.node_id : "");
 }
+
+Status validate_index(const NodeConfig& config) {
+  TERRACE_RETURN_IF_ERROR(validate_member_text("index", config.index));
+  const std::string host = bare_host(config.index);
+  if (!is_reachable_address(config.index) || is_every_address(host)) {
+    return bad_value("index", config.index,
+                     "want one HOST or HOST:PORT, at which clients reach an index service");
+  }
+  if (!config.join.empty() && is_loopback_host(host) &&
+      !is_loopback_host(advertised_parts(config, 0).host)) {
+    return bad_value("index", config.index,
+                     "clients on other hosts cannot reach it: use the name or an address of its "
+                     "host");
+  }
+  return ok_status();
+}
 }  // namespace
 
 Status validate_membership(const NodeConfig& config) {
@@ -89,6 +106,7 @@ Status validate_membership(const NodeConfig& config) {
                      "want HOST or HOST:PORT, at which clients reach the control port");
   }
   TERRACE_RETURN_IF_ERROR(validate_member_text("failure-domain", config.failure_domain));
+  if (!config.index.empty()) TERRACE_RETURN_IF_ERROR(validate_index(config));
   return config.join.empty() ? ok_status() : validate_join(config);
 }
 
@@ -103,6 +121,12 @@ std::vector<std::string> joined_controllers(const NodeConfig& config) {
 
 std::string advertised_endpoint(const NodeConfig& config, uint16_t control_port) {
   const HostPort parts = advertised_parts(config, control_port);
+  return join_host_port(parts.host, parts.port);
+}
+
+std::string named_index_endpoint(const NodeConfig& config) {
+  if (config.index.empty()) return "";
+  const HostPort parts = *split_host_port(config.index, kIndexPort);
   return join_host_port(parts.host, parts.port);
 }
 

@@ -8,7 +8,7 @@
 
 namespace terrace {
 
-/// Checks join, advertise, weight and failure_domain. kInvalidArgument names the option.
+/// Checks join, advertise, weight, failure_domain and index. kInvalidArgument names the option.
 Status validate_membership(const NodeConfig& config);
 
 // These need a valid configuration.
@@ -20,4 +20,6 @@ std::string advertised_endpoint(const NodeConfig& config, uint16_t control_port)
 /// The option node_id, if it was given. Otherwise a name that no other node has, and that stays the
 /// same after a restart unless the node has neither a fixed port nor a data directory.
 std::string unique_node_name(const NodeConfig& config);
+/// HOST:PORT of the option index. Empty: it is not set.
+std::string named_index_endpoint(const NodeConfig& config);
 }  // namespace terrace

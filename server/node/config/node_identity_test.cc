@@ -50,11 +50,18 @@ TEST(NodeIdentityTest, a_controller_has_a_default_port) {
             (std::vector<std::string>{"a:7413", "b:1", "[fd00::1]:7413"}));
 }
 
+TEST(NodeIdentityTest, an_index_service_has_a_default_port_and_is_as_reachable_as_the_node) {
+  EXPECT_EQ(named_index_endpoint(*joining_config({"--index=fd00::1"})), "[fd00::1]:7416");
+  EXPECT_EQ(named_index_endpoint(*joining_config({"--index=localhost:1"})), "localhost:1");
+  EXPECT_TRUE(joining_name({"--index=localhost", "--advertise=cache-1"}).starts_with("index="));
+}
+
 TEST(NodeIdentityTest, a_wrong_value_is_refused_with_its_option) {
   for (const std::string flag :
        {"join=,", "join=a:0", "join=http://a:1", "advertise=0.0.0.0", "advertise=a:0",
         "advertise=a,b", "weight=-1", "weight=nan", "weight=inf", "weight=1,5",
-        "weight=", "failure-domain=a\nb", "node-id=a\tb"}) {
+        "weight=", "failure-domain=a\nb", "node-id=a\tb", "index=a,b", "index=a:0", "index=0.0.0.0",
+        "index=http://a"}) {
     const auto config = joining_config({("--" + flag).c_str()});
     ASSERT_EQ(config.status().code(), StatusCode::kInvalidArgument) << flag;
     EXPECT_TRUE(config.status().message().starts_with(flag.substr(0, flag.find('='))))

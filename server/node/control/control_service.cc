@@ -9,14 +9,15 @@
 #include "proto/cluster_messages.h"
 #include "proto/control.grpc.pb.h"
 #include "server/node/cluster/heartbeat_link.h"
+#include "server/node/config/node_identity.h"
 #include "server/node/control/call_service.h"
 #include "server/node/control/event_service.h"
-#include "server/node/control/node_credentials.h"
 #include "server/node/control/record_service.h"
 #include "server/node/control/status_activity.h"
 #include "server/node/control/status_counters.h"
 #include "server/node/control/tier_service.h"
 #include "server/service/grpc_server.h"
+#include "server/service/server_credentials.h"
 #include "transport/rdma/rdma_transport.h"
 
 namespace terrace {
@@ -106,6 +107,8 @@ class ControlService final : public proto::Control::Service {
     reply->set_takes_prompts(true);
     reply->set_takes_prefetch(true);
     reply->set_takes_packed_fetch(true);
+    reply->set_has_index(facts_.index != nullptr);
+    reply->set_index_endpoint(named_index_endpoint(*context_->config));
     reply->set_joins(context_->cluster != nullptr);
     add_cluster_view(request.cluster_epoch(), reply);
     return ok_status();
@@ -275,10 +278,11 @@ class ControlServer::Core {
       : control_(context, router, facts),
         admin_(context, router, facts),
         tiers_(make_tier_service(context, facts.node_id)) {}
-  Status listen(const NodeContext& context, grpc::Service* controller) {
+  Status listen(const NodeContext& context, const Facts& facts) {
     const NodeConfig& config = *context.config;
     std::vector<grpc::Service*> services = {&control_, &admin_, tiers_.get()};
-    if (controller != nullptr) services.push_back(controller);
+    if (facts.controller != nullptr) services.push_back(facts.controller);
+    if (facts.index != nullptr) services.push_back(facts.index);
     TERRACE_ASSIGN_OR_RETURN(server_,
                              GrpcServer::start(
                                  {"control-port", config.control_port}, config.listen_host,
@@ -298,7 +302,7 @@ class ControlServer::Core {
 StatusOr<std::unique_ptr<ControlServer>> ControlServer::start(NodeContext* context, Router* router,
                                                               const Facts& facts) {
   auto core = std::make_unique<Core>(context, router, facts);
-  TERRACE_RETURN_IF_ERROR(core->listen(*context, facts.controller));
+  TERRACE_RETURN_IF_ERROR(core->listen(*context, facts));
   return std::unique_ptr<ControlServer>(new ControlServer(std::move(core)));
 }
 ControlServer::ControlServer(std::unique_ptr<Core> core) : core_(std::move(core)) {}

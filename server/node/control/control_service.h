@@ -23,6 +23,7 @@ class ControlServer {
     std::string shm_socket;  // empty: none
     Nanos started{0};
     grpc::Service* controller = nullptr;  // the one inside the node; null: none
+    grpc::Service* index = nullptr;       // likewise
   };
   /// Starts to listen. kUnavailable: the port is not available. All pointers outlive the server.
   static StatusOr<std::unique_ptr<ControlServer>> start(NodeContext* context, Router* router,

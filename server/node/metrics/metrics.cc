@@ -1,8 +1,8 @@
 #include "server/node/metrics/metrics.h"
 
 #include "base/version.h"
+#include "server/index/index_service.h"
 #include "server/node/cluster/heartbeat_link.h"
-#include "server/node/control/node_credentials.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/metrics/accounting_metrics.h"
@@ -11,6 +11,7 @@
 #include "server/service/listen_port.h"
 #include "server/service/metric_sink.h"
 #include "server/service/serve_metrics.h"
+#include "server/service/server_credentials.h"
 
 namespace terrace {
 namespace {
@@ -178,7 +179,7 @@ void add_cluster(const HeartbeatMetrics& m, MetricSink* out) {
              "1 while heartbeats fail: the node keeps its last cluster view.", m.silent);
 }
 
-void add_credentials(const NodeCredentials& credentials, MetricSink* out) {
+void add_credentials(const ServerCredentials& credentials, MetricSink* out) {
   const char* const name = "terrace_server_credentials_refused";
   const char* const help = "1 while the newest file cannot be used and the node keeps the old one.";
   out->add_gauge(name, help, credentials.tokens_refused() ? 1 : 0, {{"file", "tokens"}});
@@ -208,6 +209,7 @@ void add_all(const NodeContext& context, const TransportMetrics& transports, Nan
   add_credentials(*context.credentials, out);
   if (context.fleet != nullptr) add_fleet(*context.fleet, out);
   if (context.cluster != nullptr) add_cluster(context.cluster->metrics(), out);
+  if (context.index != nullptr) context.index->add_metrics(out);
   const Nanos up = context.loop->now() - started;
   out->add_gauge("terrace_server_uptime_seconds", "Time since start.",
                  static_cast<double>(up.count()) * 1e-9, {});

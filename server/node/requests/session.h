@@ -28,7 +28,8 @@ namespace terrace {
 
 class DeviceLoanTable;
 class HeartbeatLink;
-class NodeCredentials;
+class IndexService;
+class ServerCredentials;
 class NodeEvents;
 class PromptAdvisor;
 class PromptObserver;
@@ -41,7 +42,8 @@ class ViewTable;
 /// The parts of the node that operations use. It outlives all operations.
 struct NodeContext {
   const NodeConfig* config = nullptr;
-  const NodeCredentials* credentials = nullptr;
+  const ServerCredentials* credentials = nullptr;
+  const IndexService* index = nullptr;           // the one inside the node; null: none
   const ControllerLinkMetrics* fleet = nullptr;  // null: the node has no controller
   const HeartbeatLink* cluster = nullptr;        // null: the node joins none
   Loop* loop = nullptr;

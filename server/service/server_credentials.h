@@ -1,0 +1,67 @@
+// A server's certificate and the tokens of its clients. Both are read again when their files
+// change. If a new file cannot be used, the server keeps what it had, logs the reason and shows it
+// in a metric. Thread-safe.
+#pragma once
+#include <atomic>
+#include <functional>
+#include <memory>
+#include <mutex>
+#include <vector>
+
+#include "base/status.h"
+#include "base/system/log.h"
+#include "server/service/file_watch.h"
+#include "server/service/server_certificate.h"
+#include "server/service/tenant_config.h"
+
+namespace terrace {
+
+class ServerCredentials {
+ public:
+  using Tokens = std::shared_ptr<const std::vector<TokenConfig>>;
+  /// Reads the certificate, if the configuration names one. Errors as TlsCredentials::load().
+  /// `apply_file` reads one of the program's configuration files.
+  template <class Config>
+  static StatusOr<std::unique_ptr<ServerCredentials>> start(const Config& config,
+                                                            Status (*apply_file)(const std::string&,
+                                                                                 Config*)) {
+    const auto read = [files = config.config_files,
+                       apply_file]() -> StatusOr<std::vector<TokenConfig>> {
+      Config fresh;
+      for (const std::string& file : files) TERRACE_RETURN_IF_ERROR(apply_file(file, &fresh));
+      return std::move(fresh.tokens);
+    };
+    std::unique_ptr<ServerCredentials> made(new ServerCredentials(config.dev, config.tokens, read));
+    TERRACE_RETURN_IF_ERROR(made->watch(
+        {config.tls_certificate, config.tls_key, config.tls_client_ca}, config.config_files));
+    return made;
+  }
+
+  /// Whether callers need no token, and may name any tenant.
+  bool dev() const { return dev_; }
+  /// Null: the server does not use TLS.
+  TlsCredentials::Shared tls() const { return certificate_->now(); }
+  Tokens tokens() const;
+  /// Whether the newest files could not be used.
+  bool certificate_refused() const { return certificate_->refused(); }
+  bool tokens_refused() const { return tokens_refused_; }
+  /// Logs that `peer` was refused, at a limited rate. Returns `why`, which contains no token.
+  Status refuse(const std::string& peer, Status why) const;
+
+ private:
+  using ReadTokens = std::function<StatusOr<std::vector<TokenConfig>>()>;
+  ServerCredentials(bool dev, const std::vector<TokenConfig>& tokens, ReadTokens read);
+  Status watch(const TlsFiles& tls, const std::vector<std::string>& config_files);
+  /// False: the new file cannot be used, and the old tokens stay in force.
+  bool read_tokens();
+
+  const bool dev_;
+  const ReadTokens read_;
+  mutable std::mutex mutex_;
+  Tokens tokens_;  // guarded by mutex_
+  std::atomic<bool> tokens_refused_{false};
+  mutable FaultLog refusals_;
+  std::unique_ptr<ServerCertificate> certificate_;
+  std::unique_ptr<FileWatch> watch_;
+};
+}  // namespace terrace
