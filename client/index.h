@@ -12,7 +12,8 @@
 // - kInvalidArgument names the argument and its limit.
 // - kUnavailable and kDeadlineExceeded are misses. After one, calls to that service fail at once
 //   for four times as long as the call has waited, and for 5 s at most.
-// - kFailedPrecondition: no node names an index service. kUnauthenticated, kPermissionDenied.
+// - kFailedPrecondition: the scope has other dimensions, or no node names an index service.
+// - kUnauthenticated, kPermissionDenied.
 #pragma once
 #include <chrono>
 #include <cstdint>

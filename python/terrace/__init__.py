@@ -25,6 +25,7 @@ from terrace.planned_load import PlannedLoad
 from terrace.prompt import Part
 from terrace.ranked import Profile, RankedStore, RankedTable, TableShape, page_bounds
 from terrace.retention import Retention
+from terrace.semantic import SemanticCache
 
 __version__ = version()
 __all__ = [
@@ -62,6 +63,7 @@ __all__ = [
     "Result",
     "Retention",
     "Scores",
+    "SemanticCache",
     "Status",
     "TableShape",
     "cold_keys",
