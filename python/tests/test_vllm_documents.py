@@ -1,11 +1,16 @@
 """Documents at any position, in a real vLLM over a real node. The oracle is repair_reference.py on
 the same random model, in float32. Every test asserts what was loaded."""
 
+import json
+
 import pytest
 import repair_reference
+import terrace
 import torch
+from retrieval_rig import tiers_of
 from several_nodes import until
 from terrace.local_node import LocalNode
+from terrace.retrieval import ChunkEmbeddings, DocumentIndex, StoredDocuments
 from transformers import AutoModelForCausalLM
 from vllm_checks import engine_on, scheduler_of, worker_side
 from vllm_models import write_model_with_tokenizer
@@ -200,6 +205,34 @@ def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents
 
     until(in_dram, "the documents are in DRAM, without a step of the engine")
     engine.llm.llm_engine.abort_request([name])
+
+
+def test_a_search_brings_ingested_documents_to_dram(engine, store, documents):
+    """The application knows the documents only from the response to their ingest."""
+    tokens, ranges = joined(LEAD, documents, [])
+    how = sampling({"documents": ranges, "ingest": "nvme"})
+    (output,) = engine.llm.generate([{"prompt_token_ids": tokens}], how, use_tqdm=False)
+    response = json.loads(json.dumps(output.kv_transfer_params))
+    store.restart()
+    until(lambda: not reuse(engine, [LEAD, LEAD])[0].reuse["error"], "the node is back")
+    with terrace.Client(store.endpoint) as client:
+        stored = StoredDocuments.of(client, response)
+        index = DocumentIndex(client.index(), stored.namespace, "all", shards=stored.shards)
+        index.add(stored.ids, torch.eye(4))
+        found = index.search([0, 1, 0, 2], 2, deadline=30)
+        assert [(each.id.tokens, each.stored) for each in found.documents] == [
+            (51, True),
+            (33, True),
+        ]
+        assert all(prefetch.wait().ok for prefetch in found.prefetches)
+        tiers = [set(tiers_of(stored.namespace, stored.namespace.keys(id_))) for id_ in stored.ids]
+        assert tiers == [{"nvme"}, {"dram"}] * 2
+        assert reuse(engine, documents[::-2])[0].reuse["tokens_loaded"] == 51 + 33
+        chunks = ChunkEmbeddings(stored.namespace, "first", 1)
+        embedded = chunks.put(stored.ids[0], lambda chunks: [chunk[:1] for chunk in chunks])
+        assert embedded.expand(range(5)) == documents[0]
+        with pytest.raises(ValueError, match="needs the field ingest"):
+            StoredDocuments.of(client, {"reuse": response["reuse"]})
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,12 @@ from terrace.engines.documents.search import DocumentFinder, Source, Waits, name
 from terrace.engines.documents.separator import Cutter
 from terrace.engines.engine_store import Warnings
 from terrace.engines.vllm_connector.lookup import LookupThread
-from terrace.engines.vllm_connector.messages import Abilities, DocumentOutcome, DocumentWork
+from terrace.engines.vllm_connector.messages import (
+    Abilities,
+    DocumentOutcome,
+    DocumentWork,
+    StoredGroup,
+)
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 
@@ -66,6 +71,7 @@ class DocumentRequests:
         self._cutter: Cutter | None = None
         self._finder: DocumentFinder | None = None  # of the lookup thread
         self._chunks_max = 0
+        self._groups: list[StoredGroup] = []  # the documents' namespace on each rank
         self._warnings = Warnings(log)
         self.refusal = ""  # why no request can reuse documents
 
@@ -74,6 +80,7 @@ class DocumentRequests:
         self.refusal = self.refusal or first.refusal or first.document_refusal
         self._chunks_max = first.document_chunks_max
         groups = [each.documents for each in workers if each.documents is not None]
+        self._groups = groups
 
         def open_finder() -> None:
             shards = [(client.documents(g.namespace, g.fingerprint), g.shard) for g in groups]
@@ -215,6 +222,20 @@ class DocumentRequests:
         return DocumentWork(
             request.request_id, plan, search.sources, tokens, table, start, documents.tags, hurries
         )
+
+    def response(self, documents: DocumentRequest) -> dict[str, Any]:
+        """For its kv_transfer_params. An ingest also names what it has stored, because only the
+        engine knows the namespace, the tokens and the salt. terrace.retrieval reads that."""
+        response, plan, search = documents.outcome.for_response(), documents.plan, documents.search
+        if plan and plan.ingest and search and search.sources and not documents.outcome.error:
+            names = [source.alone for source in search.sources]
+            response["stored_documents"] = {
+                "namespace": self._groups[0].namespace,
+                "fingerprint": dataclasses.asdict(self._groups[0].fingerprint),
+                "shards": sorted({group.shard for group in self._groups}),
+                "documents": [{"digest": n.digest.hex(), "tokens": n.tokens} for n in names],
+            }
+        return response
 
     def ended(self, documents: DocumentRequest, outcome: DocumentOutcome) -> None:
         """The workers have done the request's work."""

@@ -359,7 +359,7 @@ class SchedulerSide:
         if subject is not None and known.stored_tokens and request.num_output_tokens:
             hashes, report = known.stored_hashes(), self._lookups.report_output
             self._lookups.add(functools.partial(report, hashes, subject, request.num_output_tokens))
-        response = known.documents.outcome.for_response() if known.documents else {}
+        response = self.documents.response(known.documents) if known.documents else {}
         if subject is not None and not known.approximate:
             response |= self.handover.response(request, max(known.stored_tokens, known.partial_end))
             if self.announcer is not None and self.loads and self._identity.current:
