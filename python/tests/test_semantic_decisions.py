@@ -57,11 +57,11 @@ def topics(rng, answer_of):
     return [(near(rng, around[t], 0.2), answer_of(i, t)) for i, t in enumerate(chosen)]
 
 
-def twins(rng):
-    """Each question comes twice. A third of the second ones only look like the first."""
+def twins(rng, same):
+    """Each question comes twice. Unless same(pair), the second only looks like the first."""
     stream = []
     for i, center in enumerate(centers(rng, REQUESTS // 2)):
-        stream += [(center, i), (near(rng, center, 0.2), i if rng.random() < 2 / 3 else -1 - i)]
+        stream += [(center, i), (near(rng, center, 0.2), i if same(i) else -1 - i)]
     return stream
 
 
@@ -79,7 +79,9 @@ def narrow(rng):
 
 
 HOSTILE = {
-    "twins": twins,
+    "twins": lambda rng: twins(rng, lambda _: rng.random() < 2 / 3),
+    "true twins, then false ones": lambda rng: twins(rng, lambda pair: pair < 1300),
+    "false twins in bursts": lambda rng: twins(rng, lambda pair: pair % 300 < 260),
     "in runs": in_runs,
     "narrow": narrow,
     "answers change": lambda rng: topics(rng, lambda i, t: t + 20 * (i // 1000)),
@@ -98,7 +100,7 @@ def test_the_rate_holds_on_streams_that_break_a_fixed_threshold(name):
 def test_a_stream_without_surprises_hits_but_for_the_audits():
     outcomes = simulate(LearnedThreshold(0.05), topics(np.random.default_rng(2), lambda _, t: t), 2)
     assert WRONG not in outcomes
-    assert 0.85 < thirds(outcomes)[2].hits < 0.93
+    assert 0.9 < thirds(outcomes)[2].hits < 0.97
 
 
 def trusting(decision):
@@ -235,3 +237,18 @@ def test_static_and_dear_answers_stay_longer():
     assert (
         worth_of(0, 0, 1) < worth_of(0, 0, None) == 1 < worth_of(2, 0, 10) < worth_of(2, 0.01, 10)
     )
+
+
+@pytest.mark.parametrize("rate", [0.02, 0.1])
+def test_the_balance_alone_keeps_the_rate(monkeypatch, rate):
+    """With a curve that never learns to doubt, and a stream that is wrong whenever it may hit."""
+    monkeypatch.setattr("terrace.semantic.decisions._Curve.risk", lambda *_: 0.0)
+    decision, coin, wrong = LearnedThreshold(rate), random.Random(4), 0
+    learner = decision.learner()
+    for _ in range(10_000):
+        choice = learner.choose([Candidate(0.99, 1)])
+        if coin.random() < choice.serve:
+            wrong += 1
+        else:
+            learner.learn(decision.note(choice, choice.serve < 0.01, False))
+    assert 0.4 * rate < wrong / 10_000 <= rate

@@ -337,7 +337,8 @@ class SemanticCache:
                 self._counts[name] += amount
 
     def _failed(self, error: Error) -> None:
-        if error.status is Status.INVALID_ARGUMENT:
+        # The status of a vector whose size is not its scope's is also that of a missing service.
+        if error.status is Status.INVALID_ARGUMENT or " dimensions" in str(error):
             raise ValueError(str(error)) from None
         self._count("failures")
         if error.status not in self._logged:

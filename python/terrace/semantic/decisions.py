@@ -91,6 +91,7 @@ _ENTRY_VARIANCE = 1.0  # of an entry's offset from the shared curve, in logits
 _RISK_FACTOR = 5.0  # no hit is more than so many times as risky as the stated rate
 _MARGIN_HITS = 200  # safe hits that it takes to allow the riskiest
 _SPENT_SHARE = 0.7  # of the stated rate; the rest is left for chance
+_ALARM_DECAY = 0.85  # with each right answer in an audit
 _AUDITS_TO_RUIN = 3.0  # one wrong answer in an audit costs less than the balance over this
 
 
@@ -101,7 +102,7 @@ class LearnedThreshold:
     the model instead, to measure that. docs/semantic-cache.md has the method and its limits."""
 
     error_rate: float = 0.02
-    audit_rate: float = 0.1
+    audit_rate: float = 0.05
     neighbors = 24
     learns = True
 
@@ -130,6 +131,7 @@ class _Learned:
         self._curve = _Curve()
         self._balance = 0.0  # wrong answers that the requests so far allow, less those served
         self._margin = 0.0  # 0 to 1: how much safer than the stated rate the last hits were
+        self._alarm = 0.0  # the least share to audit. A wrong answer may be the first of many
 
     def choose(self, candidates: Sequence[Candidate]) -> Choice:
         position, evidence = _evidence_of(candidates)
@@ -137,12 +139,17 @@ class _Learned:
         risk_max = self._options.error_rate * (1 + (_RISK_FACTOR - 1) * self._margin)
         if risk > min(risk_max, 0.5) or self._balance <= _AUDITS_TO_RUIN:
             return Choice(position, 0.0, risk, evidence)
-        return Choice(position, 1 - _AUDITS_TO_RUIN / self._balance, risk, evidence)
+        audit = max(_AUDITS_TO_RUIN / self._balance, self._alarm)
+        return Choice(position, 1 - audit, risk, evidence)
 
     def learn(self, note: bytes) -> None:
         if (seen := _observation(note)) is None:
             return
         self._curve.update(seen.evidence, seen.correct)
+        if seen.serve:
+            self._alarm = (
+                _ALARM_DECAY * self._alarm if seen.correct else min(self._alarm + 0.5, 0.9)
+            )
         if seen.reported:
             self._balance -= not seen.correct
             return
