@@ -24,7 +24,7 @@ std::vector<Option> index_options_of(IndexConfig* c) {
             &s->default_quota_bytes),
       bytes("exact-bytes-max", "Vectors of a scope up to which a search is exact",
             &s->exact_bytes_max),
-      number("binary-entries-min", "Entries of a scope above which its graph holds binary codes",
+      number("binary-entries-min", "Entries of a scope above which binary codes replace its graph",
              &s->binary_entries_min),
       boolean("dev", "Accept every client without a token, as any tenant. For tests", &c->dev),
       text("tls-certificate",

@@ -68,11 +68,11 @@ void add_index_store_metrics(const IndexStore& store, MetricSink* out) {
     out->add_gauge(name, help, static_cast<double>(value), labels);
   };
   gauge("terrace_vectors_disk_bytes", "Size of the files.", now.disk_bytes);
-  const char* const graphs = "terrace_vectors_graphs";
-  const char* const graphs_help = "Scopes with a graph, by what it holds.";
-  gauge(graphs, graphs_help, now.graph_scopes, {{"kind", "vectors"}});
-  gauge(graphs, graphs_help, now.binary_scopes, {{"kind", "binary"}});
-  gauge("terrace_vectors_unindexed_entries", "Entries that wait for their place in a graph.",
+  const char* const indexed = "terrace_vectors_indexed_scopes";
+  const char* const indexed_help = "Scopes whose search is approximate, by their index.";
+  gauge(indexed, indexed_help, now.graph_scopes, {{"kind", "graph"}});
+  gauge(indexed, indexed_help, now.binary_scopes, {{"kind", "binary"}});
+  gauge("terrace_vectors_unindexed_entries", "Entries that wait for their place in an index.",
         now.unindexed_entries);
   gauge("terrace_vectors_damaged_files", "Damaged files that the start found.", now.damaged_files);
   gauge("terrace_vectors_write_failing", "1 while the files cannot be written.",

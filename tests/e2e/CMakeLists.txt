@@ -3,9 +3,10 @@ set(TERRACE_TEST_KIND system)
 add_library(terrace_e2e STATIC EXCLUDE_FROM_ALL harness.cc raw_client.cc)
 target_link_libraries(terrace_e2e PUBLIC terrace::client terrace::proto GTest::gtest
                       PRIVATE terrace_warnings)
-add_dependencies(terrace_e2e terraced terrace-controller)
+add_dependencies(terrace_e2e terraced terrace-controller terrace-index)
 target_compile_definitions(terrace_e2e PUBLIC TERRACE_NODE_PROGRAM="$<TARGET_FILE:terraced>"
-                           TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>")
+                           TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>"
+                           TERRACE_INDEX_PROGRAM="$<TARGET_FILE:terrace-index>")
 # Debian's gRPC and RocksDB are not instrumented, so the tsan preset leaves these out.
 terrace_test(admin_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks_test DEPS terrace_e2e LABELS uninstrumented)
@@ -15,6 +16,8 @@ terrace_test(devices_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(eviction_order_test DEPS terrace_e2e terrace::storage LABELS uninstrumented)
 terrace_test(hbm_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(hostile_client_test DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(index/index_cluster_test DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(index/index_service_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(io_threads_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(join_test DEPS terrace_e2e terrace_controller_messages LABELS uninstrumented)
 terrace_test(layer_inputs_test DEPS terrace_e2e LABELS uninstrumented)
