@@ -25,6 +25,7 @@ from terrace.identity import Fingerprint, Layer
 from terrace.local_node import LocalNode
 from terrace.namespace import Plane, Pool
 from terrace.operation import Result
+from terrace.semantic import demo as semantic
 
 LAYERS = 16
 BLOCK_TOKENS = 16  # also of a chunk
@@ -44,6 +45,8 @@ EXAMPLES = """examples:
   python -m terrace demo
   python -m terrace demo --tokens 4096 --json
   python -m terrace demo --endpoints 10.0.0.1:7410,10.0.0.2:7410
+  python -m terrace demo --semantic
+  python -m terrace demo --semantic --questions faq.csv --server 10.0.0.1:8000
 
 exit codes: 0 every check passed, 1 a check failed, 2 wrong usage or it could not run"""
 
@@ -254,6 +257,12 @@ def start_node(stack: contextlib.ExitStack, directory: str, tokens: int) -> Loca
 
 
 def run(options: argparse.Namespace) -> int:
+    if options.semantic:
+        return semantic.run(options)
+    for name in sorted(vars(options).keys() & semantic.DEFAULTS.keys()):
+        option = "--" + name.replace("_", "-")
+        print(f"python -m terrace demo: {option} needs --semantic", file=sys.stderr)
+        return 2
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # removes the files
     talk = not options.json
     try:
@@ -307,4 +316,5 @@ def add_command(commands: Any) -> None:
     parser.add_argument("--tokens", type=prompt_tokens, default=1024, help="default: 1024, 64 MiB")
     parser.add_argument("--directory", default="/var/tmp", help="for the node's files (/var/tmp)")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+    semantic.add_options(parser)
     parser.set_defaults(run=run)
