@@ -1,0 +1,125 @@
+"""What the adapters for LiteLLM and LangChain share: calls of the cache that never fail a request
+and never block an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import logging
+import math
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from terrace.semantic.cache import Lookup, SemanticCache
+from terrace.semantic.request import Prompt
+
+_THREADS = 4  # for lookups, and as many for stores
+_STORES_WAITING_MAX = 256
+_MISSES_MAX = 65536  # whose answers are awaited; those of failed requests never come
+_WARNING_SECONDS = 60.0
+_T = TypeVar("_T")
+_log = logging.getLogger("terrace.semantic")
+
+
+def _plain(value: Any) -> Any:
+    """The JSON of a pydantic model or class. Another object's text may not tell two apart."""
+    if isinstance(value, type) and hasattr(value, "model_json_schema"):
+        return value.model_json_schema()
+    if hasattr(value, "model_dump"):
+        return value.model_dump(mode="json", exclude_none=True)
+    raise TypeError(f"a {type(value).__name__} is not JSON")
+
+
+def to_json(value: object) -> str:
+    """Raises TypeError. The order of keys counts, as it does in a schema for the answer."""
+    return json.dumps(value, default=_plain)
+
+
+@dataclass(frozen=True)
+class Request:
+    prompt: Prompt
+    model: str
+    scope: object  # all else that must match exactly, as JSON values
+    call: str = ""  # the framework's id of the call, if it has one
+
+    def digest(self) -> bytes:
+        text = to_json([self.prompt, self.model, self.scope, self.call])
+        return hashlib.sha256(text.encode()).digest()
+
+
+class Adapter:
+    """Thread-safe. `wait`: the seconds that a coroutine waits for a lookup, with its time in the
+    queue."""
+
+    def __init__(self, cache: SemanticCache, wait: float) -> None:
+        if not isinstance(cache, SemanticCache):
+            raise TypeError(f"cache is {cache!r:.60}; it must be a terrace.SemanticCache")
+        if not isinstance(wait, int | float) or not 0 < wait < math.inf:
+            raise ValueError(f"wait is {wait!r}; it must be a positive number of seconds")
+        self.cache = cache
+        self._wait = wait
+        # Threads of its own, so that a slow service cannot fill the loop's default executor.
+        self._lookups = ThreadPoolExecutor(_THREADS, "terrace-lookup")
+        self._stores = ThreadPoolExecutor(_THREADS, "terrace-store")
+        self._room = threading.Semaphore(_STORES_WAITING_MAX)
+        self._lock = threading.Lock()
+        self._misses: OrderedDict[bytes, float] = OrderedDict()
+        self._warned = -math.inf
+
+    def check(self, request: Request) -> Lookup:
+        return self.cache.check(request.prompt, model=request.model, scope=request.scope)
+
+    def missed(self, request: Request) -> None:
+        """Notes that the model now works on `request`."""
+        digest = request.digest()
+        with self._lock:
+            self._misses[digest] = time.monotonic()
+            self._misses.move_to_end(digest)
+            if len(self._misses) > _MISSES_MAX:
+                self._misses.popitem(last=False)
+
+    def answered(self, request: Request) -> float | None:
+        """The seconds since missed(), once. None: it was not called for an equal request."""
+        digest = request.digest()
+        with self._lock:
+            began = self._misses.pop(digest, None)
+        return None if began is None else time.monotonic() - began
+
+    def store(self, request: Request, text: str | None, data: object, **options: Any) -> None:
+        """Without a text the cache only learns that its candidate was not the model's answer."""
+        self.cache.store(
+            request.prompt, text, model=request.model, scope=request.scope,
+            data=to_json(data).encode(), **options,
+        )  # fmt: skip
+
+    def guarded(self, call: Callable[..., _T], *arguments: Any) -> _T | None:
+        """None if `call` raises, so that the request goes on without the cache."""
+        try:
+            return call(*arguments)
+        except Exception as error:  # also of the caller's embedding or judge
+            if time.monotonic() - self._warned >= _WARNING_SECONDS:
+                self._warned = time.monotonic()
+                _log.warning("a request goes on without the semantic cache: %.300r", error)
+            return None
+
+    async def lookup_in_thread(self, call: Callable[..., _T], *arguments: Any) -> _T | None:
+        """As guarded(), and None after `wait`."""
+        future = asyncio.wrap_future(self._lookups.submit(self.guarded, call, *arguments))
+        try:
+            return await asyncio.wait_for(future, self._wait)
+        except asyncio.TimeoutError:
+            return None
+
+    async def store_in_thread(self, call: Callable[..., object], *arguments: Any) -> None:
+        """As guarded(). The call goes on after `wait`. It is dropped if too many are waiting."""
+        if not self._room.acquire(blocking=False):
+            return
+        future: Future[object] = self._stores.submit(self.guarded, call, *arguments)
+        future.add_done_callback(lambda _: self._room.release())
+        await asyncio.wait([asyncio.wrap_future(future)], timeout=self._wait)

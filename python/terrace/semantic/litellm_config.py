@@ -1,0 +1,57 @@
+"""Makes LiteLLM's cache from the options in the configuration file of its proxy."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from terrace.semantic.answers import SimilarAnswers
+from terrace.semantic.cache import SemanticCache
+from terrace.semantic.decisions import FixedThreshold
+from terrace.semantic.embedding import DEFAULT_MODEL, OnnxEmbedding
+from terrace.semantic.litellm import TerraceCache
+
+_NUMBER, _TEXT = ((int, float), "a number"), ((str,), "a text")
+_SECONDS = ((int, float), "a number of seconds")
+_ENDPOINTS = ((str, list), "HOST:PORT, or a list of such")
+OPTIONS: dict[str, tuple[tuple[type, ...], str]] = {
+    "endpoints": _ENDPOINTS,
+    "index_endpoints": _ENDPOINTS,
+    "name": _TEXT,
+    "error_rate": _NUMBER,
+    "threshold": _NUMBER,
+    "answer_similarity": _NUMBER,
+    "embedding": _TEXT,
+    "dialogue": _TEXT,
+    "durability": _TEXT,
+    "ttl": _SECONDS,
+    "deadline": _SECONDS,
+    "share": _TEXT,
+    "mode": _TEXT,
+    "wait": _SECONDS,
+}
+
+
+def cache_from(settings: Mapping[str, Any]) -> TerraceCache:
+    """Loads the embedding, so that no request waits for it. ValueError names a wrong option."""
+    try:
+        if not isinstance(settings, Mapping):
+            raise ValueError(f"it is {settings!r:.60}; it must have lines such as `ttl: 3600`")
+        options = {name: value for name, value in settings.items() if value is not None}
+        for name, value in options.items():
+            if name not in OPTIONS:
+                raise ValueError(f"there is no option {name!r}; choose from {', '.join(OPTIONS)}")
+            if type(value) not in OPTIONS[name][0]:
+                raise ValueError(f"{name} is {value!r:.60}; it must be {OPTIONS[name][1]}")
+        if "threshold" in options:
+            if "error_rate" in options:
+                raise ValueError("a fixed threshold has no error_rate; give one of the two")
+            options["decision"] = FixedThreshold(options.pop("threshold"))
+        adapter = {name: options.pop(name) for name in ("share", "mode", "wait") if name in options}
+        options["embedding"] = OnnxEmbedding(options.get("embedding", DEFAULT_MODEL))
+        if "answer_similarity" in options:
+            similarity = options.pop("answer_similarity")
+            options["same_answer"] = SimilarAnswers(options["embedding"], similarity)
+        return TerraceCache(SemanticCache(options.pop("endpoints", None), **options), **adapter)
+    except ValueError as error:
+        raise ValueError(f"callback_settings.terrace: {error}") from None
