@@ -86,12 +86,13 @@ class Remembered:
 
 def play_dialogues(cache, dialogues):
     """Stores each later turn of each dialogue. Then asks it again in its own dialogue, in that
-    dialogue with other case and punctuation, and behind as many turns of three other dialogues.
-    The answers between the turns are all alike, so only the questions tell dialogues apart.
-    Returns the share of hits for each of the three."""
+    dialogue with other case and punctuation in the last five questions, and behind as many turns of
+    three other dialogues. The answers between the turns are all alike, so only the questions tell
+    dialogues apart. Returns the share of hits for each of the three."""
 
     def chat(questions, change=str):
-        turns = [({"role": "user", "content": change(question)}, _REPLY) for question in questions]
+        texts = [*questions[:-5], *map(change, questions[-5:])]  # earlier ones must match exactly
+        turns = [({"role": "user", "content": text}, _REPLY) for text in texts]
         return [message for turn in turns for message in turn][:-1]
 
     def retyped(text):

@@ -91,6 +91,7 @@ _ENTRY_VARIANCE = 1.0  # of an entry's offset from the shared curve, in logits
 _RISK_FACTOR = 5.0  # no hit is more than so many times as risky as the stated rate
 _MARGIN_HITS = 200  # safe hits that it takes to allow the riskiest
 _SPENT_SHARE = 0.7  # of the stated rate; the rest is left for chance
+_LEAD_MAX = 8.0
 _ALARM_DECAY = 0.85  # with each right answer in an audit
 _AUDITS_TO_RUIN = 3.0  # one wrong answer in an audit costs less than the balance over this
 
@@ -190,13 +191,13 @@ def _evidence_of(candidates: Sequence[Candidate]) -> tuple[int, tuple[float, ...
     same = [d for d, c in zip(distances, candidates, strict=True) if c.group == group]
     other = [d for d, c in zip(distances, candidates, strict=True) if c.group != group]
     own = distances[position]
-    rival = other[0] if other else distances[-1]  # no other answer is nearer than that
+    lead = other[0] / same[0] if other else len(same)  # of this answer over the next
     support = sum((distances[0] / d) ** 3 for d in same)
     against = sum((distances[0] / d) ** 3 for d in other)
     return position, (
         1.0,
         -math.log(own) - 1.5,
-        math.log(rival / same[0]),
+        math.log(min(lead, _LEAD_MAX)),
         math.log(support + 0.1),
         math.log(against + 0.1),
         float(len(same) == 1),

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol, runtime_checkable
 
 DEFAULT_MODEL = "Xenova/all-MiniLM-L6-v2"
-DIMENSIONS_MAX = 4096  # of base/index_limits.h
+DIMENSIONS_MAX = 4096  # of proto/index_limits.h
 CHARS_READ = 1000  # what a model is taken to read if the caller does not say
 _BATCH_TEXTS = 32
 # The tokenizer gets no more of a text, so that a huge one costs no time.

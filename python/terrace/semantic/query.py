@@ -30,7 +30,7 @@ DIALOGUES = ("similar", "exact", "ignore")
 SKETCH_BYTES = 256
 MESSAGES_COMPARED = 8  # the last ones; those before must match exactly
 _DECAY = 0.7  # the weight of a message in the dialogue's mean, beside that of the next
-_VECTORS_KEPT = 1024
+_TEXTS_KEPT = 1024
 
 EmbeddingOption = Embedding | Callable[[str], Iterable[float]] | str | os.PathLike[str] | None
 
@@ -56,7 +56,8 @@ class Queries:
         self._default: Embedding | None = None
         self._loading = threading.Lock()
         # A text comes again in store(), and in each later turn of its dialogue.
-        self._embed = functools.lru_cache(_VECTORS_KEPT)(self._embed_anew)
+        self._embed = functools.lru_cache(_TEXTS_KEPT)(self._embed_anew)
+        self._signature = functools.lru_cache(_TEXTS_KEPT)(guards.signature)
         self.dimensions: int = getattr(self._given, "dimensions", 0)  # 0: not known yet
 
     def make(self, request: Request, vector: Iterable[float] | None) -> Query:
@@ -89,7 +90,7 @@ class Queries:
                 sketches.append(_hash_sketch(text))
         texts.append(question)
         speakers = [message.speaker for message in recent]
-        guard = digest_of(speakers, [guards.signature(text) for text in texts])[:8]
+        guard = digest_of(speakers, list(map(self._signature, texts)))[:8]
         if not history:
             return Query(scope("first"), digest, guard, own, b"", (question,), len(own))
         # Half of the vector is the dialogue. Otherwise the search for "Why?" would return any
