@@ -7,7 +7,7 @@ if(unsanitized IN_LIST TERRACE_TESTS)  # no build changes their result, so one r
   set_tests_properties(crc32c_on_arm PROPERTIES SKIP_RETURN_CODE 77 TIMEOUT 600)
 endif()
 terrace_python_test(checks_test UNSANITIZED)
-foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet cluster partitions)
+foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet cluster partitions vectors)
   add_subdirectory(${part})
 endforeach()
 if(TERRACE_HAS_CUDA)

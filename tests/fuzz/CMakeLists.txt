@@ -29,6 +29,7 @@ function(terrace_fuzz name)
 endfunction()
 
 terrace_fuzz(frame_fuzz DEPS terrace::transport)
+terrace_fuzz(index_file_fuzz DEPS terrace::index_store)
 terrace_fuzz(message_fuzz DEPS terrace::proto)
 terrace_fuzz(object_header_fuzz DEPS terrace::storage terrace::storage_media)
 terrace_fuzz(ranked_fuzz DEPS terrace::client)

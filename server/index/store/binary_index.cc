@@ -21,16 +21,17 @@ constexpr float kErrorsAllowed = 2.5F;
 
 // A list is scanned if its border is nearer to the query than this share of the distance to the
 // result. In many dimensions, little of the way to a neighbor leads across any one border.
-constexpr float kBorderShare = 0.3F;
+constexpr float kBorderShare = 0.25F;
 constexpr size_t kProbesMin = 4;
 // Bound the time of a search in data without structure.
-constexpr size_t kScannedMax = 160'000;
+constexpr size_t kScannedMax = 120'000;
 constexpr size_t kRankedMax = 3000;
 
 /// A vector doubles its capacity, which would waste a third of the index.
-template <class T>
-void grow_gently(std::vector<T>* items, size_t more) {
-  if (items->size() + more > items->capacity()) items->reserve(items->size() * 9 / 8 + 8 * more);
+template <class Items>
+void resize_gently(Items* items, size_t size) {
+  if (size > items->capacity()) items->reserve(size + size / 8 + 8);
+  items->resize(size);
 }
 }  // namespace
 
@@ -38,7 +39,7 @@ void grow_gently(std::vector<T>* items, size_t more) {
 struct BinaryIndex::Probe {
   const float* query = nullptr;
   Nearest* nearest = nullptr;
-  std::vector<float> rotated;
+  AlignedVector<float> rotated;
   std::vector<uint64_t> planes;
   std::vector<uint32_t> distances;
   std::vector<std::pair<float, uint32_t>> candidates;  // highest likely similarity, place in list
@@ -99,12 +100,14 @@ void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint
                              std::sqrt(square)};
     const WriteLock lock(&mutex_);
     List& list = lists_[lists[i]];
-    grow_gently(&list.codes, code.size());
-    grow_gently(&list.factors, 1);
-    grow_gently(&list.entries, 1);
-    list.codes.insert(list.codes.end(), code.begin(), code.end());
-    list.factors.push_back(factors);
-    list.entries.push_back(entries[i]);
+    const size_t at = list.entries.size();
+    resize_gently(&list.codes, in_whole_groups(at + 1) * code.size());
+    resize_gently(&list.factors, at + 1);
+    resize_gently(&list.entries, at + 1);
+    for (size_t w = 0; w < code.size(); ++w)
+      list.codes[place_of_word(at, w, code.size())] = code[w];
+    list.factors[at] = factors;
+    list.entries[at] = entries[i];
     ++size_;
     newer_ += entries[i]->serial >= next_serial_ ? 1 : 0;
   }
@@ -124,10 +127,12 @@ void BinaryIndex::sweep() {
       gone.push_back(list.entries[at]);
       list.entries[at] = list.entries[last];
       list.factors[at] = list.factors[last];
-      for (size_t w = 0; w < words; ++w) list.codes[at * words + w] = list.codes[last * words + w];
+      for (size_t w = 0; w < words; ++w) {
+        list.codes[place_of_word(at, w, words)] = list.codes[place_of_word(last, w, words)];
+      }
       list.entries.pop_back();
       list.factors.pop_back();
-      list.codes.resize(last * words);
+      list.codes.resize(in_whole_groups(last) * words);
     }
   }
 }
@@ -164,18 +169,19 @@ void BinaryIndex::search(const float* query, Nearest* nearest) const {
 /// dot(query, vector) = dot(query, centroid) + dot(centroid, r) + dot(query - centroid, r). The
 /// code estimates the last term.
 void BinaryIndex::estimate(size_t list, Probe* probe) const {
-  const size_t dimensions = centroids_.dimensions();
-  const float* centroid = centroids_.centroid(list);
-  const float base = dot(probe->query, centroid, dimensions);
-  const float square = std::max(1e-7F, 1 - 2 * base + dot(centroid, centroid, dimensions));
+  const std::vector<Factors>& factors = lists_[list].factors;
+  const AlignedVector<uint64_t>& codes = lists_[list].codes;
+  const float* centroid = &rotated_[list * bits_];
+  prefetch(centroid, bits_ * sizeof(float));
+  prefetch(codes.data(), std::min<size_t>(4096, codes.size() * sizeof(uint64_t)));
+  const float base = dot(probe->rotated.data(), centroid, bits_);
+  const float square = std::max(1e-6F, 1 - 2 * base + dot(centroid, centroid, bits_));
   const float deviation = std::sqrt(square / static_cast<float>(bits_));
   const float step = kQueryStep * deviation;
-  quantize(probe->rotated, &rotated_[list * bits_], step, kQueryBits, probe->planes.data());
+  quantize(probe->rotated, centroid, step, kQueryBits, probe->planes.data());
 
-  const std::vector<Factors>& factors = lists_[list].factors;
-  probe->distances.resize(factors.size());
-  vector_math().hamming(probe->planes.data(), lists_[list].codes.data(), bits_ / 64,
-                        probe->distances);
+  probe->distances.resize(in_whole_groups(factors.size()));
+  vector_math().hamming(probe->planes.data(), codes.data(), bits_ / 64, probe->distances);
   probe->scanned += factors.size();
 
   const float unit = step / kQueryKept;

@@ -46,7 +46,7 @@ class BinaryIndex final : public VectorIndex {
     float length;  // |r|
   };
   struct List {
-    std::vector<uint64_t> codes;
+    AlignedVector<uint64_t> codes;  // see place_of_word()
     std::vector<Factors> factors;
     std::vector<EntryRef> entries;
   };
@@ -58,8 +58,8 @@ class BinaryIndex final : public VectorIndex {
   const Centroids centroids_;
   const uint64_t next_serial_;
   const uint64_t trained_on_;
-  const size_t bits_;           // of a code
-  std::vector<float> rotated_;  // the centroids; constant
+  const size_t bits_;             // of a code
+  AlignedVector<float> rotated_;  // the centroids; constant
   mutable SharedMutex mutex_;
   std::vector<List> lists_ TERRACE_GUARDED_BY(mutex_);
   size_t size_ TERRACE_GUARDED_BY(mutex_) = 0;

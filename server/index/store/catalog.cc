@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-#include "base/index_limits.h"
+#include "proto/index_limits.h"
 
 namespace terrace::vectors {
 namespace {

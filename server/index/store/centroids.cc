@@ -6,7 +6,6 @@
 #include <utility>
 
 #include "base/system/prng.h"
-#include "server/index/store/vector_math.h"
 
 namespace terrace::vectors {
 namespace {
@@ -74,10 +73,15 @@ std::vector<uint16_t> Centroids::assign(std::span<const EntryRef> entries) const
   constexpr size_t kTile = 16;  // vectors that stay in the cache while the directions pass
   const VectorMath& math = vector_math();
   std::vector<uint16_t> assigned(entries.size());
+  AlignedVector<float> copies(kTile * dimensions_);
   for (size_t first = 0; first < entries.size(); first += kTile) {
     const size_t count = std::min(kTile, entries.size() - first);
     std::array<const float*, kTile> tile{};
-    for (size_t i = 0; i < kTile; ++i) tile[i] = entries[first + i % count]->vector.get();
+    for (size_t i = 0; i < kTile; ++i) {
+      float* copy = &copies[i * dimensions_];
+      if (i < count) std::copy_n(entries[first + i]->vector.get(), dimensions_, copy);
+      tile[i] = copy;
+    }
     std::array<float, kTile> best{};
     std::array<float, kTile> dots{};
     for (size_t list = 0; list < lists(); ++list) {
@@ -96,9 +100,10 @@ std::vector<uint16_t> Centroids::assign(std::span<const EntryRef> entries) const
 }
 
 std::vector<float> Centroids::scores(const float* vector) const {
+  const AlignedVector<float> copy(vector, vector + dimensions_);
   std::vector<float> scores(lists());
   for (size_t list = 0; list < lists(); ++list) {
-    scores[list] = dot(vector, direction(list), dimensions_) - offsets_[list];
+    scores[list] = dot(copy.data(), direction(list), dimensions_) - offsets_[list];
   }
   return scores;
 }

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "server/index/store/entry.h"
+#include "server/index/store/vector_math.h"
 
 namespace terrace::vectors {
 
@@ -41,7 +42,7 @@ class Centroids {
 
   size_t dimensions_;
   std::vector<float> points_;
-  std::vector<float> directions_;  // from the mean to each centroid; of length 1 or 0
-  std::vector<float> offsets_;     // dot(mean, direction)
+  AlignedVector<float> directions_;  // from the mean to each centroid; of length 1 or 0
+  std::vector<float> offsets_;       // dot(mean, direction)
 };
 }  // namespace terrace::vectors

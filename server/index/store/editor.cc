@@ -5,8 +5,8 @@
 #include <unordered_set>
 #include <utility>
 
-#include "base/index_limits.h"
 #include "base/text/printable.h"
+#include "proto/index_limits.h"
 
 namespace terrace::vectors {
 namespace {

@@ -1,6 +1,6 @@
 #include "server/index/store/entry.h"
 
-#include "base/index_limits.h"
+#include "proto/index_limits.h"
 
 namespace terrace::vectors {
 

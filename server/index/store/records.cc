@@ -5,8 +5,8 @@
 #include <cmath>
 #include <cstring>
 
-#include "base/index_limits.h"
 #include "base/system/crc32c.h"
+#include "proto/index_limits.h"
 #include "server/index/store/vector_math.h"
 
 namespace terrace::vectors {
@@ -41,7 +41,7 @@ std::optional<RecordHeader> parse_record_header(std::string_view bytes) {
 void Change::append(RecordKind kind, uint64_t scope, ByteWriter body) {
   const std::string bytes = body.take();
   TERRACE_CHECK(bytes.size() <= kRecordBodyBytesMax);
-  seal_last(true);
+  seal_last(!alone_);
   ByteWriter header;
   header.u32(static_cast<uint32_t>(bytes.size()));
   header.u32(static_cast<uint8_t>(kind));

@@ -68,6 +68,8 @@ class Change {
   void lists(uint64_t scope, const BinaryIndex& index, std::span<const EntryRef> entries,
              std::span<const uint16_t> lists);
 
+  /// From now on each record is a change of its own, so a cut file loses no more than it must.
+  void stand_alone() { alone_ = true; }
   size_t records() const { return records_; }
   size_t size() const { return bytes_.size(); }
   /// The bytes of the records. Nothing may be added afterwards.
@@ -80,6 +82,7 @@ class Change {
   std::string bytes_;
   size_t last_at_ = 0;
   size_t records_ = 0;
+  bool alone_ = false;
 };
 
 /// The next entry of an `add` record. Null if a field is outside its limits.

@@ -5,7 +5,7 @@
 #include <span>
 #include <string>
 
-#include "base/index_limits.h"
+#include "proto/index_limits.h"
 
 namespace terrace::vectors {
 namespace {

@@ -1,4 +1,4 @@
-// Checks requests against base/index_limits.h. Errors are kInvalidArgument. Pure functions.
+// Checks requests against proto/index_limits.h. Errors are kInvalidArgument. Pure functions.
 #pragma once
 #include <vector>
 

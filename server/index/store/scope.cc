@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <utility>
 
-#include "base/index_limits.h"
 #include "base/system/prng.h"
+#include "proto/index_limits.h"
 #include "server/index/store/vector_math.h"
 
 namespace terrace::vectors {

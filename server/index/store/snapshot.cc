@@ -25,7 +25,9 @@ struct ScopeCopy {
 class SnapshotWriter {
  public:
   SnapshotWriter(StoreState* state, int fd)
-      : state_(state), fd_(fd), path_(state->journal->draft_path()) {}
+      : state_(state), fd_(fd), path_(state->journal->draft_path()) {
+    piece_.stand_alone();
+  }
 
   Status write(std::vector<ScopeCopy> copies) {
     TERRACE_RETURN_IF_ERROR(write_at(fd_, path_, 0, file_head()));
@@ -76,6 +78,7 @@ class SnapshotWriter {
     TERRACE_RETURN_IF_ERROR(write_at(fd_, path_, written_, piece_.finish()));
     written_ += piece_.size();
     piece_ = Change();
+    piece_.stand_alone();
     return written_ - synced_ < kSnapshotSyncBytes ? ok_status() : sync();
   }
 

@@ -7,8 +7,8 @@
 #include <cstring>
 #include <vector>
 
-#include "base/index_limits.h"
 #include "base/system/prng.h"
+#include "proto/index_limits.h"
 
 #ifdef __x86_64__
 #include <immintrin.h>
@@ -84,16 +84,26 @@ template <class Floats>
 
 static_assert(kQueryBits == 3, "the Hamming loops name each plane");
 
+/// The CPU's own prefetcher stops at the end of each page. The address may be past the codes.
+[[gnu::always_inline]] inline void prefetch_ahead(const uint64_t* codes) {
+  // NOLINTNEXTLINE(performance-no-int-to-ptr)
+  __builtin_prefetch(reinterpret_cast<const void*>(reinterpret_cast<uintptr_t>(codes) + 4096));
+}
+
 [[gnu::always_inline]] inline void hamming_by_words(const uint64_t* planes, const uint64_t* codes,
                                                     size_t words, std::span<uint32_t> out) {
-  for (uint32_t& distance : out) {
-    int sum = 0;
-    for (size_t w = 0; w < words; ++w) {
-      sum += std::popcount(codes[w] ^ planes[w]) + 2 * std::popcount(codes[w] ^ planes[words + w]) +
-             4 * std::popcount(codes[w] ^ planes[2 * words + w]);
+  for (size_t first = 0; first < out.size(); first += kCodeGroup) {
+    int sums[kCodeGroup] = {};
+    for (size_t w = 0; w < words; ++w, codes += kCodeGroup) {
+      prefetch_ahead(codes);
+#pragma GCC unroll 8
+      for (size_t i = 0; i < kCodeGroup; ++i) {
+        sums[i] += std::popcount(codes[i] ^ planes[w]) +
+                   2 * std::popcount(codes[i] ^ planes[words + w]) +
+                   4 * std::popcount(codes[i] ^ planes[2 * words + w]);
+      }
     }
-    distance = static_cast<uint32_t>(sum);
-    codes += words;
+    std::memcpy(&out[first], sums, sizeof sums);
   }
 }
 
@@ -122,22 +132,20 @@ using Floats16 = float __attribute__((vector_size(64)));
 [[gnu::target("avx512f,avx512vpopcntdq")]] void hamming_avx512(const uint64_t* planes,
                                                                const uint64_t* codes, size_t words,
                                                                std::span<uint32_t> out) {
-  std::fill(out.begin(), out.end(), 0);
-  for (size_t w = 0; w < words; w += 8) {
-    const auto mask = static_cast<__mmask8>((1U << std::min<size_t>(8, words - w)) - 1);
-    const __m512i low = _mm512_maskz_loadu_epi64(mask, planes + w);
-    const __m512i middle = _mm512_maskz_loadu_epi64(mask, planes + words + w);
-    const __m512i high = _mm512_maskz_loadu_epi64(mask, planes + 2 * words + w);
-    for (size_t i = 0; i < out.size(); ++i) {
-      const __m512i code = _mm512_maskz_loadu_epi64(mask, codes + i * words + w);
-      const __m512i sums = _mm512_popcnt_epi64(code ^ low) +
-                           (_mm512_popcnt_epi64(code ^ middle) << 1) +
-                           (_mm512_popcnt_epi64(code ^ high) << 2);
-      const __m128i narrow = _mm512_maskz_cvtepi64_epi16(mask, sums);
-      // Each sum is below 2^9, so the product has the total of four of them in its top 16 bits.
-      const auto four = static_cast<uint64_t>(narrow[0] + narrow[1]);
-      out[i] += static_cast<uint32_t>((four * 0x0001000100010001U) >> 48);
+  for (size_t first = 0; first < out.size(); first += kCodeGroup) {
+    __m512i sums[kQueryBits] = {};
+    for (size_t w = 0; w < words; ++w, codes += kCodeGroup) {
+      prefetch_ahead(codes);
+      const __m512i group = _mm512_loadu_si512(codes);
+#pragma GCC unroll 3
+      for (size_t plane = 0; plane < kQueryBits; ++plane) {
+        const __m512i word = _mm512_set1_epi64(static_cast<int64_t>(planes[plane * words + w]));
+        sums[plane] += _mm512_popcnt_epi64(group ^ word);
+      }
     }
+    const __m256i narrow =
+        _mm512_maskz_cvtepi64_epi32(0xFF, sums[0] + (sums[1] << 1) + (sums[2] << 2));
+    std::memcpy(&out[first], &narrow, sizeof narrow);
   }
 }
 #endif

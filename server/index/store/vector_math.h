@@ -2,19 +2,45 @@
 #pragma once
 #include <cstddef>
 #include <cstdint>
+#include <new>
 #include <span>
+#include <vector>
 
 namespace terrace::vectors {
 
 /// Bits of each value of a query that is compared with binary codes.
 inline constexpr size_t kQueryBits = 3;
 
+/// Codes lie in groups of so many, word by word, so that one instruction works on all of a group.
+inline constexpr size_t kCodeGroup = 8;
+inline size_t place_of_word(size_t code, size_t word, size_t words) {
+  return (code / kCodeGroup * words + word) * kCodeGroup + code % kCodeGroup;
+}
+inline size_t in_whole_groups(size_t codes) {
+  return (codes + kCodeGroup - 1) / kCodeGroup * kCodeGroup;
+}
+
+/// A load that spans two cache lines takes twice as long.
+template <class T>
+struct LineAllocator {
+  using value_type = T;
+  static T* allocate(size_t count) {
+    return static_cast<T*>(::operator new (count * sizeof(T), std::align_val_t{64}));
+  }
+  static void deallocate(T* items, size_t /*count*/) {
+    ::operator delete (items, std::align_val_t{64});
+  }
+  bool operator==(const LineAllocator&) const = default;
+};
+template <class T>
+using AlignedVector = std::vector<T, LineAllocator<T>>;
+
 struct VectorMath {
   float (*dot)(const float* a, const float* b, size_t size);
   /// out[i] = dot(a, four[i]).
   void (*dot4)(const float* a, const float* const* four, size_t size, float* out);
   /// For each code of `words` words: the sum over b < kQueryBits of 2^b times its Hamming distance
-  /// to planes[b * words ...].
+  /// to planes[b * words ...]. `codes` and `out` hold whole groups.
   void (*hamming)(const uint64_t* planes, const uint64_t* codes, size_t words,
                   std::span<uint32_t> out);
 };
