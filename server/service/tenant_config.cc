@@ -210,6 +210,7 @@ Status check_tokens(const std::vector<TokenConfig>& tokens) {
 std::vector<std::string> tenants_without_token(const std::vector<TenantConfig>& tenants,
                                                const std::vector<TokenConfig>& tokens) {
   std::vector<std::string> with_token;
+  with_token.reserve(tokens.size());
   for (const TokenConfig& token : tokens) with_token.push_back(token.tenant);
   std::sort(with_token.begin(), with_token.end());
   constexpr size_t kSuggestionsMax = 20;  // each reads all tokens
