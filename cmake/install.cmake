@@ -7,12 +7,14 @@ endif()
 include(GNUInstallDirs)
 include(CMakePackageConfigHelpers)
 
-install(TARGETS terrace terrace-evaluation terraced terrace-controller COMPONENT node)
+install(TARGETS terrace terrace-evaluation terraced terrace-controller terrace-index
+        COMPONENT node)
 
 # The headers that engines include, and all that those include. tests/sdk_headers.py compares.
 set(TERRACE_SDK_HEADERS
   base/check.h base/chunk_key.h base/cold_key.h base/geometry.h base/identity.h base/limits.h base/node_id.h
   base/region.h base/retention.h base/status.h base/events/event_cursor.h base/events/tier_change.h
+  proto/index_limits.h client/index.h
   client/documents.h client/events.h client/planned_blocks.h client/ranked.h client/ranked_types.h
   client/estimate_types.h client/hot_cold.h client/planned_load.h client/pool_types.h
   client/prompt_types.h client/terrace.h client/types.h)

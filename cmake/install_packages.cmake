@@ -3,17 +3,17 @@
 # packages, because it names /usr and /etc.
 set(packaging ${PROJECT_SOURCE_DIR}/packaging)
 set(units ${PROJECT_SOURCE_DIR}/deploy/systemd)
-install(FILES ${units}/terraced.service ${units}/terrace-controller.service
+install(FILES ${units}/terraced.service ${units}/terrace-controller.service ${units}/terrace-index.service
         DESTINATION lib/systemd/system COMPONENT node
         EXCLUDE_FROM_ALL)
 install(DIRECTORY ${units}/ DESTINATION share/doc/terrace/examples COMPONENT node EXCLUDE_FROM_ALL
         FILES_MATCHING PATTERN "*.conf")
-install(FILES ${packaging}/node.toml ${packaging}/controller.toml DESTINATION /etc/terrace
-        COMPONENT node EXCLUDE_FROM_ALL)
+install(FILES ${packaging}/node.toml ${packaging}/controller.toml ${packaging}/index.toml
+        DESTINATION /etc/terrace COMPONENT node EXCLUDE_FROM_ALL)
 install(CODE "
   execute_process(COMMAND ${Python3_EXECUTABLE} ${packaging}/manual_pages.py
                           $<TARGET_FILE:terrace> $<TARGET_FILE:terraced>
-                          $<TARGET_FILE:terrace-controller>
+                          $<TARGET_FILE:terrace-controller> $<TARGET_FILE:terrace-index>
                           \$ENV{DESTDIR}\${CMAKE_INSTALL_PREFIX}/share/man
                   COMMAND_ERROR_IS_FATAL ANY)"
         COMPONENT node EXCLUDE_FROM_ALL)
@@ -32,8 +32,8 @@ set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_NODE_PACKAGE_NAME terrace)
 set(CPACK_DEBIAN_NODE_PACKAGE_SECTION database)
 set(CPACK_COMPONENT_NODE_DESCRIPTION "KV-cache store for language-model inference
- The storage node terraced, the controller of a fleet, their systemd units, and the command line
- terrace with its benchmarks and simulations in terrace-evaluation.")
+ The storage node terraced, the controller of a fleet, the index service, their systemd units, and
+ the command line terrace with its benchmarks and simulations in terrace-evaluation.")
 set(CPACK_DEBIAN_NODE_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_NODE_PACKAGE_DEPENDS adduser)
 set(CPACK_DEBIAN_NODE_PACKAGE_CONTROL_EXTRA

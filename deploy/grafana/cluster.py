@@ -2,7 +2,7 @@
 
 from grafana_foundation_sdk.builders import dashboard, timeseries
 from panels import NEUTRAL, NONE_IS_GOOD, bars, lines, number
-from queries import RATE, nodes_up, of_controllers, of_leader, series
+from queries import RATE, nodes_up, of_controllers, of_index_services, of_leader, series
 
 DAY_S = 86400
 TIME_LEFT = [(0, "red"), (3 * DAY_S, "orange"), (14 * DAY_S, "green")]
@@ -17,7 +17,8 @@ def members(state: str) -> str:
 def certificate_seconds_left() -> str:
     nodes = series("terrace_server_tls_certificate_expiry_timestamp_seconds")
     controllers = of_controllers("terrace_controller_tls_certificate_expiry_timestamp_seconds")
-    return f"({nodes} or {controllers}) - time()"
+    services = of_index_services("terrace_vectors_tls_certificate_expiry_timestamp_seconds")
+    return f"({nodes} or {controllers} or {services}) - time()"
 
 
 def controller_rate(metric: str, by: str) -> str:
@@ -90,7 +91,7 @@ def add_state(board: dashboard.Dashboard) -> None:
     board.with_panel(
         number(
             "Certificates last",
-            "Time until the first certificate of a node or a controller expires.",
+            "Time until the first certificate of a server expires.",
             "s",
             f"min ({certificate_seconds_left()})",
             TIME_LEFT,
@@ -191,10 +192,52 @@ def add_controllers(board: dashboard.Dashboard) -> None:
     board.with_panel(
         bars(
             "Certificates",
-            "Time until the certificate of each node and controller expires.",
+            "Time until the certificate of each server expires.",
             "s",
             [(certificate_seconds_left(), "{{instance}}")],
             TIME_LEFT,
+        )
+    )
+
+
+def add_index_services(board: dashboard.Dashboard) -> None:
+    def per_second(metric: str, by: str, *filters: str) -> str:
+        return f"sum by ({by}) (rate({of_index_services(metric, *filters)}[{RATE}]))"
+
+    board.with_row(dashboard.Row("Index services"))
+    board.with_panel(
+        lines(
+            "Index calls",
+            "Calls per second to the index services, by result.",
+            "cps",
+            [(per_second("terrace_vectors_calls_total", "call, result"), "{{call}} {{result}}")],
+        )
+    )
+    buckets = per_second("terrace_vectors_call_seconds_bucket", "le, instance", 'call="search"')
+    board.with_panel(
+        lines(
+            "Slow searches",
+            "99 % of the searches take less than this inside the service.",
+            "s",
+            [(f"histogram_quantile(0.99, {buckets}) >= 0", "{{instance}}")],
+        )
+    )
+    board.with_panel(
+        lines(
+            "Index memory",
+            "Memory of each tenant's entries, on all services.",
+            "bytes",
+            [(f"sum by (tenant) ({of_index_services('terrace_vectors_used_bytes')})", "{{tenant}}")],
+            stacked=True,
+        )
+    )
+    dropped = per_second("terrace_vectors_dropped_entries_total", "tenant, reason")
+    board.with_panel(
+        lines(
+            "Dropped entries",
+            "Entries per second that expire, or are evicted for lack of memory.",
+            "cps",
+            [(dropped, "{{tenant}} {{reason}}")],
         )
     )
 
@@ -203,3 +246,4 @@ def add_panels(board: dashboard.Dashboard) -> None:
     add_state(board)
     add_members(board)
     add_controllers(board)
+    add_index_services(board)

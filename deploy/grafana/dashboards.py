@@ -56,9 +56,11 @@ def make(uid: str, title: str, description: str,
     return board
 
 
-def with_controllers(board: dashboard.Dashboard) -> dashboard.Dashboard:
+def with_other_servers(board: dashboard.Dashboard) -> dashboard.Dashboard:
     jobs = "label_values(terrace_controller_build_info, job)"
-    return board.with_variable(choice("controller", "Job of the controllers", jobs))
+    board.with_variable(choice("controller", "Job of the controllers", jobs))
+    jobs = "label_values(terrace_vectors_calls_total, job)"
+    return board.with_variable(choice("index", "Job of the index services", jobs))
 
 
 def make_shares(label: str, title: str, description: str) -> dashboard.Dashboard:
@@ -71,10 +73,11 @@ def make_shares(label: str, title: str, description: str) -> dashboard.Dashboard
 
 def all_dashboards() -> list[dashboard.Dashboard]:
     return [
-        with_controllers(make("overview", "Terrace: overview",
-                              "Does the cache help, and what limits it?", overview.add_panels)),
-        with_controllers(make("cluster", "Terrace: cluster",
-                              "Members, controllers and certificates.", cluster.add_panels)),
+        with_other_servers(make("overview", "Terrace: overview",
+                                "Does the cache help, and what limits it?", overview.add_panels)),
+        with_other_servers(make("cluster", "Terrace: cluster",
+                                "Members, controllers, index services and certificates.",
+                                cluster.add_panels)),
         make("node", "Terrace: nodes", "Requests, clients, puts and traffic of each node.",
              node.add_panels),
         make("tiers", "Terrace: tiers", "Size, speed and devices of the tiers.", tiers.add_panels),

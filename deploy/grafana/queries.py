@@ -1,7 +1,7 @@
 """Pieces of PromQL that the dashboards share.
 
-`$job`, `$node` and `$controller` are variables of the dashboards. A ratio has no value while nothing was asked, so
-that Grafana shows a gap and not a wrong number."""
+`$job`, `$node`, `$controller` and `$index` are variables of the dashboards. A ratio has no value
+while nothing was asked, so that Grafana shows a gap and not a wrong number."""
 
 RATE = "$__rate_interval"  # for lines
 SHOWN = "$__range"  # for single numbers: the time that the dashboard shows
@@ -76,3 +76,9 @@ def of_leader(metric: str, *filters: str) -> str:
     """The same on the controller that leads. The others may know an older state."""
     leads = of_controllers("terrace_controller_leads")
     return f"({of_controllers(metric, *filters)} and on (job, instance) {leads} == 1)"
+
+
+def of_index_services(metric: str, *filters: str) -> str:
+    """The series of a metric on the chosen index services."""
+    chosen = ", ".join(('job=~"$index"', *filters))
+    return f"{metric}{{{chosen}}}"

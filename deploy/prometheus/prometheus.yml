@@ -5,9 +5,12 @@ global:
 rule_files:
   - terrace.rules.yml
 scrape_configs:
-  - job_name: terrace  # the rules need the names of both jobs
+  - job_name: terrace  # the rules need the names of the jobs
     static_configs:
       - targets: ["10.0.0.1:7412", "10.0.0.2:7412"]
   - job_name: terrace-controller
     static_configs:
       - targets: ["10.0.0.9:7414"]
+  - job_name: terrace-index  # if you run index services
+    static_configs:
+      - targets: ["10.0.0.1:7417"]

@@ -1,5 +1,6 @@
 # Recording and alert rules. docs/monitoring.md says what to do about each alert. The job of the nodes
-# must be "terrace", that of the controllers "terrace-controller" (deploy/prometheus/prometheus.yml).
+# must be "terrace", that of the controllers "terrace-controller", and that of the index services
+# "terrace-index" (deploy/prometheus/prometheus.yml).
 groups:
   - name: terrace-recorded
     rules:
@@ -174,13 +175,28 @@ groups:
       - alert: TerraceCertificateExpires
         expr: >-
           (terrace_server_tls_certificate_expiry_timestamp_seconds
-          or terrace_controller_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+          or terrace_controller_tls_certificate_expiry_timestamp_seconds
+          or terrace_vectors_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
       - alert: TerraceCredentialsRefused
-        expr: terrace_server_credentials_refused == 1 or terrace_controller_credentials_refused == 1
+        expr: >-
+          terrace_server_credentials_refused == 1 or terrace_controller_credentials_refused == 1
+          or terrace_vectors_credentials_refused == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use its new {{ $labels.file }} file, and keeps the old one."
+      - alert: TerraceIndexDown
+        expr: up{job="terrace-index"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The index service {{ $labels.instance }} does not answer, so its scopes miss."
+      - alert: TerraceIndexCannotWrite
+        expr: terrace_vectors_write_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The index service {{ $labels.instance }} cannot write its files, and takes no new entries."

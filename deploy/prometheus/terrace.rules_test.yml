@@ -273,3 +273,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace-controller, instance: a, file: certificate}
             exp_annotations: {summary: "a cannot use its new certificate file, and keeps the old one."}
+
+  - name: the disk of an index service fills, and then the service dies
+    interval: 1m
+    input_series:
+      - {series: 'up{job="terrace-index", instance="i"}', values: "1x30 0x30"}
+      - {series: 'terrace_vectors_write_failing{job="terrace-index", instance="i"}', values: "0x10 1x19 stale"}
+    alert_rule_test:
+      - {alertname: TerraceIndexCannotWrite, eval_time: 10m}
+      - {alertname: TerraceIndexDown, eval_time: 20m}
+      - alertname: TerraceIndexCannotWrite
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace-index, instance: i}
+            exp_annotations: {summary: "The index service i cannot write its files, and takes no new entries."}
+      - alertname: TerraceIndexDown
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace-index, instance: i}
+            exp_annotations: {summary: "The index service i does not answer, so its scopes miss."}

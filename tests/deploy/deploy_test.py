@@ -346,15 +346,16 @@ class Compose(unittest.TestCase):
 
 class Systemd(unittest.TestCase):
     @unittest.skipUnless(shutil.which("systemd-analyze"), "no systemd-analyze")
-    def test_systemd_accepts_the_unit_of_the_controller(self):
-        unit = (DEPLOY / "systemd/terrace-controller.service").read_text()
-        unit = re.sub(r"(?m)^Documentation=.*\n", "", unit).replace("/usr/bin/", f"{PROGRAMS}/")
-        with tempfile.TemporaryDirectory() as scratch:
-            pathlib.Path(scratch, "terrace-controller.service").write_text(unit)
-            paths = {**os.environ, "SYSTEMD_UNIT_PATH": f"{scratch}:"}
-            run("systemd-analyze", "verify", "terrace-controller.service", env=paths)
-            run("systemd-analyze", "security", "--offline=true", "--threshold=20",
-                "terrace-controller.service", env=paths)
+    def test_systemd_accepts_the_units_of_controller_and_index_service(self):
+        for name in ("terrace-controller.service", "terrace-index.service"):
+            unit = (DEPLOY / "systemd" / name).read_text()
+            unit = re.sub(r"(?m)^Documentation=.*\n", "", unit).replace("/usr/bin/", f"{PROGRAMS}/")
+            with self.subTest(name), tempfile.TemporaryDirectory() as scratch:
+                pathlib.Path(scratch, name).write_text(unit)
+                paths = {**os.environ, "SYSTEMD_UNIT_PATH": f"{scratch}:"}
+                run("systemd-analyze", "verify", name, env=paths)
+                run("systemd-analyze", "security", "--offline=true", "--threshold=20", name,
+                    env=paths)
 
     @unittest.skipUnless(shutil.which("systemd-analyze"), "no systemd-analyze")
     def test_systemd_accepts_the_unit_with_each_drop_in(self):
@@ -397,6 +398,8 @@ class Names(unittest.TestCase):
                     self.assertIn(name.lower().replace("_", "-"), defaults())
                 for name in re.findall(r"\bTERRACE_CONTROLLER_([A-Z0-9_]+)", text):
                     self.assertIn(name.lower().replace("_", "-"), defaults("terrace-controller"))
+                for name in re.findall(r"\bTERRACE_INDEX_([A-Z0-9_]+)", text):
+                    self.assertIn(name.lower().replace("_", "-"), defaults("terrace-index"))
                 for line in re.findall(r"\bterraced( --.*)", text):
                     for flag in re.findall(r" --([a-z0-9-]+)", line):
                         self.assertIn(flag, {**defaults(), "config": ""})

@@ -22,7 +22,7 @@ from deploy_test import DEPLOY, KUBERNETES, PROGRAMS, ROOT, below, container_fil
 CHART = DEPLOY / "helm/terrace"
 EXAMPLE = DEPLOY / "helm/examples/vllm-and-router.yaml"
 ALL = "locate.enabled=true,monitoring.serviceMonitor=true,monitoring.alerts=true"
-ALL += ",monitoring.dashboards=true,tenants={default,chat}"
+ALL += ",monitoring.dashboards=true,tenants={default,chat},index.enabled=true"
 OPERATOR = "monitoring.coreos.com"
 
 
@@ -109,7 +109,8 @@ class Chart(unittest.TestCase):
                 self.assertIn("32768MiB", kubectl(*there, "get", "cm", "terrace", "-o", "json"))
                 pods = []
                 for name, pod in pods_of(render(values)).items():
-                    if (mode, name) == ("pool", "terrace"):  # as the StatefulSet's controller does
+                    # As the controller of a StatefulSet does.
+                    if (mode, name) == ("pool", "terrace") or name == "terrace-index":
                         claim = {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}
                         pod["spec"]["volumes"].append(claim)
                     pods.append({**pod, "apiVersion": "v1", "kind": "Pod"})
@@ -146,6 +147,9 @@ class Chart(unittest.TestCase):
         variables, files = inside(pods["terrace-controller"], resources)
         variables["TERRACE_CONTROLLER_ADVERTISE"] = "127.0.0.1"  # there is no DNS
         controller = stack.enter_context(running("terrace-controller", [], variables, files))
+        arguments = pods["terrace-index"]["spec"]["containers"][0]["args"]
+        given = inside(pods["terrace-index"], resources)
+        stack.enter_context(running("terrace-index", arguments, *given))
         variables, files = inside(pods["terrace"], resources)
         for option, value in tomllib.loads(files["/etc/terrace"]["node.toml"]).items():
             if str(value).startswith("/"):  # running() moves the paths of variables
@@ -166,6 +170,10 @@ class Chart(unittest.TestCase):
         ):
             self.assertLess(time.monotonic(), end, "the node has not joined")
             time.sleep(0.1)
+        shown = subprocess.run(status, env=admin, capture_output=True, check=False).stdout
+        (member,) = json.loads(shown)["nodes"]
+        port = resources["Service", "terrace-index"]["spec"]["ports"][0]["port"]
+        self.assertEqual(member["index"], f"terrace-index.default.svc:{port}")
         run(terrace, "--tenant", "chat", "put", EXAMPLE, env=admin)
         if "vllm" in pods:
             run(terrace, "put", EXAMPLE, env=environment("vllm") | here)
@@ -191,7 +199,7 @@ class Chart(unittest.TestCase):
             {f"terrace-{path.name}": path.read_text() for path in dashboards},
         )
         jobs = set()
-        for name in ("cache", "cache-controller"):
+        for name in ("cache", "cache-controller", "cache-index"):
             monitor, service = resources["ServiceMonitor", name]["spec"], resources["Service", name]
             self.assertEqual(monitor["selector"]["matchLabels"], service["metadata"]["labels"])
             ports = [each["name"] for each in service["spec"]["ports"]]

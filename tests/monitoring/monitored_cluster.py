@@ -1,4 +1,4 @@
-"""A real controller and three real nodes, all with TLS, and a client that counts its hits."""
+"""A controller, an index service and three nodes, all real and with TLS, and a client."""
 
 import json
 import os
@@ -33,13 +33,16 @@ class MonitoredCluster:
         """Returns the targets for Prometheus, by job."""
         self.start_server("controller", "terrace-controller", "--data-directory", self.scratch.name)
         join = ["--join", self.control["controller"], "--controller-ca", self.certificate]
+        self.start_server("index", "terrace-index")
+        join += ["--index", self.control["index"]]
         sizes = ["--dram-bytes", "64MiB", "--slab-bytes", "8MiB"]
         for name in "abc":
             self.start_server(
                 name, "terraced", "--data-port", "0", "--node-id", name, *join, *sizes
             )
         nodes = [self.metrics[name] for name in "abc"]
-        return {JOB: nodes, "terrace-controller": [self.metrics["controller"]]}
+        others = {f"terrace-{name}": [self.metrics[name]] for name in ("controller", "index")}
+        return {JOB: nodes, **others}
 
     def start_server(self, name: str, program: str, *flags: str) -> None:
         ports = ["--control-port", "0", "--metrics-port", "0"]
@@ -65,13 +68,26 @@ class MonitoredCluster:
             self.kill(name)
         self.scratch.cleanup()
 
-    def ask_prompts(self) -> float:
-        """Looks up the same prompts each time, and stores what is missing. Returns the share of the
-        tokens that the client found."""
+    def package(self):
         os.environ.setdefault("TERRACE_LIBRARY", str(self.programs.parent / "libterrace.so"))
         sys.path.insert(0, str(ROOT / "python"))
         import terrace
 
+        return terrace
+
+    def use_index(self) -> None:
+        terrace = self.package()
+        with terrace.Client(
+            self.control["a"], tls_ca_file=self.certificate, wait_for_node=True
+        ) as client:
+            index = client.index()
+            index.add(b"scope", [terrace.index.IndexEntry(1, [1.0, 2.0])])
+            assert index.search(b"scope", [1.0, 2.0], deadline=10)
+
+    def ask_prompts(self) -> float:
+        """Looks up the same prompts each time, and stores what is missing. Returns the share of the
+        tokens that the client found."""
+        terrace = self.package()
         found = 0
         with terrace.Client(
             self.control["a"], name="engine", tls_ca_file=self.certificate, wait_for_node=True

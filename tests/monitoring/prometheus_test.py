@@ -68,9 +68,10 @@ class PrometheusTest(unittest.TestCase):
         cls.reports = []
         # A rate lacks what a client did before Prometheus read its counters first.
         for seed, requests in enumerate((1, 40, 40)):
+            cls.cluster.use_index()
             cls.reports.append(cls.node.load(seed, requests))
             cls.node.wait_for(cls.has_read_all, "Prometheus reads the last values")
-        cls.whole_at = cls.moment_with(targets_up=6)
+        cls.whole_at = cls.moment_with(targets_up=7)
         cls.cause_outage()
 
     @classmethod
@@ -85,10 +86,10 @@ class PrometheusTest(unittest.TestCase):
         cls.wait_for_value('terrace_controller_members{state="suspect"}', 1)
         cls.hits_after = cls.cluster.ask_prompts()
         cls.wait_for_value(asked, 3 * tokens)
-        cls.node_dead_at = cls.moment_with(targets_up=5)
+        cls.node_dead_at = cls.moment_with(targets_up=6)
         cls.cluster.kill("controller")
         cls.wait_for_value("sum(terrace_cluster_controller_silent)", 2)
-        cls.controller_dead_at = cls.moment_with(targets_up=4)
+        cls.controller_dead_at = cls.moment_with(targets_up=5)
 
     @classmethod
     def moment_with(cls, targets_up):
@@ -174,7 +175,7 @@ class PrometheusTest(unittest.TestCase):
 
     def test_the_overview_shows_a_killed_node_and_the_hits_of_the_client(self):
         titles = "Nodes", "Dead nodes", "Suspect nodes", "Draining nodes", "Leading controllers"
-        self.assertEqual(self.numbers(*titles), [4, 0, 0, 0, 1])  # of six targets
+        self.assertEqual(self.numbers(*titles), [4, 0, 0, 0, 1])  # of seven targets
         self.assertFalse(any(self.shown("overview", "Nodes that are not up").values()))
         self.node.asked_at = self.node_dead_at
         self.assertEqual(self.numbers(*titles), [3, 1, 1, 0, 1])

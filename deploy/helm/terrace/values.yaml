@@ -41,6 +41,12 @@ tls:
   # Empty: NAME-tls, which the chart makes, valid for five years.
   secretName: ""
 
+index:  # the index service, for the semantic cache and retrieval (docs/index-service.md)
+  enabled: false
+  memory: 4Gi  # for the entries of all tenants
+  volume: 16Gi  # four times the memory
+  storageClassName: ""  # empty: the default class
+
 locate:  # the HTTP service for routers (docs/fleet.md)
   enabled: false
   tenant: default

@@ -5,6 +5,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <set>
 
 #include "base/text/printable.h"
 #include "tools/cli/cluster/cluster_commands.h"
@@ -178,6 +179,7 @@ class ClusterSurvey {
       if (row.member) {
         entry["weight"] = row.member->weight;
         entry["failure_domain"] = row.member->failure_domain;
+        entry["index"] = row.member->index_endpoint;
       }
       if (!row.failure.ok()) entry["error"] = json_of(row.failure);
       nodes.push_back(entry);
@@ -206,6 +208,16 @@ class ClusterSurvey {
       std::printf("no cluster view yet\n");
     } else if (std::ranges::any_of(rows_, &MemberRow::reachable)) {
       std::printf("a fixed list of nodes, without a controller\n");
+    }
+    std::set<std::string> services;
+    for (const ClusterMember& member : view_.members) {
+      if (!member.index_endpoint.empty() && member.state != NodeState::gone &&
+          member.index_endpoint != member.endpoint) {
+        services.insert(member.index_endpoint);
+      }
+    }
+    for (const std::string& service : services) {
+      std::printf("index service %s\n", printable(service).c_str());
     }
     const auto or_dash = [](const std::string& text) { return text.empty() ? "-" : text; };
     Table table({"node", "address", "state", "answers", "weight", "domain", "fill", "version"},

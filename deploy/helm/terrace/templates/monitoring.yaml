@@ -1,6 +1,8 @@
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.serviceMonitor }}
-{{- range $job, $suffix := dict "terrace" "" "terrace-controller" "-controller" }}
+{{- $jobs := dict "terrace" "" "terrace-controller" "-controller" }}
+{{- if .Values.index.enabled }}{{ $_ := set $jobs "terrace-index" "-index" }}{{ end }}
+{{- range $job, $suffix := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

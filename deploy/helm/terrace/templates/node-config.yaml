@@ -6,6 +6,9 @@
 {{- $ours := dict "listen_host" "0.0.0.0" "dram_bytes" (printf "%dMiB" $dram) }}
 {{- $_ := set $ours "join" (printf "%s-controller:7413" .Release.Name) }}
 {{- $_ = set $ours "controller_token_file" "/run/secrets/terrace-controller/token" }}
+{{- if .Values.index.enabled }}
+{{- $_ = set $ours "index" (printf "%s-index.%s.svc:7416" .Release.Name .Release.Namespace) }}
+{{- end }}
 {{- if $nvme }}
 {{- $_ = merge $ours (dict "data_directory" "/var/lib/terrace" "nvme_bytes" (printf "%dMiB" $nvme)) }}
 {{- end }}
