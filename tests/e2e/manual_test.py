@@ -73,7 +73,8 @@ def metrics_of(*flags):
         labels = set()
         for sample in re.findall(rf"(?m)^{name}(?:_bucket|_sum|_count)?\{{(.*)\}} ", text):
             labels |= set(re.findall(r'(\w+)="', sample)) - {"le", "quantile"}
-        served[name] = (kind, labels)
+        if not name.startswith("terrace_vectors_"):  # of the index service inside
+            served[name] = (kind, labels)
     return served
 
 
@@ -105,15 +106,21 @@ class ManualTest(unittest.TestCase):
         self.compare("docs/configure.md and terraced --help", documented, options)
 
     def test_options_of_the_controller(self):
-        text = subprocess.run([PROGRAMS / "terrace-controller", "--help"], capture_output=True,
+        self.compare_options("terrace-controller", "controller.md")
+
+    def test_options_of_the_index_service(self):
+        self.compare_options("terrace-index", "index-service.md")
+
+    def compare_options(self, program, page):
+        text = subprocess.run([PROGRAMS / program, "--help"], capture_output=True,
                               text=True, check=True).stdout
         options = {name.replace("-", "_"): number_of(default.strip('"') or "empty")
                    for name, default in re.findall(r"(?m)^  --(\S+) .*\[(.*)\]$", text)}
         self.assertGreater(len(options), 10)
         documented = self.unique((name, number_of(cells[1].strip("`")))
-                                 for _, cells in table_of("controller.md", "## Options")
+                                 for _, cells in table_of(page, "## Options")
                                  for name in re.findall(r"`(\w+)`", cells[0]))
-        self.compare("docs/controller.md and terrace-controller --help", documented, options)
+        self.compare(f"docs/{page} and {program} --help", documented, options)
 
     def test_metrics_of_the_controller(self):
         source = (ROOT / "server/controller/controller_metrics.cc").read_text()
@@ -122,16 +129,25 @@ class ManualTest(unittest.TestCase):
                                  for _, cells in table_of("controller.md", "## Metrics"))
         self.compare("docs/controller.md and its metrics", documented, there)
 
+    def test_metrics_of_the_index_service(self):
+        source = "".join(path.read_text() for path in (ROOT / "server/index").glob("*.cc"))
+        there = dict.fromkeys(re.findall(r'"(terrace_vectors_\w+)"', source), "")
+        documented = self.unique((cells[0].strip("`"), "")
+                                 for _, cells in table_of("index-service.md", "## Metrics"))
+        self.compare("docs/index-service.md and its metrics", documented, there)
+
     def test_options_of_the_file_alone(self):
-        source = (ROOT / "server/node/config/config.cc").read_text()
+        source = (ROOT / "server/service/tenant_config.cc").read_text()
+        node = (ROOT / "server/node/config/config.cc").read_text()
+        source = source.replace("{limit_name,", "{" + re.search(r'kRateName\[\] = ("\w+")', node)[1] + ",")
         there = {}
-        for table, body in re.findall(r"\n[^\n]* (\w+)_words\(\w+\* \w+\) \{\n(.*?)\n\}", source, re.S):
+        for table, body in re.findall(r"\n[^\n]* (\w+)_words\([^)]*\w+\* \w+\) \{\n(.*?)\n\}", source, re.S):
             there |= {f"[[{table}]] {word}": "" for word in re.findall(r'\{"(\w+)",', body)}
         self.assertGreater(len(there), 3)
         documented = self.unique((cells[0].strip("`"), "")
                                  for _, cells in table_of("configure.md", "## Options")
                                  if "[[" in cells[0])
-        self.compare("docs/configure.md and server/node/config/config.cc", documented, there)
+        self.compare("docs/configure.md and server/service/tenant_config.cc", documented, there)
 
     def documented_metrics(self, only_with=None):
         """The documented metrics of every node, or those of one option."""
