@@ -48,20 +48,27 @@ TEST(IndexSearch, EveryVariantOfTheInnerLoopsAgreesWithPlainSums) {
       EXPECT_NEAR(dot(rotated_a.data(), rotated_b.data(), rotated_a.size()), plain, 1e-4);
 
       const size_t words = rotated_a.size() / 64;
-      std::vector<uint32_t> distances(2 * kCodeGroup);
       std::vector<uint64_t> planes(kQueryBits * words);
-      std::vector<uint64_t> codes(distances.size() * words);
+      std::vector<uint64_t> codes(2 * kCodeGroup * (words + 1));
       prng.fill(std::as_writable_bytes(std::span(planes)));
       prng.fill(std::as_writable_bytes(std::span(codes)));
-      math.hamming(planes.data(), codes.data(), words, distances);
-      for (size_t code = 0; code < distances.size(); ++code) {
+      const CodeScan scan = {planes.data(), words, static_cast<float>(words * 448), 2, 0};
+      std::vector<ScoredCode> expected;
+      for (uint32_t code = 0; code < 2 * kCodeGroup; ++code) {
+        const CodeFactors factors = {static_cast<float>(code), -0.5F};
+        codes[place_of_word(code, words, words + 1)] = std::bit_cast<uint64_t>(factors);
         int sum = 0;
         for (size_t i = 0; i < planes.size(); ++i) {
-          sum += std::popcount(planes[i] ^ codes[place_of_word(code, i % words, words)])
-                 << i / words;
+          const uint64_t word = codes[place_of_word(code, i % words, words + 1)];
+          sum += std::popcount(planes[i] ^ word) << i / words;
         }
-        EXPECT_EQ(distances[code], static_cast<uint32_t>(sum));
+        const float score = factors.offset - (scan.start - static_cast<float>(2 * sum)) / 2;
+        if (score >= 0 && code < 13) expected.emplace_back(score, code);
       }
+      std::vector<ScoredCode> found;
+      math.scan(scan, codes.data(), 13, &found);
+      EXPECT_EQ(found, expected);
+      EXPECT_FALSE(found.empty());
     }
   }
 }

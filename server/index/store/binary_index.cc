@@ -1,8 +1,8 @@
 #include "server/index/store/binary_index.h"
 
 #include <algorithm>
+#include <bit>
 #include <cmath>
-#include <numeric>
 #include <utility>
 
 #include "server/index/store/vector_math.h"
@@ -13,9 +13,9 @@ namespace {
 // this share of its variance (Max 1960).
 constexpr float kQueryStep = 0.586F;
 constexpr float kQueryKept = 0.963F;
-// The standard error of an estimate is this * |r| * |query - centroid| / sqrt(bits):
-// sqrt(pi / 2 / kQueryKept - 1).
-constexpr float kEstimateError = 0.794F;
+// The standard error of an estimate is this * the code's scale * |query - centroid|:
+// sqrt(1 / kQueryKept - 2 / pi).
+constexpr float kEstimateError = 0.634F;
 // A vector is ranked again if its estimate is within so many standard errors of the result.
 constexpr float kErrorsAllowed = 2.5F;
 
@@ -41,8 +41,7 @@ struct BinaryIndex::Probe {
   Nearest* nearest = nullptr;
   AlignedVector<float> rotated;
   std::vector<uint64_t> planes;
-  std::vector<uint32_t> distances;
-  std::vector<std::pair<float, uint32_t>> candidates;  // highest likely similarity, place in list
+  std::vector<ScoredCode> candidates;  // the score: the highest likely similarity
   size_t scanned = 0;
   size_t ranked = 0;
   size_t ranked_max = 0;
@@ -55,6 +54,7 @@ BinaryIndex::BinaryIndex(Centroids centroids, uint64_t next_serial, uint64_t tra
       next_serial_(next_serial),
       trained_on_(trained_on),
       bits_(rotated_size(centroids_.dimensions())),
+      words_(bits_ / 64 + 1),
       rotated_(centroids_.lists() * bits_),
       lists_(centroids_.lists()) {
   for (size_t list = 0; list < centroids_.lists(); ++list) {
@@ -86,7 +86,7 @@ void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint
   const std::vector<float> origin(bits_);
   std::vector<float> rest(dimensions);
   std::vector<float> rotated(bits_);
-  std::vector<uint64_t> code(bits_ / 64);
+  std::vector<uint64_t> code(words_);
   for (size_t i = 0; i < entries.size(); ++i) {
     if (i + 1 < entries.size()) prefetch(entries[i + 1]->vector.get(), dimensions * sizeof(float));
     const float* centroid = centroids_.centroid(lists[i]);
@@ -96,17 +96,14 @@ void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint
     rotate(rest, rotated);
     const float step = std::max(std::sqrt(square), 1e-12F);
     const float sum = quantize(rotated, origin.data(), step, 1, code.data());
-    const Factors factors = {dot(centroid, rest.data(), dimensions), sum > 0 ? square / sum : 0,
-                             std::sqrt(square)};
+    code.back() = std::bit_cast<uint64_t>(CodeFactors{
+        .offset = dot(centroid, rest.data(), dimensions), .scale = sum > 0 ? square / sum : 0});
     const WriteLock lock(&mutex_);
     List& list = lists_[lists[i]];
     const size_t at = list.entries.size();
-    resize_gently(&list.codes, in_whole_groups(at + 1) * code.size());
-    resize_gently(&list.factors, at + 1);
+    resize_gently(&list.codes, in_whole_groups(at + 1) * words_);
     resize_gently(&list.entries, at + 1);
-    for (size_t w = 0; w < code.size(); ++w)
-      list.codes[place_of_word(at, w, code.size())] = code[w];
-    list.factors[at] = factors;
+    for (size_t w = 0; w < words_; ++w) list.codes[place_of_word(at, w, words_)] = code[w];
     list.entries[at] = entries[i];
     ++size_;
     newer_ += entries[i]->serial >= next_serial_ ? 1 : 0;
@@ -114,7 +111,6 @@ void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint
 }
 
 void BinaryIndex::sweep() {
-  const size_t words = bits_ / 64;
   for (size_t number = 0; number < centroids_.lists(); ++number) {
     std::vector<EntryRef> gone;  // freed after the lock
     const WriteLock lock(&mutex_);
@@ -126,13 +122,11 @@ void BinaryIndex::sweep() {
       const size_t last = list.entries.size() - 1;
       gone.push_back(list.entries[at]);
       list.entries[at] = list.entries[last];
-      list.factors[at] = list.factors[last];
-      for (size_t w = 0; w < words; ++w) {
-        list.codes[place_of_word(at, w, words)] = list.codes[place_of_word(last, w, words)];
+      for (size_t w = 0; w < words_; ++w) {
+        list.codes[place_of_word(at, w, words_)] = list.codes[place_of_word(last, w, words_)];
       }
       list.entries.pop_back();
-      list.factors.pop_back();
-      list.codes.resize(in_whole_groups(last) * words);
+      list.codes.resize(in_whole_groups(last) * words_);
     }
   }
 }
@@ -166,10 +160,10 @@ void BinaryIndex::search(const float* query, Nearest* nearest) const {
   }
 }
 
-/// dot(query, vector) = dot(query, centroid) + dot(centroid, r) + dot(query - centroid, r). The
-/// code estimates the last term.
+/// With r = vector - centroid, the similarity is dot(query, centroid) + dot(centroid, r) +
+/// dot(query - centroid, r). The second term is the code's offset. The last one is about the code's
+/// scale * dot(query - centroid, the signs of r).
 void BinaryIndex::estimate(size_t list, Probe* probe) const {
-  const std::vector<Factors>& factors = lists_[list].factors;
   const AlignedVector<uint64_t>& codes = lists_[list].codes;
   const float* centroid = &rotated_[list * bits_];
   prefetch(centroid, bits_ * sizeof(float));
@@ -180,23 +174,19 @@ void BinaryIndex::estimate(size_t list, Probe* probe) const {
   const float step = kQueryStep * deviation;
   quantize(probe->rotated, centroid, step, kQueryBits, probe->planes.data());
 
-  probe->distances.resize(in_whole_groups(factors.size()));
-  vector_math().hamming(probe->planes.data(), codes.data(), bits_ / 64, probe->distances);
-  probe->scanned += factors.size();
-
   const float unit = step / kQueryKept;
   const float middle = static_cast<float>(bits_ * ((1 << kQueryBits) - 1)) / 2;
-  // Half of the budget is spent: the rest is for the likelier vectors.
+  // When half of the budget is spent, the rest is for the likelier vectors.
   const float errors = 2 * probe->ranked < probe->ranked_max ? kErrorsAllowed : kErrorsAllowed / 2;
-  const float margin = errors * kEstimateError * deviation;
-  const float bar = probe->nearest->bar() - base;
+  const CodeScan scan = {.planes = probe->planes.data(),
+                         .plane_words = words_ - 1,
+                         .start = unit * middle + errors * kEstimateError * std::sqrt(square),
+                         .unit = unit,
+                         .bar = probe->nearest->bar() - base};
   probe->candidates.clear();
-  const uint32_t* distance = probe->distances.data();
-  for (const Factors& of : factors) {
-    const float product = unit * (middle - static_cast<float>(*distance++));
-    const float likely = of.offset + of.scale * product + of.length * margin;
-    if (likely >= bar) probe->candidates.emplace_back(base + likely, &of - factors.data());
-  }
+  vector_math().scan(scan, codes.data(), lists_[list].entries.size(), &probe->candidates);
+  for (ScoredCode& candidate : probe->candidates) candidate.first += base;
+  probe->scanned += lists_[list].entries.size();
 }
 
 void BinaryIndex::rank_again(const List& list, Probe* probe) const {

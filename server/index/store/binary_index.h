@@ -39,15 +39,8 @@ class BinaryIndex final : public VectorIndex {
   uint64_t trained_on() const { return trained_on_; }
 
  private:
-  /// With r = vector - centroid.
-  struct Factors {
-    float offset;  // dot(centroid, r)
-    float scale;   // |r|^2 / the sum of the absolute values of the rotated r
-    float length;  // |r|
-  };
   struct List {
     AlignedVector<uint64_t> codes;  // see place_of_word()
-    std::vector<Factors> factors;
     std::vector<EntryRef> entries;
   };
   struct Probe;
@@ -59,6 +52,7 @@ class BinaryIndex final : public VectorIndex {
   const uint64_t next_serial_;
   const uint64_t trained_on_;
   const size_t bits_;             // of a code
+  const size_t words_;            // of a code, with its factors
   AlignedVector<float> rotated_;  // the centroids; constant
   mutable SharedMutex mutex_;
   std::vector<List> lists_ TERRACE_GUARDED_BY(mutex_);

@@ -90,9 +90,11 @@ static_assert(kQueryBits == 3, "the Hamming loops name each plane");
   __builtin_prefetch(reinterpret_cast<const void*>(reinterpret_cast<uintptr_t>(codes) + 4096));
 }
 
-[[gnu::always_inline]] inline void hamming_by_words(const uint64_t* planes, const uint64_t* codes,
-                                                    size_t words, std::span<uint32_t> out) {
-  for (size_t first = 0; first < out.size(); first += kCodeGroup) {
+[[gnu::always_inline]] inline void scan_by_words(const CodeScan& scan, const uint64_t* codes,
+                                                 size_t count, std::vector<ScoredCode>* out) {
+  const size_t words = scan.plane_words;
+  const uint64_t* planes = scan.planes;
+  for (size_t first = 0; first < count; first += kCodeGroup, codes += kCodeGroup) {
     int sums[kCodeGroup] = {};
     for (size_t w = 0; w < words; ++w, codes += kCodeGroup) {
       prefetch_ahead(codes);
@@ -103,7 +105,12 @@ static_assert(kQueryBits == 3, "the Hamming loops name each plane");
                    4 * std::popcount(codes[i] ^ planes[2 * words + w]);
       }
     }
-    std::memcpy(&out[first], sums, sizeof sums);
+    prefetch_ahead(codes);
+    for (size_t i = 0; i < std::min(kCodeGroup, count - first); ++i) {
+      const auto [offset, scale] = std::bit_cast<CodeFactors>(codes[i]);
+      const float score = offset + scale * (scan.start - scan.unit * static_cast<float>(sums[i]));
+      if (score >= scan.bar) out->emplace_back(score, first + i);
+    }
   }
 }
 
@@ -118,9 +125,9 @@ using Floats16 = float __attribute__((vector_size(64)));
                                            float* out) {
   dot4_with<Floats8>(a, four, size, out);
 }
-[[gnu::target("popcnt")]] void hamming_popcnt(const uint64_t* planes, const uint64_t* codes,
-                                              size_t words, std::span<uint32_t> out) {
-  hamming_by_words(planes, codes, words, out);
+[[gnu::target("popcnt")]] void scan_popcnt(const CodeScan& scan, const uint64_t* codes,
+                                           size_t count, std::vector<ScoredCode>* out) {
+  scan_by_words(scan, codes, count, out);
 }
 [[gnu::target("avx512f")]] float dot_avx512(const float* a, const float* b, size_t size) {
   return dot_with<Floats16>(a, b, size);
@@ -129,34 +136,44 @@ using Floats16 = float __attribute__((vector_size(64)));
                                             float* out) {
   dot4_with<Floats16>(a, four, size, out);
 }
-[[gnu::target("avx512f,avx512vpopcntdq")]] void hamming_avx512(const uint64_t* planes,
-                                                               const uint64_t* codes, size_t words,
-                                                               std::span<uint32_t> out) {
-  for (size_t first = 0; first < out.size(); first += kCodeGroup) {
+[[gnu::target("avx512f,avx512vpopcntdq")]] void scan_avx512(const CodeScan& scan,
+                                                            const uint64_t* codes, size_t count,
+                                                            std::vector<ScoredCode>* out) {
+  const size_t words = scan.plane_words;
+  for (size_t first = 0; first < count; first += kCodeGroup, codes += kCodeGroup) {
     __m512i sums[kQueryBits] = {};
     for (size_t w = 0; w < words; ++w, codes += kCodeGroup) {
       prefetch_ahead(codes);
       const __m512i group = _mm512_loadu_si512(codes);
 #pragma GCC unroll 3
       for (size_t plane = 0; plane < kQueryBits; ++plane) {
-        const __m512i word = _mm512_set1_epi64(static_cast<int64_t>(planes[plane * words + w]));
-        sums[plane] += _mm512_popcnt_epi64(group ^ word);
+        const auto word = static_cast<int64_t>(scan.planes[plane * words + w]);
+        sums[plane] += _mm512_popcnt_epi64(group ^ _mm512_set1_epi64(word));
       }
     }
-    const __m256i narrow =
-        _mm512_maskz_cvtepi64_epi32(0xFF, sums[0] + (sums[1] << 1) + (sums[2] << 2));
-    std::memcpy(&out[first], &narrow, sizeof narrow);
+    prefetch_ahead(codes);
+    const __m512i factors = _mm512_loadu_si512(codes);
+    const __m256 offsets = _mm256_castsi256_ps(_mm512_maskz_cvtepi64_epi32(0xFF, factors));
+    const __m256 scales = _mm256_castsi256_ps(_mm512_maskz_cvtepi64_epi32(0xFF, factors >> 32));
+    const __m256 distances = _mm256_cvtepi32_ps(
+        _mm512_maskz_cvtepi64_epi32(0xFF, sums[0] + (sums[1] << 1) + (sums[2] << 2)));
+    const __m256 scores = offsets + scales * (scan.start - scan.unit * distances);
+    if (_mm256_movemask_ps(_mm256_cmp_ps(scores, _mm256_set1_ps(scan.bar), _CMP_GE_OQ)) == 0)
+      continue;
+    for (size_t i = 0; i < std::min(kCodeGroup, count - first); ++i) {
+      if (scores[i] >= scan.bar) out->emplace_back(static_cast<float>(scores[i]), first + i);
+    }
   }
 }
 #endif
 
 std::vector<VectorMath> find_variants() {
-  std::vector<VectorMath> variants = {{dot_with<Floats4>, dot4_with<Floats4>, hamming_by_words}};
+  std::vector<VectorMath> variants = {{dot_with<Floats4>, dot4_with<Floats4>, scan_by_words}};
 #ifdef __x86_64__
   if (!__builtin_cpu_supports("avx2") || !__builtin_cpu_supports("fma")) return variants;
-  variants.push_back({dot_avx2, dot4_avx2, hamming_popcnt});
+  variants.push_back({dot_avx2, dot4_avx2, scan_popcnt});
   if (__builtin_cpu_supports("avx512vpopcntdq")) {
-    variants.push_back({dot_avx512, dot4_avx512, hamming_avx512});
+    variants.push_back({dot_avx512, dot4_avx512, scan_avx512});
   }
 #endif
   return variants;

@@ -4,6 +4,7 @@
 #include <cstdint>
 #include <new>
 #include <span>
+#include <utility>
 #include <vector>
 
 namespace terrace::vectors {
@@ -35,14 +36,31 @@ struct LineAllocator {
 template <class T>
 using AlignedVector = std::vector<T, LineAllocator<T>>;
 
+/// The last word of a code. Its bits are in the words before.
+struct CodeFactors {
+  float offset;
+  float scale;
+};
+
+/// Gives each code the score offset + scale * (start - unit * distance). The distance is the sum
+/// over b < kQueryBits of 2^b times the Hamming distance between the code's bits and plane b.
+struct CodeScan {
+  const uint64_t* planes;
+  size_t plane_words;  // a code has one more
+  float start;
+  float unit;
+  float bar;
+};
+/// A score, and the number of its code.
+using ScoredCode = std::pair<float, uint32_t>;
+
 struct VectorMath {
   float (*dot)(const float* a, const float* b, size_t size);
   /// out[i] = dot(a, four[i]).
   void (*dot4)(const float* a, const float* const* four, size_t size, float* out);
-  /// For each code of `words` words: the sum over b < kQueryBits of 2^b times its Hamming distance
-  /// to planes[b * words ...]. `codes` and `out` hold whole groups.
-  void (*hamming)(const uint64_t* planes, const uint64_t* codes, size_t words,
-                  std::span<uint32_t> out);
+  /// Appends the codes with a score of `bar` or more. `codes` holds whole groups.
+  void (*scan)(const CodeScan& scan, const uint64_t* codes, size_t count,
+               std::vector<ScoredCode>* out);
 };
 /// All that this CPU can run, the fastest last.
 std::span<const VectorMath> vector_math_variants();
