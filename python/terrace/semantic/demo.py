@@ -90,7 +90,7 @@ def time_model(options: argparse.Namespace, pairs: Pairs) -> tuple[float, str]:
     for question, _ in [pairs[-1], *pairs[:_TIMED_QUESTIONS]]:  # the first warms up
         request = {"messages": [{"role": "user", "content": question}], "extra_body": {}}
         began = time.perf_counter()
-        server.chat(request, max_tokens=_ANSWER_TOKENS)
+        server.chat(request, max_tokens=_ANSWER_TOKENS, temperature=0)
         times.append(time.perf_counter() - began)
     return statistics.fmean(times[1:]), f"measured: the mean of {len(times) - 1} by {server.model}"
 

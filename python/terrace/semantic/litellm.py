@@ -187,7 +187,7 @@ def _whole_text(choices: list[dict[str, Any]], count: int) -> str | None:
 
 
 def _import_what_a_hit_needs() -> None:
-    """LiteLLM does it at the first hit: that holds the event loop for seconds, or fails the call."""
+    """LiteLLM does it at the first hit, which holds up the event loop or fails the call."""
     try:
         importlib.import_module("litellm.llms.anthropic.pass_through.messages.response_cache")
     except ModuleNotFoundError as error:
