@@ -6,8 +6,8 @@ terrace_test(index_search_test DEPS terrace::index_store LABELS uninstrumented)
 
 # Not linked with the store: both define hnswlib's templates, and differently.
 terrace_binary(index_bench
-  SOURCES index_bench.cc library_alone.cc ${PROJECT_SOURCE_DIR}/server/index/store/vector_math.cc
-  DEPS terrace_e2e terrace::cli_program terrace::evaluation_parts)
+  SOURCES index_bench.cc library_alone.cc
+  DEPS terrace_e2e terrace::cli_program terrace::evaluation_parts terrace::vector_math)
 target_include_directories(index_bench SYSTEM PRIVATE ${TERRACE_HNSWLIB_INCLUDE})
 if(TERRACE_SANITIZE)
   set_target_properties(index_bench PROPERTIES EXCLUDE_FROM_ALL ON)

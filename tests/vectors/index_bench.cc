@@ -262,6 +262,7 @@ void add_options(const Command& program, BenchOptions* options) {
                      {{"embeddings", Shape::embeddings},
                       {"clusters", Shape::clusters},
                       {"offset", Shape::offset},
+                      {"latent", Shape::latent},
                       {"uniform", Shape::uniform}},
                      "Of the generated vectors");
   program.add_option("--file", &options->file, "Use these rows of float32 values instead");

@@ -74,7 +74,8 @@ TEST(IndexSearch, EveryVariantOfTheInnerLoopsAgreesWithPlainSums) {
 }
 
 TEST(IndexSearch, BinaryCodesFindTheNearestInEveryShapeAlsoAfterARestart) {
-  for (const Shape shape : {Shape::embeddings, Shape::clusters, Shape::offset, Shape::uniform}) {
+  for (const Shape shape :
+       {Shape::embeddings, Shape::clusters, Shape::offset, Shape::latent, Shape::uniform}) {
     SCOPED_TRACE(static_cast<int>(shape));
     const VectorData data = make_vectors(shape, 3000, 100, 100);
     StoreRig rig;

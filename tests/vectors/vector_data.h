@@ -15,6 +15,7 @@ enum class Shape : uint8_t {
   embeddings,  // a shared mean, topics of unequal sizes, and variance that falls by dimension
   clusters,    // of about 1000 vectors, with even noise in all dimensions
   offset,      // the same, tighter, far from the origin, and added cluster by cluster
+  latent,      // no clusters, but nearly all variance in 20 dimensions
   uniform,     // no structure at all
 };
 
@@ -60,10 +61,12 @@ inline VectorData make_vectors(Shape shape, size_t count, size_t dimensions, siz
   std::vector<float> mean(dimensions);
   add_noise(mean, shape == Shape::offset ? 3 : falling ? 0.7F : 0, false, &prng);
   std::vector<std::vector<float>> centers(groups, mean);
-  for (auto& center : centers) add_noise(center, shape == Shape::uniform ? 0 : 1, falling, &prng);
+  for (auto& center : centers) add_noise(center, shape >= Shape::latent ? 0 : 1, falling, &prng);
   const auto draw = [&](double place, Rows* to) {
     std::vector<float> row = centers[static_cast<size_t>((falling ? place * place : place) *
                                                          static_cast<double>(groups))];
+    if (shape == Shape::latent)
+      add_noise(std::span(row).first(std::min<size_t>(20, dimensions)), 10, false, &prng);
     add_noise(row, shape == Shape::offset ? 0.4F : 1, falling, &prng);
     to->append(row);
   };

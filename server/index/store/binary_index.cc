@@ -19,13 +19,20 @@ constexpr float kEstimateError = 0.634F;
 // A vector is ranked again if its estimate is within so many standard errors of the result.
 constexpr float kErrorsAllowed = 2.5F;
 
-// A list is scanned if its border is nearer to the query than this share of the distance to the
-// result. In many dimensions, little of the way to a neighbor leads across any one border.
-constexpr float kBorderShare = 0.25F;
+// The calibration reaches this share of the neighbors in its sample.
+constexpr double kCalibratedRecall = 0.98;
+constexpr size_t kCalibratedNeighbors = 4;
+// The lower limit is for queries that are less like the entries than these are like each other.
+constexpr float kBorderShareMin = 0.16F;
+constexpr float kBorderShareMax = 1;
 constexpr size_t kProbesMin = 4;
 // Bound the time of a search in data without structure.
-constexpr size_t kScannedMax = 120'000;
+constexpr size_t kScannedMax = 160'000;
 constexpr size_t kRankedMax = 3000;
+
+float distance_at(float similarity) {
+  return std::sqrt(std::max(0.0F, 2 - 2 * similarity));
+}
 
 /// A vector doubles its capacity, which would waste a third of the index.
 template <class Items>
@@ -45,8 +52,6 @@ struct BinaryIndex::Probe {
   size_t scanned = 0;
   size_t ranked = 0;
   size_t ranked_max = 0;
-
-  bool spent() const { return nearest->full() && (scanned >= kScannedMax || ranked >= ranked_max); }
 };
 
 BinaryIndex::BinaryIndex(Centroids centroids, uint64_t next_serial, uint64_t trained_on)
@@ -131,7 +136,33 @@ void BinaryIndex::sweep() {
   }
 }
 
+void BinaryIndex::calibrate(std::span<const EntryRef> sample) {
+  std::vector<float> needed = {0};  // by each neighbor, to be found
+  for (const EntryRef& entry : sample) {
+    Nearest nearest(1 + kCalibratedNeighbors, 0);
+    search(entry->vector.get(), kBorderShareMax, 2 * kScannedMax, &nearest);
+    const std::vector<float> scores = centroids_.scores(entry->vector.get());
+    const size_t home = centroids_.assign({&entry, 1})[0];
+    for (const auto& [similarity, neighbor] : nearest.found()) {
+      if (neighbor == entry) continue;
+      const size_t list = centroids_.assign({&neighbor, 1})[0];
+      const auto before = std::ranges::count_if(scores, [&](float s) { return s > scores[list]; });
+      const float reach = distance_at(similarity) * centroids_.slope(home, list);
+      const bool always = static_cast<size_t>(before) < kProbesMin || reach == 0;
+      needed.push_back(always ? 0 : (scores[home] - scores[list]) / reach);
+    }
+  }
+  std::sort(needed.begin(), needed.end());
+  const auto at = static_cast<size_t>(kCalibratedRecall * static_cast<double>(needed.size()));
+  border_share_ = std::clamp(needed[at], kBorderShareMin, kBorderShareMax);
+}
+
 void BinaryIndex::search(const float* query, Nearest* nearest) const {
+  search(query, border_share_, kScannedMax, nearest);
+}
+
+void BinaryIndex::search(const float* query, float border_share, size_t scanned_max,
+                         Nearest* nearest) const {
   Probe probe;
   probe.query = query;
   probe.nearest = nearest;
@@ -145,11 +176,13 @@ void BinaryIndex::search(const float* query, Nearest* nearest) const {
   for (size_t list = 0; list < scores.size(); ++list) order[list] = {scores[list], list};
   std::make_heap(order.begin(), order.end());
   const size_t home = order.front().second;
-  for (size_t probes = 0; !order.empty() && !probe.spent(); ++probes, order.pop_back()) {
+  for (size_t probes = 0; !order.empty(); ++probes, order.pop_back()) {
+    if (nearest->full() && (probe.scanned >= scanned_max || probe.ranked >= probe.ranked_max))
+      break;
     std::pop_heap(order.begin(), order.end());
     const size_t list = order.back().second;
     if (probes >= kProbesMin && nearest->full()) {
-      const float reach = kBorderShare * std::sqrt(std::max(0.0F, 2 - 2 * nearest->bar()));
+      const float reach = border_share * distance_at(nearest->bar());
       const float behind = scores[home] - scores[list];
       if (behind >= reach * std::sqrt(2.0F)) break;  // the slope between unrelated lists
       if (behind >= reach * centroids_.slope(home, list)) continue;

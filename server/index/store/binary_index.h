@@ -28,6 +28,13 @@ class BinaryIndex final : public VectorIndex {
 
   /// insert() for entries whose lists are known.
   void insert(std::span<const EntryRef> entries, std::span<const uint16_t> lists);
+  /// Learns from searches for some of its own entries how far a search must look. Call it before
+  /// other threads get the index.
+  void calibrate(std::span<const EntryRef> sample);
+  void set_border_share(float share) { border_share_ = share; }
+  /// A list is scanned if its border is nearer to the query than this share of the distance to the
+  /// result. The more dimensions the data really fills, the smaller it is.
+  float border_share() const { return border_share_; }
   /// Releases the entries that are gone.
   void sweep();
   std::vector<EntryRef> members(size_t list) const;
@@ -45,6 +52,7 @@ class BinaryIndex final : public VectorIndex {
   };
   struct Probe;
 
+  void search(const float* query, float border_share, size_t scanned_max, Nearest* nearest) const;
   void estimate(size_t list, Probe* probe) const TERRACE_REQUIRES_SHARED(mutex_);
   void rank_again(const List& list, Probe* probe) const;
 
@@ -54,6 +62,7 @@ class BinaryIndex final : public VectorIndex {
   const size_t bits_;             // of a code
   const size_t words_;            // of a code, with its factors
   AlignedVector<float> rotated_;  // the centroids; constant
+  float border_share_ = 1;
   mutable SharedMutex mutex_;
   std::vector<List> lists_ TERRACE_GUARDED_BY(mutex_);
   size_t size_ TERRACE_GUARDED_BY(mutex_) = 0;

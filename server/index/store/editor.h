@@ -35,7 +35,7 @@ class Editor : public StoreState {
   struct Growth {
     const std::string& tenant;
     const std::string& scope_name;
-    const Scope* scope;  // null: it is new
+    const Scope* scope = nullptr;  // null: it is new
     uint64_t added = 0;
     uint64_t freed = 0;
     const Entry* spared = nullptr;

@@ -3,11 +3,13 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/system/prng.h"
 #include "server/index/store/graph_index.h"
 
 namespace terrace::vectors {
 namespace {
 constexpr size_t kFillAtOnce = 256;
+constexpr size_t kCalibrationSample = 500;
 constexpr int kCatchUpRounds = 8;
 constexpr size_t kScanBytesMin = 256;  // a shorter vector takes as long to compare
 
@@ -27,6 +29,25 @@ bool insert_all(VectorIndex* index, std::vector<EntryRef> entries,
     index->insert(part);
   }
   return true;
+}
+
+/// With the entries in it. Null if it was cancelled.
+std::shared_ptr<VectorIndex> build_index(SearchKind kind, uint32_t dimensions, uint64_t next_serial,
+                                         std::vector<EntryRef> entries,
+                                         const std::function<bool()>& cancelled) {
+  if (kind == SearchKind::graph) {
+    const std::shared_ptr<VectorIndex> graph = make_graph_index(dimensions);
+    return insert_all(graph.get(), std::move(entries), cancelled) ? graph : nullptr;
+  }
+  std::optional<Centroids> trained = Centroids::train(dimensions, entries, cancelled);
+  if (!trained) return nullptr;
+  auto binary = std::make_shared<BinaryIndex>(std::move(*trained), next_serial, entries.size());
+  Prng prng(next_serial);
+  std::vector<EntryRef> sample(std::min(kCalibrationSample, entries.size()));
+  for (EntryRef& entry : sample) entry = entries[prng.below(entries.size())];
+  if (!insert_all(binary.get(), std::move(entries), cancelled)) return nullptr;
+  binary->calibrate(sample);
+  return binary;
 }
 }  // namespace
 
@@ -170,17 +191,16 @@ void Indexer::rebuild(Scope* scope, SearchKind kind) {
     scope->books.arrivals.emplace();
   }
   const auto cancelled = [&] { return !still_wanted(*scope, epoch, kind); };
-  std::shared_ptr<VectorIndex> index;
-  if (kind == SearchKind::graph) {
-    index = make_graph_index(dimensions);
-  } else if (std::optional<Centroids> trained = Centroids::train(dimensions, entries, cancelled)) {
-    index = std::make_shared<BinaryIndex>(std::move(*trained), next_serial, entries.size());
-  }
-  for (int round = 1; index; ++round) {
-    if (!insert_all(index.get(), std::exchange(entries, {}), cancelled)) index = nullptr;
-    const MutexLock lock(&state_->mutex);
-    if (round == kCatchUpRounds || scope->books.arrivals->size() < kFillAtOnce) break;
-    entries.swap(*scope->books.arrivals);
+  std::shared_ptr<VectorIndex> index =
+      build_index(kind, dimensions, next_serial, std::move(entries), cancelled);
+  for (int round = 0; index && round < kCatchUpRounds; ++round) {
+    std::vector<EntryRef> arrivals;
+    {
+      const MutexLock lock(&state_->mutex);
+      if (scope->books.epoch != epoch || scope->books.arrivals->size() < kFillAtOnce) break;
+      arrivals.swap(*scope->books.arrivals);
+    }
+    if (!insert_all(index.get(), std::move(arrivals), cancelled)) index = nullptr;
   }
   Change change;
   if (index && kind == SearchKind::binary && state_->journal) {

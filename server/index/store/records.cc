@@ -129,6 +129,7 @@ void Change::index(uint64_t scope, const BinaryIndex& index) {
   ByteWriter out;
   out.u64(index.next_serial());
   out.u64(index.trained_on());
+  out.u32(std::bit_cast<uint32_t>(index.border_share()));
   out.u32(static_cast<uint32_t>(centroids.lists()));
   out.raw(centroids.points().data(), centroids.points().size() * sizeof(float));
   append(RecordKind::centroids, scope, std::move(out));
@@ -184,6 +185,7 @@ std::optional<std::vector<std::string_view>> read_notes(ByteReader* in) {
 std::shared_ptr<BinaryIndex> read_centroids(ByteReader* in, uint32_t dimensions) {
   const uint64_t next_serial = in->u64();
   const uint64_t trained_on = in->u64();
+  const auto border_share = std::bit_cast<float>(in->u32());
   const size_t lists = in->u32();
   const size_t values = (lists + 1) * dimensions;
   if (lists == 0 || lists > kListsMax || values == 0 || in->left() != values * sizeof(float)) {
@@ -192,8 +194,11 @@ std::shared_ptr<BinaryIndex> read_centroids(ByteReader* in, uint32_t dimensions)
   std::vector<float> points(values);
   in->raw(points.data(), values * sizeof(float));
   const auto in_range = [](float value) { return std::abs(value) < 1.01F; };
-  if (!std::all_of(points.begin(), points.end(), in_range)) return nullptr;
-  return std::make_shared<BinaryIndex>(Centroids(dimensions, std::move(points)), next_serial,
-                                       trained_on);
+  if (!in_range(border_share) || !std::all_of(points.begin(), points.end(), in_range))
+    return nullptr;
+  auto index = std::make_shared<BinaryIndex>(Centroids(dimensions, std::move(points)), next_serial,
+                                             trained_on);
+  index->set_border_share(border_share);
+  return index;
 }
 }  // namespace terrace::vectors

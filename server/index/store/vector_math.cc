@@ -41,7 +41,7 @@ template <class Floats>
 template <class Floats>
 [[gnu::always_inline]] inline float finish_dot(const Floats& lanes, const float* a, const float* b,
                                                size_t at, size_t size) {
-  Floats4 parts[sizeof(Floats) / sizeof(Floats4)];
+  Floats4 parts[sizeof(Floats) / 16];
   std::memcpy(parts, &lanes, sizeof parts);
   Floats4 four = {};
 #pragma GCC unroll 4
