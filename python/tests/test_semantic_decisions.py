@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from semantic_data import MISS, RIGHT, WRONG, score, thirds
 from terrace.semantic import FixedThreshold, LearnedThreshold, guards, same_words
-from terrace.semantic.decisions import Candidate
+from terrace.semantic.decisions import Candidate, Source
 from terrace.semantic.request import digest_of
 from terrace.semantic.worth import ttl_of, worth_of
 
@@ -33,7 +33,7 @@ def simulate(decision, stream, seed):
                 outcomes.append(RIGHT if stored == answer else WRONG)
                 continue
             if decision.learns:
-                notes.append(decision.note(choice, stored == answer, False))
+                notes.append(decision.note(choice, stored == answer, Source.MISS))
                 learner.learn(notes[-1])
         outcomes.append(MISS)
         vectors[len(entries)] = vector
@@ -110,7 +110,7 @@ def trusting(decision):
         similarity = rng.uniform(0.5, 1)
         choice = learner.choose([Candidate(similarity, 1), Candidate(0.4, 2)])
         correct = similarity + rng.gauss(0, 0.03) > 0.7
-        learner.learn(decision.note(choice._replace(serve=0.0), correct, False))
+        learner.learn(decision.note(choice._replace(serve=0.0), correct, Source.MISS))
     return learner
 
 
@@ -124,8 +124,8 @@ def test_each_entry_has_its_own_threshold_around_the_shared_one():
     def threshold(notes):
         return min(s / 200 for s in range(100, 201) if choice(s / 200, notes).serve)
 
-    right = [decision.note(choice(0.68), True, False)] * 10
-    wrong = [decision.note(choice(0.85), False, False)] * 3
+    right = [decision.note(choice(0.68), True, Source.MISS)] * 10
+    wrong = [decision.note(choice(0.85), False, Source.MISS)] * 3
     assert 0.7 < threshold([]) < 0.85  # an entry without notes has the prior
     assert threshold(right) < threshold([]) < threshold(wrong)
 
@@ -250,5 +250,18 @@ def test_the_balance_alone_keeps_the_rate(monkeypatch, rate):
         if coin.random() < choice.serve:
             wrong += 1
         else:
-            learner.learn(decision.note(choice, choice.serve < 0.01, False))
+            learner.learn(decision.note(choice, choice.serve < 0.01, Source.MISS))
     assert 0.4 * rate < wrong / 10_000 <= rate
+
+
+def test_stores_without_a_check_earn_no_more_than_their_own_share():
+    def served_after(source):
+        decision = LearnedThreshold(0.05)
+        learner = decision.learner()
+        for _ in range(300):
+            choice = learner.choose([Candidate(0.99, 1)])
+            learner.learn(decision.note(choice, True, source))
+        return choice.serve
+
+    assert served_after(Source.STORE) == pytest.approx(1 - 3 / (0.7 * 0.05 * 299))
+    assert served_after(Source.MISS) > 0.9

@@ -15,7 +15,7 @@ from terrace.errors import Error, Status
 from terrace.namespace import DURABILITIES
 from terrace.semantic import guards
 from terrace.semantic.answers import same_words
-from terrace.semantic.decisions import Decision, LearnedThreshold
+from terrace.semantic.decisions import Decision, LearnedThreshold, Source
 from terrace.semantic.entries import Answer, Entries, Entry, StoredKv
 from terrace.semantic.plans import Plan, Planner, Recent
 from terrace.semantic.query import EmbeddingOption, Queries, Query
@@ -214,7 +214,7 @@ class SemanticCache:
             return False
         try:
             now = self._planner.plan(query)
-            plan = plan if plan and plan.served else now
+            plan = plan if plan and plan.source is Source.HIT else now
             if plan.entry is None:
                 return False
             # The request may have got an answer of its own since the hit.
@@ -223,7 +223,7 @@ class SemanticCache:
                 if plan.reason == "identical":
                     self._entries.erase_answer(plan.entry)
             if plan.choice and self._decision.learns:
-                note = self._decision.note(plan.choice, bool(correct), True)
+                note = self._decision.note(plan.choice, bool(correct), Source.HIT)
                 self._entries.add_note(query.scope, plan.entry, note)
         except Error as error:
             self._failed(error)
@@ -271,7 +271,7 @@ class SemanticCache:
         if answer is None and plan.choice and reason != "audit":
             # No chance sent this request to the model, so it stands for no other.
             plan = plan._replace(choice=plan.choice._replace(serve=0.0))
-        plan = plan._replace(served=answer is not None)
+        plan = plan._replace(source=Source.MISS if answer is None else Source.HIT)
         self._plans.put(_key_of(query), plan)
         if answer is None or plan.entry is None:
             return Lookup(False, reason, similarity=plan.similarity, _made=(query, plan))
@@ -305,9 +305,9 @@ class SemanticCache:
         stored = self._entries.load(query.scope, plan.entry)
         same = stored is not None and self._agree(stored.text, fresh)
         if stored and plan.choice and not _opposed(query, stored):
-            note = self._decision.note(plan.choice, same, plan.served)
+            note = self._decision.note(plan.choice, same, plan.source)
             self._entries.add_note(query.scope, plan.entry, note)
-            self._count_comparison(same, audit=plan.choice.serve > 0 and not plan.served)
+            self._count_comparison(same, audit=plan.choice.serve > 0 and plan.source != Source.HIT)
         if same:
             return plan.entry.group
         if fresh is None or any(rival.group == own for rival in plan.rivals):

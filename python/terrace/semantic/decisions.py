@@ -3,6 +3,7 @@ the cache keeps in the index, so every process that reads them comes to the same
 
 from __future__ import annotations
 
+import enum
 import math
 import struct
 from collections.abc import Sequence
@@ -27,6 +28,16 @@ class Choice(NamedTuple):
     evidence: tuple[float, ...] = ()  # for note()
 
 
+class Source(enum.IntEnum):
+    """How it became known whether a candidate was right."""
+
+    MISS = 0  # the model answered a request for which the choice was made
+    HIT = 1  # a report
+    STORE = (
+        2  # the model answered, and the choice was made afterwards. There may have been no check
+    )
+
+
 class Learner(Protocol):
     """A decision's state for one scope. One thread uses it at a time."""
 
@@ -49,9 +60,8 @@ class Decision(Protocol):
     def learner(self) -> Learner:
         """The state of a scope without notes."""
 
-    def note(self, choice: Choice, correct: bool, reported: bool) -> bytes:
-        """At most 128 bytes for the entry and the scope. reported: by feedback on a hit,
-        and not by a comparison after a miss."""
+    def note(self, choice: Choice, correct: bool, source: Source) -> bytes:
+        """At most 128 bytes for the entry and the scope."""
 
 
 @dataclass(frozen=True)
@@ -77,12 +87,12 @@ class FixedThreshold:
     def learn(self, note: bytes) -> None:
         pass
 
-    def note(self, choice: Choice, correct: bool, reported: bool) -> bytes:
+    def note(self, choice: Choice, correct: bool, source: Source) -> bytes:
         return b""
 
 
 _FEATURES = 6
-_NOTE = struct.Struct(f"<B??ff{_FEATURES}f")  # the version, then an _Observation
+_NOTE = struct.Struct(f"<B?Bff{_FEATURES}f")  # the version, then an _Observation
 _NOTE_VERSION = 1
 
 _PRIOR_VARIANCE = 4.0  # of each weight
@@ -117,9 +127,9 @@ class LearnedThreshold:
     def learner(self) -> Learner:
         return _Learned(self)
 
-    def note(self, choice: Choice, correct: bool, reported: bool) -> bytes:
+    def note(self, choice: Choice, correct: bool, source: Source) -> bytes:
         return _NOTE.pack(
-            _NOTE_VERSION, correct, reported, choice.serve, choice.risk, *choice.evidence
+            _NOTE_VERSION, correct, source, choice.serve, choice.risk, *choice.evidence
         )
 
 
@@ -151,12 +161,13 @@ class _Learned:
             self._alarm = (
                 _ALARM_DECAY * self._alarm if seen.correct else min(self._alarm + 0.5, 0.9)
             )
-        if seen.reported:
+        if seen.source == Source.HIT:
             self._balance -= not seen.correct
             return
         # An audit stands for itself and for the hits that were served in its place.
         requests = 1 / (1 - seen.serve)
-        earned = _SPENT_SHARE * self._options.error_rate * requests
+        proven = requests if seen.source == Source.MISS else 1
+        earned = _SPENT_SHARE * self._options.error_rate * proven
         spent = 0 if seen.correct else requests - 1
         limit = _AUDITS_TO_RUIN / self._options.audit_rate
         self._balance = min(self._balance + earned - spent, limit)
@@ -166,7 +177,7 @@ class _Learned:
 
 class _Observation(NamedTuple):
     correct: bool
-    reported: bool
+    source: int
     serve: float
     risk: float
     evidence: Sequence[float]
@@ -176,10 +187,10 @@ def _observation(note: bytes) -> _Observation | None:
     """None: the note is of another decision or version."""
     if len(note) != _NOTE.size or note[0] != _NOTE_VERSION:
         return None
-    _, correct, reported, serve, risk, *evidence = _NOTE.unpack(note)
+    _, correct, source, serve, risk, *evidence = _NOTE.unpack(note)
     if not (0 <= serve < 1 and 0 <= risk <= 1 and math.isfinite(sum(evidence))):
         return None
-    return _Observation(correct, reported, serve, risk, evidence)
+    return _Observation(correct, source, serve, risk, evidence)
 
 
 def _evidence_of(candidates: Sequence[Candidate]) -> tuple[int, tuple[float, ...]]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Generic, NamedTuple, TypeVar
 
 from terrace.index import NoteCursor
-from terrace.semantic.decisions import Candidate, Choice, Decision, Learner
+from terrace.semantic.decisions import Candidate, Choice, Decision, Learner, Source
 from terrace.semantic.entries import Entries, Entry
 from terrace.semantic.query import Query, stages
 
@@ -50,7 +50,7 @@ class Plan(NamedTuple):
     similarity: float = 0.0
     choice: Choice | None = None  # of "similar"
     rivals: tuple[Entry, ...] = ()  # the nearest entries with other answers, one for each
-    served: bool = False  # check() made it a hit
+    source: Source = Source.STORE  # HIT or MISS once check() has followed it
 
 
 @dataclass
