@@ -33,7 +33,7 @@ def test_a_part_of_banking77(client, model):
 
 @needs_data
 def test_the_rate_holds_on_pairs_that_break_a_fixed_threshold(client, model):
-    stream = random.Random(1).sample(data.pairs()[600:800], 200)
+    stream = random.Random(1).sample(data.pairs()[600:900], 300)
     embedding = data.Remembered(model, [text for text, _ in stream])
     canary = make(client, embedding, "pairs-fixed", decision=FixedThreshold(0.85))
     assert data.score(data.play(canary, stream)).wrong > 0.05
