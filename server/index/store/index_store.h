@@ -28,7 +28,7 @@ struct IndexStoreOptions {
   /// A scope gets a graph when its vectors have more bytes than this. Below, search is exact.
   uint64_t exact_bytes_max = uint64_t{16} << 20;
   /// A scope with more entries than this gets lists of binary codes in place of a graph.
-  uint64_t binary_entries_min = 100'000;
+  uint64_t binary_entries_min = 50'000;
   /// A snapshot replaces the files when they exceed 1.25 times the bytes in memory by this much.
   uint64_t log_bytes_min = uint64_t{16} << 20;
 
