@@ -89,6 +89,7 @@ class Bench {
     report("memory_per_vector_bytes", peak_bytes() / bytes, 1.5);
     report("disk_per_vector_bytes", service_->metric("terrace_vectors_disk_bytes") / bytes);
     report("ready_after_kill_s", restart(data_.stored.size()), 10);
+    report("ready_after_kill_cpu_s", cpu_s());
     Latencies times;
     report("recall_after_kill", pass([&](size_t query) { return served("all", query); }, &times),
            kRecallMin, true);
@@ -154,16 +155,20 @@ class Bench {
     }
   }
 
-  /// Waits until the service has used no CPU time for a second: its index is then built.
-  void settle() {
+  /// Of the service. Other work on the machine disturbs it less than the time that passes.
+  double cpu_s() const {
     clockid_t clock = 0;
     TERRACE_CHECK(::clock_getcpuclockid(service_->pid(), &clock) == 0);
+    timespec time{};
+    ::clock_gettime(clock, &time);
+    return static_cast<double>(time.tv_sec) + static_cast<double>(time.tv_nsec) / 1e9;
+  }
+
+  /// Waits until the service has used no CPU time for a second: its index is then built.
+  void settle() {
     const double began = now_s();
-    for (double used = -1;; std::this_thread::sleep_for(seconds(1))) {
-      timespec time{};
-      ::clock_gettime(clock, &time);
-      const double now = static_cast<double>(time.tv_sec) + static_cast<double>(time.tv_nsec) / 1e9;
-      if (now - std::exchange(used, now) < 0.01) break;
+    for (double used = -1; cpu_s() - used >= 0.01; std::this_thread::sleep_for(seconds(1))) {
+      used = cpu_s();
     }
     report("idle_after_load_s", now_s() - began - 1);
   }
@@ -219,12 +224,16 @@ class Bench {
     Latencies trip_times;
     Latencies library_times;
     double recall = 0;
+    double cpu = 0;
     for (int round = 0; round < kRounds; ++round) {
+      cpu -= cpu_s();
       recall = pass([&](size_t query) { return served("all", query); }, &service_times);
+      cpu += cpu_s();
       pass([&](size_t query) { return served("no such scope", query); }, &trip_times);
       if (library) pass(alone, &library_times);
     }
     report("recall", recall, kRecallMin, true);
+    report("mean_cpu_ms", 1000 * cpu / static_cast<double>(service_times.count()));
     for (const int percent : {50, 99}) {
       const std::string name = "p" + std::to_string(percent);
       const double service = ms(service_times, percent * 10);

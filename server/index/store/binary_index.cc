@@ -93,10 +93,12 @@ void BinaryIndex::insert(std::span<const EntryRef> entries, std::span<const uint
   std::vector<float> rotated(bits_);
   std::vector<uint64_t> code(words_);
   for (size_t i = 0; i < entries.size(); ++i) {
-    if (i + 1 < entries.size()) prefetch(entries[i + 1]->vector.get(), dimensions * sizeof(float));
+    if (i + 1 < entries.size()) {
+      prefetch(entries[i + 1]->vector.get(), dimensions * sizeof(float));
+      prefetch(centroids_.centroid(lists[i + 1]), dimensions * sizeof(float));
+    }
     const float* centroid = centroids_.centroid(lists[i]);
-    const float* vector = entries[i]->vector.get();
-    for (size_t d = 0; d < dimensions; ++d) rest[d] = vector[d] - centroid[d];
+    subtract(entries[i]->vector.get(), centroid, rest);
     const float square = dot(rest.data(), rest.data(), dimensions);
     rotate(rest, rotated);
     const float step = std::max(std::sqrt(square), 1e-12F);

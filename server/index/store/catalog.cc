@@ -178,38 +178,42 @@ bool Catalog::set_centroids(Scope* scope, ByteReader* in) {
   if (scope->books.entries.empty()) return true;
   std::shared_ptr<BinaryIndex> index = read_centroids(in, scope->dimensions());
   if (!index) return false;
-  if (loading_.insert_or_assign(scope->log(), std::move(index)).second) return true;
-  for (const auto& [id, entry] : scope->books.entries) entry->list = kNoList;
+  loading_[scope->log()] = {std::move(index), {}};
   return true;
 }
 
 bool Catalog::set_lists(Scope* scope, ByteReader* in) {
   const auto loading = loading_.find(scope->log());
   if (loading == loading_.end()) return true;
-  const BinaryIndex& index = *loading->second;
+  const BinaryIndex& index = *loading->second.index;
   if (in->u64() != index.next_serial() || in->u64() != index.trained_on()) return true;
   while (in->left() > 0) {
-    const auto found = scope->books.entries.find(in->u64());
+    const uint64_t id = in->u64();
     const uint64_t serial = in->u64();
     const uint16_t list = in->u16();
     if (!in->ok() || list >= index.centroids().lists()) return false;
-    if (found != scope->books.entries.end() && found->second->serial == serial) {
-      found->second->list = list;
-    }
+    loading->second.lists.emplace_back(serial, id, list);
   }
   return true;
 }
 
 void Catalog::finish_loading() {
-  for (const auto& [log, index] : std::exchange(loading_, {})) {
+  for (auto& [log, loading] : std::exchange(loading_, {})) {
     Scope& scope = *scopes_.at(log);
+    auto& [index, known] = loading;
+    std::sort(known.begin(), known.end());
     std::vector<EntryRef> listed;
     std::vector<uint16_t> lists;
     std::vector<EntryRef> others;
     for (EntryRef& entry : scope.some_unindexed(scope.unindexed())) {
-      if (entry->list != kNoList) lists.push_back(entry->list);
-      (entry->list != kNoList ? listed : others).push_back(std::move(entry));
+      const auto at = std::lower_bound(known.begin(), known.end(),
+                                       std::tuple(entry->serial, entry->id, uint16_t{0}));
+      const bool found =
+          at != known.end() && std::get<0>(*at) == entry->serial && std::get<1>(*at) == entry->id;
+      if (found) lists.push_back(std::get<2>(*at));
+      (found ? listed : others).push_back(std::move(entry));
     }
+    known = {};
     index->insert(listed, lists);
     scope.set_index(index, others);
   }

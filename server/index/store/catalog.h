@@ -8,6 +8,7 @@
 #include <tuple>
 #include <unordered_map>
 #include <utility>
+#include <vector>
 
 #include "server/index/store/records.h"
 #include "server/index/store/scope.h"
@@ -87,6 +88,12 @@ class Catalog {
   uint64_t next_serial() const { return next_serial_; }
 
  private:
+  /// A binary index while the files are read. It gets its entries at the end.
+  struct Loading {
+    std::shared_ptr<BinaryIndex> index;
+    std::vector<std::tuple<uint64_t, uint64_t, uint16_t>> lists;  // serial, id, list
+  };
+
   bool create(uint64_t log, ByteReader* in);
   bool add(Scope* scope, ByteReader* in);
   bool set_history(Scope* scope, ByteReader* in);
@@ -101,7 +108,7 @@ class Catalog {
   std::map<std::string, Tenant> tenants_;
   std::unordered_map<uint64_t, ScopeRef> scopes_;  // by log
   std::set<Entry*, ByExpiry> expiring_;
-  std::map<uint64_t, std::shared_ptr<BinaryIndex>> loading_;  // by log; still without entries
+  std::map<uint64_t, Loading> loading_;  // by log
   uint64_t bytes_ = 0;
   uint64_t next_serial_ = 1;
 };

@@ -12,8 +12,6 @@ namespace terrace::vectors {
 
 class Scope;
 
-inline constexpr uint16_t kNoList = 0xFFFF;
-
 /// The last notes of an entry, in one string: a byte with the length, then the note.
 struct EntryNotes {
   std::string packed;
@@ -31,7 +29,6 @@ struct Entry {
   int64_t expires_ms = 0;           // since 1970; 0: never
   std::atomic<bool> gone{false};    // an index may hold it for a while after that
   uint8_t key_bytes = 0;
-  uint16_t list = kNoList;  // of the binary index; only while the files are read
   float worth = 1;
   uint64_t id = 0;
   uint64_t serial = 0;  // grows with each add to the store

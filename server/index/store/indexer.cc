@@ -193,7 +193,9 @@ void Indexer::rebuild(Scope* scope, SearchKind kind) {
   const auto cancelled = [&] { return !still_wanted(*scope, epoch, kind); };
   std::shared_ptr<VectorIndex> index =
       build_index(kind, dimensions, next_serial, std::move(entries), cancelled);
-  for (int round = 0; index && round < kCatchUpRounds; ++round) {
+  // The first binary index serves at once: from then on those who add do their part of the work.
+  const bool first = kind == SearchKind::binary && kind_of(scope->index()) != kind;
+  for (int round = 0; index && !first && round < kCatchUpRounds; ++round) {
     std::vector<EntryRef> arrivals;
     {
       const MutexLock lock(&state_->mutex);

@@ -187,14 +187,25 @@ void mix(float* values, const float* signs, size_t size) {
     v = __builtin_shufflevector(v, v, 1, 0, 3, 2) + v * Floats4{1, -1, 1, -1};
     store4(values + at, __builtin_shufflevector(v, v, 2, 3, 0, 1) + v * Floats4{1, 1, -1, -1});
   }
-  for (size_t half = 4; half < size; half *= 2) {
-    for (size_t pair = 0; pair < size / 2; pair += 4) {
-      float* first = values + pair + (pair & ~(half - 1));
+  size_t half = 4;
+  for (; 4 * half <= size; half *= 4) {  // two steps at once
+    for (size_t quad = 0; quad < size / 4; quad += 4) {
+      float* first = values + quad + 3 * (quad & ~(half - 1));
       const Floats4 a = load4(first);
       const Floats4 b = load4(first + half);
-      store4(first, a + b);
-      store4(first + half, a - b);
+      const Floats4 c = load4(first + 2 * half);
+      const Floats4 d = load4(first + 3 * half);
+      store4(first, (a + b) + (c + d));
+      store4(first + half, (a - b) + (c - d));
+      store4(first + 2 * half, (a + b) - (c + d));
+      store4(first + 3 * half, (a - b) - (c - d));
     }
+  }
+  for (size_t at = 0; half < size && at < half; at += 4) {
+    const Floats4 a = load4(values + at);
+    const Floats4 b = load4(values + at + half);
+    store4(values + at, a + b);
+    store4(values + at + half, a - b);
   }
 }
 }  // namespace
@@ -202,6 +213,12 @@ void mix(float* values, const float* signs, size_t size) {
 std::span<const VectorMath> vector_math_variants() {
   static const std::vector<VectorMath> variants = find_variants();
   return variants;
+}
+
+void subtract(const float* a, const float* b, std::span<float> out) {
+  size_t at = 0;
+  for (; at + 4 <= out.size(); at += 4) store4(&out[at], load4(a + at) - load4(b + at));
+  for (; at < out.size(); ++at) out[at] = a[at] - b[at];
 }
 
 void rotate(std::span<const float> vector, std::span<float> out) {

@@ -72,6 +72,9 @@ inline float dot(const float* a, const float* b, size_t size) {
   return vector_math().dot(a, b, size);
 }
 
+/// out = a - b.
+void subtract(const float* a, const float* b, std::span<float> out);
+
 /// The number of values after rotate(): the next multiple of 64.
 inline size_t rotated_size(size_t dimensions) {
   return (dimensions + 63) / 64 * 64;
