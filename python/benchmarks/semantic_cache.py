@@ -120,6 +120,11 @@ def banking(report, embedding, stream, options):
 def hostile(report, name, embedding, stream, rates):
     outcomes = show(f"{name}: fixed 0.85", peers.fixed_threshold(*arrays(embedding, stream), 0.85))
     report.figures[f"{name}, fixed threshold 0.85: % wrong"] = 100 * data.score(outcomes).wrong
+    # An identical question always hits, so these are wrong at any rate.
+    conflicts = len(set(stream)) - len(dict(stream))
+    report.figures[f"{name}: % identical questions with another answer"] = (
+        100 * conflicts / len(stream)
+    )
     for rate in rates:
         got = data.score(show(f"{name}, {rate:.0%}: Terrace", ours(embedding, stream, rate, 1)[0]))
         report.figures[f"{name} at {rate:.0%}: % hits"] = 100 * got.hits
