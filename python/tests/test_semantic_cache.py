@@ -338,3 +338,21 @@ def test_threads_share_one_cache(client):
         list(pool.map(ask, ("card", "loan", "fee", "pin")))
     assert cache.statistics()["checks"] == 240
     assert cache.statistics()["similar"] > 50
+
+
+def test_answers_outlive_the_kv_on_their_node():
+    with (
+        LocalNode("--dram-bytes", "64MiB", "--slab-bytes", "32MiB") as node,
+        terrace.Client(node.endpoint) as client,
+    ):
+        cache, kv = make(client), client.namespace("kv", terrace.Fingerprint("model"))
+        asked = [f"{number} is the topic" for number in range(96)]
+        for question in asked:
+            names = [question.encode()]
+            kv.lookup(kv.raw_keys(names)).wait()
+            kv.put(kv.raw_keys(names), [bytes(2 << 20)], names=names).wait().check()
+            kv.lookup(kv.raw_keys(names)).wait()
+            assert cache.store(question, "an answer")
+        first = kv.raw_keys([asked[0].encode()])
+        assert kv.fetch(first, [bytearray(2 << 20)]).wait().status is terrace.Status.NOT_FOUND
+        assert all(cache.check(question) for question in asked)

@@ -27,6 +27,8 @@ _UNIQUE_BYTES = 16
 _WRITE_DEADLINES = 4  # a write may wait for a disk
 _REJECTION_WORTH = 100.0
 _CLEAR_SECONDS = 10.0
+# Without a time, a node would take an answer to be as cheap as KV of its size.
+_UNKNOWN_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
@@ -133,7 +135,7 @@ class Entries:
             names=[name],
             durability=self._durability,
             deadline=self._write,
-            recompute_us=[math.ceil(answer.seconds * 1e6)],
+            recompute_us=[math.ceil((answer.seconds or _UNKNOWN_SECONDS) * 1e6)],
             retention=Retention(ttl=ttl or 0, type="answer"),
         ).wait().check()
         self._add(query, Entry(query.digest, query.guard, group, len(packed), key), ttl, worth)
