@@ -269,7 +269,7 @@ def _to_c(what: str, value: bytes) -> _Bytes:
     """Points into `value`, which the caller keeps alive."""
     if not isinstance(value, bytes):
         raise TypeError(f"{what} is a {type(value).__name__}; it must be bytes")
-    return _Bytes(ctypes.cast(value, c_void_p).value, len(value))
+    return _Bytes(ctypes.cast(c_char_p(value), c_void_p).value, len(value))
 
 
 def _from_c(value: _Bytes) -> bytes:
