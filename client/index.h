@@ -1,6 +1,6 @@
 // Vectors that point at stored objects, in the index services of a cluster.
 //
-//   auto index = terrace::Index::open(config, client);
+//   auto index = terrace::IndexClient::open(config, client);
 //   (*index)->add("handbook", entries);
 //   auto nearest = (*index)->search("handbook", question, 5);
 //
@@ -34,7 +34,7 @@ inline constexpr std::chrono::milliseconds kIndexReadDeadline{1000};
 inline constexpr std::chrono::milliseconds kIndexWriteDeadline{10'000};
 
 /// Its views need to last only for the call.
-struct IndexEntry {
+struct VectorEntry {
   uint64_t id = 0;                   // unique in the scope
   std::span<const float> vector{};   // finite, and not all zero; its length has no effect
   std::string_view key{};            // of the object on the nodes
@@ -70,24 +70,25 @@ struct ScopeNotes {
   NoteCursor next;
 };
 
-class Index {
+class IndexClient {
  public:
   using Duration = std::chrono::milliseconds;
 
   /// Uses the services that the nodes of `client` name, with the tenant, token and TLS files of
   /// `config`. The client must outlive the index. Does not use the network.
-  static StatusOr<std::unique_ptr<Index>> open(const ClientConfig& config, const Client* client);
+  static StatusOr<std::unique_ptr<IndexClient>> open(const ClientConfig& config,
+                                                     const Client* client);
   /// Uses these services instead: HOST[:PORT], with commas between them. All clients of a tenant
   /// must write them alike, in any order.
-  static StatusOr<std::unique_ptr<Index>> open(const ClientConfig& config,
-                                               const std::string& endpoints);
-  ~Index();
+  static StatusOr<std::unique_ptr<IndexClient>> open(const ClientConfig& config,
+                                                     const std::string& endpoints);
+  ~IndexClient();
 
   /// An entry replaces the one with its id. All vectors of a scope have as many dimensions as its
   /// first. On return the entries survive a kill of a service that has a data directory. A long
   /// list goes in several requests, each with the deadline: after an error a part may be there.
   /// kResourceExhausted: the tenant's quota, or the service's memory or disk.
-  Status add(std::string_view scope, std::span<const IndexEntry> entries,
+  Status add(std::string_view scope, std::span<const VectorEntry> entries,
              Duration deadline = kIndexWriteDeadline);
   /// At most `count` entries, nearest first. None if there is no such scope. The search is exact in
   /// small scopes, and approximate in large ones.
@@ -107,7 +108,7 @@ class Index {
   StatusOr<std::string> service_of(std::string_view scope, Duration deadline = kIndexReadDeadline);
 
  private:
-  Index(std::string tenant, std::unique_ptr<IndexServices> services);
+  IndexClient(std::string tenant, std::unique_ptr<IndexServices> services);
   const std::string tenant_;
   const std::unique_ptr<IndexServices> services_;
 };

@@ -193,6 +193,22 @@ def text_problems(root, names):
                 yield f"{path.relative_to(root)}:{number}: there is no {named}"
 
 
+# Known exceptions. Add none.
+DEFINED_TWICE = {"ComputeRight", "ControllerCalls", "HttpAnswer", "HttpRequest", "TierPrices"}
+
+
+def type_problems(root, names):
+    """The linker would silently merge the inline members of two types with one name."""
+    first = {}
+    for name in sorted(name for name in names if name.endswith(".h")):
+        text = (root / name).read_text()
+        namespace = tuple(re.findall(r"^namespace (\S+) \{", text, re.M)[:1])
+        for defined in re.findall(r"^(?:class|struct) (\w+)(?: final)? [:{]", text, re.M):
+            other = first.setdefault((namespace, defined), name)
+            if other != name and defined not in DEFINED_TWICE:
+                yield f"{name}:1: {other} defines {defined} too"
+
+
 def problems(root):
     ours = [p for p in sorted(root.rglob("*")) if p.relative_to(root).parts[0] in ALLOWED]
     built = "".join(p.read_text() for p in ours if p.name == "CMakeLists.txt")
@@ -202,6 +218,7 @@ def problems(root):
     names = {path.relative_to(root).as_posix() for path in sources}
     yield from folder_problems(root, names)
     yield from text_problems(root, names)
+    yield from type_problems(root, names)
 
 
 def main():

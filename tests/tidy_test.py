@@ -25,6 +25,8 @@ TOGETHER = [
       "base/y/b.h": "// b\n#pragma once\n#include \"base/x/c.h\"\n",
       "base/x/c.h": "// c\n#pragma once\n"}, "a cycle"),
     ({f"base/full/f{n}.h": "// f\n#pragma once\n" for n in range(41)}, "41 files; divide it"),
+    ({f"{part}/a.h": "// a\n#pragma once\nstruct Twin {};\n" for part in ("base", "client")},
+     "base/a.h defines Twin too"),
 ]
 
 

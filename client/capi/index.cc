@@ -8,7 +8,7 @@
 #include "client/capi/terrace_index.h"
 
 struct terrace_index {
-  std::unique_ptr<terrace::Index> index;
+  std::unique_ptr<terrace::IndexClient> index;
 };
 
 namespace terrace::capi {
@@ -18,8 +18,8 @@ std::string_view view_of(terrace_bytes bytes) {
   return {static_cast<const char*>(bytes.address), bytes.count};
 }
 
-Index::Duration deadline_of(const terrace_scope* scope, Index::Duration otherwise) {
-  return scope->deadline_ms == 0 ? otherwise : Index::Duration(scope->deadline_ms);
+IndexClient::Duration deadline_of(const terrace_scope* scope, IndexClient::Duration otherwise) {
+  return scope->deadline_ms == 0 ? otherwise : IndexClient::Duration(scope->deadline_ms);
 }
 
 /// Owns what the pointers of its base refer to.
@@ -77,8 +77,8 @@ using terrace::kIndexWriteDeadline;
 
 int32_t terrace_index_open(terrace_client* client, const char* endpoints, terrace_index** index) {
   const std::string list = capi::text(endpoints);
-  auto opened = list.empty() ? terrace::Index::open(client->config, client->client.get())
-                             : terrace::Index::open(client->config, list);
+  auto opened = list.empty() ? terrace::IndexClient::open(client->config, client->client.get())
+                             : terrace::IndexClient::open(client->config, list);
   *index = opened.ok() ? new terrace_index{std::move(*opened)} : nullptr;
   return capi::report(opened.status());
 }
@@ -89,7 +89,7 @@ void terrace_index_free(terrace_index* index) {
 
 int32_t terrace_index_add(terrace_index* index, const terrace_scope* scope,
                           const terrace_index_entry* entries, size_t count) {
-  std::vector<terrace::IndexEntry> all;
+  std::vector<terrace::VectorEntry> all;
   all.reserve(count);
   for (const terrace_index_entry& entry : std::span(entries, count)) {
     all.push_back({entry.id, std::span(entry.vector, entry.dimensions), capi::view_of(entry.key),

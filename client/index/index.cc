@@ -1,4 +1,4 @@
-// Index of client/index.h: checks the arguments, and turns them into messages.
+// IndexClient of client/index.h: checks the arguments, and turns them into messages.
 #include "client/index.h"
 
 #include <algorithm>
@@ -41,7 +41,7 @@ Status check_index_vector(std::span<const float> vector) {
   return ok_status();
 }
 
-Status check_index_entry(const IndexEntry& entry, size_t dimensions) {
+Status check_index_entry(const VectorEntry& entry, size_t dimensions) {
   TERRACE_RETURN_IF_ERROR(check_index_vector(entry.vector));
   if (entry.vector.size() != dimensions) {
     return error(StatusCode::kInvalidArgument,
@@ -61,10 +61,10 @@ std::string_view bytes_of_vector(std::span<const float> vector) {
 }
 
 /// Moves as many entries into the request as it holds.
-void take_entries(std::span<const IndexEntry>* entries, proto::IndexAddRequest* request) {
+void take_entries(std::span<const VectorEntry>* entries, proto::IndexAddRequest* request) {
   request->set_dimensions(static_cast<uint32_t>(entries->front().vector.size()));
   for (size_t bytes = 0; !entries->empty(); *entries = entries->subspan(1)) {
-    const IndexEntry& entry = entries->front();
+    const VectorEntry& entry = entries->front();
     bytes += kEntryOverheadBytes + entry.vector.size_bytes() + entry.key.size() + entry.data.size();
     if (bytes > kIndexPayloadBytesMax) return;
     request->mutable_vectors()->append(bytes_of_vector(entry.vector));
@@ -112,31 +112,33 @@ StatusOr<std::vector<std::string>> services_named_by(const Client& client) {
 }
 }  // namespace
 
-StatusOr<std::unique_ptr<Index>> Index::open(const ClientConfig& config, const Client* client) {
+StatusOr<std::unique_ptr<IndexClient>> IndexClient::open(const ClientConfig& config,
+                                                         const Client* client) {
   TERRACE_RETURN_IF_ERROR(config.validate());
   auto services =
       std::make_unique<IndexServices>(config, [client] { return services_named_by(*client); });
-  return std::unique_ptr<Index>(new Index(config.tenant, std::move(services)));
+  return std::unique_ptr<IndexClient>(new IndexClient(config.tenant, std::move(services)));
 }
 
-StatusOr<std::unique_ptr<Index>> Index::open(const ClientConfig& config,
-                                             const std::string& endpoints) {
+StatusOr<std::unique_ptr<IndexClient>> IndexClient::open(const ClientConfig& config,
+                                                         const std::string& endpoints) {
   ClientConfig checked = config;
   checked.endpoints = {endpoints};  // the config needs none of its own
   TERRACE_RETURN_IF_ERROR(checked.validate());
   TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
                            node_names_of({&endpoints, 1}, !config.tls_ca_file.empty(), kIndexPort));
   auto services = std::make_unique<IndexServices>(config, [names] { return names; });
-  return std::unique_ptr<Index>(new Index(config.tenant, std::move(services)));
+  return std::unique_ptr<IndexClient>(new IndexClient(config.tenant, std::move(services)));
 }
 
-Index::Index(std::string tenant, std::unique_ptr<IndexServices> services)
+IndexClient::IndexClient(std::string tenant, std::unique_ptr<IndexServices> services)
     : tenant_(std::move(tenant)), services_(std::move(services)) {}
 
-Index::~Index() = default;
+IndexClient::~IndexClient() = default;
 
-Status Index::add(std::string_view scope, std::span<const IndexEntry> entries, Duration deadline) {
-  for (const IndexEntry& entry : entries) {
+Status IndexClient::add(std::string_view scope, std::span<const VectorEntry> entries,
+                        Duration deadline) {
+  for (const VectorEntry& entry : entries) {
     const Status checked = check_index_entry(entry, entries[0].vector.size());
     if (checked.ok()) continue;
     return error(checked.code(), "entry " + std::to_string(entry.id) + ": " + checked.message());
@@ -150,8 +152,9 @@ Status Index::add(std::string_view scope, std::span<const IndexEntry> entries, D
   return ok_status();
 }
 
-StatusOr<std::vector<Neighbor>> Index::search(std::string_view scope, std::span<const float> vector,
-                                              uint32_t count, Duration deadline) {
+StatusOr<std::vector<Neighbor>> IndexClient::search(std::string_view scope,
+                                                    std::span<const float> vector, uint32_t count,
+                                                    Duration deadline) {
   TERRACE_RETURN_IF_ERROR(check_index_vector(vector));
   if (count == 0 || count > kIndexNeighborsMax) {
     return error(StatusCode::kInvalidArgument, "a search for " + std::to_string(count) +
@@ -171,7 +174,7 @@ StatusOr<std::vector<Neighbor>> Index::search(std::string_view scope, std::span<
   return neighbors;
 }
 
-Status Index::update(std::string_view scope, const IndexUpdate& update, Duration deadline) {
+Status IndexClient::update(std::string_view scope, const IndexUpdate& update, Duration deadline) {
   for (const std::string_view note : {update.entry_note, update.scope_note}) {
     TERRACE_RETURN_IF_ERROR(check_index_bytes("the note", note, kIndexNoteBytesMax));
   }
@@ -183,8 +186,8 @@ Status Index::update(std::string_view scope, const IndexUpdate& update, Duration
   return call_home(services_.get(), &IndexStub::Update, request, deadline).status();
 }
 
-StatusOr<ScopeNotes> Index::read_notes(std::string_view scope, NoteCursor after,
-                                       Duration deadline) {
+StatusOr<ScopeNotes> IndexClient::read_notes(std::string_view scope, NoteCursor after,
+                                             Duration deadline) {
   TERRACE_ASSIGN_OR_RETURN(auto request, request_for<proto::IndexReadNotesRequest>(tenant_, scope));
   request.set_log(after.log);
   request.set_sequence(after.sequence);
@@ -194,8 +197,8 @@ StatusOr<ScopeNotes> Index::read_notes(std::string_view scope, NoteCursor after,
                     {reply.log(), reply.sequence()}};
 }
 
-StatusOr<uint64_t> Index::remove(std::string_view scope, std::span<const uint64_t> ids,
-                                 Duration deadline) {
+StatusOr<uint64_t> IndexClient::remove(std::string_view scope, std::span<const uint64_t> ids,
+                                       Duration deadline) {
   uint64_t removed = 0;
   while (!ids.empty()) {
     TERRACE_ASSIGN_OR_RETURN(auto request, request_for<proto::IndexRemoveRequest>(tenant_, scope));
@@ -209,7 +212,7 @@ StatusOr<uint64_t> Index::remove(std::string_view scope, std::span<const uint64_
   return removed;
 }
 
-StatusOr<uint64_t> Index::clear(std::string_view scope, Duration deadline) {
+StatusOr<uint64_t> IndexClient::clear(std::string_view scope, Duration deadline) {
   TERRACE_ASSIGN_OR_RETURN(auto request, request_for<proto::IndexRemoveRequest>(tenant_, scope));
   request.set_all(true);
   // On each service that may hold the scope, or an older form of it would take its place.
@@ -226,7 +229,7 @@ StatusOr<uint64_t> Index::clear(std::string_view scope, Duration deadline) {
   return removed;
 }
 
-StatusOr<std::string> Index::service_of(std::string_view scope, Duration deadline) {
+StatusOr<std::string> IndexClient::service_of(std::string_view scope, Duration deadline) {
   TERRACE_ASSIGN_OR_RETURN(const auto request,
                            request_for<proto::IndexSearchRequest>(tenant_, scope));
   TERRACE_ASSIGN_OR_RETURN(const auto home, services_->home_of(request.scope(), deadline));

@@ -238,12 +238,12 @@ std::vector<uint32_t> RankLayout::budget(double share) const {
 }
 
 void RankLayout::add_extents(uint64_t slot, uint64_t rows, uint64_t to,
-                             std::vector<Extent>* out) const {
+                             std::vector<RowRun>* out) const {
   const uint64_t size = shape_.row_bytes;
   while (rows > 0) {
     const auto end = std::ranges::upper_bound(part_slots_, slot);
     const uint64_t count = std::min(rows, *end - slot);
-    const Extent extent{static_cast<uint32_t>(end - part_slots_.begin() - 1),
+    const RowRun extent{static_cast<uint32_t>(end - part_slots_.begin() - 1),
                         (slot - end[-1]) * size, to * size, count * size};
     if (!out->empty() && out->back().part == extent.part &&
         out->back().part_offset + out->back().bytes == extent.part_offset &&
@@ -258,7 +258,7 @@ void RankLayout::add_extents(uint64_t slot, uint64_t rows, uint64_t to,
   }
 }
 
-StatusOr<std::vector<Extent>> RankLayout::locate(std::span<const uint32_t> budget,
+StatusOr<std::vector<RowRun>> RankLayout::locate(std::span<const uint32_t> budget,
                                                  std::span<uint32_t> tokens) const {
   TERRACE_RETURN_IF_ERROR(check_size("heads of the budget", budget.size(), shape_.heads));
   if (const uint32_t most = std::ranges::max(budget); most > shape_.tokens) {
@@ -268,7 +268,7 @@ StatusOr<std::vector<Extent>> RankLayout::locate(std::span<const uint32_t> budge
   std::vector<uint64_t> firsts(budget.size());
   std::exclusive_scan(budget.begin(), budget.end(), firsts.begin(), uint64_t{0});
   TERRACE_RETURN_IF_ERROR(check_size("tokens", tokens.size(), firsts.back() + budget.back()));
-  std::vector<Extent> extents;
+  std::vector<RowRun> extents;
   for (size_t run = 0; run < ends_.size(); ++run) {
     const auto head = static_cast<uint32_t>(run % shape_.heads);
     const uint32_t begin = first_rank(run);
@@ -281,7 +281,7 @@ StatusOr<std::vector<Extent>> RankLayout::locate(std::span<const uint32_t> budge
   return extents;
 }
 
-StatusOr<std::vector<Extent>> RankLayout::locate(std::span<const RowId> ids) const {
+StatusOr<std::vector<RowRun>> RankLayout::locate(std::span<const RowId> ids) const {
   const auto refused = [](RowId id, const std::string& why) {
     return bad_request("token " + std::to_string(id.token) + " of head " + std::to_string(id.head) +
                        why);
@@ -299,7 +299,7 @@ StatusOr<std::vector<Extent>> RankLayout::locate(std::span<const RowId> ids) con
     slots.emplace_back(run_slots_[run] + rank - first_rank(run), slots.size());
   }
   std::ranges::sort(slots);
-  std::vector<Extent> extents;
+  std::vector<RowRun> extents;
   for (size_t i = 0; i < slots.size(); ++i) {
     if (i > 0 && slots[i].first == slots[i - 1].first) {
       return refused(ids[slots[i].second], " appears twice");

@@ -20,7 +20,7 @@ Status check_shape(const TableShape& shape);
 Status check_size(const char* what, uint64_t has, uint64_t needs);
 
 /// Bytes of a part, and their offset in the caller's memory.
-struct Extent {
+struct RowRun {
   uint32_t part = 0;
   uint64_t part_offset = 0;
   uint64_t offset = 0;
@@ -47,9 +47,9 @@ class RankLayout {
 
   /// The next three serve the calls of RankedTable. Extents are in the order of the slots.
   std::vector<uint32_t> budget(double share) const;
-  StatusOr<std::vector<Extent>> locate(std::span<const uint32_t> budget,
+  StatusOr<std::vector<RowRun>> locate(std::span<const uint32_t> budget,
                                        std::span<uint32_t> tokens) const;
-  StatusOr<std::vector<Extent>> locate(std::span<const RowId> ids) const;
+  StatusOr<std::vector<RowRun>> locate(std::span<const RowId> ids) const;
 
  private:
   Status read_bands(std::string_view bytes);
@@ -60,7 +60,7 @@ class RankLayout {
   }
   uint32_t token_at(uint32_t head, uint32_t rank) const;
   uint32_t rank_of(RowId id) const;
-  void add_extents(uint64_t slot, uint64_t rows, uint64_t to, std::vector<Extent>* out) const;
+  void add_extents(uint64_t slot, uint64_t rows, uint64_t to, std::vector<RowRun>* out) const;
 
   std::string index_;
   TableShape shape_;

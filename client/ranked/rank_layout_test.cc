@@ -42,11 +42,11 @@ struct SampleTable {
     }
     return out;
   }
-  std::vector<std::byte> read(const RankLayout& layout, std::span<const Extent> extents,
+  std::vector<std::byte> read(const RankLayout& layout, std::span<const RowRun> extents,
                               size_t count) const {
     std::vector<std::byte> out(count * shape.row_bytes);
     std::vector<std::vector<std::byte>> parts(layout.parts());
-    for (const Extent& extent : extents) {
+    for (const RowRun& extent : extents) {
       std::vector<std::byte>& part = parts.at(extent.part);
       if (part.empty()) {
         part.resize(layout.part_bytes(extent.part));

@@ -55,11 +55,11 @@ struct RankedTable::State {
   std::vector<ChunkKey> keys;  // of the index, then of the parts
   TierBytes index_bytes;
 
-  StatusOr<TierBytes> fetch(std::span<const Extent> extents, uint64_t count,
+  StatusOr<TierBytes> fetch(std::span<const RowRun> extents, uint64_t count,
                             std::span<std::byte> rows, const RankedOptions& options) const;
 };
 
-StatusOr<TierBytes> RankedTable::State::fetch(std::span<const Extent> extents, uint64_t count,
+StatusOr<TierBytes> RankedTable::State::fetch(std::span<const RowRun> extents, uint64_t count,
                                               std::span<std::byte> rows,
                                               const RankedOptions& options) const {
   TERRACE_RETURN_IF_ERROR(
@@ -73,7 +73,7 @@ StatusOr<TierBytes> RankedTable::State::fetch(std::span<const Extent> extents, u
     std::vector<FetchItem> items;
     size_t taken = 0;
     for (; taken < std::min(extents.size(), fragments.size()); ++taken) {
-      const Extent& extent = extents[taken];
+      const RowRun& extent = extents[taken];
       if (taken == 0 || extent.part != extents[taken - 1].part) {
         if (items.size() == kKeysPerRequestMax) break;
         items.push_back({keys[extent.part + 1], {&fragments[taken], 0}});

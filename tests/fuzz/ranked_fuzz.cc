@@ -20,7 +20,7 @@ void try_layout(const RankLayout& layout) {
   const auto extents = layout.locate(layout.budget(1), tokens);
   TERRACE_CHECK(extents.ok());
   uint64_t bytes = 0;
-  for (const Extent& extent : *extents) {
+  for (const RowRun& extent : *extents) {
     TERRACE_CHECK(extent.part_offset + extent.bytes <= layout.part_bytes(extent.part));
     TERRACE_CHECK(extent.offset + extent.bytes <= shape.bytes());
     bytes += extent.bytes;

@@ -141,7 +141,7 @@ class Bench {
 
   Status add(size_t first, size_t count) {
     const std::string key(32, 'k');
-    std::vector<IndexEntry> entries;
+    std::vector<VectorEntry> entries;
     for (size_t row = first; row < first + count; ++row) {
       entries.push_back({.id = row, .vector = data_.stored[row], .key = key});
     }
@@ -252,7 +252,7 @@ class Bench {
   const VectorData data_;
   const std::vector<float> truth_;
   std::optional<e2e::IndexProcess> service_;
-  std::unique_ptr<Index> index_;
+  std::unique_ptr<IndexClient> index_;
   std::string json_ = "{";
   bool holds_ = true;
 };

@@ -23,7 +23,7 @@ class IndexClusterTest : public ::testing::Test {
   }
   static std::string scope(uint64_t number) { return "scope-" + std::to_string(number); }
   /// Whether the scopes come to go to exactly these services.
-  static bool spread_over(Index* index, const std::set<std::string>& services) {
+  static bool spread_over(IndexClient* index, const std::set<std::string>& services) {
     return holds_within(seconds(30), [&] {
       std::set<std::string> used;
       for (uint64_t i = 0; i < kScopes; ++i) {
@@ -46,7 +46,7 @@ TEST_F(IndexClusterTest, scopes_spread_and_a_dead_service_costs_only_its_own) {
   const auto a = join("a", dying), b = join("b", dying), c = join("c", other.endpoint());
   const auto d = join("d", "");
   TestClient client(a->endpoint(), 1 << 20);
-  const auto index = *Index::open(TestClient::config(a->endpoint()), &client.sdk());
+  const auto index = *IndexClient::open(TestClient::config(a->endpoint()), &client.sdk());
   ASSERT_TRUE(spread_over(index.get(), {dying, other.endpoint(), d->endpoint()}));
 
   std::vector<std::string> homes;
@@ -82,7 +82,7 @@ TEST_F(IndexClusterTest, clients_follow_a_node_that_names_another_service) {
   const auto a = join("a", before.endpoint());
   auto b = join("b", before.endpoint());
   TestClient client(a->endpoint(), 1 << 20);
-  const auto index = *Index::open(TestClient::config(a->endpoint()), &client.sdk());
+  const auto index = *IndexClient::open(TestClient::config(a->endpoint()), &client.sdk());
   ASSERT_TRUE(holds_within(seconds(30), [&] { return client.sdk().nodes().size() == 2; }));
   for (uint64_t i = 0; i < kScopes; ++i) ASSERT_TRUE(add_ids(index.get(), scope(i), i).ok());
 
@@ -103,7 +103,7 @@ TEST_F(IndexClusterTest, nodes_of_a_fixed_list_name_their_services_too) {
   const NodeProcess naming({"--dram-bytes", "8MiB", "--index", service.endpoint()});
   const NodeProcess own({"--dram-bytes", "8MiB"});
   TestClient client(std::vector<std::string>{naming.endpoint(), own.endpoint()}, 1 << 20);
-  const auto index = *Index::open(TestClient::config(own.endpoint()), &client.sdk());
+  const auto index = *IndexClient::open(TestClient::config(own.endpoint()), &client.sdk());
   EXPECT_TRUE(spread_over(index.get(), {service.endpoint(), own.endpoint()}));
 }
 }  // namespace

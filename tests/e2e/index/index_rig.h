@@ -17,7 +17,7 @@ class IndexProcess : public NodeProcess {
       : NodeProcess({TERRACE_INDEX_PROGRAM}, flags, prepare) {}
 };
 
-inline constexpr Index::Duration kIndexPatience{30'000};
+inline constexpr IndexClient::Duration kIndexPatience{30'000};
 
 inline std::vector<float> vector_of_id(uint64_t id, size_t dimensions = 32) {
   Prng random(id);
@@ -26,19 +26,19 @@ inline std::vector<float> vector_of_id(uint64_t id, size_t dimensions = 32) {
   return vector;
 }
 
-inline std::unique_ptr<Index> index_at(const NodeProcess& service,
-                                       const ClientConfig& config = {}) {
-  auto index = Index::open(config, service.endpoint());
+inline std::unique_ptr<IndexClient> index_at(const NodeProcess& service,
+                                             const ClientConfig& config = {}) {
+  auto index = IndexClient::open(config, service.endpoint());
   TERRACE_CHECK(index.ok());
   return *std::move(index);
 }
 
 /// Adds the ids from `first` on in one request. The key of each is its number.
-inline Status add_ids(Index* index, const std::string& scope, uint64_t first, uint64_t count = 1,
-                      size_t dimensions = 32) {
+inline Status add_ids(IndexClient* index, const std::string& scope, uint64_t first,
+                      uint64_t count = 1, size_t dimensions = 32) {
   std::vector<std::vector<float>> vectors(count);
   std::vector<std::string> keys(count);
-  std::vector<IndexEntry> entries(count);
+  std::vector<VectorEntry> entries(count);
   for (uint64_t i = 0; i < count; ++i) {
     vectors[i] = vector_of_id(first + i, dimensions);
     keys[i] = std::to_string(first + i);
@@ -48,7 +48,7 @@ inline Status add_ids(Index* index, const std::string& scope, uint64_t first, ui
 }
 
 /// kOk: a search for the vector of the id returns its entry. kNotFound: it returns another or none.
-inline StatusCode find_id(Index* index, const std::string& scope, uint64_t id,
+inline StatusCode find_id(IndexClient* index, const std::string& scope, uint64_t id,
                           size_t dimensions = 32) {
   const auto found = index->search(scope, vector_of_id(id, dimensions), 1, kIndexPatience);
   if (!found.ok()) return found.status().code();

@@ -79,7 +79,7 @@ TEST(IndexServiceTest, a_dev_node_serves_objects_also_if_its_index_cannot_start)
       const NodeProcess node(flags);
       TestClient client(node.endpoint(), 1 << 20);
       EXPECT_EQ(put_surely(&client, std::to_string(node.pid()), 1), StatusCode::kOk);
-      const auto index = Index::open(TestClient::config(node.endpoint()), &client.sdk());
+      const auto index = IndexClient::open(TestClient::config(node.endpoint()), &client.sdk());
       EXPECT_EQ(add_ids(index->get(), "s", 1).code(), expected);
     }
     ASSERT_GT(std::filesystem::remove_all(scratch.path() + "/vectors"), 0u);
@@ -102,7 +102,7 @@ class IndexTenantsTest : public ::testing::Test {
     service_ = std::make_unique<IndexProcess>(std::vector<std::string>{
         "--dev=false", "--config", file_, "--data-directory", scratch_.path() + "/data"});
   }
-  std::unique_ptr<Index> as(const std::string& tenant, const std::string& token) {
+  std::unique_ptr<IndexClient> as(const std::string& tenant, const std::string& token) {
     ClientConfig config;
     config.tenant = tenant;
     config.token = token;
@@ -126,7 +126,7 @@ TEST_F(IndexTenantsTest, no_call_reaches_the_entries_of_another_tenant) {
   EXPECT_TRUE(b->read_notes("s", {}, kIndexPatience)->notes.empty());
   EXPECT_EQ(*b->clear("s"), 0u);
 
-  const auto expect_refused = [](const std::unique_ptr<Index>& index, StatusCode code) {
+  const auto expect_refused = [](const std::unique_ptr<IndexClient>& index, StatusCode code) {
     EXPECT_EQ(add_ids(index.get(), "s", 2).code(), code);
     EXPECT_EQ(find_id(index.get(), "s", 1), code);
     EXPECT_EQ(index->update("s", {.scope_note = "x"}, kIndexPatience).code(), code);
