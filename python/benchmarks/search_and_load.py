@@ -20,7 +20,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -106,17 +106,23 @@ class Loads:
         self.load(group)
         return back
 
-    def later(self, group: int) -> float:
-        """The load of an engine that comes when the prefetch has ended."""
-        for prefetch in self.find(group).prefetches:
-            prefetch.wait()
-        return timed(self.load, group)[0]
+    def prefetch(self, group: int) -> None:
+        keys = map(self.documents.keys, self.groups[group])
+        wait_for([self.documents.prefetch(each) for each in keys])
+
+    def find_and_prefetch(self, group: int) -> None:
+        wait_for(self.find(group).prefetches)
+
+
+def wait_for(prefetches: Sequence[terrace.Operation]) -> None:
+    if not prefetches or not all(prefetch.wait().ok for prefetch in prefetches):
+        raise Unmeasurable("a prefetch has failed")
 
 
 def search_and_load(options: argparse.Namespace, report: Report) -> None:
     for tokens in (32, 128, 512, 2048):
         rounds = options.rounds * (3 if tokens <= 128 else 1)
-        count = 3 * (rounds + 1)  # the first round warms up
+        count = 4 * (rounds + 1)  # the first round warms up
         mib = count * COUNT * (tokens // 32) * CHUNK_BYTES >> 20
         with tempfile.TemporaryDirectory() as folder:
             sizes = ("--data-directory", folder, "--nvme-bytes", f"{mib * 3 // 2 + 256}MiB")
@@ -129,23 +135,26 @@ def search_and_load(options: argparse.Namespace, report: Report) -> None:
                 loads = Loads(client, [ids[i::count] for i in range(count)])
                 loads.fill(options.entries)
                 wait_until_idle(node)
-                times = [one_round(loads, 3 * i) for i in range(rounds + 1)][1:]
+                times = [one_round(loads, 4 * i) for i in range(rounds + 1)][1:]
         size = f"{COUNT} x {tokens} tokens"
         for name in times[0]:
             report.figures[f"{size}: {name}, ms"] = statistics.median(each[name] for each in times)
-        longer = [max(each["search alone"], each["load alone"]) for each in times]
-        ratio = report.ratio([each["search and load"] for each in times], longer)
-        report.at_most(f"{size}: search and load / the longer of both", ratio, 1.15)
+        for way in ("load", "prefetch"):
+            longer = [max(each["search alone"], each[f"{way} alone"]) for each in times]
+            ratio = report.ratio([each[f"search and {way}"] for each in times], longer)
+            report.at_most(f"{size}: search and {way} / the longer of both", ratio, 1.15)
 
 
 def one_round(loads: Loads, first: int) -> dict[str, float]:
-    alone, together, later = (loads.cold(first + i) for i in range(3))
+    alone, together, prefetched, later = (loads.cold(first + i) for i in range(4))
     times = {
         "search alone": timed(loads.search, alone)[0],
         "load alone": timed(loads.load, alone)[0],
     }
     times["search and load"], times["answer of that search"] = timed(loads.together, together)
-    return times | {"load after the prefetch": loads.later(later)}
+    times["prefetch alone"] = timed(loads.prefetch, prefetched)[0]
+    times["search and prefetch"] = timed(loads.find_and_prefetch, later)[0]
+    return times | {"load after the prefetch": timed(loads.load, later)[0]}
 
 
 def questions_of(path: pathlib.Path) -> list[str]:
