@@ -164,11 +164,8 @@ class Client(Connection):
         return RankedStore(self, name, model)
 
     def index(self, endpoints: str | Iterable[str] | None = None) -> Index:
-        """The index services at `endpoints`. None: those of TERRACE_INDEX_ENDPOINTS, or else those
-        that the nodes name. Does not use the network."""
-        if endpoints is None:
-            endpoints = os.environ.get("TERRACE_INDEX_ENDPOINTS", "")
-        return Index(self, endpoints if isinstance(endpoints, str) else ",".join(endpoints))
+        """The index services at `endpoints`. Index describes the default."""
+        return Index(self, endpoints)
 
     def _open(self, call: str, name: str, fingerprint: Fingerprint, *more: object) -> int:
         id_ = ctypes.c_uint32()

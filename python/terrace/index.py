@@ -16,7 +16,7 @@ import ctypes
 import math
 import os
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from ctypes import (
     POINTER,
@@ -134,9 +134,14 @@ class Index:
     """Made by Client.index(). Thread-safe. A scope has at most 1,024 bytes. The default deadline is
     1 s, and 10 s to add and remove."""
 
-    def __init__(self, client: Connection, endpoints: str) -> None:
+    def __init__(self, client: Connection, endpoints: str | Iterable[str] | None) -> None:
+        """None: the services of TERRACE_INDEX_ENDPOINTS, or else those that the nodes name. Does
+        not use the network."""
         self.client, self._handle = client, c_void_p()
-        check(client._call("index_open", endpoints.encode(), byref(self._handle)))
+        if endpoints is None:
+            endpoints = os.environ.get("TERRACE_INDEX_ENDPOINTS", "")
+        joined = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
+        check(client._call("index_open", joined.encode(), byref(self._handle)))
 
     def add(
         self, scope: bytes, entries: Sequence[IndexEntry], *, deadline: float | None = None
