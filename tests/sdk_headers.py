@@ -8,7 +8,7 @@ import sys
 
 # The headers that engines include.
 ENTRIES = ("client/terrace.h", "client/documents.h", "client/events.h", "client/planned_blocks.h",
-           "client/ranked.h")
+           "client/index.h", "client/ranked.h")
 
 
 def included(root, header, found):

@@ -222,12 +222,13 @@ def add_index_services(board: dashboard.Dashboard) -> None:
             [(f"histogram_quantile(0.99, {buckets}) >= 0", "{{instance}}")],
         )
     )
+    used = of_index_services("terrace_vectors_used_bytes")
     board.with_panel(
         lines(
             "Index memory",
             "Memory of each tenant's entries, on all services.",
             "bytes",
-            [(f"sum by (tenant) ({of_index_services('terrace_vectors_used_bytes')})", "{{tenant}}")],
+            [(f"sum by (tenant) ({used})", "{{tenant}}")],
             stacked=True,
         )
     )
