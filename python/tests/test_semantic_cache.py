@@ -353,6 +353,7 @@ def test_answers_outlive_the_kv_on_their_node():
             kv.put(kv.raw_keys(names), [bytes(2 << 20)], names=names).wait().check()
             kv.lookup(kv.raw_keys(names)).wait()
             assert cache.store(question, "an answer")
+            time.sleep(0.04)  # KV that is reused hundreds of times a second is worth more
         first = kv.raw_keys([asked[0].encode()])
         assert kv.fetch(first, [bytearray(2 << 20)]).wait().status is terrace.Status.NOT_FOUND
         assert all(cache.check(question) for question in asked)
