@@ -127,7 +127,7 @@ StatusOr<std::unique_ptr<IndexClient>> IndexClient::open(const ClientConfig& con
   TERRACE_RETURN_IF_ERROR(checked.validate());
   TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
                            node_names_of({&endpoints, 1}, !config.tls_ca_file.empty(), kIndexPort));
-  auto services = std::make_unique<IndexServices>(config, [names] { return names; });
+  auto services = std::make_unique<IndexServices>(config, [names] { return std::vector(names); });
   return std::unique_ptr<IndexClient>(new IndexClient(config.tenant, std::move(services)));
 }
 
