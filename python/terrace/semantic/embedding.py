@@ -93,6 +93,11 @@ class OnnxEmbedding:
                 f"tokens_max is {tokens_max}, threads {threads}; they must be at least 3 and 1"
             )
         self._numpy, runtime, tokenizers = map(_package, ("numpy", "onnxruntime", "tokenizers"))
+        if not tokenizers.__version__.startswith("0."):
+            raise ImportError(
+                f"the ONNX embedding needs tokenizers below 1.0, and finds "
+                f"{tokenizers.__version__}: pip install 'terrace[semantic]'"
+            )
         weights, vocabulary = _files_of(os.fspath(model))
         self._tokenizer = tokenizers.Tokenizer.from_file(str(vocabulary))
         self._tokenizer.no_padding()
