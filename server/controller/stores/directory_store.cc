@@ -1,13 +1,12 @@
 #include "server/controller/stores/directory_store.h"
 
 #include <fcntl.h>
-#include <sys/file.h>
 #include <unistd.h>
 
 #include <cerrno>
-#include <filesystem>
 #include <utility>
 
+#include "base/system/directory_lock.h"
 #include "base/system/durable_file.h"
 
 namespace terrace {
@@ -22,16 +21,9 @@ const char* file_of_part(StoredPart part) {
 
 StatusOr<std::unique_ptr<DirectoryStore>> DirectoryStore::open(const std::string& directory) {
   if (directory.empty()) return std::unique_ptr<DirectoryStore>(new DirectoryStore({}, Fd()));
-  std::error_code failed;
-  std::filesystem::create_directories(directory, failed);
-  if (failed) return errno_status(failed.value(), "create the data directory " + directory);
-  Fd lock(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (!lock) return errno_status(errno, "open " + directory);
-  if (::flock(lock.get(), LOCK_EX | LOCK_NB) != 0) {
-    return error(StatusCode::kFailedPrecondition,
-                 "another controller uses the data directory " + directory +
-                     ": stop it, or give this one a directory of its own");
-  }
+  const std::string in_use = "another controller uses the data directory " + directory +
+                             ": stop it, or give this one a directory of its own";
+  TERRACE_ASSIGN_OR_RETURN(Fd lock, lock_data_directory(directory, in_use));
   return std::unique_ptr<DirectoryStore>(new DirectoryStore(directory, std::move(lock)));
 }
 

@@ -1,13 +1,13 @@
 #include "server/index/store/journal.h"
 
 #include <fcntl.h>
-#include <sys/file.h>
 
 #include <cerrno>
 #include <charconv>
 #include <filesystem>
 #include <utility>
 
+#include "base/system/directory_lock.h"
 #include "base/system/durable_file.h"
 #include "base/system/log.h"
 #include "server/index/store/record_file.h"
@@ -28,16 +28,9 @@ Journal::Journal(std::string directory, Fd lock)
     : directory_(std::move(directory)), lock_(std::move(lock)) {}
 
 StatusOr<std::unique_ptr<Journal>> Journal::open(const std::string& directory, Catalog* catalog) {
-  std::error_code failed;
-  std::filesystem::create_directories(directory, failed);
-  if (failed) return errno_status(failed.value(), "create the data directory " + directory);
-  Fd lock(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-  if (!lock) return errno_status(errno, "open " + directory);
-  if (::flock(lock.get(), LOCK_EX | LOCK_NB) != 0) {
-    return error(StatusCode::kFailedPrecondition,
-                 "another process uses the data directory " + directory +
-                     ": stop it, or give this index service a directory of its own");
-  }
+  const std::string in_use = "another process uses the data directory " + directory +
+                             ": stop it, or give this index service a directory of its own";
+  TERRACE_ASSIGN_OR_RETURN(Fd lock, lock_data_directory(directory, in_use));
   std::unique_ptr<Journal> journal(new Journal(directory, std::move(lock)));
   Journal& opened = *journal;
   const MutexLock held(&opened.mutex_);
