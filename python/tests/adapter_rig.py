@@ -1,5 +1,5 @@
 """What the tests of the semantic cache's adapters share: an environment in which LiteLLM and
-LangChain call nobody, and an OpenAI server whose answers a test chooses."""
+LangChain call no other host, and an OpenAI server whose answers a test chooses."""
 
 import functools
 import http.server

@@ -51,7 +51,7 @@ class FoundDocument:
 @dataclass(frozen=True)
 class Retrieval:
     documents: Sequence[FoundDocument]  # nearest first
-    prefetches: Sequence[Operation] = ()  # nobody has to wait for them
+    prefetches: Sequence[Operation] = ()  # the caller need not wait for them
     error: str = ""  # why the index service gave no answer
 
 

@@ -17,7 +17,7 @@ struct FileRead {
   enum class End : uint8_t {
     clean,
     torn,       // inside a change, as after a kill
-    unreadable  // at a damaged header: nobody knows what follows
+    unreadable  // at a damaged header: the reader cannot find the next record
   };
   End end = End::clean;
   uint64_t whole_bytes = 0;  // up to the end of the last whole change
