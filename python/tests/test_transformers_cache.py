@@ -50,9 +50,54 @@ def test_another_engine_loads_the_longest_prefix(kind, connect):
 
 def test_what_generate_gets_is_never_stored(model, connect):
     store = connect()
-    model.generate(PROMPT.flip(1), past_key_values=store.cache(PROMPT), max_new_tokens=40)
+    model(PROMPT.flip(1), past_key_values=store.cache(PROMPT))
     store.flush()
     check(model, store, PROMPT, 320)
+
+
+PADDED = torch.cat([torch.zeros(1, 10, dtype=int), PROMPT], 1)
+OTHER_START = torch.cat([PROMPT[:, :50].flip(1), PROMPT[:, 50:]], 1)
+
+
+@pytest.mark.parametrize(
+    ("ids", "options", "words"),
+    [
+        (PROMPT, {"use_cache": False}, "use_cache=True"),
+        (PROMPT, {"prompt_lookup_num_tokens": 4}, "prompt_lookup_num_tokens"),
+        (PROMPT, {"assistant_model": tiny("llama", num_hidden_layers=1)}, "assistant_model"),
+        (PROMPT, {"prefill_chunk_size": 64}, "prefill_chunk_size"),
+        (torch.cat([PROMPT, OTHER_START]), {}, "row 1 of the prompt differs"),
+        (PADDED, {"attention_mask": (torch.arange(PADDED.shape[1]) >= 10)[None]}, "padding"),
+    ],
+)
+def test_a_pass_that_does_not_continue_the_cache_is_refused(model, connect, ids, options, words):
+    cache = connect().cache(ids[0])
+    with pytest.raises(ValueError, match=words):
+        model.generate(ids, past_key_values=cache, max_new_tokens=5, **options)
+
+
+@pytest.mark.parametrize("method", [(), ("streaming-llm", 0.5)])
+def test_a_cache_serves_neither_its_prompt_twice_nor_another_one(model, connect, method):
+    store = connect()
+    with pytest.raises(ValueError, match="differs from the cached tokens at token 0"):
+        model.generate(OTHER_START, past_key_values=store.cache(PROMPT, *method), max_new_tokens=5)
+    cache = store.cache(PROMPT, *method)
+    model.generate(PROMPT, past_key_values=cache, max_new_tokens=5)
+    with pytest.raises(ValueError, match="each cache once"):
+        model.generate(PROMPT, past_key_values=cache, max_new_tokens=5)
+
+
+def test_next_turns_and_batches_behind_one_context_continue_the_cache(model, connect):
+    store, options = connect(), {"max_new_tokens": 5}
+    cache = store.cache(PROMPT)
+    turn = torch.cat([model.generate(PROMPT, past_key_values=cache, **options), PROMPT[:, :9]], 1)
+    got = model.generate(turn, past_key_values=cache, **options)
+    assert torch.equal(got, model.generate(turn, **options))
+    batch = torch.tensor([CONTEXT + QUESTION, CONTEXT + QUESTION[::-1]])
+    options["attention_mask"] = torch.ones_like(batch)
+    options["attention_mask"][1, len(CONTEXT) : -3] = 0
+    got = model.generate(batch, past_key_values=store.cache(CONTEXT), **options)
+    assert torch.equal(got, model.generate(batch, **options))
 
 
 def test_autocast_does_not_reach_the_stored_kv(model, connect):
@@ -71,6 +116,28 @@ def test_other_weights_miss(model, connect):
     with pytest.raises(RuntimeError, match="make a new KvStore"):
         store.cache(PROMPT)
     check(other, connect(other), PROMPT, 0)
+
+
+def take_a_fused_step(model):
+    """Trainer's default optimizer, with a small rate."""
+    optimizer = torch.optim.AdamW(model.requires_grad_().parameters(), lr=1e-6, fused=True)
+    model(PROMPT, labels=PROMPT).loss.backward()
+    optimizer.step()
+
+
+def merge_an_adapter(model):
+    """As PEFT does."""
+    model.model.layers[1].self_attn.v_proj.weight.data += 0.05 * torch.randn(48, 48)
+
+
+@pytest.mark.parametrize("change", [take_a_fused_step, merge_an_adapter])
+def test_writes_that_torch_does_not_count_are_refused_and_store_nothing(model, connect, change):
+    other = copy.deepcopy(model)
+    store = connect(other)
+    change(other)
+    with pytest.raises(RuntimeError, match="make a new KvStore"):
+        store.cache(PROMPT)
+    check(model, connect(), PROMPT, 0)
 
 
 def test_a_chunk_that_goes_after_the_lookup_ends_the_prefix(model, connect, monkeypatch):

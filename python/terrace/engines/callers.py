@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import inspect
+from collections.abc import Iterator
 from typing import Any
+
+
+def calls_with(*variables: str) -> Iterator[tuple[Any, ...]]:
+    """The values of these parameters in each call on this thread's stack that has them all, the
+    nearest call first."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        parameters = frame.f_code.co_varnames[: frame.f_code.co_argcount]
+        if all(variable in parameters for variable in variables):
+            yield tuple(map(frame.f_locals.get, variables))
+        frame = frame.f_back
 
 
 def find_in_callers(variable: str, *attributes: str) -> Any:
     """The value of the nearest parameter with this name on this thread's stack that has all these
     attributes. None: there is none."""
-    frame = inspect.currentframe()
-    while frame is not None:
-        if variable in frame.f_code.co_varnames[: frame.f_code.co_argcount]:
-            value = frame.f_locals.get(variable)
-            if all(hasattr(value, name) for name in attributes):
-                return value
-        frame = frame.f_back
+    for (value,) in calls_with(variable):
+        if all(hasattr(value, name) for name in attributes):
+            return value
     return None

@@ -14,6 +14,7 @@ import torch
 
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.identity.settings import digest_of, settings_of
+from terrace.engines.identity.weights import WeightSamples
 
 MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")
 # The other types change their frequencies with the length of the sequence.
@@ -62,7 +63,7 @@ class Decoder:
         self.shape = KvShape(
             len(self._layers), model.config.num_key_value_heads, attention.head_dim, model.dtype
         )
-        self._versions = self._current_versions()
+        self._versions, self._samples = self._current_versions(), WeightSamples([model])
 
     def forward(self, tokens: Sequence[int], attend: LayerAttention) -> torch.Tensor:
         """The hidden states of the tokens after the last layer."""
@@ -117,9 +118,9 @@ class Decoder:
 
     @property
     def changed(self) -> bool:
-        """Whether a parameter was written, replaced or moved. A write through `.data` or in
-        inference mode may leave no trace."""
-        return self._current_versions() != self._versions
+        """Whether a parameter was written, added, replaced or moved. The versions show edits of
+        single values, but not the writes of fused optimizers or those through `.data`."""
+        return self._current_versions() != self._versions or self._samples.changed()
 
     def _current_versions(self) -> list[tuple[int, int]]:
         return [

@@ -15,6 +15,7 @@ from terrace import Status
 from terrace._library import KEY_BYTES
 from terrace.engines.documents.memory import CHUNK_TOKENS, DocumentMemory
 from terrace.engines.engine_store import Options
+from terrace.engines.transformers.continuation import Continuation
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.model_client import ModelClient
 
@@ -23,11 +24,14 @@ _LAYOUT = "transformers: token, head, channel; K after RoPE"
 
 class ExactCache(transformers.DynamicCache):  # type: ignore[misc]
     loaded_tokens = 0
+    continuation = Continuation()
 
     def update(
         self, keys: torch.Tensor, values: torch.Tensor, layer_idx: int, *more: Any, **options: Any
     ) -> Any:
         """generate() repeats the prompt for each beam or sample, but not its cache."""
+        if layer_idx == 0:
+            self.continuation.check(self.get_seq_length(), keys.shape[2])
         if self.get_seq_length(layer_idx) and len(self.layers[layer_idx].keys) == 1 < len(keys):
             self.layers[layer_idx].batch_repeat_interleave(len(keys))
         return super().update(keys, values, layer_idx, *more, **options)
@@ -47,6 +51,11 @@ class Prefixes(ModelClient):
     def cache(self, tokens: Sequence[int]) -> ExactCache:
         """With the KV of the full chunks of `tokens`. This call computes what it stores, so no
         argument of a later generate() can make that wrong."""
+        cache = self._filled(tokens)
+        cache.continuation = Continuation(tokens[: cache.get_seq_length()])
+        return cache
+
+    def _filled(self, tokens: Sequence[int]) -> ExactCache:
         cache, keys = ExactCache(), self.namespace.prefix_keys(tokens)
         chunks = len(keys) // KEY_BYTES
         if not chunks:

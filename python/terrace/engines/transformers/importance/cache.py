@@ -10,6 +10,7 @@ import transformers
 from transformers.integrations.sdpa_attention import sdpa_attention_forward
 from transformers.masking_utils import sdpa_mask
 
+from terrace.engines.transformers.continuation import Continuation
 from terrace.engines.transformers.importance import presses
 from terrace.engines.transformers.importance.attention import Rows, Softmax, by_head, causal_bias
 from terrace.engines.transformers.importance.context import Context
@@ -89,13 +90,18 @@ class BudgetCache(transformers.Cache):  # type: ignore[misc]
         source.release()
         self._config = source.context.decoder.model.config
         self.loaded_tokens = 0 if source.computed else len(source.context.tokens)
+        self._continuation = Continuation(source.context.tokens)
 
-    def update(self, keys: torch.Tensor, *more: Any, **options: Any) -> Any:
+    def update(
+        self, keys: torch.Tensor, values: torch.Tensor, layer_idx: int, *more: Any, **options: Any
+    ) -> Any:
         if self._config._attn_implementation != _ATTENTION:
             raise RuntimeError("this cache needs its own model, and a KvStore that is open")
         if len(keys) != 1:
             raise ValueError(f"a cache with a method takes one sequence, not {len(keys)}")
-        return super().update(keys, *more, **options)
+        if layer_idx == 0:
+            self._continuation.check(self.get_seq_length(), keys.shape[2])
+        return super().update(keys, values, layer_idx, *more, **options)
 
     def _refuse(self, *_: Any) -> NoReturn:
         raise ValueError("a cache with a method cannot be copied or cut; call cache() again")
