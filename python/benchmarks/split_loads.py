@@ -33,6 +33,10 @@ from vllm_rig import (
     worker_side,
 )
 
+# isort: split
+# The import above finds the package.
+from terrace.engines.features import CACHE
+
 LINKS = (0.02, 0.1, 0.3, 1, 3, 10)  # time to load a prompt, in times to compute it
 ROUNDING = 1e-3  # of log-probabilities in float32
 WATCHED = list(range(100, 200))  # tokens
@@ -83,11 +87,11 @@ class Bench:
 
     def computed(self) -> float:
         forget(self.engine)
-        self._side._off = True
+        self._side.features.turn_off("the benchmark computes", CACHE)
         try:
             return self.split()
         finally:
-            self._side._off = False
+            del self._side.features.off[CACHE]
 
     def loaded(self) -> float:
         before = self.count("bytes_loaded")

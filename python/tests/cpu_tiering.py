@@ -1,5 +1,7 @@
 """vLLM's tiers behind a model on a CPU: vLLM itself copies KV only from GPUs to host memory."""
 
+import ctypes
+
 import torch
 from vllm.v1.kv_offload.base import OffloadingWorker, TransferResult
 from vllm.v1.kv_offload.cpu.shared_offload_region import SharedOffloadRegion
@@ -30,12 +32,12 @@ class CpuWorker(OffloadingWorker):
         self._done = []
 
     def submit_store(self, job_id, src_spec, dst_spec):
-        for block, part in self._parts(src_spec.block_ids, dst_spec.chunk_ids):
+        for block, part in self._parts(src_spec, dst_spec.chunk_ids):
             part.copy_(block)
         return self._finish(job_id)
 
     def submit_load(self, job_id, src_spec, dst_spec):
-        for block, part in self._parts(dst_spec.block_ids, src_spec.chunk_ids):
+        for block, part in self._parts(dst_spec, src_spec.chunk_ids):
             block.copy_(part)
         return self._finish(job_id)
 
@@ -46,16 +48,28 @@ class CpuWorker(OffloadingWorker):
     def wait(self, job_ids):
         pass
 
+    make_compute_wait = wait
+
     def shutdown(self):
         self._rows.release()
         self._region.cleanup()
 
-    def _parts(self, blocks, chunks):
-        for block, chunk in zip(blocks, chunks, strict=True):
+    def _pages(self, on_device):
+        """Of each block, layer by layer. Newer releases name addresses, and no blocks."""
+        if not hasattr(on_device, "ptrs"):
+            return [[layer[int(block)] for layer in self._layers] for block in on_device.block_ids]
+        (count,) = on_device.group_block_counts
+        pages = [
+            torch.frombuffer((ctypes.c_char * size).from_address(address), dtype=torch.int8)
+            for address, size in zip(on_device.ptrs.tolist(), on_device.sizes.tolist(), strict=True)
+        ]
+        return [pages[block::count] for block in range(count)]
+
+    def _parts(self, on_device, chunks):
+        for pages, chunk in zip(self._pages(on_device), chunks, strict=True):
             row = torch.frombuffer(self._rows[int(chunk) : int(chunk) + 1], dtype=torch.int8)
             offset = 0
-            for layer in self._layers:
-                page = layer[int(block)]
+            for page in pages:
                 yield page, row[offset : offset + page.numel()].view(page.shape)
                 offset += page.numel()
 

@@ -5,13 +5,15 @@ import json
 import pathlib
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import openai
 import pytest
 import terrace
 import terrace.rag
 import vllm_engine
-from terrace.engines.vllm_server import VllmServer
+from terrace.engines.vllm_server import VllmServer, metric
 from terrace.local_node import LocalNode
 from vllm_models import write_model_with_tokenizer
 
@@ -19,8 +21,14 @@ SEPARATOR = " w300 w301 "  # the model knows only such words
 
 
 @pytest.fixture(scope="module")
-def node():
-    with LocalNode("--dram-bytes", "64MiB") as node:
+def config(tmp_path_factory):
+    (path := tmp_path_factory.mktemp("node") / "node.toml").touch()
+    return path
+
+
+@pytest.fixture(scope="module")
+def node(config):
+    with LocalNode("--dram-bytes", "64MiB", "--config", str(config)) as node:
         yield node
 
 
@@ -84,3 +92,25 @@ def test_an_openai_client_reuses_an_ingested_folder(server, node, tmp_path):
     code, totals = ingest(tmp_path / "one.txt", server)
     assert (code, totals["computed"], totals["found"]) == (1, 0, 0)
     node.start()
+
+
+def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, config):
+    """A load takes milliseconds, so the node gets a limit on its speed, and no views."""
+    config.write_text(
+        'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
+    )
+    node.restart()
+    prompt = vllm_engine.prompt(2, 490)["prompt_token_ids"]
+    right, end = server.complete(prompt, 8)["answer"], time.monotonic() + 60
+    while server.forget() or server.complete(prompt, 1)["cached_tokens"] < 480:
+        assert time.monotonic() < end, "the server does not find the node again"
+    server.forget()
+    failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
+    before = metric(node.metrics_port, sent)
+    with ThreadPoolExecutor(1) as thread:
+        asked = thread.submit(server.complete, prompt, 8)
+        while metric(node.metrics_port, sent) == before:
+            assert not asked.done(), "the node has paced no load"
+        node.kill()
+        assert asked.result()["answer"] == right
+    assert server.counter("blocks_load_failed") > failed

@@ -22,12 +22,14 @@ from sglang.srt.mem_cache.hicache_storage import (
     PoolName,
     PoolTransfer,
 )
-from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool
+from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, MLATokenToKVPool
 from sglang.srt.mem_cache.memory_pool_host import LogicalHostPool
 from sglang.srt.mem_cache.pool_host.base import host_memory_budget_scope
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
+from sglang.srt.mem_cache.pool_host.mla import MLATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
+from terrace.engines.sglang_internals.weights import weights
 from terrace.local_node import LocalNode
 
 PAGE = 64  # tokens
@@ -261,9 +263,12 @@ def test_pools_of_mixed_attention(own_node, tmp_path):
 
 
 def test_options_and_weights_in_effect_separate_engines(own_node, tmp_path):
-    def hits(store=False, **options):
+    def hits(store=False, ours=(), **options):
         options = {"model_path": str(tmp_path), "kv_cache_dtype": "fp8_e4m3"} | options
-        with get_context().override_server_args(**options), Engine(own_node.endpoint) as engine:
+        with (
+            get_context().override_server_args(**options),
+            Engine(own_node.endpoint, **dict(ours)) as engine,
+        ):
             return engine.store() if store else engine.hits()
 
     adapter = tmp_path / "adapter"
@@ -275,6 +280,9 @@ def test_options_and_weights_in_effect_separate_engines(own_node, tmp_path):
     assert hits(port=4711, random_seed=5) == hits(**with_adapter) == len(TOKENS)
     assert hits(kv_cache_dtype="fp8_e5m2") == 0
     assert hits(json_model_override_args='{"rope_theta": 5}') == 0
+    ignoring = {"ours": {"ignore_options": ["--context-length"]}}
+    assert hits(store=True, **ignoring) == hits(context_length=99, **ignoring) == len(TOKENS)
+    assert hits(context_length=99) == 0
     (adapter / "model.safetensors").write_bytes(b"again")
     assert hits(**with_adapter) == 0
     (tmp_path / "model.safetensors").write_bytes(b"again")
@@ -290,13 +298,61 @@ def test_new_weights_leave_the_old_keys(own_node, monkeypatch):
     from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
 
     with Engine(own_node.endpoint) as engine:
-        updates = engine.controller.storage_backend._updates
-        monkeypatch.setattr(updates, "salt", "")
+        monkeypatch.setattr(weights(), "_salt", "")
+        monkeypatch.setattr(weights(), "_mixed", False)
         engine.store()
         with contextlib.suppress(AttributeError):  # there is no model to update
             WeightUpdater.update_weights_from_tensor(None, [])
         assert engine.hits() == 0
         wait_for_hits(engine)
+
+
+def test_ranks_with_the_same_kv_keep_their_own_heads_of_a_draft_model(own_node):
+    """MLA with a draft model without it. SGLang asks the backend whether each rank may store."""
+    keys, indices = [f"{i:064x}" for i in range(PAGES)], torch.arange(len(TOKENS))
+    draft = [PoolTransfer(PoolName.DRAFT, host_indices=indices, keys=keys)]
+
+    class MlaEngine(Engine):
+        def __init__(self, rank):
+            self.rank = rank
+            super().__init__(own_node.endpoint, rank=(rank, 2))
+            self.backend = self.controller.storage_backend
+            _, self.memory = super().pools("page_first", torch.float16)
+            self.backend.register_mem_host_pool_v2(self.memory, PoolName.DRAFT)
+
+        def pools(self, layout, dtype):
+            device = MLATokenToKVPool(1024, PAGE, dtype, 160, 32, 3, "cpu", False)
+            return device, MLATokenToKVPoolHost(
+                device.get_device_pool_infos()[0].buffer_info, 2, 0, PAGE, layout, pin_memory=False,
+                device_capacity_tokens=1024, start_layer=0, end_layer=3, target_layer_num=3,
+            )  # fmt: skip
+
+        def kv(self, number):
+            return super().kv(number + 50 * self.rank)
+
+    for rank in range(2):
+        with host_memory_budget_scope(1 << 30), MlaEngine(rank) as engine:
+            assert engine.backend.rank_keyed_mha_drafts is True
+            assert engine.backend.batch_get_v2(draft) == {PoolName.DRAFT: [False] * PAGES}
+            for number in range(PAGES):
+                engine.compute(indices, number)
+            assert engine.backend.batch_set_v2(draft) == {PoolName.DRAFT: [True] * PAGES}
+            engine.memory.kv_buffer.zero_()
+            assert engine.backend.batch_get_v2(draft) == {PoolName.DRAFT: [True] * PAGES}
+            assert all(engine.has(indices, number) for number in range(PAGES))
+            assert engine.backend._names(PoolName.KV, ["page"]) == [b"page.kv"], "it is shared"
+
+
+def test_an_unexpected_error_is_a_counted_miss(own_node, monkeypatch):
+    with Engine(own_node.endpoint) as engine:
+        backend = engine.controller.storage_backend
+        engine.store()
+        for method in ("_find", "_memory"):
+            with monkeypatch.context() as patch:
+                patch.setattr(backend, method, lambda *_: 1 / 0)
+                assert engine.hits() == 0
+        assert backend._guard.errors == 2
+        assert engine.hits() == len(TOKENS)
 
 
 def test_a_kv_pool_without_bytes_and_pools_with_other_names(own_node):

@@ -20,7 +20,16 @@ ALL = len(TOKENS)
 
 
 class OtherPool(MHATokenToKVPoolHost):
-    """Terrace does not know this class, as it does not know that of Mamba."""
+    """Its pages have bytes beside K and V, as those with scales do."""
+
+    scale = torch.zeros(64)
+
+    def get_page_buffer_meta(self, indices):
+        addresses, lengths = super().get_page_buffer_meta(indices)
+        each, scale = len(addresses) * PAGE // len(indices), (self.scale.data_ptr(), 256)
+        pieces = list(zip(addresses, lengths, strict=True))
+        pages = [[*pieces[first : first + each], scale] for first in range(0, len(pieces), each)]
+        return tuple(zip(*(piece for page in pages for piece in page), strict=True))
 
 
 class KvEngine(Engine):

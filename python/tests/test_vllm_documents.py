@@ -270,6 +270,7 @@ def test_a_wrong_request_gets_a_message_and_an_exact_answer(
 def test_a_side_pass_that_raises_gives_an_exact_answer(engine, oracle, documents, monkeypatch):
     ingest(engine, LEAD, documents)
     monkeypatch.setattr(worker_side()._side._parts.side, "run", lambda *_: 1 / 0)
+    engine.errors_expected += 1
     reply, tokens, ranges = reuse(engine, documents)
     assert "division by zero" in reply.reuse["error"]
     assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING

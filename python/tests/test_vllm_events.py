@@ -6,6 +6,7 @@ from locate_service import locate, model, put_chunks
 from several_nodes import until
 from vllm_checks import engine_on, scheduler_of, store, worker_side
 from vllm_engine import BLOCK_TOKENS, FULL, prompt, write_model  # sets the environment
+from vllm_models import write_eagle
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
@@ -29,7 +30,8 @@ class Subscriber:
                 parents = [event.parent_block_hash, *event.block_hashes]
                 for i, hash_ in enumerate(event.block_hashes):
                     tokens = event.token_ids[i * event.block_size : (i + 1) * event.block_size]
-                    facts = parents[i], tokens, event.extra_keys[i], event.lora_name
+                    ahead = (getattr(event, "lookahead_token_ids", None) or {i: None})[i]
+                    facts = parents[i], tokens, event.extra_keys[i], (event.lora_name, ahead)
                     self.media[event.medium][hash_, event.group_idx] = facts
 
     def until_host_has(self, blocks):
@@ -68,20 +70,46 @@ def test_the_events_are_those_of_vllm_until_the_weights_change(tmp_path, own_nod
         heard.until_host_has(0)
 
 
+@pytest.mark.parametrize("eagle", [False, True])
+def test_events_and_locate_follow_the_hashes_of_the_engine(tmp_path, own_node, eagle):
+    """With EAGLE a hash also covers the next token."""
+    from vllm.config import KVEventsConfig
+
+    arguments = {"kv_events_config": KVEventsConfig(enable_kv_cache_events=True, publisher="null")}
+    if eagle:
+        arguments["speculative_config"] = write_eagle(tmp_path / "draft")
+    one = prompt(1)
+    with engine_on(own_node, write_model(tmp_path / "Tiny-1B"), **arguments) as engine:
+        heard = Subscriber(engine)
+        store(engine, [one], tokens=2)
+        heard.until_host_has(FULL // BLOCK_TOKENS)
+        assert heard.media["CPU"] == heard.media["GPU"]
+        assert all(bool(ahead) == eagle for *_, (_, ahead) in heard.media["CPU"].values())
+        assert engine.answer([one], tokens=1).cached == [FULL]
+    with locate(own_node.endpoint, "--deadline-ms", "10s") as ask:
+        for query in ({}, {"model": "maker/Tiny-1B"}):
+            assert ask(token_ids=one["prompt_token_ids"], **query)["nodes"][0]["tokens"] == FULL
+        tokens = ask(token_ids=one["prompt_token_ids"][:FULL])["nodes"][0]["tokens"]
+        assert tokens == FULL - eagle * BLOCK_TOKENS
+
+
+@pytest.mark.parametrize("ahead", [0, 1, 2, 3])
 @pytest.mark.parametrize("algorithm", ["sha256", "sha256_cbor"])
-def test_locate_hashes_blocks_as_vllm_does(own_node, algorithm):
+def test_locate_hashes_blocks_as_vllm_does(own_node, algorithm, ahead):
     from vllm.utils.hashing import get_hash_fn_by_name
     from vllm.v1.core.kv_cache_utils import hash_block_tokens
 
     hash_, sizes = get_hash_fn_by_name(algorithm), (1, 3, 4, 24, 256, 8192)
-    tokens = [0, 23, 24, 255, 256, 65535, 65536, 2**31 - 1] * 2048
+    tokens = [0, 23, 24, 255, 256, 65535, 65536, 2**31 - 1] * 2049
     with terrace.Client(own_node.endpoint) as client:
         for size in sizes:
             hashes = [hash_("säed")]
             for at in (0, size):
-                hashes.append(hash_block_tokens(hash_, hashes[-1], tokens[at : at + size]))
+                extra = (None, *tokens[at + size : at + size + ahead]) if ahead else None
+                hashes.append(hash_block_tokens(hash_, hashes[-1], tokens[at : at + size], extra))
             layout = f"vllm, {size} tokens, stage 0"
-            namespace = client.namespace(str(size), model(size, engine_layout=layout))
+            fields = {"engine_layout": layout, "block_hash": f"lookahead {ahead}" if ahead else ""}
+            namespace = client.namespace(str(size), model(size, **fields))
             put_chunks(namespace, namespace.raw_keys([each + b"\0\0" for each in hashes[1:]]))
     options = ("--vllm-hash", algorithm, "--vllm-seed", "säed", "--deadline-ms", "10s")
     with locate(own_node.endpoint, *options) as ask:

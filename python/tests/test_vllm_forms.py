@@ -30,7 +30,10 @@ def cached_kv(engine, tokens):
     by_end = {b.block_hash_num_tokens: b.block_id for b in pool.blocks if b.block_hash is not None}
     ids = [by_end[end] for end in range(BLOCK_TOKENS, tokens + 1, BLOCK_TOKENS)]
     (cache,) = worker_side()._caches.groups.values()
-    chunks = torch.stack([torch.cat([t[i].flatten() for t in cache.layout.tensors]) for i in ids])
+    tensors = [
+        t.permute(0, *sorted(range(1, t.dim()), key=t.stride)[::-1]) for t in cache.layout.tensors
+    ]
+    chunks = torch.stack([torch.cat([t[i].flatten() for t in tensors]) for i in ids])
     planes = [
         chunks.as_strided((len(ids), *p.shape), (chunks.stride(0), *p.strides), p.offset // 2)
         for p in cache.stored.planes
@@ -137,7 +140,7 @@ def test_another_type_stays_plain(model, own_node):
     with vllm_log() as log, engine_in("exact", own_node, model, "float32") as engine:
         store(engine, [prompt(3)], tokens=1)
         assert engine.answer([prompt(3)], tokens=1).cached == [FULL]
-    assert any("group 0 plain, because its type is torch.float32" in line for line in log)
+    assert any("hot and cold parts: its type is torch.float32" in line for line in log)
 
 
 def test_each_rank_takes_the_scores_of_its_own_heads():

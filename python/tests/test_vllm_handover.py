@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 from several_nodes import until
-from vllm_checks import PATIENT, engine_on, scheduler_of, store
+from vllm_checks import PATIENT, engine_on, scheduler_of, settle, store, vllm_log
 from vllm_engine import BLOCK_TOKENS, prompt, write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
@@ -55,6 +55,8 @@ def alone(engine, one):
 
 
 def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(model, own_node):
+    from terrace.engines.vllm_internals.scheduler import Request
+
     with engine_on(own_node, model, OPTIONS, max_num_batched_tokens=64) as engine:
         side = scheduler_of(engine).connector._scheduler
         for length in (2, 32, 33, 34, 64, 65, 66, 127, 300):
@@ -79,7 +81,7 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
 
         def erase_first(request, blocks, tokens):
             if tokens:
-                name = side.handover.partial_block(request).hash + b"\0\0"
+                name = side.handover.partial_block(Request(request)).hash + b"\0\0"
                 namespace.erase(namespace.raw_keys([name])).wait().check()
             allocated(request, blocks, tokens)
 
@@ -115,6 +117,22 @@ def test_roles_need_no_parameters(model, own_node):
         assert lookups.call_count == 2
 
 
+def test_decode_shares_with_another_length_and_names_a_real_difference(model, own_node):
+    one, other = prompt(1), {"additional_config": {"plug_in": 1}}
+    with engine_on(own_node, model, OPTIONS | {"role": "prefill"}) as engine:
+        right, said = alone(engine, one), prefill(engine, one)
+        settle(engine)
+    with engine_on(own_node, model, OPTIONS, max_model_len=2048) as engine:
+        assert decode(engine, one, said) == (right, 1)
+    for role, parameters in (("", said), ("decode", None)):
+        options = OPTIONS | {"role": role, "prefill_deadline": 3600}
+        with vllm_log() as log, engine_on(own_node, model, options, **other) as engine:
+            assert decode(engine, prompt(2 + len(role)), parameters)[1] == 300
+            assert engine.counters()["handovers_of_other_identity"] == 1
+            named = "a prefill engine, because these fields differ: additional_config"
+            until(lambda named=named: any(named in line for line in log), named)
+
+
 def test_a_sliding_window_hands_over_its_full_blocks(tmp_path, own_node):
     with engine_on(own_node, write_model(tmp_path, window=64), OPTIONS) as engine:
         for length, computed in ((300, 300 % BLOCK_TOKENS), (320, BLOCK_TOKENS)):
@@ -148,7 +166,8 @@ def test_inside_a_multi_connector(model, own_node, tmp_path):
     with engine_on(None, model, kv_transfer_config=outer) as engine:
         one = prompt(1)
         right, said = alone(engine, one), prefill(engine, one)
-        assert said == {"terrace_prefill": {"tokens": 299}}  # no field of another connector
+        # No field of another connector.
+        assert said == {"terrace_prefill": {"tokens": 299, "identity": mock.ANY}}
         while scheduler_of(engine).has_requests():  # the saves wait for the other connector's load
             engine.llm.llm_engine.step()
         assert decode(engine, one, said) == (right, 1)

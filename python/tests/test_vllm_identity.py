@@ -1,12 +1,15 @@
 """Engines share KV if, and only if, their options, weights and adapters are the same. The oracle is
 an engine without a connector."""
 
+import json
+import pathlib
 import shutil
 
 import pytest
+from several_nodes import until
 from vllm_checks import engine_on, store, vllm_log
 from vllm_engine import FULL, prompt, write_model  # before vllm: it sets the environment
-from vllm_models import write_adapter
+from vllm_models import write_adapter, write_eagle
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
@@ -34,19 +37,129 @@ def train(model, folder, tensor):
     return str(folder)
 
 
-def test_options_that_change_the_kv_separate_and_others_do_not(model, own_node, tmp_path):
-    with engine_on(own_node, model) as engine:
-        store(engine, ONE)
-    copy = str(shutil.copytree(model, tmp_path / "model"))
-    harmless = {"seed": 7, "max_num_seqs": 3, "kv_cache_memory_bytes": 32 << 20}
-    for folder, arguments, cached in (
-        (copy, harmless | {"served_model_name": "other"}, FULL),
-        (model, {"hf_overrides": {"rope_parameters": YARN}}, 0),
-        (model, {"load_format": "dummy"}, 0),
-        (model, {"additional_config": {"option_of_a_plug_in": 1}}, 0),
+NGRAM = {"method": "ngram", "num_speculative_tokens": 3, "prompt_lookup_max": 3}
+# Each differs from vLLM's default.
+HARMLESS = {
+    "gpu_memory_utilization": 0.5, "kv_cache_memory_bytes": 32 << 20, "max_num_seqs": 3,
+    "max_num_batched_tokens": 8192, "enable_chunked_prefill": False, "seed": 7,
+    "served_model_name": "other", "enforce_eager": True, "data_parallel_size": 2,
+    "async_scheduling": False, "optimization_level": 0, "max_model_len": 1024,
+    "load_format": "safetensors", "trust_remote_code": True, "enable_lora": True,
+    "speculative_config": NGRAM, "moe_backend": "triton", "all2all_backend": "deepep_low_latency",
+    "attention_config": {"flash_attn_version": 2}, "performance_mode": "throughput",
+    "renderer_num_workers": 2, "kv_cache_dtype": "bfloat16", "enable_prefix_caching": False,
+    "enable_sleep_mode": True, "max_logprobs": 3, "enable_prompt_embeds": True,
+}  # fmt: skip
+HARMFUL = {
+    "hf_overrides": {"rope_parameters": YARN}, "dtype": "float16", "kv_cache_dtype": "fp8",
+    "load_format": "dummy", "tensor_parallel_size": 2, "block_size": 128,
+    "attention_config": {"use_non_causal": True}, "additional_config": {"option_of_a_plug_in": 1},
+}  # fmt: skip
+
+
+def settings(folder, ignored=(), **arguments):
+    """After vLLM has derived all that it derives from the arguments."""
+    from terrace.engines.vllm_internals.identity import vllm_settings
+    from vllm.engine.arg_utils import EngineArgs
+    from vllm.model_executor.models import registry
+
+    registry._run_in_subprocess = lambda call: call()
+    arguments = {"model": folder, "dtype": "bfloat16", "skip_tokenizer_init": True} | arguments
+    return vllm_settings(
+        EngineArgs(**json.loads(json.dumps(arguments))).create_engine_config(), ignored
+    )
+
+
+def test_only_options_that_may_change_the_kv_are_in_the_identity(model, tmp_path):
+    usual = settings(model)
+    assert [n for n, value in HARMLESS.items() if settings(model, **{n: value}) != usual] == []
+    assert [n for n, value in HARMFUL.items() if settings(model, **{n: value}) == usual] == []
+    assert settings(model, kv_cache_dtype="fp8") == settings(model, kv_cache_dtype="fp8_e4m3")
+    assert settings(model, enable_lora=True, max_lora_rank=64) == usual
+    assert settings(model, enable_lora=True, lora_target_modules=["o_proj"]) != usual
+    assert settings(model, speculative_config=write_eagle(tmp_path)) != usual
+
+
+def test_the_length_and_remote_code_count_where_the_model_depends_on_them(model, tmp_path):
+    factors = {"short_factor": [1.0] * 16, "long_factor": [2.0] * 16, "rope_theta": 1e4}
+    longrope = {"rope_type": "longrope", "original_max_position_embeddings": 1024, **factors}
+    for change, name, values in (
+        ({"rope_parameters": longrope}, "max_model_len", (1024, 2048)),
+        (
+            {"auto_map": {"AutoTokenizer": ["own.Tokenizer", None]}},
+            "trust_remote_code",
+            (False, True),
+        ),
     ):
-        with engine_on(own_node, folder, **arguments) as engine:
-            assert engine.answer(ONE).cached == [cached], arguments
+        folder = shutil.copytree(model, tmp_path / name)
+        config = json.loads(pathlib.Path(model, "config.json").read_text())
+        (folder / "config.json").write_text(json.dumps(config | change))
+        first, second = (settings(str(folder), **{name: value}) for value in values)
+        assert first != second, name
+
+
+@pytest.mark.parametrize("name", ["additional_config.plug_in", "plug_in", "--plug-in", "plug*"])
+def test_an_operator_names_an_option_to_ignore(model, name):
+    own = {"additional_config": {"plug_in": 1}}
+    assert settings(model, [name], **own) == settings(model, [name])
+    assert settings(model, [name], additional_config={"other": 1}) != settings(model, [name])
+
+
+def test_engines_that_differ_harmlessly_share_and_others_say_why_not(model, own_node, tmp_path):
+    with engine_on(own_node, model) as engine:
+        right = store(engine, ONE).tokens
+    copy = str(shutil.copytree(model, tmp_path / "another name"))
+    harmless = {
+        name: HARMLESS[name]
+        for name in (
+            "seed", "max_num_seqs", "kv_cache_memory_bytes", "async_scheduling", "performance_mode",
+            "speculative_config", "load_format", "trust_remote_code",
+        )
+    }  # fmt: skip
+    harmless |= {"max_model_len": 2048, "enforce_eager": False, "compilation_config": {"mode": 0}}
+    plug_in = {"additional_config": {"option_of_a_plug_in": 1}}
+    for folder, options, arguments, field in (
+        (copy, {}, harmless, ""),
+        (model, {"ignore_options": ["option_of_a_plug_in"]}, plug_in, ""),
+        (copy, {}, plug_in, "additional_config.option_of_a_plug_in"),
+        (model, {}, {"hf_overrides": {"rope_parameters": YARN}}, "hf_config.rope_parameters"),
+        (model, {}, {"load_format": "dummy"}, "weights"),
+    ):
+        with vllm_log() as log, engine_on(own_node, folder, options, **arguments) as engine:
+            answer = engine.answer(ONE)
+            assert answer.cached == [0 if field else FULL], arguments
+            if field:
+                until(lambda field=field: any(field in each for each in differences(log)), field)
+            else:
+                assert (answer.tokens, differences(log)) == (right, [])
+
+
+def differences(log):
+    return [line.partition("fields differ: ")[2] for line in log if "shares no KV" in line]
+
+
+def test_a_trainer_that_writes_the_weights_itself_and_resets_nothing(model, own_node):
+    """Without its own prefix cache, vLLM needs no reset."""
+
+    def train(some):
+        for name, weight in some.named_parameters():
+            if "o_proj" in name:
+                weight.data.neg_()
+
+    two, uncached = [prompt(0), prompt(1)], {"enable_prefix_caching": False}
+    with engine_on(None, model, **uncached) as plain:
+        old = plain.answer(two).tokens
+        plain.llm.apply_model(train)
+        new = plain.answer(two).tokens
+    assert old[0] != new[0]
+    with engine_on(own_node, model, **uncached) as engine:
+        store(engine, ONE)
+        assert engine.answer(ONE, keep_cache=True).cached == [FULL]
+        engine.llm.apply_model(train)
+        assert store(engine, two, keep_cache=True).tokens == new
+    with engine_on(own_node, model) as engine:
+        answer = engine.answer(two)
+        assert (answer.cached, answer.tokens) == ([FULL, 0], old)
 
 
 def test_new_weights_in_a_running_engine(model, own_node, tmp_path):

@@ -129,8 +129,8 @@ def test_blocks_are_not_reused_before_their_gather(model, own_node, monkeypatch,
     with engine_on(own_node, model, {"test_device": "test:400"}, **small) as engine:
         if not holds:
             held = scheduler_of(engine).connector._scheduler._held
-            monkeypatch.setattr(held._pool, "touch", lambda _blocks: None)
-            monkeypatch.setattr(held, "_free", lambda _held: None)
+            monkeypatch.setattr(held._pool, "hold", lambda _blocks: None)
+            monkeypatch.setattr(held._pool, "free", lambda _blocks: None)
         computed = store(engine, prompts, tokens=2)
     with engine_on(own_node, model, **small) as engine:
         loaded = [engine.answer([one], tokens=2) for one in prompts]
@@ -177,11 +177,7 @@ def test_a_hit_of_32000_tokens_through_a_ring_for_512(tmp_path):
 
 def test_a_state_is_stored_under_the_hash_of_its_own_tokens(tmp_path, own_node):
     """With hashes that are finer than blocks, a step ends in the middle of a block."""
-    native = {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}  # see matrix/engine.py
-    settings = {
-        "block_size": 128, "prefix_match_unit": 16,
-        "kernel_config": {"ir_op_priority": native}, "compilation_config": {"custom_ops": ["none"]},
-    }  # fmt: skip
+    settings = {"block_size": 128, "prefix_match_unit": 16}
     sibling = [{"prompt_token_ids": prompt(0, 645)["prompt_token_ids"] + [7] * 9}]
     with engine_on(own_node, write_state_model(tmp_path), **settings) as engine:
         salted = [sibling[0] | {"cache_salt": "nothing stored"}]
@@ -194,7 +190,7 @@ def test_a_state_is_stored_under_the_hash_of_its_own_tokens(tmp_path, own_node):
 
 
 def test_a_request_says_what_it_is_worth(tmp_path, own_node):
-    model = write_mla_model(tmp_path)  # on a CPU, only MLA has the 16-token blocks of the trace
+    model = write_mla_model(tmp_path)
     session = "3f2b8c1e-7a4d-4e0b-9c55-1d2e3f4a5b6c"  # longer than a node's tag
     worth = {"priority": "high", "ttl": 600, "session": session, "type": "history", "turn": 4}
     cli = [programs.path_of("terrace"), "--node", own_node.endpoint]

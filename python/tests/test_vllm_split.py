@@ -10,7 +10,7 @@ import torch
 import transformers
 from terrace.local_node import LocalNode
 from vllm_checks import engine_on, scheduler_of, settle, vllm_log, worker_side
-from vllm_engine import BLOCK_TOKENS, write_model
+from vllm_engine import BLOCK_TOKENS, import_engine, write_model
 from vllm_models import SIZES
 from vllm_reuse import ask, ingest, joined, random_tokens
 
@@ -201,29 +201,29 @@ def with_a_wrong_mask(patch):
 def with_other_internals(patch):
     from vllm.v1.attention import backend
 
-    patch.delattr(backend, "CommonAttentionMetadata")
+    patch.setattr(backend, "CommonAttentionMetadata", lambda: None)
 
 
 @pytest.mark.parametrize(
     ("change", "window", "message"),
     [
         (with_a_wrong_mask, None, "the model's outputs differ by"),
-        (with_other_internals, None, "its self-check has failed with ImportError"),
-        (lambda _: None, 64, "it does not support several KV cache groups"),
+        (with_other_internals, None, "the self-check has failed with TypeError"),
+        (lambda _: None, 64, "sliding windows, state layers or several KV cache groups"),
     ],
 )
 def test_without_a_side_pass_an_engine_loads_prefixes(own_node, tmp_path, change, window, message):
-    import vllm.v1.worker.cpu_model_runner  # noqa: F401 (keeps the real internals)
+    import_engine()  # its modules keep the real internals
 
     folder, tokens = write_model(tmp_path, window=window), random_tokens(1, 200)
     with contextlib.ExitStack() as stack:
-        with vllm_log() as lines, pytest.MonkeyPatch.context() as patch:
+        lines = stack.enter_context(vllm_log())
+        with pytest.MonkeyPatch.context() as patch:
             change(patch)
             engine = stack.enter_context(engine_on(own_node, folder, max_logprobs=-1))
-        (line,) = [each for each in lines if "side pass" in each]
-        assert "loads only whole prefixes" in line
-        assert message in line
         first = ask(engine, tokens)
+        (line,) = [each for each in lines if "Terrace features" in each]
+        assert message in line.partition("documents: ")[2]
         settle(engine)
         reply = ask(engine, tokens, {"documents": [[10, 50], [50, 90]]})
     assert message in reply.reuse["error"]

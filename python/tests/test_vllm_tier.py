@@ -1,10 +1,4 @@
-"""The secondary tier "terrace" under vLLM's own TieringOffloadingManager. No model, no GPU.
-
-For another release of vLLM, unpack its wheel beside an installed one:
-
-    pip download --no-deps vllm==0.28.0 && unzip -q vllm-0.28.0*.whl '*.py' '*.json' -d old
-    PYTHONPATH=old python -m pytest python/tests/test_vllm_tier.py
-"""
+"""The secondary tier "terrace" under vLLM's own TieringOffloadingManager. No model, no GPU."""
 
 import dataclasses
 import hashlib
@@ -91,7 +85,8 @@ class Scheduler:
         return context
 
     def step(self):
-        self.manager.on_schedule_end(ScheduleEndContext(new_req_ids=(), preempted_req_ids=()))
+        none = dict.fromkeys(inspect.signature(ScheduleEndContext).parameters, ())
+        self.manager.on_schedule_end(ScheduleEndContext(**none))
         time.sleep(0.002)
 
     def rows(self):

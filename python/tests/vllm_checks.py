@@ -17,6 +17,7 @@ def engine_on(node, model, options=None, **arguments):
     engine = Engine(model, ours, **arguments)
     try:
         yield engine
+        assert engine.counters().get("unexpected_errors", 0) == engine.errors_expected
     finally:
         engine.close()
 
@@ -39,6 +40,20 @@ def settle(engine):
     ):
         assert time.monotonic() < end
         engine.llm.llm_engine.step()
+
+
+def before_next_load(engine, call):
+    """Calls it once, between the next lookup with a hit and its load."""
+    connector = scheduler_of(engine).connector
+    usual = connector.update_state_after_alloc
+
+    def once(request, blocks, tokens):
+        if tokens:
+            connector.update_state_after_alloc = usual
+            call()
+        usual(request, blocks, tokens)
+
+    connector.update_state_after_alloc = once
 
 
 def store(engine, prompts, **more):

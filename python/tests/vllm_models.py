@@ -52,6 +52,27 @@ def write_model_with_tokenizer(folder, kv_heads=2):
     return write_model(folder, kv_heads=kv_heads)
 
 
+def write_eagle(folder, kv_heads=2):
+    """A draft model for write_model(), with the embeddings of its target."""
+    import torch
+    from safetensors.torch import save_file
+    from transformers import LlamaConfig, LlamaModel
+
+    torch.manual_seed(2)
+    config = LlamaConfig(**SIZES, num_hidden_layers=1, num_key_value_heads=kv_heads, head_dim=32)
+    config.architectures = ["LlamaForCausalLM"]
+    config.save_pretrained(folder)
+    weights = LlamaModel(config).state_dict().items()
+    own = {name: each for name, each in weights if "layers" in name and "input_l" not in name}
+    save_file(own | {"fc.weight": 0.1 * torch.randn(128, 256)}, f"{folder}/model.safetensors")
+    return eagle_of(folder)
+
+
+def eagle_of(folder):
+    """vLLM's speculative_config."""
+    return {"method": "eagle", "model": str(folder), "num_speculative_tokens": 2}
+
+
 WRITERS = {
     "dense": lambda folder, heads: write_model(folder, kv_heads=heads),
     "window": lambda folder, heads: write_model(folder, window=64, kv_heads=heads),

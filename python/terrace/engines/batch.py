@@ -38,6 +38,14 @@ class Batch:
         else:
             self._parts += [(objects, operation, verdict) for operation, verdict in started]
 
+    def include(self, objects: Sequence[int], other: Batch) -> None:
+        """Takes over a batch of these objects that waits for no lookup."""
+        for some, operation, verdict in other._parts:
+            self._parts.append(([objects[i] for i in some], operation, verdict))
+        self.lose(
+            [i for i, good in zip(objects, other._good, strict=True) if not good], other.error
+        )
+
     def advance(self) -> bool:
         """Starts what has waited for a lookup that has ended. Returns whether all results were
         taken, by wait() or by EngineStore.poll()."""

@@ -13,8 +13,8 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Callable, Container, Hashable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, TypeAlias
 
 import terrace
@@ -22,6 +22,7 @@ from terrace import Operation, Place, Result, Status
 from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
 from terrace.client import data_path_of
 from terrace.engines.batch import REFUSALS, Batch, Started
+from terrace.engines.identity.records import Identity, IdentityRecords
 from terrace.engines.prompts import Prompt, split_prompt
 
 log = logging.getLogger("terrace")
@@ -168,34 +169,51 @@ class EngineStore:
 
     _lookup_form = "exact"  # matters only in a coded namespace
 
-    def __init__(self, contents: Contents, options: Options) -> None:
+    def __init__(
+        self, contents: Contents, options: Options, former: Contents | None = None
+    ) -> None:
         """Blocks for at most 4 s, or 60 s with RDMA. terrace.Error: a node refuses the client,
-        for example its token. A node that does not answer is no error."""
+        for example its token. A node that does not answer is no error. `former`: what an earlier
+        Terrace called the same contents. The store only reads those."""
         self._options = options
         self.warn = Warnings(log).warn
-        model = contents.model
-        about = {**asdict(contents), "namespace": options.namespace}
-        text = json.dumps(about, sort_keys=True, default=str)
-        digest = hashlib.sha256(text.encode()).hexdigest()[:16]
         self.client = terrace.Client(
             **options.client,
             open_timeout=_RDMA_OPEN_SECONDS if self.uses_rdma else 2.0,
             deadline=options.store_deadline,
         )
-        self._namespace = self.client.namespace(
-            f"{contents.engine}-{model.rstrip('/').rsplit('/', 1)[-1][:64]}-{digest}",
-            terrace.Fingerprint(
-                model_id=model,
-                engine_layout=f"{digest} {text}"[:_TEXT_MAX],
-                groups=contents.parts,
-                tokens_per_chunk=contents.tokens,
-            ),
-        )
+        self._namespace = self._open(contents)
+        self._former = None if former is None else self._open(former)
+        self._records: IdentityRecords | None = None
         self._coded: dict[Hashable, terrace.Namespace] = {}  # by part of a prompt; see CodedStore
         nodes = self.client.nodes()
         if not any(node.up for node in nodes):
             names = ", ".join(node.endpoint for node in nodes)
             log.warning("Terrace: no node of %s answers: no hits until one does", names)
+
+    def _open(self, contents: Contents) -> terrace.Namespace:
+        about = {**asdict(contents), "namespace": self._options.namespace}
+        text = json.dumps(about, sort_keys=True, default=str)
+        digest = hashlib.sha256(text.encode()).hexdigest()[:16]
+        return self.client.namespace(
+            f"{contents.engine}-{contents.model.rstrip('/').rsplit('/', 1)[-1][:64]}-{digest}",
+            terrace.Fingerprint(
+                model_id=contents.model,
+                engine_layout=f"{digest} {text}"[:_TEXT_MAX],
+                groups=contents.parts,
+                tokens_per_chunk=contents.tokens,
+            ),
+        )
+
+    def publish(self, engine: str, model: str, values: Mapping[str, Any]) -> None:
+        """From now on logs the fields in which other engines of the model differ. The arguments are
+        those of Identity.of()."""
+        identity = Identity.of(engine, model, {**values, "namespace": self._options.namespace})
+        self._records = IdentityRecords(self.client, identity, log)
+
+    @property
+    def reads_former(self) -> bool:
+        return self._former is not None
 
     @property
     def uses_rdma(self) -> bool:
@@ -209,6 +227,19 @@ class EngineStore:
     def find(self, names: Sequence[bytes], prompt: Prompt) -> Batch:
         """Looks up all objects of one request. Batch.lookup is for the request's loads and
         stores."""
+        return self._find(names, prompt, self._namespace_of)
+
+    def find_former(self, names: Sequence[bytes], prompt: Prompt) -> Batch:
+        """The same under the former identity, if reads_former. The nodes do not count it."""
+        former = self._former or self._namespace
+        return self._find(names, replace(prompt, counted=False), lambda _: former)
+
+    def _find(
+        self,
+        names: Sequence[bytes],
+        prompt: Prompt,
+        namespace_of: Callable[[Hashable], terrace.Namespace],
+    ) -> Batch:
         batch = Batch(len(names))
         by_part: dict[Hashable, list[int]] = {}
         for i, part in enumerate(prompt.parts):
@@ -216,8 +247,8 @@ class EngineStore:
         try:
             parts = [
                 terrace.Part(
-                    self._namespace_of(part),
-                    self._namespace_of(part).raw_keys([names[i] for i in objects]),
+                    namespace_of(part),
+                    namespace_of(part).raw_keys([names[i] for i in objects]),
                     prompt.trailing.get(part, 0),
                 )
                 for part, objects in by_part.items()
@@ -258,6 +289,23 @@ class EngineStore:
     ) -> Batch:
         """The memory of an absent object stays as it is. exact: an object longer than its memory is
         a miss, too; for engines whose identity does not decide the length."""
+        return self._start(names, self._loader(self._namespace, into, exact))
+
+    def load_with_former(
+        self, names: Sequence[bytes], into: Sequence[Memory], former: Container[bytes]
+    ) -> Batch:
+        """As load(). `former`: the names that only find_former() has found."""
+        batch = Batch(len(names))
+        for namespace, wanted in ((self._namespace, False), (self._former, True)):
+            own = [i for i, name in enumerate(names) if (name in former) == wanted]
+            if namespace is not None:
+                start = self._loader(namespace, [into[i] for i in own], False)
+                batch.include(own, self._start([names[i] for i in own], start, None, namespace))
+        return batch
+
+    def _loader(
+        self, namespace: terrace.Namespace, into: Sequence[Memory | list[Memory]], exact: bool
+    ) -> Callable[[bytes, slice, Place | None], Started]:
         lengths = [_length(memory) for memory in into]
 
         def start(keys: bytes, part: slice, _: Place | None) -> Started:
@@ -265,14 +313,14 @@ class EngineStore:
             deadline = self._options.load_deadline + sum(wanted) / BYTES_PER_SECOND
             started: Started = []
             if exact:  # first: if one of the two is refused, no operation may write to the memory
-                lookup = self._namespace.lookup(keys, deadline=deadline, counted=False)
+                lookup = namespace.lookup(keys, deadline=deadline, counted=False)
                 started.append(
                     (lookup, lambda r: [i.bytes == n for i, n in zip(r.infos, wanted, strict=True)])
                 )
-            fetch = self._namespace.fetch(keys, into[part], deadline=deadline)
+            fetch = namespace.fetch(keys, into[part], deadline=deadline)
             return [*started, (fetch, _is_ok)]
 
-        return self._start(names, start)
+        return start
 
     def store(
         self,
@@ -313,6 +361,8 @@ class EngineStore:
     def close(self) -> None:
         """Returns when no memory is accessed any more. What is in flight fails."""
         self.client.close()
+        if self._records is not None:
+            self._records.close()
 
     def _namespace_of(self, part: Hashable) -> terrace.Namespace:
         return self._coded.get(part, self._namespace)

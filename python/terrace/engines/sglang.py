@@ -9,25 +9,15 @@ python -m sglang.launch_server ... --enable-hierarchical-cache --hicache-storage
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import weakref
 from collections.abc import Callable
 from itertools import takewhile
 from typing import Any, TypeAlias
 
-import sglang
-from sglang.srt.mem_cache.hicache_storage import (
-    HiCacheStorage,
-    HiCacheStorageConfig,
-    PoolHitPolicy,
-    PoolName,
-    PoolTransfer,
-    PoolTransferResult,
-)
-
 import terrace
 from terrace.engines.batch import Batch
-from terrace.engines.callers import find_in_callers
 from terrace.engines.coded_store import CodedStore, NotCodable
 from terrace.engines.engine_store import (
     OPTION_NAMES,
@@ -36,10 +26,16 @@ from terrace.engines.engine_store import (
     read_options,
     warn_of_unknown_weights,
 )
+from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint
-from terrace.engines.identity.sglang_settings import sglang_settings, sglang_weights, weight_updates
+from terrace.engines.identity.settings import ignored_options, without
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
-from terrace.engines.sglang_pages import layout_of
+from terrace.engines.sglang_internals import needs, storage
+from terrace.engines.sglang_internals.identity import sglang_settings, sglang_weights
+from terrace.engines.sglang_internals.pages import layout_of
+from terrace.engines.sglang_internals.storage import KV, Operation, Transfer
+from terrace.engines.sglang_internals.weights import weights
 from terrace.hot_cold import KV_FORMS
 
 log = logging.getLogger("terrace")
@@ -50,16 +46,18 @@ _EXACT_TOKENS = 64  # at the end of a prompt, in the form "hot"
 _HOT_POOLS: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
+class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     """SGLang's threads call this and wait. All ranks wait for the slowest, so deadlines are short.
 
     An object has one page of one of SGLang's pools. Models that mix kinds of attention have several
     pools: the KV of all tokens, and for example that of a sliding window or the state of Mamba.
     """
 
-    def __init__(self, storage_config: HiCacheStorageConfig, _kwargs: dict[str, Any]) -> None:
-        self._config = storage_config
-        given = storage_config.extra_config or {}
+    # SGLang since 1.0 then lets each rank store its own heads of a draft model.
+    rank_keyed_mha_drafts = True
+
+    def __init__(self, storage_config: Any, *_: Any) -> None:
+        self._config, given = storage_config, storage.options_of(storage_config)
         if not given.get("interface_v1"):
             raise ValueError(
                 'Terrace needs "interface_v1": 1 in --hicache-storage-backend-extra-config'
@@ -69,91 +67,100 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         if self._form not in KV_FORMS:
             forms = ", ".join(KV_FORMS)
             raise ValueError(f"Terrace: kv_form is {self._form!r}; it must be one of {forms}")
-        for name in ("unified_suffixes", "unified_pool_plans", "kv_sharded_store"):  # since 1.0
-            if getattr(storage_config, name, None):
-                raise ValueError(
-                    f"Terrace stores the pages of each rank; it does not support {name}"
-                )
+        self._ignored = ignored_options(given.get("ignore_options", ()))
+        self._features, self._guard = Features(), Guard(log)
+        if self._form == "plain":
+            self._features.turn_off("kv_form is plain", needs.CODED, chosen=True)
+        self._caches = False  # until the first pool is there. Then all keys are misses
         self._pools: dict[str, Any] = {}
         self._registered: set[int] = set()  # addresses
-        self._updates = weight_updates()
         self._lock = threading.Lock()
         self._recent = RecentLookups()  # guarded by _lock
         # The pages of the last lookup, how many of them SGLang has asked for, and the stored run.
         self._asked: tuple[list[str], int, int] = [], 0, 0
 
     def register_mem_pool_host(self, mem_pool_host: Any) -> None:
-        """Comes first. With MLA all tensor-parallel ranks have the same KV."""
-        config, pool = self._config, mem_pool_host
+        """Comes first."""
         if self._form == "hot":
-            _HOT_POOLS.add(pool)
-        elif pool in _HOT_POOLS:
+            _HOT_POOLS.add(mem_pool_host)
+        elif mem_pool_host in _HOT_POOLS:
             raise ValueError(
                 'Terrace: this engine has run with the kv_form "hot", so its cache may be '
                 f'approximate. Restart it for the kv_form "{self._form}"'
             )
-        replicated = getattr(config, "is_rank_replicated", config.is_mla_model)  # since 1.0
-        ranks = {
-            "pipeline": [config.pp_rank, config.pp_size],
-            "context": [config.attn_cp_rank, config.attn_cp_size],
-            "tensor": [0, 1] if replicated else [config.tp_rank, config.tp_size],
-            "decode context": [getattr(config, "dcp_rank", 0), getattr(config, "dcp_size", 1)],
-        }
         try:
-            weights = sglang_weights()
+            contents = self._describe(mem_pool_host)
+        except Exception as error:
+            self._features.turn_off(Refusal.text_of(error), CACHE)
+        else:
+            page_bytes = contents.tokens * contents.identity["token_bytes"]
+            self._store = CodedStore(contents, self._options, self._form, page_bytes)
+            self._caches = True
+            self._publish(contents)
+            self.register_mem_host_pool_v2(mem_pool_host, KV)
+        self._features.log(log, needs.OF_ADAPTER)
+
+    def _describe(self, pool: Any) -> Contents:
+        """Raises Refusal."""
+        needs.probe(self._features, config=self._config, pool=pool)
+        if CACHE in self._features:
+            self._ranks = storage.Ranks(self._config)
+            weights().watch(pool, self._features, several_ranks=self._ranks.several)
+        if CACHE not in self._features:
+            raise Refusal(self._features.why_off(CACHE))
+        try:
+            files = sglang_weights()
         except UnknownCheckpoint as unknown:
-            weights = []
+            files = []
             warn_of_unknown_weights(unknown)
-        identity = {
-            **ranks,
-            "weights": weights,
-            "settings": sglang_settings(),  # they tell the fp8 types apart, which dtype does not
-            "layers": [pool.start_layer, pool.end_layer],
-            "dtype": str(pool.dtype),
-            "layout": pool.layout,
-            "page_tokens": pool.page_size,
-            "token_bytes": pool.size_per_token,
-            # The order of the bytes may change with each minor release.
-            "sglang": ".".join(sglang.__version__.split(".")[:2]),
-        }
-        parts = 1
-        for _, size in ranks.values():
-            parts *= size
-        self._has_ranks = parts > 1 or config.tp_size > 1
-        self._counts = not replicated or config.tp_rank == 0  # the others ask for the same keys
-        model = config.model_name or "unnamed"
-        contents = Contents("sglang", model, identity, tokens=pool.page_size, parts=parts)
-        self._store = CodedStore(
-            contents, self._options, self._form, pool.page_size * pool.size_per_token
-        )
-        self.register_mem_host_pool_v2(pool, PoolName.KV)
+        # The settings tell the fp8 types apart, which the pool's type does not.
+        identity = {"weights": files, "settings": sglang_settings(self._ignored)}
+        identity |= self._ranks.places | storage.describe(pool)
+        parts = math.prod(count for _, count in self._ranks.places.values())
+        model = without({"model_name": self._ranks.model}, self._ignored).get("model_name", "model")
+        return Contents("sglang", model, identity, identity["page_tokens"], parts)
+
+    def _publish(self, contents: Contents) -> None:
+        """The first rank speaks for the engine."""
+        if self._ranks.asks_first and not any(own for own, _ in self._ranks.places.values()):
+            values = {**contents.identity, "model_name": contents.model}
+            values["weights"] = values["weights"] or contents.model
+            self._store.publish("sglang", contents.model, values | values.pop("settings"))
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: str) -> None:
-        if self._form != "plain" and self._pools.get(host_pool_name) is not host_pool:
+        if not self._caches:
+            return
+        if needs.CODED in self._features and self._pools.get(host_pool_name) is not host_pool:
             try:
                 self._store.code(host_pool_name, layout_of(host_pool))
-            except NotCodable as why:
+            except terrace.Error:
+                raise
+            except Exception as error:
+                why = error if isinstance(error, NotCodable) else repr(error)
                 log.warning("Terrace: the pool %s stays plain: %s", host_pool_name, why)
         self._pools[host_pool_name] = host_pool
-        for tensor in _buffers(host_pool) if self._store.uses_rdma else ():
-            storage = tensor.untyped_storage()
-            if storage.data_ptr() not in self._registered:
-                self._registered.add(storage.data_ptr())
-                self._store.register((storage.data_ptr(), storage.nbytes()))
+        for tensor in storage.buffers_of(host_pool) if self._store.uses_rdma else ():
+            memory = tensor.untyped_storage()
+            if memory.data_ptr() not in self._registered:
+                self._registered.add(memory.data_ptr())
+                self._store.register((memory.data_ptr(), memory.nbytes()))
 
     def _is_logical(self, pool: str) -> bool:
-        """The KV pool of DeepSeek V4 has no bytes. Its other pools say what is there."""
-        return getattr(self._pools.get(pool), "kv_buffer", ()) is None and pool == PoolName.KV
+        return pool == KV and storage.has_no_bytes(self._pools.get(pool))
 
     def batch_exists(self, keys: list[str], extra_info: Any = None) -> int:
         """SGLang asks for 128 pages at a time. The first batch looks up the whole request."""
-        if not keys:
-            return 0
-        pages = getattr(_operation(), "all_hash_values", None) or keys
+        if self._caches and keys:
+            with self._guard:
+                return self._exists(keys, Operation.current(extra_info))
+        return 0
+
+    def _exists(self, keys: list[str], operation: Operation) -> int:
+        pages = operation.wanted or keys
         asked, first, stored = self._asked
         if asked is not pages or pages[first : first + len(keys)] != keys:
             pages, first = pages if pages[: len(keys)] == keys else keys, 0
-            (found,) = self._find(_pages_before(extra_info), pages, {PoolName.KV: 0})
+            (found,) = self._find(operation.before, pages, {KV: 0})
             stored = _run(found)
         self._asked = pages, first + len(keys), stored
         return max(0, min(len(keys), stored - first))
@@ -167,8 +174,8 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         prompt = Prompt(
             [pool for pool in pools for _ in whole],
             dict(pools.items()),
-            seed=seed_of(pages[-1]) if self._has_ranks else 0,
-            counted=self._counts,
+            seed=seed_of(pages[-1]) if self._ranks.several else 0,
+            counted=self._ranks.asks_first,
         )
         batch = self._store.find([n for pool in pools for n in self._names(pool, whole)], prompt)
         with self._lock:
@@ -193,9 +200,8 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
     def _lookup_of(self, keys: list[str], extra_info: Any) -> terrace.Operation | None:
         """SGLang stores one edge of its tree of prefixes at a time, and names no request. It has
         not looked up an answer or a short prompt."""
-        operation = _operation()
-        pages = getattr(operation, "hash_value", None) or keys
-        before = getattr(operation or extra_info, "prefix_keys", None) or []
+        operation = Operation.current(extra_info, stores=True)
+        pages, before = operation.stored or keys, operation.before
         if not pages or not has_several_nodes(self._store.client):
             return None
         with self._lock:
@@ -215,56 +221,67 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
     def batch_get_v1(
         self, keys: list[str], host_indices: Any, extra_info: Any = None
     ) -> list[bool]:
-        return self._move(self._load, PoolName.KV, keys, host_indices)
+        if self._caches:
+            with self._guard:
+                return self._move(self._load, KV, keys, host_indices)
+        return [False] * len(keys)
 
     def batch_set_v1(
         self, keys: list[str], host_indices: Any, extra_info: Any = None
     ) -> list[bool]:
-        return self._move(self._saver(keys, extra_info), PoolName.KV, keys, host_indices)
+        if self._caches:
+            with self._guard:
+                return self._move(self._saver(keys, extra_info), KV, keys, host_indices)
+        return [False] * len(keys)
 
     def batch_exists_v2(
-        self,
-        keys: list[str],
-        pool_transfers: list[PoolTransfer] | None = None,
-        extra_info: Any = None,
-    ) -> PoolTransferResult:
+        self, keys: list[str], pool_transfers: list[Any] | None = None, extra_info: Any = None
+    ) -> Any:
         """The prefixes for which every pool has the pages that it needs."""
-        transfers = [
-            transfer
-            for transfer in pool_transfers or []
-            if transfer.hit_policy in (PoolHitPolicy.ALL_PAGES, PoolHitPolicy.TRAILING_PAGES)
-        ]
-        pools = {} if self._is_logical(PoolName.KV) and transfers else {PoolName.KV: 0}
-        for transfer in sorted(transfers, key=_trailing):  # the first pool should need all pages
-            pools.setdefault(transfer.name, _trailing(transfer))
-        found = dict(zip(pools, self._find(_pages_before(extra_info), keys, pools), strict=True))
-        kv = found.get(PoolName.KV, [True] * len(keys))
+        if self._caches:
+            with self._guard:
+                transfers = map(Transfer.of, pool_transfers or ())
+                needed = {t.pool: t.trailing for t in transfers if t.trailing is not None}
+                return self._prefixes(keys, needed, Operation.current(extra_info).before)
+        return storage.nothing_found()
+
+    def _prefixes(self, keys: list[str], needed: dict[str, int], before: list[str]) -> Any:
+        """`needed`: for each further pool, how many of its last pages a prefix needs. 0: all."""
+        pools = {} if self._is_logical(KV) and needed else {KV: 0}
+        for pool in sorted(needed, key=needed.__getitem__):  # the first should need all pages
+            pools.setdefault(pool, needed[pool])
+        found = dict(zip(pools, self._find(before, keys, pools), strict=True))
+        kv = found.get(KV, [True] * len(keys))
         usable = list(range(1, _run(kv) + 1))
-        hits = {PoolName.KV: len(usable)} if usable else {}
-        for transfer in transfers:
-            own = _prefixes(transfer, found[transfer.name][: _run(kv)])
-            if own:
-                hits[transfer.name] = max(own)
+        hits = {KV: len(usable)} if usable else {}
+        for pool, last in needed.items():
+            if own := _prefixes(last, found[pool][: _run(kv)]):
+                hits[pool] = max(own)
             usable = [pages for pages in usable if pages in own]
-        return PoolTransferResult(max(usable, default=0), hits, usable)
+        return storage.found(usable, hits)
 
-    def batch_get_v2(
-        self, transfers: list[PoolTransfer], extra_info: Any = None
-    ) -> dict[str, list[bool]]:
-        return {t.name: self._move(self._load, t.name, t.keys, t.host_indices) for t in transfers}
+    def batch_get_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
+        if self._caches:
+            with self._guard:
+                return self._move_all(self._load, list(map(Transfer.of, transfers)))
+        return storage.nothing_moved(transfers)
 
-    def batch_set_v2(
-        self, transfers: list[PoolTransfer], extra_info: Any = None
-    ) -> dict[str, list[bool]]:
-        store = self._saver(max((t.keys or [] for t in transfers), key=len, default=[]), extra_info)
-        return {t.name: self._move(store, t.name, t.keys, t.host_indices) for t in transfers}
+    def batch_set_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
+        if self._caches:
+            with self._guard:
+                ours = list(map(Transfer.of, transfers))
+                keys = max((each.keys for each in ours), key=len, default=[])
+                return self._move_all(self._saver(keys, extra_info), ours)
+        return storage.nothing_moved(transfers)
 
     def clear(self) -> None:
         """What SGLang's /clear_hicache_storage_backend does."""
-        self._store.clear()
+        if self._caches:
+            self._store.clear()
 
     def close(self) -> None:
-        self._store.close()
+        if self._caches:
+            self._store.close()
 
     # SGLang calls these only without interface_v1.
     def get(self, key: str, target_location: Any = None, target_sizes: Any = None) -> None:
@@ -293,9 +310,8 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         return self.batch_exists([key]) == 1
 
     def _names(self, pool: str, keys: list[str]) -> list[bytes]:
-        """Ranks with the same KV still have their own Mamba state."""
-        rank = f".{self._config.tp_rank}of{self._config.tp_size}" if pool == PoolName.MAMBA else ""
-        return [f"{key}.{pool!s}{rank}{self._updates.salt}".encode() for key in keys]
+        suffix = self._ranks.suffix(pool, self._pools.get(pool)) + weights().salt()
+        return [f"{key}.{pool!s}{suffix}".encode() for key in keys]
 
     def _load(self, pool: str, keys: list[str], host_indices: Any) -> Batch:
         names = self._names(pool, keys)
@@ -305,21 +321,16 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         pages = self._memory(pool, keys, host_indices)
         return self._store.load(names, pages, exact=True)  # the identity describes only the KV pool
 
-    def _move(self, move: Move, pool: str, keys: list[str] | None, host_indices: Any) -> list[bool]:
-        if not keys:
-            return []
-        if self._is_logical(pool):
+    def _move_all(self, move: Move, transfers: list[Transfer]) -> dict[str, list[bool]]:
+        return {t.pool: self._move(move, t.pool, t.keys, t.host_indices) for t in transfers}
+
+    def _move(self, move: Move, pool: str, keys: list[str], host_indices: Any) -> list[bool]:
+        if not keys or self._is_logical(pool):
             return [True] * len(keys)
-        try:
-            batch = move(pool, keys, host_indices)
-        except Exception:  # depends on the pool and its layout; SGLang's thread must go on
-            log.exception("Terrace: SGLang does not say where the pages of pool %s are", pool)
-            return [False] * len(keys)
-        return self._end(batch)
+        return self._end(move(pool, keys, host_indices))
 
     def _memory(self, pool: str, keys: list[str], host_indices: Any) -> list[list[Memory]]:
-        addresses, lengths = self._pools[pool].get_page_buffer_meta(host_indices)
-        pieces: list[Memory] = list(zip(addresses, lengths, strict=True))
+        pieces: list[Memory] = [*storage.pieces_of(self._pools[pool], host_indices)]
         each = len(pieces) // len(keys)
         return [pieces[i * each : (i + 1) * each] for i in range(len(keys))]
 
@@ -328,17 +339,6 @@ class TerraceHiCache(HiCacheStorage):  # type: ignore[misc]
         if batch.error:
             self._store.warn(batch.error)
         return good
-
-
-def _operation() -> Any:
-    """The prefetch or backup that this thread works on. SGLang passes only parts of it."""
-    return find_in_callers("operation", "hash_value", "last_hash", "prefix_keys")
-
-
-def _pages_before(extra_info: Any) -> list[str]:
-    """Of a lookup. Without hicache_storage_pass_prefix_keys, only the last one is known."""
-    last = getattr(_operation(), "last_hash", None)
-    return getattr(extra_info, "prefix_keys", None) or ([last] if last else [])
 
 
 def _numbers(keys: list[str], host_indices: Any) -> list[int]:
@@ -350,23 +350,10 @@ def _numbers(keys: list[str], host_indices: Any) -> list[int]:
 def _exact_ends(keys: list[str], page_tokens: int) -> tuple[int, int]:
     """How many pages of a load are the first of their prompt, and how many have its last tokens.
     SGLang does not name the tokens behind the prompt's last full page."""
-    operation = _operation()
-    pages = getattr(operation, "all_hash_values", None) or keys
-    first = keys[0] == pages[0] and not getattr(operation, "last_hash", None)
+    operation = Operation.current()
+    pages = operation.wanted or keys
+    first = keys[0] == pages[0] and not operation.continues
     return int(first), len(set(keys).intersection(pages[-_EXACT_TOKENS // page_tokens :]))
-
-
-def _trailing(transfer: PoolTransfer) -> int:
-    """How many of its last pages a prefix needs in the pool. 0: all."""
-    return 0 if transfer.hit_policy == PoolHitPolicy.ALL_PAGES else max(1, len(transfer.keys or []))
-
-
-def _buffers(pool: Any) -> list[Any]:
-    """The tensors in which a host pool has its pages."""
-    several = getattr(pool, "get_hybrid_pool_buffer", None)
-    buffers = several() if several is not None else [getattr(pool, "kv_buffer", None)]
-    tensors = [t for each in buffers for t in (each if isinstance(each, list) else [each])]
-    return [tensor for tensor in tensors if tensor is not None and tensor.numel()]
 
 
 def _run(found: list[bool]) -> int:
@@ -374,8 +361,9 @@ def _run(found: list[bool]) -> int:
     return sum(1 for _ in takewhile(bool, found))
 
 
-def _prefixes(transfer: PoolTransfer, found: list[bool]) -> list[int]:
-    """The numbers of pages for which the pool has what a prefix of that length needs."""
-    if not (last := _trailing(transfer)):
+def _prefixes(last: int, found: list[bool]) -> list[int]:
+    """The numbers of pages for which the pool has what a prefix of that length needs: its `last`
+    pages, or all if that is 0."""
+    if not last:
         return list(range(1, _run(found) + 1))
     return [n for n in range(1, len(found) + 1) if all(found[max(0, n - last) : n])]

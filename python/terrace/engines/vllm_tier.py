@@ -10,237 +10,287 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-import numpy
-from vllm.v1.kv_offload.base import (
-    LookupResult,
-    Medium,
-    OffloadKey,
-    ReqContext,
-    RequestOffloadingContext,
-    ScheduleEndContext,
-    get_offload_group_idx,
-    make_offload_key,
-)
-from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager, TransferJob
-
 import terrace
-from terrace.engines import vllm_releases
 from terrace.engines.batch import Batch
-from terrace.engines.callers import find_in_callers
 from terrace.engines.engine_store import (
     Contents,
     EngineStore,
+    Options,
     Warnings,
     log,
     read_options,
     warn_of_unknown_weights,
 )
+from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint, adapter_digest
-from terrace.engines.identity.vllm_settings import vllm_settings, vllm_weights
+from terrace.engines.identity.settings import ignored_options
 from terrace.engines.prompts import Prompt, has_several_nodes
+from terrace.engines.vllm_internals import identity
+from terrace.engines.vllm_internals import tier as vllm
+from terrace.engines.vllm_internals.scheduler import Request
 from terrace.engines.vllm_retention import retention_of
+
+_LAST_FORMER_RELEASE = (0, 35)  # of vLLM, with which a tier stored under the former identity
 
 
 @dataclass(eq=False)
 class _Request:
     adapter: str = ""  # a digest of its LoRA adapter
     retention: terrace.Retention | None = None
-    theirs: Any = None  # vLLM's Request, which has the whole prompt
+    theirs: Request | None = None
+    former: set[bytes] = field(default_factory=set)  # names found only under the former identity
     found: dict[bytes, bool | None] = field(default_factory=dict)  # by name; None: not known yet
-    unasked: list[OffloadKey] = field(default_factory=list)  # that vLLM has named in this step
+    unasked: list[bytes] = field(default_factory=list)  # that vLLM has named in this step
     lookup: terrace.Operation | None = None  # the first one, which has the place
 
 
-class TerraceTier(SecondaryTierManager):  # type: ignore[misc]
+class TerraceTier(vllm.Tier):  # type: ignore[misc]
     """vLLM's scheduler calls all methods, so only drain_jobs() waits for the network. vLLM asks key
-    by key, and gets the answers in a later step, from one lookup of the whole prompt."""
+    by key, and gets the answers in a later step, from one lookup of the whole prompt. Without a
+    store, all keys are misses and all jobs fail."""
 
-    medium = Medium.STORAGE
+    medium = vllm.STORAGE
 
     def __init__(self, **arguments: Any) -> None:
-        theirs, ours = vllm_releases.split_arguments(arguments)
+        theirs, ours = vllm.split_arguments(arguments)
         super().__init__(**theirs)
-        rows = numpy.asarray(arguments["primary_kv_view"])  # one for each chunk, with all ranks
-        self._address, self._row_bytes = rows.ctypes.data, rows.strides[0]
-        spec = arguments["offloading_spec"]
-        config = getattr(find_in_callers("self", "vllm_config"), "vllm_config", None)
-        self._has_adapters = config is not None and config.lora_config is not None
-        contents = Contents(
-            "vllm-tier",
-            spec.config.model.name,
-            {**vllm_releases.identity_of(spec), **_identity(config), "row_bytes": self._row_bytes},
-            tokens=spec.blocks_per_chunk * max(spec.tokens_per_block),
-            parts=len(spec.tokens_per_block),
-        )
-        self._store = EngineStore(contents, read_options(ours))
-        self._store.register((self._address, rows.shape[0] * self._row_bytes))
-        self._hashes_per_chunk = vllm_releases.hashes_per_chunk(spec)  # by group
-        # vLLM asks first for a group of which it needs every chunk.
-        self._full_group = next(iter(self._hashes_per_chunk))
+        ignored = ignored_options(ours.pop("ignore_options", ()))
+        options, features = read_options(ours, also=("ignore_options",)), Features()
         self._asking: list[_Request] = []  # in this step
-        self._lookups: list[tuple[_Request, list[bytes], Batch]] = []  # in flight
+        self._lookups: list[tuple[_Request, list[bytes], list[Batch]]] = []  # in flight
         self._requests: dict[str, _Request] = {}
         self._weights = ""  # stands for the weights, once they may have changed
-        self._warnings = Warnings(log)
-        self._jobs: list[tuple[TransferJob, Batch, float]] = []  # the last: when it began
+        self._guard, self._warnings = Guard(log), Warnings(log)
+        self._jobs: list[tuple[Any, vllm.Job, Batch, float]] = []  # the last: when it began
+        self._failed: list[Any] = []  # results of jobs that have not begun
+        try:
+            self._engine = engine = vllm.Offloading(self, arguments, features)
+            described = _describe(engine, ignored)
+        except Exception as error:
+            features.turn_off(Refusal.text_of(error), CACHE)
+        self._caches = CACHE in features
+        if self._caches:
+            self._open(options, *described)
+        features.log(log, ())
 
-    def on_new_request(self, req_context: ReqContext) -> RequestOffloadingContext:
-        retention = retention_of(req_context.kv_transfer_params, self._warnings)
-        theirs = find_in_callers("request", "lora_request", "block_hashes")
-        adapter = self._adapter(theirs) if self._has_adapters else ""
-        self._requests[req_context.req_id] = _Request(adapter, retention, theirs)
-        return vllm_releases.request_context()
+    def _open(
+        self, options: Options, own: Contents, former: Contents | None, values: dict[str, Any]
+    ) -> None:
+        engine = self._engine
+        self._store = EngineStore(own, options, former)
+        self._store.register((engine.address, engine.rows * engine.row_bytes))
+        if values:
+            self._store.publish(own.engine, engine.model, values)
+        # vLLM asks first for a group of which it needs every chunk.
+        self._full_group = next(iter(engine.hashes_per_chunk))
 
-    def _adapter(self, request: Any) -> str:
+    def on_new_request(self, req_context: Any) -> Any:
+        if self._caches:
+            with self._guard:
+                retention = retention_of(vllm.parameters_of(req_context), self._warnings)
+                theirs = vllm.calling_request()
+                adapter = self._adapter(theirs) if self._engine.has_adapters else ""
+                self._requests[vllm.id_of(req_context)] = _Request(adapter, retention, theirs)
+        return vllm.request_context()
+
+    def _adapter(self, request: Request | None) -> str:
         """vLLM's keys name the adapter, but not its contents."""
         try:
             if request is None:
                 raise UnknownCheckpoint("vLLM does not say which LoRA adapter a request has")
-            return adapter_digest(request.lora_request.lora_path) if request.lora_request else ""
+            return adapter_digest(request.adapter()[1]) if request.has_adapter else ""
         except UnknownCheckpoint as unknown:
             self._warnings.warn(str(unknown))
             return _unique()
 
-    def _request(self, context: ReqContext) -> _Request:
-        known = self._requests.get(context.req_id)
-        return known or _Request(_unique() if self._has_adapters else "")
+    def _request(self, context: Any) -> _Request:
+        known = self._requests.get(vllm.id_of(context))
+        return known or _Request(_unique() if self._engine.has_adapters else "")
 
-    def _names(self, keys: Iterable[OffloadKey], request: _Request) -> list[bytes]:
+    def _names(self, keys: Iterable[bytes], request: _Request) -> list[bytes]:
         return [f"{key.hex()}{request.adapter}{self._weights}".encode() for key in keys]
 
-    def lookup(self, key: OffloadKey, req_context: ReqContext) -> LookupResult:
-        request = self._requests[req_context.req_id] = self._request(req_context)
+    def lookup(self, key: bytes, req_context: Any) -> Any:
+        if self._caches:
+            with self._guard:
+                if (found := self._found(key, req_context)) is None:
+                    return vllm.RETRY
+                return vllm.HIT if found else vllm.MISS
+        return vllm.MISS
+
+    def _found(self, key: bytes, context: Any) -> bool | None:
+        request = self._requests[vllm.id_of(context)] = self._request(context)
         (name,) = self._names([key], request)
         if name not in request.found:
             if not request.found:
-                self._full_group = get_offload_group_idx(key)
+                self._full_group = vllm.group_of(key)
             if not request.unasked:
                 self._asking.append(request)
             request.unasked.append(key)
-        if (found := request.found.setdefault(name, None)) is None:
-            return LookupResult.RETRY
-        return LookupResult.HIT if found else LookupResult.MISS
+        return request.found.setdefault(name, None)
 
-    def on_schedule_end(self, context: ScheduleEndContext) -> None:
+    def on_schedule_end(self, context: Any) -> None:
         asking, self._asking = self._asking, []
         for request in asking:
             keys, request.unasked = request.unasked, []
-            self._ask(request, keys)
+            with self._guard:
+                self._ask(request, keys)
+                continue
+            request.found = {name: bool(found) for name, found in request.found.items()}
 
-    def _ask(self, request: _Request, wanted: Iterable[OffloadKey]) -> None:
+    def _ask(self, request: _Request, wanted: Iterable[bytes]) -> None:
         """The first lookup of a request also has the chunks that vLLM has in its own caches."""
         first = request.lookup is None
         keys = list(dict.fromkeys([*(self._prompt_keys(request) if first else ()), *wanted]))
-        groups = [get_offload_group_idx(key) for key in keys]
+        groups = list(map(vllm.group_of, keys))
         prompt = Prompt(
             groups,
             # vLLM does not say how long the windows are. Any group needs at least its last chunk.
             {group: 1 for group in groups if group != self._full_group},
-            getattr(request.theirs, "num_prompt_tokens", 0),
+            0 if request.theirs is None else request.theirs.num_prompt_tokens,
             tags=request.retention,
             counted=first,
         )
         names = self._names(keys, request)
         for name in names:
             request.found.setdefault(name, None)
-        batch = self._store.find(names, prompt)
-        request.lookup = request.lookup or batch.lookup
-        self._lookups.append((request, names, batch))
+        batches = [self._store.find(names, prompt)]
+        if self._store.reads_former:
+            batches.append(self._store.find_former(names, prompt))
+        request.lookup = request.lookup or batches[0].lookup
+        self._lookups.append((request, names, batches))
 
-    def _prompt_keys(self, request: _Request) -> list[OffloadKey]:
-        hashes = getattr(request.theirs, "block_hashes", [])
-        groups = sorted(self._hashes_per_chunk.items(), key=lambda g: g[0] != self._full_group)
+    def _prompt_keys(self, request: _Request) -> list[bytes]:
+        hashes = [] if request.theirs is None else request.theirs.block_hashes
+        groups = sorted(
+            self._engine.hashes_per_chunk.items(), key=lambda g: g[0] != self._full_group
+        )
         return [
-            make_offload_key(hash_, group)
+            vllm.key_of(hash_, group)
             for group, step in groups
             for hash_ in hashes[step - 1 :: step]  # a chunk's last hash covers all of it
         ]
 
-    def on_request_finished(self, req_context: ReqContext) -> None:
-        self._requests.pop(req_context.req_id, None)
+    def on_request_finished(self, req_context: Any) -> None:
+        if self._caches:
+            self._requests.pop(vllm.id_of(req_context), None)
 
-    def submit_store(self, job: TransferJob) -> None:
-        request = self._request(job.req_context)
+    def submit_store(self, theirs: Any) -> None:
+        """And submit_load()."""
+        if self._caches:
+            with self._guard:
+                job = vllm.Job.of(theirs)
+                self._jobs.append((theirs, job, self._start(job), time.monotonic()))
+                return
+            self._lose_keys_of(theirs)
+        self._failed.append(vllm.failure(theirs))
+
+    submit_load = submit_store
+
+    def _lose_keys_of(self, theirs: Any) -> None:
+        """Else the request would ask for the same load for ever."""
+        with self._guard:
+            request = self._request(vllm.context_of(theirs))
+            request.found = dict.fromkeys(request.found, False)
+
+    def _start(self, job: vllm.Job) -> Batch:
+        request, size = self._request(job.context), self._engine.row_bytes
+        names = self._names(job.keys, request)
+        memory = [(self._engine.address + row * size, size) for row in job.rows]
+        if job.loads:
+            return self._store.load_with_former(names, memory, request.former)
         if request.lookup is None and has_several_nodes(self._store.client):
             self._ask(request, job.keys)
-        names = self._names(job.keys, request)
-        lookups = [request.lookup] * len(names)
-        batch = self._store.store(names, self._memory(job), lookups, request.retention)
-        self._jobs.append((job, batch, time.monotonic()))
+        return self._store.store(names, memory, [request.lookup] * len(names), request.retention)
 
-    def submit_load(self, job: TransferJob) -> None:
-        names = self._names(job.keys, self._request(job.req_context))
-        self._jobs.append((job, self._store.load(names, self._memory(job)), time.monotonic()))
-
-    def get_finished_jobs(self) -> Iterable[JobResult]:
+    def get_finished_jobs(self) -> Iterable[Any]:
+        results, self._failed = self._failed, []
+        if not self._caches:
+            return results
         self._store.poll()
         lookups, self._lookups = self._lookups, []
-        for request, names, batch in lookups:
-            if batch.advance():
-                self._answer(request, names, batch)
+        for request, names, batches in lookups:
+            if all(batch.advance() for batch in batches):
+                self._answer(request, names, batches)
             else:
-                self._lookups.append((request, names, batch))
-        jobs, self._jobs, results = self._jobs, [], []
-        for job, batch, begin in jobs:
+                self._lookups.append((request, names, batches))
+        jobs, self._jobs = self._jobs, []
+        for theirs, job, batch, begin in jobs:
             if batch.advance():
-                results.append(self._finish(job, batch, begin))
+                results.append(self._finish(theirs, job, batch, begin))
             else:
-                self._jobs.append((job, batch, begin))
+                self._jobs.append((theirs, job, batch, begin))
         return results
 
-    def _answer(self, request: _Request, names: list[bytes], batch: Batch) -> None:
-        for name, found in zip(names, batch.result(), strict=True):
+    def _answer(self, request: _Request, names: list[bytes], batches: list[Batch]) -> None:
+        for name, own, *former in zip(names, *(batch.result() for batch in batches), strict=True):
             if request.found[name] is None:
-                request.found[name] = found
-        if batch.error:
-            self._store.warn(batch.error)
+                request.found[name] = own or any(former)
+                if any(former) and not own:
+                    request.former.add(name)
+        if batches[0].error:
+            self._store.warn(batches[0].error)
 
     def drain_jobs(self) -> None:
         """vLLM calls it only to reset its caches, for example for new weights. A tier cannot see
         the weights, so from now on it shares nothing with other engines."""
-        for _, batch, _ in self._jobs:
+        for _, _, batch, _ in self._jobs:
             batch.wait()
         self._weights = _unique()
         self._warnings.log("vLLM has reset its caches, so the tier uses new keys until a restart")
 
     def shutdown(self) -> None:
-        self._store.close()
+        if self._caches:
+            self._store.close()
 
-    def _memory(self, job: TransferJob) -> list[tuple[int, int]]:
-        slots = vllm_releases.slots_of(job)
-        return [(self._address + slot * self._row_bytes, self._row_bytes) for slot in slots]
-
-    def _finish(self, job: TransferJob, batch: Batch, begin: float) -> JobResult:
+    def _finish(self, theirs: Any, job: vllm.Job, batch: Batch, begin: float) -> Any:
         good = batch.result()
         if batch.error:
             self._store.warn(batch.error)
-        if job.is_promotion:  # else the request would ask for a lost chunk for ever
-            request = self._request(job.req_context)
+        if job.loads:  # else the request would ask for a lost chunk for ever
+            request = self._request(job.context)
             names = self._names(job.keys, request)
             request.found |= {n: False for n, fine in zip(names, good, strict=True) if not fine}
-        return vllm_releases.job_result(job, good, self._row_bytes, time.monotonic() - begin)
+        with self._guard:
+            return vllm.result(theirs, job, good, self._engine.row_bytes, time.monotonic() - begin)
+        return vllm.failure(theirs)
 
 
 def _unique() -> str:
     return os.urandom(16).hex()
 
 
-def _identity(config: Any) -> dict[str, Any]:
-    """What vLLM's configuration says about the KV. vLLM passes only a part of it to a tier."""
-    if config is None:
+def _describe(
+    engine: vllm.Offloading, ignored: Sequence[str]
+) -> tuple[Contents, Contents | None, dict[str, Any]]:
+    """What the tier stores, the same under the former identity, and the values for the comparison
+    with other engines."""
+
+    def contents(model: str, values: dict[str, Any]) -> Contents:
+        return Contents("vllm-tier", model, values, engine.chunk_tokens, engine.groups)
+
+    if (config := engine.config) is None:
         warn_of_unknown_weights("vLLM's configuration is not at hand")
-        return {"weights": None}
-    if config.lora_config is not None:
+        return contents(engine.model, {**engine.layout, "weights": None}), None, {}
+    if engine.has_adapters:
         log.warning(
             "Terrace: the tier knows a LoRA adapter by its files. Restart vLLM if you replace them"
         )
+    layout = dict(engine.layout)
     try:
-        weights = vllm_weights(config)
+        weights = identity.vllm_weights(config)
+        layout["model_name"] = model = identity.model_type(config)  # the files say which it is
     except UnknownCheckpoint as unknown:
         warn_of_unknown_weights(unknown)
-        weights = [str(config.model_config.revision), str(config.model_config.model_weights)]
-    return {"weights": weights, "settings": vllm_settings(config)}
+        weights, model = engine.named_weights(), engine.model
+    settings, former = identity.vllm_settings(config, ignored), None
+    if identity.release() <= _LAST_FORMER_RELEASE:
+        values = {"weights": weights, "settings": identity.former_settings(config)}
+        former = contents(engine.model, engine.layout | values)
+    own = contents(model, {**layout, "weights": weights, "settings": settings})
+    return own, former, {**settings, "weights": weights, "layout": layout}

@@ -13,27 +13,31 @@ import time
 from multiprocessing.connection import wait
 
 import conftest  # noqa: F401 (finds the package and its library)
-import vllm_engine  # noqa: F401 (sets the environment, before vllm)
+import vllm_engine  # sets the environment, before vllm
 
-os.environ.update(VLLM_CPU_OMP_THREADS_BIND="nobind", TQDM_DISABLE="1")
+os.environ.update(VLLM_WORKER_MULTIPROC_METHOD="fork", TQDM_DISABLE="1")
 
-from vllm.platforms import current_platform
-from vllm_models import WRITERS
+from terrace.engines.vllm_internals.identity import release
+from vllm_models import WRITERS, write_eagle
 
 from matrix import plan
 from matrix.processes import Child, in_own_process
 from matrix.run import ask_oracle, run_setup
+from matrix.server import run_server
 
 EXAMPLES = """examples:
   tools/check-engines --matrix                           the sample that CI runs
   tools/check-engines --matrix --all                     everything
   tools/check-engines --matrix --all window async kill   what has all these values
+  tools/check-engines --matrix --all --cases 2           every engine, with two of its cases
 
 exit codes: 0 every case passed, 1 a case failed, 2 wrong usage"""
 
 
 def chosen(options):
     setups = plan.whole() if options.all else plan.sample(options.seed)
+    if options.cases:
+        setups = plan.dealt(setups, options.cases, options.seed)
     wanted = set(options.values)
     narrowed = [
         dataclasses.replace(
@@ -61,15 +65,6 @@ def run_all(jobs, at_once, folder):
                 yield name, error
 
 
-def import_engine():
-    """What every engine would import."""
-    import terrace.engines.vllm_connector  # noqa: F401
-    import vllm.entrypoints.llm
-    import vllm.model_executor.models.llama
-    import vllm.v1.engine.core
-    import vllm.v1.worker.gpu_model_runner  # noqa: F401
-
-
 def main():
     parser = argparse.ArgumentParser(
         prog="tools/check-engines --matrix",
@@ -79,6 +74,7 @@ def main():
     )
     parser.add_argument("values", nargs="*", help="only cases that have all these values")
     parser.add_argument("--all", action="store_true", help="the whole matrix, not the sample")
+    parser.add_argument("--cases", type=int, help="of each engine, at most (default: all)")
     parser.add_argument("--seed", type=int, default=1, help="of prompts and sample (default 1)")
     parser.add_argument("--jobs", type=int, default=3, help="engines at once (default 3)")
     options = parser.parse_args()
@@ -87,27 +83,30 @@ def main():
         parser.error(f"no case has all of {', '.join(options.values)}")
     passed = failed = skipped = 0
     for setup in list(setups):
-        if reason := setup.impossible(current_platform.is_cpu()):
+        if reason := setup.impossible(release()):
             print(f"skipped {setup}: {reason}")
             skipped += len(setup.cases)
             setups.remove(setup)
     began, folder = time.monotonic(), pathlib.Path(tempfile.mkdtemp(prefix="terrace-matrix-"))
-    import_engine()
+    vllm_engine.import_engine()
     oracles, models = {}, {}
     for model, form in dict.fromkeys((setup.model, setup.form) for setup in setups):
-        cases = {c for s in setups if (s.model, s.form) == (model, form) for c in s.cases}
+        its = [s for s in setups if (s.model, s.form) == (model, form)]
+        cases = {case for s in its if s.scheduling != "burst" for case in s.cases}
+        schedulings = {s.scheduling for s in its}
         # A chunk with fewer than 64 channels on a rank would stay whole.
-        name, kv_heads = f"{model}/{form}", 2 if form == "plain" else 4
+        name, kv_heads = f"{model}/{form}", 4 if form == "exact" else 2
         models[name] = in_own_process(WRITERS[model], folder / f"{model}-{form}", kv_heads)
-        oracles[name] = ask_oracle, models[name], model, form, options.seed, cases
+        if "eagle" in schedulings:
+            in_own_process(write_eagle, f"{models[name]}-eagle", kv_heads)
+        oracles[name] = ask_oracle, models[name], model, form, options.seed, cases, schedulings
     answers = dict(run_all(oracles, options.jobs, folder))
     for model, result in answers.items():
         if isinstance(result, AssertionError):
             sys.exit(f"vLLM without a connector fails on model {model}; see {folder}\n{result}")
     names = {setup: f"{setup.model}/{setup.form}" for setup in setups}
-    jobs = {
-        s: (run_setup, s, models[name], options.seed, answers[name]) for s, name in names.items()
-    }
+    runs = {s: run_server if s.scheduling == "data-parallel" else run_setup for s in setups}
+    jobs = {s: (runs[s], s, models[name], options.seed, answers[name]) for s, name in names.items()}
     for setup, result in run_all(jobs, options.jobs, folder):
         if isinstance(result, AssertionError):
             failed += len(setup.cases)

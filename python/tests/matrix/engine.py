@@ -2,19 +2,20 @@
 
 import itertools
 import math
-import os
 import time
 from dataclasses import dataclass
 
 import torch
-import vllm
 from vllm import PoolingParams, SamplingParams
 from vllm.platforms import current_platform
 from vllm_engine import Engine
+from vllm_models import eagle_of
 
-from matrix.plan import ANSWER_TOKENS, PREFIX_TOKENS, SUFFIX_TOKENS
+from matrix.plan import ANSWER_TOKENS, DRAFTS, PREFIX_TOKENS, SUFFIX_TOKENS
 
-HANG_SECONDS = 60
+HANG_SECONDS = 120
+BURST_BLOCKS = 70  # a dense prompt of a burst takes 11
+TOKENS_MAX = 512
 
 
 @dataclass
@@ -46,104 +47,82 @@ def dtype_and_slack(model, form):
 
 
 def fill_with_noise(worker):
-    layers = worker.vllm_config.compilation_config.static_forward_context.values()
-    caches = [getattr(layer, "kv_cache", ()) for layer in layers]
-    tensors = [t for cache in caches for t in ([cache] if torch.is_tensor(cache) else cache)]
-    for tensor in {t.untyped_storage().data_ptr(): t for t in tensors}.values():
-        tensor.new_empty(0).set_(tensor.untyped_storage()).view(torch.bfloat16).normal_()
+    """Only the blocks: the memory behind them may not be committed."""
+    for layer in worker.vllm_config.compilation_config.static_forward_context.values():
+        caches = getattr(layer, "kv_cache", ())
+        for cache in [caches] if torch.is_tensor(caches) else caches:
+            if cache.element_size() == 1:
+                cache.view(torch.uint8)[1:].random_(0, 100)  # no NaN of fp8
+            else:
+                cache[1:].normal_()
 
 
-def undo_cpu_defaults(scheduling):
-    """On a CPU vLLM turns async scheduling off, and lets each worker import it again."""
-    platform = type(current_platform)
-    check = platform.check_and_update_config
+def draft_from(worker, answers):
+    """For collective_rpc(). A random model accepts no draft. So the drafts become the right tokens,
+    and every third one ends in a wrong token. `answers`: the right tokens by prompt."""
+    states, speculator = worker.model_runner.req_states, worker.model_runner.speculator
+    propose, calls, prompt = speculator.propose, itertools.count(), PREFIX_TOKENS + SUFFIX_TOKENS
 
-    def keep(config):
-        check(config)
-        config.scheduler_config.async_scheduling = scheduling == "async"
-        os.environ["VLLM_WORKER_MULTIPROC_METHOD"] = "fork"
+    def propose_right(batch, *arguments, **named):
+        drafts = propose(batch, *arguments, **named).clone()
+        for draft, row in zip(drafts, batch.idx_mapping.tolist(), strict=False):
+            tokens = states.all_token_ids.gpu[row, : states.total_len.gpu[row]].tolist()
+            right = answers.get(tuple(tokens[:prompt]), [])[len(tokens) - prompt :][: len(draft)]
+            if len(tokens) > prompt and len(right) == len(draft):
+                draft.copy_(torch.tensor(right))
+                draft[-1] ^= next(calls) % 3 == 0
+        return drafts
 
-    platform.check_and_update_config = staticmethod(keep)
-
-
-def draft_from(answers):
-    """A random model accepts no n-gram. So the drafts are the right tokens, and every third one has
-    a wrong token in the middle. `answers`: by prompt."""
-    from vllm.v1.spec_decode.ngram_proposer import NgramProposer
-
-    calls = itertools.count()
-
-    def draft(row, length):
-        prompt = PREFIX_TOKENS + SUFFIX_TOKENS
-        right = answers.get(tuple(row[:prompt].tolist())) if length > prompt else None
-        tokens = [] if right is None else right.tokens[length - prompt :][:3]
-        if len(tokens) == 3 and next(calls) % 3 == 0:
-            tokens[1] ^= 1
-        return tokens
-
-    def propose(_self, *arguments, **_named):
-        sampled, lengths, rows = [each for each in arguments if not isinstance(each, int)][:3]
-        return [draft(rows[i], int(lengths[i])) if new else [] for i, new in enumerate(sampled)]
-
-    NgramProposer.propose = propose
-    if current_platform.is_cpu() and vllm.__version__.startswith("0.30."):
-        verify_drafts_without_triton()
+    speculator.propose = propose_right
 
 
-def verify_drafts_without_triton():
-    """vLLM 0.30 has a kernel for the CPU, but does not call it."""
-    from vllm.utils.cpu_triton_utils import _rejection_greedy_sample_kernel_impl as kernel
-    from vllm.v1.sample import rejection_sampler
-
-    kernel.register_warmup = lambda **_: None
-    rejection_sampler._rejection_greedy_sample = kernel
-
-
-def arguments_of(model, scheduling, form):
-    arguments = {
-        "dtype": dtype_and_slack(model, form)[0],
-        "async_scheduling": scheduling == "async",
-    }
-    arguments["kv_cache_memory_bytes"] = 8 << 20
-    if model in ("state", "mla") and current_platform.is_cpu():
-        # With vLLM's own kernels for the CPU these models differ from transformers, and from batch
-        # to batch, also without a connector.
-        native = {"rms_norm": ["native"], "fused_add_rms_norm": ["native"]}
-        arguments["kernel_config"] = {"ir_op_priority": native}
-        arguments["compilation_config"] = {"custom_ops": ["none"]}
+def arguments_of(folder, model, scheduling, form):
+    arguments = {"dtype": dtype_and_slack(model, form)[0], "max_model_len": TOKENS_MAX}
+    if current_platform.is_cuda():
+        arguments["kv_cache_memory_bytes"] = 8 << 20
+    if form == "fp8":
+        arguments["kv_cache_dtype"] = "fp8"
     if model == "pooling":
         arguments |= {"runner": "pooling", "convert": "embed", "skip_tokenizer_init": False}
-    if scheduling in ("chunked", "async"):
-        arguments |= {"max_num_batched_tokens": 64, "enable_chunked_prefill": True}
-    if scheduling == "speculation":
+    if scheduling in ("sync", "async"):
+        arguments |= {"max_num_batched_tokens": 64, "async_scheduling": scheduling == "async"}
+    if scheduling == "burst":
+        arguments |= {"num_gpu_blocks_override": BURST_BLOCKS, "max_num_seqs": 16}
+    if scheduling == "ngram":
         arguments["speculative_config"] = {
             "method": "ngram", "num_speculative_tokens": 3, "prompt_lookup_max": 3,
         }  # fmt: skip
+    if scheduling == "eagle":
+        arguments["speculative_config"] = eagle_of(f"{folder}-eagle")
     if scheduling == "two-ranks":
         arguments["tensor_parallel_size"] = 2
+    if scheduling == "two-stages":
+        arguments["pipeline_parallel_size"] = 2
     return arguments
 
 
 class MatrixEngine(Engine):
     def __init__(self, folder, model, scheduling, form, options=None):
-        if current_platform.is_cpu():
-            undo_cpu_defaults(scheduling)
-        if scheduling == "speculation" or (options and options["layerwise"]):
-            os.environ["VLLM_USE_V2_MODEL_RUNNER"] = "0"  # V2 is the default on GPUs
-        super().__init__(folder, options, **arguments_of(model, scheduling, form))
+        super().__init__(folder, options, **arguments_of(folder, model, scheduling, form))
+        config = self.llm.llm_engine.vllm_config
+        assert getattr(config, "use_v2_model_runner", True)  # the only one since 0.34
+        # vLLM's default for pooling and for a pipeline depends on its release.
+        if model != "pooling" and scheduling not in ("two-stages", *DRAFTS):
+            assert config.scheduler_config.async_scheduling == (scheduling != "sync")
         self.params = None  # the kv_transfer_params of all requests
         self.before_request = lambda: None
         self.pools = model == "pooling"
         self.preempts = scheduling == "preemption"
-        self.scheduler = self.llm.llm_engine.engine_core.engine_core.scheduler
-        assert self.scheduler.scheduler_config.async_scheduling == (scheduling == "async")
+        self.core = self.llm.llm_engine.engine_core.engine_core
+        self.scheduler = self.core.scheduler
+        self.usage_max = 0.0  # of the KV cache
         self._numbers = itertools.count()
         self._taken = []
 
     def forget(self):
         """Empties vLLM's own cache. Afterwards a block that is not loaded holds noise."""
         end = time.monotonic() + HANG_SECONDS
-        while self.scheduler.has_requests():
+        while self.scheduler.has_requests() or self.core.batch_queue:
             assert time.monotonic() < end, "the connector holds blocks for ever"
             self.llm.llm_engine.step()
         assert self.llm.reset_prefix_cache()
@@ -164,6 +143,7 @@ class MatrixEngine(Engine):
         while engine.has_unfinished_requests():
             assert time.monotonic() < end, "a request hangs"
             outputs |= {output.request_id: output for output in engine.step()}
+            self.usage_max = max(self.usage_max, self.scheduler.kv_cache_manager.usage)
             if not self.scheduler.running:
                 time.sleep(0.003)  # vLLM would spin while it waits for the connector
             if self.preempts:

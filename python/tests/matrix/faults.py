@@ -48,6 +48,7 @@ class Saboteur:
         self.struck = False
         self.offered = None  # tokens that the request got from the connector at first
         self.failed = False  # its first load
+        self.by_layer = False  # that load
         self._first_load_open = False
         if case is not None and case.moment == "before-lookup":
             self._strike()
@@ -102,6 +103,7 @@ class Saboteur:
     def _planned(self, work, _output):
         if work.loads or work.documents:
             self.last_load = (work.loads or work.documents)[0]
+        self.by_layer |= any(load.by_layer for load in work.loads if load.request == self._request)
         if work.saves and self._case is not None and self._case.moment == "during-save":
             self._strike()
 

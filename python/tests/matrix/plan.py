@@ -1,5 +1,6 @@
 """The cases of the matrix, and the sample that CI runs."""
 
+import collections
 import itertools
 import random
 from dataclasses import dataclass, replace
@@ -10,12 +11,18 @@ MODELS = ("dense", "window", "state", "mla", "pooling")
 PATHS = ("host", "views", "ring")
 MODES = ("whole", "by-layer", "split", "documents")
 SIDE_MODES = MODES[2:]  # they need the side pass
-SCHEDULING = ("chunked", "async", "preemption", "speculation", "two-ranks")
-FORMS = ("plain", "exact")  # exact runs in bfloat16
+# All but "sync" have async scheduling, which is vLLM's default. The first two have chunked prefill.
+SCHEDULING = (
+    "async", "sync", "preemption", "burst", "ngram", "eagle", "two-ranks", "two-stages",
+    "data-parallel",
+)  # fmt: skip
+DRAFTS = ("ngram", "eagle")
+FORMS = ("plain", "exact", "fp8")  # exact runs in bfloat16; fp8 is vLLM's type, stored plain
 FAULTS = ("kill", "stall", "lost", "full-ring")  # lost: over the ring, the object is damaged
 MOMENTS = ("before-lookup", "before-load", "during-load", "during-save")
 
 PREFIX_TOKENS, SUFFIX_TOKENS, ANSWER_TOKENS = 323, 100, 40
+BURST_PROMPTS, BURST_ANSWER_TOKENS = 10, 4
 
 
 @dataclass(frozen=True)
@@ -37,7 +44,14 @@ class Case:
 
 
 CASES = tuple(itertools.starmap(Case, itertools.product(FAULTS, MOMENTS)))
+FAILING_LOADS = tuple(c for c in CASES if c.fault != "full-ring" and c.moment.endswith("-load"))
 _ONE = (Case("kill", "during-load"),)
+
+
+def burst(seed):
+    """Prompts that share nothing, and that together need more blocks than the engine has."""
+    draw = random.Random(f"{seed} burst")
+    return [[draw.randrange(3, 250) for _ in range(PREFIX_TOKENS)] for _ in range(BURST_PROMPTS)]
 
 
 @dataclass(frozen=True)
@@ -54,54 +68,97 @@ class Setup:
     def __str__(self):
         return f"{self.model}/{self.path}/{self.mode}/{self.scheduling}/{self.form}"
 
-    def impossible(self, on_cpu):
-        """Why it does not exist."""
-        if on_cpu and (self.model, self.scheduling) == ("state", "speculation"):
-            return "vLLM copies such states with a kernel that only GPUs run"
-        if self.mode in SIDE_MODES and (self.model != "dense" or self.scheduling == "speculation"):
-            return "such an engine has no side pass"
-        if self.model == "pooling" and self.scheduling in ("speculation", "preemption"):
-            return "a pooling request generates nothing"
+    def exists(self):
+        """False: Terrace or vLLM has no such engine, or it would be that of another setup."""
+        drafts, side = self.scheduling in DRAFTS, self.mode in SIDE_MODES
+        return not any(
+            (
+                side and (self.model != "dense" or drafts or self.scheduling == "two-stages"),
+                self.mode == "documents" and (self.form != "plain" or self.scheduling == "burst"),
+                self.model == "pooling" and (drafts or self.scheduling == "preemption"),
+                self.scheduling == "eagle" and self.model != "dense",  # the draft model is a Llama
+                self.form == "fp8" and (side or self.model in ("mla", "pooling")),
+                self.mode == "by-layer" and not self._may_load_by_layer() and self.path != "views",
+                # A server hides its scheduler, so the fault comes while a slow link is busy.
+                self.scheduling == "data-parallel"
+                and (self.model == "pooling" or self.path != "ring" or self.mode != "whole"),
+            )
+        )
+
+    def impossible(self, release):
+        """Why this release of vLLM cannot run it."""
+        if self.scheduling == "ngram" and release < (0, 32):
+            return "model runner V2 has no n-gram drafts"
         return ""
 
-    def loads_by_layer(self):
+    def _may_load_by_layer(self):
+        return self.model not in ("window", "state")
+
+    def loads_by_layer(self, release):
         """Elsewhere the connector turns `layerwise` off."""
-        possible = self.model not in ("window", "state") and self.scheduling != "async"
-        return self.mode == "by-layer" and possible
+        return self.mode == "by-layer" and self._may_load_by_layer() and release >= (0, 36)
+
+    def with_its_cases(self):
+        """Where `layerwise` is turned off, the engine is that of the mode "whole". So one case."""
+        if self.scheduling == "data-parallel":
+            return replace(self, cases=(*_ONE, Case("stall", "during-load")))
+        if self.mode == "by-layer" and not self._may_load_by_layer():
+            return replace(self, cases=_ONE)
+        return replace(self, cases=FAILING_LOADS) if self.scheduling == "burst" else self
 
 
 def whole():
-    """Where `layerwise` is turned off, the engine is that of the mode "whole". So one case."""
     setups = itertools.starmap(Setup, itertools.product(MODELS, PATHS, MODES, SCHEDULING, FORMS))
-    return [
-        setup if setup.mode != "by-layer" or setup.loads_by_layer() else replace(setup, cases=_ONE)
-        for setup in setups
-        if setup.mode != "by-layer" or setup.loads_by_layer() or setup.path == "views"
-        if setup.mode not in SIDE_MODES or not setup.impossible(on_cpu=False)
-        if setup.mode != "documents" or setup.form == "plain"  # documents are not coded
-    ]
+    return [setup.with_its_cases() for setup in setups if setup.exists()]
+
+
+def dealt(setups, count, seed):
+    """Each setup with at most so many of its cases, of which the first is a load that fails. The
+    seed deals them out, so that all cases occur about equally often."""
+    draw, used = random.Random(seed), collections.Counter()
+
+    def least_used(cases, how_many):
+        chosen = sorted(draw.sample(cases, len(cases)), key=used.__getitem__)[:how_many]
+        used.update(chosen)
+        return chosen
+
+    def deal(setup):
+        (first,) = least_used([case for case in setup.cases if case in FAILING_LOADS], 1)
+        others = least_used([case for case in setup.cases if case != first], count - 1)
+        return replace(setup, cases=(first, *others))
+
+    return list(map(deal, setups))
 
 
 def sample(seed):
-    """Has every value of every dimension, and every pair of fault and moment. Each engine has a
-    load that fails; the seed deals out the other cases."""
+    """Has every value of every dimension, and every pair of fault and moment."""
     engines = [
-        ("dense", "views", "by-layer", "chunked"),
-        ("dense", "ring", "whole", "speculation", "exact"),
-        ("window", "ring", "by-layer", "async"),
+        ("dense", "views", "by-layer", "async"),
+        ("dense", "ring", "whole", "ngram", "exact"),
+        ("dense", "host", "by-layer", "eagle"),
+        ("window", "ring", "by-layer", "two-stages", "fp8"),
         ("window", "views", "whole", "preemption"),
-        ("state", "host", "by-layer", "chunked"),
+        ("window", "ring", "whole", "burst"),
+        ("state", "host", "whole", "sync"),
         ("mla", "views", "whole", "two-ranks"),
-        ("pooling", "host", "whole", "chunked"),
+        ("pooling", "host", "whole", "async"),
         ("dense", "ring", "split", "two-ranks"),
         ("dense", "views", "documents", "async"),
     ]
-    failing = [c for c in CASES if c.fault != "full-ring" and c.moment.endswith("-load")]
-    others = [case for case in CASES if case not in failing]
+    server = Setup("dense", "ring", "whole", "data-parallel", cases=_ONE)
+    setups = [Setup(*engine) for engine in engines]
+    failing, others = list(FAILING_LOADS), [case for case in CASES if case not in FAILING_LOADS]
     draw = random.Random(seed)
     draw.shuffle(failing)
     draw.shuffle(others)
     return [
-        Setup(*engine, cases=(failing[i % len(failing)], *others[i :: len(engines)]))
-        for i, engine in enumerate(engines)
+        server,
+        *(
+            replace(setup, cases=(failing[i % len(failing)], *_next(others, setup)))
+            for i, setup in enumerate(setups)
+        ),
     ]
+
+
+def _next(cases, setup):
+    return [cases.pop()] if cases and setup.scheduling != "burst" else []

@@ -7,12 +7,13 @@ import time
 
 import repair_reference
 import torch
+from terrace.engines.vllm_internals.identity import release
 from terrace.local_node import LocalNode
 from transformers import AutoModelForCausalLM
 from vllm.platforms import current_platform
 from vllm_reuse import joined, random_tokens
 
-from matrix import witness
+from matrix import plan, witness
 from matrix.engine import MatrixEngine, draft_from, dtype_and_slack
 from matrix.faults import Saboteur
 from matrix.plan import PREFIX_TOKENS, SIDE_MODES
@@ -27,13 +28,17 @@ STORED_TOKENS = PREFIX_TOKENS // 32 * 32
 DOCUMENTS = [[10, 110], [112, 210], [210, STORED_TOKENS]]
 DOCUMENT_TOKENS = sum(end - begin for begin, end in DOCUMENTS)
 PREFILL_SECONDS = 20  # as the engine of a split believes
+FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
 
 
-def ask_oracle(folder, model, form, seed, cases):
+def ask_oracle(folder, model, form, seed, cases, schedulings):  # noqa: PLR0917
     """The answers of an engine without a connector, by prompt."""
     engine = MatrixEngine(folder, model, "plain", form)
     answers = {}
+    for prompt in plan.burst(seed) if "burst" in schedulings else ():
+        engine.forget()
+        (answers[tuple(prompt)],) = engine.ask([prompt], plan.BURST_ANSWER_TOKENS)
     for case in cases:
         for prompt in case.prompts(seed)[1]:
             engine.forget()
@@ -53,7 +58,7 @@ def options_of(setup, nodes):
     options = {
         "endpoints": [node.endpoint for node in nodes],
         "data_path": "tcp" if setup.path == "ring" else "automatic",
-        "kv_form": setup.form,
+        "kv_form": "exact" if setup.form == "exact" else "plain",
         "layerwise": setup.mode == "by-layer",
         "always_load": setup.mode != "split",
         "load_ring_mib": 1,
@@ -64,7 +69,7 @@ def options_of(setup, nodes):
         "load_deadline": DEADLINE_SECONDS,
         "store_deadline": DEADLINE_SECONDS,
     }
-    if setup.path != "host" and current_platform.is_cpu():
+    if setup.path != "host" and not current_platform.is_cuda():
         options["test_device"] = "test:20"
     return options
 
@@ -100,30 +105,72 @@ def run_setup(setup, folder, seed, answers):
 
 
 def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
-    if setup.scheduling == "speculation":
-        draft_from(answers)
     engine = engine_of(setup, folder, nodes)
-    reads_views = setup.path == "views" or (setup.path == "host" and not current_platform.is_cpu())
+    if setup.scheduling in plan.DRAFTS:
+        right = {prompt: said.tokens for prompt, said in answers.items()}
+        engine.llm.collective_rpc(draft_from, args=(right,))
+    reads_views = setup.path == "views" or (setup.path == "host" and current_platform.is_cuda())
     saboteur = Saboteur(engine, failing, nodes[0], damages=not reads_views)
     lines = []
     for case in setup.cases:
         print(f"case {case}", flush=True)
-        lines.append(f"{case}: {run_case(engine, saboteur, setup, case, seed, answers)}")
+        run = run_burst if setup.scheduling == "burst" else run_case
+        lines.append(f"{case}: {run(engine, saboteur, setup, case, seed, answers)}")
     if setup.mode == "documents":
         check_repair(engine, folder, seed)
     if setup.scheduling == "preemption":
         assert engine.metric("num_preemptions") > 0
-    if setup.scheduling == "speculation":
+    if setup.scheduling in plan.DRAFTS:
         accepted = engine.metric("spec_decode_num_accepted_tokens")
         assert 0 < accepted < engine.metric("spec_decode_num_draft_tokens")
+    assert not engine.counters()["unexpected_errors"]
     engine.close()
     return lines
+
+
+def run_burst(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
+    """The fault meets the first load. The other prompts are on either node."""
+    prompts = plan.burst(seed)
+    store_burst(engine, setup, prompts, answers)
+    until_stored(engine, prompts[0], STORED_TOKENS)
+    saboteur.spread()
+    engine.forget()
+    before, engine.usage_max = engine.counters(), 0
+    saboteur.arm(case, prompts[0])
+    ask_burst(engine, setup, prompts, answers)
+    saboteur.end()
+    gained = {name: count - before[name] for name, count in engine.counters().items()}
+    failed, beside = gained["blocks_load_failed"], gained["tokens_computed_beside_loads"]
+    seen = (
+        f"used {engine.usage_max:.0%} of the cache, {failed} blocks failed, {beside} tokens beside"
+    )
+    assert saboteur.struck, seen
+    assert engine.usage_max > FULL_USAGE, seen
+    assert beside if setup.mode == "split" else saboteur.failed, seen
+    assert saboteur.by_layer == setup.loads_by_layer(release()), seen
+    return seen
+
+
+def ask_burst(engine, setup, prompts, answers):
+    said = engine.ask(prompts, plan.BURST_ANSWER_TOKENS)
+    for prompt, one in zip(prompts, said, strict=True):
+        check(one, answers[tuple(prompt)], setup)
+    return said
+
+
+def store_burst(engine, setup, prompts, answers):
+    """Asks until all prompts hit."""
+    end = time.monotonic() + 2 * RECOVERY_SECONDS
+    while prompts:
+        assert time.monotonic() < end, engine.counters()
+        engine.forget()
+        said = ask_burst(engine, setup, prompts, answers)
+        prompts = [p for p, one in zip(prompts, said, strict=True) if one.cached < STORED_TOKENS]
 
 
 def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     prefix, prompts = case.prompts(seed)
     until_stored(engine, prefix, STORED_TOKENS)
-    assert getattr(saboteur.last_load, "by_layer", False) == setup.loads_by_layer()
     saboteur.spread()
     engine.forget()
     before = engine.counters()
@@ -140,6 +187,7 @@ def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     seen = f"offered {saboteur.offered} tokens, failed {saboteur.failed}, loaded {loaded} blocks"
     harms = case.fault != "full-ring"
     assert saboteur.struck, seen
+    assert saboteur.by_layer == (setup.loads_by_layer(release()) and saboteur.offered > 0), seen
     if harms and case.moment == "before-lookup":
         assert saboteur.offered < STORED_TOKENS, seen
     else:
@@ -212,13 +260,16 @@ def read_all(setup, folder, seed, answers, nodes):
     then must load everything. The nodes keep the first version of each block."""
     engine = engine_of(setup, folder, nodes)
     block = engine.scheduler.block_size
-    for case in setup.cases:
+    if setup.scheduling == "burst":
+        store_burst(engine, setup, plan.burst(seed), answers)
+    for case in () if setup.scheduling == "burst" else setup.cases:
         for prompt in case.prompts(seed)[1]:
             asked = next_turn(prompt, answers)
             each = functools.partial(check, right=answers[tuple(asked)], setup=setup)
             tokens = STORED_TOKENS if engine.params else (len(asked) - 1) // block * block
             until_stored(engine, asked, tokens, NEXT_TOKENS, each)
+    assert not engine.counters()["unexpected_errors"]
     if setup.form != "plain":
-        assert engine.counters()["blocks_loaded_from_parts"] > 0, engine.counters()
+        assert (engine.counters()["blocks_loaded_from_parts"] > 0) == (setup.form == "exact")
         assert setup.mode == "split" or all(engine.llm.collective_rpc(witness.compared))
     engine.close()

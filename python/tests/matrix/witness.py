@@ -15,7 +15,7 @@ def watch(worker, folder):
     side, folder = worker_side(), pathlib.Path(f"{folder}-saved")
     folder.mkdir(exist_ok=True)
     client, caches = side._caches.client, side._caches.groups.values()
-    save_blocks, load_blocks, loaded = client.save_blocks, client.load_blocks, side._loaded
+    save_blocks, load_blocks, loaded = client.save_blocks, client.load_blocks, side.loads.loaded
     batches_of = {}
     worker.blocks_compared = 0
 
@@ -44,7 +44,7 @@ def watch(worker, folder):
             worker.blocks_compared += code == 0
         loaded(loading, result)
 
-    client.save_blocks, client.load_blocks, side._loaded = save, load, compare
+    client.save_blocks, client.load_blocks, side.loads.loaded = save, load, compare
 
 
 def compared(worker):

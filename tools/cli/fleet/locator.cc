@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <bit>
+#include <set>
 #include <tuple>
 
 #include "base/clock.h"
@@ -24,7 +25,11 @@ Status Locator::add_namespace(const std::string& name, const Fingerprint& finger
     const MutexLock lock(&mutex_);
     if (namespaces_.contains(name)) return ok_status();
   }
-  Opened ns{name, {}, fingerprint.model_id, fingerprint.geometry.tokens_per_chunk};
+  Opened ns{name,
+            {},
+            fingerprint.model_id,
+            fingerprint.weights_digest,
+            fingerprint.geometry.tokens_per_chunk};
   TERRACE_ASSIGN_OR_RETURN(ns.id, client_->open_namespace(name, fingerprint));
   // Beside the namespace of its blocks, an engine has those of documents and of layer inputs.
   const std::string& layout = fingerprint.engine_layout;
@@ -34,6 +39,8 @@ Status Locator::add_namespace(const std::string& name, const Fingerprint& finger
   ns.of_prompts = of_blocks && ns.block_tokens > 0;
   if (ns.of_prompts && of_vllm) {
     if (ns.block_tokens <= kVllmBlockTokensMax) ns.keys = Opened::Keys::vllm;
+    ns.lookahead = vllm_lookahead_tokens(fingerprint.block_hash);
+    ns.superseded = layout.find(", settings ") != std::string::npos;
   } else if (ns.of_prompts && !fingerprint.raw()) {
     ns.keys = Opened::Keys::sdk;
   }
@@ -44,13 +51,22 @@ Status Locator::add_namespace(const std::string& name, const Fingerprint& finger
 
 StatusOr<Locator::Opened> Locator::choose(const LocateQuery& query) const {
   const MutexLock lock(&mutex_);
-  if (const auto named = namespaces_.find(query.ns); named != namespaces_.end()) {
-    return named->second;
+  if (const auto given = namespaces_.find(query.ns); given != namespaces_.end()) {
+    return given->second;
   }
-  const auto fits = [&query](const auto& entry) {
+  // The vLLM connector's blocks belong to weights. It names them in a namespace of its own.
+  std::set<std::string_view> named, current;
+  for (const auto& [name, ns] : namespaces_) {
+    if (model_name(query.model) == model_name(ns.model)) named.insert(ns.weights);
+    if (ns.keys == Opened::Keys::vllm && !ns.superseded) current.insert(ns.weights);
+  }
+  const auto fits = [&](const auto& entry) {
     const Opened& ns = entry.second;
-    const bool of_model = query.model.empty() || model_name(query.model) == model_name(ns.model);
-    return query.ns.empty() && ns.of_prompts && of_model;
+    const bool of_model =
+        query.model.empty() || model_name(query.model) == model_name(ns.model) ||
+        (ns.keys == Opened::Keys::vllm && !ns.weights.empty() && named.contains(ns.weights));
+    const bool only_read = ns.superseded && current.contains(ns.weights);
+    return query.ns.empty() && ns.of_prompts && of_model && !only_read;
   };
   const auto fitting = std::ranges::count_if(namespaces_, fits);
   if (fitting == 1) return std::ranges::find_if(namespaces_, fits)->second;
@@ -74,7 +90,8 @@ StatusOr<std::vector<ChunkKey>> Locator::keys_of(const Opened& ns, const LocateQ
     return error(StatusCode::kInvalidArgument,
                  "the engine of namespace " + ns.name + " makes its own keys: give \"keys\"");
   }
-  const size_t count = query.tokens.size() / ns.block_tokens * query.ranks;
+  const size_t hashed = query.tokens.size() - std::min<size_t>(query.tokens.size(), ns.lookahead);
+  const size_t count = hashed / ns.block_tokens * query.ranks;
   if (count > kPromptKeysMax) {
     return error(StatusCode::kInvalidArgument, "the prompt has " + std::to_string(count) +
                                                    " keys on all ranks; at most " +
@@ -82,7 +99,8 @@ StatusOr<std::vector<ChunkKey>> Locator::keys_of(const Opened& ns, const LocateQ
   }
   std::vector<ChunkKey> keys(count), blocks;
   const bool of_vllm = ns.keys == Opened::Keys::vllm;
-  if (of_vllm) blocks = vllm_block_hashes(options_.vllm, query.tokens, ns.block_tokens);
+  if (of_vllm)
+    blocks = vllm_block_hashes(options_.vllm, query.tokens, ns.block_tokens, ns.lookahead);
   for (uint16_t rank = 0; rank < query.ranks; ++rank) {
     if (!of_vllm) {
       TERRACE_ASSIGN_OR_RETURN(blocks, client_->prefix_keys(ns.id, query.tokens, rank));

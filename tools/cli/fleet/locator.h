@@ -52,8 +52,10 @@ class Locator {
   struct Opened {
     std::string name;
     NamespaceId id{};
-    std::string model;
+    std::string model, weights;
     uint32_t block_tokens = 0;
+    uint32_t lookahead = 0;   // see vllm_lookahead_tokens()
+    bool superseded = false;  // by any namespace that the current vLLM connector writes to
     bool of_prompts = false;  // its objects are the consecutive blocks of prompts
     enum class Keys : uint8_t { own, vllm, sdk } keys = Keys::own;  // how they follow from tokens
   };

@@ -1,6 +1,6 @@
 #include "tools/cli/fleet/vllm_hashes.h"
 
-#include <string_view>
+#include <charconv>
 
 #include "base/bytes.h"
 #include "base/identity.h"
@@ -47,23 +47,33 @@ std::string pickled_seed(std::string_view seed) {
   return framed_pickle(&out);
 }
 
-/// The tuple (parent, tokens, None).
-std::string pickled_block(const ChunkKey& parent, std::span<const uint32_t> tokens) {
+/// A tuple of the tokens, with None before them if `after_none`. Without the opcode that memoizes
+/// it.
+void pickle_tokens(std::span<const uint32_t> tokens, bool after_none, ByteWriter* out) {
+  const size_t items = tokens.size() + (after_none ? 1 : 0);
+  const bool is_short = items <= 3;
+  if (!is_short) out->u8(kPickleMark);
+  if (after_none) out->u8(kPickleNone);
+  for (const uint32_t token : tokens) {
+    const size_t bytes = token <= 0xff ? 1 : token <= 0xffff ? 2 : 4;
+    out->u8(bytes == 1 ? kPickleInt1 : bytes == 2 ? kPickleInt2 : kPickleInt4);
+    out->raw(&token, bytes);
+  }
+  out->u8(static_cast<uint8_t>(is_short ? kPickleTuple1 + items - 1 : size_t{kPickleTuple}));
+}
+
+/// The tuple (parent, tokens, None), or (parent, tokens, (None, *ahead)).
+std::string pickled_block(const ChunkKey& parent, std::span<const uint32_t> tokens,
+                          std::span<const uint32_t> ahead) {
   ByteWriter out;
   out.u8(kPickleShortBytes);
   out.u8(sizeof(parent));
   out.raw(parent.digest.data(), sizeof(parent));
   out.u8(kPickleMemoize);
-  const bool is_short = tokens.size() <= 3;
-  if (!is_short) out.u8(kPickleMark);
-  for (const uint32_t token : tokens) {
-    const size_t bytes = token <= 0xff ? 1 : token <= 0xffff ? 2 : 4;
-    out.u8(bytes == 1 ? kPickleInt1 : bytes == 2 ? kPickleInt2 : kPickleInt4);
-    out.raw(&token, bytes);
-  }
-  out.u8(static_cast<uint8_t>(is_short ? kPickleTuple1 + tokens.size() - 1 : size_t{kPickleTuple}));
+  pickle_tokens(tokens, false, &out);
   out.u8(kPickleMemoize);
-  out.u8(kPickleNone);
+  if (!ahead.empty()) pickle_tokens(ahead, true, &out);
+  out.u8(ahead.empty() ? kPickleNone : kPickleMemoize);
   out.u8(kPickleTuple3);
   return framed_pickle(&out);
 }
@@ -86,7 +96,8 @@ std::string cbor_seed(std::string_view seed) {
   return out.take();
 }
 
-std::string cbor_block(const ChunkKey& parent, std::span<const uint32_t> tokens) {
+std::string cbor_block(const ChunkKey& parent, std::span<const uint32_t> tokens,
+                       std::span<const uint32_t> ahead) {
   constexpr size_t kCborNull = 22;
   ByteWriter out;
   cbor_head(CborType::array, 3, &out);
@@ -94,18 +105,31 @@ std::string cbor_block(const ChunkKey& parent, std::span<const uint32_t> tokens)
   out.raw(parent.digest.data(), sizeof(parent));
   cbor_head(CborType::array, tokens.size(), &out);
   for (const uint32_t token : tokens) cbor_head(CborType::number, token, &out);
+  if (!ahead.empty()) cbor_head(CborType::array, 1 + ahead.size(), &out);
   cbor_head(CborType::simple, kCborNull, &out);
+  for (const uint32_t token : ahead) cbor_head(CborType::number, token, &out);
   return out.take();
 }
 }  // namespace
 
+uint32_t vllm_lookahead_tokens(std::string_view block_hash) {
+  constexpr std::string_view kPrefix = "lookahead ";
+  if (!block_hash.starts_with(kPrefix)) return 0;
+  uint8_t tokens = 0;  // stays 0 if the rest is no small number
+  std::from_chars(block_hash.data() + kPrefix.size(), block_hash.data() + block_hash.size(),
+                  tokens);
+  return tokens;
+}
+
 std::vector<ChunkKey> vllm_block_hashes(const VllmHashing& hashing,
-                                        std::span<const uint32_t> tokens, uint32_t block_tokens) {
+                                        std::span<const uint32_t> tokens, uint32_t block_tokens,
+                                        uint32_t lookahead) {
   const bool pickles = hashing.algorithm == VllmHashing::Algorithm::sha256;
   ChunkKey hash = sha256((pickles ? pickled_seed : cbor_seed)(hashing.seed));
   std::vector<ChunkKey> hashes;
-  for (; tokens.size() >= block_tokens; tokens = tokens.subspan(block_tokens)) {
-    hash = sha256((pickles ? pickled_block : cbor_block)(hash, tokens.first(block_tokens)));
+  for (; tokens.size() >= block_tokens + lookahead; tokens = tokens.subspan(block_tokens)) {
+    hash = sha256((pickles ? pickled_block : cbor_block)(hash, tokens.first(block_tokens),
+                                                         tokens.subspan(block_tokens, lookahead)));
     hashes.push_back(hash);
   }
   return hashes;

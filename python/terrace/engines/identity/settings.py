@@ -12,10 +12,33 @@ import fnmatch
 import hashlib
 import json
 import re
-from collections.abc import Mapping, Set
+from collections.abc import Mapping, Sequence, Set
 from typing import Any
 
 _DEPTH_MAX = 12  # objects may refer to each other
+
+
+def ignored_options(given: object) -> tuple[str, ...]:
+    """Reads the option ignore_options. Raises ValueError."""
+    if not isinstance(given, (list, tuple)) or not all(isinstance(n, str) and n for n in given):
+        raise ValueError(
+            f"Terrace: ignore_options is {given!r}; it must be a list of names, such as "
+            '["model_config.max_model_len"]'
+        )
+    return tuple(given)
+
+
+def without(settings: Any, names: Sequence[str], path: str = "") -> Any:
+    """`settings`, a result of settings_of(), without what an operator names: the end of a dotted
+    name, a shell pattern for it, or an option as on a command line."""
+    if not names or not isinstance(settings, dict):
+        return settings
+    patterns = [f"*.{name.lstrip('-').replace('-', '_')}" for name in names]
+    return {
+        name: without(value, names, f"{path}.{name}")
+        for name, value in settings.items()
+        if not any(fnmatch.fnmatchcase(f"{path}.{name}".replace("-", "_"), p) for p in patterns)
+    }
 
 
 def settings_of(config: object, ignored: str) -> Any:

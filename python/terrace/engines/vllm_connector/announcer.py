@@ -6,71 +6,59 @@ All methods run on the scheduler's thread and return at once, unless they say ot
 from __future__ import annotations
 
 import functools
-import itertools
 import logging
-from array import array
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
-
-from vllm.distributed.kv_events import BlockRemoved, BlockStored
-from vllm.v1.core import kv_cache_utils
-from vllm.v1.core.kv_cache_utils import maybe_convert_block_hash
-from vllm.v1.engine import EngineCoreRequestType
+from collections.abc import Sequence
+from typing import Any
 
 import terrace
 from terrace._library import KEY_BYTES
-from terrace.engines.callers import find_in_callers
 from terrace.engines.engine_store import Warnings
-from terrace.engines.host_blocks import Block, Change, HostBlocks, Level
+from terrace.engines.features import Features
+from terrace.engines.host_blocks import Change, HostBlocks, Level
 from terrace.engines.host_watch import HostWatch
 from terrace.engines.vllm_connector.lookup import Store
 from terrace.engines.vllm_connector.messages import Subject, approximate_hashes
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.requests import Known
-from terrace.engines.vllm_connector.rules import GroupRule
-
-if TYPE_CHECKING:
-    from vllm.v1.core.kv_cache_manager import KVCacheManager
-    from vllm.v1.request import Request
+from terrace.engines.vllm_internals import events
+from terrace.engines.vllm_internals.groups import GroupRule
+from terrace.engines.vllm_internals.needs import EVENTS
 
 log = logging.getLogger(f"vllm.{__name__}")
 
 _MEDIA = {Level.MEMORY: "CPU", Level.DISK: "STORAGE"}
 
 
-class _Content(NamedTuple):
-    tokens: array[int]
-    lora: Any  # vLLM's LoRARequest, or None
-    extra_keys: tuple[Any, ...] | None  # images, the adapter, the cache salt
-
-
-def _engine_waker() -> Callable[[], None]:
-    """An idle vLLM takes no events until a request comes, and has no hook to wake it. An engine in
-    its caller's process has no such queue, and steps only when the caller says so."""
-    core = find_in_callers("self", "input_queue")
-    if core is None or not hasattr(EngineCoreRequestType, "WAKEUP"):
-        return lambda: None
-    return functools.partial(core.input_queue.put_nowait, (EngineCoreRequestType.WAKEUP, None))
+def start_announcer(
+    client: terrace.Client,
+    options: Options,
+    features: Features,
+    engine: tuple[Any, Any, Sequence[GroupRule]],
+    statistics: Statistics,
+) -> Announcer | None:
+    """`engine`: vLLM's configuration, its manager of blocks, and its groups. None: the feature is
+    off."""
+    config, manager, rules = engine
+    if EVENTS in features and not events.are_published(config):
+        features.turn_off("vLLM has no --kv-events-config", EVENTS, chosen=True)
+    if (rule := next((rule for rule in rules if rule.full), None)) is None:
+        features.turn_off("no layer of the model has full attention", EVENTS)
+    elif EVENTS in features:
+        return Announcer(client, options, events.Events(config, manager, rule), statistics)
+    return None
 
 
 class Announcer:
     """Announces the blocks of one KV cache group with full attention."""
 
     def __init__(
-        self,
-        client: terrace.Client,
-        options: Options,
-        rule: GroupRule,
-        manager: KVCacheManager,
-        statistics: Statistics,
+        self, client: terrace.Client, options: Options, vllm: events.Events, statistics: Statistics
     ) -> None:
-        self._rule, self._statistics = rule, statistics
-        kinds = getattr(manager, "kv_cache_event_metadata", None)
-        self._kind = {"kv_cache_spec_kind": kinds[rule.group][0]} if kinds else {}
-        self._wake_engine = _engine_waker()
-        self._events: deque[list[Any]] = deque()
+        self._vllm, self._rule, self._statistics = vllm, vllm.rule, statistics
+        self._wake_engine = events.engine_waker()
+        self._events: deque[list[tuple[Change, Any]]] = deque()
         self._of_step: list[Any] = []
         self._update = ""
         blocks = HostBlocks(options.announced_blocks)
@@ -102,15 +90,15 @@ class Announcer:
         """Chooses the events of a step. Later they would miss its statistics."""
         if not self._events:
             return
-        for event in self._events.popleft():
-            name = "blocks_announced" if isinstance(event, BlockStored) else "blocks_withdrawn"
-            self._statistics.add(name, len(event.block_hashes))
+        for change, event in self._events.popleft():
+            name = "blocks_announced" if change.stored else "blocks_withdrawn"
+            self._statistics.add(name, len(change.blocks))
             self._of_step.append(event)
         self._watch.told()
 
     def take_events(self) -> list[Any]:
-        events, self._of_step = self._of_step, []
-        return events
+        taken, self._of_step = self._of_step, []
+        return taken
 
     # On the watch's thread.
 
@@ -127,37 +115,16 @@ class Announcer:
         for namespace, shard in ranks:
             keys = namespace.raw_keys(subject.names(stored[step - 1 :: step], shard))
             columns.append([keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)])
-        content = functools.partial(self._content, request)
+        content = functools.partial(self._vllm.content, request)
         blocks.add_prompt(hashes[step - 1 :: step], zip(*columns, strict=True), content)
 
-    def _content(self, request: Request, index: int) -> _Content:
-        begin, end = index * self._rule.block_tokens, (index + 1) * self._rule.block_tokens
-        extra_keys, _ = kv_cache_utils.generate_block_hash_extra_keys(request, begin, end, 0)
-        tokens = array("I", request.all_token_ids[begin:end])
-        return _Content(tokens, request.lora_request, extra_keys)
-
     def _tell(self, changes: list[Change]) -> None:
-        self._events.append([self._event(change) for change in changes])
+        self._events.append([(change, self._event(change)) for change in changes])
         self._wake_engine()
 
     def _event(self, change: Change) -> Any:
-        hashes = [maybe_convert_block_hash(block.hash) for block in change.blocks]
-        medium, group = _MEDIA[change.level], self._rule.group
+        hashes, medium = [block.hash for block in change.blocks], _MEDIA[change.level]
         if not change.stored:
-            return BlockRemoved(block_hashes=hashes, medium=medium, group_idx=group)
-        first: Block = change.blocks[0]
-        contents: list[_Content] = [block.content for block in change.blocks]
-        lora = contents[0].lora
-        untagged = getattr(kv_cache_utils, "to_event_extra_keys", list)  # of releases that tag them
-        return BlockStored(
-            block_hashes=hashes,
-            parent_block_hash=first.parent and maybe_convert_block_hash(first.parent.hash),
-            token_ids=list(itertools.chain.from_iterable(each.tokens for each in contents)),
-            block_size=self._rule.block_tokens,
-            lora_id=lora and lora.adapter_id,
-            medium=medium,
-            lora_name=lora and lora.name,
-            extra_keys=untagged([each.extra_keys for each in contents]),
-            group_idx=group,
-            **self._kind,
-        )
+            return self._vllm.removed(hashes, medium)
+        parent, contents = change.blocks[0].parent, [block.content for block in change.blocks]
+        return self._vllm.stored(hashes, None if parent is None else parent.hash, contents, medium)

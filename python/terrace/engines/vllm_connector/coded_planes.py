@@ -7,23 +7,23 @@ but `exact` always gives back the bytes that it got.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator
 
 import torch
 
 import terrace
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.paged_writer import PagedWriter
+from terrace.engines.features import Refusal
 from terrace.engines.vllm_connector.layout import GroupLayout
-from terrace.engines.vllm_connector.rules import Refusal
+from terrace.engines.vllm_internals.worker import Layer
 from terrace.hot_cold import CODED_DTYPES
 
 
 def coded_planes(
-    layout: GroupLayout, layers: Mapping[str, Any], block_tokens: int
+    layout: GroupLayout, layer_of: Callable[[str], Layer | None], block_tokens: int
 ) -> tuple[terrace.CodedPlane, ...]:
-    """`layers`: vLLM's attention modules by name. Raises Refusal."""
+    """Raises Refusal."""
     names = {plane: name for name, plane in reversed(layout.plane_of.items())}
     runs = layout.pool().planes
     offsets = itertools.accumulate((run.block_bytes for run in runs), initial=0)
@@ -31,8 +31,7 @@ def coded_planes(
     planes: list[terrace.CodedPlane] = []
     first_head = 0
     for number, tensor in enumerate(layout.tensors):
-        layer = layers.get(names.get(number, ""))
-        if type(layer).__name__ not in ("Attention", "MLAAttention"):
+        if (layer := layer_of(names.get(number, ""))) is None:
             raise Refusal("it has layers without K and V")
         if str(tensor.dtype) not in CODED_DTYPES:
             raise Refusal(f"its type is {tensor.dtype}, not bfloat16 or float16")
@@ -46,19 +45,14 @@ def coded_planes(
     return tuple(planes)
 
 
-def _views(layer: Any, tensor: torch.Tensor, block_tokens: int) -> list[torch.Tensor]:
+def _views(layer: Layer, tensor: torch.Tensor, block_tokens: int) -> list[torch.Tensor]:
     """K and V, or the latent of MLA, as [the kernel's blocks, tokens, heads, head size]."""
     tokens = block_tokens // tensor.shape[1]
     try:
-        if type(layer).__name__ == "MLAAttention":
+        if layer.latent:
             return [tensor[0].view(-1, tokens, 1, layer.head_size)]
-        cache = layer.kv_cache
-
-        def write(k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
-            layer.impl.do_kv_cache_update(layer, k, v, cache, slots)
-
-        shape = KvShape(1, layer.num_kv_heads, layer.head_size, tensor.dtype)
-        found = PagedWriter.probe(cache, write, shape, tokens, len(cache))
+        shape = KvShape(1, layer.heads, layer.head_size, tensor.dtype)
+        found = PagedWriter.probe(layer.cache, layer.write, shape, tokens, len(layer.cache))
     except (AttributeError, RuntimeError, ValueError) as error:
         raise Refusal(f"its attention backend does not show its layout: {error!r}") from error
     if found is None:

@@ -9,7 +9,7 @@ import time
 from array import array
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import terrace
 from terrace.engines.documents.memory import chunks_of
@@ -17,6 +17,7 @@ from terrace.engines.documents.plan import Defaults, DocumentPlan, PlanError, Ra
 from terrace.engines.documents.search import DocumentFinder, Source, Waits, name_documents
 from terrace.engines.documents.separator import Cutter
 from terrace.engines.engine_store import Warnings
+from terrace.engines.features import Features
 from terrace.engines.vllm_connector.lookup import LookupThread
 from terrace.engines.vllm_connector.messages import (
     Abilities,
@@ -26,9 +27,8 @@ from terrace.engines.vllm_connector.messages import (
 )
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
-
-if TYPE_CHECKING:
-    from vllm.v1.request import Request
+from terrace.engines.vllm_internals.needs import DOCUMENTS
+from terrace.engines.vllm_internals.scheduler import Request
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -57,9 +57,10 @@ class DocumentRequest:
 
 
 class DocumentRequests:
-    def __init__(
+    def __init__(  # noqa: PLR0917
         self,
         options: Options,
+        features: Features,
         lookups: LookupThread,
         statistics: Statistics,
         hash_tokens: int,
@@ -73,12 +74,15 @@ class DocumentRequests:
         self._chunks_max = 0
         self._groups: list[StoredGroup] = []  # the documents' namespace on each rank
         self._warnings = Warnings(log)
-        self.refusal = ""  # why no request can reuse documents
+        self._features = features
+
+    @property
+    def refusal(self) -> str:
+        """Why no request can reuse documents."""
+        return self._features.why_off(DOCUMENTS)
 
     def open(self, client: terrace.Client, workers: Sequence[Abilities]) -> None:
-        first = workers[0]
-        self.refusal = self.refusal or first.refusal or first.document_refusal
-        self._chunks_max = first.document_chunks_max
+        self._chunks_max = workers[0].document_chunks_max
         groups = [each.documents for each in workers if each.documents is not None]
         self._groups = groups
 
@@ -92,10 +96,11 @@ class DocumentRequests:
 
     def read(self, request: Request, retention: terrace.Retention | None) -> DocumentRequest | None:
         """None: the request names no documents."""
-        params, tokens = request.kv_transfer_params, request.prompt_token_ids or []
+        params = request.kv_transfer_params
         params = params if isinstance(params, dict) else {}
         if not params and not self._defaults.separator:
             return None
+        tokens, salt = request.prompt_token_ids or [], None if self.refusal else request.cache_salt
         # A document belongs to no conversation.
         tags = dataclasses.replace(
             retention or terrace.Retention(), type="document", session="", turn=0
@@ -105,12 +110,10 @@ class DocumentRequests:
                 params, len(tokens), lambda text: self._cut(tokens, text), self._defaults
             )
         except PlanError as error:
-            return self._refuse(
-                DocumentRequest(request, request.cache_salt, tags, None), str(error)
-            )
+            return self._refuse(DocumentRequest(request, salt, tags, None), str(error))
         if plan is None:
             return None
-        documents = DocumentRequest(request, request.cache_salt, tags, plan)
+        documents = DocumentRequest(request, salt, tags, plan)
         return self._refuse(documents, self.refusal) if self.refusal else documents
 
     def _cut(self, tokens: Sequence[int], separator: str) -> list[Range]:
@@ -150,14 +153,13 @@ class DocumentRequests:
         chunks = sum(chunks_of(end - begin) for begin, end in plan.ranges)
         refusals = {
             self.refusal: bool(self.refusal),
-            "it needs the log-probabilities of its prompt": request.skip_reading_prefix_cache,
-            "its prompt has embeddings": request.prompt_embeds is not None,
-            "its prompt may grow": getattr(request, "resumable", False),
+            "it needs the log-probabilities of its prompt": request.skips_cache,
+            "its prompt has embeddings": request.has_embeddings,
+            "its prompt may grow": request.may_grow,
             "cacheclip needs the connector's option auxiliary_model": plan.method == "cacheclip"
             and not self._options.auxiliary_model,
-            f"its documents need more memory than document_mib, {self._options.document_mib}": (
-                chunks > self._chunks_max
-            ),
+            f"its documents need more memory than document_mib, {self._options.document_mib}, or "
+            "than the device has left": chunks > self._chunks_max,
         }
         return next((why for why, holds in refusals.items() if holds), "")
 

@@ -1,23 +1,52 @@
-"""What the scheduler knows of its workers: their namespaces, and whether their weights changed."""
+"""What the scheduler knows of its workers' identity: whether their weights have changed, and
+whether a prefill engine has the same."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 
+import terrace
+from terrace.engines.identity.records import Identity, IdentityRecords
 from terrace.engines.identity.settings import digest_of
-from terrace.engines.vllm_connector.messages import Hello, Report, Work
+from terrace.engines.vllm_connector.messages import Report, Work
+
+log = logging.getLogger(f"vllm.{__name__}")
 
 
 class EngineIdentity:
-    """The scheduler asks the workers before the first request, and again after anything that may
-    have changed the weights. It asks only when a request needs the answer, because an engine that
-    sleeps has no weights to look at."""
+    """The scheduler asks the workers for their weights before the first request, and again after
+    anything that may have changed them. It asks only when a request needs the answer, because an
+    engine that sleeps has no weights to look at."""
 
     def __init__(self) -> None:
         self.current = False  # `update` describes the weights that the workers have
         self.update = ""  # empty: the weights of the start
         self._asked_step = 0  # 0: no question is under way
         self._cache_empty = True
+        self._digest = ""
+        self._records: IdentityRecords | None = None
+
+    def publish(self, client: terrace.Client, identity: Identity, role: str) -> None:
+        self._digest, self._records = identity.digest, IdentityRecords(client, identity, log, role)
+
+    def close(self) -> None:
+        """After the client's close()."""
+        if self._records is not None:
+            self._records.close()
+
+    @property
+    def name(self) -> str:
+        """For a decode engine."""
+        return f"{self._digest}.{self.update[:16]}"
+
+    def differs_from_prefill(self, name: str) -> bool:
+        """`name`: that of the prefill engine; empty if the router passes nothing on. Has the
+        fields logged that differ."""
+        if self._records is None or name == self.name:
+            return False
+        self._records.look_again(name.partition(".")[0])
+        return bool(name) or self._records.prefill_differs
 
     def invalidate(self, *, cache_empty: bool = False) -> None:
         self.current, self._asked_step = False, 0
@@ -31,15 +60,11 @@ class EngineIdentity:
         if computes or work.loads or work.documents:
             self._cache_empty = False
 
-    def take(self, reports: Sequence[Report]) -> list[Hello]:
-        """Takes the reports of all workers on one step. Returns their answers, if they are new."""
+    def take(self, reports: Sequence[Report]) -> None:
+        """Takes the reports of all workers on one step."""
         if reports[0].step == self._asked_step:
-            by_place = sorted(reports, key=lambda report: report.worker)
-            hellos = [report.hello or Hello(refusal="a worker is silent") for report in by_place]
-            updates = [hello.update for hello in hellos]
+            updates = [report.update for report in sorted(reports, key=lambda each: each.worker)]
             self.update = digest_of(updates) if any(updates) else ""
             self.current, self._asked_step = True, 0
-            return hellos
-        if self.current and any(report.weights_changed for report in reports):
+        elif self.current and any(report.weights_changed for report in reports):
             self.invalidate()
-        return []

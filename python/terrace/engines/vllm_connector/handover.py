@@ -10,13 +10,11 @@ import time
 from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from terrace.engines.vllm_connector.messages import GroupBlocks
 from terrace.engines.vllm_connector.options import Options
-
-if TYPE_CHECKING:
-    from vllm.v1.request import Request
+from terrace.engines.vllm_internals.scheduler import Request
 
 _PARAMETER = "terrace_prefill"  # in kv_transfer_params
 _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 0.002, 0.05  # between lookups
@@ -43,6 +41,7 @@ class Awaited:
     tokens: int  # that it waits for
     partial: PartialBlock | None  # it loads this one if it is there
     patience: float  # seconds without a further block
+    identity: str  # of the prefill engine; empty: it has not said
     begun: float = field(default_factory=time.monotonic)
     over: bool = False
     ask_at: float = 0.0
@@ -79,21 +78,20 @@ class Handover:
         """None also if more than tokens decide its KV. The hash of the block before it covers the
         adapter and the cache salt."""
         size, end = self._block_tokens, request.num_prompt_tokens - 1
-        is_text = not request.mm_features and request.prompt_embeds is None
-        if not size or end < size or end % size == 0 or not is_text:
+        if not size or end < size or end % size == 0 or not request.is_text:
             return None
         index = end // size
         tokens = array("I", request.all_token_ids[index * size : end])
         digest = hashlib.sha256(bytes(request.block_hashes[index - 1]) + tokens.tobytes()).digest()
         return PartialBlock(digest + b"~partial", index, end)
 
-    def response(self, request: Request, tokens: int) -> dict[str, Any]:
+    def response(self, request: Request, tokens: int, identity: str) -> dict[str, Any]:
         """The kv_transfer_params that tell decode of so many stored tokens."""
         if not tokens or not _parameters(request).get("do_remote_decode"):
             return {}
         # vLLM stops if two connectors return the same field.
         common = {} if self.beside_others else {"do_remote_prefill": True}
-        return common | {_PARAMETER: {"tokens": tokens}}
+        return common | {_PARAMETER: {"tokens": tokens, "identity": identity}}
 
     def awaited(self, request: Request, *, by_layer: bool) -> Awaited | None:
         """None: no other engine has prefilled the request, or another connector brings its KV."""
@@ -102,7 +100,8 @@ class Handover:
         if brought or parameters.get("do_remote_decode"):
             return None
         said = parameters.get(_PARAMETER)
-        tokens = said.get("tokens") if isinstance(said, Mapping) else None
+        said = said if isinstance(said, Mapping) else {}
+        tokens, identity = said.get("tokens"), str(said.get("identity") or "")
         partial = None if by_layer else self.partial_block(request)
         if type(tokens) is not int:
             if self._options.role != "decode":
@@ -110,4 +109,4 @@ class Handover:
             # Nothing says that prefill stores a partial block, so decode does not wait for one.
             tokens = request.num_prompt_tokens if partial is None else partial.end - 1
         tokens = max(0, min(tokens, request.num_prompt_tokens - 1))
-        return Awaited(tokens, partial, self._options.prefill_deadline)
+        return Awaited(tokens, partial, self._options.prefill_deadline, identity)

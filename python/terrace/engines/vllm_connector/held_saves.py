@@ -9,26 +9,23 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
 
 from terrace.engines.vllm_connector.messages import Save
 from terrace.engines.vllm_connector.requests import Known
-
-if TYPE_CHECKING:
-    from vllm.v1.core.block_pool import BlockPool
+from terrace.engines.vllm_internals.scheduler import Blocks
 
 
 @dataclass
 class _Held:
     save: Save
-    blocks: list[Any]  # vLLM's
+    blocks: list[int]
     known: Known
     stored_before: int  # tokens of the request, without this save
     step: int  # unsent: the step whose loads must succeed first; sent: the step that gathers it
 
 
 class HeldSaves:
-    def __init__(self, pool: BlockPool) -> None:
+    def __init__(self, pool: Blocks) -> None:
         self._pool = pool
         self._unsent: deque[_Held] = deque()
         self._sent: deque[_Held] = deque()
@@ -39,8 +36,8 @@ class HeldSaves:
     def add(self, save: Save, known: Known, after_step: int) -> None:
         """The save goes to the workers once they have reported the loads of `after_step`, and its
         place is known. Call it before known.stored_tokens counts the save."""
-        blocks = [self._pool.blocks[i] for group in save.blocks for i in group.ids]
-        self._pool.touch(blocks)
+        blocks = [i for group in save.blocks for i in group.ids]
+        self._pool.hold(blocks)
         self._unsent.append(_Held(save, blocks, known, known.stored_tokens, after_step))
 
     def send(self, step: int, reported_step: int) -> list[Save]:
@@ -65,28 +62,25 @@ class HeldSaves:
         while self._unsent:
             held = self._unsent.pop()
             held.known.stored_tokens = min(held.known.stored_tokens, held.stored_before)
-            self._free(held)
+            self._pool.free(held.blocks)
 
     def gathered(self, step: int) -> None:
         """All devices have read the saves up to this step."""
         while self._sent and self._sent[0].step <= step:
-            self._free(self._sent.popleft())
+            self._pool.free(self._sent.popleft().blocks)
 
     def would_free_blocks(self) -> bool:
         """Whether some block is in use only because of a save."""
         all_held = (*self._unsent, *self._sent)
-        return any(block.ref_cnt == 1 for held in all_held for block in held.blocks)
+        return any(self._pool.has_one_user(block) for held in all_held for block in held.blocks)
 
     def without_holds(self, call: Callable[[], bool]) -> bool:
         """Makes a call that needs all blocks to be free, and that writes to none."""
         self.drop_unsent()
         for held in self._sent:
-            self._free(held)
+            self._pool.free(held.blocks)
         try:
             return call()
         finally:
             for held in self._sent:
-                self._pool.touch(held.blocks)
-
-    def _free(self, held: _Held) -> None:
-        self._pool.free_blocks(reversed(held.blocks))  # vLLM reuses the end of a prefix first
+                self._pool.hold(held.blocks)

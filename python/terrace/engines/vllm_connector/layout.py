@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 import terrace
-from terrace.engines.vllm_connector.rules import Refusal
+from terrace.engines.features import Refusal
 
 _RUNS_MAX = 256  # contiguous runs of bytes in one block of one layer
 

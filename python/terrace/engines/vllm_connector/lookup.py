@@ -18,9 +18,10 @@ from terrace._library import KEY_BYTES
 from terrace.engines.documents.search import Waits
 from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
 from terrace.engines.prompts import has_several_nodes, split_prompt
-from terrace.engines.vllm_connector.messages import StoredGroup, Subject, approximate_hashes
+from terrace.engines.vllm_connector.messages import Hello, StoredGroup, Subject, approximate_hashes
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.rules import GroupRule, restorable_tokens
+from terrace.engines.vllm_connector.rules import restorable_tokens
+from terrace.engines.vllm_internals.groups import GroupRule
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -61,7 +62,8 @@ class Lookup:
     tags: terrace.Retention | None = None
     counted: bool = True  # False: the nodes have counted its request already
     loads: bool = True  # False: only the place is needed
-    has_ids: bool = True  # False: its prompt has embeddings, which no side pass can compute
+    may_split: bool = True  # False: no side pass can compute beside its load
+    former: bool = False  # it looks under the former identity
     compares: bool = True  # False: load all, also if computing seems faster
     asked: float = field(default_factory=time.monotonic)
     begun: bool = False
@@ -106,6 +108,8 @@ class LookupThread:
         self._options = options
         self._hash_tokens = hash_tokens
         self.stores: list[Store] = []
+        self.former_stores: list[Store] = []
+        self.reads_former = False  # set before the job open()
         self.splits = False  # the workers can compute while they load
         self.uses_inputs = False
         self._inputs: terrace.Namespace | None = None
@@ -143,12 +147,16 @@ class LookupThread:
             if running:
                 return
 
-    def open_inputs(self, inputs: StoredGroup) -> None:
-        """A job: opens the namespace of the layer inputs."""
-        self._inputs = inputs.open(self._client)
-
-    def open(self, groups: Sequence[StoredGroup], rules: Sequence[GroupRule]) -> None:
+    def open(self, workers: Sequence[Hello], rules: Sequence[GroupRule]) -> None:
         """A job: opens the namespaces of all workers."""
+        self.stores = self._open([each for hello in workers for each in hello.groups], rules)
+        former = [each for hello in workers for each in hello.former_groups]
+        self.former_stores = self._open(former, rules)
+        if (inputs := workers[0].abilities.inputs) is not None:
+            self._inputs = inputs.open(self._client)
+        workers[0].label.open(self._client)
+
+    def _open(self, groups: Sequence[StoredGroup], rules: Sequence[GroupRule]) -> list[Store]:
         stores = []
         # The first store should have every block: _compare() and the nodes go by it.
         for rule in sorted(rules, key=lambda rule: (not rule.full, rule.trailing > 0)):
@@ -156,7 +164,10 @@ class LookupThread:
             for name, one in own.items():
                 shards = tuple(sorted({each.shard for each in groups if each.namespace == name}))
                 stores.append(Store(rule, shards, one.open(self._client)))
-        self.stores = stores
+        return stores
+
+    def _stores_of(self, lookup: Lookup) -> list[Store]:
+        return self.former_stores if lookup.former else self.stores
 
     def report_output(self, hashes: Sequence[bytes], subject: Subject, tokens: int) -> None:
         """A job: tells the nodes how long the answer was that ended in these stored blocks."""
@@ -233,9 +244,32 @@ class LookupThread:
             return
         self._probe_at = now + _PROBE_SECONDS
         lookup.begun = True
-        if (subject := lookup.subject()) is not None:
-            self._submit(lookup, subject)
+        if (subject := lookup.subject()) is None:
+            lookup.done = True
+        elif lookup.former:
+            self._resume(_Task(self._find_former(lookup, subject)))
+        else:
+            self._start(lookup, subject)
+
+    def _start(self, lookup: Lookup, subject: Subject) -> None:
+        self._submit(lookup, subject)
         lookup.done = lookup.waits_for == 0
+
+    def _find_former(self, lookup: Lookup, subject: Subject) -> Waits:
+        """Asks for the first block first. So former namespaces cost little once they are empty."""
+        store = self.former_stores[0]
+        if (first := self._blocks(lookup.hashes, store)[:1]) and not store.rule.trailing:
+            names = subject.names(first + approximate_hashes(first), store.shards[0])
+            part = terrace.Part(store.namespace, store.namespace.raw_keys(names))
+            operation = self._client.lookup_prompt(
+                [part], deadline=self._options.common.find_deadline, counted=False,
+                form=self._options.form,
+            )  # fmt: skip
+            yield [operation]
+            if operation.result is None or 0 not in operation.result.codes or lookup.dropped:
+                lookup.done = True
+                return
+        self._guarded(lookup, self._start, lookup, subject)
 
     def _probes(self, lookup: Lookup) -> bool:
         """An engine in `hot` first asks how far exact writers have stored the prompt. Its own
@@ -253,7 +287,7 @@ class LookupThread:
 
     def _submit(self, lookup: Lookup, subject: Subject) -> None:
         parts, missing_of_parts, probes = [], [], self._probes(lookup)
-        for store in self.stores:
+        for store in self._stores_of(lookup):
             hashes = self._blocks(lookup.hashes, store)
             lookup.missing.append(bytearray(len(hashes)))
             for shard in store.shards:
@@ -274,7 +308,7 @@ class LookupThread:
             operation.tag = (lookup, number == 0, asked)
             lookup.waits_for += 1
             self._in_flight += 1
-        may_split = lookup.loads and lookup.compares and lookup.waits_for
+        may_split = lookup.loads and lookup.compares and lookup.may_split and lookup.waits_for
         if self._inputs is not None and self.uses_inputs and may_split:
             self._resume(_Task(self._find_inputs(self._inputs, lookup, subject)))
 
@@ -331,9 +365,9 @@ class LookupThread:
         """Compares loading with computing, by what the workers and the engine measured."""
         if lookup.sample is None:
             return
-        store, missing = self.stores[0], lookup.missing[0]
+        store, missing = self._stores_of(lookup)[0], lookup.missing[0]
         keys, found = lookup.sample
-        if self.splits and lookup.has_ids and len(found.codes) == len(missing) and 0 in missing:
+        if self.splits and lookup.may_split and len(found.codes) == len(missing) and 0 in missing:
             found = found.without(missing)
             tokens = max(lookup.prompt_tokens, len(missing) * store.rule.block_tokens)
             planned = terrace.PlannedLoad.estimate(

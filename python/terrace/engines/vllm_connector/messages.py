@@ -6,16 +6,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from vllm.distributed.kv_transfer.kv_connector.v1.base import (
-    KVConnectorMetadata,
-    KVConnectorWorkerMetadata,
-)
-
 import terrace
 from terrace.engines.documents.plan import DocumentPlan
 from terrace.engines.documents.search import Source
 from terrace.engines.documents.variants import Variant
+from terrace.engines.features import Features
+from terrace.engines.identity.records import Identity
 from terrace.engines.vllm_connector.scores import TokenScores
+from terrace.engines.vllm_internals.interface import ReportMetadata, WorkMetadata
 
 
 @dataclass(frozen=True)
@@ -80,6 +78,16 @@ class Load:
     keeps_prefix: bool
     place: terrace.Place | None
     split: Split | None = None
+    former: bool = False  # its blocks are stored under the former identity
+
+    @staticmethod
+    def lost(request: str, ids: list[int], by_layer: bool, keeps_prefix: bool) -> Load:
+        """One that has failed in the scheduler. `ids`: its blocks in the first group."""
+        return Load(request, Subject(), [GroupBlocks(0, [], ids)], by_layer, keeps_prefix, None)
+
+    @property
+    def is_lost(self) -> bool:
+        return any(not blocks.hashes for blocks in self.blocks)
 
 
 @dataclass(frozen=True)
@@ -119,7 +127,7 @@ class Save:
 
 
 @dataclass
-class Work(KVConnectorMetadata):  # type: ignore[misc]
+class Work(WorkMetadata):  # type: ignore[misc]
     """From the scheduler to the workers, in each step."""
 
     step: int  # from 1
@@ -128,7 +136,7 @@ class Work(KVConnectorMetadata):  # type: ignore[misc]
     documents: list[DocumentWork] = field(default_factory=list)
     side_tokens: int = 0  # the budget of side passes
     prefills: bool = False  # some request computes a whole block
-    identify: bool = False  # each worker answers with a Hello
+    identify: bool = False  # each worker answers with Report.update
     cache_empty: bool = False  # with `identify`: vLLM's cache has no KV
 
 
@@ -152,8 +160,6 @@ class StoredGroup:
 class Abilities:
     """What a worker can do with side passes."""
 
-    refusal: str = ""  # why it has none
-    document_refusal: str = ""
     documents: StoredGroup | None = None
     document_chunks_max: int = 0  # of one request
     inputs: StoredGroup | None = None  # layer inputs
@@ -164,10 +170,11 @@ class Hello:
     """What a worker is. It is not vLLM's handshake, because MultiConnector passes on only one
     connector's."""
 
-    groups: list[StoredGroup] = field(default_factory=list)
-    update: str = ""  # a digest of the weights, if they are not those of the namespaces
-    refusal: str = ""  # why the worker cannot cache
-    abilities: Abilities = field(default_factory=Abilities)
+    groups: list[StoredGroup]
+    former_groups: list[StoredGroup]  # see namespaces.py
+    label: StoredGroup
+    identity: Identity
+    abilities: Abilities
 
 
 @dataclass
@@ -177,9 +184,10 @@ class Report:
     worker: tuple[int, int]  # pipeline stage, and rank in it
     step: int
     gathered: int  # the device has read the saves of all steps up to this one
-    hello: Hello | None = None
-    weights_changed: bool = False  # since the last Hello
-    layer_refusal: str = ""  # why it cannot load by layer
+    hello: Hello | None = None  # in its first report, if it can cache
+    update: str = ""  # a digest of the weights; empty: they are those of the namespaces
+    weights_changed: bool = False  # since Work.identify
+    features: Features | None = None  # in its first report, and when it has lost one
     failed: set[str] = field(default_factory=set)  # requests whose loads failed
     cut_short: set[str] = field(default_factory=set)  # whose blocks are stored, but came too late
     rates: bytes = b""  # how fast the nodes deliver
@@ -189,7 +197,7 @@ class Report:
 
 
 @dataclass
-class Reports(KVConnectorWorkerMetadata):  # type: ignore[misc]
+class Reports(ReportMetadata):  # type: ignore[misc]
     of_workers: list[Report]
 
     def aggregate(self, other: Reports) -> Reports:

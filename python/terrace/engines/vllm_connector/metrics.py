@@ -6,10 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from prometheus_client import Counter
-from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
-    KVConnectorPromMetrics,
-    KVConnectorStats,
-)
+
+from terrace.engines.vllm_internals.interface import PrometheusMetrics, Stats
 
 # name in the statistics -> description of vllm:terrace_NAME
 COUNTERS = {
@@ -17,6 +15,7 @@ COUNTERS = {
     "lookups_failed": "Lookups without an answer in time: the engine computed the prompt.",
     "blocks_loaded": "KV blocks loaded from the nodes.",
     "blocks_load_failed": "KV blocks that were found but did not arrive: the engine computed them.",
+    "unexpected_errors": "Errors in the connector that became misses. The engine's log has them.",
     "bytes_loaded": "Bytes of KV loaded from the nodes.",
     "load_seconds": "Time that requests waited for their blocks, added up.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
@@ -29,6 +28,7 @@ COUNTERS = {
     "blocks_withdrawn": "KV blocks whose announcement the engine withdrew.",
     "handovers": "Requests for which the engine waited for the blocks of a prefill engine.",
     "handovers_incomplete": "Those with blocks that came too late: the engine computed them.",
+    "handovers_of_other_identity": "Those whose prefill engine shares no KV with this engine.",
     "handover_seconds": "Time from their arrival to the end of that wait, added up.",
     "blocks_saved_as_parts": "Saved blocks that the engine coded as a hot and a cold part.",
     "blocks_loaded_from_parts": "Loaded blocks that the engine decoded exactly from both parts.",
@@ -58,7 +58,7 @@ OF_CLIENT = {
 
 
 @dataclass
-class Statistics(KVConnectorStats):  # type: ignore[misc]
+class Statistics(Stats):  # type: ignore[misc]
     """Counts since the last report. They cross processes as a dictionary."""
 
     data: dict[str, Any] = field(default_factory=dict)
@@ -66,6 +66,9 @@ class Statistics(KVConnectorStats):  # type: ignore[misc]
     def add(self, name: str, count: float = 1) -> None:
         if count:
             self.data[name] = self.data.get(name, 0) + count
+
+    def add_error(self) -> None:
+        self.add("unexpected_errors")
 
     def take(self) -> Statistics | None:
         """The counts so far, which then begin again. None: nothing happened."""
@@ -80,7 +83,7 @@ class Statistics(KVConnectorStats):  # type: ignore[misc]
     def is_empty(self) -> bool:
         return not self.data
 
-    def aggregate(self, other: KVConnectorStats) -> Statistics:
+    def aggregate(self, other: Statistics) -> Statistics:
         for name, count in other.data.items():
             self.add(name, count)
         return self
@@ -89,7 +92,7 @@ class Statistics(KVConnectorStats):  # type: ignore[misc]
         return {name: round(count, 3) for name, count in self.data.items()}
 
 
-class PrometheusCounters(KVConnectorPromMetrics):  # type: ignore[misc]
+class PrometheusCounters(PrometheusMetrics):  # type: ignore[misc]
     """vllm:terrace_..., one time series for each engine."""
 
     def __init__(self, config: Any, types: Any, labels: list[str], engines: Any) -> None:

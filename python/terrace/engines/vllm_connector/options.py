@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,6 +11,9 @@ import terrace
 from terrace.engines import engine_store
 from terrace.engines.documents.methods import DEFAULT_METHOD, METHODS
 from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator
+from terrace.engines.features import Features, OptionError
+from terrace.engines.identity.settings import ignored_options
+from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
 
 _MIB_MAX = 1 << 20
@@ -87,6 +90,7 @@ class Options:
     prefill_deadline: float = 1.0  # seconds that decode waits for the next block of prefill
     announced_blocks: int = 1 << 18  # that the scheduler remembers for KV events. 0: no events
     host_node: str = ""  # whose blocks it announces. Empty: the nodes of this host
+    ignore_options: Sequence[str] = ()  # further options of vLLM that do not change the KV
 
     @property
     def approximate(self) -> bool:
@@ -107,8 +111,28 @@ class Options:
             if not valid(value):
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
         rest = {name: value for name, value in given.items() if name not in _OWN}
-        return Options(engine_store.read_options(rest, also=tuple(_OWN)), **own)
+        own["ignore_options"] = ignored_options(rest.pop("ignore_options", ()))
+        return Options(engine_store.read_options(rest, also=(*_OWN, "ignore_options")), **own)
+
+    def features(self) -> Features:
+        """Without those that the options turn off."""
+        features = Features()
+        for off, why, names in (
+            (not self.side_pass, "side_pass is false", needs.OF_SIDE_PASS),
+            (self.always_load, "always_load is true", (needs.BESIDE,)),
+            (not self.layer_inputs, "layer_inputs is false", (needs.INPUTS,)),
+            (self.approximate, "hot parts are smaller", (needs.INPUTS,)),
+            (not self.layerwise, "layerwise is false", (needs.BY_LAYER,)),
+            (self.kv_form == "plain", "kv_form is plain", (needs.CODED,)),
+            (not self.announced_blocks, "announced_blocks is 0", (needs.EVENTS,)),
+        ):
+            features.turn_off(why if off else "", *names, chosen=True)
+        return features
 
     def connect(self, **device: Any) -> terrace.Client:
-        """A client. It waits a second for the nodes: the engine starts without them, too."""
-        return terrace.Client(**self.common.client, open_timeout=1.0, **device)
+        """A client. It waits a second for the nodes: the engine starts without them, too. Raises
+        OptionError or terrace.Error."""
+        try:
+            return terrace.Client(**self.common.client, open_timeout=1.0, **device)
+        except (TypeError, ValueError) as error:
+            raise OptionError(str(error)) from error

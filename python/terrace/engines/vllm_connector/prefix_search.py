@@ -5,12 +5,12 @@ All methods run on the scheduler's thread and return at once.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import time
 
 from terrace.engines.vllm_connector import rules
 from terrace.engines.vllm_connector.engine_identity import EngineIdentity
-from terrace.engines.vllm_connector.handover import Awaited
 from terrace.engines.vllm_connector.lookup import FRESH_SECONDS, Lookup, LookupThread
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.requests import Known
@@ -32,19 +32,26 @@ class PrefixSearch:
     def ask(self, known: Known) -> None:
         self.release(known)
         known.update = self._identity.update
-        known.lookup = self._look_up(known, loads=True)
+        known.lookup = lookup = self._lookup_of(known, loads=True)
+        if self._lookups.reads_former:
+            known.former_lookup = dataclasses.replace(
+                lookup, counted=False, may_split=False, former=True, leases=[], missing=[]
+            )
+        for each in known.lookups:
+            self._lookups.add(each)
 
     def find_place(self, known: Known) -> None:
         """For the saves of a request that has no answer of a lookup."""
-        known.needs_place, known.placing = False, self._look_up(known, loads=False)
+        known.needs_place, known.placing = False, self._lookup_of(known, loads=False)
         known.placing_until = known.placing.asked + self._patience
+        self._lookups.add(known.placing)
 
     def release(self, known: Known) -> None:
-        if known.lookup is not None:
-            self._lookups.drop(known.lookup)
-            known.lookup = None
+        for lookup in known.lookups:
+            self._lookups.drop(lookup)
+        known.lookup = known.former_lookup = None
 
-    def _look_up(self, known: Known, *, loads: bool) -> Lookup:
+    def _lookup_of(self, known: Known, *, loads: bool) -> Lookup:
         request, earlier, awaited = known.request, known.counted, known.awaited
         subject = functools.partial(known.subject, self._identity.update)
         first = earlier is None or not earlier.begun
@@ -53,13 +60,12 @@ class PrefixSearch:
             hashes[awaited.partial.index :] = [awaited.partial.hash]
         # The nodes have counted the request when prefill looked it up.
         lookup = Lookup(hashes, tokens, subject, known.retention, first and not awaited, loads)
-        lookup.has_ids = request.prompt_embeds is None
+        lookup.may_split = not request.has_embeddings
         lookup.compares = awaited is None  # a prefill would stall the other requests of decode
         if earlier is None:
             self._statistics.add("lookups")
         if first:
             known.counted = lookup
-        self._lookups.add(lookup)
         return lookup
 
     def loadable(self, known: Known) -> int | None:
@@ -73,15 +79,18 @@ class PrefixSearch:
         if failed:
             self._statistics.add("lookups_failed")
             lookup.failed = False  # it is counted
-        tokens = 0
-        if lookup.missing:
-            known.exact_hashes = lookup.exact_hashes or 0
-            # vLLM computes at least one token.
-            tokens = self._restorable(lookup.missing, known.request.num_tokens - 1)
+        limit = known.request.num_tokens - 1  # vLLM computes at least one token
+        tokens = self._restorable(lookup.missing, limit)
         # vLLM's own cache may have blocks that the nodes lost.
         known.stored_tokens = tokens if lookup.missing else computed
+        former, known.loads_former = known.former_lookup, False
+        if former is not None and (more := self._restorable(former.missing, limit)) > tokens:
+            # The request then saves these blocks under the current identity.
+            lookup, tokens, known.loads_former, known.place = former, more, True, former.place
+        if lookup.missing:
+            known.exact_hashes = lookup.exact_hashes or 0
         if known.awaited is not None:
-            return self._handed_over(known, known.awaited, tokens, failed=failed)
+            return self._handed_over(known, lookup.missing, tokens, failed=failed)
         return max(0, self._worth_loading(known, lookup, tokens) - computed)
 
     def _restorable(self, missing: list[bytearray], limit: int) -> int:
@@ -96,15 +105,19 @@ class PrefixSearch:
             end = lookup.split_end(known.request.num_tokens - 1, block_tokens)
         elif lookup.worth_tokens is not None and max(lookup.worth_tokens, computed) < stored:
             end = self._restorable(lookup.missing, max(lookup.worth_tokens, computed))
-        self._statistics.add("tokens_not_worth_loading", max(0, stored - max(end, computed)))
+        spared = max(0, stored - max(end, computed))
+        # vLLM asks again in each step until the request fits.
+        self._statistics.add("tokens_not_worth_loading", max(0, spared - known.spared_tokens))
+        known.spared_tokens = max(spared, known.spared_tokens)
         return end
 
     def _handed_over(
-        self, known: Known, awaited: Awaited, stored: int, *, failed: bool
+        self, known: Known, missing: list[bytearray], stored: int, *, failed: bool
     ) -> int | None:
         """As loadable(). `stored`: the tokens of full blocks that the nodes have."""
         assert known.lookup is not None
-        missing, partial = known.lookup.missing, awaited.partial
+        assert known.awaited is not None
+        awaited, partial = known.awaited, known.awaited.partial
         wanted = self._restorable([bytearray(len(each)) for each in missing], awaited.tokens)
         if partial is not None and missing:
             wanted = partial.end if awaited.tokens == partial.end else wanted
@@ -112,12 +125,15 @@ class PrefixSearch:
                 stored = partial.end
         found = max(stored, known.local_tokens)
         if not awaited.over:
-            if found < wanted and not failed and awaited.goes_on(found, known.lookup.asked):
+            lacks = found < wanted and not failed
+            in_vain = lacks and self._identity.differs_from_prefill(awaited.identity)
+            if lacks and not in_vain and awaited.goes_on(found, known.lookup.asked):
                 self.release(known)
                 return None
             awaited.over = True
             self._statistics.add("handovers")
             self._statistics.add("handovers_incomplete", int(found < wanted or failed))
+            self._statistics.add("handovers_of_other_identity", int(in_vain))
             self._statistics.add("handover_seconds", time.monotonic() - awaited.begun)
         return found - known.local_tokens
 
@@ -131,7 +147,7 @@ class PrefixSearch:
         outdated = known.update != self._identity.update
         if lookup is None or outdated or (lookup.done and age > FRESH_SECONDS):
             self.ask(known)
-        elif lookup.done:
+        elif lookup.done and (known.former_lookup or lookup).done:
             return lookup
         elif age > self._patience:
             self._statistics.add("lookups_failed")

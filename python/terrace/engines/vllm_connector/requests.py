@@ -7,8 +7,7 @@ import math
 import time
 from array import array
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
 import terrace
 from terrace.engines.identity.checkpoint import adapter_digest
@@ -22,11 +21,9 @@ from terrace.engines.vllm_connector.messages import (
     Subject,
     approximate_hashes,
 )
-from terrace.engines.vllm_connector.rules import GroupRule
 from terrace.engines.vllm_connector.scores import TokenScores
-
-if TYPE_CHECKING:
-    from vllm.v1.request import Request
+from terrace.engines.vllm_internals.groups import GroupRule
+from terrace.engines.vllm_internals.scheduler import Request
 
 _NULL_BLOCK = 0  # vLLM's placeholder for a block that the request does not need
 _EXACT_LAST_TOKENS = 64  # of a load in `hot`
@@ -41,6 +38,8 @@ class Known:
     retention: terrace.Retention | None = None
     adapter: Adapter | None = None  # of a request with one, after find_adapter()
     lookup: Lookup | None = None
+    former_lookup: Lookup | None = None  # the same under the former identity
+    loads_former: bool = False  # that one has found more
     counted: Lookup | None = None  # the one that tells the nodes of the request
     place: terrace.Place | None = None  # of its blocks, also the generated ones
     needs_place: bool = True  # its next save needs a lookup first
@@ -50,7 +49,8 @@ class Known:
     gave_up: bool = False  # a load or lookup failed: vLLM computes, else it would ask for ever
     local_tokens: int = 0  # found in vLLM's own prefix cache
     stored_tokens: int = 0  # that the nodes have or were sent
-    unverified: list[int] = field(default_factory=list)  # blocks that depend on a load by layer
+    spared_tokens: int = 0  # stored ones that are counted as not worth loading
+    by_layer: bool = False  # it would run while its blocks arrive
     documents: DocumentRequest | None = None  # if it names any
     hot: bool = False  # its engine's form
     exact_hashes: int = 0  # in `hot`: it loads so many first hashes from exact writers
@@ -64,15 +64,19 @@ class Known:
         """Its blocks may be, so none of them is loaded or saved as a prefix."""
         return self.documents is not None and self.documents.search is not None
 
+    @property
+    def lookups(self) -> list[Lookup]:
+        return [each for each in (self.lookup, self.former_lookup) if each is not None]
+
     def find_adapter(self) -> None:
         """Reads files, so it is a job for the lookup thread. Raises UnknownCheckpoint."""
-        lora = self.request.lora_request
-        self.adapter = Adapter(lora.lora_int_id, adapter_digest(lora.lora_path))
+        number, path = self.request.adapter()
+        self.adapter = Adapter(number, adapter_digest(path))
 
     def subject(self, update: str) -> Subject | None:
         """`update`: a digest of the weights, if they have changed. None: the adapter is unknown."""
         adapter = self.adapter
-        if adapter is None and self.request.lora_request is not None:
+        if adapter is None and self.request.has_adapter:
             return None
         if adapter is None and not update:
             return Subject()
@@ -89,7 +93,7 @@ class Known:
     def split(self, end: int, block_tokens: int, rates: Callable[[], bytes]) -> Split | None:
         """For a load that ends after `end` tokens. None: its lookup has planned no split."""
         lookup, count = self.lookup, end // block_tokens
-        if lookup is None or lookup.split is None:
+        if lookup is None or lookup.split is None or self.loads_former:
             return None
         return Split(
             array("i", self.request.all_token_ids[:end]),

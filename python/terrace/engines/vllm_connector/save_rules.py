@@ -3,33 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from terrace.engines.vllm_connector.messages import GroupBlocks
 from terrace.engines.vllm_connector.requests import Known
-from terrace.engines.vllm_connector.rules import GroupRule
-
-if TYPE_CHECKING:
-    from vllm.v1.core.block_pool import BlockPool
-    from vllm.v1.core.sched.output import KVConnectorBlockState
+from terrace.engines.vllm_internals.groups import GroupRule
+from terrace.engines.vllm_internals.scheduler import Blocks, Step
 
 
 class SaveRules:
-    def __init__(self, rules: Sequence[GroupRule], pool: BlockPool, *, speculates: bool) -> None:
+    def __init__(self, rules: Sequence[GroupRule], pool: Blocks, *, speculates: bool) -> None:
         self._rules, self._pool, self._speculates = rules, pool, speculates
 
-    def new_blocks(
-        self, known: Known, computed: int, state: KVConnectorBlockState
-    ) -> tuple[int, list[GroupBlocks]]:
+    def new_blocks(self, known: Known, computed: int, step: Step) -> tuple[int, list[GroupBlocks]]:
         """`computed`: the request's tokens after this step. They may include speculated ones, but
         those have no hash before vLLM has accepted them. Returns the tokens that are stored with
         these blocks, and the blocks."""
         request_id = known.request.request_id
         end = min(computed, known.hashed_tokens()) // known.hash_tokens * known.hash_tokens
-        offers = state.boundary_state_offloads.get(request_id, ())
+        offers = step.states(request_id)
         if end <= known.stored_tokens and not offers:
             return end, []
-        ids = state.get_block_ids(request_id)
+        ids = step.tables(request_id)
         blocks = [
             known.blocks(rule, ids[rule.group], known.stored_tokens, end, saves=True)
             for rule in self._rules
@@ -43,7 +37,7 @@ class SaveRules:
         table does not say which state a block holds."""
         usable = (
             any(rule.group == group and tokens % rule.block_tokens == 0 for rule in self._rules)
-            and self._pool.blocks[block].block_hash_num_tokens == tokens
+            and self._pool.tokens_before(block) == tokens
             # With drafts, the step computes beyond the accepted tokens.
             and tokens <= (min(end, known.request.num_prompt_tokens) if self._speculates else end)
         )

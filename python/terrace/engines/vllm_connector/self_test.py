@@ -8,7 +8,7 @@ import torch
 
 import terrace
 from terrace._library import KEY_BYTES
-from terrace.engines.vllm_connector.rules import Refusal
+from terrace.engines.features import Refusal
 
 _BLOCKS = 4  # the source, the target, and a neighbour of each
 _FROM, _TO = 1, 2

@@ -3,32 +3,29 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
-import logging
-import os
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
 
 import torch
-from vllm.distributed import parallel_state
 
 import terrace
-from terrace.engines.identity.checkpoint import UnknownCheckpoint
+from terrace.engines.features import Features, OptionError, Refusal
 from terrace.engines.identity.settings import digest_of
-from terrace.engines.identity.vllm_settings import vllm_settings, vllm_weights
 from terrace.engines.vllm_connector.coded_planes import coded_planes
 from terrace.engines.vllm_connector.layout import GroupLayout
-from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
+from terrace.engines.vllm_connector.messages import (
+    Abilities,
+    GroupBlocks,
+    Hello,
+    StoredGroup,
+    Subject,
+)
+from terrace.engines.vllm_connector.namespaces import Namespaces
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.rules import Refusal
 from terrace.engines.vllm_connector.self_test import check_copies
-
-if TYPE_CHECKING:
-    from vllm.config import VllmConfig
-    from vllm.v1.kv_cache_interface import KVCacheConfig
-
-log = logging.getLogger(f"vllm.{__name__}")
+from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm_internals.worker import Group, Worker
 
 _SAVE_RING_BYTES_MAX = 4 << 30  # by default
 _SAVE_RING_BYTES_MIN = 4096
@@ -45,6 +42,7 @@ class GroupCache:
     block_bytes: int
     saves: bool  # False: another rank has the same bytes, and stores them
     form: str
+    rank: tuple[int, int]  # its tensor-parallel rank, and how many there are
 
     def batch(
         self,
@@ -60,10 +58,8 @@ class GroupCache:
             parent = self.namespace.raw_keys(subject.names([blocks.parent], self.stored.shard))
         scores = None
         if blocks.scores is not None and self.stored.planes:
-            ranks, layers = parallel_state.get_tp_group(), len(self.layout.tensors)
-            scores = blocks.scores.for_save(
-                len(names), self.stored.planes, layers, ranks.rank_in_group, ranks.world_size
-            )
+            layers = len(self.layout.tensors)
+            scores = blocks.scores.for_save(len(names), self.stored.planes, layers, *self.rank)
         return terrace.Blocks(
             self.namespace, self.pool, keys, blocks.ids, names,
             retention=retention, place=place, parent=parent,
@@ -77,90 +73,66 @@ class WorkerCaches:
 
     client: terrace.Client
     device: torch.device
-    groups: dict[int, GroupCache]
-    identity: dict[str, Any]  # what all its namespaces have in common
+    names: Namespaces
+    groups: dict[int, GroupCache] = field(default_factory=dict)
+    former_groups: dict[int, GroupCache] = field(default_factory=dict)  # only for loads
 
     def stream(self) -> int:
         """The stream on which the engine works now."""
         on_gpu = self.device.type == "cuda"
         return int(torch.cuda.current_stream(self.device).cuda_stream) if on_gpu else 0
 
-
-def worker_place() -> tuple[int, int]:
-    """This worker's pipeline stage, and its rank in that stage."""
-    tensor, context = parallel_state.get_tp_group(), parallel_state.get_pcp_group()
-    rank = context.rank_in_group * tensor.world_size + tensor.rank_in_group
-    return parallel_state.get_pp_group().rank_in_group, rank
+    def hello(self, abilities: Abilities) -> Hello:
+        own, former = (
+            [c.stored for c in each.values()] for each in (self.groups, self.former_groups)
+        )
+        layouts = [cache.layout.description() for cache in self.groups.values()]
+        identity = self.names.identity(layouts, [bool(group.planes) for group in own])
+        return Hello(own, former, self.names.label(), identity, abilities)
 
 
 def open_caches(
     options: Options,
-    config: VllmConfig,
-    caches: KVCacheConfig,
+    features: Features,
+    engine: Worker,
     tensors: Mapping[str, Any],
     weights_in_memory: str,
 ) -> WorkerCaches:
-    """Raises Refusal, or terrace.Error if a node refuses the client."""
-    layouts = {}
-    for group in caches.prefix_cacheable_group_ids:
-        layout = GroupLayout.of(
-            caches.kv_cache_groups[group].layer_names, tensors, caches.num_blocks
-        )
-        if layout.tensors:
-            layouts[group] = layout
-    devices = {tensor.device for layout in layouts.values() for tensor in layout.tensors}
+    """Raises Refusal, OptionError, or terrace.Error if a node refuses the client."""
+    found = [
+        (group, GroupLayout.of(group.layers, tensors, engine.blocks)) for group in engine.groups
+    ]
+    layouts = [(group, layout) for group, layout in found if layout.tensors]
+    devices = {tensor.device for _, layout in layouts for tensor in layout.tensors}
     if len(devices) != 1:
         raise Refusal(f"the KV cache is on {len(devices)} devices; it must be on one")
-    client = _connect(options, device := devices.pop(), _save_ring_bytes(config, caches, layouts))
-    opened = WorkerCaches(client, device, {}, {})
-    try:
-        identity = opened.identity
-        identity |= _identity(options, config, weights_in_memory)
-        layers = config.compilation_config.static_forward_context
-        for number, layout in layouts.items():
-            group = caches.kv_cache_groups[number]
-            stored, saves = _stored_group(identity, number, group, layout)
-            planes = functools.partial(coded_planes, layout, layers, _block_tokens(group))
-            stored, namespace = _open_group(opened, options, stored, layout, planes)
-            size = sum(layout.plane_bytes)
-            opened.groups[number] = GroupCache(
-                stored, layout, namespace, layout.pool(), size, saves, options.form
-            )
-        if options.approximate:  # documents are computed behind blocks of its cache
-            identity["approximate"] = True
-    except BaseException:
-        client.close()
-        raise
-    return opened
-
-
-def _specs(group: Any) -> list[Any]:
-    """The specs of a group's layers. Since vLLM 0.35 the group has them itself."""
-    spec = getattr(group, "kv_cache_spec", group)
-    return list(spec.kv_cache_specs.values()) if hasattr(spec, "kv_cache_specs") else [spec]
-
-
-def _block_tokens(group: Any) -> int:
-    return int(getattr(group, "kv_cache_spec", group).block_size)
-
-
-def _save_ring_bytes(
-    config: VllmConfig, caches: KVCacheConfig, layouts: Mapping[int, GroupLayout]
-) -> int:
-    """As much as two steps of the model can compute."""
-    tokens = 2 * config.scheduler_config.max_num_batched_tokens
-    needed = sum(
-        (tokens // _block_tokens(caches.kv_cache_groups[group]) + 1) * sum(layout.plane_bytes)
-        for group, layout in layouts.items()
+    names = Namespaces(options, engine, weights_in_memory)
+    # As much as two steps of the model can compute.
+    save_bytes = sum(
+        (2 * engine.step_tokens // group.block_tokens + 1) * sum(layout.plane_bytes)
+        for group, layout in layouts
     )
-    return int(min(max(needed, _SAVE_RING_BYTES_MIN), _SAVE_RING_BYTES_MAX))
+    save_bytes = min(max(save_bytes, _SAVE_RING_BYTES_MIN), _SAVE_RING_BYTES_MAX)
+    device = devices.pop()
+    opened = WorkerCaches(_connect(options, device, save_bytes), device, names)
+    try:
+        plain = [_open_group(opened, options, engine, group, layout) for group, layout in layouts]
+    except BaseException:
+        opened.client.close()
+        raise
+    for (group, layout), why in zip(layouts, plain, strict=True):
+        which = needs.CODED if all(plain) else f"{needs.CODED} of KV cache group {group.number}"
+        features.turn_off(why, which)
+        if name := next((name for name in layout.plane_of if engine.layer(name) is None), ""):
+            features.turn_off(f"layer {name} does not wait for its blocks", needs.BY_LAYER)
+    return opened
 
 
 def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> terrace.Client:
     if device.type not in ("cpu", "cuda") or (device.type == "cuda" and torch.version.hip):
         raise Refusal(f"the KV cache is on {device}; Terrace knows CPUs and NVIDIA GPUs")
     if options.test_device and device.type != "cpu":
-        raise ValueError(f"Terrace: test_device needs a KV cache in host memory, not on {device}")
+        raise OptionError(f"Terrace: test_device needs a KV cache in host memory, not on {device}")
     try:
         return options.connect(
             device=options.test_device or ("cpu" if device.type == "cpu" else str(device)),
@@ -173,68 +145,41 @@ def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> te
         raise
 
 
-def _identity(options: Options, config: VllmConfig, weights_in_memory: str) -> dict[str, Any]:
-    """What all groups of this worker have in common."""
-    try:
-        weights = digest_of(vllm_weights(config))
-    except UnknownCheckpoint:
-        weights = weights_in_memory  # of this rank alone, so each rank gets its own namespace
-    layers = config.compilation_config.static_forward_context
-    return {
-        "model": os.path.basename(str(config.model_config.model).rstrip("/")),
-        "weights": weights,
-        "settings": vllm_settings(config),
-        # Backends order the bytes of a cache differently under the same shape.
-        "backends": {
-            name: layer.get_attn_backend().__name__
-            for name, layer in layers.items()
-            if hasattr(layer, "get_attn_backend")
-        },
-        "namespace": options.common.namespace,
-    }
-
-
-def _stored_group(
-    identity: dict[str, Any], number: int, group: Any, layout: GroupLayout
-) -> tuple[StoredGroup, bool]:
-    """The plain namespace, and whether this rank saves to it. Its name has a digest of the
-    identity: engines that differ use different namespaces, and no node refuses one."""
-    stage, rank = worker_place()
-    tokens = _block_tokens(group)
-    digest = digest_of([identity, stage, number, tokens, layout.description()])
-    fingerprint = terrace.Fingerprint(
-        model_id=identity["model"],
-        weights_digest=identity["weights"],
-        engine_layout=f"vllm, {tokens} tokens, stage {stage}, group {number}, settings {digest}",
-        **layout.geometry(tokens),
-    )
-    name = f"vllm-{identity['model'][:64]}-{digest[:16]}"
-    # With MLA all tensor-parallel ranks have the same KV.
-    replicated = all(type(spec).__name__ == "MLAAttentionSpec" for spec in _specs(group))
-    replica = parallel_state.get_tp_group().rank_in_group if replicated else 0
-    return StoredGroup(number, name, fingerprint, rank - replica), replica == 0
-
-
 def _open_group(
-    opened: WorkerCaches,
-    options: Options,
-    plain: StoredGroup,
-    layout: GroupLayout,
-    find_planes: Callable[[], tuple[terrace.CodedPlane, ...]],
-) -> tuple[StoredGroup, terrace.Namespace]:
-    """The coded namespace if the options want it and the group allows it, else the plain one."""
+    opened: WorkerCaches, options: Options, engine: Worker, group: Group, layout: GroupLayout
+) -> str:
+    """Opens coded namespaces if the options want that and the group allows it, else plain ones.
+    Returns why the group does not allow it."""
+    stored, why = opened.names.of_blocks(group, layout), ""
+    namespace = None
     if options.kv_form != "plain":
         try:
-            planes = find_planes()
+            planes = coded_planes(layout, engine.layer, group.block_tokens)
             if 2 * sum(layout.plane_bytes) > options.load_ring_mib << 20:
                 raise Refusal(f"load_ring_mib, {options.load_ring_mib}, holds no two of its blocks")
-            digest = digest_of([plane.pack().hex() for plane in planes])
-            name = f"{plain.namespace}-coded-{digest[:8]}"
-            coded = dataclasses.replace(plain, namespace=name, planes=planes)
-            return coded, _open_checked(opened, coded, layout)
-        except Refusal as refusal:
-            log.warning("Terrace stores KV cache group %d plain, because %s", plain.group, refusal)
-    return plain, _open_checked(opened, plain, layout)
+            digest = digest_of([plane.pack().hex() for plane in planes])[:8]
+            coded = [
+                dataclasses.replace(
+                    each, namespace=f"{each.namespace}-coded-{digest}", planes=planes
+                )
+                for each in stored
+            ]
+            stored, namespace = coded, _open_checked(opened, coded[0], layout)
+        except terrace.Error:
+            raise
+        except Exception as error:
+            why = Refusal.text_of(error)
+    cache = GroupCache(
+        stored[0], layout, namespace or _open_checked(opened, stored[0], layout), layout.pool(),
+        sum(layout.plane_bytes), not group.replicated or engine.ranks.first, options.form,
+        (engine.ranks.own, engine.ranks.count),
+    )  # fmt: skip
+    opened.groups[group.number] = cache
+    for former in stored[1:]:
+        opened.former_groups[group.number] = dataclasses.replace(
+            cache, stored=former, namespace=former.open(opened.client)
+        )
+    return why
 
 
 def _open_checked(

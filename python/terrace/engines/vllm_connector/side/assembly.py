@@ -82,7 +82,7 @@ class _Assembly:
         self._row = torch.full_like(self._all, -1)  # in the staging
         for number, (begin, end) in enumerate(self._ranges):
             self._row[begin:end] = self._memory.rows(number).start + torch.arange(end - begin)
-        self._device_row = self._row.to(self._parts.side.device)
+        self._device_row = self._parts.side.on_device(self._row)
         self._front = work.start  # the cache has all tokens before it
         self._loaded = torch.zeros(len(self._all), dtype=torch.bool)
         self._moved = torch.zeros_like(self._loaded)
@@ -214,7 +214,7 @@ class _Assembly:
         for run in loaded.tensor_split(cuts) if len(loaded) else ():
             yield from self._parts.budget.spend(len(run) * _PLACING_COST)
             kv = self._memory.kv.narrow(2, int(self._row[run[0]]), len(run))
-            self._jobs.placer.place(kv, run.to(side.device), side.slots(self._table, run))
+            self._jobs.placer.place(kv, side.on_device(run), side.slots(self._table, run))
 
     def _unstored(self) -> list[int]:
         """The documents that may become nodes of the knowledge tree, or variants. From now on the
@@ -231,7 +231,7 @@ class _Assembly:
         ]
         self._keeps = bool(wanted)
         if variants := [number for number in wanted if sources[number].free_slot is not None]:
-            known = self._all[self._row >= 0].to(self._parts.side.device)
+            known = self._parts.side.on_device(self._all[self._row >= 0])
             self._meter = VariantMeter(self._ranges, variants, known, self)
         return wanted
 
@@ -254,7 +254,7 @@ class _Assembly:
         yield from self._compute(self._all[todo])
 
     def _compute(self, rows: torch.Tensor, watch: Watcher | None = None) -> Steps:
-        kept = torch.where(self._loaded, -1, self._row).to(self._parts.side.device)
+        kept = self._parts.side.on_device(torch.where(self._loaded, -1, self._row))
 
         def watch_all(seen: Seen) -> None:
             if self._keeps:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
@@ -12,7 +11,10 @@ import torch
 from terrace.engines.documents.repair import Steps, Watcher
 from terrace.engines.engine_store import Warnings
 from terrace.engines.vllm_connector.messages import DocumentOutcome
-from terrace.engines.vllm_connector.side.side_pass import Ranks, SidePass
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.side.device import Device
+from terrace.engines.vllm_internals.side_pass import SidePass
+from terrace.engines.vllm_internals.worker import Ranks
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -49,8 +51,8 @@ class Job:
 class Budget:
     """Runs the passes of jobs. Every rank has the same budget, and makes the same calls."""
 
-    def __init__(self, side: SidePass, ranks: Ranks, token_seconds: float) -> None:
-        self._side, self._ranks = side, ranks
+    def __init__(self, side: SidePass, ranks: Ranks, device: Device, token_seconds: float) -> None:
+        self._side, self._ranks, self._device = side, ranks, device
         self._left = self._whole = 0.0
         self.token_seconds = token_seconds  # measured
         # A prompt has about eight steps, but smaller ones than this would not keep the device busy.
@@ -74,6 +76,10 @@ class Budget:
         while not self._ranks.all(holds()):
             yield
 
+    def until_device_is_done(self) -> Steps:
+        """With the work so far. vLLM's step goes on meanwhile."""
+        yield from self.until(self._device.event().query)
+
     def compute(
         self,
         tokens: torch.Tensor,
@@ -82,7 +88,7 @@ class Budget:
         watch: Watcher | None = None,
         last_layer: int | None = None,
     ) -> Steps:
-        """SidePass.run() for any number of rows."""
+        """SidePass.run() for any number of rows. Ends when the device is done."""
         side = self._side
         share = 1.0 if last_layer is None else (last_layer + 1) / side.shape.layers
         while len(rows):
@@ -94,20 +100,24 @@ class Budget:
             while self._left < min(float(costs[-1]), self._whole / 2):  # no small rest of a budget
                 yield
             count = max(1, int((costs <= self._left).sum()))
-            began = time.monotonic()
+            began = self._device.event()
             side.run(tokens, table, rows[:count], watch, last_layer)
-            if last_layer is None and count >= _SAMPLE_TOKENS_MIN:
-                change = (time.monotonic() - began) / float(costs[count - 1]) - self.token_seconds
-                self.token_seconds += min(change, _SLOWER_SAMPLE * change)
+            ended = self._device.event()
             self._left -= float(costs[count - 1])
+            yield from self.until(ended.query)
+            if last_layer is None and count >= _SAMPLE_TOKENS_MIN:
+                seconds = began.elapsed_time(ended) / 1000
+                change = seconds / float(costs[count - 1]) - self.token_seconds
+                self.token_seconds += min(change, _SLOWER_SAMPLE * change)
             rows = rows[count:]
 
 
 class Jobs:
     """Runs jobs in the order of their arrival."""
 
-    def __init__(self) -> None:
+    def __init__(self, statistics: Statistics) -> None:
         self._jobs: list[Job] = []
+        self._statistics = statistics
         self._warnings = Warnings(log)
 
     def __bool__(self) -> bool:
@@ -139,6 +149,7 @@ class Jobs:
         except StopIteration:
             return False
         except Exception as error:  # vLLM then computes the request
+            self._statistics.add_error()
             self._warnings.log(f"a side pass has failed, so vLLM computes its request: {error!r}")
             job.abandon(f"the side pass has failed: {error}")
             return False

@@ -45,12 +45,11 @@ class LayerInputs:
     def project(self, table: torch.Tensor, first: int, end: int) -> None:
         """Replaces the inputs in these blocks of the table by K and V."""
         side, size = self._side, self._side.block_tokens
-        rows, ids = torch.arange(first * size, end * size), table[first:end].to(side.device)
-        positions, slots = rows.to(side.device), side.slots(table, rows)
+        rows, ids = torch.arange(first * size, end * size), side.on_device(table[first:end])
+        positions, slots = side.on_device(rows), side.slots(table, rows)
         for layer, tensor in enumerate(self.cache.layout.tensors):
             blocks = tensor.as_strided((len(tensor), size * side.width), (tensor.stride(0), 1))
             side.project(layer, blocks[ids].view(len(rows), -1), positions, slots)
-        side.synchronize()
 
     def keep(self, saves: list[Save]) -> None:
         """Before vLLM's step: keeps the inputs of those blocks that it computes whole and saves."""
@@ -79,7 +78,7 @@ class LayerInputs:
 
     def _keeper(self, first_rows: list[int]) -> Callable[[int, torch.Tensor], None]:
         side = self._side
-        rows = (torch.tensor(first_rows)[:, None] + torch.arange(side.block_tokens)).to(side.device)
+        rows = side.on_device(torch.tensor(first_rows)[:, None] + torch.arange(side.block_tokens))
         size = (side.shape.layers, *rows.shape, side.width)
         staging = self._staging = torch.empty(size, dtype=side.shape.dtype, device=side.device)
 

@@ -9,7 +9,8 @@ import terrace
 from terrace.engines.engine_store import BYTES_PER_SECOND, Options, Warnings
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.side.jobs import Budget
-from terrace.engines.vllm_connector.side.side_pass import Ranks, SidePass
+from terrace.engines.vllm_internals.side_pass import SidePass
+from terrace.engines.vllm_internals.worker import Ranks
 
 
 @dataclass(frozen=True)

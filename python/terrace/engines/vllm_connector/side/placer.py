@@ -7,7 +7,7 @@ import functools
 import torch
 
 from terrace.engines.documents.paged_writer import PagedWriter
-from terrace.engines.vllm_connector.side.side_pass import SidePass
+from terrace.engines.vllm_internals.side_pass import SidePass
 
 
 class Placer:

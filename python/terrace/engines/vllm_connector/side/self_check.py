@@ -8,15 +8,15 @@ wrong mask, slot, rotation or projection. All checks raise Refusal.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator, Sequence
 
 import torch
 
 from terrace.engines.documents.repair import Seen
-from terrace.engines.vllm_connector.rules import Refusal
+from terrace.engines.features import Refusal
+from terrace.engines.vllm_connector.side.device import Device
 from terrace.engines.vllm_connector.side.placer import Placer
-from terrace.engines.vllm_connector.side.side_pass import SidePass
+from terrace.engines.vllm_internals.side_pass import SidePass
 
 _BLOCKS = 5  # the first is vLLM's placeholder
 _FAR_POSITIONS = 64  # at which the fused kernel is compared with the model's RoPE
@@ -80,13 +80,14 @@ class SelfCheck:
                 f"at most {limit:.2g}"
             )
 
-    def check_passes(self) -> None:
+    def check_passes(self, device: Device) -> None:
         self._erase()
-        began = time.monotonic()
+        began = device.event()
         for rows in self._rows.tensor_split(2):
             self._side.run(self._tokens, self._table, rows)
-        self.token_seconds = (time.monotonic() - began) / len(self._rows)
-        self._compare("a prompt computed in parts")
+        ended = device.event()
+        self._compare("a prompt computed in parts")  # waits for the device
+        self.token_seconds = began.elapsed_time(ended) / 1000 / len(self._rows)
         if self._misplaced:
             raise Refusal("the model writes its KV to other blocks than those of the table")
 

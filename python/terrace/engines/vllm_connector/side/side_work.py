@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import logging
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import torch
 
 import terrace
 from terrace.engines.documents.auxiliary import AuxiliaryModel
 from terrace.engines.engine_store import Warnings
-from terrace.engines.identity.settings import digest_of
-from terrace.engines.vllm_connector.messages import Abilities, Save, StoredGroup, Work
+from terrace.engines.features import Features, OptionError, Refusal
+from terrace.engines.guard import Guard
+from terrace.engines.vllm_connector.messages import Abilities, Save, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.rules import Refusal
-from terrace.engines.vllm_connector.side import side_pass
 from terrace.engines.vllm_connector.side.assembly import DocumentJobs
+from terrace.engines.vllm_connector.side.device import Device
 from terrace.engines.vllm_connector.side.document_store import DocumentStore
 from terrace.engines.vllm_connector.side.jobs import Budget, Job, Jobs
 from terrace.engines.vllm_connector.side.layer_inputs import LayerInputs, input_planes
@@ -27,10 +26,8 @@ from terrace.engines.vllm_connector.side.parts import SideParts
 from terrace.engines.vllm_connector.side.self_check import SelfCheck, borrowed_blocks
 from terrace.engines.vllm_connector.side.split import SplitLoad
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches
-
-if TYPE_CHECKING:
-    from vllm.config import VllmConfig
-    from vllm.v1.kv_cache_interface import KVCacheConfig
+from terrace.engines.vllm_internals import needs, side_pass
+from terrace.engines.vllm_internals.worker import Worker
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -40,45 +37,47 @@ T = TypeVar("T")
 class SideWork:
     """Until set_up() has succeeded, it has no abilities and gets no work."""
 
-    def __init__(self, options: Options, statistics: Statistics) -> None:
-        self._options, self._statistics = options, statistics
-        self.abilities = Abilities(refusal="the option side_pass is false")
-        self.jobs = Jobs()
+    def __init__(self, options: Options, features: Features, statistics: Statistics) -> None:
+        self._options, self._features, self._statistics = options, features, statistics
+        self.abilities = Abilities()
+        self._guard = Guard(log, statistics.add_error)
+        self.jobs = Jobs(statistics)
         self.inputs: LayerInputs | None = None
         self._documents: DocumentJobs | None = None
 
-    def set_up(
-        self, worker: Any, config: VllmConfig, caches: KVCacheConfig, opened: WorkerCaches | None
-    ) -> None:
-        """Every rank calls it, also one that has not opened its caches. Logs what is refused."""
-        if not self._options.side_pass:
+    def set_up(self, engine: Worker, opened: WorkerCaches | None) -> None:
+        """Every rank calls it, also one that has not opened its caches. Turns off the features that
+        are refused. Raises OptionError."""
+        if not any(feature not in self._features.off for feature in needs.OF_SIDE_PASS):
             return
-        self._ranks = side_pass.Ranks()
+        self._ranks = engine.ranks
         if not self._ranks.all(opened is not None) or opened is None:
             return
         try:
-            if refusal := self._together(side_pass.engine_refusal, config, caches):
+            if refusal := self._together(side_pass.engine_refusal, engine):
                 raise Refusal(refusal)
-            side = self._together(side_pass.SidePass, worker, config, caches)
+            side = self._together(side_pass.SidePass, engine)
+            device = Device(side.device, late=bool(self._options.test_device))
             with torch.inference_mode(), borrowed_blocks(opened.groups[0].layout.tensors) as blocks:
                 check = self._together(SelfCheck, side, blocks)
-                self._together(check.check_passes)
+                self._together(check.check_passes, device)
                 self._parts = SideParts(
-                    side, self._ranks, Budget(side, self._ranks, check.token_seconds),
+                    side, self._ranks, Budget(side, self._ranks, device, check.token_seconds),
                     opened.client, opened.stream, self._options.common, self._statistics,
                     Warnings(log),
                 )  # fmt: skip
-                self.abilities = Abilities()
-                self._set_up_documents(check, config, opened)
-                self._set_up_inputs(check, opened)
+                self._try(needs.DOCUMENTS, self._set_up_documents, check, engine, opened, device)
+                self._try(needs.INPUTS, self._set_up_inputs, check, opened)
             self._split = SplitLoad(self._parts, opened.groups[0], self.inputs)
         except Refusal as refusal:
-            self.abilities = Abilities(refusal=f"the side pass is off: {refusal}")
-            self._log(f"loads only whole prefixes, because {self.abilities.refusal}")
+            self._features.turn_off(str(refusal), *needs.OF_SIDE_PASS)
 
-    def _log(self, text: str) -> None:
-        if self._ranks.first:
-            log.warning("Terrace %s", text)
+    def _try(self, feature: str, set_up: Callable[..., None], *arguments: Any) -> None:
+        try:
+            if feature in self._features:
+                set_up(*arguments)
+        except Refusal as refusal:
+            self._features.turn_off(str(refusal), feature)
 
     def _together(self, call: Callable[..., T], *arguments: Any) -> T:
         """Raises Refusal on all ranks if the call raises anything on one."""
@@ -88,41 +87,46 @@ class SideWork:
             self._ranks.all(False)
             if isinstance(error, Refusal):
                 raise
-            raise Refusal(f"its self-check has failed with {error!r}") from error
+            raise Refusal(f"the self-check has failed with {error!r}") from error
         if not self._ranks.all(True):
-            raise Refusal("its self-check has failed on another rank")
+            raise Refusal("the self-check has failed on another rank")
         return result
 
-    def _set_up_documents(self, check: SelfCheck, config: VllmConfig, opened: WorkerCaches) -> None:
+    def _set_up_documents(
+        self, check: SelfCheck, engine: Worker, opened: WorkerCaches, device: Device
+    ) -> None:
         shape, shard = self._parts.side.shape, opened.groups[0].stored.shard
         try:
             self._together(check.observe)
             placer = self._together(check.checked_placer)
             self._together(check.check_placed)
-            # Documents hold no bytes in the order of an attention backend.
-            identity = {**opened.identity, "backends": None}
-            name, model = _names("documents", identity, shape.geometry())
-            namespace = self._together(opened.client.documents, name, model)
+            stored = self._together(lambda: opened.names.of_documents(shape.geometry(), shard))
+            namespace = self._together(
+                opened.client.documents, stored.namespace, stored.fingerprint
+            )
         except Refusal as refusal:
-            self.abilities.document_refusal = f"this model's KV cannot be moved: {refusal}"
-            self._log(f"reuses no documents, because {self.abilities.document_refusal}")
-            return
-        limit = self._options.document_mib << 20
+            raise Refusal(f"this model's KV cannot be moved: {refusal}") from refusal
+        wanted = self._options.document_mib << 20
+        limit = int(self._ranks.least(torch.tensor([self._together(device.room_for, wanted)])))
+        if limit < wanted and self._ranks.first:
+            log.info(
+                "Terrace: documents get %d MiB of %s, not document_mib; lower "
+                "--gpu-memory-utilization for more", limit >> 20, self._parts.side.device,
+            )  # fmt: skip
         store = DocumentStore(self._parts, namespace, shard, limit)
-        self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary_model(config))
-        self.abilities.documents = StoredGroup(0, name, model, shard)
+        self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary_model(engine))
+        self.abilities.documents = stored
         self.abilities.document_chunks_max = limit // shape.chunk_bytes
 
-    def _auxiliary_model(self, config: VllmConfig) -> AuxiliaryModel | None:
-        """Raises ValueError, as for any wrong option."""
+    def _auxiliary_model(self, engine: Worker) -> AuxiliaryModel | None:
         name = self._options.auxiliary_model
         if not name or not self._ranks.first:
             return None
-        tokenizer = side_pass.tokenizer_of(config)
         try:
+            tokenizer = side_pass.tokenizer_of(engine.config)
             return AuxiliaryModel(name, None if tokenizer is None else tokenizer.get_vocab())
         except (OSError, ValueError) as error:
-            raise ValueError(f'Terrace: auxiliary_model is "{name}": {error}') from error
+            raise OptionError(f'Terrace: auxiliary_model is "{name}": {error}') from error
 
     def _set_up_inputs(self, check: SelfCheck, opened: WorkerCaches) -> None:
         side, kv = self._parts.side, opened.groups[0]
@@ -130,27 +134,22 @@ class SideWork:
         planes = input_planes(kv, size * side.block_tokens)
         same_planes = [kv.layout.plane_of[name] for name in side.names] == list(range(len(planes)))
         same_type = kv.layout.tensors[0].dtype == side.shape.dtype
-        wanted = (
-            self._options.layer_inputs and not self._options.approximate
-        )  # hot parts are smaller
-        if not (wanted and same_planes and same_type) or self._ranks.count > 1:
+        if not (same_planes and same_type) or self._ranks.count > 1:
+            why = "they are no smaller than this model's KV on one rank"
+            self._features.turn_off(why, needs.INPUTS, chosen=True)  # as with most models
             return
-        with contextlib.suppress(Refusal):  # the loads then bring KV
-            self._together(check.check_projection)
-            layers = [terrace.Layer.opaque(size)] * len(planes)
-            geometry = {"tokens_per_chunk": side.block_tokens, "layers": layers}
-            stored = StoredGroup(0, *_names("inputs", opened.identity, geometry), 0)
-            cache = dataclasses.replace(
-                kv,
-                stored=stored,
-                namespace=self._together(
-                    opened.client.namespace, stored.namespace, stored.fingerprint
-                ),
-                pool=terrace.Pool(planes),
-                block_bytes=sum(plane.block_bytes for plane in planes),
-            )
-            self.inputs = LayerInputs(self._parts, cache)
-            self.abilities.inputs = stored
+        self._together(check.check_projection)
+        layers = [terrace.Layer.opaque(size)] * len(planes)
+        stored = opened.names.of_inputs({"tokens_per_chunk": side.block_tokens, "layers": layers})
+        cache = dataclasses.replace(
+            kv,
+            stored=stored,
+            namespace=self._together(stored.open, opened.client),
+            pool=terrace.Pool(planes),
+            block_bytes=sum(plane.block_bytes for plane in planes),
+        )
+        self.inputs = LayerInputs(self._parts, cache)
+        self.abilities.inputs = stored
 
     @property
     def uses_inputs(self) -> bool:
@@ -173,7 +172,8 @@ class SideWork:
     def advance(self, tokens: int, ended: Collection[str], *, outdated: bool) -> list[Job]:
         """Jobs.advance() within a budget of so many tokens."""
         if self.inputs is not None:
-            self.inputs.save_kept()
+            with self._guard:
+                self.inputs.save_kept()
         if not self.jobs:
             return []
         self._parts.budget.renew(tokens)
@@ -183,17 +183,3 @@ class SideWork:
         self.jobs.close()
         if self._documents is not None and self._documents.auxiliary is not None:
             self._documents.auxiliary.close()
-
-
-def _names(
-    kind: str, identity: dict[str, Any], geometry: dict[str, Any]
-) -> tuple[str, terrace.Fingerprint]:
-    """Of a namespace beside that of the blocks."""
-    digest = digest_of([kind, identity, repr(geometry)])
-    fingerprint = terrace.Fingerprint(
-        model_id=identity["model"],
-        weights_digest=identity["weights"],
-        engine_layout=f"vllm, {kind}, settings {digest}",
-        **geometry,
-    )
-    return f"vllm-{identity['model'][:64]}-{kind}-{digest[:16]}", fingerprint

@@ -76,6 +76,7 @@ class SplitLoad:
                 assert self._inputs is not None
                 yield from parts.budget.spend((step.end - step.first) * size * _PROJECTION_COST)
                 self._inputs.project(table, step.first, step.end)
+                yield from parts.budget.until_device_is_done()
                 step = planned.poll()
                 continue
             own = [max(step.first, computed), sys.maxsize if step.kind == "done" else step.end]

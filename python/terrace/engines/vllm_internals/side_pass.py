@@ -1,74 +1,51 @@
 """Runs vLLM's own model on chosen positions of one request, outside of vLLM's batch.
 
-The side pass needs internals of vLLM, and all of them are in this file. self_check.py tests them at
-the start. Token ids, block tables and rows are int64 tensors on the CPU.
+The connector's self-check tests it at the start. Token ids, block tables and rows are int64 tensors
+on the CPU. A pass only enqueues work on the engine's stream, and never waits for the device.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.repair import Seen, Watcher
-from terrace.engines.vllm_connector.rules import Refusal
-
-if TYPE_CHECKING:
-    from vllm.config import VllmConfig
-    from vllm.v1.kv_cache_interface import KVCacheConfig
+from terrace.engines.features import Refusal
+from terrace.engines.vllm_internals.attention import attentions_of, before_forward
+from terrace.engines.vllm_internals.worker import Layer, Worker
 
 
 class _Enough(Exception):
     """Ends a pass whose later layers are not needed."""
 
 
-class Ranks:
-    """The tensor-parallel ranks. They run each side pass together, so they must decide alike."""
-
-    def __init__(self) -> None:
-        from vllm.distributed import get_tp_group
-
-        self._group = get_tp_group()
-        self.count: int = self._group.world_size
-        self.first: bool = self._group.rank_in_group == 0
-
-    def least(self, values: torch.Tensor) -> torch.Tensor:
-        return self._reduce(values, torch.distributed.ReduceOp.MIN)
-
-    def total(self, values: torch.Tensor) -> torch.Tensor:
-        return self._reduce(values, torch.distributed.ReduceOp.SUM)
-
-    def all(self, holds: bool) -> bool:
-        return holds if self.count == 1 else bool(self.least(torch.tensor([int(holds)])))
-
-    def _reduce(self, values: torch.Tensor, operation: Any) -> torch.Tensor:
-        values = values.to("cpu", copy=True)
-        if self.count > 1:
-            torch.distributed.all_reduce(values, operation, group=self._group.cpu_group)
-        return values
-
-
-def engine_refusal(config: VllmConfig, caches: KVCacheConfig) -> str:
+def engine_refusal(worker: Worker) -> str:
     """Why this engine gets no side pass, whatever the self-check would say. Empty: it may."""
-    parallel, model, groups = config.parallel_config, config.model_config, caches.kv_cache_groups
-    spec = type(getattr(groups[0], "kv_cache_spec", None)).__name__
+    config = worker.config
+    parallel, model = config.parallel_config, config.model_config
+    layers = [worker.layer(name) for group in worker.groups for name in group.layers]
+    experts = getattr(model, "is_moe", True)
     unsupported = {
         "LoRA": config.lora_config is not None,
         "speculative decoding": config.speculative_config is not None,
         "pipeline parallelism": parallel.pipeline_parallel_size > 1,
         "context parallelism": getattr(parallel, "prefill_context_parallel_size", 1) > 1,
-        "data-parallel experts": parallel.data_parallel_size > 1 and model.is_moe,
+        "data-parallel experts": parallel.data_parallel_size > 1 and experts,
         "models for images or sound": model.is_multimodal_model,
-        "several KV cache groups": len(groups) > 1,
-        f"a KV cache of the kind {spec}": spec != "FullAttentionSpec",
+        "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
+        "MLA, or layers without K and V": any(each is None or each.latent for each in layers),
     }
-    return next((f"it does not support {what}" for what, has in unsupported.items() if has), "")
+    return next(
+        (f"side passes do not support {what}" for what, has in unsupported.items() if has), ""
+    )
 
 
-def tokenizer_of(config: VllmConfig) -> Any:
+def tokenizer_of(config: Any) -> Any:
     """None: the engine runs without one."""
     from vllm.tokenizers import cached_tokenizer_from_config
 
@@ -76,40 +53,48 @@ def tokenizer_of(config: VllmConfig) -> Any:
 
 
 class SidePass:
-    def __init__(self, worker: Any, config: VllmConfig, caches: KVCacheConfig) -> None:
-        """Raises Refusal, or anything if this release of vLLM has other internals."""
+    def __init__(self, worker: Worker) -> None:
+        """After engine_refusal(). Raises Refusal, or anything if vLLM has other internals."""
         from vllm.config import set_current_vllm_config
 
-        (group,) = caches.kv_cache_groups
-        self._config, self._model = config, worker.get_model()
-        self.names: list[str] = list(group.layer_names)
-        self._layers = [config.compilation_config.static_forward_context[n] for n in self.names]
-        self._number = {layer: number for number, layer in enumerate(self._layers)}
-        parents = {child: each for each in self._model.modules() for child in each.children()}
-        self._parents = [parents[layer] for layer in self._layers]
-        self._ropes = [getattr(parent, "rotary_emb", None) for parent in self._parents]
+        config, (group,) = worker.config, worker.caches.kv_cache_groups
+        self._config, self._model = config, worker.models[0]
+        self.names = worker.groups[0].layers
+        self._layers: list[Layer] = list(filter(None, map(worker.layer, self.names)))
         first, limits = self._layers[0], config.scheduler_config
-        if first.kv_cache.shape[0] != caches.num_blocks:
+        if first.cache.shape[0] != worker.blocks:
             raise Refusal("the attention kernel divides the blocks; choose a smaller --block-size")
-        self.device: torch.device = first.kv_cache.device
-        self.block_tokens: int = group.kv_cache_spec.block_size
+        self.device: torch.device = first.cache.device
+        self.block_tokens = worker.groups[0].block_tokens
         self.tokens_max: int = limits.max_num_batched_tokens
         self.runs_max: int = limits.max_num_seqs
         self.positions_max: int = config.model_config.max_model_len
         self.width: int = config.model_config.get_hidden_size()  # of a layer's input
         self.vocabulary: int = config.model_config.get_vocab_size()
-        self.shape = KvShape(
-            len(self._layers), first.num_kv_heads, first.head_size, config.model_config.dtype
+        dtype = config.model_config.dtype
+        self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
+        self._around = attentions_of(
+            self._model,
+            [layer.module for layer in self._layers],
+            torch.empty(0, dtype=dtype, device=self.device),
+            self.positions_max,
         )
+        spec = getattr(group, "kv_cache_spec", None) or group.kv_cache_specs[self.names[0]]
         # The builders of the model runner keep the buffers of the running batch.
         with set_current_vllm_config(config):
-            builder = first.get_attn_backend().get_builder_cls()
-            self._builder = builder(group.kv_cache_spec, self.names, config, self.device)
+            builder = first.module.get_attn_backend().get_builder_cls()
+            self._builder = builder(spec, self.names, config, self.device)
+
+    def on_device(self, values: torch.Tensor) -> torch.Tensor:
+        """A copy from memory that is not pinned would wait for the stream."""
+        if self.device.type == "cpu":
+            return values
+        return values.pin_memory().to(self.device, non_blocking=True)
 
     def slots(self, table: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
         """Where the KV of these positions is in the cache, on the device."""
         size = self.block_tokens
-        return (table[rows // size] * size + rows % size).to(self.device)
+        return self.on_device(table[rows // size] * size + rows % size)
 
     def run(
         self,
@@ -120,8 +105,8 @@ class SidePass:
         last_layer: int | None = None,
     ) -> None:
         """Computes the KV of the ascending `rows` into the blocks `table`. They must fit tokens_max
-        and runs_max. Returns when the device is done. With `last_layer`, the pass ends when `watch`
-        has seen that layer, whose KV it does not write."""
+        and runs_max. With `last_layer`, the pass ends when `watch` has seen that layer, whose KV it
+        does not write."""
         last = len(self._layers) - 1 if last_layer is None else last_layer
 
         def before_attention(seen: Seen, slots: torch.Tensor) -> None:
@@ -132,10 +117,9 @@ class SidePass:
                     self.write(last, seen.k, seen.v, slots)
                 raise _Enough
 
-        watched = self._layers if watch is not None else [self._layers[last]]
+        watched = range(len(self._layers)) if watch is not None else [last]
         with contextlib.suppress(_Enough):
             self._forward(tokens, table, rows, watched, before_attention)
-        self.synchronize()
 
     def outputs(
         self, tokens: torch.Tensor, table: torch.Tensor, rows: torch.Tensor
@@ -149,7 +133,7 @@ class SidePass:
         tokens: torch.Tensor,
         table: torch.Tensor,
         rows: torch.Tensor,
-        watched: Sequence[Any],
+        watched: Sequence[int],
         call: Callable[[Seen, torch.Tensor], None] | None,
     ) -> tuple[torch.Tensor, torch.Tensor]:
         """Each run of neighbouring rows poses as a request that ends with the run, and all share
@@ -160,7 +144,7 @@ class SidePass:
         runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
         runs = sorted(runs, key=len)  # FlashInfer wants those of one token first
         rows = torch.cat(runs)
-        positions, slots = rows.to(self.device), self.slots(table, rows)
+        positions, slots = self.on_device(rows), self.slots(table, rows)
         context = set_forward_context(
             dict.fromkeys(self.names, self._metadata(runs, table, slots)),
             self._config,
@@ -171,7 +155,7 @@ class SidePass:
         with context, _without_connectors(), contextlib.ExitStack() as hooks:
             if call is not None:
                 self._hook(hooks, watched, positions, lambda seen: call(seen, slots))
-            ids = tokens[rows].to(self.device, torch.int32)
+            ids = self.on_device(tokens[rows].int())
             return self._model(input_ids=ids, positions=positions), positions
 
     def _metadata(
@@ -183,15 +167,15 @@ class SidePass:
         starts = counts.cumsum(0).int()
         lengths = torch.tensor([int(run[-1]) + 1 for run in runs], dtype=torch.int32)
         common = CommonAttentionMetadata(
-            query_start_loc=starts.to(self.device),
+            query_start_loc=self.on_device(starts),
             query_start_loc_cpu=starts,
-            seq_lens=lengths.to(self.device),
+            seq_lens=self.on_device(lengths),
             seq_lens_cpu_upper_bound=lengths,
             num_reqs=len(runs),
             num_actual_tokens=len(slots),
             max_query_len=int(counts.max()),
             max_seq_len=int(lengths.max()),
-            block_table_tensor=table.to(self.device, torch.int32).repeat(len(runs), 1),
+            block_table_tensor=self.on_device(table.int()).repeat(len(runs), 1),
             slot_mapping=slots,
         )
         return self._builder.build(0, common)
@@ -199,53 +183,41 @@ class SidePass:
     def _hook(
         self,
         hooks: contextlib.ExitStack,
-        watched: Sequence[Any],
+        watched: Sequence[int],
         positions: torch.Tensor,
         call: Watcher,
     ) -> None:
         plain: list[torch.Tensor] = []
 
-        def before_rope(_: Any, arguments: Sequence[torch.Tensor]) -> None:
-            plain[:] = [k.clone() for k in arguments[2:3]]  # RoPE may work in place
+        def keep(k: torch.Tensor) -> None:
+            plain[:] = [k]
 
-        def before_attention(layer: Any, arguments: Sequence[torch.Tensor]) -> None:
+        def before_attention(number: int, *arguments: torch.Tensor, **_: Any) -> None:
+            layer = self._layers[number]
             given = (*arguments[:3], plain.pop() if plain else arguments[1])
             q, k, v, plain_k = (x.reshape(len(x), -1, layer.head_size) for x in given)
-            call(Seen(self._number[layer], positions, q, k, v, plain_k, layer.impl.scale))
+            call(Seen(number, positions, q, k, v, plain_k, layer.module.impl.scale))
 
         if len(watched) == len(self._layers):
-            for rope in {
-                rope for rope in self._ropes if rope is not None
-            }:  # layers share these modules
-                hooks.enter_context(rope.register_forward_pre_hook(before_rope))
-        for layer in watched:
-            hooks.enter_context(layer.register_forward_pre_hook(before_attention))
-
-    def synchronize(self) -> None:
-        """So that the plan of a load sees how long the work took."""
-        if self.device.type == "cuda":
-            torch.cuda.current_stream(self.device).synchronize()
+            for around in {id(each.rope): each for each in self._around}.values():
+                hooks.enter_context(around.watching_k(keep))
+        for number in watched:
+            before = functools.partial(before_attention, number)
+            hooks.enter_context(before_forward(self._layers[number].module, before))
 
     def cache(self, layer: int) -> torch.Tensor:
-        return self._layers[layer].kv_cache
+        return self._layers[layer].cache
 
     def write(self, layer: int, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
-        """Through the attention backend, which knows the order of the bytes in a block."""
-        attention = self._layers[layer]
-        attention.impl.do_kv_cache_update(attention, k, v, attention.kv_cache, slots)
+        self._layers[layer].write(k, v, slots)
 
     def rotated(self, layer: int, k: torch.Tensor, positions: torch.Tensor) -> torch.Tensor:
-        """By the layer's own RoPE module. Raises Refusal."""
-        rope = self._ropes[layer]
-        if rope is None:
-            raise Refusal(f"{self.names[layer]} has no RoPE, so its K cannot be moved")
-        unused = k.new_zeros(len(k), self.shape.head_size)
-        return rope(positions, unused, k.flatten(1).clone())[1].view(k.shape)
+        """By the layer's own RoPE. Raises Refusal."""
+        return self._around[layer].rotated(k, positions)
 
     def rope_table(self, layer: int) -> tuple[torch.Tensor, bool]:
         """The cosines and sines by position, and whether RoPE pairs neighbouring dimensions."""
-        rope: Any = self._ropes[layer]
-        return rope.cos_sin_cache, not rope.is_neox_style
+        return self._around[layer].rope_table()
 
     # Layer inputs: what the attention module of a layer multiplies to get Q, K and V.
 
@@ -253,12 +225,12 @@ class SidePass:
     def watching_inputs(self, call: Callable[[int, torch.Tensor], None]) -> Iterator[None]:
         """Calls call(layer, inputs) in each pass that runs without compiled code."""
 
-        def before(parent: Any, _: Any, named: dict[str, Any]) -> None:
-            call(self._parents.index(parent), named["hidden_states"])
+        def before(layer: int, *_: Any, **named: Any) -> None:
+            call(layer, named["hidden_states"].flatten(0, -2))
 
         with contextlib.ExitStack() as hooks:
-            for parent in self._parents:
-                hooks.enter_context(parent.register_forward_pre_hook(before, with_kwargs=True))
+            for layer, around in enumerate(self._around):
+                hooks.enter_context(before_forward(around.module, functools.partial(before, layer)))
             yield
 
     def project(
@@ -271,8 +243,8 @@ class SidePass:
             raise _Enough
 
         with contextlib.suppress(_Enough), contextlib.ExitStack() as hooks:
-            self._hook(hooks, [self._layers[layer]], positions, store)
-            self._parents[layer](positions=positions, hidden_states=inputs)
+            self._hook(hooks, [layer], positions, store)
+            self._around[layer].project(inputs, positions)
 
     def slots_of_step(self) -> torch.Tensor | None:
         """Before vLLM runs its batch: the slot of each row, on the CPU. None: unknown."""

@@ -1,16 +1,12 @@
-"""What decides the KV of an SGLang, and when its weights change."""
+"""What decides the KV of an SGLang."""
 
 from __future__ import annotations
 
-import functools
-import importlib
-import inspect
-import os
-from collections.abc import Callable
+from collections.abc import Sequence
 from typing import Any
 
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
-from terrace.engines.identity.settings import settings_of
+from terrace.engines.identity.settings import settings_of, without
 
 # SGLang's groups of options that do not change the KV, or that the adapter describes itself.
 _IGNORED_GROUPS = (
@@ -22,11 +18,6 @@ _IGNORED = """
     *_worker_num
 """
 _FILE_LOADERS = ("auto", "pt", "safetensors", "fastsafetensors", "mistral")
-# The modules whose classes replace weights in a running engine.
-_UPDATERS = (
-    "sglang.srt.managers.scheduler_components.weight_updater",
-    "sglang.srt.model_executor.model_runner_components.weight_updater",
-)
 
 
 def _options() -> dict[str, Any]:
@@ -45,8 +36,17 @@ def _options() -> dict[str, Any]:
     }
 
 
-def sglang_settings() -> Any:
-    return settings_of(_options(), _IGNORED)
+def sglang_settings(ignored: Sequence[str]) -> Any:
+    """`ignored`: the option ignore_options."""
+    return without(settings_of(_options(), _IGNORED), ignored)
+
+
+def moving_weights() -> str:
+    """A part of the names of the parameters that SGLang moves while it runs."""
+    options = _options()
+    if options.get("cpu_offload_gb", 0) > 0 or options.get("offload_group_size", 0) > 0:
+        return "layers"
+    return "experts" if options.get("enable_eplb") else ""
 
 
 def sglang_weights() -> list[str]:
@@ -68,29 +68,3 @@ def _path_of(adapter: Any) -> str:
     if isinstance(adapter, str):
         return adapter.split("=", 1)[-1]
     return str(adapter["lora_path"] if isinstance(adapter, dict) else adapter.lora_path)
-
-
-class WeightUpdates:
-    """SGLang does not tell its storage of new weights, so this wraps the methods that load them."""
-
-    def __init__(self) -> None:
-        # Empty for the weights of the start. Otherwise random, because their contents are unknown.
-        self.salt = ""
-        for module in map(importlib.import_module, _UPDATERS):
-            for _, updater in inspect.getmembers(module, inspect.isclass):
-                if updater.__module__ != module.__name__:
-                    continue
-                for name, method in inspect.getmembers(updater, inspect.isfunction):
-                    if name.startswith(("update_weights", "load_weights")):
-                        setattr(updater, name, self._noting(method))
-
-    def _noting(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(method)
-        def update(*arguments: Any, **named: Any) -> Any:
-            self.salt = os.urandom(16).hex()
-            return method(*arguments, **named)
-
-        return update
-
-
-weight_updates = functools.cache(WeightUpdates)  # one for the process

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+import torch
+
 import terrace
 from terrace.engines.coded_store import NotCodable, PageLayout
+from terrace.engines.sglang_internals.storage import pieces_of
 from terrace.hot_cold import CODED_DTYPES
 
 # The axes of a buffer, the outermost first: page, layer, token of the page, head, channel.
@@ -15,24 +18,22 @@ _AXES = {
     "page_first_direct": "plthc",
     "page_head": "phtlc",
 }
-# By name, because subclasses keep other bytes in their pages.
-_MHA = ("MHATokenToKVPoolHost", "AsymmetricMHATokenToKVPoolHost")
-_MLA = "MLATokenToKVPoolHost"
 _VALUE_BYTES = 2
 
 
 def layout_of(pool: Any) -> PageLayout:
     """A chunk has the K of all layers of a page, then their V, each in the order of the pool. The
     namespace sees them as the heads of one layer, because some layouts interleave layers."""
-    kind = type(pool).__name__
-    if kind not in (*_MHA, _MLA) or pool.kv_buffer is None:
-        raise NotCodable(f"Terrace does not know where K and V are in a {kind}")
+    latent = hasattr(pool, "kv_lora_rank")
+    unknown = NotCodable(f"Terrace does not know where K and V are in a {type(pool).__name__}")
+    if not (latent or hasattr(pool, "head_num")) or getattr(pool, "kv_buffer", None) is None:
+        raise unknown
     if pool.layout not in _AXES:
         raise NotCodable(f"its layout is {pool.layout}, not one of {', '.join(_AXES)}")
     if (dtype := CODED_DTYPES.get(str(pool.dtype))) is None:
         raise NotCodable(f"its type is {pool.dtype}, not bfloat16 or float16")
     axes, layers, tokens = _AXES[pool.layout], pool.layer_num, pool.page_size
-    buffers, heads = ([pool.kv_buffer], 1) if kind == _MLA else (pool.kv_buffer, pool.head_num)
+    buffers, heads = ([pool.kv_buffer], 1) if latent else (pool.kv_buffer, pool.head_num)
     segments: list[terrace.Plane] = []
     planes: list[terrace.CodedPlane] = []
     for v, buffer in enumerate(buffers):
@@ -56,9 +57,24 @@ def layout_of(pool: Any) -> PageLayout:
             )
             for i in range(layers)
         ]
+    # Some pools keep further bytes in their pages, such as scales.
+    first_page = pieces_of(pool, torch.arange(tokens))
+    if _joined([(each.address, each.block_bytes) for each in segments]) != _joined(first_page):
+        raise unknown
     k_size, v_size = planes[0].shape[2], planes[-1].shape[2]
-    if kind == _MLA:
+    if latent:
         layer = terrace.Layer(layers, k_size, dtype, "mla")
     else:
         layer = terrace.Layer(layers * heads, k_size, dtype, v_head_dim=v_size)
     return PageLayout(layer, planes, terrace.Pool(segments))
+
+
+def _joined(pieces: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    """The same bytes in the fewest pieces, each with address and length."""
+    joined: list[tuple[int, int]] = []
+    for address, length in sorted(pieces):
+        if joined and sum(joined[-1]) == address:
+            joined[-1] = joined[-1][0], joined[-1][1] + length
+        else:
+            joined.append((address, length))
+    return joined

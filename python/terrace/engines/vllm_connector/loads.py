@@ -1,0 +1,166 @@
+"""A worker's loads of whole prefixes, from their start to the report of their end.
+
+All methods run on the worker's thread. Only a load by layer waits for the nodes.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import terrace
+from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
+from terrace.engines.guard import Guard
+from terrace.engines.vllm_connector.messages import Load
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.worker_setup import WorkerCaches
+
+log = logging.getLogger(f"vllm.{__name__}")
+
+_LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
+
+
+@dataclass(eq=False)
+class Loading:
+    """The tag of a load's operation."""
+
+    load: Load
+    ids: list[int]  # the blocks of this worker
+    bytes: int = 0
+    begun: float = field(default_factory=time.monotonic)
+    operation: terrace.Operation | None = None
+    spoiled: bool = False  # the model has run a layer that was not there
+
+
+class Loads:
+    def __init__(self, deadline: float, statistics: Statistics) -> None:
+        """`deadline`: the option load_deadline. Gets no load before open()."""
+        self._deadline, self._statistics = deadline, statistics
+        self._guard, self._warnings = Guard(log, statistics.add_error), Warnings(log)
+        self._waiting: deque[Loading] = deque()  # for an operation of the client
+        self._running: list[Loading] = []  # by layer, in this step
+        self._layers_awaited: set[str] = set()  # in this step
+        self._bytes = 0  # in flight
+        self.unawaited_layer = ""  # one that has run without waiting for its blocks
+        # Of the loads that have ended since the last report:
+        self.finished: set[str] = set()  # requests that wait for that
+        self.failed: set[str] = set()
+        self.restart: set[str] = set()  # vLLM must compute them from the beginning
+        self.bad_blocks: set[int] = set()
+
+    def open(self, caches: WorkerCaches, late_layers: set[str]) -> None:
+        """`late_layers` run only after end_step()."""
+        self._caches, self._late_layers = caches, late_layers
+
+    def add(self, load: Load) -> None:
+        groups = self._caches.groups
+        own = [blocks for blocks in load.blocks if blocks.group in groups]
+        size = sum(len(blocks.ids) * groups[blocks.group].block_bytes for blocks in own)
+        self._waiting.append(Loading(load, [i for blocks in own for i in blocks.ids], size))
+
+    def fail(self, load: Load) -> None:
+        """Ends a load that has not begun."""
+        ids = load.blocks[0].ids
+        self._end(Loading(load, ids), ids)
+
+    def submit(self, may_load: Callable[[Load], bool]) -> None:
+        """Starts the loads that wait. If the client has too many operations, a later step does."""
+        waiting, self._waiting = self._waiting, deque()
+        for loading in waiting:
+            if self._waiting and not loading.load.by_layer:
+                self._waiting.append(loading)
+                continue
+            with self._guard:
+                if loading.ids and may_load(loading.load) and self._start(loading):
+                    continue
+            self._end(loading, loading.ids)
+
+    def _start(self, loading: Loading) -> bool:
+        """False: the load has failed."""
+        load, caches = loading.load, self._caches
+        groups = caches.former_groups if load.former else caches.groups
+        batches = [
+            groups[blocks.group].batch(blocks, load.subject, load.place)
+            for blocks in load.blocks
+            if blocks.group in groups
+        ]
+        # Loads share the link, so each may take as long as all of them.
+        deadline = self._deadline + (self._bytes + loading.bytes) / BYTES_PER_SECOND
+        try:
+            loading.operation = caches.client.load_blocks(
+                batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
+            )
+        except terrace.Error as error:
+            if error.status is terrace.Status.RESOURCE_EXHAUSTED and not load.by_layer:
+                self._waiting.append(loading)
+                return True
+            self._warnings.warn(str(error))
+            return False
+        loading.operation.tag = loading
+        self._bytes += loading.bytes
+        if load.by_layer:
+            self._running.append(loading)
+        return True
+
+    def wait_for_layer(self, name: str) -> None:
+        """Returns when the layer's blocks are there for all requests that run, or will not be."""
+        if not self._running:
+            return
+        (cache,) = self._caches.groups.values()
+        self._layers_awaited.add(name)
+        if (plane := cache.layout.plane_of.get(name)) is None:
+            return
+        for loading in self._running:
+            if not loading.spoiled and loading.operation is not None:
+                try:
+                    loading.operation.wait_layer(plane, self._deadline + _LAYER_SECONDS)
+                except terrace.Error:
+                    loading.spoiled = True
+
+    def wait_for_all_layers(self) -> None:
+        for cache in self._caches.groups.values() if self._running else ():
+            for name in cache.layout.plane_of:
+                self.wait_for_layer(name)
+
+    def end_step(self) -> None:
+        """After the model has run: ends the loads by layer."""
+        running, self._running = self._running, []
+        awaited, self._layers_awaited = self._layers_awaited, set()
+        for loading in running:
+            (cache,) = self._caches.groups.values()
+            if skipped := cache.layout.plane_of.keys() - awaited - self._late_layers:
+                self.unawaited_layer, loading.spoiled = min(skipped), True
+            assert loading.operation is not None
+            self.loaded(loading, loading.operation.wait())
+
+    def loaded(self, loading: Loading, result: terrace.Result) -> None:
+        self._bytes -= loading.bytes
+        self._statistics.add("bytes_loaded", result.bytes)
+        bad = [block for block, code in zip(loading.ids, result.codes, strict=True) if code]
+        if bad:
+            self._warnings.warn(result.message)
+        # vLLM discards a request's step only if one of its blocks is bad.
+        self._end(loading, bad or (loading.ids[:1] if loading.spoiled else []))
+
+    def _end(self, loading: Loading, bad: list[int]) -> None:
+        load = loading.load
+        self._statistics.add("load_seconds", time.monotonic() - loading.begun)
+        self._statistics.add("blocks_loaded", len(loading.ids) - len(bad))
+        self._statistics.add("blocks_load_failed", len(bad))
+        if not load.by_layer:
+            self.finished.add(load.request)
+        if not bad:
+            return
+        self.failed.add(load.request)
+        if load.keeps_prefix:
+            self.bad_blocks.update(bad)
+        else:
+            self.restart.add(load.request)
+
+    def take_bad_blocks(self) -> set[int]:
+        """Blocks that did not arrive. vLLM computes their requests from the first of them on."""
+        bad, self.bad_blocks = self.bad_blocks, set()
+        return bad

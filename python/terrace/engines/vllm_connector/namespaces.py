@@ -1,0 +1,104 @@
+"""The names and fingerprints of a worker's namespaces.
+
+A name has a digest of the identity: engines that differ use different namespaces, and no node
+refuses one. An earlier Terrace had a stricter identity, the former one. Engines still read blocks
+under it, in the releases of vLLM with which that Terrace could store any.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import terrace
+from terrace.engines.identity.checkpoint import UnknownCheckpoint
+from terrace.engines.identity.records import Identity
+from terrace.engines.identity.settings import digest_of, without
+from terrace.engines.vllm_connector.layout import GroupLayout
+from terrace.engines.vllm_connector.messages import StoredGroup
+from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_internals import identity as vllm
+from terrace.engines.vllm_internals.worker import Group, Worker
+
+_LAST_FORMER_RELEASE = (0, 33)
+_MODEL_CHARACTERS_MAX = 64
+
+
+class Namespaces:
+    def __init__(self, options: Options, engine: Worker, weights_in_memory: str) -> None:
+        config, self._options, self._engine = engine.config, options, engine
+        try:
+            weights = digest_of(vllm.vllm_weights(config))
+        except UnknownCheckpoint:
+            weights = weights_in_memory  # of this rank alone, so each rank gets its own namespace
+        self._name, self._lookahead = vllm.model_name(config), vllm.lookahead_tokens(config)
+        common: dict[str, Any] = {"weights": weights, "backends": engine.backends()}
+        common["namespace"] = options.common.namespace
+        # "backends" has the one in effect.
+        settings = without(
+            vllm.vllm_settings(config, options.ignore_options), ["attention_config.backend"]
+        )
+        self._current = {**common, "model": vllm.model_type(config), "settings": settings}
+        self._former = None
+        if vllm.release() <= _LAST_FORMER_RELEASE:
+            self._former = {**common, "model": self._name, "settings": vllm.former_settings(config)}
+
+    def of_blocks(self, group: Group, layout: GroupLayout) -> list[StoredGroup]:
+        """The plain namespace that the worker writes to, and then those that it only reads."""
+        (stage, rank), tokens = self._engine.place, group.block_tokens
+        shard = rank - (self._engine.ranks.own if group.replicated else 0)
+        stored = []
+        for identity in filter(None, (self._current, self._former)):
+            digest = digest_of([identity, stage, group.number, tokens, layout.description()])
+            # tools/cli/fleet/locator.cc reads these words.
+            current = identity is self._current
+            place = f"vllm, {tokens} tokens, stage {stage}, group {group.number}"
+            fingerprint = _fingerprint(
+                identity,
+                engine_layout=f"{place}, {'identity' if current else 'settings'} {digest}",
+                block_hash=f"lookahead {self._lookahead}" if current and self._lookahead else "",
+                **layout.geometry(tokens),
+            )
+            stored.append(StoredGroup(group.number, _name(identity, digest), fingerprint, shard))
+        return stored
+
+    def of_documents(self, geometry: dict[str, Any], shard: int) -> StoredGroup:
+        """Documents keep the former identity where there is one, because indexes name their
+        namespace. They hold no bytes in the order of an attention backend."""
+        identity = {**(self._former or self._current), "backends": None}
+        return self._beside("documents", identity, geometry, shard)
+
+    def of_inputs(self, geometry: dict[str, Any]) -> StoredGroup:
+        return self._beside("inputs", self._current, geometry, 0)
+
+    def _beside(
+        self, kind: str, identity: dict[str, Any], geometry: dict[str, Any], shard: int
+    ) -> StoredGroup:
+        if self._options.approximate:  # they are computed behind blocks of its cache
+            identity = {**identity, "approximate": True}
+        digest = digest_of([kind, identity, repr(geometry)])
+        layout = f"vllm, {kind}, settings {digest}"
+        fingerprint = _fingerprint(identity, engine_layout=layout, **geometry)
+        return StoredGroup(0, _name(identity, digest, f"{kind}-"), fingerprint, shard)
+
+    def label(self) -> StoredGroup:
+        """An empty namespace that gives the weights the user's name, for `terrace locate`."""
+        named = {**self._current, "model": self._name}
+        name = _name(named, digest_of([self._name, named["weights"]]), "label-")
+        return StoredGroup(0, name, _fingerprint(named, engine_layout="vllm, label"), 0)
+
+    def identity(self, layouts: Sequence[Any], coded: Sequence[bool]) -> Identity:
+        """For the comparison with other engines. The arguments have an item for each group."""
+        values = {name: self._current[name] for name in ("weights", "namespace")}
+        values |= self._current["settings"]
+        values["attention backends"] = sorted(set(self._engine.backends().values()))
+        values |= {"layout of the KV cache": list(layouts), "kv_form": any(coded)}
+        return Identity.of("vllm", self._name, values)
+
+
+def _name(identity: dict[str, Any], digest: str, kind: str = "") -> str:
+    return f"vllm-{identity['model'][:_MODEL_CHARACTERS_MAX]}-{kind}{digest[:16]}"
+
+
+def _fingerprint(identity: dict[str, Any], **fields: Any) -> terrace.Fingerprint:
+    return terrace.Fingerprint(identity["model"], weights_digest=identity["weights"], **fields)

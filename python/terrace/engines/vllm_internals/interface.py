@@ -1,0 +1,46 @@
+"""vLLM's interface for KV connectors. Only the base class must exist for the connector to start:
+needs.py turns the cache off if another class is missing."""
+
+from __future__ import annotations
+
+import importlib
+from typing import Any
+
+from vllm.distributed.kv_transfer.kv_connector.v1 import base
+
+
+def _class(module: str, name: str) -> Any:
+    try:
+        return getattr(importlib.import_module(f"{base.__package__}.{module}"), name)
+    except (ImportError, AttributeError):
+        return type(name, (), {})
+
+
+Connector: Any = base.KVConnectorBase_V1
+SupportsGroups = _class("base", "SupportsHMA")
+WorkMetadata = _class("base", "KVConnectorMetadata")
+ReportMetadata = _class("base", "KVConnectorWorkerMetadata")
+Stats = _class("metrics", "KVConnectorStats")
+PrometheusMetrics = _class("metrics", "KVConnectorPromMetrics")
+
+
+def is_worker(role: Any) -> bool:
+    return bool(role.name == "WORKER")
+
+
+def transfer_results(ended: set[str], failed: set[str]) -> Any:
+    """Of the loads for which requests wait. vLLM computes a failed one from the beginning."""
+    return base.KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
+
+
+def options_of(config: Any) -> Any:
+    """The connector's own options. vLLM's default ends a request whose blocks did not arrive. A
+    cache may lose blocks at any time, so this call also makes vLLM compute such a request."""
+    transfer = config.kv_transfer_config
+    transfer.kv_load_failure_policy = "recompute"
+    return transfer.kv_connector_extra_config
+
+
+def divides_decode_context(config: Any) -> bool:
+    parallel = getattr(config, "parallel_config", None)
+    return bool(getattr(parallel, "decode_context_parallel_size", 1) > 1)

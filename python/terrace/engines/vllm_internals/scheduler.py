@@ -1,0 +1,250 @@
+"""vLLM's scheduler, its requests, its steps and its blocks. All calls run on its thread, but any
+thread may read a Request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from operator import attrgetter
+from typing import Any
+
+from terrace.engines.callers import find_in_callers
+from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm_internals.groups import GroupRule, block_tokens_of, rule_of
+
+
+def _theirs(name: str) -> Any:
+    return property(attrgetter(f"theirs.{name}"))
+
+
+class Request:
+    """A request that vLLM has not finished. Its tokens and hashes grow."""
+
+    def __init__(self, theirs: Any) -> None:
+        self.theirs = theirs
+
+    request_id: str = _theirs("request_id")
+    block_hashes: list[bytes] = _theirs("block_hashes")  # vLLM's own list, not a copy
+    all_token_ids: Sequence[int] = _theirs("all_token_ids")
+    prompt_token_ids: list[int] = _theirs("prompt_token_ids")  # None with embeddings
+    num_tokens: int = _theirs("num_tokens")
+    num_prompt_tokens: int = _theirs("num_prompt_tokens")
+    num_output_tokens: int = _theirs("num_output_tokens")
+    kv_transfer_params: object = _theirs("kv_transfer_params")
+
+    @property
+    def cache_salt(self) -> str | None:
+        salt: str | None = self.theirs.cache_salt
+        return salt
+
+    @cache_salt.setter
+    def cache_salt(self, salt: str) -> None:
+        self.theirs.cache_salt = salt
+
+    @property
+    def has_adapter(self) -> bool:
+        return self.theirs.lora_request is not None
+
+    def adapter(self) -> tuple[int, str]:
+        """The number and the path of its LoRA adapter."""
+        lora = self.theirs.lora_request
+        return lora.lora_int_id, lora.lora_path
+
+    @property
+    def has_embeddings(self) -> bool:
+        return self.theirs.prompt_embeds is not None
+
+    @property
+    def is_text(self) -> bool:
+        return not self.theirs.mm_features and not self.has_embeddings
+
+    @property
+    def may_grow(self) -> bool:
+        """More of its prompt may come later."""
+        return bool(self.theirs.resumable)
+
+    @property
+    def skips_cache(self) -> bool:
+        """vLLM takes no loaded KV for it, for example because it wants prompt_logprobs."""
+        try:
+            return self.theirs.prefix_cache_hit_limit is not None  # since 0.34
+        except AttributeError:
+            return bool(self.theirs.skip_reading_prefix_cache)
+
+
+def id_of(request: Any) -> str:
+    return str(request.request_id)
+
+
+def tables_of(blocks: Any) -> Sequence[list[int]]:
+    """The block table of each group, from the blocks that vLLM has given a request."""
+    tables: Sequence[list[int]] = blocks.get_block_ids()
+    return tables
+
+
+class Step:
+    """A step that vLLM has just planned."""
+
+    def __init__(self, output: Any) -> None:
+        self._output = output
+        self.scheduled: dict[str, int] = output.num_scheduled_tokens  # by request
+        # Some request runs before its blocks are there, maybe those of another connector.
+        self.has_sync_loads: bool = output.has_sync_kv_loads
+
+    def computed(self) -> dict[str, int]:
+        """The tokens of each scheduled request before this step."""
+        cached = self._output.scheduled_cached_reqs
+        new = {each.req_id: each.num_computed_tokens for each in self._output.scheduled_new_reqs}
+        return new | dict(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
+
+    def tables(self, request_id: str) -> Sequence[list[int]]:
+        tables: Sequence[list[int]] = self._output.kv_connector_block_state.get_block_ids(
+            request_id
+        )
+        return tables
+
+    def states(self, request_id: str) -> Sequence[tuple[int, int, int]]:
+        """The states of Mamba layers that vLLM offers: group, block, and the tokens before it."""
+        offers = self._output.kv_connector_block_state.boundary_state_offloads
+        return tuple(offers.get(request_id, ()))
+
+
+@dataclass(frozen=True)
+class StepResult:
+    """What all workers and all connectors say of one step."""
+
+    reports: Any  # of this connector's workers; None: there are none
+    ended_loads: set[str]  # by request
+    has_bad_blocks: bool
+
+    @staticmethod
+    def of(output: Any) -> StepResult:
+        ended = set(output.finished_recving or ())
+        return StepResult(output.kv_connector_worker_meta, ended, bool(output.invalid_block_ids))
+
+
+class Blocks:
+    """The blocks of vLLM's KV cache, by their numbers."""
+
+    def __init__(self, manager: Any) -> None:
+        self._manager, self._pool = manager, manager.block_pool
+        self.usable: int = len(self._pool.blocks) - 1  # the first is a placeholder
+
+    def hold(self, ids: Iterable[int]) -> None:
+        """vLLM gives them to no other request until free()."""
+        self._pool.touch([self._pool.blocks[i] for i in ids])
+
+    def free(self, ids: Sequence[int]) -> None:
+        """`ids`: first to last. vLLM reuses the end of a prefix first."""
+        self._pool.free_blocks([self._pool.blocks[i] for i in reversed(ids)])
+
+    def has_one_user(self, block: int) -> bool:
+        return bool(self._pool.blocks[block].ref_cnt == 1)
+
+    def tokens_before(self, block: int) -> int | None:
+        """The length of the prefix under whose hash vLLM's own cache has the block."""
+        tokens: int | None = self._pool.blocks[block].block_hash_num_tokens
+        return tokens
+
+    def evict(self, ids: set[int]) -> None:
+        """vLLM's own cache forgets them."""
+        self._manager.evict_blocks(ids)
+
+    def around_reset(self, around: Callable[[Callable[[], bool]], bool]) -> None:
+        """Each reset of vLLM's own cache calls around(reset). vLLM has no hook for this."""
+        reset = self._manager.reset_prefix_cache
+        self._manager.reset_prefix_cache = lambda *more, **named: around(
+            lambda: bool(reset(*more, **named))
+        )
+
+
+class Scheduler:
+    """What the connector's part in the scheduler knows of its engine."""
+
+    def __init__(self, config: Any, caches: Any, manager: Any, features: Features) -> None:
+        """Call it while vLLM binds its manager to the connector. Turns off the features that the
+        engine cannot have. Raises Refusal if that is the cache."""
+        scheduler = find_in_callers("self", "recompute_kv_load_failures")
+        needs.probe(
+            features, config=config, caches=caches, manager=manager, block=_first_block(manager)
+        )
+        if why := features.why_off(CACHE) or _refusal(config):
+            raise Refusal(why)
+        from vllm.v1.core import kv_cache_utils
+
+        self._config, groups = config, caches.kv_cache_groups
+        self.blocks = Blocks(manager)
+        self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
+        managers = manager.coordinator.single_type_managers
+        self.rules = [rule_of(i, groups[i], managers[i]) for i in caches.prefix_cacheable_group_ids]
+        self._check_rules()
+        by_group = {rule.group: rule for rule in self.rules}
+        # Of all groups, also those that no prefix fills.
+        self.all_rules = [
+            by_group.get(i, GroupRule(i, block_tokens_of(group))) for i, group in enumerate(groups)
+        ]
+        # Whether vLLM can continue from the blocks before one that failed to load.
+        self.keeps_prefix = len(groups) == 1 and self.rules[0].full
+        self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
+        self.steps_in_flight: int = config.max_concurrent_batches
+        self.draft_tokens: int = config.num_speculative_tokens  # in one step of one request
+        self.beside_others = find_in_callers("self", "_connectors") is not None  # MultiConnector
+        if scheduler is None or not scheduler.recompute_kv_load_failures:
+            features.turn_off(
+                'vLLM would end a request whose load fails. Set "kv_load_failure_policy": '
+                '"recompute" in the outermost --kv-transfer-config',
+                *(needs.LOADS, needs.BY_LAYER, needs.BESIDE, needs.DOCUMENTS, needs.EVENTS),
+            )
+        if not self.keeps_prefix:
+            features.turn_off(
+                "the model has sliding windows, state layers or several KV cache groups",
+                *(needs.BY_LAYER, *needs.OF_SIDE_PASS),
+            )
+        if needs.BY_LAYER in features:
+            features.turn_off(_layer_refusal(config, scheduler), needs.BY_LAYER)
+
+    def _check_rules(self) -> None:
+        if not self.rules:
+            raise Refusal("the model has no KV cache that a prefix can fill")
+        for rule in self.rules:
+            if rule.state and not self._config.cache_config.enable_prefix_caching:
+                raise Refusal(
+                    "vLLM keeps the states of Mamba layers only with --enable-prefix-caching"
+                )
+            if rule.block_tokens % self.hash_tokens:
+                raise Refusal(
+                    f"KV cache group {rule.group} has blocks of {rule.block_tokens} tokens, "
+                    f"but vLLM's hashes cover {self.hash_tokens}"
+                )
+
+
+def _first_block(manager: Any) -> Any:
+    blocks = getattr(getattr(manager, "block_pool", None), "blocks", None)
+    return blocks[0] if blocks else None
+
+
+def _refusal(config: Any) -> str:
+    parallel, model = config.parallel_config, config.model_config
+    if not model.is_prefix_caching_supported or model.is_encoder_decoder:
+        return "vLLM says that this model cannot continue from a cached prefix"
+    if parallel.distributed_executor_backend == "external_launcher" and parallel.world_size > 1:
+        return "external_launcher runs a scheduler in each rank, and they could disagree"
+    if getattr(config.cache_config, "calculate_kv_scales", False):
+        return "with calculate_kv_scales each engine scales its KV differently"
+    return ""
+
+
+def _layer_refusal(config: Any, scheduler: Any) -> str:
+    """Why vLLM cannot take back a step whose load failed. Empty: it can."""
+    handle = getattr(scheduler, "_handle_invalid_blocks", None)
+    if "_preempt_request" in getattr(getattr(handle, "__code__", None), "co_names", ()):
+        return ""  # since 0.36 it preempts the request, and drops its outputs in flight
+    if config.max_concurrent_batches > 1:
+        return "before 0.36, vLLM cannot repeat a step under async scheduling or in a pipeline"
+    if getattr(config, "use_v2_model_runner", True):
+        return "before 0.36, vLLM's model runner V2 cannot repeat a step"
+    speculation = config.speculative_config
+    if speculation is not None and speculation.method not in ("ngram", "suffix"):
+        return "before 0.36, vLLM cannot repeat a step of a draft model"
+    return ""

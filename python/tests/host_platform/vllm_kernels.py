@@ -1,0 +1,123 @@
+"""The costly kernels of the Triton backend, of state layers and of greedy sampling in torch, and
+those of MLA. TERRACE_TRITON_ATTENTION=1 leaves the first ones to the interpreter."""
+
+import itertools
+
+import torch
+
+_FP8 = torch.float8_e4m3fn
+
+
+def _write(key, value, key_cache, value_cache, slots, _dtype, k_scale, v_scale):  # noqa: PLR0917
+    rows = (slots >= 0).nonzero()[:, 0]
+    at = slots[rows] // key_cache.shape[1], slots[rows] % key_cache.shape[1]
+    for cache, new, scale in ((key_cache, key, k_scale), (value_cache, value, v_scale)):
+        if cache.element_size() == 1:
+            cache.view(torch.uint8)[at] = (new[rows] / scale).to(_FP8).view(torch.uint8)
+        else:
+            cache[at] = new[rows]
+
+
+def _read(cache, at, scale):
+    if cache.element_size() > 1:
+        return cache[at]
+    return cache.view(torch.uint8)[at].view(_FP8).float() * scale.flatten()[0]
+
+
+def _attend(*, q, k, v, out, cu_seqlens_q, seqused_k, window_size, block_table, **more):
+    assert more["causal"] is True
+    assert not any(more[name] for name in ("softcap", "sinks", "alibi_slopes"))
+    starts, size = cu_seqlens_q.tolist(), k.shape[1]
+    requests = zip(block_table, starts, starts[1:], seqused_k.tolist(), strict=False)
+    for table, begin, end, length in requests:
+        if begin == end or length < end - begin:
+            continue
+        first, reach = length - (end - begin), window_size[0] if window_size[0] >= 0 else length
+        keys = torch.arange(max(0, first - reach), length)
+        back = torch.arange(first, length)[:, None] - keys
+        at = table[keys // size].long(), keys % size
+        given = q[begin:end], _read(k, at, more["k_descale"]), _read(v, at, more["v_descale"])
+        out[begin:end] = torch.nn.functional.scaled_dot_product_attention(
+            *(each.float().transpose(0, 1)[None] for each in given),
+            attn_mask=(back >= 0) & (back <= reach),
+            scale=more["softmax_scale"],
+            enable_gqa=True,
+        )[0].transpose(0, 1)
+
+
+def _convolve(x, weight, bias, *, conv_states, has_initial_state, cache_indices, **more):
+    """The prefill of a layer with a short convolution. A state has its last inputs first."""
+    assert more["activation"] is None
+    ends, reach, out = more["query_start_loc"].tolist(), weight.shape[1] - 1, torch.empty_like(x)
+    for i, (begin, end) in enumerate(itertools.pairwise(ends)):
+        state = conv_states[cache_indices[i], :, :reach]
+        inputs = torch.cat(
+            [state if has_initial_state[i] else torch.zeros_like(state), x[:, begin:end]], 1
+        )
+        out[:, begin:end] = torch.conv1d(inputs[None], weight[:, None], bias, groups=len(x))[0]
+        state.copy_(inputs[:, -reach:])
+    return out
+
+
+def install():
+    from vllm.model_executor.layers.mamba import short_conv
+    from vllm.v1.attention.backends import triton_attn
+    from vllm.v1.worker.gpu.sample import logprob, sampler
+
+    def sample(logits, rows, temperature, *more, **named):
+        is_greedy = not temperature[rows].any()
+        return logits.argmax(-1) if is_greedy else draw(logits, rows, temperature, *more, **named)
+
+    short_conv.causal_conv1d_fn = _convolve
+    draw, sampler.gumbel_sample = sampler.gumbel_sample, sample
+    logprob.compute_token_logprobs = lambda logits, ids, *_, **__: (
+        logits.float().log_softmax(-1).gather(1, ids.long())
+    )
+    triton_attn.triton_reshape_and_cache_flash, triton_attn.unified_attention = _write, _attend
+
+
+def _write_latent(latent, rotated, cache, slots, **_):
+    rows = (slots >= 0).nonzero()[:, 0]
+    at = slots[rows] // cache.shape[1], slots[rows] % cache.shape[1]
+    cache[at] = torch.cat([latent[rows], rotated[rows]], -1)
+
+
+def _gather_latent(*, src_cache, dst, block_table, cu_seq_lens, seq_starts, **_):
+    ends, size = cu_seq_lens.tolist(), src_cache.shape[1]
+    for table, first, begin, end in zip(block_table, seq_starts, ends, ends[1:], strict=False):
+        tokens = first + torch.arange(end - begin)
+        dst[begin:end] = src_cache[table[tokens // size].long(), tokens % size]
+
+
+def _attend_latent(q, cache, _values, out, lse, tables, lengths, *more, **_):  # noqa: PLR0917
+    _, _, scale, size = more
+    for i, (table, length) in enumerate(zip(tables, lengths.tolist(), strict=False)):
+        tokens = torch.arange(length)
+        latent = cache[table[tokens // size].long(), tokens % size, 0].float()
+        scores = q[i].float() @ latent.T * scale
+        out[i], lse[i] = scores.softmax(-1) @ latent[:, : out.shape[-1]], scores.logsumexp(-1)
+
+
+def _merge(output, first, first_lse, second, second_lse, output_lse=None, *_, **__):  # noqa: PLR0917
+    """Of the attention over two parts of the context. The logarithms are [heads, tokens]."""
+    both = torch.logaddexp(first_lse, second_lse)
+    shares = ((each - both).exp().T[..., None] for each in (first_lse, second_lse))
+    output.copy_(
+        sum((x * share).nan_to_num() for x, share in zip((first, second), shares, strict=True))
+    )
+    if output_lse is not None:
+        output_lse.copy_(both)
+
+
+def install_mla():
+    from vllm import _custom_ops
+    from vllm.v1.attention.backends.mla import triton_mla
+    from vllm.v1.attention.backends.mla.prefill import cpu_sdpa, selector
+    from vllm.v1.attention.ops import triton_merge_attn_states
+
+    _custom_ops.concat_and_cache_mla = _write_latent
+    _custom_ops.gather_and_maybe_dequant_cache = _gather_latent
+    triton_merge_attn_states.merge_attn_states = _merge
+    triton_mla.decode_attention_fwd = _attend_latent
+    (prefill,) = (kind for name, kind in vars(cpu_sdpa).items() if name.startswith("CPU"))
+    selector._auto_select_mla_prefill_backend = lambda *_: prefill

@@ -1,0 +1,126 @@
+"""The setups with data parallelism, which only vLLM's server has. One rank stores a prompt, and the
+other one loads it while the node fails."""
+
+import contextlib
+import json
+import os
+import pathlib
+import sys
+import tempfile
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+from several_nodes import until
+from terrace.engines.vllm_server import _DIRECT, _free_port, metric
+from terrace.local_node import LocalNode
+from vllm_checks import PATIENT
+from vllm_engine import BLOCK_TOKENS
+
+from matrix import run
+from matrix.engine import HANG_SECONDS, TOKENS_MAX, Said, arguments_of
+from matrix.plan import ANSWER_TOKENS
+from matrix.processes import FORK
+
+SLOW = 'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
+
+
+def serve(arguments):
+    from vllm.entrypoints.cli.main import main
+    from vllm.model_executor.models import registry
+
+    os.environ["VLLM_ENABLE_V1_MULTIPROCESSING"] = os.environ["VLLM_SERVER_DEV_MODE"] = "1"
+    registry._run_in_subprocess = lambda call: call()
+    sys.argv = ["vllm", "serve", *arguments]
+    main()
+
+
+class Server:
+    def __init__(self, setup, folder, node):
+        options = run.options_of(setup, [node]) | PATIENT | {"load_deadline": 5, "staging_mib": 8}
+        connector = {
+            "kv_connector": "TerraceConnector",
+            "kv_connector_module_path": "terrace.engines.vllm_connector",
+            "kv_role": "kv_both",
+            "kv_connector_extra_config": options,
+        }
+        self._port = _free_port("127.0.0.1")
+        given = arguments_of(folder, setup.model, setup.scheduling, setup.form) | {
+            "host": "127.0.0.1", "port": self._port, "block_size": BLOCK_TOKENS, "max_num_seqs": 4,
+            "max_model_len": TOKENS_MAX, "data_parallel_size": 2, "api_server_count": 1,
+            "kv_transfer_config": json.dumps(connector),
+        }  # fmt: skip
+        flags = [f"--{name.replace('_', '-')}={value}" for name, value in given.items()]
+        flags += ["--enforce-eager", "--skip-tokenizer-init", "--enable-prompt-tokens-details"]
+        process = FORK.Process(target=serve, args=([folder, *flags],))
+        process.start()  # it ends with the process group of its setup
+        end = time.monotonic() + 3 * HANG_SECONDS
+        while True:
+            assert process.is_alive(), "the server has ended"
+            assert time.monotonic() < end, "the server does not start"
+            with contextlib.suppress(OSError):
+                self._call("/health")
+                return
+            time.sleep(0.3)
+
+    def _call(self, path, body=None, rank=0):
+        headers = {"Content-Type": "application/json", "X-data-parallel-rank": str(rank)}
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"http://127.0.0.1:{self._port}{path}", data, headers)
+        with _DIRECT.open(request, timeout=HANG_SECONDS) as reply:
+            return json.loads(reply.read() or "null")
+
+    def ask(self, prompt, rank, tokens):
+        """With vLLM's own caches empty."""
+        self._call("/reset_prefix_cache", {})
+        request = {"prompt": prompt, "max_tokens": tokens, "temperature": 0, "ignore_eos": True}
+        request |= {"logprobs": 0, "return_token_ids": True, "return_tokens_as_token_ids": True}
+        reply = self._call("/v1/completions", request, rank)
+        (one,), details = reply["choices"], reply["usage"].get("prompt_tokens_details") or {}
+        return Said(
+            one["token_ids"], one["logprobs"]["token_logprobs"], details.get("cached_tokens", 0)
+        )
+
+    def counter(self, name):
+        return metric(self._port, f"vllm:terrace_{name}_total")
+
+
+def run_server(setup, folder, seed, answers):
+    """As run.run_setup()."""
+    with tempfile.TemporaryDirectory() as scratch:
+        config = pathlib.Path(scratch, "node.toml")
+        config.write_text(SLOW)
+        with LocalNode("--dram-bytes", "64MiB", "--shm", "false", "--config", str(config)) as node:
+            server = Server(setup, folder, node)
+            lines = [f"{c}: {run_case(server, node, setup, c, seed, answers)}" for c in setup.cases]
+            assert not server.counter("unexpected_errors")
+    return lines
+
+
+def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
+    prompt = case.prompts(seed)[1][0]
+    stored = (len(prompt) - 1) // BLOCK_TOKENS * BLOCK_TOKENS
+
+    def ask(rank, tokens=1):
+        said, right = server.ask(prompt, rank, tokens), answers[tuple(prompt)]
+        run.check(said, Said(right.tokens[:tokens], right.numbers[:tokens], 0), setup)
+        return said
+
+    def hits(rank):
+        failed = server.counter("blocks_load_failed")
+        return ask(rank).cached == stored and server.counter("blocks_load_failed") == failed
+
+    until(lambda: hits(0), "the first rank has stored the prompt", run.RECOVERY_SECONDS)
+    assert hits(1), "the ranks share nothing"
+    failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
+    before = metric(node.metrics_port, sent)
+    with ThreadPoolExecutor(1) as thread:
+        asked = thread.submit(ask, 1, ANSWER_TOKENS)
+        while metric(node.metrics_port, sent) == before:
+            assert not asked.done(), "the node has paced no load"
+        (node.kill if case.fault == "kill" else node.freeze)()
+        asked.result()
+    (node.start if case.fault == "kill" else node.thaw)()
+    failed = server.counter("blocks_load_failed") - failed
+    assert failed > 0, "the fault has come after the load"
+    return f"the second rank hit {stored} tokens, then {failed} blocks failed"
