@@ -5,7 +5,7 @@ import logging
 
 import terrace
 from several_nodes import until
-from terrace.engines.identity.records import NAMESPACE, Identity, IdentityRecords
+from terrace.engines.identity.records import FINGERPRINT, NAMESPACE, Identity, IdentityRecords
 
 USUAL = {"weights": "w", "model_config": {"dtype": "bfloat16", "secret": "hunter2"}}
 
@@ -28,19 +28,21 @@ def lines(caplog, name):
 
 def test_only_engines_of_the_same_model_are_compared_and_each_once(own_node, caplog):
     with terrace.Client(own_node.endpoint) as client:
-        stored = client.namespace(NAMESPACE, terrace.Fingerprint())
-        stored.put(stored.raw_keys([b"foreign"]), [b"{"], names=[b"foreign"]).wait().check()
+        stored = client.namespace(NAMESPACE, FINGERPRINT)
+        slot = stored.raw_keys([f"vllm/weights/{Identity.of('', '', USUAL).fields['weights']}/0".encode()])
+        stored.put(slot, [b"of another program"]).wait().check()
         with (
             engine(own_node, "first", "prefill"),
             engine(own_node, "other", model="b", weights="b"),
         ):
-            until(lambda: len(stored.list().wait().entries) == 3, "both have their records")
+            until(lambda: len(stored.list().wait().entries) == 9, "both have their records", 20)
         for entry in stored.list().wait().entries:
             stored.fetch(entry.key, [record := bytearray(entry.bytes)]).wait().check()
-            assert b"hunter2" not in record + entry.name
+            assert b"hunter2" not in record
     half = {"model_config": USUAL["model_config"] | {"dtype": "float16"}, "new": 1}
     with engine(own_node, "second", "decode", model="renamed", **half) as records:
-        until(lambda: records.prefill_differs, "it has seen the prefill engine")
+        until(lambda: lines(caplog, "second"), "it has seen the prefill engine")
+        assert records.prefill_differs
         with engine(own_node, "third", "prefill", **half):
             until(lambda: records.look_again() or not records.prefill_differs, "it has a partner")
     (line,) = lines(caplog, "second")

@@ -6,11 +6,10 @@ import time
 
 import pytest
 
-pytest.importorskip(
-    "sglang",
-    reason="pip install --no-deps -r python/tests/requirements-engines.txt",
-    exc_type=ImportError,
-)
+# isort: split
+import host_platform.sglang_device  # noqa: F401 (before sglang)
+
+# isort: split
 import torch
 from deadlines import PATIENT, SHORT, operations, waits_at_most
 from full_node import full
@@ -38,6 +37,13 @@ TOKENS = [(7 * i) % 1000 for i in range(PAGES * PAGE)]
 HASHES = get_hash_str(TOKENS, None, page_size=PAGE)  # first compiles its C++ code, for 10 s
 
 
+@pytest.fixture(autouse=True)
+def default_options():
+    """SGLang's controller reads those of its server."""
+    with get_context().override_server_args():
+        yield
+
+
 class Allocator:
     """What the controller asks of the allocator of GPU memory."""
 
@@ -53,7 +59,12 @@ class Engine:
 
     def __init__(self, endpoint, layout="page_first", dtype=torch.float16, rank=(0, 1), **options):
         get_parallel().override_permanently(
-            tp_rank=rank[0], tp_size=rank[1], pp_rank=0, pp_size=1, attn_dcp_size=1, attn_dcp_rank=0
+            pp_rank=0,
+            pp_size=1,
+            attn_dcp_size=1,
+            attn_dcp_rank=0,
+            **dict.fromkeys(("tp_rank", "attn_tp_rank", "moe_tp_rank"), rank[0]),
+            **dict.fromkeys(("tp_size", "attn_tp_size", "moe_tp_size"), rank[1]),
         )
         with host_memory_budget_scope(1 << 30):
             device, self.memory = self.pools(layout, dtype)

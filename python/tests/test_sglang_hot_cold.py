@@ -5,10 +5,18 @@ import pytest
 import terrace
 from deadlines import SHORT, waits_at_most
 from terrace.engines.engine_store import read_options
-from test_sglang_hicache import HASHES, PAGE, PAGES, TOKENS, Engine, wait_for_hits
+from test_sglang_hicache import (
+    HASHES,
+    PAGE,
+    PAGES,
+    TOKENS,
+    Engine,
+    default_options,  # noqa: F401 (a fixture)
+    wait_for_hits,
+)
 
 # isort: split
-# The import above skips this file without SGLang.
+# The import above prepares SGLang.
 import torch
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolName, PoolTransfer
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, MLATokenToKVPool

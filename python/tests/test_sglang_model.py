@@ -14,6 +14,7 @@ import transformers
 from hidden_names import chosen, hide, probed_names
 from matrix.processes import in_own_process
 from sglang.srt.entrypoints.engine import Engine
+from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
 from terrace.engines.sglang import TerraceHiCache
 from vllm_engine import write_model
@@ -102,7 +103,11 @@ def test_weights_that_a_trainer_writes_itself(folder, own_node, everywhere, flus
     other = random_tokens(2, len(PROMPT))
 
     def update():
-        Scheduler.train = lambda self: train(self.tp_worker.model_runner.model, everywhere)
+        def train_in_scheduler(scheduler, _request):
+            train(scheduler.tp_worker.model_runner.model, everywhere)
+            return RpcReqOutput(success=True, message="")
+
+        Scheduler.handle_rpc_request = train_in_scheduler
         rig = Rig(folder, own_node)
         rig.until_stored()
         rig.engine.generate(input_ids=random_tokens(3, 300), sampling_params={"max_new_tokens": 1})

@@ -259,7 +259,7 @@ def test_a_lookup_costs_the_scheduler_little(engine):
         setattr(connector, name, counted(getattr(connector, name)))
     engine.run_some([prompt(number, 1000) for number in range(1000)], steps=10)
     assert len(counts) > 1000
-    assert max(counts) <= LOOKUP_CALLS_MAX
+    assert max(counts) <= LOOKUP_CALLS_MAX, functions
     assert not functions & {"raw_keys", "_submit", "_wait"}
 
 

@@ -80,7 +80,8 @@ def test_a_cancelled_request_leaves_no_unloaded_block_in_the_cache(model, own_no
 
 @pytest.mark.parametrize("safe", [True, False])
 def test_a_preempted_request_delivers_no_token_of_its_failed_load(model, own_node, safe):
-    with rig_on(own_node, model) as rig:
+    """With this role, vLLM also preempts a request whose step is in flight."""
+    with rig_on(own_node, model, kv_role="kv_producer") as rig:
         scheduler = rig.scheduler
         assert scheduler.requires_kv_delivery
         scheduler.requires_kv_delivery = safe

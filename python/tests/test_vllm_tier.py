@@ -17,6 +17,8 @@ pytest.importorskip(
 )
 from deadlines import PATIENT, SHORT, never_blocks, operations, waits_at_most
 from full_node import full
+from hidden_names import chosen, hide, probed_names
+from matrix.processes import in_own_process
 from several_nodes import holders, homes, options_for, running
 from terrace.engines import vllm_plugin
 from terrace.local_node import LocalNode
@@ -25,6 +27,7 @@ from vllm.v1.kv_offload import config as vllm_config
 from vllm.v1.kv_offload.base import LookupResult, ReqContext, ScheduleEndContext, make_offload_key
 from vllm.v1.kv_offload.tiering.factory import SecondaryTierFactory
 from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
+from vllm_checks import vllm_log
 
 PAGE = 64 << 10  # one block of 32 tokens of a small model
 CHUNKS = 8
@@ -115,6 +118,11 @@ class Scheduler:
         end = time.monotonic() + 10
         while time.monotonic() < end:
             found = [self.manager.lookup(key, request) for key in keys]
+            if LookupResult.RETRY not in found and hasattr(self.manager, "commit_hits"):
+                hits = [
+                    k for k, one in zip(keys, found, strict=True) if one is not LookupResult.MISS
+                ]
+                self.manager.commit_hits(hits, request)  # since 0.36 only this starts their loads
             if not {LookupResult.RETRY, LookupResult.HIT_PENDING} & set(found):
                 return [one is LookupResult.HIT for one in found]
             self.step()
@@ -169,6 +177,7 @@ def test_after_a_reset_an_engine_shares_nothing_with_earlier_weights(own_node):
     with Scheduler(own_node.endpoint) as engine:
         engine.compute()
         engine.manager.reset_cache()
+        getattr(engine.manager, "on_reset_flushed", lambda: None)()  # since 0.36
         assert not any(engine.hits(KEYS))
         engine.compute()
         engine.empty_pool()
@@ -242,7 +251,9 @@ def test_a_conversation_stays_on_one_node():
             for end in (2, 4):
                 for number, its in enumerate(keys):
                     theirs = types.SimpleNamespace(
-                        lora_request=None, block_hashes=hashes[number][:end]
+                        lora_request=None,
+                        block_hashes=hashes[number][:end],
+                        num_prompt_tokens=32 * end,
                     )
                     request = engine.begin(theirs)
                     if number % 2:
@@ -255,6 +266,34 @@ def test_a_conversation_stays_on_one_node():
         engine.empty_pool()
         nodes[where[0]].kill()
         assert [engine.hits(its) for its in keys] == [[home != where[0]] * 4 for home in where]
+
+
+def test_an_unexpected_error_is_a_counted_miss(own_node, monkeypatch):
+    with Scheduler(own_node.endpoint) as engine:
+        engine.compute()
+        (tier,) = engine.manager.secondary_tiers
+        for method in ("_found", "_ask", "_start"):
+            engine.empty_pool()
+            with monkeypatch.context() as patch:
+                patch.setattr(tier, method, lambda *_: 1 / 0)
+                errors = tier._guard.errors
+                assert not any(engine.hits(KEYS))
+                assert tier._guard.errors > errors
+        assert all(engine.hits(KEYS))
+
+
+def test_each_missing_name_leaves_a_tier_that_misses(own_node):
+    def without(name):
+        hide(*name)
+        with vllm_log() as log, Scheduler(own_node.endpoint) as engine:
+            engine.compute()
+            engine.empty_pool()
+            return any(engine.hits(KEYS)), sum("Terrace caches nothing" in line for line in log)
+
+    with probed_names() as probed, Scheduler(own_node.endpoint):
+        assert len(probed) > 15
+    for name in chosen(probed, 4):
+        assert in_own_process(without, name) == (False, 1), name
 
 
 def test_an_unknown_option_is_refused(own_node):

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import time
+from unittest import mock
 
 from vllm_engine import Engine
 
@@ -73,7 +74,13 @@ def vllm_log():
         return record
 
     logging.setLogRecordFactory(noting)
+    enabled = logging.Logger.isEnabledFor
+
+    def with_our_info(logger, level):
+        return enabled(logger, level) or (level == logging.INFO and "terrace" in logger.name)
+
     try:
-        yield lines
+        with mock.patch.object(logging.Logger, "isEnabledFor", with_our_info):
+            yield lines
     finally:
         logging.setLogRecordFactory(make)

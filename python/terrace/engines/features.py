@@ -38,7 +38,7 @@ class Features:
     chosen: set[str] = field(default_factory=set)  # those that are off because an option says so
 
     def __contains__(self, feature: str) -> bool:
-        return not self.why_off(feature)
+        return CACHE not in self.off and feature not in self.off
 
     def why_off(self, feature: str) -> str:
         """Empty: it is on."""

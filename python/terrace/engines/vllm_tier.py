@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Iterable, Sequence
@@ -76,7 +77,7 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self._caches = CACHE in features
         if self._caches:
             self._open(options, *described)
-        features.log(log, ())
+        features.log(logging.getLogger(f"vllm.{__name__}"), ())  # vLLM shows only its own INFO
 
     def _open(
         self, options: Options, own: Contents, former: Contents | None, values: dict[str, Any]

@@ -55,7 +55,8 @@ class HostWorker(gpu_worker.Worker):
         self.model_runner = GPUModelRunner(self.vllm_config, self.device)
 
     def determine_available_memory(self):
-        return self.cache_config.kv_cache_memory_bytes or 64 << 20
+        cache = self.cache_config
+        return cache.kv_cache_memory_bytes or int((cache.gpu_memory_utilization or 1) * (64 << 20))
 
     def compile_or_warm_up_model(self):
         """No warm-up. An extensible cache commits three quarters of what it has reserved."""

@@ -52,9 +52,9 @@ def fill_with_noise(worker):
         caches = getattr(layer, "kv_cache", ())
         for cache in [caches] if torch.is_tensor(caches) else caches:
             if cache.element_size() == 1:
-                cache.view(torch.uint8)[1:].random_(0, 100)  # no NaN of fp8
+                cache.view(torch.uint8)[1:].fill_(0x44)
             else:
-                cache[1:].normal_()
+                cache[1:].fill_(3.0)
 
 
 def draft_from(worker, answers):
@@ -80,6 +80,8 @@ def arguments_of(folder, model, scheduling, form):
     arguments = {"dtype": dtype_and_slack(model, form)[0], "max_model_len": TOKENS_MAX}
     if current_platform.is_cuda():
         arguments["kv_cache_memory_bytes"] = 8 << 20
+    else:
+        arguments["gpu_memory_utilization"] = 0.15  # about as much, in the extensible cache
     if form == "fp8":
         arguments["kv_cache_dtype"] = "fp8"
     if model == "pooling":

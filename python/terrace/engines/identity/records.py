@@ -1,30 +1,37 @@
 """Tells an operator why two engines of one model share no KV.
 
 Each engine keeps a small record of its identity on the nodes, and reads those of the others. A
-record has a digest of each field, because options can hold secrets.
+record has a digest of each field, because options can hold secrets. A list would make each node
+scan its index, so a model has a fixed number of slots, and an engine takes the first free one.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import terrace
+from terrace import Status
+from terrace._library import KEY_BYTES
 from terrace.engines.identity.settings import digest_of
 
-NAMESPACE = "terrace-identities"
+NAMESPACE, FINGERPRINT = "terrace-identities", terrace.Fingerprint("identities of engines")
 _RETENTION = terrace.Retention(priority="high", ttl=7 * 24 * 3600)
 _PERIOD_SECONDS = 60.0  # a node may evict a record, and other engines start later
 _PAUSE_SECONDS = 1.0  # between rounds that look_again() asks for
 _DEADLINE_SECONDS = 2.0
+_SLOTS = 32
 _RECORD_BYTES_MAX = 1 << 20
 _FIELDS_NAMED_MAX = 12
 _DEPTH = 3  # as in model_config.hf_config.rope_parameters
 _DIGITS = 16
+# The adapter reports these itself.
+_NODE_FAILURES = (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED, Status.CANCELLED)
 
 
 @dataclass(frozen=True)
@@ -57,6 +64,11 @@ def _flat(values: Mapping[str, Any], path: str, depth: int) -> Iterator[tuple[st
             yield f"{path}{name}", _short(value)
 
 
+class _Record(NamedTuple):
+    fields: dict[str, str]
+    role: str
+
+
 class IdentityRecords:
     """Works on a thread of its own until close(), so no method waits for a node."""
 
@@ -64,9 +76,12 @@ class IdentityRecords:
         self, client: terrace.Client, own: Identity, log: logging.Logger, role: str = ""
     ) -> None:
         """`role`: the engine's option."""
-        self._client, self._own, self._log = client, own, log
-        self._model = [_short(own.model), own.fields.get("weights", "")]
-        self._name = "/".join([own.engine, *self._model, role, own.digest]).encode()
+        self._client, self._own, self._log, self._role = client, own, log, role
+        # Either makes it the same model.
+        models = f"name/{_short(own.model)}", f"weights/{own.fields.get('weights')}"
+        # The record belongs under one name of each list.
+        self._places = [[f"{model}/{slot}" for slot in range(_SLOTS)] for model in models]
+        self._places += [[own.digest], [f"{role}/{own.digest}"]]
         self._reported = {own.digest}
         self._wanted = ""  # the digest of a prefill engine, of whichever model
         # Engines with the role "prefill" serve this model, and none has this identity.
@@ -78,7 +93,7 @@ class IdentityRecords:
     def look_again(self, digest: str = "") -> None:
         """Soon. `digest`: of an identity to compare with, also if its model is another one."""
         if digest not in self._reported:
-            self._wanted = digest
+            self._wanted = digest[:_DIGITS]
             self._wake.set()
 
     def close(self) -> None:
@@ -88,43 +103,65 @@ class IdentityRecords:
         self._thread.join()
 
     def _run(self) -> None:
+        warned = False
         while not self._ends.is_set():
             self._wake.clear()
             try:
-                self._exchange(self._client.namespace(NAMESPACE, terrace.Fingerprint()))
-            except terrace.Error as error:  # the adapter reports nodes that fail
-                self._log.debug("Terrace has not compared identities: %s", error)
+                self._exchange(self._client.namespace(NAMESPACE, FINGERPRINT))
+            except terrace.Error as error:
+                if not (
+                    error.status in _NODE_FAILURES or warned or self._ends.wait(_PAUSE_SECONDS)
+                ):
+                    warned = True
+                    self._log.warning("Terrace cannot compare identities: %s", error)
             self._ends.wait(_PAUSE_SECONDS)
             self._wake.wait(_PERIOD_SECONDS)
 
     def _exchange(self, records: terrace.Namespace) -> None:
-        own, names = json.dumps(self._own.fields).encode(), [self._name]
-        records.put(
-            records.raw_keys(names), [own], names=names, retention=_RETENTION,
-            deadline=_DEADLINE_SECONDS,
-        ).wait()  # fmt: skip
-        prefills = set()
-        for entry in _entries(records):
-            if len(parts := entry.name.decode("latin1").split("/")) != 5:
-                continue
-            engine, model, weights, role, digest = parts
-            ours = model == self._model[0] or (weights and weights == self._model[1])
-            if engine != self._own.engine or not (ours or digest == self._wanted):
-                continue
-            if role == "prefill":
-                prefills.add(digest)
-            if digest not in self._reported and entry.bytes <= _RECORD_BYTES_MAX:
-                record = bytearray(entry.bytes)
-                if records.fetch(entry.key, [record], deadline=_DEADLINE_SECONDS).wait().ok:
-                    self._report(digest, record, role == "prefill" or digest == self._wanted)
+        own, wanted = _Record(self._own.fields, self._role), self._wanted
+        names = [name for place in self._places for name in place]
+        names += f"prefill/{self._own.digest}", wanted
+        found = self._read(records, list(dict.fromkeys(names)))
+        free = [
+            next((name for name in place if name not in found), "")
+            for place in self._places
+            if own not in map(found.get, place)
+        ]
+        if keys := self._keys(records, list(filter(None, free))):
+            copies = [json.dumps(own).encode()] * (len(keys) // KEY_BYTES)
+            put = records.put(keys, copies, retention=_RETENTION, deadline=_DEADLINE_SECONDS).wait()
+            if Status.ALREADY_EXISTS in put.codes:  # another engine has taken the slot meanwhile
+                self._wake.set()
+        others = {_short(each.fields): each for each in found.values() if each is not None}
+        prefills = {_short(e.fields) for e in found.values() if e and e.role == "prefill"}
         self.prefill_differs = bool(prefills) and self._own.digest not in prefills
+        for digest in others.keys() - self._reported:
+            self._reported.add(digest)
+            self._report(others[digest].fields, digest in prefills or digest == wanted)
 
-    def _report(self, digest: str, record: bytearray, of_prefill: bool) -> None:
-        self._reported.add(digest)
-        try:
-            theirs, ours = dict(json.loads(record)), self._own.fields
-        except (ValueError, TypeError):  # another program has written it
-            return
+    def _keys(self, records: terrace.Namespace, names: Sequence[str]) -> bytes:
+        return records.raw_keys([f"{self._own.engine}/{name}".encode() for name in names])
+
+    def _read(self, records: terrace.Namespace, names: Sequence[str]) -> dict[str, _Record | None]:
+        """The records that exist. None: it is unreadable."""
+        keys = self._keys(records, names)
+        lookup = records.lookup(keys, deadline=_DEADLINE_SECONDS, counted=False).wait().check()
+        sizes = {name: info.bytes for name, info in zip(names, lookup.infos, strict=False)}
+        found: dict[str, _Record | None] = {
+            name: None for name, code in zip(names, lookup.codes, strict=False) if code == Status.OK
+        }
+        texts = {name: bytearray(sizes[name]) for name in found if sizes[name] <= _RECORD_BYTES_MAX}
+        if texts:
+            keys = self._keys(records, list(texts))
+            records.fetch(keys, list(texts.values()), deadline=_DEADLINE_SECONDS).wait().check()
+        for name, text in texts.items():
+            with contextlib.suppress(ValueError, TypeError):
+                fields, role = json.loads(text)
+                found[name] = _Record(dict(fields), role)
+        return found
+
+    def _report(self, theirs: dict[str, str], of_prefill: bool) -> None:
+        ours = self._own.fields
         names = sorted(name for name in {*ours, *theirs} if ours.get(name) != theirs.get(name))
         more = len(names) - _FIELDS_NAMED_MAX
         self._log.warning(
@@ -134,12 +171,3 @@ class IdentityRecords:
             ", ".join(ascii(name)[1:-1] for name in names[:_FIELDS_NAMED_MAX]),
             f" and {more} more" if more > 0 else "",
         )
-
-
-def _entries(records: terrace.Namespace) -> Iterator[terrace.Entry]:
-    cursor = ""
-    while True:
-        page = records.list(cursor, deadline=_DEADLINE_SECONDS).wait().check()
-        yield from page.entries
-        if not (cursor := page.cursor):
-            return

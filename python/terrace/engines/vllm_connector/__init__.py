@@ -32,10 +32,10 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         super().__init__(vllm_config, role, kv_cache_config)
         self._engine = vllm_config, kv_cache_config
         self._options = Options.read(interface.options_of(vllm_config))
-        if interface.divides_decode_context(vllm_config):
-            raise ValueError("TerraceConnector does not support decode context parallelism")
         self._features = self._options.features()
         needs.probe(self._features, config=vllm_config)
+        if interface.divides_decode_context(vllm_config):
+            self._features.turn_off("it does not support decode context parallelism", CACHE)
         self._scheduler: SchedulerSide | None = None
         self._worker: WorkerSide | None = None
         self._work = Work(step=0)
@@ -173,10 +173,12 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         return Statistics(data=data or {})
 
     @classmethod
-    def build_prom_metrics(
-        cls, vllm_config: Any, metric_types: Any, labelnames: Any, per_engine_labelvalues: Any
-    ) -> PrometheusCounters:
-        return PrometheusCounters(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+    def build_prom_metrics(cls, *arguments: Any, **named: Any) -> PrometheusCounters | None:
+        try:
+            return PrometheusCounters(*arguments, **named)
+        except Exception as error:
+            log.warning("Terrace has no counters in this release of vLLM: %r", error)
+            return None
 
     def shutdown(self) -> None:
         if (side := self._scheduler or self._worker) is not None:

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Sequence
 
 import terrace
+from terrace.engines.engine_store import Warnings
 from terrace.engines.identity.records import Identity, IdentityRecords
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.vllm_connector.messages import Report, Work
@@ -24,7 +25,7 @@ class EngineIdentity:
         self.update = ""  # empty: the weights of the start
         self._asked_step = 0  # 0: no question is under way
         self._cache_empty = True
-        self._digest = ""
+        self._digest, self._warnings = "", Warnings(log)
         self._records: IdentityRecords | None = None
 
     def publish(self, client: terrace.Client, identity: Identity, role: str) -> None:
@@ -45,7 +46,11 @@ class EngineIdentity:
         fields logged that differ."""
         if self._records is None or name == self.name:
             return False
-        self._records.look_again(name.partition(".")[0])
+        if (digest := name.partition(".")[0]) == self._digest:
+            self._warnings.log(
+                "this engine and its prefill engine have other updates of the weights"
+            )
+        self._records.look_again(digest)
         return bool(name) or self._records.prefill_differs
 
     def invalidate(self, *, cache_empty: bool = False) -> None:

@@ -99,7 +99,8 @@ class Handover:
         brought = self.beside_others and parameters.get("remote_engine_id")
         if brought or parameters.get("do_remote_decode"):
             return None
-        said = parameters.get(_PARAMETER)
+        if (said := parameters.get(_PARAMETER)) is None and self._options.role != "decode":
+            return None
         said = said if isinstance(said, Mapping) else {}
         tokens, identity = said.get("tokens"), str(said.get("identity") or "")
         partial = None if by_layer else self.partial_block(request)

@@ -95,8 +95,11 @@ class Statistics(Stats):  # type: ignore[misc]
 class PrometheusCounters(PrometheusMetrics):  # type: ignore[misc]
     """vllm:terrace_..., one time series for each engine."""
 
-    def __init__(self, config: Any, types: Any, labels: list[str], engines: Any) -> None:
-        super().__init__(config, types, labels, engines)
+    def __init__(
+        self, vllm_config: Any, metric_types: Any, labelnames: Any, per_engine_labelvalues: Any
+    ) -> None:
+        types, labels, engines = metric_types, labelnames, per_engine_labelvalues
+        super().__init__(vllm_config, types, labels, engines)
         self._counters = {}
         for name, text in COUNTERS.items():
             counter = types[Counter](

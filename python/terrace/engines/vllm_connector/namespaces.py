@@ -39,6 +39,7 @@ class Namespaces:
             vllm.vllm_settings(config, options.ignore_options), ["attention_config.backend"]
         )
         self._current = {**common, "model": vllm.model_type(config), "settings": settings}
+        self._current["lookahead"] = self._lookahead
         self._former = None
         if vllm.release() <= _LAST_FORMER_RELEASE:
             self._former = {**common, "model": self._name, "settings": vllm.former_settings(config)}
@@ -89,7 +90,7 @@ class Namespaces:
 
     def identity(self, layouts: Sequence[Any], coded: Sequence[bool]) -> Identity:
         """For the comparison with other engines. The arguments have an item for each group."""
-        values = {name: self._current[name] for name in ("weights", "namespace")}
+        values = {name: self._current[name] for name in ("weights", "namespace", "lookahead")}
         values |= self._current["settings"]
         values["attention backends"] = sorted(set(self._engine.backends().values()))
         values |= {"layout of the KV cache": list(layouts), "kv_form": any(coded)}

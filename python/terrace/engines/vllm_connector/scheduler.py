@@ -118,6 +118,10 @@ class SchedulerSide:
     def would_free_blocks(self) -> bool:
         return self._held.would_free_blocks()
 
+    @property
+    def _by_layer(self) -> bool:
+        return needs.BY_LAYER in self.features
+
     def _may_load(self, known: Known) -> bool:
         return needs.LOADS in self.features and not (known.gave_up or known.request.skips_cache)
 
@@ -126,7 +130,7 @@ class SchedulerSide:
         known = self._known.get(vllm.id_of(theirs))
         has_documents = known is not None and known.documents is not None
         loads = needs.LOADS in self.features and not vllm.Request(theirs).skips_cache
-        return loads and (has_documents or needs.BY_LAYER not in self.features)
+        return loads and (has_documents or not self._by_layer)
 
     def add(self, theirs: Any) -> None:
         """Asks the nodes as early as possible, so that the answer is there when vLLM wants it. The
@@ -141,8 +145,7 @@ class SchedulerSide:
             known.scores = TokenScores.read(request.kv_transfer_params, self._warnings)
             if has_adapter:
                 self._lookups.add(known.find_adapter)
-            by_layer = needs.BY_LAYER in self.features
-            known.awaited = self.handover.awaited(request, by_layer=by_layer)
+            known.awaited = self.handover.awaited(request, by_layer=self._by_layer)
             if self.handover.gives(request):
                 known.unsaved_partial = self.handover.partial_block(request)
             known.documents = self.documents.read(request, known.retention)
@@ -161,7 +164,7 @@ class SchedulerSide:
         request_id = vllm.id_of(theirs)
         known = self._known.get(request_id)
         # Not guarded: a request that the connector leaves alone must not read such blocks either.
-        if self._unverified.offered_to(vllm.Request(theirs), computed):
+        if computed and self._unverified.offered_to(vllm.Request(theirs), computed):
             self._unanswered = True
             return None, False
         if known is None:
@@ -169,23 +172,20 @@ class SchedulerSide:
         known.local_tokens = computed
         with self._guard:
             tokens = self._loadable_tokens(known)
-            # vLLM may run so few tokens in a full CUDA graph, whose layers do not wait.
-            left = known.request.num_tokens - computed - (tokens or 0)
-            known.by_layer = needs.BY_LAYER in self.features and not known.approximate
-            known.by_layer &= left > 1 + self._engine.draft_tokens
-            waits = bool(tokens) and not known.by_layer
-            if tokens and waits:
-                tokens = self._admitted(known, tokens)
+            if tokens and not self._admits(known, computed + tokens):
+                tokens = None
             self._unanswered |= tokens is None
-            return tokens, waits and tokens is not None
+            return tokens, bool(tokens) and not known.by_layer
         known.gave_up = True
         return 0, False
 
-    def _admitted(self, known: Known, tokens: int) -> int | None:
-        request, end = known.request, known.local_tokens + tokens
-        return (
-            tokens if self._admission.admits(request.request_id, end, request.num_tokens) else None
-        )
+    def _admits(self, known: Known, end: int) -> bool:
+        """Whether a load up to token `end` may begin now. Also chooses how it loads."""
+        request = known.request
+        # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
+        has_prefill = request.num_tokens - end > 1 + self._engine.draft_tokens
+        known.by_layer = self._by_layer and has_prefill and not known.approximate
+        return known.by_layer or self._admission.admits(request.request_id, end, request.num_tokens)
 
     def _loadable_tokens(self, known: Known) -> int | None:
         if not (known.approximate or (known.documents and known.documents.plan)):
@@ -346,7 +346,7 @@ class SchedulerSide:
         for report in reports:
             if report.features is not None:
                 self.features.merge(report.features)
-        if needs.BY_LAYER in self.features:
+        if self._by_layer:
             self.features.turn_off("layerwise is true", needs.BESIDE, needs.INPUTS, chosen=True)
         hellos = [r.hello for r in sorted(reports, key=lambda r: r.worker) if r.hello is not None]
         if hellos and CACHE in self.features:

@@ -90,6 +90,7 @@ _NEEDS = {
     + behind(_CONTEXT, "ForwardContext.cudagraph_runtime_mode")
     + "manager.evict_blocks",
     _SIDE_PASS: behind(_CONTEXT, "set_forward_context")
+    + "vllm.distributed.parallel_state:GroupCoordinator.cpu_group"
     + behind("vllm.config:", "set_current_vllm_config")
     + behind("vllm.v1.attention.backend:", "CommonAttentionMetadata")
     + behind("vllm.distributed.kv_transfer.kv_transfer_state:", "_KV_CONNECTOR_AGENT")

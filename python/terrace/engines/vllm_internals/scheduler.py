@@ -74,7 +74,8 @@ class Request:
 
 
 def id_of(request: Any) -> str:
-    return str(request.request_id)
+    request_id: str = request.request_id
+    return request_id
 
 
 def tables_of(blocks: Any) -> Sequence[list[int]]:
