@@ -24,15 +24,17 @@ from vllm_checks import store
 from vllm_engine import Engine, prompt
 from vllm_reuse import ingest
 import terrace
-model, endpoint, lead, documents, package = json.loads(sys.argv[1])
+model, endpoint, other, lead, documents, package = json.loads(sys.argv[1])
 assert terrace.__file__.startswith(package)
 answers = []
-for options, arguments in (({}, {}), ({"kv_form": "exact"}, {"dtype": "bfloat16"})):
+for options, arguments in (
+    ({}, {}), ({"kv_form": "exact", "endpoints": other}, {"dtype": "bfloat16"}),
+):
     engine = Engine(model, {"endpoints": endpoint, **options}, **arguments)
     answers.append(store(engine, [prompt(0)]).tokens)
     ingest(engine, lead, documents)
     engine.close()
-engine = engine_with_tier(model, types.SimpleNamespace(endpoint=endpoint))
+engine = engine_with_tier(model, types.SimpleNamespace(endpoint=other))
 engine.answer([prompt(0)])
 finish_stores(engine)
 engine.close()
@@ -59,11 +61,11 @@ def test_a_hit_and_a_node_that_dies_before_the_load(model, own_node, layerwise):
     assert ("loading by layer" in line.partition("Off")[0]) == layerwise
 
 
-def store_with_the_release(model, node, folder):
+def store_with_the_release(model, nodes, folder):
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", "d893976:python", "terrace"])
     subprocess.run(["tar", "-xC", folder], input=archive, check=True)
     path = os.pathsep.join([str(folder), str(pathlib.Path(__file__).parent)])
-    given = json.dumps([model, node.endpoint, LEAD, DOCUMENTS, str(folder)])
+    given = json.dumps([model, *(each.endpoint for each in nodes), LEAD, DOCUMENTS, str(folder)])
     run = subprocess.run(
         [sys.executable, "-c", RELEASED, given], env=os.environ | {"PYTHONPATH": path}, cwd=folder,
         text=True, capture_output=True, check=False,
@@ -72,18 +74,16 @@ def store_with_the_release(model, node, folder):
     return json.loads(run.stdout.partition("RESULT")[2].splitlines()[0])
 
 
-def test_engines_read_what_the_release_has_stored(model, own_node, tmp_path):
-    right, _ = store_with_the_release(model, own_node, tmp_path)
-    with engine_on(own_node, model, max_logprobs=-1) as engine:
-        # Its namespace is not the release's, because it has another option.
-        assert engine.answer([prompt(0) | {"cache_salt": "other"}], 1).cached == [0]
+def test_engines_read_what_the_release_has_stored(model, own_node, node, tmp_path):
+    """The second node has the coded blocks, and those of the tier."""
+    right, _ = store_with_the_release(model, (own_node, node), tmp_path)
     with engine_on(own_node, model) as engine:
         answer = store(engine, [prompt(0)])
         assert (answer.cached, answer.tokens) == ([FULL], right)
         lookups = scheduler_of(engine).connector._scheduler._lookups
         (own,), (former,) = lookups.stores, lookups.former_stores
         assert len(keys_on(own_node, former.namespace)) == FULL // BLOCK_TOKENS, "it is only read"
-        assert len(keys_on(own_node, own.namespace)) == 2 * FULL // BLOCK_TOKENS
+        assert len(keys_on(own_node, own.namespace)) == FULL // BLOCK_TOKENS
         tokens, ranges = joined(LEAD, DOCUMENTS[::-1], [5])
         assert ask(engine, tokens, {"documents": ranges}, only=[]).reuse["tokens_loaded"] == 140
     with locate(own_node.endpoint, "--deadline-ms", "10s") as find:
@@ -91,10 +91,10 @@ def test_engines_read_what_the_release_has_stored(model, own_node, tmp_path):
         assert (found["namespace"], found["nodes"][0]["tokens"]) == (own.namespace.name, FULL)
     with engine_on(own_node, model, max_model_len=2048) as engine:
         assert engine.answer([prompt(0)]).cached == [FULL], "the blocks have moved with their use"
-    with engine_on(own_node, model, {"kv_form": "exact"}, dtype="bfloat16") as engine:
+    with engine_on(node, model, {"kv_form": "exact"}, dtype="bfloat16") as engine:
         assert engine.answer([prompt(0)]).cached == [FULL]
         assert engine.counters()["blocks_loaded_from_parts"] == FULL // BLOCK_TOKENS
-    engine = engine_with_tier(model, own_node)
+    engine = engine_with_tier(model, node)
     answer = engine.answer([prompt(0)])
     engine.close()
     assert (answer.cached, answer.tokens) == ([FULL], right)

@@ -19,6 +19,9 @@ from vllm import _custom_ops as ops
 
 DTYPES = [torch.float32, torch.float16, torch.bfloat16]
 BLOCKS, POSITIONS = 7, 500
+# Without AVX-512, vLLM's vector code cuts the bits off where it otherwise rounds. The oracle is then
+# its result in float32, rounded.
+CUTS_BFLOAT16 = torch.backends.cpu.get_cpu_capability() == "AVX2"
 
 
 @pytest.fixture(autouse=True)
@@ -91,8 +94,13 @@ def test_the_cache_equals_that_of_vllm(case, dtype, interleaved):
     k, v, positions, slots = tokens_of(shape, block_tokens)
     cos_sin = table(rotary_dim, dtype)
     writer.write(k, v, positions, slots, cos_sin, interleaved)
-    flat = k.flatten(1)
+    flat, wide = k.flatten(1), k.flatten(1).to(torch.float32, copy=True)
     ops.rotary_embedding(positions, flat.clone(), flat, head_size, cos_sin, not interleaved)
+    if dtype == torch.bfloat16 and not interleaved and CUTS_BFLOAT16:
+        ops.rotary_embedding(positions, wide.clone(), wide, head_size, cos_sin.float(), True)
+        cut = (wide.view(torch.int32) & ~0xFFFF).view(torch.float32)
+        assert ((flat == cut) | (flat == wide.to(dtype))).all()
+        flat.copy_(wide)
     cpu_backend(wanted, isa)(k, v, slots)
     if dtype == torch.float32:  # vLLM's compiler chooses which product it rounds
         torch.testing.assert_close(cache, wanted, rtol=0, atol=1e-6)

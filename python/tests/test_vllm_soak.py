@@ -142,8 +142,8 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
     assert load.cached > 0
     assert usage == 0, "vLLM holds blocks"
     assert not scheduler.connector._scheduler._known
-    assert not worker._waiting
-    assert worker._bytes_loading == 0
+    assert not worker.loads._waiting
+    assert worker.loads._bytes == 0
     assert len(worker._caches.client._operations) <= 1  # the save of the last answer
     bytes_after, objects_after = allocated()
     print(f"grew by {bytes_after - bytes_before} bytes, {objects_after - objects_before} objects")

@@ -18,16 +18,19 @@ def _write(key, value, key_cache, value_cache, slots, _dtype, k_scale, v_scale):
             cache[at] = new[rows]
 
 
-def _read(cache, at, scale):
-    if cache.element_size() > 1:
-        return cache[at]
-    return cache.view(torch.uint8)[at].view(_FP8).float() * scale.flatten()[0]
+def _read(cache, table, begin, end, scale):
+    """The K or V of these tokens."""
+    size, is_fp8 = cache.shape[1], cache.element_size() == 1
+    cache = cache.view(torch.uint8) if is_fp8 else cache
+    blocks = cache.index_select(0, table[begin // size : -(-end // size)])
+    rows = blocks.flatten(0, 1)[begin % size :][: end - begin]
+    return rows.view(_FP8).float() * scale.flatten()[0] if is_fp8 else rows
 
 
 def _attend(*, q, k, v, out, cu_seqlens_q, seqused_k, window_size, block_table, **more):
     assert more["causal"] is True
     assert not any(more[name] for name in ("softcap", "sinks", "alibi_slopes"))
-    starts, size = cu_seqlens_q.tolist(), k.shape[1]
+    starts = cu_seqlens_q.tolist()
     requests = zip(block_table, starts, starts[1:], seqused_k.tolist(), strict=False)
     for table, begin, end, length in requests:
         if begin == end or length < end - begin:
@@ -35,8 +38,8 @@ def _attend(*, q, k, v, out, cu_seqlens_q, seqused_k, window_size, block_table, 
         first, reach = length - (end - begin), window_size[0] if window_size[0] >= 0 else length
         keys = torch.arange(max(0, first - reach), length)
         back = torch.arange(first, length)[:, None] - keys
-        at = table[keys // size].long(), keys % size
-        given = q[begin:end], _read(k, at, more["k_descale"]), _read(v, at, more["v_descale"])
+        rows = table, max(0, first - reach), length
+        given = q[begin:end], _read(k, *rows, more["k_descale"]), _read(v, *rows, more["v_descale"])
         out[begin:end] = torch.nn.functional.scaled_dot_product_attention(
             *(each.float().transpose(0, 1)[None] for each in given),
             attn_mask=(back >= 0) & (back <= reach),
@@ -112,12 +115,13 @@ def _merge(output, first, first_lse, second, second_lse, output_lse=None, *_, **
 def install_mla():
     from vllm import _custom_ops
     from vllm.v1.attention.backends.mla import triton_mla
-    from vllm.v1.attention.backends.mla.prefill import cpu_sdpa, selector
+    from vllm.v1.attention.backends.mla.prefill import cpu_sdpa, registry, selector
     from vllm.v1.attention.ops import triton_merge_attn_states
 
     _custom_ops.concat_and_cache_mla = _write_latent
     _custom_ops.gather_and_maybe_dequant_cache = _gather_latent
     triton_merge_attn_states.merge_attn_states = _merge
     triton_mla.decode_attention_fwd = _attend_latent
-    (prefill,) = (kind for name, kind in vars(cpu_sdpa).items() if name.startswith("CPU"))
+    prefill = cpu_sdpa.CPUSDPAMLAPrefillBackend
     selector._auto_select_mla_prefill_backend = lambda *_: prefill
+    registry.MLAPrefillBackendEnum.get_class = lambda _: prefill  # until 0.31 without a selection

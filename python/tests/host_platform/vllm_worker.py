@@ -1,9 +1,7 @@
 """vLLM's GPU worker with model runner V2, whose kernels run in Triton's interpreter."""
 
 import contextlib
-import gc
 import os
-import sys
 import types
 
 import torch
@@ -18,11 +16,6 @@ for name in (
 torch.accelerator.memory_stats = lambda *_: {}
 torch.accelerator.get_memory_info = lambda *_: (8 << 30, 16 << 30)
 torch.cuda.get_device_capability = lambda *_: (9, 0)
-# vLLM collects garbage before it measures the device's memory, which takes 5 s of each start.
-_collect = gc.collect
-gc.collect = lambda *given: (
-    0 if sys._getframe(1).f_globals["__name__"].startswith("vllm.") else _collect(*given)
-)
 interpreter.install()
 
 from vllm.v1.worker import gpu_worker  # noqa: E402

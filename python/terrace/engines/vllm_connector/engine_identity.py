@@ -57,12 +57,12 @@ class EngineIdentity:
         self.current, self._asked_step = False, 0
         self._cache_empty |= cache_empty
 
-    def plan(self, work: Work, *, needed: bool, computes: bool) -> None:
+    def plan(self, work: Work, *, needed: bool) -> None:
         """Adds the question to a step, if it is due."""
-        if not self.current and not self._asked_step and (needed or computes):
+        if not self.current and not self._asked_step and (needed or work.computes):
             self._asked_step = work.step
             work.identify, work.cache_empty = True, self._cache_empty
-        if computes or work.loads or work.documents:
+        if work.computes or work.loads or work.documents:
             self._cache_empty = False
 
     def take(self, reports: Sequence[Report]) -> None:

@@ -135,6 +135,7 @@ class Work(WorkMetadata):  # type: ignore[misc]
     saves: list[Save] = field(default_factory=list)
     documents: list[DocumentWork] = field(default_factory=list)
     side_tokens: int = 0  # the budget of side passes
+    computes: bool = False  # the model runs
     prefills: bool = False  # some request computes a whole block
     identify: bool = False  # each worker answers with Report.update
     cache_empty: bool = False  # with `identify`: vLLM's cache has no KV

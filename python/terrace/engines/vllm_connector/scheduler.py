@@ -255,7 +255,8 @@ class SchedulerSide:
         left = self._engine.step_tokens - sum(step.scheduled.values())
         work.side_tokens = max(left, self._engine.step_tokens // 4, 1)
         work.prefills = max(step.scheduled.values(), default=0) >= self._engine.hash_tokens
-        self._identity.plan(work, needed=self._unanswered, computes=bool(step.scheduled))
+        work.computes = bool(step.scheduled)
+        self._identity.plan(work, needed=self._unanswered)
         threads_work = self._unanswered or self._held.waits_for_place() or self._workers_busy
         if not step.scheduled and threads_work:
             # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the

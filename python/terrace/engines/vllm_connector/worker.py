@@ -136,6 +136,8 @@ class WorkerSide:
         self.loads.submit(self._may_load)
         if self._full_graph:
             self.loads.wait_for_all_layers()
+        if not work.computes:  # vLLM 0.30 does not ask for the saves of such a step
+            self.save(work)
 
     def _may_load(self, load: Load) -> bool:
         return not self._weights.changed and self._adapters.may_load(load.subject.adapter)
@@ -145,8 +147,8 @@ class WorkerSide:
 
     def save(self, work: Work) -> None:
         """Starts one gather of all saves of the step. Called after the model's work is enqueued."""
-        self._saved_step = work.step
-        if work.saves and self._caches is not None and self._may_save():
+        is_due, self._saved_step = work.step > self._saved_step, work.step
+        if is_due and work.saves and self._caches is not None and self._may_save():
             with self._guard:
                 self._save(self._caches, work)
 
