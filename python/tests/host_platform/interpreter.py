@@ -3,12 +3,23 @@
 import functools
 import types
 
+import numpy as np
 from triton.runtime import interpreter
 
 from host_platform import nothing
 
 
+def _multiply(builder, left, right):
+    """The interpreter would multiply the bits of bfloat16 as integers."""
+    if not left.dtype.scalar.is_bf16():
+        return builder.binary_op(left, right, np.multiply)
+    wide = [(each.data.astype(np.uint32) << 16).view(np.float32) for each in (left, right)]
+    bits = (np.multiply(*wide).view(np.uint32) + 0x8000) >> 16
+    return interpreter.TensorHandle(bits.astype(np.uint16), left.dtype.scalar)
+
+
 def install():
+    interpreter.InterpreterBuilder.create_fmul = _multiply
     object.__setattr__(interpreter.interpreter_builder.options, "sanitize_overflow", False)
     # It would copy the whole storage of each argument onto itself.
     interpreter.GridExecutor._restore_args_dev = nothing
