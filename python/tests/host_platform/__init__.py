@@ -9,6 +9,7 @@ import sys
 
 sys.dont_write_bytecode = False  # else each start compiles the engine again
 os.environ.update(
+    OMP_NUM_THREADS="1",
     TRITON_INTERPRET="1",
     CUDA_VISIBLE_DEVICES="",
     TORCHDYNAMO_DISABLE="1",

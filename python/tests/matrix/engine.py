@@ -11,6 +11,7 @@ from vllm.platforms import current_platform
 from vllm_engine import Engine
 from vllm_models import eagle_of
 
+from matrix.faults import wrap
 from matrix.plan import ANSWER_TOKENS, DRAFTS, PREFIX_TOKENS, SUFFIX_TOKENS
 
 HANG_SECONDS = 120
@@ -120,6 +121,11 @@ class MatrixEngine(Engine):
         self.usage_max = 0.0  # of the KV cache
         self._numbers = itertools.count()
         self._taken = []
+        wrap(self.scheduler, "schedule", self._note_usage)
+
+    def _note_usage(self, *_):
+        """Before the step, because a pooling request ends in it."""
+        self.usage_max = max(self.usage_max, self.scheduler.kv_cache_manager.usage)
 
     def forget(self):
         """Empties vLLM's own cache. Afterwards a block that is not loaded holds noise."""
@@ -145,7 +151,6 @@ class MatrixEngine(Engine):
         while engine.has_unfinished_requests():
             assert time.monotonic() < end, "a request hangs"
             outputs |= {output.request_id: output for output in engine.step()}
-            self.usage_max = max(self.usage_max, self.scheduler.kv_cache_manager.usage)
             if not self.scheduler.running:
                 time.sleep(0.003)  # vLLM would spin while it waits for the connector
             if self.preempts:

@@ -22,6 +22,7 @@ from matrix.engine import HANG_SECONDS, TOKENS_MAX, Said, arguments_of
 from matrix.plan import ANSWER_TOKENS
 from matrix.processes import FORK
 
+ATTEMPTS = 5
 SLOW = 'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
 
 
@@ -110,17 +111,22 @@ def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
         failed = server.counter("blocks_load_failed")
         return ask(rank).cached == stored and server.counter("blocks_load_failed") == failed
 
+    def failed_blocks():
+        until(lambda: hits(1), "the second rank has the prompt again", run.RECOVERY_SECONDS)
+        failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
+        before = metric(node.metrics_port, sent)
+        with ThreadPoolExecutor(1) as thread:
+            asked = thread.submit(ask, 1, ANSWER_TOKENS)
+            while metric(node.metrics_port, sent) == before and not asked.done():
+                pass
+            (node.kill if case.fault == "kill" else node.freeze)()
+            asked.result()
+        (node.start if case.fault == "kill" else node.thaw)()
+        return server.counter("blocks_load_failed") - failed
+
     until(lambda: hits(0), "the first rank has stored the prompt", run.RECOVERY_SECONDS)
     assert hits(1), "the ranks share nothing"
-    failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
-    before = metric(node.metrics_port, sent)
-    with ThreadPoolExecutor(1) as thread:
-        asked = thread.submit(ask, 1, ANSWER_TOKENS)
-        while metric(node.metrics_port, sent) == before:
-            assert not asked.done(), "the node has paced no load"
-        (node.kill if case.fault == "kill" else node.freeze)()
-        asked.result()
-    (node.start if case.fault == "kill" else node.thaw)()
-    failed = server.counter("blocks_load_failed") - failed
-    assert failed > 0, "the fault has come after the load"
+    # A load of fp8 is short, so the fault may come after it.
+    failed = next(filter(None, (failed_blocks() for _ in range(ATTEMPTS))), 0)
+    assert failed > 0, "each fault has come after the load"
     return f"the second rank hit {stored} tokens, then {failed} blocks failed"
