@@ -29,7 +29,9 @@ def lines(caplog, name):
 def test_only_engines_of_the_same_model_are_compared_and_each_once(own_node, caplog):
     with terrace.Client(own_node.endpoint) as client:
         stored = client.namespace(NAMESPACE, FINGERPRINT)
-        slot = stored.raw_keys([f"vllm/weights/{Identity.of('', '', USUAL).fields['weights']}/0".encode()])
+        slot = stored.raw_keys(
+            [f"vllm/weights/{Identity.of('', '', USUAL).fields['weights']}/0".encode()]
+        )
         stored.put(slot, [b"of another program"]).wait().check()
         with (
             engine(own_node, "first", "prefill"),
