@@ -2,6 +2,7 @@
 hardly show a forgotten rotation or a wrong choice of tokens; the log-probability does."""
 
 import json
+import os
 import statistics
 
 import pytest
@@ -15,6 +16,8 @@ from vllm_reuse import ask, forget, ingest, joined
 
 DIFFERENCE_MAX = 0.2
 ROWS = json.loads(repair_reference.RESULTS.read_text())
+# Each takes 40 s. test_vllm_documents.py has them all on a random model.
+METHODS = repair_reference.METHODS if os.environ.get("TERRACE_LONG_RUN") else ("none", "query")
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +47,7 @@ def store(engine, tokens, ranges, method, salt):
     until(lambda: scheduler_of(engine).connector._scheduler._lookups._in_flight == 0, "notes")
 
 
-@pytest.mark.parametrize("method", repair_reference.METHODS)
+@pytest.mark.parametrize("method", METHODS)
 def test_a_method_agrees_with_its_reference(engine, prompts, method):
     # These must not find the exact KV that others store, or store it for them.
     salt, differences = method if method in ("mpic", "kvlink", "cachecraft") else None, []
