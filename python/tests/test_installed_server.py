@@ -13,11 +13,12 @@ import pytest
 import terrace
 import terrace.rag
 import vllm_engine
-from terrace.engines.vllm_server import VllmServer, metric
+from terrace.engines.vllm_server import VllmServer, _metric_at
 from terrace.local_node import LocalNode
 from vllm_models import write_model_with_tokenizer
 
 SEPARATOR = " w300 w301 "  # the model knows only such words
+WAITING = "terrace_server_paced_waiting"
 
 
 @pytest.fixture(scope="module")
@@ -95,22 +96,30 @@ def test_an_openai_client_reuses_an_ingested_folder(server, node, tmp_path):
 
 
 def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, config):
-    """A load takes milliseconds, so the node gets a limit on its speed, and no views."""
-    config.write_text(
-        'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
-    )
+    """A load takes milliseconds. So the node gets a limit on its speed, which a store uses up, and
+    the load waits for at most a second."""
+    config.write_text('shm = false\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n')
+    prompt = vllm_engine.prompt(2, 100)["prompt_token_ids"]
+    right = server.complete(prompt, 8)["answer"]
+
+    def kill_meets_a_load():
+        end = time.monotonic() + 60
+        while server.forget() or server.complete(prompt, 1)["cached_tokens"] < 96:
+            assert time.monotonic() < end, "the server does not find the node again"
+            time.sleep(0.5)
+        server.forget()
+        failed = server.counter("blocks_load_failed")
+        metrics = f"http://127.0.0.1:{node.metrics_port}"
+        with terrace.Client(node.endpoint) as other, ThreadPoolExecutor(1) as thread:
+            busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
+            busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=60)
+            asked = thread.submit(server.complete, prompt, 8)
+            while not (_metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
+                pass
+            node.kill()
+            assert asked.result()["answer"] == right
+        node.start()
+        return server.counter("blocks_load_failed") > failed
+
     node.restart()
-    prompt = vllm_engine.prompt(2, 490)["prompt_token_ids"]
-    right, end = server.complete(prompt, 8)["answer"], time.monotonic() + 60
-    while server.forget() or server.complete(prompt, 1)["cached_tokens"] < 480:
-        assert time.monotonic() < end, "the server does not find the node again"
-    server.forget()
-    failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
-    before = metric(node.metrics_port, sent)
-    with ThreadPoolExecutor(1) as thread:
-        asked = thread.submit(server.complete, prompt, 8)
-        while metric(node.metrics_port, sent) == before:
-            assert not asked.done(), "the node has paced no load"
-        node.kill()
-        assert asked.result()["answer"] == right
-    assert server.counter("blocks_load_failed") > failed
+    assert any(kill_meets_a_load() for _ in range(5))

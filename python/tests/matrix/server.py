@@ -11,8 +11,9 @@ import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+import terrace
 from several_nodes import until
-from terrace.engines.vllm_server import _DIRECT, _free_port, metric
+from terrace.engines.vllm_server import _DIRECT, _free_port, _metric_at, metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
 from vllm_engine import BLOCK_TOKENS
@@ -23,6 +24,7 @@ from matrix.plan import ANSWER_TOKENS
 from matrix.processes import FORK
 
 ATTEMPTS = 5
+WAITING = "terrace_server_paced_waiting"
 SLOW = 'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
 
 
@@ -113,11 +115,14 @@ def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
 
     def failed_blocks():
         until(lambda: hits(1), "the second rank has the prompt again", run.RECOVERY_SECONDS)
-        failed, sent = server.counter("blocks_load_failed"), "terrace_server_paced_bytes_total"
-        before = metric(node.metrics_port, sent)
-        with ThreadPoolExecutor(1) as thread:
+        failed = server.counter("blocks_load_failed")
+        metrics = f"http://127.0.0.1:{node.metrics_port}"
+        with terrace.Client(node.endpoint) as other, ThreadPoolExecutor(1) as thread:
+            # The node would send a short load at once, unless a store has used up the limit.
+            busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
+            busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=HANG_SECONDS)
             asked = thread.submit(ask, 1, ANSWER_TOKENS)
-            while metric(node.metrics_port, sent) == before and not asked.done():
+            while not (_metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
                 pass
             (node.kill if case.fault == "kill" else node.freeze)()
             asked.result()
@@ -126,7 +131,7 @@ def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
 
     until(lambda: hits(0), "the first rank has stored the prompt", run.RECOVERY_SECONDS)
     assert hits(1), "the ranks share nothing"
-    # A load of fp8 is short, so the fault may come after it.
+    # The load waits for at most half a second, so the fault may come after it.
     failed = next(filter(None, (failed_blocks() for _ in range(ATTEMPTS))), 0)
     assert failed > 0, "each fault has come after the load"
     return f"the second rank hit {stored} tokens, then {failed} blocks failed"
