@@ -91,22 +91,22 @@ def main():
     vllm_engine.import_engine()
     oracles, models = {}, {}
     for model, form in dict.fromkeys((setup.model, setup.form) for setup in setups):
-        its = [s for s in setups if (s.model, s.form) == (model, form)]
-        cases = {case for s in its if s.scheduling != "burst" for case in s.cases}
-        schedulings = {s.scheduling for s in its}
         # A chunk with fewer than 64 channels on a rank would stay whole.
-        name, kv_heads = f"{model}/{form}", 4 if form == "exact" else 2
-        models[name] = in_own_process(WRITERS[model], folder / f"{model}-{form}", kv_heads)
-        if "eagle" in schedulings:
-            in_own_process(write_eagle, f"{models[name]}-eagle", kv_heads)
-        oracles[name] = ask_oracle, models[name], model, form, options.seed, cases, schedulings
+        kv_heads = 4 if form == "exact" else 2
+        models[model, form] = in_own_process(WRITERS[model], folder / f"{model}-{form}", kv_heads)
+        if any((s.model, s.form, s.scheduling) == (model, form, "eagle") for s in setups):
+            in_own_process(write_eagle, f"{models[model, form]}-eagle", kv_heads)
+    for oracle in dict.fromkeys(setup.oracle() for setup in setups):
+        its = [setup for setup in setups if setup.oracle() == oracle]
+        oracles[oracle] = ask_oracle, oracle, models[oracle.model, oracle.form], options.seed, its
     answers = dict(run_all(oracles, options.jobs, folder))
-    for model, result in answers.items():
+    for oracle, result in answers.items():
         if isinstance(result, AssertionError):
-            sys.exit(f"vLLM without a connector fails on model {model}; see {folder}\n{result}")
-    names = {setup: f"{setup.model}/{setup.form}" for setup in setups}
+            sys.exit(f"vLLM without a connector fails as {oracle}; see {folder}\n{result}")
     runs = {s: run_server if s.scheduling == "data-parallel" else run_setup for s in setups}
-    jobs = {s: (runs[s], s, models[name], options.seed, answers[name]) for s, name in names.items()}
+    jobs = {
+        s: (runs[s], s, models[s.model, s.form], options.seed, answers[s.oracle()]) for s in setups
+    }
     for setup, result in run_all(jobs, options.jobs, folder):
         if isinstance(result, AssertionError):
             failed += len(setup.cases)

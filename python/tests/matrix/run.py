@@ -32,11 +32,12 @@ FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
 
 
-def ask_oracle(folder, model, form, seed, cases, schedulings):  # noqa: PLR0917
-    """The answers of an engine without a connector, by prompt."""
-    engine = MatrixEngine(folder, model, "plain", form)
+def ask_oracle(oracle, folder, seed, setups):
+    """The answers of an engine without a connector to the prompts of these setups, by prompt."""
+    engine = MatrixEngine(folder, oracle.model, oracle.scheduling, oracle.form)
+    cases = {case for setup in setups if setup.scheduling != "burst" for case in setup.cases}
     answers = {}
-    for prompt in plan.burst(seed) if "burst" in schedulings else ():
+    for prompt in plan.burst(seed) if any(s.scheduling == "burst" for s in setups) else ():
         engine.forget()
         (answers[tuple(prompt)],) = engine.ask([prompt], plan.BURST_ANSWER_TOKENS)
     for case in cases:
@@ -132,8 +133,7 @@ def run_burst(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     """The fault meets the first load. The other prompts are on either node."""
     prompts = plan.burst(seed)
     store_burst(engine, setup, prompts, answers)
-    until_stored(engine, prompts[0], STORED_TOKENS)
-    saboteur.spread()
+    store_on_both(engine, saboteur, prompts[0])
     engine.forget()
     before, engine.usage_max = engine.counters(), 0
     saboteur.arm(case, prompts[0])
@@ -170,8 +170,7 @@ def store_burst(engine, setup, prompts, answers):
 
 def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     prefix, prompts = case.prompts(seed)
-    until_stored(engine, prefix, STORED_TOKENS)
-    saboteur.spread()
+    store_on_both(engine, saboteur, prefix)
     engine.forget()
     before = engine.counters()
     saboteur.arm(case, prompts[0])
@@ -238,8 +237,19 @@ def check(said, right, setup):
     assert not wrong, f"WRONG ANSWER after {said.cached} cached tokens: {wrong}"
 
 
+def store_on_both(engine, saboteur, prompt):
+    """After a fault each client of the engine reconnects at its own time. So a load from both nodes
+    must succeed before the next fault."""
+    end = time.monotonic() + RECOVERY_SECONDS
+    until_stored(engine, prompt, STORED_TOKENS)
+    saboteur.spread()
+    while until_stored(engine, prompt, STORED_TOKENS) > 1:
+        assert time.monotonic() < end, engine.counters()
+        saboteur.spread()
+
+
 def until_stored(engine, prompt, tokens, tokens_out=1, each=lambda _: None):
-    """Asks until the engine loads so many tokens without a failure."""
+    """Asks until the engine loads so many tokens without a failure. Returns how often it asked."""
     end = time.monotonic() + RECOVERY_SECONDS
     for attempt in itertools.count():
         engine.forget()
@@ -250,7 +260,7 @@ def until_stored(engine, prompt, tokens, tokens_out=1, each=lambda _: None):
         whole = said.reuse is None or said.reuse["tokens_loaded"] == DOCUMENT_TOKENS
         whole &= engine.counters()["tokens_computed_beside_loads"] == computed
         if whole and said.cached == tokens and engine.counters()["blocks_load_failed"] == failed:
-            return
+            return attempt + 1
         assert time.monotonic() < end, f"{said.cached} of {tokens} tokens; {engine.counters()}"
         time.sleep(min(0.05 * attempt, 0.5))
 
