@@ -188,8 +188,6 @@ class DemoTest(unittest.TestCase):
                 "demo",
                 "--docs",
                 scratch,
-                "--rounds",
-                "1",
                 "--no-slow-link",
                 "--document-tokens",
                 "1024",
