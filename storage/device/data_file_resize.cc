@@ -4,6 +4,7 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <tuple>
 
 #include "base/check.h"
 #include "base/system/log.h"
@@ -19,7 +20,8 @@ Status DataFile::resize(uint64_t bytes, const GoOn& go_on) {
   if (bytes > size_bytes()) {
     const Status longer = lengthen(bytes, go_on);
     const auto end = static_cast<off_t>(std::max(size_bytes(), said_bytes_));
-    if (!longer.ok() && !block_device_) (void)::ftruncate(fd(), end);
+    // If this fails too, the file stays longer than its identity says, as after a crash here.
+    if (!longer.ok() && !block_device_) std::ignore = ::ftruncate(fd(), end);
     TERRACE_RETURN_IF_ERROR(longer);
   }
   DataFileIdentity now = identity_;

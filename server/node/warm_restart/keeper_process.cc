@@ -14,6 +14,7 @@
 #include <charconv>
 #include <cstdio>
 #include <cstring>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -278,7 +279,7 @@ int run_keeper_program(int count, const char* const* arguments) {
   if (server < 0) return fail("fork: " + std::string(std::strerror(errno)));
   if (server > 0) return 0;  // the child listens already, so the parent's caller may connect
   (void)::setsid();
-  (void)::chdir("/");
+  std::ignore = ::chdir("/");
   // Otherwise a reader of the node's output would never see its end.
   const Fd null(::open("/dev/null", O_RDWR | O_CLOEXEC));
   for (const int standard : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
