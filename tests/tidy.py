@@ -193,6 +193,17 @@ def text_problems(root, names):
                 yield f"{path.relative_to(root)}:{number}: there is no {named}"
 
 
+def install_problems(root):
+    """On PyPI the name terrace belongs to another project."""
+    advice = re.compile(r"""pip install (-\S+ )*['"]?terrace(?![\w/-])""")
+    for folder in (".", "docs", "deploy", "examples", "python", *ALLOWED):
+        for path in sorted(root.glob("*" if folder == "." else f"{folder}/**/*")):
+            if path.is_file() and path.suffix != ".pyc" and path.name != "tidy_test.py":
+                for number, line in enumerate(path.read_text(errors="replace").splitlines(), 1):
+                    if advice.search(line):
+                        yield f"{path.relative_to(root)}:{number}: that installs another project"
+
+
 # Known exceptions. Add none.
 DEFINED_TWICE = {"ComputeRight", "ControllerCalls", "HttpAnswer", "HttpRequest", "TierPrices"}
 
@@ -218,6 +229,7 @@ def problems(root):
     names = {path.relative_to(root).as_posix() for path in sources}
     yield from folder_problems(root, names)
     yield from text_problems(root, names)
+    yield from install_problems(root)
     yield from type_problems(root, names)
 
 

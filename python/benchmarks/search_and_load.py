@@ -5,7 +5,7 @@ search     a search and the load of its five documents from NVMe, beside each of
 knowledge  recall, rows read and time of a search in tables, beside the exhaustive search
 expand     the read of chunk embeddings, and of the KV of a tenth of the chunks, beside all KV
 
-A document has the KV of SmolLM2-135M: 22.5 KiB a token. `knowledge` needs terrace[semantic]."""
+A document has the KV of SmolLM2-135M: 22.5 KiB a token. `knowledge` needs the extra `semantic`."""
 
 from __future__ import annotations
 

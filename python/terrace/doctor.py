@@ -65,7 +65,7 @@ def check_plugin() -> Check:
         "vllm plug-in",
         "warn",
         "the package terrace is not installed here, only imported",
-        "pip install terrace, or name the module: "
+        "install Terrace's wheel or checkout with pip, or name the module: "
         '"kv_connector_module_path": "terrace.engines.vllm_connector"',
     )
 

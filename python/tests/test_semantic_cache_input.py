@@ -25,7 +25,7 @@ def test_the_callers_vectors_need_no_package(node):
     command = [sys.executable, "-S", "-c", script]
     ran = subprocess.run(command, cwd=ROOT / "python", capture_output=True, text=True, check=False)
     assert ran.stdout == "answer\n"
-    assert "pip install 'terrace[semantic]'" in ran.stderr
+    assert "pip install huggingface_hub numpy onnxruntime 'tokenizers<1'" in ran.stderr
 
 
 @pytest.mark.parametrize(

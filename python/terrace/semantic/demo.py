@@ -28,7 +28,7 @@ from terrace.semantic.cache import SemanticCache
 from terrace.semantic.decisions import FixedThreshold, LearnedThreshold
 from terrace.semantic.demo_file import read_questions
 from terrace.semantic.demo_questions import shop_questions
-from terrace.semantic.embedding import DEFAULT_MODEL, OnnxEmbedding
+from terrace.semantic.embedding import DEFAULT_MODEL, INSTALL, OnnxEmbedding
 
 DEFAULTS = {
     "questions": None,
@@ -183,7 +183,7 @@ def run(options: argparse.Namespace) -> int:
 def add_options(parser: argparse.ArgumentParser) -> None:
     """An option that is not given stays out of the namespace."""
     group = parser.add_argument_group(
-        "the semantic cache", "needs: pip install 'terrace[semantic]'",
+        "the semantic cache", f"needs: {INSTALL}",
         argument_default=argparse.SUPPRESS,
     )  # fmt: skip
 

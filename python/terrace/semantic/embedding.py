@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol, runtime_checkable
 
 DEFAULT_MODEL = "Xenova/all-MiniLM-L6-v2"
+# The packages of the extra "semantic". On PyPI the name terrace belongs to another project.
+INSTALL = "pip install huggingface_hub numpy onnxruntime 'tokenizers<1'"
 DIMENSIONS_MAX = 4096  # of proto/index_limits.h
 CHARS_READ = 1000  # what a model is taken to read if the caller does not say
 _BATCH_TEXTS = 32
@@ -78,8 +80,8 @@ class OnnxEmbedding:
     """A sentence transformer with mean pooling, on the CPU. Thread-safe.
 
     `model` is a name on the Hugging Face hub, or a folder with tokenizer.json and model.onnx or
-    onnx/model.onnx. It reads the first `tokens_max` tokens of a text. ImportError: the extra
-    terrace[semantic] is missing. OSError: the model cannot be found."""
+    onnx/model.onnx. It reads the first `tokens_max` tokens of a text. ImportError: a package of
+    the extra "semantic" is missing. OSError: the model cannot be found."""
 
     def __init__(
         self,
@@ -96,7 +98,7 @@ class OnnxEmbedding:
         if not tokenizers.__version__.startswith("0."):
             raise ImportError(
                 f"the ONNX embedding needs tokenizers below 1.0, and finds "
-                f"{tokenizers.__version__}: pip install 'terrace[semantic]'"
+                f"{tokenizers.__version__}: {INSTALL}"
             )
         weights, vocabulary = _files_of(os.fspath(model))
         self._tokenizer = tokenizers.Tokenizer.from_file(str(vocabulary))
@@ -159,7 +161,7 @@ def _package(name: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         raise ImportError(
-            f"the ONNX embedding needs the package {name}: pip install 'terrace[semantic]', "
+            f"the ONNX embedding needs the package {name}: {INSTALL}, "
             "or pass an embedding of your own"
         ) from error
 

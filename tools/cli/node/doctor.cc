@@ -37,7 +37,7 @@ std::vector<Check> check_engine(const std::string& python) {
       run_program({python, "-m", "terrace", "doctor", "--lines"}, kEngineTimeout);
   if (!output.ok()) {
     return {{"engine " + python, Verdict::fail, output.status().to_string(),
-             "install the package there: " + python + " -m pip install terrace"}};
+             "install Terrace's wheel or checkout there: " + python + " -m pip install PATH"}};
   }
   std::vector<Check> checks;
   std::istringstream lines(*output);
