@@ -21,7 +21,7 @@ spec:
       - {key: nvidia.com/gpu, operator: Exists}
       containers:
       - name: vllm
-        image: registry.example.org/vllm-with-terrace  # vLLM and the Python package terrace
+        image: registry.example.org/vllm-with-terrace  # deploy/container/Containerfile.vllm
         command: [vllm, serve, MODEL]
         args:
         - --kv-transfer-config
