@@ -23,9 +23,6 @@ set(TERRACE_SDK_HEADERS
 set(TERRACE_SDK_NEEDS
   grpc++:libgrpc++-dev gpr:libgrpc-dev absl_synchronization:libabsl-dev protobuf:libprotobuf-dev
   spdlog:libspdlog-dev fmt:libfmt-dev ssl:libssl-dev crypto:libssl-dev uring:liburing-dev isal:libisal-dev)
-if(ibverbs_FOUND)
-  list(APPEND TERRACE_SDK_NEEDS ibverbs:libibverbs-dev)
-endif()
 
 # One archive of all parts, so that its user has to know neither the parts nor their order.
 add_library(terrace_sdk STATIC)
@@ -74,7 +71,6 @@ install(TARGETS terrace_shared COMPONENT sdk)
 file(GLOB c_headers client/capi/terrace*.h)
 install(FILES ${c_headers} DESTINATION ${CMAKE_INSTALL_INCLUDEDIR} COMPONENT sdk)
 
-find_package(Python3 REQUIRED COMPONENTS Interpreter)
 add_test(NAME sdk_headers
          COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/sdk_headers.py
                  ${PROJECT_SOURCE_DIR} ${TERRACE_SDK_HEADERS})

@@ -36,6 +36,7 @@ set(CPACK_COMPONENT_NODE_DESCRIPTION "KV-cache store for language-model inferenc
  the command line terrace with its benchmarks and simulations in terrace-evaluation.")
 set(CPACK_DEBIAN_NODE_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_NODE_PACKAGE_DEPENDS adduser)
+set(CPACK_DEBIAN_PACKAGE_RECOMMENDS ibverbs-providers)  # for RDMA, loaded at run time
 set(CPACK_DEBIAN_NODE_PACKAGE_CONTROL_EXTRA
     ${packaging}/conffiles ${packaging}/postinst ${packaging}/prerm ${packaging}/postrm)
 

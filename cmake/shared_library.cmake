@@ -31,4 +31,4 @@ target_link_options(terrace_shared PRIVATE
   -Wl,--gc-sections -Wl,--as-needed)
 target_link_libraries(terrace_shared PRIVATE
   -Wl,--start-group ${inside} -Wl,--end-group ${abseil} re2 protobuf::libprotobuf spdlog::spdlog PkgConfig::uring
-  PkgConfig::isal $<$<BOOL:${ibverbs_FOUND}>:ibverbs> Threads::Threads dl)
+  PkgConfig::isal Threads::Threads dl)

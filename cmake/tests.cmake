@@ -20,7 +20,6 @@
 set(TERRACE_TEST_KIND unit)
 set(TERRACE_TESTS "unit;system;crash;script;unsanitized" CACHE STRING
     "Kinds of tests that are built and run")
-find_package(Python3 REQUIRED COMPONENTS Interpreter)
 set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/count-tests
 # For tools/check-changed, a line for each entry: its name, its program, its sources.
 set(TERRACE_TEST_LIST ${PROJECT_BINARY_DIR}/tests.txt)
@@ -153,7 +152,8 @@ function(terrace_test_program program optimized)
     return()
   endif()
   add_executable(${program} EXCLUDE_FROM_ALL)
-  target_link_libraries(${program} PRIVATE terrace_warnings GTest::gtest_main)
+  target_link_libraries(${program} PRIVATE terrace_warnings
+                        $<TARGET_NAME_IF_EXISTS:GTest::gtest_main>)
   terrace_compile_together(${program})
   # Sources compiled together: a local name in one test may be a constant in another one's source.
   set_target_properties(${program} PROPERTIES TERRACE_MAY_SHADOW ${TERRACE_UNITY})

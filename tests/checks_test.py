@@ -86,6 +86,23 @@ class ChoiceTest(unittest.TestCase):
         self.assertEqual(sources_for({"base/clock.h"}, compiled), {"base/clock.cc"})
 
 
+class DependencyTest(unittest.TestCase):
+    def missing(self, *options):
+        """The packages that CMake asks for on a machine without RocksDB and GoogleTest."""
+        hidden = [f"-DCMAKE_DISABLE_FIND_PACKAGE_{name}=ON" for name in ("RocksDB", "GTest")]
+        with tempfile.TemporaryDirectory() as scratch:
+            command = ["cmake", "-G", "Ninja", "-S", ROOT, "-B", scratch, *hidden, *options]
+            run = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertNotEqual(run.returncode, 0)
+        return run.stderr.partition("apt-get install ")[2].splitlines()[0].split()
+
+    def test_one_command_installs_all_that_is_missing(self):
+        self.assertEqual(self.missing(), ["librocksdb-dev", "libgtest-dev"])
+
+    def test_the_python_package_needs_no_test_library(self):
+        self.assertEqual(self.missing("-DSKBUILD=2"), ["librocksdb-dev"])
+
+
 class TableTest(unittest.TestCase):
     def test_each_benchmark_replaces_its_own_table_and_marks_a_miss(self):
         bench = runpy.run_path(ROOT / "tools/bench-all")

@@ -1,9 +1,8 @@
-# Without libibverbs, RdmaTransport::create() returns an error.
+# Without the headers of libibverbs, RdmaTransport::create() returns an error.
 if(ibverbs_FOUND)
   set(rdma_sources rdma/rdma_address.cc rdma/rdma_device.cc rdma/rdma_grants.cc rdma/rdma_peer.cc
       rdma/rdma_peer_failover.cc rdma/rdma_queue_pair.cc rdma/rdma_transfers.cc rdma/rdma_transfers_post.cc
-      rdma/rdma_transport.cc)
-  set(rdma_deps PkgConfig::ibverbs)
+      rdma/rdma_transport.cc rdma/verbs.cc)
 else()
   set(rdma_sources rdma/rdma_unavailable.cc)
 endif()
@@ -18,7 +17,11 @@ terrace_library(transport
           tcp/tcp_listener.cc tcp/tcp_peer.cc tcp/tcp_peer_receive.cc
           tcp/tcp_send_queue.cc tcp/tcp_transport.cc tls/tls_credentials.cc tls/tls_stream.cc ${rdma_sources}
   DEPS terrace::base
-  PRIVATE_DEPS OpenSSL::SSL ${rdma_deps})
+  PRIVATE_DEPS OpenSSL::SSL ${CMAKE_DL_LIBS})
+if(ibverbs_FOUND)
+  target_include_directories(terrace_transport SYSTEM PUBLIC ${ibverbs_INCLUDE_DIRS})
+  terrace_test(rdma/verbs_test DEPS terrace::transport)
+endif()
 terrace_test(frames/frame_receiver_test DEPS terrace::transport)
 terrace_test(rdma/rdma_memory_test DEPS terrace::transport)
 terrace_test(rdma/rdma_wire_test DEPS terrace::transport)

@@ -6,6 +6,7 @@ if(CMAKE_SOURCE_DIR STREQUAL CMAKE_CURRENT_SOURCE_DIR)
     set(CMAKE_CUDA_ARCHITECTURES 80 90)
   endif()
   project(terrace_gpu_check LANGUAGES CXX CUDA)
+  set(TERRACE_NVCC ${CMAKE_CUDA_COMPILER})
   set(CMAKE_CXX_STANDARD 20)
   set(CMAKE_CUDA_STANDARD 17)
   if(NOT CMAKE_BUILD_TYPE)
@@ -28,4 +29,4 @@ set_source_files_properties(../documents/on_cpu.cc PROPERTIES
 target_include_directories(gpu_check PRIVATE ../..)
 target_link_libraries(gpu_check PRIVATE CUDA::cudart_static CUDA::cublas ${CMAKE_DL_LIBS})
 target_compile_options(gpu_check PRIVATE
-  $<$<COMPILE_LANGUAGE:CXX>:-Wall -Wextra -Wconversion -Wshadow -Werror>)
+  $<$<COMPILE_LANGUAGE:CXX>:-Wall -Wextra -Wconversion -Wshadow $<$<BOOL:${TERRACE_WERROR}>:-Werror>>)

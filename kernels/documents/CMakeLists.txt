@@ -8,6 +8,6 @@ if(TERRACE_SANITIZE)  # the tests take less time than optimizing for three vecto
 else()  # GCC vectorizes a choice between two floats only if neither can trap
   target_compile_options(terrace_document_kernels PRIVATE -O3 -fopenmp-simd -fno-trapping-math)
 endif()
-if(TERRACE_HAS_CUDA)
+if(TERRACE_NVCC)
   terrace_kernel_image(terrace_document_kernels device_code.cu TERRACE_HAS_DOCUMENT_KERNELS)
 endif()

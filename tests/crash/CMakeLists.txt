@@ -1,5 +1,6 @@
 set(TERRACE_TEST_KIND crash)
-terrace_library(crash_run SOURCES crash_run.cc DEPS terrace::storage terrace::sim GTest::gtest)
+terrace_library(crash_run SOURCES crash_run.cc DEPS terrace::storage terrace::sim
+                $<TARGET_NAME_IF_EXISTS:GTest::gtest>)
 if(TERRACE_SANITIZE)
   target_compile_definitions(terrace_crash_run PRIVATE TERRACE_SANITIZED)
 endif()

@@ -1,24 +1,11 @@
 // Goal: a port's address may change while the transport runs, and errors of the library name their
 // reason. Method: an RDMA device that the test creates on a network device of its own; functions of
 // libibverbs that fail without setting errno. Needs root and RDMA.
-#include <dlfcn.h>
-
 #include <cerrno>
 #include <cstdlib>
 #include <cstring>
 
 #include "tests/rdma/rdma_fixture.h"
-
-namespace {
-int modify_fails_with = 0;  // 0: it does its work
-}  // namespace
-
-/// Replaces the library's function in this program.
-extern "C" int ibv_modify_qp(ibv_qp* qp, ibv_qp_attr* attributes, int mask) {
-  using Modify = int (*)(ibv_qp*, ibv_qp_attr*, int);
-  static const auto real = reinterpret_cast<Modify>(::dlsym(RTLD_NEXT, "ibv_modify_qp"));
-  return modify_fails_with != 0 ? modify_fails_with : real(qp, attributes, mask);
-}
 
 namespace terrace {
 namespace {
@@ -65,10 +52,11 @@ TEST_F(RdmaDeviceTest, errors_name_the_reason_that_the_call_returned) {
     EXPECT_EQ(status.code(), StatusCode::kUnavailable);
     return status.message().find(std::strerror(error_number)) != std::string::npos;
   };
-  modify_fails_with = EMSGSIZE;
+  const Verbs real = verbs();
+  verbs().modify_qp = [](ibv_qp*, ibv_qp_attr*, int) { return EMSGSIZE; };
   errno = ENOENT;  // of an earlier call
   const Status refused = RdmaQueuePair::create(device, RdmaQueuePair::Kind::message, 1).status();
-  modify_fails_with = 0;
+  verbs() = real;
   EXPECT_TRUE(reason(refused, EMSGSIZE)) << refused.message();
 
   const auto pair = RdmaQueuePair::create(device, RdmaQueuePair::Kind::message, 2);

@@ -2,6 +2,8 @@
 
 #include <cstring>
 
+#include "transport/rdma/verbs.h"
+
 namespace terrace {
 namespace {
 
@@ -17,7 +19,10 @@ int best_gid(ibv_context* context, uint8_t port, int count) {
   int best_rank = -1;
   for (int i = 0; i < count && i < kGidsMax; ++i) {
     ibv_gid_entry entry{};
-    if (ibv_query_gid_ex(context, port, static_cast<uint32_t>(i), &entry, 0) != 0) continue;
+    if (verbs().query_gid_ex(context, port, static_cast<uint32_t>(i), &entry, 0, sizeof(entry)) !=
+        0) {
+      continue;
+    }
     const bool v2 = entry.gid_type == IBV_GID_TYPE_ROCE_V2;
     const int rank = (v2 ? 2 : 0) + (is_ipv4(entry.gid) ? 1 : 0);
     if (rank > best_rank) {
@@ -34,7 +39,7 @@ StatusOr<RdmaAddress> read_rdma_address(ibv_context* context, uint8_t port,
                                         const std::string& name) {
   RdmaAddress out;
   const int index = gid_index >= 0 ? gid_index : best_gid(context, port, attributes.gid_tbl_len);
-  if (index >= kGidsMax || ibv_query_gid(context, port, index, &out.gid) != 0) {
+  if (index >= kGidsMax || verbs().query_gid(context, port, index, &out.gid) != 0) {
     return error(StatusCode::kUnavailable,
                  "RDMA port " + name + " has no GID " + std::to_string(index));
   }

@@ -39,6 +39,11 @@ int rights_of(RdmaAccess access) {
   return IBV_ACCESS_LOCAL_WRITE | (access == RdmaAccess::peers ? kPeers : 0);
 }
 
+/// The library's symbol fills the older fields of the structure, which are all that we read.
+int query_port(ibv_context* context, uint8_t port, ibv_port_attr* out) {
+  return verbs().query_port(context, port, reinterpret_cast<_compat_ibv_port_attr*>(out));
+}
+
 uint8_t mtu_enum(uint32_t bytes) {
   uint8_t mtu = 1;
   while (mtu < 5 && (128u << (mtu + 1)) <= bytes) ++mtu;
@@ -71,9 +76,10 @@ RdmaDevice::~RdmaDevice() {
 
 StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(const RdmaOptions& options,
                                                                         Loop* loop, Sink* sink) {
+  TERRACE_RETURN_IF_ERROR(system_verbs().status());
   int count = 0;
-  ibv_device** const list = ibv_get_device_list(&count);
-  const std::unique_ptr<ibv_device*, void (*)(ibv_device**)> owner(list, ibv_free_device_list);
+  ibv_device** const list = verbs().get_device_list(&count);
+  const std::unique_ptr<ibv_device*, void (*)(ibv_device**)> owner(list, verbs().free_device_list);
   if (list == nullptr || count == 0) {
     return error(StatusCode::kUnavailable,
                  "no RDMA device: ibv_get_device_list found none; load a driver or use tcp");
@@ -93,7 +99,7 @@ StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(const Rd
     const std::string name = wanted.substr(0, colon);
     const int port = colon == std::string::npos ? 1 : std::atoi(wanted.c_str() + colon + 1);
     const auto found = std::find_if(list, list + count, [&name](ibv_device* device) {
-      return name == ibv_get_device_name(device);
+      return name == verbs().get_device_name(device);
     });
     if (found == list + count || port < 1 || port > 255 || out.size() == paths_max) {
       return error(StatusCode::kUnavailable, "no RDMA device " + wanted + ", or too many named");
@@ -110,14 +116,14 @@ StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(const Rd
 }
 
 Status RdmaDevice::open(ibv_device* device, uint8_t port) {
-  name_ = ibv_get_device_name(device);
+  name_ = verbs().get_device_name(device);
   if (port != 1) name_ += ":" + std::to_string(port);
   port_number_ = port;
-  context_.reset(ibv_open_device(device));
+  context_.reset(verbs().open_device(device));
   if (!context_) return verbs_error(errno, "opening RDMA device " + name_);
   ibv_port_attr attributes{};
-  int failed = ibv_query_device(context_.get(), &limits_);
-  if (failed == 0) failed = ibv_query_port(context_.get(), port, &attributes);
+  int failed = verbs().query_device(context_.get(), &limits_);
+  if (failed == 0) failed = query_port(context_.get(), port, &attributes);
   if (failed != 0) return verbs_error(failed, "querying RDMA device " + name_);
   if (attributes.state != IBV_PORT_ACTIVE) {
     return error(StatusCode::kUnavailable, "RDMA port " + name_ + " is not active");
@@ -125,15 +131,15 @@ Status RdmaDevice::open(ibv_device* device, uint8_t port) {
   TERRACE_ASSIGN_OR_RETURN(address_, read_address(attributes));
   mtu_ = static_cast<uint8_t>(attributes.active_mtu);
   if (options_.mtu != 0) mtu_ = std::min(mtu_, mtu_enum(options_.mtu));
-  domain_.reset(ibv_alloc_pd(context_.get()));
-  channel_.reset(ibv_create_comp_channel(context_.get()));
+  domain_.reset(verbs().alloc_pd(context_.get()));
+  channel_.reset(verbs().create_comp_channel(context_.get()));
   if (!domain_ || !channel_) return verbs_error(errno, "setting up RDMA device " + name_);
   const int completions = std::min<int>(kCompletionsAtFirst, limits_.max_cqe);
-  cq_.reset(ibv_create_cq(context_.get(), completions, nullptr, channel_.get(), 0));
+  cq_.reset(verbs().create_cq(context_.get(), completions, nullptr, channel_.get(), 0));
   ibv_srq_init_attr receives{};
   receives.attr.max_wr = std::min<uint32_t>(kFramesMax, static_cast<uint32_t>(limits_.max_srq_wr));
   receives.attr.max_sge = 1;
-  srq_.reset(ibv_create_srq(domain_.get(), &receives));
+  srq_.reset(verbs().create_srq(domain_.get(), &receives));
   if (!cq_ || !srq_ || !make_nonblocking(channel_.get()->fd) ||
       !make_nonblocking(context_.get()->async_fd)) {
     return verbs_error(errno, "creating the queues of RDMA device " + name_);
@@ -147,7 +153,7 @@ Status RdmaDevice::open(ibv_device* device, uint8_t port) {
 /// causes another event.
 void RdmaDevice::address_changed() {
   ibv_port_attr attributes{};
-  if (ibv_query_port(context_.get(), port_number_, &attributes) != 0) return;
+  if (query_port(context_.get(), port_number_, &attributes) != 0) return;
   const StatusOr<RdmaAddress> found = read_address(attributes);
   if (!found.ok()) return;
   const std::lock_guard lock(address_mutex_);
@@ -183,9 +189,9 @@ StatusOr<std::unique_ptr<RdmaKeys>> RdmaDevice::register_memory(std::span<std::b
 StatusOr<std::unique_ptr<RdmaKeys>> RdmaDevice::register_dmabuf(int dmabuf, uint64_t offset,
                                                                 std::span<std::byte> addresses,
                                                                 RdmaAccess access) const {
-  VerbsMemory registered(ibv_reg_dmabuf_mr(domain_.get(), offset, addresses.size(),
-                                           reinterpret_cast<uint64_t>(addresses.data()), dmabuf,
-                                           rights_of(access)));
+  VerbsMemory registered(verbs().reg_dmabuf_mr(domain_.get(), offset, addresses.size(),
+                                               reinterpret_cast<uint64_t>(addresses.data()), dmabuf,
+                                               rights_of(access)));
   if (registered) {
     return std::unique_ptr<RdmaKeys>(std::make_unique<RegisteredKeys>(std::move(registered)));
   }
@@ -198,7 +204,7 @@ StatusOr<std::unique_ptr<RdmaKeys>> RdmaDevice::register_dmabuf(int dmabuf, uint
 
 StatusOr<VerbsMemory> RdmaDevice::register_with_flags(std::span<std::byte> memory,
                                                       int access) const {
-  VerbsMemory out(ibv_reg_mr(domain_.get(), memory.data(), memory.size(), access));
+  VerbsMemory out(verbs().reg_mr(domain_.get(), memory.data(), memory.size(), access));
   if (out) return out;
   const int error_number = errno;
   std::string what = "registering " + std::to_string(memory.size()) + " bytes with " + name_;
@@ -219,7 +225,7 @@ Status RdmaDevice::reserve(uint32_t completions, uint32_t frames) {
   if (wanted > have) {
     const uint32_t next =
         std::min(std::max(wanted, 2 * have), static_cast<uint32_t>(limits_.max_cqe));
-    if (wanted > next || ibv_resize_cq(cq_.get(), static_cast<int>(next)) != 0) {
+    if (wanted > next || verbs().resize_cq(cq_.get(), static_cast<int>(next)) != 0) {
       return error(StatusCode::kResourceExhausted,
                    "too many peers for the completion queue of " + name_);
     }
@@ -296,19 +302,19 @@ void RdmaDevice::channel_ready() {
   ibv_cq* cq = nullptr;
   void* context = nullptr;
   // At most one event was requested. A second one would only cause one more poll.
-  if (ibv_get_cq_event(channel_.get(), &cq, &context) == 0) ibv_ack_cq_events(cq, 1);
+  if (verbs().get_cq_event(channel_.get(), &cq, &context) == 0) verbs().ack_cq_events(cq, 1);
   poll();
 }
 
 void RdmaDevice::async_ready() {
   ibv_async_event event{};
-  while (ibv_get_async_event(context_.get(), &event) == 0) {
+  while (verbs().get_async_event(context_.get(), &event) == 0) {
     const ibv_event_type type = event.event_type;
     const bool this_port = event.element.port_num == port_number_;
-    ibv_ack_async_event(&event);
+    verbs().ack_async_event(&event);
     if (type == IBV_EVENT_DEVICE_FATAL || (type == IBV_EVENT_PORT_ERR && this_port)) {
       sink_->port_lost(this, error(StatusCode::kUnavailable,
-                                   "RDMA port " + name_ + ": " + ibv_event_type_str(type)));
+                                   "RDMA port " + name_ + ": " + verbs().event_type_str(type)));
     }
     const bool moved = type == IBV_EVENT_GID_CHANGE || type == IBV_EVENT_LID_CHANGE;
     if (moved && this_port) address_changed();

@@ -215,7 +215,7 @@ void RdmaPeer::completed(size_t index, RdmaQueuePair::Kind kind, const ibv_wc& c
 
 void RdmaPeer::queue_pair_failed(size_t index, RdmaQueuePair::Kind kind, const ibv_wc& completion) {
   const Status why = error(StatusCode::kUnavailable, paths_[index].device->name() + ": " +
-                                                         ibv_wc_status_str(completion.status));
+                                                         verbs().wc_status_str(completion.status));
   if (state_ == State::closing || kind == RdmaQueuePair::Kind::message)
     return path_lost(index, why);
   switch (completion.status) {

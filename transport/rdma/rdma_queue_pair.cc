@@ -45,7 +45,7 @@ Status resolve_routes(std::span<const std::unique_ptr<RdmaDevice>> devices,
   TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint to, decode_rdma_endpoint(endpoint));
   for (size_t i = 0; i < std::min(devices.size(), to.paths.size()); ++i) {
     ibv_ah_attr way = route_to(*devices[i], to.paths[i]);
-    const VerbsAddress found(ibv_create_ah(devices[i]->domain(), &way));
+    const VerbsAddress found(verbs().create_ah(devices[i]->domain(), &way));
     if (found) continue;
     return verbs_error(errno, "resolving the route to a peer's port from " + devices[i]->name());
   }
@@ -81,10 +81,10 @@ Status RdmaQueuePair::initialize() {
     attributes.cap.max_recv_wr = kImmediatesPosted;
     attributes.cap.max_recv_sge = 1;
   }
-  qp_.reset(ibv_create_qp(device_->domain(), &attributes));
+  qp_.reset(verbs().create_qp(device_->domain(), &attributes));
   if (!qp_ && attributes.cap.max_inline_data > 0) {
     attributes.cap.max_inline_data = 0;
-    qp_.reset(ibv_create_qp(device_->domain(), &attributes));
+    qp_.reset(verbs().create_qp(device_->domain(), &attributes));
   }
   if (!qp_) {
     return error(StatusCode::kResourceExhausted,
@@ -96,7 +96,7 @@ Status RdmaQueuePair::initialize() {
   init.qp_state = IBV_QPS_INIT;
   init.port_num = device_->port();
   init.qp_access_flags = IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE | IBV_ACCESS_REMOTE_READ;
-  const int failed = ibv_modify_qp(
+  const int failed = verbs().modify_qp(
       qp_.get(), &init, IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS);
   if (failed != 0) {
     return verbs_error(failed, "initializing a queue pair on " + device_->name());
@@ -118,9 +118,10 @@ Status RdmaQueuePair::connect(const RdmaPathEndpoint& to, uint32_t qpn, uint32_t
   receive.max_dest_rd_atomic = here.reads_max;
   receive.min_rnr_timer = kReceiverNotReadyWait;
   receive.ah_attr = route_to(*device_, to);
-  int failed = ibv_modify_qp(qp_.get(), &receive,
-                             IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN |
-                                 IBV_QP_RQ_PSN | IBV_QP_MAX_DEST_RD_ATOMIC | IBV_QP_MIN_RNR_TIMER);
+  int failed =
+      verbs().modify_qp(qp_.get(), &receive,
+                        IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN |
+                            IBV_QP_RQ_PSN | IBV_QP_MAX_DEST_RD_ATOMIC | IBV_QP_MIN_RNR_TIMER);
   if (failed != 0) {
     return verbs_error(failed, "connecting a queue pair on " + device_->name());
   }
@@ -132,9 +133,9 @@ Status RdmaQueuePair::connect(const RdmaPathEndpoint& to, uint32_t qpn, uint32_t
   send.rnr_retry = kRetries;
   send.max_rd_atomic = static_cast<uint8_t>(
       std::min<int>(to.reads_max, std::clamp(device_->limits().max_qp_init_rd_atom, 1, 255)));
-  failed = ibv_modify_qp(qp_.get(), &send,
-                         IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
-                             IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC);
+  failed = verbs().modify_qp(qp_.get(), &send,
+                             IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
+                                 IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC);
   if (failed != 0) {
     return verbs_error(failed, "connecting a queue pair on " + device_->name());
   }

@@ -1,4 +1,3 @@
-find_path(TERRACE_HNSWLIB_INCLUDE hnswlib/hnswlib.h REQUIRED)  # headers only
 terrace_library(vector_math SOURCES vector_math.cc DEPS terrace::base)
 terrace_library(index_store
   SOURCES binary_index.cc catalog.cc centroids.cc editor.cc entry.cc graph_index.cc index_store.cc
