@@ -19,6 +19,7 @@ torch.cuda.get_device_capability = lambda *_: (9, 0)
 interpreter.install()
 
 from vllm.v1.worker import gpu_worker  # noqa: E402
+from vllm.v1.worker.gpu import model_runner  # noqa: E402
 
 from host_platform import vllm_kernels, vllm_memory  # noqa: E402
 
@@ -26,6 +27,8 @@ if hasattr(gpu_worker, "extend_kv_cache"):  # since 0.34
     vllm_memory.install()
 if not os.environ.get("TERRACE_TRITON_ATTENTION"):
     vllm_kernels.install()
+# vLLM takes the MLA model for one with experts. Its ranks exchange no tokens, since it has none.
+model_runner.get_ep_all2all_manager = lambda: types.SimpleNamespace(support_fault_tolerance=False)
 
 
 class HostWorker(gpu_worker.Worker):
@@ -41,11 +44,9 @@ class HostWorker(gpu_worker.Worker):
         if hasattr(self, "_init_workspace_and_model_runner"):  # since 0.32
             self._init_workspace_and_model_runner()
             return
-        from vllm.v1.worker.gpu.model_runner import GPUModelRunner
-
         assert self.use_v2_model_runner
         gpu_worker.init_workspace_manager(self.device, 1)
-        self.model_runner = GPUModelRunner(self.vllm_config, self.device)
+        self.model_runner = model_runner.GPUModelRunner(self.vllm_config, self.device)
 
     def determine_available_memory(self):
         cache = self.cache_config
