@@ -282,7 +282,7 @@ void Store::update_gauges() {
   StoreMetrics& metrics = owned_->parts.metrics;
   const Arena& arena = *owned_->arena;
   metrics.capacity_bytes[kDram].set(arena.capacity_bytes());
-  metrics.used_bytes[kDram].set(arena.ready_bytes() - arena.free_bytes());
+  metrics.used_bytes[kDram].set(arena.capacity_bytes() - arena.free_bytes());
   const uint64_t unowned = arena.unowned_bytes() / arena.slab_bytes();
   metrics.slabs_unowned.set(unowned);
   metrics.slabs_owned.set(arena.slab_count() - unowned);

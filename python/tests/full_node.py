@@ -16,7 +16,7 @@ def full(node):
         names = itertools.count()
         for size in (1 << 20, 16 << 10):
             refused = 0
-            while refused < 5:  # a node that has just started has more room soon
+            while refused < 5:
                 keys = files.raw_keys([b"%d" % next(names)])
                 stored = files.put(keys, [bytes(size)]).wait()
                 if stored.ok:

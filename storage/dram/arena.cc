@@ -82,7 +82,6 @@ bool Arena::take_part(ArenaSpace* space, uint32_t index, uint64_t bytes) {
 
 std::shared_ptr<ArenaSpace> Arena::allocate(DomainId domain, uint64_t bytes) {
   TERRACE_CHECK(domain != kNoDomain);
-  adopt_ready();
   auto space = std::shared_ptr<ArenaSpace>(new ArenaSpace(this, domain, bytes));
   const std::vector<uint32_t>& own = holding(domain).slabs;
   for (uint32_t slab : own) {
@@ -169,11 +168,6 @@ void Arena::free(ArenaSpace* space) {
 
 SlabDirectoryEntry& Arena::directory(uint32_t block) {
   return slabs_[slab_of(block)]->memory.entry(block);
-}
-
-uint64_t Arena::ready_bytes() const {
-  const uint32_t ready = worker_.ready();
-  return ready == 0 ? 0 : ready_bytes_[ready - 1] + static_cast<uint64_t>(resized_);
 }
 
 std::span<std::byte> Arena::memory_of(uint32_t slab) {

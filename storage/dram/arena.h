@@ -6,7 +6,7 @@
 // arena, and ArenaRecovery (storage/dram/arena_recovery.h) takes it over at the next start.
 //
 // One thread calls every function. The arena runs a thread of its own (storage/dram/slab_worker.h)
-// that populates slabs: the first can be used at once, the others as they become ready.
+// that populates slabs. All can be used at once: a write that overtakes the thread faults pages in.
 #pragma once
 #include <cstddef>
 #include <cstdint>
@@ -48,11 +48,10 @@ class Arena {
   /// nullopt: the address is in no slab that has an owner.
   std::optional<SlabAddress> slab_address_of(const std::byte* address) const;
 
-  uint64_t capacity_bytes() const { return capacity_; }  // once all slabs are populated
+  uint64_t capacity_bytes() const { return capacity_; }
   /// How far the arena can grow within its addresses.
   uint64_t capacity_max() const { return slots_max_ * slab_bytes_; }
-  uint64_t ready_bytes() const;
-  uint64_t free_bytes() const { return ready_bytes() - used_; }  // of the ready slabs
+  uint64_t free_bytes() const { return capacity_ - used_; }
   uint64_t withheld_bytes() const { return withheld_; }
   uint64_t locked_bytes() const { return worker_.locked_bytes(); }
   /// Slabs that have memory.
@@ -84,8 +83,8 @@ class Arena {
   const Holding& holding(DomainId domain) const;
   /// Of all domains that own a slab.
   const std::unordered_map<uint32_t, Holding>& holdings() const { return holdings_; }
-  /// Bytes, all free, of the ready slabs without an owner.
-  uint64_t unowned_bytes() const { return ready_bytes() - taken_; }
+  /// Bytes, all free, of the slabs without an owner.
+  uint64_t unowned_bytes() const { return capacity_ - taken_; }
   uint64_t slab_free_bytes(uint32_t slab) const;
 
   // What eviction can free (arena_evictable.cc).
@@ -161,7 +160,6 @@ class Arena {
   Status map_new(uint32_t slab);
   void start_worker();
   // Ownership.
-  void adopt_ready();
   void claim(uint32_t slab, DomainId domain);
   void disown(uint32_t slab);
   void return_untouched(uint32_t slab);
@@ -178,7 +176,6 @@ class Arena {
   uint64_t capacity_ = 0;
   uint64_t slots_max_ = 0;  // of slabs_
   uint32_t slab_count_ = 0;
-  int64_t resized_ = 0;  // bytes since the start; ready_bytes_ does not include them
   uint64_t slab_bytes_ = 0;
   uint64_t used_ = 0;  // withheld space included
   uint64_t withheld_ = 0;
@@ -189,10 +186,8 @@ class Arena {
   SlabRetention retention_;
   HoldQueue holds_;
   std::vector<std::unique_ptr<ArenaSlab>> slabs_;  // includes slabs without memory
-  std::vector<uint32_t> order_;        // in which slabs become ready: recovered ones first
-  std::vector<uint64_t> ready_bytes_;  // of the first n of them
-  std::deque<uint32_t> unowned_;       // ready, and empty since their memory is new
-  uint32_t adopted_ = 0;               // the first n of order_ were seen ready
+  std::vector<uint32_t> order_;   // in which slabs are populated: recovered ones first
+  std::deque<uint32_t> unowned_;  // empty since their memory is new
   std::unordered_map<uint32_t, Holding> holdings_;
   std::unordered_map<uint32_t, DomainId> next_owner_;  // of slabs being replaced
   SlabWorker worker_;

@@ -10,7 +10,6 @@
 namespace terrace {
 
 bool Arena::fits_after_eviction(DomainId domain, uint64_t bytes) {
-  adopt_ready();
   holds_.mark_all();
   const std::vector<uint32_t>& own = holding(domain).slabs;
   const auto fits = [this](uint32_t slab, uint64_t part) {

@@ -38,7 +38,7 @@ Status Arena::map_new(uint32_t index) {
   return ok_status();
 }
 
-/// Recovered slabs are ready first, because they hold objects already.
+/// Recovered slabs are populated first, because they hold objects already.
 void Arena::start_worker() {
   for (const bool recovered : {true, false}) {
     for (uint32_t i = 0; i < slabs_.size(); ++i) {
@@ -46,17 +46,13 @@ void Arena::start_worker() {
     }
   }
   std::vector<SlabWorker::Slab> slabs;
-  uint32_t ready = 0;
-  uint64_t bytes = 0;
   for (const uint32_t index : order_) {
     ArenaSlab& slab = *slabs_[index];
     slabs.push_back({index, &slab.memory});
-    bytes += slab.memory.data().size();
-    ready_bytes_.push_back(bytes);
-    if (slab.recovered) ++ready;
+    if (slab.state == ArenaSlab::State::unowned) unowned_.push_back(index);
   }
   if (populate_) {
-    worker_.start(std::move(slabs), std::max(1U, ready), lock_);
+    worker_.start(std::move(slabs), lock_);
   } else {
     worker_.start_without_thread(slab_count_);
   }

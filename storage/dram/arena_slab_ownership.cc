@@ -9,14 +9,6 @@
 
 namespace terrace {
 
-void Arena::adopt_ready() {
-  const uint32_t ready = worker_.ready();
-  for (; adopted_ < ready; ++adopted_) {
-    const uint32_t slab = order_[adopted_];
-    if (slabs_[slab]->state == ArenaSlab::State::unowned) unowned_.push_back(slab);
-  }
-}
-
 const Arena::Holding& Arena::holding(DomainId domain) const {
   static const Holding nothing;
   const auto it = holdings_.find(static_cast<uint32_t>(domain));
@@ -93,7 +85,6 @@ void Arena::replace(uint32_t index, DomainId next) {
     const uint64_t bytes = slab.space.capacity_bytes();
     capacity_ -= bytes;
     taken_ -= bytes;
-    resized_ -= static_cast<int64_t>(bytes);
     --slab_count_;
   }
   submit(index, next == kNoDomain ? SlabJob::Work::remove : SlabJob::Work::replace, next);
@@ -131,7 +122,6 @@ bool Arena::settle_replaced(uint32_t index) {
     slab.state = ArenaSlab::State::unowned;
     unowned_.push_back(index);
     capacity_ += bytes;
-    resized_ += static_cast<int64_t>(bytes);
     ++slab_count_;
     return true;
   }
@@ -141,7 +131,6 @@ bool Arena::settle_replaced(uint32_t index) {
 }
 
 std::optional<uint32_t> Arena::retire_unowned() {
-  adopt_ready();
   if (unowned_.empty()) return std::nullopt;
   const uint32_t index = unowned_.back();
   unowned_.pop_back();

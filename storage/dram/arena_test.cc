@@ -53,9 +53,8 @@ bool intact(const Held& held) {
   for (const iovec& run : memory) {
     bytes += run.iov_len;
     const auto* at = static_cast<const uint8_t*>(run.iov_base);
-    if (!std::all_of(at, at + run.iov_len, [&](uint8_t b) { return b == held.number; })) {
-      return false;
-    }
+    // Each byte equals the next one. A loop would take seconds without the optimizer.
+    if (*at != held.number || std::memcmp(at, at + 1, run.iov_len - 1) != 0) return false;
   }
   return bytes == held.space->bytes();
 }
@@ -84,7 +83,7 @@ TEST(ArenaTest, space_has_one_owner) {
     }
     for (const Held& each : held) ASSERT_TRUE(intact(each)) << "seed " << seed;
     held.clear();
-    EXPECT_EQ((*arena)->free_bytes(), (*arena)->ready_bytes()) << "seed " << seed;
+    EXPECT_EQ((*arena)->free_bytes(), (*arena)->capacity_bytes()) << "seed " << seed;
   }
 }
 
@@ -153,7 +152,7 @@ TEST(ArenaTest, memory_is_populated_in_the_background_with_or_without_locks) {
     StatusOr<std::unique_ptr<Arena>> arena = Arena::create(config);
     ASSERT_TRUE(arena.ok());
     EXPECT_NE((*arena)->allocate(kA, kMiB), nullptr) << "the first slab serves at once";
-    while ((*arena)->ready_bytes() < 128 * kMiB) std::this_thread::yield();
+    while (!(*arena)->populated()) std::this_thread::yield();
     EXPECT_LE((*arena)->locked_bytes(), 128 * kMiB);
   }
 }
@@ -209,9 +208,9 @@ TEST(ArenaTest, a_slab_holds_objects_of_one_domain) {
                 4u);
     }
     held.clear();
-    EXPECT_EQ((*arena)->free_bytes(), (*arena)->ready_bytes());
+    EXPECT_EQ((*arena)->free_bytes(), (*arena)->capacity_bytes());
     EXPECT_EQ((*arena)->holding(kA).free + (*arena)->holding(kB).free + (*arena)->unowned_bytes(),
-              (*arena)->ready_bytes());
+              (*arena)->capacity_bytes());
   }
 }
 

@@ -1,6 +1,5 @@
 #include "storage/dram/slab_worker.h"
 
-#include <algorithm>
 #include <utility>
 
 #include "base/clock.h"
@@ -11,16 +10,14 @@ namespace {
 constexpr seconds kRetryAfter{1};
 }
 
-void SlabWorker::start(std::vector<Slab> slabs, uint32_t ready, bool lock) {
+void SlabWorker::start(std::vector<Slab> slabs, bool lock) {
   slabs_ = std::move(slabs);
   lock_ = lock;
-  ready_.store(ready, std::memory_order_release);
   thread_ = std::thread([this] { run(); });
 }
 
 void SlabWorker::start_without_thread(uint32_t slabs) {
   retention_.free_refused();
-  ready_.store(slabs, std::memory_order_release);
   populated_.store(slabs, std::memory_order_release);
 }
 
@@ -67,8 +64,6 @@ void SlabWorker::populate_all() {
                           slabs_[i].index, there);
     }
     if (stop_.load(std::memory_order_relaxed)) return;
-    ready_.store(std::max(i + 1, ready_.load(std::memory_order_relaxed)),
-                 std::memory_order_release);
     populated_.store(i + 1, std::memory_order_release);
   }
 }

@@ -39,11 +39,9 @@ class SlabWorker {
   explicit SlabWorker(SlabRetention& retention) : retention_(retention) {}
   ~SlabWorker() { stop(); }
 
-  /// Starts the thread. It populates the slabs in this order, and locks them if `lock`. The first
-  /// `ready` slabs can be used at once.
-  void start(std::vector<Slab> slabs, uint32_t ready, bool lock);
-  /// Starts no thread: all `slabs` are ready, their pages come at first use, and finished() does
-  /// the jobs.
+  /// Starts the thread. It populates the slabs in this order, and locks them if `lock`.
+  void start(std::vector<Slab> slabs, bool lock);
+  /// Starts no thread: the pages of all `slabs` come at first use, and finished() does the jobs.
   void start_without_thread(uint32_t slabs);
   /// Ends the thread between two steps. Jobs that are left are not done.
   void stop();
@@ -52,8 +50,6 @@ class SlabWorker {
   /// Slabs whose jobs ended since the last call. After `add`, the slab may have no memory.
   std::vector<uint32_t> finished();
 
-  /// The number of slabs, in the order of start(), that can be used.
-  uint32_t ready() const { return ready_.load(std::memory_order_acquire); }
   /// The number of slabs that the thread has finished with.
   uint32_t populated() const { return populated_.load(std::memory_order_acquire); }
   uint64_t locked_bytes() const { return locked_.load(std::memory_order_relaxed); }
@@ -69,7 +65,6 @@ class SlabWorker {
   SlabRetention& retention_;
   std::vector<Slab> slabs_;  // read by the thread only, once it runs
   bool lock_ = false;
-  std::atomic<uint32_t> ready_{0};
   std::atomic<uint32_t> populated_{0};
   std::atomic<uint64_t> locked_{0};
   std::atomic<uint64_t> failures_{0};

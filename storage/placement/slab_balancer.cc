@@ -66,7 +66,7 @@ bool SlabBalancer::want(DomainId domain) {
   use.asked = now;
   use.wants = true;
   if (store_.closing()) return false;
-  // Slabs that the arena still populates come first, because they cost no domain anything.
+  // No slab can get new memory before the arena has populated all.
   if (!store_.registry->knows_all()) return true;
   if (std::any_of(moves_.begin(), moves_.end(), [&](const Move& m) { return m.to == domain; })) {
     return true;

@@ -20,7 +20,7 @@ struct StoreConfig {
   uint64_t slab_bytes = 0;                  // of the memory file of a slab; 0: slab_size() decides
   bool huge_pages = true;                   // if the host has them
   bool lock_memory = true;                  // if the limits allow it
-  bool populate_memory = true;              // in the background, before first use
+  bool populate_memory = true;              // in the background
   std::optional<uint32_t> numa_node;        // for slabs; main() sets the node of the loop's CPUs
   uint64_t hbm_bytes = 0;                   // device memory; 0: no HBM tier
   uint64_t nvme_bytes = 0;  // size of a new data file; 0: the size that the device has

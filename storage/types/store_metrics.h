@@ -82,7 +82,7 @@ struct StoreMetrics {
   /// highest of all tenants.
   std::array<Counter, kTierCount> price_e18;
   Counter slabs_unowned, slabs_owned, slab_domains;  // current; domains that own slabs
-  Counter slabs_populating;                          // current; not yet usable after the start
+  Counter slabs_populating;                          // current; after the start
   Counter slabs_replaced, slab_moves_given_up, slab_replace_failures;
   Counter scrubbed_bytes, scrub_passes;
   Counter recovered_objects, recovery_dropped_rows, recovery_us;

@@ -30,8 +30,7 @@ Completion view(TestClient* client, const std::vector<std::string>& names) {
   return *std::move(done);
 }
 
-/// Puts the objects until the node has all of them at the same time. A node that has just started
-/// has little memory ready, and evicts. False: it never had all.
+/// Puts the objects until the node has all of them at the same time. False: it never had all.
 bool store_together(TestClient* client, const std::vector<std::string>& names) {
   for (int i = 0; i < 200; ++i) {
     size_t there = 0;

@@ -87,8 +87,7 @@ class ViewToGpu : public ::testing::Test {
     for (void* const memory : allocations_) EXPECT_EQ(cudaFree(memory), cudaSuccess);
     EXPECT_EQ(cudaStreamDestroy(stream_), cudaSuccess);
   }
-  /// Puts all chunks until the node has all of them at the same time. A node that has just started
-  /// has little memory ready, and evicts.
+  /// Puts all chunks until the node has all of them at the same time.
   void store(uint32_t chunks) {
     for (uint32_t i = 0; i < chunks; ++i) keys_.push_back(client_->key("c" + std::to_string(i)));
     uint32_t there = 0;

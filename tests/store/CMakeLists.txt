@@ -27,6 +27,7 @@ terrace_test(packed_sections_test OPTIMIZED DEPS terrace::storage terrace::sim L
 terrace_test(pin_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(eviction/policy_replay_test OPTIMIZED DEPS terrace::storage terrace::tier_sim terrace::trace
              LABELS one_thread)
+terrace_test(populating_test DEPS terrace::storage)
 terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented
              SHARDS 2 TIMEOUT_S 1200)
 terrace_test(read_promotion_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
