@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import select
 import signal
 import subprocess
@@ -77,7 +79,10 @@ class LocalNode:
         return self._log.read().decode(errors="replace")
 
     def freeze(self) -> None:
+        """Returns when all threads have stopped, which can take 100 ms."""
         self.process.send_signal(signal.SIGSTOP)
+        with contextlib.suppress(ChildProcessError):  # it has ended, or this process is a fork
+            os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def thaw(self) -> None:
         self.process.send_signal(signal.SIGCONT)

@@ -102,8 +102,8 @@ class AddressesTest(CliCase):
             del os.environ["http_proxy"]
 
     def test_a_frozen_node_is_named_while_the_command_waits(self):
-        node = Node(self.root / "frozen")
-        node.process.send_signal(signal.SIGSTOP)
+        node = Node(self.root / "frozen", "--log-level", "warn", stderr=None)
+        node.freeze()
         try:
             begun = time.monotonic()
             for command in (("node", "status"), ("tier", "verify", "dram")):

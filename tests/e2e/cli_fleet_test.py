@@ -100,7 +100,7 @@ class FleetTest(CliCase):
             reports = [line()]
             while not any(each["served_bytes_per_s"] for each in reports[-1]["tenants"]):
                 reports.append(line())
-            self.own.process.send_signal(signal.SIGSTOP)
+            self.own.freeze()
             try:
                 while not (failed := line()["failed_nodes"]):
                     pass

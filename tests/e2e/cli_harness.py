@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -27,6 +28,12 @@ class Node:
             stdout=subprocess.PIPE, stderr=stderr, text=True)
         self.ready = json.loads(self.process.stdout.readline())
         self.name = f"127.0.0.1:{self.ready['control_port']}"
+
+    def freeze(self):
+        """Returns when all threads have stopped. Until then the node still answers."""
+        self.process.send_signal(signal.SIGSTOP)
+        state = os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        assert state.si_code == os.CLD_STOPPED, f"the node has ended: {state}"
 
     def stop(self):
         self.process.terminate()

@@ -86,7 +86,7 @@ NodeProcess::NodeProcess(std::vector<std::string> words, const std::vector<std::
   control_port_ = port_in(ready, "control_port");
   if (ready.find("data_port") != std::string::npos) data_port_ = port_in(ready, "data_port");
   metrics_port_ = port_in(ready, "metrics_port");
-  // Until then the node evicts as if its DRAM were smaller.
+  // Until then no slab moves to another tenant, and page faults delay puts.
   const auto populated = [this] {
     Counters counters;
     return !read_counters(endpoint(), &counters).ok() || counters["slabs_populating"] == 0;
@@ -100,7 +100,11 @@ NodeProcess::~NodeProcess() {
 }
 
 void NodeProcess::signal(int number) {
-  if (pid_ > 0) ::kill(pid_, number);
+  if (pid_ <= 0) return;
+  ::kill(pid_, number);
+  siginfo_t state{};
+  if (number == SIGSTOP)
+    ::waitid(P_PID, static_cast<id_t>(pid_), &state, WSTOPPED | WEXITED | WNOWAIT);
 }
 
 int NodeProcess::wait() {

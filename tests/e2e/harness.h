@@ -45,6 +45,7 @@ class NodeProcess {
   uint64_t counter(const std::string& name) const;
   /// The sum of a metric over all its labels; -1 if there is no such metric.
   double metric(const std::string& name) const;
+  /// After SIGSTOP it waits until all threads have stopped, which can take 100 ms.
   void signal(int number);
   /// Waits until the process has ended. Returns the status of waitpid().
   int wait();
@@ -122,8 +123,7 @@ class TestClient {
   RegionId region_{};
 };
 
-/// Puts an object in DRAM, and repeats that for up to 10 s while the node refuses it: after its
-/// start, it needs time to populate its slabs.
+/// Puts an object in DRAM, and repeats that for up to 10 s while the node has no room for it.
 StatusCode put_surely(TestClient* client, const std::string& name, uint64_t bytes,
                       uint32_t sections = 1);
 /// Waits until the condition holds, and returns whether it does within the limit.
