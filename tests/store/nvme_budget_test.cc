@@ -55,8 +55,13 @@ TEST(NvmeBudgetTest, without_a_budget_nothing_is_refused) {
   StoreWorld world(6);
   ASSERT_TRUE(world.start().ok());
   for (uint64_t n = 0; n < 40; ++n) {
-    const Status done = world.driver->put(TestObject(n, {700'000}), Durability::memory);
+    const TestObject object(n, {700'000});
+    const Status done = world.driver->put(object, Durability::memory);
     ASSERT_TRUE(done.ok()) << n << ": " << done.to_string();
+    // A write holds its DRAM until a real thread has written the index, and DRAM has room for five.
+    ASSERT_TRUE(world.driver->until([&] {
+      return (world.store->find(world.driver->ns, object.key)->tiers & mask_of(Tier::nvme)) != 0;
+    }));
   }
   EXPECT_EQ(world.store->metrics().budget_refused.get(), 0u);
   EXPECT_EQ(world.store->metrics().budget_spent_bytes.get(), 0u);

@@ -179,6 +179,31 @@ TEST(PartOrderTest, an_exact_prompt_loses_whole_blocks_from_its_end) {
   EXPECT_EQ(order_of_parts(1.0F / 32), (std::vector<uint32_t>{1, 3, 5, 4, 2, 0}));
 }
 
+/// The prompt that is being saved can get a gap: its newest block is an end, and may leave before
+/// the next one arrives.
+TEST_F(HotColdTest, eviction_makes_no_gap_in_a_prompt_whose_save_has_ended) {
+  constexpr uint64_t kPrompts = 24;
+  start(false, 6 * kMiB);
+  const auto has_gap = [this](uint64_t prompt) {
+    for (uint64_t block = prompt * kBlocks + 1; block % kBlocks != 0; ++block) {
+      for (const auto part : {hot, cold}) {
+        if (tiers_of(part(block)) != 0 && tiers_of(part(block - 1)) == 0) return true;
+      }
+    }
+    return false;
+  };
+  std::set<uint64_t> saved_whole;
+  for (uint64_t prompt = 0; prompt < kPrompts; ++prompt) {
+    serve(prompt);
+    for (const uint64_t other : saved_whole)
+      ASSERT_FALSE(has_gap(other)) << other << ", " << prompt;
+    if (!has_gap(prompt)) saved_whole.insert(prompt);
+  }
+  EXPECT_GE(saved_whole.size(), 5U);
+  EXPECT_LT(count(Tier::dram, kPrompts, true) + count(Tier::nvme, kPrompts, true),
+            kPrompts * kBlocks);
+}
+
 TEST_F(HotColdTest, no_cold_part_of_an_exact_engine_outlives_its_hot_part) {
   start(false, 10 * kMiB, 2 * kMiB);
   expect_rules_under_pressure();
