@@ -2,7 +2,6 @@
 
 #include <sys/random.h>
 
-#include <algorithm>
 #include <bit>
 #include <cerrno>
 #include <cstring>
@@ -11,12 +10,18 @@ namespace terrace {
 
 void Prng::fill(std::span<std::byte> out) {
   static_assert(std::endian::native == std::endian::little, "else the bytes differ");
-  while (!out.empty()) {
-    const uint64_t word = next();
-    const size_t bytes = std::min(out.size(), sizeof(word));
-    std::memcpy(out.data(), &word, bytes);
-    out = out.subspan(bytes);
+  // A local state and copies of a constant size keep the loop in registers.
+  Prng local = *this;
+  std::byte* at = out.data();
+  size_t left = out.size();
+  for (; left >= sizeof(uint64_t); at += sizeof(uint64_t), left -= sizeof(uint64_t)) {
+    const uint64_t word = local.next();
+    std::memcpy(at, &word, sizeof(word));
   }
+  *this = local;
+  if (left == 0) return;
+  const uint64_t word = next();
+  std::memcpy(at, &word, left);
 }
 
 void secure_random(std::span<std::byte> out) {
