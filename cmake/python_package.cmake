@@ -7,7 +7,7 @@ install(TARGETS terrace_shared LIBRARY DESTINATION terrace/lib NAMELINK_SKIP COM
 install(TARGETS terraced terrace terrace-evaluation RUNTIME DESTINATION terrace/bin COMPONENT python)
 # A wheel may not contain libexpat.so, because manylinux expects it everywhere. But a container that
 # has only Python lacks it.
-if(TARGET PkgConfig::expat)
+if(TARGET PkgConfig::expat AND EXISTS ${expat_LIBDIR}/libexpat.a)
   set_property(TARGET PkgConfig::expat PROPERTY INTERFACE_LINK_LIBRARIES -l:libexpat.a)
   foreach(program terraced terrace terrace-evaluation)
     target_sources(${program} PRIVATE packaging/arc4random.cc)

@@ -34,6 +34,7 @@ set_source_files_properties(${controller_messages} PROPERTIES SKIP_UNITY_BUILD_I
 terrace_library(proto SOURCES cluster_messages.cc fetch_items.cc field_count.cc fragment_map.cc message_kind.cc
                 request_fragments.cc retention_hints.cc
                 DEPS terrace::base terrace::cluster terrace_proto_messages)
+terrace_library(library_logs SOURCES library_logs.cc DEPS protobuf::libprotobuf gRPC::grpc++)
 terrace_test(fetch_items_test DEPS terrace::proto)
 terrace_test(field_count_test DEPS terrace::proto)
 terrace_test(fragment_map_test DEPS terrace::proto)

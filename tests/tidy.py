@@ -42,7 +42,7 @@ ONLY_IN = {
     "cublas": r"kernels/recompute/.*\.cu",
     "cuda": r"(kernels/.*|storage/hbm/.*)",
     "prometheus/": r"server/service/serve_metrics\.cc",
-    "grpcpp/": r"(server/.*(_service|service/grpc_\w+)\.(h|cc)|client/(session|index)/grpc_\w+\.(h|cc)|tools/cli/.*|tests/e2e/.*)",
+    "grpcpp/": r"(server/.*(_service|service/grpc_\w+)\.(h|cc)|client/(session|index)/grpc_\w+\.(h|cc)|proto/library_logs\.cc|tools/cli/.*|tests/e2e/.*)",
     "toml++/": r"server/(.*config\.cc|service/option_file\.(h|cc))",
     "hnswlib/": r"(server/index/store/graph_index|tests/vectors/library_alone)\.cc",
     "zstd.h": r"tools/trace/.*",
@@ -50,7 +50,7 @@ ONLY_IN = {
     "CLI/": r"tools/cli/options\.cc",
     "nlohmann/": r"tools/(cli/(json|fleet/locate_query)\.cc|trace/json_format\.cc|"
                  r"evaluation/(bench/math\.cc|local_node\.cc|reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
-    "absl/": r"(?!)",
+    "absl/": r"proto/library_logs\.cc",
 }
 BANNED = {
     r"\bgetenv\(": "a config struct filled in main()",
@@ -221,7 +221,7 @@ def type_problems(root, names):
 
 
 def problems(root):
-    ours = [p for p in sorted(root.rglob("*")) if p.relative_to(root).parts[0] in ALLOWED]
+    ours = sorted(p for folder in ALLOWED for p in root.glob(f"{folder}/**/*"))
     built = "".join(p.read_text() for p in ours if p.name == "CMakeLists.txt")
     sources = [p for p in ours if p.suffix in SUFFIXES and p.is_file()]
     for path in sources:

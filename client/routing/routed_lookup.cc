@@ -162,7 +162,7 @@ class RoutedLookup final : public RoutedOp {
     uint32_t here = 0;
     while (here < message.usable() && search.holds(node, here)) ++here;
     message.set_here(here);
-    message.mutable_found()->Resize(kTierCount, 0);
+    for (size_t tier = 0; tier < kTierCount; ++tier) message.add_found(0);
     for (const KeyInfo& info : std::span(chunks.infos).first(blocks)) {
       const int tier = std::countr_zero(info.tiers);
       if (tier < message.found_size()) message.set_found(tier, message.found(tier) + 1);

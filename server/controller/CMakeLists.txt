@@ -8,7 +8,7 @@ terrace_library(controller
           stores/etcd_config.cc stores/etcd_store.cc
   DEPS terrace::base terrace::service terrace::storage_policy terrace::controller_messages
        terrace::proto
-  PRIVATE_DEPS PkgConfig::tomlplusplus)
+  PRIVATE_DEPS tomlplusplus::tomlplusplus)
 terrace_binary(terrace-controller SOURCES main.cc DEPS terrace::controller)
 terrace_test(stores/election_test DEPS terrace::controller)
 terrace_test(stores/etcd_config_test DEPS terrace::controller)

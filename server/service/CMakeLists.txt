@@ -4,6 +4,6 @@ terrace_library(service
           server_certificate.cc server_credentials.cc service_notifier.cc systemd_environment.cc
           tenant_config.cc
   DEPS terrace::base terrace::transport gRPC::grpc++
-  PRIVATE_DEPS PkgConfig::tomlplusplus prometheus-cpp::core PkgConfig::libmicrohttpd)
+  PRIVATE_DEPS tomlplusplus::tomlplusplus prometheus-cpp::core PkgConfig::libmicrohttpd)
 terrace_test(environment_options_test DEPS terrace::node)
 terrace_test(service_notifier_test DEPS terrace::service)

@@ -2,6 +2,10 @@
 
 #include <grpc/grpc.h>
 #include <grpc/grpc_security.h>
+#include <grpcpp/version_info.h>
+#if __has_include(<grpc/credentials.h>)
+#include <grpc/credentials.h>
+#endif
 
 #include <string>
 #include <utility>
@@ -9,16 +13,14 @@
 namespace terrace {
 namespace {
 
-class ReloadingCredentials final : public grpc::ServerCredentials {
+// Server credentials that own those of gRPC's C interface.
+#if GRPC_CPP_VERSION_MAJOR > 1 || GRPC_CPP_VERSION_MINOR >= 63
+using CoreCredentials = grpc::ServerCredentials;
+#else
+class CoreCredentials : public grpc::ServerCredentials {
  public:
-  ReloadingCredentials(std::function<TlsCredentials::Shared()> current, bool client_certificates)
-      : current_(std::move(current)),
-        credentials_(grpc_ssl_server_credentials_create_with_options(
-            grpc_ssl_server_credentials_create_options_using_config_fetcher(
-                client_certificates ? GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY
-                                    : GRPC_SSL_DONT_REQUEST_CLIENT_CERTIFICATE,
-                &ReloadingCredentials::fetch, this))) {}
-  ~ReloadingCredentials() override { grpc_server_credentials_release(credentials_); }
+  explicit CoreCredentials(grpc_server_credentials* credentials) : credentials_(credentials) {}
+  ~CoreCredentials() override { grpc_server_credentials_release(credentials_); }
   void SetAuthMetadataProcessor(const std::shared_ptr<grpc::AuthMetadataProcessor>&) override {}
 
  private:
@@ -26,6 +28,21 @@ class ReloadingCredentials final : public grpc::ServerCredentials {
     return grpc_server_add_http2_port(server, address.c_str(), credentials_);
   }
 
+  grpc_server_credentials* const credentials_;
+};
+#endif
+
+class ReloadingCredentials final : public CoreCredentials {
+ public:
+  ReloadingCredentials(std::function<TlsCredentials::Shared()> current, bool client_certificates)
+      : CoreCredentials(grpc_ssl_server_credentials_create_with_options(
+            grpc_ssl_server_credentials_create_options_using_config_fetcher(
+                client_certificates ? GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY
+                                    : GRPC_SSL_DONT_REQUEST_CLIENT_CERTIFICATE,
+                &ReloadingCredentials::fetch, this))),
+        current_(std::move(current)) {}
+
+ private:
   /// gRPC calls this for each connection, one call at a time.
   static grpc_ssl_certificate_config_reload_status fetch(
       void* self, grpc_ssl_server_certificate_config** config) {
@@ -43,7 +60,6 @@ class ReloadingCredentials final : public grpc::ServerCredentials {
 
   const std::function<TlsCredentials::Shared()> current_;
   TlsCredentials::Shared given_;
-  grpc_server_credentials* const credentials_;
 };
 }  // namespace
 

@@ -10,6 +10,10 @@
 
 #include "storage/allocator/extent_map.h"
 
+#ifndef F_SEAL_FUTURE_WRITE
+#define F_SEAL_FUTURE_WRITE 0x0010
+#endif
+
 namespace terrace {
 namespace {
 

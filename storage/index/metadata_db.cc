@@ -4,6 +4,7 @@
 #include <rocksdb/db.h>
 #include <rocksdb/env.h>
 #include <rocksdb/table.h>
+#include <rocksdb/version.h>
 #include <rocksdb/write_batch.h>
 
 #include <array>
@@ -138,6 +139,18 @@ MetadataDb::~MetadataDb() {
   close();
 }
 
+rocksdb::Status open_rocksdb(const rocksdb::Options& options, const std::string& path,
+                             std::unique_ptr<rocksdb::DB>* db) {
+#if ROCKSDB_MAJOR >= 10
+  return rocksdb::DB::Open(options, path, db);
+#else
+  rocksdb::DB* opened = nullptr;
+  rocksdb::Status status = rocksdb::DB::Open(options, path, &opened);
+  db->reset(opened);
+  return status;
+#endif
+}
+
 void MetadataDb::close() {
   if (db_ == nullptr) return;
   db_->Close().PermitUncheckedError();
@@ -149,15 +162,13 @@ Status MetadataDb::reopen() {
   close();
   // A database with column families fails to open with InvalidArgument: only a newer build can have
   // written it.
-  rocksdb::DB* db = nullptr;
   const rocksdb::Options options(db_options(options_), family_options(options_, cache_));
-  const rocksdb::Status opened = rocksdb::DB::Open(options, options_.path, &db);
+  const rocksdb::Status opened = open_rocksdb(options, options_.path, &db_);
   broken_ = !opened.ok();
   if (!opened.ok()) {
     const Status why = from(opened);
     return error(why.code(), "open " + options_.path + ": " + why.message());
   }
-  db_.reset(db);
   return ok_status();
 }
 
@@ -269,8 +280,10 @@ uint64_t MetadataDb::memory_bytes() const {
   if (!lock.owns_lock() || db_ == nullptr) return 0;
   uint64_t buffers = 0;
   uint64_t readers = 0;
+  uint64_t cached = 0;
   db_->GetAggregatedIntProperty(rocksdb::DB::Properties::kSizeAllMemTables, &buffers);
   db_->GetAggregatedIntProperty(rocksdb::DB::Properties::kEstimateTableReadersMem, &readers);
-  return buffers + readers + cache_->GetUsage();
+  db_->GetIntProperty(rocksdb::DB::Properties::kBlockCacheUsage, &cached);
+  return buffers + readers + cached;
 }
 }  // namespace terrace

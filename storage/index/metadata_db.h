@@ -18,9 +18,15 @@
 namespace rocksdb {
 class Cache;
 class DB;
+class Status;
+struct Options;
 }  // namespace rocksdb
 
 namespace terrace {
+
+/// DB::Open() with one signature for all releases of RocksDB. `db` is null after a failure.
+rocksdb::Status open_rocksdb(const rocksdb::Options& options, const std::string& path,
+                             std::unique_ptr<rocksdb::DB>* db);
 
 class MetadataDb {
  public:

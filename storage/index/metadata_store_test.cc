@@ -11,6 +11,7 @@
 #include <string>
 
 #include "base/system/prng.h"
+#include "storage/index/metadata_db.h"
 #include "tests/sim/metadata_world.h"
 
 namespace terrace {
@@ -122,8 +123,8 @@ void write_raw(MetadataWorld* world, const std::string& family, const std::strin
                const std::string& value) {
   rocksdb::Options options;
   options.env = world->env.env();
-  rocksdb::DB* db = nullptr;
-  ASSERT_TRUE(rocksdb::DB::Open(options, "/db", &db).ok());
+  std::unique_ptr<rocksdb::DB> db;
+  ASSERT_TRUE(open_rocksdb(options, "/db", &db).ok());
   if (family == "new") {
     rocksdb::ColumnFamilyHandle* added = nullptr;
     ASSERT_TRUE(db->CreateColumnFamily({}, family, &added).ok());
@@ -131,7 +132,6 @@ void write_raw(MetadataWorld* world, const std::string& family, const std::strin
   } else {
     ASSERT_TRUE(db->Put({}, (family == "meta" ? "\xFF" : "") + key, value).ok());
   }
-  delete db;
 }
 
 TEST(MetadataStore, newer_formats_are_refused) {

@@ -17,6 +17,7 @@
 #include "proto/fetch_items.h"
 #include "proto/field_count.h"
 #include "proto/fragment_map.h"
+#include "proto/library_logs.h"
 #include "proto/message_kind.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
@@ -161,7 +162,7 @@ std::string cluster_view_seed() {
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   if (size == 0) return 0;
-  const google::protobuf::LogSilencer quiet;  // it reports each text that is not UTF-8
+  terrace::silence_library_logs();  // Protobuf reports each text that is not UTF-8
   // An exact copy, so that a sanitizer detects a read past the end.
   const std::string input(reinterpret_cast<const char*>(data + 1), size - 1);
   switch (data[0] % kParsers) {

@@ -10,7 +10,7 @@ terrace_test(cli_units_test DEPS terrace::cli_parts LABELS one_thread)
 terrace_library(cli_program
   SOURCES command.cc connection.cc global_options.cc node_round.cc options.cc objects/files.cc
   DEPS terrace::cli_parts terrace::client terrace::controller_messages terrace::proto
-  PRIVATE_DEPS CLI11::CLI11)
+  PRIVATE_DEPS CLI11::CLI11 terrace::library_logs)
 
 terrace_binary(terrace
   SOURCES main.cc

@@ -1,7 +1,5 @@
 #include "tools/cli/command.h"
 
-#include <grpc/support/log.h>
-
 #include <csignal>
 #include <cstdio>
 #include <exception>
@@ -9,6 +7,7 @@
 #include "base/system/log.h"
 #include "base/text/printable.h"
 #include "base/version.h"
+#include "proto/library_logs.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/global_options.h"
 #include "tools/cli/output.h"
@@ -40,7 +39,7 @@ int parse_and_run(int argc, char** argv, const Environment& environment, const c
 int run_command_line(int argc, char** argv, const Environment& environment, const char* title,
                      std::initializer_list<AddCommand> commands) {
   std::signal(SIGPIPE, SIG_IGN);
-  gpr_set_log_function([](gpr_log_func_args*) {});  // the commands report the same in plain words
+  silence_library_logs();  // the commands report the same in plain words
   const Status logging = set_up_logging("terrace", "warn");
   if (!logging.ok()) std::fprintf(stderr, "terrace: %s\n", logging.to_string().c_str());
   try {

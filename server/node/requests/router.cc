@@ -194,7 +194,7 @@ Status Router::start_operation(Session* session, const Message& message, Message
   Status status = check_repeated_fields(message, repeated_field<Request>());
   if (status.ok()) {
     google::protobuf::Arena memory;  // frees hundreds of items at once
-    Request& request = *google::protobuf::Arena::CreateMessage<Request>(&memory);
+    Request& request = *Request::default_instance().New(&memory);
     TERRACE_RETURN_IF_ERROR(parse(message, &request));
     auto operation = create(context_, session, message.tag, request);
     status = operation.ok() ? session->start(*std::move(operation)) : std::move(operation).status();
