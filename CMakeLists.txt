@@ -4,6 +4,7 @@ project(terrace VERSION 0.2.0 LANGUAGES CXX)
 set(CMAKE_CXX_STANDARD 20)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/bin)
 set(TERRACE_SANITIZE "" CACHE STRING "address,undefined | thread | empty")
@@ -29,7 +30,15 @@ if(TERRACE_SANITIZE)
   add_compile_options(-fsanitize=${TERRACE_SANITIZE} -fno-sanitize-recover=all
                       -fno-omit-frame-pointer)
   add_link_options(-fsanitize=${TERRACE_SANITIZE} -fuse-ld=lld)  # a program for each test
+else()
+  # An engine may link the SDK into a shared object, such as a Python module. Calls stay direct.
+  add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-fPIC;-fno-semantic-interposition>")
+  # As the libraries were built: without it, Abseil's headers call functions that they lack.
+  # TERRACE_CHECK does not depend on it.
+  add_compile_definitions(NDEBUG)
 endif()
+# GCC spends a sixth of its time collecting its garbage. This lets it begin only at 512 MiB.
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=524288>)
 
 find_program(TERRACE_CCACHE ccache)
 if(TERRACE_CCACHE)  # a checkout in any folder finds what another one compiled
@@ -50,10 +59,16 @@ foreach(room base cluster proto kernels transport storage server client tools te
 endforeach()
 if(TERRACE_SANITIZE)  # tests spend less time in these than optimizing them takes
   foreach(target terrace terrace_cli_program terrace-evaluation terrace_evaluation_parts
-                 terrace_controller terrace_controller_messages terrace_proto_messages)
-    target_compile_options(${target} PRIVATE -O0)
+                 terrace_controller terrace_controller_messages terrace_proto_messages
+                 terrace_capi terrace_service terrace_index_service terrace-index)
+    terrace_unoptimized(${target})
+  endforeach()
+else()  # no data path runs in these, and -O1 saves a quarter of their compile time
+  foreach(target terrace terrace_cli_program terrace_controller_messages terrace_sim terrace_e2e)
+    target_compile_options(${target} PRIVATE -O1)
   endforeach()
 endif()
 include(cmake/shared_library.cmake)
 include(cmake/python_package.cmake)
 include(cmake/install.cmake)
+include(cmake/precompiled_headers.cmake)

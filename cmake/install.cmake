@@ -28,9 +28,6 @@ set(TERRACE_SDK_NEEDS
 add_library(terrace_sdk STATIC)
 foreach(part client transport proto proto_messages kernels codec engine_device cluster base)
   target_sources(terrace_sdk PRIVATE $<TARGET_OBJECTS:terrace_${part}>)
-  # An engine may be a shared object, such as a Python module. Calls within a part stay direct.
-  set_target_properties(terrace_${part} PROPERTIES POSITION_INDEPENDENT_CODE ON)
-  target_compile_options(terrace_${part} PRIVATE -fno-semantic-interposition)
 endforeach()
 set_target_properties(terrace_sdk PROPERTIES OUTPUT_NAME terrace LINKER_LANGUAGE CXX)
 if(CMAKE_STRIP)  # debug information is three quarters of it
@@ -77,5 +74,6 @@ add_test(NAME sdk_headers
 add_test(NAME sdk_examples
          COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/sdk_examples.py
                  ${PROJECT_SOURCE_DIR} ${CMAKE_CXX_COMPILER})
+set_tests_properties(sdk_examples PROPERTIES LABELS extended)
 
 include(cmake/install_packages.cmake)

@@ -1,11 +1,11 @@
 # Libraries and programs. With terrace_test (tests.cmake), every folder's CMakeLists.txt is a list of
 # these.
 
-# Compiles up to 16 sources of a target as one: most of the time of a compilation goes into
+# Compiles up to 32 sources of a target as one: most of the time of a compilation goes into
 # headers and into templates that each source has anew. So names in anonymous namespaces are unique
 # in a target. OFF compiles each source alone, which is quicker after a change to one.
 option(TERRACE_UNITY "Compile several sources of a target as one" ON)
-set(TERRACE_UNITY_SOURCES 16 CACHE STRING "How many sources are compiled as one; 0: all of a target")
+set(TERRACE_UNITY_SOURCES 32 CACHE STRING "How many sources are compiled as one; 0: all of a target")
 function(terrace_compile_together target)
   set_target_properties(${target} PROPERTIES UNITY_BUILD ${TERRACE_UNITY}
                         UNITY_BUILD_BATCH_SIZE ${TERRACE_UNITY_SOURCES})
@@ -13,6 +13,12 @@ function(terrace_compile_together target)
     target_compile_options(${target} PRIVATE
       $<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)
   endif()
+  set_property(GLOBAL APPEND PROPERTY terrace_compiled_together ${target})
+endfunction()
+
+# For code that takes longer to optimize than to run. _FORTIFY_SOURCE needs the optimizer.
+function(terrace_unoptimized target)
+  target_compile_options(${target} PRIVATE -O0 -U_FORTIFY_SOURCE)
 endfunction()
 
 # terrace_library(storage SOURCES a.cc b.cc DEPS terrace::base PRIVATE_DEPS RocksDB::rocksdb-shared)

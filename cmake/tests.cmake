@@ -5,21 +5,28 @@
 # runs each source in its own process, but headers are compiled once for many of them.
 #
 # SOURCES: others that it needs. SHARDS: a source that runs long gets so many entries, each with a
-# part of its tests. OPTIMIZED: under the sanitizers only what is tested is optimized, because
-# optimizing a test takes longer than running it. A test that computes much itself says OPTIMIZED.
+# part of its tests. OPTIMIZED: only what is tested is optimized, because optimizing a test
+# takes longer than running it. A test that computes much itself says OPTIMIZED.
 # ON_EPOLL: further entries run the same tests with the epoll loop, as on a kernel that denies
 # io_uring.
 # ALONE: its own program. Tests with the labels slow, gpu and rdma, which people start by hand, have
 # one too.
 #
 # Each folder has one kind of tests, TERRACE_TEST_KIND: "system" tests start real processes, "crash"
-# tests run a store through many power cuts, all others are "unit". Python scripts are "script". A
-# test that says UNSANITIZED is of the kind "unsanitized", whatever its folder: a sanitizer would be
-# most of its time. The cache variable TERRACE_TESTS (CMakePresets.json) says which kinds a build
-# runs; a test of another kind is built on demand only.
+# tests run a store through many power cuts, "fuzz" are the fuzzers, "s3" tests need Ceph, all others
+# are "unit". Python scripts are "script", and the Python client's tests are "python". A test that
+# says UNSANITIZED is of the kind "unsanitized", whatever its folder: a sanitizer would be most of its
+# time. The cache variable TERRACE_TESTS (CMakePresets.json) says which kinds a build runs; a test of
+# another kind is built on demand only.
+#
+# Plain tools/test leaves out the label "extended": tests that need more than tools/packages.txt, or
+# much time. It builds the target quick_tests.
 set(TERRACE_TEST_KIND unit)
-set(TERRACE_TESTS "unit;system;crash;script;unsanitized" CACHE STRING
+set(TERRACE_TESTS "unit;system;crash;fuzz;s3;script;unsanitized" CACHE STRING
     "Kinds of tests that are built and run")
+add_custom_target(quick_tests)
+include(CheckLinkerFlag)
+check_linker_flag(CXX -fuse-ld=lld TERRACE_HAS_LLD)
 set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/count-tests
 # For tools/check-changed, a line for each entry: its name, its program, its sources.
 set(TERRACE_TEST_LIST ${PROJECT_BINARY_DIR}/tests.txt)
@@ -45,7 +52,7 @@ function(terrace_test path)
   else()
     get_filename_component(folder ${CMAKE_CURRENT_SOURCE_DIR} NAME)
     set(program ${folder}_tests)
-    if(ARG_OPTIMIZED AND TERRACE_SANITIZE)
+    if(ARG_OPTIMIZED)
       set(program ${folder}_optimized_tests)
     elseif(ARG_UNSANITIZED)
       set(program ${folder}_unsanitized_tests)
@@ -53,6 +60,9 @@ function(terrace_test path)
     terrace_test_suites(suites ${sources})
     string(REGEX REPLACE "([^;]+)" "\\1.*:*/\\1.*" filter "${suites}")
     string(REPLACE ";" ":" filter "--gtest_filter=${filter}")
+  endif()
+  if(ARG_UNSANITIZED OR "${ARG_LABELS}" MATCHES "slow|rdma")
+    set(ARG_OPTIMIZED ON)
   endif()
   terrace_test_program(${program} ${ARG_OPTIMIZED})
   target_sources(${program} PRIVATE ${sources})
@@ -63,11 +73,18 @@ function(terrace_test path)
   if(NOT "${ARG_LABELS}" MATCHES "rdma|slow")  # .ci/run and tools/check-long build those by name
     set_target_properties(${program} PROPERTIES EXCLUDE_FROM_ALL OFF)
   endif()
+  if(NOT "${ARG_LABELS}" MATCHES "slow|gpu|rdma|extended")
+    add_dependencies(quick_tests ${program})
+  endif()
   if(NOT ARG_TIMEOUT_S)
     set(ARG_TIMEOUT_S 600)
   endif()
   if(NOT ARG_SHARDS)
     set(ARG_SHARDS 1)
+  endif()
+  set(cost ${ARG_SHARDS})  # those that run long start first
+  if(TERRACE_TEST_KIND STREQUAL system)
+    set(cost 3)
   endif()
   set(loops automatic)
   if(ARG_ON_EPOLL)
@@ -95,7 +112,7 @@ function(terrace_test path)
         terrace_list_test(${entry} ${program} ${sources})
       endif()
       set_tests_properties(${entry} PROPERTIES TIMEOUT ${ARG_TIMEOUT_S} LABELS "${ARG_LABELS}"
-        COST ${ARG_SHARDS}  # those that run long start first
+        COST ${cost}
         ENVIRONMENT "${environment}")
     endforeach()
   endforeach()
@@ -103,8 +120,9 @@ endfunction()
 
 # Adds the unittest script NAME.py as a test. Its argument is the directory of the programs.
 function(terrace_python_test name)
+  cmake_parse_arguments(ARG "UNSANITIZED" "" "LABELS" ${ARGN})
   set(kind script)
-  if(UNSANITIZED IN_LIST ARGN)
+  if(ARG_UNSANITIZED)
     set(kind unsanitized)
   endif()
   if(NOT kind IN_LIST TERRACE_TESTS)
@@ -113,7 +131,7 @@ function(terrace_python_test name)
   add_test(NAME ${name} COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/run_unittest.py
            ${TERRACE_REPORTS}/${name}.xml ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py
            ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10 LABELS "${ARG_LABELS}"
     ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lsan.supp:print_suppressions=0")
   terrace_list_test(${name} - ${name}.py)
 endfunction()
@@ -157,7 +175,12 @@ function(terrace_test_program program optimized)
   terrace_compile_together(${program})
   # Sources compiled together: a local name in one test may be a constant in another one's source.
   set_target_properties(${program} PROPERTIES TERRACE_MAY_SHADOW ${TERRACE_UNITY})
-  if(TERRACE_SANITIZE AND NOT optimized)
-    target_compile_options(${program} PRIVATE -O0)
+  if(optimized)
+    target_compile_options(${program} PRIVATE -O1)
+  else()
+    terrace_unoptimized(${program})
+  endif()
+  if(TERRACE_HAS_LLD)
+    target_link_options(${program} PRIVATE -fuse-ld=lld)
   endif()
 endfunction()

@@ -75,8 +75,8 @@ terrace_library(cache_policies
           policy/baselines/two_queue.cc policy/baselines/w_tinylfu.cc
           policy/baselines/workload_aware.cc policy/learned/learned_cache.cc
   DEPS terrace::storage_policy)
-terrace_test(policy/guard/learning_cost_test UNSANITIZED DEPS terrace::storage_policy)
-terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::cache_policies)
+terrace_test(policy/guard/learning_cost_test UNSANITIZED DEPS terrace::storage_policy LABELS extended)
+terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::cache_policies LABELS extended)
 terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::cache_policies LABELS one_thread)
 foreach(test guard/shadow_feed_test whole_prompts_test
              learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test

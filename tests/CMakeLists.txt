@@ -4,9 +4,16 @@ if(unsanitized IN_LIST TERRACE_TESTS)  # no build changes their result, so one r
   add_test(NAME tidy_test COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/tidy_test.py)
   add_test(NAME crc32c_on_arm COMMAND Python3::Interpreter
            ${CMAKE_CURRENT_SOURCE_DIR}/crc32c_on_arm.py ${PROJECT_SOURCE_DIR})
-  set_tests_properties(crc32c_on_arm PROPERTIES SKIP_RETURN_CODE 77 TIMEOUT 600)
+  set_tests_properties(crc32c_on_arm PROPERTIES SKIP_RETURN_CODE 77 TIMEOUT 600 LABELS extended)
 endif()
-terrace_python_test(checks_test UNSANITIZED)
+terrace_python_test(checks_test UNSANITIZED LABELS extended)
+add_dependencies(quick_tests terraced terrace terrace-evaluation terrace-controller terrace-index)
+if(python IN_LIST TERRACE_TESTS)
+  add_dependencies(quick_tests terrace_shared)
+  add_test(NAME python_client COMMAND ${PROJECT_SOURCE_DIR}/tools/check-python --client
+           --junitxml ${TERRACE_REPORTS}/python_client.xml)
+  set_tests_properties(python_client PROPERTIES TIMEOUT 900 COST 20)
+endif()
 foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet cluster partitions vectors)
   add_subdirectory(${part})
 endforeach()

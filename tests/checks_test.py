@@ -2,6 +2,7 @@
 
 import pathlib
 import runpy
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -33,10 +34,10 @@ class CountTest(unittest.TestCase):
     def setUp(self):
         self.folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def count(self, **reports):
+    def count(self, *options, **reports):
         for name, cases in reports.items():
             (self.folder / f"{name}.xml").write_text(f"<testsuite>{cases}</testsuite>")
-        command = [ROOT / "tools/count-tests", self.folder]
+        command = [ROOT / "tools/count-tests", *options, self.folder]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         return done.returncode, done.stdout.splitlines()
 
@@ -50,6 +51,11 @@ class CountTest(unittest.TestCase):
         missing = case("one", skip("could not import 'torch'"))
         self.assertEqual(self.count(a=missing)[0], 1)
         self.assertEqual(self.count(b=case("one")), (0, ["tests: 1 passed, 0 failed, 0 skipped"]))
+
+    def test_only_the_quick_tests_may_lack_etcd_and_nothing_else(self):
+        self.assertEqual(self.count(a=case("one", skip("no etcd")))[0], 1)
+        self.assertEqual(self.count("--without-etcd")[0], 0)
+        self.assertEqual(self.count("--without-etcd", b=case("two", skip("no torch")))[0], 1)
 
     def test_a_failure_stays_beside_a_pass(self):
         self.assertEqual(self.count(a=case("one", "<failure/>"), b=case("one"))[0], 1)
@@ -101,6 +107,43 @@ class DependencyTest(unittest.TestCase):
 
     def test_the_python_package_needs_no_test_library(self):
         self.assertEqual(self.missing("-DSKBUILD=2"), ["librocksdb-dev"])
+
+
+class SetupTest(unittest.TestCase):
+    """On a copy of the scripts, as a user without root, sudo and conda."""
+
+    def setUp(self):
+        self.root = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory(suffix=" x")))
+        for folder in "tools", "bin":
+            (self.root / folder).mkdir()
+        for name in "setup", "environment", "conda-forge.yml", "packages-etcd.txt":
+            shutil.copy(ROOT / "tools" / name, self.root / "tools")
+        (self.root / "tools/packages.txt").write_text("bash\nterrace-absent\n")
+        for name in "bash", "cmp", "dirname", "dpkg-query", "flock", "grep", "mkdir", "sed":
+            (self.root / "bin" / name).symlink_to(shutil.which(name))
+        (self.root / "bin/id").write_text("#!/bin/sh\necho 1000\n")
+        (self.root / "bin/id").chmod(0o755)
+
+    def setup(self, *options, source=""):
+        environment = {"PATH": str(self.root / "bin"), "TERRACE_DEPENDENCIES": source}
+        command = [self.root / "tools/setup", *options]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        return done.returncode, done.stdout + done.stderr
+
+    def test_it_is_silent_if_nothing_is_missing(self):
+        (self.root / "tools/packages.txt").write_text("bash\n")
+        self.assertEqual(self.setup(source="system"), (0, ""))
+
+    def test_each_refusal_names_the_cure(self):
+        for cure, (code, output) in {
+            "Put micromamba, mamba or conda into PATH": self.setup(),
+            "apt-get install terrace-absent\n": self.setup(source="system"),
+            "choose system or conda": self.setup(source="apt"),
+            "packages of Debian 12 or Ubuntu 24.04": self.setup("--etcd"),
+            "see tools/setup --help": self.setup("--etdc"),
+        }.items():
+            self.assertEqual(code, 2, output)
+            self.assertIn(cure, output)
 
 
 class TableTest(unittest.TestCase):

@@ -8,7 +8,7 @@ if(TERRACE_NVCC)
   terrace_kernel_image(terrace_engine_device ../codec/decode_planes.cu TERRACE_HAS_DECODE_KERNEL)
 endif()
 if(TERRACE_HAS_CUDA)
-  terrace_test(cuda_driver_test ALONE UNSANITIZED DEPS terrace::engine_device CUDA::toolkit)
+  terrace_test(cuda_driver_test ALONE UNSANITIZED DEPS terrace::engine_device CUDA::toolkit LABELS extended)
   target_compile_definitions(cuda_driver_test PRIVATE
                              TERRACE_CUDA_DRIVER_LIBRARY="${CUDA_cuda_driver_LIBRARY}")
 endif()

@@ -10,4 +10,5 @@ terrace_test(resize_crash_test DEPS terrace::crash_run SHARDS 4 TIMEOUT_S 900 LA
 terrace_test(crash_slow_test DEPS terrace::crash_run LABELS slow TIMEOUT_S 1800)
 terrace_test(warm_crash_test DEPS terrace::crash_run SHARDS 4 TIMEOUT_S 900 LABELS uninstrumented)
 # It checks the order of the stores in the optimized program.
-terrace_test(every_instruction_test UNSANITIZED SHARDS 4 TIMEOUT_S 900 DEPS terrace::storage)
+terrace_test(every_instruction_test UNSANITIZED SHARDS 4 TIMEOUT_S 900 DEPS terrace::storage
+             LABELS extended)

@@ -3,6 +3,7 @@ set(TERRACE_TEST_KIND system)
 add_library(terrace_e2e STATIC EXCLUDE_FROM_ALL harness.cc raw_client.cc)
 target_link_libraries(terrace_e2e PUBLIC terrace::client terrace::proto $<TARGET_NAME_IF_EXISTS:GTest::gtest>
                       PRIVATE terrace_warnings)
+terrace_compile_together(terrace_e2e)
 add_dependencies(terrace_e2e terraced terrace-controller terrace-index)
 target_compile_definitions(terrace_e2e PUBLIC TERRACE_NODE_PROGRAM="$<TARGET_FILE:terraced>"
                            TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>"
@@ -49,7 +50,7 @@ foreach(name input_split_test planned_load_test)
     set_tests_properties(${name} PROPERTIES RUN_SERIAL TRUE)
   endif()
 endforeach()
-terrace_test(long_hit_test UNSANITIZED DEPS terrace_e2e)  # 2 GiB of blocks
+terrace_test(long_hit_test UNSANITIZED DEPS terrace_e2e LABELS extended)  # 2 GiB of blocks
 
 terrace_python_test(cli_cluster_test)
 terrace_python_test(cli_fleet_test)
@@ -60,7 +61,7 @@ terrace_python_test(cli_test UNSANITIZED)
 terrace_python_test(cli_trace_test)
 terrace_python_test(cli_writers_test)
 terrace_python_test(epoll_test)
-terrace_python_test(evaluation_test UNSANITIZED)
+terrace_python_test(evaluation_test UNSANITIZED LABELS extended)
 terrace_python_test(manual_test)
 terrace_python_test(released_store_test)
 terrace_python_test(server_files_test)

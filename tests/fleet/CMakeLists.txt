@@ -2,11 +2,14 @@
 set(TERRACE_TEST_KIND system)
 add_library(terrace_controller_processes STATIC EXCLUDE_FROM_ALL server_process.cc)
 target_link_libraries(terrace_controller_processes PUBLIC terrace_e2e terrace::node
-                      PRIVATE terrace_warnings)
+                      PRIVATE terrace_warnings $<TARGET_NAME_IF_EXISTS:GTest::gtest>)
+terrace_compile_together(terrace_controller_processes)
+terrace_unoptimized(terrace_controller_processes)
 add_dependencies(terrace_controller_processes terrace-controller)
 target_compile_definitions(terrace_controller_processes
   PRIVATE TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>")
-terrace_test(etcd_test DEPS terrace_controller_processes terrace::controller LABELS uninstrumented)
+terrace_test(etcd_test DEPS terrace_controller_processes terrace::controller
+             LABELS uninstrumented extended)
 terrace_test(fleet_learning_test DEPS terrace_controller_processes LABELS uninstrumented)
 terrace_test(members_test DEPS terrace_controller_processes terrace::controller
              LABELS uninstrumented)
@@ -14,4 +17,4 @@ terrace_test(members_test DEPS terrace_controller_processes terrace::controller
 add_executable(controller_load EXCLUDE_FROM_ALL controller_load.cc)
 target_link_libraries(controller_load PRIVATE terrace_controller_processes terrace::controller
                       terrace_warnings)
-terrace_python_test(controller_store_test)
+terrace_python_test(controller_store_test LABELS extended)

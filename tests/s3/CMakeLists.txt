@@ -1,7 +1,7 @@
 # Tests against a real S3 server on loopback, which a fixture starts and stops. Without the server
 # (tools/setup --s3) they are skipped. They do not run under the thread sanitizer, because Debian's
 # libcurl is not instrumented for it.
-if(NOT TERRACE_HAS_S3 OR TERRACE_THREAD_SANITIZER OR NOT unit IN_LIST TERRACE_TESTS)
+if(NOT TERRACE_HAS_S3 OR NOT s3 IN_LIST TERRACE_TESTS)
   return()
 endif()
 set(server ${CMAKE_CURRENT_SOURCE_DIR}/s3-server)

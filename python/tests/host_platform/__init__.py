@@ -4,9 +4,11 @@ tools/engine-environment makes Python import this package at its start, and regi
 vllm_platform() as a plug-in of vLLM. docs/engines.md says what is real and what is replaced.
 """
 
+import gc
 import os
 import sys
 
+gc.set_threshold(20_000)  # an engine has millions of objects, which each full collection visits
 sys.dont_write_bytecode = False  # else each start compiles the engine again
 os.environ.update(
     OMP_NUM_THREADS="1",

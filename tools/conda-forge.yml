@@ -1,0 +1,41 @@
+# What tools/demo and tools/test need, where tools/packages.txt cannot serve. tools/setup installs it.
+# `tools/check-long conda` tests the newest releases instead of those that are pinned with ==.
+channels:
+  - conda-forge
+  - nodefaults
+dependencies:
+  - python=3.12  # the engines have wheels for it
+  - sysroot_linux-64=2.28  # the oldest glibc that the programs run with
+  - binutils==2.46.1
+  - ccache==4.14
+  - cli11==2.7.2
+  - cmake==4.4.4
+  - expat==2.8.5
+  - fio==3.41
+  - gcc==16.2.0
+  - gnuplot==6.0.5
+  - gtest==1.18.0
+  - gxx==16.2.0
+  - isa-l==2.32.1
+  - libabseil==20260526.0
+  - libcurl==8.23.0
+  - libgrpc==1.83.1
+  - libhiredis==1.3.0
+  - libmicrohttpd==1.0.10
+  - libprotobuf==7.35.1
+  - liburing==2.14
+  - lld==22.1.6
+  - ninja==1.13.2
+  - nlohmann_json==3.12.0
+  - openblas==0.3.34
+  - openssl==3.6.5
+  - pip==26.2.1
+  - pkg-config==0.29.2
+  - prometheus-cpp==1.3.0
+  - rdma-core==65.0
+  - redis-server==8.8.0
+  - rocksdb==11.8.1
+  - spdlog==1.17.0
+  - tomlplusplus==3.3.0
+  - zlib==1.3.2
+  - zstd==1.5.7
