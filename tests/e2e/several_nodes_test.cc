@@ -177,9 +177,21 @@ TEST_P(SeveralNodesTest, each_holds_a_third_and_one_fetch_streams_from_all) {
 
 TEST_P(SeveralNodesTest, a_node_killed_in_mid_stream_costs_its_keys_only) {
   put_all();
-  const uint64_t before = client_->sdk().statistics().bytes_verified;
-  const auto op = fetch_all(seconds(10));
-  until_verified(before + kSpreadChunks * chunk_bytes_ / 20);
+  const auto verified = [this] { return client_->sdk().statistics().bytes_verified; };
+  // On a busy machine the node can deliver everything before this thread runs again.
+  const auto fetch_until_mid_stream = [&] {
+    for (int attempt = 1;; ++attempt) {
+      const uint64_t before = verified();
+      auto fetch = fetch_all(seconds(10));
+      until_verified(before + kSpreadChunks * chunk_bytes_ / 20);
+      nodes_[1]->signal(SIGSTOP);
+      const auto delivered = [&] { return verified() - before >= kSpreadChunks * chunk_bytes_; };
+      if (attempt == 10 || !holds_within(seconds(1), delivered)) return fetch;
+      nodes_[1]->signal(SIGCONT);
+      EXPECT_TRUE(finish(fetch).status.ok());
+    }
+  };
+  const auto op = fetch_until_mid_stream();
   nodes_[1]->kill();
   const SystemClock clock;
   const Nanos killed = clock.now();

@@ -137,12 +137,14 @@ TEST_F(SharedLeaseTest, of_many_who_want_it_one_has_it_and_tokens_grow) {
     threads.emplace_back([&] {
       const auto mine = medium();
       LeaseSight seen;
-      for (int n = 0; n < 60; ++n) {
+      bool had_it = false;  // a holder can lose its CPU for all 60 attempts of the others
+      for (int n = 0; n < 60 || (!had_it && !HasFailure()); ++n) {
         const auto lease = claim_lease(mine.get(), "work", seconds(30), clock_, &seen);
         if (!lease.ok()) {
           EXPECT_EQ(lease.status().code(), StatusCode::kAborted) << lease.status().to_string();
           continue;
         }
+        had_it = true;
         const int now = ++holding;
         if (now > most.load()) most.store(now);
         {
