@@ -13,6 +13,8 @@ protobuf_generate(TARGET terrace_proto_messages LANGUAGE grpc PROTOS control.pro
 # Compiles the sources of the services together, so that gRPC's headers are read once. The sources
 # of the messages stay apart, because they have equal names at file scope.
 terrace_compile_together(terrace_proto_messages)
+# With all of gRPC's headers, GCC would call libgrpc directly, which engines do not link.
+set_target_properties(terrace_proto_messages PROPERTIES DISABLE_PRECOMPILE_HEADERS ON)
 set_source_files_properties(${messages} PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 
 # Messages of the controller and of etcd, apart from those of the SDK: an engine may load its own

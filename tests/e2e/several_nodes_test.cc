@@ -189,6 +189,7 @@ TEST_P(SeveralNodesTest, a_node_killed_in_mid_stream_costs_its_keys_only) {
       if (attempt == 10 || !holds_within(seconds(1), delivered)) return fetch;
       nodes_[1]->signal(SIGCONT);
       EXPECT_TRUE(finish(fetch).status.ok());
+      std::memset(client_->memory().data(), 0xA5, client_->memory().size());
     }
   };
   const auto op = fetch_until_mid_stream();
