@@ -235,7 +235,7 @@ TEST_F(NodesLifeTest, random_trouble_never_costs_another_nodes_keys) {
   std::map<OpId, Running> running;
   Prng prng(17);
   const SystemClock clock;
-  uint64_t started = 0, completed = 0, whole = 0;
+  uint64_t started = 0, started_before = 0, completed = 0, whole = 0;
   const auto drain = [&] {
     std::array<Completion, 8> out;
     for (size_t i = 0, n = client_->drain(out); i < n; ++i) {
@@ -260,7 +260,10 @@ TEST_F(NodesLifeTest, random_trouble_never_costs_another_nodes_keys) {
   // Deadlines run in real time, so fewer keys are complete on a busy machine.
   while ((started < 300 || whole <= 500) && clock.now() < give_up) {
     if (prng.chance(6)) nodes_[prng.below(kNodes)]->set(faults[prng.below(std::size(faults))]);
-    if (prng.chance(2)) nodes_[prng.below(kNodes)]->drop_peers();
+    // This loop can drop connections faster than a busy client makes them. So after 300 fetches,
+    // the fetches set the pace.
+    const bool may_drop = started < 300 || std::exchange(started_before, started) != started;
+    if (may_drop && prng.chance(2)) nodes_[prng.below(kNodes)]->drop_peers();
     const uint64_t slot = prng.below(kSlots);
     const bool in_use = std::any_of(running.begin(), running.end(),
                                     [&](const auto& r) { return r.second.slot == slot; });
