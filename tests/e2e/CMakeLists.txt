@@ -5,9 +5,6 @@ target_link_libraries(terrace_e2e PUBLIC terrace::client terrace::proto $<TARGET
                       PRIVATE terrace_warnings)
 terrace_compile_together(terrace_e2e)
 add_dependencies(terrace_e2e terraced terrace-controller terrace-index)
-target_compile_definitions(terrace_e2e PUBLIC TERRACE_NODE_PROGRAM="$<TARGET_FILE:terraced>"
-                           TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>"
-                           TERRACE_INDEX_PROGRAM="$<TARGET_FILE:terrace-index>")
 # Debian's gRPC and RocksDB are not instrumented, so the tsan preset leaves these out.
 terrace_test(admin_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks_test DEPS terrace_e2e LABELS uninstrumented)

@@ -4,7 +4,6 @@
 // open its memory through their own HostAccelerator. One client is killed. Every byte is compared.
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
-#include <sys/wait.h>
 
 #include <csignal>
 #include <thread>
@@ -116,24 +115,19 @@ TEST(DeviceViewTest, a_resize_waits_until_the_engine_lets_go_and_the_next_view_l
 }
 
 TEST(DeviceViewTest, an_engine_that_is_killed_keeps_nothing) {
-  NodeProcess node(with_hbm());
-  int ready[2];
-  ASSERT_EQ(::pipe(ready), 0);
-  const pid_t child = ::fork();
-  if (child == 0) {
-    TestClient holder(with_device(node));
+  if (const char* endpoint = ClientProcess::endpoint()) {
+    ClientConfig config = TestClient::config(endpoint);
+    config.accelerator = std::make_shared<HostAccelerator>();
+    TestClient holder(config);
     const bool stored = holder.put("a", kDeviceObjectBytes, Durability::memory) == StatusCode::kOk;
     const Completion held = view_surely(&holder, {"a"});
-    const char ok = stored && held.views.size() == 1 && held.views[0].on_device ? 'y' : 'n';
-    if (::write(ready[1], &ok, 1) != 1) ::_exit(1);
-    while (true) ::pause();
+    ClientProcess::report_and_pause(stored && held.views.size() == 1 && held.views[0].on_device);
   }
-  char ok = 'n';
-  ASSERT_EQ(::read(ready[0], &ok, 1), 1);
-  EXPECT_EQ(ok, 'y');
+  NodeProcess node(with_hbm());
+  ClientProcess holder(node);
+  ASSERT_TRUE(holder.succeeded());
   EXPECT_EQ(node.counter("device_borrowers"), 1u);
-  ASSERT_EQ(::kill(child, SIGKILL), 0);
-  ASSERT_EQ(::waitpid(child, nullptr, 0), child);
+  holder.kill();
   EXPECT_TRUE(comes_to(node, "device_borrowers", 0));
   EXPECT_TRUE(comes_to(node, "view_bytes", 0));
   Resize resize(node, 32u << 20);

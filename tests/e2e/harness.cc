@@ -60,6 +60,45 @@ ScratchDirectory::~ScratchDirectory() {
   std::filesystem::remove_all(path_, ignored);
 }
 
+std::string program_path(const std::string& name) {
+  return std::filesystem::read_symlink("/proc/self/exe").replace_filename(name);
+}
+
+ClientProcess::ClientProcess(const NodeProcess& node) {
+  const ::testing::TestInfo& test = *::testing::UnitTest::GetInstance()->current_test_info();
+  const std::string program = std::filesystem::read_symlink("/proc/self/exe");
+  const std::string filter =
+      std::string("--gtest_filter=") + test.test_suite_name() + "." + test.name();
+  const std::string variable = "TERRACE_TEST_ENDPOINT=" + node.endpoint();
+  pid_ = ::fork();
+  TERRACE_CHECK(pid_ >= 0);
+  if (pid_ == 0) {
+    ::execl("/usr/bin/env", "env", variable.c_str(), program.c_str(), filter.c_str(), nullptr);
+    std::_Exit(127);
+  }
+  siginfo_t state{};
+  ::waitid(P_PID, static_cast<id_t>(pid_), &state, WSTOPPED | WEXITED | WNOWAIT);
+  succeeded_ = state.si_code == CLD_STOPPED;
+  ::kill(pid_, SIGCONT);
+}
+
+void ClientProcess::kill() {
+  if (pid_ <= 0) return;
+  ::kill(pid_, SIGKILL);
+  ::waitpid(pid_, nullptr, 0);
+  pid_ = -1;
+}
+
+const char* ClientProcess::endpoint() {
+  return ::secure_getenv("TERRACE_TEST_ENDPOINT");
+}
+
+void ClientProcess::report_and_pause(bool succeeded) {
+  if (!succeeded) std::_Exit(1);
+  ::kill(::getpid(), SIGSTOP);
+  while (true) ::pause();
+}
+
 NodeProcess::NodeProcess(std::vector<std::string> words, const std::vector<std::string>& flags,
                          const std::function<void()>& prepare) {
   words.insert(words.end(),

@@ -28,13 +28,16 @@ class ScratchDirectory {
   std::string path_;
 };
 
+/// The path of a program beside the test program.
+std::string program_path(const std::string& name);
+
 /// The program terraced. SIGKILLed on destruction unless it has ended.
 class NodeProcess {
  public:
   /// Starts it with --dev, free ports and `flags`, and waits until its DRAM is populated.
   /// `prepare` runs in the new process before the program.
   explicit NodeProcess(std::vector<std::string> flags, const std::function<void()>& prepare = {})
-      : NodeProcess({TERRACE_NODE_PROGRAM, "--data-port", "0"}, flags, prepare) {}
+      : NodeProcess({program_path("terraced"), "--data-port", "0"}, flags, prepare) {}
   ~NodeProcess();
   std::string endpoint() const { return "127.0.0.1:" + std::to_string(control_port_); }
   uint16_t control_port() const { return control_port_; }
@@ -67,7 +70,26 @@ class NodeProcess {
 /// The program terrace-controller, started like a node. It has no data port and no counters.
 class DevController : public NodeProcess {
  public:
-  DevController() : NodeProcess({TERRACE_CONTROLLER_PROGRAM}, {}, {}) {}
+  DevController() : NodeProcess({program_path("terrace-controller")}, {}, {}) {}
+};
+
+/// A process with a client, for a test to kill. It is this program, which runs the current test
+/// again: a forked process could not use gRPC. SIGKILLed on destruction.
+class ClientProcess {
+ public:
+  /// Starts it, and waits until it calls report_and_pause() or ends.
+  explicit ClientProcess(const NodeProcess& node);
+  ~ClientProcess() { kill(); }
+  bool succeeded() const { return succeeded_; }
+  void kill();
+
+  /// In the new process, the node's endpoint. In the first one, null.
+  static const char* endpoint();
+  [[noreturn]] static void report_and_pause(bool succeeded);
+
+ private:
+  pid_t pid_ = -1;
+  bool succeeded_ = false;
 };
 
 /// A test that runs once for each data path. Its clients use this path.

@@ -186,7 +186,7 @@ EndedNode refused_start(const std::string& flags, const std::function<void()>& p
   if (pid == 0) {
     if (prepare) prepare();
     (void)::dup2(ends[1], STDERR_FILENO);
-    const std::string command = std::string("exec ") + TERRACE_NODE_PROGRAM +
+    const std::string command = std::string("exec ") + program_path("terraced") +
                                 " --dev --control-port 0 --data-port 0 --metrics-port 0 " + flags;
     ::execl("/bin/sh", "sh", "-c", command.c_str(), nullptr);
     ::_exit(127);

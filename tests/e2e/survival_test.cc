@@ -227,7 +227,7 @@ TEST_P(Survival, two_nodes_never_share_a_directory) {
   ScratchDirectory scratch;
   NodeProcess node(flags_for(scratch));
   std::string command =
-      std::string(TERRACE_NODE_PROGRAM) + " --dev --control-port 0 --data-port 0 --metrics-port 0";
+      program_path("terraced") + " --dev --control-port 0 --data-port 0 --metrics-port 0";
   for (const std::string& flag : flags_for(scratch)) command += " " + flag;
   EXPECT_NE(std::system((command + " >/dev/null 2>&1").c_str()), 0);
   node.signal(SIGTERM);

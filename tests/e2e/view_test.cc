@@ -2,10 +2,8 @@
 // invalid. The memory that views pin is limited. Method: real nodes and clients over shared memory,
 // and the node's counters. Some clients are killed, exceed the quota or hold views for too long.
 #include <gtest/gtest.h>
-#include <sys/wait.h>
 
 #include <algorithm>
-#include <csignal>
 #include <cstring>
 #include <thread>
 
@@ -130,24 +128,17 @@ TEST(ViewTest, over_the_quota_new_ones_are_refused_then_the_oldest_is_revoked) {
 }
 
 TEST(ViewTest, die_with_their_holder_whoever_killed_it) {
-  NodeProcess node({"--dram-bytes", "256MiB", "--view-grace-ms", "100"});
-  int ready[2];
-  ASSERT_EQ(::pipe(ready), 0);
-  const pid_t child = ::fork();
-  if (child == 0) {
-    TestClient holder(node.endpoint());
+  if (const char* endpoint = ClientProcess::endpoint()) {
+    TestClient holder(endpoint);
     const bool stored = holder.put("a", kViewedBytes, Durability::memory) == StatusCode::kOk;
     const Completion held = view(&holder, {"a"});
-    const char ok = stored && held.key_codes[0] == StatusCode::kOk ? 'y' : 'n';
-    if (::write(ready[1], &ok, 1) != 1) ::_exit(1);
-    while (true) ::pause();
+    ClientProcess::report_and_pause(stored && held.key_codes[0] == StatusCode::kOk);
   }
-  char ok = 'n';
-  ASSERT_EQ(::read(ready[0], &ok, 1), 1);
-  EXPECT_EQ(ok, 'y');
+  NodeProcess node({"--dram-bytes", "256MiB", "--view-grace-ms", "100"});
+  ClientProcess holder(node);
+  ASSERT_TRUE(holder.succeeded());
   EXPECT_EQ(node.counter("view_bytes"), kViewedBytes);
-  ASSERT_EQ(::kill(child, SIGKILL), 0);
-  ASSERT_EQ(::waitpid(child, nullptr, 0), child);
+  holder.kill();
   EXPECT_TRUE(comes_to(node, "view_bytes", 0));
   EXPECT_EQ(node.counter("views"), 0u);
 }

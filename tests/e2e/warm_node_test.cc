@@ -243,7 +243,7 @@ TEST(WarmNodeTest, nodes_of_one_host_do_not_mix_up) {
   EXPECT_EQ(to_a.fetch("of b", 5'000), StatusCode::kNotFound);
   EXPECT_EQ(to_b.fetch("of a", 5'000), StatusCode::kNotFound);
   // A keeper serves one data directory. The node of the other directory refuses to start with it.
-  std::string command = std::string(TERRACE_NODE_PROGRAM) +
+  std::string command = program_path("terraced") +
                         " --dev --control-port 0 --data-port 0 --metrics-port 0 --keeper-socket " +
                         one.path() + "/KEEPER";
   b.kill();

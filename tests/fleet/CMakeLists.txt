@@ -6,8 +6,6 @@ target_link_libraries(terrace_controller_processes PUBLIC terrace_e2e terrace::n
 terrace_compile_together(terrace_controller_processes)
 terrace_unoptimized(terrace_controller_processes)
 add_dependencies(terrace_controller_processes terrace-controller)
-target_compile_definitions(terrace_controller_processes
-  PRIVATE TERRACE_CONTROLLER_PROGRAM="$<TARGET_FILE:terrace-controller>")
 terrace_test(etcd_test DEPS terrace_controller_processes terrace::controller
              LABELS uninstrumented extended)
 terrace_test(fleet_learning_test DEPS terrace_controller_processes LABELS uninstrumented)

@@ -16,6 +16,7 @@
 
 #include "base/check.h"
 #include "server/controller/stores/etcd_client.h"
+#include "tests/e2e/harness.h"
 
 namespace terrace::e2e {
 namespace {
@@ -91,8 +92,8 @@ std::string ServerProcess::line_with(const std::string& text) const {
 
 ControllerProcess::ControllerProcess(const std::string& directory,
                                      const std::vector<std::string>& flags) {
-  std::vector<std::string> words = {TERRACE_CONTROLLER_PROGRAM, "--dev", "--control-port", "0",
-                                    "--metrics-port",           "0"};
+  std::vector<std::string> words = {
+      program_path("terrace-controller"), "--dev", "--control-port", "0", "--metrics-port", "0"};
   words.insert(words.end(), flags.begin(), flags.end());
   static int number = 0;
   process_ = std::make_unique<ServerProcess>(

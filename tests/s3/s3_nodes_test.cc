@@ -207,9 +207,9 @@ TEST_F(S3Nodes, damaged_answers_are_counted_misses) {
 TEST_F(S3Nodes, a_bucket_that_is_not_there_is_refused_at_start) {
   S3Config config;
   config.url = server_->host + "/no-such-bucket";
-  std::string command =
-      std::string(TERRACE_NODE_PROGRAM) + " --dev --control-port 0 --data-port 0 " +
-      "--metrics-port 0 --shared-bytes-max 4GiB --shared-s3 " + config.url + " 2>&1";
+  std::string command = program_path("terraced") + " --dev --control-port 0 --data-port 0 " +
+                        "--metrics-port 0 --shared-bytes-max 4GiB --shared-s3 " + config.url +
+                        " 2>&1";
   FILE* const out = ::popen(command.c_str(), "r");
   std::string text(1 << 20, '\0');
   text.resize(std::fread(text.data(), 1, text.size(), out));

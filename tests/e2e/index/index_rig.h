@@ -14,7 +14,7 @@ class IndexProcess : public NodeProcess {
  public:
   explicit IndexProcess(const std::vector<std::string>& flags = {},
                         const std::function<void()>& prepare = {})
-      : NodeProcess({TERRACE_INDEX_PROGRAM}, flags, prepare) {}
+      : NodeProcess({program_path("terrace-index")}, flags, prepare) {}
 };
 
 inline constexpr IndexClient::Duration kIndexPatience{30'000};

@@ -263,8 +263,8 @@ TEST(IndexServiceTest, a_start_that_cannot_work_names_the_cause) {
   const auto expect_exit = [&](const std::string& variable, const std::string& flags, int code,
                                const std::string& said) {
     const std::string command = "cd " + scratch.path() + " && " + variable + " timeout 30 " +
-                                TERRACE_INDEX_PROGRAM + " --control-port 0 --metrics-port 0 " +
-                                flags + " 2>said";
+                                program_path("terrace-index") +
+                                " --control-port 0 --metrics-port 0 " + flags + " 2>said";
     const int status = std::system(command.c_str());
     std::string text;
     std::getline(std::ifstream(scratch.path() + "/said"), text, '\0');
