@@ -23,7 +23,8 @@ terrace_library(client
           pool/slot_ring.cc pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/profile_format.cc ranked/profiles.cc
           ranked/rank_layout.cc ranked/tables.cc
-          session/access.cc session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
+          session/access.cc session/fork_check.cc
+          session/grpc_channel.cc session/grpc_control.cc session/lease_ids.cc
           session/namespaces.cc session/node_links.cc session/node_set.cc session/session.cc
           session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)

@@ -23,8 +23,8 @@
 // - The codes kNotFound, kDataLoss, kAborted, kUnavailable and kDeadlineExceeded of a key mean that
 //   the engine must compute it. If a key's code is not kOk, its destination bytes are undefined,
 //   except for kNotFound, which leaves them unchanged.
-// - No call throws. A forked process must open its own client: calls on the parent's client return
-//   kFailedPrecondition.
+// - No call throws. Fork before the first client opens. If the parent has one, the child's calls on
+//   it and the child's open() return kFailedPrecondition.
 #pragma once
 #include <chrono>
 #include <cstddef>

@@ -17,7 +17,7 @@
 // - The codes NOT_FOUND, DATA_LOSS, ABORTED, UNAVAILABLE and DEADLINE_EXCEEDED of a key mean that
 //   the engine must compute it. If a key's code is not OK, its destination is undefined, except for
 //   NOT_FOUND, which leaves it unchanged.
-// - A forked process must open its own client: calls on the parent's return FAILED_PRECONDITION.
+// - Fork before the first client opens. Otherwise the child's calls return FAILED_PRECONDITION.
 // - Memory is named by its address. Only RDMA needs terrace_register() first.
 // - A structure begins with its size, which its _INIT macro sets. So a program built with an older
 //   header works with a newer library: missing fields have their defaults, which are zero.

@@ -3,6 +3,7 @@
 
 #include "client/core/client_core.h"
 #include "client/endpoints.h"
+#include "client/session/fork_check.h"
 #include "client/session/grpc_control.h"
 #include "client/terrace.h"
 
@@ -10,6 +11,7 @@ namespace terrace {
 
 StatusOr<std::unique_ptr<Client>> Client::open(const ClientConfig& given) {
   TERRACE_RETURN_IF_ERROR(given.validate());
+  TERRACE_RETURN_IF_ERROR(check_grpc_not_inherited());
   ClientConfig config = given;
   TERRACE_ASSIGN_OR_RETURN(config.endpoints,
                            node_names_of(given.endpoints, !given.tls_ca_file.empty()));

@@ -171,9 +171,10 @@ void Client::Core::on_loop(const std::function<void()>& work) {
 
 Status Client::Core::check_process() const {
   if (in_this_process()) return ok_status();
-  return error(StatusCode::kFailedPrecondition,
-               "this process (" + std::to_string(::getpid()) + ") forked from the one that " +
-                   "opened the client (" + std::to_string(pid_) + "): open another");
+  return error(StatusCode::kFailedPrecondition, "this process (" + std::to_string(::getpid()) +
+                                                    ") forked from the one that " +
+                                                    "opened the client (" + std::to_string(pid_) +
+                                                    "): fork before the first client opens");
 }
 
 Status Client::Core::check_usable() const {

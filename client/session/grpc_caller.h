@@ -75,6 +75,7 @@ class GrpcCaller {
   void shut_down() {
     const MutexLock lock(&mutex_);
     shut_down_ = true;
+    stub_ = nullptr;  // gRPC ends its threads with the last channel, and the process can then fork
     for (grpc::ClientContext* context : running_) context->TryCancel();
   }
 

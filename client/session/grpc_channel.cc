@@ -1,6 +1,7 @@
 #include "client/session/grpc_channel.h"
 
 #include "base/host_port.h"
+#include "client/session/fork_check.h"
 
 namespace terrace {
 namespace {
@@ -41,6 +42,7 @@ constexpr Meaning kMeanings[] = {
 
 StatusOr<std::shared_ptr<grpc::Channel>> open_channel(const std::string& endpoint,
                                                       const TlsPeer& tls) {
+  TERRACE_RETURN_IF_ERROR(check_grpc_not_inherited());
   TERRACE_ASSIGN_OR_RETURN(const HostPort parts, split_host_port(endpoint, kDefaultControlPort));
   grpc::ChannelArguments arguments;
   // Otherwise the reconnect backoff of an earlier channel delays this one.

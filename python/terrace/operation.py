@@ -239,7 +239,7 @@ class Connection:
         if os.getpid() != self._pid:
             raise Error(
                 Status.FAILED_PRECONDITION,
-                f"this client belongs to process {self._pid}: a forked process must open its own",
+                f"this client belongs to process {self._pid}: fork before the first client opens",
             )
 
     def _call(self, name: str, *arguments: Any) -> Any:

@@ -3,6 +3,8 @@ closes, or its process forks. Every operation ends, soon and with a reason."""
 
 import os
 import socket
+import subprocess
+import sys
 import time
 
 import pytest
@@ -109,3 +111,34 @@ def test_a_forked_process_is_refused(client, files):
     os.close(reader)
     os.close(writer)
     assert files.lookup(keys).wait().ok  # the parent's still works
+
+
+OPENS_AFTER_A_FORK = """
+import os, sys, time, terrace
+endpoint, state = sys.argv[1:]
+if state != "none":
+    parents = terrace.Client(endpoint)
+if state == "closed":
+    parents.close()
+    while len(os.listdir("/proc/self/task")) > 2:  # gRPC ends in the background
+        time.sleep(0.01)
+if os.fork() == 0:
+    try:
+        files = terrace.Client(endpoint).namespace("files", terrace.Fingerprint(model_id="files"))
+        print(files.lookup(files.raw_keys([b"a"])).wait().status.name, flush=True)
+    except terrace.Error as error:
+        print(error, flush=True)
+    os._exit(0)
+os.wait()
+"""
+
+
+@pytest.mark.parametrize(
+    ("parents_client", "answer"),
+    [("none", "OK"), ("closed", "OK"), ("open", "FAILED_PRECONDITION: this process was forked")],
+)
+def test_a_forked_process_opens_a_client_or_learns_why_not(node, parents_client, answer):
+    command = [sys.executable, "-c", OPENS_AFTER_A_FORK, node.endpoint, parents_client]
+    beside_package = os.path.dirname(terrace.__path__[0])
+    output = subprocess.check_output(command, cwd=beside_package, text=True, timeout=60)
+    assert output.startswith(answer)
