@@ -205,7 +205,7 @@ def install_problems(root):
 
 
 # Known exceptions. Add none.
-DEFINED_TWICE = {"ComputeRight", "ControllerCalls", "HttpAnswer", "HttpRequest", "TierPrices"}
+DEFINED_TWICE = {"ComputeRight"}
 
 
 def type_problems(root, names):

@@ -109,7 +109,7 @@ class Controller::Core {
   std::unique_ptr<StateStore> store_;
   std::unique_ptr<ParameterExchange> exchange_;
   std::unique_ptr<MemberRegistry> members_;
-  ControllerCalls calls_;
+  ControllerCallCounts calls_;
   std::unique_ptr<grpc::Service> service_;
   std::unique_ptr<GrpcServer> server_;
   std::unique_ptr<ScrapeServer> metrics_;

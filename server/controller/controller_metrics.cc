@@ -58,7 +58,7 @@ void add_controller_metrics(const ParameterExchange& exchange, const MemberRegis
                  {{"version", kVersion}});
 }
 
-void add_call_metrics(const ControllerCalls& calls, MetricSink* out) {
+void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out) {
   const auto count = [out](const char* call, uint64_t number) {
     out->add_counter("terrace_controller_calls_total", "Calls of the controller, refused ones too.",
                      static_cast<double>(number), {{"call", call}});

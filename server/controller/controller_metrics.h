@@ -9,7 +9,7 @@ namespace terrace {
 
 void add_controller_metrics(const ParameterExchange& exchange, const MemberRegistry& members,
                             MetricSink* out);
-void add_call_metrics(const ControllerCalls& calls, MetricSink* out);
+void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out);
 void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,
                             MetricSink* out);
 }  // namespace terrace

@@ -36,12 +36,12 @@ class LateRegistry {
     });
     return members_.get();
   }
-  ControllerCalls* calls() { return &calls_; }
+  ControllerCallCounts* calls() { return &calls_; }
 
  private:
   StateStore* const store_;
   const Clock* const clock_;
-  ControllerCalls calls_;
+  ControllerCallCounts calls_;
   std::once_flag made_;
   std::unique_ptr<MemberRegistry> members_;
 };
@@ -49,7 +49,7 @@ class LateRegistry {
 class ControllerService final : public proto::Controller::Service {
  public:
   using Members = std::function<MemberRegistry*()>;
-  ControllerService(ParameterExchange* exchange, Members members, ControllerCalls* calls,
+  ControllerService(ParameterExchange* exchange, Members members, ControllerCallCounts* calls,
                     const StateStore* store, const Clock* clock, Authorize authorize)
       : exchange_(exchange),
         members_(std::move(members)),
@@ -128,7 +128,7 @@ class ControllerService final : public proto::Controller::Service {
 
   ParameterExchange* const exchange_;
   const Members members_;
-  ControllerCalls* const calls_;
+  ControllerCallCounts* const calls_;
   const StateStore* const store_;
   const Clock* const clock_;
   const Nanos started_;
@@ -161,7 +161,7 @@ Status answer_exchange(const proto::ExchangeRequest& request, ParameterExchange*
 
 std::unique_ptr<grpc::Service> make_controller_service(ParameterExchange* exchange,
                                                        MemberRegistry* members,
-                                                       ControllerCalls* calls,
+                                                       ControllerCallCounts* calls,
                                                        const StateStore* store, const Clock* clock,
                                                        Authorize authorize) {
   return std::make_unique<ControllerService>(

@@ -24,7 +24,7 @@ Status answer_exchange(const proto::ExchangeRequest& request, ParameterExchange*
                        proto::ExchangeReply* reply);
 
 /// Calls of the service, refused ones too.
-struct ControllerCalls {
+struct ControllerCallCounts {
   std::atomic<uint64_t> exchange{0};
   std::atomic<uint64_t> controller_status{0};
   std::atomic<uint64_t> heartbeat{0};
@@ -37,7 +37,7 @@ struct ControllerCalls {
 using Authorize = std::function<Status(const std::string& token)>;
 std::unique_ptr<grpc::Service> make_controller_service(ParameterExchange* exchange,
                                                        MemberRegistry* members,
-                                                       ControllerCalls* calls,
+                                                       ControllerCallCounts* calls,
                                                        const StateStore* store, const Clock* clock,
                                                        Authorize authorize);
 /// For the controller inside a node. The service starts a registry of its own with the first call

@@ -19,10 +19,10 @@ MHD_Result on_http_request(void* handler, MHD_Connection* connection, const char
     const char* const authorization =
         MHD_lookup_connection_value(connection, MHD_HEADER_KIND, MHD_HTTP_HEADER_AUTHORIZATION);
     *state =
-        new HttpRequest{method, path, authorization == nullptr ? "" : authorization, "", false};
+        new ServedRequest{method, path, authorization == nullptr ? "" : authorization, "", false};
     return MHD_YES;
   }
-  auto* const request = static_cast<HttpRequest*>(*state);
+  auto* const request = static_cast<ServedRequest*>(*state);
   if (*data_bytes != 0) {
     request->too_large |= request->body.size() + *data_bytes > kHttpBodyBytesMax;
     if (request->too_large) {
@@ -33,7 +33,7 @@ MHD_Result on_http_request(void* handler, MHD_Connection* connection, const char
     *data_bytes = 0;
     return MHD_YES;
   }
-  HttpAnswer answer = (*static_cast<HttpServer::Handler*>(handler))(*request);
+  ServedAnswer answer = (*static_cast<HttpServer::Handler*>(handler))(*request);
   answer.json += '\n';
   const std::unique_ptr<MHD_Response, decltype(&MHD_destroy_response)> response(
       MHD_create_response_from_buffer(answer.json.size(), answer.json.data(),
@@ -45,7 +45,7 @@ MHD_Result on_http_request(void* handler, MHD_Connection* connection, const char
 }
 
 void on_http_end(void*, MHD_Connection*, void** state, MHD_RequestTerminationCode) {
-  delete static_cast<HttpRequest*>(*state);
+  delete static_cast<ServedRequest*>(*state);
 }
 }  // namespace
 

@@ -14,13 +14,13 @@ namespace terrace {
 
 inline constexpr size_t kHttpBodyBytesMax = size_t{16} << 20;
 
-struct HttpRequest {
+struct ServedRequest {
   std::string method, path;
   std::string authorization;  // the header; empty: none
   std::string body;
   bool too_large = false;  // over kHttpBodyBytesMax; `body` is empty then
 };
-struct HttpAnswer {
+struct ServedAnswer {
   unsigned code = 200;
   std::string json;
 };
@@ -28,7 +28,7 @@ struct HttpAnswer {
 class HttpServer {
  public:
   /// Runs on several threads at once.
-  using Handler = std::function<HttpAnswer(const HttpRequest&)>;
+  using Handler = std::function<ServedAnswer(const ServedRequest&)>;
   /// Port 0 picks a free one. kInvalidArgument: the host is unknown. kUnavailable: the port is
   /// taken, or the address is not of this machine.
   static StatusOr<std::unique_ptr<HttpServer>> start(const HostPort& address, Handler handler);

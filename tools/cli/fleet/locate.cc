@@ -56,14 +56,14 @@ Json location_json(const Location& location) {
           {"failed_nodes", failed}};
 }
 
-HttpAnswer http_error(unsigned code, const Status& why) {
+ServedAnswer http_error(unsigned code, const Status& why) {
   return {code, Json{{"error", json_of(why)}}.text()};
 }
 
 /// `access`: the digest of the header that callers must send; nullopt: none. Digests are compared,
 /// so that the time of a refusal says nothing about the token.
-HttpAnswer answer_router(const HttpRequest& request, const std::optional<ChunkKey>& access,
-                         Locator* locator) {
+ServedAnswer answer_router(const ServedRequest& request, const std::optional<ChunkKey>& access,
+                           Locator* locator) {
   const auto refuse = [](unsigned http, StatusCode code, const std::string& why) {
     return http_error(http, error(code, why));
   };
@@ -123,7 +123,7 @@ Status serve_routers(const LocateArguments& arguments, const Globals& globals) {
   find_namespaces(globals, *client, 0, &locator);
   const HostPort address{arguments.host, static_cast<uint16_t>(arguments.port), true};
   TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<HttpServer> server,
-                           HttpServer::start(address, [&](const HttpRequest& request) {
+                           HttpServer::start(address, [&](const ServedRequest& request) {
                              return answer_router(request, access, &locator);
                            }));
   stop_on_signals();

@@ -176,7 +176,7 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
   return report.reached() ? kExitOk : kExitNo;
 }
 
-void add_prices(Command command, TierPrices* prices) {
+void add_prices(Command command, CapacityPrices* prices) {
   command
       .add_option("--dram-price", &prices->dram_gib_month, "Of one GiB for a month, any currency")
       .range(0.0, 1e9)

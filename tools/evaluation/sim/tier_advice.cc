@@ -69,7 +69,7 @@ SizedTiers Advisor::simulate(const Sizes& sizes) const {
   const auto at = times.begin() + static_cast<std::ptrdiff_t>(rank);
   std::nth_element(times.begin(), at, times.end());
   out.first_token_s = *at;
-  const TierPrices& prices = options_.prices;
+  const CapacityPrices& prices = options_.prices;
   out.storage_month =
       gib(sizes.first) * prices.dram_gib_month + gib(sizes.second) * prices.nvme_gib_month;
   const double busy_s = sim.counts().recompute_s - sim.counts().saved_s;

@@ -11,14 +11,14 @@
 namespace terrace {
 
 /// In any currency.
-struct TierPrices {
+struct CapacityPrices {
   double dram_gib_month = 2.5;
   double nvme_gib_month = 0.08;
   double compute_hour = 2;  // of one engine
 };
 
 struct AdviceOptions {
-  TierPrices prices;
+  CapacityPrices prices;
   double goal_s = 1;       // until an answer begins, without waiting for an engine
   double percentile = 90;  // of the requests that reach the goal
   PolicyKind policy = kDefaultPolicy;

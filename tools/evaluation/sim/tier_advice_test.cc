@@ -16,7 +16,7 @@ std::vector<TraceRequest> conversations() {
   return generate_trace(shape, 3);
 }
 
-TierAdvice advice_for(double goal_s, const TierPrices& prices) {
+TierAdvice advice_for(double goal_s, const CapacityPrices& prices) {
   static const std::vector<TraceRequest> requests = conversations();
   AdviceOptions options;
   options.prices = prices;
