@@ -66,8 +66,8 @@ class RankedStore {
   static StatusOr<RankedStore> open(Client* client, const std::string& name, Fingerprint model);
 
   /// Stores a table, or the bands that it has lost. `name` has at most kRawKeyBytesMax bytes, and
-  /// must cover all that determines the rows. Another order replaces the stored one. Takes 64 MiB
-  /// of memory, and about 20 bytes a row.
+  /// must cover all that determines the rows. Another order replaces the stored one, and erases its
+  /// bands. Takes 64 MiB of memory, and about 20 bytes a row.
   Status put(std::string_view name, const TableContents& contents,
              const RankedOptions& options = {}) const;
   /// Reads the table's index. It does not check that the bands are there.

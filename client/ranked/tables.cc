@@ -25,6 +25,21 @@ StatusOr<KeyInfo> find_index(Client* client, NamespaceId ns, const ChunkKey& key
   return found.keys[0];
 }
 
+std::vector<ChunkKey> part_keys(const RankLayout& layout, const ChunkKey& table) {
+  std::vector<ChunkKey> keys(layout.parts());
+  for (uint32_t part = 0; part < keys.size(); ++part) keys[part] = layout.part_key(table, part);
+  return keys;
+}
+
+/// Erases the parts of a stored table whose order is not `next`. Only its index names them.
+Status erase_replaced_parts(const ChunkKey& table, uint64_t index_bytes, const RankLayout& next,
+                            BlockingCall* call) {
+  TERRACE_ASSIGN_OR_RETURN(std::string index, call->fetch(table, index_bytes));
+  if (index == next.index()) return ok_status();
+  TERRACE_ASSIGN_OR_RETURN(const auto stored, RankLayout::parse(std::move(index)));
+  return call->for_keys(&Client::erase, part_keys(*stored, table));
+}
+
 Status put_parts(const RankLayout& layout, const ChunkKey& table, std::span<const std::byte> rows,
                  BlockingCall* call, std::span<std::byte> staging) {
   TERRACE_ASSIGN_OR_RETURN(const RegionId region, call->use(staging));
@@ -146,9 +161,11 @@ Status RankedStore::put(std::string_view name, const TableContents& contents,
   std::vector<std::byte> staging(std::min(kStagingBytes, contents.shape.bytes()));
   BlockingCall call(client_, tables_, options);
   TERRACE_ASSIGN_OR_RETURN(const KeyInfo old, find_index(client_, tables_, key, &call));
-  // The stored index may have another order, and then names other parts. A node that misses the
-  // erase costs a miss at most.
-  if (old.code == StatusCode::kOk) (void)call.for_keys(&Client::erase, {&key, 1});
+  if (old.code == StatusCode::kOk) {
+    // A node that misses an erase costs a miss or space at most, so the put goes on.
+    (void)erase_replaced_parts(key, old.bytes, *layout, &call);
+    (void)call.for_keys(&Client::erase, {&key, 1});
+  }
   if (old.code != StatusCode::kOk && !options.beside.empty()) {
     TERRACE_ASSIGN_OR_RETURN(const ChunkKey other, client_->raw_key(tables_, options.beside));
     TERRACE_RETURN_IF_ERROR(find_index(client_, tables_, other, &call).status());
@@ -166,9 +183,8 @@ StatusOr<RankedTable> RankedStore::find(std::string_view name, const RankedOptio
   if (info.code != StatusCode::kOk) return error(info.code, "no node has the table's index");
   TERRACE_ASSIGN_OR_RETURN(std::string index, call.fetch(key, info.bytes));
   TERRACE_ASSIGN_OR_RETURN(auto layout, RankLayout::parse(std::move(index)));
-  std::vector<ChunkKey> keys = {key};
-  for (uint32_t part = 0; part < layout->parts(); ++part)
-    keys.push_back(layout->part_key(key, part));
+  std::vector<ChunkKey> keys = part_keys(*layout, key);
+  keys.insert(keys.begin(), key);
   return RankedTable(std::make_shared<RankedTable::State>(RankedTable::State{
       client_, tables_, call.place, std::move(layout), std::move(keys), call.tier_bytes()}));
 }

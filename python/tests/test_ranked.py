@@ -138,13 +138,24 @@ def test_a_second_order_replaces_the_first_and_a_put_restores_lost_bands(client)
     old = store.find(b"t")
     store.put(b"t", SHAPE, rows, second)
     new, budget = store.find(b"t"), [500] * SHAPE.heads
-    fetch_and_compare(old, budget, rows, first)
+    with pytest.raises(terrace.Error, match="NOT_FOUND"):
+        fetch_and_compare(old, budget, rows, first)
     fetch_and_compare(new, budget, rows, second)
     new.erase()
     with pytest.raises(terrace.Error, match="NOT_FOUND"):
         fetch_and_compare(new, budget, rows, second)
     store.put(b"t", SHAPE, rows, second)
     fetch_and_compare(new, budget, rows, second)
+
+
+def test_an_erase_after_a_replacement_leaves_no_pinned_band(client):
+    store, (rows, first), (_, second) = client.ranked("left", MODEL), table_of(1), table_of(2)
+    objects = client.namespace("left", terrace.Fingerprint(model_id="ranked", tokens_per_chunk=1))
+    for scores in (first, second, second):
+        store.put(b"t", SHAPE, rows, scores, retention=terrace.Retention(pin=True))
+        assert len(objects.list().wait().entries) == 1 + 32
+    store.find(b"t").erase()
+    assert not objects.list().wait().entries
 
 
 def test_a_profile_has_each_report_of_many_reporters_once():
