@@ -134,6 +134,36 @@ TEST(IndexFiles, ADamagedSnapshotLosesOnlyAPart) {
   EXPECT_FALSE(rig.ids().contains(5));
 }
 
+TEST(IndexFiles, ADamagedByteInAHeadOrHeaderLosesNothing) {
+  StoreRig rig;
+  make_snapshot_and_log(&rig);
+  const std::string snapshot = content_of(rig.path("snapshot.2"));
+  const std::string log = content_of(rig.path("log.2"));
+  for (size_t at = 0; at < 16 + 24; ++at) {  // the log's first record removes id 5
+    SCOPED_TRACE(at);
+    rig.store.reset();
+    for (const std::string& name : rig.files()) std::filesystem::remove(rig.path(name));
+    for (auto [name, bytes] : {std::pair("snapshot.2", snapshot), std::pair("log.2", log)}) {
+      bytes[at] ^= 0x5b;
+      rig.write(name, bytes);
+    }
+    rig.open();
+    ASSERT_EQ(rig.store->stats().damaged_files, 2U);
+    ASSERT_EQ(rig.stats().entries, 19U);
+    ASSERT_FALSE(rig.ids().contains(5));
+  }
+}
+
+TEST(IndexFiles, AZeroedLogTakesTheEntriesThatItMayHaveRemoved) {
+  StoreRig rig;
+  make_snapshot_and_log(&rig);
+  rig.write("log.2", std::string(content_of(rig.path("log.2")).size(), '\0'));
+  rig.open();
+  EXPECT_EQ(rig.store->stats().damaged_files, 1U);
+  ASSERT_TRUE(rig.add(20).ok());
+  EXPECT_EQ(rig.ids(), Ids{20});
+}
+
 TEST(IndexFiles, AMissingLogTakesTheEntriesThatItMayHaveRemoved) {
   StoreRig rig;
   make_snapshot_and_log(&rig);

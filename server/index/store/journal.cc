@@ -85,7 +85,8 @@ Status Journal::load_snapshot(uint64_t number, Catalog* catalog) {
   if (!fd) return errno_status(errno, "open " + file);
   TERRACE_ASSIGN_OR_RETURN(const FileRead read, read_records(fd.get(), file, catalog));
   // A snapshot removes nothing, so its other records stay true.
-  if (read.damaged_records > 0 || !read.ends_with_mark) report_damage(file, "some entries");
+  const bool lost = read.damaged_records > 0 || !read.ends_with_mark;
+  if (lost || read.corrected) report_damage(file, lost ? "some entries" : "nothing");
   older_bytes_ += bytes_of_file(file);
   return ok_status();
 }
@@ -99,6 +100,8 @@ Status Journal::load_log(uint64_t number, bool last, Catalog* catalog) {
   if (!whole) catalog->clear();
   if (!whole || read.damaged_records > 0) {
     report_damage(file, whole ? "some entries" : "all earlier entries");
+  } else if (read.corrected) {
+    report_damage(file, "nothing");
   }
   if (!whole || !last) {
     older_bytes_ += bytes_of_file(file);

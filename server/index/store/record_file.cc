@@ -69,13 +69,35 @@ bool only_zeros_follow(FileWindow* file) {
   return true;
 }
 
+/// The header at `at`, if one of its bytes is damaged. Both of its checksums must then hold.
+std::optional<RecordHeader> corrected_header(FileWindow* file, size_t at) {
+  std::string bytes(file->peek(0).substr(at, kRecordHeaderBytes));
+  const size_t body_at = at + kRecordHeaderBytes;
+  for (char& byte : bytes) {
+    const char found = byte;
+    for (int value = 0; value < 256; ++value) {
+      byte = static_cast<char>(value);
+      const std::optional<RecordHeader> header = parse_record_header(bytes);
+      if (!header) continue;
+      const std::string_view record = file->peek(body_at + header->body_bytes);
+      if (crc32c(record.substr(body_at, header->body_bytes)) == header->body_crc) return header;
+    }
+    byte = found;
+  }
+  return std::nullopt;
+}
+
 /// Reads the next change into the window, and its headers into `headers`.
-FileRead::End find_change(FileWindow* file, std::vector<RecordHeader>* headers) {
+FileRead::End find_change(FileWindow* file, std::vector<RecordHeader>* headers, bool* corrected) {
   headers->clear();
   for (size_t at = 0; headers->empty() || headers->back().more;) {
     const std::string_view bytes = file->peek(at + kRecordHeaderBytes);
     if (bytes.size() < at + kRecordHeaderBytes) return FileRead::End::torn;
-    const std::optional<RecordHeader> header = parse_record_header(bytes.substr(at));
+    std::optional<RecordHeader> header = parse_record_header(bytes.substr(at));
+    if (!header) {
+      header = corrected_header(file, at);
+      *corrected |= header.has_value();
+    }
     if (!header) {
       file->skip(at);
       return only_zeros_follow(file) ? FileRead::End::torn : FileRead::End::unreadable;
@@ -96,10 +118,7 @@ StatusOr<FileRead> read_records(int fd, const std::string& path, Catalog* catalo
   FileWindow file(fd, path);
   FileRead read;
   const std::string_view head = file.peek(kFileHeadBytes).substr(0, kFileHeadBytes);
-  if (head == file_head()) {
-    file.skip(kFileHeadBytes);
-    read.whole_bytes = kFileHeadBytes;
-  } else {
+  if (head != file_head()) {
     ByteReader in(head);
     in.raw(kFileMagic.size());
     if (const uint32_t version = in.u32(); head == head_of_version(version)) {
@@ -107,11 +126,14 @@ StatusOr<FileRead> read_records(int fd, const std::string& path, Catalog* catalo
                    path + " has format " + std::to_string(version) + ", and this program reads " +
                        std::to_string(kFileVersion) + ": run a newer one, or empty the directory");
     }
-    read.end = FileRead::End::unreadable;
+    read.corrected = true;  // records have checksums of their own
   }
+  const bool head_damaged = read.corrected;
+  file.skip(head.size());
+  read.whole_bytes = file.position();
   std::vector<RecordHeader> headers;
   while (read.end == FileRead::End::clean && !file.peek(1).empty()) {
-    read.end = find_change(&file, &headers);
+    read.end = find_change(&file, &headers, &read.corrected);
     if (read.end != FileRead::End::clean) break;
     for (const RecordHeader& header : headers) {
       const std::string_view body = file.peek(0).substr(kRecordHeaderBytes, header.body_bytes);
@@ -126,6 +148,8 @@ StatusOr<FileRead> read_records(int fd, const std::string& path, Catalog* catalo
     read.whole_bytes = file.position();
   }
   TERRACE_RETURN_IF_ERROR(file.status());
+  // Such a file may have been cut or zeroed, and may have had any record.
+  if (head_damaged && read.records == 0) read.end = FileRead::End::unreadable;
   return read;
 }
 

@@ -23,6 +23,7 @@ struct FileRead {
   uint64_t whole_bytes = 0;  // up to the end of the last whole change
   uint64_t records = 0;
   uint64_t damaged_records = 0;
+  bool corrected = false;  // the head or a header is damaged, and that has lost no record
   bool ends_with_mark = false;
 };
 
