@@ -93,7 +93,7 @@ class Client {
   /// Registers host memory for operations. `memory` must stay mapped until unregister_memory() has
   /// returned OK or the client is closed. kResourceExhausted: over kRegionsPerSessionMax, or over
   /// RLIMIT_MEMLOCK (the message says what to do). kDeadlineExceeded: a network card needs longer
-  /// than open_timeout.
+  /// than both open_timeout and 30 s plus 1 s for each GiB.
   StatusOr<RegionId> register_memory(std::span<std::byte> memory);
   /// Ends the registration. kFailedPrecondition while an operation uses the region; kNotFound if it
   /// is not registered.

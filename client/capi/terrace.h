@@ -103,7 +103,7 @@ TERRACE_API void terrace_free(terrace_client* client);
 
 /* Prepares memory for RDMA. Other data paths need no registration, so there the calls have no
  * effect. The memory must stay mapped until terrace_unregister() with the same address has returned
- * TERRACE_OK. Blocks for at most open_timeout_ms. */
+ * TERRACE_OK. Blocks for at most 30 s plus 1 s for each GiB, or open_timeout_ms if longer. */
 TERRACE_API int32_t terrace_register(terrace_client* client, void* memory, uint64_t bytes);
 TERRACE_API int32_t terrace_unregister(terrace_client* client, void* memory);
 

@@ -193,7 +193,9 @@ StatusOr<RegionId> Client::Core::register_memory(std::span<std::byte> memory) {
   auto registering = std::make_shared<MemoryRegistration>(memory);
   TERRACE_RETURN_IF_ERROR(loop_->post(
       [this, registering] { registering->start(registering, &transports_->all, &regions_); }));
-  return registering->wait(config_.open_timeout);
+  // Engines choose a short open_timeout so that they start without a node. Pinning needs no node.
+  const Nanos pinning = std::chrono::seconds(30 + (memory.size() >> 30));
+  return registering->wait(std::max<Nanos>(config_.open_timeout, pinning));
 }
 
 Status Client::Core::unregister_memory(RegionId region) {

@@ -44,6 +44,6 @@ StatusOr<RegionId> MemoryRegistration::wait(Nanos timeout) {
   return error(StatusCode::kDeadlineExceeded,
                "registering " + std::to_string(memory_.size()) + " bytes took longer than " +
                    std::to_string(timeout.count() / 1'000'000) +
-                   " ms: raise open_timeout, or register smaller parts");
+                   " ms: check the RDMA card and the free memory, or choose the data path tcp");
 }
 }  // namespace terrace
