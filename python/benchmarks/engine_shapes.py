@@ -25,7 +25,8 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 # isort: split
 import terrace
 from terrace._library import LIBRARY
-from terrace.engines.engine_store import Contents, EngineStore, Memory, read_options
+from terrace.engines.engine_store import Contents, EngineStore, Memory
+from terrace.engines.options import read_options
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
 from terrace.engines.vllm_connector.worker_setup import GroupCache

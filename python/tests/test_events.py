@@ -7,9 +7,9 @@ import random
 import pytest
 import terrace
 from several_nodes import each_key, until
-from terrace.engines.engine_store import Warnings
 from terrace.engines.host_blocks import HostBlocks, Level
 from terrace.engines.host_watch import HostWatch
+from terrace.engines.warnings import Warnings
 from terrace.local_node import LocalNode
 
 RAW = terrace.Fingerprint(model_id="any")

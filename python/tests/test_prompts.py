@@ -6,7 +6,8 @@ import pytest
 import terrace
 from several_nodes import each_key, holders, homes, options_for, running, until
 from terrace import Part, Status, _library
-from terrace.engines.engine_store import Contents, EngineStore, read_options
+from terrace.engines.engine_store import Contents, EngineStore
+from terrace.engines.options import read_options
 from terrace.engines.prompts import Prompt
 
 FINGERPRINT = terrace.Fingerprint(model_id="prompts", tokens_per_chunk=16)

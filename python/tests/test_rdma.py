@@ -4,9 +4,11 @@ import ctypes
 import mmap
 import os
 import pathlib
+import time
 import types
 
 import pytest
+import terrace
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
 from test_lmcache_connector import Driver
@@ -42,3 +44,14 @@ def test_without_the_engines_memory_the_start_fails():
         pytest.raises(ValueError, match="needs the memory"),
     ):
         TerraceConnector(endpoints=node.endpoint, data_path="rdma")
+
+
+def test_registration_may_take_longer_than_the_wait_for_a_node():
+    memory = mmap.mmap(-1, 64 << 20)
+    with (
+        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
+        terrace.Client(node.endpoint, data_path="rdma", open_timeout=0.002) as client,
+    ):
+        began = time.monotonic()
+        client.register(memory)
+        assert time.monotonic() - began > 0.002

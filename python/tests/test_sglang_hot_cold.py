@@ -4,7 +4,7 @@ and for hot parts the largest error that their bits allow."""
 import pytest
 import terrace
 from deadlines import SHORT, waits_at_most
-from terrace.engines.engine_store import read_options
+from terrace.engines.options import read_options
 from test_sglang_hicache import (
     HASHES,
     PAGE,

@@ -3,10 +3,12 @@
 import copy
 
 import pytest
+import terrace
 import torch
 from importance_rig import CONTEXT, NO_NODE, QUESTION, assert_close, stores, tiny
 from several_nodes import each_key, keys_on, options_for, running
-from terrace.engines.transformers import KvStore
+from terrace.engines.transformers import KvStore, model_client
+from terrace.engines.transformers.checks import checked_decoder
 
 PROMPT = torch.tensor([CONTEXT + QUESTION])  # ten chunks, and some tokens
 
@@ -46,6 +48,36 @@ def test_another_engine_loads_the_longest_prefix(kind, connect):
     check(model, store, torch.cat([PROMPT[:, :70], PROMPT], 1), 64)
     check(model, store, PROMPT[:, :1], 0)
     check(model, store, PROMPT, 320, num_beams=3)
+
+
+@pytest.mark.parametrize("ring_chunks", [1, 3, 8])
+def test_a_prompt_longer_than_the_save_ring_is_stored_whole(
+    model, connect, monkeypatch, ring_chunks
+):
+    shorten_ring(monkeypatch, model, ring_chunks)
+    check(model, connect(), PROMPT, 0)
+    check(model, connect(), PROMPT, 320)
+
+
+def test_a_node_that_freezes_ends_a_long_save(model, own_node, monkeypatch):
+    shorten_ring(monkeypatch, model, 2)
+    saves, save_blocks = [], terrace.Client.save_blocks
+
+    def freeze_and_save(*arguments, **options):
+        if not saves:
+            own_node.freeze()
+        saves.append(save_blocks(*arguments, **options))
+        return saves[-1]
+
+    monkeypatch.setattr(terrace.Client, "save_blocks", freeze_and_save)
+    with KvStore(model, endpoints=own_node.endpoint, store_deadline=1) as store:
+        check(model, store, PROMPT, 0)
+    assert len(saves) == 2
+
+
+def shorten_ring(monkeypatch, model, chunks):
+    with_token_ids = checked_decoder(model).shape.chunk_bytes + 4 * 32
+    monkeypatch.setattr(model_client, "_SAVE_RING_BYTES", chunks * with_token_ids)
 
 
 def test_what_generate_gets_is_never_stored(model, connect):

@@ -231,7 +231,8 @@ def test_a_target_is_computed_again_only_if_what_it_saw_has_changed(model, conne
 
 
 def test_more_documents_than_a_client_has_operations(model, connect, monkeypatch):
-    monkeypatch.setattr(terrace, "Client", functools.partial(terrace.Client, operations_max=16))
+    few = functools.partialmethod(terrace.Client.__init__, operations_max=16)
+    monkeypatch.setattr(terrace.Client, "__init__", few)
     for module in ("store", "model_client"):
         monkeypatch.setattr(f"terrace.engines.transformers.{module}.AT_ONCE", 4)
     rag, documents = connect(model), [(1, i) for i in range(30)]

@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 import terrace
-from terrace import Operation, Place, Result, Status
+from terrace import Operation, Place, Result
+from terrace.engines.engine_client import has_failed
 
 # Says for each key of a result whether it is as the engine wants it.
 Verdict: TypeAlias = "Callable[[Result], list[bool]]"
@@ -74,7 +75,7 @@ class Batch:
                 self.lose(objects)
             elif not all(verdicts := verdict(result)):
                 self.lose([i for i, good in zip(objects, verdicts, strict=True) if not good])
-            if result and result.status not in (Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS):
+            if result and has_failed(result):
                 self.error = result.message
         return self._good
 

@@ -10,15 +10,8 @@ from dataclasses import dataclass, replace
 import terrace
 from terrace import Operation, Place
 from terrace.engines.batch import Batch, Started
-from terrace.engines.engine_store import (
-    BYTES_PER_SECOND,
-    Contents,
-    EngineStore,
-    Memory,
-    Options,
-    _is_ok,
-    _is_stored,
-)
+from terrace.engines.engine_store import Contents, EngineStore, Memory, _is_ok, _is_stored
+from terrace.engines.options import Options
 from terrace.engines.prompts import Prompt
 
 _APPROXIMATE = b".hot"  # ends all names under which a hot engine stores
@@ -112,7 +105,7 @@ class CodedStore(EngineStore):
         """`pages`: their numbers in the pool. `exact_ends`: as in terrace.Blocks."""
         names = self._names_to_load(part, names)
         size = len(names) * self._layouts[part].page_bytes
-        deadline = self._options.load_deadline + size / BYTES_PER_SECOND
+        deadline = self._options.load_seconds(size)
 
         def start(_: Place | None) -> Started:
             blocks = replace(self._blocks(part, names, pages), exact_ends=exact_ends)
@@ -131,7 +124,7 @@ class CodedStore(EngineStore):
         def start(turn: slice, place: Place | None) -> Started:
             own = names[turn]
             blocks = replace(self._blocks(part, own, pages[turn]), names=own, place=place)
-            deadline = self._options.store_deadline + len(own) * page_bytes / BYTES_PER_SECOND
+            deadline = self._options.store_seconds(len(own) * page_bytes)
             return [(self.client.save_blocks([blocks], deadline=deadline), _is_stored)]
 
         batch, objects = Batch(len(names)), range(len(names))

@@ -11,109 +11,24 @@ import hashlib
 import itertools
 import json
 import logging
-import math
-import time
 from collections.abc import Callable, Container, Hashable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, TypeAlias
 
 import terrace
 from terrace import Operation, Place, Result, Status
 from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
-from terrace.client import data_path_of
 from terrace.engines.batch import REFUSALS, Batch, Started
+from terrace.engines.engine_client import EngineClient
 from terrace.engines.identity.records import Identity, IdentityRecords
+from terrace.engines.options import Options
 from terrace.engines.prompts import Prompt, split_prompt
 
 log = logging.getLogger("terrace")
 
-BYTES_PER_SECOND = 1 << 30  # a deadline grows as if the nodes delivered at this rate
-_RDMA_OPEN_SECONDS = 30.0  # also the limit for registering an engine's host memory
-_WARNING_PERIOD = 60.0  # seconds
 _TEXT_MAX = 900  # bytes; a text of a fingerprint has at most 1024
 
 Memory: TypeAlias = "memoryview | tuple[int, int]"  # or address and length
-
-CLIENT_OPTIONS = (
-    "endpoints", "tenant", "token", "token_file", "name", "data_path", "tls_ca_file",
-    "tls_certificate_file", "tls_key_file", "tls_name", "follow_cluster", "node_patience",
-    "copy_buffer_bytes",
-)  # fmt: skip
-_SECONDS = (
-    lambda value: type(value) in (int, float) and 0 < value < math.inf,
-    "a number of seconds",
-)
-_TEXT = (lambda value: isinstance(value, str), "a text")
-# For each option that is not a text: its check, and what that wants.
-_CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "endpoints": (lambda _: True, "a text or a list"),
-    "follow_cluster": (lambda value: type(value) is bool, "true or false"),
-    "node_patience": (
-        lambda value: type(value) in (int, float) and 0.001 <= value <= 10,
-        "a number of seconds from 0.001 to 10",
-    ),
-    "copy_buffer_bytes": (
-        lambda value: type(value) is int and 0 <= value <= 1 << 40,
-        f"a whole number from 0 to {1 << 40}",
-    ),
-    **dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), _SECONDS),
-}
-
-
-@dataclass(frozen=True)
-class Options:
-    """What an engine's configuration can say about its store."""
-
-    # Of terrace.Client. What is missing comes from the environment, for example TERRACE_ENDPOINTS.
-    client: Mapping[str, Any] = field(default_factory=dict)
-    # Separates KV that the engine's own names do not, such as other weights under the same name.
-    namespace: str = ""
-    # Seconds after which a key is a miss. A load or a store gets one more for each GiB.
-    find_deadline: float = 0.2
-    load_deadline: float = 1.0
-    store_deadline: float = 5.0
-
-
-OPTION_NAMES = (*CLIENT_OPTIONS, "namespace", "find_deadline", "load_deadline", "store_deadline")
-
-
-def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
-    """ValueError: an option that does not exist, or a wrong value. `also`: the adapter's own
-    options, for the message."""
-    for name, value in given.items():
-        if name == "kv_form":  # an adapter that has it takes it out
-            raise ValueError(
-                'Terrace has no option "kv_form" here, because this adapter gets KV as opaque '
-                "bytes. Remove it, or use the vLLM connector or SGLang"
-            )
-        if name not in OPTION_NAMES:
-            names = ", ".join((*OPTION_NAMES, *also))
-            raise ValueError(f'Terrace has no option "{name}", only {names}')
-        valid, wanted = _CHECKS.get(name, _TEXT)
-        if not valid(value):
-            raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
-    return Options(
-        client={name: given[name] for name in CLIENT_OPTIONS if name in given},
-        **{name: value for name, value in given.items() if name not in CLIENT_OPTIONS},
-    )
-
-
-class Warnings:
-    """Logs at most one line a minute."""
-
-    def __init__(self, logger: logging.Logger) -> None:
-        self._logger = logger
-        self._next = 0.0
-
-    def log(self, text: str) -> None:
-        now = time.monotonic()
-        if now >= self._next:
-            self._next = now + _WARNING_PERIOD
-            self._logger.warning("Terrace: %s", text)
-
-    def warn(self, error: str) -> None:
-        """Says why keys are misses."""
-        self.log(f"{error}: the engine goes on without these keys")
 
 
 def warn_of_unknown_weights(why: object) -> None:
@@ -172,16 +87,12 @@ class EngineStore:
     def __init__(
         self, contents: Contents, options: Options, former: Contents | None = None
     ) -> None:
-        """Blocks for at most 4 s, or 60 s with RDMA. terrace.Error: a node refuses the client,
+        """Blocks for at most 4 s, or 10 s with RDMA. terrace.Error: a node refuses the client,
         for example its token. A node that does not answer is no error. `former`: what an earlier
         Terrace called the same contents. The store only reads those."""
         self._options = options
-        self.warn = Warnings(log).warn
-        self.client = terrace.Client(
-            **options.client,
-            open_timeout=_RDMA_OPEN_SECONDS if self.uses_rdma else 2.0,
-            deadline=options.store_deadline,
-        )
+        self.client = EngineClient(options, deadline=options.store_deadline)
+        self.warn, self.uses_rdma = self.client.warn, self.client.uses_rdma
         self._namespace = self._open(contents)
         self._former = None if former is None else self._open(former)
         self._records: IdentityRecords | None = None
@@ -214,10 +125,6 @@ class EngineStore:
     @property
     def reads_former(self) -> bool:
         return self._former is not None
-
-    @property
-    def uses_rdma(self) -> bool:
-        return data_path_of(self._options.client.get("data_path")) == "rdma"
 
     def register(self, memory: Memory) -> None:
         """RDMA moves only bytes of registered memory, which must stay until close(). No effect on
@@ -310,7 +217,7 @@ class EngineStore:
 
         def start(keys: bytes, part: slice, _: Place | None) -> Started:
             wanted = lengths[part]
-            deadline = self._options.load_deadline + sum(wanted) / BYTES_PER_SECOND
+            deadline = self._options.load_seconds(sum(wanted))
             started: Started = []
             if exact:  # first: if one of the two is refused, no operation may write to the memory
                 lookup = namespace.lookup(keys, deadline=deadline, counted=False)
@@ -334,7 +241,7 @@ class EngineStore:
         lengths = [_length(memory) for memory in from_]
 
         def start(keys: bytes, part: slice, place: Place | None) -> Started:
-            deadline = self._options.store_deadline + sum(lengths[part]) / BYTES_PER_SECOND
+            deadline = self._options.store_seconds(sum(lengths[part]))
             put = self._namespace.put(
                 keys, from_[part], names=names[part], deadline=deadline, retention=retention,
                 place=place,

@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable
 from types import TracebackType
 
-from terrace.engines.engine_store import Warnings
+from terrace.engines.warnings import Warnings
 
 
 class Guard:

@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 
 import terrace
 from terrace._library import KEYS_PER_REQUEST_MAX
-from terrace.engines.engine_store import Warnings
 from terrace.engines.host_blocks import Block, Change, HostBlocks, Level
+from terrace.engines.warnings import Warnings
 from terrace.operation import TIERS_OF_MASK
 
 _READ_SECONDS = 0.25  # a frozen node counts as lost after this and the client's open_timeout

@@ -17,7 +17,8 @@ from typing import Any, NamedTuple, TypeAlias
 import terrace
 from terrace.engines.batch import Batch
 from terrace.engines.callers import find_in_callers
-from terrace.engines.engine_store import Contents, EngineStore, log, read_options
+from terrace.engines.engine_store import Contents, EngineStore, log
+from terrace.engines.options import read_options
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
 
 Completion: TypeAlias = "tuple[int, bool, str, list[bool] | None]"  # id, ok, error, one per key

@@ -19,17 +19,12 @@ from typing import Any, TypeAlias
 import terrace
 from terrace.engines.batch import Batch
 from terrace.engines.coded_store import CodedStore, NotCodable
-from terrace.engines.engine_store import (
-    OPTION_NAMES,
-    Contents,
-    Memory,
-    read_options,
-    warn_of_unknown_weights,
-)
+from terrace.engines.engine_store import Contents, Memory, warn_of_unknown_weights
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint
 from terrace.engines.identity.settings import ignored_options, without
+from terrace.engines.options import OPTION_NAMES, read_options
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
 from terrace.engines.sglang_internals import needs, storage
 from terrace.engines.sglang_internals.identity import sglang_settings, sglang_weights

@@ -8,7 +8,7 @@ from dataclasses import fields
 from typing import Any
 
 import terrace
-from terrace.engines.engine_store import Warnings
+from terrace.engines.warnings import Warnings
 from terrace.retention import SESSION_BYTES_MAX, is_tag
 
 

@@ -17,24 +17,18 @@ from typing import Any
 
 import terrace
 from terrace.engines.batch import Batch
-from terrace.engines.engine_store import (
-    Contents,
-    EngineStore,
-    Options,
-    Warnings,
-    log,
-    read_options,
-    warn_of_unknown_weights,
-)
+from terrace.engines.engine_store import Contents, EngineStore, log, warn_of_unknown_weights
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint, adapter_digest
 from terrace.engines.identity.settings import ignored_options
+from terrace.engines.options import Options, read_options
 from terrace.engines.prompts import Prompt, has_several_nodes
 from terrace.engines.vllm_internals import identity
 from terrace.engines.vllm_internals import tier as vllm
 from terrace.engines.vllm_internals.scheduler import Request
 from terrace.engines.vllm_retention import retention_of
+from terrace.engines.warnings import Warnings
 
 _LAST_FORMER_RELEASE = (0, 35)  # of vLLM, with which a tier stored under the former identity
 

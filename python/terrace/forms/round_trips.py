@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import torch
 
 import terrace
-from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
+from terrace.batching import split_keys, split_save
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers.small_store import EXACT_FIRST, EXACT_LAST, pieces_of
 from terrace.engines.transformers.store import Document, Store
@@ -66,14 +66,8 @@ class Paged:
         return Loaded(into.to(kv.device), bits, bits_with_ends)
 
     def _save(self, batch: terrace.Blocks, kv: torch.Tensor, scores: Scores | None) -> None:
-        step = max(1, _BYTES_AT_ONCE * len(batch.ids) // kv.nbytes)
-        for first in range(0, len(batch.ids), step):
-            end, some = first + step, scores
-            if scores is not None:
-                each = scores.heads * scores.tokens
-                some = dataclasses.replace(scores, values=scores.values[first * each : end * each])
-            keys, ids = batch.keys[KEY_BYTES * first : KEY_BYTES * end], batch.ids[first:end]
-            part = dataclasses.replace(batch, keys=keys, ids=ids, scores=some)
+        chunks = _BYTES_AT_ONCE * len(batch.ids) // kv.nbytes
+        for part in split_save(dataclasses.replace(batch, scores=scores), chunks):
             self.client.save_blocks([part]).wait().check()
 
 
@@ -103,6 +97,5 @@ def _pool(kv: torch.Tensor) -> terrace.Pool:
 
 
 def _erase(namespace: terrace.Namespace, keys: bytes) -> None:
-    step = KEY_BYTES * KEYS_PER_REQUEST_MAX
-    for first in range(0, len(keys), step):
-        namespace.erase(keys[first : first + step]).wait()
+    for some, _ in split_keys(keys):
+        namespace.erase(some).wait()

@@ -15,7 +15,7 @@ import terrace
 from terrace import Status
 from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.engines.documents.memory import KvShape
-from terrace.engines.engine_store import BYTES_PER_SECOND, Options
+from terrace.engines.options import Options
 from terrace.forms.basis import Basis, Damaged, basis_bytes
 
 VERSIONS_MAX = KEYS_PER_REQUEST_MAX  # one lookup finds all
@@ -114,7 +114,7 @@ class Versions:
         return [memoryview(data)[i : i + _PART_BYTES] for i in range(0, len(data), _PART_BYTES)]
 
     def _fetch(self, names: Sequence[bytes], into: Sequence[memoryview]) -> None:
-        deadline = self._options.load_deadline + sum(map(len, into)) / BYTES_PER_SECOND
+        deadline = self._options.load_seconds(sum(map(len, into)))
         result = self.namespace.fetch(
             self.namespace.raw_keys(names), into, deadline=deadline
         ).wait()
@@ -131,7 +131,7 @@ class Versions:
     ) -> None:
         result = self.namespace.put(
             self.namespace.raw_keys(names), parts, names=names, durability=durability,
-            deadline=self._options.store_deadline + self._size / BYTES_PER_SECOND,
+            deadline=self._options.store_seconds(self._size),
             retention=_PINNED, place=place,
         ).wait()  # fmt: skip
         if not result.codes or not all(code in _STORED for code in result.codes):

@@ -13,10 +13,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
+from terrace._library import KEY_BYTES
+from terrace.batching import split_keys
 from terrace.client import Client
 from terrace.documents import QUALITIES, DocumentId, Documents
-from terrace.engines.engine_store import Warnings
+from terrace.engines.warnings import Warnings
 from terrace.errors import Error, Status
 from terrace.index import Index, IndexEntry, Vector
 from terrace.operation import Operation
@@ -141,11 +142,11 @@ class DocumentIndex:
             return error.status
 
     def _prefetch(self, keys: bytes) -> list[Operation]:
-        started, step = [], KEYS_PER_REQUEST_MAX * KEY_BYTES
+        started = []
         with self._lock, contextlib.suppress(Error):  # the load then reads the slower tier
-            for first in range(0, len(keys), step):
+            for some, _ in split_keys(keys):
                 if len(self._prefetches) < PREFETCHES_MAX:
-                    started.append(self._documents.prefetch(keys[first : first + step]))
+                    started.append(self._documents.prefetch(some))
                     self._prefetches.append(started[-1])
         return started
 

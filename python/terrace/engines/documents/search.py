@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import terrace
 from terrace import DocumentId, Operation, Place, Status
-from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
+from terrace.batching import split_keys
 from terrace.engines.documents.plan import DocumentPlan
 from terrace.engines.documents.variants import MARK_BYTES, Variant
 
@@ -107,12 +107,11 @@ class DocumentFinder:
     def prefetch(self, sources: list[Source]) -> Waits:
         """Brings what find() has found to DRAM, while its request waits for its turn."""
         names = [source.found for source in sources if source.found and source.on_disk]
-        operations, step = [], KEYS_PER_REQUEST_MAX * KEY_BYTES
+        operations = []
         with contextlib.suppress(terrace.Error):  # the load then reads the slower tier
             for name, (namespace, shard) in itertools.product(names, self._shards):
-                keys = namespace.keys(name, shard)
-                for first in range(0, len(keys), step):
-                    operations.append(namespace.prefetch(keys[first : first + step]))
+                for keys, _ in split_keys(namespace.keys(name, shard)):
+                    operations.append(namespace.prefetch(keys))
         yield operations
 
     def add_variant(self, source: Source, variant: Variant) -> Waits:

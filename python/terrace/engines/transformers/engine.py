@@ -8,7 +8,7 @@ from typing import Any
 
 import torch
 
-from terrace.engines.engine_store import read_options
+from terrace.engines.options import read_options
 from terrace.engines.transformers.assembly import Assembly
 from terrace.engines.transformers.cache import Cache, kv_of
 from terrace.engines.transformers.checks import check_positions, checked_decoder, checked_tokens

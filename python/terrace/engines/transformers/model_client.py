@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import torch
 
 import terrace
-from terrace import Operation, Result, Status
+from terrace import Operation
+from terrace.batching import split_save
 from terrace.engines.documents.memory import DocumentMemory
-from terrace.engines.engine_store import BYTES_PER_SECOND, Options, Warnings
+from terrace.engines.engine_client import EngineClient, has_failed
 from terrace.engines.identity.settings import digest_of
+from terrace.engines.options import Options
 from terrace.engines.transformers.decoder import Decoder
 
 AT_ONCE = 256  # lookups, and saves in flight; a client has 1,024 operations
+_SAVE_RING_BYTES = 1 << 30
+
+
+class Save(NamedTuple):
+    operation: Operation
+    memory: object  # that it reads
+    ring_chunks: int = 0
 
 
 class ModelClient:
@@ -25,12 +33,13 @@ class ModelClient:
         """`layout` describes the stored bytes. terrace.Error: a node refuses the client. A node
         that does not answer is no error."""
         self._shape, self._device, self._options = decoder.shape, decoder.device, options
-        self._warn = Warnings(logging.getLogger("terrace")).warn
-        self._saves: list[tuple[Operation, object]] = []  # and the memory that they read
+        self._saves: list[Save] = []  # in flight
         weights = decoder.weights_digest()
         settings = digest_of([layout, decoder.settings_digest(), options.namespace])
         kind = decoder.model.config.model_type
-        self.client = terrace.Client(**options.client, device=str(self._device), open_timeout=2.0)
+        self.client = EngineClient(
+            options, device=str(self._device), save_ring_bytes=_SAVE_RING_BYTES
+        )
         self._name = f"transformers-{kind}-{digest_of([weights, settings])[:16]}"
         self._model = terrace.Fingerprint(
             model_id=kind, weights_digest=weights, engine_layout=f"{layout}; {settings}"
@@ -39,8 +48,8 @@ class ModelClient:
     def flush(self, keep: int = 0) -> None:
         """Waits until at most `keep` saves are in flight, and frees the memory of ended ones."""
         self.client.poll()
-        while self._saves and (len(self._saves) > keep or self._saves[0][0].done):
-            self._result(self._saves[0][0])
+        while self._saves and (len(self._saves) > keep or self._saves[0].operation.done):
+            self.client.result(self._saves[0].operation)
             del self._saves[0]
 
     def close(self) -> None:
@@ -57,39 +66,39 @@ class ModelClient:
         self.flush(keep=AT_ONCE)
 
     def _save_blocks(self, blocks: terrace.Blocks, memory: DocumentMemory) -> None:
-        self._make_room()
-        deadline = self._options.store_deadline + memory.kv.nbytes / BYTES_PER_SECOND
-        save = self._start(self.client.save_blocks, [blocks], deadline, stream=self._stream())
-        if save is not None:
-            self._saves.append((save, memory))
+        """Blocks while the save ring is full, and gives up if a save fails meanwhile."""
+        chunk_bytes = sum(plane.block_bytes for plane in blocks.pool.planes)
+        room = _SAVE_RING_BYTES // chunk_bytes
+        for part in split_save(blocks, room // 4):
+            self._make_room()
+            while self._saves and self._ring_chunks() + len(part.ids) > room:
+                if has_failed(self.client.result(self._saves[0].operation)):
+                    return
+                del self._saves[0]
+            size = (self._ring_chunks() + len(part.ids)) * chunk_bytes  # it waits for the others
+            deadline = self._options.store_seconds(size)
+            save = self.client.start(
+                self.client.save_blocks, [part], deadline, stream=self._stream()
+            )
+            if save is None:
+                return
+            self._saves.append(Save(save, memory, len(part.ids)))
+
+    def _ring_chunks(self) -> int:
+        return sum(save.ring_chunks for save in self._saves)
 
     def _load_blocks(self, batches: Sequence[terrace.Blocks], size: int) -> Sequence[int]:
         """The code of each key; none if the load could not start. `size` is in bytes."""
-        deadline = self._options.load_deadline + size / BYTES_PER_SECOND
-        load = self._start(self.client.load_blocks, batches, deadline, stream=self._stream())
+        deadline = self._options.load_seconds(size)
+        load = self.client.start(self.client.load_blocks, batches, deadline, stream=self._stream())
         if load is None:
             return ()
         try:
-            return self._result(load).codes
+            return self.client.result(load).codes
         finally:
             if not load.done:  # after Ctrl-C the load must not write to freed memory
                 load.cancel()
                 load.wait()
-
-    def _start(
-        self, call: Callable[..., Operation], what: object, deadline: float, **options: Any
-    ) -> Operation | None:
-        try:
-            return call(what, deadline=deadline, **options)
-        except terrace.Error as error:
-            self._warn(str(error))
-            return None
-
-    def _result(self, operation: Operation) -> Result:
-        result = operation.wait()
-        if result.status not in (Status.OK, Status.NOT_FOUND, Status.ALREADY_EXISTS):
-            self._warn(result.message)
-        return result
 
     def _stream(self) -> int:
         on_gpu = self._device.type == "cuda"

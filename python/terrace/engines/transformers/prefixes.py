@@ -14,7 +14,7 @@ import terrace
 from terrace import Status
 from terrace._library import KEY_BYTES
 from terrace.engines.documents.memory import CHUNK_TOKENS, DocumentMemory
-from terrace.engines.engine_store import Options
+from terrace.engines.options import Options
 from terrace.engines.transformers.continuation import Continuation
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.model_client import ModelClient
@@ -87,13 +87,13 @@ class Prefixes(ModelClient):
     ) -> tuple[int, terrace.Place | None]:
         """The number of leading chunks that have arrived, and the place of the others."""
         self._make_room()
-        lookup = self._start(
+        lookup = self.client.start(
             self.client.lookup_prompt, [terrace.Part(self.namespace, keys)],
             self._options.find_deadline, prompt_tokens=tokens,
         )  # fmt: skip
         if lookup is None:
             return 0, None
-        found = self._result(lookup)
+        found = self.client.result(lookup)
         if not (count := _leading(found.codes)):
             return 0, found.place
         blocks = terrace.Blocks(

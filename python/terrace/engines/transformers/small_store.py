@@ -9,17 +9,19 @@ from __future__ import annotations
 import dataclasses
 import itertools
 from array import array
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import torch
 
 import terrace
 from terrace import Operation
-from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
-from terrace.engines.engine_store import BYTES_PER_SECOND, Options
+from terrace._library import KEY_BYTES
+from terrace.batching import split_keys
+from terrace.engines.options import Options
 from terrace.engines.transformers.cache import empty_kv
 from terrace.engines.transformers.decoder import Decoder
+from terrace.engines.transformers.model_client import Save
 from terrace.engines.transformers.store import TAGS, Document, Store, all_ok
 from terrace.forms import small
 from terrace.forms.basis import Basis, Damaged, bytes_of, tensor_of
@@ -69,7 +71,7 @@ class SmallStore(Store):
             try:
                 self.version = self.versions.load(self._number)
             except (terrace.Error, Damaged) as error:
-                self._warn(f"the small form needs `python -m terrace calibrate`: {error}")
+                self.client.warn(f"the small form needs `python -m terrace calibrate`: {error}")
         if self.version is not None:
             super().load(documents)
 
@@ -85,18 +87,18 @@ class SmallStore(Store):
                 for rows, exact in pieces_of(len(document.tokens))
             ]
         except ValueError as error:
-            self._warn(str(error))
+            self.client.warn(str(error))
             return
-        deadline = self._options.store_deadline + sum(map(len, objects)) / BYTES_PER_SECOND
+        deadline = self._options.store_seconds(sum(map(len, objects)))
         parent = None
-        for keys, part in self._requests(document):
+        for keys, part in split_keys(self._keys(document)):
             self._make_room()
-            put = self._start(
+            put = self.client.start(
                 self.namespace.put, keys, deadline, buffers=objects[part], retention=TAGS,
                 place=document.place, parent=parent,
             )  # fmt: skip
             if put is not None:
-                self._saves.append((put, objects))
+                self._saves.append(Save(put, objects))
             parent = keys[-KEY_BYTES:]
 
     @property
@@ -108,28 +110,21 @@ class SmallStore(Store):
         name, count = self._basis.digest + document.id.digest, len(pieces_of(len(document.tokens)))
         return self.namespace.raw_keys([name + i.to_bytes(4, "little") for i in range(count)])
 
-    def _requests(self, document: Document) -> Iterator[tuple[bytes, slice]]:
-        """The keys of each request, and their place among the objects of the document."""
-        keys = self._keys(document)
-        for first in range(0, len(keys) // KEY_BYTES, KEYS_PER_REQUEST_MAX):
-            end = first + KEYS_PER_REQUEST_MAX
-            yield keys[first * KEY_BYTES : end * KEY_BYTES], slice(first, end)
-
     def _load(self, documents: Sequence[Document]) -> None:
         size = sum(sum(document.sizes) for document in documents)
-        deadline = self._options.load_deadline + size / BYTES_PER_SECOND
+        deadline = self._options.load_seconds(size)
         loads = [(document, *self._fetch(document, deadline)) for document in documents]
         for document, objects, fetches in loads:
-            arrived = [each is not None and all_ok(self._result(each).codes) for each in fetches]
+            arrived = [
+                each is not None and all_ok(self.client.result(each).codes) for each in fetches
+            ]
             if not all(arrived):
                 continue
             try:
                 document.kv = self._decoded(document, objects)
             except Damaged as error:
-                self._warn(f"an object of document {document.id.digest.hex()[:16]}: {error}")
-                for keys, _ in self._requests(document):  # a save would not replace them
-                    if erase := self._start(self.namespace.erase, keys, deadline):
-                        self._result(erase)
+                self.client.warn(f"an object of document {document.id.digest.hex()[:16]}: {error}")
+                self._erase(document)
 
     def _fetch(
         self, document: Document, deadline: float
@@ -138,10 +133,10 @@ class SmallStore(Store):
         limit = 4 * _CHUNK_TOKENS + small.bytes_max(self._basis, _CHUNK_TOKENS)
         objects = [bytearray(min(size, limit)) for size in document.sizes]
         return objects, [
-            self._start(
+            self.client.start(
                 self.namespace.fetch, keys, deadline, buffers=objects[part], place=document.place
             )
-            for keys, part in self._requests(document)
+            for keys, part in split_keys(self._keys(document))
         ]
 
     def _decoded(self, document: Document, objects: Sequence[bytearray]) -> torch.Tensor:

@@ -10,8 +10,9 @@ import torch
 
 import terrace
 from terrace import DocumentId, Place, Status
+from terrace.batching import split_keys
 from terrace.engines.documents.memory import DocumentMemory
-from terrace.engines.engine_store import Options
+from terrace.engines.options import Options
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.model_client import AT_ONCE, ModelClient
 
@@ -55,11 +56,17 @@ class Store(ModelClient, abc.ABC):
     def _load(self, documents: Sequence[Document]) -> None:
         """The lookup has found all their objects."""
 
+    def _erase(self, document: Document) -> None:
+        """For wrong objects, which a save would not replace."""
+        for keys, _ in split_keys(self._keys(document)):
+            if erase := self.client.start(self.namespace.erase, keys, self._options.load_deadline):
+                self.client.result(erase)
+
     def _find(self, documents: Sequence[Document]) -> list[Document]:
         """Each document is a prompt of its own, so that the nodes value it by its own uses."""
         self._make_room()
         lookups = [
-            self._start(
+            self.client.start(
                 self.client.lookup_prompt,
                 [terrace.Part(self.namespace, self._keys(document))],
                 self._options.find_deadline,
@@ -71,7 +78,7 @@ class Store(ModelClient, abc.ABC):
         found = []
         for document, lookup in zip(documents, lookups, strict=True):
             if lookup is not None:
-                result = self._result(lookup)
+                result = self.client.result(lookup)
                 document.place = result.place
                 if all_ok(result.codes):
                     document.sizes = [info.bytes for info in result.infos]
@@ -112,12 +119,10 @@ class PlainStore(Store):
             if token_ids[rows].tolist() == list(document.tokens):
                 document.kv = memory.kv[:, :, rows]
                 continue
-            self._warn(f"document {document.id.digest.hex()[:16]} was stored with other tokens")
-            # A save would not replace the chunks.
-            if erase := self._start(
-                self.namespace.erase, batches[i].keys, self._options.load_deadline
-            ):
-                self._result(erase)
+            self.client.warn(
+                f"document {document.id.digest.hex()[:16]} was stored with other tokens"
+            )
+            self._erase(document)
 
     def _blocks(
         self,

@@ -13,7 +13,6 @@ from typing import Any
 
 import terrace
 from terrace._library import KEY_BYTES
-from terrace.engines.engine_store import Warnings
 from terrace.engines.features import Features
 from terrace.engines.host_blocks import Change, HostBlocks, Level
 from terrace.engines.host_watch import HostWatch
@@ -25,6 +24,7 @@ from terrace.engines.vllm_connector.requests import Known
 from terrace.engines.vllm_internals import events
 from terrace.engines.vllm_internals.groups import GroupRule
 from terrace.engines.vllm_internals.needs import EVENTS
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

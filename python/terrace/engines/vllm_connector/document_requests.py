@@ -16,7 +16,6 @@ from terrace.engines.documents.memory import chunks_of
 from terrace.engines.documents.plan import Defaults, DocumentPlan, PlanError, Range, read_plan
 from terrace.engines.documents.search import DocumentFinder, Source, Waits, name_documents
 from terrace.engines.documents.separator import Cutter
-from terrace.engines.engine_store import Warnings
 from terrace.engines.features import Features
 from terrace.engines.vllm_connector.lookup import LookupThread
 from terrace.engines.vllm_connector.messages import (
@@ -29,6 +28,7 @@ from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_internals.needs import DOCUMENTS
 from terrace.engines.vllm_internals.scheduler import Request
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

@@ -7,10 +7,10 @@ import logging
 from collections.abc import Sequence
 
 import terrace
-from terrace.engines.engine_store import Warnings
 from terrace.engines.identity.records import Identity, IdentityRecords
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.vllm_connector.messages import Report, Work
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

@@ -12,11 +12,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import terrace
-from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
 from terrace.engines.guard import Guard
+from terrace.engines.options import Options
 from terrace.engines.vllm_connector.messages import Load
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -36,9 +37,9 @@ class Loading:
 
 
 class Loads:
-    def __init__(self, deadline: float, statistics: Statistics) -> None:
-        """`deadline`: the option load_deadline. Gets no load before open()."""
-        self._deadline, self._statistics = deadline, statistics
+    def __init__(self, options: Options, statistics: Statistics) -> None:
+        """Gets no load before open()."""
+        self._options, self._statistics = options, statistics
         self._guard, self._warnings = Guard(log, statistics.add_error), Warnings(log)
         self._waiting: deque[Loading] = deque()  # for an operation of the client
         self._running: list[Loading] = []  # by layer, in this step
@@ -88,7 +89,7 @@ class Loads:
             if blocks.group in groups
         ]
         # Loads share the link, so each may take as long as all of them.
-        deadline = self._deadline + (self._bytes + loading.bytes) / BYTES_PER_SECOND
+        deadline = self._options.load_seconds(self._bytes + loading.bytes)
         try:
             loading.operation = caches.client.load_blocks(
                 batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
@@ -116,7 +117,9 @@ class Loads:
         for loading in self._running:
             if not loading.spoiled and loading.operation is not None:
                 try:
-                    loading.operation.wait_layer(plane, self._deadline + _LAYER_SECONDS)
+                    loading.operation.wait_layer(
+                        plane, self._options.load_deadline + _LAYER_SECONDS
+                    )
                 except terrace.Error:
                     loading.spoiled = True
 

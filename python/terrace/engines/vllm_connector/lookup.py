@@ -16,12 +16,12 @@ from dataclasses import dataclass, field
 import terrace
 from terrace._library import KEY_BYTES
 from terrace.engines.documents.search import Waits
-from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
 from terrace.engines.prompts import has_several_nodes, split_prompt
 from terrace.engines.vllm_connector.messages import Hello, StoredGroup, Subject, approximate_hashes
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.rules import restorable_tokens
 from terrace.engines.vllm_internals.groups import GroupRule
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -377,12 +377,12 @@ class LookupThread:
             if planned.compute_seconds or 1 in missing[: planned.load]:
                 lookup.split = SplitPlan(planned, found)
                 return
-        seconds = len(missing) * found.first(1).infos[0].bytes / BYTES_PER_SECOND
+        size = len(missing) * found.first(1).infos[0].bytes
         estimate = store.namespace.estimate(
             keys,
             [found],
             prompt_tokens=lookup.prompt_tokens,
-            deadline=self._options.common.load_deadline + seconds,
+            deadline=self._options.common.load_seconds(size),
         )
         stored = len(missing) if 1 not in missing else missing.index(1)
         if not estimate.compute_seconds or estimate.load >= stored:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import terrace
-from terrace.engines import engine_store
+from terrace.engines import options as adapters
 from terrace.engines.documents.methods import DEFAULT_METHOD, METHODS
 from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator
+from terrace.engines.engine_client import EngineClient
 from terrace.engines.features import Features, OptionError
 from terrace.engines.identity.settings import ignored_options
 from terrace.engines.vllm_internals import needs
@@ -59,7 +59,7 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
 class Options:
     """The common options of all engines, and those of this connector."""
 
-    common: engine_store.Options
+    common: adapters.Options
     # Pinned memory for blocks on their way to the nodes. 0: as much as two steps of the model can
     # compute, at most 4 GiB. Blocks that do not fit are not stored.
     staging_mib: int = 0
@@ -112,7 +112,7 @@ class Options:
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
         rest = {name: value for name, value in given.items() if name not in _OWN}
         own["ignore_options"] = ignored_options(rest.pop("ignore_options", ()))
-        return Options(engine_store.read_options(rest, also=(*_OWN, "ignore_options")), **own)
+        return Options(adapters.read_options(rest, also=(*_OWN, "ignore_options")), **own)
 
     def features(self) -> Features:
         """Without those that the options turn off."""
@@ -129,10 +129,10 @@ class Options:
             features.turn_off(why if off else "", *names, chosen=True)
         return features
 
-    def connect(self, **device: Any) -> terrace.Client:
+    def connect(self, **device: Any) -> EngineClient:
         """A client. It waits a second for the nodes: the engine starts without them, too. Raises
         OptionError or terrace.Error."""
         try:
-            return terrace.Client(**self.common.client, open_timeout=1.0, **device)
+            return EngineClient(self.common, open_timeout=1.0, **device)
         except (TypeError, ValueError) as error:
             raise OptionError(str(error)) from error

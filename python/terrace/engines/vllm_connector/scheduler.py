@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import terrace
-from terrace.engines.engine_store import Warnings
 from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.admission import Admission
@@ -36,6 +35,7 @@ from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals import scheduler as vllm
 from terrace.engines.vllm_internals.side_pass import tokenizer_of
 from terrace.engines.vllm_retention import retention_of
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import torch
 
 import terrace
-from terrace.engines.engine_store import Warnings
+from terrace.engines.warnings import Warnings
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,6 @@ from typing import Any
 
 import terrace
 from terrace import Status
-from terrace.engines.engine_store import BYTES_PER_SECOND, Warnings
 from terrace.engines.features import CACHE, Features, OptionError, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.prompts import has_several_nodes
@@ -28,6 +27,7 @@ from terrace.engines.vllm_connector.weights import Adapters, Weights
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches, open_caches
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals.worker import Worker, replays_full_graph
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -56,7 +56,7 @@ class WorkerSide:
         self._cut_short: set[str] = set()  # loads that have ended in this step
         self.statistics = Statistics()
         self._guard, self._warnings = Guard(log, self.statistics.add_error), Warnings(log)
-        self.loads = Loads(options.common.load_deadline, self.statistics)
+        self.loads = Loads(options.common, self.statistics)
         self._side = SideWork(options, features, self.statistics)
         self._totals: dict[str, int] = {}  # of the client, at the last report
         self._side_tokens = 0  # of this step
@@ -175,7 +175,7 @@ class WorkerSide:
                     for cache, blocks, save in own
                 ],
                 stream=caches.stream(),
-                deadline=self._options.common.store_deadline + size / BYTES_PER_SECOND,
+                deadline=self._options.common.store_seconds(size),
             )
         except terrace.Error as error:
             self._warnings.warn(str(error))

@@ -11,7 +11,8 @@ from typing import Protocol
 import torch
 
 import terrace
-from terrace.engines.engine_store import BYTES_PER_SECOND, Options, Warnings
+from terrace.engines.options import Options
+from terrace.engines.warnings import Warnings
 
 _WAITING_BYTES_MAX = 4 << 30
 
@@ -62,8 +63,8 @@ class InMemory:
 
 
 class OnNodes:
-    def __init__(self, table: terrace.RankedTable, deadline: float) -> None:
-        self.table, self.shape, self._deadline = table, table.shape, deadline
+    def __init__(self, table: terrace.RankedTable, options: Options) -> None:
+        self.table, self.shape, self._options = table, table.shape, options
 
     def first(self, counts: Sequence[int]) -> tuple[torch.Tensor, torch.Tensor]:
         rows, deadline = self._room(sum(counts))
@@ -78,7 +79,7 @@ class OnNodes:
 
     def _room(self, count: int) -> tuple[torch.Tensor, float]:
         rows = torch.empty(count, self.shape.row_bytes, dtype=torch.uint8)
-        return rows, self._deadline + rows.nbytes / BYTES_PER_SECOND
+        return rows, self._options.load_seconds(rows.nbytes)
 
 
 class Tables:
@@ -95,7 +96,7 @@ class Tables:
     def find(self, name: bytes) -> OnNodes | None:
         deadline = self._options.load_deadline
         try:
-            return OnNodes(self._store.find(name, deadline=deadline), deadline)
+            return OnNodes(self._store.find(name, deadline=deadline), self._options)
         except terrace.Error as error:
             self.failed(error)
             return None
@@ -119,7 +120,7 @@ class Tables:
         self, name: bytes, table: InMemory, band_ends: torch.Tensor | None, beside: bytes
     ) -> None:
         """Raises terrace.Error."""
-        deadline = self._options.store_deadline + table.shape.bytes / BYTES_PER_SECOND
+        deadline = self._options.store_seconds(table.shape.bytes)
         self._store.put(
             name, table.shape, table.bytes, table.scores, band_ends=band_ends, beside=beside,
             deadline=deadline,

@@ -11,9 +11,9 @@ import torch
 import terrace
 from terrace import Status
 from terrace._library import KEY_BYTES
+from terrace.batching import split_save
 from terrace.engines.documents.memory import CHUNK_TOKENS, DocumentMemory, chunks_of
 from terrace.engines.documents.repair import Steps
-from terrace.engines.engine_store import BYTES_PER_SECOND
 from terrace.engines.vllm_connector.side.parts import SideParts
 
 
@@ -110,14 +110,12 @@ class DocumentStore:
         keys = self._namespace.keys(save.name, self._shard)
         # A save links its chunks only if it has a parent, so a root gets one that no node has.
         before = self._namespace.keys(save.parent, self._shard) if save.parent else save.name.digest
-        step = max(1, parts.side.tokens_max // 4 // CHUNK_TOKENS)
-        for first in range(0, len(ids), step):
-            some = keys[first * KEY_BYTES : (first + step) * KEY_BYTES]
-            batch = terrace.Blocks(
-                self._namespace, staging.memory.pool, some, ids[first : first + step],
-                retention=retention, place=save.place, parent=before[-KEY_BYTES:],
-            )  # fmt: skip
-            error, before = (yield from self._save_part(staging, batch, durability)), some
+        whole = terrace.Blocks(
+            self._namespace, staging.memory.pool, keys, ids, retention=retention,
+            place=save.place, parent=before[-KEY_BYTES:],
+        )  # fmt: skip
+        for batch in split_save(whole, parts.side.tokens_max // 4 // CHUNK_TOKENS):
+            error = yield from self._save_part(staging, batch, durability)
             if not parts.ranks.all(not error):
                 parts.warnings.warn(error := error or "another rank has not stored a document")
                 return error
@@ -129,7 +127,7 @@ class DocumentStore:
     ) -> Generator[None, None, str]:
         parts = self._parts
         size = len(batch.ids) * parts.side.shape.chunk_bytes
-        deadline = parts.options.store_deadline + size / BYTES_PER_SECOND
+        deadline = parts.options.store_seconds(size)
         try:
             operation = parts.client.save_blocks(
                 [batch], stream=parts.stream(), durability=durability, deadline=deadline

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 import torch
 
 from terrace.engines.documents.repair import Steps, Watcher
-from terrace.engines.engine_store import Warnings
 from terrace.engines.vllm_connector.messages import DocumentOutcome
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.side.device import Device
 from terrace.engines.vllm_internals.side_pass import SidePass
 from terrace.engines.vllm_internals.worker import Ranks
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

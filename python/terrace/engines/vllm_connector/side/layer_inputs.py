@@ -13,7 +13,6 @@ from collections.abc import Callable
 import torch
 
 import terrace
-from terrace.engines.engine_store import BYTES_PER_SECOND
 from terrace.engines.vllm_connector.messages import GroupBlocks, Save
 from terrace.engines.vllm_connector.side.parts import SideParts
 from terrace.engines.vllm_connector.worker_setup import GroupCache
@@ -105,7 +104,7 @@ class LayerInputs:
         batches = [cache.batch(blocks, s.subject, s.place, s.retention) for s, blocks in kept]
         parts = self._parts
         with contextlib.suppress(terrace.Error):
-            deadline = parts.options.store_deadline + staging.nbytes / BYTES_PER_SECOND
+            deadline = parts.options.store_seconds(staging.nbytes)
             operation = parts.client.save_blocks(batches, stream=parts.stream(), deadline=deadline)
             operation.tag = self
             self._saves.append((operation, staging))

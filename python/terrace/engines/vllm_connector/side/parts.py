@@ -6,11 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import terrace
-from terrace.engines.engine_store import BYTES_PER_SECOND, Options, Warnings
+from terrace.engines.options import Options
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.side.jobs import Budget
 from terrace.engines.vllm_internals.side_pass import SidePass
 from terrace.engines.vllm_internals.worker import Ranks
+from terrace.engines.warnings import Warnings
 
 
 @dataclass(frozen=True)
@@ -26,4 +27,4 @@ class SideParts:
 
     def load_deadline(self, size: int, compute_seconds: float) -> float:
         """The engine computes meanwhile, so a load may also take as long as computing it."""
-        return self.options.load_deadline + size / BYTES_PER_SECOND + compute_seconds
+        return self.options.load_seconds(size) + compute_seconds

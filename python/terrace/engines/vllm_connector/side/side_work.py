@@ -11,7 +11,6 @@ import torch
 
 import terrace
 from terrace.engines.documents.auxiliary import AuxiliaryModel
-from terrace.engines.engine_store import Warnings
 from terrace.engines.features import Features, OptionError, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.messages import Abilities, Save, Work
@@ -28,6 +27,7 @@ from terrace.engines.vllm_connector.side.split import SplitLoad
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches
 from terrace.engines.vllm_internals import needs, side_pass
 from terrace.engines.vllm_internals.worker import Worker
+from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 

@@ -1,0 +1,81 @@
+"""The options that all adapters have, and the deadlines that follow from them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+_BYTES_PER_SECOND = 1 << 30  # a deadline grows as if the nodes delivered at this rate
+
+CLIENT_OPTIONS = (
+    "endpoints", "tenant", "token", "token_file", "name", "data_path", "tls_ca_file",
+    "tls_certificate_file", "tls_key_file", "tls_name", "follow_cluster", "node_patience",
+    "copy_buffer_bytes",
+)  # fmt: skip
+_SECONDS = (
+    lambda value: type(value) in (int, float) and 0 < value < math.inf,
+    "a number of seconds",
+)
+_TEXT = (lambda value: isinstance(value, str), "a text")
+# For each option that is not a text: its check, and what that wants.
+_CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
+    "endpoints": (lambda _: True, "a text or a list"),
+    "follow_cluster": (lambda value: type(value) is bool, "true or false"),
+    "node_patience": (
+        lambda value: type(value) in (int, float) and 0.001 <= value <= 10,
+        "a number of seconds from 0.001 to 10",
+    ),
+    "copy_buffer_bytes": (
+        lambda value: type(value) is int and 0 <= value <= 1 << 40,
+        f"a whole number from 0 to {1 << 40}",
+    ),
+    **dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), _SECONDS),
+}
+
+
+@dataclass(frozen=True)
+class Options:
+    """What an engine's configuration can say about its store."""
+
+    # Of terrace.Client. What is missing comes from the environment, for example TERRACE_ENDPOINTS.
+    client: Mapping[str, Any] = field(default_factory=dict)
+    # Separates KV that the engine's own names do not, such as other weights under the same name.
+    namespace: str = ""
+    # Seconds after which a key is a miss. A load or a store gets one more for each GiB.
+    find_deadline: float = 0.2
+    load_deadline: float = 1.0
+    store_deadline: float = 5.0
+
+    def load_seconds(self, size: int) -> float:
+        """The deadline of a load of `size` bytes."""
+        return self.load_deadline + size / _BYTES_PER_SECOND
+
+    def store_seconds(self, size: int) -> float:
+        """The deadline of a save of `size` bytes."""
+        return self.store_deadline + size / _BYTES_PER_SECOND
+
+
+OPTION_NAMES = (*CLIENT_OPTIONS, "namespace", "find_deadline", "load_deadline", "store_deadline")
+
+
+def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
+    """ValueError: an option that does not exist, or a wrong value. `also`: the adapter's own
+    options, for the message."""
+    for name, value in given.items():
+        if name == "kv_form":  # an adapter that has it takes it out
+            raise ValueError(
+                'Terrace has no option "kv_form" here, because this adapter gets KV as opaque '
+                "bytes. Remove it, or use the vLLM connector or SGLang"
+            )
+        if name not in OPTION_NAMES:
+            names = ", ".join((*OPTION_NAMES, *also))
+            raise ValueError(f'Terrace has no option "{name}", only {names}')
+        valid, wanted = _CHECKS.get(name, _TEXT)
+        if not valid(value):
+            raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+    return Options(
+        client={name: given[name] for name in CLIENT_OPTIONS if name in given},
+        **{name: value for name, value in given.items() if name not in CLIENT_OPTIONS},
+    )
