@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import ctypes
-import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi
 from terrace.hot_cold import Scores, pack_coding
 from terrace.namespace import (
     Namespace,
@@ -20,8 +19,6 @@ from terrace.namespace import (
 )
 from terrace.operation import Place
 from terrace.retention import Retention
-
-_BATCH = struct.Struct("IP")  # terrace_batch
 
 
 @dataclass(frozen=True)
@@ -45,7 +42,7 @@ class Blocks:
     scores: Scores | None = None  # of a save
 
 
-def objects_of(batch: Blocks) -> _library.Objects:
+def objects_of(batch: Blocks) -> _abi.Objects:
     """A terrace_objects that keeps alive what it points to, without what only describes a save."""
     objects, _ = _paged(batch.keys, batch.pool, batch.ids)
     _locate(objects, batch.place, batch.parent)
@@ -65,14 +62,14 @@ class PackedBlocks:
     def _pack(self, batch: Blocks) -> bytes:
         objects = objects_of(batch)
         self._keep += objects, _describe(objects, batch.names, batch.recompute_us, batch.retention)
-        return _BATCH.pack(batch.namespace.id, ctypes.addressof(objects))
+        return _abi.BATCH.pack(batch.namespace.id, ctypes.addressof(objects))
 
 
 def block_options(
     stream: int, event: int, deadline: float | None, durability: str = "memory"
-) -> _library.BlockOptions:
-    return _library.BlockOptions(
-        size=ctypes.sizeof(_library.BlockOptions),
+) -> _abi.BlockOptions:
+    return _abi.BlockOptions(
+        size=ctypes.sizeof(_abi.BlockOptions),
         stream=stream,
         event=event,
         deadline_ms=_milliseconds(deadline),

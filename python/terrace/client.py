@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check, number_of
 from terrace.blocks import Blocks, PackedBlocks, block_options
 from terrace.buffers import Buffer, Held
@@ -107,8 +107,8 @@ class Client(Connection):
             endpoints = ",".join(endpoints)
         if token or token_file:  # an argument wins over both variables
             token, token_file = token or "", token_file or ""
-        config = _library.Config(
-            size=ctypes.sizeof(_library.Config),
+        config = _abi.Config(
+            size=ctypes.sizeof(_abi.Config),
             endpoints=_setting(endpoints, "ENDPOINTS"),
             tenant=_setting(tenant, "TENANT"),
             token=_setting(token, "TOKEN"),
@@ -280,7 +280,7 @@ class Client(Connection):
     def nodes(self) -> list[Node]:
         """The members of the cluster, at most 4,096, whose number can change from call to call; or
         else the endpoints in their order."""
-        members = ctypes.POINTER(_library.Member)()
+        members = ctypes.POINTER(_abi.Member)()
         count = self._call("members", ctypes.byref(members))
         try:
             return [
@@ -305,7 +305,7 @@ class Client(Connection):
 
     def statistics(self) -> dict[str, int]:
         """Totals since the client was opened, and how many nodes answer."""
-        statistics = _library.Statistics(size=ctypes.sizeof(_library.Statistics))
+        statistics = _abi.Statistics(size=ctypes.sizeof(_abi.Statistics))
         self._call("get_statistics", ctypes.byref(statistics))
         return {name: getattr(statistics, name) for name, _ in statistics._fields_[1:]}
 

@@ -9,35 +9,16 @@ client/documents.h describes what the chunks hold, and how the nodes value them.
 
 from __future__ import annotations
 
-import ctypes
 from array import array
 from collections.abc import Sequence
-from ctypes import POINTER, c_char_p, c_int32, c_size_t, c_uint8, c_uint32, c_void_p
+from ctypes import c_uint8
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import KEY_BYTES, LIBRARY, check, number_of
 from terrace.namespace import Namespace, _address
 
 QUALITIES = ("exact", "approximate")
-
-
-class _Document(ctypes.Structure):
-    _fields_ = [("digest", c_uint8 * KEY_BYTES), ("tokens", c_uint32), ("quality", c_int32)]
-
-
-_DOCUMENT = POINTER(_Document)
-_library.declare(
-    {
-        "document_root": (None, [c_void_p, c_size_t, c_char_p, c_size_t, _DOCUMENT]),
-        "document_behind": (None, [_DOCUMENT, c_void_p, c_uint32, c_int32, _DOCUMENT]),
-        "open_documents": (
-            c_int32,
-            [c_void_p, c_char_p, POINTER(_library.Fingerprint), POINTER(c_uint32)],
-        ),
-        "document_keys": (c_int32, [c_void_p, c_uint32, _DOCUMENT, c_uint32, c_void_p]),
-    }
-)
 
 
 @dataclass(frozen=True)
@@ -52,14 +33,14 @@ class DocumentId:
     def root(prefix: Sequence[int], extra: bytes = b"") -> DocumentId:
         """The shared prefix, such as a system prompt. `extra`: anything else that changes the KV or
         must keep users apart, such as a cache salt."""
-        packed, made = array("I", prefix), _Document()
+        packed, made = array("I", prefix), _abi.Document()
         LIBRARY.terrace_document_root(packed.buffer_info()[0], len(packed), extra, len(extra), made)
         return _id_of(made)
 
     def then(self, tokens: Sequence[int], quality: str = "exact") -> DocumentId:
         """The document `tokens`, computed directly behind this one. It is approximate if this one
         is."""
-        packed, made = array("I", tokens), _Document()
+        packed, made = array("I", tokens), _abi.Document()
         number = number_of("quality", quality, QUALITIES)
         LIBRARY.terrace_document_behind(
             _c_document(self), packed.buffer_info()[0], len(packed), number, made
@@ -67,13 +48,13 @@ class DocumentId:
         return _id_of(made)
 
 
-def _id_of(document: _Document) -> DocumentId:
+def _id_of(document: _abi.Document) -> DocumentId:
     return DocumentId(bytes(document.digest), document.tokens, QUALITIES[document.quality])
 
 
-def _c_document(document: DocumentId) -> _Document:
+def _c_document(document: DocumentId) -> _abi.Document:
     digest = (c_uint8 * KEY_BYTES).from_buffer_copy(document.digest)
-    return _Document(digest, document.tokens, QUALITIES.index(document.quality))
+    return _abi.Document(digest, document.tokens, QUALITIES.index(document.quality))
 
 
 class Documents(Namespace):

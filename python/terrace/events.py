@@ -4,42 +4,16 @@ from __future__ import annotations
 
 import ctypes
 import struct
-from ctypes import POINTER, c_char_p, c_int32, c_size_t, c_uint32, c_uint64, c_void_p
+from ctypes import POINTER, c_void_p
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from terrace._library import LIBRARY, check, declare
+from terrace import _abi
+from terrace._library import LIBRARY, check
 from terrace.operation import TIERS_OF_MASK, Connection
 
 WAIT_SECONDS_MAX = 10
-_EVENT = struct.Struct("<32sIBBH")  # terrace_event
 _KEY_OF_EVENT = struct.Struct("32s8x")
-
-
-class _Cursor(ctypes.Structure):
-    _fields_ = [("log", c_uint64), ("sequence", c_uint64)]
-
-
-class _Batch(ctypes.Structure):
-    _fields_ = [
-        ("gap", c_int32),
-        ("next", _Cursor),
-        ("events", c_void_p),
-        ("count", c_size_t),
-        ("namespaces", POINTER(c_char_p)),
-        ("namespace_count", c_size_t),
-    ]
-
-
-declare(
-    {
-        "events_open": (c_int32, [c_void_p, c_char_p, POINTER(c_void_p)]),
-        "events_read": (c_int32, [c_void_p, _Cursor, c_uint32, POINTER(POINTER(_Batch))]),
-        "event_batch_free": (None, [POINTER(_Batch)]),
-        "events_close": (None, [c_void_p]),
-        "events_free": (None, [c_void_p]),
-    }
-)
 
 
 class EventCursor(NamedTuple):
@@ -69,10 +43,10 @@ class EventBatch:
     """`gap`: events since the cursor are lost, because the reader was too slow, the node has
     restarted, or a device has failed or returned. Look up the keys that matter, and read on."""
 
-    def __init__(self, from_: _Batch) -> None:
+    def __init__(self, from_: _abi.EventBatch) -> None:
         self.gap = bool(from_.gap)
         self.next = EventCursor(from_.next.log, from_.next.sequence)
-        self._packed = ctypes.string_at(from_.events, from_.count * _EVENT.size)
+        self._packed = ctypes.string_at(from_.events, from_.count * _abi.EVENT.size)
         self._names = [
             from_.namespaces[i].decode(errors="replace") for i in range(from_.namespace_count)
         ]
@@ -85,10 +59,10 @@ class EventBatch:
     @property
     def events(self) -> list[Event]:
         """In the order in which they happened."""
-        first = self.next.sequence - len(self._packed) // _EVENT.size
+        first = self.next.sequence - len(self._packed) // _abi.EVENT.size
         return [
             Event(first + i, self._names[ns], key, TIERS_OF_MASK[before], TIERS_OF_MASK[after])
-            for i, (key, ns, before, after, _) in enumerate(_EVENT.iter_unpack(self._packed))
+            for i, (key, ns, before, after, _) in enumerate(_abi.EVENT.iter_unpack(self._packed))
         ]
 
 
@@ -108,11 +82,11 @@ class EventReader:
         UNIMPLEMENTED: it is of a release without events."""
         if not 0 <= wait <= WAIT_SECONDS_MAX:
             raise ValueError(f"wait is {wait}; it must be 0 to {WAIT_SECONDS_MAX} seconds")
-        made = POINTER(_Batch)()
+        made = POINTER(_abi.EventBatch)()
         try:
             check(
                 LIBRARY.terrace_events_read(
-                    self._handle, _Cursor(*self.cursor), round(wait * 1000), ctypes.byref(made)
+                    self._handle, _abi.Cursor(*self.cursor), round(wait * 1000), ctypes.byref(made)
                 )
             )
             batch = EventBatch(made.contents)

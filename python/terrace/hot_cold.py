@@ -6,33 +6,14 @@ import ctypes
 import struct
 from array import array
 from collections.abc import Sequence
-from ctypes import POINTER, c_char_p, c_int32, c_size_t, c_uint32, c_void_p
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi, _library
 from terrace.identity import DTYPES
 
 FORMS = ("exact", "hot", "auto")  # KvForm in client/hot_cold.h
 KV_FORMS = ("plain", *FORMS)  # the values of an adapter's option kv_form
 CODED_DTYPES = {"torch.bfloat16": "bf16", "torch.float16": "f16"}  # CodedPlane.dtype by str(dtype)
-_PLANE = struct.Struct("<QIIIIIIIiII")  # terrace_coded_plane
-
-_library.declare(
-    {
-        "open_coded_namespace": (
-            c_int32,
-            [
-                c_void_p,
-                c_char_p,
-                POINTER(_library.Fingerprint),
-                c_char_p,
-                c_size_t,
-                POINTER(c_uint32),
-            ],
-        ),
-        "cold_keys": (None, [c_char_p, c_size_t, c_void_p]),
-    }
-)
 
 
 @dataclass(frozen=True)
@@ -53,7 +34,9 @@ class CodedPlane:
         dtype = _library.number_of("dtype", self.dtype, DTYPES) + 1
         place = (self.first_head, self.first_token)
         try:
-            return _PLANE.pack(self.offset, *self.shape, *self.strides, self.keys, dtype, *place)
+            return _abi.CODED_PLANE.pack(
+                self.offset, *self.shape, *self.strides, self.keys, dtype, *place
+            )
         except struct.error as error:
             raise ValueError(f"{self}: {error}") from error
 
@@ -80,12 +63,12 @@ def cold_keys(keys: bytes) -> bytes:
 
 def pack_coding(
     form: str, exact_ends: tuple[int, int], scores: Scores | None, keys: int
-) -> _library.Coding:
+) -> _abi.Coding:
     """A terrace_coding that keeps alive what it points to."""
     if not all(0 <= count < 1 << 32 for count in exact_ends):
         raise ValueError(f"exact_ends is {exact_ends}; each must be from 0 to 2**32 - 1")
     number = _library.number_of("form", form, FORMS)
-    coding = _library.Coding(ctypes.sizeof(_library.Coding), number, *exact_ends)
+    coding = _abi.Coding(ctypes.sizeof(_abi.Coding), number, *exact_ends)
     if scores is not None:
         coding.keep = values = array("f", scores.values)
         if (

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import ctypes
-import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from terrace import _library
+from terrace import _abi, _library
 
 DTYPES = ("f32", "f16", "bf16", "fp8_e4m3", "fp8_e5m2", "int8")
 ATTENTIONS = ("mha", "gqa", "mla", "sliding_window")
-_LAYER = struct.Struct("<HHHBBIiI")  # terrace_layer
 _WIDTH_MAX = 0xFFFF
 
 
@@ -61,10 +59,10 @@ class Fingerprint:
     tokens_per_chunk: int = 0
     layers: Sequence[Layer] = field(default=())  # empty: raw objects, of any size
 
-    def to_c(self) -> tuple[_library.Fingerprint, bytes]:
+    def to_c(self) -> tuple[_abi.Fingerprint, bytes]:
         """The C structure, and the bytes that must live as long."""
         layers = b"".join(
-            _LAYER.pack(
+            _abi.LAYER.pack(
                 layer.kv_heads,
                 layer.head_dim,
                 layer.v_head_dim,
@@ -84,8 +82,8 @@ class Fingerprint:
             )
         }  # fmt: skip
         return (
-            _library.Fingerprint(
-                size=ctypes.sizeof(_library.Fingerprint),
+            _abi.Fingerprint(
+                size=ctypes.sizeof(_abi.Fingerprint),
                 tensor_parallel=self.tensor_parallel,
                 pipeline_parallel=self.pipeline_parallel,
                 context_parallel=self.context_parallel,

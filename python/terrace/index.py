@@ -22,88 +22,19 @@ from ctypes import (
     POINTER,
     byref,
     c_char_p,
-    c_float,
-    c_int32,
-    c_int64,
-    c_size_t,
-    c_uint32,
     c_uint64,
     c_void_p,
 )
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check
 from terrace.buffers import Buffer
 from terrace.namespace import _milliseconds
 from terrace.operation import Connection
 
 Vector: TypeAlias = Sequence[float] | Buffer
-
-
-class _Bytes(ctypes.Structure):
-    _fields_ = [("address", c_void_p), ("count", c_size_t)]
-
-
-class _Scope(ctypes.Structure):
-    _fields_ = [("name", _Bytes), ("deadline_ms", c_uint32)]
-
-
-class _Entry(ctypes.Structure):
-    _fields_ = [
-        ("id", c_uint64),
-        ("vector", c_char_p),
-        ("dimensions", c_size_t),
-        ("key", _Bytes),
-        ("data", _Bytes),
-        ("ttl_ms", c_int64),
-        ("worth", c_float),
-    ]
-
-
-class _Neighbor(ctypes.Structure):
-    _fields_ = [
-        ("id", c_uint64),
-        ("similarity", c_float),
-        ("uses", c_uint32),
-        ("key", _Bytes),
-        ("data", _Bytes),
-        ("notes", POINTER(_Bytes)),
-        ("note_count", c_size_t),
-    ]
-
-
-class _Cursor(ctypes.Structure):
-    _fields_ = [("log", c_uint64), ("sequence", c_uint64)]
-
-
-class _Reply(ctypes.Structure):
-    _fields_ = [
-        ("neighbors", POINTER(_Neighbor)),
-        ("neighbor_count", c_size_t),
-        ("notes", POINTER(_Bytes)),
-        ("note_count", c_size_t),
-        ("next", _Cursor),
-        ("service", c_char_p),
-    ]
-
-
-_SCOPED, _REPLY = [c_void_p, POINTER(_Scope)], POINTER(POINTER(_Reply))
-_library.declare(
-    {
-        "index_open": (c_int32, [c_void_p, c_char_p, POINTER(c_void_p)]),
-        "index_free": (None, [c_void_p]),
-        "index_add": (c_int32, [*_SCOPED, POINTER(_Entry), c_size_t]),
-        "index_search": (c_int32, [*_SCOPED, c_char_p, c_size_t, c_uint32, _REPLY]),
-        "index_update": (c_int32, [*_SCOPED, c_uint64, c_int32, _Bytes, _Bytes]),
-        "index_read_notes": (c_int32, [*_SCOPED, _Cursor, _REPLY]),
-        "index_remove": (c_int32, [*_SCOPED, c_void_p, c_size_t, POINTER(c_uint64)]),
-        "index_clear": (c_int32, [*_SCOPED, POINTER(c_uint64)]),
-        "index_service_of": (c_int32, [*_SCOPED, _REPLY]),
-        "index_reply_free": (None, [POINTER(_Reply)]),
-    }
-)
 
 
 class IndexEntry(NamedTuple):
@@ -148,10 +79,10 @@ class Index:
     ) -> None:
         """An entry replaces the one with its id. All vectors of a scope have the same size."""
         entries = list(entries)  # keeps their bytes alive
-        packed = (_Entry * len(entries))()
+        packed = (_abi.IndexEntry * len(entries))()
         for i, entry in enumerate(entries):
             vector = _floats(entry.vector)
-            packed[i] = _Entry(
+            packed[i] = _abi.IndexEntry(
                 _id(entry.id), vector, len(vector) // 4, _to_c("key", entry.key),
                 _to_c("data", entry.data), _ttl_ms(entry.ttl), entry.worth,
             )  # fmt: skip
@@ -196,7 +127,7 @@ class Index:
         self, scope: bytes, after: NoteCursor | None = None, *, deadline: float | None = None
     ) -> tuple[list[bytes], NoteCursor]:
         """Those of the scope's last 8,192 notes that follow the cursor, and the next cursor."""
-        with self._reply("read_notes", scope, deadline, _Cursor(*(after or ()))) as reply:
+        with self._reply("read_notes", scope, deadline, _abi.NoteCursor(*(after or ()))) as reply:
             return _notes(reply), NoteCursor(reply.next.log, reply.next.sequence)
 
     def remove(self, scope: bytes, ids: Sequence[int], *, deadline: float | None = None) -> int:
@@ -218,14 +149,14 @@ class Index:
 
     def _call(self, name: str, scope: bytes, deadline: float | None, *arguments: object) -> None:
         self.client._check_process()
-        named = byref(_Scope(_to_c("scope", scope), _milliseconds(deadline)))
+        named = byref(_abi.Scope(_to_c("scope", scope), _milliseconds(deadline)))
         check(getattr(LIBRARY, f"terrace_index_{name}")(self._handle, named, *arguments))
 
     @contextmanager
     def _reply(
         self, name: str, scope: bytes, deadline: float | None, *arguments: object
-    ) -> Iterator[_Reply]:
-        reply = POINTER(_Reply)()
+    ) -> Iterator[_abi.IndexReply]:
+        reply = POINTER(_abi.IndexReply)()
         try:
             self._call(name, scope, deadline, *arguments, byref(reply))
             yield reply.contents
@@ -270,16 +201,16 @@ def _ttl_ms(ttl: float | None) -> int:
     return math.ceil(ttl * 1000)
 
 
-def _to_c(what: str, value: bytes) -> _Bytes:
+def _to_c(what: str, value: bytes) -> _abi.Bytes:
     """Points into `value`, which the caller keeps alive."""
     if not isinstance(value, bytes):
         raise TypeError(f"{what} is a {type(value).__name__}; it must be bytes")
-    return _Bytes(ctypes.cast(c_char_p(value), c_void_p).value, len(value))
+    return _abi.Bytes(ctypes.cast(c_char_p(value), c_void_p).value, len(value))
 
 
-def _from_c(value: _Bytes) -> bytes:
+def _from_c(value: _abi.Bytes) -> bytes:
     return ctypes.string_at(value.address, value.count)
 
 
-def _notes(owner: _Neighbor | _Reply) -> list[bytes]:
+def _notes(owner: _abi.Neighbor | _abi.IndexReply) -> list[bytes]:
     return [_from_c(note) for note in owner.notes[: owner.note_count]]

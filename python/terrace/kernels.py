@@ -11,10 +11,9 @@ from __future__ import annotations
 import ctypes
 import math
 from collections.abc import Sequence
-from ctypes import POINTER, c_int32, c_size_t, c_uint32, c_uint64, c_void_p
 from typing import TYPE_CHECKING, Any
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check
 from terrace.errors import Status
 
@@ -25,67 +24,6 @@ _ON_CPU = -1
 _DTYPES = {"torch.float32": 1, "torch.float16": 2, "torch.bfloat16": 3}
 _FLOAT32, _INT64 = ["torch.float32"], ["torch.int64"]
 _LENGTH_MAX = 2**32 - 1  # of a dimension, because C has uint32_t for most
-
-
-def _fields(kind: Any, names: str) -> list[tuple[str, Any]]:
-    return [(name, kind) for name in names.split()]
-
-
-class _Plane(ctypes.Structure):
-    _fields_ = [
-        ("data", c_void_p),
-        *_fields(c_uint64, "block_stride token_stride head_stride dim_stride"),
-    ]
-
-
-class _RopeScatter(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        *_fields(c_void_p, "k v positions slots cos_sin"),
-        *_fields(_Plane, "k_cache v_cache"),
-        *_fields(c_uint64, "tokens table_positions"),
-        *_fields(c_uint32, "heads head_size rotary_dim blocks block_tokens"),
-        *_fields(c_int32, "dtype table_dtype"),
-        ("interleaved", c_uint32),
-    ]
-
-
-class _Selection(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        *_fields(c_void_p, "scores indexes"),
-        *_fields(c_uint32, "candidates count"),
-    ]
-
-
-class _Deviation(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        *_fields(c_void_p, "a b scores"),
-        *_fields(c_uint64, "tokens width"),
-        ("dtype", c_int32),
-    ]
-
-
-class _AttentionMerge(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        *_fields(c_void_p, "out_a lse_a out_b lse_b out lse"),
-        ("rows", c_uint64),
-        ("head_size", c_uint32),
-        ("dtype", c_int32),
-    ]
-
-
-_library.declare(
-    {
-        "load_kernels": (c_int32, [c_int32]),
-        "scatter_with_rope": (c_int32, [POINTER(_RopeScatter), c_int32, c_void_p]),
-        "select_highest": (c_int32, [POINTER(_Selection), c_int32, c_void_p]),
-        "score_deviation": (c_int32, [POINTER(_Deviation), c_int32, c_void_p]),
-        "merge_attention": (c_int32, [POINTER(_AttentionMerge), c_int32, c_void_p]),
-    }
-)
 
 
 def runs_on(device: torch.device | str) -> bool:
@@ -127,14 +65,14 @@ def scatter_with_rope(  # noqa: PLR0917
     _check("k_cache", k_cache, ("blocks", "block_tokens", heads, head_size), dtype, device)
     _check("v_cache", v_cache, k_cache.shape, dtype, device)
     table_dtypes = sorted({*dtype, *_FLOAT32})
-    job = _RopeScatter(
+    job = _abi.RopeScatter(
         k=k_at,
         v=_address("v", v, k.shape, dtype, device),
         positions=_address("positions", positions, (tokens,), _INT64, device),
         slots=_address("slots", slots, (tokens,), _INT64, device),
         cos_sin=_address("cos_sin", cos_sin, ("positions", "rotary_dim"), table_dtypes, device),
-        k_cache=_Plane(k_cache.data_ptr(), *k_cache.stride()),
-        v_cache=_Plane(v_cache.data_ptr(), *v_cache.stride()),
+        k_cache=_abi.StridedPlane(k_cache.data_ptr(), *k_cache.stride()),
+        v_cache=_abi.StridedPlane(v_cache.data_ptr(), *v_cache.stride()),
         tokens=tokens,
         table_positions=cos_sin.shape[0],
         heads=heads,
@@ -159,7 +97,7 @@ def select_highest(scores: torch.Tensor, count: int) -> torch.Tensor:
         raise ValueError(f"count {count}: 0 to {len(scores)}, the number of scores")
     scores = scores.float().contiguous()
     indexes = scores.new_empty(count, dtype=torch.int64)
-    job = _Selection(
+    job = _abi.Selection(
         scores=scores.data_ptr(), indexes=indexes.data_ptr(), candidates=len(scores), count=count
     )
     _run(LIBRARY.terrace_select_highest, job, scores.device)
@@ -171,7 +109,7 @@ def deviation(a: torch.Tensor, b: torch.Tensor) -> torch.Tensor:
     [tokens]. It is the score by which CacheBlend selects tokens."""
     import torch
 
-    job = _Deviation(
+    job = _abi.Deviation(
         a=_address("a", a, ("tokens", *a.shape[1:]), list(_DTYPES), a.device),
         b=_address("b", b, a.shape, [str(a.dtype)], a.device),
         tokens=len(a),
@@ -193,7 +131,7 @@ def merge_attention(
     A part whose log-sum-exp is infinite is empty, and its output may hold anything. Two empty parts
     give zeros and -inf."""
     device, rows = out_a.device, out_a.shape[:-1]
-    job = _AttentionMerge(
+    job = _abi.AttentionMerge(
         out_a=_address("out_a", out_a, (*rows, "head_size"), list(_DTYPES), device),
         lse_a=_address("lse_a", lse_a, rows, _FLOAT32, device),
         out_b=_address("out_b", out_b, out_a.shape, [str(out_a.dtype)], device),

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import builtins
 import ctypes
-import struct
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import KEY_BYTES, check, number_of
 from terrace.buffers import Buffer, Held, parts_of
 from terrace.hot_cold import CodedPlane
@@ -37,12 +36,10 @@ class Pool:
     Client.load_blocks() and save_blocks() it is memory of the client's device, which may be a GPU,
     and a layer whose blocks are not contiguous has several planes, in the order of its bytes."""
 
-    _SEGMENT = struct.Struct("<QQQHHI")  # terrace_segment
-
     def __init__(self, planes: Sequence[Plane]) -> None:
         self.planes = tuple(planes)
         self.packed = b"".join(
-            self._SEGMENT.pack(p.address, p.stride, p.block_bytes, p.layer, p.v, p.blocks)
+            _abi.SEGMENT.pack(p.address, p.stride, p.block_bytes, p.layer, p.v, p.blocks)
             for p in planes
         )
 
@@ -148,7 +145,7 @@ class Namespace:
         if count != _count(keys):
             raise ValueError(f"results of {count} keys for {_count(keys)} keys")
         infos = b"".join(result.packed_infos for result in found)
-        plan = _library.Plan(ctypes.sizeof(_library.Plan))
+        plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         check(
             self.client._call(
                 "estimate", self.id, keys, infos, count, prompt_tokens,
@@ -274,7 +271,7 @@ class Namespace:
 
     def _objects(
         self, keys: bytes, buffers: Sequence[Buffer | builtins.list[Buffer]], *, writable: bool
-    ) -> tuple[_library.Objects, Held, builtins.list[object]]:
+    ) -> tuple[_abi.Objects, Held, builtins.list[object]]:
         if len(buffers) != _count(keys):
             raise ValueError(f"{len(buffers)} buffers for {_count(keys)} keys")
         held, counts = Held(), array("I", [1]) * len(buffers)
@@ -292,8 +289,8 @@ class Namespace:
                 flat += offset, address, length
                 offset += length
         fragments = array("Q", flat)
-        objects = _library.Objects(
-            size=ctypes.sizeof(_library.Objects),
+        objects = _abi.Objects(
+            size=ctypes.sizeof(_abi.Objects),
             keys=keys,
             count=len(counts),
             fragments=fragments.buffer_info()[0],
@@ -327,9 +324,7 @@ def _durability(name: str) -> int:
 
 def _options(deadline: float | None, **fields: int) -> object:
     return ctypes.byref(
-        _library.Options(
-            ctypes.sizeof(_library.Options), deadline_ms=_milliseconds(deadline), **fields
-        )
+        _abi.Options(ctypes.sizeof(_abi.Options), deadline_ms=_milliseconds(deadline), **fields)
     )
 
 
@@ -338,12 +333,12 @@ def _milliseconds(deadline: float | None) -> int:
     return 0 if deadline is None else max(1, int(deadline * 1000))
 
 
-def _paged(keys: bytes, pool: Pool, blocks: Sequence[int]) -> tuple[_library.Objects, list[object]]:
+def _paged(keys: bytes, pool: Pool, blocks: Sequence[int]) -> tuple[_abi.Objects, list[object]]:
     count, packed = _count(keys), array("I", blocks)
     if not count or len(packed) % count:
         raise ValueError(f"{len(packed)} blocks for {count} keys")
-    objects = _library.Objects(
-        size=ctypes.sizeof(_library.Objects),
+    objects = _abi.Objects(
+        size=ctypes.sizeof(_abi.Objects),
         keys=keys,
         count=count,
         segments=pool.packed,
@@ -356,11 +351,11 @@ def _paged(keys: bytes, pool: Pool, blocks: Sequence[int]) -> tuple[_library.Obj
     return objects, keep
 
 
-def _locate(objects: _library.Objects, place: Place | None, parent: bytes | None = None) -> None:
+def _locate(objects: _abi.Objects, place: Place | None, parent: bytes | None = None) -> None:
     if place is not None:
-        if not isinstance(place, bytes) or len(place) != ctypes.sizeof(_library.PlaceBytes):
+        if not isinstance(place, bytes) or len(place) != ctypes.sizeof(_abi.Place):
             raise ValueError(f"place is {place!r:.80}; it must be the Result.place of a lookup")
-        objects.place = _library.PlaceBytes.from_buffer_copy(place)
+        objects.place = _abi.Place.from_buffer_copy(place)
     if parent is not None:
         if _count(parent) != 1:
             raise ValueError(f"parent has {_count(parent)} keys; one is needed")
@@ -368,7 +363,7 @@ def _locate(objects: _library.Objects, place: Place | None, parent: bytes | None
 
 
 def _describe(
-    objects: _library.Objects,
+    objects: _abi.Objects,
     names: Sequence[bytes] | None,
     recompute_us: Sequence[int] | None,
     retention: Retention | None,

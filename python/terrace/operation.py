@@ -8,7 +8,6 @@ import copy
 import ctypes
 import itertools
 import os
-import struct
 import threading
 import time
 from array import array
@@ -16,12 +15,11 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, NewType
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check
 from terrace.buffers import Held
 from terrace.errors import Error, Status
 
-_INFO = struct.Struct("<iIQQ")  # terrace_key_info
 TIERS = ("hbm", "dram", "nvme", "shared")
 # By a mask of tiers, in which bit t stands for TIERS[t]: their names, fastest first.
 TIERS_OF_MASK = [
@@ -58,14 +56,16 @@ class Entry:
 class Result:
     """The result of an operation."""
 
-    def __init__(self, from_: _library.ResultStruct) -> None:
+    def __init__(self, from_: _abi.Result) -> None:
         self.status = Status(from_.code)  # the first error; NOT_FOUND only if there was no other
         self.message = from_.message.decode(errors="replace")
         self.codes = array("i")  # a Status for each key
         if from_.codes:
             self.codes.frombytes(ctypes.string_at(from_.codes, 4 * from_.count))
         infos = from_.infos
-        self.packed_infos = ctypes.string_at(infos, _INFO.size * from_.count) if infos else b""
+        self.packed_infos = (
+            ctypes.string_at(infos, _abi.KEY_INFO.size * from_.count) if infos else b""
+        )
         self.longest: int = from_.longest  # match: chunks of the longest prefix
         # match: [i] != 0: i + 1 chunks can be restored
         self.restorable = ctypes.string_at(from_.restorable, from_.chunks) if from_.chunks else b""
@@ -92,13 +92,13 @@ class Result:
                 size,
                 load_us / 1e6,
             )
-            for code, tiers, size, load_us in _INFO.iter_unpack(self.packed_infos)
+            for code, tiers, size, load_us in _abi.KEY_INFO.iter_unpack(self.packed_infos)
         ]
 
     @property
     def tier_masks(self) -> bytes:
         """The tiers of `infos`, much faster: for each key an index of TIERS_OF_MASK."""
-        return self.packed_infos[4 :: _INFO.size]
+        return self.packed_infos[4 :: _abi.KEY_INFO.size]
 
     def first(self, count: int) -> Result:
         """The result of a lookup with only its first keys, such as those of a prompt's first part
@@ -109,7 +109,7 @@ class Result:
         """The result of a lookup with only the keys [begin, end)."""
         part = copy.copy(self)
         part.codes = self.codes[begin:end]
-        part.packed_infos = self.packed_infos[begin * _INFO.size : end * _INFO.size]
+        part.packed_infos = self.packed_infos[begin * _abi.KEY_INFO.size : end * _abi.KEY_INFO.size]
         return part
 
     def without(self, missing: Sequence[int]) -> Result:
@@ -117,7 +117,7 @@ class Result:
         result, infos = self.part(0, len(self.codes)), bytearray(self.packed_infos)
         for i in itertools.compress(range(len(result.codes)), missing):
             result.codes[i] = Status.NOT_FOUND
-            _INFO.pack_into(infos, i * _INFO.size, Status.NOT_FOUND, 0, 0, 0)
+            _abi.KEY_INFO.pack_into(infos, i * _abi.KEY_INFO.size, Status.NOT_FOUND, 0, 0, 0)
         result.packed_infos = bytes(infos)
         return result
 
@@ -131,8 +131,8 @@ class Result:
         return f"<terrace.Result {self.message or self.status.name}, {len(self.codes)} keys>"
 
 
-def _entries(from_: _library.ResultStruct) -> list[Entry]:
-    entries = ctypes.cast(from_.entries, ctypes.POINTER(_library.Entry))
+def _entries(from_: _abi.Result) -> list[Entry]:
+    entries = from_.entries
     return [
         Entry(bytes(entry.key), ctypes.string_at(entry.name, entry.name_bytes), entry.bytes)
         for entry in (entries[i] for i in range(from_.entry_count))
@@ -215,7 +215,7 @@ class Connection:
         self._taken = threading.Condition(self._lock)
         self._operations: dict[int, Operation] = {}  # in flight; guarded by _lock
         self._readers: dict[asyncio.AbstractEventLoop, int] = {}  # awaited operations
-        self._results = (ctypes.POINTER(_library.ResultStruct) * _TAKEN_AT_ONCE)()
+        self._results = (ctypes.POINTER(_abi.Result) * _TAKEN_AT_ONCE)()
 
     def fileno(self) -> int:
         """A descriptor that is readable while results wait for poll(). The client owns it."""
@@ -277,7 +277,7 @@ class Connection:
             left = _WAIT_SLICE_MS
             if end is not None:
                 left = min(left, max(0, round((end - time.monotonic()) * 1000)))
-            result = ctypes.POINTER(_library.ResultStruct)()
+            result = ctypes.POINTER(_abi.Result)()
             try:
                 code = self._call("wait", operation.id, left, ctypes.byref(result))
             finally:  # also if Ctrl-C came meanwhile

@@ -12,61 +12,17 @@ client/planned_blocks.h describes it in full.
 from __future__ import annotations
 
 import ctypes
-from ctypes import POINTER, c_char_p, c_double, c_int32, c_size_t, c_uint32, c_uint64, c_void_p
+from ctypes import c_void_p
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check
 from terrace.blocks import Blocks, objects_of
 from terrace.namespace import Estimate, Namespace, _count, _milliseconds
 from terrace.operation import Result
 
 STEPS = ("wait", "compute", "project", "done")
-
-
-class _Request(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        ("objects", POINTER(_library.Objects)),
-        ("infos", c_char_p),
-        ("ns", c_uint32),
-        ("ready", c_uint32),
-        ("prompt_tokens", c_uint64),
-        ("step_chunks", c_uint32),
-        ("deadline_ms", c_uint32),
-        ("stream", c_void_p),
-        ("inputs", POINTER(_library.Objects)),
-        ("input_infos", c_char_p),
-        ("input_tokens_per_s", c_double),
-        ("input_ns", c_uint32),
-    ]
-
-
-class _Step(ctypes.Structure):
-    _fields_ = [("kind", c_int32), ("first", c_uint32), ("end", c_uint32)]
-
-
-class _Report(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        ("loaded", c_uint32),
-        ("from_inputs", c_uint32),
-        ("given_up", c_uint32),
-        ("bytes", c_uint64),
-        ("elapsed_ns", c_uint64),
-        ("inputs_pay", c_uint32),
-    ]
-
-
-_library.declare(
-    {
-        "planned_estimate": (c_int32, [c_void_p, POINTER(_Request), POINTER(_library.Plan)]),
-        "planned_start": (c_int32, [c_void_p, POINTER(_Request), POINTER(c_void_p)]),
-        "planned_poll": (None, [c_void_p, POINTER(_Step)]),
-        "planned_finish": (c_int32, [c_void_p, POINTER(_Report)]),
-    }
-)
 
 
 class Step(NamedTuple):
@@ -140,8 +96,8 @@ class PlannedLoad:
     ) -> Estimate:
         """Only plans. No chunk from Estimate.load on is worth loading. Unlike in
         Namespace.estimate(), some chunks before it may be computed or missing."""
-        objects = _library.Objects(ctypes.sizeof(_library.Objects), keys, _count(keys))
-        plan = _library.Plan(ctypes.sizeof(_library.Plan))
+        objects = _abi.Objects(ctypes.sizeof(_abi.Objects), keys, _count(keys))
+        plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         request = _request(namespace, objects, found, prompt_tokens)
         check(namespace.client._call("planned_estimate", request, plan))
         return Estimate(plan.load, plan.time_ns / 1e9, plan.compute_ns / 1e9)
@@ -151,7 +107,7 @@ class PlannedLoad:
         if not self._load:
             raise ValueError("the planned load is finished")
         self._client._check_process()
-        step = _Step()
+        step = _abi.Step()
         LIBRARY.terrace_planned_poll(self._load, step)
         return Step(STEPS[step.kind], step.first, step.end)
 
@@ -161,7 +117,7 @@ class PlannedLoad:
         if self._report is None:
             self._client._check_process()
             load, self._load = self._load, c_void_p()
-            done = _Report(ctypes.sizeof(_Report))
+            done = _abi.PlannedReport(ctypes.sizeof(_abi.PlannedReport))
             LIBRARY.terrace_planned_finish(load, done)
             self._report = LoadReport(
                 done.loaded, done.from_inputs, done.given_up, done.bytes, done.elapsed_ns / 1e9,
@@ -180,14 +136,14 @@ class PlannedLoad:
             self.finish()
 
 
-def _infos(found: Result, objects: _library.Objects) -> bytes:
+def _infos(found: Result, objects: _abi.Objects) -> bytes:
     if len(found.codes) != objects.count or not found.packed_infos:
         raise ValueError(f"a lookup's results of {len(found.codes)} keys for {objects.count} keys")
     return found.packed_infos
 
 
 def _request(
-    namespace: Namespace, objects: _library.Objects, found: Result, prompt_tokens: int
-) -> _Request:
-    size, infos = ctypes.sizeof(_Request), _infos(found, objects)
-    return _Request(size, ctypes.pointer(objects), infos, namespace.id, 0, prompt_tokens)
+    namespace: Namespace, objects: _abi.Objects, found: Result, prompt_tokens: int
+) -> _abi.PlannedRequest:
+    size, infos = ctypes.sizeof(_abi.PlannedRequest), _infos(found, objects)
+    return _abi.PlannedRequest(size, ctypes.pointer(objects), infos, namespace.id, 0, prompt_tokens)

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import ctypes
-import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import KEY_BYTES
 from terrace.namespace import Namespace, _count
 from terrace.retention import Retention
-
-_PART = struct.Struct("<QQII")  # terrace_part
 
 
 @dataclass(frozen=True)
@@ -26,7 +23,7 @@ class Part:
 
 def pack_prompt(
     parts: Sequence[Part], tokens: int, seed: int, tags: Retention | None
-) -> _library.Prompt:
+) -> _abi.Prompt:
     """A terrace_prompt that keeps alive what it points to."""
     for name, number in (("prompt_tokens", tokens), ("seed", seed)):
         if not 0 <= number < 1 << 64:
@@ -37,11 +34,9 @@ def pack_prompt(
         if not 0 <= part.trailing < 1 << 32:
             raise ValueError(f"trailing is {part.trailing}; it must be from 0 to 2**32 - 1")
         count = _count(part.keys)
-        packed.append(_PART.pack(address, count, part.namespace.id, part.trailing))
+        packed.append(_abi.PART.pack(address, count, part.namespace.id, part.trailing))
         address += count * KEY_BYTES
-    prompt = _library.Prompt(
-        ctypes.sizeof(_library.Prompt), b"".join(packed), len(parts), tokens, seed
-    )
+    prompt = _abi.Prompt(ctypes.sizeof(_abi.Prompt), b"".join(packed), len(parts), tokens, seed)
     if tags is not None:
         prompt.tags = ctypes.pointer(tags.to_c())
     prompt.keep = keys

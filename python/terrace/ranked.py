@@ -22,87 +22,19 @@ from ctypes import (
     POINTER,
     byref,
     c_char_p,
-    c_double,
-    c_int32,
-    c_size_t,
-    c_uint32,
     c_uint64,
     c_void_p,
 )
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import LIBRARY, check, number_of
 from terrace.buffers import Buffer, Held
 from terrace.identity import DTYPES, Fingerprint
 from terrace.namespace import _durability, _milliseconds
 from terrace.operation import TIERS, Connection
 from terrace.retention import Retention
-
-
-class _Shape(ctypes.Structure):
-    _fields_ = [("heads", c_uint32), ("tokens", c_uint32), ("row_bytes", c_uint32)]
-
-
-class _Contents(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        ("shape", _Shape),
-        ("bands", c_uint32),
-        ("rows", c_void_p),
-        ("scores", c_void_p),
-        ("band_ends", c_void_p),
-    ]
-
-
-class _Options(ctypes.Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        ("deadline_ms", c_uint32),
-        ("durability", c_int32),
-        ("retention", POINTER(_library.Retention)),
-        ("beside", c_char_p),
-        ("beside_bytes", c_size_t),
-    ]
-
-
-class _Profile(ctypes.Structure):
-    _fields_ = [
-        ("heads", c_uint32),
-        ("tokens", c_uint32),
-        ("reports", c_size_t),
-        ("sum", c_void_p),
-        ("max", c_void_p),
-    ]
-
-
-_NAMED, _WITH = [c_void_p, c_char_p, c_size_t], POINTER(_Options)
-_HANDLE, _SHAPE = POINTER(c_void_p), POINTER(_Shape)
-_library.declare(
-    {
-        "ranked_open": (c_int32, [c_void_p, c_char_p, POINTER(_library.Fingerprint), _HANDLE]),
-        "ranked_free": (None, [c_void_p]),
-        "ranked_put": (c_int32, [*_NAMED, POINTER(_Contents), _WITH]),
-        "ranked_find": (c_int32, [*_NAMED, _WITH, _HANDLE, _SHAPE, c_void_p]),
-        "table_free": (None, [c_void_p]),
-        "table_budget": (None, [c_void_p, c_double, c_void_p]),
-        "table_fetch": (
-            c_int32,
-            [c_void_p, c_void_p, c_size_t, c_void_p, c_void_p, _WITH, c_void_p],
-        ),
-        "table_fetch_rows": (
-            c_int32,
-            [c_void_p, c_void_p, c_size_t, c_void_p, _WITH, c_void_p],
-        ),
-        "table_prefetch": (c_int32, [c_void_p, _WITH]),
-        "table_erase": (c_int32, [c_void_p, _WITH]),
-        "ranked_report": (c_int32, [*_NAMED, c_uint64, _SHAPE, c_void_p, _WITH]),
-        "ranked_profile": (c_int32, [*_NAMED, _WITH, POINTER(POINTER(_Profile))]),
-        "profile_free": (None, [POINTER(_Profile)]),
-        "page_bounds": (c_int32, [_SHAPE, c_int32, c_void_p, c_uint32, c_void_p, c_size_t]),
-    }
-)
 
 
 class TableShape(NamedTuple):
@@ -154,7 +86,7 @@ class RankedStore:
         """Stores `rows` in the order of `scores`; both are [head][token]. `name` must cover all
         that determines the rows. `band_ends`, [band][head], are budgets that read whole objects.
         `beside`: the name of a stored table, to whose node this one goes."""
-        held, contents = Held(), _Contents(ctypes.sizeof(_Contents), _to_c(shape))
+        held, contents = Held(), _abi.TableContents(ctypes.sizeof(_abi.TableContents), _to_c(shape))
         contents.rows = _sized(held, "rows", rows, shape.bytes)
         if scores is not None:
             contents.scores = _sized(held, "scores", scores, 4 * shape.heads * shape.tokens)
@@ -165,7 +97,7 @@ class RankedStore:
 
     def find(self, name: bytes, *, deadline: float | None = None) -> RankedTable:
         """Reads the order of the table's rows. It does not check that the rows are there."""
-        table, shape = RankedTable(self), _Shape()
+        table, shape = RankedTable(self), _abi.TableShape()
         self._read(
             "ranked_find", self._handle, name, len(name), _options(deadline), byref(table._handle),
             byref(shape),
@@ -192,7 +124,7 @@ class RankedStore:
         self._call("ranked_report", self._handle, name, len(name), id_, shape, address, options)
 
     def profile(self, name: bytes, *, deadline: float | None = None) -> Profile:
-        made, options = POINTER(_Profile)(), _options(deadline)
+        made, options = POINTER(_abi.Profile)(), _options(deadline)
         try:
             self._call("ranked_profile", self._handle, name, len(name), options, byref(made))
             got = made.contents
@@ -275,16 +207,16 @@ def page_bounds(
     check(
         LIBRARY.terrace_page_bounds(
             byref(_to_c(shape)), number_of("dtype", dtype, DTYPES) + 1,
-            _sized(held, "keys", keys, shape.bytes), page_tokens,
+            c_char_p(_sized(held, "keys", keys, shape.bytes)), page_tokens,
             *held.address_of(into, writable=True),
         )
     )  # fmt: skip
 
 
-def _to_c(shape: TableShape) -> _Shape:
+def _to_c(shape: TableShape) -> _abi.TableShape:
     if not all(0 < number < 1 << 32 for number in shape):
         raise ValueError(f"{shape}: each number must be 1 to 2**32 - 1")
-    return _Shape(*shape)
+    return _abi.TableShape(*shape)
 
 
 def _sized(held: Held, what: str, buffer: Buffer, size: int, *, writable: bool = False) -> int:
@@ -312,7 +244,9 @@ def _options(
     retention: Retention | None = None,
     beside: bytes = b"",
 ) -> Any:
-    options = _Options(ctypes.sizeof(_Options), _milliseconds(deadline), _durability(durability))
+    options = _abi.RankedOptions(
+        ctypes.sizeof(_abi.RankedOptions), _milliseconds(deadline), _durability(durability)
+    )
     options.beside, options.beside_bytes = beside, len(beside)
     if retention is not None:
         options.retention = ctypes.pointer(retention.to_c())

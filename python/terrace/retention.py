@@ -6,7 +6,7 @@ import ctypes
 import math
 from dataclasses import dataclass
 
-from terrace import _library
+from terrace import _abi
 
 PRIORITIES = ("normal", "low", "high")
 # The limits of base/retention.h.
@@ -56,9 +56,9 @@ class Retention:
             if not holds:
                 raise ValueError(f"{name} is {getattr(self, name)!r:.80}; it must be {wanted}")
 
-    def to_c(self) -> _library.Retention:
-        return _library.Retention(
-            size=ctypes.sizeof(_library.Retention),
+    def to_c(self) -> _abi.Retention:
+        return _abi.Retention(
+            size=ctypes.sizeof(_abi.Retention),
             priority=PRIORITIES.index(self.priority),
             pin=self.pin,
             ttl_s=math.ceil(self.ttl),

@@ -1,29 +1,25 @@
-"""The structures, codes and functions of terrace._library are those of client/capi/terrace.h. A C
-compiler says what the header has."""
+"""Python has the structures, codes and functions of client/capi. A C compiler says what they are."""
 
 import ctypes
 import json
 import pathlib
 import re
+import runpy
 import shutil
 import struct
 import subprocess
 
 import pytest
 from terrace import (
+    _abi,
     _library,
     client,
     documents,
-    events,
     hot_cold,
     identity,
-    index,
     kernels,
     namespace,
-    operation,
     planned_load,
-    prompt,
-    ranked,
     retention,
 )
 from terrace.errors import Status
@@ -31,62 +27,7 @@ from terrace.errors import Status
 FOLDER = pathlib.Path(__file__).parents[2] / "client/capi"
 HEADER = FOLDER / "terrace.h"
 OTHER_HEADERS = [f"-include{header}" for header in sorted(FOLDER.glob("terrace_*.h"))]
-STRUCTURES = {
-    "terrace_config": _library.Config,
-    "terrace_fingerprint": _library.Fingerprint,
-    "terrace_options": _library.Options,
-    "terrace_objects": _library.Objects,
-    "terrace_coding": _library.Coding,
-    "terrace_retention": _library.Retention,
-    "terrace_block_options": _library.BlockOptions,
-    "terrace_result": _library.ResultStruct,
-    "terrace_entry": _library.Entry,
-    "terrace_statistics": _library.Statistics,
-    "terrace_node": _library.Node,
-    "terrace_member": _library.Member,
-    "terrace_prompt": _library.Prompt,
-    "terrace_cursor": events._Cursor,
-    "terrace_event_batch": events._Batch,
-    "terrace_document": documents._Document,
-    "terrace_strided_plane": kernels._Plane,
-    "terrace_rope_scatter": kernels._RopeScatter,
-    "terrace_selection": kernels._Selection,
-    "terrace_deviation": kernels._Deviation,
-    "terrace_attention_merge": kernels._AttentionMerge,
-    "terrace_planned_request": planned_load._Request,
-    "terrace_planned_report": planned_load._Report,
-    "terrace_step": planned_load._Step,
-    "terrace_table_shape": ranked._Shape,
-    "terrace_table_contents": ranked._Contents,
-    "terrace_ranked_options": ranked._Options,
-    "terrace_profile": ranked._Profile,
-    "terrace_bytes": index._Bytes,
-    "terrace_scope": index._Scope,
-    "terrace_index_entry": index._Entry,
-    "terrace_neighbor": index._Neighbor,
-    "terrace_note_cursor": index._Cursor,
-    "terrace_index_reply": index._Reply,
-}
-# Those that Python packs itself, with their fields in the order of the format.
-PACKED = {
-    "terrace_layer": (
-        identity._LAYER,
-        "kv_heads head_dim v_head_dim dtype attention window_tokens alias_of joined",
-    ),
-    "terrace_segment": (
-        namespace.Pool._SEGMENT,
-        "address block_stride block_bytes layer v_plane block_count",
-    ),
-    "terrace_coded_plane": (
-        hot_cold._PLANE,
-        "offset tokens heads head_size token_stride head_stride channel_stride keys dtype "
-        "first_head first_token",
-    ),
-    "terrace_part": (prompt._PART, "keys count ns trailing"),
-    "terrace_event": (events._EVENT, "key ns before after unused"),
-    "terrace_key_info": (operation._INFO, "code tiers bytes load_us"),
-    "terrace_fragment": (struct.Struct("<QQQ"), "object_offset address bytes"),
-}
+GENERATED = pathlib.Path(_abi.__file__).read_text()
 NAMES = {
     **{f"TERRACE_{status.name}": status.value for status in Status},
     **{f"TERRACE_{name.upper()}": i for i, name in enumerate(client.DATA_PATHS)},
@@ -101,35 +42,24 @@ NAMES = {
     "TERRACE_ON_CPU": kernels._ON_CPU,
     "TERRACE_ABI_VERSION": _library.ABI_VERSION,
 }
-SCALARS = {
-    "double": ctypes.c_double,
-    "int": ctypes.c_int,
-    "int32_t": ctypes.c_int32,
-    "uint32_t": ctypes.c_uint32,
-    "uint64_t": ctypes.c_uint64,
-    "size_t": ctypes.c_size_t,
-    "terrace_cursor": events._Cursor,
-    "terrace_bytes": index._Bytes,
-    "terrace_note_cursor": index._Cursor,
-}
 
 
 def layouts():
     """Structure -> (size, {field: (offset, size)}) in Python."""
     found = {}
-    for name, structure in STRUCTURES.items():
-        fields = [field for field, _ in structure._fields_]
-        places = {field: getattr(structure, field) for field in fields}
-        found[name] = (
+    for name in re.findall(r"^class (\w+)", GENERATED, re.MULTILINE):
+        structure = getattr(_abi, name)
+        places = {field: getattr(structure, field) for field, _ in structure._fields_}
+        found["terrace" + re.sub("([A-Z])", r"_\1", name).lower()] = (
             ctypes.sizeof(structure),
             {field: (place.offset, place.size) for field, place in places.items()},
         )
-    for name, (format_, fields) in PACKED.items():
-        codes, offset, places = re.findall(r"\d*\w", format_.format), 0, {}
-        for field, code in zip(fields.split(), codes, strict=True):
-            places[field] = (offset, struct.calcsize(f"<{code}"))
-            offset += places[field][1]
-        found[name] = (format_.size, places)
+    for fields, name, format_ in re.findall(r'# (.*)\n(\w+) = Struct\("(.*)"', GENERATED):
+        places = {}
+        for field, code in zip(fields.split(", "), re.finditer(r"\d*\w", format_), strict=True):
+            size = struct.calcsize(code[0])
+            places[field] = (struct.calcsize(format_[: code.end()]) - size, size)
+        found[f"terrace_{name.lower()}"] = (struct.calcsize(format_), places)
     return found
 
 
@@ -172,7 +102,13 @@ int main(void) {{
     return json.loads(subprocess.run(folder / "print", capture_output=True, check=True).stdout)
 
 
-def test_structures(header):
+def test_the_generated_module_is_current():
+    generator = runpy.run_path(str(FOLDER.parents[1] / "tools/python-abi"))
+    assert generator["module"]() == GENERATED, generator["__doc__"]
+
+
+def test_structures(header, declarations):
+    assert set(layouts()) == set(re.findall(r";\s*} (terrace_\w+);", declarations))
     for name, (size, fields) in layouts().items():
         c_size, c_fields = header[name]
         assert {field: tuple(place) for field, place in c_fields.items()} == fields, name
@@ -192,15 +128,17 @@ def matches(c_type, python_type):
         pointers = (ctypes.c_void_p, ctypes.c_char_p, ctypes._Pointer)
         return issubclass(python_type, pointers)
     scalar = next(word for word in c_type.split() if word != "const")
-    return SCALARS[scalar] is python_type
+    if scalar.startswith("terrace_"):
+        return scalar.replace("_", "") == "terrace" + python_type.__name__.lower()
+    return python_type is getattr(ctypes, "c_" + re.sub(r"(\d)_t", r"\1", scalar))
 
 
 def test_functions(declarations):
     """Every function, with the same result and arguments."""
-    declared = re.findall(r"\)\)\) ([^;()]*?)terrace_(\w+)\(([^)]*)\);", declarations)
-    assert {name for _, name, _ in declared} == set(_library._FUNCTIONS)
+    declared = re.findall(r"\)\)\) ([^;()]*?)(terrace_\w+)\(([^)]*)\);", declarations)
+    assert {name for _, name, _ in declared} == set(_abi.FUNCTIONS)
     for result, name, arguments in declared:
-        python_result, python_arguments = _library._FUNCTIONS[name]
+        python_result, python_arguments = _abi.FUNCTIONS[name]
         assert matches(result, python_result), name
         c_arguments = [] if arguments == "void" else arguments.split(",")
         assert len(c_arguments) == len(python_arguments), name

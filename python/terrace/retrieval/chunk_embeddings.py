@@ -15,7 +15,7 @@ from typing import cast
 
 import numpy as np
 
-from terrace import _library
+from terrace import _abi
 from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
 from terrace.client import Client
 from terrace.documents import DocumentId, Documents
@@ -208,8 +208,8 @@ def _fetch_fragments(
         for first in range(0, len(fragments), step):
             some = np.ascontiguousarray(fragments[first : first + step], np.uint64)
             counts: Array = np.full(len(some), parts, np.uint32)
-            objects = _library.Objects(
-                size=ctypes.sizeof(_library.Objects),
+            objects = _abi.Objects(
+                size=ctypes.sizeof(_abi.Objects),
                 keys=keys[first * KEY_BYTES : (first + step) * KEY_BYTES],
                 count=len(some),
                 fragments=some.ctypes.data,
