@@ -29,7 +29,7 @@ DOCUMENTS, DOCUMENT_TOKENS, STEP_TOKENS = 6, 512, 512
 
 class Bench:
     def __init__(self, engine: Any, node: LocalNode, options: argparse.Namespace) -> None:
-        from terrace.rag.questions import filler
+        from terrace.evaluation.rag_questions import filler
         from transformers import AutoTokenizer
 
         self.engine, self.node, self.options = engine, node, options
@@ -112,7 +112,7 @@ class Bench:
             self.targets.check(f"pause with {method}", pauses[method] / pauses["full"], most=1.5)
 
     def quality(self) -> None:
-        from terrace.rag.questions import layout, world
+        from terrace.evaluation.rag_questions import layout, world
 
         methods = dict.fromkeys(("full", "kvlink", "none", "query", *self.options.methods))
         rows: dict[str, list[tuple[bool, float, bool]]] = {method: [] for method in methods}

@@ -24,7 +24,7 @@ from typing import Any
 from bench_report import Report, Unmeasurable, free_port, positive, ready_node, run, wait_for_port
 
 # isort: split
-from terrace.engines.vllm_server import metric
+from terrace.evaluation.vllm_server import metric
 
 TOKENIZER = "HuggingFaceTB/SmolLM2-135M-Instruct"
 STORE_BYTES = 1 << 30

@@ -3,8 +3,9 @@
 import argparse
 import sys
 
-from terrace import __version__, demo, doctor
-from terrace.forms import commands as forms
+from terrace import __version__, doctor, model_commands
+from terrace.evaluation.demos import client as demo
+from terrace.evaluation.quality import command as quality
 from terrace.rag import ingest
 
 
@@ -17,7 +18,8 @@ def main(arguments: list[str] | None = None) -> int:
     demo.add_command(commands)
     doctor.add_command(commands)
     ingest.add_command(commands)
-    forms.add_commands(commands)
+    model_commands.add_commands(commands)
+    quality.add_command(commands)
     options = parser.parse_args(arguments)
     run = options.run
     return int(run(options))

@@ -10,8 +10,8 @@ import re
 import threading
 import uuid
 
+from terrace.evaluation.shop_questions import shop_questions
 from terrace.semantic import FixedThreshold, LearnedThreshold, OnnxEmbedding, SemanticCache
-from terrace.semantic.demo_questions import shop_questions
 
 LOCAL = ("MODEL_COST_MAP", "ANTHROPIC_BETA_HEADERS", "AUTOROUTER_PRESETS", "BLOG_POSTS")
 os.environ |= {f"LITELLM_LOCAL_{name}": "True" for name in (*LOCAL, "POLICY_TEMPLATES")}

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from several_nodes import until
 from terrace import programs
-from terrace.engines.vllm_server import BLOCK_TOKENS, EVENTS, VllmServer
+from terrace.evaluation.vllm_server import BLOCK_TOKENS, EVENTS, VllmServer
 from terrace.local_node import LocalNode
 
 sys.path.append(str(pathlib.Path(__file__).parents[2] / "tests/partitions"))

@@ -247,7 +247,7 @@ class Context:
 
 def _measure(model, tokenizer, seed):
     """A row of the file for each question of a world, and the methods whose answer is right."""
-    from terrace.rag.questions import layout, world
+    from terrace.evaluation.rag_questions import layout, world
 
     made, context = world(seed), None
     for number, question in enumerate(made.questions):

@@ -19,8 +19,8 @@ from conftest import ROOT
 from several_nodes import until
 from terrace import programs
 from terrace.__main__ import main
-from terrace.engines.vllm_demo import MODEL
-from terrace.engines.vllm_server import CONNECTOR, OpenAiServer, VllmServer
+from terrace.evaluation.demos.prefix import MODEL
+from terrace.evaluation.vllm_server import CONNECTOR, OpenAiServer, VllmServer
 
 os.environ["PYTHONPATH"] = os.pathsep.join(str(ROOT / each) for each in ("python", "python/tests"))
 KEY = "sk-red-ann"

@@ -3,11 +3,13 @@
 import json
 import os
 import pathlib
+import runpy
 import signal
 import subprocess
 import sys
 import time
 
+import pytest
 import terrace
 
 
@@ -59,3 +61,13 @@ def test_wrong_usage():
         running = demo(*options)
         assert message in running.communicate(timeout=60)[1]
         assert running.returncode == 2
+
+
+@pytest.mark.parametrize(
+    "module", ["engines.vllm_demo", "engines.fleet_demo", "engines.hot_cold_demo", "rag.demo"]
+)
+def test_a_demo_starts_under_its_released_name(module, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", [module, "--help"])
+    with pytest.raises(SystemExit, match="0"):
+        runpy.run_module(f"terrace.{module}", run_name="__main__")
+    assert "--model" in capsys.readouterr().out

@@ -13,7 +13,7 @@ import pytest
 import terrace
 import terrace.rag
 import vllm_engine
-from terrace.engines.vllm_server import VllmServer, _metric_at
+from terrace.evaluation.vllm_server import VllmServer, _metric_at
 from terrace.local_node import LocalNode
 from vllm_models import write_model_with_tokenizer
 

@@ -1,4 +1,4 @@
-"""Python has the structures, codes and functions of client/capi. A C compiler says what they are."""
+"""Python has the structures, codes and functions of client/capi. A C compiler is the oracle."""
 
 import ctypes
 import json

@@ -5,8 +5,8 @@ import json
 
 import pytest
 from terrace.__main__ import main
-from terrace.semantic.demo_file import read_questions
-from terrace.semantic.demo_questions import shop_questions
+from terrace.evaluation.question_file import read_questions
+from terrace.evaluation.shop_questions import shop_questions
 from test_demo import demo
 
 PAIRS = [("Where is my order, please?", "tracking"), ('What is a "Größe"; a size?', "sizes")]

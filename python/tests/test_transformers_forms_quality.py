@@ -14,10 +14,11 @@ import transformers
 from importance_rig import byte_tokenizer
 from terrace.__main__ import main
 from terrace.engines.documents.memory import KvShape
-from terrace.engines.transformers.cache import kv_of
+from terrace.engines.transformers.cache import cache_of, kv_of
 from terrace.engines.transformers.decoder import Decoder
-from terrace.forms import MODES, kvzip, round_trips, tasks, texts
-from terrace.forms.quality import measure
+from terrace.evaluation.quality import MODES, round_trips, tasks
+from terrace.evaluation.quality.forms import measure
+from terrace.forms import kvzip, texts
 from test_transformers_documents import PATIENT
 
 ROOT = pathlib.Path(__file__).parents[2]
@@ -115,7 +116,7 @@ def test_one_pass_predicts_as_a_pass_for_each_part_does(tokenizer):
         assert re.fullmatch(r"\d{4,5}", tokenizer.decode(part.tokens[part.given :]))
     kv = kv_of(decoder, task.context)
     kv[:, 0] = decoder.rope(0, 512)(kv[:, 0])
-    for part, got in zip(task.parts, tasks.predict(model, task, tasks.cache_of(kv)), strict=True):
+    for part, got in zip(task.parts, tasks.predict(model, task, cache_of(kv)), strict=True):
         logits = model(torch.tensor([task.context + part.tokens])).logits[0]
         want = logits[511 + part.given : -1].log_softmax(-1)
         torch.testing.assert_close(got, want, atol=1e-4, rtol=0)

@@ -10,6 +10,7 @@ import pytest
 import terrace
 import torch
 from several_nodes import until
+from terrace.batching import split_keys
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers import Concatenation, DocumentModel, FullPrefill
 from terrace.engines.transformers.plan import behind
@@ -347,7 +348,9 @@ def test_a_basis_on_nvme_outlasts_a_crash_and_long_documents_take_several_reques
     connect, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("terrace.forms.versions._PART_BYTES", 5000)
-    monkeypatch.setattr("terrace.engines.transformers.small_store.KEYS_PER_REQUEST_MAX", 2)
+    monkeypatch.setattr(
+        "terrace.engines.transformers.small_store.split_keys", lambda keys: split_keys(keys, 2)
+    )
     disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
     with (
         LocalNode("--dram-bytes", "64MiB", *disk) as node,

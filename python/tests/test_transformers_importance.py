@@ -42,7 +42,7 @@ from terrace.engines.transformers.importance.catalog import NAMES
 from terrace.engines.transformers.importance.fetch.kvpr import Kvpr
 from terrace.engines.transformers.importance.fetch.racc import Racc
 from terrace.engines.transformers.importance.training import train
-from terrace.forms.memory import heap_bytes
+from terrace.evaluation.quality.memory import heap_bytes
 
 # isort: split
 import kvpress  # importance_rig has put it on the path

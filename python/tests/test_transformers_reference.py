@@ -3,7 +3,7 @@
 import pytest
 import torch
 from repair_reference import METHODS, next_token
-from terrace.rag import questions
+from terrace.evaluation import rag_questions as questions
 from transformers import LlamaConfig, LlamaForCausalLM
 
 TOKENS = torch.randint(100, (130,), generator=torch.Generator().manual_seed(1)).tolist()

@@ -21,9 +21,11 @@ PAGE = pathlib.Path(__file__).parents[2] / "docs/retrieval.md"
 
 def load(rag, numbers):
     """Returns the logits, and the tiers from which the bytes came."""
-    results, take = [], rag.store._result
+    results, take = [], rag.store.client.result
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rag.store, "_result", lambda op: results.append(take(op)) or results[-1])
+        patch.setattr(
+            rag.store.client, "result", lambda op: results.append(take(op)) or results[-1]
+        )
         prefill = rag.prefill([], [DOCUMENTS[i] for i in numbers], QUESTION)
     assert prefill.computed_tokens == len(QUESTION)
     return prefill.logits, {tier for r in results for tier, size in r.tier_bytes.items() if size}

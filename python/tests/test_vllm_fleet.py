@@ -17,7 +17,7 @@ from locate_service import locate
 from network import NotPermittedError
 from several_nodes import until
 from terrace import programs
-from terrace.engines.vllm_server import Router
+from terrace.evaluation.vllm_server import Router
 from vllm_engine import BLOCK_TOKENS, Engine, write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")

@@ -8,8 +8,8 @@ import statistics
 import pytest
 import repair_reference
 from several_nodes import until
+from terrace.evaluation.rag_questions import layout, world
 from terrace.local_node import LocalNode
-from terrace.rag.questions import layout, world
 from transformers import AutoTokenizer
 from vllm_checks import engine_on, scheduler_of
 from vllm_reuse import ask, forget, ingest, joined

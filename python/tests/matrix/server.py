@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import terrace
 from several_nodes import until
-from terrace.engines.vllm_server import _DIRECT, _free_port, _metric_at, metric
+from terrace.evaluation.vllm_server import _DIRECT, _free_port, _metric_at, metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
 from vllm_engine import BLOCK_TOKENS

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import torch
+import transformers
 
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.plan import Attention
@@ -81,3 +83,11 @@ def kv_of(decoder: Decoder, tokens: Sequence[int]) -> torch.Tensor:
     with torch.inference_mode():
         Cache(decoder).append(tokens, kv)
     return kv
+
+
+def cache_of(kv: torch.Tensor) -> Any:
+    """A cache of transformers. `kv`: [layers, K or V, tokens, heads, head_size], after RoPE."""
+    cache = transformers.DynamicCache()
+    for layer, (k, v) in enumerate(kv.transpose(2, 3)):
+        cache.update(k[None], v[None], layer)
+    return cache

@@ -7,11 +7,11 @@ from typing import Protocol
 
 import torch
 
+from terrace.engines.transformers.cache import cache_of
 from terrace.engines.transformers.importance.attention import pooled
 from terrace.engines.transformers.importance.context import Context
 from terrace.engines.transformers.importance.packing import tensor_digest
 from terrace.forms.kvzip import kvzip_scores
-from terrace.forms.tasks import cache_of
 from terrace.forms.texts import encode
 
 SINKS = 4  # the first tokens; a model parks attention on them

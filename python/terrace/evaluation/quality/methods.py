@@ -21,10 +21,10 @@ from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance import Method
 from terrace.engines.transformers.importance.context import Context
 from terrace.engines.transformers.kv_store import CONTEXT_TOKENS_MIN
-from terrace.forms import tasks
-from terrace.forms.memory import heap_bytes
-from terrace.forms.quality import PATIENT
-from terrace.forms.report import Costs, MethodRow
+from terrace.evaluation.quality import tasks
+from terrace.evaluation.quality.forms import PATIENT
+from terrace.evaluation.quality.memory import heap_bytes
+from terrace.evaluation.quality.report import Costs, MethodRow
 from terrace.local_node import LocalNode
 
 _PROBE_TOKENS = 16  # decoded for the costs

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import torch
-import transformers
 
 from terrace.forms.texts import default_texts, encode, windows
 
@@ -84,14 +83,6 @@ def _question(tokenizer: Any, question: str, answer: str) -> Part:
     alone, whole = encode(tokenizer, question), encode(tokenizer, question + answer)
     given = next((i for i, token in enumerate(alone) if token != whole[i]), len(alone))
     return Part(whole, given)
-
-
-def cache_of(kv: torch.Tensor) -> Any:
-    """A cache of transformers. `kv`: [layers, K or V, tokens, heads, head_size], after RoPE."""
-    cache = transformers.DynamicCache()
-    for layer, (k, v) in enumerate(kv.transpose(2, 3)):
-        cache.update(k[None], v[None], layer)
-    return cache
 
 
 def predict(model: Any, task: Task, cache: Any) -> list[torch.Tensor]:

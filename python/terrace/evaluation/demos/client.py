@@ -21,11 +21,11 @@ from typing import Any
 from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.client import Client
 from terrace.errors import Error, Status
+from terrace.evaluation.demos import semantic
 from terrace.identity import Fingerprint, Layer
 from terrace.local_node import LocalNode
 from terrace.namespace import Plane, Pool
 from terrace.operation import Result
-from terrace.semantic import demo as semantic
 
 LAYERS = 16
 BLOCK_TOKENS = 16  # also of a chunk

@@ -22,12 +22,12 @@ from typing import Any
 
 from terrace.client import Client
 from terrace.errors import Error
+from terrace.evaluation.question_file import read_questions
+from terrace.evaluation.shop_questions import shop_questions
 from terrace.local_node import LocalNode
 from terrace.rag.server import RequestError, Server, ServerError
 from terrace.semantic.cache import SemanticCache
 from terrace.semantic.decisions import FixedThreshold, LearnedThreshold
-from terrace.semantic.demo_file import read_questions
-from terrace.semantic.demo_questions import shop_questions
 from terrace.semantic.embedding import DEFAULT_MODEL, INSTALL, OnnxEmbedding
 
 DEFAULTS = {

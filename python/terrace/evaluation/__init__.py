@@ -1,0 +1,1 @@
+"""Demos and measurements. No module of the product imports them."""

@@ -1,0 +1,1 @@
+"""The demos of `python -m terrace demo` and of tools/demo."""
