@@ -170,7 +170,7 @@ function(terrace_test_program program optimized)
     return()
   endif()
   add_executable(${program} EXCLUDE_FROM_ALL)
-  target_link_libraries(${program} PRIVATE terrace_warnings
+  target_link_libraries(${program} PRIVATE terrace_warnings ${CMAKE_DL_LIBS}
                         $<TARGET_NAME_IF_EXISTS:GTest::gtest_main>)
   terrace_compile_together(${program})
   # Sources compiled together: a local name in one test may be a constant in another one's source.

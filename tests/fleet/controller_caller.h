@@ -49,7 +49,7 @@ class ControllerCaller {
 
   static ClusterView decoded(const std::string& view) {
     proto::ClusterView message;
-    message.ParseFromString(view);
+    TERRACE_CHECK(message.ParseFromString(view));
     return *unpack_cluster_view(message);
   }
   static proto::HeartbeatRequest heartbeat_of(const ClusterMember& member) {

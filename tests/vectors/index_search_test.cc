@@ -155,15 +155,23 @@ TEST(IndexSearch, EqualVectorsAreAllFound) {
   }
 }
 
+size_t heap_bytes() {
+#if __GLIBC_PREREQ(2, 33)
+  return ::mallinfo2().uordblks;
+#else
+  return static_cast<unsigned>(::mallinfo().uordblks);
+#endif
+}
+
 TEST(IndexSearch, TinyScopesTakeNoMoreMemoryThanTheirQuotaSaysAndOneFile) {
   StoreRig rig;
   rig.open();
-  const size_t before = ::mallinfo2().uordblks;  // stays 0 under a sanitizer
+  const size_t before = heap_bytes();  // stays 0 under a sanitizer
   for (uint64_t i = 0; i < (before == 0 ? 1000 : 100'000); ++i) {
     rig.scope = std::to_string(i);
     ASSERT_TRUE(rig.add(i).ok());
   }
-  EXPECT_LE(::mallinfo2().uordblks - before, rig.stats().bytes);
+  EXPECT_LE(heap_bytes() - before, rig.stats().bytes);
   EXPECT_EQ(rig.files().size(), 1U);
   const IndexTenantStats stats = rig.stats();
   rig.open();
