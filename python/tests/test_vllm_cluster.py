@@ -151,7 +151,8 @@ def lose_nodes(run):
     node.kill()
     remaining = run.hits("one node killed")
     assert remaining == ALL_TOKENS - losses[node]
-    assert remaining >= (1 - 2 / NODES) * ALL_TOKENS
+    # If placement is uniform, fewer than one run in 100,000 exceeds this.
+    assert max(losses.values()) <= ALL_TOKENS / 2
     assert run.hits("stored again") == ALL_TOKENS
     node.start()
     run.until_all_answer()

@@ -25,7 +25,9 @@ TEST(HitRates, nothing_hits_more_than_belady) {
   for (const uint64_t capacity : {200u, 2000u}) {
     const uint64_t best = run_cache_sim(trace, {"belady", capacity}, {}).prefix_hits;
     for (const std::string& policy : sim_policies()) {
-      EXPECT_LE(run_cache_sim(trace, {policy, capacity}, {}).prefix_hits, best) << policy;
+      const uint64_t hits = run_cache_sim(trace, {policy, capacity}, {}).prefix_hits;
+      EXPECT_LE(hits, best) << policy;
+      EXPECT_GT(hits, best / 4) << policy;
     }
   }
 }
