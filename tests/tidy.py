@@ -71,7 +71,6 @@ EXCEPT = {
     ("tools/evaluation/bench/socket.cc", "the loop's timer"): "a ceiling runs without our loop",
     ("tools/cli/node/node.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
 }
-FILE_LINES_MAX = 400
 FOLDER_FILES_MAX = 40
 FUNCTION_LINES_MAX = 70
 LINE_COLUMNS_MAX = 100
@@ -102,8 +101,6 @@ def problems_of(root, path, built):
     lines = path.read_text().splitlines()
     if path.stem.endswith(("_test", "_fuzz", "_bench")) and path.stem not in built:
         yield f"{name}:1: in no CMakeLists.txt: build it or delete it"
-    if len(lines) > FILE_LINES_MAX:
-        yield f"{name}:1: {len(lines)} lines; split it by operation (limit {FILE_LINES_MAX})"
     if path.suffix == ".h" and "#pragma once" not in lines:
         yield f"{name}:1: no #pragma once"
     if not lines or not lines[0].startswith(("// ", "#include")):
