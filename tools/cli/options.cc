@@ -249,6 +249,12 @@ CommandLine::CommandLine(const std::string& help, const std::string& version)
   app_->set_version_flag("--version", version);
   app_->fallthrough();
   app_->get_formatter()->column_width(kHelpColumn);
+  app_->group("Subcommands");
+#if CLI11_VERSION_MAJOR * 100 + CLI11_VERSION_MINOR >= 206
+  // These releases would break the lines of examples, and name a missing option before a wrong one.
+  app_->get_formatter()->enable_footer_formatting(false);
+  app_->option_defaults()->callback_priority(CLI::CallbackPriority::PreRequirementsCheck);
+#endif
 }
 
 CommandLine::~CommandLine() = default;
