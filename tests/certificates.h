@@ -29,7 +29,7 @@ class TestCertificates {
   std::string key(const std::string& name) const { return directory_ + "/" + name + ".key"; }
 
   /// A certificate for localhost and 127.0.0.1 that `authority` signed, and its key. A peer needs
-  /// one of the authority `accepts`; empty: none. `days` may be negative.
+  /// one of the authority `accepts`; empty: none. With 0 `days` it expires within a second.
   TlsFiles make(const std::string& name, const std::string& accepts = "",
                 const std::string& authority = "ca", int days = 30) const {
     const std::string request = directory_ + "/request", names = directory_ + "/names";

@@ -95,17 +95,19 @@ def test_the_first_bands_stay_in_dram_and_the_others_sink(tmp_path):
 
 def test_a_table_is_on_one_node_and_a_lost_node_costs_only_its_tables():
     shape = TableShape(4, 256, 64)
-    tables = [table_of(seed, shape) for seed in range(24)]
+    tables = [table_of(seed, shape) for seed in range(72)]  # so that each node gets some
     with running(3) as nodes, terrace.Client(**options_for(nodes)) as writer:
         store = writer.ranked("spread", MODEL)
         for i, (rows, scores) in enumerate(tables):
             store.put(b"%d" % i, shape, rows, scores, beside=b"%d" % (i - i % 2))
         objects = writer.namespace("spread", terrace.Fingerprint("ranked", tokens_per_chunk=1))
         held = [keys_on(node, objects) for node in nodes]
-        assert all(keys and len(keys) % 66 == 0 for keys in held)  # pairs, of an index and 32 bands
+        for count in map(len, held):
+            assert count > 0
+            assert count % 66 == 0  # pairs, of an index and 32 bands
         with terrace.Client(**options_for(nodes)) as reader:
             store = reader.ranked("spread", MODEL)
-            found = [store.find(b"%d" % i) for i in range(24)]
+            found = [store.find(b"%d" % i) for i in range(72)]
             nodes[0].kill()
             for i, table in enumerate(found):
                 if objects.raw_keys([b"%d" % i]) in held[0]:
@@ -115,7 +117,7 @@ def test_a_table_is_on_one_node_and_a_lost_node_costs_only_its_tables():
                     fetch_and_compare(table, table.budget(1), *tables[i])
             for _ in range(4200):  # a client has 4,096 regions, and each call takes one
                 table = found[
-                    next(i for i in range(24) if objects.raw_keys([b"%d" % i]) in held[1])
+                    next(i for i in range(72) if objects.raw_keys([b"%d" % i]) in held[1])
                 ]
                 table.fetch([1, 0, 0, 0], bytearray(64))
 

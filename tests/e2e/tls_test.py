@@ -167,7 +167,8 @@ class TlsTest(CliCase):
             node.stop()
 
     def test_a_node_refuses_files_that_it_cannot_use(self):
-        self.certify("expired", days=-1)
+        self.certify("expired", days=0)  # current OpenSSL refuses negative days
+        time.sleep(1.1)
         self.certify("second")
         (self.root / "damaged.pem").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n")
         good = self.node_flags("node")

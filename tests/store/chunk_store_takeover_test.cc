@@ -4,6 +4,8 @@
 // takes over the slabs of the previous one. All objects are read back, from both tiers.
 #include <gtest/gtest.h>
 #include <stdlib.h>
+#include <sys/resource.h>
+#include <unistd.h>
 
 #include <filesystem>
 #include <set>
@@ -118,14 +120,19 @@ TEST_F(TakeoverTest, bytes_stay_right_while_slabs_change_hands) {
   EXPECT_EQ(store_->metrics().slab_moves_given_up.get(), 0u);
   EXPECT_EQ(store_->metrics().quarantined_objects.get(), 0u);
   EXPECT_GT(device_->metrics().writes.get(), 100u);
-  EXPECT_LT(device_->metrics().unregistered.get(), device_->metrics().writes.get())
-      << "registered buffers were used";
+  const bool registered = device_->metrics().unregistered.get() < device_->metrics().writes.get();
   for (uint32_t tenant = 1; tenant <= 3; ++tenant) {
     driver_->ns = NamespaceId{tenant};
     for (uint64_t n = 0; n < kObjectsPerTenant; ++n) {
       ASSERT_EQ(driver_->get(object_of(tenant, n)).to_string(), "OK") << tenant << " " << n;
     }
   }
+  rlimit lockable{};
+  ::getrlimit(RLIMIT_MEMLOCK, &lockable);
+  if (!registered && ::geteuid() != 0 && lockable.rlim_cur != RLIM_INFINITY) {
+    GTEST_SKIP() << "registered buffers need root or an unlimited memlock";
+  }
+  EXPECT_TRUE(registered) << "registered buffers were used";
 }
 }  // namespace
 }  // namespace terrace

@@ -3,6 +3,7 @@
 #include "transport/tls/tls_stream.h"
 
 #include <gtest/gtest.h>
+#include <poll.h>
 #include <sys/socket.h>
 
 #include <array>
@@ -144,7 +145,9 @@ TEST_F(TlsStreamTest, files_that_cannot_be_used_are_named) {
   expect({good.certificate, other.key, ""}, other.key, "is not the key of the certificate in");
   expect({good.certificate, good.certificate, ""}, good.certificate, "has no private key");
   expect({good.certificate, good.key, good.key}, good.key, "has no certificate");
-  expect(made->make("old", "", "ca", -1), made->file("old"), "has expired");
+  const TlsFiles old = made->make("old", "", "ca", 0);
+  ::poll(nullptr, 0, 1100);
+  expect(old, made->file("old"), "has expired");
   expect({good.certificate, good.key, made->file("old")}, made->file("old"), "has only CAs that");
   const std::string whole = *read_text_file(good.certificate, 10'000);
   for (const size_t more : {size_t{12}, size_t{100}, whole.size() - 10}) {
@@ -181,10 +184,11 @@ TEST_F(TlsStreamTest, a_trial_finds_what_every_client_would_refuse) {
   };
   const std::string curve = "ec -pkeyopt ec_paramgen_curve:";
   EXPECT_EQ(trial(made->make("node", "ca")), "");
-  for (const std::string days : {"1", "-1"}) {  // of the issuer
+  for (const std::string days : {"1", "0"}) {  // of the issuer
     const TlsFiles chain = made->make("chain");
     TestCertificates::run("x509 -in " + made->file("ca") + " -signkey " + made->key("ca") +
                           " -days " + days + " -out " + made->file("issuer"));
+    if (days == "0") ::poll(nullptr, 0, 1100);
     std::ofstream(chain.certificate, std::ios::app)
         << *read_text_file(made->file("issuer"), 10'000);
     EXPECT_EQ(trial(chain),
