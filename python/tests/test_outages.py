@@ -114,13 +114,14 @@ def test_a_forked_process_is_refused(client, files):
 
 
 OPENS_AFTER_A_FORK = """
-import os, sys, time, terrace
+import os, re, subprocess, sys, time, terrace
 endpoint, state = sys.argv[1:]
 if state != "none":
     parents = terrace.Client(endpoint)
 if state == "closed":
     parents.close()
-    while len(os.listdir("/proc/self/task")) > 2:  # gRPC ends in the background
+    threads = f"cat /proc/{os.getpid()}/task/*/comm"  # those of gRPC end in the background
+    while not re.fullmatch(r".*(\\s(terrace|iou)-.*)*", subprocess.getoutput(threads)):
         time.sleep(0.01)
 if os.fork() == 0:
     try:
