@@ -154,6 +154,15 @@ TEST(IndexFiles, ADamagedByteInAHeadOrHeaderLosesNothing) {
   }
 }
 
+TEST(IndexFiles, TheDamagedHeadOfAnEmptyLogLosesNothing) {
+  StoreRig rig;
+  make_snapshot_and_log(&rig);
+  rig.write("log.2", std::string(16, 'x'));
+  rig.open();
+  EXPECT_EQ(rig.store->stats().damaged_files, 1U);
+  EXPECT_EQ(rig.stats().entries, 20U);
+}
+
 TEST(IndexFiles, AZeroedLogTakesTheEntriesThatItMayHaveRemoved) {
   StoreRig rig;
   make_snapshot_and_log(&rig);

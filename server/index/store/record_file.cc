@@ -148,8 +148,9 @@ StatusOr<FileRead> read_records(int fd, const std::string& path, Catalog* catalo
     read.whole_bytes = file.position();
   }
   TERRACE_RETURN_IF_ERROR(file.status());
-  // Such a file may have been cut or zeroed, and may have had any record.
-  if (head_damaged && read.records == 0) read.end = FileRead::End::unreadable;
+  // A file that was zeroed, or cut inside its head, may have had any record.
+  const bool only_head = read.end == FileRead::End::clean && read.whole_bytes == kFileHeadBytes;
+  if (head_damaged && read.records == 0 && !only_head) read.end = FileRead::End::unreadable;
   return read;
 }
 
