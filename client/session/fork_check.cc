@@ -3,6 +3,9 @@
 #include <grpc/grpc.h>
 #include <pthread.h>
 
+// The released link line of engines names libgrpc++, but not libgrpc, which has this function.
+#pragma weak grpc_is_initialized
+
 namespace terrace {
 namespace {
 
@@ -11,7 +14,8 @@ bool grpc_inherited = false;  // a child sets it while it has one thread
 
 // The question takes a lock of gRPC, so the parent asks it.
 void before_fork() {
-  grpc_runs_at_fork = grpc_inherited || grpc_is_initialized() != 0;
+  grpc_runs_at_fork =
+      grpc_inherited || (&grpc_is_initialized != nullptr && grpc_is_initialized() != 0);
 }
 void in_forked_child() {
   grpc_inherited = grpc_runs_at_fork;
