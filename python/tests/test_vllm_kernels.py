@@ -12,7 +12,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 import terrace
 import torch
 from conftest import ROOT
-from terrace import kernels
+from terrace import _abi, kernels
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.paged_writer import PagedWriter
 from vllm import _custom_ops as ops
@@ -266,7 +266,7 @@ def test_the_others_name_a_wrong_argument():
 def test_a_gpu_that_does_not_exist_is_unavailable():
     assert kernels.runs_on("cpu")
     assert not kernels.runs_on("cuda:99")
-    job = kernels._Selection(size=8)
+    job = _abi.Selection(size=8)
     with pytest.raises(terrace.Error, match="cuda:99: ") as raised:
         kernels.check(kernels.LIBRARY.terrace_select_highest(job, 99, None))
     assert raised.value.status == terrace.Status.UNAVAILABLE
