@@ -23,7 +23,7 @@ void in_forked_child() {
 }  // namespace
 
 Status check_grpc_not_inherited() {
-  [[maybe_unused]] static const int kResult =
+  [[maybe_unused]] static const int result =
       ::pthread_atfork(before_fork, nullptr, in_forked_child);
   if (!grpc_inherited) return ok_status();
   return error(StatusCode::kFailedPrecondition,
