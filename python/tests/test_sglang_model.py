@@ -130,6 +130,8 @@ def test_each_missing_name_costs_one_feature_and_one_line(folder, node, tmp_path
         def register_and_note(backend, pool):
             lines, handler = [], logging.Handler(logging.INFO)
             handler.emit = lambda record: lines.append(record.getMessage())
+            # Another thread reports, sooner or later, that each run has its own namespace.
+            handler.addFilter(lambda record: "fields differ: namespace." not in record.getMessage())
             logging.getLogger("terrace").addHandler(handler)
             with probed_names() as probed:
                 register(backend, pool)
