@@ -88,7 +88,12 @@ class SharedNodesTest : public ::testing::Test {
     return count;
   }
 
-  SystemClock clock_;
+  // A call that hangs may use the clock after its test has ended.
+  static SystemClock& lasting_clock() {
+    static auto* const clock = new SystemClock;
+    return *clock;
+  }
+  SystemClock& clock_ = lasting_clock();
   std::string path_;
   StoreConfig config_;
   std::unique_ptr<Loop> loop_ = *Loop::create({.ring_entries = 64}, &clock_);
