@@ -7,7 +7,7 @@ endif()
 terrace_test(crash_test DEPS terrace::crash_run SHARDS 4 TIMEOUT_S 900 LABELS uninstrumented)
 terrace_test(metadata_crash_test DEPS terrace::crash_run SHARDS 2 LABELS uninstrumented)
 terrace_test(resize_crash_test DEPS terrace::crash_run SHARDS 4 TIMEOUT_S 900 LABELS uninstrumented)
-terrace_test(crash_slow_test DEPS terrace::crash_run LABELS slow TIMEOUT_S 1800)
+terrace_test(crash_slow_test DEPS terrace::crash_run SHARDS 4 LABELS slow TIMEOUT_S 1800)
 terrace_test(warm_crash_test DEPS terrace::crash_run SHARDS 4 TIMEOUT_S 900 LABELS uninstrumented)
 # It checks the order of the stores in the optimized program.
 terrace_test(every_instruction_test UNSANITIZED SHARDS 4 TIMEOUT_S 900 DEPS terrace::storage
