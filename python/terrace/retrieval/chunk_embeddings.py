@@ -17,6 +17,7 @@ import numpy as np
 
 from terrace import _abi
 from terrace._library import KEY_BYTES, KEYS_PER_REQUEST_MAX
+from terrace.batching import split_keys
 from terrace.client import Client
 from terrace.documents import DocumentId, Documents
 from terrace.errors import Error, Status
@@ -205,12 +206,12 @@ def _fetch_fragments(
     end, parts = time.monotonic() + deadline, fragments.shape[1]
     step = max(1, min(KEYS_PER_REQUEST_MAX, _FRAGMENTS_PER_FETCH // parts))
     with _registered(documents, memory) as started:
-        for first in range(0, len(fragments), step):
-            some = np.ascontiguousarray(fragments[first : first + step], np.uint64)
+        for its_keys, part in split_keys(keys[: len(fragments) * KEY_BYTES], step):
+            some = np.ascontiguousarray(fragments[part], np.uint64)
             counts: Array = np.full(len(some), parts, np.uint32)
             objects = _abi.Objects(
                 size=ctypes.sizeof(_abi.Objects),
-                keys=keys[first * KEY_BYTES : (first + step) * KEY_BYTES],
+                keys=its_keys,
                 count=len(some),
                 fragments=some.ctypes.data,
                 fragment_counts=counts.ctypes.data,
