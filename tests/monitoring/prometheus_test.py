@@ -70,7 +70,9 @@ class PrometheusTest(unittest.TestCase):
         for seed, requests in enumerate((1, 40, 40)):
             cls.cluster.use_index()
             cls.reports.append(cls.node.load(seed, requests))
-            cls.node.wait_for(cls.has_read_all, "Prometheus reads the last values")
+            # The node counts a lookup before its fetch, so no single counter shows the end.
+            cls.wait_for_value(f'timestamp(up{{job="terrace"}}) > bool {time.time()} '
+                               'and up{job="terrace"} == 1', 1)
         cls.whole_at = cls.moment_with(targets_up=7)
         cls.cause_outage()
 
@@ -125,11 +127,6 @@ class PrometheusTest(unittest.TestCase):
 
     def numbers(self, *titles):
         return [self.shown("overview", title).get("") for title in titles]
-
-    @classmethod
-    def has_read_all(cls):
-        asked = sum(report["blocks"] for load in cls.reports for report in load)
-        return cls.node.value("sum(terrace_server_requested_objects_total)") == asked
 
     def problems_of(self, expression, unit=""):
         """What is odd about the answer."""
@@ -267,6 +264,8 @@ class PrometheusTest(unittest.TestCase):
         hits = sum(round(report["prefix_hit"] * report["blocks"]) for report in reports)
         self.assertGreater(hits, 100)
         value = self.node.value
+        self.assertEqual(value("sum(terrace_server_requested_objects_total)"),
+                         sum(report["blocks"] for report in reports))
         self.assertEqual(value('sum(terrace_server_requested_objects_total{result="found"})'), hits)
         self.assertEqual(value('sum(terrace_server_requested_tokens_total{result="found"})'),
                          hits * 512)
