@@ -87,7 +87,7 @@ endforeach()
 # The tiers, on top of the media.
 terrace_library(storage
   SOURCES chunk_store.cc store.cc
-          catalog/object_catalog.cc catalog/object_copies.cc catalog/object_io.cc
+          catalog/object_catalog.cc catalog/object_io.cc
           catalog/object_reachable.cc catalog/tier_prices.cc
           dram/arena.cc dram/arena_evictable.cc dram/arena_memory.cc dram/arena_recovery.cc
           dram/arena_slab_ownership.cc dram/arena_space.cc dram/hold_queue.cc dram/slab.cc
@@ -105,14 +105,12 @@ terrace_library(storage
           nvme/nvme_tier.cc nvme/nvme_trim.cc nvme/staging.cc
           placement/eviction_guard.cc placement/evictor.cc placement/first_use_verifier.cc placement/namespace_quota.cc
           placement/nvme_write_admission.cc
-          placement/nvme_writer.cc placement/promoter.cc placement/relocator.cc
+          placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
           placement/retention_table.cc placement/shared_publisher.cc placement/shared_write_back.cc
           placement/slab_balancer.cc placement/slab_registry.cc placement/write_back.cc
-          placement/write_back_batch.cc
           recovery/nvme_recovery.cc recovery/dram_recovery.cc
           requests/kept_objects.cc requests/object_lookup.cc requests/object_reads.cc
-          requests/object_removal.cc requests/prefetcher.cc
-          requests/put_admission.cc requests/put_bytes.cc requests/put_commit.cc requests/puts.cc
+          requests/object_removal.cc requests/prefetcher.cc requests/puts.cc
           requests/read_promotion.cc requests/reader_group.cc requests/shared_loader.cc
           requests/staged_read.cc
           shared/shared_copies.cc shared/shared_listing.cc shared/shared_sweeper.cc

@@ -23,6 +23,7 @@
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/promoter.h"
+#include "storage/placement/reclaimer.h"
 #include "storage/placement/relocator.h"
 #include "storage/placement/retention_table.h"
 #include "storage/placement/shared_publisher.h"
@@ -56,6 +57,7 @@ struct Store::Owned {
   std::unique_ptr<HbmTier> hbm;        // ~Store() destroys it before the other parts
   std::unique_ptr<SharedTier> shared;  // the same
   Evictor evictor;
+  Reclaimer reclaimer;
   EvictionGuard guard;
   FirstUseVerifier first_use;
   NamespaceQuota quota;
@@ -93,6 +95,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       hbm(std::make_unique<HbmTier>(parts, std::move(setup->accelerator))),
       shared(std::make_unique<SharedTier>(parts, std::move(setup->shared))),
       evictor(parts),
+      reclaimer(parts),
       guard(parts),
       first_use(parts),
       quota(parts),
@@ -100,7 +103,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       nvme_writer({&nvme, &rows, &parts.metrics, &parts.loop->clock(),
                    parts.config.flush_before_acknowledge,
                    [this](Task task) { parts.later(std::move(task)); },
-                   [this] { evictor.kick(); }}),
+                   [this] { reclaimer.kick(); }}),
       promoter(parts),
       retention(parts),
       puts(parts),
@@ -108,7 +111,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       shared_loader(parts),
       shared_publisher(parts),
       balancer(parts),
-      registry(parts),
+      registry(parts, [this](uint32_t slab) { reclaimer.slab_replaced(slab); }),
       write_back(parts),
       shared_write_back(parts),
       sweeper(parts),
@@ -129,6 +132,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.hbm = hbm.get();
   parts.shared = shared.get();
   parts.evictor = &evictor;
+  parts.reclaimer = &reclaimer;
   parts.guard = &guard;
   parts.first_use = &first_use;
   parts.quota = &quota;
@@ -149,6 +153,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
 Store::Store(std::unique_ptr<Owned> owned) : owned_(std::move(owned)) {
   StoreParts& parts = owned_->parts;
   parts.update_gauges = [this] { update_gauges(); };
+  parts.space_changed = [reclaimer = parts.reclaimer] { reclaimer->kick(); };
   subscribe();
 }
 
@@ -161,6 +166,7 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->write_back);
   if (owned_->shared->present()) catalog.subscribe(&owned_->shared_write_back);
   catalog.subscribe(&owned_->evictor);
+  catalog.subscribe(&owned_->reclaimer);
   catalog.subscribe(&owned_->guard);
   if (owned_->parts.config.namespace_bytes_max > 0) catalog.subscribe(&owned_->quota);
 }
@@ -265,8 +271,8 @@ void Store::start() {
   owned_->hbm->host_memory(buffers, true);
   owned_->reads.share_staging();
   owned_->registry.start();
-  owned_->nvme.on_freed([this] { owned_->evictor.kick(); });
-  owned_->evictor.kick();
+  owned_->nvme.on_freed([this] { owned_->reclaimer.kick(); });
+  owned_->reclaimer.kick();
   owned_->scrubber.start();
   owned_->retention.start();
   owned_->trimmer.start();

@@ -35,6 +35,7 @@ class NvmeWriter;
 class ObjectCatalog;
 class Promoter;
 class Puts;
+class Reclaimer;
 class Relocator;
 class RetentionTable;
 class RowQueue;
@@ -108,6 +109,7 @@ struct StoreParts {
   NvmeWriter* nvme_writer = nullptr;
   Promoter* promoter = nullptr;
   Puts* puts = nullptr;
+  Reclaimer* reclaimer = nullptr;
   Relocator* relocator = nullptr;
   RetentionTable* retention = nullptr;
   SharedLoader* shared_loader = nullptr;
@@ -119,6 +121,8 @@ struct StoreParts {
 
   /// Updates the gauges of all tiers in `metrics`.
   std::function<void()> update_gauges;
+  /// Space was taken or freed, or can be freed now. The reclaimer runs on a later turn.
+  std::function<void()> space_changed;
   // Listeners that the user of the store set; may be empty.
   std::function<void(const ChunkKey&)> on_quarantine;
   std::function<void(uint64_t loan)> on_device_recall;

@@ -7,7 +7,7 @@
 #include "storage/catalog/object_io.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/evictor.h"
+#include "storage/placement/reclaimer.h"
 
 namespace terrace {
 
@@ -88,12 +88,12 @@ void Promoter::start(uint32_t id) {
   auto promotion = std::make_shared<Promotion>();
   promotion->id = id;
   store_.catalog->pin(id);  // first, so that making space does not evict this object
-  promotion->space = store_.evictor->dram_space(domain, entry.stored_bytes(), false);
+  promotion->space = store_.reclaimer->dram_space(domain, entry.stored_bytes(), false);
   if (promotion->space == nullptr) {
     entry.clear(IndexEntry::moving_up);
     arrived(id, error(StatusCode::kResourceExhausted,
                       "no room in dram for " + std::to_string(entry.stored_bytes()) +
-                          " bytes: " + store_.evictor->why_full(domain, entry.stored_bytes())));
+                          " bytes: " + store_.reclaimer->why_full(domain, entry.stored_bytes())));
     store_.catalog->unpin(id);
     return;
   }

@@ -11,7 +11,7 @@
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/promoter.h"
 #include "storage/placement/retention_table.h"
-#include "storage/placement/write_back.h"
+#include "storage/placement/write_spec.h"
 
 namespace terrace {
 
@@ -71,7 +71,7 @@ void Relocator::write(uint32_t id, const Then& then) {
                        end(id, then, row.ok() ? said : row);
                      });
   };
-  StatusOr<NvmeWriteSpec> spec = store_.write_back->write_spec_of(id, true, IoPriority::background);
+  StatusOr<NvmeWriteSpec> spec = write_spec_of(store_, id, true, IoPriority::background);
   if (!spec.ok()) return store_.later([written, why = spec.status()] { written(why); });
   spec->has_row = true;
   spec->done = written;

@@ -169,7 +169,7 @@ void SlabBalancer::step() {
       resting_[move->slab] = now + kRest;
       store_.metrics.slab_moves_given_up.add();
       move = moves_.erase(move);
-      store_.evictor->kick();
+      store_.space_changed();
       continue;
     }
     if (!move->replacing) {
@@ -255,6 +255,6 @@ void SlabBalancer::stop_shedding() {
     store_.arena->restore(move.slab);
     return true;
   });
-  if (stay > 0) store_.evictor->kick();
+  if (stay > 0) store_.space_changed();
 }
 }  // namespace terrace

@@ -31,7 +31,7 @@ class SlabBalancer {
   /// Called when the domain's objects are used, or it puts new ones.
   void used(DomainId domain);
   /// Called when the domain finds no space. True: more space becomes available without another
-  /// call, and the evictor runs then.
+  /// call, and the reclaimer runs then.
   bool want(DomainId domain);
   /// The domain's slabs, and those that are being moved to it.
   size_t held(DomainId domain) const;

@@ -7,8 +7,6 @@
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/evictor.h"
-#include "storage/placement/slab_balancer.h"
 
 namespace terrace {
 namespace {
@@ -17,7 +15,8 @@ constexpr Nanos kReplacePeriod = milliseconds(2);
 constexpr Nanos kRegisterPeriod = microseconds(200);
 }  // namespace
 
-SlabRegistry::SlabRegistry(StoreParts& store) : store_(store), timer_([this] { look(); }) {}
+SlabRegistry::SlabRegistry(StoreParts& store, std::function<void(uint32_t slab)> replaced)
+    : store_(store), replaced_(std::move(replaced)), timer_([this] { look(); }) {}
 
 void SlabRegistry::start() {
   slabs_.resize(store_.arena->slab_count());
@@ -79,10 +78,9 @@ void SlabRegistry::look() {
     if (slab >= slabs_.size()) slabs_.resize(slab + 1);
     slabs_[slab] = Slab();
     if (present) came(slab);
-    store_.balancer->replaced(slab);
-    fresh.push_back(slab);
+    replaced_(slab);
   }
-  if (!fresh.empty()) store_.evictor->kick();
+  if (!fresh.empty()) store_.space_changed();
   if (!moving_.empty() && step(moving_.front())) moving_.erase(moving_.begin());
   Nanos wait = Nanos::max();
   // Not arena.populated(): the last slab may have come since this turn asked for the new ones.

@@ -13,7 +13,8 @@ namespace terrace {
 
 class SlabRegistry {
  public:
-  explicit SlabRegistry(StoreParts& store);
+  /// `replaced` runs when replace() or add() has ended.
+  SlabRegistry(StoreParts& store, std::function<void(uint32_t slab)> replaced);
   /// Begins to report slabs.
   void start();
   void stop();
@@ -43,6 +44,7 @@ class SlabRegistry {
   void tell(uint32_t slab);
 
   StoreParts& store_;
+  const std::function<void(uint32_t slab)> replaced_;
   SlabListener listener_;
   std::vector<Slab> slabs_;
   uint32_t known_ = 0;

@@ -1,5 +1,5 @@
 // Writes objects that are only in DRAM to NVMe, in the background. Small objects are written in
-// batches (storage/placement/write_back_batch.cc). Thread-confined.
+// batches. Thread-confined.
 #pragma once
 #include <cstdint>
 #include <deque>
@@ -38,9 +38,6 @@ class WriteBack final : public CatalogObserver {
   /// True if the queue has not been empty for a while: the device is slower than the puts.
   bool behind() const;
   bool idle() const { return writing_ == 0 && queue_.empty(); }
-  /// How to write an object's verified DRAM copy to NVMe; the caller sets `done`. kDataLoss: the
-  /// object's header is damaged.
-  StatusOr<NvmeWriteSpec> write_spec_of(uint32_t id, bool durable, IoPriority priority) const;
 
   void nvme_copy_lost(uint32_t id) override { write_back(id, true); }
   void object_unlinked(uint32_t id) override;
@@ -67,7 +64,7 @@ class WriteBack final : public CatalogObserver {
   void written(uint32_t id, StatusOr<NvmeCopy> result);
   void put_durable_row(uint32_t id, Then then);
 
-  // Batches (write_back_batch.cc).
+  // Batches.
   bool small(const Item& item) const;
   size_t batch_size() const;
   bool start_batch(size_t count);

@@ -1,14 +1,26 @@
 #include "storage/requests/puts.h"
 
+#include <algorithm>
+#include <cstring>
 #include <string>
 #include <utility>
 
+#include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/object_reachable.h"
 #include "storage/dram/arena.h"
-#include "storage/placement/evictor.h"
+#include "storage/format/unit_crcs.h"
+#include "storage/index/row_queue.h"
+#include "storage/nvme/nvme_tier.h"
+#include "storage/placement/first_use_verifier.h"
+#include "storage/placement/namespace_quota.h"
 #include "storage/placement/nvme_writer.h"
+#include "storage/placement/reclaimer.h"
 #include "storage/placement/retention_table.h"
+#include "storage/placement/shared_publisher.h"
+#include "storage/placement/slab_balancer.h"
+#include "storage/placement/write_back.h"
+#include "storage/shared/shared_tier.h"
 
 namespace terrace {
 
@@ -103,7 +115,7 @@ uint32_t Puts::readable(const PutSpec& spec) const {
 Status Puts::take_space(Put& put) {
   if (store_.index.count() + in_flight_ >= store_.config.objects_max) {
     store_.metrics.puts_refused_space.add();
-    store_.evictor->kick();
+    store_.reclaimer->kick();
     return error(StatusCode::kResourceExhausted,
                  "put: objects_max=" + std::to_string(store_.config.objects_max) + " reached");
   }
@@ -114,7 +126,8 @@ Status Puts::take_space(Put& put) {
   }
   const uint64_t capacity = store_.arena->capacity_bytes();
   if (put.stored_bytes <= capacity) {
-    put.space = store_.evictor->dram_space(store_.domains.of(put.spec.ns), put.stored_bytes, true);
+    put.space =
+        store_.reclaimer->dram_space(store_.domains.of(put.spec.ns), put.stored_bytes, true);
   }
   if (put.space == nullptr) {
     store_.metrics.puts_refused_space.add();
@@ -184,5 +197,359 @@ void Puts::abandon(const std::shared_ptr<Put>& put) {
   }
   if (it != lines_.end()) std::erase(it->second.waiting, put);
   forget(*put);
+}
+
+// The checks before a put begins, and the messages of its refusals.
+
+namespace {
+
+Status invalid(const std::string& what) {
+  return error(StatusCode::kInvalidArgument, "put: " + what);
+}
+}  // namespace
+
+Status Puts::validate(const PutSpec& spec) const {
+  if (spec.sections.empty() || spec.sections.size() > kSectionsMax) {
+    return invalid(std::to_string(spec.sections.size()) + " sections; 1 to " +
+                   std::to_string(kSectionsMax));
+  }
+  uint64_t bytes = 0;
+  for (size_t i = 0; i < spec.sections.size(); ++i) {
+    const SectionSpec& section = spec.sections[i];
+    if (section.bytes == 0 || section.bytes > kObjectBytesMax) {
+      return invalid("section " + std::to_string(i) + " has " + std::to_string(section.bytes) +
+                     " bytes; 1 to " + std::to_string(kObjectBytesMax));
+    }
+    if (section.codec != Codec::identity) return invalid("section with an unknown codec");
+    bytes += section.bytes;
+  }
+  if (bytes > kObjectBytesMax) {
+    return invalid(std::to_string(bytes) + " bytes; at most " + std::to_string(kObjectBytesMax));
+  }
+  if (spec.raw_key.size() > kRawKeyBytesMax) return invalid("raw key over 1 KiB");
+  if (spec.user_meta.size() > kUserMetaBytesMax) return invalid("user metadata over 4 KiB");
+  if (const Status good = spec.retention.validate(); !good.ok()) return invalid(good.message());
+  return ok_status();
+}
+
+Status Puts::check_durability(const PutSpec& spec) const {
+  if (spec.durability == Durability::nvme && !store_.nvme->works()) {
+    return error(StatusCode::kUnavailable, store_.nvme->present()
+                                               ? "put: the nvme device hangs"
+                                               : "put: durability nvme on a node without nvme");
+  }
+  if (spec.durability == Durability::nvme) {
+    const Status index = store_.rows->failure();
+    if (!index.ok()) return error(index.code(), "put: " + index.message());
+  }
+  if (spec.durability == Durability::shared) {
+    if (!store_.shared->present()) {
+      return error(StatusCode::kUnavailable,
+                   "put: durability shared on a node without a shared tier");
+    }
+    // If the tier does not answer, the put fails later, and its object stays on this node.
+    if (!store_.shared->knows(spec.ns)) {
+      return error(StatusCode::kUnavailable, "put: the shared tier has no name for the namespace");
+    }
+  }
+  return ok_status();
+}
+
+Status Puts::check_quotas(const Put& put) const {
+  const PutSpec& spec = put.spec;
+  if (spec.retention.pin) {
+    TERRACE_RETURN_IF_ERROR(
+        store_.retention->check_quota(spec.ns, put.logical_bytes, spec.pinned_bytes_max));
+  }
+  const Status room = store_.quota->make_room({spec.ns, spec.key}, put.stored_bytes);
+  return room.ok() ? ok_status() : error(room.code(), "put: " + room.message());
+}
+
+std::shared_ptr<void> Puts::reserve(const Put& put) {
+  const NamespaceId ns = put.spec.ns;
+  const uint64_t pinned = put.spec.retention.pin ? put.logical_bytes : 0;
+  if (pinned == 0) return store_.quota->reserve(ns, put.stored_bytes);
+  store_.retention->reserve(ns, pinned);
+  return std::shared_ptr<void>(
+      nullptr, [this, ns, pinned, stored = store_.quota->reserve(ns, put.stored_bytes)](void*) {
+        store_.retention->release(ns, pinned);
+      });
+}
+
+Status Puts::no_room(const Put& put) const {
+  const Arena& arena = *store_.arena;
+  const DomainId domain = store_.domains.of(put.spec.ns);
+  const size_t held = store_.balancer->held(domain);
+  const size_t share = store_.balancer->share();
+  std::string what = "put of " + put.spec.key.hex() + ": no room in dram for " +
+                     std::to_string(put.stored_bytes) +
+                     " bytes; dram_bytes=" + std::to_string(arena.capacity_bytes());
+  if (put.stored_bytes > arena.capacity_bytes()) {
+    what += ": raise it";
+  } else if (held == 0 && share == 0) {
+    what += ", and its " + std::to_string(arena.slab_count()) + " slabs of " +
+            std::to_string(arena.slab_bytes()) +
+            " bytes belong to other tenants, one each: raise dram_bytes or lower slab_bytes";
+  } else {
+    what += "; the tenant has " + std::to_string(held) + " of " +
+            std::to_string(arena.slab_count()) + " slabs of " + std::to_string(arena.slab_bytes()) +
+            " bytes, its fair share is " + std::to_string(share) + "; " +
+            store_.reclaimer->why_full(domain, put.stored_bytes);
+  }
+  return error(StatusCode::kResourceExhausted, what);
+}
+
+// The memory for a put's bytes, and the check of each unit that arrived.
+
+namespace {
+
+Status invalid_step(const std::string& what) {
+  return error(StatusCode::kInvalidArgument, "put: " + what);
+}
+}  // namespace
+
+/// A sector with bytes of several units is written when the last of them has landed.
+void Puts::write_landed(const Put& put, const ObjectLayout& layout, uint64_t offset,
+                        uint64_t bytes) {
+  const auto whole = [&](uint64_t sector) {
+    const auto [first, count] = layout.units_in(sector, sector + kSectorBytes);
+    const auto begin = put.landed.begin() + first;
+    return std::find(begin, begin + count, false) == begin + count;
+  };
+  SectorRange sectors = sectors_of(offset, bytes);
+  if (!whole(sectors.offset)) {
+    sectors.offset += kSectorBytes;
+    sectors.bytes -= kSectorBytes;
+  }
+  if (sectors.bytes > 0 && !whole(sectors.offset + sectors.bytes - kSectorBytes)) {
+    sectors.bytes -= kSectorBytes;
+  }
+  if (sectors.bytes > 0) {
+    store_.nvme_writer->write_early(put.early, sectors.offset, sectors.bytes);
+  }
+}
+
+std::vector<iovec> Puts::memory(const ChunkWriter& writer, uint32_t section, uint64_t offset,
+                                uint64_t bytes) const {
+  const Put& put = *writer.put_;
+  std::vector<iovec> memory;
+  TERRACE_CHECK(put.space != nullptr && section < put.header.sections.size());
+  put.space->memory(writer.layout().section_offset(section) + offset, bytes, &memory);
+  return memory;
+}
+
+Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
+                    std::span<const uint32_t> crcs, std::span<const uint32_t> computed) {
+  Put& put = *writer->put_;
+  if (put.space == nullptr || section >= put.header.sections.size()) {
+    return invalid_step("landed in section " + std::to_string(section) + ", which is not open");
+  }
+  if (crcs.empty()) return ok_status();
+  const ObjectLayout& layout = writer->layout();
+  const auto range = layout.run_of_units(section, first_unit, static_cast<uint32_t>(crcs.size()));
+  if (range.bytes == 0) {
+    return invalid_step("landed units " + std::to_string(first_unit) + " + " +
+                        std::to_string(crcs.size()) + " of section " + std::to_string(section) +
+                        ", which do not exist");
+  }
+  UnitCrcs here{put.spec.key, put.header.sections, section, first_unit};
+  if (computed.empty()) {
+    put.space->memory(range.offset, range.bytes, &here.memory);
+    here.compute();
+    computed = here.crcs;
+  }
+  TERRACE_CHECK(computed.size() == crcs.size());
+  store_.metrics.bytes_verified.add(range.bytes);
+  for (uint32_t i = 0; i < crcs.size(); ++i) {
+    const uint32_t index = layout.first_unit(section) + first_unit + i;
+    if (computed[i] != crcs[i]) {
+      store_.metrics.puts_failed_crc.add();
+      return error(StatusCode::kDataLoss,
+                   "put: " + layout.unit_name(index) + " has another checksum");
+    }
+    put.header.unit_crcs[index] = crcs[i];
+    if (put.landed[index]) return invalid_step(layout.unit_name(index) + " landed twice");
+    --put.missing;
+    put.landed[index] = true;
+  }
+  // An object that arrives at once takes one request to the device, together with its header.
+  const bool first_part = put.missing > 0 && put.missing + crcs.size() == put.landed.size();
+  if (first_part && put.spec.durability == Durability::nvme) {
+    put.early = store_.nvme_writer->begin_early(put.space);
+  }
+  if (put.early != nullptr) write_landed(put, layout, range.offset, range.bytes);
+  return ok_status();
+}
+
+// Commits a put. Its durability says which copy must be complete before the client gets the answer.
+
+namespace {
+
+Status invalid_commit(const std::string& what) {
+  return error(StatusCode::kInvalidArgument, "put: " + what);
+}
+}  // namespace
+
+Status Puts::commit(ChunkWriter* writer, Op* op) {
+  const std::shared_ptr<Put> put = writer->put_;
+  if (put->space == nullptr || put->committing)
+    return invalid_commit("commit of a put that is not open");
+  if (put->missing > 0) return invalid_commit(std::to_string(put->missing) + " units did not land");
+  put->op = op;
+  put->committing = true;
+  put->header.generation = store_.catalog->next_generation();
+  RetentionRecord kept = retention_record_of(put->spec.retention, unix_seconds());
+  const uint32_t old = store_.index.find(put->spec.ns, put->spec.key);
+  kept.pinned |= old != kNoEntry && store_.index[old].retained;
+  set_hints(&put->header, kept, pack_worth(put->spec.worth));
+  if (put->spec.durability == Durability::memory) {
+    publish(put, nullptr);
+    store_.later([this, put] { finish(put, ok_status()); });
+    return ok_status();
+  }
+  if (put->spec.durability == Durability::shared) {
+    commit_shared(put);
+    return ok_status();
+  }
+  NvmeWriteSpec spec;
+  spec.header = put->header;
+  spec.header_bytes = put->header_bytes;
+  spec.logical_bytes = put->logical_bytes;
+  spec.source = put->space;
+  spec.early = std::move(put->early);
+  spec.durable = true;
+  spec.header_unused = true;
+  spec.priority = IoPriority::foreground;
+  spec.done = [this, put](StatusOr<NvmeCopy> result) {
+    if (result.ok()) {
+      publish(put, &*result);
+      finish(put, ok_status());
+      return;
+    }
+    store_.metrics.puts_failed_device.add();
+    finish(put, result.status());
+    over(put);
+  };
+  store_.nvme_writer->start(std::move(spec));
+  return ok_status();
+}
+
+/// The object becomes visible on this node once the shared tier has it, or has refused it.
+void Puts::commit_shared(const std::shared_ptr<Put>& put) {
+  SharedSource source;
+  source.ns = put->spec.ns;
+  source.header = put->header;
+  put->space->memory(put->header_bytes, put->stored_bytes - put->header_bytes, &source.data);
+  source.holds = {put->space};
+  const auto done = [this, put](const Status& result) {
+    if (result.ok()) {
+      publish(put, nullptr);
+      finish(put, ok_status());
+      return;
+    }
+    // kAborted: the key was erased. kDataLoss: the bytes in DRAM are damaged.
+    if (result.code() != StatusCode::kAborted) store_.metrics.puts_failed_device.add();
+    if (result.code() != StatusCode::kAborted && result.code() != StatusCode::kDataLoss) {
+      return keep_here(put, result);
+    }
+    finish(put, result);
+    over(put);
+  };
+  const Status started =
+      store_.shared->publish(std::move(source), SharedPriority::foreground, done);
+  if (!started.ok()) store_.later([done, started] { done(started); });
+}
+
+void Puts::keep_here(const std::shared_ptr<Put>& put, const Status& why) {
+  // An object that is there is durable on a device that does not answer: the new one may not
+  // replace it.
+  if (store_.index.find(put->spec.ns, put->spec.key) == kNoEntry) {
+    const uint32_t id = make_visible(put);
+    if (store_.config.write_through) store_.write_back->write_through(id);
+    finish(put, error(why.code(),
+                      "put: only this node has the object, not the shared tier: " + why.message()));
+  } else {
+    finish(put, why);
+  }
+  over(put);
+}
+
+uint32_t Puts::make_visible(const std::shared_ptr<Put>& put) {
+  put->header.extents.clear();  // only the header on NVMe has them
+  put->reserved.reset();
+  const uint32_t id = store_.catalog->publish_in_dram(put->header, put->header_bytes, put->space);
+  store_.catalog->set_copy(id, put->spec.copy);
+  link_to_prompt(put->spec, id);
+  store_.metrics.writes[kDram].add();
+  store_.metrics.write_bytes[kDram].add(put->logical_bytes);
+  store_.update_gauges();
+  return id;
+}
+
+/// The puts of one prompt run at the same time, and end in any order.
+void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
+  constexpr size_t kEarlyChildrenMax = 64;
+  if (const auto own = lines_.find({spec.ns, spec.key}); own != lines_.end()) {
+    for (const ChunkKey& key : std::exchange(own->second.children, {})) {
+      const uint32_t child = store_.index.find(spec.ns, key);
+      if (child != kNoEntry) store_.policy->follows(child, id);
+    }
+  }
+  if (!spec.parent || *spec.parent == spec.key) return;
+  const uint32_t parent = store_.index.find(spec.ns, *spec.parent);
+  if (parent != kNoEntry) return store_.policy->follows(id, parent);
+  const auto line = lines_.find({spec.ns, *spec.parent});
+  if (line != lines_.end() && line->second.children.size() < kEarlyChildrenMax) {
+    line->second.children.push_back(spec.key);
+  }
+}
+
+void Puts::publish(const std::shared_ptr<Put>& put, const NvmeCopy* copy) {
+  const uint32_t id = make_visible(put);
+  if (copy != nullptr) store_.catalog->attach_nvme(id, *copy);
+  store_.metrics.puts_committed.add();
+  if (copy == nullptr && store_.config.write_through) store_.write_back->write_through(id);
+  over(put);
+}
+
+void Puts::answer_duplicate(const std::shared_ptr<Put>& put, uint32_t id) {
+  // A copy is no use by an engine.
+  if (!put->spec.copy) {
+    store_.catalog->touch(id);
+    store_.catalog->set_copy(id, false);
+  }
+  link_to_prompt(put->spec, id);
+  const std::shared_ptr<ArenaSpace>& space = store_.dram_copy(id);
+  if (space != nullptr && !space->verified() && !store_.index[id].has(IndexEntry::on_nvme)) {
+    // The only copy is from an earlier run and was not verified since. The client still has the
+    // bytes, so it must not be told that the node has them before that is certain.
+    store_.first_use->verify(id, true, [this, put](const Status& good) {
+      const uint32_t now = store_.index.find(put->spec.ns, put->spec.key);
+      if (good.ok() && now != kNoEntry) return answer_duplicate(put, now);
+      finish(put, error(StatusCode::kAborted, "put: the copy that was there is gone: again"));
+    });
+    return;
+  }
+  const Durability asked = put->spec.durability;
+  const IndexEntry& entry = store_.index[id];
+  const bool durable =
+      entry.has(IndexEntry::durable) && store_.nvme->serves({&entry.first_extent, 1});
+  if (asked == Durability::memory || (asked == Durability::nvme && durable)) {
+    store_.metrics.puts_deduplicated.add();
+    store_.later([this, put] { finish(put, StatusCode::kAlreadyExists); });
+    return;
+  }
+  const auto done = [this, put](const Status& result) {
+    if (result.ok()) {
+      store_.metrics.puts_deduplicated.add();
+    } else if (result.code() != StatusCode::kAborted) {  // an erase causes kAborted
+      store_.metrics.puts_failed_device.add();
+    }
+    const bool evicted = result.code() == StatusCode::kNotFound;  // while it was being written
+    if (result.ok()) return finish(put, StatusCode::kAlreadyExists);
+    finish(put, evicted ? error(StatusCode::kAborted, "put: the copy was evicted: again") : result);
+  };
+  if (asked == Durability::nvme) return store_.write_back->make_durable(id, done);
+  store_.shared_publisher->share(id, SharedPriority::foreground, done);
 }
 }  // namespace terrace

@@ -7,8 +7,8 @@
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/dram/arena.h"
-#include "storage/placement/evictor.h"
 #include "storage/placement/promoter.h"
+#include "storage/placement/reclaimer.h"
 
 namespace terrace {
 namespace {
@@ -33,7 +33,7 @@ std::unique_ptr<ReadPromotion> ReadPromotion::begin(StoreParts& store, uint32_t 
     return nullptr;
   }
   std::shared_ptr<ArenaSpace> space =
-      store.evictor->dram_space(domain, entry.stored_bytes(), false);
+      store.reclaimer->dram_space(domain, entry.stored_bytes(), false);
   if (space == nullptr) return nullptr;
   space->mark_filling();
   clear_padding(*space, layout);

@@ -11,8 +11,8 @@
 #include "storage/catalog/object_reachable.h"
 #include "storage/dram/arena.h"
 #include "storage/format/object_hints.h"
-#include "storage/placement/evictor.h"
 #include "storage/placement/namespace_quota.h"
+#include "storage/placement/reclaimer.h"
 #include "storage/placement/write_back.h"
 #include "storage/requests/puts.h"
 #include "storage/shared/shared_tier.h"
@@ -119,10 +119,10 @@ Status SharedLoader::take_space(Load* load) {
   if (const Status quota = store_.quota->make_room(load->name, sizes.stored_bytes); !quota.ok()) {
     return error(quota.code(), "load from the shared tier: " + quota.message());
   }
-  load->space = store_.evictor->dram_space(domain, sizes.stored_bytes, true);
+  load->space = store_.reclaimer->dram_space(domain, sizes.stored_bytes, true);
   if (load->space == nullptr) {
     return error(StatusCode::kResourceExhausted,
-                 what + ": " + store_.evictor->why_full(domain, sizes.stored_bytes));
+                 what + ": " + store_.reclaimer->why_full(domain, sizes.stored_bytes));
   }
   load->reserved = store_.quota->reserve(load->name.ns, sizes.stored_bytes);
   load->space->mark_filling();  // a hanging call may still write there after this node has ended

@@ -1,0 +1,161 @@
+#include "storage/placement/reclaimer.h"
+
+#include <algorithm>
+#include <vector>
+
+#include "storage/catalog/tier_prices.h"
+#include "storage/hbm/hbm_tier.h"
+#include "storage/index/row_queue.h"
+#include "storage/nvme/nvme_tier.h"
+#include "storage/placement/evictor.h"
+#include "storage/placement/nvme_writer.h"
+#include "storage/placement/slab_balancer.h"
+#include "storage/placement/write_back.h"
+
+namespace terrace {
+
+void Reclaimer::slab_replaced(uint32_t slab) {
+  store_.balancer->replaced(slab);
+  kick();
+}
+
+void Reclaimer::kick() {
+  if (kicked_) return;
+  kicked_ = true;
+  store_.later([this] { step(); });
+}
+
+void Reclaimer::step() {
+  kicked_ = false;
+  const bool more_dram = step_dram();
+  const bool more_nvme = step_nvme();
+  store_.update_gauges();
+  tell_prices();
+  if (more_dram || more_nvme) kick();
+}
+
+void Reclaimer::tell_prices() {
+  double dram = 0;
+  for (const auto& [domain, holding] : store_.arena->holdings()) {
+    dram = std::max(dram, store_.prices->dram(DomainId{domain}));
+  }
+  store_.prices->tell(Tier::dram, dram);
+  store_.prices->tell(Tier::hbm, store_.hbm->price());
+  store_.prices->tell(Tier::nvme, store_.prices->nvme());
+}
+
+uint64_t Reclaimer::surplus_objects() const {
+  const uint64_t limit = store_.config.objects_max;
+  const uint64_t spare = std::max<uint64_t>(1, limit * store_.config.watermark_permille / 1000);
+  const uint64_t objects = store_.index.count();
+  return objects + spare > limit ? objects + spare - limit : 0;
+}
+
+uint64_t Reclaimer::lacking(DomainId domain) const {
+  const Arena::Holding& held = store_.arena->holding(domain);
+  const uint64_t free = held.free + store_.arena->unowned_bytes();
+  const uint64_t mark = store_.config.watermark(held.capacity);
+  return free < mark ? mark - free : 0;
+}
+
+std::shared_ptr<ArenaSpace> Reclaimer::dram_space(DomainId domain, uint64_t bytes, bool put) {
+  store_.balancer->used(domain);
+  std::shared_ptr<ArenaSpace> space = store_.arena->allocate(domain, bytes);
+  if (space == nullptr) store_.balancer->want(domain);
+  // Otherwise the node would evict all that it may, and still have no space for the object.
+  const bool can_win = space == nullptr && store_.arena->fits_after_eviction(domain, bytes);
+  for (const bool may_demote : {true, false}) {
+    if (!can_win) break;
+    if (!may_demote && !(put && store_.write_back->behind())) break;
+    // Each region of a slab serves one size class, so the freed space may not fit the object. In
+    // that case, free more.
+    uint64_t goal = bytes;
+    for (uint64_t won = 0; space == nullptr && won < store_.arena->capacity_bytes(); goal *= 2) {
+      const uint64_t now = store_.evictor->evict_dram(domain, goal, may_demote);
+      if (now == 0) break;
+      won += now;
+      space = store_.arena->allocate(domain, bytes);
+      if (now < goal && space == nullptr) break;  // plan() reached its limits; later turns continue
+    }
+  }
+  if (space == nullptr) {
+    Wanted& wanted = dram_wanted_[static_cast<uint32_t>(domain)];
+    if (wanted.bytes == 0) wanted.since = store_.loop->now();
+    wanted.bytes = std::max(wanted.bytes, bytes);
+  }
+  if (space == nullptr || lacking(domain) > 0) kick();
+  return space;
+}
+
+std::string Reclaimer::why_full(DomainId domain, uint64_t bytes) const {
+  if (store_.arena->fits_after_eviction(domain, bytes)) {
+    return "objects there are leaving for it, some by way of nvme: try again";
+  }
+  const Arena::Held held = store_.arena->held_in(domain);
+  return std::to_string(held.pinned) + " bytes there are pinned and " +
+         std::to_string(held.in_use) +
+         " are in use by readers, leases and writes; it does not fit beside them, so nothing was "
+         "evicted: unpin objects, try again when they are not in use, or raise dram_bytes";
+}
+
+bool Reclaimer::step_dram() {
+  std::vector<uint32_t> domains;
+  for (const auto& [domain, holding] : store_.arena->holdings()) domains.push_back(domain);
+  for (const auto& [domain, wanted] : dram_wanted_) {
+    if (store_.arena->holding(DomainId{domain}).slabs.empty()) domains.push_back(domain);
+  }
+  bool more = false;
+  for (uint32_t domain : domains) more |= step_domain(DomainId{domain});
+  return more;
+}
+
+bool Reclaimer::step_domain(DomainId domain) {
+  const auto it = dram_wanted_.find(static_cast<uint32_t>(domain));
+  uint64_t wanted = it == dram_wanted_.end() ? 0 : it->second.bytes;
+  if (wanted > 0 && store_.arena->allocate(domain, wanted) != nullptr) {
+    const auto waited =
+        std::chrono::duration_cast<microseconds>(store_.loop->now() - it->second.since);
+    store_.metrics.time_to_free[kDram].record_us(static_cast<uint64_t>(waited.count()));
+    dram_wanted_.erase(it);
+    wanted = 0;
+  }
+  uint64_t need = lacking(domain);
+  if (need == 0 && wanted == 0) return false;
+  const bool coming = store_.balancer->want(domain);
+  if (coming && wanted == 0) return false;  // the new slab is enough
+  const bool can_win = wanted > 0 && store_.arena->fits_after_eviction(domain, wanted);
+  if (can_win) need = std::max(need, wanted);
+  const uint64_t won = need > 0 ? store_.evictor->evict_dram(domain, need, true) : 0;
+  // Now only a write-back or a new slab can help. The reclaimer runs again after either.
+  if (won == 0 && wanted > 0 && !coming) dram_wanted_.erase(it);
+  return won > 0 && wanted > 0;
+}
+
+bool Reclaimer::step_nvme() {
+  const Evictor::Leaving& leaving = store_.evictor->leaving_nvme();
+  store_.nvme_writer->retry();
+  const uint64_t wanted = store_.nvme_writer->wanted_bytes();
+  const uint64_t free = store_.nvme->free_bytes() + leaving.bytes;
+  const uint64_t mark = store_.config.watermark(store_.nvme->capacity_bytes());
+  uint64_t need = free < mark ? mark - free : 0;
+  if (wanted == 0) {
+    nvme_goal_ = 0;
+  } else if (leaving.bytes == 0) {
+    nvme_goal_ = std::max(wanted, 2 * nvme_goal_);
+    need = std::max(need, nvme_goal_);
+  }
+  if (leaving.rows >= kRowsMax) return false;
+  uint64_t won = need > 0 ? store_.evictor->evict_nvme(need, wanted, kRowsMax) : 0;
+  if (const uint64_t surplus = surplus_objects(); surplus > 0) {
+    const uint64_t gone = store_.evictor->evict_nvme(~uint64_t{0}, 0, surplus);
+    won += gone;
+    // All objects are only in DRAM: they have not been written back, or could not be.
+    const bool only_in_dram = gone == 0 && leaving.rows == 0 && store_.rows->failure().ok();
+    if (only_in_dram) store_.evictor->evict_surplus_from_dram(surplus);
+  }
+  if (wanted == 0 || won > 0 || leaving.bytes > 0) return false;
+  store_.nvme_writer->give_up_first();
+  nvme_goal_ = 0;
+  return store_.nvme_writer->wanted_bytes() > 0;
+}
+}  // namespace terrace
