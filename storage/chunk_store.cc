@@ -328,12 +328,12 @@ Status ChunkStore::erase(NamespaceId ns, const ChunkKey& key, Op* op) {
 // Single flight.
 
 Status ChunkStore::generate_or_wait(NamespaceId ns, const ChunkKey& key, Nanos patience,
-                                    Nanos hold_max, ComputeRight* right, Op* op) {
+                                    Nanos hold_max, HeldRight* right, Op* op) {
   if (store_.closing()) return closing();
   return owner_->single_flight().wait(ns, key, patience, hold_max, right, op);
 }
 
-void ChunkStore::cancel_wait(const ComputeRight* right, StatusCode why) {
+void ChunkStore::cancel_wait(const HeldRight* right, StatusCode why) {
   owner_->single_flight().cancel(right, why);
 }
 

@@ -30,7 +30,7 @@
 #include "storage/requests/chunk_reader.h"
 #include "storage/requests/chunk_writer.h"
 #include "storage/requests/object_traits.h"
-#include "storage/shared/compute_right.h"
+#include "storage/shared/held_right.h"
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_names.h"
 #include "storage/types/object_info.h"
@@ -313,10 +313,10 @@ class ChunkStore {
   /// lease has run out. A published chunk is not computed again. The lease is advisory: a late
   /// holder may compute at the same time as its successor, which costs time but does no harm.
   Status generate_or_wait(NamespaceId ns, const ChunkKey& key, Nanos patience, Nanos hold_max,
-                          ComputeRight* right, Op* op);
+                          HeldRight* right, Op* op);
   /// Ends the wait of the generate_or_wait() that `right` was passed to: its Op completes with
   /// `why`. Does nothing if none waits.
-  void cancel_wait(const ComputeRight* right, StatusCode why);
+  void cancel_wait(const HeldRight* right, StatusCode why);
 
   // State.
 

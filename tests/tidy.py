@@ -201,10 +201,6 @@ def install_problems(root):
                         yield f"{path.relative_to(root)}:{number}: that installs another project"
 
 
-# Known exceptions. Add none.
-DEFINED_TWICE = {"ComputeRight"}
-
-
 def type_problems(root, names):
     """The linker would silently merge the inline members of two types with one name."""
     first = {}
@@ -213,7 +209,7 @@ def type_problems(root, names):
         namespace = tuple(re.findall(r"^namespace (\S+) \{", text, re.M)[:1])
         for defined in re.findall(r"^(?:class|struct) (\w+)(?: final)? [:{]", text, re.M):
             other = first.setdefault((namespace, defined), name)
-            if other != name and defined not in DEFINED_TWICE:
+            if other != name:
                 yield f"{name}:1: {other} defines {defined} too"
 
 

@@ -7,7 +7,7 @@
 
 #include "base/check.h"
 #include "base/identity.h"
-#include "storage/shared/compute_right.h"
+#include "storage/shared/held_right.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -30,17 +30,17 @@ StatusOr<SharedGeneration> look_for(SharedMedium* medium, const NamespaceDigest&
 }
 }  // namespace
 
-ComputeRight::ComputeRight(ComputeRight&& other) noexcept
+HeldRight::HeldRight(HeldRight&& other) noexcept
     : from_(std::exchange(other.from_, nullptr)),
       ns_(other.ns_),
       key_(other.key_),
       token_(other.token_) {}
 
-ComputeRight::~ComputeRight() {
+HeldRight::~HeldRight() {
   if (from_ != nullptr) from_->drop(ns_, key_, token_);
 }
 
-ComputeRight& ComputeRight::operator=(ComputeRight&& other) noexcept {
+HeldRight& HeldRight::operator=(HeldRight&& other) noexcept {
   std::swap(from_, other.from_);
   std::swap(ns_, other.ns_);
   std::swap(key_, other.key_);
@@ -71,7 +71,7 @@ std::string SingleFlight::lease_name(const NamespaceDigest& ns, const ChunkKey& 
 }
 
 Status SingleFlight::wait(NamespaceId ns, const ChunkKey& key, Nanos patience, Nanos hold_max,
-                          ComputeRight* right, Op* op) {
+                          HeldRight* right, Op* op) {
   TERRACE_CHECK(!*right);
   if (!store_.shared->present()) {
     return error(StatusCode::kUnavailable, "no shared tier: compute it");
@@ -95,7 +95,7 @@ Status SingleFlight::wait(NamespaceId ns, const ChunkKey& key, Nanos patience, N
   return ok_status();
 }
 
-void SingleFlight::cancel(const ComputeRight* right, StatusCode why) {
+void SingleFlight::cancel(const HeldRight* right, StatusCode why) {
   for (auto& [name, key] : keys_) {
     const auto it = std::find_if(key.waiters.begin(), key.waiters.end(),
                                  [&](const Waiter& waiter) { return waiter.right == right; });

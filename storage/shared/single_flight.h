@@ -9,7 +9,7 @@
 
 #include "base/loop/loop.h"
 #include "storage/catalog/store_parts.h"
-#include "storage/shared/compute_right.h"
+#include "storage/shared/held_right.h"
 #include "storage/shared/medium/shared_lease.h"
 #include "storage/shared/shared_tier.h"
 #include "storage/types/object_name.h"
@@ -23,11 +23,11 @@ class SingleFlight {
   /// Subscribes to the objects that this node publishes.
   void start();
   /// As ChunkStore::generate_or_wait.
-  Status wait(NamespaceId ns, const ChunkKey& key, Nanos patience, Nanos hold_max,
-              ComputeRight* right, Op* op);
+  Status wait(NamespaceId ns, const ChunkKey& key, Nanos patience, Nanos hold_max, HeldRight* right,
+              Op* op);
   /// Ends the wait() that `right` was passed to: its Op completes with `why` on a later turn. Does
   /// nothing if none waits.
-  void cancel(const ComputeRight* right, StatusCode why);
+  void cancel(const HeldRight* right, StatusCode why);
   /// Releases a right.
   void drop(NamespaceId ns, const ChunkKey& key, uint64_t token);
   /// Called when this node has published a chunk. Ends the waits for it.
@@ -45,7 +45,7 @@ class SingleFlight {
   struct Waiter {
     Nanos until{0};
     Nanos hold_max{0};
-    ComputeRight* right = nullptr;
+    HeldRight* right = nullptr;
     Op* op = nullptr;
   };
   struct Key {

@@ -215,7 +215,7 @@ TEST_F(SharedTierTest, one_that_answers_again_but_is_full_serves_what_it_has) {
   other.faults->fail(0, ENOSPC, true);  // every call fails
   other.faults->set_hang(false);
   ASSERT_TRUE(other.driver->until([&] { return other.metrics().fenced.get() == 0; }));
-  ComputeRight right;
+  HeldRight right;
   Waiting waited;
   const Status asked = other.store->generate_or_wait(other.driver->ns, TestObject(7).key,
                                                      seconds(20), seconds(20), &right, &waited);
@@ -279,21 +279,21 @@ TEST_F(SharedTierTest, a_right_to_compute_lasts_as_long_as_it_is_held) {
   TestNode& other = node();
   const NamespaceId ns{1};
   const ChunkKey key = TestObject(1).key;
-  ComputeRight held;
+  HeldRight held;
   Waiting granted;
   ASSERT_TRUE(one.store->generate_or_wait(ns, key, seconds(5), seconds(60), &held, &granted).ok());
   ASSERT_TRUE(one.driver->wait(&granted).ok());
   ASSERT_TRUE(held);
   // The holder keeps the right for three times its lease. Callers on both nodes time out.
   for (TestNode* each : {&one, &other}) {
-    ComputeRight none;
+    HeldRight none;
     Waiting late;
     ASSERT_TRUE(
         each->store->generate_or_wait(ns, key, milliseconds(1200), seconds(1), &none, &late).ok());
     EXPECT_EQ(each->driver->wait(&late).code(), StatusCode::kDeadlineExceeded);
     EXPECT_FALSE(none);
   }
-  ComputeRight cancelled;
+  HeldRight cancelled;
   Waiting gone;
   ASSERT_TRUE(
       other.store->generate_or_wait(ns, key, seconds(9), seconds(1), &cancelled, &gone).ok());
@@ -302,8 +302,8 @@ TEST_F(SharedTierTest, a_right_to_compute_lasts_as_long_as_it_is_held) {
   // The right is released without a chunk, so the next caller gets it. That caller holds it for too
   // long, so a third caller gets it.
   const uint64_t first = held.token();
-  held = ComputeRight();
-  ComputeRight second;
+  held = HeldRight();
+  HeldRight second;
   Waiting second_granted;
   ASSERT_TRUE(
       other.store
@@ -318,7 +318,7 @@ TEST_F(SharedTierTest, a_right_to_compute_lasts_as_long_as_it_is_held) {
   ASSERT_TRUE(one.driver->wait(&third_granted).ok());
   EXPECT_GT(held.token(), second.token());
   // When the chunk is published, a waiting caller ends without a right and can read it.
-  ComputeRight none;
+  HeldRight none;
   Waiting published;
   ASSERT_TRUE(
       other.store->generate_or_wait(ns, key, seconds(5), seconds(5), &none, &published).ok());

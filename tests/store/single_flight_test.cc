@@ -36,7 +36,7 @@ TestObject chunk(uint64_t n) {
 /// One caller: misses a chunk, and either computes it or waits and reads it.
 struct Caller {
   uint64_t n = 0;
-  ComputeRight right;
+  HeldRight right;
   Waiting waiting;
   bool over = false;
 };
@@ -108,7 +108,7 @@ class TestProcess {
       if (::write(log.get(), line.data(), line.size()) < 0) return 5;
       const Status put = driver_->put(object, Durability::shared);
       if (!put.ok() && put.code() != StatusCode::kAlreadyExists) return 6;
-      caller->right = ComputeRight();
+      caller->right = HeldRight();
       caller->over = true;
       return 0;
     }

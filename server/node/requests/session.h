@@ -131,7 +131,7 @@ class Session {
   ClientAccount& account() { return account_; }
 
   /// Rights to compute, by the tag of the operation that received them. They end with the session.
-  void add_right(uint64_t tag, ComputeRight right) { rights_[tag] = std::move(right); }
+  void add_right(uint64_t tag, HeldRight right) { rights_[tag] = std::move(right); }
   void release_right(uint64_t tag) { rights_.erase(tag); }
   size_t rights() const { return rights_.size(); }
 
@@ -172,7 +172,7 @@ class Session {
   bool queue_pairs_claimed_ = false;
   LeaseTable leases_;
   ClientAccount account_;
-  std::unordered_map<uint64_t, ComputeRight> rights_;
+  std::unordered_map<uint64_t, HeldRight> rights_;
   std::unordered_map<uint32_t, std::shared_ptr<const Namespace>> namespaces_;
   std::unordered_map<uint64_t, std::unique_ptr<Operation>> operations_;
   DomainId domain_ = kNoDomain;

@@ -52,7 +52,7 @@ void SingleFlightOp::cancel(StatusCode why) {
 void SingleFlightOp::answered(const Status& waited) {
   Status result = waited;
   if (right_ && session_->rights() >= kRightsPerSessionMax) {
-    right_ = ComputeRight();  // releases the right for the next client
+    right_ = HeldRight();  // releases the right for the next client
     result = too_many_rights();
   }
   proto::GenerateReply body;

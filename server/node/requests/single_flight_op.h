@@ -33,7 +33,7 @@ class SingleFlightOp final : public Operation {
   ChunkKey key_;
   uint32_t deadline_ms_ = 0;
   Nanos hold_max_{0};
-  ComputeRight right_;
+  HeldRight right_;
   Answered answered_;
 };
 }  // namespace terrace

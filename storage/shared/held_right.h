@@ -10,12 +10,12 @@ class SingleFlight;
 
 /// The right to compute one chunk. Of all callers on all nodes, one has it at a time. The
 /// destructor releases it for the next caller. Move-only. Must not outlive the store.
-class ComputeRight {
+class HeldRight {
  public:
-  ComputeRight() = default;
-  ComputeRight(ComputeRight&& other) noexcept;
-  ComputeRight& operator=(ComputeRight&& other) noexcept;
-  ~ComputeRight();
+  HeldRight() = default;
+  HeldRight(HeldRight&& other) noexcept;
+  HeldRight& operator=(HeldRight&& other) noexcept;
+  ~HeldRight();
   explicit operator bool() const { return from_ != nullptr; }
   /// The fencing token: higher than those of all earlier holders.
   uint64_t token() const { return token_; }
