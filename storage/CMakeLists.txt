@@ -57,27 +57,16 @@ terrace_library(storage_policy
           policy/learned/return_model.cc policy/learned/reuse_learner.cc
           policy/guard/policy_guard.cc policy/guard/shadow_caches.cc
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
-          policy/learned_policy.cc policy/learned_policy_parts.cc policy/lru_lists.cc policy/lru_policy.cc
+          policy/learned_policy.cc policy/lru_lists.cc policy/lru_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
-          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/value_policy.cc
+          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc
           policy/write_budget.cc
   DEPS terrace::base)
 terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy
              LABELS one_thread)
-# Policies that only the simulator runs.
-terrace_library(cache_policies
-  SOURCES policy/baselines/arc.cc policy/baselines/baselines.cc policy/baselines/belady.cc
-          policy/baselines/block_policy.cc policy/baselines/cache_craft.cc
-          policy/baselines/fifo.cc policy/baselines/gdsf.cc policy/baselines/impress.cc
-          policy/baselines/leaf_lru.cc policy/baselines/leaf_policy.cc
-          policy/baselines/lfu_ageing.cc policy/baselines/lru.cc policy/baselines/pgdsf.cc
-          policy/baselines/s3_fifo.cc policy/baselines/scored_policy.cc policy/baselines/sieve.cc
-          policy/baselines/two_queue.cc policy/baselines/w_tinylfu.cc
-          policy/baselines/workload_aware.cc policy/learned/learned_cache.cc
-  DEPS terrace::storage_policy)
 terrace_test(policy/guard/learning_cost_test UNSANITIZED DEPS terrace::storage_policy LABELS extended)
-terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::cache_policies LABELS extended)
-terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::cache_policies LABELS one_thread)
+terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::tier_sim LABELS extended)
+terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
 foreach(test guard/shadow_feed_test whole_prompts_test
              learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test
              value_policy_stats_test value_policy_test write_budget_test)
@@ -93,8 +82,7 @@ terrace_library(storage
           dram/arena_slab_ownership.cc dram/arena_space.cc dram/hold_queue.cc dram/slab.cc
           dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc
           format/slab_format.cc
-          fsck/fsck.cc fsck/fsck_disks.cc
-          hbm/hbm_resize.cc hbm/hbm_sharing.cc hbm/hbm_tier.cc hbm/hbm_transfers.cc
+          fsck/fsck.cc fsck/fsck_disks.cc hbm/hbm_tier.cc hbm/hbm_transfers.cc
           index/index.cc
           maintenance/dram_resizer.cc maintenance/explain.cc maintenance/index_pass.cc
           maintenance/memory_check.cc

@@ -13,6 +13,7 @@
 #include "storage/placement/eviction_guard.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
+#include "storage/policy/learned/reuse_learner.h"
 #include "storage/requests/object_lookup.h"
 #include "storage/requests/object_reads.h"
 #include "storage/requests/object_removal.h"
@@ -145,7 +146,7 @@ void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
     // A cold part follows its hot part, and no block follows it.
     if (i > 1 && keys[i - 1] == cold_key(keys[i - 2])) {
       const uint32_t hot = store_.index.find(ns, keys[i - 2]);
-      if (id != kNoEntry && hot != kNoEntry) store_.policy->follows(id, hot);
+      if (id != kNoEntry && hot != kNoEntry) store_.catalog->link(id, hot);
       continue;
     }
     if (id != kNoEntry && behind != kNoEntry && id != behind) store_.policy->follows(behind, id);
@@ -154,17 +155,19 @@ void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
 }
 
 ShadowGains ChunkStore::requested(const PromptUse& prompt, size_t found) {
-  store_.policy->requested(prompt);
+  if (PolicyLearning* const learning = store_.policy->learning()) learning->requested(prompt);
   if (prompt.optional) return {};  // no use, so none in the shadow caches either
   return store_.guard->requested(prompt, found);
 }
 
 std::optional<LearnedParameters> ChunkStore::learned_parameters() const {
-  return store_.policy->learned();
+  PolicyLearning* const learning = store_.policy->learning();
+  return learning != nullptr ? std::optional(learning->learner().parameters()) : std::nullopt;
 }
 
 bool ChunkStore::adopt_parameters(const LearnedParameters& parameters) {
-  return store_.policy->adopt(parameters);
+  PolicyLearning* const learning = store_.policy->learning();
+  return learning != nullptr && learning->learner().adopt(parameters);
 }
 
 void ChunkStore::count_miss(NamespaceId ns, const ChunkKey& key) {

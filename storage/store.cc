@@ -261,7 +261,7 @@ Status Store::recover(const RetainedSlabs& retained) {
       TERRACE_RETURN_IF_ERROR(parts.metadata->set_kept_after(owned_->catalog.last_generation()));
     }
   }
-  parts.policy->recall_over();
+  if (PolicyHistory* const history = parts.policy->history()) history->recall_over();
   return ok_status();
 }
 

@@ -33,7 +33,7 @@ void pair_again(StoreParts& store, uint32_t id) {
   const uint32_t other = store.index.find(entry.ns, cold_key(entry.key));
   if (other == kNoEntry) return;
   const bool cold = entry.generation > store.index[other].generation;
-  store.policy->follows(cold ? id : other, cold ? other : id);
+  store.catalog->link(cold ? id : other, cold ? other : id);
 }
 }  // namespace
 
@@ -59,12 +59,12 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
   entry.sections = static_cast<uint16_t>(facts.sections);
   entry.worth = facts.worth;
   store_.usage.add(facts.ns, facts.stored_bytes);
-  if (facts.found_again) {
-    store_.policy->known_again(id, worth_of(facts), store_.loop->now());
-    pair_again(store_, id);
+  if (PolicyHistory* const history = facts.found_again ? store_.policy->history() : nullptr) {
+    history->known_again(id, worth_of(facts), store_.loop->now());
   } else {
     store_.policy->known(id, worth_of(facts), store_.loop->now());
   }
+  if (facts.found_again) pair_again(store_, id);
   for (CatalogObserver* const observer : observers_) observer->object_added(id, facts);
   return id;
 }
@@ -101,6 +101,21 @@ uint32_t ObjectCatalog::publish_in_dram(const ObjectHeader& header, uint64_t hea
 void ObjectCatalog::touch(uint32_t id) {
   store_.policy->used(id, store_.loop->now());
   for (CatalogObserver* const observer : observers_) observer->object_used(id);
+}
+
+void ObjectCatalog::link(uint32_t id, uint32_t parent) {
+  if (index_[id].key == cold_key(index_[parent].key)) {
+    index_[id].cold_part = true;
+    index_[parent].cold_part = false;
+    has_pairs_ = true;
+  }
+  store_.policy->follows(id, parent);
+}
+
+std::optional<uint32_t> ObjectCatalog::other_part(uint32_t id, bool cold) const {
+  if (!has_pairs_ || index_[id].cold_part == cold) return std::nullopt;
+  const uint32_t other = index_.find(index_[id].ns, cold_key(index_[id].key));
+  return other != kNoEntry && index_[other].cold_part == cold ? std::optional(other) : std::nullopt;
 }
 
 void ObjectCatalog::set_copy(uint32_t id, bool copy) {

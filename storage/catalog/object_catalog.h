@@ -60,6 +60,14 @@ class ObjectCatalog {
   }
   void unpin(uint32_t id);
 
+  // Prefixes and pairs.
+
+  /// As EvictionPolicy::follows(). If `id` has the parent's cold_key(), it is its cold part.
+  void link(uint32_t id, uint32_t parent);
+  /// Nullopt: `id` is not the other part of a pair, or this part is gone.
+  std::optional<uint32_t> hot_part_of(uint32_t id) const { return other_part(id, false); }
+  std::optional<uint32_t> cold_part_of(uint32_t id) const { return other_part(id, true); }
+
   // Copies.
 
   void attach_dram(uint32_t id, std::shared_ptr<ArenaSpace> space);
@@ -112,6 +120,7 @@ class ObjectCatalog {
   };
   /// Counts the object in NamespaceUsage if eviction may not remove it.
   void count_stay(uint32_t id);
+  std::optional<uint32_t> other_part(uint32_t id, bool cold) const;
   void row_gone(uint32_t id, const Status& result);
   void release_if_unused(uint32_t id);
   void free_replaced_copy(uint32_t id);
@@ -124,6 +133,7 @@ class ObjectCatalog {
   std::unordered_map<uint32_t, PendingRemoval> removals_;       // of unlinked objects, by id
   std::unordered_map<uint32_t, std::vector<Extent>> replaced_;  // replaced NVMe copies, by id
   uint64_t generation_ = 0;
+  bool has_pairs_ = false;  // until then an eviction needs no search for a cold part
   FaultLog quarantines_;
 };
 }  // namespace terrace

@@ -38,7 +38,7 @@ double TierPrices::nvme() const {
 }
 
 void TierPrices::tell(Tier tier, double price) const {
-  constexpr double kScale = 1e18;  // values are bounded (storage/policy/value_policy.cc)
+  constexpr double kScale = 1e18;  // values are bounded (base/recompute_cost.h)
   store_.metrics.price_e18[static_cast<size_t>(tier)].set(static_cast<uint64_t>(price * kScale));
 }
 

@@ -2,8 +2,11 @@
 #include "storage/catalog/object_catalog.h"
 
 #include <algorithm>
+#include <string>
 #include <utility>
 
+#include "base/check.h"
+#include "base/limits.h"
 #include "base/system/log.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/tier_prices.h"
@@ -90,7 +93,7 @@ void HbmTier::came(uint32_t id, uint64_t generation, const std::shared_ptr<HbmSp
   store_.catalog->report_copy(id, Tier::hbm);
   store_.metrics.writes[kHbm].add();
   store_.metrics.write_bytes[kHbm].add(space->bytes());
-  const std::optional<uint32_t> hot = store_.policy->hot_part_of(id);
+  const std::optional<uint32_t> hot = store_.catalog->hot_part_of(id);
   if (!hot || has(*hot)) return;
   object_used(*hot);  // a cold part is of no use here without its hot part
   if (!coming_.contains(*hot)) drop(id);
@@ -214,5 +217,136 @@ void HbmTier::read(uint32_t id, uint64_t offset, std::span<const iovec> into,
                      --reading_;
                      then(result);
                    });
+}
+
+// Resizing the HBM tier: drops all copies and allocates the device memory again.
+
+namespace {
+constexpr Nanos kLook = milliseconds(5);
+constexpr uint64_t kUnit = 2 * kMiB;  // smaller CUDA allocations can share memory and its handle
+constexpr uint64_t kBytesMax = uint64_t{1} << 40;
+}  // namespace
+
+Status HbmTier::resize(std::shared_ptr<ResizePass> pass) {
+  if (resizing_ != nullptr) {
+    return error(StatusCode::kResourceExhausted, "resize: another one of hbm runs: wait for it");
+  }
+  if (!present()) return error(StatusCode::kUnavailable, "resize: the node has no hbm tier");
+  if (!works()) {
+    return error(StatusCode::kUnavailable, "resize: the device of the hbm tier does not answer");
+  }
+  if (pass->target < kUnit || pass->target > kBytesMax) {
+    return error(StatusCode::kInvalidArgument,
+                 "resize: hbm_bytes=" + std::to_string(pass->target) + ": 2 MiB to 1 TiB");
+  }
+  pass->target -= pass->target % kUnit;
+  pass->bytes = capacity_bytes();
+  resizing_ = std::move(pass);
+  drop_all();
+  take_back();
+  resize_when_idle();
+  return ok_status();
+}
+
+/// Waits until nothing uses the old memory: no running copy, no reader with a view, and no process
+/// that has opened it.
+void HbmTier::resize_when_idle() {
+  if (resizing_->cancelled) {
+    return end_resize(error(StatusCode::kCancelled, "resize: it was called off"));
+  }
+  if (!works()) {
+    return end_resize(error(StatusCode::kUnavailable, "resize: a copy of the hbm tier hangs"));
+  }
+  if (transfers_.running() > 0 || map_.use_count() > 1 || lent_.use_count() > 1) {
+    const bool held = map_.use_count() > 1;  // if not, the used space is only withheld as damaged
+    resizing_->to_leave = held ? map_->capacity_bytes() - map_->free_bytes() : 0;
+    store_.loop->arm(&resize_timer_, store_.loop->now() + kLook);
+    return;
+  }
+  const uint64_t before = slab_->size_bytes();
+  slab_.reset();  // the device may not have enough memory for both slabs
+  const Status made = make_slab(resizing_->target);
+  if (!made.ok() && !make_slab(before).ok()) {
+    map_.reset();
+    transfers_.give_up();
+    log_error("event=hbm_given_up device=\"{}\": it does not give back what it had",
+              accelerator_->name());
+  }
+  end_resize(made);
+}
+
+void HbmTier::end_resize(const Status& result) {
+  store_.loop->disarm(&resize_timer_);
+  std::exchange(resizing_, nullptr)->end(capacity_bytes(), result);
+}
+
+void HbmTier::stop() {
+  stopped_ = true;
+  take_back();
+  if (resizing_ != nullptr) {
+    end_resize(error(StatusCode::kUnavailable, "resize: the store closes"));
+  }
+}
+
+// Access of other processes to the HBM tier's memory: which tenant has it, where copies are
+// located, and revoking it.
+
+void HbmTier::keep_for(DomainId domain) {
+  // A process that opens the memory can read all data that was ever written to it. So no object of
+  // another domain may have been copied before.
+  TERRACE_CHECK(transfers_.started() == 0);
+  only_for_ = domain;
+}
+
+/// Called for the first view, because most nodes never share this memory.
+Status HbmTier::make_loan() {
+  auto loan = std::make_shared<DeviceLoan>();
+  const DeviceResult named = slab_->handle(&loan->handle);
+  if (!named.ok()) {
+    return error(StatusCode::kUnavailable,
+                 accelerator_->name() + " does not share its memory: " + named.message);
+  }
+  loan->id = ++last_loan_;
+  loan->bytes = slab_->size_bytes();
+  loan->keeps = lent_;
+  loan_ = std::move(loan);
+  return ok_status();
+}
+
+StatusOr<DeviceView> HbmTier::view(uint32_t id, const ObjectHeader& header,
+                                   const ObjectLayout& layout) {
+  if (!present()) {
+    return error(StatusCode::kFailedPrecondition, "the node has no hbm tier");
+  }
+  if (only_for_ == kNoDomain) {
+    return error(StatusCode::kFailedPrecondition,
+                 "hbm holds the objects of all tenants: set the node's option hbm-tenant");
+  }
+  if (!has_all(id) || !works() || store_.index[id].has(IndexEntry::unlinked)) {
+    return error(StatusCode::kFailedPrecondition,
+                 has(id) ? "only its first sections are in hbm: fetch it"
+                         : "not in hbm: fetch it, which may bring it there");
+  }
+  const std::shared_ptr<HbmSpace>& space = copies_.at(id);
+  if (loan_ == nullptr) TERRACE_RETURN_IF_ERROR(make_loan());
+  DeviceView view{loan_, {}, space};
+  for (uint32_t s = 0; s < header.sections.size(); ++s) {
+    uint64_t left = header.sections[s].bytes;
+    const SectorRange sectors = sectors_of(layout.section_offset(s), left);
+    uint64_t skip = sectors.skip;
+    for (const Extent& run : slice(space->extents(), sectors.offset, sectors.bytes)) {
+      const uint64_t bytes = std::min(left, run.bytes() - skip);
+      view.pieces.push_back({run.offset() + skip, bytes});
+      left -= bytes;
+      skip = 0;
+    }
+  }
+  return view;
+}
+
+void HbmTier::take_back() {
+  if (loan_ == nullptr) return;
+  const uint64_t id = std::exchange(loan_, nullptr)->id;
+  if (store_.on_device_recall) store_.on_device_recall(id);
 }
 }  // namespace terrace

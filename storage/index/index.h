@@ -48,7 +48,8 @@ struct IndexEntry {
   /// The copy in GPU memory: the whole object or only its first sections.
   enum class HbmCopy : uint8_t { none, part, whole };
   HbmCopy hbm = HbmCopy::none;
-  bool queued = false;         // waits for its write to NVMe
+  bool queued : 1 = false;     // waits for its write to NVMe
+  bool cold_part : 1 = false;  // it was linked to its hot part
   bool has_retention = false;  // its record is in storage/placement/retention_table.h
   bool retained = false;       // a client pinned it, so this node never evicts it
   bool copy = false;           // PutSpec::copy

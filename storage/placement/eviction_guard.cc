@@ -17,7 +17,7 @@ ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
   metrics.sampled_hits.add(hits.real);
   metrics.sampled_lru_hits.add(hits.lru);
   metrics.sampled_twice_hits.add(hits.twice);
-  if (store_.policy->learner() != nullptr) judge(hits);
+  if (store_.policy->learning() != nullptr) judge(hits);
   const auto blocks = [this](uint32_t sampled) {
     return static_cast<double>(shadows_.one_in() * sampled);
   };
@@ -29,7 +29,7 @@ void EvictionGuard::judge(const SampledHits& hits) {
   const bool before = guard_.trusted();
   const bool trusted = guard_.add(hits, store_.loop->now());
   if (trusted == before) return;
-  store_.policy->trust(trusted);
+  store_.policy->learning()->trust(trusted);
   store_.metrics.lru_order.set(trusted ? 0 : 1);
   if (trusted) {
     log_info("event=eviction_order order=learned reason=\"the learned policy leads again\"");

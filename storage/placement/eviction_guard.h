@@ -12,7 +12,10 @@ namespace terrace {
 
 class EvictionGuard final : public CatalogObserver {
  public:
-  explicit EvictionGuard(StoreParts& store) : store_(store), shadows_(store.policy->learner()) {}
+  explicit EvictionGuard(StoreParts& store)
+      : store_(store),
+        shadows_(store.policy->learning() != nullptr ? &store.policy->learning()->learner()
+                                                     : nullptr) {}
   /// As ChunkStore::requested(). The policy already knows of the request.
   ShadowGains requested(const PromptUse& prompt, size_t found);
 

@@ -192,8 +192,8 @@ void Evictor::drop_from_node(uint32_t id, RemovalReason reason, double price) {
 /// A cold part on NVMe does not keep its hot part in DRAM, which may leave without being written.
 /// The cold part would stay, and not fit a hot part that an engine computes again.
 void Evictor::object_evicted(uint32_t id) {
-  const std::optional<uint32_t> cold = store_.policy->cold_part_of(id);
-  if (!cold || store_.index[*cold].ns != store_.index[id].ns) return;
+  const std::optional<uint32_t> cold = store_.catalog->cold_part_of(id);
+  if (!cold) return;
   store_.later([this, part = *cold, generation = store_.index[*cold].generation] {
     if (store_.closing() || store_.index.same(part, generation) == nullptr) return;
     if (quota_candidate(part).pinned) return;

@@ -55,7 +55,7 @@ void Promoter::attach(uint32_t id, const std::shared_ptr<ArenaSpace>& space) {
   space->commit(store_.index[id].generation);
   store_.catalog->attach_dram(id, space);
   store_.metrics.promotions.add();
-  if (const std::optional<uint32_t> hot = store_.policy->hot_part_of(id)) queue(*hot);
+  if (const std::optional<uint32_t> hot = store_.catalog->hot_part_of(id)) queue(*hot);
 }
 
 void Promoter::stop() {

@@ -50,6 +50,40 @@ struct PolicyFacts {
   std::array<uint32_t, kTierCount> children{};
 };
 
+/// The part of a policy that learns from requests.
+class PolicyLearning {
+ public:
+  /// A request asked for these blocks, whether the store has them or not. Call it once for each
+  /// request, before or after its blocks are used.
+  virtual void requested(const PromptUse& prompt) = 0;
+  /// False: the policy evicts in LRU order from now on, and learns on.
+  virtual void trust(bool learned) = 0;
+  virtual ReuseLearner& learner() = 0;
+
+ protected:
+  ~PolicyLearning() = default;
+};
+
+/// The statistics that a policy passes to its next run. After a restart: recall(), known_again()
+/// for each recovered object, recall_over(), then all other functions.
+class PolicyHistory {
+ public:
+  /// Takes over the statistics of an earlier run, which were collected at `taken`. That is a time
+  /// of this clock, and may be negative. False: the statistics are not from this policy, and
+  /// nothing changes.
+  virtual bool recall(ReuseStats memory, Nanos taken) = 0;
+  /// `id` is an object that an earlier run had, too. This is not a use: its uses are those in the
+  /// statistics. Without a successful recall() this is the same as EvictionPolicy::known().
+  virtual void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
+  virtual void recall_over() = 0;
+  /// Collects the statistics for a later run in bounded steps of well under a millisecond. Returns
+  /// nullopt until the last step. Uses during the scan may be missing or included.
+  virtual std::optional<ReuseStats> remember_step(UseScan* scan) const = 0;
+
+ protected:
+  ~PolicyHistory() = default;
+};
+
 class EvictionPolicy {
  public:
   /// What the visitor did with an object. taken: it will leave the tier, so the object that it
@@ -60,51 +94,15 @@ class EvictionPolicy {
   virtual ~EvictionPolicy() = default;
   /// `id` is a new object of the store, used now.
   virtual void known(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
-
-  // After a restart: recall(), known_again() for each recovered object, recall_over(), then all
-  // other functions.
-
-  /// Whether the policy has statistics that a later run can use.
-  virtual bool remembers() const = 0;
-  /// Takes over the statistics of an earlier run, which were collected at `taken`. That is a time
-  /// of this clock, and may be negative. False: the statistics are not from this policy, and
-  /// nothing changes.
-  virtual bool recall(ReuseStats memory, Nanos taken) = 0;
-  /// `id` is an object that an earlier run had, too. This is not a use: its uses are those in the
-  /// statistics. Without a successful recall() this is the same as known().
-  virtual void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
-  virtual void recall_over() = 0;
-  /// Collects the statistics for a later run in bounded steps of well under a millisecond. Returns
-  /// nullopt until the last step. Uses during the scan may be missing or included.
-  virtual std::optional<ReuseStats> remember_step(UseScan* scan) const = 0;
-
   /// `id` was removed from the store; it must have left all tiers before. The id may be used again.
   virtual void forgotten(uint32_t id) = 0;
   /// `id` was used. Uses within a short time count as one.
   virtual void used(uint32_t id, Nanos now) = 0;
   /// Multiplies the weight that known() gave `id`. This is not a use. LRU ignores it.
   virtual void reweigh(uint32_t /*id*/, float /*factor*/) {}
-  /// A request asked for these blocks, whether the store has them or not. Call it once for each
-  /// request, before or after its blocks are used. Policies that do not learn from requests ignore
-  /// it.
-  virtual void requested(const PromptUse& /*prompt*/) {}
-  /// What the policy learns from requests with; null: it does not.
-  virtual ReuseLearner* learner() { return nullptr; }
-  /// False: a policy that learns from requests evicts in LRU order from now on, as LruPolicy does,
-  /// and learns on.
-  virtual void trust(bool /*learned*/) {}
-  /// What the policy has learned from requests; nullopt: it does not learn from them.
-  virtual std::optional<LearnedParameters> learned() const { return std::nullopt; }
-  /// Continues with what others have learned. False: the policy does not learn from requests, or
-  /// the parameters are damaged or of another version; then nothing changes.
-  virtual bool adopt(const LearnedParameters& /*parameters*/) { return false; }
   /// Each user of `id` uses `parent` before it, so `id` is useless in a tier without `parent`. The
-  /// last call counts. A call that would create a cycle is ignored.
+  /// last call counts. A call that would create a cycle is ignored. kNoEntry: `id` follows none.
   virtual void follows(uint32_t id, uint32_t parent) = 0;
-  /// An object that follows the one with its other_part_name() is the cold part of that hot part.
-  /// Nullopt: `id` is no such part, the other one is gone, or the policy does not pair them.
-  virtual std::optional<uint32_t> hot_part_of(uint32_t /*id*/) const { return std::nullopt; }
-  virtual std::optional<uint32_t> cold_part_of(uint32_t /*id*/) const { return std::nullopt; }
   /// `tier` has a copy of `id` from now on, in `list`. The object must be known.
   virtual void entered(Tier tier, uint32_t list, uint32_t id) = 0;
   /// `tier` has no copy of `id` any more. Ignored if it had none.
@@ -124,5 +122,20 @@ class EvictionPolicy {
   virtual uint64_t size(Tier tier, uint32_t list) const = 0;
   /// Memory of the policy's own records.
   virtual uint64_t memory_bytes() const = 0;
+
+  // Null: the policy has no such part.
+  virtual PolicyLearning* learning() { return nullptr; }
+  virtual PolicyHistory* history() { return nullptr; }
 };
+
+/// The objects that leave a list next if none is in use: at most `count`, which is above 0.
+inline std::vector<uint32_t> first_victims(const EvictionPolicy& policy, Tier tier, uint32_t list,
+                                           Nanos now, size_t count) {
+  std::vector<uint32_t> victims;
+  policy.walk(tier, list, now, [&](uint32_t id) {
+    victims.push_back(id);
+    return victims.size() == count ? EvictionPolicy::Visit::stop : EvictionPolicy::Visit::taken;
+  });
+  return victims;
+}
 }  // namespace terrace

@@ -17,7 +17,7 @@ constexpr size_t kRevisitStep = 1024;  // objects that a walk places after trust
 constexpr size_t kRefreshStep = 4;     // ... and always, in turn
 constexpr size_t kChangedMax = 1024;   // objects that wait for their places
 /// A copy on NVMe costs a write, and wears the device. So an object must be worth that much more
-/// than the one that leaves for it.
+/// than the one that leaves for it. The policy `value` asks no more.
 constexpr double kWriteWorth = 2;
 constexpr uint32_t kObjectsPerBlock = 2;          // that the learner remembers
 constexpr double kRounding = 1e-6;                // of a score in a heap
@@ -25,18 +25,35 @@ constexpr double kDepthDiscount = 4 * kRounding;  // of the value, for each bloc
 constexpr double kFetchDueSeconds = 60;           // from a request until its fetch
 constexpr size_t kRisenMax = 1024;                // objects in one walk
 constexpr uint32_t kRestStep = 4096;              // needed objects that are sorted together
+constexpr size_t kGhosts = 1 << 18;               // removed objects whose uses are remembered
 
 double seconds_of(Nanos time) {
   return std::chrono::duration<double>(time).count();
 }
 }  // namespace
 
+LearnedPolicy::LearnedPolicy()
+    : records_(nullptr, kGhosts),
+      own_learner_(std::make_unique<ReuseLearner>()),
+      learner_(own_learner_.get()) {}
+
+LearnedPolicy::LearnedPolicy(ReuseLearner* other, std::unique_ptr<ReuseModel> model)
+    : records_(std::move(model), other != nullptr ? 1 : kGhosts), learner_(other) {}
+
+/// The learner of another policy links objects by that policy's ids, so its links are left out.
+ReuseLearner::Facts LearnedPolicy::learned_facts(uint32_t id, Nanos now) {
+  if (learner_ == nullptr) return {};
+  if (own_learner_ != nullptr) return learner_->stored(records_[id].name, id, seconds_of(now));
+  const ReuseLearner::Facts its = learner_->facts(records_[id].name, 0);
+  return {.outlook = its.outlook, .depth = its.depth};
+}
+
 double LearnedPolicy::rate(uint32_t id, Nanos now) const {
   const UseRecords::Object& object = records_[id];
-  if (!object.outlook.known()) return records_.rate(id, now);
+  if (learner_ == nullptr || !object.outlook.known()) return records_.rate(id, now);
   const double age_s = seconds_of(now - object.last_use);
   // Of objects without expected uses, the older one has the lower rate.
-  return learner_.rate(object.outlook, age_s) + 1e-9 / (1 + age_s);
+  return learner_->rate(object.outlook, age_s) + 1e-9 / (1 + age_s);
 }
 
 double LearnedPolicy::value(uint32_t id, Nanos now) const {
@@ -64,7 +81,7 @@ void LearnedPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
   records_.known(id, worth, now);
   tree_.add(id);
   remember_more();
-  const ReuseLearner::Facts its = learner_.stored(worth.name, id, seconds_of(now));
+  const ReuseLearner::Facts its = learned_facts(id, now);
   expect(id, its, false);
   link(id, its.before);
   const Orphan& child = orphans_[worth.name % kOrphans];
@@ -72,13 +89,13 @@ void LearnedPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
 }
 
 void LearnedPolicy::requested(const PromptUse& prompt) {
-  learner_.learn(prompt);
+  learner_->learn(prompt);
   gets_copies_ |= prompt.whole;
   if (!prompt.whole && seconds_of(now_) <= prompt.time_s) return;  // nothing has overtaken it
   const auto asked = std::chrono::round<Nanos>(std::chrono::duration<double>(prompt.time_s));
   now_ = std::max(now_, asked);
   for (const uint64_t name : prompt.names) {
-    const ReuseLearner::Facts its = learner_.facts(name, prompt.time_s);
+    const ReuseLearner::Facts its = learner_->facts(name, prompt.time_s);
     const uint32_t id = its.object;
     if (!records_.is(id, name)) continue;
     const bool overtook = records_[id].last_use > asked;
@@ -103,7 +120,7 @@ void LearnedPolicy::expect(uint32_t id, const ReuseLearner::Facts& its, bool fet
 /// Engines may never say that the blocks of a prompt belong together, so its request tells.
 void LearnedPolicy::link(uint32_t id, uint64_t parent_name) {
   if (parent_name == 0) return;
-  const uint32_t parent = learner_.facts(parent_name, 0).object;
+  const uint32_t parent = learner_->facts(parent_name, 0).object;
   if (records_.is(parent, parent_name)) return follows(id, parent);
   if (parent_name == other_part_name(records_[id].name)) make_cold(id);
   if (gets_copies_) orphans_[parent_name % kOrphans] = {parent_name, records_[id].name, id};
@@ -111,7 +128,8 @@ void LearnedPolicy::link(uint32_t id, uint64_t parent_name) {
 
 /// Counts a new object. The learner's memory grows with the number of objects.
 void LearnedPolicy::remember_more() {
-  if (++objects_ > kObjectsPerBlock * learner_.size()) learner_.grow();
+  ++objects_;
+  if (own_learner_ != nullptr && objects_ > kObjectsPerBlock * learner_->size()) learner_->grow();
 }
 
 void LearnedPolicy::forgotten(uint32_t id) {
@@ -129,7 +147,7 @@ void LearnedPolicy::used(uint32_t id, Nanos now) {
   } else {
     records_.used(id, now);
   }
-  expect(id, learner_.stored(records_[id].name, id, seconds_of(now)), false);
+  expect(id, learned_facts(id, now), false);
   change(id);
 }
 
@@ -139,6 +157,7 @@ void LearnedPolicy::reweigh(uint32_t id, float factor) {
 }
 
 void LearnedPolicy::follows(uint32_t id, uint32_t parent) {
+  if (parent == kNoEntry) return relink(id, parent);
   if (records_[parent].name == other_part_name(records_[id].name)) return pair(id, parent);
   if (!part(id).cold && !part(parent).cold) relink(id, parent);
 }
@@ -331,7 +350,7 @@ bool LearnedPolicy::worth(uint32_t id, Tier tier, double price, Nanos now) const
     if (!hot || !worth(*hot, tier, price, now)) return false;
   }
   if (!trusted_ || price == 0 || tree_.children(tier, id) > 0) return true;
-  return value(id, now) > price * (tier == Tier::nvme ? kWriteWorth : 1);
+  return value(id, now) > price * (tier == Tier::nvme && learner_ != nullptr ? kWriteWorth : 1);
 }
 
 PolicyFacts LearnedPolicy::facts(uint32_t id, Nanos now) const {
@@ -350,30 +369,31 @@ uint64_t LearnedPolicy::size(Tier tier, uint32_t list) const {
 }
 
 uint64_t LearnedPolicy::memory_bytes() const {
-  uint64_t bytes = records_.memory_bytes() + tree_.memory_bytes() + learner_.memory_bytes() +
-                   due_.memory_bytes() + due_places_.memory_bytes() + is_changed_.memory_bytes() +
+  uint64_t bytes = records_.memory_bytes() + tree_.memory_bytes() + due_.memory_bytes() +
+                   due_places_.memory_bytes() + is_changed_.memory_bytes() +
                    in_prompt_.memory_bytes() + parts_.memory_bytes() + kOrphans * sizeof(Orphan);
   for (const EndLists& each : lists_) bytes += each.memory_bytes();
-  return bytes;
+  return bytes + (own_learner_ != nullptr ? own_learner_->memory_bytes() : 0);
 }
 
 // Over a restart.
 
 bool LearnedPolicy::recall(ReuseStats memory, Nanos taken) {
+  if (own_learner_ == nullptr) return records_.recall(std::move(memory), taken);
   const std::optional<LearnedParameters> learned = std::exchange(memory.learned, {});
-  const LearnedParameters before = learner_.parameters();
-  if (learned && !learner_.adopt(*learned)) return false;
+  const LearnedParameters before = learner_->parameters();
+  if (learned && !learner_->adopt(*learned)) return false;
   std::vector<ReuseStats::Object> objects = memory.objects;
   std::sort(objects.begin(), objects.end(),
             [](const auto& a, const auto& b) { return a.age_ms > b.age_ms; });
   if (!records_.recall(std::move(memory), taken)) {
-    learner_.adopt(before);
+    learner_->adopt(before);
     return false;
   }
   for (const ReuseStats::Object& object : objects) {
     if (object.history.uses == 0) continue;
-    learner_.recall(object.name, seconds_of(taken - milliseconds(object.age_ms)),
-                    object.history.uses, object.history.last_gap_s());
+    learner_->recall(object.name, seconds_of(taken - milliseconds(object.age_ms)),
+                     object.history.uses, object.history.last_gap_s());
   }
   return true;
 }
@@ -388,7 +408,82 @@ void LearnedPolicy::known_again(uint32_t id, const ObjectWorth& worth, Nanos now
 
 std::optional<ReuseStats> LearnedPolicy::remember_step(UseScan* scan) const {
   std::optional<ReuseStats> memory = records_.remember_step(scan);
-  if (memory) memory->learned = learner_.parameters();
+  if (memory && own_learner_ != nullptr) memory->learned = learner_->parameters();
   return memory;
+}
+
+// Chunks that are stored as a hot and a cold part.
+//
+// A cold part follows its hot part. If engines load both, a prefix ends at its first missing cold
+// part. So such a cold part also follows that of the block before, and has its hot part's value per
+// byte. The prompt then loses whole blocks, from its end.
+
+std::optional<uint32_t> LearnedPolicy::hot_part_of(uint32_t id) const {
+  const uint32_t hot = tree_.second_parent_of(id);
+  return hot == kNoEntry ? std::nullopt : std::optional(hot);
+}
+
+/// A cold part whose hot part is not known. It stays stranded until pair().
+void LearnedPolicy::make_cold(uint32_t id) {
+  if (part(id).cold) return;
+  unpair(id);
+  parts_.grow_to(id + 1);
+  parts_[id].cold = true;
+  change(id);
+}
+
+void LearnedPolicy::pair(uint32_t cold, uint32_t hot) {
+  if (part(hot).cold_part == cold) return set_needed(cold, parts_[cold].needed);
+  unpair(cold);
+  unpair(hot);
+  parts_.grow_to(std::max(cold, hot) + 1);
+  parts_[hot].cold_part = cold;
+  parts_[cold].cold = true;
+  tree_.follow_too(cold, hot);
+  change(hot);
+  // Until a request tells, the importance that its writer gave it does.
+  set_needed(cold, records_[cold].density > records_[hot].density / 2);
+}
+
+/// The object is no part from now on. The cold part of a hot part is then stranded.
+void LearnedPolicy::unpair(uint32_t id) {
+  if (id >= parts_.size()) return;
+  const uint32_t cold = parts_[id].cold ? id : parts_[id].cold_part;
+  parts_[id] = {};
+  const uint32_t hot = cold == kNoEntry ? kNoEntry : tree_.second_parent_of(cold);
+  if (hot == kNoEntry) return;
+  parts_[hot] = {};
+  tree_.follow_too(cold, kNoEntry);
+  change(cold);
+  change(hot);
+}
+
+void LearnedPolicy::set_needed(uint32_t cold, bool needed) {
+  const std::optional<uint32_t> hot = hot_part_of(cold);
+  if (!hot) return;
+  parts_[cold].needed = needed;
+  const uint32_t before = needed ? tree_.parent_of(*hot) : kNoEntry;
+  relink(cold, before == kNoEntry ? kNoEntry : part(before).cold_part);
+  change(cold);
+}
+
+/// Whether `id` is a cold part whose hot part is neither in `tier` nor in a faster one. The hot
+/// part can leave before the cold part is put. The cold part is then the first to leave the tier.
+bool LearnedPolicy::stranded(Tier tier, uint32_t id) const {
+  if (!part(id).cold) return false;
+  const std::optional<uint32_t> hot = hot_part_of(id);
+  return !hot || !tree_.within(tier, *hot);
+}
+
+float LearnedPolicy::density_of(uint32_t id) const {
+  return records_[part(id).needed ? hot_part_of(id).value_or(id) : id].density;
+}
+
+/// The object has entered or left a tier.
+void LearnedPolicy::change_with_relatives(uint32_t id) {
+  for (const uint32_t each :
+       {id, tree_.parent_of(id), tree_.second_parent_of(id), part(id).cold_part}) {
+    if (each != kNoEntry) change(each);
+  }
 }
 }  // namespace terrace

@@ -1,16 +1,17 @@
-// Evicts the objects first that save the least recomputation for their bytes, as ValuePolicy does,
-// but learns from requests which objects will be used again, and when (learned/reuse_learner.h).
+// Evicts the objects first that save the least recomputation for their bytes. It learns from
+// requests which objects will be used again, and when (learned/reuse_learner.h). The node, its
+// guard and the simulator all run this class.
 // Value = expected uses per second x seconds to recompute x importance / bytes.
 //
 // An object is valued by the last request that asked for it. Engines need not ask: the value of an
-// object that no request asked for follows from its own uses (reuse_model.h), as with ValuePolicy.
+// object that no request asked for follows from its own uses (reuse_model.h).
 //
 // A request and the puts of its blocks may arrive in any order. The objects of one block on all
 // ranks have the same value, a little below that of the block before, so they leave together.
 //
 // Only the end of a prefix may leave (prefix_tree.h). The ends of each list are in a heap by value.
 // The value of an object changes with its age, in steps. The policy looks at it again after each.
-// learned_policy_parts.cc has the rules for hot and cold parts. Thread-confined.
+// Thread-confined.
 #pragma once
 #include <array>
 #include <utility>
@@ -24,26 +25,30 @@
 
 namespace terrace {
 
-class LearnedPolicy final : public EvictionPolicy {
+class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
  public:
-  LearnedPolicy() : records_(nullptr) {}
-  void known(uint32_t id, const ObjectWorth& worth, Nanos now) override;
-  bool remembers() const override { return true; }
+  LearnedPolicy();
+  /// A policy that takes no requests. It reads what the learner of another policy expects, which
+  /// outlives it. Null: it values objects by their own uses, and is the policy `value`. `model`: as
+  /// in UseRecords.
+  explicit LearnedPolicy(ReuseLearner* other, std::unique_ptr<ReuseModel> model = nullptr);
+
+  PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }
+  void requested(const PromptUse& prompt) override;
+  void trust(bool learned) override;
+  ReuseLearner& learner() override { return *own_learner_; }
+
+  PolicyHistory* history() override { return this; }
   bool recall(ReuseStats memory, Nanos taken) override;
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void recall_over() override { records_.recall_over(); }
   std::optional<ReuseStats> remember_step(UseScan* scan) const override;
+
+  void known(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void forgotten(uint32_t id) override;
   void used(uint32_t id, Nanos now) override;
-  void requested(const PromptUse& prompt) override;
-  ReuseLearner* learner() override { return &learner_; }
-  void trust(bool learned) override;
-  std::optional<LearnedParameters> learned() const override { return learner_.parameters(); }
-  bool adopt(const LearnedParameters& parameters) override { return learner_.adopt(parameters); }
   void reweigh(uint32_t id, float factor) override;
   void follows(uint32_t id, uint32_t parent) override;
-  std::optional<uint32_t> hot_part_of(uint32_t id) const override;
-  std::optional<uint32_t> cold_part_of(uint32_t id) const override;
   void entered(Tier tier, uint32_t list, uint32_t id) override;
   void left(Tier tier, uint32_t id) override;
   void walk(Tier tier, uint32_t list, Nanos now,
@@ -84,6 +89,7 @@ class LearnedPolicy final : public EvictionPolicy {
   const EndLists& lists(Tier tier) const { return lists_[static_cast<size_t>(tier)]; }
   double rate(uint32_t id, Nanos now) const;
   double score_of(uint32_t id) const;
+  ReuseLearner::Facts learned_facts(uint32_t id, Nanos now);
   void remember_more();
   InPrompt in_prompt(uint32_t id) const {
     return id < in_prompt_.size() ? in_prompt_[id] : InPrompt();
@@ -92,6 +98,7 @@ class LearnedPolicy final : public EvictionPolicy {
   void link(uint32_t id, uint64_t parent_name);
   void relink(uint32_t id, uint32_t parent);
   Part part(uint32_t id) const { return id < parts_.size() ? parts_[id] : Part(); }
+  std::optional<uint32_t> hot_part_of(uint32_t id) const;
   void make_cold(uint32_t id);
   void pair(uint32_t cold, uint32_t hot);
   void unpair(uint32_t id);
@@ -111,7 +118,8 @@ class LearnedPolicy final : public EvictionPolicy {
 
   UseRecords records_;
   PrefixTree tree_;
-  ReuseLearner learner_;
+  std::unique_ptr<ReuseLearner> own_learner_;
+  ReuseLearner* learner_;             // that one, another policy's, or null
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
   /// Clients that report whole prompts also copy prefixes, which arrive after their children. For

@@ -1,6 +1,6 @@
 // Goal: the policy learns from requests which objects return, knows the order of a prompt's objects
 // from the request alone, evicts the least valuable end at any time, and values objects as
-// ValuePolicy does if no request is seen. What it learned survives a restart. Method: requests of
+// `value` does if no request is seen. What it learned survives a restart. Method: requests of
 // two kinds, random lives of objects, and two policies one after the other.
 #include "storage/policy/learned_policy.h"
 
@@ -10,7 +10,6 @@
 #include <deque>
 
 #include "base/system/prng.h"
-#include "storage/policy/value_policy.h"
 
 namespace terrace {
 namespace {
@@ -59,7 +58,7 @@ class TwoKindsOfPrompts {
     prompt.time_s = std::chrono::duration<double>(now).count();
     prompt.category = kind;
     prompt.names = names;
-    policy->requested(prompt);
+    policy->learning()->requested(prompt);
   }
   uint32_t next_ = 0;
   std::deque<std::pair<Nanos, uint32_t>> returning_;
@@ -144,7 +143,7 @@ TEST(LearnedPolicyTest, of_objects_with_equal_prospects_the_oldest_leaves) {
 
 TEST(LearnedPolicyTest, without_requests_it_values_objects_as_value_does) {
   LearnedPolicy learned;
-  ValuePolicy value;
+  LearnedPolicy value(nullptr);
   Prng prng(5);
   Nanos now = seconds(10);
   for (uint32_t id = 0; id < 500; ++id) {
@@ -211,14 +210,14 @@ TEST(LearnedPolicyTest, what_it_learned_survives_a_restart) {
   ASSERT_TRUE(after.recall(*memory, prompts.now));  // the clock goes on
   for (const uint32_t id : prompts.last) after.known_again(id, same_worth(id), prompts.now);
   after.recall_over();
-  EXPECT_EQ(after.learned(), before.learned());
+  EXPECT_EQ(after.learner().parameters(), before.learner().parameters());
   const double returns = after.value(prompts.last[1], prompts.now);
   EXPECT_NEAR(returns / before.value(prompts.last[1], prompts.now), 1, 0.3);
   EXPECT_GT(returns, 5 * after.value(prompts.last[0], prompts.now));
   LearnedPolicy refuses;
   memory->learned->weights.pop_back();
   EXPECT_FALSE(refuses.recall(*memory, prompts.now));
-  EXPECT_EQ(refuses.learned(), LearnedPolicy().learned());
+  EXPECT_EQ(refuses.learner().parameters(), LearnedPolicy().learner().parameters());
 }
 
 TEST(LearnedPolicyTest, takes_over_what_others_learned) {
@@ -226,11 +225,10 @@ TEST(LearnedPolicyTest, takes_over_what_others_learned) {
   TwoKindsOfPrompts prompts;
   prompts.serve(&one, 2000);
   LearnedPolicy other;
-  ASSERT_TRUE(other.adopt(*one.learned()));
-  EXPECT_EQ(other.learned(), one.learned());
-  EXPECT_FALSE(other.adopt({}));
-  EXPECT_FALSE(ValuePolicy().adopt(*one.learned()));
-  EXPECT_FALSE(ValuePolicy().learned());
+  ASSERT_TRUE(other.learner().adopt(one.learner().parameters()));
+  EXPECT_EQ(other.learner().parameters(), one.learner().parameters());
+  EXPECT_FALSE(other.learner().adopt({}));
+  EXPECT_EQ(LearnedPolicy(nullptr).learning(), nullptr);
 }
 }  // namespace
 }  // namespace terrace

@@ -1,6 +1,6 @@
 // Evicts the least recently used object first, whatever it is worth. The baseline for other
 // policies. ChunkStore::touch uses the last chunk of a prefix first, so a prefix loses its end
-// before its beginning. Thread-confined.
+// before its beginning. After a restart objects are ordered as they are recovered. Thread-confined.
 #pragma once
 #include <array>
 
@@ -17,14 +17,6 @@ inline double lru_value(Nanos last_use, Nanos now) {
 class LruPolicy final : public EvictionPolicy {
  public:
   void known(uint32_t id, const ObjectWorth& worth, Nanos now) override;
-  /// The baseline saves no statistics. After a restart objects are ordered as they are recovered.
-  bool remembers() const override { return false; }
-  bool recall(ReuseStats, Nanos) override { return false; }
-  void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override {
-    known(id, worth, now);
-  }
-  void recall_over() override {}
-  std::optional<ReuseStats> remember_step(UseScan*) const override { return ReuseStats(); }
   void forgotten(uint32_t) override {}
   void used(uint32_t id, Nanos now) override;
   void follows(uint32_t, uint32_t) override {}

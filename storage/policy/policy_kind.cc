@@ -4,7 +4,6 @@
 
 #include "storage/policy/learned_policy.h"
 #include "storage/policy/lru_policy.h"
-#include "storage/policy/value_policy.h"
 
 namespace terrace {
 
@@ -30,7 +29,7 @@ StatusOr<PolicyKind> policy_kind_of(std::string_view name) {
 
 std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind) {
   if (kind == PolicyKind::lru) return std::make_unique<LruPolicy>();
-  if (kind == PolicyKind::value) return std::make_unique<ValuePolicy>();
+  if (kind == PolicyKind::value) return std::make_unique<LearnedPolicy>(nullptr);
   return std::make_unique<LearnedPolicy>();
 }
 }  // namespace terrace

@@ -16,9 +16,9 @@ double record_seconds(Nanos time) {
 }
 }  // namespace
 
-UseRecords::UseRecords(std::unique_ptr<ReuseModel> model)
+UseRecords::UseRecords(std::unique_ptr<ReuseModel> model, size_t ghosts)
     : model_(model != nullptr ? std::move(model) : std::make_unique<GapHistogram>()),
-      ghosts_(kGhosts) {}
+      ghosts_(ghosts) {}
 
 double UseRecords::rate(uint32_t id, Nanos now) const {
   const Object& object = objects_[id];
@@ -41,7 +41,7 @@ UseRecords::Object& UseRecords::add(uint32_t id, const ObjectWorth& worth, Nanos
 
 void UseRecords::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
   Object& object = add(id, worth, now);
-  Ghost& ghost = ghosts_[worth.name % kGhosts];
+  Ghost& ghost = ghost_of(worth.name);
   if (ghost.name != worth.name || ghost.history.uses == 0) return model_->first_use();
   const double gap_s = record_seconds(now - ghost.last_use);
   model_->used_again(ghost.history, gap_s);
@@ -62,7 +62,7 @@ void UseRecords::used(uint32_t id, Nanos now) {
 
 void UseRecords::forgotten(uint32_t id) {
   Object& object = objects_[id];
-  ghosts_[object.name % kGhosts] = {object.name, object.last_use, object.history};
+  ghost_of(object.name) = {object.name, object.last_use, object.history};
   object.history = {0, 0};
 }
 
@@ -123,25 +123,16 @@ void UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
   }
 }
 
-std::vector<uint32_t> UseRecords::recall_over() {
-  if (!recalled_) return {};
+void UseRecords::recall_over() {
+  if (!recalled_) return;
   for (const ReuseStats::Object& object : recalled_->memory.objects) {
     if (object.history.uses == 0) continue;
     const Nanos last_use = recalled_->taken - milliseconds(object.age_ms);
-    Ghost& ghost = ghosts_[object.name % kGhosts];
+    Ghost& ghost = ghost_of(object.name);
     const bool younger = ghost.history.uses > 0 && ghost.last_use >= last_use;
     if (!younger) ghost = {object.name, last_use, object.history};
   }
   recalled_.reset();
-  std::vector<std::pair<Nanos, uint32_t>> uses;
-  for (uint32_t id = 0; id < objects_.size(); ++id) {
-    if (objects_[id].history.uses > 0) uses.emplace_back(objects_[id].last_use, id);
-  }
-  std::sort(uses.begin(), uses.end());
-  std::vector<uint32_t> ids;
-  ids.reserve(uses.size());
-  for (const auto& [last_use, id] : uses) ids.push_back(id);
-  return ids;
 }
 
 std::optional<ReuseStats> UseRecords::remember_step(UseScan* scan) const {

@@ -21,8 +21,8 @@ class UseRecords {
     Outlook outlook;           // set by LearnedPolicy
   };
 
-  /// `model` null: a GapHistogram.
-  explicit UseRecords(std::unique_ptr<ReuseModel> model);
+  /// `model` null: a GapHistogram. `ghosts`: slots for removed objects, a power of two.
+  UseRecords(std::unique_ptr<ReuseModel> model, size_t ghosts);
   const Object& operator[](uint32_t id) const { return objects_[id]; }
   void set_outlook(uint32_t id, Outlook outlook) { objects_[id].outlook = outlook; }
   /// The last use of the object goes on until `now`.
@@ -35,14 +35,10 @@ class UseRecords {
   uint32_t ids_end() const { return objects_.size(); }
   /// Expected uses per second of holding the object, as its own uses suggest.
   double rate(uint32_t id, Nanos now) const;
-  /// rate() when the last use will be `age_s` ago.
-  double rate_at(const Object& object, double age_s) const {
-    return model_->rate(object.history, age_s);
-  }
   void describe(uint32_t id, PolicyFacts* facts) const;
   uint64_t memory_bytes() const;
 
-  // As the functions of EvictionPolicy.
+  // As the functions of EvictionPolicy and PolicyHistory.
 
   void known(uint32_t id, const ObjectWorth& worth, Nanos now);
   void used(uint32_t id, Nanos now);
@@ -50,8 +46,7 @@ class UseRecords {
   void forgotten(uint32_t id);
   bool recall(ReuseStats memory, Nanos taken);
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
-  /// Returns the objects in the order of their last use, or nothing if recall() did not succeed.
-  std::vector<uint32_t> recall_over();
+  void recall_over();
   std::optional<ReuseStats> remember_step(UseScan* scan) const;
 
  private:
@@ -61,8 +56,6 @@ class UseRecords {
     Nanos last_use{0};
     UseHistory history{0, 0};
   };
-  /// Slots, by hash of the name. A later removal overwrites an earlier one.
-  static constexpr size_t kGhosts = 1 << 18;
   static constexpr size_t kRememberedPerStep = 8192;  // objects per remember_step()
   /// The statistics of an earlier run, until recall_over().
   struct Recalled {
@@ -77,6 +70,8 @@ class UseRecords {
     Nanos oldest{0};  // earliest last use
   };
   Object& add(uint32_t id, const ObjectWorth& worth, Nanos now);
+  /// A later removal overwrites an earlier one.
+  Ghost& ghost_of(uint64_t name) { return ghosts_[name & (ghosts_.size() - 1)]; }
 
   std::unique_ptr<ReuseModel> model_;
   ChunkedArray<Object> objects_;

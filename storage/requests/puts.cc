@@ -492,12 +492,12 @@ void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
   if (const auto own = lines_.find({spec.ns, spec.key}); own != lines_.end()) {
     for (const ChunkKey& key : std::exchange(own->second.children, {})) {
       const uint32_t child = store_.index.find(spec.ns, key);
-      if (child != kNoEntry) store_.policy->follows(child, id);
+      if (child != kNoEntry) store_.catalog->link(child, id);
     }
   }
   if (!spec.parent || *spec.parent == spec.key) return;
   const uint32_t parent = store_.index.find(spec.ns, *spec.parent);
-  if (parent != kNoEntry) return store_.policy->follows(id, parent);
+  if (parent != kNoEntry) return store_.catalog->link(id, parent);
   const auto line = lines_.find({spec.ns, *spec.parent});
   if (line != lines_.end() && line->second.children.size() < kEarlyChildrenMax) {
     line->second.children.push_back(spec.key);

@@ -17,7 +17,7 @@ namespace {
 
 class LearningNode {
  public:
-  explicit LearningNode(uint64_t objects) : shadows_(policy_.learner()) {
+  explicit LearningNode(uint64_t objects) : shadows_(&policy_.learner()) {
     shadows_.resize(objects * kBytes);
     conversations_.resize(objects / kBlocks);
     for (std::vector<uint32_t>& blocks : conversations_) grow(&blocks, kBlocks);

@@ -8,8 +8,8 @@
 #include <vector>
 
 #include "base/system/prng.h"
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/learned/learned_cache.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/node_policy_cache.h"
 
 namespace terrace {
 namespace {
@@ -79,23 +79,26 @@ size_t prefix_hits(const BlockPolicy& cache, const BlockRequest& request) {
 /// The simulator's policy `learned` with the guard that a node has.
 class GuardedCache {
  public:
-  explicit GuardedCache(uint64_t capacity) : cache_(capacity, false), shadows_(&cache_.learner()) {
+  explicit GuardedCache(uint64_t capacity)
+      : cache_(capacity, PolicyKind::learned, false),
+        shadows_(&cache_.policy().learning()->learner()) {
     shadows_.resize(capacity);
   }
   size_t serve(const BlockRequest& request) {
     const size_t found = prefix_hits(cache_, request);
     cache_.serve(request);
     names_.clear();
-    for (const uint32_t block : request.blocks) names_.push_back(LearnedCache::name_of(block));
+    for (const uint32_t block : request.blocks) names_.push_back(name_of_block(block));
     const SampledHits hits = shadows_.used(names_, found);
     for (const uint64_t name : names_) shadows_.stored(name, 1);
-    cache_.trust(guard_.add(hits, Nanos(static_cast<int64_t>(request.time_s * 1e9))));
+    cache_.policy().learning()->trust(
+        guard_.add(hits, Nanos(static_cast<int64_t>(request.time_s * 1e9))));
     return found;
   }
   const PolicyGuard& guard() const { return guard_; }
 
  private:
-  LearnedCache cache_;
+  NodePolicyCache cache_;
   ShadowCaches shadows_;
   PolicyGuard guard_;
   std::vector<uint64_t> names_;
@@ -131,7 +134,7 @@ TEST(PolicyGuard, bounds_the_cost_of_misleading_features) {
     MisleadingTrace trace(seed, 3 * kHour, 240);
     constexpr uint64_t kCapacity = 10'000;
     const auto lru = make_lru(kCapacity);
-    LearnedCache learned(kCapacity, false);
+    NodePolicyCache learned(kCapacity, PolicyKind::learned, false);
     GuardedCache guarded(kCapacity);
     WorstHour unguarded_hour;
     WorstHour guarded_hour;

@@ -6,7 +6,7 @@
 #include <vector>
 
 #include "base/system/prng.h"
-#include "storage/policy/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
 
 namespace terrace {
 namespace {

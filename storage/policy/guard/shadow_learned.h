@@ -8,14 +8,13 @@
 #include <unordered_map>
 #include <vector>
 
-#include "base/system/prng.h"
-#include "storage/policy/learned/reuse_learner.h"
+#include "storage/policy/learned_policy.h"
 
 namespace terrace {
 
 class ShadowLearned {
  public:
-  explicit ShadowLearned(ReuseLearner* learner) : learner_(learner) {}
+  explicit ShadowLearned(ReuseLearner* learner) : learner_(learner), policy_(learner) {}
   /// A request uses these objects, the last one of its prompt first, and the learner knows of it.
   /// Returns how many of them the cache has, with all before them.
   uint32_t used(std::span<const uint64_t> names);
@@ -29,19 +28,14 @@ class ShadowLearned {
   struct Item {
     uint64_t name = 0;
     uint64_t bytes = 0;
-    double time_s = 0;  // last use
-    Outlook outlook;
   };
-  double rate(const Item& item) const {
-    return learner_->rate(item.outlook, learner_->now_s() - item.time_s);
-  }
-  size_t lowest();
-  void drop(size_t item);
+  Nanos now() const;
 
   ReuseLearner* const learner_;
-  std::vector<Item> items_;
-  std::unordered_map<uint64_t, size_t> places_;  // in items_, by name
-  Prng random_{1};
+  LearnedPolicy policy_;
+  std::vector<Item> items_;  // by id
+  std::vector<uint32_t> free_ids_;
+  std::unordered_map<uint64_t, uint32_t> ids_;  // by name
   uint64_t bytes_ = 0;
 };
 }  // namespace terrace

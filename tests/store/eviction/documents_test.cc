@@ -8,8 +8,8 @@
 #include <cmath>
 #include <map>
 
-#include "storage/policy/baselines/baselines.h"
 #include "tests/sim/dram_store_fixture.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
 
 namespace terrace {
 namespace {

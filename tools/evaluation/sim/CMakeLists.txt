@@ -1,3 +1,14 @@
+# Policies that only the simulator runs.
+terrace_library(cache_policies
+  SOURCES baselines/arc.cc baselines/baselines.cc baselines/belady.cc
+          baselines/block_policy.cc baselines/cache_craft.cc
+          baselines/fifo.cc baselines/gdsf.cc baselines/impress.cc
+          baselines/leaf_lru.cc baselines/leaf_policy.cc
+          baselines/lfu_ageing.cc baselines/lru.cc baselines/pgdsf.cc
+          baselines/s3_fifo.cc baselines/scored_policy.cc baselines/sieve.cc
+          baselines/two_queue.cc baselines/w_tinylfu.cc
+          baselines/workload_aware.cc
+  DEPS terrace::base)
 terrace_library(tier_sim
   SOURCES cache_sim.cc cache_trace.cc cluster_model.cc cluster_sim.cc engine_memory.cc
           hashed_cluster.cc node_policy_cache.cc searched_cluster.cc simulated_node.cc

@@ -8,8 +8,7 @@
 #include <mutex>
 #include <thread>
 
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/learned/learned_cache.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
 #include "tools/evaluation/sim/node_policy_cache.h"
 
 namespace terrace {
@@ -42,15 +41,12 @@ void look_up(const BlockPolicy& cache, const BlockRequest& request, const Saving
 }
 
 std::unique_ptr<BlockPolicy> make_cache(const CacheSimJob& job) {
-  if (job.policy == "learned") return std::make_unique<LearnedCache>(job.capacity, false);
-  if (job.policy == "learned-cost") return std::make_unique<LearnedCache>(job.capacity, true);
-  if (job.policy == name_of(PolicyKind::value)) {
-    return std::make_unique<NodePolicyCache>(job.capacity, PolicyKind::value, true);
-  }
-  if (job.policy == "learned-node") {
-    return std::make_unique<NodePolicyCache>(job.capacity, PolicyKind::learned, false);
-  }
-  return find_baseline(job.policy)->make(job.capacity);
+  if (const Baseline* const baseline = find_baseline(job.policy))
+    return baseline->make(job.capacity);
+  const bool value = job.policy == name_of(PolicyKind::value);
+  return std::make_unique<NodePolicyCache>(job.capacity,
+                                           value ? PolicyKind::value : PolicyKind::learned,
+                                           value || job.policy == "learned-cost");
 }
 }  // namespace
 
@@ -60,7 +56,7 @@ std::vector<std::string> sim_policies() {
   names.emplace_back(name_of(PolicyKind::value));
   names.emplace_back("learned");
   names.emplace_back("learned-cost");
-  names.emplace_back("learned-node");
+  names.emplace_back("learned-node");  // a released name of "learned"
   return names;
 }
 

@@ -1,7 +1,8 @@
 // Simulates one policy over one cache of equal blocks, and many such simulations in parallel.
 //
-// A request first looks up its blocks, then uses them (storage/policy/baselines/block_policy.h). A
-// block is a prefix hit if it and all blocks before it in the request are there.
+// A request first looks up its blocks, then uses them
+// (tools/evaluation/sim/baselines/block_policy.h). A block is a prefix hit if it and all blocks
+// before it in the request are there.
 #pragma once
 #include <functional>
 #include <span>

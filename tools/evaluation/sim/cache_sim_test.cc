@@ -8,7 +8,7 @@
 #include <limits>
 
 #include "base/system/prng.h"
-#include "storage/policy/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
 #include "tools/trace/trace_generator.h"
 
 namespace terrace {

@@ -1,11 +1,11 @@
-// A trace in the form that the policies of storage/policy/baselines/ read. Many simulations share
-// one. Immutable after its construction.
+// A trace in the form that the policies of tools/evaluation/sim/baselines/ read. Many simulations
+// share one. Immutable after its construction.
 #pragma once
 #include <cstdint>
 #include <span>
 #include <vector>
 
-#include "storage/policy/baselines/block_policy.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 #include "tools/trace/trace.h"
 
 namespace terrace {

@@ -25,7 +25,9 @@ class ClusterPass {
                    ? make_searched_cluster(trace, options)
                    : make_hashed_cluster(trace, options)) {
     EvictionPolicy* const policy = model_->nodes()[0].policy();
-    if (policy != nullptr && options.nodes > 1) shared_ = policy->learned();
+    if (policy != nullptr && policy->learning() != nullptr && options.nodes > 1) {
+      shared_ = model_->nodes()[0].learner().parameters();
+    }
   }
 
   ClusterModel& model() { return *model_; }
@@ -64,7 +66,7 @@ class ClusterPass {
     if (event == SimEvent::drain) model_->drain(fullest(), requests_[next_].time_s);
     if (event == SimEvent::join) {
       model_->join();
-      if (shared_) model_->nodes().back().policy()->adopt(*shared_);
+      if (shared_) model_->nodes().back().learner().adopt(*shared_);
     }
   }
 
@@ -90,10 +92,10 @@ class ClusterPass {
     exchange_at_s_ = requests_[next_].time_s + kExchangePeriodS;
     std::vector<LearnedParameters> learned;
     for (SimulatedNode& node : model_->nodes()) {
-      learned.push_back(node.policy()->learned().value_or(LearnedParameters{}));
+      learned.push_back(node.learner().parameters());
     }
     const LearnedParameters merged = merge(shared_.value_or(LearnedParameters{}), learned);
-    for (SimulatedNode& node : model_->nodes()) node.policy()->adopt(merged);
+    for (SimulatedNode& node : model_->nodes()) node.learner().adopt(merged);
     shared_ = merged;
   }
 

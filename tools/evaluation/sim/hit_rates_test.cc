@@ -97,15 +97,6 @@ TEST(HitRates, learns_again_when_the_meaning_of_a_category_inverts) {
   EXPECT_GT(percent(learned.prefix_hits, trace), 25);  // of 33
 }
 
-TEST(HitRates, a_node_evicts_as_the_learned_policy_does) {
-  const CacheTrace trace(generate_trace({.requests = 6000}, 4), 512);
-  for (const uint64_t capacity : {300u, 1500u, 6000u}) {
-    const CacheSimCounts one = run_cache_sim(trace, {"learned", capacity}, {});
-    const CacheSimCounts node = run_cache_sim(trace, {"learned-node", capacity}, {});
-    EXPECT_NEAR(percent(node.prefix_hits, trace), percent(one.prefix_hits, trace), 0.5) << capacity;
-  }
-}
-
 /// Prefix hits in percent of the references, as an independent simulator counted them.
 struct Published {
   double capacity;  // in percent of the unique blocks

@@ -2,11 +2,28 @@
 
 #include <algorithm>
 
-#include "storage/policy/learned/learned_cache.h"
+#include "storage/index/index.h"
 
 namespace terrace {
 namespace {
 constexpr uint32_t kOnlyList = 0;
+}
+
+void learn_request(const BlockRequest& request, EvictionPolicy* policy) {
+  if (policy->learning() == nullptr) return;
+  std::vector<uint64_t> names;
+  names.reserve(request.blocks.size());
+  for (const uint32_t block : request.blocks) names.push_back(name_of_block(block));
+  PromptUse prompt;
+  prompt.time_s = request.time_s;
+  prompt.category = request.category;
+  prompt.turn = request.turn;
+  prompt.session = request.session;
+  prompt.input_tokens = request.input_tokens;
+  prompt.output_tokens = request.output_tokens;
+  prompt.block_tokens = request.block_tokens;
+  prompt.names = names;
+  policy->learning()->requested(prompt);
 }
 
 void NodePolicyCache::begin(const BlockRequest& request, size_t used) {
@@ -14,7 +31,7 @@ void NodePolicyCache::begin(const BlockRequest& request, size_t used) {
   now_ = std::max(now_, std::chrono::duration_cast<Nanos>(time));
   block_tokens_ = request.block_tokens;
   used_ = request.blocks.first(used);
-  policy_->requested(prompt_use(request, &names_));
+  learn_request(request, policy_.get());
 }
 
 void NodePolicyCache::hit(uint32_t block, size_t) {
@@ -23,7 +40,7 @@ void NodePolicyCache::hit(uint32_t block, size_t) {
 
 void NodePolicyCache::miss(uint32_t block, size_t place) {
   ObjectWorth worth;
-  worth.name = LearnedCache::name_of(block);
+  worth.name = name_of_block(block);
   worth.bytes = static_cast<uint64_t>(block_tokens_ * saving_.kv_bytes_per_token);
   if (by_cost_) {
     worth.recompute_s =
@@ -36,17 +53,14 @@ void NodePolicyCache::miss(uint32_t block, size_t place) {
 
 /// Evicts what does not fit, as a node does to keep its watermark. New blocks compete like others.
 void NodePolicyCache::end() {
+  // A trace may have had this block behind others, which it would keep for ever.
+  if (!used_.empty()) policy_->follows(used_[0], kNoEntry);
   for (size_t i = 1; i < used_.size(); ++i) {
     if (used_[i] != used_[i - 1]) policy_->follows(used_[i], used_[i - 1]);
   }
   if (size() <= capacity()) return;
-  std::vector<uint32_t> victims;
-  policy_->walk(Tier::dram, kOnlyList, now_, [&](uint32_t id) {
-    if (victims.size() == size() - capacity()) return EvictionPolicy::Visit::stop;
-    victims.push_back(id);
-    return EvictionPolicy::Visit::taken;
-  });
-  for (const uint32_t id : victims) {
+  for (const uint32_t id :
+       first_victims(*policy_, Tier::dram, kOnlyList, now_, size() - capacity())) {
     policy_->left(Tier::dram, id);
     policy_->forgotten(id);
     leave(id);

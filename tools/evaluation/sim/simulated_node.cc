@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <unordered_set>
 
-#include "storage/policy/learned/learned_cache.h"
+#include "tools/evaluation/sim/node_policy_cache.h"
 
 namespace terrace {
 namespace {
@@ -20,9 +20,7 @@ Nanos SimulatedNode::advance(double time_s) {
 }
 
 void SimulatedNode::request(const BlockRequest& request) {
-  if (policy_ == nullptr) return;
-  std::vector<uint64_t> names;
-  policy_->requested(prompt_use(request, &names));
+  if (policy_ != nullptr) learn_request(request, policy_.get());
 }
 
 void SimulatedNode::read(uint32_t block, double time_s) {
@@ -39,11 +37,9 @@ void SimulatedNode::add(Object object, float weight, Nanos now) {
   objects_[id] = object;
   ids_.emplace(object.block, id);
   if (policy_ == nullptr) return;
-  policy_->known(id,
-                 {.name = LearnedCache::name_of(object.block),
-                  .bytes = kSimulatedBlockBytes,
-                  .weight = weight},
-                 now);
+  policy_->known(
+      id, {.name = name_of_block(object.block), .bytes = kSimulatedBlockBytes, .weight = weight},
+      now);
   policy_->entered(Tier::dram, kSimulatedList, id);
 }
 
@@ -70,13 +66,8 @@ uint32_t SimulatedNode::store(std::span<const uint32_t> prompt, size_t first, do
 
 void SimulatedNode::evict(double time_s) {
   if (policy_ == nullptr || size() <= capacity_) return;
-  std::vector<uint32_t> victims;
-  policy_->walk(Tier::dram, kSimulatedList, advance(time_s), [&](uint32_t id) {
-    if (victims.size() == size() - capacity_) return EvictionPolicy::Visit::stop;
-    victims.push_back(id);
-    return EvictionPolicy::Visit::taken;
-  });
-  for (const uint32_t id : victims) {
+  for (const uint32_t id :
+       first_victims(*policy_, Tier::dram, kSimulatedList, advance(time_s), size() - capacity_)) {
     policy_->left(Tier::dram, id);
     policy_->forgotten(id);
     ids_.erase(objects_[id].block);

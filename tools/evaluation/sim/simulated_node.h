@@ -7,8 +7,9 @@
 #include <unordered_map>
 #include <vector>
 
-#include "storage/policy/baselines/block_policy.h"
+#include "storage/policy/learned/reuse_learner.h"
 #include "storage/policy/policy_kind.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 
 namespace terrace {
 
@@ -21,6 +22,8 @@ class SimulatedNode {
   uint64_t size() const { return ids_.size(); }
   /// Null: the node never evicts.
   EvictionPolicy* policy() { return policy_.get(); }
+  /// The policy must have one.
+  ReuseLearner& learner() { return policy_->learning()->learner(); }
 
   /// The node learns from a request.
   void request(const BlockRequest& request);

@@ -123,7 +123,7 @@ void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<u
   prompt.output_tokens = request.output_tokens;
   prompt.block_tokens = options_.block_tokens;
   prompt.names = names;
-  policy_->requested(prompt);
+  if (PolicyLearning* const learning = policy_->learning()) learning->requested(prompt);
 }
 
 void TierSim::Core::request(const TraceRequest& request) {

@@ -4,7 +4,7 @@
 #include <span>
 #include <string_view>
 
-#include "storage/policy/baselines/block_policy.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 
 namespace terrace {
 

@@ -1,6 +1,6 @@
 // The common part of the policies that keep their blocks in lists.
 #pragma once
-#include "storage/policy/baselines/block_lists.h"
+#include "tools/evaluation/sim/baselines/block_lists.h"
 
 namespace terrace {
 

@@ -3,8 +3,8 @@
 // leave for it. All numbers of uses are halved regularly.
 #include <algorithm>
 
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/block_lists.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/block_lists.h"
 
 namespace terrace {
 namespace {

@@ -3,8 +3,8 @@
 // the cache is shared between the two.
 #include <algorithm>
 
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/list_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/list_policy.h"
 
 namespace terrace {
 namespace {

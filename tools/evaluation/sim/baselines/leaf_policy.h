@@ -1,7 +1,7 @@
 // The common part of the policies that evict only the ends of prompts: a block without another
 // block after it. Of these it evicts the one with the lowest score.
 #pragma once
-#include "storage/policy/baselines/score_queue.h"
+#include "tools/evaluation/sim/baselines/score_queue.h"
 
 namespace terrace {
 

@@ -1,8 +1,8 @@
 // GDSF (Cherkasova, 1998): GreedyDual-Size with frequency. The score of a block is its
 // number of uses x cost / size, plus the score of the last victim when it was used. Blocks have one
 // size; the cost is the time to compute the block at its position.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/scored_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/scored_policy.h"
 
 namespace terrace {
 namespace {

@@ -2,8 +2,8 @@
 // away, and a new block too if that is the farthest. Of blocks with the same next use, the later
 // one of a prompt leaves first, so it is optimal for prefix hits too. An upper bound for all
 // others.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/score_queue.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/score_queue.h"
 
 namespace terrace {
 namespace {

@@ -1,6 +1,6 @@
 // Evicts the least recently used block that no other block follows.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/leaf_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/leaf_policy.h"
 
 namespace terrace {
 namespace {

@@ -1,7 +1,7 @@
 // The common part of the policies that give each block a score when it is used, and evict the block
 // with the lowest one.
 #pragma once
-#include "storage/policy/baselines/score_queue.h"
+#include "tools/evaluation/sim/baselines/score_queue.h"
 
 namespace terrace {
 

@@ -3,8 +3,8 @@
 // share of tokens that must be computed again in another context; blocks of a prefix need none.
 #include <cmath>
 
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/scored_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/scored_policy.h"
 
 namespace terrace {
 namespace {

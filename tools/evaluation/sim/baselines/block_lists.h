@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <vector>
 
-#include "storage/policy/baselines/block_policy.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 
 namespace terrace {
 

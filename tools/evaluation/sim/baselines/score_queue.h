@@ -4,7 +4,7 @@
 #include <utility>
 #include <vector>
 
-#include "storage/policy/baselines/block_policy.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 
 namespace terrace {
 

@@ -1,6 +1,6 @@
 // First in, first out: evicts the block that has been here for longest, whether it was used or not.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/list_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/list_policy.h"
 
 namespace terrace {
 namespace {

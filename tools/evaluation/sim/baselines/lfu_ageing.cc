@@ -1,7 +1,7 @@
 // Evicts the least frequently used block, with dynamic ageing (LFU-DA): the score of a block is its
 // number of uses while it is here, plus the score of the last victim when it was used.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/scored_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/scored_policy.h"
 
 namespace terrace {
 namespace {

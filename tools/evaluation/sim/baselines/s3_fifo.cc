@@ -1,8 +1,8 @@
 // S3-FIFO (Yang et al., SOSP 2023): new blocks enter a small queue, a tenth of the cache. Those
 // that are used there move to the main queue, and the others leave soon. A block that returns while
 // its name is remembered enters the main queue directly.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/list_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/list_policy.h"
 
 namespace terrace {
 namespace {

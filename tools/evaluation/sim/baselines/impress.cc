@@ -1,8 +1,8 @@
 // The score of IMPRESS (FAST 2025): number of uses x the share of important tokens in
 // the block. A trace does not say which tokens are important. Attention concentrates on the
 // beginning of a prompt, so a block at position p counts 1 / (1 + p).
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/scored_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/scored_policy.h"
 
 namespace terrace {
 namespace {

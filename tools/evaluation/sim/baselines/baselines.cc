@@ -1,4 +1,4 @@
-#include "storage/policy/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
 
 namespace terrace {
 namespace {

@@ -1,8 +1,8 @@
 // 2Q: new blocks enter a queue of a quarter of the cache. Only a
 // block that returns after it left this queue enters the main list, which evicts the least recently
 // used block.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/list_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/list_policy.h"
 
 namespace terrace {
 namespace {

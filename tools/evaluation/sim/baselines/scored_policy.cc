@@ -1,4 +1,4 @@
-#include "storage/policy/baselines/scored_policy.h"
+#include "tools/evaluation/sim/baselines/scored_policy.h"
 
 namespace terrace {
 

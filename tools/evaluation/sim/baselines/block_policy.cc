@@ -1,4 +1,4 @@
-#include "storage/policy/baselines/block_policy.h"
+#include "tools/evaluation/sim/baselines/block_policy.h"
 
 #include <algorithm>
 

@@ -1,6 +1,6 @@
 // Evicts the least recently used block (LRU).
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/list_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/list_policy.h"
 
 namespace terrace {
 namespace {

@@ -1,4 +1,4 @@
-#include "storage/policy/baselines/leaf_policy.h"
+#include "tools/evaluation/sim/baselines/leaf_policy.h"
 
 #include <algorithm>
 

@@ -1,7 +1,7 @@
 // SIEVE (Zhang et al., NSDI 2024): a hand moves from the oldest block to the newest. It evicts the
 // first block that was not used since it last came by, and leaves all blocks where they are.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/block_lists.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/block_lists.h"
 
 namespace terrace {
 namespace {

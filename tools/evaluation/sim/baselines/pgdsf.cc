@@ -1,8 +1,8 @@
 // PGDSF (RAGCache, TOCS 2026): GDSF for prefixes. The cost of a block is the mean over the
 // requests that computed it: the time to compute all blocks that the request lacked, divided by
 // their number. Only the end of a prefix may leave.
-#include "storage/policy/baselines/baselines.h"
-#include "storage/policy/baselines/leaf_policy.h"
+#include "tools/evaluation/sim/baselines/baselines.h"
+#include "tools/evaluation/sim/baselines/leaf_policy.h"
 
 namespace terrace {
 namespace {
