@@ -5,20 +5,20 @@ terrace_library(client
           index/index.cc index/index_services.cc
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
           memory/delivery_check.cc memory/regions.cc memory/view_reply.cc memory/views.cc
-          core/client.cc core/client_core.cc core/client_core_open.cc core/core_pool_context.cc
-          core/estimate.cc core/event_reader.cc core/submit.cc core/submit_transfers.cc
+          core/client.cc core/estimate.cc core/event_reader.cc core/open_namespace.cc
+          submit/client_loop.cc submit/submitter.cc submit/transfer_items.cc
           ops/client_op.cc ops/completions.cc ops/describe_op.cc ops/fetch_op.cc ops/lookup_op.cc
           ops/node_grants.cc ops/operations.cc ops/put_credits.cc ops/put_op.cc ops/request_op.cc
           ops/single_flight_op.cc ops/view_op.cc
-          routing/chunk_infos.cc
+          routing/chunk_infos.cc routing/routed_chunks.cc
           routing/cluster_search.cc routing/join.cc routing/key_places.cc routing/routed_erase.cc
           routing/routed_lookup.cc routing/routed_op.cc routing/routed_put.cc routing/routed_read.cc
           routing/routed_transfer.cc
           plan/load_schedule.cc plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc
           plan/saved_rates.cc planned/choose_plan.cc planned/planned_blocks.cc
           planned/planned_load.cc
-          pool/block_loader.cc pool/block_loader_coded.cc pool/block_map.cc pool/block_saver.cc
-          pool/coded_batch.cc pool/copy_queue.cc pool/object_puts.cc
+          pool/block_loader.cc pool/block_map.cc pool/block_saver.cc
+          pool/acquire.cc pool/place.cc pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc
           pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
           pool/slot_ring.cc pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/profile_format.cc ranked/profiles.cc

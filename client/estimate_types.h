@@ -69,6 +69,8 @@ struct EstimateOptions {
   /// With `by_layer`: how many chunks the engine computes in one step (chunked prefill). Only its
   /// first step overlaps the load. 0: it computes all other tokens in one step.
   uint32_t step_chunks = 0;
+  /// The bytes that other KV cache groups add to each load, as a multiple of those of the keys.
+  double other_bytes = 0;
 };
 
 /// Consecutive chunks in the same tier, or consecutive chunks that cannot be loaded.

@@ -62,12 +62,16 @@ struct BlockOptions {
   std::chrono::milliseconds deadline{0};
   uint64_t user_tag = 0;
   DeviceOrder after{};
-  /// A load of one batch: the first layers of all keys arrive first, for Client::wait_layer(). Such
-  /// a load goes before others, and takes up to eight times as many launches.
+  /// A load: the first layers of all keys arrive first, for Client::wait_layer(). Layer n is that
+  /// of each batch. Such a load goes before others, and takes up to eight times as many launches.
   bool by_layer = false;
   Durability durability = Durability::memory;  // of a save
   /// For the library's planned loads, whose completions only Client::wait() returns. Engines leave
   /// it null.
   LoadMeter* meter = nullptr;
+  /// A save of any size: it waits for room in the ring, and takes a quarter of it at a time. So a
+  /// slow node delays Client::blocks_gathered(). Each part has the whole deadline. After a part has
+  /// failed, the later keys get its error.
+  bool in_parts = false;
 };
 }  // namespace terrace

@@ -16,10 +16,9 @@
 // - After completion the client and the nodes do not access the operation's memory any more. This
 //   holds for every result, also for cancelled and expired operations.
 // - Any node may hold any key, and the client finds it (docs/placement.md). An operation has one
-// id,
-//   one completion, and one code per key in the order of the keys. If a node is lost, a put goes to
-//   another node, and a fetch to another copy; without one, only that node's keys fail. The client
-//   skips a node that has been silent for a second.
+//   id, one completion, and one code per key in the order of the keys. If a node is lost, a put
+//   goes to another node, and a fetch to another copy; without one, only that node's keys fail. The
+//   client skips a node that has been silent for a second.
 // - The codes kNotFound, kDataLoss, kAborted, kUnavailable and kDeadlineExceeded of a key mean that
 //   the engine must compute it. If a key's code is not kOk, its destination bytes are undefined,
 //   except for kNotFound, which leaves them unchanged.
@@ -84,9 +83,9 @@ class Client {
   /// As open_namespace(), for chunks that may be stored as a hot and a cold part
   /// (client/hot_cold.h). `planes` cover each byte of a chunk once. Empty: each K and V plane of
   /// the geometry is [tokens][heads][head_dim]. lookup_prompt(), estimate() and the calls for
-  /// blocks treat both parts as one chunk; all other calls see raw objects. The name must differ
-  /// from that of a plain namespace. kInvalidArgument: the planes, or a type other than bf16 and
-  /// f16.
+  /// blocks or chunks treat both parts as one chunk; all other calls see raw objects. The name must
+  /// differ from that of a plain namespace. kInvalidArgument: the planes, or a type other than bf16
+  /// and f16.
   StatusOr<NamespaceId> open_coded_namespace(const std::string& name,
                                              const Fingerprint& fingerprint,
                                              std::span<const CodedPlane> planes = {});
@@ -175,6 +174,13 @@ class Client {
   StatusOr<OpId> prefetch(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
   /// Erases on all nodes. If one does not answer, the status says so, because it may have a copy.
   StatusOr<OpId> erase(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
+  /// As erase() and prefetch(), for up to kPromptKeysMax chunks and with one code for each. In a
+  /// coded namespace they include the cold parts, except for a prefetch in KvForm::hot. A missing
+  /// cold part is no error. kInvalidArgument: the options name a node.
+  StatusOr<OpId> erase_chunks(NamespaceId ns, std::span<const ChunkKey> keys,
+                              const OpOptions& options);
+  StatusOr<OpId> prefetch_chunks(NamespaceId ns, std::span<const ChunkKey> keys, KvForm form,
+                                 const OpOptions& options);
   /// Lists at most `limit` (<= 512) objects after `cursor`, one node after the other, each in its
   /// own order. An object with copies appears once for each. A page may be short or empty; the end
   /// is reached only when the returned cursor is empty. If a node fails, the status reports it and
@@ -247,7 +253,7 @@ class Client {
   StatusOr<OpId> load_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
   /// Gathers the blocks into the save ring with one launch, then stores them. The engine must not
   /// change the blocks before blocks_gathered(). If the ring fills up, the remaining keys get
-  /// kResourceExhausted.
+  /// kResourceExhausted, unless the save is BlockOptions::in_parts.
   StatusOr<OpId> save_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
   /// Whether the device has read all blocks of a save. Lock-free. Not valid after the completion
   /// was taken.
@@ -318,6 +324,7 @@ class Client {
   std::vector<NodeInfo> nodes() const;
 
  private:
+  friend class Submitter;
   class Core;
   explicit Client(std::unique_ptr<Core> core);
   std::unique_ptr<Core> core_;

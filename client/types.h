@@ -26,7 +26,7 @@ namespace terrace {
 
 class Accelerator;   // kernels/accelerator.h
 class EngineDevice;  // kernels/engine/engine_device.h
-class OpObserver;    // client/pool/pool_context.h
+class OpObserver;    // client/ops/op_observer.h
 
 enum class OpId : uint64_t {};
 enum class LeaseId : uint64_t {};  // 0 if there is none

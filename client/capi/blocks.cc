@@ -30,6 +30,7 @@ class BlockCall {
     options_.user_tag = from.user_tag;
     options_.after = {from.stream, from.event};
     options_.by_layer = from.by_layer != 0;
+    options_.in_parts = from.in_parts != 0;
     for (const terrace_batch& batch : batches) TERRACE_RETURN_IF_ERROR(add(batch));
     return ok_status();
   }

@@ -5,6 +5,7 @@
 
 #include "base/limits.h"
 #include "client/capi/handle.h"
+#include "client/capi/terrace_hot_cold.h"
 #include "client/capi/terrace_prompt.h"
 
 namespace terrace::capi {
@@ -315,6 +316,21 @@ int32_t terrace_erase(terrace_client* client, uint32_t ns, const uint8_t* keys, 
                       const terrace_options* options, uint64_t* op) {
   return capi::submit(options, op, [&](const terrace::LookupOptions& to) {
     return client->client->erase(NamespaceId{ns}, capi::keys_of(keys, count), to);
+  });
+}
+int32_t terrace_erase_chunks(terrace_client* client, uint32_t ns, const uint8_t* keys, size_t count,
+                             const terrace_options* options, uint64_t* op) {
+  return capi::submit(options, op, [&](const terrace::LookupOptions& to) {
+    return client->client->erase_chunks(NamespaceId{ns}, capi::keys_of(keys, count), to);
+  });
+}
+int32_t terrace_prefetch_chunks(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                                size_t count, int32_t form, const terrace_options* options,
+                                uint64_t* op) {
+  const auto known = capi::form_of(form);
+  if (!known.ok()) return capi::report(known.status());
+  return capi::submit(options, op, [&](const terrace::LookupOptions& to) {
+    return client->client->prefetch_chunks(NamespaceId{ns}, capi::keys_of(keys, count), *known, to);
   });
 }
 int32_t terrace_list(terrace_client* client, uint32_t ns, const char* cursor, uint32_t limit,

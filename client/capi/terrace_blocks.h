@@ -23,8 +23,9 @@ typedef struct {
   void* stream;         /* a cudaStream_t: the device touches the blocks after its work so far */
   void* event;          /* a recorded cudaEvent_t, in place of the stream; or NULL */
   uint32_t deadline_ms; /* of waiting for the nodes; 0: the client's default */
-  uint32_t by_layer;    /* load of one batch: 1: first layers first, for terrace_wait_layer() */
+  uint32_t by_layer;    /* load: 1: first layers first, for terrace_wait_layer() */
   int32_t durability;   /* save */
+  uint64_t in_parts;    /* save: 1: waits for room in the ring, so it may have any size */
 } terrace_block_options;
 #define TERRACE_BLOCK_OPTIONS_INIT \
   { .size = sizeof(terrace_block_options) }
@@ -33,7 +34,7 @@ typedef struct {
 TERRACE_API int32_t terrace_load_blocks(terrace_client* client, const terrace_batch* batches,
                                         size_t count, const terrace_block_options* options,
                                         uint64_t* op);
-/* One gather for all batches. Keys that find no room in the save ring get RESOURCE_EXHAUSTED. */
+/* Without in_parts, keys that find no room in the save ring get RESOURCE_EXHAUSTED. */
 TERRACE_API int32_t terrace_save_blocks(terrace_client* client, const terrace_batch* batches,
                                         size_t count, const terrace_block_options* options,
                                         uint64_t* op);

@@ -40,8 +40,15 @@ TERRACE_API int32_t terrace_open_coded_namespace(terrace_client* client, const c
                                                  const terrace_fingerprint* fingerprint,
                                                  const terrace_coded_plane* planes, size_t count,
                                                  uint32_t* ns);
-/* Writes the keys of the cold parts of `count` chunks, for terrace_erase() or terrace_prefetch().
- */
+/* As terrace_erase() and terrace_prefetch(), for up to 2^20 chunks with their cold parts. The
+ * result has one code for each chunk. A prefetch in TERRACE_FORM_HOT leaves the cold parts out. */
+TERRACE_API int32_t terrace_erase_chunks(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                                         size_t count, const terrace_options* options,
+                                         uint64_t* op);
+TERRACE_API int32_t terrace_prefetch_chunks(terrace_client* client, uint32_t ns,
+                                            const uint8_t* keys, size_t count, int32_t form,
+                                            const terrace_options* options, uint64_t* op);
+/* Writes the keys of the cold parts of `count` chunks. */
 TERRACE_API void terrace_cold_keys(const uint8_t* keys, size_t count, uint8_t* cold_keys);
 /* NOLINTEND(modernize-use-using) */
 

@@ -69,20 +69,25 @@ ChunkCodec::ChunkCodec(std::vector<CodedPlane> planes, uint64_t chunk_bytes)
     : planes_(std::move(planes)),
       chunk_bytes_(chunk_bytes),
       hot_bytes_(sizeof(PartHeader)),
-      cold_bytes_max_(cold_table_end()) {
+      cold_bytes_max_(cold_head_bytes()) {
   for (const CodedPlane& plane : planes_) {
     shapes_.push_back({plane.tokens, plane.heads, plane.head_size, plane.token_stride,
                        plane.head_stride, plane.channel_stride, plane.keys ? kKeyBits : kValueBits,
                        plane.keys, plane.dtype == Dtype::f16});
     hot_bytes_ += hot_bytes_of(shapes_.back(), nullptr);
     cold_bytes_max_ += cold_bytes_max(shapes_.back());
+    marks_at_.push_back(hot_head_bytes());
     marks_bytes_ += kMarkBytes * shapes_.back().tiles();
     score_heads_ = std::max(score_heads_, plane.first_head + plane.heads);
     score_tokens_ = std::max(score_tokens_, plane.first_token + plane.tokens);
   }
 }
 
-uint64_t ChunkCodec::cold_table_end() const {
+uint64_t ChunkCodec::hot_head_bytes() const {
+  return sizeof(PartHeader) + marks_bytes_;
+}
+
+uint64_t ChunkCodec::cold_head_bytes() const {
   return sizeof(PartHeader) + planes_.size() * sizeof(uint32_t);
 }
 
@@ -141,7 +146,7 @@ uint64_t ChunkCodec::encode(std::span<const std::byte> chunk, const Scores& scor
   const std::vector<std::byte> marks = marks_for(scores);
   std::copy(marks.begin(), marks.end(), hot.begin() + sizeof(PartHeader));
   SplitMarks its_marks = marks.empty() ? nullptr : marks.data();
-  uint64_t hot_at = sizeof(PartHeader) + marks.size(), cold_at = cold_table_end();
+  uint64_t hot_at = sizeof(PartHeader) + marks.size(), cold_at = cold_head_bytes();
   for (size_t p = 0; p < planes_.size(); ++p) {
     const auto bytes = static_cast<uint32_t>(encode_plane(shapes_[p], &chunk[planes_[p].offset],
                                                           its_marks, &hot[hot_at], &cold[cold_at]));
@@ -159,39 +164,55 @@ uint64_t ChunkCodec::encode(std::span<const std::byte> chunk, const Scores& scor
   return cold_at;
 }
 
-bool ChunkCodec::belong_together(std::span<const std::byte> hot,
-                                 std::span<const std::byte> cold) const {
-  if (cold.size() < cold_table_end()) return false;
-  const auto header = value_at<PartHeader>(cold, 0);
-  uint64_t bytes = cold_table_end();
+ChunkCodec::Starts ChunkCodec::hot_starts(std::span<const std::byte> hot_head) const {
+  const auto kind = value_at<PartKind>(hot_head, 0);
+  if (kind != PartKind::hot && kind != PartKind::marked_hot) return {};
+  const bool marked = kind == PartKind::marked_hot;
+  uint64_t at = marked ? hot_head_bytes() : sizeof(PartHeader);
+  Starts starts(planes_.size() + 1, static_cast<uint32_t>(at));
   for (size_t p = 0; p < planes_.size(); ++p) {
-    bytes += value_at<uint32_t>(cold, sizeof(PartHeader) + p * sizeof(uint32_t));
+    at += hot_bytes_of(shapes_[p], marked ? &hot_head[marks_at_[p]] : nullptr);
+    starts[p + 1] = static_cast<uint32_t>(at);
   }
-  return header.kind == PartKind::cold && header.digest == value_at<PartHeader>(hot, 0).digest &&
-         bytes == cold.size();
+  if (at > hot_bytes_) return {};
+  return starts;
+}
+
+ChunkCodec::Starts ChunkCodec::cold_starts(std::span<const std::byte> hot_head,
+                                           std::span<const std::byte> cold_head,
+                                           uint64_t cold_bytes) const {
+  uint64_t at = cold_head_bytes();
+  if (cold_head.size() < at) return {};
+  const auto header = value_at<PartHeader>(cold_head, 0);
+  if (header.kind != PartKind::cold || header.digest != value_at<PartHeader>(hot_head, 0).digest)
+    return {};
+  Starts starts(planes_.size() + 1, static_cast<uint32_t>(at));
+  for (size_t p = 0; p < planes_.size(); ++p) {
+    at += value_at<uint32_t>(cold_head, sizeof(PartHeader) + p * sizeof(uint32_t));
+    starts[p + 1] = static_cast<uint32_t>(at);
+  }
+  if (at != cold_bytes) return {};
+  return starts;
+}
+
+size_t ChunkCodec::planes_before(uint64_t offset) const {
+  size_t count = offset == 0 ? 0 : planes_.size();
+  while (count > 0 && planes_[count - 1].offset >= offset) --count;
+  return count;
+}
+
+DecodeJob ChunkCodec::job_for(size_t plane, std::span<const std::byte> hot_head) const {
+  const bool marked = value_at<PartKind>(hot_head, 0) == PartKind::marked_hot;
+  return {.plane = shapes_[plane], .marks = marked ? &hot_head[marks_at_[plane]] : nullptr};
 }
 
 bool ChunkCodec::add_jobs(std::span<const std::byte> hot, std::span<const std::byte> cold,
                           const Destination& destination, std::vector<DecodeJob>* jobs) const {
-  const PartKind kind = value_at<PartHeader>(hot, 0).kind;
-  if (kind != PartKind::hot && kind != PartKind::marked_hot) return false;
-  SplitMarks marks = kind == PartKind::hot ? nullptr : &hot[sizeof(PartHeader)];
-  uint64_t hot_at = sizeof(PartHeader) + (marks == nullptr ? 0 : marks_bytes_);
-  uint64_t cold_at = cold_table_end();
+  const Starts in_hot = hot_starts(hot), in_cold = cold_starts(hot, cold, cold.size());
+  if (in_hot.empty() || in_cold.empty()) return false;
   for (size_t p = 0; p < planes_.size(); ++p) {
-    DecodeJob job{shapes_[p], destination(planes_[p].offset), hot.data() + hot_at, marks};
-    hot_at += hot_bytes_of(shapes_[p], marks);
-    if (hot_at > hot.size()) {
-      jobs->resize(jobs->size() - p);
-      return false;
-    }
-    if (marks != nullptr) marks += kMarkBytes * shapes_[p].tiles();
-    if (!cold.empty()) {
-      job.cold = cold.data() + cold_at;
-      job.cold_bytes = value_at<uint32_t>(cold, sizeof(PartHeader) + p * sizeof(uint32_t));
-      cold_at += job.cold_bytes;
-    }
-    jobs->push_back(job);
+    jobs->push_back({shapes_[p], destination(planes_[p].offset), hot.data() + in_hot[p],
+                     job_for(p, hot).marks, cold.data() + in_cold[p], in_cold[p + 1] - in_cold[p]});
   }
   return true;
 }

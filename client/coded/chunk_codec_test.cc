@@ -32,7 +32,6 @@ class ChunkCodecTest : public ::testing::Test {
   std::vector<std::byte> decode(std::span<const std::byte> hot, std::span<const std::byte> cold) {
     std::vector<std::byte> chunk(kChunkBytes);
     std::vector<DecodeJob> jobs;
-    if (!codec_.belong_together(hot, cold)) return {};
     if (!codec_.add_jobs(
             hot, cold, [&chunk](uint64_t at) { return &chunk[at]; }, &jobs))
       return {};

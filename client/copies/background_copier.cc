@@ -34,8 +34,11 @@ uint64_t name_of_job(const CopyJob& job) {
 }  // namespace
 
 struct BackgroundCopier::State {
-  State(Client* its_client, uint64_t bytes, ClientCounters* its_counters)
-      : client(its_client), buffer_bytes(bytes), counters(its_counters), stopped(bytes == 0) {}
+  State(Submitter* its_submitter, uint64_t bytes, ClientCounters* its_counters)
+      : submitter(its_submitter),
+        buffer_bytes(bytes),
+        counters(its_counters),
+        stopped(bytes == 0) {}
 
   void run();
   /// Nullopt: the copier stops.
@@ -43,7 +46,7 @@ struct BackgroundCopier::State {
   void job_ended(const CopyJob& job, const CopyResult& result);
   CopyJob take_first() TERRACE_REQUIRES(mutex);
 
-  Client* const client;
+  Submitter* const submitter;
   const uint64_t buffer_bytes;
   ClientCounters* const counters;
   const SystemClock clock{};
@@ -95,7 +98,7 @@ void BackgroundCopier::State::job_ended(const CopyJob& job, const CopyResult& re
 
 void BackgroundCopier::State::run() {
   name_this_thread("terrace-copy");
-  const StatusOr<std::unique_ptr<Copier>> created = Copier::create(client, buffer_bytes);
+  const StatusOr<std::unique_ptr<Copier>> created = Copier::create(submitter, buffer_bytes);
   {
     const MutexLock lock(&mutex);
     // Without a buffer, for example over RLIMIT_MEMLOCK with RDMA, the client works without copies.
@@ -105,8 +108,9 @@ void BackgroundCopier::State::run() {
   while (const std::optional<CopyJob> job = next_job()) job_ended(*job, (*created)->copy(*job));
 }
 
-BackgroundCopier::BackgroundCopier(Client* client, uint64_t buffer_bytes, ClientCounters* counters)
-    : state_(std::make_unique<State>(client, buffer_bytes, counters)) {}
+BackgroundCopier::BackgroundCopier(Submitter* submitter, uint64_t buffer_bytes,
+                                   ClientCounters* counters)
+    : state_(std::make_unique<State>(submitter, buffer_bytes, counters)) {}
 
 BackgroundCopier::~BackgroundCopier() {
   close();

@@ -11,8 +11,8 @@ namespace terrace {
 
 class BackgroundCopier {
  public:
-  /// `client` and `counters` outlive this object.
-  BackgroundCopier(Client* client, uint64_t buffer_bytes, ClientCounters* counters);
+  /// `submitter` and `counters` outlive this object.
+  BackgroundCopier(Submitter* submitter, uint64_t buffer_bytes, ClientCounters* counters);
   ~BackgroundCopier();
   /// Returns at once. Drops a job that finds the queue full, or that was done a moment ago.
   void add(CopyJob job);

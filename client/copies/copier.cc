@@ -8,7 +8,6 @@
 #include "base/limits.h"
 #include "base/system/buffer.h"
 #include "client/copies/node_calls.h"
-#include "client/pool/pool_thread.h"
 #include "client/session/put_codes.h"
 
 namespace terrace {
@@ -73,12 +72,13 @@ bool is_outdated(const CopiedObject& object, const KeyInfo& now) {
 /// Fetches a batch into one half of the buffer while the target stores the other half.
 class BufferedCopier final : public Copier {
  public:
-  BufferedCopier(Client* client, bool grows) : client_(client), grows_(grows), calls_(client) {}
+  BufferedCopier(Submitter* submitter, bool grows)
+      : submitter_(submitter), grows_(grows), calls_(submitter) {}
   ~BufferedCopier() override { release_buffer(); }
 
   Status allocate(uint64_t bytes) {
     TERRACE_ASSIGN_OR_RETURN(AlignedBuffer buffer, AlignedBuffer::allocate(bytes));
-    TERRACE_ASSIGN_OR_RETURN(const RegionId region, client_->register_memory(buffer.span()));
+    TERRACE_ASSIGN_OR_RETURN(const RegionId region, submitter_->register_memory(buffer.span()));
     release_buffer();
     buffer_ = std::move(buffer);
     region_ = region;
@@ -103,7 +103,7 @@ class BufferedCopier final : public Copier {
  private:
   void release_buffer() {
     // No operation uses the buffer, so it may be freed also if the client is closed or busy.
-    if (buffer_.size() > 0) (void)client_->unregister_memory(region_);
+    if (buffer_.size() > 0) (void)submitter_->unregister_memory(region_);
   }
 
   bool ended() const { return result_.failed_node != kAnyNode; }
@@ -217,11 +217,11 @@ class BufferedCopier final : public Copier {
   uint32_t layer_input_bytes(const ObjectDescription& description) const {
     const SectionSpec& first = description.sections.front();
     if (first.kind != SectionKind::auxiliary) return 0;
-    const StatusOr<uint32_t> tokens = client_->tokens_per_chunk(job_->ns);
-    if (!tokens.ok() || *tokens == 0) return 0;
-    const auto bytes = static_cast<uint32_t>(first.bytes / *tokens);
+    const auto ns = submitter_->namespaces().find(job_->ns);
+    if (!ns.ok() || (*ns)->tokens_per_chunk == 0) return 0;
+    const auto bytes = static_cast<uint32_t>(first.bytes / (*ns)->tokens_per_chunk);
     // A raw object may have such sections too. Its namespace has no layer inputs.
-    return client_->layer_input_keys(job_->ns, {}, bytes).ok() ? bytes : 0;
+    return for_layer_inputs(*ns, bytes).ok() ? bytes : 0;
   }
 
   void copy_batch(CopyBatch batch) {
@@ -271,7 +271,7 @@ class BufferedCopier final : public Copier {
     wanted.deadline = batch->deadline();
     const Completion done =
         calls_.finish(calls_.start(job_->from, wanted, [&](const auto& options) {
-          return client_->fetch(job_->ns, items, options);
+          return submitter_->fetch(job_->ns, items, options);
         }));
     if (ends_copying(done.status)) return give_up(job_->from, done.status);
     // The bytes of an object that was replaced meanwhile do not match its description.
@@ -310,7 +310,7 @@ class BufferedCopier final : public Copier {
     wanted.layer_input_bytes = batch->layer_input_bytes;
     wanted.deadline = batch->deadline();
     batch->put = calls_.start(job_->to, wanted, [&](const PutOptions& options) {
-      return client_->put(job_->ns, items, options);
+      return submitter_->put(job_->ns, items, options);
     });
   }
 
@@ -364,12 +364,12 @@ class BufferedCopier final : public Copier {
     if (keys.empty()) return;
     const Completion done =
         calls_.finish(calls_.start(job_->to, OpOptions(), [&](const OpOptions& options) {
-          return client_->erase(job_->ns, keys, options);
+          return submitter_->erase(job_->ns, keys, options);
         }));
     if (ends_copying(done.status)) (void)give_up(job_->to, done.status);
   }
 
-  Client* const client_;
+  Submitter* const submitter_;
   const bool grows_;
   NodeCalls calls_;
   AlignedBuffer buffer_;
@@ -381,9 +381,9 @@ class BufferedCopier final : public Copier {
 };
 }  // namespace
 
-StatusOr<std::unique_ptr<Copier>> Copier::create(Client* client, uint64_t buffer_bytes,
+StatusOr<std::unique_ptr<Copier>> Copier::create(Submitter* submitter, uint64_t buffer_bytes,
                                                  bool grows) {
-  auto copier = std::make_unique<BufferedCopier>(client, grows);
+  auto copier = std::make_unique<BufferedCopier>(submitter, grows);
   TERRACE_RETURN_IF_ERROR(copier->allocate(buffer_bytes));
   return std::unique_ptr<Copier>(std::move(copier));
 }

@@ -5,19 +5,12 @@
 #include <memory>
 #include <vector>
 
+#include "client/routing/copy_job.h"
 #include "client/terrace.h"
 
 namespace terrace {
 
-struct CopyJob {
-  NamespaceId ns{};
-  std::vector<ChunkKey> keys;  // any number, parents first
-  NodeId from{};
-  NodeId to{};
-  /// True: the copies are replicas, which `to` evicts first. False: `from` leaves, so they take
-  /// over its pins, and its durability if `to` has the tier.
-  bool keeps_source = true;
-};
+class Submitter;  // client/submit/submitter.h
 
 /// An object that `from` has lost meanwhile, or that only the shared tier has, counts nowhere.
 struct CopyResult {
@@ -33,10 +26,10 @@ struct CopyResult {
 /// Thread-confined, except for cancel().
 class Copier {
  public:
-  /// `client` outlives the copier. The engine sees no completions of the copier's operations.
+  /// `submitter` outlives the copier. The engine sees no completions of the copier's operations.
   /// An object that is larger than the buffer fails, unless the buffer `grows`. Errors: those of
   /// Client::register_memory().
-  static StatusOr<std::unique_ptr<Copier>> create(Client* client, uint64_t buffer_bytes,
+  static StatusOr<std::unique_ptr<Copier>> create(Submitter* submitter, uint64_t buffer_bytes,
                                                   bool grows = false);
   virtual ~Copier() = default;
   /// Blocks. A copy keeps the object's sections, raw key, worth, TTL, tags and parent.

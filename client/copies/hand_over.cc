@@ -32,7 +32,7 @@ struct PendingCopies {
 class HandOver {
  public:
   HandOver(Client* client, NodeId from, const HandOverOptions& options)
-      : client_(client), from_(from), options_(options), calls_(client) {}
+      : client_(client), from_(from), options_(options), calls_(Submitter::of(client)) {}
 
   CopyResult run(std::span<const NamespaceId> namespaces) {
     Status status = prepare(namespaces);
@@ -66,7 +66,8 @@ class HandOver {
     contents_.link();
     holders_.assign(contents_.objects().size(), kNoObject);
     for (const ListedObject& object : contents_.objects()) all_bytes_ += object.bytes;
-    TERRACE_ASSIGN_OR_RETURN(copier_, Copier::create(client_, kHandOverBufferBytes, true));
+    TERRACE_ASSIGN_OR_RETURN(copier_,
+                             Copier::create(Submitter::of(client_), kHandOverBufferBytes, true));
     return report();
   }
 

@@ -7,7 +7,8 @@
 #include <span>
 #include <utility>
 
-#include "client/pool/pool_context.h"
+#include "client/ops/op_observer.h"
+#include "client/submit/submitter.h"
 #include "kernels/mutex.h"
 
 namespace terrace {
@@ -18,7 +19,7 @@ class NodeCalls final : private OpObserver {
   /// The reply of describe() for so many keys fits into a message, whatever their section tables.
   static constexpr size_t kKeysPerCall = 64;
 
-  explicit NodeCalls(Client* client) : client_(client) {}
+  explicit NodeCalls(Submitter* submitter) : submitter_(submitter) {}
 
   /// Calls `submit(options)`, and returns a ticket for finish().
   template <class Options, class Submit>
@@ -38,7 +39,7 @@ class NodeCalls final : private OpObserver {
     Call& call = calls_.at(options.user_tag);
     if (op.ok()) {
       call.op = *op;
-      if (cancelled_) client_->cancel(*op);
+      if (cancelled_) submitter_->cancel(*op);
     } else {
       call.completion.emplace().status = op.status();
     }
@@ -60,7 +61,7 @@ class NodeCalls final : private OpObserver {
     const MutexLock lock(&mutex_);
     cancelled_ = true;
     for (const auto& [ticket, call] : calls_) {
-      if (call.op != OpId{} && !call.completion.has_value()) client_->cancel(call.op);
+      if (call.op != OpId{} && !call.completion.has_value()) submitter_->cancel(call.op);
     }
   }
 
@@ -70,7 +71,7 @@ class NodeCalls final : private OpObserver {
     LookupOptions uncounted;
     uncounted.uncounted = true;
     Completion done = finish(start(node, uncounted, [&](const LookupOptions& options) {
-      return client_->lookup(ns, keys, options);
+      return submitter_->lookup(ns, keys, options);
     }));
     TERRACE_RETURN_IF_ERROR(check_answer(done.status, done.keys.size(), keys.size()));
     return std::move(done.keys);
@@ -81,7 +82,7 @@ class NodeCalls final : private OpObserver {
   StatusOr<std::vector<ObjectDescription>> describe(NodeId node, NamespaceId ns,
                                                     std::span<const ChunkKey> keys) {
     Completion done = finish(start(node, OpOptions(), [&](const OpOptions& options) {
-      return client_->describe(ns, keys, options);
+      return submitter_->describe(ns, keys, options);
     }));
     // An object with a damaged header is lost, like one that was evicted.
     const Status status = done.status.code() == StatusCode::kDataLoss ? ok_status() : done.status;
@@ -113,7 +114,7 @@ class NodeCalls final : private OpObserver {
     completed_.notify_one();
   }
 
-  Client* const client_;
+  Submitter* const submitter_;
   Mutex mutex_;
   std::condition_variable_any completed_;
   std::map<uint64_t, Call> calls_ TERRACE_GUARDED_BY(mutex_);  // by ticket

@@ -78,7 +78,7 @@ inline ListedObject listed_object(const ChunkKey& key, NamespaceId ns,
 inline Status NodeContents::read(Client* client, NodeId node, NamespaceId ns,
                                  const std::function<Status()>& proceed) {
   TERRACE_ASSIGN_OR_RETURN(const uint32_t tokens, client->tokens_per_chunk(ns));
-  NodeCalls calls(client);
+  NodeCalls calls(Submitter::of(client));
   std::unordered_map<ChunkKey, uint32_t, ChunkKeyHash> indexes;
   std::vector<std::pair<uint32_t, ChunkKey>> parents;
   std::string cursor;

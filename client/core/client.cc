@@ -1,13 +1,68 @@
-// The SDK's public class, which forwards client/terrace.h to client/core/client_core.h.
+// The SDK's public class. It owns the parts of a client, and passes each call to one of them.
+#include <mutex>
 #include <system_error>
 
-#include "client/core/client_core.h"
+#include "base/limits.h"
+#include "client/copies/background_copier.h"
+#include "client/core/estimate.h"
+#include "client/core/open_namespace.h"
 #include "client/endpoints.h"
+#include "client/plan/saved_rates.h"
+#include "client/planned_load.h"
+#include "client/pool/pool_transfers.h"
 #include "client/session/fork_check.h"
 #include "client/session/grpc_control.h"
 #include "client/terrace.h"
 
 namespace terrace {
+
+class Client::Core {
+ public:
+  Core(const ClientConfig& config, std::vector<std::unique_ptr<ControlChannel>> controls)
+      : tables(config, std::move(controls)),
+        copier_(&submitter, config.copy_buffer_bytes, &tables.counters) {}
+  /// The loop's last tasks may still use the submitter and the copier.
+  ~Core() {
+    pool_.reset();
+    loop.join();
+  }
+
+  Status open() {
+    std::function<void(CopyJob)> copy;
+    if (tables.config.copy_buffer_bytes > 0)
+      copy = [this](CopyJob job) { copier_.add(std::move(job)); };
+    TERRACE_RETURN_IF_ERROR(loop.open(std::move(copy)));
+    if (tables.config.device == nullptr) return ok_status();
+    TERRACE_ASSIGN_OR_RETURN(pool_, PoolTransfers::create(&submitter, &tables));
+    return ok_status();
+  }
+  /// The loop closes last, because the others need it to end their requests.
+  void close() {
+    const std::lock_guard lock(close_mutex_);
+    if (pool_ != nullptr) pool_->close();
+    copier_.close();
+    loop.close();
+  }
+  StatusOr<PoolTransfers*> pool() const {
+    TERRACE_RETURN_IF_ERROR(loop.check_process());
+    if (pool_ != nullptr) return pool_.get();
+    return error(StatusCode::kFailedPrecondition,
+                 "the client has no device: name the one that holds the blocks in its config");
+  }
+
+  ClientTables tables;
+  ClientLoop loop{&tables};
+  Submitter submitter{&tables, &loop};
+
+ private:
+  BackgroundCopier copier_;
+  std::unique_ptr<PoolTransfers> pool_;  // null without a device
+  std::mutex close_mutex_;
+};
+
+Submitter* Submitter::of(Client* client) {
+  return &client->core_->submitter;
+}
 
 StatusOr<std::unique_ptr<Client>> Client::open(const ClientConfig& given) {
   TERRACE_RETURN_IF_ERROR(given.validate());
@@ -33,8 +88,7 @@ StatusOr<std::unique_ptr<Client>> Client::open(
   try {
     auto client =
         std::unique_ptr<Client>(new Client(std::make_unique<Core>(config, std::move(controls))));
-    TERRACE_RETURN_IF_ERROR(client->core_->open(client.get()));
-    if (config.device != nullptr) TERRACE_RETURN_IF_ERROR(client->core_->open_pool(client.get()));
+    TERRACE_RETURN_IF_ERROR(client->core_->open());
     return client;
   } catch (const std::system_error& failed) {  // the machine refuses a thread
     return error(StatusCode::kResourceExhausted,
@@ -46,7 +100,7 @@ StatusOr<std::unique_ptr<Client>> Client::open(
 Client::Client(std::unique_ptr<Core> core) : core_(std::move(core)) {}
 
 Client::~Client() {
-  if (core_->in_this_process()) {
+  if (core_->loop.in_this_process()) {
     core_->close();
   } else {
     // The threads and the rings belong to the parent process: using them here would harm it.
@@ -55,130 +109,174 @@ Client::~Client() {
 }
 
 void Client::close() {
-  if (core_->in_this_process()) core_->close();
+  if (core_->loop.in_this_process()) core_->close();
 }
 
 StatusOr<NamespaceId> Client::open_namespace(const std::string& name,
                                              const Fingerprint& fingerprint) {
   TERRACE_RETURN_IF_ERROR(fingerprint.validate());
-  return core_->open_namespace(info_of(name, fingerprint));
+  return open_on_nodes(&core_->tables, core_->loop, info_of(name, fingerprint));
 }
 StatusOr<NamespaceId> Client::open_coded_namespace(const std::string& name,
                                                    const Fingerprint& fingerprint,
                                                    std::span<const CodedPlane> planes) {
   TERRACE_RETURN_IF_ERROR(fingerprint.validate());
   TERRACE_ASSIGN_OR_RETURN(NamespaceInfo info, coded_info_of(name, fingerprint, planes));
-  return core_->open_namespace(std::move(info));
+  return open_on_nodes(&core_->tables, core_->loop, std::move(info));
 }
 StatusOr<RegionId> Client::register_memory(std::span<std::byte> memory) {
-  return core_->register_memory(memory);
+  return core_->submitter.register_memory(memory);
 }
 Status Client::unregister_memory(RegionId region) {
-  return core_->unregister_memory(region);
+  return core_->submitter.unregister_memory(region);
 }
 
 StatusOr<std::vector<ChunkKey>> Client::prefix_keys(NamespaceId ns,
                                                     std::span<const uint32_t> tokens,
                                                     uint32_t shard, std::string_view extra) const {
-  return core_->prefix_keys(ns, tokens, shard, extra);
+  TERRACE_ASSIGN_OR_RETURN(const auto info, core_->tables.namespaces.find(ns));
+  if (info->chunk_shape->raw()) {
+    return error(StatusCode::kInvalidArgument,
+                 "namespace \"" + info->name + "\" holds raw objects: it has no prefix keys");
+  }
+  KeyParts parts;
+  parts.fingerprint = info->digest;
+  parts.salt = core_->tables.config.tenant;
+  parts.kind = KeyKind::prefix;
+  parts.shard = shard;
+  parts.tokens_per_chunk = info->tokens_per_chunk;
+  parts.tokens = tokens;
+  parts.extra = extra;
+  return chain_keys(parts);
 }
+
 StatusOr<std::vector<ChunkKey>> Client::layer_input_keys(NamespaceId ns,
                                                          std::span<const ChunkKey> keys,
                                                          uint32_t token_bytes) const {
-  return core_->layer_input_keys(ns, keys, token_bytes);
+  TERRACE_ASSIGN_OR_RETURN(const auto chunks, core_->tables.namespaces.find(ns));
+  if (token_bytes == 0) {
+    return error(StatusCode::kInvalidArgument, "layer inputs of 0 bytes per token");
+  }
+  TERRACE_RETURN_IF_ERROR(for_layer_inputs(chunks, token_bytes).status());
+  std::vector<ChunkKey> inputs;
+  for (const ChunkKey& key : keys) inputs.push_back(layer_input_key(key, token_bytes));
+  return inputs;
 }
+
+StatusOr<uint32_t> Client::tokens_per_chunk(NamespaceId ns) const {
+  TERRACE_ASSIGN_OR_RETURN(const auto info, core_->tables.namespaces.find(ns));
+  return info->tokens_per_chunk;
+}
+
 StatusOr<ChunkKey> Client::raw_key(NamespaceId ns, std::string_view key) const {
-  return core_->raw_key(ns, key);
+  TERRACE_ASSIGN_OR_RETURN(const auto info, core_->tables.namespaces.find(ns));
+  if (key.size() > kRawKeyBytesMax) {
+    return error(StatusCode::kInvalidArgument, "raw key of " + std::to_string(key.size()) +
+                                                   " bytes; at most " +
+                                                   std::to_string(kRawKeyBytesMax));
+  }
+  KeyParts parts;
+  parts.fingerprint = info->digest;
+  parts.salt = core_->tables.config.tenant;
+  parts.kind = KeyKind::raw;
+  parts.extra = key;
+  return key_of(parts);
 }
 
 StatusOr<OpId> Client::lookup(NamespaceId ns, std::span<const ChunkKey> keys,
                               const LookupOptions& options) {
-  return core_->lookup(ns, keys, options);
+  return core_->submitter.lookup(ns, keys, options);
 }
 StatusOr<OpId> Client::match_prefix(NamespaceId ns, std::span<const GroupKeys> groups,
                                     const LookupOptions& options) {
-  return core_->match_prefix(ns, groups, options);
+  return core_->submitter.match_prefix(ns, groups, options);
 }
 StatusOr<OpId> Client::lookup_prompt(std::span<const PromptPart> parts,
                                      const PromptOptions& options) {
-  return core_->lookup_prompt(parts, options);
+  return core_->submitter.lookup_prompt(parts, options);
 }
 StatusOr<OpId> Client::describe(NamespaceId ns, std::span<const ChunkKey> keys,
                                 const OpOptions& options) {
-  return core_->describe(ns, keys, options);
+  return core_->submitter.describe(ns, keys, options);
 }
 void Client::add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder) {
-  core_->add_hints(ns, keys, holder);
-}
-StatusOr<uint32_t> Client::tokens_per_chunk(NamespaceId ns) const {
-  return core_->tokens_per_chunk(ns);
+  core_->submitter.add_hints(ns, keys, holder);
 }
 StatusOr<OpId> Client::fetch(NamespaceId ns, std::span<const FetchItem> items,
                              const FetchOptions& options) {
-  return core_->fetch(ns, items, options);
+  return core_->submitter.fetch(ns, items, options);
 }
 StatusOr<OpId> Client::put(NamespaceId ns, std::span<const PutItem> items,
                            const PutOptions& options) {
-  return core_->put(ns, items, options);
+  return core_->submitter.put(ns, items, options);
 }
 Status Client::source_ready(OpId put, uint32_t item, uint32_t first, uint32_t count) {
-  return core_->source_ready(put, item, first, count);
+  return core_->submitter.source_ready(put, item, first, count);
 }
 StatusOr<OpId> Client::generate_or_wait(NamespaceId ns, const ChunkKey& key,
                                         const GenerateOptions& options) {
-  return core_->generate_or_wait(ns, key, options);
+  return core_->submitter.generate_or_wait(ns, key, options);
 }
 void Client::release_right(const ComputeRight& right) {
-  core_->release_right(right);
+  core_->submitter.release_right(right);
 }
 StatusOr<OpId> Client::prefetch(NamespaceId ns, std::span<const ChunkKey> keys,
                                 const OpOptions& options) {
-  return core_->prefetch(ns, keys, options);
+  return core_->submitter.prefetch(ns, keys, options);
 }
 StatusOr<OpId> Client::erase(NamespaceId ns, std::span<const ChunkKey> keys,
                              const OpOptions& options) {
-  return core_->erase(ns, keys, options);
+  return core_->submitter.erase(ns, keys, options);
+}
+StatusOr<OpId> Client::erase_chunks(NamespaceId ns, std::span<const ChunkKey> keys,
+                                    const OpOptions& options) {
+  return core_->submitter.erase_chunks(ns, keys, options);
+}
+StatusOr<OpId> Client::prefetch_chunks(NamespaceId ns, std::span<const ChunkKey> keys, KvForm form,
+                                       const OpOptions& options) {
+  return core_->submitter.prefetch_chunks(ns, keys, form, options);
 }
 StatusOr<OpId> Client::list(NamespaceId ns, const std::string& cursor, uint32_t limit,
                             const OpOptions& options) {
-  return core_->list(ns, cursor, limit, options);
+  return core_->submitter.list(ns, cursor, limit, options);
 }
 StatusOr<OpId> Client::view(NamespaceId ns, std::span<const ChunkKey> keys,
                             const OpOptions& options) {
-  return core_->view(ns, keys, options, false);
+  return core_->submitter.view(ns, keys, options, false);
 }
 StatusOr<OpId> Client::device_view(NamespaceId ns, std::span<const ChunkKey> keys,
                                    const OpOptions& options) {
-  return core_->view(ns, keys, options, true);
+  return core_->submitter.view(ns, keys, options, true);
 }
 bool Client::view_valid(ViewId view) const {
-  return core_->in_this_process() && core_->views().valid(view);
+  return core_->loop.in_this_process() && core_->tables.views.valid(view);
 }
 Status Client::verify(ViewId view) const {
-  TERRACE_RETURN_IF_ERROR(core_->check_process());
-  return core_->views().verify(view);
+  TERRACE_RETURN_IF_ERROR(core_->loop.check_process());
+  return core_->tables.views.verify(view);
 }
 std::vector<ViewMemory> Client::view_memory() const {
-  if (!core_->in_this_process()) return {};
-  return core_->views().memory();
+  if (!core_->loop.in_this_process()) return {};
+  return core_->tables.views.memory();
 }
 uint64_t Client::view_memory_version() const {
-  return core_->in_this_process() ? core_->views().memory_version() : 0;
+  return core_->loop.in_this_process() ? core_->tables.views.memory_version() : 0;
 }
 void Client::release_view(ViewId view) {
-  core_->release_view(view);
+  core_->submitter.release_view(view);
 }
 void Client::cancel(OpId op) {
-  core_->cancel(op);
+  if (const StatusOr<PoolTransfers*> pool = core_->pool(); pool.ok()) (*pool)->cancel(op);
+  core_->submitter.cancel(op);
 }
 void Client::release(LeaseId lease) {
-  core_->release(lease);
+  core_->submitter.release(lease);
 }
 void Client::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
-  core_->touch(ns, keys);
+  core_->submitter.touch(ns, keys);
 }
 void Client::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) {
-  core_->report_output(ns, last, tokens);
+  core_->submitter.report_output(ns, last, tokens);
 }
 
 StatusOr<OpId> Client::load_blocks(std::span<const BlockBatch> batches,
@@ -200,49 +298,65 @@ Status Client::copy_blocks(const BlockBatch& from, std::span<const uint32_t> to,
 StatusOr<Estimate> Client::estimate(NamespaceId ns, std::span<const ChunkKey> keys,
                                     std::span<const KeyInfo> found,
                                     const EstimateOptions& options) const {
-  return core_->estimate(ns, keys, found, options);
+  TERRACE_RETURN_IF_ERROR(core_->loop.check_process());
+  return estimate_load(core_->tables, ns, keys, found, options);
 }
-void Client::report_compute(uint64_t tokens, std::chrono::nanoseconds elapsed) {
-  core_->report_compute(tokens, elapsed);
+
+void Client::report_compute(uint64_t tokens, Nanos elapsed) {
+  if (core_->loop.in_this_process())
+    core_->tables.measurements.add_prefill(tokens, elapsed, core_->tables.clock.now());
 }
+
+void Client::count_plan(const PlannedLoadReport& report) {
+  core_->tables.counters.plans.at(static_cast<size_t>(report.plan.kind)).add();
+  const int64_t saved_us = report.saved.count() / 1000;
+  if (saved_us > 0) core_->tables.counters.prefill_saved_us.add(static_cast<uint64_t>(saved_us));
+  if (saved_us < 0) core_->tables.counters.prefill_lost_us.add(static_cast<uint64_t>(-saved_us));
+  core_->tables.counters.chunks_given_up.add(report.given_up);
+  core_->tables.counters.bytes_in_vain.add(report.bytes_vain);
+}
+
 std::string Client::rates() const {
-  return core_->rates();
+  if (!core_->loop.in_this_process())
+    return {};  // another thread may have held the lock during the fork
+  return text_of_rates(core_->tables.measurements, core_->tables.nodes.endpoints(),
+                       core_->tables.clock.now(), unix_seconds());
 }
+
 void Client::add_rates(std::string_view rates) {
-  core_->add_rates(rates);
+  if (!core_->loop.in_this_process()) return;
+  resume_rates(rates, core_->tables.nodes.endpoints(), core_->tables.clock.now(), unix_seconds(),
+               &core_->tables.measurements);
 }
 
 uint32_t Client::layers_ready(OpId fetch) const {
-  return core_->completions().layers(fetch);
+  return core_->tables.completions.layers(fetch);
 }
 StatusOr<std::vector<uint32_t>> Client::keys_lost(OpId fetch) const {
-  TERRACE_RETURN_IF_ERROR(core_->check_process());
-  return core_->completions().keys_lost(fetch);
+  TERRACE_RETURN_IF_ERROR(core_->loop.check_process());
+  return core_->tables.completions.keys_lost(fetch);
 }
 Status Client::wait_layer(OpId fetch, uint32_t layer, std::chrono::milliseconds timeout) {
-  TERRACE_RETURN_IF_ERROR(core_->check_process());
-  return core_->completions().wait_layer(fetch, layer, timeout);
+  TERRACE_RETURN_IF_ERROR(core_->loop.check_process());
+  return core_->tables.completions.wait_layer(fetch, layer, timeout);
 }
 int Client::event_fd() const {
-  return core_->completions().event_fd();
+  return core_->tables.completions.event_fd();
 }
 size_t Client::drain(std::span<Completion> out) {
   // A forked child shares the eventfd with its parent: reading it would hide the parent's
   // completions.
-  return core_->in_this_process() ? core_->completions().drain(out) : 0;
+  return core_->loop.in_this_process() ? core_->tables.completions.drain(out) : 0;
 }
 StatusOr<Completion> Client::wait(OpId op, std::chrono::milliseconds timeout) {
-  TERRACE_RETURN_IF_ERROR(core_->check_process());
-  return core_->completions().wait(op, timeout);
+  TERRACE_RETURN_IF_ERROR(core_->loop.check_process());
+  return core_->tables.completions.wait(op, timeout);
 }
 
 ClientStatistics Client::statistics() const {
-  return core_->statistics();
-}
-void Client::count_plan(const PlannedLoadReport& report) {
-  core_->count_plan(report);
+  return core_->tables.counters.snapshot();
 }
 std::vector<NodeInfo> Client::nodes() const {
-  return core_->nodes();
+  return core_->tables.nodes.infos();
 }
 }  // namespace terrace

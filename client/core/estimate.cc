@@ -1,13 +1,11 @@
-// Client::estimate(): combines what a lookup found with what the client has measured.
+#include "client/core/estimate.h"
+
 #include <algorithm>
 #include <bit>
 #include <cmath>
 #include <optional>
 
-#include "client/core/client_core.h"
 #include "client/plan/planner.h"
-#include "client/plan/saved_rates.h"
-#include "client/planned_load.h"
 
 namespace terrace {
 namespace {
@@ -159,11 +157,10 @@ std::vector<ComputeTime> compute_times_of(const PrefillTime& prefill, uint64_t p
 }
 }  // namespace
 
-StatusOr<Estimate> Client::Core::estimate(NamespaceId ns, std::span<const ChunkKey> keys,
-                                          std::span<const KeyInfo> found,
-                                          const EstimateOptions& options) const {
-  TERRACE_RETURN_IF_ERROR(check_process());
-  TERRACE_ASSIGN_OR_RETURN(const Info info, namespaces_.find(ns));
+StatusOr<Estimate> estimate_load(const ClientTables& tables, NamespaceId ns,
+                                 std::span<const ChunkKey> keys, std::span<const KeyInfo> found,
+                                 const EstimateOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(const auto info, tables.namespaces.find(ns));
   if (info->chunk_shape->raw() || keys.size() != found.size()) {
     return error(
         StatusCode::kInvalidArgument,
@@ -181,16 +178,20 @@ StatusOr<Estimate> Client::Core::estimate(NamespaceId ns, std::span<const ChunkK
                      std::to_string(keys.size()) + " chunks");
   }
   ChunkShape shape{info->tokens_per_chunk, info->chunk_shape->bytes(),
-                   static_cast<uint32_t>(info->shape->layer_source.size())};
-  Rates rates = rates_now(measurements_, clock_.now());
-  std::vector<ChunkPlace> places = places_of(places_.find(keys), found, &rates.rates);
+                   static_cast<uint32_t>(info->chunk_shape->layer_source.size())};
+  Rates rates = rates_now(tables.measurements, tables.clock.now());
+  std::vector<ChunkPlace> places = places_of(tables.places.find(keys), found, &rates.rates);
   if (info->codec != nullptr)
-    count_decoding(*info->codec, measurements_.coding(), &shape, &places, &rates.rates);
+    count_decoding(*info->codec, tables.measurements.coding(), &shape, &places, &rates.rates);
+  for (NodeLoadRates& of_node : rates.rates) {
+    for (LoadRate& rate : of_node) rate.bytes_per_s /= 1 + std::max(0.0, options.other_bytes);
+  }
   const std::vector<ChunkPlace> input_places =
-      places_of(places_.find(inputs.keys), inputs.found, &rates.rates);
-  const PrefillMeasurements measured = measurements_.prefill();
+      places_of(tables.places.find(inputs.keys), inputs.found, &rates.rates);
+  const PrefillMeasurements measured = tables.measurements.prefill();
   const PrefillTime prefill = measured.times();
-  const Nanos deadline = options.deadline.count() > 0 ? options.deadline : config_.default_deadline;
+  const Nanos deadline =
+      options.deadline.count() > 0 ? options.deadline : tables.config.default_deadline;
   PlanRequest request;
   request.shape = shape;
   request.chunks = places;
@@ -219,26 +220,4 @@ StatusOr<Estimate> Client::Core::estimate(NamespaceId ns, std::span<const ChunkK
   return estimate;
 }
 
-void Client::Core::report_compute(uint64_t tokens, Nanos elapsed) {
-  if (in_this_process()) measurements_.add_prefill(tokens, elapsed, clock_.now());
-}
-
-void Client::Core::count_plan(const PlannedLoadReport& report) {
-  counters_.plans.at(static_cast<size_t>(report.plan.kind)).add();
-  const int64_t saved_us = report.saved.count() / 1000;
-  if (saved_us > 0) counters_.prefill_saved_us.add(static_cast<uint64_t>(saved_us));
-  if (saved_us < 0) counters_.prefill_lost_us.add(static_cast<uint64_t>(-saved_us));
-  counters_.chunks_given_up.add(report.given_up);
-  counters_.bytes_in_vain.add(report.bytes_vain);
-}
-
-std::string Client::Core::rates() const {
-  if (!in_this_process()) return {};  // another thread may have held the lock during the fork
-  return text_of_rates(measurements_, nodes_.endpoints(), clock_.now(), unix_seconds());
-}
-
-void Client::Core::add_rates(std::string_view rates) {
-  if (!in_this_process()) return;
-  resume_rates(rates, nodes_.endpoints(), clock_.now(), unix_seconds(), &measurements_);
-}
 }  // namespace terrace

@@ -8,7 +8,7 @@
 
 #include "base/check.h"
 #include "base/limits.h"
-#include "client/pool/pool_context.h"
+#include "client/ops/op_observer.h"
 
 namespace terrace {
 namespace {

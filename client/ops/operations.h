@@ -38,7 +38,7 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   /// Must be called once, before all other calls.
   void bind(ClientTransports* transports) { links_.bind(transports); }
 
-  // Called by Client::Core, and by operations over several nodes.
+  // Called by the Submitter, and by operations over several nodes.
   void submit(std::unique_ptr<ClientOp> op);
   /// Submits a part of an operation, with all of `head` but its id. Returns the part's id. `done`
   /// gets its completion on a later turn.

@@ -5,26 +5,11 @@
 #include <utility>
 
 #include "base/limits.h"
-#include "client/pool/coded_batch.h"
 #include "client/pool/load_meter.h"
 #include "client/pool/part_sizes.h"
 
 namespace terrace {
 namespace {
-
-constexpr size_t kViewPartsMax = 8, kRingPartsMax = 64;
-constexpr Nanos kHbmPause = seconds(1);
-
-std::vector<ChunkKey> keys_of(const LoadPart& part) {
-  std::vector<ChunkKey> keys;
-  keys.reserve(part.objects.size());
-  for (const uint32_t object : part.objects) keys.push_back(part.batch->keys[object]);
-  return keys;
-}
-
-bool is_view(LoadSource source) {
-  return source == LoadSource::hbm_view || source == LoadSource::dram_view;
-}
 
 /// A later chunk would overwrite an earlier one. Batches may use equal ids in different pools.
 Status check_blocks_differ(std::span<const uint32_t> block_ids) {
@@ -36,76 +21,59 @@ Status check_blocks_differ(std::span<const uint32_t> block_ids) {
                "load: block " + std::to_string(*twice) + " would be written to twice");
 }
 
-/// Appends the copies of the part's range of one view.
-void add_view(const LoadPart& part, uint32_t object, const ObjectView& view,
-              std::vector<CopyPiece>* out) {
-  uint64_t at = 0;
-  for (const ViewedSection& section : view.sections) {
-    for (const std::span<const std::byte> piece : section.pieces) {
-      const uint64_t begin = std::max(at, part.begin), end = std::min(at + piece.size(), part.end);
-      if (begin < end) {
-        part.batch->blocks.add_pieces(object, begin, piece.subspan(begin - at, end - begin),
-                                      PagedDirection::scatter, out);
-      }
-      at += piece.size();
-    }
+/// Refuses the chunks that the decoder found damaged. Returns the bytes of KV of the others.
+uint64_t take_decoded(const Placement& placement, Resolver* resolver, LoadPart* part) {
+  for (size_t job = 0; job < placement.jobs.size(); ++job) {
+    if (placement.jobs[job].damaged != 0) resolver->refuse(&part->reads[placement.job_reads[job]]);
   }
-}
-
-bool has_shape(const ObjectView& view, const ObjectShape& shape) {
-  return std::equal(view.sections.begin(), view.sections.end(), shape.sections.begin(),
-                    shape.sections.end(),
-                    [](const ViewedSection& a, const SectionSpec& b) { return a.spec == b; });
+  const auto good = [](const ChunkRead& read) {
+    return read.coded && read.code == StatusCode::kOk;
+  };
+  return static_cast<uint64_t>(std::ranges::count_if(part->reads, good)) * part->range.bytes;
 }
 }  // namespace
 
-Tier BlockLoader::Part::tier() const {
-  if (work.source == LoadSource::hbm_view) return Tier::hbm;
-  if (work.source == LoadSource::dram_view) return Tier::dram;
-  const auto* const most = std::max_element(answer.tier_bytes.begin(), answer.tier_bytes.end());
-  return static_cast<Tier>(most - answer.tier_bytes.begin());
+StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
+  TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.submitter->namespaces().find(batch.ns));
+  TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
+                           BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
+  TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
+  if (ns->codec != nullptr && blocks.object_bytes() > parts_.ring->bytes() / 2) {
+    return error(StatusCode::kInvalidArgument,
+                 "load: a chunk of a coded namespace has " + std::to_string(blocks.object_bytes()) +
+                     " bytes; load_ring_bytes must be at least twice that");
+  }
+  return LoadBatch{batch.ns,
+                   ns->chunk_shape,
+                   ns->codec,
+                   std::move(blocks),
+                   {batch.keys.begin(), batch.keys.end()},
+                   batch.place};
 }
 
 StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
-  if (options.by_layer && batches.size() != 1) {
-    return error(StatusCode::kInvalidArgument,
-                 "a load by layer of " + std::to_string(batches.size()) + " batches; it takes one");
-  }
   std::vector<LoadBatch> own;
-  std::vector<LoadSource> sources;
   for (const BlockBatch& batch : batches) {
-    TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.context->info(batch.ns));
-    const size_t count = batch.keys.size();
-    const uint64_t bytes = ns->chunk_shape->bytes();
-    TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
-                             BlockMap::create(*ns, batch.pool, batch.block_ids, count));
-    TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
-    if (options.meter != nullptr) options.meter->expected += count * bytes;
-    own.push_back({batch.ns,
-                   ns->chunk_shape,
-                   std::move(blocks),
-                   {batch.keys.begin(), batch.keys.end()},
-                   batch.place});
-    for (const bool local : parts_.device->reads_views() ? parts_.context->on_this_host(batch)
-                                                         : std::vector<bool>(count)) {
-      sources.push_back(local ? LoadSource::hbm_view : LoadSource::ring);
-    }
-    if (ns->codec == nullptr) continue;
-    if (bytes > parts_.ring->bytes() / 2) {
-      return error(StatusCode::kInvalidArgument,
-                   "load: a chunk of a coded namespace has " + std::to_string(bytes) +
-                       " bytes; load_ring_bytes must be at least twice that");
-    }
-    own.back().coded = std::make_shared<CodedBatch>(
-        ns->codec, batch, std::span(sources).last(count), &parts_.context->counters());
+    TERRACE_ASSIGN_OR_RETURN(LoadBatch one, checked(batch));
+    if (options.meter != nullptr) options.meter->expected += one.keys.size() * one.shape->bytes();
+    own.push_back(std::move(one));
   }
-  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.context->begin(options));
-  const auto load = std::make_shared<Load>(Load{
-      op, options.user_tag, options.by_layer,
-      LoadProgress(std::move(own), sources, options.by_layer, part_bytes(parts_.ring->bytes())),
-      clock_.now(), options.deadline});
-  load->meter = options.meter;
+  TERRACE_RETURN_IF_ERROR(parts_.submitter->check_submit({.deadline = options.deadline}));
+  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.operations->begin(options));
+  LoadProgress progress(own, options.by_layer, part_bytes(parts_.ring->bytes()));
+  const auto load = std::make_shared<Load>(
+      Load{op, options, std::move(progress), std::move(own), clock_.now(), options.deadline});
+  load->resolvers.reserve(batches.size());
+  for (size_t b = 0; b < batches.size(); ++b) {
+    const size_t chunks = batches[b].keys.size();
+    std::vector<bool> viewable(chunks);
+    if (parts_.device->reads_views()) viewable = parts_.submitter->on_this_host(batches[b]);
+    const Resolver& resolver =
+        load->resolvers.emplace_back(&load->batches[b], batches[b], std::move(viewable),
+                                     load->progress.in_ranges(b), parts_.counters);
+    for (uint32_t i = 0; i < chunks; ++i) load->progress.start(b, i, resolver.first_step(i));
+  }
   parts_.thread->post([this, load] {
     loads_.push_back(load);
     advance();
@@ -133,7 +101,7 @@ void BlockLoader::cancel(OpId op) {
 
 void BlockLoader::stop(Load* load, const Status& why) {
   load->stopped.update(why);
-  for (const OpId request : load->asking) parts_.client->cancel(request);
+  for (const OpId request : load->asking) parts_.submitter->cancel(request);
 }
 
 /// The loads take turns, one part each, so that a short load does not wait for a long one. Loads by
@@ -142,7 +110,7 @@ void BlockLoader::advance() {
   for (const bool by_layer : {true, false}) {
     for (auto it = loads_.begin(); it != loads_.end();) {
       const auto load = it++;
-      if ((*load)->by_layer != by_layer || !begin_part(load->get())) continue;
+      if ((*load)->options.by_layer != by_layer || !begin_part(load->get())) continue;
       loads_.splice(loads_.end(), loads_, load);
       if (it == loads_.end()) it = load;
     }
@@ -155,98 +123,79 @@ void BlockLoader::report(Load* load) {
   LoadProgress& progress = load->progress;
   if (!load->stopped.ok()) progress.fail_waiting(load->stopped);
   for (const uint32_t key : progress.take_lost()) {
-    parts_.context->mark_lost(load->op, key, progress.result().status);
+    parts_.operations->completions().mark_lost(load->op, {&key, 1}, progress.result().status);
   }
-  parts_.context->set_layers(load->op, progress.layers());
+  parts_.operations->completions().set_layers(load->op, progress.layers());
   if (!load->gate_open || !progress.ended()) return;
   Completion done = progress.result();
+  for (size_t b = 0; b < load->resolvers.size(); ++b) {
+    load->resolvers[b].count_decoded(std::span(done.key_codes).subspan(progress.first_key(b)));
+  }
   done.op = load->op;
-  done.user_tag = load->user_tag;
+  done.user_tag = load->options.user_tag;
   done.elapsed = clock_.now() - load->submitted;
-  parts_.context->publish(std::move(done));
+  parts_.operations->publish(std::move(done));
 }
 
 bool BlockLoader::begin_part(Load* load) {
   // Behind the gate a load holds its memory for as long as the engine's step takes.
   if (!load->stopped.ok() || (!load->gate_open && load->parts > 0)) return false;
-  return begin_find(load, LoadSource::find_cold) || begin_views(load, LoadSource::dram_view) ||
-         begin_views(load, LoadSource::hbm_view) || begin_fetch(load, LoadSource::parts) ||
-         begin_fetch(load, LoadSource::ring) || begin_find(load, LoadSource::find_hot);
+  // No layer is ready before all chunks are resolved, so that comes first.
+  constexpr std::array kSteps = {LoadStep::read_heads, LoadStep::find_cold, LoadStep::find_chunk,
+                                 LoadStep::dram_view,  LoadStep::hbm_view,  LoadStep::ring};
+  return std::ranges::any_of(kSteps, [&](LoadStep step) { return begin_part(load, step); });
 }
 
-bool BlockLoader::begin_views(Load* load, LoadSource source) {
-  const std::optional<LoadProgress::Next> next = load->progress.next(source);
-  if (!next || view_parts_ == kViewPartsMax || view_quota_full_) return false;
-  ++view_parts_;
+bool BlockLoader::begin_part(Load* load, LoadStep step) {
+  const std::optional<size_t> next = load->progress.next(step);
+  uint64_t& room = load->room_wanted[static_cast<size_t>(step)];
+  if (!next || !acquirer_.has_room(step, room)) return false;
+  const LoadProgress::Pass& pass = load->progress.pass(*next);
+  const LoadBatch& batch = load->batches[pass.batch];
+  const uint64_t ring = parts_.ring->bytes();
+  if (batch.codec != nullptr && load->asking.size() >= kCodedRequestsMax) return false;
+  if (step == LoadStep::ring && load->bytes_fetching >= fetched_bytes_max(ring)) return false;
   const auto part = std::make_shared<Part>(
-      Part{load, load->progress.take(source, objects_in(kPartBytesMax, next->bytes))});
-  part->views_released = views_released_;
-  if (clock_.now() < hbm_again_) part->work.source = LoadSource::dram_view;
-  ask(part, [this, &work = part->work](const OpOptions& options) {
-    return work.source == LoadSource::hbm_view
-               ? parts_.client->device_view(work.batch->ns, keys_of(work), options)
-               : parts_.client->view(work.batch->ns, keys_of(work), options);
-  });
+      Part{{&batch, *next, step, pass.range}, load, &load->resolvers[pass.batch]});
+  const std::deque<uint32_t>& waiting = pass.waiting[static_cast<size_t>(step)];
+  const size_t most = std::min(waiting.size(), chunks_in_part(batch, step, pass.range.bytes));
+  part->reads.reserve(most);
+  room = 0;
+  for (size_t i = 0; i < most; ++i) {
+    ChunkRead read = part->resolver->resolve(waiting[i], step, pass.range);
+    const uint64_t more = ring_bytes_of(read, step);
+    if (i > 0 && room + more > part_bytes(ring)) break;
+    room += more;
+    part->reads.push_back(std::move(read));
+  }
+  if (!acquirer_.has_room(step, room)) return false;
+  load->progress.take(*part);
+  acquirer_.begin(part.get(), std::exchange(room, 0));
+  ask(part);
   return true;
 }
 
-bool BlockLoader::begin_fetch(Load* load, LoadSource source) {
-  const std::optional<LoadProgress::Next> next = load->progress.next(source);
-  if (!next || ring_parts_ == kRingPartsMax) return false;
-  const LoadBatch& batch = *next->batch;
-  if (batch.coded != nullptr && load->asking.size() >= kCodedRequestsMax) return false;
-  if (load->bytes_fetching >= fetched_bytes_max(parts_.ring->bytes())) return false;
-  // One slot for the whole part: parts do not shrink to the gaps that others leave.
-  const size_t objects = objects_to_fetch(*next, parts_.ring->bytes());
-  const std::span<std::byte> slot = parts_.ring->take(objects * next->bytes);
-  if (slot.empty()) return false;
-  ++ring_parts_;
-  const auto part = std::make_shared<Part>(Part{load, load->progress.take(source, objects)});
-  part->slot = slot;
-  load->bytes_fetching += slot.size();
-  ask(part, [this, &part](const OpOptions& given) { return fetch(*part, given); });
-  return true;
-}
-
-StatusOr<OpId> BlockLoader::fetch(const Part& part, const OpOptions& given) const {
-  const LoadPart& work = part.work;
-  std::vector<CodedBatch::Fetched> objects;
-  if (work.source == LoadSource::parts) {
-    objects = work.batch->coded->to_fetch(work, part.slot);
-  } else {
-    for (size_t i = 0; i < work.objects.size(); ++i)
-      objects.push_back({work.batch->keys[work.objects[i]], part.slot_of(i)});
-  }
-  std::vector<Fragment> fragments(objects.size());
-  std::vector<FetchItem> items(objects.size());
-  for (size_t i = 0; i < items.size(); ++i) {
-    fragments[i] = parts_.ring->fragment(work.begin, objects[i].into);
-    items[i] = {objects[i].key, {&fragments[i], 1}};
-  }
-  FetchOptions options{given};
-  options.uncounted = work.begin > 0;
-  options.by_object = true;
-  if (part.load->meter != nullptr && work.source == LoadSource::ring) {
-    options.bytes_arrived = &part.load->meter->arrived;
-  }
-  return parts_.client->fetch(work.batch->ns, items, options);
-}
-
-void BlockLoader::ask(const PartPointer& part,
-                      const std::function<StatusOr<OpId>(const OpOptions&)>& submit) {
+void BlockLoader::ask(const PartPointer& part) {
   Load& load = *part->load;
   part->began = clock_.now();
+  part->metered = load.options.meter != nullptr && part->step == LoadStep::ring &&
+                  std::ranges::none_of(part->reads, &ChunkRead::coded);
   if (load.asking.empty()) load.asking_since = part->began;
   const Nanos left = load.time_left - (part->began - load.asking_since);
   ++load.parts;
+  load.bytes_fetching += part->slot.size();
   part->request = parts_.thread->request(
       [&](OpOptions options) -> StatusOr<OpId> {
         if (left <= Nanos(0)) return error(StatusCode::kDeadlineExceeded, "the deadline passed");
         options.deadline = std::chrono::ceil<milliseconds>(left);
-        options.place = part->work.batch->place;
-        return submit(options);
+        options.place = part->batch->place;
+        return acquirer_.request(part.get(), options,
+                                 part->metered ? &load.options.meter->arrived : nullptr);
       },
-      [this, part](Completion answer) { answered(part, std::move(answer)); });
+      [this, part](Completion answer) {
+        answered(part, std::move(answer));
+        advance();
+      });
   load.asking.insert(part->request);
 }
 
@@ -254,138 +203,116 @@ void BlockLoader::answered(const PartPointer& part, Completion answer) {
   Load& load = *part->load;
   load.asking.erase(load.asking.find(part->request));
   if (load.asking.empty()) load.time_left -= clock_.now() - load.asking_since;
-  part->answer = std::move(answer);
   load.bytes_fetching -= part->slot.size();
-  const LoadPart& work = part->work;
-  if (work.source == LoadSource::find_hot || work.source == LoadSource::find_cold) {
-    --load.parts;
-    route(*part);
-    return advance();
-  }
-  std::vector<StatusCode>& codes = part->answer.key_codes;
-  const size_t asked_max = work.objects.size() * (work.source == LoadSource::parts ? 2 : 1);
-  while (codes.size() < asked_max) codes.push_back(key_code(part->answer, codes.size()));
-  if (is_view(work.source)) check_views(part.get());
-  if (work.source == LoadSource::parts) {
-    part->jobs = work.batch->coded->arrived(work, part->slot, &codes);
-  }
-  if (!part->slot.empty()) advance();  // the next fetch runs while a CPU copies or decodes
-  if (load.meter != nullptr && work.source != LoadSource::ring) {
-    const auto good =
-        static_cast<uint64_t>(std::count(codes.begin(), codes.end(), StatusCode::kOk));
-    load.meter->arrived += good * work.bytes_each();
-  }
-  if (load.gate_open) {
-    scatter(part);
-  } else {
-    load.at_gate.emplace_back([this, part] { scatter(part); });
-  }
-  advance();
-}
-
-/// Afterwards the code of a key is kOk only if the device can read its view.
-void BlockLoader::check_views(Part* part) {
-  std::vector<StatusCode>& codes = part->answer.key_codes;
-  part->answer.views.resize(codes.size());
-  mappings_.update();
-  for (size_t i = 0; i < codes.size(); ++i) {
-    const ObjectView& view = part->answer.views[i];
-    if (codes[i] != StatusCode::kOk) continue;
-    ++views_granted_;
-    if (!has_shape(view, *part->work.batch->shape) || !mappings_.readable(view)) {
-      codes[i] = StatusCode::kFailedPrecondition;
+  part->answer = std::move(answer);
+  acquirer_.answered(part.get());
+  if (!is_source(part->step)) return end_part(part.get(), ok_status());
+  if (part->step == LoadStep::ring) advance();  // the next fetch runs while a CPU copies or decodes
+  if (load.options.meter != nullptr && !part->metered) {
+    for (const ChunkRead& read : part->reads) {
+      if (read.first.code == StatusCode::kOk) load.options.meter->arrived += part->range.bytes;
     }
   }
-  const auto has = [&codes](StatusCode code) {
-    return std::count(codes.begin(), codes.end(), code);
-  };
-  if (part->work.source == LoadSource::hbm_view) {
-    if (has(StatusCode::kOk) == 0) hbm_again_ = clock_.now() + kHbmPause;
-  } else if (has(StatusCode::kResourceExhausted) > 0 && views_granted_ > part->views_released) {
-    // This client had views while the node answered.
-    part->waits_for_quota = true;
-    view_quota_full_ = views_granted_ > views_released_;
-  }
+  if (load.gate_open) return place(part);
+  load.at_gate.emplace_back([this, part] { place(part); });
 }
 
-void BlockLoader::scatter(const PartPointer& part) {
-  const LoadPart& work = part->work;
+void BlockLoader::place(const PartPointer& part) {
   const Status& stopped = part->load->stopped;
   // A planned load gives up a slow node, and still wants what the others have delivered.
-  const bool wanted = part->load->meter != nullptr && stopped.code() == StatusCode::kCancelled;
-  if (!stopped.ok() && !wanted) return end_part(*part, stopped);
-  if (!part->jobs.empty()) return decode(part);
-  std::vector<CopyPiece> pieces;
-  for (size_t i = 0; i < work.objects.size(); ++i) {
-    if (part->answer.key_codes[i] != StatusCode::kOk) continue;
-    if (work.source == LoadSource::ring) {
-      work.batch->blocks.add_pieces(work.objects[i], work.begin, part->slot_of(i),
-                                    PagedDirection::scatter, &pieces);
-    } else {
-      add_view(work, work.objects[i], part->answer.views[i], &pieces);
-    }
-  }
-  if (pieces.empty()) return end_part(*part, ok_status());
-  parts_.context->counters().scatters.add();
-  parts_.scatters->start(pieces, std::nullopt, [this, part](const Status& copied) {
-    parts_.thread->post([this, part, copied] {
-      end_part(*part, copied);
+  const bool wanted =
+      part->load->options.meter != nullptr && stopped.code() == StatusCode::kCancelled;
+  if (!stopped.ok() && !wanted) return end_part(part.get(), stopped);
+  copy(part, head_copies(*part), [this, part] {
+    for (ChunkRead& read : part->reads) part->resolver->check(part->range, &read);
+    part->placement = placement_of(*part);
+    copy(part, std::exchange(part->placement.copies, {}), [this, part] { decode(part); });
+  });
+}
+
+/// `then` runs after the copies. If the device fails, the part ends instead.
+void BlockLoader::copy(const PartPointer& part, std::span<const CopyPiece> pieces,
+                       std::function<void()> then) {
+  if (pieces.empty()) return then();
+  parts_.counters->scatters.add();
+  parts_.scatters->start(pieces, std::nullopt,
+                         [this, part, then = std::move(then)](const Status& copied) {
+                           parts_.thread->post([this, part, then, copied] {
+                             copied.ok() ? then() : end_part(part.get(), copied);
+                             advance();
+                           });
+                         });
+}
+
+void BlockLoader::decode(const PartPointer& part) {
+  if (part->placement.jobs.empty()) return end_part(part.get(), ok_status());
+  parts_.counters->scatters.add();
+  parts_.scatters->decode(&part->placement.jobs, [this, part,
+                                                  began = clock_.now()](const Status& status) {
+    parts_.thread->post([this, part, status, began, ended = clock_.now()] {
+      if (status.ok()) {
+        const uint64_t bytes = take_decoded(part->placement, part->resolver, part.get());
+        // Launches run one after the other.
+        parts_.measurements->add_decode(part->resolver->exact(), bytes,
+                                        ended - std::max(began, std::exchange(decoded_at_, ended)));
+      }
+      end_part(part.get(), status);
       advance();
     });
   });
 }
 
-void BlockLoader::end_part(const Part& part, const Status& copied) {
-  const LoadPart& work = part.work;
-  const uint64_t before = part.load->progress.result().bytes;
-  for (size_t i = 0; i < work.objects.size(); ++i) settle(part, i, copied);
-  --part.load->parts;
-  if (work.source == LoadSource::parts) {
-    if (copied.ok()) part.load->progress.add_bytes(part.answer);
-    erase_useless(work);
-  }
-  if (!is_view(work.source)) {
-    --ring_parts_;
-    return parts_.ring->give_back(part.slot);
-  }
-  --view_parts_;
-  for (const ObjectView& view : part.answer.views) {
-    if (view.id == ViewId{}) continue;
-    parts_.client->release_view(view.id);
-    ++views_released_;
-    view_quota_full_ = false;
-  }
-  const uint64_t bytes = part.load->progress.result().bytes - before;
-  parts_.context->counters().bytes_from_views.add(bytes);
-  if (bytes == 0) return;
-  // The parts in flight share the bus. The time at the gate is the engine's.
-  parts_.context->add_view_rate(work.batch->keys[work.objects[0]], part.tier(),
-                                bytes * (view_parts_ + 1),
-                                clock_.now() - std::max(part.began, part.load->opened));
+/// Nullopt: the chunk has ended in this pass, with its code.
+std::optional<LoadStep> BlockLoader::next_step(Part* part, size_t index) const {
+  ChunkRead& read = part->reads[index];
+  if (is_source(part->step)) return acquirer_.next_source(*part, read);
+  const std::vector<KeyInfo>& found = part->answer.keys;
+  const KeyInfo info = index < found.size() ? found[index] : KeyInfo{.code = read.first.code};
+  const LoadStep next = part->step == LoadStep::read_heads
+                            ? part->resolver->take_heads(&read)
+                            : part->resolver->found(part->step, info, &read);
+  return read.code == StatusCode::kOk ? std::optional(next) : std::nullopt;
 }
 
-/// Decides what has come of one object of a part.
-void BlockLoader::settle(const Part& part, size_t index, const Status& copied) {
-  LoadProgress& progress = part.load->progress;
-  const LoadPart& work = part.work;
-  const uint32_t object = work.objects[index];
-  const StatusCode code = part.answer.key_codes[index];
-  const bool viewed = is_view(work.source);
-  if (!copied.ok()) return progress.failed(work, object, copied);
-  if (code == StatusCode::kOk) {
-    // Only now, after the device has read the view, does its validity mean anything.
-    if (viewed && !parts_.client->view_valid(part.answer.views[index].id)) {
-      return progress.retry(work, object, LoadSource::ring);
+void BlockLoader::end_part(Part* part, const Status& placed) {
+  LoadProgress& progress = part->load->progress;
+  uint64_t bytes = 0;
+  for (size_t i = 0; i < part->reads.size(); ++i) {
+    const ChunkRead& read = part->reads[i];
+    if (!placed.ok()) {
+      progress.failed(part->pass, read.chunk, placed);
+    } else if (const std::optional<LoadStep> next = next_step(part, i)) {
+      progress.move_on(*part, read.chunk, *next);
+    } else if (read.code == StatusCode::kOk) {
+      bytes += read.bytes;
+      progress.arrived(*part);
+    } else {
+      const Status& said = part->answer.status;
+      progress.failed(part->pass, read.chunk, said.code() == read.code ? said : Status(read.code));
     }
-    return work.source == LoadSource::parts ? progress.decoded(work)
-                                            : progress.arrived(work, part.tier());
   }
-  if (!viewed || code == StatusCode::kNotFound || code == StatusCode::kDeadlineExceeded) {
-    const Status& said = part.answer.status;
-    return progress.failed(work, object, said.code() == code ? said : Status(code));
-  }
-  const bool again = work.source == LoadSource::hbm_view ||
-                     (part.waits_for_quota && code == StatusCode::kResourceExhausted);
-  progress.retry(work, object, again ? LoadSource::dram_view : LoadSource::ring);
+  progress.add_bytes(*part, bytes);
+  if (is_view(part->step) && bytes > 0) count_viewed(*part, bytes);
+  --part->load->parts;
+  acquirer_.release(*part);
+  const std::vector<ChunkKey> useless = part->resolver->take_useless();
+  if (useless.empty()) return;
+  parts_.thread->request(
+      [&](const OpOptions& options) {
+        return parts_.submitter->erase(part->batch->ns, useless, options);
+      },
+      [](const Completion&) {});
+}
+
+void BlockLoader::count_viewed(const Part& part, uint64_t bytes) const {
+  parts_.counters->bytes_from_views.add(bytes);
+  const uint32_t node = parts_.submitter->holder_of(part.reads[0].first.key);
+  if (node == kNoSlot) return;
+  // The parts in flight share the bus. The time at the gate is the engine's.
+  TierBytes delivered{};
+  delivered[static_cast<size_t>(tier_of_view(part.step))] = bytes * acquirer_.view_parts();
+  const Nanos now = clock_.now();
+  parts_.measurements->add_load(node, delivered, false,
+                                now - std::max(part.began, part.load->opened), now);
 }
 }  // namespace terrace

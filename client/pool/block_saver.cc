@@ -19,31 +19,49 @@ Status check_descriptions(const BlockBatch& batch) {
 }
 }  // namespace
 
+StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t first_key) const {
+  TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.submitter->namespaces().find(batch.ns));
+  TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
+                           BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
+  TERRACE_RETURN_IF_ERROR(check_descriptions(batch));
+  Batch own{batch.ns, batch.place.home, std::move(blocks)};
+  if (ns->codec != nullptr) {
+    TERRACE_RETURN_IF_ERROR(ns->codec->check(batch.scores, batch.keys.size()));
+    own.encodes = batch.form != KvForm::automatic ||
+                  parts_.measurements->coding().parts_pay(ns->codec->usual_share());
+    own.scores.assign(batch.scores.values.begin(), batch.scores.values.end());
+    own.score_heads = batch.scores.heads;
+    own.score_tokens = batch.scores.tokens;
+  }
+  const auto retention = std::make_shared<const Retention>(batch.retention);
+  own.chunks.reserve(batch.keys.size());
+  for (size_t i = 0; i < batch.keys.size(); ++i) {
+    own.chunks.push_back({first_key + i, batch.keys[i], std::span<std::byte>(),
+                          batch.raw_keys.empty() ? "" : std::string(batch.raw_keys[i]),
+                          batch.recompute_us.empty() ? 0 : batch.recompute_us[i], retention,
+                          batch.parent && i > 0 ? batch.keys[i - 1] : batch.parent,
+                          ns->codec != nullptr ? ns : nullptr,
+                          i < batch.exact_first ? KvForm::exact : batch.form});
+  }
+  return own;
+}
+
 StatusOr<OpId> BlockSaver::submit(std::span<const BlockBatch> batches,
                                   const BlockOptions& options) {
-  std::vector<BlockMap> maps;
-  std::vector<std::shared_ptr<const NamespaceInfo>> namespaces;
-  for (const BlockBatch& batch : batches) {
-    TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.context->info(batch.ns));
-    TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
-                             BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
-    TERRACE_RETURN_IF_ERROR(check_descriptions(batch));
-    if (ns->codec != nullptr)
-      TERRACE_RETURN_IF_ERROR(ns->codec->check(batch.scores, batch.keys.size()));
-    namespaces.push_back(ns);
-    maps.push_back(std::move(blocks));
-  }
-  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.context->begin(options));
   const auto save = std::make_shared<Save>();
+  for (const BlockBatch& batch : batches) {
+    TERRACE_ASSIGN_OR_RETURN(Batch own, checked(batch, save->waiting));
+    save->batches.push_back(std::move(own));
+    save->waiting += batch.keys.size();
+  }
+  TERRACE_RETURN_IF_ERROR(parts_.submitter->check_submit({.deadline = options.deadline}));
+  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.operations->begin(options));
   save->options = options;
   save->submitted = clock_.now();
   save->result.op = op;
   save->result.user_tag = options.user_tag;
-  std::vector<CopyPiece> pieces;
-  for (size_t b = 0; b < batches.size(); ++b) {
-    take_slots(batches[b], maps[b], namespaces[b], save.get(), &pieces);
-  }
-  if (!pieces.empty()) parts_.context->counters().gathers.add();
+  save->result.key_codes.assign(save->waiting, StatusCode::kResourceExhausted);
+  const std::vector<CopyPiece> pieces = take_slots(save.get());
   parts_.thread->post([this, op, save] { saves_[op] = save; });
   // The operation cannot end before this thread has published that its gather is done.
   const auto ordered = std::make_shared<Mutex>();
@@ -53,95 +71,126 @@ StatusOr<OpId> BlockSaver::submit(std::span<const BlockBatch> batches,
         const MutexLock after_submit(ordered.get());
         parts_.thread->post([this, save, status] { gathered(save.get(), status); });
       });
-  if (done) parts_.context->set_layers(op, 1);
+  if (done && save->waiting == 0) parts_.operations->completions().set_layers(op, 1);
   return op;
 }
 
-void BlockSaver::take_slots(const BlockBatch& batch, const BlockMap& blocks,
-                            const std::shared_ptr<const NamespaceInfo>& ns, Save* save,
-                            std::vector<CopyPiece>* pieces) const {
-  Completion& result = save->result;
-  const size_t first = result.key_codes.size();
-  result.key_codes.resize(first + batch.keys.size(), StatusCode::kResourceExhausted);
-  const auto retention = std::make_shared<const Retention>(batch.retention);
-  const bool encodes =
-      ns->codec != nullptr && (batch.form != KvForm::automatic ||
-                               parts_.context->coding_rates().parts_pay(ns->codec->usual_share()));
-  const size_t scores = batch.scores.values.size() / batch.keys.size();
-  for (size_t i = 0; i < batch.keys.size(); ++i) {
-    const std::span<std::byte> slot = parts_.ring->take(blocks.object_bytes());
-    if (slot.empty()) {
-      return result.status.update(error(
-          StatusCode::kResourceExhausted,
-          "the save ring of " + std::to_string(parts_.ring->bytes()) + " bytes has no room for " +
-              std::to_string(batch.keys.size() - i) + " chunks: raise save_ring_bytes"));
+/// Chooses the next part of the save, and returns its gather.
+std::vector<CopyPiece> BlockSaver::take_slots(Save* save) const {
+  SlotRing& ring = *parts_.ring;
+  const bool in_parts = save->options.in_parts;
+  std::vector<CopyPiece> pieces;
+  uint64_t taken = 0;
+  for (Batch& batch : save->batches) {
+    const uint64_t bytes = batch.blocks.object_bytes();
+    while (batch.end < batch.chunks.size() &&
+           !(in_parts && taken > 0 && taken + bytes > ring.bytes() / 4)) {
+      const std::span<std::byte> slot = batch.chunks[batch.end].slot = ring.take(bytes);
+      if (slot.empty()) break;
+      batch.blocks.add_pieces(batch.end++, 0, slot, PagedDirection::gather, &pieces);
+      taken += bytes;
+      ++save->in_ring;
+      --save->waiting;
     }
-    blocks.add_pieces(i, 0, slot, PagedDirection::gather, pieces);
-    std::deque<SavedChunk>& chunks = save->chunks[{batch.ns, batch.place.home}];
-    chunks.push_back({first + i, batch.keys[i], slot,
-                      batch.raw_keys.empty() ? "" : std::string(batch.raw_keys[i]),
-                      batch.recompute_us.empty() ? 0 : batch.recompute_us[i], retention,
-                      batch.parent && i > 0 ? batch.keys[i - 1] : batch.parent,
-                      ns->codec != nullptr ? ns : nullptr,
-                      i < batch.exact_first ? KvForm::exact : batch.form});
-    if (!encodes) continue;
-    const std::span<const float> own = batch.scores.values.subspan(i * scores, scores);
-    save->encodings.push_back(
-        {&chunks.back(), {own.begin(), own.end()}, batch.scores.heads, batch.scores.tokens});
+    const size_t rest = batch.chunks.size() - batch.end;
+    if (rest == 0) continue;
+    if (in_parts && ring.could_hold(bytes)) break;
+    save->result.status.update(
+        error(StatusCode::kResourceExhausted, "the save ring of " + std::to_string(ring.bytes()) +
+                                                  " bytes has no room for " + std::to_string(rest) +
+                                                  " chunks: raise save_ring_bytes"));
+    batch.chunks.resize(batch.end);
+    save->waiting -= rest;
   }
+  if (taken > 0) parts_.counters->gathers.add();
+  return pieces;
 }
 
 void BlockSaver::gathered(Save* save, const Status& status) {
-  parts_.context->set_layers(save->result.op, 1);
-  save->puts.emplace(ObjectPuts::Parts{parts_.client, parts_.thread, parts_.ring}, save->options,
-                     &save->result, [this, save] { end(save); });
-  const Status usable =
-      save->cancelled ? error(StatusCode::kCancelled, "the save was cancelled") : status;
-  if (!usable.ok()) save->puts->stop(usable);
-  if (!usable.ok() || save->encodings.empty()) return put(save);
+  if (save->waiting == 0) parts_.operations->completions().set_layers(save->result.op, 1);
+  save->stopped.update(status);
+  if (save->in_ring == 0) return end_part(save);
+  save->puts.emplace(ObjectPuts::Parts{parts_.submitter, parts_.thread, parts_.ring}, save->options,
+                     &save->result, [this, save] { end_part(save); });
+  if (!save->stopped.ok()) save->puts->stop(save->stopped);
+  if (!save->stopped.ok() || std::ranges::none_of(save->batches, &Batch::encodes)) return put(save);
   parts_.encoder->post([this, save] {
-    for (const Encoding& encoding : save->encodings) encode(encoding);
+    for (Batch& batch : save->batches) encode(&batch);
     parts_.thread->post([this, save] { put(save); });
   });
 }
 
 /// Values without the statistics of KV grow. Their chunk stays whole.
-void BlockSaver::encode(const Encoding& encoding) {
-  SavedChunk& chunk = *encoding.chunk;
-  const ChunkCodec& codec = *chunk.coded->codec;
-  encoded_.resize(std::max<size_t>(encoded_.size(), codec.parts_bytes_max()));
-  const uint64_t cold_bytes = codec.encode(
-      chunk.slot, {encoding.scores, encoding.score_heads, encoding.score_tokens}, encoded_);
-  if (codec.hot_bytes() + cold_bytes >= chunk.slot.size()) return;
-  std::copy_n(encoded_.begin(), codec.hot_bytes() + cold_bytes, chunk.slot.begin());
-  chunk.cold_bytes = cold_bytes;
-  parts_.context->counters().chunks_coded.add();
-}
-
-void BlockSaver::put(Save* save) {
-  if (save->chunks.empty()) return end(save);
-  for (const auto& [target, chunks] : save->chunks) {
-    ObjectPuts::Group group{target.first, target.second};
-    for (const SavedChunk& chunk : chunks) {
-      group.chunks.push_back(&chunk);
-      if (group.chunks.size() < kKeysPerRequestMax / 2 && &chunk != &chunks.back()) continue;
-      save->puts->start(group);
-      group.chunks.clear();
-    }
+void BlockSaver::encode(Batch* batch) {
+  const size_t each = batch->scores.empty() ? 0 : size_t{batch->score_heads} * batch->score_tokens;
+  for (size_t i = batch->first; batch->encodes && i < batch->end; ++i) {
+    SavedChunk& chunk = batch->chunks[i];
+    const ChunkCodec& codec = *chunk.coded->codec;
+    const Scores scores{std::span(batch->scores).subspan(i * each, each), batch->score_heads,
+                        batch->score_tokens};
+    encoded_.resize(std::max<size_t>(encoded_.size(), codec.parts_bytes_max()));
+    const uint64_t cold_bytes = codec.encode(chunk.slot, scores, encoded_);
+    if (codec.hot_bytes() + cold_bytes >= chunk.slot.size()) continue;
+    std::copy_n(encoded_.begin(), codec.hot_bytes() + cold_bytes, chunk.slot.begin());
+    chunk.cold_bytes = cold_bytes;
+    parts_.counters->chunks_coded.add();
   }
 }
 
-void BlockSaver::end(Save* save) {
-  const auto ended = saves_.extract(save->result.op);
-  save->result.elapsed = clock_.now() - save->submitted;
-  parts_.context->publish(std::move(save->result));
+/// The chunks of a namespace and a prompt's home go into the same puts.
+void BlockSaver::put(Save* save) {
+  std::map<std::pair<NamespaceId, NodeId>, ObjectPuts::Group> groups;
+  for (Batch& batch : save->batches) {
+    const ObjectPuts::Group none{batch.ns, batch.home};
+    ObjectPuts::Group& group = groups.try_emplace({batch.ns, batch.home}, none).first->second;
+    for (; batch.first < batch.end; ++batch.first) {
+      group.chunks.push_back(&batch.chunks[batch.first]);
+      if (group.chunks.size() == kKeysPerRequestMax / 2)
+        save->puts->start(std::exchange(group, none));
+    }
+  }
+  for (const auto& [target, group] : groups) save->puts->start(group);
+}
+
+void BlockSaver::end_part(Save* save) {
+  save->in_ring = 0;
+  between_parts_.push_back(save);
+  resume();
+}
+
+void BlockSaver::resume() {
+  for (Save* const save : std::exchange(between_parts_, {})) next_part(save);
+}
+
+void BlockSaver::next_part(Save* save) {
+  Completion& result = save->result;
+  if (save->waiting > 0) result.status.update(save->stopped);
+  if (save->waiting > 0 && result.status.ok()) {
+    const std::vector<CopyPiece> pieces = take_slots(save);
+    if (pieces.empty() && result.status.ok()) return between_parts_.push_back(save);
+    // The first gather has waited for the engine's work.
+    parts_.gathers->start(pieces, std::nullopt, [this, save](const Status& status) {
+      parts_.thread->post([this, save, status] { gathered(save, status); });
+    });
+    return;
+  }
+  for (const Batch& batch : save->batches) {
+    for (const SavedChunk& chunk : std::span(batch.chunks).subspan(batch.end)) {
+      result.key_codes[chunk.index] = result.status.code();
+    }
+  }
+  const auto ended = saves_.extract(result.op);
+  result.elapsed = clock_.now() - save->submitted;
+  parts_.operations->completions().set_layers(result.op, 1);
+  parts_.operations->publish(std::move(result));
 }
 
 void BlockSaver::cancel(OpId op) {
   const auto found = saves_.find(op);
   if (found == saves_.end()) return;
   Save& save = *found->second;
-  save.cancelled = true;
-  if (save.puts) save.puts->stop(error(StatusCode::kCancelled, "the save was cancelled"));
+  save.stopped.update(error(StatusCode::kCancelled, "the save was cancelled"));
+  if (save.puts) save.puts->stop(save.stopped);
+  resume();
 }
 }  // namespace terrace

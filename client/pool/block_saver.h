@@ -1,14 +1,14 @@
 // Saves blocks of the engine's pool: the device gathers them into the ring, and the client stores
-// them from there. So a slow node never holds the engine's blocks. In between, a thread of its own
-// turns the chunks of coded namespaces into their parts.
+// them from there. So a slow node holds the engine's blocks only in a save in parts. In between, a
+// thread of its own turns the chunks of coded namespaces into their parts.
 #pragma once
-#include <deque>
 #include <map>
 #include <memory>
 #include <optional>
 #include <vector>
 
 #include "client/pool/block_map.h"
+#include "client/pool/block_operations.h"
 #include "client/pool/copy_queue.h"
 #include "client/pool/object_puts.h"
 
@@ -18,8 +18,10 @@ class BlockSaver {
  public:
   /// All outlive the saver.
   struct Parts {
-    Client* client;
-    PoolContext* context;
+    Submitter* submitter;
+    BlockOperations* operations;
+    const Measurements* measurements;
+    ClientCounters* counters;
     PoolThread* thread;
     PoolThread* encoder;
     SlotRing* ring;
@@ -31,35 +33,41 @@ class BlockSaver {
   StatusOr<OpId> submit(std::span<const BlockBatch> batches, const BlockOptions& options);
   /// Pool thread. Ignores other operations.
   void cancel(OpId op);
+  /// Pool thread. Continues the saves that wait for room in the ring.
+  void resume();
 
  private:
-  /// Chunks that go into the same puts: those of a namespace and a prompt's home.
-  using Target = std::pair<NamespaceId, NodeId>;
-  struct Encoding {
-    SavedChunk* chunk = nullptr;
-    std::vector<float> scores;
+  struct Batch {
+    NamespaceId ns{};
+    NodeId home = kAnyNode;
+    BlockMap blocks;
+    bool encodes = false;
+    std::vector<float> scores{};
     uint32_t score_heads = 1, score_tokens = 1;
+    std::vector<SavedChunk> chunks{};
+    size_t first = 0, end = 0;  // the chunks that are in the ring
   };
   struct Save {
     BlockOptions options;
     Nanos submitted{0};
-    std::map<Target, std::deque<SavedChunk>> chunks;
-    std::vector<Encoding> encodings;
-    std::optional<ObjectPuts> puts;  // from the end of the gather
-    bool cancelled = false;
+    std::vector<Batch> batches;
+    size_t in_ring = 0, waiting = 0;  // chunks
+    std::optional<ObjectPuts> puts;   // from the end of a gather
+    Status stopped;
     Completion result;
   };
-  void take_slots(const BlockBatch& batch, const BlockMap& blocks,
-                  const std::shared_ptr<const NamespaceInfo>& ns, Save* save,
-                  std::vector<CopyPiece>* pieces) const;
+  StatusOr<Batch> checked(const BlockBatch& batch, size_t first_key) const;
+  std::vector<CopyPiece> take_slots(Save* save) const;
   void gathered(Save* save, const Status& status);
-  void encode(const Encoding& encoding);
+  void encode(Batch* batch);
   void put(Save* save);
-  void end(Save* save);
+  void end_part(Save* save);
+  void next_part(Save* save);
 
   const Parts parts_;
   const SystemClock clock_;
   std::map<OpId, std::shared_ptr<Save>> saves_;  // pool thread
+  std::vector<Save*> between_parts_;             // pool thread
   std::vector<std::byte> encoded_;               // encoder thread
 };
 }  // namespace terrace

@@ -1,6 +1,7 @@
 #include "client/pool/load_progress.h"
 
 #include <algorithm>
+#include <numeric>
 #include <utility>
 
 namespace terrace {
@@ -21,126 +22,109 @@ std::vector<uint64_t> pass_ends(const ObjectShape& shape, bool by_layer, uint64_
   }
   return ends;
 }
+
+/// Sections are in the order of their layers, so the one at `offset` decides.
+uint32_t layers_before(const ObjectShape& shape, uint64_t offset) {
+  const auto& starts = shape.section_starts;
+  const auto next = std::upper_bound(starts.begin(), starts.end(), offset);
+  const uint16_t incomplete = shape.section_layer[static_cast<size_t>(next - starts.begin()) - 1];
+  const auto waits = std::find_if(shape.layer_source.begin(), shape.layer_source.end(),
+                                  [incomplete](uint16_t source) { return source >= incomplete; });
+  return static_cast<uint32_t>(waits - shape.layer_source.begin());
+}
 }  // namespace
 
-LoadProgress::LoadProgress(std::vector<LoadBatch> batches,
-                           const std::vector<LoadSource>& first_source, bool by_layer,
+LoadProgress::LoadProgress(std::span<const LoadBatch> batches, bool by_layer,
                            uint64_t range_bytes_max)
-    : batches_(std::move(batches)) {
-  for (size_t b = 0; b < batches_.size(); ++b) {
-    const size_t first = result_.key_codes.size(), objects = batches_[b].keys.size();
-    first_key_.push_back(static_cast<uint32_t>(first));
-    result_.key_codes.resize(first + objects, StatusCode::kOk);
-    Pass pass{b, 0, 0, {}, objects};
-    for (uint32_t i = 0; i < objects; ++i) {
-      const LoadSource source = batches_[b].coded ? LoadSource::find_hot : first_source[first + i];
-      pass.waiting[static_cast<size_t>(source)].push_back(i);
+    : passes_of_(batches.size()) {
+  std::vector<std::array<uint64_t, 4>> order;  // layers before, batch, begin, end
+  for (size_t b = 0; b < batches.size(); ++b) {
+    const ObjectShape& shape = *batches[b].shape;
+    first_key_.push_back(static_cast<uint32_t>(result_.key_codes.size()));
+    result_.key_codes.resize(first_key_[b] + batches[b].keys.size(), StatusCode::kOk);
+    layers_ = std::max(layers_, static_cast<uint32_t>(shape.layer_source.size()));
+    uint64_t begin = 0;
+    for (const uint64_t end : pass_ends(shape, by_layer, range_bytes_max)) {
+      order.push_back({layers_before(shape, begin), b, begin, end});
+      begin = end;
     }
-    for (const uint64_t end : pass_ends(*batches_[b].shape, by_layer, range_bytes_max)) {
-      pass.begin = std::exchange(pass.end, end);
-      passes_.push_back(pass);
-      if (batches_[b].coded) pass = {b, 0, end, {}, 0};
-    }
+  }
+  std::sort(order.begin(), order.end());
+  passes_.reserve(order.size());
+  for (const auto& [layers, batch, begin, end] : order) {
+    passes_of_[batch].push_back(passes_.size());
+    passes_.push_back({batch, {begin, end - begin}, static_cast<uint32_t>(layers)});
   }
 }
 
-size_t LoadProgress::next_pass(LoadSource source) const {
-  size_t pass = first_open_;
-  while (pass < passes_.size() && passes_[pass].waiting[static_cast<size_t>(source)].empty()) {
-    ++pass;
-  }
-  return pass;
-}
-
-uint64_t LoadProgress::end_for(const Pass& pass, LoadSource source) const {
-  return source == LoadSource::parts ? batches_[pass.batch].shape->bytes() : pass.end;
-}
-
-std::optional<LoadProgress::Next> LoadProgress::next(LoadSource source) const {
-  const size_t pass = next_pass(source);
-  if (pass == passes_.size()) return std::nullopt;
-  const Pass& found = passes_[pass];
-  return Next{found.waiting[static_cast<size_t>(source)].size(),
-              end_for(found, source) - found.begin, &batches_[found.batch]};
-}
-
-LoadPart LoadProgress::take(LoadSource source, size_t objects_max) {
-  const size_t index = next_pass(source);
-  Pass& pass = passes_[index];
-  std::deque<uint32_t>& waiting = pass.waiting[static_cast<size_t>(source)];
-  const auto last = waiting.begin() + static_cast<ptrdiff_t>(std::min(objects_max, waiting.size()));
-  LoadPart part{&batches_[pass.batch], index,  pass.begin,
-                end_for(pass, source), source, {waiting.begin(), last}};
-  waiting.erase(waiting.begin(), last);
-  return part;
-}
-
-void LoadProgress::arrived(const LoadPart& part, Tier tier) {
-  result_.bytes += part.bytes_each();
-  result_.tier_bytes[static_cast<size_t>(tier)] += part.bytes_each();
-  end_object(part.pass);
-}
-
-void LoadProgress::add_bytes(const Completion& fetch) {
-  result_.bytes += fetch.bytes;
-  for (size_t tier = 0; tier < kTierCount; ++tier)
-    result_.tier_bytes[tier] += fetch.tier_bytes[tier];
-}
-
-void LoadProgress::route(const LoadPart& part, uint32_t object, LoadSource source) {
-  retry(part, object, source);
-  if (source == LoadSource::find_cold || source == LoadSource::parts) return;
-  for (size_t pass = part.pass + 1; pass < passes_.size() && passes_[pass].begin > 0; ++pass) {
-    passes_[pass].waiting[static_cast<size_t>(source)].push_back(object);
+/// Until it has a source, a chunk waits only in the first pass of its batch.
+void LoadProgress::start(size_t batch, uint32_t chunk, LoadStep step) {
+  for (const size_t pass : passes_of_[batch]) {
+    passes_[pass].waiting[static_cast<size_t>(step)].push_back(chunk);
     ++passes_[pass].open;
+    if (!is_source(step)) return;
   }
 }
 
-void LoadProgress::retry(const LoadPart& part, uint32_t object, LoadSource source) {
-  passes_[part.pass].waiting[static_cast<size_t>(source)].push_back(object);
+std::optional<size_t> LoadProgress::next(LoadStep step) const {
+  for (size_t pass = first_open_; pass < passes_.size(); ++pass) {
+    if (!passes_[pass].waiting[static_cast<size_t>(step)].empty()) return pass;
+  }
+  return std::nullopt;
 }
 
-void LoadProgress::failed(const LoadPart& part, uint32_t object, const Status& why) {
-  lose(part.pass, object, why);
+void LoadProgress::take(const LoadPart& part) {
+  std::deque<uint32_t>& waiting = passes_[part.pass].waiting[static_cast<size_t>(part.step)];
+  waiting.erase(waiting.begin(), waiting.begin() + std::ssize(part.reads));
+}
+
+void LoadProgress::move_on(const LoadPart& part, uint32_t chunk, LoadStep step) {
+  if (is_source(part.step))
+    return passes_[part.pass].waiting[static_cast<size_t>(step)].push_back(chunk);
+  start(passes_[part.pass].batch, chunk, step);
+  end_chunk(part.pass);
+}
+
+/// A fetch also reads proofs, and chunks that fail later. So its tiers give only the proportions.
+void LoadProgress::add_bytes(const LoadPart& part, uint64_t bytes) {
+  result_.bytes += bytes;
+  if (is_view(part.step)) {
+    result_.tier_bytes[static_cast<size_t>(tier_of_view(part.step))] += bytes;
+    return;
+  }
+  const auto& fetched = part.answer.tier_bytes;
+  uint64_t rest = std::accumulate(fetched.begin(), fetched.end(), uint64_t{0});
+  for (size_t tier = 0; rest > 0; rest -= fetched[tier++]) {
+    const uint64_t share = bytes * fetched[tier] / rest;
+    result_.tier_bytes[tier] += share;
+    bytes -= share;
+  }
 }
 
 void LoadProgress::fail_waiting(const Status& why) {
   for (size_t pass = first_open_; pass < passes_.size(); ++pass) {
     for (std::deque<uint32_t>& waiting : passes_[pass].waiting) {
-      for (const uint32_t object : std::exchange(waiting, {})) lose(pass, object, why);
+      for (const uint32_t chunk : std::exchange(waiting, {})) failed(pass, chunk, why);
     }
   }
 }
 
-void LoadProgress::lose(size_t pass, uint32_t object, const Status& why) {
-  const uint32_t key = first_key_[passes_[pass].batch] + object;
+void LoadProgress::failed(size_t pass, uint32_t chunk, const Status& why) {
+  const uint32_t key = first_key_[passes_[pass].batch] + chunk;
   if (result_.key_codes[key] == StatusCode::kOk) {
     result_.key_codes[key] = why.code();
     lost_.push_back(key);
   }
   if (result_.status.ok() || result_.status.code() == StatusCode::kNotFound) result_.status = why;
-  end_object(pass);
+  end_chunk(pass);
 }
 
-void LoadProgress::end_object(size_t pass) {
+void LoadProgress::end_chunk(size_t pass) {
   --passes_[pass].open;
   while (!ended() && passes_[first_open_].open == 0) ++first_open_;
 }
 
 std::vector<uint32_t> LoadProgress::take_lost() {
   return std::exchange(lost_, {});
-}
-
-uint32_t LoadProgress::layers() const {
-  const ObjectShape& shape = *batches_[0].shape;
-  if (ended()) return static_cast<uint32_t>(shape.layer_source.size());
-  if (batches_.size() > 1) return 0;
-  // Sections are in the order of their layers, so the first incomplete one decides.
-  const auto& starts = shape.section_starts;
-  const auto next = std::upper_bound(starts.begin(), starts.end(), passes_[first_open_].begin);
-  const uint16_t incomplete = shape.section_layer[static_cast<size_t>(next - starts.begin()) - 1];
-  const auto waits = std::find_if(shape.layer_source.begin(), shape.layer_source.end(),
-                                  [incomplete](uint16_t source) { return source >= incomplete; });
-  return static_cast<uint32_t>(waits - shape.layer_source.begin());
 }
 }  // namespace terrace

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/recompute_cost.h"
+#include "client/coded/chunk_objects.h"
 #include "client/session/put_codes.h"
 
 namespace terrace {
@@ -19,9 +20,9 @@ ObjectPuts::Group none_of(const ObjectPuts::Group& group) {
 /// Both keys of each chunk.
 std::vector<ChunkKey> pairs_of(const ObjectPuts::Group& group) {
   std::vector<ChunkKey> keys;
-  for (const SavedChunk* chunk : group.chunks)
-    keys.insert(keys.end(), {chunk->key, cold_key(chunk->key)});
-  return keys;
+  keys.reserve(group.chunks.size());
+  for (const SavedChunk* chunk : group.chunks) keys.push_back(chunk->key);
+  return objects_of_chunks(keys, true);
 }
 
 /// Makes `item` the hot or the cold part of the chunk. An exact load needs both, so they share the
@@ -55,7 +56,7 @@ ObjectPuts::ObjectPuts(const Parts& parts, const BlockOptions& options, Completi
 
 void ObjectPuts::stop(const Status& why) {
   stopped_.update(why);
-  for (const OpId op : requests_) parts_.client->cancel(op);
+  for (const OpId op : requests_) parts_.submitter->cancel(op);
 }
 
 void ObjectPuts::request(const Group& group, const Submit& submit,
@@ -104,7 +105,7 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
   PutOptions options;
   static_cast<OpOptions&>(options) = given;
   options.durability = durability_;
-  return parts_.client->put(group.ns, items, options);
+  return parts_.submitter->put(group.ns, items, options);
 }
 
 void ObjectPuts::start(const Group& group) {
@@ -152,7 +153,7 @@ void ObjectPuts::check_whole(const Group& group) {
   const auto submit = [&](const OpOptions& given) {
     LookupOptions options{given};
     options.uncounted = true;
-    return parts_.client->lookup(group.ns, pairs_of(group), options);
+    return parts_.submitter->lookup(group.ns, pairs_of(group), options);
   };
   request(group, submit, [this, group](const Completion& done) {
     Group alone = none_of(group);
@@ -173,7 +174,7 @@ void ObjectPuts::check_whole(const Group& group) {
 void ObjectPuts::replace(Group group) {
   group.replaces = true;
   const auto submit = [&](const OpOptions& options) {
-    return parts_.client->erase(group.ns, pairs_of(group), options);
+    return parts_.submitter->erase(group.ns, pairs_of(group), options);
   };
   request(group, submit, [this, group](const Completion&) { start(group); });
 }

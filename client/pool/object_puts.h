@@ -15,11 +15,11 @@
 
 namespace terrace {
 
-/// A chunk that has a slot of the ring.
+/// A chunk of a save.
 struct SavedChunk {
   size_t index = 0;  // among the keys of the save
   ChunkKey key;
-  std::span<std::byte> slot;
+  std::span<std::byte> slot;  // of the ring
   std::string raw_key;
   uint64_t recompute_us = 0;
   std::shared_ptr<const Retention> retention;
@@ -35,7 +35,7 @@ class ObjectPuts {
  public:
   /// All outlive the object.
   struct Parts {
-    Client* client;
+    Submitter* submitter;
     PoolThread* thread;
     SlotRing* ring;
   };

@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "base/limits.h"
-#include "client/pool/load_progress.h"
+#include "client/pool/load_part.h"
 
 namespace terrace {
 
@@ -23,17 +23,15 @@ inline uint64_t fetched_bytes_max(uint64_t ring_bytes) {
   return ring_bytes * 3 / 8;
 }
 
-inline size_t objects_in(uint64_t bytes, uint64_t bytes_each) {
-  return std::clamp<uint64_t>(bytes / bytes_each, 1, kKeysPerRequestMax);
-}
-
-/// In a coded namespace parts are small, because the last ones are decoded while the link is idle.
-inline size_t objects_to_fetch(const LoadProgress::Next& next, uint64_t ring_bytes) {
-  const size_t objects = std::min(next.objects, objects_in(part_bytes(ring_bytes), next.bytes));
-  if (next.batch->coded == nullptr) return objects;
-  const uint64_t share =
-      next.batch->keys.size() * next.batch->shape->bytes() / (8 * kCodedRequestsMax);
-  return std::min({objects, objects_in(std::clamp(share, kMiB, 16 * kMiB), next.bytes),
-                   size_t{kKeysPerRequestMax / 2}});
+/// The most chunks of a part. In a coded namespace parts are small, because the last ones are
+/// decoded while the link is idle.
+inline size_t chunks_in_part(const LoadBatch& batch, LoadStep step, uint64_t range_bytes) {
+  if (step == LoadStep::read_heads) return kKeysPerRequestMax / 2;
+  if (!is_source(step)) return kKeysPerRequestMax;
+  if (batch.codec == nullptr)
+    return std::clamp<uint64_t>(kPartBytesMax / range_bytes, 1, kKeysPerRequestMax);
+  const uint64_t share = batch.keys.size() * batch.shape->bytes() / (8 * kCodedRequestsMax);
+  return std::clamp<uint64_t>(std::clamp(share, kMiB, 16 * kMiB) / range_bytes, 1,
+                              kKeysPerRequestMax / 2);
 }
 }  // namespace terrace

@@ -94,7 +94,8 @@ TEST_F(PoolTest, a_wrong_description_is_refused_with_its_cause) {
 }
 
 TEST_F(PoolTest, slots_never_overlap_and_the_ring_becomes_whole_again) {
-  const std::unique_ptr<SlotRing> ring = *SlotRing::create(client_.get(), device_.get(), 64 * kKiB);
+  const std::unique_ptr<SlotRing> ring =
+      *SlotRing::create(Submitter::of(client_.get()), device_.get(), 64 * kKiB);
   std::vector<std::span<std::byte>> slots;
   Prng random(2);
   for (int round = 0; round < 2000; ++round) {
@@ -121,18 +122,26 @@ TEST_F(PoolTest, a_layer_counts_once_it_has_ended_for_all_keys) {
   std::vector<LoadBatch> batches;
   batches.push_back({chunks_,
                      std::make_shared<ObjectShape>(shape_),
+                     nullptr,
                      *BlockMap::create(shape_, pool_, ids, 2),
                      {key_of(0), key_of(1)}});
-  LoadProgress progress(std::move(batches), {LoadSource::dram_view, LoadSource::ring}, true, kMiB);
-  const LoadPart first = progress.take(LoadSource::ring, 9);
-  const LoadPart second = progress.take(LoadSource::ring, 9);
-  progress.arrived(second, Tier::dram);
-  progress.arrived(first, Tier::dram);
-  progress.retry(progress.take(LoadSource::dram_view, 9), 0, LoadSource::ring);
+  LoadProgress progress(batches, true, kMiB);
+  progress.start(0, 0, LoadStep::dram_view);
+  progress.start(0, 1, LoadStep::ring);
+  const auto take = [&](LoadStep step) {
+    LoadPart part{
+        batches.data(), progress.next(step).value_or(0), step, {}, std::vector<ChunkRead>(1)};
+    progress.take(part);
+    return part;
+  };
+  const LoadPart first = take(LoadStep::ring);
+  progress.arrived(take(LoadStep::ring));
+  progress.arrived(first);
+  progress.move_on(take(LoadStep::dram_view), 0, LoadStep::ring);
   EXPECT_EQ(progress.layers(), 0u);
-  const LoadPart again = progress.take(LoadSource::ring, 9);
-  EXPECT_EQ(again.begin, 0u) << "the earliest pass goes first";
-  progress.arrived(again, Tier::nvme);
+  const LoadPart again = take(LoadStep::ring);
+  EXPECT_EQ(again.pass, 0u) << "the earliest pass goes first";
+  progress.arrived(again);
   EXPECT_EQ(progress.layers(), 1u);
   progress.fail_waiting(StatusCode::kUnavailable);
   EXPECT_TRUE(progress.ended());

@@ -7,7 +7,7 @@
 #include <thread>
 #include <unordered_map>
 
-#include "client/pool/pool_context.h"
+#include "client/ops/op_observer.h"
 #include "kernels/mutex.h"
 
 namespace terrace {
@@ -39,9 +39,4 @@ class PoolThread final : private OpObserver {
   std::thread thread_;
 };
 
-/// The code of a key in the completion of a request.
-inline StatusCode key_code(const Completion& completion, size_t key) {
-  if (key < completion.key_codes.size()) return completion.key_codes[key];
-  return completion.status.ok() ? StatusCode::kInternal : completion.status.code();
-}
 }  // namespace terrace

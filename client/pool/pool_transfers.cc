@@ -16,30 +16,31 @@ Status wait_for(const std::function<void(const CopyQueue::Ended&)>& launch) {
 }
 }  // namespace
 
-StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Client* client, PoolContext* context,
-                                                               const ClientConfig& config) {
-  std::unique_ptr<PoolTransfers> self(new PoolTransfers(context, config));
+StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submitter,
+                                                               ClientTables* tables) {
+  std::unique_ptr<PoolTransfers> self(new PoolTransfers(tables));
+  const ClientConfig& config = tables->config;
   EngineDevice* const device = config.device.get();
   for (std::unique_ptr<CopyQueue>* queue : {&self->gate_, &self->scatters_, &self->gathers_}) {
     TERRACE_ASSIGN_OR_RETURN(*queue, CopyQueue::create(device));
   }
   TERRACE_ASSIGN_OR_RETURN(self->load_ring_,
-                           SlotRing::create(client, device, config.load_ring_bytes));
+                           SlotRing::create(submitter, device, config.load_ring_bytes));
   TERRACE_ASSIGN_OR_RETURN(self->save_ring_,
-                           SlotRing::create(client, device, config.save_ring_bytes));
-  self->loader_ = std::make_unique<BlockLoader>(
-      BlockLoader::Parts{client, context, device, &self->thread_, self->load_ring_.get(),
-                         self->scatters_.get(), self->gate_.get()});
-  self->saver_ = std::make_unique<BlockSaver>(
-      BlockSaver::Parts{client, context, &self->thread_, &self->encoder_, self->save_ring_.get(),
-                        self->gathers_.get()});
+                           SlotRing::create(submitter, device, config.save_ring_bytes));
+  self->loader_ = std::make_unique<BlockLoader>(BlockLoader::Parts{
+      submitter, &self->operations_, &tables->views, &tables->measurements, &tables->counters,
+      device, &self->thread_, self->load_ring_.get(), self->scatters_.get(), self->gate_.get()});
+  self->saver_ = std::make_unique<BlockSaver>(BlockSaver::Parts{
+      submitter, &self->operations_, &tables->measurements, &tables->counters, &self->thread_,
+      &self->encoder_, self->save_ring_.get(), self->gathers_.get()});
   return self;
 }
 
 StatusOr<BlockOptions> PoolTransfers::checked(std::span<const BlockBatch> batches,
                                               BlockOptions options) const {
   if (batches.empty()) return error(StatusCode::kInvalidArgument, "no batch of blocks");
-  if (options.deadline.count() == 0) options.deadline = default_deadline_;
+  if (options.deadline.count() == 0) options.deadline = tables_.config.default_deadline;
   return options;
 }
 
@@ -64,7 +65,7 @@ void PoolTransfers::cancel(OpId op) {
 
 Status PoolTransfers::copy(const BlockBatch& from, std::span<const uint32_t> to,
                            const DeviceOrder& after) {
-  TERRACE_ASSIGN_OR_RETURN(const auto ns, context_->info(from.ns));
+  TERRACE_ASSIGN_OR_RETURN(const auto ns, tables_.namespaces.find(from.ns));
   TERRACE_ASSIGN_OR_RETURN(const BlockMap source,
                            BlockMap::create(*ns, from.pool, from.block_ids, 1));
   TERRACE_ASSIGN_OR_RETURN(const BlockMap target, BlockMap::create(*ns, from.pool, to, 1));
@@ -85,6 +86,7 @@ Status PoolTransfers::copy(const BlockBatch& from, std::span<const uint32_t> to,
                  : wait_for([&](const auto& ended) { scatters_->start(scatter, after, ended); });
   }
   save_ring_->give_back(slot);
+  thread_.post([this] { saver_->resume(); });
   return status;
 }
 
@@ -104,7 +106,7 @@ Status PoolTransfers::encode_and_decode(const ChunkCodec& codec, std::span<std::
     TERRACE_RETURN_IF_ERROR(wait_for([&](const auto& ended) { scatters_->decode(&jobs, ended); }));
     fastest = std::min(fastest, SystemClock().now() - began);
   }
-  context_->add_decode_rate(true, codec.chunk_bytes(), fastest);
+  tables_.measurements.add_decode(true, codec.chunk_bytes(), fastest);
   if (std::none_of(jobs.begin(), jobs.end(), [](const DecodeJob& job) { return job.damaged != 0; }))
     return ok_status();
   return error(StatusCode::kInternal,

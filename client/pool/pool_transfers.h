@@ -10,12 +10,13 @@ namespace terrace {
 
 class PoolTransfers {
  public:
-  /// `config.device` is set. `client` and `context` outlive the object. Errors: of
-  /// SlotRing::create().
-  static StatusOr<std::unique_ptr<PoolTransfers>> create(Client* client, PoolContext* context,
-                                                         const ClientConfig& config);
-  /// All operations must have been published.
-  ~PoolTransfers() = default;
+  /// The config has a device. Both arguments outlive the object. Errors: of SlotRing::create().
+  static StatusOr<std::unique_ptr<PoolTransfers>> create(Submitter* submitter,
+                                                         ClientTables* tables);
+  /// Refuses new operations, cancels the others, and waits for them. Call it before the destructor.
+  void close() {
+    operations_.close([this](OpId op) { cancel(op); });
+  }
 
   // As in Client.
   StatusOr<OpId> load(std::span<const BlockBatch> batches, const BlockOptions& options);
@@ -24,15 +25,14 @@ class PoolTransfers {
   void cancel(OpId op);
 
  private:
-  PoolTransfers(PoolContext* context, const ClientConfig& config)
-      : context_(context), device_(config.device), default_deadline_(config.default_deadline) {}
+  explicit PoolTransfers(ClientTables* tables)
+      : tables_(*tables), operations_(&tables->completions) {}
   StatusOr<BlockOptions> checked(std::span<const BlockBatch> batches, BlockOptions options) const;
   Status encode_and_decode(const ChunkCodec& codec, std::span<std::byte> slot,
                            const BlockMap& target);
 
-  PoolContext* const context_;
-  const std::shared_ptr<EngineDevice> device_;
-  const std::chrono::milliseconds default_deadline_;
+  ClientTables& tables_;
+  BlockOperations operations_;
   std::unique_ptr<SlotRing> load_ring_, save_ring_;
   std::unique_ptr<BlockLoader> loader_;
   std::unique_ptr<BlockSaver> saver_;

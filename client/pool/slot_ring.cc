@@ -11,15 +11,25 @@ uint64_t slot_bytes(uint64_t bytes) {
 }
 }  // namespace
 
-StatusOr<std::unique_ptr<SlotRing>> SlotRing::create(Client* client, EngineDevice* device,
+StatusOr<std::unique_ptr<SlotRing>> SlotRing::create(Submitter* submitter, EngineDevice* device,
                                                      uint64_t bytes) {
   TERRACE_ASSIGN_OR_RETURN(auto memory, PinnedMemory::allocate(device, bytes));
-  TERRACE_ASSIGN_OR_RETURN(const RegionId region, client->register_memory(memory->span()));
+  TERRACE_ASSIGN_OR_RETURN(const RegionId region, submitter->register_memory(memory->span()));
   return std::unique_ptr<SlotRing>(new SlotRing(device, std::move(memory), region));
 }
 
 SlotRing::SlotRing(EngineDevice* device, std::unique_ptr<PinnedMemory> memory, RegionId region)
     : device_(device), memory_(std::move(memory)), region_(region), free_({{0, bytes()}}) {}
+
+bool SlotRing::has_room(uint64_t bytes) {
+  const MutexLock lock(&mutex_);
+  return std::ranges::any_of(free_,
+                             [bytes](const auto& run) { return run.second >= slot_bytes(bytes); });
+}
+
+bool SlotRing::could_hold(uint64_t bytes) const {
+  return slot_bytes(bytes) <= this->bytes();
+}
 
 std::span<std::byte> SlotRing::take(uint64_t bytes) {
   const uint64_t needed = slot_bytes(bytes);

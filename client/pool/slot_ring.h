@@ -7,7 +7,7 @@
 #include <span>
 
 #include "client/pool/pinned_memory.h"
-#include "client/terrace.h"
+#include "client/submit/submitter.h"
 #include "kernels/mutex.h"
 
 namespace terrace {
@@ -16,9 +16,12 @@ class SlotRing {
  public:
   /// Registers the memory with the device, and with the client until that closes. Errors: those of
   /// PinnedMemory::allocate() and Client::register_memory().
-  static StatusOr<std::unique_ptr<SlotRing>> create(Client* client, EngineDevice* device,
+  static StatusOr<std::unique_ptr<SlotRing>> create(Submitter* submitter, EngineDevice* device,
                                                     uint64_t bytes);
   uint64_t bytes() const { return memory_->span().size(); }
+  /// Whether take() would succeed now, and whether it would in an empty ring.
+  bool has_room(uint64_t bytes);
+  bool could_hold(uint64_t bytes) const;
   /// A contiguous slot. Empty: there is no room now.
   std::span<std::byte> take(uint64_t bytes);
   /// `slot` is from take(). Neither the device nor a transport may use it any more.

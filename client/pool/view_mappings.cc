@@ -8,10 +8,10 @@
 namespace terrace {
 
 void ViewMappings::update() {
-  const uint64_t version = client_->view_memory_version();
+  const uint64_t version = views_->memory_version();
   if (version == version_) return;
   version_ = version;
-  follow(client_->view_memory());
+  follow(views_->memory());
 }
 
 void ViewMappings::follow(const std::vector<ViewMemory>& listed) {

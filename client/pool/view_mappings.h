@@ -3,7 +3,7 @@
 #include <map>
 #include <vector>
 
-#include "client/terrace.h"
+#include "client/memory/views.h"
 #include "kernels/engine/engine_device.h"
 
 namespace terrace {
@@ -11,7 +11,7 @@ namespace terrace {
 class ViewMappings {
  public:
   /// Both outlive this object.
-  ViewMappings(const Client* client, EngineDevice* device) : client_(client), device_(device) {}
+  ViewMappings(const Views* views, EngineDevice* device) : views_(views), device_(device) {}
   /// No copy may read a view any more.
   ~ViewMappings() { follow({}); }
   /// Registers new mappings, and drops those that the client no longer lists. A mapping stays
@@ -26,7 +26,7 @@ class ViewMappings {
     ViewMemory memory;
     bool registered = false;
   };
-  const Client* const client_;
+  const Views* const views_;
   EngineDevice* const device_;
   uint64_t version_ = 0;
   std::map<const std::byte*, Mapping> mappings_;  // by first byte

@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "base/clock.h"
-#include "client/pool/pool_context.h"
+#include "client/ops/op_observer.h"
 #include "client/ranked_types.h"
 
 namespace terrace {

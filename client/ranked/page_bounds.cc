@@ -4,9 +4,9 @@
 #include <limits>
 #include <vector>
 
-#include "client/core/argument_checks.h"
 #include "client/ranked.h"
 #include "client/ranked/rank_layout.h"
+#include "client/submit/argument_checks.h"
 
 namespace terrace {
 namespace {

@@ -7,11 +7,11 @@
 #include <cmath>
 
 #include "base/bytes.h"
-#include "client/core/argument_checks.h"
 #include "client/ranked.h"
 #include "client/ranked/blocking_call.h"
 #include "client/ranked/profile_format.h"
 #include "client/ranked/rank_layout.h"
+#include "client/submit/argument_checks.h"
 
 namespace terrace {
 namespace {

@@ -8,7 +8,7 @@
 
 #include "base/bytes.h"
 #include "base/identity.h"
-#include "client/core/argument_checks.h"
+#include "client/submit/argument_checks.h"
 
 namespace terrace {
 namespace {

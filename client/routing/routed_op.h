@@ -6,8 +6,8 @@
 #include <memory>
 #include <unordered_map>
 
-#include "client/copies/copier.h"
 #include "client/ops/operations.h"
+#include "client/routing/copy_job.h"
 #include "client/routing/key_places.h"
 #include "client/session/node_set.h"
 

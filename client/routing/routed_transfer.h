@@ -79,4 +79,10 @@ std::shared_ptr<RoutedOp> make_routed_put(TransferWork work,
                                           std::vector<std::optional<ChunkKey>> parents);
 /// Erases on all nodes, because any of them may have a copy.
 std::shared_ptr<RoutedOp> make_routed_erase(std::vector<ChunkKey> keys);
+
+using MakeRoutedOp = std::function<std::shared_ptr<RoutedOp>(std::vector<ChunkKey> objects)>;
+/// Runs an operation for the objects of any number of chunks. The completion has one code for each
+/// chunk. A missing cold part is no error, because a whole chunk has none.
+std::shared_ptr<RoutedOp> make_routed_chunks(std::span<const ChunkKey> chunks, bool with_cold,
+                                             MakeRoutedOp make);
 }  // namespace terrace

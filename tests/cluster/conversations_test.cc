@@ -10,7 +10,7 @@ namespace terrace::e2e {
 namespace {
 
 void copy_chat(ChatEngine* engine, const Chat& chat, NodeId from, NodeId to) {
-  const auto copier = Copier::create(&engine->client(), kMiB);
+  const auto copier = Copier::create(Submitter::of(&engine->client()), kMiB);
   ASSERT_TRUE(copier.ok());
   for (uint32_t rank = 0; rank < ChatEngine::kRanks; ++rank) {
     const CopyResult result =

@@ -19,7 +19,7 @@ class Copies : public ::testing::Test {
     ASSERT_TRUE(has_sessions(sdk(), 2));
     from_ = nodes_.id(sdk(), 0);
     to_ = nodes_.id(sdk(), 1);
-    copier_ = *Copier::create(&sdk(), 256 * kKiB);
+    copier_ = *Copier::create(Submitter::of(&sdk()), 256 * kKiB);
   }
   Client& sdk() { return client_->sdk(); }
   Completion wait(const StatusOr<OpId>& op) { return *sdk().wait(*op, seconds(30)); }
@@ -56,7 +56,7 @@ class Copies : public ::testing::Test {
     return std::equal(wanted.begin(), wanted.end(), client_->memory().begin());
   }
   ObjectDescription on_target(const ChunkKey& key) {
-    return NodeCalls(&sdk()).describe(to_, client_->ns(), {&key, 1})->front();
+    return NodeCalls(Submitter::of(&sdk())).describe(to_, client_->ns(), {&key, 1})->front();
   }
   CopyJob job(std::vector<ChunkKey> keys, bool keeps_source = true) const {
     return {client_->ns(), std::move(keys), from_, to_, keeps_source};
@@ -127,7 +127,8 @@ TEST_F(Copies, AHandOverTakesObjectsOfAnySizeToANodeWithoutNvme) {
   const CopyResult replicas = copier_->copy(job(keys));
   EXPECT_EQ(replicas.failed_keys, std::vector{keys[21]});
   EXPECT_EQ(replicas.status.code(), StatusCode::kResourceExhausted);
-  const CopyResult rest = (*Copier::create(&sdk(), 256 * kKiB, true))->copy(job(keys, false));
+  const CopyResult rest =
+      (*Copier::create(Submitter::of(&sdk()), 256 * kKiB, true))->copy(job(keys, false));
   EXPECT_TRUE(rest.status.ok()) << rest.status.to_string();
   EXPECT_EQ(rest.copied, 1u);
   for (size_t i = 0; i < sizes.size(); ++i)
@@ -174,7 +175,7 @@ TEST_F(Copies, ACopyDoesNotBringAnErasedObjectBack) {
 TEST_F(Copies, TheBackgroundCopierClosesBeforeTheDeadlineOfAFrozenNode) {
   start();
   ClientCounters counters;
-  BackgroundCopier background(&sdk(), kMiB, &counters);
+  BackgroundCopier background(Submitter::of(&sdk()), kMiB, &counters);
   background.add(job({store("first", one_section(1000))}));
   EXPECT_TRUE(holds_within(seconds(10), [&] { return counters.bytes_copied.get() == 1000; }));
   const ChunkKey second = store("second", one_section(1000));

@@ -66,8 +66,8 @@ inline std::unique_ptr<ChatEngine> chat_engine(const ClientConfig& config, size_
 inline size_t blocks_on(ChatEngine* engine, NodeId node, const Chat& chat) {
   size_t blocks = 0;
   for (uint32_t rank = 0; rank < ChatEngine::kRanks; ++rank) {
-    const auto found =
-        NodeCalls(&engine->client()).lookup(node, engine->ns(), engine->keys_of(chat, rank));
+    const auto found = NodeCalls(Submitter::of(&engine->client()))
+                           .lookup(node, engine->ns(), engine->keys_of(chat, rank));
     if (!found.ok()) continue;
     blocks += static_cast<size_t>(std::count_if(found->begin(), found->end(), held_by_node));
   }

@@ -1,16 +1,9 @@
-// Fetches and puts. The engine's thread checks their items and finds their memory once. The
-// operation on each node is made from that.
+#include "client/submit/transfer_items.h"
+
 #include <algorithm>
-#include <numeric>
-#include <string>
 
 #include "base/limits.h"
-#include "client/core/argument_checks.h"
-#include "client/core/client_core.h"
-#include "client/memory/item_fragments.h"
-#include "client/ops/fetch_op.h"
-#include "client/ops/put_op.h"
-#include "client/routing/routed_transfer.h"
+#include "client/submit/argument_checks.h"
 #include "proto/retention_hints.h"
 
 namespace terrace {
@@ -126,17 +119,21 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
   return item;
 }
 
-/// What all parts of a fetch have in common.
-struct FetchSetting {
-  std::shared_ptr<const ObjectShape> shape;
-  std::string packed_pool;
-  std::shared_ptr<const RegionUses> memory;
-  LeaseId lease = kNoLease;
-  bool uncounted = false;
-  bool verify = true;
-  bool by_object = false;
-  std::atomic<uint64_t>* bytes_arrived = nullptr;
-};
+}  // namespace
+
+StatusOr<ClientPut::Parts> put_parts(const NamespaceInfo& ns, std::span<const PutItem> items,
+                                     const PutOptions& options, MemoryTable* regions) {
+  ItemFragments item_fragments(ns.shape, regions);
+  TERRACE_RETURN_IF_ERROR(item_fragments.use_pool(options.pool));
+  ClientPut::Parts all{{}, nullptr, options.sources_ready};
+  for (size_t i = 0; i < items.size(); ++i) {
+    StatusOr<ClientPut::Item> item = put_item(ns, items[i], options, &item_fragments);
+    if (!item.ok()) return bad_request(in_item(i, item.status()));
+    all.items.push_back(std::make_shared<ClientPut::Item>(*std::move(item)));
+  }
+  all.memory = std::make_shared<const RegionUses>(item_fragments.take_memory());
+  return all;
+}
 
 ClientFetch::Parts fetch_parts(const FetchSetting& setting, std::vector<DeliveryCheck::Item> items,
                                bool looked_up) {
@@ -153,6 +150,7 @@ ClientFetch::Parts fetch_parts(const FetchSetting& setting, std::vector<Delivery
 StatusOr<std::vector<DeliveryCheck::Item>> fetch_items(const NamespaceInfo& ns,
                                                        std::span<const FetchItem> items,
                                                        ItemFragments* item_fragments) {
+  TERRACE_RETURN_IF_ERROR(check_distinct(items));
   constexpr size_t kItemBytes = 48;  // of its message, beside fragments or blocks
   size_t request_bytes = item_fragments->packed_pool().size();
   std::vector<DeliveryCheck::Item> checked;
@@ -173,86 +171,4 @@ StatusOr<std::vector<DeliveryCheck::Item>> fetch_items(const NamespaceInfo& ns,
   return checked;
 }
 
-template <class Item>
-std::vector<Item> some_of(const std::vector<Item>& all, std::span<const uint32_t> indexes) {
-  std::vector<Item> some;
-  some.reserve(indexes.size());
-  for (const uint32_t index : indexes) some.push_back(all[index]);
-  return some;
-}
-
-template <class Item>
-TransferWork work_of(const NamespaceInfo& ns, std::span<const Item> items,
-                     const OpOptions& options) {
-  TransferWork work{{}, ns.tokens_per_chunk, options.place, nullptr};
-  for (const Item& item : items) work.keys.push_back(item.key);
-  return work;
-}
-}  // namespace
-
-StatusOr<OpId> Client::Core::fetch(NamespaceId ns, std::span<const FetchItem> items,
-                                   const FetchOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(const std::optional<uint32_t> slot, direct_slot(options));
-  TERRACE_RETURN_IF_ERROR(check_count("fetch, items", items.size(), kKeysPerRequestMax));
-  TERRACE_RETURN_IF_ERROR(check_distinct(items));
-  TERRACE_ASSIGN_OR_RETURN(const Info chunks, namespaces_.find(ns));
-  TERRACE_ASSIGN_OR_RETURN(const Info info, for_layer_inputs(chunks, options.layer_input_bytes));
-  ItemFragments item_fragments(info->shape, &regions_);
-  TERRACE_RETURN_IF_ERROR(item_fragments.use_pool(options.pool));
-  TERRACE_ASSIGN_OR_RETURN(auto checked, fetch_items(*info, items, &item_fragments));
-  FetchSetting setting{info->shape,
-                       item_fragments.packed_pool(),
-                       std::make_shared<const RegionUses>(item_fragments.take_memory()),
-                       options.lease,
-                       options.uncounted || options.layer_input_bytes > 0,
-                       config_.verify,
-                       options.by_object || info->shape->raw(),
-                       options.bytes_arrived};
-  if (slot) {
-    auto op = std::make_unique<ClientFetch>(
-        fetch_parts(setting, std::move(checked), options.place.home != kAnyNode));
-    setting.memory.reset();  // the engine may unregister it as soon as the operation has ended
-    return submit(std::move(op), *slot, ns, options);
-  }
-  TransferWork work = work_of(*info, items, options);
-  work.make = [setting = std::move(setting), checked = std::move(checked)](
-                  std::span<const uint32_t> some, bool looked_up) {
-    return std::make_unique<ClientFetch>(fetch_parts(setting, some_of(checked, some), looked_up));
-  };
-  // The library's own fetches go to its buffers, which it reads only after the completion.
-  return submit_routed(
-      make_routed_read(std::move(work), ReadKind::fetch, options.observer == nullptr), ns, options);
-}
-
-StatusOr<OpId> Client::Core::put(NamespaceId ns, std::span<const PutItem> items,
-                                 const PutOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(const std::optional<uint32_t> slot, direct_slot(options));
-  TERRACE_RETURN_IF_ERROR(check_count("put, items", items.size(), kKeysPerRequestMax));
-  TERRACE_ASSIGN_OR_RETURN(const Info chunks, namespaces_.find(ns));
-  TERRACE_ASSIGN_OR_RETURN(const Info info, for_layer_inputs(chunks, options.layer_input_bytes));
-  ItemFragments item_fragments(info->shape, &regions_);
-  TERRACE_RETURN_IF_ERROR(item_fragments.use_pool(options.pool));
-  ClientPut::Parts all{{}, nullptr, options.sources_ready};
-  std::vector<uint32_t> sections;
-  for (size_t i = 0; i < items.size(); ++i) {
-    StatusOr<ClientPut::Item> item = put_item(*info, items[i], options, &item_fragments);
-    if (!item.ok()) return bad_request(in_item(i, item.status()));
-    sections.push_back(static_cast<uint32_t>(item->sections.size()));
-    all.items.push_back(std::make_shared<ClientPut::Item>(*std::move(item)));
-  }
-  all.memory = std::make_shared<const RegionUses>(item_fragments.take_memory());
-  if (slot) {
-    return submit(std::make_unique<ClientPut>(std::move(all)), *slot, ns, options,
-                  std::move(sections));
-  }
-  TransferWork work = work_of(*info, items, options);
-  work.make = [all = std::move(all)](std::span<const uint32_t> some, bool) {
-    return std::make_unique<ClientPut>(
-        ClientPut::Parts{some_of(all.items, some), all.memory, all.sources_ready});
-  };
-  std::vector<std::optional<ChunkKey>> parents;
-  for (const PutItem& item : items) parents.push_back(item.parent);
-  return submit_routed(make_routed_put(std::move(work), std::move(parents)), ns, options,
-                       std::move(sections));
-}
 }  // namespace terrace

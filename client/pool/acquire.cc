@@ -1,0 +1,153 @@
+#include "client/pool/acquire.h"
+
+#include <algorithm>
+
+#include "client/ops/op_observer.h"
+
+namespace terrace {
+namespace {
+
+constexpr size_t kViewPartsMax = 8, kRingPartsMax = 64;
+constexpr Nanos kHbmPause = seconds(1);
+
+/// Each cold part comes right after its hot part. That tells the node whose it is.
+template <class Visit>
+void for_objects(LoadPart* part, const Visit& visit) {
+  for (ChunkRead& read : part->reads) {
+    visit(read, read.first);
+    if (read.cold) visit(read, *read.cold);
+  }
+}
+
+/// Views of hot and cold parts need room too: see Placement.
+uint64_t room_for(const ChunkRead& read, const ObjectRead& object, LoadStep step) {
+  return read.coded || !is_view(step) ? object.proof.bytes + object.data.bytes : 0;
+}
+
+bool is_expected(const ObjectView& view, const ChunkRead& read, const ObjectRead& object,
+                 const ObjectShape& shape) {
+  if (read.coded)
+    return view.sections.size() == 1 && view.sections[0].spec.bytes == object.object_bytes;
+  return std::ranges::equal(view.sections, shape.sections, {}, &ViewedSection::spec);
+}
+}  // namespace
+
+uint64_t ring_bytes_of(const ChunkRead& read, LoadStep step) {
+  return room_for(read, read.first, step) + (read.cold ? room_for(read, *read.cold, step) : 0);
+}
+
+bool Acquirer::has_room(LoadStep step, uint64_t ring_bytes) const {
+  const bool allowed = is_view(step) ? view_parts_ < kViewPartsMax && !view_quota_full_
+                                     : ring_parts_ < kRingPartsMax;
+  return allowed && (ring_bytes == 0 || ring_->has_room(ring_bytes));
+}
+
+void Acquirer::begin(LoadPart* part, uint64_t ring_bytes) {
+  ++(is_view(part->step) ? view_parts_ : ring_parts_);
+  part->released_before = released_;
+  if (part->step == LoadStep::hbm_view && clock_.now() < hbm_again_)
+    part->step = LoadStep::dram_view;
+  if (ring_bytes == 0) return;
+  // One slot for the whole part: parts do not shrink to the gaps that others leave.
+  std::span<std::byte> rest = part->slot = ring_->take(ring_bytes);
+  for_objects(part, [&](const ChunkRead& read, ObjectRead& object) {
+    object.slot = rest.first(room_for(read, object, part->step));
+    rest = rest.subspan(object.slot.size());
+  });
+}
+
+StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
+                                 std::atomic<uint64_t>* arrived) const {
+  const NamespaceId ns = part->batch->ns;
+  if (part->step != LoadStep::ring && part->step != LoadStep::read_heads) {
+    std::vector<ChunkKey> keys;
+    for_objects(
+        part, [&keys](const ChunkRead&, const ObjectRead& object) { keys.push_back(object.key); });
+    if (is_view(part->step))
+      return submitter_->view(ns, keys, given, part->step == LoadStep::hbm_view);
+    LookupOptions options{given};
+    options.uncounted = true;
+    return submitter_->lookup(ns, keys, options);
+  }
+  std::vector<Fragment> fragments;
+  fragments.reserve(4 * part->reads.size());  // the items point into it
+  std::vector<FetchItem> items;
+  for_objects(part, [&](const ChunkRead&, const ObjectRead& object) {
+    const size_t first = fragments.size();
+    const ByteRange proof = object.proof, data = object.data;
+    if (proof.bytes > 0)
+      fragments.push_back(ring_->fragment(proof.offset, object.slot.first(proof.bytes)));
+    if (data.bytes > 0)
+      fragments.push_back(ring_->fragment(data.offset, object.slot.last(data.bytes)));
+    items.push_back({object.key, std::span(fragments).subspan(first)});
+  });
+  FetchOptions options{given};
+  options.uncounted = part->range.offset > 0 || part->step == LoadStep::read_heads;
+  options.by_object = true;
+  options.bytes_arrived = arrived;
+  return submitter_->fetch(ns, items, options);
+}
+
+void Acquirer::answered(LoadPart* part) {
+  size_t next = 0;
+  for_objects(part, [&](const ChunkRead&, ObjectRead& object) {
+    object.code = key_code(part->answer, next++);
+  });
+  if (is_view(part->step)) check_views(part);
+}
+
+void Acquirer::check_views(LoadPart* part) {
+  // A hot part alone does not count. Its chunk would ask again for ever if the quota holds no pair.
+  part->viewed =
+      static_cast<uint64_t>(std::ranges::count_if(part->reads, [](const ChunkRead& read) {
+        return read.first.code == StatusCode::kOk &&
+               (!read.cold || read.cold->code == StatusCode::kOk);
+      }));
+  viewed_ += part->viewed;
+  mappings_.update();
+  size_t next = 0;
+  bool refused = false;
+  for_objects(part, [&](const ChunkRead& read, ObjectRead& object) {
+    const size_t index = next++;
+    refused |= object.code == StatusCode::kResourceExhausted;
+    if (object.code != StatusCode::kOk) return;
+    object.view = &part->answer.views[index];
+    if (!is_expected(*object.view, read, object, *part->batch->shape) ||
+        !mappings_.readable(*object.view)) {
+      object.code = StatusCode::kFailedPrecondition;
+    }
+  });
+  if (part->step == LoadStep::hbm_view) {
+    if (part->viewed == 0) hbm_again_ = clock_.now() + kHbmPause;
+  } else if (refused && viewed_ > part->released_before) {
+    // This client had views while the node answered.
+    part->waits_for_quota = true;
+    view_quota_full_ = viewed_ > released_;
+  }
+}
+
+std::optional<LoadStep> Acquirer::next_source(const LoadPart& part, const ChunkRead& read) const {
+  if (!is_view(part.step) || read.code == StatusCode::kNotFound ||
+      read.code == StatusCode::kDeadlineExceeded)
+    return std::nullopt;
+  if (read.code == StatusCode::kOk) {
+    // Only now, after the device has read the views, does their validity mean anything.
+    const bool valid =
+        views_->valid(read.first.view->id) && (!read.cold || views_->valid(read.cold->view->id));
+    return valid ? std::nullopt : std::optional(LoadStep::ring);
+  }
+  const bool again = part.step == LoadStep::hbm_view ||
+                     (part.waits_for_quota && read.code == StatusCode::kResourceExhausted);
+  return again ? LoadStep::dram_view : LoadStep::ring;
+}
+
+void Acquirer::release(const LoadPart& part) {
+  --(is_view(part.step) ? view_parts_ : ring_parts_);
+  if (!part.slot.empty()) ring_->give_back(part.slot);
+  for (const ObjectView& view : part.answer.views) {
+    if (view.id != ViewId{}) submitter_->release_view(view.id);
+  }
+  released_ += part.viewed;
+  if (part.viewed > 0) view_quota_full_ = false;
+}
+}  // namespace terrace

@@ -1,0 +1,46 @@
+// The second stage of a load: makes bytes of objects readable for the device, as views of a node's
+// memory or in the ring. A part keeps them until the device has read them. Pool thread.
+#pragma once
+#include "client/pool/load_part.h"
+#include "client/pool/slot_ring.h"
+#include "client/pool/view_mappings.h"
+
+namespace terrace {
+
+/// The room in the ring that a chunk needs at this step.
+uint64_t ring_bytes_of(const ChunkRead& read, LoadStep step);
+
+class Acquirer {
+ public:
+  /// All outlive the acquirer.
+  Acquirer(Submitter* submitter, const Views* views, EngineDevice* device, SlotRing* ring)
+      : submitter_(submitter), views_(views), ring_(ring), mappings_(views, device) {}
+
+  /// Whether a part that needs so many bytes of the ring may begin now.
+  bool has_room(LoadStep step, uint64_t ring_bytes) const;
+  /// After has_room(). Each part that begins must be released.
+  void begin(LoadPart* part, uint64_t ring_bytes);
+  /// `arrived`: as FetchOptions::bytes_arrived.
+  StatusOr<OpId> request(LoadPart* part, const OpOptions& given,
+                         std::atomic<uint64_t>* arrived) const;
+  /// Takes LoadPart::answer. The code of an object is then kOk only if the device can read it.
+  void answered(LoadPart* part);
+  /// Call it after the device has read the chunk. Nullopt: the chunk's code is final.
+  std::optional<LoadStep> next_source(const LoadPart& part, const ChunkRead& read) const;
+  void release(const LoadPart& part);
+  size_t view_parts() const { return view_parts_; }
+
+ private:
+  void check_views(LoadPart* part);
+
+  Submitter* const submitter_;
+  const Views* const views_;
+  SlotRing* const ring_;
+  const SystemClock clock_;
+  ViewMappings mappings_;
+  size_t view_parts_ = 0, ring_parts_ = 0;
+  uint64_t viewed_ = 0, released_ = 0;  // chunks
+  bool view_quota_full_ = false;
+  Nanos hbm_again_{0};  // the HBM tier had nothing, so it is not asked before this time
+};
+}  // namespace terrace

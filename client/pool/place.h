@@ -1,0 +1,20 @@
+// The third stage of a load: the device's work that brings acquired bytes to their blocks. Pure.
+#pragma once
+#include "client/pool/load_part.h"
+
+namespace terrace {
+
+/// Copies the heads of viewed hot and cold parts to their slots. A CPU cannot read a view of HBM,
+/// and the marks that bound a decoder's reads must not change when a view is revoked.
+std::vector<CopyPiece> head_copies(const LoadPart& part);
+
+struct Placement {
+  /// They run first. A decoder needs contiguous bytes, so they also join in the ring a plane that
+  /// lies in several pieces of a view.
+  std::vector<CopyPiece> copies;
+  std::vector<DecodeJob> jobs;
+  std::vector<uint32_t> job_reads;  // for each job, its index in LoadPart::reads
+};
+/// For the chunks that have passed Resolver::check().
+Placement placement_of(const LoadPart& part);
+}  // namespace terrace

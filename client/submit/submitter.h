@@ -1,0 +1,78 @@
+// Starts the operations of the engine and of the library itself. It checks their arguments on the
+// caller's thread, chooses one node or the routing over several, and posts them to the loop.
+// Thread-safe.
+#pragma once
+#include "client/routing/routed_lookup.h"
+#include "client/submit/client_loop.h"
+
+namespace terrace {
+
+class Submitter {
+ public:
+  using Info = std::shared_ptr<const NamespaceInfo>;
+  /// Both outlive the submitter.
+  Submitter(ClientTables* tables, ClientLoop* loop) : tables_(*tables), loop_(*loop) {}
+  /// That of a client, for tools that move objects. It lives as long as the client.
+  static Submitter* of(Client* client);
+
+  // As in Client.
+  StatusOr<RegionId> register_memory(std::span<std::byte> memory);
+  Status unregister_memory(RegionId region);
+  StatusOr<OpId> lookup_prompt(std::span<const PromptPart> parts, const PromptOptions& options);
+  StatusOr<OpId> describe(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
+  StatusOr<OpId> lookup(NamespaceId ns, std::span<const ChunkKey> keys,
+                        const LookupOptions& options);
+  StatusOr<OpId> match_prefix(NamespaceId ns, std::span<const GroupKeys> groups,
+                              const LookupOptions& options);
+  StatusOr<OpId> fetch(NamespaceId ns, std::span<const FetchItem> items,
+                       const FetchOptions& options);
+  StatusOr<OpId> put(NamespaceId ns, std::span<const PutItem> items, const PutOptions& options);
+  StatusOr<OpId> generate_or_wait(NamespaceId ns, const ChunkKey& key,
+                                  const GenerateOptions& options);
+  void release_right(const ComputeRight& right);
+  StatusOr<OpId> prefetch(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
+  StatusOr<OpId> erase(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
+  StatusOr<OpId> erase_chunks(NamespaceId ns, std::span<const ChunkKey> keys,
+                              const OpOptions& options);
+  StatusOr<OpId> prefetch_chunks(NamespaceId ns, std::span<const ChunkKey> keys, KvForm form,
+                                 const OpOptions& options);
+  StatusOr<OpId> list(NamespaceId ns, const std::string& cursor, uint32_t limit,
+                      const OpOptions& options);
+  StatusOr<OpId> view(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options,
+                      bool device);
+  Status source_ready(OpId put, uint32_t item, uint32_t first, uint32_t count);
+  void cancel(OpId op);
+  void release(LeaseId lease);
+  void touch(NamespaceId ns, std::span<const ChunkKey> keys);
+  void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
+  void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
+  void release_view(ViewId view);
+
+  /// kFailedPrecondition: forked or closed. kUnavailable: all nodes are skipped. kInvalidArgument.
+  Status check_submit(const OpOptions& options) const;
+  const OpenedNamespaces& namespaces() const { return tables_.namespaces; }
+  /// For each key, whether a node that the client reaches over shared memory may have it.
+  std::vector<bool> on_this_host(const BlockBatch& batch) const;
+  /// The slot of the node that had the key last, or kNoSlot.
+  uint32_t holder_of(const ChunkKey& key) const;
+
+ private:
+  StatusOr<Info> check_chunks(NamespaceId ns, size_t keys, const OpOptions& options) const;
+  /// The slot of the only node that the operation may use. Nullopt: the client chooses among
+  /// several. Errors of check_submit(), and kUnavailable: `options.node` is not one of the client's
+  /// nodes.
+  StatusOr<std::optional<uint32_t>> direct_slot(const OpOptions& options) const;
+  StatusOr<ClientOp::Head> begin(NamespaceId ns, const OpOptions& options,
+                                 std::vector<uint32_t> put_sections);
+  StatusOr<OpId> post(const ClientOp::Head& head, Task submit);
+  StatusOr<OpId> submit(std::unique_ptr<ClientOp> op, uint32_t slot, NamespaceId ns,
+                        const OpOptions& options, std::vector<uint32_t> put_sections = {});
+  StatusOr<OpId> submit_routed(std::shared_ptr<RoutedOp> op, NamespaceId ns,
+                               const OpOptions& options, std::vector<uint32_t> put_sections = {});
+  StatusOr<OpId> submit_search(std::span<const PromptPart> parts, const PromptOptions& options,
+                               SearchKind kind);
+
+  ClientTables& tables_;
+  ClientLoop& loop_;
+};
+}  // namespace terrace
