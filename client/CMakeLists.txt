@@ -16,7 +16,7 @@ terrace_library(client
           routing/routed_transfer.cc
           plan/load_schedule.cc plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc
           plan/saved_rates.cc planned/choose_plan.cc planned/planned_blocks.cc
-          planned/planned_load.cc
+          planned/planned_load.cc planned/schedule_driver.cc
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc
           pool/acquire.cc pool/place.cc pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc
           pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
@@ -30,7 +30,7 @@ terrace_library(client
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)
 # Tests of engines link these without the Client (tools/evaluation/reference_engine/fake_client.h).
 set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/planned_load.cc
-                            planned/choose_plan.cc
+                            planned/choose_plan.cc planned/schedule_driver.cc
                             PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON)
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi

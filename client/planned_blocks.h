@@ -40,6 +40,9 @@ struct PlannedBlocksRequest {
   DeviceOrder after{};                      // of each load; only a stream
   std::chrono::milliseconds deadline{0};    // of each load; 0: the client's default
   const Clock* clock = nullptr;             // for tests; null: the system's monotonic clock
+  /// The same chunks in the other KV cache groups. A chunk is loaded if it arrives in all groups.
+  /// plan() needs their pools and block ids, and those of `blocks`. Not with `inputs_found`.
+  std::span<const BlockBatch> other_groups{};
 };
 
 /// What is expected of a planned load.

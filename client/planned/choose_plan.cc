@@ -103,14 +103,26 @@ bool risks_too_much(const LoadScheduleOptions& options) {
   return options.chunk_seconds * options.end > LoadSchedule::kWaitShare * compute_all;
 }
 
+double block_bytes(const BlockBatch& batch) {
+  double sum = 0;
+  for (const DeviceSegment& plane : batch.pool) sum += static_cast<double>(plane.block_bytes);
+  return sum;
+}
+
 /// The bytes of a chunk's layer inputs, of those of its KV. 0: the engine does not use inputs.
 double input_ratio(const PlannedBlocksRequest& request) {
+  return request.inputs.pool.empty() ? 0
+                                     : block_bytes(request.inputs) / block_bytes(request.blocks);
+}
+
+/// As EstimateOptions::other_bytes.
+double other_bytes(const PlannedBlocksRequest& request) {
   const auto bytes = [](const BlockBatch& batch) {
-    double sum = 0;
-    for (const DeviceSegment& plane : batch.pool) sum += static_cast<double>(plane.block_bytes);
-    return sum;
+    return block_bytes(batch) * static_cast<double>(batch.block_ids.size());
   };
-  return request.inputs.pool.empty() ? 0 : bytes(request.inputs) / bytes(request.blocks);
+  double sum = 0;
+  for (const BlockBatch& group : request.other_groups) sum += bytes(group);
+  return sum / std::max(bytes(request.blocks), 1.0);
 }
 
 /// Inputs pay while the engine projects them about as fast as they arrive. On a faster link a mix
@@ -156,8 +168,10 @@ StatusOr<ChosenBlockPlan> choose_block_plan(Client* client, const PlannedBlocksR
       request.prompt_tokens > 0 ? request.prompt_tokens : blocks.keys.size() * plain.chunk_tokens;
   plain.step_chunks = std::max(request.step_chunks, 1u);
   // The deadline is that of each part of the load, so it does not limit the whole.
-  const EstimateOptions wanted{
-      .prompt_tokens = plain.prompt_tokens, .deadline = std::chrono::hours(1), .token_split = true};
+  const EstimateOptions wanted{.prompt_tokens = plain.prompt_tokens,
+                               .deadline = std::chrono::hours(1),
+                               .token_split = true,
+                               .other_bytes = other_bytes(request)};
   TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
                            client->estimate(blocks.ns, blocks.keys, request.found, wanted));
   estimate.plan.end = end_behind_gaps(estimate);

@@ -1,15 +1,11 @@
-// PlannedBlockLoad: carries out with Client::load_blocks() what the schedule decides.
 #include "client/planned_blocks.h"
 
 #include <algorithm>
-#include <map>
 #include <optional>
 #include <utility>
 
-#include "base/clock.h"
-#include "client/planned/cancel_fetch.h"
-#include "client/planned/choose_plan.h"
-#include "client/pool/load_meter.h"
+#include "client/ops/op_observer.h"
+#include "client/planned/schedule_driver.h"
 
 namespace terrace {
 namespace {
@@ -81,9 +77,9 @@ StatusOr<ChosenBlockPlan> plan_for(Client* client, const PlannedBlocksRequest& r
 }
 }  // namespace
 
-class PlannedBlockLoad::Impl {
+class PlannedBlockLoad::Impl final : public ScheduleDriver {
  public:
-  Impl(Client* client, const PlannedBlocksRequest& request, ChosenBlockPlan chosen);
+  Impl(Client* client, const PlannedBlocksRequest& request, const ChosenBlockPlan& chosen);
   ~Impl() { stop(); }
 
   BlockStep poll();
@@ -91,112 +87,69 @@ class PlannedBlockLoad::Impl {
   PlannedLoadReport finish();
 
  private:
-  struct Fetch {
-    OpId op{};
-    uint32_t end = 0;
-    Nanos began{0};
-    std::vector<uint32_t> chunks{};  // in the order of the completion's codes: layer inputs first
-    size_t inputs = 0;
-    std::unique_ptr<LoadMeter> meter = std::make_unique<LoadMeter>();
-  };
-  void fetch(uint32_t first, uint32_t end);
-  void look();
-  void ended(uint32_t first, const StatusOr<Completion>& done);
-  void give_up(uint32_t first) { ended(first, cancel_fetch(client_, fetches_.at(first).op)); }
-  void stop();
+  StatusOr<OpId> submit(Fetch* fetch) override;
+  std::optional<std::vector<bool>> loaded_by(const Fetch& fetch, const Completion& done) override;
+  double share(const Fetch& fetch) const override { return fetch.meter.share(); }
+  std::vector<uint32_t> chunks_of(const Fetch& fetch, bool as_inputs) const;
   std::optional<BlockStep> next_projection();
 
-  Client* const client_;
-  const SystemClock system_clock_;
-  const Clock& clock_;
-  const Nanos began_;
-  ChunkSource kv_;
+  std::vector<ChunkSource> groups_;
   ChunkSource inputs_;
   std::vector<bool> as_inputs_;  // by chunk
   const bool inputs_pay_;
-  const uint32_t chunk_tokens_;
   const uint32_t step_chunks_;
   BlockOptions options_;
-  LoadSchedule schedule_;
-  std::map<uint32_t, Fetch> fetches_;  // in flight, by their first chunk
   std::vector<uint32_t> unprojected_;  // chunks whose layer inputs have arrived
   bool computing_ = false;             // the last step was `compute`
   std::optional<Nanos> waits_since_;
-  bool finished_ = false;
-  PlannedLoadReport report_;
 };
 
 PlannedBlockLoad::Impl::Impl(Client* client, const PlannedBlocksRequest& request,
-                             ChosenBlockPlan chosen)
-    : client_(client),
-      clock_(request.clock == nullptr ? system_clock_ : *request.clock),
-      began_(clock_.now()),
-      kv_(request.blocks),
+                             const ChosenBlockPlan& chosen)
+    : ScheduleDriver(client, request.clock, chosen),
+      groups_{ChunkSource(request.blocks)},
       inputs_(request.inputs),
       as_inputs_(request.found.size()),
       inputs_pay_(chosen.inputs_pay),
-      chunk_tokens_(chosen.options.chunk_tokens),
       step_chunks_(chosen.options.step_chunks),
-      options_{.deadline = request.deadline, .after = request.after},
-      schedule_(std::move(chosen.options), began_) {
+      options_{.deadline = request.deadline, .after = request.after} {
+  for (const BlockBatch& group : request.other_groups) groups_.emplace_back(group);
   for (size_t i = 0; i < request.inputs_found.size(); ++i) {
     as_inputs_[i] = inputs_pay_ && request.inputs_found[i].code == StatusCode::kOk;
   }
-  report_.plan = std::move(chosen.plan);
 }
 
-void PlannedBlockLoad::Impl::fetch(uint32_t first, uint32_t end) {
-  Fetch& fetch = fetches_[first] = {.end = end, .began = clock_.now()};
-  std::vector<uint32_t> as_kv;
-  for (uint32_t chunk = first; chunk < end; ++chunk) {
-    (as_inputs_[chunk] ? fetch.chunks : as_kv).push_back(chunk);
+std::vector<uint32_t> PlannedBlockLoad::Impl::chunks_of(const Fetch& fetch, bool as_inputs) const {
+  std::vector<uint32_t> chunks;
+  for (uint32_t chunk = fetch.first; chunk < fetch.end; ++chunk) {
+    if (as_inputs_[chunk] == as_inputs) chunks.push_back(chunk);
   }
-  fetch.inputs = fetch.chunks.size();
+  return chunks;
+}
+
+StatusOr<OpId> PlannedBlockLoad::Impl::submit(Fetch* fetch) {
   std::vector<BlockBatch> batches;
-  inputs_.select(fetch.chunks, &batches);
-  kv_.select(as_kv, &batches);
-  fetch.chunks.insert(fetch.chunks.end(), as_kv.begin(), as_kv.end());
-  options_.meter = fetch.meter.get();
-  const StatusOr<OpId> op = client_->load_blocks(batches, options_);
-  if (!op.ok()) return ended(first, op.status());
-  fetch.op = *op;
+  inputs_.select(chunks_of(*fetch, true), &batches);
+  for (ChunkSource& group : groups_) group.select(chunks_of(*fetch, false), &batches);
+  options_.meter = &fetch->meter;
+  return client_->load_blocks(batches, options_);
 }
 
-void PlannedBlockLoad::Impl::look() {
-  for (auto next = fetches_.begin(); next != fetches_.end();) {
-    const auto& [first, fetch] = *next++;
-    const StatusOr<Completion> done = client_->wait(fetch.op, milliseconds(0));
-    if (done.ok() || done.status().code() != StatusCode::kDeadlineExceeded) ended(first, done);
-  }
-  // After the ends, because the link was busy only until each of them.
-  for (const auto& [first, fetch] : fetches_) {
-    schedule_.arrived(first, fetch.meter->share(), clock_.now());
-  }
-}
-
-void PlannedBlockLoad::Impl::ended(uint32_t first, const StatusOr<Completion>& done) {
-  const Fetch fetch = std::move(fetches_.extract(first).mapped());
-  std::vector<bool> loaded(fetch.end - first, false);
-  for (size_t i = 0; i < fetch.chunks.size(); ++i) {
-    if (!done.ok() || done->key_codes[i] != StatusCode::kOk) {
-      ++report_.given_up;
-      continue;
+std::optional<std::vector<bool>> PlannedBlockLoad::Impl::loaded_by(const Fetch& fetch,
+                                                                   const Completion& done) {
+  std::vector<bool> loaded(fetch.end - fetch.first, true);
+  size_t key = 0;
+  for (size_t batch = 0; batch <= groups_.size(); ++batch) {  // as in submit()
+    for (const uint32_t chunk : chunks_of(fetch, batch == 0)) {
+      if (key_code(done, key++) != StatusCode::kOk) {
+        loaded[chunk - fetch.first] = false;
+      } else if (batch == 0) {
+        ++report_.from_inputs;
+        unprojected_.push_back(chunk);
+      }
     }
-    loaded[fetch.chunks[i] - first] = true;
-    ++report_.loaded;
-    if (i >= fetch.inputs) continue;
-    ++report_.from_inputs;
-    unprojected_.push_back(fetch.chunks[i]);
   }
-  const Status& status = done.ok() ? done->status : done.status();
-  if (status.code() != StatusCode::kCancelled) report_.status.update(status);
-  report_.bytes += done.ok() ? done->bytes : 0;
-  schedule_.ended(first, loaded, done.ok() ? fetch.began + done->elapsed : Nanos(clock_.now()));
-}
-
-void PlannedBlockLoad::Impl::stop() {
-  schedule_.cancel();
-  while (!fetches_.empty()) give_up(fetches_.begin()->first);
+  return loaded;
 }
 
 std::optional<BlockStep> PlannedBlockLoad::Impl::next_projection() {
@@ -223,20 +176,16 @@ BlockStep PlannedBlockLoad::Impl::poll() {
     if (waits && waited_since) {
       action = schedule_.overdue(now - *std::exchange(waited_since, std::nullopt), now);
     }
-    if (action.kind == LoadAction::Kind::fetch) {
-      fetch(action.first, action.end);
-    } else if (action.kind == LoadAction::Kind::give_up) {
-      give_up(action.first);
-    } else if (const std::optional<BlockStep> projection = next_projection()) {
-      return *projection;  // before anything that attends to these chunks
-    } else if (waits) {
+    if (carry_out(action)) continue;
+    // Before anything that attends to these chunks.
+    if (const std::optional<BlockStep> projection = next_projection()) return *projection;
+    if (waits) {
       waits_since_ = now;
       return {BlockStep::Kind::wait, schedule_.ready_chunks(), schedule_.ready_chunks()};
-    } else {
-      computing_ = action.kind == LoadAction::Kind::compute;
-      return {computing_ ? BlockStep::Kind::compute : BlockStep::Kind::done, action.first,
-              action.end};
     }
+    computing_ = action.kind == LoadAction::Kind::compute;
+    return {computing_ ? BlockStep::Kind::compute : BlockStep::Kind::done, action.first,
+            action.end};
   }
 }
 
@@ -244,9 +193,7 @@ PlannedLoadReport PlannedBlockLoad::Impl::finish() {
   if (std::exchange(finished_, true)) return report_;
   stop();
   report_.elapsed = clock_.now() - began_;
-  client_->report_compute(
-      uint64_t{schedule_.alone_chunks()} * chunk_tokens_,
-      std::chrono::duration_cast<Nanos>(std::chrono::duration<double>(schedule_.alone_seconds())));
+  report_speed();
   client_->count_plan(report_);
   return report_;
 }
@@ -260,13 +207,20 @@ StatusOr<std::unique_ptr<PlannedBlockLoad>> PlannedBlockLoad::start(
     Client* client, const PlannedBlocksRequest& request) {
   const size_t chunks = std::max<size_t>(request.blocks.keys.size(), 1);
   TERRACE_RETURN_IF_ERROR(check_batch("KV", request.blocks, request.found.size(), chunks));
+  for (const BlockBatch& group : request.other_groups) {
+    TERRACE_RETURN_IF_ERROR(check_batch("another group", group, chunks, chunks));
+  }
   if (!request.inputs_found.empty()) {
+    if (!request.other_groups.empty()) {
+      return error(StatusCode::kInvalidArgument,
+                   "planned load: layer inputs need a model with one KV cache group");
+    }
     TERRACE_RETURN_IF_ERROR(
         check_batch("layer inputs", request.inputs, request.inputs_found.size(), chunks));
   }
-  TERRACE_ASSIGN_OR_RETURN(ChosenBlockPlan chosen, plan_for(client, request));
+  TERRACE_ASSIGN_OR_RETURN(const ChosenBlockPlan chosen, plan_for(client, request));
   return std::unique_ptr<PlannedBlockLoad>(
-      new PlannedBlockLoad(std::make_unique<Impl>(client, request, std::move(chosen))));
+      new PlannedBlockLoad(std::make_unique<Impl>(client, request, chosen)));
 }
 
 PlannedBlockLoad::PlannedBlockLoad(std::unique_ptr<Impl> impl) : impl_(std::move(impl)) {}
