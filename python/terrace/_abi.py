@@ -227,6 +227,7 @@ class BlockOptions(Structure):
         ("deadline_ms", c_uint32),
         ("by_layer", c_uint32),
         ("durability", c_int32),
+        ("in_parts", c_uint64),
     ]
 
 
@@ -551,6 +552,14 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_open_coded_namespace": (
         c_int32,
         [c_void_p, c_char_p, POINTER(Fingerprint), c_char_p, c_size_t, c_void_p],
+    ),
+    "terrace_erase_chunks": (
+        c_int32,
+        [c_void_p, c_uint32, c_char_p, c_size_t, POINTER(Options), c_void_p],
+    ),
+    "terrace_prefetch_chunks": (
+        c_int32,
+        [c_void_p, c_uint32, c_char_p, c_size_t, c_int32, POINTER(Options), c_void_p],
     ),
     "terrace_cold_keys": (None, [c_char_p, c_size_t, c_void_p]),
     "terrace_index_open": (c_int32, [c_void_p, c_char_p, POINTER(c_void_p)]),

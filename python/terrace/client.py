@@ -224,7 +224,7 @@ class Client(Connection):
     ) -> Operation:
         """Loads any number of chunks into pools of the client's device. The device writes after the
         work so far on `stream`, a cudaStream_t, or after `event`, a cudaEvent_t. No thread waits
-        for either. by_layer: one batch, first layers first, for Operation.wait_layer(). The
+        for either. by_layer: first layers first, for Operation.wait_layer(). The
         deadline counts only the time in which the load waits for a node. The result has one code
         for each key, batch after batch."""
         packed, options = PackedBlocks(batches), block_options(stream, event, deadline)
@@ -239,11 +239,14 @@ class Client(Connection):
         event: int = 0,
         durability: str = "memory",
         deadline: float | None = None,
+        in_parts: bool = False,
     ) -> Operation:
         """Gathers the blocks with one launch, ordered as in load_blocks(), and stores them. They
         must not change before Operation.gathered. Keys that find no room in the save ring get
-        RESOURCE_EXHAUSTED."""
+        RESOURCE_EXHAUSTED. in_parts: the save waits for room instead, and takes a quarter of the
+        ring at a time. Each part has the whole deadline, and a part that fails is the last."""
         packed, options = PackedBlocks(batches), block_options(stream, event, deadline, durability)
+        options.in_parts = in_parts
         return self._submit("save_blocks", None, packed.batches, len(batches), options)
 
     def copy_blocks(self, from_: Blocks, to: Sequence[int], *, stream: int = 0) -> None:

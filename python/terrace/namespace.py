@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from terrace import _abi
 from terrace._library import KEY_BYTES, check, number_of
 from terrace.buffers import Buffer, Held, parts_of
-from terrace.hot_cold import CodedPlane
+from terrace.hot_cold import FORMS, CodedPlane
 from terrace.identity import Fingerprint
 from terrace.operation import Connection, Operation, Place, Result
 from terrace.retention import Retention
@@ -246,6 +246,18 @@ class Namespace:
 
     def erase(self, keys: bytes, *, deadline: float | None = None) -> Operation:
         return self._submit("erase", None, keys, _count(keys), _options(deadline))
+
+    def prefetch_chunks(
+        self, keys: bytes, *, form: str = "exact", deadline: float | None = None
+    ) -> Operation:
+        """As prefetch(), for up to 2**20 chunks. In a coded namespace it takes the parts that a
+        load in `form` needs."""
+        number = number_of("form", form, FORMS)
+        return self._submit("prefetch_chunks", None, keys, _count(keys), number, _options(deadline))
+
+    def erase_chunks(self, keys: bytes, *, deadline: float | None = None) -> Operation:
+        """As erase(), for up to 2**20 chunks. In a coded namespace it erases both parts."""
+        return self._submit("erase_chunks", None, keys, _count(keys), _options(deadline))
 
     def list(
         self, cursor: str = "", limit: int = 512, *, deadline: float | None = None, node: int = 0

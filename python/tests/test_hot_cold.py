@@ -83,7 +83,36 @@ def test_a_load_has_more_keys_than_one_request(node):
         keys, bits = pool.keys(600), computed(2, 600)
         pool.save(keys, bits).check()
         assert np.array_equal(pool.load(keys)[1], bits)
-        pool.namespace.erase(keys[: 512 * 32]).wait()
+        assert list(pool.namespace.erase_chunks(keys).wait().check().codes) == [Status.OK] * 600
+        assert not pool.namespace.list().wait().check().entries
+        assert pool.namespace.erase_chunks(keys).wait().status is Status.NOT_FOUND
+
+
+def test_a_save_in_parts_stores_what_one_save_does(node):
+    bits, names = computed(16, BLOCKS), [b"%d" % i for i in range(BLOCKS)]
+    scores = terrace.Scores(np.random.default_rng(2).random(BLOCKS * TOKENS), 1, TOKENS)
+    stored = []
+    for ring, gathers in (32 << 20, 1), (256 << 10, 6):
+        with pool_on(node.endpoint, f"ring of {ring}", save_ring_bytes=ring) as pool:
+            pool.bits[:] = bits
+            keys = pool.namespace.prefix_keys(range(BLOCKS * TOKENS))
+            batch = pool.batch(keys, scores=scores, names=names)
+            pool.client.save_blocks([batch], in_parts=True).wait().check()
+            assert counted(pool, "gathers") == (gathers,)
+            stored.append([raw(pool, key) for key in each_key(keys + terrace.cold_keys(keys))])
+    assert stored[0] == stored[1]
+
+
+@pytest.mark.parametrize("quota", ["32KiB", "48KiB", "64KiB", "96KiB", "256KiB"])
+def test_a_load_of_parts_ends_with_any_quota_of_views(quota):
+    with (
+        LocalNode(*several_nodes.NODE, "--view-bytes-max", quota) as node,
+        pool_on(node.endpoint, "quota", device="test:0") as pool,
+    ):
+        keys, bits = pool.keys(BLOCKS), computed(17, BLOCKS)
+        pool.save(keys, bits).check()
+        for by_layer in (False, True):
+            assert np.array_equal(pool.load(keys, by_layer=by_layer)[1], bits)
 
 
 @pytest.mark.parametrize("by_layer", [False, True])
@@ -95,7 +124,7 @@ def test_whole_chunks_and_parts_mix_in_one_prompt(pool, by_layer):
     assert [size == pool.chunk_bytes for size in sizes] == [True, False, False] * 4
     result, loaded = pool.load(keys, by_layer=by_layer)
     assert (result.check().bytes, loaded.tobytes()) == (sum(sizes), bits.tobytes())
-    assert counted(pool, "bytes_from_views", "chunks_exact") == (4 * pool.chunk_bytes, 8)
+    assert counted(pool, "bytes_from_views", "chunks_exact") == (sum(sizes), 8)
 
 
 def swap_two_sizes(cold):
@@ -104,7 +133,8 @@ def swap_two_sizes(cold):
 
 
 @pytest.mark.parametrize("fault", ["missing", "foreign", "cut", "short", "long", "inside"])
-def test_a_wrong_cold_part_is_a_counted_miss_and_the_next_save_repairs_it(pool, fault):
+@pytest.mark.parametrize("by_layer", [False, True])
+def test_a_wrong_cold_part_is_a_counted_miss_and_the_next_save_repairs_it(pool, fault, by_layer):
     keys, bits = pool.keys(3), computed(4, 3)
     pool.save(keys, bits).check()
     other, nearly = pool.keys(1, "other"), bits[1:2].copy()
@@ -122,7 +152,7 @@ def test_a_wrong_cold_part_is_a_counted_miss_and_the_next_save_repairs_it(pool, 
     }
     overwrite(pool, key, wrong[fault])
 
-    result, loaded = pool.load(keys)
+    result, loaded = pool.load(keys, by_layer=by_layer)
     miss = Status.NOT_FOUND if fault == "missing" else Status.DATA_LOSS
     assert list(result.codes) == [Status.OK, miss, Status.OK]
     assert np.array_equal(loaded[::2], bits[::2])
@@ -218,7 +248,8 @@ def test_an_estimate_counts_decoding(node, pool):
     assert (worth_loading("exact"), worth_loading("hot")) == (0, BLOCKS)
 
 
-def test_both_parts_stay_on_one_node_and_a_lost_node_costs_only_its_prompts():
+@pytest.mark.parametrize("by_layer", [False, True])
+def test_both_parts_stay_on_one_node_and_a_lost_node_costs_only_its_prompts(by_layer):
     with several_nodes.running(3) as nodes:
         options = several_nodes.options_for(nodes)
         bits = computed(13, BLOCKS)
@@ -238,7 +269,7 @@ def test_both_parts_stay_on_one_node_and_a_lost_node_costs_only_its_prompts():
         with pool_on(name="cluster", **options) as reader:
             nodes[victim].kill()
             for keys, lost in zip(prompts, held[victim], strict=True):
-                result, loaded = reader.load(keys)
+                result, loaded = reader.load(keys, by_layer=by_layer)
                 assert result.ok != lost
                 assert lost or np.array_equal(loaded, bits)
 
@@ -264,6 +295,13 @@ def test_durable_parts_survive_a_kill(tmp_path):
             result, loaded = pool.load(pool.keys(BLOCKS))
             assert result.check().tier_bytes["nvme"] == result.bytes
             assert np.array_equal(loaded, bits)
+        for form in ("hot", "exact"):
+            node.restart()
+            with pool_on(node.endpoint, "durable") as pool:
+                pool.namespace.prefetch_chunks(pool.keys(BLOCKS), form=form).wait().check()
+                assert pool.load(pool.keys(BLOCKS), form=form)[0].check().tier_bytes["nvme"] == 0
+                from_nvme = pool.load(pool.keys(BLOCKS))[0].check().tier_bytes["nvme"]
+                assert (from_nvme > 0) == (form == "hot")
 
 
 def test_wrong_arguments_are_named(pool):

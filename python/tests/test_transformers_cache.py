@@ -61,18 +61,21 @@ def test_a_prompt_longer_than_the_save_ring_is_stored_whole(
 
 def test_a_node_that_freezes_ends_a_long_save(model, own_node, monkeypatch):
     shorten_ring(monkeypatch, model, 2)
-    saves, save_blocks = [], terrace.Client.save_blocks
+    saves, clients, save_blocks = [], [], terrace.Client.save_blocks
 
     def freeze_and_save(*arguments, **options):
         if not saves:
             own_node.freeze()
+        clients.append(arguments[0])
         saves.append(save_blocks(*arguments, **options))
         return saves[-1]
 
     monkeypatch.setattr(terrace.Client, "save_blocks", freeze_and_save)
     with KvStore(model, endpoints=own_node.endpoint, store_deadline=1) as store:
         check(model, store, PROMPT, 0)
-    assert len(saves) == 2
+        store.flush()
+        assert clients[0].statistics()["gathers"] == 1
+    assert not saves[0].result.ok
 
 
 def shorten_ring(monkeypatch, model, chunks):

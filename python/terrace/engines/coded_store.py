@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import hashlib
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
@@ -118,24 +117,20 @@ class CodedStore(EngineStore):
     def store_pages(
         self, part: Hashable, names: Sequence[bytes], pages: Sequence[int], lookup: Operation | None
     ) -> Batch:
-        """Blocks, because the pages go through the ring in turns. A failed turn is the last."""
-        names, page_bytes = self._names_to_store(names), self._layouts[part].page_bytes
+        """Blocks, because the pages must not change while they go through the ring."""
+        names = self._names_to_store(names)
+        size = min(len(names) * self._layouts[part].page_bytes, self._ring_bytes)
+        deadline = self._options.store_seconds(size)
 
-        def start(turn: slice, place: Place | None) -> Started:
-            own = names[turn]
-            blocks = replace(self._blocks(part, own, pages[turn]), names=own, place=place)
-            deadline = self._options.store_seconds(len(own) * page_bytes)
-            return [(self.client.save_blocks([blocks], deadline=deadline), _is_stored)]
+        def start(place: Place | None) -> Started:
+            blocks = replace(self._blocks(part, names, pages), names=names, place=place)
+            save = self.client.save_blocks([blocks], deadline=deadline, in_parts=True)
+            return [(save, _is_stored)]
 
-        batch, objects = Batch(len(names)), range(len(names))
-        each = self._ring_bytes // (page_bytes + 15)  # slots begin at multiples of 16 bytes
-        for first in objects[::each]:
-            turn = slice(first, first + each)
-            if batch.error:
-                batch.lose(objects[turn])
-            else:
-                batch.add(objects[turn], functools.partial(start, turn), lookup)
-                batch.wait()
+        batch = Batch(len(names))
+        if names:
+            batch.add(range(len(names)), start, lookup)
+            batch.wait()
         return batch
 
     def _blocks(

@@ -9,9 +9,8 @@ import torch
 
 import terrace
 from terrace import Operation
-from terrace.batching import split_save
 from terrace.engines.documents.memory import DocumentMemory
-from terrace.engines.engine_client import EngineClient, has_failed
+from terrace.engines.engine_client import EngineClient
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.options import Options
 from terrace.engines.transformers.decoder import Decoder
@@ -23,7 +22,7 @@ _SAVE_RING_BYTES = 1 << 30
 class Save(NamedTuple):
     operation: Operation
     memory: object  # that it reads
-    ring_chunks: int = 0
+    block_bytes: int = 0
 
 
 class ModelClient:
@@ -66,26 +65,16 @@ class ModelClient:
         self.flush(keep=AT_ONCE)
 
     def _save_blocks(self, blocks: terrace.Blocks, memory: DocumentMemory) -> None:
-        """Blocks while the save ring is full, and gives up if a save fails meanwhile."""
-        chunk_bytes = sum(plane.block_bytes for plane in blocks.pool.planes)
-        room = _SAVE_RING_BYTES // chunk_bytes
-        for part in split_save(blocks, room // 4):
-            self._make_room()
-            while self._saves and self._ring_chunks() + len(part.ids) > room:
-                if has_failed(self.client.result(self._saves[0].operation)):
-                    return
-                del self._saves[0]
-            size = (self._ring_chunks() + len(part.ids)) * chunk_bytes  # it waits for the others
-            deadline = self._options.store_seconds(size)
-            save = self.client.start(
-                self.client.save_blocks, [part], deadline, stream=self._stream()
-            )
-            if save is None:
-                return
-            self._saves.append(Save(save, memory, len(part.ids)))
-
-    def _ring_chunks(self) -> int:
-        return sum(save.ring_chunks for save in self._saves)
+        """Blocks while earlier saves hold more memory than the save ring has."""
+        self._make_room()
+        while (held := sum(save.block_bytes for save in self._saves)) > _SAVE_RING_BYTES:
+            self.flush(keep=len(self._saves) - 1)
+        size = len(blocks.ids) * sum(plane.block_bytes for plane in blocks.pool.planes)
+        deadline = self._options.store_seconds(min(held + size, _SAVE_RING_BYTES))
+        if save := self.client.start(
+            self.client.save_blocks, [blocks], deadline, stream=self._stream(), in_parts=True
+        ):
+            self._saves.append(Save(save, memory, size))
 
     def _load_blocks(self, batches: Sequence[terrace.Blocks], size: int) -> Sequence[int]:
         """The code of each key; none if the load could not start. `size` is in bytes."""

@@ -12,11 +12,10 @@ from collections.abc import Sequence
 import torch
 
 import terrace
-from terrace.batching import split_keys, split_save
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers.small_store import EXACT_FIRST, EXACT_LAST, pieces_of
 from terrace.engines.transformers.store import Document, Store
-from terrace.hot_cold import Scores, cold_keys
+from terrace.hot_cold import Scores
 
 BLOCK_TOKENS = 16
 DEADLINE = 600.0  # seconds; a measurement waits for a busy machine
@@ -50,9 +49,8 @@ class Paged:
         keys = namespace.raw_keys([name + str(block).encode() for block in blocks])
         saved, into = kv.cpu().contiguous(), torch.zeros(kv.shape, dtype=kv.dtype)
         coding = "hot" if form == "hot" else "exact"
-        self._save(
-            terrace.Blocks(namespace, _pool(saved), keys, blocks, form=coding), saved, scores
-        )
+        whole = terrace.Blocks(namespace, _pool(saved), keys, blocks, form=coding, scores=scores)
+        self.client.save_blocks([whole], in_parts=True).wait().check()
 
         def load(ends: tuple[int, int]) -> float:
             batch = terrace.Blocks(
@@ -62,13 +60,8 @@ class Paged:
 
         bits = load((0, 0))
         bits_with_ends = load(_ENDS) if form == "hot" else bits
-        _erase(namespace, keys + cold_keys(keys))
+        namespace.erase_chunks(keys).wait()
         return Loaded(into.to(kv.device), bits, bits_with_ends)
-
-    def _save(self, batch: terrace.Blocks, kv: torch.Tensor, scores: Scores | None) -> None:
-        chunks = _BYTES_AT_ONCE * len(batch.ids) // kv.nbytes
-        for part in split_save(dataclasses.replace(batch, scores=scores), chunks):
-            self.client.save_blocks([part]).wait().check()
 
 
 def small_round_trip(store: Store, tokens: Sequence[int], kv: torch.Tensor) -> Loaded:
@@ -94,8 +87,3 @@ def _pool(kv: torch.Tensor) -> terrace.Pool:
             for v in (0, 1)
         ]
     )
-
-
-def _erase(namespace: terrace.Namespace, keys: bytes) -> None:
-    for some, _ in split_keys(keys):
-        namespace.erase(some).wait()

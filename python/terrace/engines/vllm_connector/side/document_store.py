@@ -11,8 +11,7 @@ import torch
 import terrace
 from terrace import Status
 from terrace._library import KEY_BYTES
-from terrace.batching import split_save
-from terrace.engines.documents.memory import CHUNK_TOKENS, DocumentMemory, chunks_of
+from terrace.engines.documents.memory import DocumentMemory, chunks_of
 from terrace.engines.documents.repair import Steps
 from terrace.engines.vllm_connector.side.parts import SideParts
 
@@ -114,15 +113,14 @@ class DocumentStore:
             self._namespace, staging.memory.pool, keys, ids, retention=retention,
             place=save.place, parent=before[-KEY_BYTES:],
         )  # fmt: skip
-        for batch in split_save(whole, parts.side.tokens_max // 4 // CHUNK_TOKENS):
-            error = yield from self._save_part(staging, batch, durability)
-            if not parts.ranks.all(not error):
-                parts.warnings.warn(error := error or "another rank has not stored a document")
-                return error
+        error = yield from self._save_on_rank(staging, whole, durability)
+        if not parts.ranks.all(not error):
+            parts.warnings.warn(error := error or "another rank has not stored a document")
+            return error
         parts.statistics.add("documents_saved", parts.ranks.first)
         return ""
 
-    def _save_part(
+    def _save_on_rank(
         self, staging: Staging, batch: terrace.Blocks, durability: str
     ) -> Generator[None, None, str]:
         parts = self._parts
@@ -130,7 +128,11 @@ class DocumentStore:
         deadline = parts.options.store_seconds(size)
         try:
             operation = parts.client.save_blocks(
-                [batch], stream=parts.stream(), durability=durability, deadline=deadline
+                [batch],
+                stream=parts.stream(),
+                durability=durability,
+                deadline=deadline,
+                in_parts=True,
             )
         except terrace.Error as error:
             yield from parts.budget.until(lambda: True)  # other ranks may be saving
