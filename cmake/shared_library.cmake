@@ -3,7 +3,7 @@
 # and OpenSSL of their own. So it contains gRPC and OpenSSL, and shows only the C interface
 # (client/capi/terrace.map). Debian's abseil and fmt have their version in the names of their symbols.
 # Debian's static protobuf cannot go into a shared library (its thread-local variables), so that one
-# stays outside. python/tests/test_one_process.py loads it beside others.
+# stays outside. python/tests/package/test_one_process.py loads it beside others.
 target_link_libraries(terrace_capi PRIVATE terrace::document_kernels)
 if(TERRACE_SANITIZE)
   return()

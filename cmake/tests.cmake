@@ -118,8 +118,9 @@ function(terrace_test path)
   endforeach()
 endfunction()
 
-# Adds the unittest script NAME.py as a test. Its argument is the directory of the programs.
-function(terrace_python_test name)
+# Adds the unittest script PATH.py as a test. Its argument is the directory of the programs.
+function(terrace_python_test path)
+  get_filename_component(name ${path} NAME)
   cmake_parse_arguments(ARG "UNSANITIZED" "" "LABELS" ${ARGN})
   set(kind script)
   if(ARG_UNSANITIZED)
@@ -129,11 +130,11 @@ function(terrace_python_test name)
     return()
   endif()
   add_test(NAME ${name} COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/run_unittest.py
-           ${TERRACE_REPORTS}/${name}.xml ${CMAKE_CURRENT_SOURCE_DIR}/${name}.py
+           ${TERRACE_REPORTS}/${name}.xml ${CMAKE_CURRENT_SOURCE_DIR}/${path}.py
            ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
   set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10 LABELS "${ARG_LABELS}"
     ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lsan.supp:print_suppressions=0")
-  terrace_list_test(${name} - ${name}.py)
+  terrace_list_test(${name} - ${path}.py)
 endfunction()
 
 # PROGRAM: the target that the entry runs, or - for a script. Further arguments: its sources.

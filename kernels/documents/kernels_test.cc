@@ -1,6 +1,6 @@
 // Goal: the CUDA source and each vector unit write the same bytes; invalid jobs are named. Method:
 // the CUDA source runs on threads of the CPU, with a barrier for __syncthreads().
-// python/tests/test_vllm_kernels.py compares the results with vLLM and torch.
+// python/tests/engines/vllm/test_vllm_kernels.py compares the results with vLLM and torch.
 #include "kernels/documents/kernels.h"
 
 #include <gtest/gtest.h>

@@ -1,9 +1,9 @@
-// Goal: the results of tests/e2e/device_view_test also hold on a GPU: another process opens the
-// node's device memory by CUDA IPC and reads every byte. Method: the same scenario.
+// Goal: the results of tests/e2e/views/device_view_test also hold on a GPU: another process opens
+// the node's device memory by CUDA IPC and reads every byte. Method: the same scenario.
 #include <cuda_runtime.h>
 
 #include "kernels/cuda_accelerator.h"
-#include "tests/e2e/device_view_scenario.h"
+#include "tests/e2e/views/device_view_scenario.h"
 
 namespace terrace::e2e {
 namespace {

@@ -1,6 +1,6 @@
-// Goal: the results of tests/e2e/hbm_test also hold on a GPU. Method: the same scenario.
+// Goal: the results of tests/e2e/tiers/hbm_test also hold on a GPU. Method: the same scenario.
 #include "kernels/cuda_accelerator.h"
-#include "tests/e2e/hbm_scenario.h"
+#include "tests/e2e/tiers/hbm_scenario.h"
 
 namespace terrace::e2e {
 namespace {

@@ -1,6 +1,6 @@
 // Goal: blocks of a device's memory are saved and loaded over RDMA, although the engine registers
 // nothing. Method: a real node on an RDMA device, and the test device.
-#include "tests/e2e/block_pool.h"
+#include "tests/e2e/blocks/block_pool.h"
 
 namespace terrace::e2e {
 namespace {

@@ -8,7 +8,7 @@
 #include <thread>
 
 #include "base/clock.h"
-#include "tests/e2e/shared_scenario.h"
+#include "tests/e2e/tiers/shared_scenario.h"
 #include "tests/s3/fault_proxy.h"
 #include "tests/s3/s3_place.h"
 

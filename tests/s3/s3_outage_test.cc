@@ -10,7 +10,7 @@
 #include <fstream>
 #include <memory>
 
-#include "tests/e2e/outage_scenario.h"
+#include "tests/e2e/faults/outage_scenario.h"
 #include "tests/s3/fault_proxy.h"
 #include "tests/s3/s3_place.h"
 

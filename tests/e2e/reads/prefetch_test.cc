@@ -5,7 +5,7 @@
 // reads.
 #include <csignal>
 
-#include "tests/e2e/block_pool.h"
+#include "tests/e2e/blocks/block_pool.h"
 
 namespace terrace::e2e {
 namespace {

@@ -1,5 +1,6 @@
 // The names under which the vLLM connector stores the blocks of a text prompt, for the base model
-// and without a cache salt. Pure. python/tests/test_vllm_events.py compares them with vLLM's.
+// and without a cache salt. Pure. python/tests/engines/vllm/test_vllm_events.py compares them with
+// vLLM's.
 #pragma once
 #include <cstdint>
 #include <span>

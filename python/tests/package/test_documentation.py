@@ -7,7 +7,7 @@ import re
 import pytest
 import terrace
 
-PAGE = pathlib.Path(__file__).parents[2] / "docs/python.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs/python.md"
 
 
 @pytest.fixture(scope="module")

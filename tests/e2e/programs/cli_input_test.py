@@ -131,7 +131,7 @@ class OptionsTest(CliCase):
                       self.refusal("ls", before=("env", "TERRACE_DATA_PATH=udp")))
 
     def test_the_help_names_the_variables_of_the_python_package(self):
-        source = pathlib.Path(__file__).parents[2] / "python/terrace/client.py"
+        source = pathlib.Path(__file__).parents[3] / "python/terrace/client.py"
         variables = set(re.findall(r"TERRACE_[A-Z_]+", source.read_text()))
         text = self.run_terrace("--help").stdout.decode()
         # No command estimates a load, so none has rates to keep.

@@ -20,7 +20,7 @@ import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
 
-PAGE = pathlib.Path(__file__).resolve().parents[2] / "docs" / "cluster.md"
+PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs" / "cluster.md"
 SMALL = ("--in-place", "--dram-bytes", "64MiB")
 
 

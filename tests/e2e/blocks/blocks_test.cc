@@ -4,8 +4,8 @@
 #include <algorithm>
 #include <csignal>
 
-#include "tests/e2e/block_pool.h"
-#include "tests/e2e/device_view_scenario.h"
+#include "tests/e2e/blocks/block_pool.h"
+#include "tests/e2e/views/device_view_scenario.h"
 
 namespace terrace::e2e {
 namespace {

@@ -15,7 +15,7 @@
 #include <memory>
 #include <thread>
 
-#include "tests/e2e/outage_scenario.h"
+#include "tests/e2e/faults/outage_scenario.h"
 #include "tests/sim/loop_device.h"
 
 namespace terrace::e2e {

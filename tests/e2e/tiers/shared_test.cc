@@ -10,7 +10,7 @@
 #include <fstream>
 
 #include "base/clock.h"
-#include "tests/e2e/shared_scenario.h"
+#include "tests/e2e/tiers/shared_scenario.h"
 
 namespace terrace::e2e {
 namespace {

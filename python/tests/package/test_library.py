@@ -24,7 +24,7 @@ from terrace import (
 )
 from terrace.errors import Status
 
-FOLDER = pathlib.Path(__file__).parents[2] / "client/capi"
+FOLDER = pathlib.Path(__file__).parents[3] / "client/capi"
 HEADER = FOLDER / "terrace.h"
 OTHER_HEADERS = [f"-include{header}" for header in sorted(FOLDER.glob("terrace_*.h"))]
 GENERATED = pathlib.Path(_abi.__file__).read_text()

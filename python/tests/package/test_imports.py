@@ -4,7 +4,7 @@ import ast
 import graphlib
 import pathlib
 
-PYTHON = pathlib.Path(__file__).parents[1]
+PYTHON = pathlib.Path(__file__).parents[2]
 MODULES = {
     ".".join(path.relative_to(PYTHON).with_suffix("").parts).removesuffix(".__init__"): path
     for path in (PYTHON / "terrace").rglob("*.py")

@@ -3,7 +3,7 @@
 import pathlib
 import re
 
-ROOT = pathlib.Path(__file__).parents[2]
+ROOT = pathlib.Path(__file__).parents[3]
 FOLDERS = ("base", "client", "cluster", "kernels", "python", "server", "storage", "tests", "tools")
 TABLE = (ROOT / "docs/methods.md").read_text().split("## Not covered")[0]
 

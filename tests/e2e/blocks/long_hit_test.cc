@@ -2,7 +2,7 @@
 // with few launches and without a wait of the engine. Method: a real node, and the test device,
 // which counts. A token has 64 KiB of KV. The hit names 125 stored chunks 16 times each, so that
 // the node needs little memory.
-#include "tests/e2e/block_pool.h"
+#include "tests/e2e/blocks/block_pool.h"
 
 namespace terrace::e2e {
 namespace {

@@ -21,7 +21,7 @@ from terrace.evaluation.quality.forms import measure
 from terrace.forms import kvzip, texts
 from test_transformers_documents import PATIENT
 
-ROOT = pathlib.Path(__file__).parents[2]
+ROOT = pathlib.Path(__file__).parents[4]
 TEXT = "".join(f"Line {i} has the square {i * i}.\n" for i in range(80))
 SHORT = ("--tokens", "512", "--contexts", "1")
 

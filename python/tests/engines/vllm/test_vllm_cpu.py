@@ -64,7 +64,8 @@ def test_a_hit_and_a_node_that_dies_before_the_load(model, own_node, layerwise):
 def store_with_the_release(model, nodes, folder):
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", "d893976:python", "terrace"])
     subprocess.run(["tar", "-xC", folder], input=archive, check=True)
-    path = os.pathsep.join([str(folder), str(pathlib.Path(__file__).parent)])
+    here = pathlib.Path(__file__).parent
+    path = os.pathsep.join(map(str, [folder, here, here.parents[1]]))
     given = json.dumps([model, *(each.endpoint for each in nodes), LEAD, DOCUMENTS, str(folder)])
     run = subprocess.run(
         [sys.executable, "-c", RELEASED, given], env=os.environ | {"PYTHONPATH": path}, cwd=folder,

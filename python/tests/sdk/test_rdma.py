@@ -9,9 +9,9 @@ import types
 
 import pytest
 import terrace
+from engines.lmcache.test_lmcache_connector import Driver
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
-from test_lmcache_connector import Driver
 
 pytestmark = pytest.mark.skipif(
     not any(pathlib.Path("/sys/class/infiniband").glob("*")), reason="no RDMA device"

@@ -10,7 +10,7 @@
 
 #include "kernels/host_accelerator.h"
 #include "proto/tiers.grpc.pb.h"
-#include "tests/e2e/device_view_scenario.h"
+#include "tests/e2e/views/device_view_scenario.h"
 
 namespace terrace::e2e {
 namespace {

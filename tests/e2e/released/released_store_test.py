@@ -16,7 +16,7 @@ import time
 import unittest
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
-RELEASED = pathlib.Path(__file__).resolve().parent / "released"
+RELEASED = pathlib.Path(__file__).resolve().parent
 # name, tenant, bytes, flags of `terrace put`; each tenant has its own namespace
 OBJECTS = (
     ("small", "alice", 5_000, ("--durability", "nvme")),

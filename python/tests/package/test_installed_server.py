@@ -35,7 +35,7 @@ def node(config):
 
 @pytest.fixture(scope="module")
 def server(node, tmp_path_factory):
-    assert pathlib.Path(__file__).parents[1] not in pathlib.Path(terrace.__file__).parents
+    assert pathlib.Path(__file__).parents[2] not in pathlib.Path(terrace.__file__).parents
     model = write_model_with_tokenizer(tmp_path_factory.mktemp("model"))
     patient = {"always_load": True, "find_deadline": 10, "load_deadline": 10}
     with VllmServer(model, 512, node.endpoint, patient) as server:

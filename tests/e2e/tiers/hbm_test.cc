@@ -1,7 +1,7 @@
 // Goal: a node with device memory serves objects from it that DRAM has evicted, over every data
 // path, and reports the tier. Method: a real node with HostAccelerator. Every fetched byte is
 // compared.
-#include "tests/e2e/hbm_scenario.h"
+#include "tests/e2e/tiers/hbm_scenario.h"
 
 namespace terrace::e2e {
 namespace {
