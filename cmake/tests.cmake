@@ -19,7 +19,7 @@
 # time. The cache variable TERRACE_TESTS (CMakePresets.json) says which kinds a build runs; a test of
 # another kind is built on demand only.
 #
-# Plain tools/test leaves out the label "extended": tests that need more than tools/packages.txt, or
+# Plain tools/test leaves out the label "extended": tests that need more than tools/dev/packages.txt, or
 # much time. It builds the target quick_tests.
 set(TERRACE_TEST_KIND unit)
 set(TERRACE_TESTS "unit;system;crash;fuzz;s3;script;unsanitized" CACHE STRING
@@ -27,7 +27,7 @@ set(TERRACE_TESTS "unit;system;crash;fuzz;s3;script;unsanitized" CACHE STRING
 add_custom_target(quick_tests)
 include(CheckLinkerFlag)
 check_linker_flag(CXX -fuse-ld=lld TERRACE_HAS_LLD)
-set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/count-tests
+set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/dev/count-tests
 # For tools/check-changed, a line for each entry: its name, its program, its sources.
 set(TERRACE_TEST_LIST ${PROJECT_BINARY_DIR}/tests.txt)
 file(WRITE ${TERRACE_TEST_LIST} "")

@@ -37,7 +37,7 @@ class CountTest(unittest.TestCase):
     def count(self, *options, **reports):
         for name, cases in reports.items():
             (self.folder / f"{name}.xml").write_text(f"<testsuite>{cases}</testsuite>")
-        command = [ROOT / "tools/count-tests", *options, self.folder]
+        command = [ROOT / "tools/dev/count-tests", *options, self.folder]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         return done.returncode, done.stdout.splitlines()
 
@@ -78,7 +78,7 @@ class CountTest(unittest.TestCase):
 
 class ChoiceTest(unittest.TestCase):
     def test_a_source_reaches_its_test_first_and_no_lower_part(self):
-        from source_graph import distances_from
+        from dev.source_graph import distances_from
 
         distances = distances_from({"storage/allocator/extent_map.cc"})
         own = distances["storage/allocator/extent_map_test.cc"]
@@ -114,11 +114,11 @@ class SetupTest(unittest.TestCase):
 
     def setUp(self):
         self.root = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory(suffix=" x")))
-        for folder in "tools", "bin":
+        for folder in "tools", "tools/dev", "bin":
             (self.root / folder).mkdir()
-        for name in "setup", "environment", "conda-forge.yml", "packages-etcd.txt":
-            shutil.copy(ROOT / "tools" / name, self.root / "tools")
-        (self.root / "tools/packages.txt").write_text("bash\nterrace-absent\n")
+        for name in "setup", "environment", "dev/conda-forge.yml", "dev/packages-etcd.txt":
+            shutil.copy(ROOT / "tools" / name, self.root / "tools" / name)
+        (self.root / "tools/dev/packages.txt").write_text("bash\nterrace-absent\n")
         for name in "bash", "cmp", "dirname", "dpkg-query", "flock", "grep", "mkdir", "sed":
             (self.root / "bin" / name).symlink_to(shutil.which(name))
         (self.root / "bin/id").write_text("#!/bin/sh\necho 1000\n")
@@ -131,7 +131,7 @@ class SetupTest(unittest.TestCase):
         return done.returncode, done.stdout + done.stderr
 
     def test_it_is_silent_if_nothing_is_missing(self):
-        (self.root / "tools/packages.txt").write_text("bash\n")
+        (self.root / "tools/dev/packages.txt").write_text("bash\n")
         self.assertEqual(self.setup(source="system"), (0, ""))
 
     def test_each_refusal_names_the_cure(self):

@@ -26,7 +26,7 @@ def main(root):
     compiler = shutil.which("aarch64-linux-gnu-g++")
     emulator = shutil.which("qemu-aarch64") or shutil.which("qemu-aarch64-static")
     if not compiler or not emulator or not GTEST.is_dir():
-        print("skipped: needs the Debian packages in tools/packages-arm.txt (tools/setup --arm)")
+        print("skipped: needs the Debian packages in tools/dev/packages-arm.txt (tools/setup --arm)")
         return 77
     with tempfile.TemporaryDirectory() as scratch:
         stub = pathlib.Path(scratch) / "without_isal.cc"

@@ -1,4 +1,4 @@
-"""Runs a unittest script, and writes its results as JUnit XML for tools/count-tests.
+"""Runs a unittest script, and writes its results as JUnit XML for tools/dev/count-tests.
 Usage: run_unittest.py REPORT SCRIPT [ARGUMENT]..."""
 
 import pathlib

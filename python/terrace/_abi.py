@@ -1,4 +1,4 @@
-"""The C interface for ctypes. Do not edit: tools/python-abi writes it."""
+"""The C interface for ctypes. Do not edit: tools/dev/python-abi writes it."""
 
 # ruff: noqa: E501, I001
 from ctypes import (

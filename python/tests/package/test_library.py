@@ -103,7 +103,7 @@ int main(void) {{
 
 
 def test_the_generated_module_is_current():
-    generator = runpy.run_path(str(FOLDER.parents[1] / "tools/python-abi"))
+    generator = runpy.run_path(str(FOLDER.parents[1] / "tools/dev/python-abi"))
     assert generator["module"]() == GENERATED, generator["__doc__"]
 
 

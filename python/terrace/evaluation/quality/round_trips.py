@@ -20,7 +20,6 @@ from terrace.hot_cold import Scores
 BLOCK_TOKENS = 16
 DEADLINE = 600.0  # seconds; a measurement waits for a busy machine
 _ENDS = (EXACT_FIRST // BLOCK_TOKENS, EXACT_LAST // BLOCK_TOKENS)
-_BYTES_AT_ONCE = 64 << 20  # of a save; they must fit the client's ring
 
 
 @dataclasses.dataclass(frozen=True)
@@ -36,7 +35,7 @@ class Paged:
     def __init__(self, endpoint: str, shape: KvShape) -> None:
         self.client = terrace.Client(
             endpoint, device="cpu", deadline=DEADLINE, node_patience=10, wait_for_node=True,
-            save_ring_bytes=4 * _BYTES_AT_ONCE,
+            save_ring_bytes=256 << 20,
         )  # fmt: skip
         layers = shape.geometry()["layers"]
         self._model = terrace.Fingerprint("quality", tokens_per_chunk=BLOCK_TOKENS, layers=layers)

@@ -7,7 +7,7 @@ import pathlib
 import re
 import subprocess
 
-ROOT = pathlib.Path(__file__).resolve().parents[1]
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 _INCLUDE = re.compile(r'^#include "([^"]+)"', re.MULTILINE)
 
 

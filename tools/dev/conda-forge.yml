@@ -1,4 +1,4 @@
-# What tools/demo and tools/test need, where tools/packages.txt cannot serve. tools/setup installs it.
+# What tools/demo and tools/test need, where tools/dev/packages.txt cannot serve. tools/setup installs it.
 # `tools/check-long conda` tests the newest releases instead of those that are pinned with ==.
 channels:
   - conda-forge
