@@ -22,7 +22,6 @@ import os
 import pathlib
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -32,7 +31,6 @@ sys.path.insert(0, str(ROOT / "python"))
 os.environ.setdefault("TERRACE_LIBRARY", str(ROOT / "build/release/libterrace.so"))
 
 import terrace  # noqa: E402
-from terrace import programs  # noqa: E402
 from terrace.local_node import LocalNode  # noqa: E402
 
 SHARE_MIN = 0.8  # of one node's lead
@@ -192,18 +190,8 @@ class Engine:
 
 def start_controller(stack: contextlib.ExitStack, speed: float) -> str:
     """Returns its endpoint."""
-    command = [str(programs.path_of("terrace-controller")), "--dev"]
-    command += ["--control-port", "0", "--metrics-port", "0"]
-    command += ["--merge-period-ms", str(round(MERGE_MS / speed))]
-    log = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 (the stack closes it)
-    process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log))
-    stack.callback(process.kill)
-    assert process.stdout is not None
-    if not (line := process.stdout.readline()):
-        log.seek(0)
-        said = log.read().decode(errors="replace")[-800:]
-        raise RuntimeError(f"terrace-controller ended before it was ready: {said}")
-    return f"127.0.0.1:{json.loads(line)['control_port']}"
+    period = ("--merge-period-ms", str(round(MERGE_MS / speed)))
+    return stack.enter_context(LocalNode(*period, program="terrace-controller")).endpoint
 
 
 def start_nodes(

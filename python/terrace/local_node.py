@@ -1,4 +1,4 @@
-"""A storage node of this machine, for the demo and for tests."""
+"""A server on this machine, for the demo and for tests."""
 
 from __future__ import annotations
 
@@ -26,10 +26,12 @@ _START = (
 
 class LocalNode:
     """`terraced --dev` on ports that the system chooses. `options` are more of its options. It
-    listens on loopback only and runs until stop() or kill()."""
+    listens on loopback only and runs until stop() or kill(). `program` can name terrace-controller
+    or terrace-index instead."""
 
-    def __init__(self, *options: str) -> None:
-        self._options = options
+    def __init__(self, *options: str, program: str = "terraced") -> None:
+        self._name = program
+        self._options = ("--data-port", "0", *options) if program == "terraced" else options
         self._log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (open as long as this object)
         self.control_port = 0
         self.start()
@@ -45,8 +47,8 @@ class LocalNode:
     def start(self) -> None:
         """Starts the node again, on the same control port."""
         command = [
-            *(sys.executable, "-I", "-S", "-c", _START, str(programs.path_of("terraced")), "--dev"),
-            *("--control-port", str(self.control_port), "--data-port", "0", "--metrics-port", "0"),
+            *(sys.executable, "-I", "-S", "-c", _START, str(programs.path_of(self._name)), "--dev"),
+            *("--control-port", str(self.control_port), "--metrics-port", "0"),
             *self._options,
         ]
         # In a session of its own, so that Ctrl-C reaches only the caller, who then stops the node.
@@ -64,10 +66,12 @@ class LocalNode:
         output = self.process.stdout
         assert output is not None
         if not select.select([output], [], [], READY_SECONDS)[0]:
-            raise TimeoutError(f"terraced was not ready after {READY_SECONDS} s: {self.log_tail()}")
+            raise TimeoutError(
+                f"{self._name} was not ready after {READY_SECONDS} s: {self.log_tail()}"
+            )
         line = output.readline()
         if not line:
-            raise RuntimeError(f"terraced ended before it was ready: {self.log_tail()}")
+            raise RuntimeError(f"{self._name} ended before it was ready: {self.log_tail()}")
         ready = json.loads(line)
         self.control_port = int(ready["control_port"])
         self.metrics_port = int(ready["metrics_port"])

@@ -1,7 +1,7 @@
 # Tests that start real nodes and run the programs that users run.
 set(TERRACE_TEST_KIND system)
 add_library(terrace_e2e STATIC EXCLUDE_FROM_ALL harness.cc raw_client.cc)
-target_link_libraries(terrace_e2e PUBLIC terrace::client terrace::proto $<TARGET_NAME_IF_EXISTS:GTest::gtest>
+target_link_libraries(terrace_e2e PUBLIC terrace::cli_parts terrace::client terrace::proto $<TARGET_NAME_IF_EXISTS:GTest::gtest>
                       PRIVATE terrace_warnings)
 terrace_compile_together(terrace_e2e)
 add_dependencies(terrace_e2e terraced terrace-controller terrace-index)

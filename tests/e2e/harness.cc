@@ -4,7 +4,6 @@
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 #include <signal.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -23,12 +22,6 @@
 
 namespace terrace::e2e {
 namespace {
-
-uint16_t port_in(const std::string& line, const std::string& name) {
-  const size_t at = line.find("\"" + name + "\":");
-  TERRACE_CHECK(at != std::string::npos);
-  return static_cast<uint16_t>(std::stoul(line.substr(at + name.size() + 3)));
-}
 
 std::string read_line(int fd) {
   std::string line;
@@ -61,7 +54,13 @@ ScratchDirectory::~ScratchDirectory() {
 }
 
 std::string program_path(const std::string& name) {
-  return std::filesystem::read_symlink("/proc/self/exe").replace_filename(name);
+  return *find_beside(name);
+}
+
+uint16_t port_in(const std::string& line, const std::string& name) {
+  const size_t at = line.find("\"" + name + "\":");
+  TERRACE_CHECK(at != std::string::npos);
+  return static_cast<uint16_t>(std::stoul(line.substr(at + name.size() + 3)));
 }
 
 ClientProcess::ClientProcess(const NodeProcess& node) {
@@ -70,23 +69,9 @@ ClientProcess::ClientProcess(const NodeProcess& node) {
   const std::string filter =
       std::string("--gtest_filter=") + test.test_suite_name() + "." + test.name();
   const std::string variable = "TERRACE_TEST_ENDPOINT=" + node.endpoint();
-  pid_ = ::fork();
-  TERRACE_CHECK(pid_ >= 0);
-  if (pid_ == 0) {
-    ::execl("/usr/bin/env", "env", variable.c_str(), program.c_str(), filter.c_str(), nullptr);
-    std::_Exit(127);
-  }
-  siginfo_t state{};
-  ::waitid(P_PID, static_cast<id_t>(pid_), &state, WSTOPPED | WEXITED | WNOWAIT);
-  succeeded_ = state.si_code == CLD_STOPPED;
-  ::kill(pid_, SIGCONT);
-}
-
-void ClientProcess::kill() {
-  if (pid_ <= 0) return;
-  ::kill(pid_, SIGKILL);
-  ::waitpid(pid_, nullptr, 0);
-  pid_ = -1;
+  ChildProcess::operator=(*start({"env", variable, program, filter}, STDOUT_FILENO, STDERR_FILENO));
+  succeeded_ = wait_for_stop();
+  signal(SIGCONT);
 }
 
 const char* ClientProcess::endpoint() {
@@ -106,21 +91,10 @@ NodeProcess::NodeProcess(std::vector<std::string> words, const std::vector<std::
   words.insert(words.end(), flags.begin(), flags.end());
   int pipe_fds[2];
   TERRACE_CHECK(::pipe2(pipe_fds, O_CLOEXEC) == 0);
-  pid_ = ::fork();
-  TERRACE_CHECK(pid_ >= 0);
-  if (pid_ == 0) {
-    ::dup2(pipe_fds[1], STDOUT_FILENO);
-    std::vector<char*> arguments;
-    arguments.reserve(words.size());
-    for (std::string& word : words) arguments.push_back(word.data());
-    arguments.push_back(nullptr);
-    if (prepare) prepare();
-    ::execv(arguments[0], arguments.data());
-    std::_Exit(127);
-  }
+  ChildProcess::operator=(*start(std::move(words), pipe_fds[1], STDERR_FILENO, prepare));
   ::close(pipe_fds[1]);
-  out_ = pipe_fds[0];
-  const std::string ready = read_line(out_);
+  out_.reset(pipe_fds[0]);
+  const std::string ready = read_line(out_.get());
   TERRACE_CHECK(ready.find("\"ready\"") != std::string::npos);
   control_port_ = port_in(ready, "control_port");
   if (ready.find("data_port") != std::string::npos) data_port_ = port_in(ready, "data_port");
@@ -131,32 +105,6 @@ NodeProcess::NodeProcess(std::vector<std::string> words, const std::vector<std::
     return !read_counters(endpoint(), &counters).ok() || counters["slabs_populating"] == 0;
   };
   if (data_port_ != 0) holds_within(std::chrono::seconds(30), populated);
-}
-
-NodeProcess::~NodeProcess() {
-  kill();
-  ::close(out_);
-}
-
-void NodeProcess::signal(int number) {
-  if (pid_ <= 0) return;
-  ::kill(pid_, number);
-  siginfo_t state{};
-  if (number == SIGSTOP)
-    ::waitid(P_PID, static_cast<id_t>(pid_), &state, WSTOPPED | WEXITED | WNOWAIT);
-}
-
-int NodeProcess::wait() {
-  int status = 0;
-  if (pid_ > 0) ::waitpid(pid_, &status, 0);
-  pid_ = -1;
-  return status;
-}
-
-void NodeProcess::kill() {
-  if (pid_ <= 0) return;
-  signal(SIGKILL);
-  wait();
 }
 
 uint64_t NodeProcess::counter(const std::string& name) const {

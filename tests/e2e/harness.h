@@ -14,6 +14,7 @@
 #include "base/system/buffer.h"
 #include "base/system/prng.h"
 #include "client/terrace.h"
+#include "tools/cli/child_process.h"
 
 namespace terrace::e2e {
 
@@ -30,29 +31,25 @@ class ScratchDirectory {
 
 /// The path of a program beside the test program.
 std::string program_path(const std::string& name);
+/// A port in the line that a server prints when it is ready.
+uint16_t port_in(const std::string& line, const std::string& name);
 
 /// The program terraced. SIGKILLed on destruction unless it has ended.
-class NodeProcess {
+class NodeProcess : public ChildProcess {
  public:
   /// Starts it with --dev, free ports and `flags`, and waits until its DRAM is populated.
   /// `prepare` runs in the new process before the program.
   explicit NodeProcess(std::vector<std::string> flags, const std::function<void()>& prepare = {})
       : NodeProcess({program_path("terraced"), "--data-port", "0"}, flags, prepare) {}
-  ~NodeProcess();
+  ~NodeProcess() { kill(); }  // before its output closes
   std::string endpoint() const { return "127.0.0.1:" + std::to_string(control_port_); }
   uint16_t control_port() const { return control_port_; }
   uint16_t data_port() const { return data_port_; }
   uint16_t metrics_port() const { return metrics_port_; }
-  pid_t pid() const { return pid_; }
   /// A counter of its status; 0 if there is none with this name.
   uint64_t counter(const std::string& name) const;
   /// The sum of a metric over all its labels; -1 if there is no such metric.
   double metric(const std::string& name) const;
-  /// After SIGSTOP it waits until all threads have stopped, which can take 100 ms.
-  void signal(int number);
-  /// Waits until the process has ended. Returns the status of waitpid().
-  int wait();
-  void kill();
 
  protected:
   /// `words`: the program and its first flags.
@@ -60,8 +57,7 @@ class NodeProcess {
               const std::function<void()>& prepare);
 
  private:
-  pid_t pid_ = -1;
-  int out_ = -1;
+  Fd out_;
   uint16_t control_port_ = 0;
   uint16_t data_port_ = 0;
   uint16_t metrics_port_ = 0;
@@ -75,20 +71,17 @@ class DevController : public NodeProcess {
 
 /// A process with a client, for a test to kill. It is this program, which runs the current test
 /// again: a forked process could not use gRPC. SIGKILLed on destruction.
-class ClientProcess {
+class ClientProcess : public ChildProcess {
  public:
   /// Starts it, and waits until it calls report_and_pause() or ends.
   explicit ClientProcess(const NodeProcess& node);
-  ~ClientProcess() { kill(); }
   bool succeeded() const { return succeeded_; }
-  void kill();
 
   /// In the new process, the node's endpoint. In the first one, null.
   static const char* endpoint();
   [[noreturn]] static void report_and_pause(bool succeeded);
 
  private:
-  pid_t pid_ = -1;
   bool succeeded_ = false;
 };
 

@@ -1,10 +1,7 @@
 #include "tests/fleet/server_process.h"
 
-#include <arpa/inet.h>
 #include <fcntl.h>
 #include <signal.h>
-#include <sys/socket.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <chrono>
@@ -23,52 +20,14 @@ namespace {
 constexpr int kPatienceMs = 30'000;
 constexpr int kPollMs = 20;
 constexpr char kEtcdProgram[] = "/usr/bin/etcd";
-
-/// A port that was free a moment ago.
-uint16_t free_port() {
-  const int fd = ::socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-  sockaddr_in address{};
-  address.sin_family = AF_INET;
-  address.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-  socklen_t length = sizeof(address);
-  TERRACE_CHECK(::bind(fd, reinterpret_cast<sockaddr*>(&address), length) == 0);
-  TERRACE_CHECK(::getsockname(fd, reinterpret_cast<sockaddr*>(&address), &length) == 0);
-  ::close(fd);
-  return ntohs(address.sin_port);
-}
-
-uint16_t port_after(const std::string& line, const std::string& name) {
-  const size_t at = line.find("\"" + name + "\":");
-  TERRACE_CHECK(at != std::string::npos);
-  return static_cast<uint16_t>(std::stoul(line.substr(at + name.size() + 3)));
-}
 }  // namespace
 
 ServerProcess::ServerProcess(std::vector<std::string> words, std::string log)
     : log_(std::move(log)) {
   const int out = ::open(log_.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
   TERRACE_CHECK(out >= 0);
-  std::vector<char*> arguments;
-  arguments.reserve(words.size() + 1);
-  for (std::string& word : words) arguments.push_back(word.data());
-  arguments.push_back(nullptr);
-  pid_ = ::fork();
-  TERRACE_CHECK(pid_ >= 0);
-  if (pid_ == 0) {
-    ::dup2(out, STDOUT_FILENO);
-    ::dup2(out, STDERR_FILENO);
-    ::execv(arguments[0], arguments.data());
-    std::_Exit(127);
-  }
+  ChildProcess::operator=(*start(std::move(words), out));
   ::close(out);
-}
-
-int ServerProcess::end(int signal) {
-  if (pid_ <= 0) return 0;
-  int status = 0;
-  ::kill(pid_, signal);
-  ::waitpid(std::exchange(pid_, -1), &status, 0);
-  return status;
 }
 
 std::string ServerProcess::output() const {
@@ -99,8 +58,8 @@ ControllerProcess::ControllerProcess(const std::string& directory,
   process_ = std::make_unique<ServerProcess>(
       std::move(words), directory + "/controller-" + std::to_string(number++) + ".log");
   const std::string ready = process_->line_with("\"ready\"");
-  control_port_ = port_after(ready, "control_port");
-  metrics_port_ = port_after(ready, "metrics_port");
+  control_port_ = port_in(ready, "control_port");
+  metrics_port_ = port_in(ready, "metrics_port");
 }
 
 bool EtcdProcess::installed() {
@@ -108,7 +67,7 @@ bool EtcdProcess::installed() {
 }
 
 EtcdProcess::EtcdProcess(std::string directory)
-    : directory_(std::move(directory)), port_(free_port()), peer_port_(free_port()) {
+    : directory_(std::move(directory)), port_(*free_port()), peer_port_(*free_port()) {
   start();
 }
 

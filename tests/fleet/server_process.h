@@ -9,27 +9,26 @@
 #include <vector>
 
 #include "server/controller/stores/etcd_config.h"
+#include "tools/cli/child_process.h"
 
 namespace terrace::e2e {
 
 /// A program with its output in a file.
-class ServerProcess {
+class ServerProcess : public ChildProcess {
  public:
   /// Starts `words`, of which the first is the program.
   ServerProcess(std::vector<std::string> words, std::string log);
-  ~ServerProcess() { end(SIGKILL); }
-  ServerProcess(const ServerProcess&) = delete;
-  ServerProcess& operator=(const ServerProcess&) = delete;
-  /// Sends the signal and waits until the process has ended. Returns the status of waitpid().
-  int end(int signal);
+  /// Sends the signal, and returns the result of wait().
+  int end(int number) {
+    signal(number);
+    return wait();
+  }
   /// Waits until the output has a line with `text`, and returns the line.
   std::string line_with(const std::string& text) const;
   std::string output() const;
-  pid_t pid() const { return pid_; }
 
  private:
   const std::string log_;
-  pid_t pid_ = -1;
 };
 
 /// terrace-controller with --dev on free ports.

@@ -32,12 +32,14 @@ int exit_code_of(int status) {
 }
 
 /// Runs between fork and exec, so it makes only calls that are safe there.
-[[noreturn]] void become(char* const* argv, int output, int errors, pid_t parent) {
+[[noreturn]] void become(char* const* argv, int output, int errors, pid_t parent,
+                         const std::function<void()>& prepare) {
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
   if (::getppid() != parent) ::_exit(127);  // the parent has already ended
   ::signal(SIGPIPE, SIG_DFL);
   ::dup2(output, STDOUT_FILENO);
   ::dup2(errors < 0 ? output : errors, STDERR_FILENO);
+  if (prepare) prepare();
   ::execvp(argv[0], argv);
   ::_exit(127);
 }
@@ -72,7 +74,8 @@ StatusOr<uint64_t> field_of(const std::string& path, const std::string& field) {
 }
 }  // namespace
 
-StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int output, int errors) {
+StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int output, int errors,
+                                           const std::function<void()>& prepare) {
   const Fd nowhere(::open("/dev/null", O_WRONLY | O_CLOEXEC));
   std::vector<char*> words;
   words.reserve(argv.size());
@@ -82,7 +85,8 @@ StatusOr<ChildProcess> ChildProcess::start(std::vector<std::string> argv, int ou
   const pid_t parent = ::getpid();
   child.pid_ = ::fork();
   if (child.pid_ < 0) return errno_status(errno, "fork");
-  if (child.pid_ == 0) become(words.data(), output < 0 ? nowhere.get() : output, errors, parent);
+  if (child.pid_ == 0)
+    become(words.data(), output < 0 ? nowhere.get() : output, errors, parent, prepare);
   kill_at_end(child.pid_);
   return child;
 }
@@ -103,9 +107,20 @@ ChildProcess::~ChildProcess() {
   kill();
 }
 
-void ChildProcess::kill() {
+void ChildProcess::signal(int number) const {
   if (pid_ < 0) return;
-  ::kill(pid_, SIGKILL);  // not reaped yet, so no other process has this pid
+  ::kill(pid_, number);  // not reaped yet, so no other process has this pid
+  if (number == SIGSTOP) wait_for_stop();
+}
+
+bool ChildProcess::wait_for_stop() const {
+  siginfo_t state{};
+  ::waitid(P_PID, static_cast<id_t>(pid_), &state, WSTOPPED | WEXITED | WNOWAIT);
+  return state.si_code == CLD_STOPPED;
+}
+
+void ChildProcess::kill() {
+  signal(SIGKILL);
   wait();
 }
 

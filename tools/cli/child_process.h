@@ -1,9 +1,10 @@
-// Runs the other programs of a benchmark, and reads the kernel's statistics of any process.
-// Blocking; single-threaded.
+// Runs the other programs of a benchmark or a test, and reads the kernel's statistics of any
+// process. Blocking; single-threaded.
 #pragma once
 #include <sys/types.h>
 
 #include <cstdint>
+#include <functional>
 #include <string>
 #include <vector>
 
@@ -19,9 +20,9 @@ class ChildProcess {
   ChildProcess() = default;
   /// `argv[0]` is searched in PATH. stdout goes to `output`; -1: to /dev/null. stderr goes to
   /// `errors`; -1: with stdout. If the program does not exist, the child ends at once with exit
-  /// code 127.
+  /// code 127. `prepare` runs in the new process before the program.
   static StatusOr<ChildProcess> start(std::vector<std::string> argv, int output = -1,
-                                      int errors = -1);
+                                      int errors = -1, const std::function<void()>& prepare = {});
   ChildProcess(ChildProcess&& other) noexcept;
   ChildProcess& operator=(ChildProcess&& other) noexcept;
   /// Kills the program if it still runs.
@@ -33,9 +34,15 @@ class ChildProcess {
   /// Waits for its end and returns its exit code, or 128 + the signal. There is no time limit, so
   /// the caller should first read its output to the end.
   int wait();
+  /// Does nothing after wait(). After SIGSTOP it waits until all threads have stopped, which can
+  /// take 100 ms.
+  void signal(int number) const;
+  /// Waits until it has stopped or ended. True: stopped.
+  bool wait_for_stop() const;
+  /// Sends SIGKILL, and waits.
+  void kill();
 
  private:
-  void kill();
   pid_t pid_ = -1;  // -1: none
   int exit_code_ = 0;
 };

@@ -133,10 +133,6 @@ bool LocalNode::ends_within(milliseconds timeout) {
   return !process_.running();
 }
 
-void LocalNode::signal(int number) const {
-  if (pid() > 0) ::kill(pid(), number);  // not reaped yet, so no other process has this pid
-}
-
 Status LocalNode::stop(milliseconds timeout) {
   if (pid() < 0) return ok_status();
   signal(SIGTERM);

@@ -41,7 +41,7 @@ class LocalNode {
   /// Sends SIGKILL and waits until the node has ended.
   void kill() { process_ = {}; }
   /// Sends the signal, if the node still runs.
-  void signal(int number) const;
+  void signal(int number) const { process_.signal(number); }
 
  private:
   static StatusOr<LocalNode> run(std::vector<std::string> arguments,

@@ -17,10 +17,10 @@ import yaml
 from adapter_rig import PARAPHRASE, QUESTION, user
 from conftest import ROOT
 from several_nodes import until
-from terrace import programs
 from terrace.__main__ import main
 from terrace.evaluation.demos.prefix import MODEL
 from terrace.evaluation.vllm_server import CONNECTOR, OpenAiServer, VllmServer
+from terrace.local_node import LocalNode
 
 os.environ["PYTHONPATH"] = os.pathsep.join(str(ROOT / each) for each in ("python", "python/tests"))
 KEY = "sk-red-ann"
@@ -54,35 +54,19 @@ class Proxy(OpenAiServer):
         until(ready, "the proxy serves", 300)
 
 
-class IndexService:
-    def __init__(self, folder):
-        self._folder, self.port = folder, 0
-        self.start()
-
-    def start(self):
-        command = [programs.path_of("terrace-index"), "--dev", "--data-directory", self._folder]
-        command += ["--listen-host", "127.0.0.1", "--control-port", str(self.port)]
-        self._process = subprocess.Popen([*command, "--metrics-port", "0"], stdout=subprocess.PIPE)
-        with self._process.stdout as output:
-            self.port = json.loads(output.readline())["control_port"]
-
-    def kill(self):
-        self._process.kill()
-        self._process.wait()
-
-
 @pytest.fixture(scope="module")
 def site(node, tmp_path_factory):
     folder = tmp_path_factory.mktemp("proxy")
     with contextlib.ExitStack() as stack:
-        index, vllm = IndexService(folder / "index"), Vllm(node.endpoint)
+        index = LocalNode("--data-directory", str(folder / "index"), program="terrace-index")
+        vllm = Vllm(node.endpoint)
         stack.callback(index.kill)
         text = rig.examples("yaml")[0].replace("127.0.0.1:7410", node.endpoint)
         config = yaml.safe_load(text.replace("http://127.0.0.1:8000", vllm.url))
         # The default decision would need hundreds of answers before it serves a paraphrase.
         config["callback_settings"]["terrace"] |= {"error_rate": None, "threshold": 0.85}
         config["callback_settings"]["terrace"] |= {
-            "index_endpoints": f"127.0.0.1:{index.port}", "deadline": 5, "wait": 10,
+            "index_endpoints": f"127.0.0.1:{index.control_port}", "deadline": 5, "wait": 10,
         }  # fmt: skip
         config["general_settings"] = {
             "custom_auth": "proxy_keys.authenticate",

@@ -2,16 +2,13 @@
 
 import concurrent.futures
 import itertools
-import json
 import pickle
 import random
-import subprocess
 import time
 
 import pytest
 import terrace
 from conftest import DRAM
-from terrace import programs
 from terrace.local_node import LocalNode
 from terrace.semantic import (
     FixedThreshold,
@@ -310,18 +307,13 @@ def test_a_node_that_fails_is_a_quick_miss(own_node, fault, caplog):
 
 
 def test_dear_answers_stay_in_a_full_index_and_a_service_that_is_down_is_a_miss(client):
-    command = [programs.path_of("terrace-index"), "--dev", "--tenant-bytes-max", "1MiB"]
-    command += ["--control-port", "0", "--metrics-port", "0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as service:
-        try:
-            port = json.loads(service.stdout.readline())["control_port"]
-            cache = make(client, decision=FixedThreshold(), index_endpoints=f"127.0.0.1:{port}")
-            wide = [[0] * i + [1] + [0] * (4095 - i) for i in range(80)]  # 64 fill the quota
-            for i, vector in enumerate(wide):
-                assert cache.store(f"q{i}", "answer", vector=vector, cost=0.01 * (i == 0))
-            assert [cache.check(f"q{i}", vector=wide[i]).hit for i in (0, 1, 79)] == [1, 0, 1]
-        finally:
-            service.kill()
+    with LocalNode("--tenant-bytes-max", "1MiB", program="terrace-index") as service:
+        cache = make(client, decision=FixedThreshold(), index_endpoints=service.endpoint)
+        wide = [[0] * i + [1] + [0] * (4095 - i) for i in range(80)]  # 64 fill the quota
+        for i, vector in enumerate(wide):
+            assert cache.store(f"q{i}", "answer", vector=vector, cost=0.01 * (i == 0))
+        assert [cache.check(f"q{i}", vector=wide[i]).hit for i in (0, 1, 79)] == [1, 0, 1]
+        service.kill()
     assert cache.check("q0", vector=wide[0]).reason == "unavailable"
     assert not cache.store("q0", "answer", vector=wide[0])
 

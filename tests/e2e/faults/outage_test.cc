@@ -127,7 +127,7 @@ TEST_F(OutageTest, a_node_whose_index_has_no_room_stops_in_time) {
   const Nanos begin = clock.now();
   node.signal(SIGTERM);
   const int status = node.wait();
-  EXPECT_TRUE(WIFEXITED(status) && WEXITSTATUS(status) == 0) << status;
+  EXPECT_EQ(status, 0);
   EXPECT_LT(clock.now() - begin, seconds(5));
 }
 

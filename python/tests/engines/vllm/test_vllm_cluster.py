@@ -3,7 +3,6 @@ Conversations share a system prompt. vLLM's own prefix cache is off, and every a
 of an engine without any cache. `pytest -s` prints the figures."""
 
 import contextlib
-import json
 import random
 import subprocess
 from unittest import mock
@@ -31,14 +30,9 @@ OPTIONS = {"node_patience": 2, "find_deadline": 4}
 class Cluster:
     def __init__(self, stack, folder):
         self._stack, self._folder, self.nodes = stack, folder, []
-        command = [programs.path_of("terrace-controller"), "--dev", "--listen-host", "127.0.0.1"]
-        controller = stack.enter_context(
-            subprocess.Popen(
-                [*command, "--control-port", "0", "--metrics-port", "0"], stdout=subprocess.PIPE
-            )
-        )
+        controller = LocalNode(program="terrace-controller")
         stack.callback(controller.kill)
-        self.controller = f"127.0.0.1:{json.loads(controller.stdout.readline())['control_port']}"
+        self.controller = controller.endpoint
         for _ in range(NODES):
             self.add_node()
 
