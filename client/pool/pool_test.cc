@@ -4,6 +4,8 @@
 
 #include "base/limits.h"
 #include "client/pool/load_progress.h"
+#include "client/pool/place.h"
+#include "client/pool/resolve.h"
 #include "client/pool/slot_ring.h"
 #include "client/testing/client_fixture.h"
 #include "kernels/engine/test_device.h"
@@ -146,6 +148,72 @@ TEST_F(PoolTest, a_layer_counts_once_it_has_ended_for_all_keys) {
   progress.fail_waiting(StatusCode::kUnavailable);
   EXPECT_TRUE(progress.ended());
   EXPECT_EQ(progress.take_lost(), ids);
+}
+
+TEST_F(PoolTest, the_groups_of_a_load_by_layer_take_turns) {
+  const std::vector<uint32_t> ids = {0};
+  const std::vector batches(2, LoadBatch{chunks_,
+                                         std::make_shared<ObjectShape>(shape_),
+                                         nullptr,
+                                         *BlockMap::create(shape_, pool_, ids, 1),
+                                         {key_of(0)}});
+  LoadProgress progress(batches, true, kMiB);
+  for (size_t batch = 0; batch < 2; ++batch) progress.start(batch, 0, LoadStep::ring);
+  for (size_t pass = 0; !progress.ended(); ++pass) {
+    EXPECT_EQ(progress.layers(), pass / 2);
+    EXPECT_EQ(progress.pass(pass).batch, pass % 2);
+    progress.arrived({.pass = pass});
+  }
+  EXPECT_EQ(progress.layers(), kPoolLayers);
+}
+
+/// A full node has no contiguous space left.
+TEST_F(PoolTest, parts_decode_from_views_in_any_pieces) {
+  Fingerprint model = pool_model();
+  model.geometry.layers.assign(kPoolLayers, {1, 128, Dtype::bf16, Attention::mla, 0, -1, 0});
+  const NamespaceInfo ns = *coded_info_of("coded", model, {});
+  std::vector<std::byte> chunk(shape_.bytes()), parts(ns.codec->parts_bytes_max());
+  Prng random(5);
+  random.fill(chunk);
+  for (size_t i = 1; i < chunk.size(); i += 2) chunk[i] = std::byte{0x3f};
+  const std::vector<float> scores = {2, 0, 1};
+  const uint64_t hot_bytes = ns.codec->hot_bytes();
+  const uint64_t cold_bytes = ns.codec->encode(chunk, {scores, kPoolLayers, 1}, parts);
+  const auto run = [](const std::vector<CopyPiece>& copies) {
+    for (const CopyPiece& copy : copies) std::memcpy(copy.to, copy.from, copy.bytes);
+  };
+  for (uint32_t block = 0; block < kPoolBlocks; ++block) {
+    const LoadBatch batch{chunks_,
+                          ns.chunk_shape,
+                          ns.codec,
+                          *BlockMap::create(ns, pool_, {&block, 1}, 1),
+                          {key_of(0)}};
+    std::vector<std::byte> slot(parts.size());
+    std::deque<std::vector<std::byte>> pieces;
+    std::deque<ObjectView> views;
+    const auto viewed = [&](uint64_t offset, uint64_t bytes) {
+      ViewedSection& section = views.emplace_back().sections.emplace_back();
+      for (auto rest = std::span(parts).subspan(offset, bytes); !rest.empty();
+           rest = rest.subspan(pieces.back().size())) {
+        const auto piece = rest.first(std::min(rest.size(), 1 + random.below(20 + 80 * block)));
+        section.pieces.emplace_back(pieces.emplace_back(piece.begin(), piece.end()));
+      }
+      return ObjectRead{key_of(0),    bytes,           {},
+                        {0, bytes},   StatusCode::kOk, std::span(slot).subspan(offset, bytes),
+                        &views.back()};
+    };
+    LoadPart part{&batch, 0, LoadStep::dram_view, {0, chunk.size()}};
+    part.reads.push_back({0, true, viewed(0, hot_bytes), viewed(hot_bytes, cold_bytes)});
+    ClientCounters counters;
+    run(head_copies(part));
+    Resolver(&batch, {}, {true}, false, &counters).check(part.range, part.reads.data());
+    Placement placement = placement_of(part);
+    run(placement.copies);
+    decode_planes(placement.jobs);
+    for (uint64_t at = 0; at < chunk.size(); at += kPoolPlane) {
+      ASSERT_EQ(std::memcmp(batch.blocks.address(0, at), &chunk[at], kPoolPlane), 0) << block;
+    }
+  }
 }
 
 TEST_F(PoolTest, threads_save_and_load_at_once) {

@@ -133,6 +133,35 @@ TEST_P(BlocksTest, a_full_save_ring_drops_the_rest_and_delays_no_load) {
   EXPECT_NE(saved.status.message().find("save_ring_bytes"), std::string::npos);
 }
 
+TEST_P(BlocksTest, saves_in_parts_wait_for_a_full_ring_and_can_be_cancelled_meanwhile) {
+  open();
+  const std::vector<uint32_t> chunks = ids_from(1000, 256);  // the ring holds 128
+  for (uint32_t i = 0; i < chunks.size(); ++i) pool_->compute(chunks[i], i);
+  node_.signal(SIGSTOP);
+  const OpId fills = pool_->save(ids_from(2000, 128), 0);
+  const OpId waits = pool_->save(chunks, 0, {.in_parts = true});
+  const OpId cancelled = pool_->save(ids_from(3000, 9), 0, {.in_parts = true});
+  pool_->sdk().cancel(cancelled);
+  EXPECT_EQ(count_of(pool_->end(cancelled), StatusCode::kCancelled), 9u);
+  EXPECT_FALSE(pool_->sdk().blocks_gathered(waits));
+  node_.signal(SIGCONT);
+  EXPECT_TRUE(pool_->end(fills).status.ok());
+  EXPECT_EQ(count_of(pool_->end(waits), StatusCode::kOk), chunks.size());
+  const std::vector<uint32_t> reversed(chunks.rbegin(), chunks.rend());
+  EXPECT_TRUE(pool_->end(pool_->load(reversed, 0)).status.ok());
+  EXPECT_EQ(pool_->count_held(reversed, 0), chunks.size());
+}
+
+TEST_P(BlocksTest, a_frozen_node_costs_a_save_in_parts_one_deadline) {
+  open();
+  node_.signal(SIGSTOP);
+  const uint64_t gathers = device_->counts().gathers;
+  const OpId save = pool_->save(ids_from(1000, 256), 0,
+                                {.deadline = std::chrono::milliseconds(100), .in_parts = true});
+  EXPECT_EQ(count_of(pool_->end(save), StatusCode::kDeadlineExceeded), 256u);
+  EXPECT_EQ(device_->counts().gathers, gathers + 1);
+}
+
 TEST_P(BlocksTest, a_node_that_dies_during_a_load_leaves_right_blocks_and_failed_ones) {
   open(256 * kKiB, 400);
   const OpId load = pool_->load(kStoredChunks, kFree, {.by_layer = true});
