@@ -111,6 +111,7 @@ class LookupThread:
         self.former_stores: list[Store] = []
         self.reads_former = False  # set before the job open()
         self.splits = False  # the workers can compute while they load
+        self.by_layer = False  # loads without a split go by layer
         self.uses_inputs = False
         self._inputs: terrace.Namespace | None = None
         self._queue: deque[Lookup | Callable[[], None]] = deque()
@@ -373,8 +374,9 @@ class LookupThread:
             planned = terrace.PlannedLoad.estimate(
                 store.namespace, keys, found, prompt_tokens=tokens
             )
+            pays = not (self.by_layer and _loads_fast(store.namespace, keys, found, planned.load))
             # Until the engine has shown its speed, only a gap is a reason to compute.
-            if planned.compute_seconds or 1 in missing[: planned.load]:
+            if (planned.compute_seconds and pays) or 1 in missing[: planned.load]:
                 lookup.split = SplitPlan(planned, found)
                 return
         size = len(missing) * found.first(1).infos[0].bytes
@@ -399,3 +401,14 @@ class LookupThread:
         self._trial_at = now + self._trial_seconds
         self._trial_seconds = min(2 * self._trial_seconds, _TRIAL_SECONDS_MAX)
         return _TRIAL_BLOCKS
+
+
+def _loads_fast(
+    namespace: terrace.Namespace, keys: bytes, found: terrace.Result, blocks: int
+) -> bool:
+    """Whether the first blocks load four times as fast as they are computed. A split then saves
+    less than a fifth of the time."""
+    if not blocks:
+        return False
+    estimate = namespace.estimate(keys[: blocks * KEY_BYTES], [found.first(blocks)])
+    return estimate.seconds < estimate.compute_seconds / 4

@@ -184,7 +184,8 @@ class SchedulerSide:
         request = known.request
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
         has_prefill = request.num_tokens - end > 1 + self._engine.draft_tokens
-        known.by_layer = self._by_layer and has_prefill and not known.approximate
+        splits = known.lookup is not None and known.lookup.split is not None
+        known.by_layer = self._by_layer and has_prefill and not (known.approximate or splits)
         return known.by_layer or self._admission.admits(request.request_id, end, request.num_tokens)
 
     def _loadable_tokens(self, known: Known) -> int | None:
@@ -348,7 +349,8 @@ class SchedulerSide:
             if report.features is not None:
                 self.features.merge(report.features)
         if self._by_layer:
-            self.features.turn_off("layerwise is true", needs.BESIDE, needs.INPUTS, chosen=True)
+            self.features.turn_off("layerwise is true", needs.INPUTS, chosen=True)
+        self._lookups.by_layer = self._by_layer
         hellos = [r.hello for r in sorted(reports, key=lambda r: r.worker) if r.hello is not None]
         if hellos and CACHE in self.features:
             self._opened = True

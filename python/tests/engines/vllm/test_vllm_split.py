@@ -6,6 +6,7 @@ import time
 
 import pytest
 import repair_reference
+import terrace
 import torch
 import transformers
 from terrace.local_node import LocalNode
@@ -94,9 +95,11 @@ def written(folder, kind="Llama", **sizes):
 
 
 @contextlib.contextmanager
-def rig_on(node, folder, **sizes):
+def rig_on(node, folder, options=(), **sizes):
     folder, model = written(folder, **sizes)
-    with engine_on(node, folder, {"always_load": False}, max_logprobs=-1) as engine:
+    with engine_on(
+        node, folder, {"always_load": False, **dict(options)}, max_logprobs=-1
+    ) as engine:
         yield Rig(engine, model, node)
 
 
@@ -137,6 +140,25 @@ def test_the_engine_computes_beside_a_slow_link_and_takes_over(slow_node, tmp_pa
         assert counts["blocks_load_failed"] > 0
         assert not [line for line in lines if "DEADLINE_EXCEEDED" in line]
         slow_node.thaw()
+
+
+def test_layerwise_loads_by_layer_unless_a_split_is_faster(slow_node, tmp_path, monkeypatch):
+    by_layer, load_blocks = [], terrace.Client.load_blocks
+
+    def noting(*arguments, **options):
+        by_layer.append(options["by_layer"])
+        return load_blocks(*arguments, **options)
+
+    monkeypatch.setattr(terrace.Client, "load_blocks", noting)
+    options = {"layerwise": True}
+    with rig_on(slow_node, tmp_path, options, num_hidden_layers=4, num_key_value_heads=2) as rig:
+        tokens = rig.stored(1)
+        _, counts = rig.ask(tokens, slowness=1000)
+        assert (by_layer, counts["blocks_loaded"]) == ([True], BLOCKS)
+        _, counts = rig.ask(tokens)
+        assert by_layer == [True]
+        assert counts["blocks_loaded"] > 0
+        assert counts["tokens_computed_beside_loads"] > 0
 
 
 def test_a_slow_link_makes_a_multi_head_model_store_and_load_layer_inputs(slow_node, tmp_path):
