@@ -147,6 +147,12 @@ class SetupTest(unittest.TestCase):
 
 
 class TableTest(unittest.TestCase):
+    def test_each_benchmark_has_a_name(self):
+        script = (ROOT / "tools/bench-all").read_text()
+        files = [*ROOT.glob("python/benchmarks/*.py"), *ROOT.glob("[kt]*/*/*_bench.cc")]
+        unnamed = {file.stem for file in files if f"/{file.stem}" not in script}
+        self.assertEqual(unnamed, {"bench_report", "semantic_peers", "vllm_rig"})  # helpers
+
     def test_each_benchmark_replaces_its_own_table_and_marks_a_miss(self):
         bench = runpy.run_path(ROOT / "tools/bench-all")
         target = {"what": "ratio", "value": 0.5, "sense": "at least", "limit": 0.85, "held": False}
