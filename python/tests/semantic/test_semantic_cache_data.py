@@ -39,6 +39,13 @@ def test_the_rate_holds_on_pairs_that_break_a_fixed_threshold(client, model):
     assert data.score(data.play(canary, stream)).wrong > 0.05
     learned = make(client, embedding, "pairs", error_rate=0.05)
     assert data.score(data.play(learned, stream)).wrong <= 0.05
+    # Hardly a hit is safe among the pairs. The same cache must still hit where that is safe.
+    questions = data.banking77()
+    intents = set(sorted({intent for _, intent in questions})[::20])
+    easy = random.Random(1).sample([row for row in questions if row[1] in intents], 400)
+    later = data.score(data.play(learned, easy))
+    assert later.wrong <= 0.05
+    assert later.hits >= 0.2, later
 
 
 @needs_data

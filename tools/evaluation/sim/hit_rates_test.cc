@@ -33,19 +33,25 @@ TEST(HitRates, nothing_hits_more_than_belady) {
 }
 
 TEST(HitRates, long_requests_take_no_longer_per_block_than_short_ones) {
-  // Three prompts of 100,000 blocks take turns. A search through a whole prompt for each of its
-  // blocks would take minutes.
-  std::vector<TraceRequest> requests(9);
-  for (size_t i = 0; i < requests.size(); ++i) {
-    requests[i].time = seconds(static_cast<int64_t>(i));
-    for (uint64_t block = 0; block < 100'000; ++block) {
-      requests[i].block_ids.push_back(block < 20'000 ? block : block + 1'000'000 * (i % 3));
+  // Three prompts take turns. A search through the whole prompt for each of its blocks would make
+  // the long ones 100 times as slow.
+  const auto trace_of = [](size_t count, uint64_t blocks) {
+    std::vector<TraceRequest> requests(count);
+    for (size_t i = 0; i < count; ++i) {
+      requests[i].time = seconds(static_cast<int64_t>(i));
+      for (uint64_t block = 0; block < blocks; ++block) {
+        requests[i].block_ids.push_back(block < blocks / 5 ? block : block + 1'000'000 * (i % 3));
+      }
     }
-  }
-  const CacheTrace trace(requests, 512);
+    return CacheTrace(requests, 512);
+  };
+  const CacheTrace short_ones = trace_of(900, 1'000), long_ones = trace_of(9, 100'000);
   for (const std::string& policy : sim_policies()) {
-    const CacheSimCounts counts = run_cache_sim(trace, {policy, 150'000}, {});
-    EXPECT_GE(counts.prefix_hits, 8 * 20'000u) << policy;
+    const Nanos begin = thread_cpu_time();
+    run_cache_sim(short_ones, {policy, 1'500}, {});
+    const Nanos middle = thread_cpu_time();
+    EXPECT_GE(run_cache_sim(long_ones, {policy, 150'000}, {}).prefix_hits, 8 * 20'000u) << policy;
+    EXPECT_LT(thread_cpu_time() - middle, 20 * (middle - begin) + milliseconds(200)) << policy;
   }
 }
 

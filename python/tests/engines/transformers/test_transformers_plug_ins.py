@@ -87,6 +87,34 @@ def test_h2o_keeps_the_heavy_hitters(store):
     holds_but_not_by_chance(covers(mean), chosen(store, "h2o"))
 
 
+def chosen_with_head(folder, method, share, head, *, queries, keys, embed=lambda _: None):
+    """The choice in one head of the first layer, which gets these projections."""
+    model = saved(tiny(), folder)
+    embed(model.model.embed_tokens.weight)
+    attention = model.model.layers[0].self_attn
+    attention.q_proj.weight.view(HEADS, 2, 16, -1)[head] = queries
+    attention.k_proj.weight.view(HEADS, 16, -1)[head] = keys
+    with KvStore(model, byte_tokenizer(), endpoints=NO_NODE) as store:
+        return chosen(store, method, share)[0, head]
+
+
+def test_h2o_finds_planted_heavy_hitters(tmp_path):
+    def embed(weight):
+        weight[:, 0], weight[:, 1] = 1, torch.arange(256) % 16 == 0
+
+    queries, keys = torch.zeros(2, 16, 48)
+    queries[7, 0] = keys[7, 1] = 1.2  # RoPE hardly turns this channel
+    mask = chosen_with_head(tmp_path, "h2o", 0.25, 1, queries=queries, keys=keys, embed=embed)
+    holds_but_not_by_chance(lambda mask: mask[torch.tensor(CONTEXT) % 16 == 0].all(), mask)
+
+
+@pytest.mark.parametrize("head", range(HEADS))
+def test_razor_finds_a_planted_head_that_attends_to_equal_tokens(tmp_path, head):
+    both = 0.4 * torch.randn(16, 48) * (torch.arange(16) % 8 >= 4)[:, None]
+    share = 0.2  # one head of nine fits
+    assert chosen_with_head(tmp_path, "razor", share, head, queries=both, keys=both).all()
+
+
 def test_snapkv_keeps_what_the_window_attends_to(store):
     window = attention_of(store)[..., -64:, :].sum((2, 3))
     holds_but_not_by_chance(covers(window, -64), chosen(store, "snapkv", 0.4))

@@ -51,17 +51,21 @@ def store(engine, tokens, ranges, method, salt):
 def test_a_method_agrees_with_its_reference(engine, prompts, method):
     # These must not find the exact KV that others store, or store it for them.
     salt, differences = method if method in ("mpic", "kvlink", "cachecraft") else None, []
+    # MPIC's 32 tokens would repair these short documents whole. With 16 its reference is EPIC's.
+    reference, amount = ("epic", {"amount": 16}) if method == "mpic" else (method, {})
+    values = [row["log_probability"] for row in ROWS]
+    assert statistics.fmean(abs(each[reference] - each["full"]) for each in values) > DIFFERENCE_MAX
     for row, (tokens, ranges) in zip(ROWS, prompts, strict=True):
         first = row["question"] == 0  # the others may find its blocks in vLLM's cache
         if first:
             forget(engine)
             store(engine, tokens, ranges, method, salt)
-        params = {"documents": ranges, "repair": method}
+        params = {"documents": ranges, "repair": method, **amount}
         reply = ask(engine, tokens, params, keep_cache=True, salt=salt, only=[row["token"]])
         if first:
             assert reply.reuse["tokens_loaded"] == sum(end - begin for begin, end in ranges)
-            assert reply.reuse["tokens_repaired"] == row["repaired"][method]
+            assert reply.reuse["tokens_repaired"] == row["repaired"][reference]
         got = float(reply.log_probabilities[row["token"]])
-        differences.append(abs(got - row["log_probability"][method]))
+        differences.append(abs(got - row["log_probability"][reference]))
     print(f"{method}: mean difference {statistics.fmean(differences):.4f}")
     assert statistics.fmean(differences) <= DIFFERENCE_MAX
