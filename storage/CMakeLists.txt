@@ -59,7 +59,7 @@ terrace_library(storage_policy
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
           policy/learned_policy.cc policy/lru_lists.cc policy/lru_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
-          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc
+          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/value_policy.cc
           policy/write_budget.cc
   DEPS terrace::base)
 terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy

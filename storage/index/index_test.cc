@@ -9,6 +9,7 @@
 
 #include "base/system/prng.h"
 #include "storage/policy/learned_policy.h"
+#include "storage/policy/value_policy.h"
 
 namespace terrace {
 namespace {
@@ -68,8 +69,10 @@ TEST(IndexTest, extents_of_all_sizes_come_back) {
 }
 
 /// Memory of the index and the policy for an object.
-uint64_t cold_object_bytes(LearnedPolicy policy) {
+template <class Policy>
+uint64_t cold_object_bytes() {
   Index index;
+  Policy policy;
   Prng prng(7);
   constexpr uint32_t kObjects = 1'000'000;
   for (uint32_t i = 0; i < kObjects; ++i) {
@@ -87,8 +90,8 @@ uint64_t cold_object_bytes(LearnedPolicy policy) {
 }
 
 TEST(IndexTest, a_cold_object_costs_little_memory) {
-  const uint64_t value = cold_object_bytes(LearnedPolicy(nullptr));
-  const uint64_t learned = cold_object_bytes(LearnedPolicy());
+  const uint64_t value = cold_object_bytes<ValuePolicy>();
+  const uint64_t learned = cold_object_bytes<LearnedPolicy>();
   RecordProperty("value_bytes", static_cast<int>(value));
   RecordProperty("learned_bytes", static_cast<int>(learned));
   EXPECT_LT(value, 200u);

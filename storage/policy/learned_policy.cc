@@ -17,7 +17,7 @@ constexpr size_t kRevisitStep = 1024;  // objects that a walk places after trust
 constexpr size_t kRefreshStep = 4;     // ... and always, in turn
 constexpr size_t kChangedMax = 1024;   // objects that wait for their places
 /// A copy on NVMe costs a write, and wears the device. So an object must be worth that much more
-/// than the one that leaves for it. The policy `value` asks no more.
+/// than the one that leaves for it.
 constexpr double kWriteWorth = 2;
 constexpr uint32_t kObjectsPerBlock = 2;          // that the learner remembers
 constexpr double kRounding = 1e-6;                // of a score in a heap
@@ -25,7 +25,6 @@ constexpr double kDepthDiscount = 4 * kRounding;  // of the value, for each bloc
 constexpr double kFetchDueSeconds = 60;           // from a request until its fetch
 constexpr size_t kRisenMax = 1024;                // objects in one walk
 constexpr uint32_t kRestStep = 4096;              // needed objects that are sorted together
-constexpr size_t kGhosts = 1 << 18;               // removed objects whose uses are remembered
 
 double seconds_of(Nanos time) {
   return std::chrono::duration<double>(time).count();
@@ -33,16 +32,12 @@ double seconds_of(Nanos time) {
 }  // namespace
 
 LearnedPolicy::LearnedPolicy()
-    : records_(nullptr, kGhosts),
+    : records_(nullptr),
       own_learner_(std::make_unique<ReuseLearner>()),
       learner_(own_learner_.get()) {}
 
-LearnedPolicy::LearnedPolicy(ReuseLearner* other, std::unique_ptr<ReuseModel> model)
-    : records_(std::move(model), other != nullptr ? 1 : kGhosts), learner_(other) {}
-
 /// The learner of another policy links objects by that policy's ids, so its links are left out.
 ReuseLearner::Facts LearnedPolicy::learned_facts(uint32_t id, Nanos now) {
-  if (learner_ == nullptr) return {};
   if (own_learner_ != nullptr) return learner_->stored(records_[id].name, id, seconds_of(now));
   const ReuseLearner::Facts its = learner_->facts(records_[id].name, 0);
   return {.outlook = its.outlook, .depth = its.depth};
@@ -50,7 +45,7 @@ ReuseLearner::Facts LearnedPolicy::learned_facts(uint32_t id, Nanos now) {
 
 double LearnedPolicy::rate(uint32_t id, Nanos now) const {
   const UseRecords::Object& object = records_[id];
-  if (learner_ == nullptr || !object.outlook.known()) return records_.rate(id, now);
+  if (!object.outlook.known()) return records_.rate(id, now);
   const double age_s = seconds_of(now - object.last_use);
   // Of objects without expected uses, the older one has the lower rate.
   return learner_->rate(object.outlook, age_s) + 1e-9 / (1 + age_s);
@@ -350,7 +345,7 @@ bool LearnedPolicy::worth(uint32_t id, Tier tier, double price, Nanos now) const
     if (!hot || !worth(*hot, tier, price, now)) return false;
   }
   if (!trusted_ || price == 0 || tree_.children(tier, id) > 0) return true;
-  return value(id, now) > price * (tier == Tier::nvme && learner_ != nullptr ? kWriteWorth : 1);
+  return value(id, now) > price * (tier == Tier::nvme ? kWriteWorth : 1);
 }
 
 PolicyFacts LearnedPolicy::facts(uint32_t id, Nanos now) const {
@@ -379,7 +374,6 @@ uint64_t LearnedPolicy::memory_bytes() const {
 // Over a restart.
 
 bool LearnedPolicy::recall(ReuseStats memory, Nanos taken) {
-  if (own_learner_ == nullptr) return records_.recall(std::move(memory), taken);
   const std::optional<LearnedParameters> learned = std::exchange(memory.learned, {});
   const LearnedParameters before = learner_->parameters();
   if (learned && !learner_->adopt(*learned)) return false;
@@ -408,7 +402,7 @@ void LearnedPolicy::known_again(uint32_t id, const ObjectWorth& worth, Nanos now
 
 std::optional<ReuseStats> LearnedPolicy::remember_step(UseScan* scan) const {
   std::optional<ReuseStats> memory = records_.remember_step(scan);
-  if (memory && own_learner_ != nullptr) memory->learned = learner_->parameters();
+  if (memory) memory->learned = learner_->parameters();
   return memory;
 }
 

@@ -4,7 +4,7 @@
 // Value = expected uses per second x seconds to recompute x importance / bytes.
 //
 // An object is valued by the last request that asked for it. Engines need not ask: the value of an
-// object that no request asked for follows from its own uses (reuse_model.h).
+// object that no request asked for follows from its own uses (reuse_model.h), as with ValuePolicy.
 //
 // A request and the puts of its blocks may arrive in any order. The objects of one block on all
 // ranks have the same value, a little below that of the block before, so they leave together.
@@ -28,17 +28,16 @@ namespace terrace {
 class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
  public:
   LearnedPolicy();
-  /// A policy that takes no requests. It reads what the learner of another policy expects, which
-  /// outlives it. Null: it values objects by their own uses, and is the policy `value`. `model`: as
-  /// in UseRecords.
-  explicit LearnedPolicy(ReuseLearner* other, std::unique_ptr<ReuseModel> model = nullptr);
+  /// For a shadow cache. It takes no requests and has no history. It reads what the learner of
+  /// another policy expects, which outlives it.
+  explicit LearnedPolicy(ReuseLearner* other) : records_(nullptr, 1), learner_(other) {}
 
   PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }
   void requested(const PromptUse& prompt) override;
   void trust(bool learned) override;
   ReuseLearner& learner() override { return *own_learner_; }
 
-  PolicyHistory* history() override { return this; }
+  PolicyHistory* history() override { return own_learner_ != nullptr ? this : nullptr; }
   bool recall(ReuseStats memory, Nanos taken) override;
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void recall_over() override { records_.recall_over(); }
@@ -119,7 +118,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   UseRecords records_;
   PrefixTree tree_;
   std::unique_ptr<ReuseLearner> own_learner_;
-  ReuseLearner* learner_;             // that one, another policy's, or null
+  ReuseLearner* learner_;             // that one, or another policy's
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
   /// Clients that report whole prompts also copy prefixes, which arrive after their children. For

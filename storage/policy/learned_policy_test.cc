@@ -1,6 +1,6 @@
 // Goal: the policy learns from requests which objects return, knows the order of a prompt's objects
 // from the request alone, evicts the least valuable end at any time, and values objects as
-// `value` does if no request is seen. What it learned survives a restart. Method: requests of
+// ValuePolicy does if no request is seen. What it learned survives a restart. Method: requests of
 // two kinds, random lives of objects, and two policies one after the other.
 #include "storage/policy/learned_policy.h"
 
@@ -10,6 +10,7 @@
 #include <deque>
 
 #include "base/system/prng.h"
+#include "storage/policy/value_policy.h"
 
 namespace terrace {
 namespace {
@@ -143,7 +144,7 @@ TEST(LearnedPolicyTest, of_objects_with_equal_prospects_the_oldest_leaves) {
 
 TEST(LearnedPolicyTest, without_requests_it_values_objects_as_value_does) {
   LearnedPolicy learned;
-  LearnedPolicy value(nullptr);
+  ValuePolicy value;
   Prng prng(5);
   Nanos now = seconds(10);
   for (uint32_t id = 0; id < 500; ++id) {
@@ -228,7 +229,7 @@ TEST(LearnedPolicyTest, takes_over_what_others_learned) {
   ASSERT_TRUE(other.learner().adopt(one.learner().parameters()));
   EXPECT_EQ(other.learner().parameters(), one.learner().parameters());
   EXPECT_FALSE(other.learner().adopt({}));
-  EXPECT_EQ(LearnedPolicy(nullptr).learning(), nullptr);
+  EXPECT_EQ(ValuePolicy().learning(), nullptr);
 }
 }  // namespace
 }  // namespace terrace

@@ -4,6 +4,7 @@
 
 #include "storage/policy/learned_policy.h"
 #include "storage/policy/lru_policy.h"
+#include "storage/policy/value_policy.h"
 
 namespace terrace {
 
@@ -29,7 +30,7 @@ StatusOr<PolicyKind> policy_kind_of(std::string_view name) {
 
 std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind) {
   if (kind == PolicyKind::lru) return std::make_unique<LruPolicy>();
-  if (kind == PolicyKind::value) return std::make_unique<LearnedPolicy>(nullptr);
+  if (kind == PolicyKind::value) return std::make_unique<ValuePolicy>();
   return std::make_unique<LearnedPolicy>();
 }
 }  // namespace terrace

@@ -12,7 +12,7 @@ namespace terrace {
 
 /// Which object a full tier evicts first, and which objects it admits.
 enum class PolicyKind : uint8_t {
-  value,    // least recomputation saved per byte first
+  value,    // least recomputation saved per byte first (storage/policy/value_policy.h)
   lru,      // least recently used first; admits all objects
   learned,  // as value, but learns from requests (storage/policy/learned_policy.h)
 };

@@ -123,8 +123,8 @@ void UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
   }
 }
 
-void UseRecords::recall_over() {
-  if (!recalled_) return;
+std::vector<uint32_t> UseRecords::recall_over() {
+  if (!recalled_) return {};
   for (const ReuseStats::Object& object : recalled_->memory.objects) {
     if (object.history.uses == 0) continue;
     const Nanos last_use = recalled_->taken - milliseconds(object.age_ms);
@@ -133,6 +133,15 @@ void UseRecords::recall_over() {
     if (!younger) ghost = {object.name, last_use, object.history};
   }
   recalled_.reset();
+  std::vector<std::pair<Nanos, uint32_t>> uses;
+  for (uint32_t id = 0; id < objects_.size(); ++id) {
+    if (objects_[id].history.uses > 0) uses.emplace_back(objects_[id].last_use, id);
+  }
+  std::sort(uses.begin(), uses.end());
+  std::vector<uint32_t> ids;
+  ids.reserve(uses.size());
+  for (const auto& [last_use, id] : uses) ids.push_back(id);
+  return ids;
 }
 
 std::optional<ReuseStats> UseRecords::remember_step(UseScan* scan) const {

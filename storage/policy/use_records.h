@@ -22,7 +22,7 @@ class UseRecords {
   };
 
   /// `model` null: a GapHistogram. `ghosts`: slots for removed objects, a power of two.
-  UseRecords(std::unique_ptr<ReuseModel> model, size_t ghosts);
+  explicit UseRecords(std::unique_ptr<ReuseModel> model, size_t ghosts = size_t{1} << 18);
   const Object& operator[](uint32_t id) const { return objects_[id]; }
   void set_outlook(uint32_t id, Outlook outlook) { objects_[id].outlook = outlook; }
   /// The last use of the object goes on until `now`.
@@ -46,7 +46,8 @@ class UseRecords {
   void forgotten(uint32_t id);
   bool recall(ReuseStats memory, Nanos taken);
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
-  void recall_over();
+  /// Returns the objects in the order of their last use, or nothing if recall() did not succeed.
+  std::vector<uint32_t> recall_over();
   std::optional<ReuseStats> remember_step(UseScan* scan) const;
 
  private:

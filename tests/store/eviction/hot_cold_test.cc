@@ -22,7 +22,7 @@ class HotColdTest : public testing::HbmFixture {
   void start(bool hot_form, uint64_t nvme_bytes, uint64_t hbm_bytes = 0) {
     hot_form_ = hot_form;
     make_world(nvme_bytes);
-    world_->config.policy = PolicyKind::learned;
+    world_->config.policy = policy_;
     world_->config.hbm_bytes = hbm_bytes;
     if (hbm_bytes == 0) world_->accelerator = nullptr;
     world_->config.namespace_bytes_max = kGiB;  // so that the store counts the bytes in use
@@ -145,6 +145,7 @@ class HotColdTest : public testing::HbmFixture {
 
   std::map<uint64_t, uint64_t> put_at_;  // evictions from DRAM before a block's cold part
   bool hot_form_ = false;
+  PolicyKind policy_ = PolicyKind::learned;
   bool write_through_ = true;
   uint64_t budget_gib_ = 0;
 };
@@ -235,6 +236,18 @@ TEST_F(HotColdTest, a_cold_part_takes_its_hot_part_along_to_dram_and_hbm) {
   use(cold(3));
   EXPECT_TRUE(is_in(Tier::hbm, cold(3)));
   EXPECT_TRUE(is_in(Tier::hbm, hot(3)));
+}
+
+TEST_F(HotColdTest, the_catalog_pairs_parts_under_every_policy) {
+  for (const PolicyKind kind : kPolicyKinds) {
+    policy_ = kind;
+    start(false, 48 * kMiB, 2 * kMiB);
+    put(0, false);
+    put(0, true);
+    use(cold(0));
+    EXPECT_TRUE(is_in(Tier::hbm, hot(0))) << name_of(kind);
+    world_->stop();
+  }
 }
 
 TEST_F(HotColdTest, a_cold_part_whose_hot_part_is_gone_leaves_first) {
