@@ -4,6 +4,7 @@
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 #include <signal.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -112,6 +113,26 @@ uint64_t NodeProcess::counter(const std::string& name) const {
   const grpc::Status status = read_counters(endpoint(), &counters);
   EXPECT_TRUE(status.ok()) << status.error_message();
   return counters[name];
+}
+
+bool NodeProcess::damage_dram(std::span<const std::byte> known) const {
+  bool found = false;
+  for (const auto& file :
+       std::filesystem::directory_iterator("/proc/" + std::to_string(pid()) + "/fd")) {
+    std::error_code closed;
+    if (!read_symlink(file.path(), closed).string().starts_with("/memfd:terrace")) continue;
+    const Fd memory(::open(file.path().c_str(), O_RDWR | O_CLOEXEC));
+    const size_t bytes = file.file_size(closed);
+    void* const mapped =
+        ::mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, memory.get(), 0);
+    if (mapped == MAP_FAILED) continue;
+    while (void* const at = ::memmem(mapped, bytes, known.data(), known.size())) {
+      *static_cast<std::byte*>(at) ^= std::byte{1};
+      found = true;
+    }
+    ::munmap(mapped, bytes);
+  }
+  return found;
 }
 
 double NodeProcess::metric(const std::string& name) const {

@@ -50,6 +50,8 @@ class NodeProcess : public ChildProcess {
   uint64_t counter(const std::string& name) const;
   /// The sum of a metric over all its labels; -1 if there is no such metric.
   double metric(const std::string& name) const;
+  /// Flips a bit of the first of these bytes, wherever its DRAM has them. False: it has not.
+  bool damage_dram(std::span<const std::byte> known) const;
 
  protected:
   /// `words`: the program and its first flags.

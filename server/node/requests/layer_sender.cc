@@ -18,11 +18,19 @@ constexpr uint64_t kOneSectionBytesMax = 512 * kKiB;  // all of the same section
 constexpr uint64_t kAheadBytesMax = 2 * kMiB;
 constexpr Nanos kRetryPeriod = milliseconds(1);
 
+uint32_t crc_of_runs(std::span<const iovec> from, uint64_t skip, uint64_t bytes, uint32_t crc) {
+  for_each_run(from, skip, bytes, [&crc](const iovec& run) {
+    crc = crc32c({static_cast<const std::byte*>(run.iov_base), run.iov_len}, crc);
+  });
+  return crc;
+}
+
 /// Sets the CRC of each unit that a delivery touches: the stored CRC for a whole unit, else that of
-/// the touched part. The delivery's bytes follow the first `skip` bytes of `from`.
-void set_crcs(const LayerSender::Item& item, std::span<const iovec> from, uint64_t skip,
+/// the touched part. `units` has whole units, and the delivery's bytes follow its first `skip`
+/// bytes.
+void set_crcs(LayerSender::Item* item, std::span<const iovec> units, uint64_t skip,
               Delivery* delivery) {
-  const ObjectHeader& header = item.reader.header();
+  const ObjectHeader& header = item->reader.header();
   const uint32_t section = delivery->section;
   const uint64_t last = delivery->offset + delivery->bytes;
   for (uint64_t begin = delivery->offset; begin < last;) {
@@ -30,28 +38,33 @@ void set_crcs(const LayerSender::Item& item, std::span<const iovec> from, uint64
     const auto in_unit = static_cast<uint32_t>(begin % kCrcUnitBytes);
     const uint64_t whole = unit_bytes(header.sections[section].bytes, unit);
     const uint64_t bytes = std::min(whole - in_unit, last - begin);
-    uint32_t crc = header.unit_crcs[item.reader.layout().first_unit(section) + unit];
+    const uint64_t in_object = item->reader.layout().first_unit(section) + unit;
+    uint32_t crc = header.unit_crcs[in_object];
     if (bytes < whole) {
-      crc = unit_crc_seed(item.key, section, unit, in_unit);
-      for_each_run(from, skip + begin - delivery->offset, bytes, [&crc](const iovec& run) {
-        crc = crc32c({static_cast<const std::byte*>(run.iov_base), run.iov_len}, crc);
-      });
+      // A new CRC would match bytes that were damaged in DRAM. So a damaged unit gets a wrong one.
+      const uint64_t at = skip + begin - delivery->offset;
+      if (std::exchange(item->checked_unit, in_object) != in_object) {
+        item->damaged =
+            crc != crc_of_runs(units, at - in_unit, whole, unit_crc_seed(item->key, section, unit));
+      }
+      crc = crc_of_runs(units, at, bytes, unit_crc_seed(item->key, section, unit, in_unit));
+      if (item->damaged) crc = ~crc;
     }
     delivery->crcs.push_back(crc);
     begin += bytes;
   }
 }
 
-/// Appends a delivery for each section of the piece. `from` has its bytes.
-void add_deliveries(const LayerSender::Item& item, const Piece& piece, Tier tier,
-                    std::span<const iovec> from, std::vector<Delivery>* deliveries) {
+/// Appends a delivery for each section of the piece. `buffer` has its units.
+void add_deliveries(LayerSender::Item* item, const Piece& piece, const ReadBuffer& buffer,
+                    std::vector<Delivery>* deliveries) {
   uint64_t offset = piece.offset;
   for (uint32_t done = 0, section = piece.section; done < piece.bytes; ++section, offset = 0) {
     const auto bytes = static_cast<uint32_t>(std::min<uint64_t>(
-        item.reader.header().sections[section].bytes - offset, piece.bytes - done));
+        item->reader.header().sections[section].bytes - offset, piece.bytes - done));
     deliveries->push_back(
-        {piece.item, section, offset, piece.object_offset + done, bytes, tier, {}});
-    set_crcs(item, from, done, &deliveries->back());
+        {piece.item, section, offset, piece.object_offset + done, bytes, buffer.tier(), {}});
+    set_crcs(item, buffer.pieces(), piece.offset % kCrcUnitBytes + done, &deliveries->back());
     done += bytes;
   }
 }
@@ -269,11 +282,9 @@ Status LayerSender::send(std::vector<Slot*> frame) {
   for (const Slot* slot : frame) {
     const Piece& piece = slot->piece;
     const uint64_t skip = piece.offset % kCrcUnitBytes;
-    const size_t first = from_.size();
     for_each_run(slot->buffer.pieces(), skip, piece.bytes,
                  [this](const iovec& run) { from_.push_back(run); });
-    add_deliveries(items_[piece.item], piece, slot->buffer.tier(), std::span(from_).subspan(first),
-                   &deliveries_);
+    add_deliveries(&items_[piece.item], piece, slot->buffer, &deliveries_);
     targets_.insert(targets_.end(), piece.targets.begin(), piece.targets.end());
   }
   const std::string body = pack_deliveries(deliveries_);

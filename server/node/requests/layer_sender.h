@@ -32,6 +32,9 @@ class LayerSender {
     std::optional<Tier> tier;  // that the object's first byte came from; nullopt: it was not sent
     uint32_t slots = 0;        // pieces of it that are read or sent now
     bool whole = false;        // all of it was sent
+    /// The last unit of which only a part was sent, and whether it differs from its stored CRC.
+    std::optional<uint64_t> checked_unit;
+    bool damaged = false;
   };
   /// `items` outlive this object. Their readers may be opened later. The first error of an item
   /// replaces its code kOk.

@@ -125,6 +125,15 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     EXPECT_TRUE(end(client, client->put(written_, {&write, 1}, {})).status.ok());
     EXPECT_TRUE(client->unregister_memory(all.region).ok());
   }
+  /// Flips a bit in the node's DRAM, in the middle of a plane.
+  void damage(uint32_t chunk) {
+    std::array<std::byte, 64> known{};
+    const Fragment range{3000, *writer_->register_memory(known), 0, known.size()};
+    const FetchItem read{groups_.back().keys[chunk], {&range, 1}};
+    EXPECT_TRUE(end(writer_.get(), writer_->fetch(written_, {&read, 1}, {})).status.ok());
+    EXPECT_TRUE(writer_->unregister_memory(range.region).ok());
+    EXPECT_TRUE(node_.damage_dram(known));
+  }
   void kill_node() {
     node_.kill();
     EXPECT_TRUE(holds_within(kPatience, [this] { return !engine_->nodes()[0].up; }));
@@ -283,7 +292,7 @@ TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
       load([this] { encoding_ == Encoding::exact ? swap_cold_part() : erase(kLast); });
   EXPECT_TRUE(lost == std::set{kLast} || (reads_views() && lost.empty())) << lost.size();
 
-  erase(9);
+  reads_views() ? erase(9) : damage(9);  // the client does not verify views
   EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
 
   lost = load([this] { kill_node(); });

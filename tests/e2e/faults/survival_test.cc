@@ -169,6 +169,29 @@ void flip(const ScratchDirectory& scratch, std::string_view bytes) {
   FAIL() << "these bytes are nowhere in the data directory";
 }
 
+TEST_P(Survival, a_flipped_bit_in_dram_fails_every_range_that_has_it) {
+  constexpr uint64_t kBytes = 300'000, kFlipped = 100'000;  // in the second unit of five
+  NodeProcess node({"--dram-bytes", "32MiB", "--scrub-period-s", "0"});
+  TestClient client(node.endpoint(), kBytes);
+  ASSERT_EQ(client.put("a", kBytes, Durability::memory), StatusCode::kOk);
+  const std::vector<std::byte> content = TestClient::content("a", kBytes);
+  ASSERT_TRUE(node.damage_dram(std::span(content).subspan(kFlipped, 64)));
+  const auto fetch = [&](std::initializer_list<std::pair<uint64_t, uint64_t>> ranges) {
+    std::vector<Fragment> fragments;
+    for (const auto& [begin, end] : ranges)
+      fragments.push_back({begin, client.region(), begin, end - begin});
+    const FetchItem item{client.key("a"), fragments};
+    const OpId op = *client.sdk().fetch(client.ns(), {&item, 1}, {});
+    return client.sdk().wait(op, seconds(60))->status.code();
+  };
+  EXPECT_EQ(fetch({{5, 9}, {20, 65'536}, {140'000, kBytes - 1}}), StatusCode::kOk);
+  EXPECT_EQ(fetch({{kFlipped, kFlipped + 1}}), StatusCode::kDataLoss);
+  EXPECT_EQ(fetch({{5, kFlipped + 1}}), StatusCode::kDataLoss);
+  EXPECT_EQ(fetch({{5, 9}, {kFlipped, kBytes}}), StatusCode::kDataLoss);
+  EXPECT_EQ(fetch({{0, kBytes}}), StatusCode::kDataLoss);
+  EXPECT_EQ(client.sdk().statistics().crc_failures, 4u);
+}
+
 TEST_P(Survival, a_flipped_byte_on_disk_is_a_counted_miss) {
   ScratchDirectory scratch;
   const std::string name = "precious";
