@@ -137,7 +137,10 @@ void LearnedPolicy::forgotten(uint32_t id) {
 void LearnedPolicy::used(uint32_t id, Nanos now) {
   now_ = std::max(now_, now);
   looks_ += kLooksPerUse;
-  if (in_prompt(id).fetch_due == 1 && seconds_of(now - records_[id].last_use) < kFetchDueSeconds) {
+  const bool announced =
+      in_prompt(id).fetch_due == 1 && seconds_of(now - records_[id].last_use) < kFetchDueSeconds;
+  // A shadow cache holds only objects that the learner rates, so it needs no gaps of its own.
+  if (announced || own_learner_ == nullptr) {
     records_.still_used(id, now);
   } else {
     records_.used(id, now);
@@ -210,7 +213,8 @@ void LearnedPolicy::place(uint32_t id) const {
     const float here = stranded(tier, id) ? kStrandedScore : score;
     lists_[i].put_end(tree_.list_of(tier, id), {here, id, records_[id].last_use});
   }
-  look_again_later(id, score);
+  // A shadow cache only estimates hits. It saves this time, and renews its values in turn.
+  if (own_learner_ != nullptr) look_again_later(id, score);
 }
 
 /// `score`: of an end; below 0: its place does not change with time, or the object is none.

@@ -115,7 +115,16 @@ std::vector<double> GapHistogram::cumulative(const Class& counts, const Class& p
   return back;
 }
 
+/// Few of the rates are asked for until the next time, so rate() computes them.
 void GapHistogram::rebuild() const {
+  stale_ = 0;
+  for (size_t c = 0; c < kClasses; ++c) {
+    back_[c] = cumulative(classes_[c], pooled_);
+    rates_[c].fill(-1);
+  }
+}
+
+double GapHistogram::best_rate(std::span<const double> back, size_t from) {
   static const std::array<double, kBins> edges = [] {  // lower edges of the bins
     std::array<double, kBins> made{};
     for (size_t bin = 1; bin < kBins; ++bin) {
@@ -123,26 +132,23 @@ void GapHistogram::rebuild() const {
     }
     return made;
   }();
-  stale_ = 0;
-  for (size_t c = 0; c < kClasses; ++c) {
-    const std::vector<double> back = cumulative(classes_[c], pooled_);
-    for (size_t from = 0; from < kBins; ++from) {
-      double held = 0;  // expected time held
-      double best = 0;
-      for (size_t to = from; to + 1 < kBins; ++to) {
-        const double away = std::max(0.0, 1 - (back[to] + back[to + 1]) / 2);
-        held += away * (edges[to + 1] - edges[to]);
-        best = std::max(best, (back[to + 1] - back[from]) / std::max(held, 1e-9));
-      }
-      rates_[c][from] = best;
-    }
+  double held = 0;  // expected time held
+  double best = 0;
+  for (size_t to = from; to + 1 < kBins; ++to) {
+    const double away = std::max(0.0, 1 - (back[to] + back[to + 1]) / 2);
+    held += away * (edges[to + 1] - edges[to]);
+    best = std::max(best, (back[to + 1] - back[from]) / std::max(held, 1e-9));
   }
+  return best;
 }
 
 double GapHistogram::rate(const UseHistory& history, double age_s) const {
   if (stale_ >= kRebuildAfter) rebuild();
   // Of objects without expected uses, the older one has the lower rate.
   const double least = 1e-9 / (1 + age_s);
-  return rates_[class_of(history)][bin_of(age_s)] + least;
+  const size_t its_class = class_of(history), bin = bin_of(age_s);
+  double& best = rates_[its_class][bin];
+  if (best < 0) best = best_rate(back_[its_class], bin);
+  return best + least;
 }
 }  // namespace terrace

@@ -70,11 +70,13 @@ class GapHistogram final : public ReuseModel {
   static size_t bin_of(double seconds);
   void count(size_t its_class);
   void rebuild() const;
+  static double best_rate(std::span<const double> back, size_t from);
   std::vector<double> cumulative(const Class& counts, const Class& pooled) const;
 
   std::array<Class, kClasses> classes_;
   Class pooled_;
-  mutable std::array<std::array<double, kBins>, kClasses> rates_{};
+  mutable std::array<std::vector<double>, kClasses> back_;  // cumulative() at the last rebuild()
+  mutable std::array<std::array<double, kBins>, kClasses> rates_{};  // below 0: not computed yet
   mutable uint32_t stale_ = ~uint32_t{0};  // observations that rates_ does not include
 };
 }  // namespace terrace
