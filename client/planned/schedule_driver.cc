@@ -10,13 +10,13 @@ bool still_runs(const StatusOr<Completion>& waited) {
 }
 }  // namespace
 
-ScheduleDriver::ScheduleDriver(Client* client, const Clock* clock, ChosenPlan chosen)
+ScheduleDriver::ScheduleDriver(Client* client, const Clock* clock, const ChosenPlan& chosen)
     : client_(client),
       clock_(clock == nullptr ? system_clock_ : *clock),
       began_(clock_.now()),
       chunk_tokens_(chosen.options.chunk_tokens),
-      schedule_(std::move(chosen.options), began_) {
-  report_.plan = std::move(chosen.plan);
+      schedule_(chosen.options, began_) {
+  report_.plan = chosen.plan;
 }
 
 bool ScheduleDriver::carry_out(const LoadAction& action) {

@@ -26,7 +26,7 @@ class ScheduleDriver {
     LoadMeter meter;
   };
   /// `clock` null: the system's. A subclass calls stop() in its destructor.
-  ScheduleDriver(Client* client, const Clock* clock, ChosenPlan chosen);
+  ScheduleDriver(Client* client, const Clock* clock, const ChosenPlan& chosen);
   ~ScheduleDriver() = default;
 
   virtual StatusOr<OpId> submit(Fetch* fetch) = 0;
