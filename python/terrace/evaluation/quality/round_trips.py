@@ -19,6 +19,7 @@ from terrace.hot_cold import Scores
 
 BLOCK_TOKENS = 16
 DEADLINE = 600.0  # seconds; a measurement waits for a busy machine
+_SAVE_RING_BYTES = 256 << 20
 _ENDS = (EXACT_FIRST // BLOCK_TOKENS, EXACT_LAST // BLOCK_TOKENS)
 
 
@@ -35,7 +36,7 @@ class Paged:
     def __init__(self, endpoint: str, shape: KvShape) -> None:
         self.client = terrace.Client(
             endpoint, device="cpu", deadline=DEADLINE, node_patience=10, wait_for_node=True,
-            save_ring_bytes=256 << 20,
+            save_ring_bytes=_SAVE_RING_BYTES,
         )  # fmt: skip
         layers = shape.geometry()["layers"]
         self._model = terrace.Fingerprint("quality", tokens_per_chunk=BLOCK_TOKENS, layers=layers)

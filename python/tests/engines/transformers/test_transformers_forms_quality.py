@@ -91,7 +91,7 @@ def test_kvzip_leaves_a_given_cache_as_it_was(tokenizer):
 
 @pytest.mark.parametrize("heads", [4, 1])
 def test_higher_scores_get_more_bits_from_a_node(node, monkeypatch, heads):
-    monkeypatch.setattr(round_trips, "_BYTES_AT_ONCE", 20_000)  # several saves
+    monkeypatch.setattr(round_trips, "_SAVE_RING_BYTES", 128 << 10)  # less than the KV
     torch.manual_seed(1)
     kv, scores = torch.randn(2, 2, 160, 2, 64).bfloat16(), torch.rand(heads, 170)
     paged = round_trips.Paged(node.endpoint, KvShape(2, 2, 64, torch.bfloat16))
