@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/check.h"
+#include "client/session/put_codes.h"
 
 namespace terrace {
 
@@ -55,7 +56,7 @@ std::vector<uint32_t> Join::ended(uint32_t number, const std::string& node, Comp
       continue;
     }
     const StatusCode code = whole_.key_codes[item] = completion.key_codes[k];
-    if (code != StatusCode::kOk && code != StatusCode::kAlreadyExists) failed.push_back(item);
+    if (!is_stored(code)) failed.push_back(item);
     if (!completion.views.empty()) whole_.views[item] = std::move(completion.views[k]);
   }
   if (completion.status.ok()) whole_layers_ = std::max(whole_layers_, part.layers);

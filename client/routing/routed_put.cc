@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "client/routing/routed_transfer.h"
+#include "client/session/put_codes.h"
 #include "cluster/placement.h"
 
 namespace terrace {
@@ -112,7 +113,7 @@ class RoutedPut final : public RoutedTransfer {
     for (size_t k = 0; k < result.key_codes.size(); ++k) {
       const StatusCode code = result.key_codes[k];
       const uint32_t item = join_.items(part)[k];
-      if (code == StatusCode::kOk || code == StatusCode::kAlreadyExists) stored.push_back(item);
+      if (is_stored(code)) stored.push_back(item);
       if (code == StatusCode::kUnavailable) failed.push_back(item);
     }
     context().places->set_holders(keys_of(stored),

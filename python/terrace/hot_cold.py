@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from terrace import _abi, _library
+from terrace.batching import count_keys
 from terrace.identity import DTYPES
 
 FORMS = ("exact", "hot", "auto")  # KvForm in client/hot_cold.h
@@ -53,11 +54,8 @@ class Scores:
 
 def cold_keys(keys: bytes) -> bytes:
     """The keys of the chunks' cold parts, for erase() or prefetch()."""
-    count, rest = divmod(len(keys), _library.KEY_BYTES)
-    if rest:
-        raise ValueError(f"keys of {len(keys)} bytes; each key has {_library.KEY_BYTES}")
     cold = ctypes.create_string_buffer(len(keys))
-    _library.LIBRARY.terrace_cold_keys(keys, count, cold)
+    _library.LIBRARY.terrace_cold_keys(keys, count_keys(keys), cold)
     return cold.raw
 
 

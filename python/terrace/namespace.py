@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from terrace import _abi
 from terrace._library import KEY_BYTES, check, number_of
+from terrace.batching import count_keys
 from terrace.buffers import Buffer, Held, parts_of
 from terrace.hot_cold import FORMS, CodedPlane
 from terrace.identity import Fingerprint
@@ -105,7 +106,7 @@ class Namespace:
         """Which keys the nodes have. A lease keeps them from eviction; counted=False leaves the
         lookup out of the nodes' hit ratio. `node`: ask only the node with this Node.id."""
         options = _options(deadline, lease_ms=int(lease * 1000), uncounted=not counted, node=node)
-        return self._submit("lookup", None, keys, _count(keys), options)
+        return self._submit("lookup", None, keys, count_keys(keys), options)
 
     def match(
         self,
@@ -120,12 +121,12 @@ class Namespace:
         for example one per rank, a chunk counts if all lists have it. A prefix needs the last
         trailing[i] keys of list i (0: all)."""
         lists = [keys] if isinstance(keys, bytes) else keys
-        if len({_count(list_) for list_ in lists}) != 1:
+        if len({count_keys(list_) for list_ in lists}) != 1:
             raise ValueError(f"{len(lists)} lists of keys: one or more, of equal length")
         needed = None if trailing is None else _numbers("I", trailing, len(lists), "trailing")
         options = _options(deadline, lease_ms=int(lease * 1000), uncounted=not counted)
         return self._submit(
-            "match", None, b"".join(lists), _count(lists[0]), len(lists),
+            "match", None, b"".join(lists), count_keys(lists[0]), len(lists),
             None if needed is None else needed.buffer_info()[0], options,
         )  # fmt: skip
 
@@ -142,8 +143,8 @@ class Namespace:
         includes those without a key. Loads that take longer than `deadline` do not count. Neither
         blocks nor uses the network."""
         count = sum(len(result.codes) for result in found)
-        if count != _count(keys):
-            raise ValueError(f"results of {count} keys for {_count(keys)} keys")
+        if count != count_keys(keys):
+            raise ValueError(f"results of {count} keys for {count_keys(keys)} keys")
         infos = b"".join(result.packed_infos for result in found)
         plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         check(
@@ -242,10 +243,10 @@ class Namespace:
         """Makes the nodes bring at most 512 objects from NVMe or the shared tier to DRAM. A fetch
         may follow at any moment, and shares the reads. The code of a key is OK when DRAM has it,
         RESOURCE_EXHAUSTED if DRAM has no space, and FAILED_PRECONDITION if its node is too old."""
-        return self._submit("prefetch", None, keys, _count(keys), _options(deadline))
+        return self._submit("prefetch", None, keys, count_keys(keys), _options(deadline))
 
     def erase(self, keys: bytes, *, deadline: float | None = None) -> Operation:
-        return self._submit("erase", None, keys, _count(keys), _options(deadline))
+        return self._submit("erase", None, keys, count_keys(keys), _options(deadline))
 
     def prefetch_chunks(
         self, keys: bytes, *, form: str = "exact", deadline: float | None = None
@@ -253,11 +254,13 @@ class Namespace:
         """As prefetch(), for up to 2**20 chunks. In a coded namespace it takes the parts that a
         load in `form` needs."""
         number = number_of("form", form, FORMS)
-        return self._submit("prefetch_chunks", None, keys, _count(keys), number, _options(deadline))
+        return self._submit(
+            "prefetch_chunks", None, keys, count_keys(keys), number, _options(deadline)
+        )
 
     def erase_chunks(self, keys: bytes, *, deadline: float | None = None) -> Operation:
         """As erase(), for up to 2**20 chunks. In a coded namespace it erases both parts."""
-        return self._submit("erase_chunks", None, keys, _count(keys), _options(deadline))
+        return self._submit("erase_chunks", None, keys, count_keys(keys), _options(deadline))
 
     def list(
         self, cursor: str = "", limit: int = 512, *, deadline: float | None = None, node: int = 0
@@ -269,13 +272,13 @@ class Namespace:
     def touch(self, keys: bytes) -> None:
         """A request used these chunks, in prefix order. Eviction then removes the end of a prefix
         first."""
-        self.client._call("touch", self.id, keys, _count(keys))
+        self.client._call("touch", self.id, keys, count_keys(keys))
 
     def report_output(self, last_key: bytes, tokens: int) -> None:
         """A request whose last full chunk has this key has ended after so many generated tokens. A
         hint for the nodes' eviction policy."""
-        if _count(last_key) != 1:
-            raise ValueError(f"{_count(last_key)} keys; one is needed")
+        if count_keys(last_key) != 1:
+            raise ValueError(f"{count_keys(last_key)} keys; one is needed")
         self.client._call("report_output", self.id, last_key, tokens)
 
     def _submit(self, name: str, held: Held | None, *arguments: object) -> Operation:
@@ -284,8 +287,8 @@ class Namespace:
     def _objects(
         self, keys: bytes, buffers: Sequence[Buffer | builtins.list[Buffer]], *, writable: bool
     ) -> tuple[_abi.Objects, Held, builtins.list[object]]:
-        if len(buffers) != _count(keys):
-            raise ValueError(f"{len(buffers)} buffers for {_count(keys)} keys")
+        if len(buffers) != count_keys(keys):
+            raise ValueError(f"{len(buffers)} buffers for {count_keys(keys)} keys")
         held, counts = Held(), array("I", [1]) * len(buffers)
         flat: builtins.list[int] = []
         for i, buffer in enumerate(buffers):
@@ -311,12 +314,6 @@ class Namespace:
         keep: builtins.list[object] = [fragments, counts]
         objects.keep = keep
         return objects, held, keep
-
-
-def _count(keys: bytes) -> int:
-    if len(keys) % KEY_BYTES:
-        raise ValueError(f"keys of {len(keys)} bytes: not a multiple of {KEY_BYTES}")
-    return len(keys) // KEY_BYTES
 
 
 def _address(buffer: bytearray) -> int:
@@ -346,7 +343,7 @@ def _milliseconds(deadline: float | None) -> int:
 
 
 def _paged(keys: bytes, pool: Pool, blocks: Sequence[int]) -> tuple[_abi.Objects, list[object]]:
-    count, packed = _count(keys), array("I", blocks)
+    count, packed = count_keys(keys), array("I", blocks)
     if not count or len(packed) % count:
         raise ValueError(f"{len(packed)} blocks for {count} keys")
     objects = _abi.Objects(
@@ -369,8 +366,8 @@ def _locate(objects: _abi.Objects, place: Place | None, parent: bytes | None = N
             raise ValueError(f"place is {place!r:.80}; it must be the Result.place of a lookup")
         objects.place = _abi.Place.from_buffer_copy(place)
     if parent is not None:
-        if _count(parent) != 1:
-            raise ValueError(f"parent has {_count(parent)} keys; one is needed")
+        if count_keys(parent) != 1:
+            raise ValueError(f"parent has {count_keys(parent)} keys; one is needed")
         objects.parent = parent
 
 

@@ -18,8 +18,9 @@ from typing import NamedTuple
 
 from terrace import _abi
 from terrace._library import LIBRARY, check
+from terrace.batching import count_keys
 from terrace.blocks import Blocks, objects_of
-from terrace.namespace import Estimate, Namespace, _count, _milliseconds
+from terrace.namespace import Estimate, Namespace, _milliseconds
 from terrace.operation import Result
 
 STEPS = ("wait", "compute", "project", "done")
@@ -96,7 +97,7 @@ class PlannedLoad:
     ) -> Estimate:
         """Only plans. No chunk from Estimate.load on is worth loading. Unlike in
         Namespace.estimate(), some chunks before it may be computed or missing."""
-        objects = _abi.Objects(ctypes.sizeof(_abi.Objects), keys, _count(keys))
+        objects = _abi.Objects(ctypes.sizeof(_abi.Objects), keys, count_keys(keys))
         plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         request = _request(namespace, objects, found, prompt_tokens)
         check(namespace.client._call("planned_estimate", request, plan))

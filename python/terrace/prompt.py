@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from terrace import _abi
 from terrace._library import KEY_BYTES
-from terrace.namespace import Namespace, _count
+from terrace.batching import count_keys
+from terrace.namespace import Namespace
 from terrace.retention import Retention
 
 
@@ -33,7 +34,7 @@ def pack_prompt(
     for part in parts:
         if not 0 <= part.trailing < 1 << 32:
             raise ValueError(f"trailing is {part.trailing}; it must be from 0 to 2**32 - 1")
-        count = _count(part.keys)
+        count = count_keys(part.keys)
         packed.append(_abi.PART.pack(address, count, part.namespace.id, part.trailing))
         address += count * KEY_BYTES
     prompt = _abi.Prompt(ctypes.sizeof(_abi.Prompt), b"".join(packed), len(parts), tokens, seed)

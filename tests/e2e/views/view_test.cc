@@ -28,19 +28,6 @@ Completion view(TestClient* client, const std::vector<std::string>& names) {
   return *std::move(done);
 }
 
-/// Puts the objects until the node has all of them at the same time. False: it never had all.
-bool store_together(TestClient* client, const std::vector<std::string>& names) {
-  for (int i = 0; i < 200; ++i) {
-    size_t there = 0;
-    for (const std::string& name : names) {
-      there += put_surely(client, name, kViewedBytes) == StatusCode::kAlreadyExists;
-    }
-    if (there == names.size()) return true;
-    std::this_thread::sleep_for(milliseconds(25));
-  }
-  return false;
-}
-
 TEST(ViewTest, is_the_object_where_it_lies) {
   NodeProcess node({"--dram-bytes", "256MiB"});
   TestClient client(node.endpoint());
@@ -105,7 +92,8 @@ TEST(ViewTest, over_the_quota_new_ones_are_refused_then_the_oldest_is_revoked) {
                     "500", "--view-grace-ms", "200"});
   TestClient holder(node.endpoint());
   TestClient other(node.endpoint());
-  ASSERT_TRUE(store_together(&holder, {"a", "b", "c", "d", "e"}));
+  for (const char* name : {"a", "b", "c", "d", "e"})
+    ASSERT_EQ(holder.put(name, kViewedBytes, Durability::memory), StatusCode::kOk);
   const Completion held = view(&holder, {"a", "b", "c"});
   EXPECT_EQ(held.key_codes[1], StatusCode::kOk);
   EXPECT_EQ(held.key_codes[2], StatusCode::kResourceExhausted) << "half of it is one client's";
