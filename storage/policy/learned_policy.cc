@@ -185,6 +185,7 @@ void LearnedPolicy::left(Tier tier, uint32_t id) {
 /// The object's places in the lists may be wrong now. They are corrected later, because a request
 /// changes each of its objects several times.
 void LearnedPolicy::change(uint32_t id) {
+  if (own_learner_ == nullptr) return;
   is_changed_.grow_to(id + 1);
   if (std::exchange(is_changed_[id], true)) return;
   changed_.push_back(id);
@@ -213,8 +214,7 @@ void LearnedPolicy::place(uint32_t id) const {
     const float here = stranded(tier, id) ? kStrandedScore : score;
     lists_[i].put_end(tree_.list_of(tier, id), {here, id, records_[id].last_use});
   }
-  // A shadow cache only estimates hits. It saves this time, and renews its values in turn.
-  if (own_learner_ != nullptr) look_again_later(id, score);
+  look_again_later(id, score);
 }
 
 /// `score`: of an end; below 0: its place does not change with time, or the object is none.

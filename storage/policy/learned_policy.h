@@ -28,8 +28,8 @@ namespace terrace {
 class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
  public:
   LearnedPolicy();
-  /// For a shadow cache. It takes no requests and has no history. It reads what the learner of
-  /// another policy expects, which outlives it.
+  /// For a shadow cache. It gives values, but has no tiers, requests or history. It reads what the
+  /// learner of another policy expects, which outlives it.
   explicit LearnedPolicy(ReuseLearner* other) : records_(nullptr, 1), learner_(other) {}
 
   PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }

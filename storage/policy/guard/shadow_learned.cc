@@ -1,9 +1,11 @@
 #include "storage/policy/guard/shadow_learned.h"
 
+#include <algorithm>
+
 namespace terrace {
 namespace {
-constexpr size_t kObjectsMax = 8192;  // only a cache with many small objects reaches it
-constexpr uint32_t kShadowList = 0;
+constexpr size_t kObjectsMax = 8192;     // only a cache with many small objects reaches it
+constexpr size_t kObjectsPerVictim = 8;  // that a scan rates for each victim that it finds
 }  // namespace
 
 Nanos ShadowLearned::now() const {
@@ -11,6 +13,7 @@ Nanos ShadowLearned::now() const {
 }
 
 uint32_t ShadowLearned::used(std::span<const uint64_t> names) {
+  const Nanos time = now();
   uint32_t usable = 0;
   for (const uint64_t name : names) {
     const auto found = ids_.find(name);
@@ -19,7 +22,8 @@ uint32_t ShadowLearned::used(std::span<const uint64_t> names) {
       continue;
     }
     ++usable;
-    policy_.used(found->second, now());
+    policy_.used(found->second, time);
+    items_[found->second].victim = false;
   }
   return usable;
 }
@@ -32,28 +36,47 @@ void ShadowLearned::stored(uint64_t name, uint64_t bytes, uint64_t limit) {
   }
   const uint32_t id = ids_[name] = free_ids_.back();
   free_ids_.pop_back();
-  items_[id] = {name, bytes};
+  items_[id] = {name, bytes, true};
   bytes_ += bytes;
-  policy_.known(id, {.name = name, .bytes = bytes}, now());
-  policy_.entered(Tier::dram, kShadowList, id);
+  const Nanos time = now();
+  policy_.known(id, {.name = name, .bytes = bytes}, time);
   while (bytes_ > limit || ids_.size() > kObjectsMax) {
-    removed(items_[first_victims(policy_, Tier::dram, kShadowList, now(), 1).front()].name);
+    const uint32_t victim = next_victim(time);
+    const bool new_one_leaves =
+        items_[id].held && policy_.value(id, time) < policy_.value(victim, time);
+    removed(items_[new_one_leaves ? id : victim].name);
   }
+}
+
+/// A scan for many victims costs less than keeping all objects in order at each use.
+uint32_t ShadowLearned::next_victim(Nanos time) {
+  while (!victims_.empty() && !items_[victims_.back().second].victim) victims_.pop_back();
+  if (victims_.empty()) {
+    for (uint32_t id = 0; id < items_.size(); ++id) {
+      if (items_[id].held) victims_.emplace_back(policy_.value(id, time), id);
+    }
+    const auto last = victims_.begin() + std::ssize(victims_) / ptrdiff_t{kObjectsPerVictim};
+    std::ranges::nth_element(victims_, last);
+    victims_.erase(last + 1, victims_.end());
+    std::ranges::sort(victims_, std::greater());
+    for (const auto& [value, id] : victims_) items_[id].victim = true;
+  }
+  return victims_.back().second;
 }
 
 void ShadowLearned::removed(uint64_t name) {
   const auto found = ids_.extract(name);
   if (found.empty()) return;
   const uint32_t id = found.mapped();
-  policy_.left(Tier::dram, id);
   policy_.forgotten(id);
   bytes_ -= items_[id].bytes;
+  items_[id] = {};
   free_ids_.push_back(id);
 }
 
 void ShadowLearned::follow(const std::function<bool(uint64_t name)>& in_sample) {
   for (const Item& item : items_) {
-    if (!in_sample(item.name)) removed(item.name);
+    if (item.held && !in_sample(item.name)) removed(item.name);
   }
 }
 }  // namespace terrace

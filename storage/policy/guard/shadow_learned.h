@@ -28,14 +28,18 @@ class ShadowLearned {
   struct Item {
     uint64_t name = 0;
     uint64_t bytes = 0;
+    bool held = false;
+    bool victim = false;  // it is in victims_, and was not used since
   };
   Nanos now() const;
+  uint32_t next_victim(Nanos time);
 
   ReuseLearner* const learner_;
   LearnedPolicy policy_;
   std::vector<Item> items_;  // by id
   std::vector<uint32_t> free_ids_;
-  std::unordered_map<uint64_t, uint32_t> ids_;  // by name
+  std::vector<std::pair<double, uint32_t>> victims_;  // values and ids, the lowest value last
+  std::unordered_map<uint64_t, uint32_t> ids_;        // by name
   uint64_t bytes_ = 0;
 };
 }  // namespace terrace
