@@ -292,7 +292,12 @@ TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
       load([this] { encoding_ == Encoding::exact ? swap_cold_part() : erase(kLast); });
   EXPECT_TRUE(lost == std::set{kLast} || (reads_views() && lost.empty())) << lost.size();
 
-  reads_views() ? erase(9) : damage(9);  // the client does not verify views
+  if (!reads_views()) {  // the client does not verify views
+    damage(9);
+    EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
+  }
+
+  erase(9);
   EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
 
   lost = load([this] { kill_node(); });
