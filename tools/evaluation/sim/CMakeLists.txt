@@ -17,6 +17,7 @@ terrace_library(tier_sim
 terrace_test(cache_sim_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
 terrace_test(cache_sim_threads_test OPTIMIZED DEPS terrace::tier_sim)
 terrace_test(cluster_sim_test UNSANITIZED DEPS terrace::tier_sim LABELS extended)
+terrace_test(layout_hits_test DEPS terrace::tier_sim LABELS slow)
 terrace_test(hit_rates_test UNSANITIZED DEPS terrace::tier_sim LABELS extended)
 terrace_test(tier_sim_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
 terrace_test(engine_memory_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
