@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/system/prefetch.h"
 
 namespace terrace {
 
@@ -44,7 +45,7 @@ void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
     size_t count = std::min(walks.size(), keys.size() - first);
     for (size_t i = 0; i < count; ++i) {
       walks[i] = {&keys[first + i], bucket_of(hash_of(ns, keys[first + i]))};
-      __builtin_prefetch(&buckets_[walks[i].at]);
+      prefetch_line(&buckets_[walks[i].at]);
     }
     // Each pass takes all chains one step further, until they reach their keys.
     for (bool in_bucket = true; count > 0; in_bucket = false) {
@@ -53,8 +54,8 @@ void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
         const uint32_t id = in_bucket ? buckets_[walk.at] - 1 : entries_[walk.at].chain;
         if (id == kNoEntry) continue;
         const auto* const entry = reinterpret_cast<const char*>(&entries_[id]);
-        __builtin_prefetch(entry);
-        __builtin_prefetch(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
+        prefetch_line(entry);
+        prefetch_line(entry + sizeof(IndexEntry) - 1);  // an entry is longer than a cache line
         walks[count++] = {walk.key, id};
       }
     }

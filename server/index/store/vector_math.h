@@ -7,6 +7,8 @@
 #include <utility>
 #include <vector>
 
+#include "base/system/prefetch.h"
+
 namespace terrace::vectors {
 
 /// Bits of each value of a query that is compared with binary codes.
@@ -88,7 +90,6 @@ void rotate(std::span<const float> vector, std::span<float> out);
 float quantize(std::span<const float> a, const float* b, float step, size_t bits, uint64_t* planes);
 
 inline void prefetch(const void* start, size_t bytes) {
-  for (size_t at = 0; at < bytes; at += 64)
-    __builtin_prefetch(static_cast<const char*>(start) + at);
+  for (size_t at = 0; at < bytes; at += 64) prefetch_line(static_cast<const char*>(start) + at);
 }
 }  // namespace terrace::vectors
