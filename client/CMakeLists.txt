@@ -10,7 +10,7 @@ terrace_library(client
           ops/client_op.cc ops/completions.cc ops/describe_op.cc ops/fetch_op.cc ops/lookup_op.cc
           ops/node_grants.cc ops/operations.cc ops/put_credits.cc ops/put_op.cc ops/request_op.cc
           ops/single_flight_op.cc ops/view_op.cc
-          routing/chunk_infos.cc routing/routed_chunks.cc
+          routing/chunk_infos.cc routing/prompt_runs.cc routing/routed_chunks.cc
           routing/cluster_search.cc routing/join.cc routing/key_places.cc routing/routed_erase.cc
           routing/routed_lookup.cc routing/routed_op.cc routing/routed_put.cc routing/routed_read.cc
           routing/routed_transfer.cc
@@ -20,7 +20,7 @@ terrace_library(client
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc
           pool/acquire.cc pool/place.cc pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc
           pool/load_progress.cc pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc
-          pool/slot_ring.cc pool/view_mappings.cc
+          pool/run_batches.cc pool/slot_ring.cc pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/profile_format.cc ranked/profiles.cc
           ranked/rank_layout.cc ranked/tables.cc
           session/access.cc session/fork_check.cc

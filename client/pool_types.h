@@ -27,6 +27,14 @@ struct DeviceSegment {
   SectionKind kind = SectionKind::k_plane;
 };
 
+/// Consecutive chunks of a prompt that are one object: see Client::open_runs().
+struct ChunkRun {
+  ChunkKey key;  // of its last chunk
+  /// The index of its first chunk among the keys of the batch. A load may need only a part of a
+  /// run, which then begins before the first key or ends behind the last one.
+  int64_t first = 0;
+};
+
 /// Chunks of one namespace, and their blocks in a pool.
 struct BlockBatch {
   NamespaceId ns{};
@@ -48,6 +56,8 @@ struct BlockBatch {
   /// the first ones the worth of KvForm::exact.
   uint32_t exact_first = 0, exact_last = 0;
   Scores scores{};  // of a save
+  /// In their order. The other keys are single chunks. Each key of a run gets the run's code.
+  std::span<const ChunkRun> runs{};
 };
 
 /// The engine's work that the device must finish before it touches the blocks. On the device "cpu"

@@ -89,6 +89,13 @@ class Client {
   StatusOr<NamespaceId> open_coded_namespace(const std::string& name,
                                              const Fingerprint& fingerprint,
                                              std::span<const CodedPlane> planes = {});
+  /// Opens the namespace for the runs of `ns`. A run is one object with `chunks` consecutive chunks
+  /// of a prompt. It begins at a multiple of `chunks`, and has the key of its last chunk. So a key
+  /// must depend on all tokens before it. From now on lookup_prompt() also finds the chunks of `ns`
+  /// in runs, in parts without `trailing`, and batches may have BlockBatch::runs. Other calls take
+  /// the result as a namespace of long chunks. Errors of open_namespace(). kInvalidArgument:
+  /// `chunks` is not from 2 to 1,024, `ns` has no tokens_per_chunk, or a run would exceed 1 GiB.
+  StatusOr<NamespaceId> open_runs(NamespaceId ns, uint32_t chunks);
   /// Registers host memory for operations. `memory` must stay mapped until unregister_memory() has
   /// returned OK or the client is closed. kResourceExhausted: over kRegionsPerSessionMax, or over
   /// RLIMIT_MEMLOCK (the message says what to do). kDeadlineExceeded: a network card needs longer

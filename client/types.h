@@ -89,8 +89,8 @@ struct ClientConfig {
   /// five minutes. Empty: each run measures anew.
   std::string rates_file{};
   /// Threads that move and check bytes for the client's data thread, at most 64. 1: the
-  /// data thread itself. 0: 1 with fewer than eight CPUs, else a quarter of them, at most 8. The
-  /// client starts no more than it has data connections. Where 0 gives 1, a second thread still
+  /// data thread itself. 0: 1 with fewer than eight CPUs, else a sixteenth of them, from 2 to 8.
+  /// Over TCP a thread needs a data connection. Where 0 gives 1, a second thread still
   /// takes a part of long fetches over shared memory.
   uint32_t io_threads = 0;
   /// The device whose memory holds the engine's KV cache, from open_device(). If null,
@@ -107,6 +107,9 @@ struct ClientConfig {
   /// Memory through which the client copies stored prefixes to the node that gets the rest of their
   /// prompt, and hot ones to other nodes. Allocated for the first copy. 0: it copies nothing.
   uint64_t copy_buffer_bytes = uint64_t{64} << 20;
+  /// RDMA ports such as "mlx5_0,mlx5_1:2", at most 8. The first is paired with the node's first,
+  /// and so on. Empty: all active ones.
+  std::string rdma_devices{};
   Status validate() const;
 };
 
@@ -280,6 +283,7 @@ struct Completion {
   std::chrono::nanoseconds elapsed{0};            // from submit to completion
   PromptPlace place{};                            // lookup, match_prefix, lookup_prompt
   std::vector<ObjectDescription> descriptions{};  // describe: one per key
+  std::vector<bool> runs{};  // lookup_prompt: [i]: the prompt's run i is stored as a run
 };
 
 struct ClientStatistics {  // totals since open

@@ -149,8 +149,8 @@ HintToSend own_hint(size_t keys, const PromptSearch& search, uint32_t home) {
 }  // namespace
 
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
-                       const ChunkKey& seed) {
-  PromptPlan plan{choose_home(nodes, search, keys.size(), seed)};
+                       const ChunkKey& seed, std::optional<uint32_t> home) {
+  PromptPlan plan{home ? home : choose_home(nodes, search, keys.size(), seed)};
   if (!plan.home) return plan;
   const uint32_t prefix = search.prefix();
   const NodeAnswer* const at_home = answer_of(search, *plan.home);

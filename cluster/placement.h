@@ -32,9 +32,9 @@ struct PromptPlan {
 /// Among the possible nodes, a conversation stays with the holder of its last stored block, or with
 /// the node that has evicted it. A new one goes to the emptier of two nodes that `seed` chooses.
 /// The home gets a copy of the stored prefix, so that the prompt depends on one node only. A plan
-/// may have hints in a cluster of any size.
+/// may have hints in a cluster of any size. `home`: a search of later blocks has chosen it.
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
-                       const ChunkKey& seed);
+                       const ChunkKey& seed, std::optional<uint32_t> home = {});
 
 /// The node for blocks of a prompt that has no usable home: one of the client's host, else any, as
 /// `seed` says. Nullopt: no node takes puts.

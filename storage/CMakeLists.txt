@@ -94,13 +94,14 @@ terrace_library(storage
           placement/eviction_guard.cc placement/evictor.cc placement/first_use_verifier.cc placement/namespace_quota.cc
           placement/nvme_write_admission.cc
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
+          placement/whole_read.cc
           placement/retention_table.cc placement/shared_publisher.cc placement/shared_write_back.cc
           placement/slab_balancer.cc placement/slab_registry.cc placement/write_back.cc
           recovery/nvme_recovery.cc recovery/dram_recovery.cc
           requests/kept_objects.cc requests/object_lookup.cc requests/object_reads.cc
           requests/object_removal.cc requests/prefetcher.cc requests/puts.cc
           requests/read_promotion.cc requests/reader_group.cc requests/shared_loader.cc
-          requests/staged_read.cc
+          requests/staged_read.cc requests/transient_copies.cc
           shared/shared_copies.cc shared/shared_listing.cc shared/shared_sweeper.cc
           shared/shared_tier.cc shared/shared_verifier.cc shared/single_flight.cc
           shared/medium/shared_calls.cc shared/medium/shared_set.cc

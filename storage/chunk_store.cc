@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/cold_key.h"
+#include "base/system/prefetch.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
@@ -122,10 +123,19 @@ void ChunkStore::will_open(NamespaceId ns, std::span<const ChunkKey> keys) const
       copies.push_back(store_.dram_copy(id).get());
     }
   }
-  for (const ArenaSpace* copy : copies) __builtin_prefetch(copy->extents().data());
+  for (const ArenaSpace* copy : copies) prefetch_line(copy->extents().data());
   for (const ArenaSpace* copy : copies) {
     const std::byte* const header = copy->first_run().data();
-    for (size_t at = 0; at < 256; at += 64) __builtin_prefetch(header + at);
+    for (size_t at = 0; at < 256; at += 64) prefetch_line(header + at);
+  }
+}
+
+void ChunkStore::will_pin(NamespaceId ns, std::span<const ChunkKey> keys) const {
+  for (const ChunkKey& key : keys) {
+    const uint32_t id = store_.index.find(ns, key);
+    if (id == kNoEntry || store_.dram_copy(id) == nullptr) continue;
+    const auto* const copy = reinterpret_cast<const std::byte*>(store_.dram_copy(id).get());
+    for (size_t at = 0; at < sizeof(ArenaSpace); at += 64) prefetch_line(copy + at);
   }
 }
 
@@ -244,9 +254,8 @@ bool ChunkStore::read_resident(ChunkReader* reader, uint32_t section, uint32_t f
   return !store_.closing() && reads_.read_resident(reader, section, first_unit, units, into);
 }
 
-bool ChunkStore::resident(const ChunkReader& reader, uint32_t section,
-                          std::vector<iovec>* memory) const {
-  return reads_.resident(reader, section, memory);
+bool ChunkStore::resident(const ChunkReader& reader, std::vector<iovec>* memory) const {
+  return reads_.resident(reader, memory);
 }
 
 Status ChunkStore::prefetch(NamespaceId ns, const ChunkKey& key, Op* op) {

@@ -138,6 +138,8 @@ class ChunkStore {
   std::optional<ObjectTraits> describe(NamespaceId ns, const ChunkKey& key) const;
   /// A hint that calls with these keys follow. They then find their objects faster.
   void will_find(NamespaceId ns, std::span<const ChunkKey> keys) const;
+  /// The same for pin(), after will_find().
+  void will_pin(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// The same for open_resident(), with a few dozen keys.
   void will_open(NamespaceId ns, std::span<const ChunkKey> keys) const;
   /// Counts a use of each of these keys, which are in prefix order. The last key is touched first,
@@ -235,10 +237,10 @@ class ChunkStore {
   /// These threads compute the checksums of large reads from NVMe and HBM. They must exist until
   /// the store has closed. Null: the loop does.
   void use_io_threads(IoThreads* io_threads);
-  /// Appends the addresses of the bytes of `section` in DRAM, in order. They are valid while the
+  /// Appends the addresses of the bytes of all sections in DRAM, in order. They are valid while the
   /// reader exists, but are not verified again. False: the object is not in DRAM, or was
   /// quarantined or erased.
-  bool resident(const ChunkReader& reader, uint32_t section, std::vector<iovec>* memory) const;
+  bool resident(const ChunkReader& reader, std::vector<iovec>* memory) const;
 
   // Device memory (HBM), for processes on this host.
 

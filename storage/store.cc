@@ -236,7 +236,7 @@ StatusOr<std::unique_ptr<Store>> Store::open(StoreSetup setup) {
       Arena::create(setup.config, retained.keeper == nullptr ? nullptr : &retained));
   BufferPool buffers;
   if (!setup.devices.empty()) {
-    const size_t count = setup.config.staging_bytes / kMiB;
+    const size_t count = setup.config.staging_size() / kMiB;
     TERRACE_ASSIGN_OR_RETURN(buffers, BufferPool::create(count, Staging::kBufferBytes));
   }
   std::unique_ptr<Store> store(

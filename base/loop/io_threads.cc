@@ -5,29 +5,23 @@
 #include <system_error>
 #include <utility>
 
-#include "base/system/cpu.h"
 #include "base/system/thread_name.h"
 
 namespace terrace {
 
 uint32_t io_threads_for(uint32_t configured, size_t cpus) {
   if (configured == 0)
-    configured = cpus < 8 ? 1 : static_cast<uint32_t>(std::min(cpus / 4, size_t{8}));
+    configured = cpus < 8 ? 1 : static_cast<uint32_t>(std::min(cpus / 4, size_t{32}));
   return configured == 1 ? 0 : configured;
 }
 
-StatusOr<std::unique_ptr<IoThreads>> IoThreads::start_for(uint32_t configured,
-                                                          uint32_t connections_max,
-                                                          const Loop::Options& options,
-                                                          const Clock* clock) {
-  const size_t cpus = options.cpus.empty() ? cpus_of_this_thread().size() : options.cpus.size();
-  const uint32_t count = std::min(io_threads_for(configured, cpus), connections_max);
-  if (count == 0) return std::unique_ptr<IoThreads>();
-  return start(count, options, clock);
+uint32_t client_io_threads_for(uint32_t configured, size_t cpus) {
+  return io_threads_for(configured, cpus < 8 ? cpus : std::clamp<size_t>(cpus / 4, 8, 32));
 }
 
 StatusOr<std::unique_ptr<IoThreads>> IoThreads::start(size_t count, const Loop::Options& options,
                                                       const Clock* clock) {
+  if (count == 0) return std::unique_ptr<IoThreads>();
   std::unique_ptr<IoThreads> started(new IoThreads());
   const std::shared_future<void> released = started->released_.get_future().share();
   for (size_t i = 0; i < count; ++i) {

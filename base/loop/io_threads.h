@@ -15,23 +15,22 @@ namespace terrace {
 inline constexpr uint32_t kIoThreadsMax = 64;
 /// A loop copies or checks fewer bytes itself, because waking a thread would take about as long.
 inline constexpr size_t kHandOverBytesMin = size_t{256} << 10;
+/// The most bytes of one job, and of one request to a device. That is a few milliseconds of work.
+inline constexpr size_t kHandOverBytesMax = size_t{16} << 20;
 
 /// What a configured number of threads means on a machine with `cpus` CPUs. 0 selects one: without
 /// at least eight CPUs the loop does all itself, because further threads would only take turns
-/// with it; otherwise a quarter of the CPUs, at most 8. 1 stands for the loop itself, so the result
-/// is 0 or at least 2.
+/// with it; otherwise a quarter of the CPUs, at most 32. 1 stands for the loop itself, so the
+/// result is 0 or at least 2.
 uint32_t io_threads_for(uint32_t configured, size_t cpus);
+/// The same for a client. Eight clients may share the host, so 0 selects fewer: a sixteenth of the
+/// CPUs, from 2 to 8.
+uint32_t client_io_threads_for(uint32_t configured, size_t cpus);
 
 class IoThreads {
  public:
-  /// Starts io_threads_for(`configured`) threads, but at most `connections_max`, on the CPUs of
-  /// `options` or of the calling thread. Null if the loop does all itself. Errors: as
-  /// Loop::create(), and kResourceExhausted if the system refuses a thread.
-  static StatusOr<std::unique_ptr<IoThreads>> start_for(uint32_t configured,
-                                                        uint32_t connections_max,
-                                                        const Loop::Options& options,
-                                                        const Clock* clock);
-  /// Starts `count` threads, at least 1.
+  /// Starts `count` threads on the CPUs of `options` or of the calling thread. Null for 0. Errors:
+  /// as Loop::create(), and kResourceExhausted if the system refuses a thread.
   static StatusOr<std::unique_ptr<IoThreads>> start(size_t count, const Loop::Options& options,
                                                     const Clock* clock);
   /// All their requests and jobs have ended. The loop for which they work must still exist.

@@ -17,7 +17,11 @@ TEST(IoThreadsTest, their_number_follows_the_cpus) {
   EXPECT_EQ(io_threads_for(0, 7), 0U);
   EXPECT_EQ(io_threads_for(0, 8), 2U);
   EXPECT_EQ(io_threads_for(0, 16), 4U);
-  EXPECT_EQ(io_threads_for(0, 192), 8U);
+  EXPECT_EQ(io_threads_for(0, 192), 32U);
+  EXPECT_EQ(client_io_threads_for(0, 7), 0U);
+  EXPECT_EQ(client_io_threads_for(0, 16), 2U);
+  EXPECT_EQ(client_io_threads_for(0, 192), 8U);
+  EXPECT_EQ(client_io_threads_for(12, 2), 12U);
   EXPECT_EQ(io_threads_for(1, 192), 0U);
   EXPECT_EQ(io_threads_for(3, 2), 3U);
 }

@@ -163,21 +163,20 @@ void Loop::start(const IoRequest& request, IoOp* op) {
   backend_->start(op);
 }
 
-void Loop::read(int fd, std::span<std::byte> into, uint64_t offset, IoOp* op, int buffer_index) {
+void Loop::read(int fd, std::span<std::byte> into, uint64_t offset, IoOp* op) {
   start({.kind = RequestKind::read,
          .fd = fd,
-         .buffer_index = buffer_index,
+         .buffer_index = buffer_of(into),
          .bytes = static_cast<uint32_t>(into.size()),
          .memory = into.data(),
          .offset = offset},
         op);
 }
 
-void Loop::write(int fd, std::span<const std::byte> from, uint64_t offset, IoOp* op,
-                 int buffer_index) {
+void Loop::write(int fd, std::span<const std::byte> from, uint64_t offset, IoOp* op) {
   start({.kind = RequestKind::write,
          .fd = fd,
-         .buffer_index = buffer_index,
+         .buffer_index = buffer_of(from),
          .bytes = static_cast<uint32_t>(from.size()),
          .memory = const_cast<std::byte*>(from.data()),  // never written to
          .offset = offset},
@@ -222,8 +221,31 @@ void Loop::cancel(IoOp* op) {
   if (op->in_flight_) backend_->cancel(op);
 }
 
-StatusOr<int> Loop::register_buffer(std::span<std::byte> memory) {
-  return backend_->register_buffer(memory);
+void Loop::register_memory(std::span<std::byte> memory) {
+  constexpr size_t kBufferBytesMax = size_t{1} << 30;  // the kernel's limit
+  while (!memory.empty()) {
+    const std::span<std::byte> piece = memory.first(std::min(memory.size(), kBufferBytesMax));
+    memory = memory.subspan(piece.size());
+    const auto next = buffers_.upper_bound(piece.data());
+    if (next != buffers_.end() && next->second.begin < memory.data()) continue;
+    const StatusOr<int> index = backend_->register_buffer(piece);
+    if (!index.ok()) return;
+    buffers_[memory.data()] = {piece.data(), *index};
+  }
+}
+
+void Loop::unregister_memory(std::span<const std::byte> memory) {
+  auto next = buffers_.upper_bound(memory.data());
+  while (next != buffers_.end() && next->second.begin < memory.data() + memory.size()) {
+    backend_->unregister_buffer(next->second.index);
+    next = buffers_.erase(next);
+  }
+}
+
+/// -1: no registered buffer contains the memory.
+int Loop::buffer_of(std::span<const std::byte> memory) const {
+  const auto next = buffers_.lower_bound(memory.data() + memory.size());
+  return next != buffers_.end() && next->second.begin <= memory.data() ? next->second.index : -1;
 }
 
 void Loop::arm(Timer* timer, Nanos at) {

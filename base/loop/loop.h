@@ -10,6 +10,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <memory>
 #include <span>
 #include <string>
@@ -79,10 +80,9 @@ class Loop {
   const Clock& clock() const { return *clock_; }
   Nanos now() const { return clock_->now(); }
 
-  // I/O. `buffer_index` >= 0 names a registered buffer that contains the memory.
-  void read(int fd, std::span<std::byte> into, uint64_t offset, IoOp* op, int buffer_index = -1);
-  void write(int fd, std::span<const std::byte> from, uint64_t offset, IoOp* op,
-             int buffer_index = -1);
+  // I/O.
+  void read(int fd, std::span<std::byte> into, uint64_t offset, IoOp* op);
+  void write(int fd, std::span<const std::byte> from, uint64_t offset, IoOp* op);
   /// fdatasync.
   void sync_data(int fd, IoOp* op);
   /// One receive or send, which may be short. `message` and what it points to must live until `op`
@@ -100,13 +100,14 @@ class Loop {
   void poll_readable(int fd, IoOp* op);
   /// Requests the kernel to end `op` early. It still completes once, with -ECANCELED or its result.
   void cancel(IoOp* op);
-  /// Registers memory (at most 1 GiB, the kernel's limit) for read() and write(), and returns its
-  /// index. The kernel keeps the current pages: if the address is mapped again, I/O still uses the
-  /// old pages. kResourceExhausted if the memlock limit or the number of buffers is exceeded; the
-  /// caller can use the memory unregistered.
-  StatusOr<int> register_buffer(std::span<std::byte> memory);
-  /// `index` is from register_buffer(). No running or later request may use it.
-  void unregister_buffer(int index) { backend_->unregister_buffer(index); }
+  /// Makes read() and write() of this memory cheaper, as far as the memlock limit and the kernel's
+  /// table allow. No effect on memory that is registered. The kernel keeps the current pages: if
+  /// the address is mapped again, I/O still uses the old ones.
+  void register_memory(std::span<std::byte> memory);
+  /// Ends all registrations that overlap `memory`. No running request may use them.
+  void unregister_memory(std::span<const std::byte> memory);
+  bool registered(std::span<const std::byte> memory) const { return buffer_of(memory) >= 0; }
+  size_t registrations() const { return buffers_.size(); }
 
   /// Arming an armed timer moves its deadline.
   void arm(Timer* timer, Nanos at);
@@ -122,6 +123,7 @@ class Loop {
   Loop(const Options& options, const Clock* clock);
   class Wake;
   void start(const IoRequest& request, IoOp* op);
+  int buffer_of(std::span<const std::byte> memory) const;
   size_t run_events(Nanos wait_max);
   size_t run_deferred();
   size_t run_timers();
@@ -137,7 +139,12 @@ class Loop {
   std::unique_ptr<LoopBackend> backend_;
   std::string io_uring_refusal_;
   std::unique_ptr<Wake> wake_;
-  std::vector<Timer*> timers_;  // binary heap by deadline
+  struct Buffer {
+    const std::byte* begin;
+    int index;
+  };
+  std::map<const std::byte*, Buffer> buffers_;  // registered ones, by their ends
+  std::vector<Timer*> timers_;                  // binary heap by deadline
   struct Deferred {
     Op* op;
     Status result;

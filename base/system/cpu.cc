@@ -113,17 +113,20 @@ Status pin_this_thread(std::span<const uint32_t> cpus) {
                    "; this process may use " + format_cpu_list(cpus_of_this_thread()));
 }
 
-std::optional<uint32_t> numa_node_of(std::span<const uint32_t> cpus) {
-  const std::vector<uint32_t> nodes = numa_nodes();
-  if (nodes.size() < 2 || cpus.empty()) return std::nullopt;
-  for (const uint32_t node : nodes) {
+std::vector<uint32_t> numa_nodes_of(std::span<const uint32_t> cpus) {
+  std::vector<uint32_t> nodes = numa_nodes();
+  std::erase_if(nodes, [cpus](uint32_t node) {
     const std::string directory = std::string(kNodes) + "/node" + std::to_string(node) + "/cpu";
-    const bool all = std::all_of(cpus.begin(), cpus.end(), [&](uint32_t cpu) {
-      return exists(directory + std::to_string(cpu));
-    });
-    if (all) return node;
-  }
-  return std::nullopt;
+    return std::ranges::none_of(
+        cpus, [&](uint32_t cpu) { return exists(directory + std::to_string(cpu)); });
+  });
+  return nodes;
+}
+
+std::optional<uint32_t> numa_node_of(std::span<const uint32_t> cpus) {
+  const std::vector<uint32_t> nodes = numa_nodes_of(cpus);
+  if (nodes.size() != 1 || numa_nodes().size() < 2) return std::nullopt;
+  return nodes[0];
 }
 
 Status prefer_numa_node(std::span<std::byte> memory, uint32_t node) {

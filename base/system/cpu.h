@@ -24,7 +24,13 @@ std::string format_cpu_list(std::span<const uint32_t> cpus);
 Status pin_this_thread(std::span<const uint32_t> cpus);
 /// The CPUs on which the calling thread may run.
 std::vector<uint32_t> cpus_of_this_thread();
+/// The number of these CPUs. Empty: of those of the calling thread.
+inline size_t count_cpus(std::span<const uint32_t> cpus) {
+  return cpus.empty() ? cpus_of_this_thread().size() : cpus.size();
+}
 
+/// The NUMA nodes that have one of `cpus`.
+std::vector<uint32_t> numa_nodes_of(std::span<const uint32_t> cpus);
 /// The NUMA node to which all of `cpus` belong. nullopt if they belong to several nodes, or if the
 /// machine has only one node.
 std::optional<uint32_t> numa_node_of(std::span<const uint32_t> cpus);

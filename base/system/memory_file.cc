@@ -1,14 +1,25 @@
 #include "base/system/memory_file.h"
 
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <string>
 
+#ifndef F_SEAL_FUTURE_WRITE
+#define F_SEAL_FUTURE_WRITE 0x10
+#endif
+
 namespace terrace {
+namespace {
+/// The last one also forbids holes.
+constexpr int kSealsForReaders = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_FUTURE_WRITE;
+}  // namespace
 
 StatusOr<Fd> make_memory_file(const char* name, uint64_t bytes, bool huge_pages) {
   const unsigned flags = MFD_CLOEXEC | MFD_ALLOW_SEALING | (huge_pages ? MFD_HUGETLB : 0u);
@@ -21,6 +32,38 @@ StatusOr<Fd> make_memory_file(const char* name, uint64_t bytes, bool huge_pages)
     return errno_status(errno, std::string(name) + " of " + std::to_string(bytes) + " bytes");
   }
   return file;
+}
+
+StatusOr<Fd> move_to_sealed_file(const char* name, std::span<std::byte> memory) {
+  Fd file(::memfd_create(name, MFD_CLOEXEC | MFD_ALLOW_SEALING));
+  const auto failed = [&] {
+    return errno_status(errno,
+                        std::string(name) + " of " + std::to_string(memory.size()) + " bytes");
+  };
+  if (!file) return failed();
+  // In steps, because a signal undoes the whole call.
+  constexpr size_t kStepBytes = size_t{4} << 20;
+  for (size_t at = 0; at < memory.size(); at += kStepBytes) {
+    const auto bytes = static_cast<off_t>(std::min(kStepBytes, memory.size() - at));
+    while (::fallocate(file.get(), 0, static_cast<off_t>(at), bytes) != 0) {
+      if (errno != EINTR) return failed();
+    }
+  }
+  if (::mmap(memory.data(), memory.size(), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_FIXED,
+             file.get(), 0) == MAP_FAILED ||
+      ::fcntl(file.get(), F_ADD_SEALS, kSealsForReaders) != 0) {
+    return failed();
+  }
+  return file;
+}
+
+bool is_sealed_file(const Fd& file) {
+  struct stat size {};
+  struct statfs system {};
+  const int seals = ::fcntl(file.get(), F_GET_SEALS);
+  return seals >= 0 && (seals & kSealsForReaders) == kSealsForReaders &&
+         ::fstatfs(file.get(), &system) == 0 && system.f_type == TMPFS_MAGIC &&
+         ::fstat(file.get(), &size) == 0 && size.st_blocks * S_BLKSIZE >= size.st_size;
 }
 
 StatusOr<Fd> reopen_read_only(const Fd& file) {

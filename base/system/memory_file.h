@@ -1,6 +1,7 @@
 // Memory files: memory with a descriptor, which other processes can map. Thread-safe.
 #pragma once
 #include <cstdint>
+#include <span>
 
 #include "base/status.h"
 #include "base/system/handle.h"
@@ -12,6 +13,11 @@ namespace terrace {
 /// reserved huge pages. Errors are errno's (kResourceExhausted for memory and descriptors), with
 /// the name and the size.
 StatusOr<Fd> make_memory_file(const char* name, uint64_t bytes, bool huge_pages = false);
+/// Replaces `memory`, whole pages that this process has mapped, by a new memory file of zeros.
+/// Nothing else can write to the file. Errors as above; `memory` then stays usable.
+StatusOr<Fd> move_to_sealed_file(const char* name, std::span<std::byte> memory);
+/// Whether it is such a file. Its owner then cannot make a reader crash, or pay for its pages.
+bool is_sealed_file(const Fd& file);
 /// A new read-only descriptor of the same file. A duplicated descriptor would keep the write
 /// access. kUnavailable if /proc is missing; other errors are errno's.
 StatusOr<Fd> reopen_read_only(const Fd& file);

@@ -47,6 +47,7 @@ class BlockCall {
     batch.ns = NamespaceId{given.ns};
     batch.pool = pools_.emplace_back(pool_of(from));
     batch.place = place_of(from);
+    batch.runs = runs_of(from);
     if (from.parent != nullptr) batch.parent = keys_of(from.parent, 1)[0];
     if (from.keys != nullptr) batch.keys = keys_of(from.keys, from.count);
     batch.block_ids = {from.blocks, from.count * from.blocks_per_object};
@@ -65,6 +66,12 @@ class BlockCall {
 }  // namespace terrace::capi
 
 namespace capi = terrace::capi;
+
+int32_t terrace_open_runs(terrace_client* client, uint32_t ns, uint32_t chunks, uint32_t* runs) {
+  const auto opened = client->client->open_runs(terrace::NamespaceId{ns}, chunks);
+  if (opened.ok()) *runs = static_cast<uint32_t>(*opened);
+  return capi::report(opened.status());
+}
 
 int32_t terrace_load_blocks(terrace_client* client, const terrace_batch* batches, size_t count,
                             const terrace_block_options* options, uint64_t* op) {

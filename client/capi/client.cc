@@ -3,6 +3,8 @@
 #include <string>
 
 #include "base/limits.h"
+#include "base/loop/io_threads.h"
+#include "base/system/cpu.h"
 #include "base/version.h"
 #include "client/capi/handle.h"
 #include "kernels/engine/engine_device.h"
@@ -32,6 +34,7 @@ StatusOr<ClientConfig> config_of(const terrace_config* given) {
   set(&config.token, from.token);
   set(&config.token_file, from.token_file);
   set(&config.name, from.name);
+  set(&config.rdma_devices, from.rdma_devices);
   set(&config.cpus, from.cpus);
   set(&config.tls_ca_file, from.tls_ca_file);
   set(&config.tls_certificate_file, from.tls_certificate_file);
@@ -42,6 +45,8 @@ StatusOr<ClientConfig> config_of(const terrace_config* given) {
                  "data_path " + std::to_string(from.data_path) + "; 0 to 3");
   }
   config.data_path = static_cast<DataPath>(from.data_path);
+  config.data_connections = std::clamp(client_io_threads_for(from.io_threads, count_cpus({})),
+                                       config.data_connections, kConnectionsPerSessionMax - 1);
   set(&config.data_connections, from.data_connections);
   set(&config.open_timeout, from.open_timeout_ms);
   set(&config.default_deadline, from.default_deadline_ms);

@@ -71,6 +71,10 @@ inline std::string text(const char* from) {
 inline std::span<const ChunkKey> keys_of(const uint8_t* keys, size_t count) {
   return {reinterpret_cast<const ChunkKey*>(keys), count};
 }
+inline std::span<const ChunkRun> runs_of(const terrace_objects& objects) {
+  static_assert(sizeof(ChunkRun) == sizeof(terrace_run));
+  return {reinterpret_cast<const ChunkRun*>(objects.runs), objects.run_count};
+}
 inline PromptPlace place_of(const terrace_objects& objects) {
   return std::bit_cast<PromptPlace>(objects.place);
 }

@@ -22,6 +22,7 @@ struct PlannedObjects {
     batch.ns = NamespaceId{ns};
     batch.pool = pool;
     batch.place = place_of(from);
+    batch.runs = runs_of(from);
     if (from.keys != nullptr) batch.keys = keys_of(from.keys, from.count);
     if (from.blocks != nullptr)
       batch.block_ids = {from.blocks, from.count * from.blocks_per_object};

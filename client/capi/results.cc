@@ -20,7 +20,7 @@ struct Result {
   std::string message;
   std::vector<int32_t> codes;
   std::vector<terrace_key_info> infos;
-  std::vector<uint8_t> restorable;
+  std::vector<uint8_t> restorable, runs;
   std::vector<terrace_entry> entries;
 };
 
@@ -37,6 +37,7 @@ void fill_keys(Result* result) {
   for (const StatusCode code : result->from.key_codes) {
     result->codes.push_back(static_cast<int32_t>(code));
   }
+  result->infos.reserve(result->from.keys.size());
   for (const KeyInfo& info : result->from.keys) {
     result->codes.push_back(static_cast<int32_t>(info.code));
     result->infos.push_back(
@@ -88,6 +89,9 @@ terrace_result* make_result(Completion completion) {
   result->restorable.assign(from.restorable.begin(), from.restorable.end());
   shown.restorable = result->restorable.data();
   shown.chunks = result->restorable.size();
+  result->runs.assign(from.runs.begin(), from.runs.end());
+  shown.runs = result->runs.data();
+  shown.run_count = result->runs.size();
   shown.lease = static_cast<uint64_t>(from.lease);
   for (const ObjectEntry& entry : from.entries) result->entries.push_back(entry_of(entry));
   shown.entries = result->entries.data();

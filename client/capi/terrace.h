@@ -69,8 +69,8 @@ typedef struct {
   const char* tls_certificate_file;
   const char* tls_key_file;
   const char* tls_name;
-  int32_t data_path; /* terrace_path */
-  uint32_t data_connections;
+  int32_t data_path;         /* terrace_path */
+  uint32_t data_connections; /* 0: one for each I/O thread, from 2 to 15 */
   uint32_t open_timeout_ms;
   uint32_t default_deadline_ms;
   uint32_t operations_max;
@@ -88,6 +88,7 @@ typedef struct {
   uint32_t only_endpoints; /* 1: follow_cluster is false */
   uint32_t node_patience_ms;
   int64_t copy_buffer_bytes; /* negative: the client copies nothing between nodes */
+  const char* rdma_devices;  /* such as "mlx5_0,mlx5_1:2" */
 } terrace_config;
 #define TERRACE_CONFIG_INIT \
   { .size = sizeof(terrace_config) }
@@ -212,6 +213,12 @@ typedef struct {
   uint64_t bytes;
 } terrace_fragment;
 
+/* ChunkRun in client/pool_types.h. */
+typedef struct {
+  uint8_t key[32]; /* of its last chunk */
+  int64_t first;   /* the index of its first chunk among the objects */
+} terrace_run;
+
 /* Objects to fetch or to put. Their memory is given in one of two ways:
  * - `fragments`, one after the other for each object; fragment_counts[i] belong to object i (NULL:
  *   one each);
@@ -237,6 +244,8 @@ typedef struct {
   /* For a put: the objects are consecutive blocks of a prompt, after this key; or NULL */
   const uint8_t* parent;
   const struct terrace_coding* coding; /* terrace_hot_cold.h; or NULL */
+  const terrace_run* runs;             /* for terrace_blocks.h and terrace_planned.h */
+  size_t run_count;
 } terrace_objects;
 #define TERRACE_OBJECTS_INIT \
   { .size = sizeof(terrace_objects) }
@@ -352,6 +361,8 @@ typedef struct {
   uint64_t tier_bytes[4]; /* part of `bytes` read from HBM, DRAM, NVMe, shared */
   uint64_t elapsed_ns;
   terrace_place place; /* lookup, match */
+  const uint8_t* runs; /* lookup_prompt: [i] != 0: the prompt's run i is stored as a run */
+  size_t run_count;
 } terrace_result;
 
 /* The client owns the descriptor. */

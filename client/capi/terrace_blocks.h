@@ -30,6 +30,9 @@ typedef struct {
 #define TERRACE_BLOCK_OPTIONS_INIT \
   { .size = sizeof(terrace_block_options) }
 
+/* Client::open_runs(): so many consecutive chunks of `ns` can be one object of namespace `runs`. */
+TERRACE_API int32_t terrace_open_runs(terrace_client* client, uint32_t ns, uint32_t chunks,
+                                      uint32_t* runs);
 /* The result has one code for each key, batch after batch. After it, any stream sees the bytes. */
 TERRACE_API int32_t terrace_load_blocks(terrace_client* client, const terrace_batch* batches,
                                         size_t count, const terrace_block_options* options,

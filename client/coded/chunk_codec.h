@@ -18,6 +18,7 @@ class ChunkCodec {
 
   const std::vector<CodedPlane>& planes() const { return planes_; }
   uint64_t chunk_bytes() const { return chunk_bytes_; }
+  uint32_t score_tokens() const { return score_tokens_; }
   /// Of every hot part, with or without scores.
   uint64_t hot_bytes() const { return hot_bytes_; }
   /// The room that encode() needs.

@@ -124,6 +124,13 @@ StatusOr<NamespaceId> Client::open_coded_namespace(const std::string& name,
   TERRACE_ASSIGN_OR_RETURN(NamespaceInfo info, coded_info_of(name, fingerprint, planes));
   return open_on_nodes(&core_->tables, core_->loop, std::move(info));
 }
+StatusOr<NamespaceId> Client::open_runs(NamespaceId ns, uint32_t chunks) {
+  TERRACE_ASSIGN_OR_RETURN(const auto single, core_->tables.namespaces.find(ns));
+  TERRACE_ASSIGN_OR_RETURN(NamespaceInfo info, info_of_runs(*single, chunks));
+  StatusOr<NamespaceId> runs = open_on_nodes(&core_->tables, core_->loop, std::move(info));
+  if (runs.ok()) core_->tables.namespaces.set_runs(ns, *runs);
+  return runs;
+}
 StatusOr<RegionId> Client::register_memory(std::span<std::byte> memory) {
   return core_->submitter.register_memory(memory);
 }
@@ -242,11 +249,11 @@ StatusOr<OpId> Client::list(NamespaceId ns, const std::string& cursor, uint32_t 
 }
 StatusOr<OpId> Client::view(NamespaceId ns, std::span<const ChunkKey> keys,
                             const OpOptions& options) {
-  return core_->submitter.view(ns, keys, options, false);
+  return core_->submitter.view(ns, keys, options, Tier::dram);
 }
 StatusOr<OpId> Client::device_view(NamespaceId ns, std::span<const ChunkKey> keys,
                                    const OpOptions& options) {
-  return core_->submitter.view(ns, keys, options, true);
+  return core_->submitter.view(ns, keys, options, Tier::hbm);
 }
 bool Client::view_valid(ViewId view) const {
   return core_->loop.in_this_process() && core_->tables.views.valid(view);
@@ -263,7 +270,7 @@ uint64_t Client::view_memory_version() const {
   return core_->loop.in_this_process() ? core_->tables.views.memory_version() : 0;
 }
 void Client::release_view(ViewId view) {
-  core_->submitter.release_view(view);
+  core_->submitter.release_views({&view, 1});
 }
 void Client::cancel(OpId op) {
   if (const StatusOr<PoolTransfers*> pool = core_->pool(); pool.ok()) (*pool)->cancel(op);

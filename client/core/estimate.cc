@@ -96,7 +96,7 @@ void count_decoding(const ChunkCodec& codec, const CodingRates& coding, ChunkSha
     bytes += place.bytes;
     if (place.bytes == codec.chunk_bytes()) continue;
     decode_seconds += static_cast<double>(codec.chunk_bytes()) /
-                      coding.decode_rate(place.bytes != codec.hot_bytes());
+                      coding.decode_rate(place.bytes > codec.hot_bytes());
   }
   if (bytes == 0) return;
   shape->bytes = bytes / chunks;

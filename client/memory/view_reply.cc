@@ -44,28 +44,31 @@ class LentMemory {
   uint64_t last_file_ = 0;
 };
 
-/// The pieces must follow each other section by section, and no piece may cross the end of a
-/// section.
+/// Cuts the pieces at the ends of the sections.
 Status read_sections(const proto::ViewReply::View& from, LentMemory* memory, Views::Held* held) {
   TERRACE_ASSIGN_OR_RETURN(held->specs, unpack_sections(from.sections()));
   TERRACE_ASSIGN_OR_RETURN(held->crcs, unpack_words(from.crcs(), kUnitsMax));
   TERRACE_ASSIGN_OR_RETURN(const std::vector<ShmPiece> pieces, unpack_pieces(from.pieces()));
   held->pieces.clear();
-  held->pieces.reserve(pieces.size());
+  held->pieces.reserve(pieces.size() + held->specs.size());
+  std::span<const std::byte> rest;  // of the piece before `next`
   size_t next = 0, units = 0;
   for (const SectionSpec& spec : held->specs) {
     for (uint64_t left = spec.bytes; left > 0;) {
-      if (next == pieces.size() || pieces[next].length > left) {
-        return malformed("pieces that do not make up its sections");
+      if (rest.empty()) {
+        if (next == pieces.size()) return malformed("pieces that do not make up its sections");
+        rest = memory->find_bytes(pieces[next++]);
+        if (rest.empty()) return malformed("bytes outside lent memory");
       }
-      const std::span<const std::byte> bytes = memory->find_bytes(pieces[next]);
-      if (bytes.empty()) return malformed("bytes outside lent memory");
-      held->pieces.push_back(bytes);
-      left -= pieces[next++].length;
+      const size_t bytes = std::min<uint64_t>(left, rest.size());
+      held->pieces.push_back(rest.first(bytes));
+      rest = rest.subspan(bytes);
+      left -= bytes;
     }
     units += units_touched(0, spec.bytes);
   }
-  if (next != pieces.size() || units != held->crcs.size() || held->specs.empty()) {
+  if (next != pieces.size() || !rest.empty()) return malformed("pieces beyond its sections");
+  if (units != held->crcs.size() || held->specs.empty()) {
     return malformed(std::to_string(held->crcs.size()) + " checksums for " + std::to_string(units) +
                      " units");
   }

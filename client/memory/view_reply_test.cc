@@ -111,9 +111,9 @@ TEST(ViewReply, wrong_fields_are_refused) {
   EXPECT_TRUE(refused([](View* v) {
     v->set_pieces(packed({kFile, ~uint64_t{0}, 65'536, kFile, 0, 34'464, kFile, 8, 50}));
   }));
-  EXPECT_TRUE(refused([](View* v) {  // a piece that reaches from one section into the next
-    v->set_pieces(packed({kFile, 0, 100'050}));
-  }));
+  // A piece may have several sections, but no more.
+  EXPECT_FALSE(refused([](View* v) { v->set_pieces(packed({kFile, 0, 100'050})); }));
+  EXPECT_TRUE(refused([](View* v) { v->set_pieces(packed({kFile, 0, 100'051})); }));
   EXPECT_TRUE(refused([](View* v) { v->set_pieces(packed({kFile, 0, 0})); }));
   EXPECT_TRUE(refused([](View* v) { v->set_crcs(std::string(8, 'x')); }));
   EXPECT_TRUE(refused([](View* v) { v->set_sections(""); }));

@@ -40,30 +40,28 @@ void Views::record_memory(const Held& held) {
     });
   };
   for (const std::shared_ptr<const ShmMapping>& mapping : held.mappings) {
-    const bool known =
-        std::any_of(mapped_.begin(), mapped_.end(), [&mapping](const MappedMemory& seen) {
-          return !seen.mapping.owner_before(mapping) && !mapping.owner_before(seen.mapping);
-        });
     // The mapping of the view counters has no object bytes, and it changes while the engine reads.
-    if (known || !holds_bytes(*mapping)) continue;
-    mapped_.push_back({next_memory_++, mapping});
+    if (mapped_.contains(mapping) || !holds_bytes(*mapping)) continue;
+    mapped_.emplace(mapping, next_memory_++);
     ++memory_version_;
   }
 }
 
 void Views::remove_unmapped() const {
-  memory_version_ +=
-      std::erase_if(mapped_, [](const MappedMemory& seen) { return seen.mapping.expired(); });
+  const uint64_t ended = ShmMapping::ended();
+  if (std::exchange(mappings_ended_, ended) == ended) return;
+  memory_version_ += std::erase_if(mapped_, [](const auto& seen) { return seen.first.expired(); });
 }
 
 std::vector<ViewMemory> Views::memory() const {
   const std::lock_guard lock(mutex_);
   remove_unmapped();
   std::vector<ViewMemory> out;
-  for (const MappedMemory& seen : mapped_) {
-    const std::shared_ptr<const ShmMapping> mapping = seen.mapping.lock();
-    if (mapping != nullptr) out.push_back({seen.id, mapping->memory(), mapping->hold()});
+  for (const auto& [seen, id] : mapped_) {
+    const std::shared_ptr<const ShmMapping> mapping = seen.lock();
+    if (mapping != nullptr) out.push_back({id, mapping->memory(), mapping->hold()});
   }
+  std::ranges::sort(out, {}, &ViewMemory::id);
   return out;
 }
 

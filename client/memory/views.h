@@ -44,17 +44,14 @@ class Views {
   /// Removes the view and returns it, so that the client can tell the node. Null: not held.
   std::shared_ptr<const Held> release(ViewId view);
 
-  // As in Client.
+  // As in Client. The ids ascend.
   std::vector<ViewMemory> memory() const;
   uint64_t memory_version() const;
 
  private:
-  /// A mapping that contains views. It expires when the transport and the last view have released
-  /// it; an engine's ViewMemory::held does not prevent that.
-  struct MappedMemory {
-    uint64_t id = 0;
-    std::weak_ptr<const ShmMapping> mapping;
-  };
+  /// The ids of the mappings that contain views. One expires when the transport and the last view
+  /// have released it; an engine's ViewMemory::held does not prevent that.
+  using MappingIds = std::map<std::weak_ptr<const ShmMapping>, uint64_t, std::owner_less<>>;
   void record_memory(const Held& held);  // under mutex_
   void remove_unmapped() const;          // under mutex_
   std::shared_ptr<const Held> find(ViewId view) const;
@@ -68,7 +65,8 @@ class Views {
   std::map<uint64_t, std::shared_ptr<const Held>> held_;  // guarded by mutex_
   uint64_t next_ = 1;                                     // guarded by mutex_
   uint64_t next_memory_ = 1;                              // guarded by mutex_
-  mutable std::vector<MappedMemory> mapped_;              // guarded by mutex_
+  mutable uint64_t mappings_ended_ = 0;                   // guarded by mutex_
+  mutable MappingIds mapped_;                             // guarded by mutex_
   mutable uint64_t memory_version_ = 1;                   // guarded by mutex_
 };
 }  // namespace terrace

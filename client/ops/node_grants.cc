@@ -1,5 +1,7 @@
 #include "client/ops/node_grants.h"
 
+#include <map>
+
 #include "client/ops/request_op.h"
 
 namespace terrace {
@@ -34,8 +36,12 @@ void NodeGrants::release_views(uint32_t node, std::span<const uint64_t> view_ids
   links_.send_hint(node, MessageKind::release_views, body);
 }
 
-void NodeGrants::release_view(const Views::Held& view) {
-  if (const auto node = links_.node_of(view.peer)) release_views(*node, {&view.remote_id, 1});
+void NodeGrants::release_views(std::span<const std::shared_ptr<const Views::Held>> views) {
+  std::map<uint32_t, std::vector<uint64_t>> by_node;
+  for (const auto& view : views) {
+    if (const auto node = links_.node_of(view->peer)) by_node[*node].push_back(view->remote_id);
+  }
+  for (const auto& [node, ids] : by_node) release_views(node, ids);
 }
 
 void NodeGrants::release_right(const ComputeRight& right) {

@@ -34,7 +34,7 @@ class NodeGrants final : public DeviceMemory::Listener {
 
   // Grants that ended with their session are ignored.
   void release(LeaseId lease);
-  void release_view(const Views::Held& view);
+  void release_views(std::span<const std::shared_ptr<const Views::Held>> views);
   void release_right(const ComputeRight& right);
   /// Handles a message for no operation in flight, such as a reply to one that has expired.
   /// Releases the leases, views and rights that the message granted, or the device memory that it

@@ -11,9 +11,6 @@
 namespace terrace {
 namespace {
 
-// Checksums are sent in steps of this size, so that the node reads meanwhile.
-constexpr uint64_t kSourceBytes = kMiB;
-
 bool is_readable(const std::vector<RemoteSpan>& readable, const RemoteSpan& span) {
   auto after = std::upper_bound(readable.begin(), readable.end(), span,
                                 [](const RemoteSpan& wanted, const RemoteSpan& allowed) {
@@ -69,6 +66,9 @@ ClientPut::~ClientPut() {
 
 Status ClientPut::on_start(uint32_t ns) {
   ns_ = ns;
+  const std::vector<RemoteSpan>& first = parts_.items[0]->readable;
+  if (!first.empty() && operations()->links().share(head.node, first[0].region))
+    step_bytes_ = kHandOverBytesMax;
   request_next();
   return ok_status();
 }
@@ -170,8 +170,7 @@ bool ClientPut::may_hash() {
 }
 
 bool ClientPut::slice() {
-  const uint64_t bytes_max =
-      operations()->io_threads() == nullptr ? kSliceBytes : kThreadSliceBytes;
+  const uint64_t bytes_max = operations()->io_threads() == nullptr ? kSliceBytes : step_bytes_;
   ChecksumJob job;
   std::vector<UnitRun> runs;
   while (may_hash() && job.bytes() < bytes_max) {
@@ -196,7 +195,7 @@ ClientPut::UnitRun ClientPut::add_units(uint32_t index, uint64_t bytes_max, Chec
   State& state = states_[index];
   SectionRange& range = state.to_hash.front();
   UnitRun run{index};
-  while (state.hashed < range.count && state.unsent_bytes < kSourceBytes) {
+  while (state.hashed < range.count && state.unsent_bytes < step_bytes_) {
     if (job->bytes() >= bytes_max) return run;
     const uint32_t section = range.first + state.hashed;
     const uint64_t section_bytes = item.sections[section].bytes;

@@ -28,7 +28,6 @@ class ClientPut final : public ClientOp {
     bool sources_ready;
   };
   static constexpr uint64_t kSliceBytes = 256 * kKiB;  // hashed per turn of the loop
-  static constexpr uint64_t kThreadSliceBytes = kMiB;  // or per job of an I/O thread
   // Items of one batch that are requested and not settled. An item takes several round trips, so
   // small ones need many in flight.
   static constexpr uint32_t kItemsInFlightMin = 16;
@@ -89,6 +88,9 @@ class ClientPut final : public ClientOp {
 
   Parts parts_;
   std::vector<State> states_;
+  /// Of a job of an I/O thread, and of a message with checksums. The node reads one step while the
+  /// next is hashed.
+  uint64_t step_bytes_ = kMiB;
   uint32_t ns_ = 0;
   uint32_t next_ = 0;             // first item not yet requested
   uint32_t in_flight_ = 0;        // number of items requested and not settled; each holds a credit

@@ -68,9 +68,12 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
 }
 }  // namespace
 
-std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, bool device, bool announced) {
+std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, bool announced) {
   auto request = std::make_shared<proto::ViewRequest>();
+  const bool device = tier == Tier::hbm;
   request->set_device(device);
+  request->set_from_nvme(tier == Tier::nvme);
+  request->set_joined(true);
   request->set_announced(announced);
   request->set_keys(pack_keys(keys));
   RequestOp::Parts parts;

@@ -109,6 +109,12 @@ double LoadSchedule::chunks_in_flight() const {
   return chunks;
 }
 
+/// A fetch may show no progress within a run. So many chunks of it should have arrived by now.
+double LoadSchedule::unseen_chunks() const {
+  const double most = std::min<double>(options_.run_chunks, chunks_in_flight()) - 1;
+  return most > 0 ? std::min(most, silent_seconds() / options_.chunk_seconds) : 0;
+}
+
 double LoadSchedule::silent_seconds() const {
   return seconds_between(progress_at_, now_);
 }
@@ -123,7 +129,8 @@ void LoadSchedule::in_flight_until(Nanos until) {
 
 /// Where a step of chunks takes longer to load than to compute, the rate is that of a few loads.
 void LoadSchedule::limit_rate_period() {
-  const double step_load = options_.step_chunks * all_seconds_ / all_chunks_;
+  const double step_load =
+      std::max(options_.step_chunks, options_.run_chunks) * all_seconds_ / all_chunks_;
   const double period = kStepsMeasured * std::max(step_seconds(), step_load);
   if (rate_seconds_ <= period) return;
   rate_chunks_ = std::max(rate_chunks_ * period / rate_seconds_, 1e-9);
@@ -204,7 +211,8 @@ bool LoadSchedule::loads_soon(uint32_t chunk) const {
 bool LoadSchedule::worth_fetching(uint32_t first, uint32_t end) const {
   // Without a known speed, the engine computes its first step in any case.
   if (!options_.prefill.known()) return first >= front_ + options_.step_chunks;
-  const double arrival = seconds_in_flight() + load_seconds(end - first);
+  const double arrival =
+      seconds_in_flight() + load_seconds(end - first + first % options_.run_chunks);
   // After a fetch was late, the engine must not have to wait for the next one.
   return arrival < kSooner * open_seconds(late_ ? first : std::max(end, tail()));
 }
@@ -217,14 +225,21 @@ bool LoadSchedule::next_fetch(LoadAction* fetch) const {
   uint32_t end = options_.end;
   while (end > front_ && !can_load(end - 1)) --end;
   if (end <= front_) return false;
-  uint32_t first = end - 1;
   const uint32_t unit = options_.long_steps ? (options_.step_chunks + 3) / 4 : options_.step_chunks;
   // Small ones where loading and computing will meet, so that little is given up there.
   const double in_a_step = std::min(step / load_seconds(1), (end - front_) / 4.0);
   const uint32_t most =
       std::min(options_.fetch_chunks, std::max(unit, static_cast<uint32_t>(in_a_step)));
-  while (first > front_ && end - first < most && can_load(first - 1)) --first;
-  if (!worth_fetching(first, end)) first = std::max(first, end - std::min(unit, end));
+  const auto first_of = [&](uint32_t chunks) {
+    uint32_t first = end - 1;
+    while (first > front_ && (end - first < chunks || first % options_.run_chunks != 0) &&
+           can_load(first - 1)) {
+      --first;
+    }
+    return first;
+  };
+  uint32_t first = first_of(most);
+  if (!worth_fetching(first, end)) first = first_of(std::min(unit, most));
   if (!worth_fetching(first, end)) return false;
   *fetch = {Kind::fetch, first, end};
   return true;
@@ -243,12 +258,14 @@ double LoadSchedule::steady_chunk_seconds() const {
 
 /// How long the fetches in flight may be silent although they are about as fast as expected.
 double LoadSchedule::layers_seconds() const {
-  if (!whole_ && fetches_.size() > 1) return 0;  // their layers arrive in turns
+  const double run =
+      options_.run_chunks > 1 ? kSilentLayers * options_.run_chunks * options_.chunk_seconds : 0;
+  if (!whole_ && fetches_.size() > 1) return run;  // their layers arrive in turns
   double chunks = 0;
   for (const Fetch& fetch : fetches_) chunks += fetch.end - fetch.first;
   // In a fast load several layers arrive at once.
   const double share = std::max(kSilentLayers / options_.layers, whole_ ? 1.0 / 6 : 0);
-  return share * chunks * options_.chunk_seconds;
+  return std::max(share * chunks * options_.chunk_seconds, run);
 }
 
 /// Whether one load of all chunks goes on, and ends about as soon as computing them would.
@@ -309,8 +326,9 @@ LoadAction LoadSchedule::next(Nanos now) {
     return give_up(first_fetch());
   }
   if (whole_ && whole_until_ < options_.end) {
-    action = {Kind::fetch, whole_until_,
-              std::min(whole_until_ + options_.fetch_chunks, options_.end)};
+    const uint32_t run = options_.run_chunks;
+    const uint32_t end = (whole_until_ + std::max(options_.fetch_chunks, run)) / run * run;
+    action = {Kind::fetch, whole_until_, std::min(end, options_.end)};
     // What is loaded as inputs is a fetch of its own.
     if (action.first < options_.from_inputs)
       action.end = std::min(action.end, options_.from_inputs);

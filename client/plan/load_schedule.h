@@ -33,6 +33,8 @@ struct LoadScheduleOptions {
   uint32_t layers = 1;        // a fetch shows its progress in whole layers; at least 1
   uint32_t step_chunks = 1;   // that the engine computes at a time; at least 1
   uint32_t fetch_chunks = 1;  // most chunks of one fetch; at least 1
+  /// A part of a run costs the bytes of all of it, so fetches begin at multiples of this.
+  uint32_t run_chunks = 1;
   /// Load no chunk from here on: what is planned.
   uint32_t end = 0;
   uint32_t ready = 0;        // the engine has the first so many chunks
@@ -115,9 +117,12 @@ class LoadSchedule {
   double step_seconds() const;
   uint32_t chunks_of_step() const;
   bool loads_soon(uint32_t chunk) const;
-  double load_seconds(double chunks) const { return chunks * rate_seconds_ / rate_chunks_; }
+  double load_seconds(double chunks) const {
+    return chunks * rate_seconds_ / (rate_chunks_ + unseen_chunks());
+  }
+  double unseen_chunks() const;
   double chunks_in_flight() const;
-  double seconds_in_flight() const { return load_seconds(chunks_in_flight()); }
+  double seconds_in_flight() const { return load_seconds(chunks_in_flight() - unseen_chunks()); }
   double silent_seconds() const;
 
   bool starts_whole() const;

@@ -1,11 +1,14 @@
 #include "client/planned_blocks.h"
 
 #include <algorithm>
+#include <deque>
 #include <optional>
 #include <utility>
 
 #include "client/ops/op_observer.h"
 #include "client/planned/schedule_driver.h"
+#include "client/pool/run_batches.h"
+#include "client/submit/submitter.h"
 
 namespace terrace {
 namespace {
@@ -13,51 +16,55 @@ namespace {
 /// A step projects so many more chunks than it would compute, because that is faster.
 constexpr uint32_t kProjectedPerComputed = 4;
 
-/// The copy of a batch, of which single chunks are loaded.
+/// The copy of a batch, of which some chunks are loaded at a time.
 class ChunkSource {
  public:
-  explicit ChunkSource(const BlockBatch& batch)
-      : ns_(batch.ns),
-        place_(batch.place),
-        form_(batch.form),
-        exact_first_(batch.exact_first),
-        exact_last_(batch.exact_last),
-        pool_(batch.pool.begin(), batch.pool.end()),
+  ChunkSource(const BlockBatch& batch, uint32_t run_chunks)
+      : pool_(batch.pool.begin(), batch.pool.end()),
         keys_(batch.keys.begin(), batch.keys.end()),
-        block_ids_(batch.block_ids.begin(), batch.block_ids.end()) {}
+        block_ids_(batch.block_ids.begin(), batch.block_ids.end()),
+        runs_(batch.runs.begin(), batch.runs.end()),
+        run_chunks_(run_chunks),
+        whole_{.ns = batch.ns,
+               .pool = pool_,
+               .keys = keys_,
+               .block_ids = block_ids_,
+               .place = batch.place,
+               .form = batch.form,
+               .exact_first = batch.exact_first,
+               .exact_last = batch.exact_last} {}
 
-  /// Adds a batch of these chunks, if there are any. It is valid until the next call.
+  /// Adds batches of these chunks, which ascend. They are valid until the next call.
   void select(std::span<const uint32_t> chunks, std::vector<BlockBatch>* batches) {
-    if (chunks.empty()) return;
-    const size_t blocks = block_ids_.size() / keys_.size();
-    selected_keys_.clear();
-    selected_ids_.clear();
-    for (const uint32_t chunk : chunks) {
-      selected_keys_.push_back(keys_[chunk]);
-      const auto ids = std::span(block_ids_).subspan(chunk * blocks, blocks);
-      selected_ids_.insert(selected_ids_.end(), ids.begin(), ids.end());
-    }
-    batches->push_back({ns_, pool_, selected_keys_, selected_ids_});
-    BlockBatch& batch = batches->back();
-    batch.place = place_;
-    batch.form = form_;
-    for (const uint32_t chunk : chunks) {
-      if (chunk < exact_first_) ++batch.exact_first;
-      if (keys_.size() - chunk <= exact_last_) ++batch.exact_last;
+    selected_runs_.clear();
+    for (auto next = chunks.begin(); next != chunks.end();) {
+      const uint32_t first = *next;
+      uint32_t end = first;
+      for (; next != chunks.end() && *next == end; ++next) ++end;
+      std::vector<ChunkRun>& runs = selected_runs_.emplace_back();
+      for (const ChunkRun& run : runs_) {
+        if (run.first < end && run.first + run_chunks_ > first)
+          runs.push_back({run.key, run.first - first});
+      }
+      batches->emplace_back(part_of(whole_, first, end)).runs = runs;
     }
   }
 
  private:
-  const NamespaceId ns_;
-  const PromptPlace place_;
-  const KvForm form_;
-  const uint32_t exact_first_, exact_last_;
   const std::vector<DeviceSegment> pool_;
   const std::vector<ChunkKey> keys_;
   const std::vector<uint32_t> block_ids_;
-  std::vector<ChunkKey> selected_keys_;
-  std::vector<uint32_t> selected_ids_;
+  const std::vector<ChunkRun> runs_;
+  const uint32_t run_chunks_;
+  const BlockBatch whole_;  // points into the lists, so a source must not move
+  std::deque<std::vector<ChunkRun>> selected_runs_;
 };
+
+/// 1: the batch has no runs.
+uint32_t run_chunks_of(Client* client, const BlockBatch& batch) {
+  const auto runs = Submitter::of(client)->namespaces().runs_of(batch.ns).info;
+  return runs == nullptr || batch.runs.empty() ? 1 : runs->run_chunks;
+}
 
 Status check_batch(const char* what, const BlockBatch& batch, size_t found, size_t chunks) {
   const size_t blocks = batch.block_ids.size();
@@ -73,7 +80,12 @@ Status check_batch(const char* what, const BlockBatch& batch, size_t found, size
 
 StatusOr<ChosenBlockPlan> plan_for(Client* client, const PlannedBlocksRequest& request) {
   TERRACE_ASSIGN_OR_RETURN(const uint32_t tokens, client->tokens_per_chunk(request.blocks.ns));
-  return choose_block_plan(client, request, tokens);
+  TERRACE_ASSIGN_OR_RETURN(ChosenBlockPlan chosen, choose_block_plan(client, request, tokens));
+  const bool as_inputs =
+      chosen.inputs_pay &&
+      std::ranges::count(request.inputs_found, StatusCode::kOk, &KeyInfo::code) > 0;
+  chosen.options.run_chunks = run_chunks_of(client, as_inputs ? request.inputs : request.blocks);
+  return chosen;
 }
 }  // namespace
 
@@ -93,7 +105,7 @@ class PlannedBlockLoad::Impl final : public ScheduleDriver {
   std::vector<uint32_t> chunks_of(const Fetch& fetch, bool as_inputs) const;
   std::optional<BlockStep> next_projection();
 
-  std::vector<ChunkSource> groups_;
+  std::deque<ChunkSource> groups_;
   ChunkSource inputs_;
   std::vector<bool> as_inputs_;  // by chunk
   const bool inputs_pay_;
@@ -107,13 +119,14 @@ class PlannedBlockLoad::Impl final : public ScheduleDriver {
 PlannedBlockLoad::Impl::Impl(Client* client, const PlannedBlocksRequest& request,
                              const ChosenBlockPlan& chosen)
     : ScheduleDriver(client, request.clock, chosen),
-      groups_{ChunkSource(request.blocks)},
-      inputs_(request.inputs),
+      inputs_(request.inputs, run_chunks_of(client, request.inputs)),
       as_inputs_(request.found.size()),
       inputs_pay_(chosen.inputs_pay),
       step_chunks_(chosen.options.step_chunks),
       options_{.deadline = request.deadline, .after = request.after} {
-  for (const BlockBatch& group : request.other_groups) groups_.emplace_back(group);
+  groups_.emplace_back(request.blocks, run_chunks_of(client, request.blocks));
+  for (const BlockBatch& group : request.other_groups)
+    groups_.emplace_back(group, run_chunks_of(client, group));
   for (size_t i = 0; i < request.inputs_found.size(); ++i) {
     as_inputs_[i] = inputs_pay_ && request.inputs_found[i].code == StatusCode::kOk;
   }

@@ -8,6 +8,7 @@ namespace terrace {
 namespace {
 
 constexpr size_t kViewPartsMax = 8, kRingPartsMax = 64;
+constexpr size_t kNvmePartsMax = 3;  // each takes DRAM of the node from other objects
 constexpr Nanos kHbmPause = seconds(1);
 
 /// Each cold part comes right after its hot part. That tells the node whose it is.
@@ -37,6 +38,7 @@ uint64_t ring_bytes_of(const ChunkRead& read, LoadStep step) {
 }
 
 bool Acquirer::has_room(LoadStep step, uint64_t ring_bytes) const {
+  if (step == LoadStep::nvme_view && nvme_parts_ >= kNvmePartsMax) return false;
   const bool allowed = is_view(step) ? view_parts_ < kViewPartsMax && !view_quota_full_
                                      : ring_parts_ < kRingPartsMax;
   return allowed && (ring_bytes == 0 || ring_->has_room(ring_bytes));
@@ -44,6 +46,7 @@ bool Acquirer::has_room(LoadStep step, uint64_t ring_bytes) const {
 
 void Acquirer::begin(LoadPart* part, uint64_t ring_bytes) {
   ++(is_view(part->step) ? view_parts_ : ring_parts_);
+  if (part->step == LoadStep::nvme_view) ++nvme_parts_;
   part->released_before = released_;
   if (part->step == LoadStep::hbm_view && clock_.now() < hbm_again_)
     part->step = LoadStep::dram_view;
@@ -63,8 +66,7 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
     std::vector<ChunkKey> keys;
     for_objects(
         part, [&keys](const ChunkRead&, const ObjectRead& object) { keys.push_back(object.key); });
-    if (is_view(part->step))
-      return submitter_->view(ns, keys, given, part->step == LoadStep::hbm_view);
+    if (is_view(part->step)) return submitter_->view(ns, keys, given, tier_of_view(part->step));
     LookupOptions options{given};
     options.uncounted = true;
     return submitter_->lookup(ns, keys, options);
@@ -82,7 +84,7 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
     items.push_back({object.key, std::span(fragments).subspan(first)});
   });
   FetchOptions options{given};
-  options.uncounted = part->range.offset > 0 || part->step == LoadStep::read_heads;
+  options.uncounted = part->counted || part->range.offset > 0 || part->step == LoadStep::read_heads;
   options.by_object = true;
   options.bytes_arrived = arrived;
   return submitter_->fetch(ns, items, options);
@@ -136,17 +138,25 @@ std::optional<LoadStep> Acquirer::next_source(const LoadPart& part, const ChunkR
         views_->valid(read.first.view->id) && (!read.cold || views_->valid(read.cold->view->id));
     return valid ? std::nullopt : std::optional(LoadStep::ring);
   }
-  const bool again = part.step == LoadStep::hbm_view ||
-                     (part.waits_for_quota && read.code == StatusCode::kResourceExhausted);
-  return again ? LoadStep::dram_view : LoadStep::ring;
+  if (part.step == LoadStep::hbm_view) return LoadStep::dram_view;
+  if (part.waits_for_quota && read.code == StatusCode::kResourceExhausted) return part.step;
+  const auto not_in_dram = [](const ObjectRead& object) {
+    return object.view == nullptr && object.code == StatusCode::kFailedPrecondition;
+  };
+  // A load in several passes would read all of the chunk in each.
+  const bool whole = part.range.bytes == part.batch->shape->bytes();
+  const bool on_nvme = not_in_dram(read.first) || (read.cold && not_in_dram(*read.cold));
+  return part.step == LoadStep::dram_view && whole && on_nvme ? LoadStep::nvme_view
+                                                              : LoadStep::ring;
 }
 
 void Acquirer::release(const LoadPart& part) {
   --(is_view(part.step) ? view_parts_ : ring_parts_);
+  if (part.step == LoadStep::nvme_view) --nvme_parts_;
   if (!part.slot.empty()) ring_->give_back(part.slot);
-  for (const ObjectView& view : part.answer.views) {
-    if (view.id != ViewId{}) submitter_->release_view(view.id);
-  }
+  std::vector<ViewId> views(part.answer.views.size());
+  std::ranges::transform(part.answer.views, views.begin(), &ObjectView::id);
+  submitter_->release_views(views);
   released_ += part.viewed;
   if (part.viewed > 0) view_quota_full_ = false;
 }

@@ -39,6 +39,7 @@ class Acquirer {
   const SystemClock clock_;
   ViewMappings mappings_;
   size_t view_parts_ = 0, ring_parts_ = 0;
+  size_t nvme_parts_ = 0;               // of view_parts_
   uint64_t viewed_ = 0, released_ = 0;  // chunks
   bool view_quota_full_ = false;
   Nanos hbm_again_{0};  // the HBM tier had nothing, so it is not asked before this time

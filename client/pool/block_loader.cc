@@ -37,7 +37,6 @@ StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
   TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.submitter->namespaces().find(batch.ns));
   TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
                            BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
-  TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
   if (ns->codec != nullptr && blocks.object_bytes() > parts_.ring->bytes() / 2) {
     return error(StatusCode::kInvalidArgument,
                  "load: a chunk of a coded namespace has " + std::to_string(blocks.object_bytes()) +
@@ -51,8 +50,13 @@ StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
                    batch.place};
 }
 
-StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> batches,
-                                   const BlockOptions& options) {
+StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> given, const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(
+      const RunBatches resolved,
+      RunBatches::resolve(parts_.submitter->namespaces(), given, RunBatches::Use::load));
+  for (const BlockBatch& batch : given)
+    TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
+  const std::span<const BlockBatch> batches = resolved.batches();
   std::vector<LoadBatch> own;
   for (const BlockBatch& batch : batches) {
     TERRACE_ASSIGN_OR_RETURN(LoadBatch one, checked(batch));
@@ -62,8 +66,8 @@ StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> batches,
   TERRACE_RETURN_IF_ERROR(parts_.submitter->check_submit({.deadline = options.deadline}));
   TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.operations->begin(options));
   LoadProgress progress(own, options.by_layer, part_bytes(parts_.ring->bytes()));
-  const auto load = std::make_shared<Load>(
-      Load{op, options, std::move(progress), std::move(own), clock_.now(), options.deadline});
+  const auto load = std::make_shared<Load>(Load{op, options, std::move(progress), std::move(own),
+                                                resolved.keys(), clock_.now(), options.deadline});
   load->resolvers.reserve(batches.size());
   for (size_t b = 0; b < batches.size(); ++b) {
     const size_t chunks = batches[b].keys.size();
@@ -122,15 +126,21 @@ void BlockLoader::advance() {
 void BlockLoader::report(Load* load) {
   LoadProgress& progress = load->progress;
   if (!load->stopped.ok()) progress.fail_waiting(load->stopped);
-  for (const uint32_t key : progress.take_lost()) {
-    parts_.operations->completions().mark_lost(load->op, {&key, 1}, progress.result().status);
+  for (const uint32_t chunk : progress.take_lost()) {
+    parts_.operations->completions().mark_lost(load->op, load->keys.keys(chunk),
+                                               progress.result().status);
   }
   parts_.operations->completions().set_layers(load->op, progress.layers());
   if (!load->gate_open || !progress.ended()) return;
   Completion done = progress.result();
   for (size_t b = 0; b < load->resolvers.size(); ++b) {
-    load->resolvers[b].count_decoded(std::span(done.key_codes).subspan(progress.first_key(b)));
+    for (uint32_t i = 0, chunk = progress.first_key(b); i < load->batches[b].keys.size();
+         ++i, ++chunk) {
+      if (done.key_codes[chunk] == StatusCode::kOk)
+        load->resolvers[b].count_loaded(i, load->keys.count(chunk));
+    }
   }
+  done.key_codes = load->keys.key_codes(done.key_codes);
   done.op = load->op;
   done.user_tag = load->options.user_tag;
   done.elapsed = clock_.now() - load->submitted;
@@ -142,7 +152,8 @@ bool BlockLoader::begin_part(Load* load) {
   if (!load->stopped.ok() || (!load->gate_open && load->parts > 0)) return false;
   // No layer is ready before all chunks are resolved, so that comes first.
   constexpr std::array kSteps = {LoadStep::read_heads, LoadStep::find_cold, LoadStep::find_chunk,
-                                 LoadStep::dram_view,  LoadStep::hbm_view,  LoadStep::ring};
+                                 LoadStep::nvme_view,  LoadStep::dram_view, LoadStep::hbm_view,
+                                 LoadStep::ring};
   return std::ranges::any_of(kSteps, [&](LoadStep step) { return begin_part(load, step); });
 }
 
@@ -164,7 +175,9 @@ bool BlockLoader::begin_part(Load* load, LoadStep step) {
   for (size_t i = 0; i < most; ++i) {
     ChunkRead read = part->resolver->resolve(waiting[i], step, pass.range);
     const uint64_t more = ring_bytes_of(read, step);
-    if (i > 0 && room + more > part_bytes(ring)) break;
+    const bool counted = load->viewed_in_vain.contains({*next, read.chunk});
+    if (i > 0 && (room + more > part_bytes(ring) || counted != part->counted)) break;
+    part->counted = counted;
     room += more;
     part->reads.push_back(std::move(read));
   }
@@ -282,6 +295,8 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
     if (!placed.ok()) {
       progress.failed(part->pass, read.chunk, placed);
     } else if (const std::optional<LoadStep> next = next_step(part, i)) {
+      if (read.first.view != nullptr && *next == LoadStep::ring)
+        part->load->viewed_in_vain.emplace(part->pass, read.chunk);
       progress.move_on(*part, read.chunk, *next);
     } else if (read.code == StatusCode::kOk) {
       bytes += read.bytes;

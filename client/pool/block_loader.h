@@ -14,6 +14,7 @@
 #include "client/pool/place.h"
 #include "client/pool/pool_thread.h"
 #include "client/pool/resolve.h"
+#include "client/pool/run_batches.h"
 
 namespace terrace {
 
@@ -38,7 +39,7 @@ class BlockLoader {
       : parts_(parts), acquirer_(parts.submitter, parts.views, parts.device, parts.ring) {}
 
   /// As Client::load_blocks(), with a deadline above 0. Any thread.
-  StatusOr<OpId> submit(std::span<const BlockBatch> batches, const BlockOptions& options);
+  StatusOr<OpId> submit(std::span<const BlockBatch> given, const BlockOptions& options);
   /// Pool thread. Ignores other operations.
   void cancel(OpId op);
 
@@ -48,13 +49,15 @@ class BlockLoader {
     BlockOptions options;
     LoadProgress progress;
     std::vector<LoadBatch> batches;
+    KeysOfChunks keys;
     Nanos submitted{0};
     Nanos time_left{0};                 // of the deadline, at `asking_since`
     std::vector<Resolver> resolvers{};  // by batch
     Nanos asking_since{0};
-    std::multiset<OpId> asking{};                    // its requests in flight
-    uint64_t bytes_fetching = 0;                     // of their slots
-    std::array<uint64_t, kLoadSteps> room_wanted{};  // by a part that did not fit the ring
+    std::multiset<OpId> asking{};                            // its requests in flight
+    uint64_t bytes_fetching = 0;                             // of their slots
+    std::array<uint64_t, kLoadSteps> room_wanted{};          // by a part that did not fit the ring
+    std::set<std::pair<size_t, uint32_t>> viewed_in_vain{};  // pass and chunk
     size_t parts = 0;
     bool gate_open = false;
     Nanos opened{0};                               // the gate

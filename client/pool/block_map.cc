@@ -14,20 +14,27 @@ Status bad_pool(const std::string& what) {
 }
 }  // namespace
 
-StatusOr<BlockMap> BlockMap::create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
-                                    std::span<const uint32_t> block_ids, size_t objects) {
-  if (shape.raw()) return bad_pool("a raw namespace has no planes");
+Status BlockMap::check_ids(std::span<const DeviceSegment> pool, std::span<const uint32_t> block_ids,
+                           size_t objects) {
   if (objects == 0 || block_ids.empty() || block_ids.size() % objects != 0) {
     return bad_pool(std::to_string(block_ids.size()) + " blocks for " + std::to_string(objects) +
                     " keys; each key needs equally many, at least one");
   }
   const uint32_t highest = *std::max_element(block_ids.begin(), block_ids.end());
-  std::map<std::pair<uint16_t, SectionKind>, std::vector<const DeviceSegment*>> of_plane;
   for (const DeviceSegment& segment : pool) {
     if (highest >= segment.block_count) {
       return bad_pool("block " + std::to_string(highest) + " of a cache with " +
                       std::to_string(segment.block_count) + " blocks");
     }
+  }
+  return ok_status();
+}
+
+StatusOr<BlockMap> BlockMap::create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
+                                    std::span<const uint32_t> block_ids, size_t objects) {
+  if (shape.raw()) return bad_pool("a raw namespace has no planes");
+  std::map<std::pair<uint16_t, SectionKind>, std::vector<const DeviceSegment*>> of_plane;
+  for (const DeviceSegment& segment : pool) {
     if (segment.address == nullptr || segment.block_bytes == 0 ||
         segment.block_bytes > std::min(segment.block_stride, shape.bytes())) {
       return bad_pool("layer " + std::to_string(segment.layer) + " has no address, or blocks of " +
@@ -50,30 +57,33 @@ StatusOr<BlockMap> BlockMap::create(const NamespaceInfo& ns, std::span<const Dev
   TERRACE_ASSIGN_OR_RETURN(BlockMap map, create(*ns.chunk_shape, pool, block_ids, objects));
   if (ns.codec == nullptr) return map;
   for (const CodedPlane& plane : ns.codec->planes()) {
-    const Run& run = *map.run_at(plane.offset);
-    const uint64_t skipped = plane.offset - run.object_offset;
+    const Stretch& stretch = *map.stretch_at(plane.offset);
+    const uint64_t skipped = plane.offset - stretch.object_offset;
     const bool aligned =
-        ((reinterpret_cast<uintptr_t>(run.address) + skipped) | run.block_stride) % 2 == 0;
-    if (aligned && skipped + extent_bytes(plane) <= run.bytes) continue;
+        ((reinterpret_cast<uintptr_t>(stretch.address) + skipped) | stretch.block_stride) % 2 == 0;
+    if (aligned && skipped + extent_bytes(plane) <= stretch.bytes) continue;
     return bad_pool("the plane at byte " + std::to_string(plane.offset) + " of coded namespace \"" +
                     ns.name + "\" is not within one block of one segment, or is at an odd address");
   }
   return map;
 }
 
-std::vector<BlockMap::Run>::const_iterator BlockMap::run_at(uint64_t object_offset) const {
-  return std::partition_point(runs_.begin(), runs_.end(), [object_offset](const Run& each) {
-    return each.object_offset + each.bytes <= object_offset;
-  });
+std::vector<BlockMap::Stretch>::const_iterator BlockMap::stretch_at(uint64_t object_offset) const {
+  return std::partition_point(stretches_.begin(), stretches_.end(),
+                              [object_offset](const Stretch& each) {
+                                return each.object_offset + each.bytes <= object_offset;
+                              });
 }
 
-std::byte* BlockMap::address(size_t object, const Run& run) const {
-  return run.address + block_ids_[object * blocks_per_object_ + run.block] * run.block_stride;
+std::byte* BlockMap::address(size_t object, const Stretch& stretch) const {
+  const uint32_t id = block_ids_[object * blocks_per_object_ + stretch.block];
+  return id == kSkipped ? nullptr : stretch.address + id * stretch.block_stride;
 }
 
 std::byte* BlockMap::address(size_t object, uint64_t object_offset) const {
-  const Run& run = *run_at(object_offset);
-  return address(object, run) + (object_offset - run.object_offset);
+  const Stretch& stretch = *stretch_at(object_offset);
+  std::byte* const begin = address(object, stretch);
+  return begin == nullptr ? nullptr : begin + (object_offset - stretch.object_offset);
 }
 
 Status BlockMap::add_section(const SectionSpec& section,
@@ -88,8 +98,8 @@ Status BlockMap::add_section(const SectionSpec& section,
   }
   for (uint32_t block = 0; block < blocks_per_object_; ++block) {
     for (const DeviceSegment* segment : segments) {
-      runs_.push_back({runs_.empty() ? 0 : object_bytes(), segment->block_bytes, segment->address,
-                       segment->block_stride, block});
+      stretches_.push_back({stretches_.empty() ? 0 : object_bytes(), segment->block_bytes,
+                            segment->address, segment->block_stride, block});
     }
   }
   return ok_status();
@@ -97,14 +107,16 @@ Status BlockMap::add_section(const SectionSpec& section,
 
 void BlockMap::add_pieces(size_t object, uint64_t object_offset, std::span<const std::byte> outside,
                           PagedDirection direction, std::vector<CopyPiece>* out) const {
-  for (auto run = run_at(object_offset); !outside.empty(); ++run) {
-    TERRACE_CHECK(run != runs_.end());
-    const uint64_t skipped = object_offset - run->object_offset;
-    const uint64_t bytes = std::min<uint64_t>(outside.size(), run->bytes - skipped);
-    std::byte* const paged = address(object, *run) + skipped;
-    out->push_back(direction == PagedDirection::scatter
-                       ? CopyPiece{paged, outside.data(), bytes}
-                       : CopyPiece{const_cast<std::byte*>(outside.data()), paged, bytes});
+  for (auto stretch = stretch_at(object_offset); !outside.empty(); ++stretch) {
+    TERRACE_CHECK(stretch != stretches_.end());
+    const uint64_t skipped = object_offset - stretch->object_offset;
+    const uint64_t bytes = std::min<uint64_t>(outside.size(), stretch->bytes - skipped);
+    if (std::byte* const paged = address(object, *stretch)) {
+      out->push_back(
+          direction == PagedDirection::scatter
+              ? CopyPiece{paged + skipped, outside.data(), bytes}
+              : CopyPiece{const_cast<std::byte*>(outside.data()), paged + skipped, bytes});
+    }
     outside = outside.subspan(bytes);
     object_offset += bytes;
   }

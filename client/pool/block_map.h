@@ -13,17 +13,24 @@ namespace terrace {
 
 class BlockMap {
  public:
-  /// Copies the description. kInvalidArgument: a raw namespace, segments that do not add up to its
-  /// planes, or block ids that do not match `objects` or the pool; the message says which.
+  /// In place of a block's id: its bytes are not copied.
+  static constexpr uint32_t kSkipped = ~uint32_t{0};
+  /// kInvalidArgument: an engine's block ids do not match `objects` or the pool.
+  static Status check_ids(std::span<const DeviceSegment> pool, std::span<const uint32_t> block_ids,
+                          size_t objects);
+  /// After check_ids(). Copies the description. kInvalidArgument: a raw namespace, or segments that
+  /// do not add up to its planes; the message says which.
   static StatusOr<BlockMap> create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
                                    std::span<const uint32_t> block_ids, size_t objects);
   /// The same for the chunks of a namespace. Each plane of a coded one must be contiguous in the
   /// pool.
   static StatusOr<BlockMap> create(const NamespaceInfo& ns, std::span<const DeviceSegment> pool,
                                    std::span<const uint32_t> block_ids, size_t objects);
-  /// Where this byte of an object is in the pool.
+  /// Where this byte of an object is in the pool. Null: its block is skipped.
   std::byte* address(size_t object, uint64_t object_offset) const;
-  uint64_t object_bytes() const { return runs_.back().object_offset + runs_.back().bytes; }
+  uint64_t object_bytes() const {
+    return stretches_.back().object_offset + stretches_.back().bytes;
+  }
   /// Appends the copies between `outside` and the pool. `outside` stands for the bytes of object
   /// `object` from `object_offset` on, and must end within it. A gather writes to it.
   void add_pieces(size_t object, uint64_t object_offset, std::span<const std::byte> outside,
@@ -31,18 +38,18 @@ class BlockMap {
 
  private:
   /// Bytes of every object that are contiguous in the pool.
-  struct Run {
+  struct Stretch {
     uint64_t object_offset = 0;
     uint64_t bytes = 0;
     std::byte* address = nullptr;  // in block 0
     uint64_t block_stride = 0;
     uint32_t block = 0;  // index among the object's blocks
   };
-  std::vector<Run>::const_iterator run_at(uint64_t object_offset) const;
-  std::byte* address(size_t object, const Run& run) const;
+  std::vector<Stretch>::const_iterator stretch_at(uint64_t object_offset) const;
+  std::byte* address(size_t object, const Stretch& stretch) const;
   Status add_section(const SectionSpec& section, std::span<const DeviceSegment* const> segments);
 
-  std::vector<Run> runs_;  // in the order of the object's bytes
+  std::vector<Stretch> stretches_;  // in the order of the object's bytes
   std::vector<uint32_t> block_ids_;
   uint32_t blocks_per_object_ = 0;
 };

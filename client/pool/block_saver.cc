@@ -6,27 +6,13 @@
 #include "base/limits.h"
 
 namespace terrace {
-namespace {
-
-Status check_descriptions(const BlockBatch& batch) {
-  for (const size_t count : {batch.raw_keys.size(), batch.recompute_us.size()}) {
-    if (count == 0 || count == batch.keys.size()) continue;
-    return error(StatusCode::kInvalidArgument,
-                 "save: " + std::to_string(count) + " raw keys or times for " +
-                     std::to_string(batch.keys.size()) + " keys; give none, or one for each");
-  }
-  return batch.retention.validate();
-}
-}  // namespace
 
 StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t first_key) const {
   TERRACE_ASSIGN_OR_RETURN(const auto ns, parts_.submitter->namespaces().find(batch.ns));
   TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
                            BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
-  TERRACE_RETURN_IF_ERROR(check_descriptions(batch));
   Batch own{batch.ns, batch.place.home, std::move(blocks)};
   if (ns->codec != nullptr) {
-    TERRACE_RETURN_IF_ERROR(ns->codec->check(batch.scores, batch.keys.size()));
     own.encodes = batch.form != KvForm::automatic ||
                   parts_.measurements->coding().parts_pay(ns->codec->usual_share());
     own.scores.assign(batch.scores.values.begin(), batch.scores.values.end());
@@ -48,8 +34,12 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
 
 StatusOr<OpId> BlockSaver::submit(std::span<const BlockBatch> batches,
                                   const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(
+      const RunBatches resolved,
+      RunBatches::resolve(parts_.submitter->namespaces(), batches, RunBatches::Use::save));
   const auto save = std::make_shared<Save>();
-  for (const BlockBatch& batch : batches) {
+  save->keys = resolved.keys();
+  for (const BlockBatch& batch : resolved.batches()) {
     TERRACE_ASSIGN_OR_RETURN(Batch own, checked(batch, save->waiting));
     save->batches.push_back(std::move(own));
     save->waiting += batch.keys.size();
@@ -133,7 +123,7 @@ void BlockSaver::encode(Batch* batch) {
     if (codec.hot_bytes() + cold_bytes >= chunk.slot.size()) continue;
     std::copy_n(encoded_.begin(), codec.hot_bytes() + cold_bytes, chunk.slot.begin());
     chunk.cold_bytes = cold_bytes;
-    parts_.counters->chunks_coded.add();
+    parts_.counters->chunks_coded.add(chunk.coded->run_chunks);
   }
 }
 
@@ -179,6 +169,7 @@ void BlockSaver::next_part(Save* save) {
       result.key_codes[chunk.index] = result.status.code();
     }
   }
+  result.key_codes = save->keys.key_codes(result.key_codes);
   const auto ended = saves_.extract(result.op);
   result.elapsed = clock_.now() - save->submitted;
   parts_.operations->completions().set_layers(result.op, 1);

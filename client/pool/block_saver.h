@@ -11,6 +11,7 @@
 #include "client/pool/block_operations.h"
 #include "client/pool/copy_queue.h"
 #include "client/pool/object_puts.h"
+#include "client/pool/run_batches.h"
 
 namespace terrace {
 
@@ -51,6 +52,7 @@ class BlockSaver {
     BlockOptions options;
     Nanos submitted{0};
     std::vector<Batch> batches;
+    KeysOfChunks keys;
     size_t in_ring = 0, waiting = 0;  // chunks
     std::optional<ObjectPuts> puts;   // from the end of a gather
     Status stopped;

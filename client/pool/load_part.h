@@ -18,16 +18,18 @@ enum class LoadStep : uint8_t {
   // Its sources. A chunk that one source does not have goes to the next.
   hbm_view,
   dram_view,
+  nvme_view,  // the node reads the whole chunk into DRAM for it
   ring,
 };
-inline constexpr size_t kLoadSteps = 6;
+inline constexpr size_t kLoadSteps = 7;
 inline bool is_source(LoadStep step) {
   return step >= LoadStep::hbm_view;
 }
 inline bool is_view(LoadStep step) {
-  return step == LoadStep::hbm_view || step == LoadStep::dram_view;
+  return is_source(step) && step != LoadStep::ring;
 }
 inline Tier tier_of_view(LoadStep step) {
+  if (step == LoadStep::nvme_view) return Tier::nvme;
   return step == LoadStep::hbm_view ? Tier::hbm : Tier::dram;
 }
 
@@ -72,6 +74,7 @@ struct LoadPart {
   LoadStep step = LoadStep::ring;
   ByteRange range{};
   std::vector<ChunkRead> reads{};
+  bool counted = false;  // by the node, for views that the device could not use
   // Of the Acquirer:
   std::span<std::byte> slot{};
   Completion answer{};

@@ -28,8 +28,11 @@ inline uint64_t fetched_bytes_max(uint64_t ring_bytes) {
 inline size_t chunks_in_part(const LoadBatch& batch, LoadStep step, uint64_t range_bytes) {
   if (step == LoadStep::read_heads) return kKeysPerRequestMax / 2;
   if (!is_source(step)) return kKeysPerRequestMax;
+  uint64_t bytes = kPartBytesMax;
+  if (step == LoadStep::nvme_view) bytes /= 2;  // they take DRAM of the node
+  if (step == LoadStep::dram_view) bytes *= 2;  // a request costs the node as much as several views
   if (batch.codec == nullptr)
-    return std::clamp<uint64_t>(kPartBytesMax / range_bytes, 1, kKeysPerRequestMax);
+    return std::clamp<uint64_t>(bytes / range_bytes, 1, kKeysPerRequestMax);
   const uint64_t share = batch.keys.size() * batch.shape->bytes() / (8 * kCodedRequestsMax);
   return std::clamp<uint64_t>(std::clamp(share, kMiB, 16 * kMiB) / range_bytes, 1,
                               kKeysPerRequestMax / 2);

@@ -20,10 +20,13 @@ class PinnedMemory {
   /// `device` outlives the memory. kResourceExhausted: the host or the device has too little.
   static StatusOr<std::unique_ptr<PinnedMemory>> allocate(EngineDevice* device, uint64_t bytes) {
     TERRACE_ASSIGN_OR_RETURN(AlignedBuffer buffer, AlignedBuffer::allocate(bytes));
+    return pin(device, std::move(buffer));
+  }
+  static StatusOr<std::unique_ptr<PinnedMemory>> pin(EngineDevice* device, AlignedBuffer buffer) {
     const DeviceResult pinned = device->register_host(buffer.span(), HostAccess::read_write);
     if (!pinned.ok()) {
-      return error(StatusCode::kResourceExhausted,
-                   std::to_string(bytes) + " bytes for " + device->name() + ": " + pinned.message);
+      return error(StatusCode::kResourceExhausted, std::to_string(buffer.size()) + " bytes for " +
+                                                       device->name() + ": " + pinned.message);
     }
     return std::unique_ptr<PinnedMemory>(new PinnedMemory(device, std::move(buffer)));
   }

@@ -73,8 +73,10 @@ Placement placement_of(const LoadPart& part) {
     const ChunkCodec& codec = *part.batch->codec;
     const size_t end = codec.planes_before(part.range.end());
     for (size_t plane = codec.planes_before(part.range.offset); plane < end; ++plane) {
+      std::byte* const values = blocks.address(read.chunk, codec.planes()[plane].offset);
+      if (values == nullptr) continue;
       DecodeJob& job = out.jobs.emplace_back(codec.job_for(plane, read.first.slot));
-      job.values = blocks.address(read.chunk, codec.planes()[plane].offset);
+      job.values = values;
       job.hot = plane_bytes(read.first, plane, &out.copies).data();
       if (!read.cold) continue;
       const std::span<const std::byte> cold = plane_bytes(*read.cold, plane, &out.copies);

@@ -97,7 +97,7 @@ TEST_F(PoolTest, a_wrong_description_is_refused_with_its_cause) {
 
 TEST_F(PoolTest, slots_never_overlap_and_the_ring_becomes_whole_again) {
   const std::unique_ptr<SlotRing> ring =
-      *SlotRing::create(Submitter::of(client_.get()), device_.get(), 64 * kKiB);
+      *SlotRing::create(Submitter::of(client_.get()), device_.get(), 64 * kKiB, false);
   std::vector<std::span<std::byte>> slots;
   Prng random(2);
   for (int round = 0; round < 2000; ++round) {

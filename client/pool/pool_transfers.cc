@@ -25,9 +25,11 @@ StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submit
     TERRACE_ASSIGN_OR_RETURN(*queue, CopyQueue::create(device));
   }
   TERRACE_ASSIGN_OR_RETURN(self->load_ring_,
-                           SlotRing::create(submitter, device, config.load_ring_bytes));
+                           SlotRing::create(submitter, device, config.load_ring_bytes, false));
+  const bool uses_shm =
+      config.data_path == DataPath::automatic || config.data_path == DataPath::shm;
   TERRACE_ASSIGN_OR_RETURN(self->save_ring_,
-                           SlotRing::create(submitter, device, config.save_ring_bytes));
+                           SlotRing::create(submitter, device, config.save_ring_bytes, uses_shm));
   self->loader_ = std::make_unique<BlockLoader>(BlockLoader::Parts{
       submitter, &self->operations_, &tables->views, &tables->measurements, &tables->counters,
       device, &self->thread_, self->load_ring_.get(), self->scatters_.get(), self->gate_.get()});
@@ -66,6 +68,8 @@ void PoolTransfers::cancel(OpId op) {
 Status PoolTransfers::copy(const BlockBatch& from, std::span<const uint32_t> to,
                            const DeviceOrder& after) {
   TERRACE_ASSIGN_OR_RETURN(const auto ns, tables_.namespaces.find(from.ns));
+  TERRACE_RETURN_IF_ERROR(BlockMap::check_ids(from.pool, from.block_ids, 1));
+  TERRACE_RETURN_IF_ERROR(BlockMap::check_ids(from.pool, to, 1));
   TERRACE_ASSIGN_OR_RETURN(const BlockMap source,
                            BlockMap::create(*ns, from.pool, from.block_ids, 1));
   TERRACE_ASSIGN_OR_RETURN(const BlockMap target, BlockMap::create(*ns, from.pool, to, 1));

@@ -136,10 +136,8 @@ void Resolver::refuse(ChunkRead* read) {
   useless_.push_back(cold_key(batch_.keys[read->chunk]));
 }
 
-void Resolver::count_decoded(std::span<const StatusCode> codes) const {
-  for (size_t i = 0; i < chunks_.size(); ++i) {
-    if (!chunks_[i].coded || codes[i] != StatusCode::kOk) continue;
-    (chunks_[i].cold_bytes > 0 ? counters_->chunks_exact : counters_->chunks_hot).add();
-  }
+void Resolver::count_loaded(uint32_t chunk, uint32_t keys) const {
+  if (chunks_.empty() || !chunks_[chunk].coded) return;
+  (chunks_[chunk].cold_bytes > 0 ? counters_->chunks_exact : counters_->chunks_hot).add(keys);
 }
 }  // namespace terrace

@@ -34,8 +34,8 @@ class Resolver {
   bool exact() const { return form_ != KvForm::hot; }
   /// The cold parts to erase, since the last call. Otherwise lookups would go on finding them.
   std::vector<ChunkKey> take_useless() { return std::exchange(useless_, {}); }
-  /// At the end of the load. `codes` begin with those of this batch.
-  void count_decoded(std::span<const StatusCode> codes) const;
+  /// At the end of the load. The chunk has so many of the caller's keys.
+  void count_loaded(uint32_t chunk, uint32_t keys) const;
 
  private:
   struct Chunk {

@@ -3,6 +3,9 @@
 #include <algorithm>
 #include <iterator>
 
+#include "base/system/log.h"
+#include "base/system/memory_file.h"
+
 namespace terrace {
 namespace {
 /// Slots begin at multiples of 16 bytes, because the kernel copies other addresses byte by byte.
@@ -12,9 +15,15 @@ uint64_t slot_bytes(uint64_t bytes) {
 }  // namespace
 
 StatusOr<std::unique_ptr<SlotRing>> SlotRing::create(Submitter* submitter, EngineDevice* device,
-                                                     uint64_t bytes) {
-  TERRACE_ASSIGN_OR_RETURN(auto memory, PinnedMemory::allocate(device, bytes));
+                                                     uint64_t bytes, bool shared) {
+  TERRACE_ASSIGN_OR_RETURN(AlignedBuffer buffer, AlignedBuffer::allocate(bytes));
+  StatusOr<Fd> file = shared ? move_to_sealed_file("terrace-save-ring", buffer.span()) : Fd();
+  if (!file.ok()) {
+    log_warning("event=save_ring_not_shared error=\"{}: saves need one more copy\"", file.status());
+  }
+  TERRACE_ASSIGN_OR_RETURN(auto memory, PinnedMemory::pin(device, std::move(buffer)));
   TERRACE_ASSIGN_OR_RETURN(const RegionId region, submitter->register_memory(memory->span()));
+  if (file.ok() && *file) submitter->share_region(region, memory->span(), *std::move(file));
   return std::unique_ptr<SlotRing>(new SlotRing(device, std::move(memory), region));
 }
 

@@ -15,9 +15,10 @@ namespace terrace {
 class SlotRing {
  public:
   /// Registers the memory with the device, and with the client until that closes. Errors: those of
-  /// PinnedMemory::allocate() and Client::register_memory().
+  /// PinnedMemory::allocate() and Client::register_memory(). `shared`: nodes of this host may map
+  /// it to read.
   static StatusOr<std::unique_ptr<SlotRing>> create(Submitter* submitter, EngineDevice* device,
-                                                    uint64_t bytes);
+                                                    uint64_t bytes, bool shared);
   uint64_t bytes() const { return memory_->span().size(); }
   /// Whether take() would succeed now, and whether it would in an empty ring.
   bool has_room(uint64_t bytes);

@@ -28,9 +28,24 @@ bool is_coded(const SearchPart& part, const KeyInfo& info) {
 }
 }  // namespace
 
+std::vector<SearchPart> with_cold_parts(std::vector<SearchPart> parts, KvForm form) {
+  std::vector<SearchPart> all;
+  for (SearchPart& part : parts) {
+    all.push_back(std::move(part));
+    if (all.back().whole_bytes == 0) continue;
+    SearchPart cold = all.back();
+    for (ChunkKey& key : cold.keys) key = cold_key(key);
+    cold.cold = true;
+    if (form == KvForm::hot) cold.trailing = 1;
+    all.push_back(std::move(cold));
+  }
+  return all;
+}
+
 ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInfo> objects,
                        KvForm form) {
   ChunkInfos out;
+  out.infos.reserve(objects.size());
   const SearchPart& lead = parts[0];
   size_t usable = lead.keys.size();
   for (const SearchPart& part : parts) {
@@ -43,7 +58,7 @@ ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInf
       if (needs_cold && !is_found(objects[i])) ++out.cold_missing;
     }
     // Parts that need only their last blocks do not count.
-    if (&part != &lead && part.trailing > 0) continue;
+    if (&part != &lead && (part.trailing > 0 || part.tail)) continue;
     const auto chunks = std::span(out.infos).last(own.size());
     const auto found = std::find_if_not(chunks.begin(), chunks.end(), is_found) - chunks.begin();
     usable = std::min(usable, lead.keys_for(part, static_cast<size_t>(found)));

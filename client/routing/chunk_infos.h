@@ -16,6 +16,9 @@ struct ChunkInfos {
   uint64_t cold_missing = 0;  // chunks that count as missing because only their hot part is there
 };
 
+/// Adds the cold parts behind each part of a coded namespace.
+std::vector<SearchPart> with_cold_parts(std::vector<SearchPart> parts, KvForm form);
+
 /// `objects`: one for each key, part after part.
 ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInfo> objects,
                        KvForm form);

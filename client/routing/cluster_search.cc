@@ -26,6 +26,7 @@ bool in_own_tier(const KeyInfo& info) {
 
 size_t SearchPart::keys_for(const SearchPart& lead, size_t blocks) const {
   if (blocks >= lead.keys.size()) return keys.size();
+  if (tail) return 0;
   const size_t count = block_tokens == 0 ? blocks : blocks * lead.block_tokens / block_tokens;
   return std::min(count, keys.size());
 }
@@ -132,6 +133,8 @@ void ClusterSearch::send_more(uint32_t node) {
     request->set_request(query_.request);
     if (const size_t next = piece.first + piece.count; next < part.keys.size()) {
       request->set_next(pack_keys({&part.keys[next], 1}));
+    } else if (part.next) {
+      request->set_next(pack_keys({&*part.next, 1}));
     }
     const auto facts = std::make_shared<proto::PromptFacts>();
     ClientOp::Head head = head_;

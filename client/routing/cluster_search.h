@@ -20,6 +20,11 @@ struct SearchPart {
   uint32_t block_tokens = 0;  // 0: its objects belong to no prompt
   uint64_t whole_bytes = 0;   // in a coded namespace: a smaller object is a hot part
   bool cold = false;          // the cold parts of the part before it, on the same nodes
+  bool tail = false;          // its keys come behind the last run of the prompt
+  /// Where its chunks may be stored as runs. Only prompt_runs.h reads it.
+  OpenedNamespaces::Listed runs{};
+  /// The prompt's chunk behind `keys`. By it the nodes tell a shared prefix from a conversation.
+  std::optional<ChunkKey> next{};
 
   /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
   size_t keys_for(const SearchPart& lead, size_t blocks) const;

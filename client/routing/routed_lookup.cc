@@ -8,6 +8,7 @@
 #include "base/limits.h"
 #include "base/prefix_rule.h"
 #include "client/routing/chunk_infos.h"
+#include "client/routing/prompt_runs.h"
 #include "cluster/placement.h"
 #include "proto/data.pb.h"
 
@@ -31,43 +32,116 @@ void apply_prefix_rule(const ClusterSearch& search, Completion* out) {
   out->keys.resize(chunks);
 }
 
+using Searches = std::vector<std::shared_ptr<ClusterSearch>>;
+
 /// Names the nodes that hold most keys.
-void name_holders(const ClusterSearch& search, PromptPlace* place) {
-  std::map<uint32_t, size_t> counts;
-  for (const uint32_t node : search.holders()) ++counts[node];
-  counts.erase(ClusterSearch::kNoNode);
+void name_holders(const Searches& searches, PromptPlace* place) {
+  std::map<NodeId, size_t> counts;
+  for (const auto& search : searches) {
+    for (const uint32_t node : search->holders()) {
+      if (node != ClusterSearch::kNoNode) ++counts[search->nodes().candidates[node].id];
+    }
+  }
   for (NodeId& id : place->holders) {
     const auto most =
         std::max_element(counts.begin(), counts.end(),
                          [](const auto& a, const auto& b) { return a.second < b.second; });
     if (most == counts.end()) return;
-    id = search.nodes().candidates[most->first].id;
+    id = most->first;
     counts.erase(most);
+  }
+}
+
+/// Cuts the ends of the parts if the prompt's `names` do not fit into one message.
+void add_names(std::span<const SearchPart> parts, size_t names, proto::PromptUsed* message,
+               std::vector<NamespaceId>* namespaces) {
+  const SearchPart& lead = parts[0];
+  const size_t blocks =
+      std::clamp<size_t>(lead.keys.size() * kNamesPerPromptMax / names, 1, lead.keys.size());
+  for (const SearchPart& part : parts) {
+    proto::PromptUsed::Part* const its = message->add_parts();
+    namespaces->push_back(part.ns);
+    its->set_trailing(part.trailing);
+    its->set_cold(part.cold);
+    its->set_tail(part.tail);
+    const size_t count = std::min(part.keys_for(lead, blocks), kNamesPerPromptMax);
+    for (const ChunkKey& key : std::span(part.keys).first(count)) {
+      its->mutable_names()->append(reinterpret_cast<const char*>(key.digest.data()), kNameBytes);
+    }
   }
 }
 
 class RoutedLookup final : public RoutedOp {
  public:
   RoutedLookup(std::vector<SearchPart> parts, PromptOptions options, bool match)
-      : parts_(std::move(parts)), options_(std::move(options)), match_(match) {}
-  void cancel(const Status& why) override { search_->cancel(why); }
+      : runs_(std::move(parts)), options_(std::move(options)), match_(match) {}
+  void cancel(const Status& why) override {
+    status_.update(why);
+    (tail_search_ != nullptr ? tail_search_ : searches_.back())->cancel(why);
+  }
 
  private:
-  void on_start() override {
-    ClusterSearch::Query query{std::move(parts_), static_cast<uint32_t>(options_.lease.count()),
-                               !options_.uncounted, options_.place};
+  void on_start() override { search_for(runs_.next_search()); }
+
+  /// Later searches begin at the holders that are known, and skip the nodes that have failed.
+  ClusterSearch::Query query_for(std::vector<SearchPart> parts) const {
+    ClusterSearch::Query query{std::move(parts), 0, !options_.uncounted, options_.place};
     // Ranks that look up separately see different fills, and must still choose the same home.
     query.reads_fill = options_.seed == 0;
-    search_ = ClusterSearch::start(context(), head(), std::move(query),
-                                   [this](ClusterSearch* search) { searched(*search); });
+    if (searches_.empty()) return query;
+    name_holders(searches_, &query.place);
+    const NodeList& nodes = searches_.back()->nodes();
+    for (size_t node = 0; node < nodes.slots.size(); ++node) {
+      if (!nodes.candidates[node].reachable) query.avoided_slots.push_back(nodes.slots[node]);
+    }
+    return query;
+  }
+
+  void search_for(std::vector<SearchPart> parts) {
+    ClusterSearch::Query query = query_for(with_cold_parts(std::move(parts), options_.form));
+    query.lease_ms = static_cast<uint32_t>(options_.lease.count());
+    searches_.push_back(ClusterSearch::start(context(), head(), std::move(query),
+                                             [this](ClusterSearch* search) { searched(*search); }));
   }
 
   void searched(const ClusterSearch& search) {
+    const ChunkInfos chunks = chunk_infos(search.parts(), search.infos(), options_.form);
+    operations().counters()->cold_missing.add(chunks.cold_missing);
+    runs_.take(chunks.infos);
+    status_.update(search.status());
+    if (!status_.ok() || operations().loop()->now() >= head().deadline) return conclude();
+    if (auto next = runs_.next_search(); !next.empty()) return search_for(std::move(next));
+    std::optional<SearchPart> tail = runs_.stored_tail();
+    if (!tail || search.nodes().slots.size() == 1) return conclude();
+    // Only of the first part of a search do the nodes say whether many conversations share it.
+    tail_search_ = ClusterSearch::start(context(), head(), query_for({*std::move(tail)}),
+                                        [this](ClusterSearch*) { conclude(); });
+  }
+
+  /// The last stored chunk of a prompt chooses its home. Nullopt: the first search has that chunk.
+  std::optional<uint32_t> home_by_chunks(const ChunkKey& seed) const {
+    Searches later(searches_.begin() + 1, searches_.end());
+    if (tail_search_ != nullptr) later.push_back(tail_search_);
+    std::erase_if(
+        later, [](const auto& each) { return !each->status().ok() || each->lead().depth() == 0; });
+    if (later.empty() || !runs_.ends_in_chunks()) return std::nullopt;
+    const ClusterSearch& last = *later.back();
+    const std::vector<Candidate>& nodes = last.nodes().candidates;
+    const auto home = plan_prompt(nodes, last.parts()[0].keys, last.lead(), seed).home;
+    return home ? index_of(searches_.front()->nodes().candidates, nodes[*home].id) : std::nullopt;
+  }
+
+  void conclude() {
+    const ClusterSearch& search = *searches_.front();
     Completion out;
-    out.status = search.status();
-    ChunkInfos chunks = chunk_infos(search.parts(), search.infos(), options_.form);
-    out.keys = chunks.infos;
-    out.lease = search.lease();
+    out.status = status_;
+    // These infos include the cold parts already.
+    ChunkInfos chunks = chunk_infos(runs_.parts(), runs_.infos(), KvForm::hot);
+    out.keys = std::move(chunks.infos);
+    out.runs = runs_.stored();
+    for (const auto& each : searches_)
+      out.lease = operations().grants().bundle({out.lease, each->lease()});
+    remember_holders_of_runs(search);
     if (match_) apply_prefix_rule(search, &out);
     // A lease of chunks that do not make up a prefix has no use.
     if (match_ && out.longest == 0)
@@ -75,12 +149,33 @@ class RoutedLookup final : public RoutedOp {
     operations().counters()->misses.add(static_cast<uint64_t>(
         std::count_if(out.keys.begin(), out.keys.end(),
                       [](const KeyInfo& info) { return info.code == StatusCode::kNotFound; })));
-    name_holders(search, &out.place);
-    operations().counters()->cold_missing.add(chunks.cold_missing);
+    name_holders(searches_, &out.place);
     if (match_) chunks.usable = out.longest;
     // The library's own lookups ask for sizes. Their keys are no prompt.
     if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out.place);
     finish(std::move(out));
+  }
+
+  /// The chunks of the prompt's first part for each key that the first search has of it.
+  uint32_t lead_chunks() const {
+    const auto& runs = runs_.parts()[0].runs.info;
+    return runs == nullptr || runs_.stored().empty() ? 1 : runs->run_chunks;
+  }
+
+  /// Client::estimate() asks for the node of each chunk.
+  void remember_holders_of_runs(const ClusterSearch& search) {
+    const size_t each = lead_chunks();
+    if (each == 1 || search.nodes().slots.size() == 1) return;
+    for (size_t run = 0; run < runs_.stored().size(); ++run) {
+      if (!runs_.stored()[run]) continue;
+      context().places->set_holders(std::span(runs_.parts()[0].keys).subspan(run * each, each),
+                                    std::vector(each, search.nodes().slots[search.holders()[run]]));
+    }
+  }
+
+  /// The searches whose objects the prompt goes on using.
+  std::span<const std::shared_ptr<ClusterSearch>> lasting() const {
+    return std::span(searches_).first(runs_.has_single_run() ? searches_.size() : 1);
   }
 
   void place(const ClusterSearch& search, const ChunkInfos& chunks, PromptPlace* out) {
@@ -92,8 +187,10 @@ class RoutedLookup final : public RoutedOp {
       return report(
           search, holder != ClusterSearch::kNoNode ? holder : nodes.owner_of(lead.keys[0]), chunks);
     }
-    const ChunkKey seed = options_.seed != 0 ? key_of_seed(options_.seed) : lead.keys.back();
-    const PromptPlan plan = plan_prompt(nodes.candidates, lead.keys, search.lead(), seed);
+    const ChunkKey seed =
+        options_.seed != 0 ? key_of_seed(options_.seed) : runs_.parts()[0].keys.back();
+    const PromptPlan plan =
+        plan_prompt(nodes.candidates, lead.keys, search.lead(), seed, home_by_chunks(seed));
     if (!plan.home) return;
     out->home = nodes.candidates[*plan.home].id;
     for (const SearchPart& part : search.parts()) {
@@ -107,6 +204,10 @@ class RoutedLookup final : public RoutedOp {
     report(search, *plan.home, chunks);
     if (!context().copy) return;
     for (const PrefixCopy& copy : plan.copies) ask_for(search, copy);
+    for (const auto& single : lasting().subspan(1)) {
+      const auto home = index_of(single->nodes().candidates, out->home);
+      if (home && single->status().ok()) ask_for(*single, {*home, single->lead().prefix()});
+    }
   }
 
   void ask_for(const ClusterSearch& search, const PrefixCopy& copy) {
@@ -141,30 +242,32 @@ class RoutedLookup final : public RoutedOp {
           std::span(lead.keys).first(std::min<size_t>(lead.keys.size(), kKeysPerRequestMax))));
       return operations().send_hint(lead.ns, slot, MessageKind::lookup_request, &counted);
     }
-    const size_t blocks = std::clamp<size_t>(
-        lead.keys.size() * kNamesPerPromptMax / search.infos().size(), 1, lead.keys.size());
+    size_t names = 0;
+    for (const auto& each : lasting()) names += each->infos().size();
     proto::PromptUsed message;
     std::vector<NamespaceId> namespaces;
-    for (const SearchPart& part : search.parts()) {
-      proto::PromptUsed::Part* const its = message.add_parts();
-      namespaces.push_back(part.ns);
-      its->set_trailing(part.trailing);
-      its->set_cold(part.cold);
-      const size_t count = std::min(part.keys_for(lead, blocks), kNamesPerPromptMax);
-      for (const ChunkKey& key : std::span(part.keys).first(count)) {
-        its->mutable_names()->append(reinterpret_cast<const char*>(key.digest.data()), kNameBytes);
-      }
+    for (const auto& each : lasting()) add_names(each->parts(), names, &message, &namespaces);
+    const size_t blocks = message.parts(0).names().size() / kNameBytes;
+    const uint32_t run_chunks = lead_chunks();
+    message.set_usable(chunks.usable / run_chunks);
+    if (run_chunks > 1) {
+      message.set_run_blocks(run_chunks);
+      message.set_asked_blocks(static_cast<uint32_t>(runs_.parts()[0].keys.size()));
+      message.set_usable_blocks(chunks.usable);
     }
-    message.set_usable(chunks.usable);
     options_.form == KvForm::hot ? message.set_hot_blocks(chunks.coded)
                                  : message.set_exact_blocks(chunks.coded);
     message.set_bytes_saved(chunks.bytes_saved);
     uint32_t here = 0;
-    while (here < message.usable() && search.holds(node, here)) ++here;
+    // Single chunks in place of a run count as here, because the home gets a copy.
+    const auto is_here = [&](uint32_t key) {
+      return search.holds(node, key) || (run_chunks > 1 && !runs_.stored()[key]);
+    };
+    while (here < std::min<size_t>(message.usable(), lead.keys.size()) && is_here(here)) ++here;
     message.set_here(here);
     for (size_t tier = 0; tier < kTierCount; ++tier) message.add_found(0);
-    for (const KeyInfo& info : std::span(chunks.infos).first(blocks)) {
-      const int tier = std::countr_zero(info.tiers);
+    for (size_t block = 0; block < blocks; ++block) {
+      const int tier = std::countr_zero(runs_.infos()[block * run_chunks].tiers);
       if (tier < message.found_size()) message.set_found(tier, message.found(tier) + 1);
     }
     message.set_prompt_tokens(options_.prompt_tokens);
@@ -174,10 +277,12 @@ class RoutedLookup final : public RoutedOp {
     operations().send_prompt_used(slot, std::move(namespaces), std::move(message));
   }
 
-  std::vector<SearchPart> parts_;
+  PromptRuns runs_;
   const PromptOptions options_;
   const bool match_;
-  std::shared_ptr<ClusterSearch> search_;
+  Searches searches_;
+  std::shared_ptr<ClusterSearch> tail_search_;
+  Status status_;
 };
 }  // namespace
 

@@ -3,6 +3,7 @@
 #pragma once
 #include <memory>
 
+#include "client/session/shared_region.h"
 #include "client/terrace.h"
 #include "transport/rdma/rdma_transport.h"
 #include "transport/shm/shm_transport.h"
@@ -18,17 +19,19 @@ struct ClientTransports {
                    IoThreads* io_threads)
       : tcp(loop, handler, {.io_threads = io_threads}),
         shm(loop, handler, {.io_threads = io_threads, .second_thread = config.io_threads == 0},
-            nullptr),
+            &shared),
         all(loop) {
     all.add(TransportKind::tcp, &tcp);
     all.add(TransportKind::shm, &shm);
     if (config.data_path != DataPath::rdma) return;
-    StatusOr<std::unique_ptr<RdmaTransport>> made = RdmaTransport::create(loop, handler, {});
+    StatusOr<std::unique_ptr<RdmaTransport>> made =
+        RdmaTransport::create(loop, handler, rdma_options_for(config.rdma_devices));
     rdma_status = made.status();
     if (!made.ok()) return;
     rdma = *std::move(made);
     all.add(TransportKind::rdma, rdma.get());
   }
+  SharedRegion shared;
   TcpTransport tcp;
   ShmTransport shm;
   std::unique_ptr<RdmaTransport> rdma;  // null: not requested, or unavailable

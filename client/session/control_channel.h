@@ -33,6 +33,8 @@ struct SessionOffer {
   bool takes_prompts = false;  // it knows the messages of version 0.2
   bool takes_prefetch = false;
   bool takes_packed_fetch = false;
+  bool maps_save_ring = false;
+  uint32_t rdma_paths_max = 4;
   bool joins = false;                  // it is a member of a cluster, or will be
   std::optional<ClusterView> cluster;  // if it has a newer one than the client
 };

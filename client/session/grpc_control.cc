@@ -82,6 +82,8 @@ class GrpcControl final : public ControlChannel {
     offer.takes_prompts = reply.takes_prompts();
     offer.takes_prefetch = reply.takes_prefetch();
     offer.takes_packed_fetch = reply.takes_packed_fetch();
+    offer.maps_save_ring = reply.maps_save_ring();
+    if (reply.rdma_paths_max() > 0) offer.rdma_paths_max = reply.rdma_paths_max();
     offer.joins = reply.joins();
     if (reply.has_cluster()) {
       TERRACE_ASSIGN_OR_RETURN(offer.cluster, unpack_cluster_view(reply.cluster()));

@@ -1,5 +1,7 @@
 #include "client/session/namespaces.h"
 
+#include <algorithm>
+
 #include "base/limits.h"
 #include "client/coded/planes.h"
 
@@ -13,6 +15,22 @@ void add_starts(const std::vector<uint16_t>& position, ObjectShape* shape) {
     shape->section_starts.push_back(shape->section_starts.back() + section.bytes);
     shape->section_layer.push_back(position[section.layer]);
   }
+}
+
+std::vector<CodedPlane> planes_of_run(const NamespaceInfo& single, uint32_t chunks) {
+  const std::vector<uint64_t>& starts = single.chunk_shape->section_starts;
+  std::vector<CodedPlane> planes;
+  for (uint32_t chunk = 0; chunk < chunks; ++chunk) {
+    for (CodedPlane plane : single.codec->planes()) {
+      const auto end = std::ranges::upper_bound(starts, plane.offset);
+      const uint64_t begin = *std::prev(end);
+      plane.offset += (chunks - 1) * begin + chunk * (*end - begin);
+      plane.first_token += chunk * single.codec->score_tokens();
+      planes.push_back(plane);
+    }
+  }
+  std::ranges::stable_sort(planes, {}, &CodedPlane::offset);
+  return planes;
 }
 }  // namespace
 
@@ -60,6 +78,30 @@ StatusOr<NamespaceInfo> coded_info_of(const std::string& name, const Fingerprint
   NamespaceInfo info = info_of(name, coded_fingerprint(fingerprint, all));
   info.chunk_shape = chunk;
   info.codec = std::make_shared<const ChunkCodec>(std::move(all), chunk->bytes());
+  return info;
+}
+
+StatusOr<NamespaceInfo> info_of_runs(const NamespaceInfo& single, uint32_t chunks) {
+  constexpr uint32_t kChunksMax = 1024;
+  const uint64_t tokens = uint64_t{single.tokens_per_chunk} * chunks;
+  if (chunks < 2 || chunks > kChunksMax || tokens == 0 || tokens > UINT32_MAX ||
+      single.chunk_shape->bytes() * chunks > kObjectBytesMax) {
+    return error(StatusCode::kInvalidArgument,
+                 "runs of " + std::to_string(chunks) + " chunks of namespace \"" + single.name +
+                     "\"; a run has 2 to " + std::to_string(kChunksMax) +
+                     " chunks with tokens_per_chunk, and at most 1 GiB");
+  }
+  TERRACE_ASSIGN_OR_RETURN(Fingerprint fingerprint, parse_fingerprint(single.canonical));
+  fingerprint.engine_layout = layout_of_runs(single.digest);
+  fingerprint.geometry.tokens_per_chunk *= chunks;
+  NamespaceInfo info = info_of(single.name + "-runs-" + std::to_string(chunks), fingerprint);
+  info.run_chunks = chunks;
+  if (single.codec == nullptr) return info;
+  ObjectShape shape = *single.chunk_shape;
+  for (SectionSpec& section : shape.sections) section.bytes *= chunks;
+  for (uint64_t& start : shape.section_starts) start *= chunks;
+  info.codec = std::make_shared<const ChunkCodec>(planes_of_run(single, chunks), shape.bytes());
+  info.chunk_shape = std::make_shared<const ObjectShape>(std::move(shape));
   return info;
 }
 
@@ -141,6 +183,17 @@ void OpenedNamespaces::set_remote_id(NamespaceId ns, uint32_t node, StatusOr<uin
   const auto found = entries_.find(ns);
   if (found != entries_.end())
     found->second.remote_ids.insert_or_assign(node, std::move(remote_id));
+}
+
+void OpenedNamespaces::set_runs(NamespaceId ns, NamespaceId runs) {
+  const std::lock_guard lock(mutex_);
+  entries_.at(ns).runs = {runs, entries_.at(runs).info};
+}
+
+OpenedNamespaces::Listed OpenedNamespaces::runs_of(NamespaceId ns) const {
+  const std::lock_guard lock(mutex_);
+  const auto found = entries_.find(ns);
+  return found == entries_.end() ? Listed() : found->second.runs;
 }
 
 std::vector<OpenedNamespaces::Listed> OpenedNamespaces::all() const {

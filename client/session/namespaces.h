@@ -41,11 +41,18 @@ struct NamespaceInfo {
   /// Of a chunk in the engine's pool. In a coded namespace `shape` is raw; else the two are equal.
   std::shared_ptr<const ObjectShape> chunk_shape;
   std::shared_ptr<const ChunkCodec> codec;  // null: the namespace is not coded
+  uint32_t run_chunks = 1;                  // in a namespace of runs: the chunks of each
 };
 NamespaceInfo info_of(const std::string& name, const Fingerprint& fingerprint);
 /// As in Client::open_coded_namespace(). The fingerprint is valid.
 StatusOr<NamespaceInfo> coded_info_of(const std::string& name, const Fingerprint& fingerprint,
                                       std::span<const CodedPlane> planes);
+/// Fingerprint::engine_layout of the runs of the namespace with this digest.
+inline std::string layout_of_runs(const ChunkKey& digest) {
+  return "runs of " + digest.hex();
+}
+/// As in Client::open_runs(). Each section of a run has that section of its chunks, in their order.
+StatusOr<NamespaceInfo> info_of_runs(const NamespaceInfo& single, uint32_t chunks);
 /// The same namespace with the shape of its layer inputs, `token_bytes` for one token and layer; 0:
 /// returns `chunks`. kInvalidArgument: a namespace of raw objects, or an object that would be too
 /// large.
@@ -72,11 +79,16 @@ class OpenedNamespaces {
     std::shared_ptr<const NamespaceInfo> info;
   };
   std::vector<Listed> all() const;
+  /// Both are open.
+  void set_runs(NamespaceId ns, NamespaceId runs);
+  /// The namespace with the runs of `ns`. Its info is null if there is none.
+  Listed runs_of(NamespaceId ns) const;
 
  private:
   struct Entry {
     std::shared_ptr<const NamespaceInfo> info;
     std::map<uint32_t, StatusOr<uint32_t>> remote_ids;  // by node
+    Listed runs{};
   };
   /// The namespace's id, or a new one: `wished`, unless another namespace has it. Under mutex_.
   NamespaceId id_of(std::shared_ptr<const NamespaceInfo> info, uint32_t wished);

@@ -43,6 +43,11 @@ class NodeLinks {
   void quiesce(uint32_t node, uint64_t tag, Op* op) {
     transports_->all.quiesce(peer(node), tag, op);
   }
+  /// Lets the node map the region, once for a session. False: it reads through the transport.
+  bool share(uint32_t node, RegionId region) {
+    return transports_->shared.is(region) && session(node).maps_save_ring() &&
+           transports_->shm.lend(peer(node), transports_->shared.memory());
+  }
   /// A memory file that the node lent this session; null: none.
   std::shared_ptr<const ShmMapping> lent_file(uint32_t node, uint64_t file) const {
     return transports_->shm.mapping(peer(node), file);

@@ -193,7 +193,7 @@ void NodeSession::exchange_queue_pairs() {
   trying_ = DataPath::rdma;
   RdmaTransport* const rdma = parts_.transports->rdma.get();
   if (rdma == nullptr) return failed(parts_.transports->rdma_status);
-  const auto local = rdma->open(offer_.secret);
+  const auto local = rdma->open(offer_.secret, offer_.rdma_paths_max);
   if (!local.ok()) return failed(local.status());
   peer_ = local->peer;
   const Nanos timeout = connect_by_ - parts_.loop->now();
@@ -244,6 +244,7 @@ void NodeSession::connected(Status result) {
   takes_prompts_ = offer_.takes_prompts;
   takes_prefetch_ = offer_.takes_prefetch;
   takes_packed_fetch_ = offer_.takes_packed_fetch;
+  maps_save_ring_ = offer_.maps_save_ring;
   joins_ = offer_.joins;
   local_.store(trying_ == DataPath::shm, std::memory_order_relaxed);
   was_up_.store(true, std::memory_order_relaxed);

@@ -97,6 +97,7 @@ class NodeSession {
   bool takes_prompts() const { return takes_prompts_; }
   bool takes_prefetch() const { return takes_prefetch_; }
   bool takes_packed_fetch() const { return takes_packed_fetch_; }
+  bool maps_save_ring() const { return maps_save_ring_; }
   bool joins() const { return joins_; }
   /// Records that an operation begun at `begun` has expired.
   void record_expiry(Nanos begun);
@@ -147,6 +148,7 @@ class NodeSession {
   std::atomic<bool> was_up_{false}, late_{false}, local_{false};
   bool active_ = false;  // an attempt, a peer or a retry is under way, also for a while when idle
   bool takes_prompts_ = false, takes_prefetch_ = false, takes_packed_fetch_ = false, joins_ = false;
+  bool maps_save_ring_ = false;
   uint32_t uses_ = 0;
   Nanos last_used_{0};
   Timer retry_;

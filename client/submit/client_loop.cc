@@ -92,10 +92,9 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
   loop_ = loop->get();
   options.poll_for = Nanos(0);
   options.mailbox_tasks_max = Loop::Options().mailbox_tasks_max;
-  const auto connections =
-      static_cast<uint32_t>(tables_.config.endpoints.size()) * tables_.config.data_connections;
   const auto io_threads =
-      IoThreads::start_for(tables_.config.io_threads, connections, options, &tables_.clock);
+      IoThreads::start(client_io_threads_for(tables_.config.io_threads, count_cpus(options.cpus)),
+                       options, &tables_.clock);
   if (!io_threads.ok()) return started->set_value(io_threads.status());
   {
     std::shared_ptr<SlabOpener> slabs = tables_.config.accelerator;

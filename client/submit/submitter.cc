@@ -134,22 +134,20 @@ StatusOr<OpId> Submitter::submit_routed(std::shared_ptr<RoutedOp> op, NamespaceI
 StatusOr<OpId> Submitter::submit_search(std::span<const PromptPart> parts,
                                         const PromptOptions& options, SearchKind kind) {
   std::vector<SearchPart> own;
+  size_t coded = 0;
   for (const PromptPart& part : parts) {
     TERRACE_ASSIGN_OR_RETURN(const Info info, tables_.namespaces.find(part.ns));
+    if (part.keys.empty()) continue;  // it adds nothing to the result
     own.push_back(
         {part.ns, {part.keys.begin(), part.keys.end()}, part.trailing, info->tokens_per_chunk});
-    if (kind != SearchKind::prompt || info->codec == nullptr) continue;
+    if (kind != SearchKind::prompt) continue;
+    if (part.trailing == 0) own.back().runs = tables_.namespaces.runs_of(part.ns);
+    if (info->codec == nullptr) continue;
     own.back().whole_bytes = info->codec->chunk_bytes();
-    SearchPart cold = own.back();
-    for (ChunkKey& key : cold.keys) key = cold_key(key);
-    cold.cold = true;
-    if (options.form == KvForm::hot) cold.trailing = 1;
-    own.push_back(std::move(cold));
+    ++coded;
   }
-  // A part without keys adds nothing to the result.
-  std::erase_if(own, [](const SearchPart& part) { return part.keys.empty(); });
   TERRACE_RETURN_IF_ERROR(check_count("lookup_prompt, parts with coded ones counted twice",
-                                      own.size(), kPromptPartsMax));
+                                      own.size() + coded, kPromptPartsMax));
   return submit_routed(make_routed_lookup(std::move(own), options, kind), parts[0].ns, options);
 }
 
@@ -256,19 +254,20 @@ StatusOr<OpId> Submitter::list(NamespaceId ns, const std::string& cursor, uint32
 }
 
 StatusOr<OpId> Submitter::view(NamespaceId ns, std::span<const ChunkKey> keys,
-                               const OpOptions& options, bool device) {
+                               const OpOptions& options, Tier tier) {
   TERRACE_ASSIGN_OR_RETURN(const std::optional<uint32_t> slot, direct_slot(options));
-  if (device && tables_.config.accelerator == nullptr && tables_.config.device == nullptr) {
+  if (tier == Tier::hbm && tables_.config.accelerator == nullptr &&
+      tables_.config.device == nullptr) {
     return error(StatusCode::kFailedPrecondition,
                  "device_view: ClientConfig::accelerator is not set");
   }
   TERRACE_RETURN_IF_ERROR(check_count("view, keys", keys.size(), kKeysPerRequestMax));
   TERRACE_ASSIGN_OR_RETURN(const Info info, tables_.namespaces.find(ns));
   if (slot)
-    return submit(make_view(keys, device, options.place.home != kAnyNode), *slot, ns, options);
+    return submit(make_view(keys, tier, options.place.home != kAnyNode), *slot, ns, options);
   TransferWork work = work_of_keys(keys, info->tokens_per_chunk, options.place,
-                                   [device](std::span<const ChunkKey> some, bool looked_up) {
-                                     return make_view(some, device, looked_up);
+                                   [tier](std::span<const ChunkKey> some, bool looked_up) {
+                                     return make_view(some, tier, looked_up);
                                    });
   return submit_routed(make_routed_read(std::move(work), ReadKind::views, false), ns, options);
 }
@@ -387,6 +386,12 @@ StatusOr<RegionId> Submitter::register_memory(std::span<std::byte> memory) {
   return registering->wait(std::max<Nanos>(tables_.config.open_timeout, pinning));
 }
 
+void Submitter::share_region(RegionId region, std::span<std::byte> memory, Fd file) {
+  loop_.post_with_retry([this, region, memory, own = std::make_shared<Fd>(std::move(file))] {
+    loop_.transports().shared.set(region, memory, std::move(*own));
+  });
+}
+
 Status Submitter::unregister_memory(RegionId region) {
   TERRACE_RETURN_IF_ERROR(loop_.check_usable());
   TERRACE_RETURN_IF_ERROR(tables_.regions.begin_remove(region));
@@ -463,13 +468,16 @@ void Submitter::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tok
   (void)loop_.post([this, ns, last, tokens] { loop_.routed().report_output(ns, last, tokens); });
 }
 
-void Submitter::release_view(ViewId view) {
+void Submitter::release_views(std::span<const ViewId> views) {
   if (!loop_.in_this_process()) return;
   // When a client closes, its nodes release all of its views. Then only the mapping is released
   // here.
-  const std::shared_ptr<const Views::Held> held = tables_.views.release(view);
-  if (held == nullptr || !loop_.check_usable().ok()) return;
-  loop_.post_with_retry([this, held] { loop_.operations().grants().release_view(*held); });
+  std::vector<std::shared_ptr<const Views::Held>> held;
+  for (const ViewId view : views) {
+    if (auto one = tables_.views.release(view)) held.push_back(std::move(one));
+  }
+  if (held.empty() || !loop_.check_usable().ok()) return;
+  loop_.post_with_retry([this, held] { loop_.operations().grants().release_views(held); });
 }
 
 std::vector<bool> Submitter::on_this_host(const BlockBatch& batch) const {

@@ -39,15 +39,17 @@ class Submitter {
   StatusOr<OpId> list(NamespaceId ns, const std::string& cursor, uint32_t limit,
                       const OpOptions& options);
   StatusOr<OpId> view(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options,
-                      bool device);
+                      Tier tier);
   Status source_ready(OpId put, uint32_t item, uint32_t first, uint32_t count);
   void cancel(OpId op);
   void release(LeaseId lease);
   void touch(NamespaceId ns, std::span<const ChunkKey> keys);
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
-  void release_view(ViewId view);
+  void release_views(std::span<const ViewId> views);
 
+  /// As SharedRegion::set().
+  void share_region(RegionId region, std::span<std::byte> memory, Fd file);
   /// kFailedPrecondition: forked or closed. kUnavailable: all nodes are skipped. kInvalidArgument.
   Status check_submit(const OpOptions& options) const;
   const OpenedNamespaces& namespaces() const { return tables_.namespaces; }

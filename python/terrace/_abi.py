@@ -60,6 +60,7 @@ class Config(Structure):
         ("only_endpoints", c_uint32),
         ("node_patience_ms", c_uint32),
         ("copy_buffer_bytes", c_int64),
+        ("rdma_devices", c_char_p),
     ]
 
 
@@ -134,6 +135,8 @@ class Objects(Structure):
         ("place", Place),
         ("parent", c_char_p),
         ("coding", POINTER(Coding)),
+        ("runs", c_char_p),
+        ("run_count", c_size_t),
     ]
 
 
@@ -175,6 +178,8 @@ class Result(Structure):
         ("tier_bytes", c_uint64 * 4),
         ("elapsed_ns", c_uint64),
         ("place", Place),
+        ("runs", c_void_p),
+        ("run_count", c_size_t),
     ]
 
 
@@ -459,6 +464,8 @@ LAYER = Struct("HHHBBIiI")
 SEGMENT = Struct("QQQHHI")
 # object_offset, address, bytes
 FRAGMENT = Struct("QQQ")
+# key, first
+RUN = Struct("32sq")
 # code, tiers, bytes, load_us
 KEY_INFO = Struct("iIQQ")
 # ns, objects
@@ -526,6 +533,7 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_get_statistics": (None, [c_void_p, POINTER(Statistics)]),
     "terrace_nodes": (c_size_t, [c_void_p, POINTER(POINTER(Node))]),
     "terrace_nodes_free": (None, [POINTER(Node)]),
+    "terrace_open_runs": (c_int32, [c_void_p, c_uint32, c_uint32, c_void_p]),
     "terrace_load_blocks": (
         c_int32,
         [c_void_p, c_char_p, c_size_t, POINTER(BlockOptions), c_void_p],

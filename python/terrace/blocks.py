@@ -40,12 +40,17 @@ class Blocks:
     form: str = "exact"  # or "hot" or "auto": KvForm in client/hot_cold.h
     exact_ends: tuple[int, int] = (0, 0)  # a "hot" load takes so many first and last keys exactly
     scores: Scores | None = None  # of a save
+    # After Namespace.open_runs(). Of each run: its key, and where in `keys` it begins.
+    # In a load, a run may begin before the first key and end behind the last one.
+    runs: Sequence[tuple[bytes, int]] = ()
 
 
 def objects_of(batch: Blocks) -> _abi.Objects:
     """A terrace_objects that keeps alive what it points to, without what only describes a save."""
     objects, _ = _paged(batch.keys, batch.pool, batch.ids)
     _locate(objects, batch.place, batch.parent)
+    objects.runs = b"".join(_abi.RUN.pack(*run) for run in batch.runs)
+    objects.run_count = len(batch.runs)
     objects.coding = ctypes.pointer(
         pack_coding(batch.form, batch.exact_ends, batch.scores, objects.count)
     )

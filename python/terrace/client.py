@@ -57,7 +57,7 @@ class Client(Connection):
     nodes. Each text option that is None comes from the environment: TERRACE_ENDPOINTS,
     TERRACE_TENANT, TERRACE_TOKEN, TERRACE_TOKEN_FILE, TERRACE_NAME, TERRACE_DATA_PATH,
     TERRACE_TLS_CA_FILE, TERRACE_TLS_CERTIFICATE_FILE, TERRACE_TLS_KEY_FILE, TERRACE_TLS_NAME,
-    TERRACE_RATES_FILE. Times are in seconds.
+    TERRACE_RATES_FILE, TERRACE_RDMA_DEVICES. Times are in seconds.
 
     Take the result of every operation: with Operation.wait(), with await, or with poll(). Until
     then the client keeps the operation's buffers alive.
@@ -90,6 +90,7 @@ class Client(Connection):
         follow_cluster: bool = True,
         node_patience: float = 0.04,
         copy_buffer_bytes: int = 64 << 20,
+        rdma_devices: str | None = None,
     ) -> None:
         """`device` holds the pools of load_blocks() and save_blocks(): "cpu", "cuda:N", or "test",
         which is host memory that behaves like a GPU at its worst. The rings are pinned memory for
@@ -120,6 +121,7 @@ class Client(Connection):
             tls_key_file=_setting(tls_key_file, "TLS_KEY_FILE"),
             tls_name=_setting(tls_name, "TLS_NAME"),
             rates_file=_setting(rates_file, "RATES_FILE"),
+            rdma_devices=_setting(rdma_devices, "RDMA_DEVICES"),
             io_threads=io_threads,
             data_path=number_of("data_path", data_path_of(data_path), DATA_PATHS),
             data_connections=data_connections,

@@ -6,7 +6,7 @@ import builtins
 import ctypes
 from array import array
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from terrace import _abi
 from terrace._library import KEY_BYTES, check, number_of
@@ -69,6 +69,20 @@ class Namespace:
         self.fingerprint = fingerprint
         self.id = id_
         self.planes: Sequence[CodedPlane] | None = None  # as given to Client.coded_namespace()
+        self.runs: Namespace | None = None  # after open_runs()
+
+    def open_runs(self, chunks: int) -> Namespace:
+        """Opens the namespace in which so many consecutive chunks of a prompt are one object, a
+        run. A run begins at a multiple of `chunks`, and has the key that its last chunk has here.
+        From now on Client.lookup_prompt() also finds runs, and Blocks may name them. Blocks and
+        raises as Client.namespace(). Other clients open the runs in this way too, not by name."""
+        id_ = ctypes.c_uint32()
+        check(self.client._call("open_runs", self.id, chunks, ctypes.byref(id_)))
+        long = replace(
+            self.fingerprint, tokens_per_chunk=chunks * self.fingerprint.tokens_per_chunk
+        )
+        self.runs = Namespace(self.client, f"{self.name}-runs-{chunks}", long, id_.value)
+        return self.runs
 
     def prefix_keys(self, tokens: Sequence[int], shard: int = 0, extra: bytes = b"") -> bytes:
         """The keys of the full chunks of a token sequence. `shard` is the tensor-parallel rank,
@@ -164,11 +178,13 @@ class Namespace:
         deadline: float | None = None,
         place: Place | None = None,
         by_object: bool = False,
+        offsets: Sequence[int] = (),
     ) -> Operation:
         """Loads each object into its buffer, or into its list of buffers. `place`: Result.place of
         their prompt's lookup, if another client made it. by_object: the engine waits for no layer
-        before the end, which is faster for small planes."""
-        objects, held, _keep = self._objects(keys, buffers, writable=True)
+        before the end, which is faster for small planes. `offsets`: the first byte to load of each
+        object; none: 0."""
+        objects, held, _keep = self._objects(keys, buffers, writable=True, offsets=offsets)
         _locate(objects, place)
         options = _options(deadline, lease=lease, by_object=by_object)
         return self._submit("fetch", held, ctypes.byref(objects), options)
@@ -285,22 +301,30 @@ class Namespace:
         return self.client._submit(name, held, self.id, *arguments)
 
     def _objects(
-        self, keys: bytes, buffers: Sequence[Buffer | builtins.list[Buffer]], *, writable: bool
+        self,
+        keys: bytes,
+        buffers: Sequence[Buffer | builtins.list[Buffer]],
+        *,
+        writable: bool,
+        offsets: Sequence[int] = (),
     ) -> tuple[_abi.Objects, Held, builtins.list[object]]:
         if len(buffers) != count_keys(keys):
             raise ValueError(f"{len(buffers)} buffers for {count_keys(keys)} keys")
         held, counts = Held(), array("I", [1]) * len(buffers)
         flat: builtins.list[int] = []
+        firsts = _numbers("Q", offsets or [0] * len(buffers), len(buffers), "offsets")
         for i, buffer in enumerate(buffers):
+            offset = firsts[i]
             if type(buffer) is tuple:  # what engines pass for thousands of blocks
                 address, length = buffer
-                flat += 0, address, length
+                flat += offset, address, length
                 continue
-            offset = 0
             parts = parts_of(buffer)
             counts[i] = len(parts)
             for part in parts:
-                address, length = held.address_of(part, writable=writable)
+                address, length = (
+                    part if type(part) is tuple else held.address_of(part, writable=writable)
+                )
                 flat += offset, address, length
                 offset += length
         fragments = array("Q", flat)

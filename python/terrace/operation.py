@@ -69,6 +69,8 @@ class Result:
         self.longest: int = from_.longest  # match: chunks of the longest prefix
         # match: [i] != 0: i + 1 chunks can be restored
         self.restorable = ctypes.string_at(from_.restorable, from_.chunks) if from_.chunks else b""
+        # lookup_prompt: [i] != 0: the prompt's run i is stored as a run
+        self.runs = ctypes.string_at(from_.runs, from_.run_count) if from_.run_count else b""
         self.lease: int = from_.lease
         self.entries = _entries(from_)
         self.cursor: str = from_.cursor.decode()  # list: empty only at the end

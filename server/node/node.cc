@@ -158,9 +158,10 @@ Status Node::Core::start() {
 }
 
 Status Node::Core::start_io_threads(Loop::Options options) {
+  const uint32_t threads = io_threads_for(config.io_threads, count_cpus(options.cpus));
+  config.size_for(threads);
   options.poll_for = Nanos(0);
-  TERRACE_ASSIGN_OR_RETURN(
-      io_threads, IoThreads::start_for(config.io_threads, kIoThreadsMax, options, machine_clock()));
+  TERRACE_ASSIGN_OR_RETURN(io_threads, IoThreads::start(threads, options, machine_clock()));
   return ok_status();
 }
 
@@ -259,7 +260,8 @@ Status Node::Core::open_ports() {
 }
 
 Status Node::Core::open_rdma() {
-  TERRACE_ASSIGN_OR_RETURN(rdma, RdmaTransport::create(loop.get(), router.get(), RdmaOptions()));
+  TERRACE_ASSIGN_OR_RETURN(
+      rdma, RdmaTransport::create(loop.get(), router.get(), rdma_options_for(config.rdma_devices)));
   transports->add(TransportKind::rdma, rdma.get());
   context.rdma = rdma.get();
   if (!store->staging_memory().empty()) rdma->expect_memory(store->staging_memory());

@@ -12,12 +12,12 @@
 namespace terrace {
 
 void add_pieces(std::span<const Extent> extents, uint64_t offset, std::span<const iovec> memory,
-                std::vector<IoPiece>* out) {
+                std::vector<IoPiece>* out, uint64_t request_bytes_max) {
   for (const iovec& run : memory) {
     auto* at = static_cast<std::byte*>(run.iov_base);
     for (const Extent& extent : slice(extents, offset, run.iov_len)) {
       for (uint64_t done = 0; done < extent.bytes();) {
-        const uint64_t bytes = std::min<uint64_t>(kMiB, extent.bytes() - done);
+        const uint64_t bytes = std::min(request_bytes_max, extent.bytes() - done);
         out->push_back({extent.offset() + done, {at, bytes}, extent.device});
         at += bytes;
         done += bytes;
@@ -120,7 +120,7 @@ ArenaCheck::ArenaCheck(ObjectHeader header, std::shared_ptr<ArenaSpace> space)
       space_(std::move(space)),
       layout_(space_->bytes() - ObjectLayout(0, header_).stored_bytes(), header_) {}
 
-Status ArenaCheck::step(uint64_t bytes, StoreMetrics* metrics) {
+Status ArenaCheck::step(uint64_t bytes, Counter* verified) {
   for (uint64_t done = 0; done < bytes && !over();) {
     const uint64_t section_bytes = header_.sections[section_].bytes;
     const uint64_t length = unit_bytes(section_bytes, unit_);
@@ -131,7 +131,7 @@ Status ArenaCheck::step(uint64_t bytes, StoreMetrics* metrics) {
     computed_.section = section_;
     computed_.first_unit = unit_;
     computed_.compute();
-    metrics->bytes_verified.add(length);
+    verified->add(length);
     if (length > 0 &&
         computed_.crcs.front() != header_.unit_crcs[layout_.first_unit(section_) + unit_]) {
       return error(StatusCode::kDataLoss, "object " + header_.key.hex() + " section " +

@@ -23,7 +23,7 @@ namespace terrace {
 /// Appends the requests that transfer [offset, offset + size of `memory`) of a stored object
 /// between `memory` and the device. Offset and sizes are multiples of 4 KiB.
 void add_pieces(std::span<const Extent> extents, uint64_t offset, std::span<const iovec> memory,
-                std::vector<IoPiece>* out);
+                std::vector<IoPiece>* out, uint64_t request_bytes_max = kMiB);
 
 /// The checksum of an encoded header in the object's row: CRC32C of all of it.
 inline uint32_t header_crc_of(std::span<const std::byte> encoded) {
@@ -69,7 +69,7 @@ class ArenaCheck {
   ArenaCheck(ObjectHeader header, std::shared_ptr<ArenaSpace> space);
   /// Verifies about `bytes` more, and counts them. kDataLoss names the section and unit that
   /// differ.
-  Status step(uint64_t bytes, StoreMetrics* metrics);
+  Status step(uint64_t bytes, Counter* verified);
   bool over() const { return section_ == header_.sections.size(); }
   /// The copy that is being verified.
   const ArenaSpace* space() const { return space_.get(); }

@@ -95,6 +95,7 @@ DiskDevice::~DiskDevice() {
     resizing_->through.get_future().wait();  // the caller may destroy the file next
     resizer_->give_up();
   }
+  for (const std::span<std::byte> memory : expected_) loop_->unregister_memory(memory);
   static auto* const kept = new IoList;  // reachable, so no leak is reported
   for (std::unique_ptr<Io>& io : late_) {
     io->device = nullptr;
@@ -104,27 +105,15 @@ DiskDevice::~DiskDevice() {
 }
 
 void DiskDevice::expect_memory(std::span<std::byte> memory) {
-  while (!memory.empty()) {
-    const std::span<std::byte> piece = memory.first(std::min<size_t>(memory.size(), kGiB));
-    const StatusOr<int> index = loop_->register_buffer(piece);
-    if (!index.ok()) return;  // requests that use the rest count as unregistered
-    const Registered fresh{piece.data(), piece.data() + piece.size(), *index};
-    const auto by_address = [](const Registered& a, const Registered& b) {
-      return a.begin < b.begin;
-    };
-    registered_.insert(std::upper_bound(registered_.begin(), registered_.end(), fresh, by_address),
-                       fresh);
-    memory = memory.subspan(piece.size());
-  }
+  loop_->register_memory(memory);
+  expected_.push_back(memory);
 }
 
 void DiskDevice::forget_memory(std::span<std::byte> memory) {
-  const std::byte* const begin = memory.data();
-  const std::byte* const end = begin + memory.size();
-  std::erase_if(registered_, [&](const Registered& buffer) {
-    if (buffer.end <= begin || buffer.begin >= end) return false;
-    loop_->unregister_buffer(buffer.index);
-    return true;
+  loop_->unregister_memory(memory);
+  std::erase_if(expected_, [memory](std::span<std::byte> each) {
+    return each.data() >= memory.data() &&
+           each.data() + each.size() <= memory.data() + memory.size();
   });
 }
 
@@ -249,23 +238,12 @@ void DiskDevice::submit(Io* io) {
   const uint64_t left = io->memory.size() - io->moved;
   const std::span<std::byte> rest = io->memory.subspan(
       static_cast<size_t>(io->moved), static_cast<size_t>(std::min(left, kRequestBytesMax)));
-  const int index = registered_index(rest);
-  if (index < 0) metrics_.unregistered.add();
+  if (!loop_->registered(rest)) metrics_.unregistered.add();
   if (io->kind == Kind::read) {
-    loop_->read(fd_, rest, io->offset + io->moved, io, index);
+    loop_->read(fd_, rest, io->offset + io->moved, io);
   } else {
-    loop_->write(fd_, rest, io->offset + io->moved, io, index);
+    loop_->write(fd_, rest, io->offset + io->moved, io);
   }
-}
-
-/// -1 if no registered buffer contains `memory`.
-int DiskDevice::registered_index(std::span<const std::byte> memory) const {
-  const auto after = std::upper_bound(
-      registered_.begin(), registered_.end(), memory.data(),
-      [](const std::byte* at, const Registered& buffer) { return at < buffer.begin; });
-  if (after == registered_.begin()) return -1;
-  const Registered& buffer = *std::prev(after);
-  return memory.data() + memory.size() <= buffer.end ? buffer.index : -1;
 }
 
 void DiskDevice::answered(Io* io, int32_t result) {

@@ -61,8 +61,8 @@ class DiskDevice final : public Device {
   void resize(uint64_t bytes, Op* op) override;
   void cancel_resize() override;
   uint64_t size_bytes() const override { return bytes_; }
-  /// Registers the memory with the loop's ring if the memlock limit allows. Requests may use other
-  /// memory too.
+  /// Registers the memory with the loop, once for all its devices, if the memlock limit allows.
+  /// Requests may use other memory too.
   void expect_memory(std::span<std::byte> memory) override;
   /// Unregisters the memory, so that the ring no longer holds the pages.
   void forget_memory(std::span<std::byte> memory) override;
@@ -82,11 +82,6 @@ class DiskDevice final : public Device {
     uint32_t in_flight_max = 0;
   };
   struct Resizing;
-  struct Registered {
-    const std::byte* begin;
-    const std::byte* end;
-    int index;
-  };
   Lane& lane_of(Kind kind) { return lanes_[kind == Kind::read ? 0 : 1]; }
   using IoList = std::list<std::unique_ptr<Io>>;
   void start(Kind kind, uint64_t offset, std::span<std::byte> memory, Op* op);
@@ -101,7 +96,6 @@ class DiskDevice final : public Device {
   void watch();
   void expire();
   void retry_blocked();
-  int registered_index(std::span<const std::byte> memory) const;
 
   const int fd_;
   uint64_t bytes_;
@@ -110,10 +104,10 @@ class DiskDevice final : public Device {
   DataFile* file_ = nullptr;
   FillGuard* guard_ = nullptr;
   std::array<Lane, 2> lanes_;
-  IoList running_;                      // in the kernel or blocked, oldest first
-  IoList late_;                         // timed out, still in the kernel
-  std::vector<Io*> blocked_;            // writes to a MiB that the filler is writing
-  std::vector<Registered> registered_;  // by address
+  IoList running_;                              // in the kernel or blocked, oldest first
+  IoList late_;                                 // timed out, still in the kernel
+  std::vector<Io*> blocked_;                    // writes to a MiB that the filler is writing
+  std::vector<std::span<std::byte>> expected_;  // its registration ends with this object
   uint32_t timeouts_in_row_ = 0;
   Nanos next_trial_{0};  // when the next request may test a hung device
   Released released_;

@@ -213,6 +213,9 @@ TEST_F(DiskDeviceTest, registered_memory_is_used_and_other_memory_works) {
   DiskDevice device(file.get(), 64 * 4096, loop_.get(), options_);
   device.expect_memory(memory_.span().subspan(8 * 4096, 8 * 4096));
   device.expect_memory(memory_.span().first(4 * 4096));
+  DiskDevice other(file.get(), 64 * 4096, loop_.get(), options_);
+  other.expect_memory(memory_.span().first(4 * 4096));
+  EXPECT_EQ(loop_->registrations(), 2u) << "devices share them";
   const auto copies = [&](size_t from, size_t to, size_t pages) {
     const std::span<std::byte> out = memory_.span().subspan(from * 4096, pages * 4096);
     const std::span<std::byte> in = memory_.span().subspan(to * 4096, pages * 4096);

@@ -9,17 +9,32 @@
 
 #include "base/check.h"
 #include "base/limits.h"
+#include "base/system/cpu.h"
 #include "base/system/machine_memory.h"
 #include "storage/dram/arena_recovery.h"
 #include "storage/dram/arena_slab.h"
 
 namespace terrace {
+namespace {
+
+/// Slabs in which an allocation may fail although they have enough free bytes. Then eviction frees
+/// more, so that the time does not grow with the arena.
+constexpr size_t kSlabsTriedMax = 32;
+
+/// Otherwise the kernel would fill one NUMA node first, and all loads would share its bandwidth.
+std::vector<uint32_t> nodes_for_slabs(const StoreConfig& config) {
+  if (config.numa_node) return {*config.numa_node};
+  std::vector<uint32_t> nodes = numa_nodes_of(cpus_of_this_thread());
+  if (nodes.size() < 2) nodes.clear();
+  return nodes;
+}
+}  // namespace
 
 Arena::Arena(const StoreConfig& config, const RetainedSlabs& retained)
-    : populate_(config.populate_memory),
+    : populate_threads_(config.populate_memory ? config.populate_threads : 0),
       lock_(config.lock_memory),
       huge_pages_(config.huge_pages),
-      numa_node_(config.numa_node),
+      numa_nodes_(nodes_for_slabs(config)),
       slab_bytes_(config.slab_size()),
       retention_(retained.keeper, retained.owner),
       worker_(retention_) {}
@@ -70,7 +85,27 @@ void Arena::add_part(ArenaSpace* space, uint32_t index, uint64_t bytes,
   space->parts_.push_back({index, bytes, slab.spaces.size(), std::move(extents)});
   slab.spaces.push_back(space);
   used_ += taken;
-  holdings_[static_cast<uint32_t>(slab.domain)].free -= taken;
+  room_changed(index, slab.space.free_bytes() + taken);
+}
+
+void Arena::room_changed(uint32_t index, uint64_t free_before) {
+  const ArenaSlab& slab = *slabs_[index];
+  if (slab.state != ArenaSlab::State::owned) return;
+  Holding& held = holdings_[static_cast<uint32_t>(slab.domain)];
+  held.free += slab.space.free_bytes() - free_before;
+  auto entry = held.by_room.extract({free_before, index});
+  entry.value().first = slab.space.free_bytes();
+  held.by_room.insert(std::move(entry));
+}
+
+/// The slabs over which an object may be spread.
+std::vector<uint32_t> Arena::emptiest(DomainId domain, uint64_t bytes) const {
+  std::vector<uint32_t> slabs;
+  for (const auto& [free, slab] : holding(domain).by_room) {
+    if (free < kMiB || slabs.size() == kSlabsTriedMax + bytes / kMiB) break;
+    slabs.push_back(slab);
+  }
+  return slabs;
 }
 
 bool Arena::take_part(ArenaSpace* space, uint32_t index, uint64_t bytes) {
@@ -83,12 +118,13 @@ bool Arena::take_part(ArenaSpace* space, uint32_t index, uint64_t bytes) {
 std::shared_ptr<ArenaSpace> Arena::allocate(DomainId domain, uint64_t bytes) {
   TERRACE_CHECK(domain != kNoDomain);
   auto space = std::shared_ptr<ArenaSpace>(new ArenaSpace(this, domain, bytes));
-  const std::vector<uint32_t>& own = holding(domain).slabs;
-  for (uint32_t slab : own) {
-    if (slab_free_bytes(slab) >= bytes && take_part(space.get(), slab, bytes)) return space;
+  size_t tried = 0;
+  for (const auto& [free, slab] : holding(domain).by_room) {
+    if (free < bytes || tried++ == kSlabsTriedMax) break;
+    if (take_part(space.get(), slab, bytes)) return space;
   }
-  if (own.size() > 1 && holding(domain).free >= bytes) {
-    if (spread(space.get(), own)) return space;
+  if (holding(domain).slabs.size() > 1 && holding(domain).free >= bytes) {
+    if (spread(space.get(), emptiest(domain, bytes))) return space;
     space = std::shared_ptr<ArenaSpace>(new ArenaSpace(this, domain, bytes));  // frees the parts
   }
   if (unowned_.empty()) return nullptr;
@@ -160,9 +196,7 @@ void Arena::free(ArenaSpace* space) {
     }
     slab.space.free(part.extents, part.bytes);
     used_ -= bytes;
-    if (slab.state == ArenaSlab::State::owned) {
-      holdings_[static_cast<uint32_t>(slab.domain)].free += bytes;
-    }
+    room_changed(part.slab, slab.space.free_bytes() - bytes);
   }
 }
 

@@ -13,6 +13,7 @@
 #include <deque>
 #include <memory>
 #include <optional>
+#include <set>
 #include <span>
 #include <unordered_map>
 #include <vector>
@@ -78,6 +79,7 @@ class Arena {
     std::vector<uint32_t> slabs;
     uint64_t capacity = 0;
     uint64_t free = 0;
+    std::set<std::pair<uint64_t, uint32_t>, std::greater<>> by_room;  // free bytes, and the slab
   };
   /// Without retired slabs.
   const Holding& holding(DomainId domain) const;
@@ -146,6 +148,8 @@ class Arena {
   Arena(const StoreConfig& config, const RetainedSlabs& retained);
   // Allocation.
   void add_part(ArenaSpace* space, uint32_t slab, uint64_t bytes, std::vector<Extent> extents);
+  void room_changed(uint32_t slab, uint64_t free_before);
+  std::vector<uint32_t> emptiest(DomainId domain, uint64_t bytes) const;
   bool take_part(ArenaSpace* space, uint32_t slab, uint64_t bytes);
   bool spread(ArenaSpace* space, const std::vector<uint32_t>& over);
   std::shared_ptr<ArenaSpace> spread_with_unowned(DomainId domain, uint64_t bytes);
@@ -166,10 +170,10 @@ class Arena {
   void submit(uint32_t slab, SlabJob::Work work, DomainId next);
   bool settle_replaced(uint32_t slab);
 
-  const bool populate_;
+  const uint32_t populate_threads_;  // 0: pages come at their first use
   const bool lock_;
   const bool huge_pages_;
-  const std::optional<uint32_t> numa_node_;
+  const std::vector<uint32_t> numa_nodes_;  // that get slabs in turn; empty: any
   std::byte* base_ = nullptr;
   std::byte* reserved_ = nullptr;
   uint64_t reserved_bytes_ = 0;

@@ -27,7 +27,9 @@ bool Arena::reserve(uint64_t bytes) {
 
 void Arena::append_slab(uint64_t bytes) {
   const uint64_t at = slabs_.size() * slab_bytes_;
-  slabs_.push_back(std::make_unique<ArenaSlab>(base_ + at, at, bytes, huge_pages_, numa_node_));
+  std::optional<uint32_t> node;
+  if (!numa_nodes_.empty()) node = numa_nodes_[slabs_.size() % numa_nodes_.size()];
+  slabs_.push_back(std::make_unique<ArenaSlab>(base_ + at, at, bytes, huge_pages_, node));
 }
 
 Status Arena::map_new(uint32_t index) {
@@ -51,8 +53,8 @@ void Arena::start_worker() {
     slabs.push_back({index, &slab.memory});
     if (slab.state == ArenaSlab::State::unowned) unowned_.push_back(index);
   }
-  if (populate_) {
-    worker_.start(std::move(slabs), lock_);
+  if (populate_threads_ > 0) {
+    worker_.start(std::move(slabs), lock_, populate_threads_);
   } else {
     worker_.start_without_thread(slab_count_);
   }

@@ -121,9 +121,7 @@ void ArenaRecovery::withhold_filling(uint32_t index, SlabDirectoryEntry* entry, 
     slab.withheld += one.bytes();
     arena_.withheld_ += one.bytes();
     arena_.used_ += one.bytes();
-    if (slab.state == ArenaSlab::State::owned) {
-      arena_.holdings_[static_cast<uint32_t>(slab.domain)].free -= one.bytes();
-    }
+    arena_.room_changed(index, slab.space.free_bytes() + one.bytes());
   }
   --entry->next;  // counts the restarts for which the blocks stay withheld
 }

@@ -30,6 +30,7 @@ void Arena::disown(uint32_t index) {
   ArenaSlab& slab = *slabs_[index];
   const auto it = holdings_.find(static_cast<uint32_t>(slab.domain));
   std::erase(it->second.slabs, index);
+  it->second.by_room.erase({slab.space.free_bytes(), index});
   it->second.capacity -= slab.space.capacity_bytes();
   it->second.free -= slab.space.free_bytes();
   if (it->second.slabs.empty()) holdings_.erase(it);
@@ -62,6 +63,7 @@ void Arena::restore(uint32_t index) {
   slab.state = ArenaSlab::State::owned;
   Holding& held = holdings_[static_cast<uint32_t>(slab.domain)];
   held.slabs.push_back(index);
+  held.by_room.emplace(slab.space.free_bytes(), index);
   held.capacity += slab.space.capacity_bytes();
   held.free += slab.space.free_bytes();
 }

@@ -22,7 +22,7 @@ class HoldQueue {
   void mark_all();
 
  private:
-  static constexpr uint32_t kPlaces = 4096;
+  static constexpr uint32_t kPlaces = 16384;  // the runs of four long prompts on eight ranks
   void mark(uint32_t place);
   std::vector<ArenaSpace*> waiting_ = std::vector<ArenaSpace*>(kPlaces);  // a ring; null: free
   uint64_t first_ = 0;  // what was added before it does not wait any more

@@ -1,5 +1,6 @@
 #include "storage/dram/slab_worker.h"
 
+#include <future>
 #include <utility>
 
 #include "base/clock.h"
@@ -10,7 +11,8 @@ namespace {
 constexpr seconds kRetryAfter{1};
 }
 
-void SlabWorker::start(std::vector<Slab> slabs, bool lock) {
+void SlabWorker::start(std::vector<Slab> slabs, bool lock, uint32_t threads) {
+  threads_ = threads;
   slabs_ = std::move(slabs);
   lock_ = lock;
   thread_ = std::thread([this] { run(); });
@@ -54,10 +56,19 @@ void SlabWorker::run() {
 }
 
 void SlabWorker::populate_all() {
-  for (uint32_t i = 0; i < slabs_.size(); ++i) {
+  const auto populate = [this](uint32_t i) {
+    return slabs_[i].memory->populate(lock_, stop_, &locked_);
+  };
+  // Without a thread for it, a slab is populated here, when its result is needed.
+  const auto launch =
+      threads_ > 1 ? std::launch::async | std::launch::deferred : std::launch::deferred;
+  std::deque<std::future<Status>> running;
+  for (uint32_t i = 0, next = 0; i < slabs_.size(); ++i, running.pop_front()) {
+    while (next < slabs_.size() && running.size() < threads_)
+      running.push_back(std::async(launch, populate, next++));
     // A slab that cannot be populated is used all the same, because later slabs of its tenant
     // follow it. The kernel then gives it page by page what the machine has.
-    const Status there = slabs_[i].memory->populate(lock_, stop_, &locked_);
+    const Status there = running.front().get();
     if (!there.ok()) {
       failures_.fetch_add(1, std::memory_order_relaxed);
       populate_log_.error("event=slab_not_populated slab={} error=\"{}\": lower dram_bytes",

@@ -39,8 +39,9 @@ class SlabWorker {
   explicit SlabWorker(SlabRetention& retention) : retention_(retention) {}
   ~SlabWorker() { stop(); }
 
-  /// Starts the thread. It populates the slabs in this order, and locks them if `lock`.
-  void start(std::vector<Slab> slabs, bool lock);
+  /// Starts the thread. It populates the slabs in this order, `threads` at a time, and locks them
+  /// if `lock`.
+  void start(std::vector<Slab> slabs, bool lock, uint32_t threads);
   /// Starts no thread: the pages of all `slabs` come at first use, and finished() does the jobs.
   void start_without_thread(uint32_t slabs);
   /// Ends the thread between two steps. Jobs that are left are not done.
@@ -65,6 +66,7 @@ class SlabWorker {
   SlabRetention& retention_;
   std::vector<Slab> slabs_;  // read by the thread only, once it runs
   bool lock_ = false;
+  uint32_t threads_ = 1;
   std::atomic<uint32_t> populated_{0};
   std::atomic<uint64_t> locked_{0};
   std::atomic<uint64_t> failures_{0};

@@ -10,6 +10,7 @@
 
 #include "base/geometry.h"
 #include "base/limits.h"
+#include "base/system/copy_crc32c.h"
 #include "base/system/crc32c.h"
 
 namespace terrace {
@@ -26,12 +27,13 @@ struct UnitCrcs {
   std::vector<iovec> memory{};            // of whole units, in order
   std::vector<uint32_t> crcs{};           // the result, as unit_crc()
 
-  void compute() {
+  /// `source`, if given, is copied to `memory` in the same pass.
+  void compute(const std::byte* source = nullptr) {
     crcs.clear();
     uint32_t in_section = section, unit = first_unit;
     size_t unit_left = 0;
     for (const iovec& run : memory) {
-      std::span rest(static_cast<const std::byte*>(run.iov_base), run.iov_len);
+      std::span rest(static_cast<std::byte*>(run.iov_base), run.iov_len);
       while (!rest.empty()) {
         if (unit_left == 0) {
           for (; unit == units_of(sections[in_section].bytes); unit = 0) ++in_section;
@@ -39,7 +41,13 @@ struct UnitCrcs {
           crcs.push_back(unit_crc_seed(key, in_section, unit++));
         }
         const size_t bytes = std::min(unit_left, rest.size());
-        crcs.back() = crc32c(rest.first(bytes), crcs.back());
+        if (source == nullptr) {
+          crcs.back() = crc32c(rest.first(bytes), crcs.back());
+        } else {
+          crcs.back() =
+              copy_with_crc32c(rest.data(), {source, bytes}, crcs.back(), bytes >= kSectorBytes);
+          source += bytes;
+        }
         rest = rest.subspan(bytes);
         unit_left -= bytes;
       }

@@ -33,7 +33,7 @@ MemoryNeed memory_need(const StoreConfig& config, const RetainedSlabs& retained,
   MemoryNeed need;
   need.dram_bytes = config.dram_bytes;
   need.other_bytes = kProgramBytes + config.departures_bytes;
-  if (!config.data_directory.empty()) need.other_bytes += config.staging_bytes + kIndexBytes;
+  if (!config.data_directory.empty()) need.other_bytes += config.staging_size() + kIndexBytes;
   if (device_on_host) need.other_bytes += config.hbm_bytes;
   for (const RetainedFile& slab : retained.files) need.present_bytes += allocated_bytes(slab.file);
   if (config.huge_pages) need.present_bytes += free_huge_page_bytes();

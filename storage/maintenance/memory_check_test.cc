@@ -43,7 +43,7 @@ TEST(MemoryCheck, counts_the_pages_of_retained_slabs_and_the_buffers_of_the_tier
   const uint64_t plain = memory_need(config, {}, false).other_bytes;
   EXPECT_EQ(memory_need(config, {}, true).other_bytes, plain + config.hbm_bytes);
   config.data_directory = "/data";
-  EXPECT_GE(memory_need(config, {}, false).other_bytes, plain + config.staging_bytes);
+  EXPECT_GE(memory_need(config, {}, false).other_bytes, plain + config.staging_size());
 
   RetainedSlabs retained;
   auto file = make_memory_file("test-slab", 4 * kMiB);

@@ -122,7 +122,7 @@ bool Scrubber::next_object() {
 }
 
 void Scrubber::check_dram_piece() {
-  const Status result = work_->dram->step(kMiB, &store_.metrics);
+  const Status result = work_->dram->step(kMiB, &store_.metrics.bytes_verified);
   store_.metrics.scrubbed_bytes.add(kMiB);
   // False if the copy was quarantined meanwhile, or replaced by a new one.
   const bool still_there = store_.dram_copy(work_->id).get() == work_->dram->space();

@@ -15,6 +15,7 @@ struct DeviceQueue::Request final : Op {
   IoPiece piece;
   Nanos since{0};
   bool again = false;  // the read failed once and is repeated
+  uint32_t weight() const { return static_cast<uint32_t>((piece.memory.size() + kMiB - 1) / kMiB); }
   void done(Status result) override { queue->finished(this, std::move(result)); }
 };
 
@@ -102,7 +103,7 @@ void DeviceQueue::pump(IoKind kind) {
     while (!waiting.empty() && lane.in_flight < lane.in_flight_max) {
       Request* const request = waiting.front();
       waiting.pop_front();
-      ++lane.in_flight;
+      lane.in_flight += request->weight();
       start(request);
     }
   }
@@ -154,7 +155,8 @@ void DeviceQueue::finished(Request* request, Status result) {
   Transfer* const transfer = request->transfer;
   const IoKind kind = transfer->kind;
   const Nanos took = loop_->now() - request->since;
-  const auto us = static_cast<uint64_t>(std::max<int64_t>(0, took.count() / 1000));
+  const auto us =
+      static_cast<uint64_t>(std::max<int64_t>(0, took.count() / 1000)) / request->weight();
   if (result.ok()) {
     progress_ = loop_->now();
     measure(*request, us);
@@ -169,7 +171,7 @@ void DeviceQueue::finished(Request* request, Status result) {
   } else {
     if (!result.ok()) metrics_->device_errors.add();
     if (!result.ok()) counts_->errors.add();
-    --lanes_[static_cast<size_t>(kind)].in_flight;
+    lanes_[static_cast<size_t>(kind)].in_flight -= request->weight();
   }
   // The caller takes a medium error as the loss of the stored bytes. But a controller reset or a
   // path change fails the requests in progress with the same error. So the read is tried once more.
@@ -201,8 +203,8 @@ void DeviceQueue::released(std::span<const std::byte> memory) {
   if (it == hanging_.end()) return;
   Transfer* const transfer = it->second->transfer;
   const IoKind kind = transfer->kind;
+  lanes_[static_cast<size_t>(kind)].in_flight -= it->second->weight();
   hanging_.erase(it);
-  --lanes_[static_cast<size_t>(kind)].in_flight;
   --transfer->hanging;
   progress_ = loop_->now();
   forget_if_over(transfer);

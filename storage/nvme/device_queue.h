@@ -22,7 +22,8 @@ enum class IoKind : uint8_t { read = 0, write = 1 };
 /// promotion, write-back and scrubbing.
 enum class IoPriority : uint8_t { foreground = 0, background = 1 };
 
-/// One request: at most 1 MiB, aligned to sectors in memory and on the device.
+/// One request: aligned to sectors in memory and on the device. In the limits and times of its
+/// queue it counts once for each MiB.
 struct IoPiece {
   uint64_t offset = 0;  // on the device
   std::span<std::byte> memory;

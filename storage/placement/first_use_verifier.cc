@@ -62,7 +62,7 @@ Status FirstUseVerifier::check(Job* job) {
     }
     job->check = std::make_unique<ArenaCheck>(std::move(*header), job->space);
   }
-  Status result = job->check->step(ArenaCheck::kStepBytes, &store_.metrics);
+  Status result = job->check->step(ArenaCheck::kStepBytes, &store_.metrics.bytes_verified);
   if (!result.ok()) store_.metrics.crc_failures_dram.add();
   return result;
 }

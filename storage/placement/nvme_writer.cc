@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/loop/io_threads.h"
 #include "storage/catalog/object_io.h"
 #include "storage/device/sector_memory.h"
 #include "storage/index/row_queue.h"
@@ -153,7 +154,7 @@ void NvmeWriter::write(const std::shared_ptr<Job>& job) {
   if (spec.early == nullptr) {
     spec.source->memory(spec.header_bytes, spec.source->bytes() - spec.header_bytes, &memory);
   }
-  add_pieces(spec.header.extents, 0, memory, &transfer.pieces);
+  add_pieces(spec.header.extents, 0, memory, &transfer.pieces, kHandOverBytesMax);
   transfer.done = [this, job](const Status& result) { written(job, result); };
   parts_.nvme->transfer(std::move(transfer));
 }

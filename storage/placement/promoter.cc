@@ -4,20 +4,11 @@
 #include <utility>
 
 #include "storage/catalog/object_catalog.h"
-#include "storage/catalog/object_io.h"
-#include "storage/hbm/hbm_tier.h"
-#include "storage/nvme/nvme_tier.h"
+#include "storage/dram/arena.h"
 #include "storage/placement/reclaimer.h"
+#include "storage/placement/whole_read.h"
 
 namespace terrace {
-
-struct Promoter::Promotion {
-  uint32_t id = 0;  // pinned
-  std::shared_ptr<ArenaSpace> space;
-  std::unique_ptr<ArenaCheck> check;
-  bool arrived = false;  // the device read succeeded; a later error means damaged bytes
-  Tier from = Tier::nvme;
-};
 
 void Promoter::promote(uint32_t id, Then then) {
   IndexEntry& entry = store_.index[id];
@@ -85,11 +76,9 @@ void Promoter::pump() {
 void Promoter::start(uint32_t id) {
   IndexEntry& entry = store_.index[id];
   const DomainId domain = store_.domains.of(entry.ns);
-  auto promotion = std::make_shared<Promotion>();
-  promotion->id = id;
   store_.catalog->pin(id);  // first, so that making space does not evict this object
-  promotion->space = store_.reclaimer->dram_space(domain, entry.stored_bytes(), false);
-  if (promotion->space == nullptr) {
+  const auto space = store_.reclaimer->dram_space(domain, entry.stored_bytes(), false);
+  if (space == nullptr) {
     entry.clear(IndexEntry::moving_up);
     arrived(id, error(StatusCode::kResourceExhausted,
                       "no room in dram for " + std::to_string(entry.stored_bytes()) +
@@ -98,64 +87,17 @@ void Promoter::start(uint32_t id) {
     return;
   }
   ++running_;
-  promotion->space->mark_filling();
-  read(promotion);
+  read_whole(store_, id, space, IoPriority::background,
+             [this, id, space](const Status& result) { end(id, space, result); });
 }
 
-void Promoter::read(const std::shared_ptr<Promotion>& promotion) {
-  const IndexEntry& entry = store_.index[promotion->id];
-  std::vector<iovec> memory;
-  promotion->space->memory(0, entry.stored_bytes(), &memory);
-  const auto done = [this, promotion](const Status& result) {
-    promotion->arrived = result.ok();
-    if (!result.ok()) return end(promotion, result);
-    check(promotion);
-  };
-  if (store_.hbm->serves(promotion->id, entry.stored_bytes())) {
-    promotion->from = Tier::hbm;
-    store_.hbm->read(promotion->id, 0, memory, promotion->space, done);
-    return;
-  }
-  TransferSpec transfer;
-  transfer.kind = IoKind::read;
-  transfer.priority = IoPriority::background;
-  add_pieces(store_.index.extents(promotion->id), 0, memory, &transfer.pieces);
-  transfer.holds = {promotion->space};
-  transfer.done = done;
-  store_.nvme->transfer(std::move(transfer));
-}
-
-/// Checks the bytes, which are now in the arena, in one bounded step per turn.
-void Promoter::check(const std::shared_ptr<Promotion>& promotion) {
-  const IndexEntry& entry = store_.index[promotion->id];
-  if (promotion->check == nullptr) {
-    StatusOr<ObjectHeader> header = read_arena_header(*promotion->space, entry);
-    if (!header.ok()) return end(promotion, header.status());
-    promotion->check = std::make_unique<ArenaCheck>(std::move(*header), promotion->space);
-  }
-  const Status step = promotion->check->step(ArenaCheck::kStepBytes, &store_.metrics);
-  if (step.ok() && !promotion->check->over()) {
-    store_.later([this, promotion] { check(promotion); });
-    return;
-  }
-  end(promotion, step);
-}
-
-void Promoter::end(const std::shared_ptr<Promotion>& promotion, const Status& result) {
+void Promoter::end(uint32_t id, const std::shared_ptr<ArenaSpace>& space, const Status& result) {
   --running_;
-  const uint32_t id = promotion->id;
   IndexEntry& entry = store_.index[id];
   entry.clear(IndexEntry::moving_up);
-  const bool wanted = !entry.has(IndexEntry::unlinked) && entry.resident == kNoEntry;
   arrived(id, result);
-  if (wanted && result.ok()) {
-    attach(id, promotion->space);
-  } else if (wanted && promotion->arrived && promotion->from == Tier::hbm) {
-    store_.hbm->damaged(id);  // the next read uses the NVMe copy
-  } else if (wanted && promotion->arrived) {
-    store_.metrics.crc_failures_nvme.add();
-    store_.catalog->quarantine(id, Tier::nvme);
-  }
+  if (result.ok() && !entry.has(IndexEntry::unlinked) && entry.resident == kNoEntry)
+    attach(id, space);
   store_.catalog->unpin(id);
   pump();
 }

@@ -42,14 +42,11 @@ class Promoter final : public CatalogObserver {
     uint32_t id = 0;
     uint64_t generation = 0;
   };
-  struct Promotion;
 
   void queue(uint32_t id);
   void pump();
   void start(uint32_t id);
-  void read(const std::shared_ptr<Promotion>& promotion);
-  void check(const std::shared_ptr<Promotion>& promotion);
-  void end(const std::shared_ptr<Promotion>& promotion, const Status& result);
+  void end(uint32_t id, const std::shared_ptr<ArenaSpace>& space, const Status& result);
 
   StoreParts& store_;
   std::deque<Item> queue_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <vector>
 
+#include "base/system/machine_memory.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/index/row_queue.h"
@@ -44,8 +45,14 @@ void Reclaimer::tell_prices() {
   store_.prices->tell(Tier::nvme, store_.prices->nvme());
 }
 
+uint64_t Reclaimer::objects_max() const {
+  static const uint64_t memory = machine_memory_bytes();
+  return store_.config.objects_limit(store_.arena->capacity_bytes() + store_.nvme->total_bytes(),
+                                     memory);
+}
+
 uint64_t Reclaimer::surplus_objects() const {
-  const uint64_t limit = store_.config.objects_max;
+  const uint64_t limit = objects_max();
   const uint64_t spare = std::max<uint64_t>(1, limit * store_.config.watermark_permille / 1000);
   const uint64_t objects = store_.index.count();
   return objects + spare > limit ? objects + spare - limit : 0;

@@ -28,6 +28,8 @@ class Reclaimer final : public CatalogObserver {
   std::shared_ptr<ArenaSpace> dram_space(DomainId domain, uint64_t bytes, bool put);
   /// Explains why `bytes` do not fit, with figures and a remedy. For the end of a message.
   std::string why_full(DomainId domain, uint64_t bytes) const;
+  /// For the present size of the tiers.
+  uint64_t objects_max() const;
   /// The number of objects to evict, so that a reserve below objects_max stays free: the
   /// watermark's share of it, at least one object.
   uint64_t surplus_objects() const;

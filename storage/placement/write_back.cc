@@ -56,7 +56,7 @@ void WriteBack::write_back_all() {
 }
 
 void WriteBack::pump() {
-  while (!queue_.empty() && running_ < kWritesMax) {
+  while (!queue_.empty() && running_ < jobs_max()) {
     const Item item = queue_.front();
     if (small(item)) {
       const size_t count = batch_size();
@@ -300,7 +300,7 @@ void WriteBack::write_batch(const std::shared_ptr<Batch>& batch) {
   for (const Batch::One& one : batch->objects) transfer.holds.push_back(one.space);
   transfer.done = [this, batch](const Status& result) {
     // If the write hangs, the kernel may still use the memory.
-    if (batch->memory.use_count() == 1 && batch_memory_.size() < kWritesMax) {
+    if (batch->memory.use_count() == 1 && batch_memory_.size() < jobs_max()) {
       batch_memory_.push_back(std::move(batch->memory));
     }
     if (!result.ok()) return batch_failed(batch, result);

@@ -43,7 +43,7 @@ class WriteBack final : public CatalogObserver {
   void object_unlinked(uint32_t id) override;
 
  private:
-  static constexpr uint32_t kWritesMax = 8;  // jobs; a job is an object or a batch of small ones
+  static constexpr uint32_t kJobsPerDevice = 8;  // a job is an object or a batch of small ones
   static constexpr uint64_t kSmallBytes = 256 * kKiB;
   static constexpr uint64_t kBatchBytes = kMiB;
   static constexpr Nanos kBehindAfter = milliseconds(200);
@@ -53,6 +53,7 @@ class WriteBack final : public CatalogObserver {
   };
   struct Batch;
 
+  uint64_t jobs_max() const { return kJobsPerDevice * store_.metrics.device_count.get(); }
   void pump();
   void pump_later();
   bool still_wanted(const Item& item);

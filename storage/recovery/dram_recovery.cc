@@ -10,6 +10,7 @@
 #include "storage/dram/arena.h"
 #include "storage/dram/arena_recovery.h"
 #include "storage/index/metadata_store.h"
+#include "storage/placement/reclaimer.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/write_back.h"
 
@@ -129,7 +130,7 @@ std::optional<RecoveryRefusal> DramRecovery::refusal(const Found& found, uint32_
   if (facts.generation <= after_) return RecoveryRefusal::stale;
   *entry = store_.index.find(facts.ns, facts.key);
   if (*entry == kNoEntry) {
-    if (store_.index.count() >= store_.config.objects_max) return RecoveryRefusal::limit;
+    if (store_.index.count() >= store_.reclaimer->objects_max()) return RecoveryRefusal::limit;
     return std::nullopt;
   }
   const IndexEntry& known = store_.index[*entry];

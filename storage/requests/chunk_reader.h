@@ -55,8 +55,11 @@ class ChunkReader {
   /// prepares no promotion.
   void want_header_only() { header_only_ = true; }
   /// Call it before opening. If only NVMe has the object, the store then refuses to open it with
-  /// kFailedPrecondition, and reads nothing.
-  void want_view() { header_only_ = for_view_ = true; }
+  /// kFailedPrecondition. `from_nvme`: it makes a transient copy instead (transient_copies.h).
+  void want_view(bool from_nvme) {
+    header_only_ = for_view_ = true;
+    wants_transient_ = from_nvme;
+  }
   /// Call it before opening, if the reader may need only a part of the object's logical bytes.
   /// Readers of different parts are no reason for a promotion.
   void want_bytes(uint64_t bytes) { bytes_wanted_ = bytes; }
@@ -77,6 +80,8 @@ class ChunkReader {
   Tier tier_ = Tier::dram;
   bool header_only_ = false;
   bool for_view_ = false;
+  bool wants_transient_ = false;
+  std::shared_ptr<const ArenaSpace> transient_;
   bool prefetches_ = false;
   uint64_t bytes_wanted_ = ~uint64_t{0};
   uint64_t waits_ = 0;            // number of its wait for the shared tier; 0: none

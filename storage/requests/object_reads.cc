@@ -48,6 +48,7 @@ void ChunkReader::close() {
   if (reads_ == nullptr) return;
   reads_->leave_group(this);  // its promotion uses the index entry
   kept_ = {};
+  transient_.reset();
   std::exchange(reads_, nullptr)->store_.catalog->unpin(id_);
 }
 
@@ -128,15 +129,41 @@ Status ObjectReads::open_local(uint32_t id, uint64_t owner, ChunkReader* reader,
     store_.defer(op, why);
     return ok_status();
   }
-  if (reader->for_view_ && store_.index[id].hbm == IndexEntry::HbmCopy::none) {
-    reader->close();
+  const bool transient = reader->for_view_ && store_.index[id].hbm == IndexEntry::HbmCopy::none;
+  Status started = transient ? open_transient_copy(reader, op) : open_for_fetch(reader, op);
+  if (!started.ok()) reader->close();
+  return started;
+}
+
+/// As the second reader of a transient copy, a fetch promotes that copy and need not read NVMe.
+Status ObjectReads::open_for_fetch(ChunkReader* reader, Op* op) {
+  if (reader->header_only_ || !transient_.has(reader->id_)) return open_nvme_copy(reader, op);
+  return transient_.read(reader->id_, [this, reader, op](const auto& copy) {
+    Status said = copy.status();
+    if (!said.ok() || open_dram_copy(reader, &said)) return op->done(said);
+    said = store_.closing() || !on_nvme(reader->id_) ? Status(StatusCode::kUnavailable)
+                                                     : open_nvme_copy(reader, op);
+    if (!said.ok()) op->done(said);
+  });
+}
+
+Status ObjectReads::open_transient_copy(ChunkReader* reader, Op* op) {
+  // A fetch shares the reads of a promotion, and of other fetches.
+  if (!reader->wants_transient_ || store_.index[reader->id_].has(IndexEntry::moving_up) ||
+      groups_.contains(reader->id_) || store_.closing()) {
     return error(StatusCode::kFailedPrecondition, "only nvme has it: fetch it");
   }
-  if (Status started = open_nvme_copy(reader, op); !started.ok()) {
-    reader->close();
-    return started;
-  }
-  return ok_status();
+  return transient_.read(reader->id_, [this, reader, op](auto copy) {
+    if (!copy.ok()) return op->done(copy.status());
+    const IndexEntry& entry = store_.index[reader->id_];
+    StatusOr<ObjectHeader> header = read_arena_header(**copy, entry, HeaderPadding::skipped);
+    if (!header.ok()) return op->done(header.status());
+    reader->tier_ = Tier::nvme;
+    reader->transient_ = *std::move(copy);
+    reader->layout_.emplace(uint64_t{entry.header_blocks} * kSectorBytes, *header);
+    reader->header_ = *std::move(header);
+    op->done(ok_status());
+  });
 }
 
 /// False: there is no DRAM copy, or it is damaged; `why` has the error then.
@@ -338,14 +365,17 @@ void ObjectReads::pass_on(ChunkReader* reader, const UnitRun& run, ReadBuffer* i
   }
 }
 
-bool ObjectReads::resident(const ChunkReader& reader, uint32_t section,
-                           std::vector<iovec>* memory) const {
-  const std::shared_ptr<ArenaSpace>& space = store_.dram_copy(reader.id_);
+bool ObjectReads::resident(const ChunkReader& reader, std::vector<iovec>* memory) const {
+  const ArenaSpace* const space =
+      reader.transient_ != nullptr ? reader.transient_.get() : store_.dram_copy(reader.id_).get();
   if (store_.index[reader.id_].has(IndexEntry::unlinked)) return false;
   if (space == nullptr || !space->verified()) return false;
-  if (section >= reader.header().sections.size()) return false;
-  space->memory(reader.layout().section_offset(section), reader.header().sections[section].bytes,
-                memory);
+  const ObjectLayout& layout = reader.layout();
+  for (uint32_t first = 0, last = 0; first < layout.sections(); first = ++last) {
+    while (last + 1 < layout.sections() && layout.joins_next(last)) ++last;
+    const uint64_t begin = layout.section_offset(first);
+    space->memory(begin, layout.section_end(last) - begin, memory);
+  }
   return true;
 }
 

@@ -12,6 +12,7 @@
 #include "storage/requests/chunk_reader.h"
 #include "storage/requests/kept_objects.h"
 #include "storage/requests/reader_group.h"
+#include "storage/requests/transient_copies.h"
 
 namespace terrace {
 
@@ -32,7 +33,7 @@ class ObjectReads {
               ReadBuffer* into, Op* op);
   bool read_resident(ChunkReader* reader, uint32_t section, uint32_t first_unit, uint32_t units,
                      ReadBuffer* into);
-  bool resident(const ChunkReader& reader, uint32_t section, std::vector<iovec>* memory) const;
+  bool resident(const ChunkReader& reader, std::vector<iovec>* memory) const;
   StatusOr<DeviceView> device_view(const ChunkReader& reader) const;
 
  private:
@@ -43,6 +44,8 @@ class ObjectReads {
                      Op* op);
   void hold(uint32_t id, uint64_t owner, ChunkReader* reader);
   bool open_dram_copy(ChunkReader* reader, Status* why);
+  Status open_for_fetch(ChunkReader* reader, Op* op);
+  Status open_transient_copy(ChunkReader* reader, Op* op);
   void verify(ChunkReader* reader, Op* op);
   Status read_device(ChunkReader* reader, UnitRun run, ReadBuffer* into, Op* op);
   Status take_units(const StagedRead& done, ChunkReader* reader, const UnitRun& run,
@@ -66,6 +69,7 @@ class ObjectReads {
 
   StoreParts& store_;
   KeptObjects kept_;
+  TransientCopies transient_{store_};
   std::unordered_map<uint32_t, ReaderGroup> groups_;  // by object
 };
 }  // namespace terrace

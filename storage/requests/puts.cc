@@ -113,11 +113,12 @@ uint32_t Puts::readable(const PutSpec& spec) const {
 }
 
 Status Puts::take_space(Put& put) {
-  if (store_.index.count() + in_flight_ >= store_.config.objects_max) {
+  if (store_.index.count() + in_flight_ >= store_.reclaimer->objects_max()) {
     store_.metrics.puts_refused_space.add();
     store_.reclaimer->kick();
-    return error(StatusCode::kResourceExhausted,
-                 "put: objects_max=" + std::to_string(store_.config.objects_max) + " reached");
+    return error(
+        StatusCode::kResourceExhausted,
+        "put: objects_max=" + std::to_string(store_.reclaimer->objects_max()) + " reached");
   }
   // The last check, because it may evict objects for this one.
   if (Status quota = check_quotas(put); !quota.ok()) {

@@ -112,7 +112,7 @@ Status SharedLoader::take_space(Load* load) {
   const DomainId domain = store_.domains.of(load->name.ns);
   const std::string what =
       "no room in dram for " + std::to_string(sizes.stored_bytes) + " bytes from the shared tier";
-  if (store_.index.count() >= store_.config.objects_max ||
+  if (store_.index.count() >= store_.reclaimer->objects_max() ||
       sizes.stored_bytes > store_.arena->capacity_bytes()) {
     return error(StatusCode::kResourceExhausted, what + "; see dram_bytes and objects_max");
   }

@@ -6,6 +6,7 @@
 
 #include "base/check.h"
 #include "base/limits.h"
+#include "base/system/machine_memory.h"
 #include "storage/shared/shared_listing.h"
 
 namespace terrace {
@@ -77,7 +78,7 @@ SharedFailure failure_of(const Status& why) {
 SharedTier::SharedTier(StoreParts& store, std::shared_ptr<SharedMedium> medium)
     : store_(store),
       medium_(std::move(medium)),
-      set_(store.config.objects_max),
+      set_(store.config.objects_limit(store.config.shared_bytes_max, machine_memory_bytes())),
       calls_(medium_, store.loop, options_of(store.config), &store.metrics.shared),
       bytes_max_(store.config.shared_bytes_max),
       next_pass_([this] { begin_pass(); }) {

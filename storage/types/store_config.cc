@@ -22,7 +22,7 @@ Status validate_memory(const StoreConfig& config) {
         "slab_bytes", config.slab_bytes,
         "1 to 63 MiB, or a multiple of 64 MiB and at most 1 GiB; 0: an eighth of dram_bytes");
   }
-  if (config.staging_bytes < 4 * kMiB) {
+  if (config.staging_size() < 4 * kMiB) {
     return bad("staging_bytes", config.staging_bytes, "at least 4 MiB");
   }
   return ok_status();
@@ -88,6 +88,18 @@ uint64_t StoreConfig::slab_size() const {
   return std::min(bytes, dram_bytes);
 }
 
+uint64_t StoreConfig::staging_size() const {
+  return staging_bytes != 0 ? staging_bytes : 64 * kMiB * data_paths().size();
+}
+
+uint64_t StoreConfig::objects_limit(uint64_t capacity, uint64_t memory_bytes) const {
+  constexpr uint64_t kSmallBlockBytes = 512 * kKiB, kMemoryPerObject = 256;
+  if (objects_max != 0) return objects_max;
+  const uint64_t fitting =
+      std::min(capacity / kSmallBlockBytes, memory_bytes / 8 / kMemoryPerObject);
+  return std::clamp<uint64_t>(fitting, 20'000'000, 1'000'000'000);
+}
+
 std::vector<std::string> StoreConfig::data_paths() const {
   if (data_file.empty()) return {data_directory + "/terrace.dat"};
   std::vector<std::string> paths;
@@ -145,8 +157,8 @@ Status StoreConfig::validate() const {
   if (departures_bytes > kGiB) {
     return bad("departures_bytes", departures_bytes, "at most 1 GiB; 0 remembers nothing");
   }
-  if (objects_max == 0 || objects_max > 1'000'000'000) {
-    return bad("objects_max", objects_max, "1 to 1,000,000,000");
+  if (objects_max > 1'000'000'000) {
+    return bad("objects_max", objects_max, "at most 1,000,000,000");
   }
   return ok_status();
 }

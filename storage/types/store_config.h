@@ -21,20 +21,21 @@ struct StoreConfig {
   bool huge_pages = true;                   // if the host has them
   bool lock_memory = true;                  // if the limits allow it
   bool populate_memory = true;              // in the background
-  std::optional<uint32_t> numa_node;        // for slabs; main() sets the node of the loop's CPUs
-  uint64_t hbm_bytes = 0;                   // device memory; 0: no HBM tier
-  uint64_t nvme_bytes = 0;  // size of a new data file; 0: the size that the device has
+  uint32_t populate_threads = 1;
+  std::optional<uint32_t> numa_node;  // for slabs; main() sets the node of the loop's CPUs
+  uint64_t hbm_bytes = 0;             // device memory; 0: no HBM tier
+  uint64_t nvme_bytes = 0;            // size of a new data file; 0: the size that the device has
   uint64_t nvme_write_budget_gib_per_day = 0;  // all devices together; 0: no limit
   /// Files or block devices, comma-separated. Empty: a file in data_directory.
   std::string data_file;
-  bool format_block_device = false;                 // take over devices without Terrace data
-  bool forget_missing_devices = false;              // at start, drop their objects
-  uint64_t staging_bytes = uint64_t{64} << 20;      // buffers for reads from NVMe
-  std::string shared_directory;                     // directory of the shared tier; empty: none
-  S3Config shared_s3;                               // or the bucket of the shared tier
-  uint64_t shared_bytes_max = 0;                    // size of the shared tier, all nodes together
-  uint32_t shared_threads = 4;                      // for calls to the shared tier, which block
-  std::chrono::milliseconds shared_timeout{5'000};  // deadline of a call to the shared tier
+  bool format_block_device = false;     // take over devices without Terrace data
+  bool forget_missing_devices = false;  // at start, drop their objects
+  uint64_t staging_bytes = 0;           // buffers for reads from NVMe; 0: staging_size() decides
+  std::string shared_directory;         // directory of the shared tier; empty: none
+  S3Config shared_s3;                   // or the bucket of the shared tier
+  uint64_t shared_bytes_max = 0;        // size of the shared tier, all nodes together
+  uint32_t shared_threads = 4;          // for calls to the shared tier, which block
+  std::chrono::milliseconds shared_timeout{5'000};        // deadline of a call to the shared tier
   std::chrono::milliseconds shared_list_period{10'000};   // between listings of the tier
   std::chrono::milliseconds shared_sweep_period{60'000};  // between passes of the sweeper
   /// Lease of a right to compute a chunk. The node of its holder renews it.
@@ -53,7 +54,7 @@ struct StoreConfig {
   uint32_t nvme_trim_interval_hours = 24;   // between TRIM passes on block devices; 0: never
   bool demote_on_close = true;              // write objects that only DRAM has to NVMe in close()
   bool flush_before_acknowledge = true;     // false only in a test that must detect lost data
-  uint64_t objects_max = 20'000'000;        // index entries
+  uint64_t objects_max = 0;                 // index entries; 0: objects_limit() decides
   uint64_t namespace_bytes_max = 0;       // of the objects of a namespace on this node; 0: no limit
   std::chrono::seconds uses_period{600};  // between saves of the reuse statistics; 0: never
   Nanos uses_patience = seconds(2);       // time for the last save in close()
@@ -65,6 +66,10 @@ struct StoreConfig {
   /// Bytes of a slab; the last one may be smaller. A slab holds objects of one tenant, so each
   /// tenant should have several. The default is an eighth of dram_bytes, from 4 to 256 MiB.
   uint64_t slab_size() const;
+  /// The default is 64 MiB for each device.
+  uint64_t staging_size() const;
+  /// The most objects in tiers of `capacity` bytes, on a machine with so much memory.
+  uint64_t objects_limit(uint64_t capacity, uint64_t memory_bytes) const;
   /// Bytes that eviction keeps free in a tier of `capacity` bytes.
   uint64_t watermark(uint64_t capacity) const { return capacity / 1000 * watermark_permille; }
   /// The paths of the NVMe devices: those of data_file, or the default file.

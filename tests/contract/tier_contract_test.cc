@@ -92,7 +92,7 @@ class DramWorld final : public SimTierWorld {
       ASSERT_TRUE(store().open_reader(driver().ns, object.key, 1, &reader, &opened).ok());
       ASSERT_TRUE(driver().wait(&opened).ok());
       std::vector<iovec> memory;
-      ASSERT_TRUE(store().resident(reader, 0, &memory));
+      ASSERT_TRUE(store().resident(reader, &memory));
       static_cast<std::byte*>(memory[0].iov_base)[0] ^= std::byte{1};
     }
     EXPECT_TRUE(driver().until([&] { return !in_dram(object); }));

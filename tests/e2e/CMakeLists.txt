@@ -8,6 +8,8 @@ add_dependencies(terrace_e2e terraced terrace-controller terrace-index)
 # Debian's gRPC and RocksDB are not instrumented, so the tsan preset leaves these out.
 terrace_test(tiers/admin_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks/blocks_test DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(blocks/large_host_test DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(blocks/runs_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks/load_contract_test SHARDS 3 DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(protocol/data_path_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(views/device_view_test DEPS terrace_e2e LABELS uninstrumented)

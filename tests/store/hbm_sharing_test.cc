@@ -227,7 +227,7 @@ TEST_F(HbmLendTest, rot_found_while_a_copy_is_on_its_way_does_not_arrive) {
     ChunkReader reader;
     ASSERT_TRUE(open(object, &reader).ok());
     std::vector<iovec> memory;
-    ASSERT_TRUE(world_->store->resident(reader, 0, &memory));
+    ASSERT_TRUE(world_->store->resident(reader, &memory));
     bytes = static_cast<std::byte*>(memory.at(0).iov_base);
     header = bytes - reader.layout().section_offset(0);
   }

@@ -148,9 +148,9 @@ TEST_F(WarmRestartTest, an_unverified_object_is_not_resident_before_its_reader_i
   ASSERT_TRUE(
       world_.store->open_reader(NamespaceId{1}, TestObject(1).key, 1, &reader, &opened).ok());
   std::vector<iovec> memory;
-  EXPECT_FALSE(world_.store->resident(reader, 0, &memory));
+  EXPECT_FALSE(world_.store->resident(reader, &memory));
   ASSERT_TRUE(world_.driver->wait(&opened).ok());
-  EXPECT_TRUE(world_.store->resident(reader, 0, &memory));
+  EXPECT_TRUE(world_.store->resident(reader, &memory));
 }
 
 TEST_F(WarmRestartTest, a_slab_that_was_somebodys_and_is_empty_gets_new_memory) {
@@ -173,7 +173,7 @@ TEST_F(WarmRestartTest, epochs_of_memory_never_come_back) {
         world_.store->open_reader(NamespaceId{1}, TestObject(1).key, 1, &reader, &opened).ok());
     ASSERT_TRUE(world_.driver->wait(&opened).ok());
     std::vector<iovec> memory;
-    ASSERT_TRUE(world_.store->resident(reader, 0, &memory));
+    ASSERT_TRUE(world_.store->resident(reader, &memory));
     const auto place = world_.store->slab_address_of(static_cast<std::byte*>(memory[0].iov_base));
     ASSERT_TRUE(place);
     EXPECT_EQ(std::count(seen.begin(), seen.end(), place->epoch), 0);

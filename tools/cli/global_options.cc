@@ -49,6 +49,8 @@ GlobalOptions::GlobalOptions(const Command& program, Globals* globals)
   add_text(program, "--tls-key", "TERRACE_TLS_KEY_FILE", &globals->tls_key, "File with its key");
   add_text(program, "--tls-name", "TERRACE_TLS_NAME", &globals->tls_name,
            "Name in the nodes' certificates, if it is not that of --node");
+  add_text(program, "--rdma-devices", "TERRACE_RDMA_DEVICES", &globals->rdma_devices,
+           "RDMA ports such as mlx5_0,mlx5_1:2. Default: all active ones");
   program.add_flag("--json", &globals->json, "Print one JSON object instead of text");
   program
       .add_duration("--timeout-ms", &globals->timeout_ms, "How long an operation may take",

@@ -16,7 +16,7 @@ struct RdmaOptions {
   /// Ports to use, "mlx5_0" (its first port) or "mlx5_0:2", in the order in which they are paired
   /// with those of the peer. Empty: every active port, at most `paths_max`.
   std::vector<std::string> devices;
-  uint32_t paths_max = 4;  // the most ports that are used
+  uint32_t paths_max = 8;  // the most ports that are used
   int gid_index = -1;      // -1: prefers RoCE v2, then IPv4 addresses, then the first GID
   uint32_t mtu = 0;        // path MTU in bytes (256 to 4096); 0: the port's MTU
   uint32_t send_queue_bytes_max = 64u << 20;  // per peer, accepted by write() and not yet done
@@ -44,6 +44,9 @@ struct RdmaOptions {
   uint32_t bounce_buffers = 4;
   uint32_t small_bounce_buffers = 64;
 };
+
+/// The defaults, with the ports of a list such as "mlx5_0, mlx5_1:2".
+RdmaOptions rdma_options_for(std::string devices);
 
 /// The loop writes these. Any thread may read them.
 struct RdmaMetrics {

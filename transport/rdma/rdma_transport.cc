@@ -3,6 +3,7 @@
 #include <fcntl.h>
 
 #include <algorithm>
+#include <sstream>
 #include <unordered_map>
 #include <utility>
 #include <vector>
@@ -21,6 +22,14 @@ Nanos rdma_tick_interval(const RdmaOptions& options) {
 }
 }  // namespace
 
+RdmaOptions rdma_options_for(std::string devices) {
+  std::ranges::replace(devices, ',', ' ');
+  std::istringstream names(devices);
+  RdmaOptions options;
+  for (std::string name; names >> name;) options.devices.push_back(name);
+  return options;
+}
+
 class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host {
  public:
   using Secret = RdmaPeer::Secret;
@@ -31,7 +40,7 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   ~Core() { TERRACE_CHECK(closed_ || !started_); }
 
   Status start();
-  StatusOr<Offer> open(const Secret& secret);
+  StatusOr<Offer> open(const Secret& secret, size_t paths_max);
   Status establish(PeerId id, const std::string& endpoint, Nanos deadline, Op* op);
   StatusOr<Offer> accept(const Secret& secret, const std::string& endpoint);
   void close(Op* op);
@@ -121,8 +130,9 @@ void RdmaTransport::Core::forget(RdmaPeer* peer) {
   peers_.erase(static_cast<uint64_t>(peer->id()));
 }
 
-StatusOr<RdmaTransport::Offer> RdmaTransport::Core::open(const Secret& secret) {
-  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer, add_peer(secret, false, shared_.devices.size()));
+StatusOr<RdmaTransport::Offer> RdmaTransport::Core::open(const Secret& secret, size_t paths_max) {
+  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer,
+                           add_peer(secret, false, std::min(shared_.devices.size(), paths_max)));
   return Offer{.peer = peer->id(), .endpoint = encode(peer->endpoint())};
 }
 
@@ -320,8 +330,9 @@ StatusOr<std::unique_ptr<RdmaTransport>> RdmaTransport::create(Loop* loop,
   return std::unique_ptr<RdmaTransport>(new RdmaTransport(std::move(core)));
 }
 
-StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16> secret) {
-  return core_->open(secret);
+StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16> secret,
+                                                   size_t paths_max) {
+  return core_->open(secret, paths_max);
 }
 Status RdmaTransport::establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op) {
   return core_->establish(peer, endpoint, deadline, op);

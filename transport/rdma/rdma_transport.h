@@ -36,7 +36,8 @@ class RdmaTransport final : public Transport {
   /// together with `secret`. Until establish() the peer does not time out, and only close_peer()
   /// may be called for it, which then causes no callback. kResourceExhausted: too many peers, or
   /// out of queues. kUnavailable: the transport is closing, or a port went down.
-  StatusOr<Offer> open(std::array<std::byte, 16> secret);
+  /// `paths_max`: what the node accepts.
+  StatusOr<Offer> open(std::array<std::byte, 16> secret, size_t paths_max = SIZE_MAX);
   /// Blocks until the kernel has resolved the routes to the ports in `endpoint`, so that accept()
   /// and establish() do not wait for that on the loop. A port that does not answer takes a second.
   /// Thread-safe while the transport lives. kUnavailable. kInvalidArgument: a malformed endpoint.

@@ -17,7 +17,7 @@
 namespace terrace {
 
 inline constexpr uint8_t kRdmaVersion = 1;
-inline constexpr size_t kRdmaPathsMax = 4;
+inline constexpr size_t kRdmaPathsMax = 8;
 inline constexpr uint32_t kRdmaFrameBytes = 8192;
 /// The most unacknowledged frames of a side. The other side has as many receive buffers.
 inline constexpr uint32_t kRdmaFrameWindow = 32;

@@ -58,7 +58,7 @@ TEST(RdmaEndpoint, invalid_values_are_refused) {
   EXPECT_TRUE(refused([](RdmaPathEndpoint* p) { p->data_psn = 1 << 24; }));
   EXPECT_TRUE(refused([](RdmaPathEndpoint* p) { p->gid = {}; }));
   EXPECT_FALSE(decode_rdma_endpoint(encode(RdmaEndpoint{})).ok());
-  EXPECT_FALSE(decode_rdma_endpoint(encode(RdmaEndpoint{.paths = std::vector(5, path(1))})).ok());
+  EXPECT_FALSE(decode_rdma_endpoint(encode(RdmaEndpoint{.paths = std::vector(9, path(1))})).ok());
   std::string bytes = encode(RdmaEndpoint{.paths = {path(1)}});
   bytes[4] = 9;
   const Status version = decode_rdma_endpoint(bytes).status();

@@ -9,6 +9,8 @@
 #include <cstddef>
 #include <cstring>
 #include <string>
+#include <system_error>
+#include <thread>
 #include <utility>
 
 #include "base/check.h"
@@ -19,8 +21,16 @@ namespace {
 
 constexpr size_t kReceiveBytes = size_t{256} << 10;
 constexpr size_t kBatchBytes = size_t{64} << 10;  // frames that one send takes together, about
-constexpr size_t kDescriptorsKeptMax = 64;        // received, not yet used by a frame
+constexpr size_t kDescriptorsKeptMax = 8;         // received, not yet used by a frame
 
+/// The owner of a socket or of a FUSE file decides how long closing it takes.
+void close_on_a_thread(int descriptor) {
+  try {
+    std::thread([descriptor] { Fd(descriptor).reset(); }).detach();
+  } catch (const std::system_error&) {
+    Fd(descriptor).reset();
+  }
+}
 }  // namespace
 
 StatusOr<SocketAddress> parse_unix_address(const std::string& name) {
@@ -98,8 +108,10 @@ void ShmConnection::arm_receive() {
 Status ShmConnection::keep_descriptors() {
   if (!takes_descriptors_) {
     if ((receive_message_.msg_flags & MSG_CTRUNC) == 0) return ok_status();
-    return error(StatusCode::kInvalidArgument, "the peer sent descriptors, which only a node may");
+    return error(StatusCode::kInvalidArgument,
+                 "the peer sent descriptors before its session began");
   }
+  bool foreign = false;
   for (cmsghdr* head = CMSG_FIRSTHDR(&receive_message_); head != nullptr;
        head = CMSG_NXTHDR(&receive_message_, head)) {
     if (head->cmsg_level != SOL_SOCKET || head->cmsg_type != SCM_RIGHTS) continue;
@@ -108,9 +120,15 @@ Status ShmConnection::keep_descriptors() {
       int raw = -1;
       std::memcpy(&raw, CMSG_DATA(head) + i * sizeof(int), sizeof(int));
       (void)::fcntl(raw, F_SETFD, FD_CLOEXEC);
-      descriptors_.emplace_back(raw);
+      if (::fcntl(raw, F_GET_SEALS) >= 0) {
+        descriptors_.emplace_back(raw);
+      } else {
+        foreign = true;
+        close_on_a_thread(raw);
+      }
     }
   }
+  if (foreign) return error(StatusCode::kInvalidArgument, "the peer sent no memory file");
   if ((receive_message_.msg_flags & MSG_CTRUNC) != 0 || descriptors_.size() > kDescriptorsKeptMax) {
     return error(StatusCode::kInvalidArgument, "the peer sent too many descriptors");
   }

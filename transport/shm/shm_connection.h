@@ -45,6 +45,8 @@ class ShmConnection final : private FrameSink {
   ShmConnection(Loop* loop, Fd socket, bool takes_descriptors, Owner* owner);
   ~ShmConnection();
   void set_owner(Owner* owner) { owner_ = owner; }
+  /// From the next receive on. Any descriptor but that of a memory file closes the connection.
+  void take_descriptors() { takes_descriptors_ = true; }
 
   /// connected() or failed() follows.
   void connect(const SocketAddress& address);
@@ -92,7 +94,7 @@ class ShmConnection final : private FrameSink {
 
   Loop* const loop_;
   const Fd fd_;
-  const bool takes_descriptors_;
+  bool takes_descriptors_;
   Owner* owner_;
   bool closing_ = false;
   SocketAddress address_;

@@ -5,6 +5,7 @@
 #include <sys/stat.h>
 
 #include <algorithm>
+#include <atomic>
 #include <bit>
 #include <cerrno>
 #include <cstring>
@@ -19,6 +20,8 @@ namespace terrace {
 namespace {
 
 constexpr uint64_t kStreamBytesMin = 4096;  // shorter copies are faster through the caches
+
+std::atomic<uint64_t> mappings_ended{0};
 
 struct Unmap {
   size_t bytes;
@@ -50,6 +53,14 @@ ShmMapping& ShmMapping::operator=(ShmMapping&& other) noexcept {
   std::swap(memory_, other.memory_);
   std::swap(mapped_, other.mapped_);
   return *this;
+}
+
+ShmMapping::~ShmMapping() {
+  if (!memory_.empty()) ++mappings_ended;
+}
+
+uint64_t ShmMapping::ended() {
+  return mappings_ended;
 }
 
 StatusOr<ShmMapping> ShmMapping::map(const Fd& file, const ShmFileRange& range, bool writable) {

@@ -1,4 +1,4 @@
-// Memory files that two processes share. The listening side makes them and both sides map them.
+// Memory files that two processes share. One side makes them and both map them.
 // They are sealed against shrinking, because an access beyond the end of a shrunk file would kill
 // the process. Thread-confined.
 #pragma once
@@ -24,6 +24,9 @@ class ShmMapping {
   ShmMapping() = default;
   ShmMapping(ShmMapping&& other) noexcept;
   ShmMapping& operator=(ShmMapping&& other) noexcept;
+  ~ShmMapping();
+  /// Grows whenever an object with memory is destroyed, in the whole process. Thread-safe.
+  static uint64_t ended();
   /// Maps `range` of `file`, which the peer sent. kInvalidArgument: not a memory file, not sealed
   /// against shrinking, or smaller than `range`. kResourceExhausted: it cannot be mapped.
   static StatusOr<ShmMapping> map(const Fd& file, const ShmFileRange& range, bool writable);

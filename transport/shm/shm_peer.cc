@@ -73,6 +73,8 @@ Status ShmPeer::map_file(Fd file, const ShmFileRange& range, bool writable, ShmM
 Status ShmPeer::open(std::unique_ptr<ShmConnection> connection) {
   connection_ = std::move(connection);
   connection_->set_owner(this);
+  connection_->take_descriptors();
+  of_client_ = true;
   state_ = State::open;
   constexpr ShmFileRange kRange{0, ShmArea::kBytes};
   TERRACE_ASSIGN_OR_RETURN(Fd from_node, make_memory_file("terrace-from-node", kRange.bytes));

@@ -199,6 +199,7 @@ class ShmPeer final : public ShmConnection::Owner {
   Host* const host_;
   State state_ = State::connecting;
   bool was_open_ = false;
+  bool of_client_ = false;  // this side is the node
   std::unique_ptr<ShmConnection> connection_;
   uid_t node_user_ = 0;
   std::array<std::byte, 16> secret_{};

@@ -168,6 +168,9 @@ Status ShmPeer::file_arrived(const FrameHeader& header, std::span<const std::byt
       files_.size() >= kFilesMax) {
     return protocol_error("a memory file without descriptor, a duplicate, or too many files");
   }
+  if (of_client_ && (!files_.empty() || !is_sealed_file(file))) {
+    return protocol_error("a client may share one memory file, which is sealed and has no holes");
+  }
   TERRACE_ASSIGN_OR_RETURN(ShmMapping mapping, ShmMapping::map(file, range, false));
   files_[header.tag] = std::make_shared<const ShmMapping>(std::move(mapping));
   shared_->metrics.files_mapped.add();

@@ -9,6 +9,8 @@
 
 #include <numeric>
 
+#include "base/system/buffer.h"
+#include "base/system/memory_file.h"
 #include "tests/contract/shm_fixture.h"
 
 namespace terrace {
@@ -191,25 +193,54 @@ TEST_F(ShmTransportTest, invalid_frames_close_only_their_sender) {
   ASSERT_TRUE(turn_until([&] { return node.messages.size() == 1; }));
 }
 
-TEST_F(ShmTransportTest, descriptors_from_a_client_close_its_session) {
-  const Fd fd = raw_connection(5);
-  const FrameHeaderBytes head = encode(FrameHeader{.type = FrameType::message});
-  iovec piece{const_cast<std::byte*>(head.data()), head.size()};
+/// Asks the node to map the first MiB of `file`.
+void send_file(const Fd& socket, const Fd& file, uint64_t tag) {
+  FrameHeaderBytes head =
+      encode(FrameHeader{.type = FrameType::shm_map, .tag = tag, .body_bytes = kShmFileRangeBytes});
+  auto body = encode(ShmFileRange{0, kMiB});
+  std::array pieces = {iovec{head.data(), head.size()}, iovec{body.data(), body.size()}};
   alignas(cmsghdr) std::byte control[CMSG_SPACE(sizeof(int))] = {};
   msghdr message{};
-  message.msg_iov = &piece;
-  message.msg_iovlen = 1;
+  message.msg_iov = pieces.data();
+  message.msg_iovlen = pieces.size();
   message.msg_control = control;
   message.msg_controllen = sizeof(control);
   cmsghdr* const rights = CMSG_FIRSTHDR(&message);
   rights->cmsg_level = SOL_SOCKET;
   rights->cmsg_type = SCM_RIGHTS;
   rights->cmsg_len = CMSG_LEN(sizeof(int));
-  const int raw = fd.get();
+  const int raw = file.get();
   std::memcpy(CMSG_DATA(rights), &raw, sizeof(raw));
-  ASSERT_EQ(::sendmsg(fd.get(), &message, MSG_NOSIGNAL), static_cast<ssize_t>(head.size()));
-  ASSERT_TRUE(turn_until([&] { return is_closed(fd); }));
-  EXPECT_EQ(closes(CloseReason::bad_frame), 1u);
+  ASSERT_EQ(::sendmsg(socket.get(), &message, MSG_NOSIGNAL), std::ssize(head) + std::ssize(body));
+}
+
+TEST_F(ShmTransportTest, a_client_may_share_only_one_sealed_file_without_holes) {
+  AlignedBuffer memory = *AlignedBuffer::allocate(kMiB);
+  const Fd sealed = *move_to_sealed_file("test", memory.span());
+  const Fd writable = *make_memory_file("test", kMiB);
+  const Fd sparse(::memfd_create("test", MFD_ALLOW_SEALING));
+  ASSERT_EQ(::ftruncate(sparse.get(), kMiB), 0);
+  ASSERT_EQ(::fcntl(sparse.get(), F_ADD_SEALS, ::fcntl(sealed.get(), F_GET_SEALS)), 0);
+  const auto session = [this](int number) {
+    Fd socket = raw_connection(number);
+    std::byte hello{};
+    EXPECT_TRUE(
+        turn_until([&] { return ::recv(socket.get(), &hello, 1, MSG_DONTWAIT | MSG_PEEK) > 0; }));
+    return socket;
+  };
+  const Fd good = session(5);
+  send_file(good, sealed, 1);
+  ASSERT_TRUE(turn_until([&] { return server->metrics().files_mapped.get() == 1; }));
+  int client_number = 6;
+  for (const Fd* const wrong : {&writable, &sparse, &good}) {
+    const Fd socket = session(client_number++);
+    send_file(socket, *wrong, 1);
+    ASSERT_TRUE(turn_until([&] { return is_closed(socket); }));
+  }
+  send_file(good, sealed, 2);
+  ASSERT_TRUE(turn_until([&] { return is_closed(good); }));
+  EXPECT_EQ(closes(CloseReason::bad_frame), 4u);
+  EXPECT_EQ(server->metrics().files_mapped.get(), 1u);
 }
 
 TEST_F(ShmTransportTest, only_the_socket_path_of_a_dead_process_is_replaced) {

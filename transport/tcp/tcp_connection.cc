@@ -17,7 +17,8 @@ namespace {
 
 constexpr size_t kDiscardBytes = 256 * kKiB;
 constexpr size_t kSendBytesMin = 512 * kKiB;  // of several frames; less costs too much CPU
-constexpr size_t kIoThreadBytes = 4 * kMiB;   // of one request on an I/O thread
+constexpr size_t kIoThreadBytes =
+    32 * kMiB;  // of one request on an I/O thread; each wakes the loop
 
 void set_option(int fd, int level, int name, int value) {
   // Errors are ignored: these options only tune the connection.

@@ -7,6 +7,7 @@ import time
 
 import pytest
 import terrace
+from several_nodes import until
 from terrace import Status, programs
 from terrace.buffers import Held
 
@@ -39,12 +40,20 @@ def test_more_keys_than_a_request_takes_go_through_a_small_ring(own_node, device
         save = client.save_blocks([terrace.Blocks(ns, pool, keys, range(BLOCKS // 2))])
         assert save.wait().check().bytes == half
         assert save.gathered
-        load = client.load_blocks([terrace.Blocks(ns, pool, keys, range(BLOCKS // 2, BLOCKS))])
+        second_half = terrace.Blocks(ns, pool, keys, range(BLOCKS // 2, BLOCKS))
+        load = client.load_blocks([second_half])
         assert list(load.wait().check().codes) == [Status.OK] * (BLOCKS // 2)
         assert memory[:half] == memory[half:]
-        counts = client.statistics()
-        assert counts["gathers"] == 1
-        assert counts["bytes_from_views"] == (0 if device == "cpu" else half)
+        assert client.statistics()["gathers"] == 1
+
+        def viewed():
+            before = client.statistics()["bytes_from_views"]
+            memory[half:] = bytes(half)
+            client.load_blocks([second_half]).wait().check()
+            assert memory[:half] == memory[half:]
+            return client.statistics()["bytes_from_views"] - before
+
+        until(lambda: viewed() == (0 if device == "cpu" else half), "the slabs are pinned")
 
 
 def test_a_device_that_is_missing_is_named(node, client):

@@ -122,9 +122,14 @@ def test_whole_chunks_and_parts_mix_in_one_prompt(pool, by_layer):
     pool.save(keys, bits).check()
     sizes = [info.bytes for info in pool.look_up(keys).check().infos]
     assert [size == pool.chunk_bytes for size in sizes] == [True, False, False] * 4
-    result, loaded = pool.load(keys, by_layer=by_layer)
-    assert (result.check().bytes, loaded.tobytes()) == (sum(sizes), bits.tobytes())
-    assert counted(pool, "bytes_from_views", "chunks_exact") == (sum(sizes), 8)
+
+    def loads_from_views():
+        viewed, exact = counted(pool, "bytes_from_views", "chunks_exact")
+        result, loaded = pool.load(keys, by_layer=by_layer)
+        assert (result.check().bytes, loaded.tobytes()) == (sum(sizes), bits.tobytes())
+        return counted(pool, "bytes_from_views", "chunks_exact") == (viewed + sum(sizes), exact + 8)
+
+    several_nodes.until(loads_from_views, "the slabs are pinned")
 
 
 def swap_two_sizes(cold):

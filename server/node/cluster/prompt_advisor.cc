@@ -85,7 +85,8 @@ void PromptAdvisor::note_parts(NamespaceId ns, const proto::PromptUsed& prompt) 
   const size_t first = prompt.parts(0).names().size();
   if (first == 0) return;
   size_t all = 0;
-  for (const auto& part : prompt.parts()) all += std::min(part.names().size(), first);
+  for (const auto& part : prompt.parts())
+    all += part.tail() ? 0 : std::min(part.names().size(), first);
   objects_per_block_[ns] = (all + first / 2) / first;
 }
 

@@ -1,5 +1,7 @@
 #include "server/node/config/config.h"
 
+#include <algorithm>
+
 #include "server/node/config/config_option.h"
 #include "server/node/config/node_identity.h"
 #include "server/service/command_line.h"
@@ -16,6 +18,12 @@ ProgramHelp help_of_node() {
       "  terraced --config /etc/terrace/node.toml\n"};
 }
 }  // namespace
+
+void NodeConfig::size_for(uint32_t threads) {
+  if (fetch_window_bytes == 0) fetch_window_bytes = threads == 0 ? 8 * kMiB : 32 * kMiB;
+  if (wire_window_bytes == 0) wire_window_bytes = std::clamp(32 * kMiB * threads, 16 * kMiB, kGiB);
+  store.populate_threads = std::max(threads, 1u);
+}
 
 Status apply_toml(const std::string& toml_text, const std::string& source, NodeConfig* config) {
   return apply_tenant_toml(toml_text, source, options_of(config),

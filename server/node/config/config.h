@@ -21,8 +21,9 @@ struct NodeConfig {
   uint16_t data_port = 7411;     // framed protocol; 0 picks a free one
   uint16_t metrics_port = 7412;  // Prometheus; 0 picks a free one
   bool metrics = true;
-  bool rdma = false;       // clients may exchange queue pairs
-  bool shm = true;         // clients of this host may use shared memory
+  bool rdma = false;         // clients may exchange queue pairs
+  std::string rdma_devices;  // as rdma_options_for()
+  bool shm = true;           // clients of this host may use shared memory
   std::string shm_socket;  // path or @name of the socket for them; empty: the node chooses an @name
   bool dev = false;        // no tokens needed; any client may name any tenant
   std::string tls_certificate;  // PEM files; empty: no TLS
@@ -54,10 +55,10 @@ struct NodeConfig {
   std::chrono::seconds keeper_linger{300};  // how long the keeper waits for the next node
   SystemdEnvironment systemd;               // of this process, not an option
   uint32_t sessions_max = 1024;
-  uint32_t operations_in_flight_max = 4096;         // of the node; further operations are refused
-  uint64_t fetch_window_bytes = uint64_t{8} << 20;  // per operation, read ahead of the connection
-  uint64_t wire_window_bytes = uint64_t{16} << 20;  // of all operations, in flight at once
-  uint64_t view_bytes_max = 0;  // in views over shared memory; 0: a quarter of DRAM
+  uint32_t operations_in_flight_max = 4096;  // of the node; further operations are refused
+  uint64_t fetch_window_bytes = 0;           // per operation, read ahead of the connection
+  uint64_t wire_window_bytes = 0;            // of all operations, in flight at once
+  uint64_t view_bytes_max = 0;               // in views over shared memory; 0: a quarter of DRAM
   uint32_t namespaces_per_tenant_max = 1024;
   uint64_t namespace_pinned_bytes_max = 0;  // of pinned objects; 0: 1/8 of max(DRAM, NVMe)
   /// A view that is older than this may be revoked to make room for another one.
@@ -70,6 +71,8 @@ struct NodeConfig {
 
   /// kInvalidArgument names the option, its value and its limit. A node without `dev` needs tokens.
   Status validate() const;
+  /// Chooses the windows that are 0, for so many I/O threads.
+  void size_for(uint32_t threads);
   /// What has no effect, with file and line. The node starts, because earlier versions did.
   std::vector<std::string> warnings() const;
 };

@@ -62,7 +62,7 @@ Status NodeConfig::validate() const {
   if (node_id.empty()) return bad("node-id is empty");
   if (!dev) TERRACE_RETURN_IF_ERROR(check_tokens(tokens));
   TERRACE_RETURN_IF_ERROR(validate_tls(*this));
-  if (wire_window_bytes < 2 * kMiB || wire_window_bytes > kGiB) {
+  if ((wire_window_bytes != 0 && wire_window_bytes < 2 * kMiB) || wire_window_bytes > kGiB) {
     return bad("wire-window-bytes=" + std::to_string(wire_window_bytes) + ": 2MiB to 1GiB");
   }
   if (const auto parsed = parse_cpu_list(cpus); !parsed.ok()) {
@@ -82,7 +82,7 @@ Status NodeConfig::validate() const {
     return bad("namespaces-per-tenant-max=" + std::to_string(namespaces_per_tenant_max) +
                ": 1 to " + std::to_string(kNamespacesMax));
   }
-  if (fetch_window_bytes < kMiB || fetch_window_bytes > kGiB) {
+  if ((fetch_window_bytes != 0 && fetch_window_bytes < kMiB) || fetch_window_bytes > kGiB) {
     return bad("fetch-window-bytes=" + std::to_string(fetch_window_bytes) + ": 1MiB to 1GiB");
   }
   TERRACE_RETURN_IF_ERROR(check_accelerator_name(hbm_device));

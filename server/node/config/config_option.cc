@@ -239,10 +239,12 @@ std::vector<Option> session_options(NodeConfig* c) {
       number("operations-in-flight-max",
              "Concurrent operations. Puts may use 6/8 of them, prefetches 7/8",
              &c->operations_in_flight_max),
-      bytes("fetch-window-bytes", "Read-ahead of one fetch, 1 MiB to 1 GiB",
+      bytes("fetch-window-bytes",
+            "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 8 MiB, or 32 MiB with I/O threads",
             &c->fetch_window_bytes),
       bytes("wire-window-bytes",
-            "Bytes in flight to and from all clients, 2 MiB to 1 GiB. Priorities share it",
+            "Bytes in flight to and from all clients, 2 MiB to 1 GiB. Priorities share it. 0: 16 "
+            "MiB, or 32 MiB for each I/O thread",
             &c->wire_window_bytes),
       bytes("view-bytes-max", "DRAM that views may pin; one client half of it. 0: 1/4 of DRAM",
             &c->view_bytes_max),
@@ -273,6 +275,8 @@ std::vector<Option> options_of(NodeConfig* c) {
       boolean("rdma",
               "Accept RDMA sessions. Needs an active RDMA port and RLIMIT_MEMLOCK for all of DRAM",
               &c->rdma),
+      text("rdma-devices", "RDMA ports such as mlx5_0,mlx5_1:2, at most 8. Empty: all active ones",
+           &c->rdma_devices),
       boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
       text("shm-socket", "Unix socket for them: a path or @name. Empty: a generated @name",
            &c->shm_socket),
@@ -283,7 +287,9 @@ std::vector<Option> options_of(NodeConfig* c) {
       text("data-directory",
            "Directory of the index and of the default data file. Empty: no NVMe tier",
            &s->data_directory),
-      bytes("staging-bytes", "Buffers for reads from NVMe, at least 4 MiB. One session may use 1/4",
+      bytes("staging-bytes",
+            "Buffers for reads from NVMe, at least 4 MiB. One session may use 1/4. 0: 64 MiB for "
+            "each device",
             &s->staging_bytes),
       policy(&s->policy),
       number("watermark-permille", "Share of each tier that eviction keeps free, up to 20",
@@ -310,7 +316,10 @@ std::vector<Option> options_of(NodeConfig* c) {
             &s->nvme_trim_interval_hours),
       boolean("demote-on-close", "At a clean stop, write objects that lie only in DRAM to NVMe",
               &s->demote_on_close),
-      number("objects-max", "Objects in the index", &s->objects_max),
+      number("objects-max",
+             "Objects in the index. 0: one for each 512 KiB of the tiers, as far as 1/8 of the "
+             "memory holds them, and at least 20 million",
+             &s->objects_max),
   };
   for (Option& each : thread_options(c)) all.push_back(std::move(each));
   for (Option& each : tls_options(c)) all.push_back(std::move(each));

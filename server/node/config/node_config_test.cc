@@ -219,6 +219,22 @@ TEST(NodeConfigTest, any_text_is_printed_as_toml) {
   EXPECT_EQ(again.node_id, config.node_id);
 }
 
+TEST(NodeConfigTest, limits_that_are_not_set_follow_the_machine_and_the_tiers) {
+  constexpr uint64_t kDrives = 60'000'000'000'000, kBlockOf70B = 644 * kKiB;
+  NodeConfig large, set;
+  large.store.data_file = "a,b,c,d,e,f,g,h";
+  large.size_for(32);
+  EXPECT_GE(large.store.objects_limit(kDrives, 256 * kGiB), kDrives / kBlockOf70B);
+  EXPECT_EQ(large.store.objects_limit(kDrives, 16 * kGiB), 20'000'000u) << "enough for runs";
+  EXPECT_EQ(large.store.staging_size(), 512 * kMiB);
+  EXPECT_EQ(large.wire_window_bytes, kGiB);
+  set.store.objects_max = 7;
+  set.wire_window_bytes = 2 * kMiB;
+  set.size_for(32);
+  EXPECT_EQ(set.store.objects_limit(kDrives, 256 * kGiB), 7u);
+  EXPECT_EQ(set.wire_window_bytes, 2 * kMiB);
+}
+
 TEST(NodeConfigTest, tokens_are_required_without_dev) {
   NodeConfig config;
   EXPECT_EQ(config.validate().code(), StatusCode::kInvalidArgument);

@@ -107,6 +107,8 @@ class ControlService final : public proto::Control::Service {
     reply->set_takes_prompts(true);
     reply->set_takes_prefetch(true);
     reply->set_takes_packed_fetch(true);
+    reply->set_rdma_paths_max(RdmaOptions().paths_max);
+    reply->set_maps_save_ring(true);
     reply->set_has_index(facts_.index != nullptr);
     reply->set_index_endpoint(named_index_endpoint(*context_->config));
     reply->set_joins(context_->cluster != nullptr);

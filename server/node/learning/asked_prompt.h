@@ -14,6 +14,9 @@ struct FoundBlocks {
   uint32_t usable = 0;  // from the first one on: what the client can load
   uint32_t local = 0;   // of these, from the first one on, what tiers of this node have
   std::array<uint32_t, kTierCount> by_tier{};  // all that are there, by the fastest tier
+  /// Above 1: the counts above are of runs with so many blocks, and those below of blocks.
+  uint32_t run_blocks = 1;
+  uint32_t asked_blocks = 0, usable_blocks = 0;
 };
 
 /// The objects of a prompt on one rank and in one KV cache group.
@@ -21,6 +24,7 @@ struct AskedPart {
   uint32_t objects = 0;
   bool trailing = false;  // a prefix needs only its last objects, so the others may not exist
   bool cold = false;      // they are the cold parts of other objects of the prompt
+  bool tail = false;      // they come behind the first part
 };
 
 struct AskedPrompt {

@@ -141,6 +141,9 @@ void PromptObserver::learn_first_part(const AskedPrompt& whole) {
   const ShadowGains gains = store_->requested(prompt.use, prompt.found.local);
   counts.gained_by_twice = gains.twice;
   counts.gained_by_lru = gains.lru;
+  for (double* const count : {&counts.asked, &counts.found, &counts.unlimited,
+                              &counts.gained_by_twice, &counts.gained_by_lru})
+    *count *= prompt.found.run_blocks;
   history_.add(counts, now);
   log_.add(prompt, now);
 }
@@ -152,7 +155,8 @@ void PromptObserver::learn_other_part(const AskedPrompt& whole) {
   const size_t count = std::min(kObjectsPerSlice, part.objects - first);
   std::array<uint32_t, kObjectsPerSlice> places{};
   for (size_t i = 0; i < count; ++i) {  // the block in which the object ends
-    places[i] = static_cast<uint32_t>(((first + i + 1) * done_.blocks - 1) / part.objects);
+    const size_t end = part.tail ? part.objects : first + i + 1;
+    places[i] = static_cast<uint32_t>((end * done_.blocks - 1) / part.objects);
   }
   PromptUse slice;
   slice.time_s = whole.use.time_s;
@@ -162,8 +166,9 @@ void PromptObserver::learn_other_part(const AskedPrompt& whole) {
   slice.before = first == 0 ? 0 : whole.use.names[done_.names - 1];
   slice.cold = part.cold;
   slice.optional = part.cold && part.trailing;
-  const size_t here =
-      part.trailing ? 0 : objects_within(whole.found.local, done_.blocks, part.objects);
+  const size_t here = part.trailing || part.tail
+                          ? 0
+                          : objects_within(whole.found.local, done_.blocks, part.objects);
   store_->requested(slice, std::clamp(here, first, first + count) - first);
   done_.names += count;
   done_.in_part += count;

@@ -59,13 +59,19 @@ void count_prompt(const proto::PromptUsed& message, uint32_t tokens, size_t name
   if (names >= kNamesOfCutPrompt && tokens > 0) {
     blocks = std::clamp<uint64_t>(message.prompt_tokens() / tokens, blocks, kUsedBlocksMax);
   }
+  uint32_t usable = message.usable();
+  if (message.run_blocks() > 0) {
+    tokens /= message.run_blocks();
+    blocks = std::min(message.asked_blocks(), kUsedBlocksMax);
+    usable = std::min(message.usable_blocks(), static_cast<uint32_t>(blocks));
+  }
   account->prompt_used({NamespaceId{message.parts(0).namespace_id()}, static_cast<double>(tokens)},
-                       blocks, message.usable());
+                       blocks, usable);
   // The client may state anything, but the qualities must add up to the usable blocks.
   HitQualities hits;
-  hits.exact = std::min(message.exact_blocks(), message.usable());
-  hits.hot = std::min<uint64_t>(message.hot_blocks(), message.usable() - hits.exact);
-  hits.plain = message.usable() - hits.exact - hits.hot;
+  hits.exact = std::min(message.exact_blocks(), usable);
+  hits.hot = std::min<uint64_t>(message.hot_blocks(), usable - hits.exact);
+  hits.plain = usable - hits.exact - hits.hot;
   const uint64_t objects = (hits.exact + hits.hot) * static_cast<uint64_t>(message.parts_size());
   hits.bytes_saved = std::min(message.bytes_saved(), objects * kObjectBytesMax);
   account->prompt_hit(hits);
@@ -80,13 +86,19 @@ Status prompt_used(const proto::PromptUsed& message, const ChunkTokens& tokens_o
   const auto blocks = static_cast<uint32_t>(message.parts(0).names().size() / kNameBytes);
   if (!tokens || blocks == 0) return ok_status();
   AskedPrompt prompt = first_part_of(message, *tokens, blocks);
+  if (message.run_blocks() > 1 && message.run_blocks() <= *tokens) {
+    prompt.found.run_blocks = message.run_blocks();
+    prompt.found.asked_blocks = std::min<uint32_t>(message.asked_blocks(), kNamesOfCutPrompt);
+    prompt.found.usable_blocks = std::min(message.usable_blocks(), prompt.found.asked_blocks);
+  }
   std::vector<uint64_t> names;
   for (const proto::PromptUsed::Part& part : message.parts()) {
     const NamespaceId ns{part.namespace_id()};
     const size_t objects = part.names().size() / kNameBytes;
     if (!tokens_of(part.namespace_id()) || objects == 0) continue;
     if (!names.empty()) {
-      prompt.others.push_back({static_cast<uint32_t>(objects), part.trailing() > 0, part.cold()});
+      prompt.others.push_back(
+          {static_cast<uint32_t>(objects), part.trailing() > 0, part.cold(), part.tail()});
     }
     // One more, because the last object of a part may end before the last block does.
     const size_t usable =

@@ -62,6 +62,11 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
                  c.fetch_bytes_by_tier[t], {{"tier", name_of(static_cast<Tier>(t))}});
   }
   out->counter("terrace_server_put_bytes_total", "Bytes received and verified.", c.put_bytes);
+  out->counter("terrace_server_put_mapped_bytes_total",
+               "Of these, copied straight from a client's save ring.", c.put_mapped_bytes);
+  out->counter("terrace_server_leases_refused_total",
+               "Lookups answered without a lease, because their session had too many.",
+               c.leases_refused);
   out->gauge("terrace_server_leases", "Leases that clients hold.", c.leases);
   out->counter("terrace_server_leases_granted_total", "Leases granted by lookups.",
                c.leases_granted);

@@ -37,6 +37,8 @@ struct NodeCounters {
   std::array<Counter, kCodes> fetch_keys_by_code;  // misses by reason; kOk are hits
   std::array<Counter, 4> fetch_bytes_by_tier;
   Counter put_bytes;
+  Counter put_mapped_bytes;  // of these, copied from the memory of a client
+  Counter leases_refused;
   Counter leases, leases_granted, leases_lost;
   Counter sessions, sessions_opened, sessions_refused, operations_in_flight;
   std::array<Counter, 3> overload_refusals;  // by priority

@@ -216,12 +216,12 @@ void LayerSender::slot_done(Slot* slot, Status result) {
 void LayerSender::send_ready() {
   while (!in_order_.empty() && in_order_.front()->state == Slot::State::ready) {
     Slot* const first = in_order_.front();
-    std::vector<Slot*> frame = next_frame();
+    const std::span<Slot* const> frame = next_frame();
     if (!frame.empty()) {
       const size_t slots = frame.size();
       const uint64_t bytes = bytes_of(frame);
       if (!flow_.acquire(bytes)) return;  // pump() runs when the pacer lets this flow continue
-      const Status sent = send(std::move(frame));
+      const Status sent = send(frame);
       if (sent.ok()) {
         in_order_.erase(in_order_.begin(), in_order_.begin() + static_cast<ptrdiff_t>(slots));
         continue;
@@ -252,9 +252,8 @@ uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) 
 
 /// The next slot, and the slots after it as long as they are small: a frame of its own costs more
 /// than the bytes of a small slot. Empty: the next slot's item has failed or the send is cancelled.
-std::vector<LayerSender::Slot*> LayerSender::next_frame() const {
-  std::vector<Slot*> frame;
-  frame.reserve(std::min<size_t>(in_order_.size(), kDeliveriesPerFrameMax));
+std::span<LayerSender::Slot* const> LayerSender::next_frame() {
+  frame_.clear();
   uint64_t bytes = 0;
   size_t targets = 0;
   size_t pieces = 0;
@@ -269,13 +268,13 @@ std::vector<LayerSender::Slot*> LayerSender::next_frame() const {
     const bool fits = bytes <= shared_frame_bytes(in_order_.front()->piece, slot->piece) &&
                       deliveries <= kDeliveriesPerFrameMax &&
                       std::max(targets, pieces) <= kFramesFragmentsMax;
-    if (!frame.empty() && !fits) break;
-    frame.push_back(slot);
+    if (!frame_.empty() && !fits) break;
+    frame_.push_back(slot);
   }
-  return frame;
+  return frame_;
 }
 
-Status LayerSender::send(std::vector<Slot*> frame) {
+Status LayerSender::send(std::span<Slot* const> frame) {
   deliveries_.clear();
   targets_.clear();
   from_.clear();
@@ -306,7 +305,7 @@ Status LayerSender::send(std::vector<Slot*> frame) {
   if (kind_of(peer_) == TransportKind::shm && first->buffer.tier() == Tier::dram) {
     grow_window(bytes_of(frame));
   }
-  first->frame = std::move(frame);
+  first->frame.assign(frame.begin(), frame.end());
   return ok_status();
 }
 

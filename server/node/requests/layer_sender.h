@@ -76,8 +76,8 @@ class LayerSender {
   void slot_done(Slot* slot, Status result);
   void send_ready();
   uint64_t shared_frame_bytes(const Piece& first, const Piece& last) const;
-  std::vector<Slot*> next_frame() const;
-  Status send(std::vector<Slot*> frame);
+  std::span<Slot* const> next_frame();
+  Status send(std::span<Slot* const> frame);
   void grow_window(uint64_t bytes);
   void free_slot(Slot* slot);
   void item_sent(uint32_t item);
@@ -108,5 +108,6 @@ class LayerSender {
   std::vector<Delivery> deliveries_;
   std::vector<RemoteSpan> targets_;
   std::vector<iovec> from_;
+  std::vector<Slot*> frame_;
 };
 }  // namespace terrace

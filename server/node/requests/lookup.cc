@@ -70,17 +70,20 @@ size_t leading(const std::vector<bool>& present) {
   return static_cast<size_t>(std::find(present.begin(), present.end(), false) - present.begin());
 }
 
-StatusOr<uint64_t> lease_of(NodeContext* context, Session* session, std::vector<Pin> pins,
-                            uint32_t lease_ms) {
-  if (pins.empty()) return uint64_t{0};
+/// 0: there is none. The answer is right without a lease, so the lookup does not fail for one.
+uint64_t lease_of(NodeContext* context, Session* session, std::vector<Pin> pins,
+                  uint32_t lease_ms) {
+  if (pins.empty()) return 0;
   const Nanos ttl = std::min<Nanos>(milliseconds(lease_ms), context->config->lease_max);
-  StatusOr<uint64_t> lease = session->leases().grant(std::move(pins), ttl);
-  if (lease.ok()) context->counters->leases_granted.add();
-  return lease;
+  const StatusOr<uint64_t> lease = session->leases().grant(std::move(pins), ttl);
+  (lease.ok() ? context->counters->leases_granted : context->counters->leases_refused).add();
+  return lease.ok() ? *lease : 0;
 }
 
 void pin_present(NodeContext* context, NamespaceId ns, std::span<const ChunkKey> keys,
                  const std::vector<bool>& present, std::vector<Pin>* pins) {
+  if (pins->empty()) pins->reserve(present.size());
+  context->store->will_pin(ns, keys.first(present.size()));
   for (size_t i = 0; i < present.size(); ++i) {
     if (!present[i]) continue;
     StatusOr<Pin> pin = context->store->pin(ns, keys[i]);
@@ -111,9 +114,7 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
   if (request.lease_ms() == 0) return ok_status();
   std::vector<Pin> pins;
   pin_present(context, ns->id, keys, present, &pins);
-  TERRACE_ASSIGN_OR_RETURN(const uint64_t lease,
-                           lease_of(context, session, std::move(pins), request.lease_ms()));
-  reply->set_lease(lease);
+  reply->set_lease(lease_of(context, session, std::move(pins), request.lease_ms()));
   return ok_status();
 }
 
@@ -170,9 +171,7 @@ Status fill(NodeContext* context, Session* session, const proto::MatchRequest& r
     groups[g].present.resize(longest);
     pin_present(context, ns->id, keys[g], groups[g].present, &pins);
   }
-  TERRACE_ASSIGN_OR_RETURN(const uint64_t lease,
-                           lease_of(context, session, std::move(pins), request.lease_ms()));
-  reply->set_lease(lease);
+  reply->set_lease(lease_of(context, session, std::move(pins), request.lease_ms()));
   return ok_status();
 }
 }  // namespace

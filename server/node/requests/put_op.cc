@@ -6,6 +6,7 @@
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
 #include "server/node/learning/prompt_observer.h"
+#include "transport/shm/shm_transport.h"
 
 namespace terrace {
 namespace {
@@ -85,10 +86,27 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
     return bad("fragments hold " + std::to_string(op->map_.bytes()) +
                " bytes, not the object's [0, " + std::to_string(op->logical_bytes_) + ")");
   }
+  op->find_mapped_source();
   op->deadline_ms_ = request.deadline_ms();
   op->announced_.resize(op->spec_.sections.size());
   op->sections_left_ = static_cast<uint32_t>(op->spec_.sections.size());
   return op;
+}
+
+void PutOp::find_mapped_source() {
+  std::vector<RemoteSpan> spans;
+  if (kind_of(session_->peer()) != TransportKind::shm || logical_bytes_ == 0 ||
+      map_.locate({0, logical_bytes_}, 1, &spans) < logical_bytes_) {
+    return;
+  }
+  const auto ring =
+      context_->shm->mapping(session_->peer(), static_cast<uint64_t>(spans[0].region));
+  if (ring != nullptr) mapped_ = {ring, ring->at(spans[0].offset, logical_bytes_).data()};
+}
+
+uint64_t PutOp::group_bytes_max() const {
+  return mapped_ != nullptr && context_->io_threads != nullptr ? kHandOverBytesMax
+                                                               : kFramePayloadBytesMax;
 }
 
 void PutOp::start() {
@@ -133,8 +151,8 @@ void PutOp::source_ready(const proto::PutSource& source) {
     announced_[s] = true;
     --sections_left_;
     const uint64_t bytes = spec_.sections[s].bytes;
-    for (uint64_t at = 0; at < bytes; at += kFramePayloadBytesMax) {
-      const uint64_t part = std::min<uint64_t>(kFramePayloadBytesMax, bytes - at);
+    for (uint64_t at = 0; at < bytes; at += group_bytes_max()) {
+      const uint64_t part = std::min(group_bytes_max(), bytes - at);
       const size_t units = units_touched(at, part);
       if (next + units > crcs->size()) {
         return fail(bad(std::to_string(crcs->size()) + " CRCs are too few for the sections"));
@@ -152,7 +170,7 @@ void PutOp::source_ready(const proto::PutSource& source) {
 void PutOp::add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
                           std::span<const uint32_t> crcs) {
   const Group* const last = waiting_.empty() ? nullptr : &waiting_.back();
-  const bool joins = last != nullptr && last->bytes + bytes <= kFramePayloadBytesMax &&
+  const bool joins = last != nullptr && last->bytes + bytes <= group_bytes_max() &&
                      last->object_end == writer_.layout().logical_offset(section) + offset &&
                      offset == 0 && writer_.layout().joins_next(section - 1);
   Group& group = joins ? waiting_.back() : waiting_.emplace_back(Group{section, offset});
@@ -213,10 +231,17 @@ uint64_t PutOp::plan_read(const Slot& slot, std::vector<RemoteSpan>* sources) co
 
 Status PutOp::read_more(Slot* slot, std::span<const RemoteSpan> sources) {
   const Group& group = slot->group;
-  const std::vector<iovec> into =
-      context_->store->memory(&writer_, group.section, group.offset + slot->at, slot->reading);
-  TERRACE_RETURN_IF_ERROR(
-      context_->transport->read(session_->peer(), {tag(), sources, into}, slot));
+  if (mapped_ != nullptr) {
+    // The checksums are those of the copy, so it does not matter if the client changes its bytes.
+    compute(slot, mapped_.get() + (group.object_end - group.bytes),
+            [this, slot] { slot_done(slot, ok_status()); });
+    context_->counters->put_mapped_bytes.add(group.bytes);
+  } else {
+    const std::vector<iovec> into =
+        context_->store->memory(&writer_, group.section, group.offset + slot->at, slot->reading);
+    TERRACE_RETURN_IF_ERROR(
+        context_->transport->read(session_->peer(), {tag(), sources, into}, slot));
+  }
   slot->busy = true;
   ++busy_;
   return ok_status();
@@ -229,22 +254,27 @@ void PutOp::slot_done(Slot* slot, Status result) {
   if (!result.ok()) return fail(std::move(result));
   slot->at += slot->reading;
   if (!failure_.ok() || slot->at < slot->group.bytes) return pump();
-  if (context_->io_threads == nullptr || slot->group.bytes < kHandOverBytesMin) {
+  if (mapped_ != nullptr || context_->io_threads == nullptr ||
+      slot->group.bytes < kHandOverBytesMin) {
     return group_arrived(slot);
   }
-  check_on_io_thread(slot);
-}
-
-void PutOp::check_on_io_thread(Slot* slot) {
-  const Group& group = slot->group;
-  slot->computed = {spec_.key, spec_.sections, group.section, group.first_unit(),
-                    context_->store->memory(&writer_, group.section, group.offset, group.bytes)};
-  const auto compute = [slot] { slot->computed.compute(); };
   ++busy_;  // the writer keeps its memory until then
-  context_->io_threads->run(context_->loop, compute, [this, slot] {
+  compute(slot, nullptr, [this, slot] {
     --busy_;
     failure_.ok() ? group_arrived(slot) : pump();
   });
+}
+
+/// As UnitCrcs::compute(). `then` runs on a later turn.
+void PutOp::compute(Slot* slot, const std::byte* source, Task then) {
+  const Group& group = slot->group;
+  slot->computed = {spec_.key, spec_.sections, group.section, group.first_unit(),
+                    context_->store->memory(&writer_, group.section, group.offset, group.bytes)};
+  const auto work = [slot, source] { slot->computed.compute(source); };
+  if (context_->io_threads != nullptr && group.bytes >= kHandOverBytesMin)
+    return context_->io_threads->run(context_->loop, work, std::move(then));
+  work();
+  context_->loop->defer(std::move(then));
 }
 
 void PutOp::group_arrived(Slot* slot) {
@@ -270,7 +300,7 @@ void PutOp::fail(Status why) {
     if (!admitted_) context_->store->cancel_open(&writer_);
     waiting_.clear();
     for (const auto& slot : slots_) {
-      if (slot->busy) context_->transport->cancel(slot.get());
+      if (slot->busy && mapped_ == nullptr) context_->transport->cancel(slot.get());
     }
   }
   if (busy_ == 0) end(failure_);

@@ -27,7 +27,7 @@ class PutOp final : public Operation {
   bool admitted() const { return admitted_; }
 
  private:
-  /// Up to kFramePayloadBytesMax bytes of one section, or several small sections that follow each
+  /// Up to group_bytes_max() bytes of one section, or several small sections that follow each
   /// other. They may need several reads, and are verified together.
   struct Group {
     uint32_t section = 0;  // the first one
@@ -46,7 +46,7 @@ class PutOp final : public Operation {
     Group group;
     uint64_t at = 0;       // bytes of the group that have arrived
     uint64_t reading = 0;  // bytes of the read in flight
-    UnitCrcs computed{};   // of `group`, if an I/O thread computes them
+    UnitCrcs computed{};   // of `group`, unless the store computes them
   };
   struct Opened final : Op {
     explicit Opened(PutOp* o) : owner(o) {}
@@ -62,11 +62,13 @@ class PutOp final : public Operation {
   void opened(Status result);
   void add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
                      std::span<const uint32_t> crcs);
+  void find_mapped_source();
+  uint64_t group_bytes_max() const;
   void pump();
   uint64_t plan_read(const Slot& slot, std::vector<RemoteSpan>* sources) const;
   Status read_more(Slot* slot, std::span<const RemoteSpan> sources);
   void slot_done(Slot* slot, Status result);
-  void check_on_io_thread(Slot* slot);
+  void compute(Slot* slot, const std::byte* source, Task then);
   void group_arrived(Slot* slot);
   void fail(Status why);
   void committed(Status result);
@@ -74,6 +76,7 @@ class PutOp final : public Operation {
 
   PutSpec spec_;
   FragmentMap map_;
+  std::shared_ptr<const std::byte> mapped_;  // the object, if it is in the client's save ring
   uint32_t deadline_ms_ = 0;
   ChunkWriter writer_;
   Opened opened_;

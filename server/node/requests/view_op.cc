@@ -13,7 +13,7 @@ namespace {
 // Limit for adding another object to a reply: the largest object still fits after it.
 constexpr uint64_t kReplyBytesMax = kBodyBytesMax - 512 * kKiB;
 
-/// `runs` have the bytes of all sections. In a view no piece may cross the end of a section.
+/// `runs` have the bytes of all sections. Without ViewRequest.joined no piece may have two.
 std::vector<ShmPiece> cut_at_sections(std::span<const ShmPiece> runs,
                                       std::span<const SectionSpec> sections) {
   std::vector<ShmPiece> pieces;
@@ -52,8 +52,10 @@ StatusOr<std::unique_ptr<ViewOp>> ViewOp::create(NodeContext* context, Session* 
   op->deadline_ms_ = request.deadline_ms();
   op->announced_ = request.announced();
   op->device_ = request.device();
+  op->joined_ = request.joined();
   for (const ChunkKey& key : keys) {
     op->items_.push_back({key, std::make_unique<ChunkReader>(), StatusCode::kOk});
+    op->items_.back().reader->want_view(request.from_nvme() && !request.device());
   }
   return op;
 }
@@ -62,7 +64,6 @@ void ViewOp::start() {
   arm_deadline(deadline_ms_);
   std::vector<ObjectOpener::Item> wanted;
   for (Item& item : items_) {
-    item.reader->want_view();
     wanted.push_back({item.key, item.reader.get(), &item.code});
   }
   opener_.start(ns_, std::move(wanted), deadline_ms_, [this] {
@@ -80,14 +81,11 @@ void ViewOp::cancel(StatusCode why) {
 StatusOr<ViewOp::Hold> ViewOp::show_dram(Item* item, std::string* pieces) {
   std::shared_ptr<ChunkReader> reader = std::move(item->reader);
   const std::vector<SectionSpec>& sections = reader->header().sections;
-  std::vector<iovec> memory;  // resident() joins adjacent sections, so few runs are lent
-  bool there = true;
-  for (uint32_t s = 0; there && s < sections.size(); ++s) {
-    there = context_->store->resident(*reader, s, &memory);
-  }
+  std::vector<iovec> memory;
+  const bool there = context_->store->resident(*reader, &memory);
   const auto lent = there ? context_->shm->lend(session_->peer(), memory) : std::nullopt;
   if (!lent.has_value()) return error(StatusCode::kFailedPrecondition, "not in dram: fetch it");
-  *pieces = pack_pieces(cut_at_sections(*lent, sections));
+  *pieces = joined_ ? pack_pieces(*lent) : pack_pieces(cut_at_sections(*lent, sections));
   return Hold(std::move(reader));
 }
 
@@ -142,7 +140,7 @@ Status ViewOp::show(Item* item, proto::ViewReply* reply) {
 
 void ViewOp::account(const Item& item, const ChunkReader& reader) {
   const AskedNamespace& ns = session_->find_namespace(static_cast<uint32_t>(ns_))->asked;
-  const Tier tier = device_ ? Tier::hbm : Tier::dram;
+  const Tier tier = item.tier;
   // A client asks for a cold part right after its hot part.
   const bool cold = &item != items_.data() && item.key == cold_key(std::prev(&item)->key);
   switch (item.code) {
@@ -172,7 +170,7 @@ void ViewOp::record_accesses() const {
   const AskedNamespace& ns = session_->find_namespace(static_cast<uint32_t>(ns_))->asked;
   for (uint32_t i = 0; i < items_.size(); ++i) {
     ObjectAccess access{"view", name_of(items_[i].code), std::nullopt, i};
-    if (items_[i].code == StatusCode::kOk) access.tier = device_ ? Tier::hbm : Tier::dram;
+    if (items_[i].code == StatusCode::kOk) access.tier = items_[i].tier;
     accesses.add(ns, items_[i].key, access);
   }
 }
@@ -185,6 +183,7 @@ void ViewOp::answer() {
     if (cancelled_ != StatusCode::kOk) item.code = cancelled_;
     const std::shared_ptr<const ChunkReader> reader = item.reader;  // a view takes the item's
     if (item.code == StatusCode::kOk) {
+      item.tier = device_ ? Tier::hbm : reader->tier();
       const Status shown = show(&item, &body);
       item.code = shown.code();
       if (refusal_.empty()) refusal_ = shown.message();

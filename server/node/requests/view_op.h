@@ -24,6 +24,7 @@ class ViewOp final : public Operation {
     ChunkKey key;
     std::shared_ptr<ChunkReader> reader;
     StatusCode code = StatusCode::kOk;
+    Tier tier = Tier::dram;  // from which its view comes
   };
   using Hold = std::shared_ptr<const void>;  // keeps the object's bytes in memory
   ViewOp(NodeContext* context, Session* session, uint64_t tag);
@@ -47,6 +48,7 @@ class ViewOp final : public Operation {
   uint64_t reply_bytes_ = 0;
   uint64_t served_ = 0;  // objects
   bool device_ = false;
+  bool joined_ = false;
   std::string refusal_;  // why the first present key without a view has none
 };
 }  // namespace terrace

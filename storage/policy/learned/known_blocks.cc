@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <bit>
 
+#include "base/system/prefetch.h"
+
 namespace terrace {
 namespace {
 constexpr double kRequestLateSeconds = 2;  // after the put that overtook it
@@ -32,6 +34,13 @@ KnownBlock* KnownBlocks::find(uint64_t name) {
     if (block.name == name && block.taken == 1) return &block;
   }
   return nullptr;
+}
+
+void KnownBlocks::will_find(std::span<const uint64_t> names) const {
+  for (const uint64_t name : names) {
+    const uint32_t first = first_way(name);
+    for (uint32_t way = 0; way < kWays; ++way) prefetch_line(&blocks_[first + way]);
+  }
 }
 
 KnownBlock& KnownBlocks::add(uint64_t name, double time_s) {

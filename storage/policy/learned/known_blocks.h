@@ -5,6 +5,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <limits>
+#include <span>
 
 #include "base/chunked_array.h"
 #include "storage/policy/learned/growing_slots.h"
@@ -47,6 +48,8 @@ class KnownBlocks {
   explicit KnownBlocks(size_t blocks);
   /// Null if the block is not known. The next add() may overwrite the record.
   KnownBlock* find(uint64_t name);
+  /// A hint that find() follows for these names.
+  void will_find(std::span<const uint64_t> names) const;
   /// Returns a new record with this name, which is not in the table. It replaces one that is not
   /// needed any more at `time_s`, else the oldest.
   KnownBlock& add(uint64_t name, double time_s);

@@ -167,6 +167,7 @@ void ReuseLearner::add_part(const PromptUse& part) {
 }
 
 void ReuseLearner::learn(const PromptUse& prompt) {
+  known_.will_find(prompt.names);
   if (!prompt.places.empty()) return add_part(prompt);
   outlooks_.clear();
   if (prompt.time_s > clock_s_) now_s_ += prompt.time_s - clock_s_;

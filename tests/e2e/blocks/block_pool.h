@@ -91,6 +91,14 @@ class BlockPool {
                          [](const KeyInfo& info) { return info.code == StatusCode::kOk; });
     });
   }
+  /// Loads the chunks into the first blocks until the device reads all of them from views.
+  void load_until_pinned(std::span<const uint32_t> chunks) {
+    EXPECT_TRUE(holds_within(std::chrono::seconds(60), [&] {
+      const uint64_t before = sdk().statistics().bytes_from_views;
+      end(load(chunks, 0));
+      return sdk().statistics().bytes_from_views - before == chunks.size() * chunk_bytes();
+    }));
+  }
 
  private:
   Fingerprint fingerprint() const {

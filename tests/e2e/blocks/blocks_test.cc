@@ -25,6 +25,7 @@ class BlocksTest : public ::testing::TestWithParam<DataPath> {
     pool_ = std::make_unique<BlockPool>(blocks_config(node_, device_, GetParam(), ring_bytes),
                                         BlockPool::Shape{});
     ASSERT_TRUE(pool_->store(kStoredChunks));
+    if (GetParam() == DataPath::shm) pool_->load_until_pinned(ids_from(0, 1));
   }
   void TearDown() override {
     pool_.reset();
@@ -53,6 +54,7 @@ INSTANTIATE_TEST_SUITE_P(Paths, BlocksTest, ::testing::Values(DataPath::tcp, Dat
 TEST_P(BlocksTest, any_load_fits_any_ring) {
   for (const uint64_t ring : {12 * kKiB, 100 * kKiB, kMiB}) {  // a chunk has 64 KiB
     open(ring, 0);
+    const uint64_t before = device_->counts().bytes_from_views;
     for (const bool by_layer : {false, true}) {
       const uint32_t first = by_layer ? kFree : kFree + 64;
       const Completion done = pool_->end(pool_->load(kStoredChunks, first, {.by_layer = by_layer}));
@@ -61,7 +63,7 @@ TEST_P(BlocksTest, any_load_fits_any_ring) {
       EXPECT_EQ(pool_->count_held(kStoredChunks, first), kStoredChunks.size()) << ring;
     }
     const uint64_t viewed = GetParam() == DataPath::shm ? 2 * 64 * pool_->chunk_bytes() : 0;
-    EXPECT_EQ(device_->counts().bytes_from_views, viewed);
+    EXPECT_EQ(device_->counts().bytes_from_views - before, viewed);
     EXPECT_EQ(device_->counts().bytes_unregistered, 0u);
   }
 }
@@ -164,9 +166,10 @@ TEST_P(BlocksTest, a_frozen_node_costs_a_save_in_parts_one_deadline) {
 
 TEST_P(BlocksTest, a_node_that_dies_during_a_load_leaves_right_blocks_and_failed_ones) {
   open(256 * kKiB, 400);
+  const uint64_t before = device_->counts().scatters;
   const OpId load = pool_->load(kStoredChunks, kFree, {.by_layer = true});
   ASSERT_TRUE(
-      holds_within(std::chrono::seconds(10), [&] { return device_->counts().scatters > 0; }));
+      holds_within(std::chrono::seconds(10), [&] { return device_->counts().scatters > before; }));
   node_.kill();
   const Completion done = pool_->end(load);
   EXPECT_FALSE(done.status.ok());
@@ -195,9 +198,11 @@ TEST(BlockSourcesTest, views_wait_for_their_quota) {
   const auto device = late_device();
   BlockPool pool(blocks_config(node, device, DataPath::shm), {});
   ASSERT_TRUE(pool.store(kStoredChunks));
+  pool.load_until_pinned(kStoredChunks);
+  const uint64_t before = device->counts().bytes_from_views;
   EXPECT_TRUE(pool.end(pool.load(kStoredChunks, kFree)).status.ok());
   EXPECT_EQ(pool.count_held(kStoredChunks, kFree), kStoredChunks.size());
-  EXPECT_EQ(device->counts().bytes_from_views, kStoredChunks.size() * pool.chunk_bytes());
+  EXPECT_EQ(device->counts().bytes_from_views - before, kStoredChunks.size() * pool.chunk_bytes());
   EXPECT_TRUE(comes_to(node, "view_bytes", 0));
 }
 
@@ -215,13 +220,15 @@ TEST(BlockSourcesTest, the_device_reads_the_hbm_tier) {
   NodeProcess node(flags_with_hbm("host"));
   BlockPool pool(blocks_config(node, late_device(), DataPath::shm), {});
   ASSERT_TRUE(pool.store(kStoredChunks));
+  pool.load_until_pinned(kStoredChunks);
+  const uint64_t fetched = pool.sdk().statistics().bytes_fetched;
   EXPECT_TRUE(holds_within(std::chrono::seconds(30), [&] {
     const Completion done = pool.end(pool.load(kStoredChunks, kFree));
     EXPECT_EQ(pool.count_held(kStoredChunks, kFree), kStoredChunks.size());
     return done.tier_bytes[static_cast<size_t>(Tier::hbm)] ==
            kStoredChunks.size() * pool.chunk_bytes();
   }));
-  EXPECT_EQ(pool.sdk().statistics().bytes_fetched, 0u);
+  EXPECT_EQ(pool.sdk().statistics().bytes_fetched, fetched);
 }
 
 TEST(BlockSourcesTest, a_cpu_verifies_every_byte_and_has_gathered_when_the_call_returns) {

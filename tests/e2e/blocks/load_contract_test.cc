@@ -20,6 +20,7 @@ enum class Order : uint8_t { whole, by_layer, planned };
 using Way = std::tuple<Encoding, Source, Order, size_t /*groups*/, bool /*like a GPU*/>;
 
 constexpr uint32_t kChunks = 32, kTokens = 16, kWholeChunk = 5, kLast = kChunks - 1;
+constexpr uint32_t kRunChunks = 2, kRunsBegin = 12, kRunsEnd = 24;  // the others are single
 constexpr uint64_t kPlaneBytes = 4096;
 constexpr auto kPatience = std::chrono::seconds(60);
 
@@ -49,6 +50,7 @@ struct Group {
   std::vector<std::byte> memory = kv->saved;
   std::vector<DeviceSegment> pool{};
   std::vector<ChunkKey> keys{};
+  std::vector<ChunkRun> runs{};
 };
 
 class LoadContractTest : public ::testing::TestWithParam<Way> {
@@ -77,6 +79,8 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
   /// Returns the chunks that did not arrive. Compares the bytes of the others.
   std::set<uint32_t> load(std::function<void()> fault = {}) {
     fault_ = std::move(fault);
+    before_ = engine_->statistics();
+    read_before_ = device_->counts();
     for (Group& group : groups_) std::memset(group.memory.data(), 0xff, group.memory.size());
     std::set<uint32_t> lost = order_ == Order::planned ? load_by_plan() : load_all();
     for (uint32_t layer = 0; layer < 4; ++layer) expect_layer(layer, lost);
@@ -84,8 +88,22 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     return lost;
   }
 
+  /// Loads use the ring until the client has pinned the node's slabs.
+  void load_until_pinned() {
+    EXPECT_TRUE(holds_within(kPatience, [this] {
+      EXPECT_EQ(load(), std::set<uint32_t>());
+      return !reads_views() ||
+             engine_->statistics().bytes_from_views - before_.bytes_from_views == bytes_;
+    }));
+  }
+
+  /// Of the last load.
   void expect_way() {
-    const ClientStatistics counted = engine_->statistics();
+    ClientStatistics counted = engine_->statistics();
+    for (const auto total :
+         {&ClientStatistics::chunks_exact, &ClientStatistics::chunks_hot,
+          &ClientStatistics::bytes_from_views, &ClientStatistics::bytes_verified})
+      counted.*total -= before_.*total;
     const uint64_t coded = groups_.size() * (kChunks - 1);
     EXPECT_EQ(counted.chunks_exact, encoding_ == Encoding::exact ? coded : 0);
     EXPECT_EQ(counted.chunks_hot, encoding_ == Encoding::hot ? coded : 0);
@@ -95,19 +113,22 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     EXPECT_TRUE(reads_views() ? counted.bytes_verified < bytes_ / 100
                               : counted.bytes_verified >= bytes_)
         << counted.bytes_verified;
-    const TestDevice::Counts read = device_->counts();
+    TestDevice::Counts read = device_->counts();
+    read.bytes_from_views -= read_before_.bytes_from_views;
+    read.bytes_unregistered -= read_before_.bytes_unregistered;
     EXPECT_EQ(read.bytes_from_views > bytes_ * 9 / 10, reads_views() && source_ == Source::view);
     EXPECT_EQ(read.bytes_unregistered > bytes_ * 9 / 10, reads_views() && source_ == Source::hbm);
     EXPECT_EQ(layers_in_a_launch_, order_ == Order::by_layer ? 1u : 4u);
-    EXPECT_EQ(std::reduce(counted.plans.begin(), counted.plans.end()),
+    EXPECT_EQ(std::reduce(counted.plans.begin(), counted.plans.end()) -
+                  std::reduce(before_.plans.begin(), before_.plans.end()),
               order_ == Order::planned ? 1u : 0u);
   }
 
   /// Of the last group.
   void erase(uint32_t chunk) {
-    EXPECT_TRUE(
-        end(writer_.get(), writer_->erase_chunks(written_, {&groups_.back().keys[chunk], 1}, {}))
-            .status.ok());
+    const NamespaceId ns = chunk >= kRunsBegin && chunk < kRunsEnd ? written_runs_ : written_;
+    EXPECT_TRUE(end(writer_.get(), writer_->erase_chunks(ns, {&groups_.back().keys[chunk], 1}, {}))
+                    .status.ok());
   }
   /// Gives the last chunk the cold part of the first one.
   void swap_cold_part() {
@@ -179,8 +200,13 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     group.keys = *writer_->prefix_keys(written_, ids_from(0, size_t{kChunks} * kTokens));
     BlockBatch batch{written_, group.pool, group.keys, ids_};
     batch.form = encoding_ == Encoding::hot ? KvForm::hot : KvForm::exact;
+    for (uint32_t first = kRunsBegin; first < kRunsEnd; first += kRunChunks)
+      group.runs.push_back({group.keys[first + kRunChunks - 1], first});
+    batch.runs = group.runs;
     batches_.push_back(batch);
     batches_.back().ns = open(engine_.get(), kv);
+    written_runs_ = *writer_->open_runs(written_, kRunChunks);
+    ASSERT_TRUE(engine_->open_runs(batches_.back().ns, kRunChunks).ok());
     // With scores, the planes of each hot part lie elsewhere.
     std::vector<float> scores(size_t{kChunks} * 2 * kv.layers);
     std::ranges::generate(
@@ -189,19 +215,20 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     ASSERT_TRUE(
         end(writer_.get(), writer_->save_blocks({&batch, 1}, {.in_parts = true})).status.ok());
     const auto objects = objects_of_chunks(group.keys, encoding_ == Encoding::exact);
-    for (const KeyInfo& info : end(writer_.get(), writer_->lookup(written_, objects, {})).keys)
-      stored_bytes_ += info.bytes;
-    if (source_ == Source::hbm) bring_to_hbm(objects);
+    for (const NamespaceId ns : {written_, written_runs_}) {
+      for (const KeyInfo& info : end(writer_.get(), writer_->lookup(ns, objects, {})).keys)
+        stored_bytes_ += info.bytes;
+      if (source_ == Source::hbm) bring_to_hbm(ns, objects);
+    }
   }
-  void bring_to_hbm(const std::vector<ChunkKey>& objects) {
+  void bring_to_hbm(NamespaceId ns, const std::vector<ChunkKey>& objects) {
     const auto waits = [](const KeyInfo& info) {
       return info.code == StatusCode::kOk && (info.tiers & mask_of(Tier::hbm)) == 0;
     };
     ASSERT_TRUE(holds_within(kPatience, [&] {
       for (int round = 0; round < 16; ++round) {  // a node copies a few objects at a time
-        writer_->touch(written_, objects);
-        if (std::ranges::none_of(end(writer_.get(), writer_->lookup(written_, objects, {})).keys,
-                                 waits))
+        writer_->touch(ns, objects);
+        if (std::ranges::none_of(end(writer_.get(), writer_->lookup(ns, objects, {})).keys, waits))
           return true;
       }
       return false;
@@ -277,14 +304,16 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
   std::vector<BlockBatch> batches_;
   std::vector<KeyInfo> found_;
   std::unique_ptr<Client> writer_, engine_;
-  NamespaceId written_{};  // the writer's id of the last group
+  NamespaceId written_{}, written_runs_{};  // the writer's ids of the last group
+  ClientStatistics before_;
+  TestDevice::Counts read_before_;
   std::function<void()> fault_;
   size_t layers_in_a_launch_ = 0;  // the most
   uint64_t stored_bytes_ = 0, bytes_ = 0;
 };
 
 TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
-  EXPECT_EQ(load(), std::set<uint32_t>());
+  load_until_pinned();
   expect_way();
 
   // A view that the load has already keeps its bytes.
@@ -300,8 +329,11 @@ TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
   erase(9);
   EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
 
+  erase(15);
+  EXPECT_EQ(load(), (std::set<uint32_t>{9, 14, 15, kLast})) << "a run is lost as a whole";
+
   lost = load([this] { kill_node(); });
-  EXPECT_GT(lost.size(), reads_views() ? kChunks - 1 : 2);
+  EXPECT_GT(lost.size(), reads_views() ? kChunks - 1 : 4);
 }
 
 std::string name_of_way(const ::testing::TestParamInfo<Way>& info) {

@@ -20,6 +20,9 @@ TEST_P(LongHitTest, loads_every_block_beside_saves_and_other_loads) {
   config.save_ring_bytes = 128 * kMiB;
   BlockPool pool(config, {.layers = 16, .plane_kib = 64, .blocks = kFirstSaved + 2 * kSteps});
   ASSERT_TRUE(pool.store(ids_from(0, kStored)));
+  const bool views = GetParam() == DataPath::shm;
+  if (views) pool.load_until_pinned(ids_from(0, kStored));
+  const uint64_t fetched = pool.sdk().statistics().bytes_fetched;
   const TestDevice::Counts before = device->counts();
 
   std::vector<uint32_t> hit(kLong);
@@ -43,13 +46,12 @@ TEST_P(LongHitTest, loads_every_block_beside_saves_and_other_loads) {
   const uint64_t loaded = kFirstSaved * pool.chunk_bytes();
   const TestDevice::Counts counts = device->counts();
   EXPECT_EQ(counts.engine_synchronizations, 0u);
-  EXPECT_LE(counts.scatters, loaded / (16 * kMiB));
+  EXPECT_LE(counts.scatters - before.scatters, loaded / (16 * kMiB));
   EXPECT_EQ(counts.gathers - before.gathers, kSteps);
   EXPECT_EQ(counts.bytes_unregistered + counts.uses_after_free, 0u);
-  const bool views = GetParam() == DataPath::shm;
-  EXPECT_EQ(counts.bytes_from_views, views ? loaded : 0);
-  EXPECT_EQ(pool.sdk().statistics().bytes_fetched, views ? 0 : loaded) << "by a CPU";
-  std::cout << counts.scatters << " launches for " << loaded / kMiB << " MiB\n";
+  EXPECT_EQ(counts.bytes_from_views - before.bytes_from_views, views ? loaded : 0);
+  EXPECT_EQ(pool.sdk().statistics().bytes_fetched - fetched, views ? 0 : loaded) << "by a CPU";
+  std::cout << counts.scatters - before.scatters << " launches for " << loaded / kMiB << " MiB\n";
 }
 }  // namespace
 }  // namespace terrace::e2e

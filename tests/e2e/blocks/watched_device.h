@@ -1,6 +1,7 @@
 // A device that shows a test where each launch writes, before the launch starts.
 #pragma once
 #include <functional>
+#include <future>
 #include <memory>
 #include <utility>
 #include <vector>
@@ -14,6 +15,8 @@ class WatchedDevice final : public EngineDevice {
   using Watcher = std::function<void(const std::vector<const std::byte*>& destinations)>;
   WatchedDevice(std::shared_ptr<EngineDevice> device, Watcher watcher)
       : device_(std::move(device)), watcher_(std::move(watcher)) {}
+  /// Pinning a node's memory takes until then. Call it before a client uses the device.
+  void hold_slabs_until(std::shared_future<void> then) { slabs_ = std::move(then); }
 
   DeviceResult copy(DeviceStream stream, std::span<const CopyPiece> table) override {
     show(table, &CopyPiece::to);
@@ -31,6 +34,7 @@ class WatchedDevice final : public EngineDevice {
   }
   bool reads_views() const override { return device_->reads_views(); }
   DeviceResult register_host(std::span<const std::byte> memory, HostAccess access) override {
+    if (access == HostAccess::read_only && slabs_.valid()) slabs_.wait();
     return device_->register_host(memory, access);
   }
   void unregister_host(std::span<const std::byte> memory) override {
@@ -59,5 +63,6 @@ class WatchedDevice final : public EngineDevice {
 
   const std::shared_ptr<EngineDevice> device_;
   const Watcher watcher_;
+  std::shared_future<void> slabs_;
 };
 }  // namespace terrace::e2e

@@ -1,0 +1,138 @@
+#include "client/routing/prompt_runs.h"
+
+#include <algorithm>
+#include <utility>
+
+namespace terrace {
+namespace {
+
+SearchPart without_keys(const SearchPart& part) {
+  return {part.ns, {}, part.trailing, part.block_tokens, part.whole_bytes};
+}
+
+std::optional<ChunkKey> key_at(const SearchPart& part, size_t index) {
+  return index < part.keys.size() ? std::optional(part.keys[index]) : std::nullopt;
+}
+}  // namespace
+
+PromptRuns::PromptRuns(std::vector<SearchPart> parts) : parts_(std::move(parts)) {
+  size_t keys = 0, runs = SIZE_MAX;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    first_keys_.push_back(std::exchange(keys, keys + parts_[p].keys.size()));
+    if (run_chunks(p) > 0) runs = std::min(runs, parts_[p].keys.size() / run_chunks(p));
+  }
+  infos_.resize(keys);
+  stored_.assign(runs == SIZE_MAX ? 0 : runs, true);
+}
+
+/// 0: the part has no runs.
+size_t PromptRuns::run_chunks(size_t part) const {
+  const auto& runs = parts_[part].runs.info;
+  return runs == nullptr ? 0 : runs->run_chunks;
+}
+
+std::vector<SearchPart> PromptRuns::next_search() {
+  asked_.clear();
+  std::vector<SearchPart> parts;
+  if (++searches_ == 1) {
+    parts = ask_for_runs();
+  } else if (searches_ == 2) {
+    parts = ask_for_chunks(0, std::min(depth() + 1, stored_.size()));
+  } else if (complete(asked_runs_ - 1)) {
+    parts = ask_for_chunks(asked_runs_, stored_.size());
+  }
+  std::erase_if(parts, [](const SearchPart& part) { return part.keys.empty(); });
+  return parts;
+}
+
+std::vector<SearchPart> PromptRuns::ask_for_runs() {
+  std::vector<SearchPart> parts;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    const SearchPart& part = parts_[p];
+    const size_t each = run_chunks(p), in_runs = each * stored_.size();
+    if (in_runs > 0) {
+      parts.push_back(
+          {part.runs.ns, {}, 0, part.runs.info->tokens_per_chunk, part.whole_bytes * each});
+      for (size_t last = each - 1; last < in_runs; last += each)
+        parts.back().keys.push_back(part.keys[last]);
+      parts.back().next = key_at(part, in_runs);
+      asked_.push_back({first_keys_[p], stored_.size(), each});
+    }
+    add_chunks(p, in_runs, part.keys.size() - in_runs, &parts.emplace_back(without_keys(part)));
+    parts.back().tail = in_runs > 0;
+  }
+  return parts;
+}
+
+std::vector<SearchPart> PromptRuns::ask_for_chunks(size_t first_run, size_t end_run) {
+  asked_runs_ = end_run;
+  std::vector<SearchPart> parts;
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    parts.push_back(without_keys(parts_[p]));
+    for (size_t run = first_run; run < end_run; ++run) {
+      if (!stored_[run]) add_chunks(p, run * run_chunks(p), run_chunks(p), &parts.back());
+    }
+  }
+  return parts;
+}
+
+void PromptRuns::add_chunks(size_t part, size_t first, size_t count, SearchPart* to) {
+  const auto keys = std::span(parts_[part].keys).subspan(first, count);
+  to->keys.insert(to->keys.end(), keys.begin(), keys.end());
+  to->next = key_at(parts_[part], first + count);
+  asked_.push_back({first_keys_[part] + first, count});
+}
+
+void PromptRuns::take(std::span<const KeyInfo> found) {
+  auto next = found.begin();
+  for (const Asked& asked : asked_) {
+    for (size_t i = 0; i < asked.keys; ++i, ++next) {
+      if (asked.each > 1 && next->code != StatusCode::kOk) stored_[i] = false;
+    }
+  }
+  next = found.begin();
+  for (const Asked& asked : asked_) {
+    for (size_t i = 0; i < asked.keys; ++i) {
+      KeyInfo info = *next++;
+      if (asked.each > 1 && !stored_[i] && info.code == StatusCode::kOk) continue;
+      info.bytes /= asked.each;
+      std::fill_n(&infos_[asked.first + i * asked.each], asked.each, info);
+    }
+  }
+}
+
+bool PromptRuns::complete(size_t run) const {
+  for (size_t p = 0; p < parts_.size(); ++p) {
+    for (size_t i = run * run_chunks(p); i < (run + 1) * run_chunks(p); ++i) {
+      if (infos_[first_keys_[p] + i].code != StatusCode::kOk) return false;
+    }
+  }
+  return true;
+}
+
+/// The runs up to the last stored one.
+size_t PromptRuns::depth() const {
+  return static_cast<size_t>(stored_.rend() - std::find(stored_.rbegin(), stored_.rend(), true));
+}
+
+bool PromptRuns::has_chunk_behind(size_t runs) const {
+  const size_t chunk = runs * run_chunks(0);
+  return !stored_.empty() && run_chunks(0) > 0 && chunk < parts_[0].keys.size() &&
+         infos_[chunk].code == StatusCode::kOk;
+}
+
+std::optional<SearchPart> PromptRuns::stored_tail() const {
+  if (!has_chunk_behind(stored_.size())) return std::nullopt;
+  SearchPart tail = without_keys(parts_[0]);
+  const auto keys = std::span(parts_[0].keys).subspan(stored_.size() * run_chunks(0));
+  tail.keys.assign(keys.begin(), keys.end());
+  return tail;
+}
+
+bool PromptRuns::has_single_run() const {
+  for (size_t run = 0; run < asked_runs_; ++run) {
+    if (!stored_[run] && complete(run)) return true;
+  }
+  return false;
+}
+}  // namespace terrace
