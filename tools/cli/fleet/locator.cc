@@ -7,6 +7,7 @@
 
 #include "base/clock.h"
 #include "base/limits.h"
+#include "client/session/namespaces.h"
 
 namespace terrace {
 namespace {
@@ -17,6 +18,10 @@ constexpr size_t kNodesAskedAtOnce = 32;
 std::string_view model_name(std::string_view path) {
   while (path.ends_with('/')) path.remove_suffix(1);
   return path.substr(path.rfind('/') + 1);
+}
+
+bool is_missing(const KeyInfo& key) {
+  return key.code != StatusCode::kOk || key.tiers == 0;
 }
 }  // namespace
 
@@ -31,12 +36,14 @@ Status Locator::add_namespace(const std::string& name, const Fingerprint& finger
             fingerprint.weights_digest,
             fingerprint.geometry.tokens_per_chunk};
   TERRACE_ASSIGN_OR_RETURN(ns.id, client_->open_namespace(name, fingerprint));
-  // Beside the namespace of its blocks, an engine has those of documents and of layer inputs.
+  // Beside the namespace of its blocks, an engine has those of runs, documents and layer inputs.
   const std::string& layout = fingerprint.engine_layout;
   const bool of_vllm = layout.starts_with("vllm, ");
   const bool of_blocks =
       of_vllm ? layout.find(" tokens, ") != std::string::npos : !layout.starts_with("documents, ");
-  ns.of_prompts = of_blocks && ns.block_tokens > 0;
+  ns.of_prompts = of_blocks && ns.block_tokens > 0 && !layout.starts_with("runs of ");
+  ns.layout = layout;
+  ns.layout_of_runs = layout_of_runs(digest_of(fingerprint));
   if (ns.of_prompts && of_vllm) {
     if (ns.block_tokens <= kVllmBlockTokensMax) ns.keys = Opened::Keys::vllm;
     ns.lookahead = vllm_lookahead_tokens(fingerprint.block_hash);
@@ -116,12 +123,9 @@ StatusOr<std::vector<ChunkKey>> Locator::keys_of(const Opened& ns, const LocateQ
 
 /// False: the prefix ends among these blocks.
 bool Locator::add_blocks(std::span<const KeyInfo> infos, uint32_t ranks, NodePrefix* prefix) const {
-  const auto missing = [](const KeyInfo& key) {
-    return key.code != StatusCode::kOk || key.tiers == 0;
-  };
   for (; !infos.empty(); infos = infos.subspan(ranks)) {
     const std::span<const KeyInfo> block = infos.first(ranks);
-    if (std::ranges::any_of(block, missing)) return false;
+    if (std::ranges::any_of(block, is_missing)) return false;
     size_t slowest = 0;
     for (const KeyInfo& key : block) {
       const auto tier = std::min(static_cast<size_t>(std::countr_zero(key.tiers)), kTierCount - 1);
@@ -138,32 +142,54 @@ bool Locator::add_blocks(std::span<const KeyInfo> infos, uint32_t ranks, NodePre
   return true;
 }
 
-void Locator::extend(NamespaceId ns, std::span<const ChunkKey> keys, uint32_t ranks,
-                     std::vector<NodePrefix*>* nodes) {
+std::vector<Locator::Source> Locator::sources_of(const Opened& ns) const {
+  const MutexLock lock(&mutex_);
+  std::vector<Source> sources;
+  for (const auto& [name, other] : namespaces_) {
+    if (other.layout == ns.layout_of_runs && ns.block_tokens > 0 &&
+        other.block_tokens > ns.block_tokens) {
+      sources.push_back({other.id, other.block_tokens / ns.block_tokens});
+    }
+  }
+  sources.push_back({ns.id});
+  return sources;
+}
+
+void Locator::ask(const Source& source, std::span<const ChunkKey> prompt, size_t first,
+                  uint32_t ranks, std::span<Candidate> nodes) {
+  // An object has the key of its last block.
+  const size_t stride = source.blocks * ranks, count = nodes.front().infos.size();
+  std::vector<ChunkKey> keys;
+  for (size_t at = first / stride * stride; at < first + count && at + stride <= prompt.size();
+       at += stride) {
+    const auto last = prompt.subspan(at + stride - ranks, ranks);
+    keys.insert(keys.end(), last.begin(), last.end());
+  }
   LookupOptions options;
   options.deadline = options_.deadline;
   options.uncounted = true;
-  std::vector<NodePrefix*> complete;
-  for (size_t begin = 0; begin < nodes->size(); begin += kNodesAskedAtOnce) {
-    std::vector<StatusOr<OpId>> ops;
-    for (size_t i = begin; i < std::min(nodes->size(), begin + kNodesAskedAtOnce); ++i) {
-      options.node = (*nodes)[i]->node.id;
-      ops.push_back(client_->lookup(ns, keys, options));
+  std::vector<std::pair<Candidate*, StatusOr<OpId>>> ops;
+  for (Candidate& node : nodes) {
+    options.node = node.prefix->node.id;
+    if (!keys.empty() && node.prefix->failure.ok() && std::ranges::any_of(node.infos, is_missing))
+      ops.emplace_back(&node, client_->lookup(source.id, keys, options));
+  }
+  for (const auto& [node, op] : ops) {
+    // Every operation completes by its deadline, so the wait has no limit of its own.
+    const StatusOr<Completion> done =
+        op.ok() ? client_->wait(*op, std::chrono::hours(1)) : op.status();
+    const Status& status = done.ok() ? done->status : done.status();
+    if (!done.ok() || (!status.ok() && status.code() != StatusCode::kNotFound)) {
+      node->prefix->failure = status;
+      continue;
     }
-    for (size_t i = 0; i < ops.size(); ++i) {
-      NodePrefix* const prefix = (*nodes)[begin + i];
-      // Every operation completes by its deadline, so the wait has no limit of its own.
-      const StatusOr<Completion> done =
-          ops[i].ok() ? client_->wait(*ops[i], std::chrono::hours(1)) : ops[i].status();
-      const Status& status = done.ok() ? done->status : done.status();
-      if (!done.ok() || (!status.ok() && status.code() != StatusCode::kNotFound)) {
-        prefix->failure = status;
-      } else if (done->keys.size() == keys.size() && add_blocks(done->keys, ranks, prefix)) {
-        complete.push_back(prefix);
-      }
+    for (size_t i = 0; i < count; ++i) {
+      const size_t object = (first % stride + i) / stride * ranks + i % ranks;
+      if (object >= done->keys.size() || !is_missing(node->infos[i])) continue;
+      node->infos[i] = done->keys[object];
+      node->infos[i].bytes /= source.blocks;
     }
   }
-  *nodes = std::move(complete);
 }
 
 StatusOr<Location> Locator::locate(const LocateQuery& query) {
@@ -171,13 +197,20 @@ StatusOr<Location> Locator::locate(const LocateQuery& query) {
   TERRACE_ASSIGN_OR_RETURN(const std::vector<ChunkKey> keys, keys_of(ns, query));
   Location location{ns.name, ns.block_tokens, keys.size() / query.ranks, {}};
   for (NodeInfo& node : client_->nodes()) location.nodes.emplace_back().node = std::move(node);
-  std::vector<NodePrefix*> asked;
+  const std::vector<Source> sources = sources_of(ns);
+  std::vector<Candidate> asked;
   asked.reserve(location.nodes.size());
-  for (NodePrefix& prefix : location.nodes) asked.push_back(&prefix);
+  for (NodePrefix& prefix : location.nodes) asked.push_back({&prefix});
   const size_t step = size_t{kKeysPerRequestMax} / query.ranks * query.ranks;
   for (size_t at = 0; at < keys.size() && !asked.empty(); at += step) {
-    extend(ns.id, std::span(keys).subspan(at, std::min(step, keys.size() - at)), query.ranks,
-           &asked);
+    for (Candidate& node : asked) node.infos.assign(std::min(step, keys.size() - at), {});
+    for (size_t n = 0; n < asked.size(); n += kNodesAskedAtOnce) {
+      const auto some = std::span(asked).subspan(n, std::min(kNodesAskedAtOnce, asked.size() - n));
+      for (const Source& source : sources) ask(source, keys, at, query.ranks, some);
+    }
+    std::erase_if(asked, [&](const Candidate& node) {
+      return !add_blocks(node.infos, query.ranks, node.prefix);
+    });
   }
   std::ranges::stable_sort(location.nodes, [](const NodePrefix& a, const NodePrefix& b) {
     return std::tie(b.blocks, a.load_s) < std::tie(a.blocks, b.load_s);

@@ -58,13 +58,26 @@ class Locator {
     bool superseded = false;  // by any namespace that the current vLLM connector writes to
     bool of_prompts = false;  // its objects are the consecutive blocks of prompts
     enum class Keys : uint8_t { own, vllm, sdk } keys = Keys::own;  // how they follow from tokens
+    std::string layout{}, layout_of_runs{};  // its own, and that of the namespaces with its runs
+  };
+  /// A namespace whose objects have `blocks` consecutive blocks each.
+  struct Source {
+    NamespaceId id{};
+    size_t blocks = 1;
+  };
+  /// A node whose prefix may go on, and what it has of the keys that are being asked for.
+  struct Candidate {
+    NodePrefix* prefix = nullptr;
+    std::vector<KeyInfo> infos{};
   };
   StatusOr<Opened> choose(const LocateQuery& query) const;
   /// Block after block, each with the keys of all ranks.
   StatusOr<std::vector<ChunkKey>> keys_of(const Opened& ns, const LocateQuery& query) const;
-  /// Asks each of `nodes` for the keys. Leaves those that have all.
-  void extend(NamespaceId ns, std::span<const ChunkKey> keys, uint32_t ranks,
-              std::vector<NodePrefix*>* nodes);
+  /// The runs of the namespace, and then the namespace itself.
+  std::vector<Source> sources_of(const Opened& ns) const;
+  /// Asks those of `nodes` that lack some of their infos, which begin at key `first` of `prompt`.
+  void ask(const Source& source, std::span<const ChunkKey> prompt, size_t first, uint32_t ranks,
+           std::span<Candidate> nodes);
   bool add_blocks(std::span<const KeyInfo> infos, uint32_t ranks, NodePrefix* prefix) const;
 
   Client* const client_;
