@@ -26,25 +26,42 @@ def options_for(nodes):
     return {"endpoints": [node.endpoint for node in nodes], "node_patience": 10}
 
 
+def run_blocks(namespace):
+    return int(namespace.runs.name.rpartition("-")[2])
+
+
 @contextlib.contextmanager
-def alone(node, namespace):
-    """The namespace on this node only."""
+def alone(node, namespace, runs=False):
+    """The namespace, or that of its runs, on this node only."""
     with terrace.Client(node.endpoint, follow_cluster=False) as client:
         if namespace.planes is not None:
-            yield client.coded_namespace(namespace.name, namespace.fingerprint, namespace.planes)
-            return
-        open_ = client.documents if isinstance(namespace, terrace.Documents) else client.namespace
-        yield open_(namespace.name, namespace.fingerprint)
+            there = client.coded_namespace(namespace.name, namespace.fingerprint, namespace.planes)
+        elif isinstance(namespace, terrace.Documents):
+            there = client.documents(namespace.name, namespace.fingerprint)
+        else:
+            there = client.namespace(namespace.name, namespace.fingerprint)
+        yield there.open_runs(run_blocks(namespace)) if runs else there
 
 
-def keys_on(node, namespace):
+def keys_on(node, namespace, runs=False):
     keys, cursor = set(), ""
-    with alone(node, namespace) as there:
+    with alone(node, namespace, runs) as there:
         while True:
             page = there.list(cursor).wait().check()
             keys |= {entry.key for entry in page.entries}
             if not (cursor := page.cursor):
                 return keys
+
+
+def blocks_on(node, namespace, prompts):
+    """The keys of its single blocks, and of the blocks of these prompts that its runs have."""
+    keys = keys_on(node, namespace)
+    if namespace.runs is not None:
+        runs, length = keys_on(node, namespace, runs=True), run_blocks(namespace)
+        for its in prompts:
+            for end in range(length, len(its) + 1):
+                keys.update(its[end - length : end] if its[end - 1] in runs else ())
+    return keys
 
 
 def each_key(keys):
@@ -54,10 +71,10 @@ def each_key(keys):
 def holders(nodes, namespace, conversations):
     """For each conversation, given as the names of objects, the indexes of the nodes that have any
     of them. Some node must have each."""
-    held = [keys_on(node, namespace) for node in nodes]
-    wanted = [set(each_key(namespace.raw_keys(names))) for names in conversations]
+    wanted = [each_key(namespace.raw_keys(names)) for names in conversations]
+    held = [blocks_on(node, namespace, wanted) for node in nodes]
     assert set().union(*wanted) <= set().union(*held)
-    return [{i for i, keys in enumerate(held) if keys & its} for its in wanted]
+    return [{i for i, keys in enumerate(held) if keys & set(its)} for its in wanted]
 
 
 def homes(found):

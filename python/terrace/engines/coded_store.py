@@ -60,7 +60,7 @@ class CodedStore(EngineStore):
         at most 2 s. NotCodable: they stay plain."""
         if layout.page_bytes > self._ring_bytes // 2:
             raise NotCodable(f"a page has {layout.page_bytes} bytes, over {self._ring_bytes // 2}")
-        plain = self._namespace
+        plain = self.namespace
         model = replace(
             plain.fingerprint, tokens_per_chunk=layout.planes[0].shape[0], layers=[layout.layer]
         )

@@ -93,7 +93,7 @@ class EngineStore:
         self._options = options
         self.client = EngineClient(options, deadline=options.store_deadline)
         self.warn, self.uses_rdma = self.client.warn, self.client.uses_rdma
-        self._namespace = self._open(contents)
+        self.namespace = self._open(contents)
         self._former = None if former is None else self._open(former)
         self._records: IdentityRecords | None = None
         self._coded: dict[Hashable, terrace.Namespace] = {}  # by part of a prompt; see CodedStore
@@ -138,7 +138,7 @@ class EngineStore:
 
     def find_former(self, names: Sequence[bytes], prompt: Prompt) -> Batch:
         """The same under the former identity, if reads_former. The nodes do not count it."""
-        former = self._former or self._namespace
+        former = self._former or self.namespace
         return self._find(names, replace(prompt, counted=False), lambda _: former)
 
     def _find(
@@ -196,14 +196,14 @@ class EngineStore:
     ) -> Batch:
         """The memory of an absent object stays as it is. exact: an object longer than its memory is
         a miss, too; for engines whose identity does not decide the length."""
-        return self._start(names, self._loader(self._namespace, into, exact))
+        return self._start(names, self._loader(self.namespace, into, exact))
 
     def load_with_former(
         self, names: Sequence[bytes], into: Sequence[Memory], former: Container[bytes]
     ) -> Batch:
         """As load(). `former`: the names that only find_former() has found."""
         batch = Batch(len(names))
-        for namespace, wanted in ((self._namespace, False), (self._former, True)):
+        for namespace, wanted in ((self.namespace, False), (self._former, True)):
             own = [i for i, name in enumerate(names) if (name in former) == wanted]
             if namespace is not None:
                 start = self._loader(namespace, [into[i] for i in own], False)
@@ -242,7 +242,7 @@ class EngineStore:
 
         def start(keys: bytes, part: slice, place: Place | None) -> Started:
             deadline = self._options.store_seconds(sum(lengths[part]))
-            put = self._namespace.put(
+            put = self.namespace.put(
                 keys, from_[part], names=names[part], deadline=deadline, retention=retention,
                 place=place,
             )  # fmt: skip
@@ -251,12 +251,14 @@ class EngineStore:
         return self._start(names, start, lookups)
 
     def erase(self, names: Sequence[bytes]) -> Batch:
-        return self._start(names, lambda keys, *_: [(self._namespace.erase(keys), _is_ok)])
+        return self._start(names, lambda keys, *_: [(self.namespace.erase(keys), _is_ok)])
 
     def clear(self) -> None:
         """Erases all objects, also those of other engines with equal contents. Blocks."""
         try:
-            for namespace in (self._namespace, *self._coded.values()):
+            for namespace in filter(
+                None, (self.namespace, self.namespace.runs, *self._coded.values())
+            ):
                 _erase_all(namespace)
         except terrace.Error as error:
             log.warning("Terrace: not all objects are erased: %s", error)
@@ -272,7 +274,7 @@ class EngineStore:
             self._records.close()
 
     def _namespace_of(self, part: Hashable) -> terrace.Namespace:
-        return self._coded.get(part, self._namespace)
+        return self._coded.get(part, self.namespace)
 
     def _start(
         self,
@@ -282,7 +284,7 @@ class EngineStore:
         namespace: terrace.Namespace | None = None,
     ) -> Batch:
         def start_part(part: slice, place: Place | None) -> Started:
-            return start((namespace or self._namespace).raw_keys(names[part]), part, place)
+            return start((namespace or self.namespace).raw_keys(names[part]), part, place)
 
         batch, end = Batch(len(names)), 0
         for lookup, run in itertools.groupby(lookups or [None] * len(names)):

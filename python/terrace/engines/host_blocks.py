@@ -31,6 +31,7 @@ class Block:
     children: list[Block] = field(default_factory=list)
     level: Level = Level.ABSENT  # by the last lookup
     announced: Level = Level.ABSENT
+    runs: dict[Block, Level] = field(default_factory=dict)  # that have it, by their last blocks
 
 
 @dataclass
@@ -47,6 +48,7 @@ class HostBlocks:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
+        self.run_blocks = 1  # of each run; set it before the first prompt
         # The most recently used block is last. A block comes before its parent.
         self._blocks: OrderedDict[bytes, Block] = OrderedDict()
         self._by_key: dict[bytes, Block] = {}
@@ -94,6 +96,7 @@ class HostBlocks:
         self._stale = OrderedDict.fromkeys(reversed(self._blocks.values()))
         for block in self._stale:
             block.level = Level.ABSENT
+            block.runs.clear()
             self._withdraw(block)
 
     def repeat(self) -> None:
@@ -122,6 +125,21 @@ class HostBlocks:
             block.level = level
             self._unsettled.add(block)
 
+    def ends_run(self, block: Block) -> bool:
+        """A run has the keys of its last block."""
+        return self.run_blocks > 1 and (block.depth + 1) % self.run_blocks == 0
+
+    def found_run(self, last: Block, level: Level) -> None:
+        if not last.keys or last.runs.get(last, Level.ABSENT) == level:
+            return
+        block: Block | None = last
+        while block is not None and last.depth - block.depth < self.run_blocks:
+            block.runs[last] = level
+            if level is Level.ABSENT:
+                del block.runs[last]
+            self._unsettled.add(block)
+            block = block.parent
+
     def take_changes(self) -> list[Change]:
         """What routers must hear, in this order."""
         first = self._take_withdrawn()
@@ -130,7 +148,8 @@ class HostBlocks:
         self._unsettled = set()
         while pending:
             block = pending.pop()
-            level = min(block.level, block.parent.announced) if block.parent else block.level
+            own = max([block.level, *block.runs.values()])
+            level = min(own, block.parent.announced) if block.parent else own
             if level == block.announced:
                 continue
             self._withdraw(block)
@@ -162,6 +181,7 @@ class HostBlocks:
     def _keep(self, count: int) -> None:
         while len(self._blocks) > count:
             _, block = self._blocks.popitem(last=False)
+            self.found_run(block, Level.ABSENT)
             self._withdraw(block)
             self._set_keys(block, ())
             self._stale.pop(block, None)

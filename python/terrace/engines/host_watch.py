@@ -180,8 +180,11 @@ class HostWatch:
                 blocks = self._blocks.take_stale(KEYS_PER_REQUEST_MAX) if nodes else []
             if not blocks:
                 return _MEMBERS_SECONDS
+            ends = list(filter(self._blocks.ends_run, blocks))
+            of_runs = [each.runs for each in self._namespaces if each.runs is not None and ends]
             try:
-                levels = [self._levels_on(node, blocks) for node in nodes]
+                levels = [_levels_on(node, self._namespaces, blocks) for node in nodes]
+                run_levels = [_levels_on(node, of_runs, ends) for node in nodes]
             except terrace.Error:  # the client connects again, or the node's reader notices it too
                 with self._lock:
                     self._blocks.ask_again(blocks)
@@ -191,19 +194,22 @@ class HostWatch:
                     return 0  # doubt() has made the blocks stale again
                 for block, *on_nodes in zip(blocks, *levels, strict=True):
                     self._blocks.found(block, max(on_nodes))
+                for block, *on_nodes in zip(ends, *run_levels, strict=True):
+                    self._blocks.found_run(block, max(on_nodes))
         return 0
 
-    def _levels_on(self, node: int, blocks: Sequence[Block]) -> list[Level]:
-        """Of each block, by its slowest object. Raises terrace.Error."""
-        levels = [Level.MEMORY] * len(blocks)
-        for namespace in dict.fromkeys(self._namespaces):
-            ranks = [i for i, each in enumerate(self._namespaces) if each is namespace]
-            keys = b"".join(block.keys[rank] for block in blocks for rank in ranks)
-            result = namespace.lookup(
-                keys, counted=False, node=node, deadline=_LOOKUP_SECONDS
-            ).wait()
-            if result.status is not terrace.Status.NOT_FOUND:
-                result.check()
-            found = [_LEVELS[mask] for mask in result.tier_masks]
-            levels = list(map(min, levels, *(found[i :: len(ranks)] for i in range(len(ranks)))))
-        return levels
+
+def _levels_on(
+    node: int, namespaces: Sequence[terrace.Namespace], blocks: Sequence[Block]
+) -> list[Level]:
+    """Of each block, by its slowest object. Raises terrace.Error."""
+    levels = [Level.MEMORY] * len(blocks)
+    for namespace in dict.fromkeys(namespaces):
+        ranks = [i for i, each in enumerate(namespaces) if each is namespace]
+        keys = b"".join(block.keys[rank] for block in blocks for rank in ranks)
+        result = namespace.lookup(keys, counted=False, node=node, deadline=_LOOKUP_SECONDS).wait()
+        if result.status is not terrace.Status.NOT_FOUND:
+            result.check()
+        found = [_LEVELS[mask] for mask in result.tier_masks]
+        levels = list(map(min, levels, *(found[i :: len(ranks)] for i in range(len(ranks)))))
+    return levels

@@ -12,13 +12,22 @@ _BYTES_PER_SECOND = 1 << 30  # a deadline grows as if the nodes delivered at thi
 CLIENT_OPTIONS = (
     "endpoints", "tenant", "token", "token_file", "name", "data_path", "tls_ca_file",
     "tls_certificate_file", "tls_key_file", "tls_name", "follow_cluster", "node_patience",
-    "copy_buffer_bytes",
+    "copy_buffer_bytes", "io_threads", "data_connections", "cpus", "rdma_devices",
 )  # fmt: skip
 _SECONDS = (
     lambda value: type(value) in (int, float) and 0 < value < math.inf,
     "a number of seconds",
 )
 _TEXT = (lambda value: isinstance(value, str), "a text")
+
+
+def whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
+    return (
+        lambda value: type(value) is int and least <= value <= most,
+        f"a number from {least} to {most}",
+    )
+
+
 # For each option that is not a text: its check, and what that wants.
 _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "endpoints": (lambda _: True, "a text or a list"),
@@ -31,6 +40,8 @@ _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
         lambda value: type(value) is int and 0 <= value <= 1 << 40,
         f"a whole number from 0 to {1 << 40}",
     ),
+    "io_threads": whole(0, 64),
+    "data_connections": whole(0, 15),
     **dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), _SECONDS),
 }
 

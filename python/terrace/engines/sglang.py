@@ -25,7 +25,9 @@ from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint
 from terrace.engines.identity.settings import ignored_options, without
 from terrace.engines.options import OPTION_NAMES, read_options
+from terrace.engines.page_runs import PageRuns
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
+from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, blocks_per_run
 from terrace.engines.sglang_internals import needs, storage
 from terrace.engines.sglang_internals.identity import sglang_settings, sglang_weights
 from terrace.engines.sglang_internals.pages import layout_of
@@ -62,6 +64,10 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         if self._form not in KV_FORMS:
             forms = ", ".join(KV_FORMS)
             raise ValueError(f"Terrace: kv_form is {self._form!r}; it must be one of {forms}")
+        self._run_tokens, (valid, wanted) = given.get("run_tokens", RUN_TOKENS), RUN_TOKENS_CHECK
+        if not valid(self._run_tokens):
+            raise ValueError(f"Terrace: run_tokens is {self._run_tokens!r}; it must be {wanted}")
+        self._runs: PageRuns | None = None  # of the first pool
         self._ignored = ignored_options(given.get("ignore_options", ()))
         self._features, self._guard = Features(), Guard(log)
         if self._form == "plain":
@@ -90,10 +96,20 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         else:
             page_bytes = contents.tokens * contents.identity["token_bytes"]
             self._store = CodedStore(contents, self._options, self._form, page_bytes)
+            self._open_runs(mem_pool_host, contents.tokens, page_bytes)
             self._caches = True
             self._publish(contents)
             self.register_mem_host_pool_v2(mem_pool_host, KV)
         self._features.log(log, needs.OF_ADAPTER)
+
+    def _open_runs(self, pool: Any, page_tokens: int, page_bytes: int) -> None:
+        pages = blocks_per_run(self._run_tokens, page_tokens, max(page_bytes, 1))
+        if self._form != "plain":
+            self._features.turn_off(f"kv_form is {self._form}", needs.RUNS, chosen=True)
+        elif pages == 1 or storage.has_no_bytes(pool):
+            self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
+        else:
+            self._runs = PageRuns(self._store, self._options, pages, storage.count_pages(pool))
 
     def _describe(self, pool: Any) -> Contents:
         """Raises Refusal."""
@@ -166,16 +182,21 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         if not pages:
             return [[] for _ in pools]
         whole = [*before, *pages]
+        if self._runs is not None:  # a part with trailing pages has no runs
+            pools = {p: last or (0 if p == KV else len(whole)) for p, last in pools.items()}
         prompt = Prompt(
             [pool for pool in pools for _ in whole],
             dict(pools.items()),
             seed=seed_of(pages[-1]) if self._ranks.several else 0,
             counted=self._ranks.asks_first,
         )
-        batch = self._store.find([n for pool in pools for n in self._names(pool, whole)], prompt)
+        names = [name for pool in pools for name in self._names(pool, whole)]
+        batch = self._store.find(names, prompt)
         with self._lock:
             self._recent.add(pages, batch.lookup)
         found = self._end(batch)
+        if self._runs is not None and batch.lookup is not None and batch.lookup.result is not None:
+            self._runs.found(names[: len(whole)], found, batch.lookup.result.runs)
         ends = range(len(whole), len(found) + 1, len(whole))
         return [found[end - len(pages) : end] for end in ends]
 
@@ -226,8 +247,38 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     ) -> list[bool]:
         if self._caches:
             with self._guard:
+                if self._runs is not None and keys and self._has_positions(extra_info):
+                    return self._store_runs(self._runs, keys, host_indices, extra_info)
                 return self._move(self._saver(keys, extra_info), KV, keys, host_indices)
         return [False] * len(keys)
+
+    def _has_positions(self, extra_info: Any) -> bool:
+        known = Operation.current(extra_info, stores=True).has_prefix
+        if not known and needs.RUNS in self._features:
+            self._features.turn_off("hicache_storage_pass_prefix_keys is not true", needs.RUNS)
+            self._features.log(log, needs.OF_ADAPTER)
+        return known
+
+    def _store_runs(
+        self, runs: PageRuns, keys: list[str], host_indices: Any, extra_info: Any
+    ) -> list[bool]:
+        """SGLang passes 128 pages at a time, and stops after a failure. The call that has the first
+        page of a run stores all of it."""
+        before, edge, indices, first = storage.edge_of(keys, host_indices, extra_info)
+
+        def behind_run(page: int) -> int:
+            end = page + -(len(before) + page) % runs.pages
+            return end if runs.pages <= end <= len(edge) else page
+
+        begin, end = behind_run(first), behind_run(first + len(keys))
+        good = [True] * (begin - first)
+        if own := edge[begin:end]:
+            tokens, earlier = len(host_indices) // len(keys), [*before, *edge[:begin]]
+            head = self._names(KV, earlier[len(earlier) - len(earlier) % runs.pages :])
+            pages = self._memory(KV, own, indices[begin * tokens : end * tokens])
+            lookup = self._lookup_of(keys, extra_info)
+            good += self._end(runs.store(head, self._names(KV, own), pages, lookup))
+        return good[: len(keys)]
 
     def batch_exists_v2(
         self, keys: list[str], pool_transfers: list[Any] | None = None, extra_info: Any = None
@@ -314,6 +365,8 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             ends = _exact_ends(keys, len(host_indices) // len(keys))
             return self._store.load_pages(pool, names, _numbers(keys, host_indices), ends)
         pages = self._memory(pool, keys, host_indices)
+        if self._runs is not None and pool == KV:
+            return self._runs.load(names, pages)
         return self._store.load(names, pages, exact=True)  # the identity describes only the KV pool
 
     def _move_all(self, move: Move, transfers: list[Transfer]) -> dict[str, list[bool]]:

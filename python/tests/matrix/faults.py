@@ -54,33 +54,45 @@ class Saboteur:
             self._strike()
 
     def spread(self):
-        """Puts every second block of the last load on each node, as after a change of the nodes.
+        """Puts every second object of the last load on each node, as after a change of the nodes.
         The failing node has the last one, so it gets the new blocks too. Takes one of its objects
         as the victim."""
         self._victim = None
-        for namespace, keys, names in self._last_objects():
-            with alone(self._node, namespace) as failing, alone(self._healthy, namespace) as other:
-                for i, key in enumerate(each_key(keys)):
-                    number = len(keys) // len(key) - 1 - i
-                    ends = (failing, other) if number % 2 else (other, failing)
-                    move(key, names and [names[i]], *ends)
-                    if self._victim is None and number % 2 == 0:
-                        victim = key if namespace.planes is None else terrace.cold_keys(key)
-                        self._victim = namespace, victim
-                        self._victim_bytes = first_plane(failing, victim)
+        for namespace, objects in self._last_objects():
+            number, coded = len(objects), namespace.planes is not None
+            for runs, some in itertools.groupby(objects, lambda each: each[0]):
+                with (
+                    alone(self._node, namespace, runs) as failing,
+                    alone(self._healthy, namespace, runs) as other,
+                ):
+                    for _, key, names in some:
+                        number -= 1
+                        ends = (failing, other) if number % 2 else (other, failing)
+                        move(key, names, *ends, coded)
+                        if self._victim is None and number % 2 == 0:
+                            victim = terrace.cold_keys(key) if coded else key
+                            self._victim = namespace, runs, victim
+                            self._victim_bytes = first_plane(failing, victim)
 
     def _last_objects(self):
-        """For each group and rank of the last load: the namespace, the keys, and their names."""
+        """For each group and rank of the last load: the namespace, and of each object whether it is
+        a run, its key, and a list with its name."""
         load = self.last_load
         if isinstance(load, DocumentWork):
             for namespace, shard in reversed(self._side.documents._finder._shards):
                 keys = b"".join(namespace.keys(each.in_path, shard) for each in load.sources)
-                yield namespace, keys, None
+                yield namespace, [(False, key, None) for key in each_key(keys)]
             return
+        assert any(blocks.runs for blocks in load.blocks), "the load has no run"
         for store, blocks in itertools.product(self._side._lookups.stores, load.blocks):
+            in_runs = {i for _, at in blocks.runs for i in range(at, at + store.run_blocks)}
             for shard in reversed(store.shards) if store.rule.group == blocks.group else ():
-                names = load.subject.names(blocks.hashes, shard)
-                yield store.namespace, store.namespace.raw_keys(names), names
+                objects = [
+                    (i in in_runs, store.namespace.raw_keys([name]), [name])
+                    for i, name in enumerate(load.subject.names(blocks.hashes, shard))
+                    if i not in in_runs or (i + 1) % store.run_blocks == 0
+                ]
+                yield store.namespace, objects
 
     def end(self):
         """Repairs the node."""
@@ -141,16 +153,16 @@ class Saboteur:
             self._node.thaw()
 
     def _erase(self):
-        namespace, key = self._victim
-        with alone(self._node, namespace) as there:
+        namespace, runs, key = self._victim
+        with alone(self._node, namespace, runs) as there:
             there.erase(key).wait()
 
 
-def move(key, names, from_, to):
+def move(key, names, from_, to, coded):
     """Moves an object between two nodes, if the first one has it."""
     if from_.lookup(key, counted=False).wait().check().codes[0] != 0:
         return
-    if from_.planes is not None:
+    if coded:
         for part in (key, terrace.cold_keys(key)):
             memory = bytearray(from_.lookup(part, counted=False).wait().infos[0].bytes)
             from_.fetch(part, [memory]).wait().check()

@@ -64,6 +64,7 @@ def options_of(setup, nodes):
         "always_load": setup.mode != "split",
         "load_ring_mib": 1,
         "staging_mib": 2,
+        "run_tokens": 128,  # each case loads two runs and a tail, and saves a third run
         "copy_buffer_bytes": 0,  # the prompts stay spread over both nodes
         "node_patience": DEADLINE_SECONDS / 2,
         "find_deadline": DEADLINE_SECONDS,

@@ -9,7 +9,8 @@ from terrace.engines.features import CACHE, Features, behind
 CODED = "hot and cold parts"
 SAMPLES = "the check of the weights' contents"
 OTHER_RANKS = "the notice of updates on other ranks"
-OF_ADAPTER = (CODED, SAMPLES, OTHER_RANKS)
+RUNS = "runs of pages"
+OF_ADAPTER = (CODED, SAMPLES, OTHER_RANKS, RUNS)
 
 _STORAGE = "sglang.srt.mem_cache.hicache_storage:"
 _NEEDS = {

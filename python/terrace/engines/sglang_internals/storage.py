@@ -63,6 +63,10 @@ def describe(pool: Any) -> dict[str, Any]:
     }
 
 
+def count_pages(pool: Any) -> int:
+    return int(getattr(pool, "size", 0) // pool.page_size)
+
+
 def has_no_bytes(pool: Any) -> bool:
     """As the KV pool of DeepSeek V4, whose other pools say what is there."""
     return getattr(pool, "kv_buffer", ()) is None
@@ -124,6 +128,8 @@ class Operation:
     stored: list[str]  # all pages of a backup
     before: list[str]  # the pages before those
     continues: bool  # there are pages before those
+    has_prefix: bool  # `before` has all of them
+    host_indices: Any  # of `stored`, or None
 
     @staticmethod
     def current(extra_info: Any = None, *, stores: bool = False) -> Operation:
@@ -136,4 +142,20 @@ class Operation:
             getattr(theirs, "hash_value", None) or [],
             before or ([last] if last and not stores else []),
             bool(last),
+            before is not None,
+            getattr(theirs, "host_indices", None),
         )
+
+
+def edge_of(
+    keys: list[str], host_indices: Any, extra_info: Any
+) -> tuple[list[str], list[str], Any, int]:
+    """For a part of a backup: the pages before the backup, its own pages, their host indices, and
+    the number of the part's first page in them. Only the part, if the rest is unknown."""
+    whole, before = Operation.current(extra_info, stores=True), Operation.current(extra_info).before
+    first, tokens = len(before) - len(whole.before), len(host_indices) // len(keys)
+    end, indices = first + len(keys), whole.host_indices
+    known = first >= 0 and indices is not None and whole.stored[first:end] == keys
+    if known and indices[first * tokens : end * tokens].equal(host_indices):
+        return whole.before, whole.stored, indices, first
+    return before, keys, host_indices, 0

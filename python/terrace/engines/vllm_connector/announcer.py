@@ -111,6 +111,7 @@ class Announcer:
             stored = approximate_hashes(hashes, known.exact_hashes)
         ranks = [(store.namespace, shard) for store in stores for shard in store.shards]
         self._watch.use([namespace for namespace, _ in ranks])
+        blocks.run_blocks = stores[0].run_blocks
         columns = []
         for namespace, shard in ranks:
             keys = namespace.raw_keys(subject.names(stored[step - 1 :: step], shard))

@@ -9,7 +9,7 @@ import hashlib
 import time
 from array import array
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from terrace.engines.vllm_connector.messages import GroupBlocks
@@ -28,6 +28,7 @@ class PartialBlock:
     hash: bytes
     index: int  # among the request's blocks
     end: int  # tokens of the prompt up to its end
+    whole: bool = False  # in decode: the last token fills it, so the full block serves
 
     def of(self, table: Sequence[int]) -> GroupBlocks:
         """`table`: the request's blocks in the model's only KV cache group."""
@@ -104,6 +105,9 @@ class Handover:
         said = said if isinstance(said, Mapping) else {}
         tokens, identity = said.get("tokens"), str(said.get("identity") or "")
         partial = None if by_layer else self.partial_block(request)
+        if partial is not None and partial.index < len(request.block_hashes):
+            # That block may end a run, which a lookup finds only by its hash.
+            partial = replace(partial, hash=bytes(request.block_hashes[partial.index]), whole=True)
         if type(tokens) is not int:
             if self._options.role != "decode":
                 return None

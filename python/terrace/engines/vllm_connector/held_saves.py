@@ -7,7 +7,7 @@ gather. The store would then hold wrong KV with valid checksums.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, replace
 
 from terrace.engines.vllm_connector.messages import Save
@@ -22,33 +22,57 @@ class _Held:
     known: Known
     stored_before: int  # tokens of the request, without this save
     step: int  # unsent: the step whose loads must succeed first; sent: the step that gathers it
+    earlier_tokens: int
 
 
 class HeldSaves:
-    def __init__(self, pool: Blocks) -> None:
-        self._pool = pool
+    def __init__(self, pool: Blocks, step_tokens: int) -> None:
+        self._pool, self._step_tokens = pool, step_tokens
+        self._parked: dict[str, list[_Held]] = {}  # by request
         self._unsent: deque[_Held] = deque()
         self._sent: deque[_Held] = deque()
 
     def __bool__(self) -> bool:
         return bool(self._unsent or self._sent)
 
-    def add(self, save: Save, known: Known, after_step: int) -> None:
+    def add(self, save: Save, known: Known, after_step: int, earlier_tokens: int = 0) -> None:
         """The save goes to the workers once they have reported the loads of `after_step`, and its
         place is known. Call it before known.stored_tokens counts the save."""
+        self._unsent.append(self._hold(save, known, after_step, earlier_tokens))
+        if any(blocks.runs for blocks in save.blocks):
+            for replaced in self._parked.pop(known.request.request_id, ()):
+                self._pool.free(replaced.blocks)
+
+    def park(self, save: Save, known: Known, after_step: int, tokens: int) -> None:
+        """As add(), but the save waits for unpark(). The request's next run replaces it."""
+        held = self._hold(save, known, after_step, tokens)
+        self._parked.setdefault(known.request.request_id, []).append(held)
+
+    def unpark(self, request_id: str) -> None:
+        self._unsent += self._parked.pop(request_id, ())
+
+    def unpark_preempted(self, scheduled: Container[str]) -> None:
+        for request_id in [each for each in self._parked if each not in scheduled]:
+            if self._pool.has_one_user(self._parked[request_id][-1].blocks[-1]):
+                self.unpark(request_id)
+
+    def _hold(self, save: Save, known: Known, after_step: int, earlier_tokens: int) -> _Held:
         blocks = [i for group in save.blocks for i in group.ids]
         self._pool.hold(blocks)
-        self._unsent.append(_Held(save, blocks, known, known.stored_tokens, after_step))
+        return _Held(save, blocks, known, known.stored_tokens, after_step, earlier_tokens)
 
     def send(self, step: int, reported_step: int) -> list[Save]:
         """The saves for the step that is being planned."""
         saves, waiting = [], []
-        while self._unsent and self._unsent[0].step <= reported_step:
+        # Many requests may complete a run in the same step. The save ring would not hold them all.
+        room = self._step_tokens // 2
+        while self._unsent and self._unsent[0].step <= reported_step and room >= 0:
             held = self._unsent.popleft()
             if held.known.waits_for_place():
                 waiting.append(held)
                 continue
             held.step = step
+            room -= held.earlier_tokens
             self._sent.append(held)
             saves.append(replace(held.save, place=held.known.place))
         self._unsent.extendleft(reversed(waiting))
@@ -59,6 +83,8 @@ class HeldSaves:
 
     def drop_unsent(self) -> None:
         """Requests that still run plan these saves again."""
+        for request_id in list(self._parked):
+            self.unpark(request_id)
         while self._unsent:
             held = self._unsent.pop()
             held.known.stored_tokens = min(held.known.stored_tokens, held.stored_before)

@@ -20,6 +20,7 @@ from terrace.engines.prompts import has_several_nodes, split_prompt
 from terrace.engines.vllm_connector.messages import Hello, StoredGroup, Subject, approximate_hashes
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.rules import restorable_tokens
+from terrace.engines.vllm_connector.run_rule import RunRule
 from terrace.engines.vllm_internals.groups import GroupRule
 from terrace.engines.warnings import Warnings
 
@@ -41,6 +42,7 @@ class Store:
     rule: GroupRule
     shards: tuple[int, ...]
     namespace: terrace.Namespace
+    run_blocks: int = 1
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,7 @@ class Lookup:
     leases: list[int] = field(default_factory=list)
     # For each store: [i] is 0 if all its shards have block i, else 1. Empty: nothing is there.
     missing: list[bytearray] = field(default_factory=list)
+    runs: bytes = b""  # as terrace.Result.runs
     waits_for: int = 0  # operations
     # Loading more tokens would take longer than computing them. None: load all.
     worth_tokens: int | None = None
@@ -148,9 +151,13 @@ class LookupThread:
             if running:
                 return
 
-    def open(self, workers: Sequence[Hello], rules: Sequence[GroupRule]) -> None:
+    def open(self, workers: Sequence[Hello], rules: Sequence[GroupRule], runs: RunRule) -> None:
         """A job: opens the namespaces of all workers."""
         self.stores = self._open([each for hello in workers for each in hello.groups], rules)
+        for store in self.stores:
+            if (blocks := runs.blocks_of(store.rule)) > 1:
+                store.namespace.open_runs(blocks)
+                store.run_blocks = blocks
         former = [each for hello in workers for each in hello.former_groups]
         self.former_stores = self._open(former, rules)
         if (inputs := workers[0].abilities.inputs) is not None:
@@ -173,9 +180,13 @@ class LookupThread:
     def report_output(self, hashes: Sequence[bytes], subject: Subject, tokens: int) -> None:
         """A job: tells the nodes how long the answer was that ended in these stored blocks."""
         for store in self.stores:
+            blocks, holder = self._blocks(hashes, store), store.namespace
+            if holder.runs is not None and len(blocks) >= store.run_blocks:
+                # The next turn asks for the last run again, but not for the blocks behind it.
+                blocks, holder = blocks[store.run_blocks - 1 :: store.run_blocks], holder.runs
             for shard in store.shards:
-                if last := subject.names(self._blocks(hashes, store)[-1:], shard):
-                    store.namespace.report_output(store.namespace.raw_keys(last), tokens)
+                if last := subject.names(blocks[-1:], shard):
+                    holder.report_output(store.namespace.raw_keys(last), tokens)
 
     def drop(self, lookup: Lookup) -> None:
         """Releases the leases of the lookup, also those that arrive later. Any thread."""
@@ -340,14 +351,16 @@ class LookupThread:
         for missing, keys in asked:
             begin, end = end, end + len(keys) // KEY_BYTES
             codes = result.codes[begin:end]
-            for i in range(len(missing)):  # a block without a code is not there
-                missing[i] |= i >= len(codes) or codes[i] != 0
+            # A block without a code is not there.
+            lacks = bytes(map(bool, codes)).ljust(len(missing), b"\1")
+            either = int.from_bytes(missing, "big") | int.from_bytes(lacks, "big")
+            missing[:] = either.to_bytes(len(missing), "big")
         if result.status not in (terrace.Status.OK, terrace.Status.NOT_FOUND):
             lookup.failed = True
             self._warnings.warn(result.message)
         if first:
             missing, keys = asked[0]
-            lookup.place = result.place
+            lookup.place, lookup.runs = result.place, result.runs
             if missing is lookup.missing[0] and len(result.codes) == end:
                 lookup.sample = keys, result.first(len(keys) // KEY_BYTES)
         self._answered(lookup)

@@ -53,6 +53,7 @@ class GroupBlocks:
     parent: bytes | None = None  # the hash of the block before them, if they are consecutive
     exact_ends: tuple[int, int] = (0, 0)  # as in terrace.Blocks
     scores: TokenScores | None = None  # of their tokens
+    runs: Sequence[tuple[bytes, int]] = ()  # as in terrace.Blocks, with hashes for keys
 
 
 @dataclass(frozen=True)
@@ -150,6 +151,7 @@ class StoredGroup:
     fingerprint: terrace.Fingerprint
     shard: int
     planes: tuple[terrace.CodedPlane, ...] = ()  # empty: the namespace is not coded
+    run_blocks: int = 1  # above 1: the worker has opened the namespace of such runs
 
     def open(self, client: terrace.Client) -> terrace.Namespace:
         if self.planes:

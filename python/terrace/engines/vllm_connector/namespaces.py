@@ -14,6 +14,7 @@ import terrace
 from terrace.engines.identity.checkpoint import UnknownCheckpoint
 from terrace.engines.identity.records import Identity
 from terrace.engines.identity.settings import digest_of, without
+from terrace.engines.runs import RUN_TOKENS
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import StoredGroup
 from terrace.engines.vllm_connector.options import Options
@@ -94,6 +95,8 @@ class Namespaces:
         values |= self._current["settings"]
         values["attention backends"] = sorted(set(self._engine.backends().values()))
         values |= {"layout of the KV cache": list(layouts), "kv_form": any(coded)}
+        if self._options.run_tokens != RUN_TOKENS:
+            values["run_tokens"] = self._options.run_tokens
         return Identity.of("vllm", self._name, values)
 
 

@@ -13,6 +13,7 @@ from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.features import Features, OptionError
 from terrace.engines.identity.settings import ignored_options
+from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
 
@@ -20,25 +21,19 @@ _MIB_MAX = 1 << 20
 _FLAG = (lambda value: type(value) is bool, "true or false")
 
 
-def _whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
-    return (
-        lambda value: type(value) is int and least <= value <= most,
-        f"a number from {least} to {most}",
-    )
-
-
 # For each option: its check, and what that wants.
 _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "staging_mib": _whole(0, _MIB_MAX),
-    "load_ring_mib": _whole(1, _MIB_MAX),
-    "document_mib": _whole(1, _MIB_MAX),
+    "staging_mib": adapters.whole(0, _MIB_MAX),
+    "load_ring_mib": adapters.whole(1, _MIB_MAX),
+    "document_mib": adapters.whole(1, _MIB_MAX),
     "kv_form": (lambda value: value in KV_FORMS, f"one of {', '.join(KV_FORMS)}"),
     "role": (lambda value: value in ("", "prefill", "decode"), '"prefill" or "decode"'),
     "prefill_deadline": (
         lambda value: type(value) in (int, float) and 0 <= value <= 3600,
         "0 to 3600 seconds",
     ),
-    "announced_blocks": _whole(0, 1 << 26),
+    "announced_blocks": adapters.whole(0, 1 << 26),
+    "run_tokens": RUN_TOKENS_CHECK,
     "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
     "layerwise": _FLAG,
     "always_load": _FLAG,
@@ -60,8 +55,9 @@ class Options:
     """The common options of all engines, and those of this connector."""
 
     common: adapters.Options
-    # Pinned memory for blocks on their way to the nodes. 0: as much as two steps of the model can
-    # compute, at most 4 GiB. Blocks that do not fit are not stored.
+    # Pinned memory for blocks on their way to the nodes. 0: as much as three steps of the model
+    # compute and two runs, at most 4 GiB.
+    # Blocks that do not fit are not stored.
     staging_mib: int = 0
     # False: a request starts when its blocks are there. True: it starts at once, and each layer
     # waits for its own blocks. Then a node that stops answering delays the whole batch, by
@@ -91,6 +87,7 @@ class Options:
     announced_blocks: int = 1 << 18  # that the scheduler remembers for KV events. 0: no events
     host_node: str = ""  # whose blocks it announces. Empty: the nodes of this host
     ignore_options: Sequence[str] = ()  # further options of vLLM that do not change the KV
+    run_tokens: int = RUN_TOKENS  # at most so many are stored as one object. 0: each block is one
 
     @property
     def approximate(self) -> bool:
@@ -124,6 +121,7 @@ class Options:
             (self.approximate, "hot parts are smaller", (needs.INPUTS,)),
             (not self.layerwise, "layerwise is false", (needs.BY_LAYER,)),
             (self.kv_form == "plain", "kv_form is plain", (needs.CODED,)),
+            (not self.run_tokens, "run_tokens is 0", (needs.RUNS,)),
             (not self.announced_blocks, "announced_blocks is 0", (needs.EVENTS,)),
         ):
             features.turn_off(why if off else "", *names, chosen=True)

@@ -87,6 +87,7 @@ class PrefixSearch:
         if former is not None and (more := self._restorable(former.missing, limit)) > tokens:
             # The request then saves these blocks under the current identity.
             lookup, tokens, known.loads_former, known.place = former, more, True, former.place
+        known.stored_runs = lookup.runs
         if lookup.missing:
             known.exact_hashes = lookup.exact_hashes or 0
         if known.awaited is not None:

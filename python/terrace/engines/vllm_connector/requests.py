@@ -7,7 +7,7 @@ import math
 import time
 from array import array
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import terrace
 from terrace.engines.identity.checkpoint import adapter_digest
@@ -49,6 +49,7 @@ class Known:
     gave_up: bool = False  # a load or lookup failed: vLLM computes, else it would ask for ever
     local_tokens: int = 0  # found in vLLM's own prefix cache
     stored_tokens: int = 0  # that the nodes have or were sent
+    stored_runs: bytes = b""  # Lookup.runs, for its load
     spared_tokens: int = 0  # stored ones that are counted as not worth loading
     by_layer: bool = False  # it would run while its blocks arrive
     documents: DocumentRequest | None = None  # if it names any
@@ -137,3 +138,35 @@ class Known:
         ends = int(wanted[:1] == [0]), math.ceil(_EXACT_LAST_TOKENS / size)
         scores = self.scores.of_blocks(wanted, size) if saves and self.scores else None
         return GroupBlocks(rule.group, hashes, [ids[i] for i in wanted], parent, ends, scores)
+
+    def blocks_to_load(
+        self, rule: GroupRule, ids: Sequence[int], begin: int, end: int, run_blocks: int
+    ) -> GroupBlocks:
+        """As blocks(), with the runs that its lookup has found."""
+        blocks, tokens = self.blocks(rule, ids, begin, end), run_blocks * rule.block_tokens
+        if run_blocks == 1:
+            return blocks
+        first, last = begin // rule.block_tokens, end // rule.block_tokens - 1
+        runs = [
+            (self.stored_hash((run + 1) * tokens), run * run_blocks - first)
+            for run in range(
+                first // run_blocks, min(last // run_blocks + 1, len(self.stored_runs))
+            )
+            if self.stored_runs[run]
+        ]
+        assert not runs or len(blocks.ids) == last + 1 - first  # full attention skips no block
+        return replace(blocks, runs=runs)
+
+    def blocks_to_save(
+        self, rule: GroupRule, ids: Sequence[int], begin: int, end: int, run_blocks: int
+    ) -> GroupBlocks:
+        """As blocks(). If they end a run, they also have the earlier blocks of that run."""
+        tokens = run_blocks * rule.block_tokens
+        count = end // tokens - begin // tokens
+        if run_blocks == 1 or count <= 0:
+            return self.blocks(rule, ids, begin, end, saves=True)
+        begin -= begin % tokens
+        blocks = self.blocks(rule, ids, begin, end, saves=True)
+        assert len(blocks.ids) == (end - begin) // rule.block_tokens
+        firsts = range(0, count * run_blocks, run_blocks)
+        return replace(blocks, runs=[(blocks.hashes[i + run_blocks - 1], i) for i in firsts])

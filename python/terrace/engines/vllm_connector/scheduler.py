@@ -28,6 +28,7 @@ from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.prefill_timer import PrefillTimer
 from terrace.engines.vllm_connector.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.requests import Known
+from terrace.engines.vllm_connector.run_rule import RunRule
 from terrace.engines.vllm_connector.save_rules import SaveRules
 from terrace.engines.vllm_connector.scores import TokenScores
 from terrace.engines.vllm_connector.unverified import UnverifiedBlocks
@@ -53,7 +54,7 @@ class SchedulerSide:
         self.statistics = Statistics()
         self._guard, self._warnings = Guard(log, self.statistics.add_error), Warnings(log)
         self._saves = SaveRules(self._rules, engine.blocks, speculates=engine.draft_tokens > 0)
-        self._held = HeldSaves(engine.blocks)
+        self._held = HeldSaves(engine.blocks, engine.step_tokens)
         self._unverified = UnverifiedBlocks(engine.blocks, self._rules[0].block_tokens)
         self._admission = Admission(
             engine.all_rules, engine.blocks.usable, engine.step_tokens * engine.steps_in_flight,
@@ -230,9 +231,18 @@ class SchedulerSide:
             self._work.documents.append(self.documents.work(known.documents, tables[0], begin))
             return
         split = known.split(end, self._rules[0].block_tokens, self._client.rates)
-        wanted = [known.blocks(r, tables[r.group], 0 if split else begin, end) for r in self._rules]
-        if awaited and awaited.partial and awaited.partial.end == end:
-            wanted.append(awaited.partial.of(tables[0]))
+        partial = (
+            awaited.partial if awaited and awaited.partial and awaited.partial.end == end else None
+        )
+        if partial is not None and partial.whole:
+            end, partial = end + 1, None
+        begin, runs = 0 if split else begin, self._saves.runs
+        wanted = [
+            known.blocks_to_load(rule, tables[rule.group], begin, end, runs.blocks_of(rule))
+            for rule in self._rules
+        ]
+        if partial is not None:
+            wanted.append(partial.of(tables[0]))
         subject = known.subject(known.update)
         assert subject is not None  # the lookup has found blocks with it
         self._work.loads.append(
@@ -268,6 +278,7 @@ class SchedulerSide:
             if self.announcer is not None:
                 self.announcer.begin_step()
             self._plan_saves(step)
+        self._held.unpark_preempted(step.scheduled)
         work.saves = self._held.send(work.step, self._reported_step)
         return work
 
@@ -286,19 +297,23 @@ class SchedulerSide:
 
     def _plan_save(self, known: Known, computed: int, step: vllm.Step) -> None:
         """`computed`: the request's tokens after this step."""
-        end, blocks = self._saves.new_blocks(known, computed, step)
-        saves = [(blocks, known.retention)] if blocks else []
+        new = self._saves.new_blocks(known, computed, step)
+        saves = [(new.blocks, known.retention)] if new.blocks else []
         if (partial := known.unsaved_partial) is not None and computed >= partial.end:
             saves.append(([partial.of(step.tables(known.request.request_id)[0])], _PARTIAL_BLOCK))
             known.unsaved_partial, known.partial_end = None, partial.end
-        if saves:
+        if saves or new.parked:
             if (subject := known.subject(self._identity.update)) is None:
                 return
+            after = self._last_sync_load
             for some, retention in saves:
-                self._held.add(Save(subject, some, retention), known, self._last_sync_load)
+                self._held.add(Save(subject, some, retention), known, after, new.earlier_tokens)
+            if new.parked:
+                tokens = min(new.end - known.stored_tokens, new.end % self._saves.runs.tokens)
+                self._held.park(Save(subject, new.parked, known.retention), known, after, tokens)
             if known.needs_place:
                 self._search.find_place(known)
-        known.stored_tokens = max(known.stored_tokens, end)
+        known.stored_tokens = max(known.stored_tokens, new.end)
 
     def _report(self, request_id: str, now: float) -> None:
         """After the first token of a request."""
@@ -335,6 +350,7 @@ class SchedulerSide:
         if self.announcer is not None:
             self.announcer.use_weights(self._identity.update)
         self._lookups.uses_inputs = reports[0].uses_inputs
+        self._saves.may_park = not reports[0].uses_inputs
         for request_id, outcome in reports[0].outcomes.items():
             if (ended := self._known.get(request_id)) is not None and ended.documents is not None:
                 self.documents.ended(ended.documents, outcome)
@@ -356,7 +372,8 @@ class SchedulerSide:
             self._opened = True
             self._lookups.reads_former = bool(hellos[0].former_groups)
             self._lookups.splits = needs.BESIDE in self.features
-            self._lookups.add(functools.partial(self._lookups.open, hellos, self._rules))
+            runs = self._saves.runs = RunRule.agreed(hellos, self._rules, self.features)
+            self._lookups.add(functools.partial(self._lookups.open, hellos, self._rules, runs))
             self.documents.open(self._client, [hello.abilities for hello in hellos])
             self._identity.publish(self._client, hellos[0].identity, self._options.role)
         if hellos or len(self.features.off) > lost:
@@ -367,6 +384,7 @@ class SchedulerSide:
         if (known := self._known.pop(request_id := vllm.id_of(theirs), None)) is None:
             return None
         self._admission.remove(request_id)
+        self._held.unpark(request_id)
         self._search.release(known)
         with self._guard:
             if known.request.num_output_tokens > 0:

@@ -40,12 +40,15 @@ class TokenScores:
         return None
 
     def of_blocks(self, blocks: Sequence[int], tokens: int) -> TokenScores | None:
-        """A block that the scores do not cover gets equal ones, which prefer nothing."""
+        """A block that the scores do not cover gets the highest ones. They prefer nothing within
+        it, and within a run they prefer the answer."""
         size = tokens * self.heads
         own = [self.values[i * size : (i + 1) * size] for i in blocks]
         if not own or len(own[0]) < size:
             return None
-        return TokenScores(self.heads, b"".join(b if len(b) == size else bytes(size) for b in own))
+        return TokenScores(
+            self.heads, b"".join(b if len(b) == size else b"\xff" * size for b in own)
+        )
 
     def for_save(
         self, blocks: int, planes: Sequence[terrace.CodedPlane], layers: int, rank: int, ranks: int

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -10,8 +11,10 @@ from typing import Any
 import torch
 
 import terrace
+from terrace._library import KEY_BYTES
 from terrace.engines.features import Features, OptionError, Refusal
 from terrace.engines.identity.settings import digest_of
+from terrace.engines.runs import RUN_BYTES_MAX, blocks_per_run
 from terrace.engines.vllm_connector.coded_planes import coded_planes
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import (
@@ -60,10 +63,16 @@ class GroupCache:
         if blocks.scores is not None and self.stored.planes:
             layers = len(self.layout.tensors)
             scores = blocks.scores.for_save(len(names), self.stored.planes, layers, *self.rank)
+        last = subject.names([hash_ for hash_, _ in blocks.runs], self.stored.shard)
+        run_keys = self.namespace.raw_keys(last) if last and self.namespace.runs else b""
+        runs = [
+            (run_keys[at : at + KEY_BYTES], blocks.runs[at // KEY_BYTES][1])
+            for at in range(0, len(run_keys), KEY_BYTES)
+        ]
         return terrace.Blocks(
             self.namespace, self.pool, keys, blocks.ids, names,
             retention=retention, place=place, parent=parent,
-            form=self.form, exact_ends=blocks.exact_ends, scores=scores,
+            form=self.form, exact_ends=blocks.exact_ends, scores=scores, runs=runs,
         )  # fmt: skip
 
 
@@ -107,16 +116,17 @@ def open_caches(
     if len(devices) != 1:
         raise Refusal(f"the KV cache is on {len(devices)} devices; it must be on one")
     names = Namespaces(options, engine, weights_in_memory)
-    # As much as two steps of the model can compute.
+    # Two steps of the model, and what HeldSaves adds to them of earlier steps.
+    tokens = 3 * engine.step_tokens + 2 * options.run_tokens
     save_bytes = sum(
-        (2 * engine.step_tokens // group.block_tokens + 1) * sum(layout.plane_bytes)
-        for group, layout in layouts
+        (tokens // group.block_tokens + 1) * sum(layout.plane_bytes) for group, layout in layouts
     )
     save_bytes = min(max(save_bytes, _SAVE_RING_BYTES_MIN), _SAVE_RING_BYTES_MAX)
     device = devices.pop()
     opened = WorkerCaches(_connect(options, device, save_bytes), device, names)
     try:
         plain = [_open_group(opened, options, engine, group, layout) for group, layout in layouts]
+        _open_runs(opened, options, [group for group, _ in layouts if group.may_be_full])
     except BaseException:
         opened.client.close()
         raise
@@ -180,6 +190,23 @@ def _open_group(
             cache, stored=former, namespace=former.open(opened.client)
         )
     return why
+
+
+def _open_runs(opened: WorkerCaches, options: Options, groups: list[Group]) -> None:
+    """The runs of all groups have equally many tokens."""
+    if not groups:
+        return
+    rings = [options.staging_mib, 0 if options.kv_form == "plain" else options.load_ring_mib]
+    bytes_max = min([RUN_BYTES_MAX, *((mib << 20) // 2 for mib in rings if mib)])
+    unit = math.lcm(*(group.block_tokens for group in groups))
+    unit_bytes = max(unit // g.block_tokens * opened.groups[g.number].block_bytes for g in groups)
+    tokens = unit * blocks_per_run(options.run_tokens, unit, unit_bytes, bytes_max)
+    for group in groups:
+        cache, blocks = opened.groups[group.number], tokens // group.block_tokens
+        if blocks > 1 and tokens <= options.run_tokens and unit_bytes <= bytes_max:
+            cache.namespace.open_runs(blocks)
+            stored = dataclasses.replace(cache.stored, run_blocks=blocks)
+            opened.groups[group.number] = dataclasses.replace(cache, stored=stored)
 
 
 def _open_checked(

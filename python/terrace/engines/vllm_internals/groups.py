@@ -41,6 +41,14 @@ def is_replicated(group: Any) -> bool:
     )
 
 
+def may_be_full(group: Any) -> bool:
+    """A worker's guess at GroupRule.full, which only the scheduler knows."""
+    specs = specs_of(group)
+    manager = getattr(getattr(group, "manager_config", None), "manager_cls", object)
+    slides = any("Sliding" in kind.__name__ for kind in (manager, *map(type, specs)))
+    return not slides and not any(hasattr(spec, "shapes") for spec in specs)
+
+
 def rule_of(number: int, group: Any, manager: Any) -> GroupRule:
     """By what the group's layers hold, and by which blocks its manager frees. Raises Refusal."""
     kind, tokens = type(manager), block_tokens_of(group)

@@ -19,9 +19,10 @@ BY_LAYER = "loading by layer"
 CODED = "hot and cold parts"
 EVENTS = "KV events"
 ADAPTERS = "KV of LoRA adapters"
+RUNS = "runs of blocks"
 _SIDE_PASS = "side passes"  # stands for the next three
 OF_SIDE_PASS = (BESIDE, INPUTS, DOCUMENTS)
-OF_CONNECTOR = (LOADS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS)
+OF_CONNECTOR = (LOADS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS)
 
 
 _BASE = "vllm.distributed.kv_transfer.kv_connector.v1.base:"

@@ -43,6 +43,11 @@ class Request:
         self.theirs.cache_salt = salt
 
     @property
+    def num_tokens_max(self) -> int:
+        """With the longest answer that it allows."""
+        return self.num_prompt_tokens + int(getattr(self.theirs, "max_tokens", 0))
+
+    @property
     def has_adapter(self) -> bool:
         return self.theirs.lora_request is not None
 

@@ -22,6 +22,7 @@ class Group:
     layers: list[str]
     block_tokens: int
     replicated: bool  # all tensor-parallel ranks have the same KV
+    may_be_full: bool
 
 
 class Layer:
@@ -99,7 +100,13 @@ class Worker:
         self.blocks: int = caches.num_blocks
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
         self.groups = [
-            Group(i, list(g.layer_names), groups.block_tokens_of(g), groups.is_replicated(g))
+            Group(
+                i,
+                list(g.layer_names),
+                groups.block_tokens_of(g),
+                groups.is_replicated(g),
+                groups.may_be_full(g),
+            )
             for i, g in enumerate(caches.kv_cache_groups)
             if i in caches.prefix_cacheable_group_ids
         ]

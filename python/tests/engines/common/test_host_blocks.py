@@ -105,3 +105,17 @@ def test_the_answer_for_a_forgotten_block_announces_nothing():
     blocks.found(block, Level.MEMORY)
     blocks.ask_again([block])
     assert (blocks.take_changes(), blocks.take_stale(1)) == ([], [])
+
+
+def test_a_run_announces_its_blocks_and_its_loss_leaves_the_single_ones():
+    blocks, router = HostBlocks(LIMIT), StrictRouter()
+    blocks.run_blocks = 4
+    add(blocks, b"abcde")
+    stale = blocks.take_stale(9)
+    (last,) = filter(blocks.ends_run, stale)
+    for block in stale:
+        blocks.found(block, Level.MEMORY if block.hash in (b"a", b"abcde") else Level.ABSENT)
+    for level, on_disk in ((Level.DISK, prefixes(b"abcde")[1:]), (Level.ABSENT, [])):
+        blocks.found_run(last, level)
+        router.hear(blocks.take_changes())
+        assert router.blocks == {(b"a", Level.MEMORY), *((each, Level.DISK) for each in on_disk)}

@@ -191,7 +191,7 @@ def test_a_conversation_stays_on_one_node(servers):
         driver = drivers[0][0]
         whole = [keys_of(each, range(4), [0, 1]) for each in (*looked_up, *others)]
         names = [[key.encode() for key in keys] for keys in whole]
-        where = homes(holders(nodes, driver.connector._store._namespace, names))
+        where = homes(holders(nodes, driver.connector._store.namespace, names))
         nodes[where[0]].kill()
         for keys, home in zip(whole, where, strict=True):
             assert driver.exists(keys)[1] == [home != where[0]] * 8

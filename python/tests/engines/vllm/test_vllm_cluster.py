@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 import terrace
-from several_nodes import NODE, each_key, keys_on, until
+from several_nodes import NODE, blocks_on, each_key, until
 from terrace import programs
 from terrace.local_node import LocalNode
 from vllm_checks import engine_on, scheduler_of, store
@@ -24,7 +24,7 @@ HIT_TOKENS = 192
 ALL_TOKENS = CONVERSATIONS * HIT_TOKENS
 SETTINGS = {"enable_prefix_caching": False, "max_num_seqs": CONVERSATIONS}
 # A busy machine must not hide a node's answer. The frozen node costs these times once.
-OPTIONS = {"node_patience": 2, "find_deadline": 4}
+OPTIONS = {"node_patience": 2, "find_deadline": 4, "run_tokens": SYSTEM_TOKENS}
 
 
 class Cluster:
@@ -102,7 +102,8 @@ class Run:
 
     def held(self):
         namespace = self._side._lookups.stores[0].namespace
-        return {node: keys_on(node, namespace) for node in self._cluster.nodes if node.running}
+        running = (node for node in self._cluster.nodes if node.running)
+        return {node: blocks_on(node, namespace, self._keys) for node in running}
 
     def until_together(self):
         """Until each conversation's node has got its copy of the system prompt."""

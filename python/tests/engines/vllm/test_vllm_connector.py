@@ -95,12 +95,13 @@ def test_the_model_uses_the_loaded_bytes(engine, expected, own_node):
 
 
 def replace_a_block(endpoint):
-    """Replaces the second block of a prompt by zeros, as no engine would."""
+    """Replaces the run of a prompt by zeros, as no engine would."""
     cache = worker_side()._caches.groups[0]
     with terrace.Client(endpoint) as client:
         ns = client.namespace(cache.namespace.name, cache.namespace.fingerprint)
-        key = ns.list().wait().check().entries[5].key
-        layers = [bytes(size) for size in cache.layout.plane_bytes]
+        ns = ns.open_runs(cache.stored.run_blocks)
+        key = ns.list().wait().check().entries[1].key
+        layers = [bytes(size * cache.stored.run_blocks) for size in cache.layout.plane_bytes]
         ns.erase(key).wait().check()
         pool = terrace.Pool(
             [
@@ -200,11 +201,11 @@ def test_all_groups_of_a_request_go_to_one_node(tmp_path):
         side, saved = scheduler_of(engine).connector._scheduler, {}
         add = side._held.add
 
-        def note(save, known, step):
+        def note(save, known, *more):
             for blocks in save.blocks:
                 names = save.subject.names(blocks.hashes, 0)
                 saved.setdefault(known, {}).setdefault(blocks.group, []).extend(names)
-            add(save, known, step)
+            add(save, known, *more)
 
         side._held.add = note
         client = side._client

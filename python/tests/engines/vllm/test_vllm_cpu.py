@@ -84,7 +84,8 @@ def test_engines_read_what_the_release_has_stored(model, own_node, node, tmp_pat
         lookups = scheduler_of(engine).connector._scheduler._lookups
         (own,), (former,) = lookups.stores, lookups.former_stores
         assert len(keys_on(own_node, former.namespace)) == FULL // BLOCK_TOKENS, "it is only read"
-        assert len(keys_on(own_node, own.namespace)) == FULL // BLOCK_TOKENS
+        runs, single = (len(keys_on(own_node, own.namespace, runs)) for runs in (True, False))
+        assert (runs, runs * own.run_blocks + single) == (1, FULL // BLOCK_TOKENS)
         tokens, ranges = joined(LEAD, DOCUMENTS[::-1], [5])
         assert ask(engine, tokens, {"documents": ranges}, only=[]).reuse["tokens_loaded"] == 140
     with locate(own_node.endpoint, "--deadline-ms", "10s") as find:

@@ -13,6 +13,7 @@ from vllm_engine import BLOCK_TOKENS, FULL, prompt, write_model
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
 BLOCKS = FULL // BLOCK_TOKENS
+RUNS = {"run_tokens": 2 * BLOCK_TOKENS}  # a prompt is four runs and one block
 
 
 @pytest.fixture(scope="module")
@@ -21,7 +22,7 @@ def model(tmp_path_factory):
 
 
 def engine_in(form, node, model, dtype="bfloat16"):
-    return engine_on(node, model, {"kv_form": form, "side_pass": False}, dtype=dtype)
+    return engine_on(node, model, {"kv_form": form, "side_pass": False, **RUNS}, dtype=dtype)
 
 
 def cached_kv(engine, tokens):
@@ -58,22 +59,23 @@ def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
         assert counted["blocks_saved_as_parts"] == counted["blocks_loaded_from_parts"] == BLOCKS
         assert counted["bytes_loaded"] < right.numel() * 2 / 1.37
         namespace = scheduler_of(exact).connector._scheduler._lookups.stores[0].namespace
-    of_exact = keys_on(own_node, namespace)
+    of_exact = {runs: keys_on(own_node, namespace, runs) for runs in (False, True)}
 
     with engine_in("hot", own_node, model) as hot:
         assert store(hot, [longer], tokens=1).cached == [FULL]
         error = errors(cached_kv(hot, FULL), right)
-        assert not error[[0, -2, -1]].any(), "the first block and the last 64 tokens"
-        assert (error[1:-2] > 0).all()
-        assert (error[1:-2] < torch.tensor([0.035, 0.15])).all(), "so K and V are where it believes"
-        assert hot.counters()["blocks_loaded_hot"] == BLOCKS - 3
+        assert not error[[0, 1, -3, -2, -1]].any(), "runs with the first block or last 64 tokens"
+        assert (error[2:-3] > 0).all()
+        assert (error[2:-3] < torch.tensor([0.035, 0.15])).all(), "so K and V are where it believes"
+        assert hot.counters()["blocks_loaded_hot"] == BLOCKS - 5
         assert hot.answer([longer], tokens=1).cached == [576], "its own blocks behind exact ones"
 
         # Its own cache has approximate blocks, and the nodes lose the exact ones.
-        with alone(own_node, namespace) as there:
-            there.erase(b"".join(of_exact)).wait().check()
+        for runs, keys in of_exact.items():
+            with alone(own_node, namespace, runs) as there:
+                there.erase(b"".join(keys)).wait().check()
         store(hot, [longer], tokens=1, keep_cache=True)
-        assert not keys_on(own_node, namespace) & of_exact
+        assert not any(keys_on(own_node, namespace, runs) & keys for runs, keys in of_exact.items())
         assert hot.answer([longer], tokens=1).cached == [576]
 
         # Important: the second half of each block in even layers, the first half in odd ones.
@@ -92,7 +94,7 @@ def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
 
 def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_node):
     one = [prompt(4)]
-    options = {"kv_form": "hot", "always_load": False}
+    options = {"kv_form": "hot", "always_load": False, **RUNS}
     with engine_on(own_node, model, options, dtype="bfloat16") as engine:
         side = scheduler_of(engine).connector._scheduler
         side._report = lambda *_: None
@@ -100,9 +102,9 @@ def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_
         store(engine, one, tokens=1)
         right = cached_kv(engine, FULL)
         pool = scheduler_of(engine).kv_cache_manager.block_pool
-        (lost,) = (b for b in pool.blocks if b.block_hash_num_tokens == 2 * BLOCK_TOKENS)
+        (lost,) = (b for b in pool.blocks if b.block_hash_num_tokens == 4 * BLOCK_TOKENS)
         namespace = side._lookups.stores[0].namespace
-        with alone(own_node, namespace) as there:
+        with alone(own_node, namespace, runs=True) as there:
             entries = there.list().wait().entries
             (key,) = (e.key for e in entries if e.name.startswith(bytes(lost.block_hash)[:16]))
             there.erase(key).wait().check()
@@ -119,7 +121,7 @@ def test_a_lost_cold_part_is_computed_and_stored_again(model, own_node):
     with engine_in("exact", own_node, model, "float16") as engine:
         store(engine, one, tokens=1)
         namespace = scheduler_of(engine).connector._scheduler._lookups.stores[0].namespace
-        with alone(own_node, namespace) as there:
+        with alone(own_node, namespace, runs=True) as there:
             hot = [entry.key for entry in there.list().wait().entries if entry.name]
             wrong, other = terrace.cold_keys(hot[0]), terrace.cold_keys(hot[1])
             cold = bytearray(there.lookup(other).wait().infos[0].bytes)
@@ -129,11 +131,11 @@ def test_a_lost_cold_part_is_computed_and_stored_again(model, own_node):
         engine.answer(one, tokens=2)
         settle(engine)
         counted = engine.counters()
-        assert (counted["cold_parts_foreign"], counted["blocks_load_failed"]) == (1, 1)
+        assert (counted["cold_parts_foreign"], counted["blocks_load_failed"]) == (1, 2)
         for _ in range(2):  # the save may have come before the erase of the foreign part
             store(engine, one, tokens=1)
         assert engine.answer(one, tokens=1).cached == [FULL]
-        assert engine.counters()["blocks_load_failed"] == 1
+        assert engine.counters()["blocks_load_failed"] == 2
 
 
 def test_another_type_stays_plain(model, own_node):
@@ -149,7 +151,7 @@ def test_each_rank_takes_the_scores_of_its_own_heads():
     planes = [terrace.CodedPlane(0, (2, 1, 64), (64, 64, 1), True, first_head=i) for i in range(2)]
     scores = TokenScores(4, bytes(range(12))).of_blocks([0, 1], 2)  # 2 layers of 2 heads; 3 tokens
     second = scores.for_save(2, planes, 2, 1, 2)
-    assert (list(second.values), second.heads, second.tokens) == ([1, 5, 3, 7, 0, 0, 0, 0], 2, 2)
+    assert (list(second.values), second.heads, second.tokens) == ([1, 5, 3, 7, *[255] * 4], 2, 2)
     assert scores.for_save(2, planes, 2, 0, 1) is None
 
 

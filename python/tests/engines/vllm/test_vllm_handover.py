@@ -59,13 +59,13 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
 
     with engine_on(own_node, model, OPTIONS, max_num_batched_tokens=64) as engine:
         side = scheduler_of(engine).connector._scheduler
-        for length in (2, 32, 33, 34, 64, 65, 66, 127, 300):
+        for length in (2, 32, 33, 34, 64, 65, 66, 127, 256, 257, 258, 300):
             one = prompt(length, length)
             right, said = alone(engine, one), prefill(engine, one)
             assert (said or {}).get("do_remote_prefill", False) == (length >= BLOCK_TOKENS)
             computed = 1 if length > BLOCK_TOKENS else length
             assert decode(engine, one, said) == (right, computed), length
-        assert engine.counters()["handovers"] == 8
+        assert engine.counters()["handovers"] == 11
         assert engine.counters()["handovers_incomplete"] == 0
 
         # The same full blocks with another end must not get the stored partial block.

@@ -208,3 +208,4 @@ def test_a_request_says_what_it_is_worth(tmp_path, own_node):
                 time.sleep(0.3)
             recorded = json.loads(recorder.stdout.readline())
     assert (recorded["turn"], recorded["output_length"]) == (5, 37)
+    assert len(set(recorded["hash_ids"])) == recorded["input_length"] // 16, "a run and its tail"

@@ -58,7 +58,8 @@ class Rig:
         return reply, {k: v - before.get(k, 0) for k, v in self.engine.counters().items()}
 
     def erase(self, tokens, blocks):
-        """Returns a function that says whether they are stored again."""
+        """With runs, erases those that these blocks end. Returns a function that says
+        whether they are stored again."""
         loads, allocated = [], self.scheduler.allocated
 
         def noting(*arguments):
@@ -71,6 +72,7 @@ class Rig:
         namespace = self.scheduler._lookups.stores[0].namespace
         names = loads[0].subject.names([loads[0].blocks[0].hashes[i] for i in blocks], 0)
         keys = namespace.raw_keys(names)
+        namespace = namespace.runs or namespace
         namespace.erase(keys)
         while namespace_has(namespace, keys, any):
             time.sleep(0.01)
@@ -112,17 +114,20 @@ def slow_node(tmp_path):
         node.thaw()
 
 
-def test_gaps_are_computed_and_stored_again(own_node, tmp_path):
-    with rig_on(own_node, tmp_path, num_hidden_layers=4, num_key_value_heads=2) as rig:
+@pytest.mark.parametrize(
+    ("options", "erased", "lost"), [({"run_tokens": 0}, [3, 10, 11, 20], 4), ({}, [15], 8)]
+)
+def test_gaps_are_computed_and_stored_again(own_node, tmp_path, options, erased, lost):
+    with rig_on(own_node, tmp_path, options, num_hidden_layers=4, num_key_value_heads=2) as rig:
         tokens = rig.stored(1)
         reply, counts = rig.ask(tokens, slowness=1000)
         assert (counts["blocks_loaded"], counts["tokens_computed_beside_loads"]) == (BLOCKS, 0)
-        are_back = rig.erase(tokens, [3, 10, 11, 20])
+        are_back = rig.erase(tokens, erased)
         ask(rig.engine, tokens[: 2 * BLOCK_TOKENS + 1])  # vLLM's own cache has two blocks
         reply, counts = rig.ask(tokens, slowness=1000, keep_cache=True)
         assert reply.cached == STORED
-        assert counts["blocks_loaded"] == BLOCKS - 2 - 4
-        assert counts["tokens_computed_beside_loads"] == 4 * BLOCK_TOKENS
+        assert counts["blocks_loaded"] == BLOCKS - 2 - lost
+        assert counts["tokens_computed_beside_loads"] == lost * BLOCK_TOKENS
         settle(rig.engine)
         assert are_back()
 

@@ -262,7 +262,7 @@ def test_a_conversation_stays_on_one_node():
         assert [one.call for one in started] == ["lookup_prompt", "put"] * 2 * len(keys)
         (tier,) = engine.manager.secondary_tiers
         names = [[key.hex().encode() for key in its] for its in keys]
-        where = homes(holders(nodes, tier._store._namespace, names))
+        where = homes(holders(nodes, tier._store.namespace, names))
         engine.empty_pool()
         nodes[where[0]].kill()
         assert [engine.hits(its) for its in keys] == [[home != where[0]] * 4 for home in where]
