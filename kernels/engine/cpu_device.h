@@ -6,7 +6,7 @@
 
 namespace terrace {
 
-class CpuDevice final : public EngineDevice {
+class CpuDevice : public EngineDevice {
  public:
   std::string name() const override { return "cpu"; }
   DeviceResult open_slab(const DeviceSlabHandle&, uint64_t, std::unique_ptr<OpenedSlab>*) override {

@@ -16,7 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import torch
@@ -26,7 +26,9 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 import terrace
 from terrace._library import LIBRARY
 from terrace.engines.engine_store import Contents, EngineStore, Memory
-from terrace.engines.options import read_options
+from terrace.engines.options import Options, read_options
+from terrace.engines.page_runs import PageRuns
+from terrace.engines.runs import RUN_TOKENS, blocks_per_run
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
 from terrace.engines.vllm_connector.worker_setup import GroupCache
@@ -51,6 +53,11 @@ class Group:
 
     def blocks(self, tokens: int) -> int:
         return min(tokens, self.window) // self.block_tokens
+
+    @property
+    def run_blocks(self) -> int:
+        tokens = RUN_TOKENS if self.window == sys.maxsize else 0
+        return blocks_per_run(tokens, self.block_tokens, self.layers * self.plane_bytes)
 
 
 LARGE = "large chunks"
@@ -94,18 +101,19 @@ IN_LIBRARY = LibraryClock()
 class PoolCalls:
     """What a worker of the vLLM connector does."""
 
-    def __init__(self, client: terrace.Client, name: str, caches: list[torch.Tensor]) -> None:
-        """`caches`: layers, blocks and bytes of each group."""
+    def __init__(self, client: terrace.Client, name: str, prompt: Prompt) -> None:
         self._client = client
         self._groups = []
-        for number, cache in enumerate(caches):
+        for number, cache in enumerate(prompt.caches):
             layers = {str(i): layer for i, layer in enumerate(cache)}
             layout = GroupLayout.of(list(layers), layers, cache.shape[1])
             fingerprint = terrace.Fingerprint(model_id=name, **layout.geometry(512))
             stored = StoredGroup(number, f"{name}-{number}".replace(" ", "-"), fingerprint, 0)
-            size = sum(layout.plane_bytes)
+            size, namespace = sum(layout.plane_bytes), stored.open(client)
+            if (run := prompt.groups[number].run_blocks) > 1:
+                namespace.open_runs(run)
             self._groups.append(
-                GroupCache(stored, layout, stored.open(client), layout.pool(), size, True, "exact")
+                GroupCache(stored, layout, namespace, layout.pool(), size, True, "exact", (0, 1))
             )
 
     def save(self, blocks: GroupBlocks, durability: str) -> Callable[[], bool]:
@@ -122,30 +130,41 @@ class PoolCalls:
         cache = self._groups[blocks.group]
         keys = cache.batch(blocks, Subject(), None).keys
         for first in range(0, len(keys), 512 * 32):
-            cache.namespace.erase(keys[first : first + 512 * 32]).wait().check()
+            for namespace in filter(None, (cache.namespace, cache.namespace.runs)):
+                namespace.erase(keys[first : first + 512 * 32]).wait()
 
 
 class HostCalls:
-    """What the vLLM tier, SGLang and LMCache do. Their blocks are contiguous, in host memory."""
+    """What the SGLang backend does. Its pages are contiguous, in host memory, and it saves one
+    batch at a time. Only its first pool has runs."""
 
-    def __init__(self, store: EngineStore, caches: list[torch.Tensor]) -> None:
+    def __init__(self, store: EngineStore, options: Options, prompt: Prompt) -> None:
         self._store = store
-        self._places = [(c.data_ptr(), c.shape[0] * c.shape[2]) for c in caches]
+        self._places = [(c.data_ptr(), c.shape[0] * c.shape[2]) for c in prompt.caches]
+        run = prompt.groups[0].run_blocks
+        self._runs = {0: PageRuns(store, options, run, 0)} if run > 1 else {}
 
-    def _memory(self, blocks: GroupBlocks) -> list[Memory | list[Memory]]:
+    def _memory(self, blocks: GroupBlocks) -> list[list[Memory]]:
         address, size = self._places[blocks.group]
-        return [(address + block * size, size) for block in blocks.ids]
+        return [[(address + block * size, size)] for block in blocks.ids]
 
     def save(self, blocks: GroupBlocks, _durability: str) -> Callable[[], bool]:
-        batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
-        return lambda: all(batch.wait())
+        if runs := self._runs.get(blocks.group):
+            batch = runs.store([], blocks.hashes, self._memory(blocks), None)
+        else:
+            batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
+        stored = all(batch.wait())
+        return lambda: stored
 
     def load(self, prompt: list[GroupBlocks], _tier: str) -> bool:
-        batches = [self._store.load(each.hashes, self._memory(each)) for each in prompt]
+        batches = [
+            (self._runs.get(each.group) or self._store).load(each.hashes, self._memory(each))
+            for each in prompt
+        ]
         return all(all(batch.wait()) for batch in batches)
 
-    def erase(self, blocks: GroupBlocks) -> None:
-        self._store.erase(blocks.hashes).wait()
+    def erase(self, _blocks: GroupBlocks) -> None:
+        self._store.clear()
 
 
 Calls = PoolCalls | HostCalls
@@ -167,6 +186,7 @@ class Prompt:
     """The KV of one shape in `memory`, and the seconds that its calls took."""
 
     def __init__(self, groups: list[Group], tokens: int, memory: torch.Tensor) -> None:
+        self.groups = groups
         self.memory = memory[: bytes_of(groups, tokens)]
         parts = self.memory.split([bytes_of([group], tokens) for group in groups])
         self.caches = [
@@ -187,11 +207,14 @@ class Prompt:
         began, stored = time.monotonic(), True
         waits: list[Callable[[], bool]] = []
         for blocks, cache in zip(self._stored, self.caches, strict=True):
-            step = STEP_BYTES // (cache.shape[0] * cache.shape[2])
+            run = self.groups[blocks.group].run_blocks
+            step = STEP_BYTES // (cache.shape[0] * cache.shape[2]) // run * run
             for first in range(0, len(blocks.ids), step):
                 some = slice(first, first + step)
                 part = GroupBlocks(blocks.group, blocks.hashes[some], blocks.ids[some])
-                waits.append(calls.save(part, "nvme" if tier == "nvme" else "memory"))
+                waits.append(
+                    calls.save(self._in_runs(part), "nvme" if tier == "nvme" else "memory")
+                )
                 stored &= len(waits) < 2 or waits.pop(0)()
         if not (stored and waits.pop()()):
             raise Unmeasurable("a save has failed")
@@ -200,7 +223,7 @@ class Prompt:
     def load(self, calls: Calls, tier: str) -> None:
         self.memory.zero_()
         began, thread, library = time.monotonic(), time.thread_time(), IN_LIBRARY.seconds
-        if not calls.load(self._stored, tier):
+        if not calls.load([self._in_runs(each) for each in self._stored], tier):
             raise Unmeasurable(f"a load has missed blocks, or they did not come from {tier}")
         thread, library = time.thread_time() - thread, IN_LIBRARY.seconds - library
         self.rates["load"].append(len(self.memory) / (time.monotonic() - began) / 1e9)
@@ -208,6 +231,11 @@ class Prompt:
         self.python_us.append(1e6 * (thread - library) / blocks)
         self.library_us.append(1e6 * library / blocks)
         number_words(self.memory, compare=True)
+
+    def _in_runs(self, blocks: GroupBlocks) -> GroupBlocks:
+        run = self.groups[blocks.group].run_blocks
+        ends = range(run, len(blocks.ids) + 1, run) if run > 1 else ()
+        return replace(blocks, runs=[(blocks.hashes[end - 1], end - run) for end in ends])
 
     def erase(self, calls: Calls) -> None:
         for blocks in self._stored:
@@ -231,22 +259,18 @@ def measure(path: str, endpoint: str, memory: torch.Tensor, options: Any) -> dic
     caller, transport, tier, *_ = f"{path}-dram".split("-")
     prompts = {name: Prompt(groups, options.tokens, memory) for name, groups in SHAPES.items()}
     filler = Prompt(SHAPES[LARGE], FILLER_TOKENS, memory)
-    store = None
-    if caller == "host":
-        given = {"endpoints": endpoint, "data_path": transport, "load_deadline": DEADLINE}
-        store = EngineStore(Contents("bench", "shapes", {}, 16), read_options(given))
-    device = "test:0" if caller == "test" else caller
-    with (
-        store.client
-        if store
-        else terrace.Client(endpoint, data_path=transport, device=device) as client
-    ):
-        calls: dict[Prompt, Calls] = {
-            prompt: HostCalls(store, prompt.caches)
-            if store
-            else PoolCalls(client, name, prompt.caches)
-            for name, prompt in {**prompts, "filler": filler}.items()
-        }
+    given = read_options({"endpoints": endpoint, "data_path": transport, "load_deadline": DEADLINE})
+    device = {"test": "test:0", "cpu": "cpu"}.get(caller)
+    with contextlib.ExitStack() as clients:
+        client = clients.enter_context(terrace.Client(endpoint, data_path=transport, device=device))
+        calls: dict[Prompt, Calls] = {}
+        for name, prompt in {**prompts, "filler": filler}.items():
+            if device:
+                calls[prompt] = PoolCalls(client, name, prompt)
+            else:
+                store = EngineStore(Contents("bench", name, {}, 16), given)
+                clients.enter_context(store.client)
+                calls[prompt] = HostCalls(store, given, prompt)
         for prompt in list(prompts.values()) * options.rounds:
             prompt.save(calls[prompt], tier)
             if tier == "nvme":  # pushes the prompt out of DRAM

@@ -22,6 +22,7 @@ terrace_binary(terrace-evaluation
   SOURCES bench/command.cc bench/fetch.cc bench/index.cc bench/layers.cc bench/lookup.cc
           bench/pressure.cc bench/promotion.cc bench/put.cc bench/restart.cc bench/rig.cc
           bench/scale.cc bench/session.cc bench/small_objects.cc bench/view.cc
+          bench/host/engine_rank.cc bench/host/host.cc bench/host/host_path.cc bench/host/thread_costs.cc
           bench/plan/plan.cc bench/plan/plan_figures.cc bench/plan/plan_sweep.cc
           bench/small/latency.cc bench/small/small.cc bench/small/object_batches.cc
           demo/answers.cc demo/demo.cc demo/documents.cc demo/engine_demo.cc demo/engine_rig.cc

@@ -45,6 +45,7 @@ std::vector<std::string> arguments_of(const std::string& program, const LocalNod
 }  // namespace
 
 StatusOr<LocalNode> LocalNode::start(const LocalNodeOptions& options) {
+  if (!options.program.empty()) return run(arguments_of(options.program, options), options);
   const StatusOr<std::string> program = find_beside("terraced");
   if (!program.ok()) {
     return error(program.status().code(),

@@ -17,6 +17,7 @@ struct LocalNodeOptions {
   std::string log_file;            // receives the node's stderr; empty: /dev/null
   std::vector<std::string> flags;  // more flags for terraced, appended
   milliseconds ready_timeout{30'000};
+  std::string program;  // empty: the terraced beside this program
 };
 
 /// The destructor kills the node if it still runs.

@@ -110,6 +110,16 @@ class BenchTest(CliCase):
         for part in ("lookup_tcp", "fetch_tcp", "lookup_shm", "fetch_shm"):
             self.assertGreater(report[f"{part}_ping_pongs"], 0)
 
+    def test_host_compares_runs_with_the_single_blocks_of_a_baseline(self):
+        host = ("bench", "host", "--rounds", 1, "--path", "views")
+        report = self.run_json(*host, "--baseline", PROGRAMS / "terraced", node=False)
+        ours, old = (
+            report["figures"][f"load from views{whose}: node loop, ms/GB"]
+            for whose in ("", ", baseline")
+        )
+        self.assertAlmostEqual(report["bars"][0]["value"], ours / old)
+        self.assertGreater(report["bytes_verified"], 0)
+
     def test_scale_compares_two_stores(self):
         report = self.run_json("bench", "scale", *BRIEFLY, "--objects", 2000, node=False)
         self.assertAlmostEqual(
@@ -132,8 +142,8 @@ class BenchTest(CliCase):
                 "--seconds-per-round",
                 0.05,
             )
-            self.assertEqual(len(report["bars"]), 5, "two kinds of objects, and by object")
-            self.assertTrue(all(each["value"] > 0 for each in report["bars"]), report["bars"])
+            self.assertEqual(len(report["figures"]), 5, "two kinds of objects, and by object")
+            self.assertTrue(all(each > 0 for each in report["figures"].values()), report)
             self.assertGreater(report["bytes_verified"], 0)
 
 

@@ -40,6 +40,8 @@ struct BenchOptions {
   std::string model = "grouped";
   uint32_t prompt_tokens = 1536;
   std::string plot;  // empty: none
+  std::string path = "all";
+  std::string baseline;  // a terraced program; empty: none
 };
 
 StatusOr<BenchReport> bench_fetch(const BenchOptions& options, const Globals& globals);
@@ -50,6 +52,7 @@ StatusOr<BenchReport> bench_promotion(const BenchOptions& options, const Globals
 StatusOr<BenchReport> bench_small(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_latency(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_lookup(const BenchOptions& options, const Globals& globals);
+StatusOr<BenchReport> bench_host(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_index(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_scale(const BenchOptions& options, const Globals& globals);
 StatusOr<BenchReport> bench_restart(const BenchOptions& options, const Globals& globals);

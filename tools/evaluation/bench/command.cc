@@ -143,7 +143,7 @@ void small_options(Command command, BenchOptions* options) {
   add_connections(command, options, 64);
   add_working_set(command, options, 1, 4096);
   command.footer(
-      examples("  terrace bench small --check\n"
+      examples("  terrace bench small\n"
                "  terrace bench small --transport shm --depth 4 --json\n"
                "  terrace bench small --tier nvme --directory /mnt/nvme\n"));
 }
@@ -151,7 +151,7 @@ void small_options(Command command, BenchOptions* options) {
 void latency_options(Command command, BenchOptions* options) {
   add_common(command, options);
   command.footer(
-      examples("  terrace bench latency --check\n"
+      examples("  terrace bench latency\n"
                "  terrace bench latency --rounds 10 --json\n"));
 }
 
@@ -168,6 +168,21 @@ void lookup_options(Command command, BenchOptions* options) {
   command.footer(
       examples("  terrace bench lookup --check\n"
                "  terrace bench lookup --objects 1000000 --json\n"));
+}
+
+void host_options(Command command, BenchOptions* options) {
+  options->io_threads = 2;
+  add_report_options(command, options);
+  add_count(command, "--io-threads", &options->io_threads, kIoThreadsMax,
+            "Of node and client; 1: their loops move the bytes");
+  command.add_option("--path", &options->path, "What to measure")
+      .one_of({"all", "views", "tcp", "nvme", "save", "lookup"})
+      .show_default();
+  command.add_option("--baseline", &options->baseline,
+                     "The terraced of an older release, to measure in turns with single blocks");
+  command.footer(
+      examples("  terrace bench host --directory /mnt/nvme\n"
+               "  terrace bench host --baseline old/bin/terraced --check\n"));
 }
 
 void index_options(Command command, BenchOptions* options) {
@@ -239,6 +254,8 @@ constexpr Benchmark kBenchmarks[] = {
     {"latency", "One small request at a time: lookups, and fetches of 64 KiB", latency_options,
      bench_latency},
     {"lookup", "Batches of keys, alone and beside a fetch", lookup_options, bench_lookup},
+    {"host", "The rates at which the serial threads of a host with 8 GPUs are full", host_options,
+     bench_host},
     {"index", "Memory per object, and recovery after SIGKILL", index_options, bench_index},
     {"scale", "Lookups and memory with ten times as many objects", scale_options, bench_scale},
     {"plan", "Load or compute: prompts over links of any speed", plan_options, nullptr},

@@ -92,6 +92,7 @@ Json json_of(std::span<const Target> targets) {
 }
 
 std::string text_of(std::span<const Target> targets, std::span<const std::string> unmeasured) {
+  if (targets.empty() && unmeasured.empty()) return "";
   Table verdicts({"target", "value", "limit", "held"});
   for (const Target& target : targets) {
     verdicts.add(
@@ -147,6 +148,7 @@ Json BenchReport::to_json() const {
 }
 
 std::string BenchReport::to_text() const {
+  if (!tables.empty()) return tables + "\n" + text_of(targets, unmeasured_of(*this));
   Table speeds({name, "GB/s", "CPU s/GB"});
   speeds.add({"terrace", figure_text(ours.gb_per_s), figure_text(ours.cpu_s_per_gb)});
   for (const auto& [line, figure] : beside) {

@@ -53,6 +53,7 @@ struct BenchReport {
   /// Ceilings, other programs and variants. Each is one line of the table.
   std::vector<std::pair<std::string, Figure>> beside;
   Json extra = Json::object();  // fields of this benchmark only
+  std::string tables;           // if not empty, the text has these in place of the common figures
   Rounds rounds;
 
   void at_least(std::string what, double value, double limit) {

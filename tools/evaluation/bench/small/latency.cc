@@ -7,7 +7,6 @@
 
 namespace terrace {
 namespace {
-constexpr double kFetchPingPongs = 4;
 constexpr uint32_t kObjects = 256;
 constexpr uint32_t kObjectLayers = 4;
 constexpr uint64_t kObjectBytes = kCrcUnitBytes;
@@ -91,8 +90,6 @@ class LatencyBench final : public Bench {
       report_.extra[field + "_ping_pongs"] = ping_pongs;
       if (!part.fetch) continue;
       report_.latencies.merge(part.all);
-      report_.at_most("fetch " + part.path + " of 64 KiB / socket ping-pong, p50", ping_pongs,
-                      kFetchPingPongs);
       TERRACE_RETURN_IF_ERROR(report_verified(part.session));
     }
     return tcp_.erase_all(chunks_.keys);

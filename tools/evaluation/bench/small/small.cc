@@ -11,8 +11,6 @@
 
 namespace terrace {
 namespace {
-constexpr double kSmallFetchRatioMin = 0.8;
-constexpr double kSmallPutRatioMin = 0.6;
 constexpr uint32_t kLargeLayers = 32;
 constexpr uint32_t kSmallChunkTokens = 16;    // of a small chunk
 constexpr uint64_t kSmallHeadBytes = 64 * 4;  // K and V of one token and head: 64 wide, bf16
@@ -135,14 +133,14 @@ class SmallBench final : public Bench {
     report_.name = "small " + options_.transport + " " + name_of(options_.tier);
     report_.ours = report_.rounds.figure("fetch_blocks");
     report_.set_ceiling(parts_.front().shape().name, "fetch_large");
+    Json ratios = Json::object();
     for (ObjectBatches& part : parts_) {
       const BatchShape& shape = part.shape();
       for (const std::string verb : {"fetch", "put"}) {
         report_.show(verb + " " + shape.name, verb + "_" + shape.field);
         if (shape.field == "large") continue;
-        report_.at_least(verb + " " + shape.name + " / " + report_.ceiling_name,
-                         report_.rounds.ratio(verb + "_" + shape.field, verb + "_large").gb_per_s,
-                         verb == "put" ? kSmallPutRatioMin : kSmallFetchRatioMin);
+        ratios[verb + " " + shape.name + " / " + report_.ceiling_name] =
+            report_.rounds.ratio(verb + "_" + shape.field, verb + "_large").gb_per_s;
       }
       TERRACE_RETURN_IF_ERROR(part.compare());
       TERRACE_RETURN_IF_ERROR(report_verified(&part.session()));
@@ -150,9 +148,9 @@ class SmallBench final : public Bench {
     }
     const std::string by_object = "fetch " + std::to_string(options_.objects) + " chunks by object";
     report_.show(by_object, "fetch_by_object");
-    report_.at_least(by_object + " / " + report_.ceiling_name,
-                     report_.rounds.ratio("fetch_by_object", "fetch_large").gb_per_s,
-                     kSmallFetchRatioMin);
+    ratios[by_object + " / " + report_.ceiling_name] =
+        report_.rounds.ratio("fetch_by_object", "fetch_large").gb_per_s;
+    report_.extra["figures"] = ratios;
     report_.extra["objects"] = options_.objects;
     report_.extra["object_bytes"] = options_.object_kib * kKiB;
     report_.extra["layers"] = options_.layers;

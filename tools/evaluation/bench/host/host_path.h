@@ -1,0 +1,39 @@
+// One path of `terrace bench host` on one node: its set-up, and a round of it. Blocking;
+// single-threaded.
+#pragma once
+#include "tools/evaluation/bench/bench.h"
+#include "tools/evaluation/bench/host/engine_rank.h"
+#include "tools/evaluation/bench/host/thread_costs.h"
+#include "tools/evaluation/scratch_node.h"
+
+namespace terrace {
+
+inline constexpr uint32_t kHostRanks = 8;
+
+class HostPath {
+ public:
+  enum class Kind : uint8_t { views, tcp, nvme, save, lookup };
+
+  /// `baseline`: the node is the program of --baseline, and the rank stores single blocks.
+  Status set_up(Kind kind, const BenchOptions& options, bool baseline);
+  /// The costs of one GB, or of one lookup. kFailedPrecondition: the bytes took another path.
+  StatusOr<RoleCosts> round();
+  uint64_t bytes_compared() const { return shape_.prompt_bytes(); }
+
+ private:
+  Status start_node(const BenchOptions& options, bool baseline);
+  Status store_prompts();
+  Status load();
+  /// Returns how many GB or lookups it was.
+  StatusOr<double> work();
+  /// Waits until the node has written nothing for a while.
+  Status wait_for_write_back();
+
+  Kind kind_ = Kind::views;
+  bool by_views_ = false;
+  RankShape shape_;
+  ScratchNode node_;
+  EngineRank rank_;
+  std::vector<EngineRank::Prompt> prompts_;
+};
+}  // namespace terrace
