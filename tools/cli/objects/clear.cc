@@ -1,4 +1,4 @@
-// `terrace clear`: removes the objects of a namespace from one tier or from all.
+// `terrace clear`: removes the objects of a namespace and its runs, from one tier or from all.
 #include <cstdio>
 #include <iostream>
 #include <map>
@@ -6,6 +6,7 @@
 
 #include "base/limits.h"
 #include "base/text/printable.h"
+#include "client/session/namespaces.h"
 #include "proto/tiers.grpc.pb.h"
 #include "tools/cli/admin_call.h"
 #include "tools/cli/commands.h"
@@ -48,16 +49,32 @@ Status clear_on(const Globals& globals, const std::string& node, const proto::Cl
   return end_of_stream(stream->Finish(), step.over(), node);
 }
 
-StatusOr<Cleared> clear_all(const Globals& globals, const ClearArguments& arguments,
-                            uint64_t expected, NodeRound* round) {
+using ListedNamespace = proto::ListNamespacesReply::Namespace;
+
+/// Engines would still hit the runs of a namespace whose single blocks are gone.
+std::vector<ListedNamespace> with_runs(const ListedNamespace& ns,
+                                       std::span<const ListedNamespace> all) {
+  std::vector<ListedNamespace> chosen = {ns};
+  const std::string layout = layout_of_runs(sha256(ns.fingerprint()));
+  for (const ListedNamespace& other : all) {
+    const StatusOr<Fingerprint> its = parse_fingerprint(other.fingerprint());
+    if (its.ok() && its->engine_layout == layout && other.name().starts_with(ns.name() + "-runs-"))
+      chosen.push_back(other);
+  }
+  return chosen;
+}
+
+Status clear_all(const Globals& globals, const ClearArguments& arguments, const ListedNamespace& ns,
+                 NodeRound* round, Cleared* total) {
+  uint64_t expected = ns.objects();
   TierObjects objects;
   objects.tenant = globals.tenant;
-  objects.ns = arguments.ns;
+  objects.ns = ns.name();
   std::map<std::string, Status> unlisted;
   if (!arguments.prefix.empty()) {
     // Objects that only the shared tier has are missing, because their names are unknown.
     TERRACE_ASSIGN_OR_RETURN(const NodeRound listed,
-                             list_objects(globals, arguments.ns, [&](const ObjectEntry& entry) {
+                             list_objects(globals, ns.name(), [&](const ObjectEntry& entry) {
                                if (entry.raw_key.starts_with(arguments.prefix)) {
                                  objects.keys.push_back(entry.key);
                                }
@@ -66,8 +83,7 @@ StatusOr<Cleared> clear_all(const Globals& globals, const ClearArguments& argume
     unlisted = listed.failures();
     expected = objects.keys.size();
   }
-  Cleared total;
-  Progress progress("clear", std::max<uint64_t>(1, expected), !globals.json);
+  Progress progress("clear", std::max<uint64_t>(1, total->objects + expected), !globals.json);
   round->each([&](const std::string& node) {
     if (unlisted.contains(node)) return unlisted.at(node);
     // A request without keys clears all objects.
@@ -77,13 +93,13 @@ StatusOr<Cleared> clear_all(const Globals& globals, const ClearArguments& argume
       proto::ClearRequest request;
       *request.mutable_objects() = objects.message(first, count);
       request.set_tier(arguments.tier);
-      Status done = clear_on(globals, node, request, &progress, &total);
+      Status done = clear_on(globals, node, request, &progress, total);
       // kNotFound: this node never opened the namespace, so it has no objects of it.
       if (!done.ok() && done.code() != StatusCode::kNotFound) return done;
     }
     return ok_status();
   });
-  return total;
+  return ok_status();
 }
 
 bool agreed(const Globals& globals, const ClearArguments& arguments, uint64_t objects,
@@ -132,25 +148,34 @@ int run_clear(const ClearArguments& arguments, Globals globals) {
         error(StatusCode::kNotFound,
               "no namespace \"" + arguments.ns + "\" of tenant \"" + globals.tenant + "\""));
   }
-  if (!agreed(globals, arguments, known->objects(), known->bytes())) {
+  const std::vector<ListedNamespace> chosen = with_runs(*known, namespaces);
+  uint64_t objects = 0, bytes = 0;
+  for (const ListedNamespace& ns : chosen) {
+    objects += ns.objects();
+    bytes += ns.bytes();
+  }
+  if (!agreed(globals, arguments, objects, bytes)) {
     return report_failure(globals, "clear",
                           error(StatusCode::kAborted, "nothing was cleared: answer y, or --yes"));
   }
-  const auto cleared = clear_all(globals, arguments, known->objects(), &round);
-  if (!cleared.ok()) return report_failure(globals, "clear", cleared.status());
+  Cleared cleared;
+  for (const ListedNamespace& ns : chosen) {
+    const Status done = clear_all(globals, arguments, ns, &round, &cleared);
+    if (!done.ok()) return report_failure(globals, "clear", done);
+  }
   if (!globals.json && !round.all_failed()) {
     std::printf("%s objects cleared (%s), %s kept: pinned or in use, %s failed\n",
-                human_count(cleared->objects).c_str(), human_bytes(cleared->bytes).c_str(),
-                human_count(cleared->kept).c_str(), human_count(cleared->failed).c_str());
+                human_count(cleared.objects).c_str(), human_bytes(cleared.bytes).c_str(),
+                human_count(cleared.kept).c_str(), human_count(cleared.failed).c_str());
   }
   return round.finish("clear",
                       {{"namespace", arguments.ns},
                        {"tier", arguments.tier.empty() ? "all" : arguments.tier},
-                       {"cleared", cleared->objects},
-                       {"bytes", cleared->bytes},
-                       {"kept", cleared->kept},
-                       {"failed", cleared->failed}},
-                      cleared->failed == 0 ? kExitOk : kExitNo);
+                       {"cleared", cleared.objects},
+                       {"bytes", cleared.bytes},
+                       {"kept", cleared.kept},
+                       {"failed", cleared.failed}},
+                      cleared.failed == 0 ? kExitOk : kExitNo);
 }
 }  // namespace
 

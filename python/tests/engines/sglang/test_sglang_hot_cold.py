@@ -190,7 +190,7 @@ def test_a_load_behind_the_first_page_and_before_the_last_is_all_hot(node, optio
 def test_a_missing_cold_part_is_a_miss_until_the_next_store(node, options):
     with KvEngine(node, "exact", **options) as engine:
         engine.store()
-        coded = engine.backend._store.namespace_of(PoolName.KV)
+        coded = engine.backend._store._namespace_of(PoolName.KV)
         key = coded.raw_keys(engine.backend._names(PoolName.KV, HASHES[2:3]))
         coded.erase(terrace.cold_keys(key)).wait().check()
         assert engine.loads() == [True] * 2

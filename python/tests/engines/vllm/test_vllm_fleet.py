@@ -111,7 +111,8 @@ class Routing:
         self._fleet.until_connected(others=1)  # terrace locate
 
         def stores():
-            prompt = self._prompts.new(2 * BLOCK_TOKENS)
+            # Without the system prompt, whose block would otherwise come back to DRAM.
+            prompt = self._prompts.new(3 * BLOCK_TOKENS)[BLOCK_TOKENS:]
             ask(self._fleet.servers[host], prompt, 1)
             time.sleep(0.3)
             return self.looked_up(prompt).get(host, (0, 0))[1] == len(prompt)
