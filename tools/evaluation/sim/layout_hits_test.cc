@@ -3,6 +3,7 @@
 // print the figures of docs/performance.md. Without TERRACE_TRACES they are skipped.
 #include <gtest/gtest.h>
 
+#include <algorithm>
 #include <cstdlib>
 
 #include "base/system/prng.h"

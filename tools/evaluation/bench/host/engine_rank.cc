@@ -17,9 +17,10 @@ Status EngineRank::open(ClientConfig config, const RankShape& shape, bool reads_
   TERRACE_ASSIGN_OR_RETURN(cache_, AlignedBuffer::allocate(shape.prompt_bytes()));
   fill_content(kCacheSeed, 0, cache_.span());
   const uint64_t plane = shape.plane_bytes();
-  for (uint16_t layer = 0; layer < shape.layers; ++layer)
+  for (uint16_t layer = 0; layer < shape.layers; ++layer) {
     pool_.push_back(
         {cache_.data() + plane * shape.blocks * layer, plane, plane, shape.blocks, layer});
+  }
   block_ids_ = scattered_blocks(shape.blocks);
 
   config.device = device_ = std::make_shared<FreeCopyDevice>(reads_views);
