@@ -64,7 +64,9 @@ def options_of(setup, nodes):
         "always_load": setup.mode != "split",
         "load_ring_mib": 1,
         "staging_mib": 2,
-        "run_tokens": 128,  # each case loads two runs and a tail, and saves a third run
+        # A case loads two runs and a tail, and saves a third run. A split needs runs behind its
+        # gaps, because a lookup does not search for an earlier tail behind a missing run.
+        "run_tokens": 64 if setup.mode == "split" else 128,
         "copy_buffer_bytes": 0,  # the prompts stay spread over both nodes
         "node_patience": DEADLINE_SECONDS / 2,
         "find_deadline": DEADLINE_SECONDS,
