@@ -21,8 +21,8 @@ def model(tmp_path_factory):
     return write_model(tmp_path_factory.mktemp("model"))
 
 
-def engine_in(form, node, model, dtype="bfloat16"):
-    return engine_on(node, model, {"kv_form": form, "side_pass": False, **RUNS}, dtype=dtype)
+def engine_in(form, node, model, dtype="bfloat16", runs=RUNS):
+    return engine_on(node, model, {"kv_form": form, "side_pass": False, **runs}, dtype=dtype)
 
 
 def cached_kv(engine, tokens):
@@ -46,6 +46,18 @@ def errors(got, right):
     """For each block, the relative RMS errors of K and V."""
     others = (1, 3, 4, 5)
     return ((got - right).square().sum(others) / right.square().sum(others)).sqrt()
+
+
+def test_without_runs_hot_loads_only_its_ends_exactly(model, own_node):
+    with engine_in("hot", own_node, model, runs={"run_tokens": 0}) as hot:
+        store(hot, [prompt(0)], tokens=1)
+        right = cached_kv(hot, FULL)
+        assert hot.answer([prompt(0)], tokens=1).cached == [FULL]
+        error = errors(cached_kv(hot, FULL), right)
+        assert not error[[0, -2, -1]].any(), "the first block and the last 64 tokens"
+        assert (error[1:-2] > 0).all()
+        assert (error[1:-2] < torch.tensor([0.035, 0.15])).all(), "so K and V are where it believes"
+        assert hot.counters()["blocks_loaded_hot"] == BLOCKS - 3
 
 
 def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
