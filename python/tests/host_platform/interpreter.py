@@ -40,6 +40,8 @@ def install():
         return by_type[name] if name in by_type else by_type.setdefault(name, find(kind))
 
     interpreter._get_np_dtype = numpy_type
+    # Only the replay of a compiled kernel needs the numbers of its constant arguments.
+    interpreter.InterpretedFunction.constexprs = ()
     # The grid function of the state layers' kernel changes its argument.
     interpreter.InterpretedFunction.__getitem__ = lambda kernel, grid: functools.partial(
         kernel.run, grid=(lambda given: grid(dict(given))) if callable(grid) else grid, warmup=False

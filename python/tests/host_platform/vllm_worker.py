@@ -37,6 +37,7 @@ class HostWorker(gpu_worker.Worker):
 
     def init_device(self):
         self.device = torch.device("cpu")
+        vllm_kernels.install_for(self.model_config)
         gpu_worker.init_worker_distributed_environment(
             self.vllm_config, self.rank, self.distributed_init_method, self.local_rank, "gloo"
         )
