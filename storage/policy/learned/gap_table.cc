@@ -100,25 +100,22 @@ void GapTable::rebuild_all() {
 void GapTable::rebuild_class(size_t its_class) {
   Class& its = classes_[its_class];
   its.changed = false;
-  rebuild_shares(&its);
-  for (size_t bin = 0; bin < kChances; ++bin) {
-    const double share = (static_cast<double>(bin) + 0.5) / kChances;
-    const double logit = (2 * share - 1) * ReturnModel::kLogitMax;
-    rebuild_rates(its, 1 / (1 + std::exp(-logit)), &rates_[(its_class * kChances + bin) * kBins]);
-  }
-}
-
-void GapTable::rebuild_shares(Class* its) const {
-  const double total = its->total + kSharedWeight;
+  its.rated.reset();
+  const double total = its.total + kSharedWeight;
   for (size_t bin = 0; bin < kBins; ++bin) {
-    const double blocks = its->gaps[bin] + kSharedWeight * all_.gaps[bin] / all_.total;
-    its->before[bin + 1] = its->before[bin] + blocks / total;
+    const double blocks = its.gaps[bin] + kSharedWeight * all_.gaps[bin] / all_.total;
+    its.before[bin + 1] = its.before[bin] + blocks / total;
   }
 }
 
 /// The best rate from an age on is the steepest line from that point of the curve (expected time
 /// held, P(used)) to a later one. All these lines are sides of upper hulls, so one pass finds them.
-void GapTable::rebuild_rates(const Class& its, double chance, float* rates) const {
+void GapTable::rebuild_rates(Outlook outlook) const {
+  const Class& its = classes_[outlook.gap_class];
+  its.rated.set(outlook.chance);
+  const double share = (outlook.chance + 0.5) / kChances;
+  const double chance = 1 / (1 + std::exp(-(2 * share - 1) * ReturnModel::kLogitMax));
+  float* const rates = rates_of(outlook);
   Gaps used{};
   Gaps held{};
   for (size_t bin = 1; bin < kBins; ++bin) {

@@ -2,9 +2,9 @@
 // class. From them and the chance of a use follows the rank of a block. Thread-confined.
 #pragma once
 #include <array>
+#include <bitset>
 #include <cstddef>
 #include <cstdint>
-#include <span>
 #include <vector>
 
 #include "storage/policy/learned/outlook.h"
@@ -33,14 +33,11 @@ class GapTable {
   /// The expected uses per second of holding a block, for the best time to hold it: its Gittins
   /// index (Gittins, 1979). It looks ahead: a user reads an answer before the next question, and
   /// until then the chance of a use in the next second rises.
-  double rate(Outlook outlook, double age_s) const { return rates_of(outlook)[bin_of(age_s)]; }
-  /// rate() for each bin of the age.
-  std::span<const float, kBins> rates_of(Outlook outlook) const {
-    return std::span<const float, kBins>(
-        &rates_[(size_t{outlook.gap_class} * kChances + outlook.chance) * kBins], kBins);
+  double rate(Outlook outlook, double age_s) const {
+    if (!classes_[outlook.gap_class].rated[outlook.chance]) rebuild_rates(outlook);
+    return rates_of(outlook)[bin_of(age_s)];
   }
-  /// Brings share_before() and rate() up to date for one class that has changed, in turn. Takes
-  /// about 0.1 ms, so that a node can do it between requests.
+  /// Brings share_before() and rate() up to date for one class that has changed, in turn.
   void rebuild_next();
 
   /// Everything that add() has collected, for adopt().
@@ -55,14 +52,18 @@ class GapTable {
     Gaps gaps{};
     std::array<double, kBins + 1> before{};  // share_before() at the edges
     bool changed = true;
+    mutable std::bitset<kChances> rated;  // rates_ follows from `before`; few chances occur
   };
   void rebuild_all();
   void rebuild_class(size_t its_class);
-  void rebuild_shares(Class* its) const;
-  void rebuild_rates(const Class& its, double chance, float* rates) const;
+  void rebuild_rates(Outlook outlook) const;
+  /// rate() for each bin of the age.
+  float* rates_of(Outlook outlook) const {
+    return &rates_[(size_t{outlook.gap_class} * kChances + outlook.chance) * kBins];
+  }
   std::vector<Class> classes_;
   Class all_;              // all classes together
   size_t next_class_ = 0;  // of rebuild_next()
-  std::vector<float> rates_;
+  mutable std::vector<float> rates_;
 };
 }  // namespace terrace

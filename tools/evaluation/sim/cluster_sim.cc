@@ -6,6 +6,8 @@
 namespace terrace {
 namespace {
 constexpr double kExchangePeriodS = 60;  // of the nodes with their controller
+/// An exchange takes as long as several requests, and after fewer it has little to pass on.
+constexpr size_t kRequestsPerExchangeMin = 8;
 constexpr double kRestartS = 10;
 constexpr size_t kProbedPart = 20;  // of the trace
 
@@ -37,7 +39,8 @@ class ClusterPass {
   uint64_t serve(size_t end, std::vector<uint64_t>* losses = nullptr) {
     uint64_t hits = 0;
     for (; next_ < end; ++next_) {
-      if (shared_ && requests_[next_].time_s >= exchange_at_s_) exchange();
+      if (shared_ && next_ >= exchange_at_request_ && requests_[next_].time_s >= exchange_at_s_)
+        exchange();
       hits += model_->serve(requests_[next_], losses);
       if (progress_) progress_();
     }
@@ -90,6 +93,7 @@ class ClusterPass {
   /// What the controller does with what the nodes have learned.
   void exchange() {
     exchange_at_s_ = requests_[next_].time_s + kExchangePeriodS;
+    exchange_at_request_ = next_ + kRequestsPerExchangeMin;
     std::vector<LearnedParameters> learned;
     for (SimulatedNode& node : model_->nodes()) {
       learned.push_back(node.learner().parameters());
@@ -105,6 +109,7 @@ class ClusterPass {
   size_t next_ = 0;
   std::optional<LearnedParameters> shared_;
   double exchange_at_s_ = 0;
+  size_t exchange_at_request_ = 0;
 };
 
 PolicyLead measure_lead(const CacheTrace& trace, const ClusterSimOptions& options,
