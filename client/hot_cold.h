@@ -30,7 +30,7 @@ struct CodedPlane {
   uint32_t tokens = 0, heads = 0, head_size = 0;
   uint32_t token_stride = 0, head_stride = 0, channel_stride = 0;
   bool keys = false;
-  Dtype dtype = Dtype::bf16;  // or f16
+  Dtype dtype = Dtype::bf16;  // or f16; or fp8_e4m3 in all planes, which ignore Scores
   // Its place in the Scores of a chunk. K and V of a head have the same.
   uint32_t first_head = 0, first_token = 0;
 };

@@ -17,7 +17,7 @@ typedef struct {
   uint32_t tokens, heads, head_size;
   uint32_t token_stride, head_stride, channel_stride;
   uint32_t keys;                    /* 1: K, 0: V */
-  int32_t dtype;                    /* as in terrace_layer: bf16 or f16 */
+  int32_t dtype;                    /* as in terrace_layer: bf16, f16 or fp8_e4m3 */
   uint32_t first_head, first_token; /* its place in the scores of a chunk */
 } terrace_coded_plane;
 

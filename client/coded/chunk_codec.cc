@@ -15,7 +15,8 @@ namespace terrace {
 namespace {
 
 constexpr uint8_t kKeyBits = 6, kValueBits = 4;
-constexpr uint64_t kMarkBytes = 2;  // of a tile
+constexpr uint8_t kFp8ValueBits = 5;  // its error adds to that of fp8
+constexpr uint64_t kMarkBytes = 2;    // of a tile
 constexpr uint64_t kMarkedBytes =
     2 * kTileChannels / 8;  // that a marked token of a tile takes more
 
@@ -71,9 +72,11 @@ ChunkCodec::ChunkCodec(std::vector<CodedPlane> planes, uint64_t chunk_bytes)
       hot_bytes_(sizeof(PartHeader)),
       cold_bytes_max_(cold_head_bytes()) {
   for (const CodedPlane& plane : planes_) {
+    const bool fp8 = plane.dtype == Dtype::fp8_e4m3;
+    const uint8_t value_bits = fp8 ? kFp8ValueBits : kValueBits;
     shapes_.push_back({plane.tokens, plane.heads, plane.head_size, plane.token_stride,
-                       plane.head_stride, plane.channel_stride, plane.keys ? kKeyBits : kValueBits,
-                       plane.keys, plane.dtype == Dtype::f16});
+                       plane.head_stride, plane.channel_stride, plane.keys ? kKeyBits : value_bits,
+                       plane.keys, plane.dtype == Dtype::f16, fp8});
     hot_bytes_ += hot_bytes_of(shapes_.back(), nullptr);
     cold_bytes_max_ += cold_bytes_max(shapes_.back());
     marks_at_.push_back(hot_head_bytes());
@@ -92,7 +95,7 @@ uint64_t ChunkCodec::cold_head_bytes() const {
 }
 
 double ChunkCodec::usual_share() const {
-  return planes_[0].dtype == Dtype::f16 ? 0.91 : 0.72;
+  return planes_[0].dtype == Dtype::bf16 ? 0.72 : 0.91;
 }
 
 Status ChunkCodec::check(const Scores& scores, size_t chunks) const {
@@ -110,6 +113,7 @@ Status ChunkCodec::check(const Scores& scores, size_t chunks) const {
 }
 
 std::vector<std::byte> ChunkCodec::marks_for(const Scores& scores) const {
+  if (shapes_[0].fp8) return {};
   const auto& values = scores.values;
   if (std::adjacent_find(values.begin(), values.end(), std::not_equal_to()) == values.end())
     return {};

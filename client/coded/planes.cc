@@ -9,21 +9,27 @@
 namespace terrace {
 namespace {
 
-constexpr uint64_t kValueBytes = 2;
 constexpr uint32_t kScorePlaceMax = 1 << 24;
+
+uint64_t value_bytes(const CodedPlane& plane) {
+  return plane.dtype == Dtype::fp8_e4m3 ? 1 : 2;
+}
 
 Status bad_plane(size_t plane, const std::string& what) {
   return error(StatusCode::kInvalidArgument, "plane " + std::to_string(plane) + " " + what);
 }
 
 Status check_plane(const CodedPlane& plane, size_t number, uint64_t chunk_bytes) {
-  if (plane.dtype != Dtype::bf16 && plane.dtype != Dtype::f16) {
-    return bad_plane(number, "is neither bf16 nor f16: use a plain namespace");
+  if (plane.dtype == Dtype::fp8_e4m3) {
+    if (plane.tokens % 16 != 0 || plane.head_size % 16 != 0)
+      return bad_plane(number, "is fp8, so its tokens and head size must be multiples of 16");
+  } else if (plane.dtype != Dtype::bf16 && plane.dtype != Dtype::f16) {
+    return bad_plane(number, "is neither bf16 nor f16 nor fp8_e4m3: use a plain namespace");
   }
-  const uint64_t values = chunk_bytes / kValueBytes;
+  const uint64_t values = chunk_bytes / value_bytes(plane);
   const std::array<uint32_t, 3> sizes = {plane.tokens, plane.heads, plane.head_size};
   const auto fits = [values](uint32_t size) { return size > 0 && size <= values; };
-  if (!std::all_of(sizes.begin(), sizes.end(), fits) || plane.offset % kValueBytes != 0 ||
+  if (!std::all_of(sizes.begin(), sizes.end(), fits) || plane.offset % 2 != 0 ||
       plane.offset > chunk_bytes || extent_bytes(plane) > chunk_bytes - plane.offset) {
     return bad_plane(number, "is empty, at an odd offset, or not within the chunk's " +
                                  std::to_string(chunk_bytes) + " bytes");
@@ -37,7 +43,7 @@ bool cover(const CodedPlane& plane, std::vector<bool>* covered) {
   for (uint64_t token = 0; token < plane.tokens; ++token) {
     for (uint64_t head = 0; head < plane.heads; ++head) {
       uint64_t at =
-          plane.offset / kValueBytes + token * plane.token_stride + head * plane.head_stride;
+          plane.offset / value_bytes(plane) + token * plane.token_stride + head * plane.head_stride;
       for (uint32_t channel = 0; channel < plane.head_size; ++channel, at += plane.channel_stride) {
         if ((*covered)[at]) return false;
         (*covered)[at] = true;
@@ -73,12 +79,14 @@ StatusOr<std::vector<CodedPlane>> planes_of(const Geometry& geometry) {
 }
 
 Status check_planes(std::span<const CodedPlane> planes, uint64_t chunk_bytes) {
-  std::vector<bool> covered(chunk_bytes / kValueBytes);
+  const uint64_t size = planes.empty() ? 1 : value_bytes(planes[0]);
+  std::vector<bool> covered(chunk_bytes / size);
   uint64_t bytes = 0;
   for (size_t p = 0; p < planes.size(); ++p) {
     TERRACE_RETURN_IF_ERROR(check_plane(planes[p], p, chunk_bytes));
+    if (value_bytes(planes[p]) != size) return bad_plane(p, "mixes fp8 with a type of 16 bits");
     if (!cover(planes[p], &covered)) return bad_plane(p, "overlaps itself or an earlier one");
-    bytes += kValueBytes * planes[p].tokens * planes[p].heads * planes[p].head_size;
+    bytes += size * planes[p].tokens * planes[p].heads * planes[p].head_size;
   }
   if (bytes == chunk_bytes && bytes > 0) return ok_status();
   return error(StatusCode::kInvalidArgument,
@@ -88,9 +96,9 @@ Status check_planes(std::span<const CodedPlane> planes, uint64_t chunk_bytes) {
 }
 
 uint64_t extent_bytes(const CodedPlane& plane) {
-  return kValueBytes * (uint64_t{plane.tokens - 1} * plane.token_stride +
-                        uint64_t{plane.heads - 1} * plane.head_stride +
-                        uint64_t{plane.head_size - 1} * plane.channel_stride + 1);
+  return value_bytes(plane) * (uint64_t{plane.tokens - 1} * plane.token_stride +
+                               uint64_t{plane.heads - 1} * plane.head_stride +
+                               uint64_t{plane.head_size - 1} * plane.channel_stride + 1);
 }
 
 Fingerprint coded_fingerprint(Fingerprint plain, std::span<const CodedPlane> planes) {

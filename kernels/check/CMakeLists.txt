@@ -19,7 +19,7 @@ add_executable(gpu_check main.cc accelerator_check.cc check.cc copy_measure.cc l
   ../recompute/layer_kv.cc ../recompute/layer_kv_on_device.cu
   documents_check.cc ../documents/on_cpu.cc ../documents/on_gpu.cc ../engine/cuda_driver.cc
   codec_check.cc ../engine/cuda_device.cc ../codec/avx2.cc ../codec/avx512.cc ../codec/neon.cc ../codec/scalar.cc
-  ../codec/split.cc ../codec/tiles.cc)
+  ../codec/fp8.cc ../codec/split.cc ../codec/tiles.cc)
 include(../../cmake/kernel_image.cmake)
 terrace_kernel_image(gpu_check ../documents/device_code.cu TERRACE_HAS_DOCUMENT_KERNELS)
 terrace_kernel_image(gpu_check ../codec/decode_planes.cu TERRACE_HAS_DECODE_KERNEL)

@@ -57,7 +57,7 @@ void check_codec(Table* table) {
     std::vector<std::vector<uint16_t>> wanted(kCases);
     std::deque<DeviceBuffer> values;
     for (size_t i = 0; i < kCases; ++i) {
-      split::Case made = split::random_case(i);
+      split::Case made = i % 4 == 3 ? split::random_fp8_case(i) : split::random_case(i);
       made.encode(InstructionSet::scalar);
       DecodeJob on_cpu = made.job(exact, &wanted[i]);
       const DeviceBuffer& buffer = values.emplace_back(2 * wanted[i].size());

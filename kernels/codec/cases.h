@@ -122,4 +122,28 @@ inline Case random_case(uint64_t seed) {
   for (std::byte& byte : made.mark_bytes) byte = static_cast<std::byte>(dice.below(256));
   return made;
 }
+
+/// Its values take only the first half of Case::values. The seed chooses their largest exponent.
+inline Case random_fp8_case(uint64_t seed) {
+  Dice dice(seed);
+  const uint32_t tokens = kGroup * (1 + dice.below(5)), size = kGroup * (1 + dice.below(5));
+  SplitPlane plane{tokens, 1 + dice.below(3), size, 2 * size, 2 * size * tokens, 1};
+  if (dice.below(4) == 0) {
+    plane.token_stride = 1;
+    plane.channel_stride = tokens;
+  }
+  plane.bits = static_cast<uint8_t>(5 + dice.below(2));
+  plane.keys = dice.below(2) == 0;
+  plane.fp8 = true;
+  Case made(plane);
+  const auto end = static_cast<uint32_t>(8 * (4 + seed % 13));
+  for (uint32_t token = 0; token < tokens; ++token) {
+    for (uint32_t channel = 0; channel < plane.heads * size; ++channel) {
+      const uint32_t sign = dice.below(2) << 7;
+      reinterpret_cast<uint8_t*>(made.values.data())[value_at(plane, token, channel)] =
+          static_cast<uint8_t>(sign | dice.below(end));
+    }
+  }
+  return made;
+}
 }  // namespace terrace::split

@@ -1,5 +1,6 @@
 #include "kernels/codec/split.h"
 
+#include "kernels/codec/fp8_format.h"
 #include "kernels/codec/tiles.h"
 
 namespace terrace {
@@ -35,6 +36,10 @@ std::vector<InstructionSet> sets_of_this_cpu() {
 }  // namespace
 
 uint64_t hot_bytes_of(const SplitPlane& plane, SplitMarks marks) {
+  if (plane.fp8) {
+    const split::fp8::Squares squares(plane);
+    return uint64_t{squares.count} * squares.hot_bytes;
+  }
   if (marks == nullptr) {
     const uint64_t tokens = plane.tokens, tiles_down = (tokens + kTileTokens - 1) / kTileTokens;
     const uint64_t exponents =
@@ -47,6 +52,10 @@ uint64_t hot_bytes_of(const SplitPlane& plane, SplitMarks marks) {
 }
 
 uint64_t cold_bytes_max(const SplitPlane& plane) {
+  if (plane.fp8) {
+    const uint64_t values = uint64_t{plane.tokens} * plane.heads * plane.head_size;
+    return values * split::kTailBitsMax / 8 + split::kColdSlack;
+  }
   const uint64_t bit_planes = split::kCodeBits + 1 - plane.bits + (plane.f16 ? split::kLowBits : 0);
   const uint64_t of_token = bit_planes * split::kBitPlaneBytes + split::kTokenRestMax;
   return of_token * plane.tokens * plane.tiles_across() + split::kColdSlack;
@@ -64,6 +73,10 @@ const std::vector<InstructionSet>& instruction_sets() {
 
 uint64_t encode_plane(const SplitPlane& plane, const std::byte* values, SplitMarks marks,
                       std::byte* hot, std::byte* cold, InstructionSet set) {
+  if (plane.fp8) {
+    return split::fp8::encode(plane, reinterpret_cast<const uint8_t*>(values),
+                              reinterpret_cast<uint8_t*>(hot), reinterpret_cast<uint8_t*>(cold));
+  }
   return codec_of(set).encode(plane, reinterpret_cast<const uint16_t*>(values), marks,
                               reinterpret_cast<uint8_t*>(hot), reinterpret_cast<uint8_t*>(cold));
 }
@@ -71,7 +84,10 @@ uint64_t encode_plane(const SplitPlane& plane, const std::byte* values, SplitMar
 void decode_planes(std::span<DecodeJob> jobs, InstructionSet set) {
   const split::Codec& codec = codec_of(set);
   for (size_t i = 0; i < jobs.size(); ++i) {
-    jobs[i].damaged = codec.decode(jobs[i], jobs[i + 1 < jobs.size() ? i + 1 : i]) ? 0 : 1;
+    const DecodeJob& next = jobs[i + 1 < jobs.size() && !jobs[i + 1].plane.fp8 ? i + 1 : i];
+    const bool whole =
+        jobs[i].plane.fp8 ? split::fp8::decode(jobs[i]) : codec.decode(jobs[i], next);
+    jobs[i].damaged = whole ? 0 : 1;
   }
 }
 }  // namespace terrace

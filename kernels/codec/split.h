@@ -1,4 +1,4 @@
-// The split codec: divides each 16-bit value of K or V into a hot part, which approximates it, and
+// The split codec: divides each value of K or V into a hot part, which approximates it, and
 // a cold part, which makes it exact. docs/formats-split.md has the bytes. All functions are
 // thread-safe, and all instruction sets give the same bytes.
 //
@@ -23,6 +23,9 @@ struct SplitPlane {
   uint8_t bits = 0;   // of a value in the hot part, with the sign; 3 to 6
   bool keys = false;  // the tokens of a channel share an exponent; else 16 channels of a token
   bool f16 = false;   // else bfloat16
+  /// e4m3 in place of both. Such a plane has 5 or 6 bits and no marks. Its tokens and its head size
+  /// are multiples of 16.
+  bool fp8 = false;
 
   constexpr uint32_t tiles_across() const {
     return (heads * head_size + kTileChannels - 1) / kTileChannels;

@@ -11,11 +11,12 @@ namespace {
 
 void poison_values(const DecodeJob& job) {
   const SplitPlane& plane = job.plane;
+  const uint64_t size = plane.fp8 ? 1 : 2;
   for (uint32_t channel = 0; channel < plane.heads * plane.head_size; ++channel) {
-    std::byte* const first = job.values + 2 * split::value_at(plane, 0, channel);
+    std::byte* const first = job.values + size * split::value_at(plane, 0, channel);
     for (uint64_t token = 0; token < plane.tokens; ++token) {
-      std::byte* const value = first + 2 * token * plane.token_stride;
-      value[0] = value[1] = TestDevice::kPoison;
+      std::byte* const value = first + size * token * plane.token_stride;
+      value[0] = value[size - 1] = TestDevice::kPoison;
     }
   }
 }

@@ -26,7 +26,7 @@ class CodedPlane:
     shape: tuple[int, int, int]  # tokens, heads, head size
     strides: tuple[int, int, int]  # of these, in values
     keys: bool  # K; else V
-    dtype: str = "bf16"  # or "f16"
+    dtype: str = "bf16"  # or "f16" or "fp8_e4m3"
     # Its place in the Scores of a chunk. K and V of a head have the same.
     first_head: int = 0
     first_token: int = 0

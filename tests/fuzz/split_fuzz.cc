@@ -21,6 +21,10 @@ std::vector<std::byte> take(std::span<const std::byte>* input, size_t count) {
   return taken;
 }
 
+Case case_of(size_t number) {
+  return number % 40 >= 32 ? random_fp8_case(number) : random_case(number);
+}
+
 void try_decoders(const Case& made, bool exact) {
   std::optional<std::vector<uint16_t>> first;  // empty if damaged
   for (const NamedDecoder& decoder : all_decoders()) {
@@ -38,7 +42,7 @@ void try_decoders(const Case& made, bool exact) {
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   if (size == 0) return 0;
   std::span input = std::as_bytes(std::span(data + 1, size - 1));
-  Case made = random_case(data[0]);
+  Case made = case_of(data[0]);
   made.mark_bytes = take(&input, made.mark_bytes.size());
   made.hot = take(&input, hot_bytes_of(made.plane, made.marks()));
   made.cold = take(&input, input.size());
@@ -48,8 +52,8 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
 }
 
 extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
-  if (i >= 32) return 0;
-  Case made = random_case(i);
+  if (i >= 40) return 0;
+  Case made = case_of(i);
   made.encode(InstructionSet::scalar);
   std::vector bytes = {static_cast<std::byte>(i)};
   for (const auto* part : {&made.mark_bytes, &made.hot, &made.cold}) {

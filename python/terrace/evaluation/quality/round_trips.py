@@ -33,12 +33,14 @@ class Loaded:
 class Paged:
     """Saves and loads blocks of 16 tokens. K is after RoPE, as in vLLM."""
 
-    def __init__(self, endpoint: str, shape: KvShape) -> None:
+    def __init__(self, endpoint: str, shape: KvShape, *, fp8: bool = False) -> None:
         self.client = terrace.Client(
             endpoint, device="cpu", deadline=DEADLINE, node_patience=10, wait_for_node=True,
             save_ring_bytes=_SAVE_RING_BYTES,
         )  # fmt: skip
         layers = shape.geometry()["layers"]
+        if fp8:
+            layers = [dataclasses.replace(each, dtype="fp8_e4m3") for each in layers]
         self._model = terrace.Fingerprint("quality", tokens_per_chunk=BLOCK_TOKENS, layers=layers)
 
     def round_trip(self, kv: torch.Tensor, form: str, scores: Scores | None = None) -> Loaded:
