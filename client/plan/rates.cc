@@ -14,6 +14,9 @@ constexpr double kSamplesMax = 16;
 // One load that was held up must not change much, but two in a row must.
 constexpr double kSurpriseMax = 8;
 constexpr double kStalledSurprise = 4;  // at least
+// A node answers sooner, so a load of so many bytes that takes longer has waited for its link.
+constexpr double kNodeDelaySecondsMax = 0.05;
+constexpr uint64_t kSlowLinkBytesMin = 64 << 10;
 
 // Higher than most machines reach, by tier: a tier without measurements is worth a try.
 constexpr std::array<LoadRate, kTierCount> kUnmeasured{
@@ -87,8 +90,15 @@ void NodeMeasurements::learn(const TierBytes& bytes, bool stalled, Nanos elapsed
     transfer[t] = static_cast<double>(bytes[t]) / rates[t].bytes_per_s;
     if (!stalled) delay = std::max(delay, rates[t].delay_s);
   }
-  const double longest = std::max(delay, *std::max_element(transfer.begin(), transfer.end()));
-  const double expected = std::accumulate(transfer.begin(), transfer.end(), delay);
+  double expected = std::accumulate(transfer.begin(), transfer.end(), delay);
+  const bool slow_link = !stalled && took > std::max(expected, kNodeDelaySecondsMax) &&
+                         bytes[static_cast<size_t>(Tier::shared)] == 0 &&
+                         std::ranges::max(bytes) >= kSlowLinkBytesMin;
+  if (slow_link) {
+    took -= delay;
+    expected -= std::exchange(delay, 0);
+  }
+  const double longest = std::max(delay, std::ranges::max(transfer));
   if (stalled) took = std::max(took, kStalledSurprise * expected);
   const int surprised = took > kSurpriseMax * expected   ? 1
                         : expected > kSurpriseMax * took ? -1
@@ -105,7 +115,8 @@ void NodeMeasurements::learn(const TierBytes& bytes, bool stalled, Nanos elapsed
     const double factor = std::pow(surprise(took, expected, samples), gain_of(samples));
     set(&tiers_[t],
         {rates[t].bytes_per_s / std::pow(factor, transfer[t] / longest),
-         rates[t].delay_s * std::pow(factor, stalled ? 0 : rates[t].delay_s / longest)},
+         rates[t].delay_s *
+             std::pow(factor, stalled || slow_link ? 0 : rates[t].delay_s / longest)},
         now);
   }
 }

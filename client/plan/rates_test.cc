@@ -42,6 +42,12 @@ struct NoisyLink {
   }
 };
 
+TEST(RatesTest, small_loads_over_a_slow_link_teach_its_rate) {
+  NodeMeasurements node;
+  for (int i = 1; i <= 8; ++i) node.add(from_tier(Tier::dram, 250'000), nanos_of(0.25), seconds(i));
+  EXPECT_NEAR(node.rate(Tier::dram, seconds(8)).rate.bytes_per_s, 1e6, 0.15e6);
+}
+
 TEST(RatesTest, learns_rate_and_delay_of_a_tier) {
   for (const NoisyLink link :
        {NoisyLink{1e9, 5e-3}, NoisyLink{5e9, 1e-4}, NoisyLink{1e10, 5e-3}, NoisyLink{1e8, 1e-3}}) {
