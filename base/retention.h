@@ -16,6 +16,9 @@ const char* name_of(RetentionPriority priority);
 inline constexpr size_t kRetentionTypeBytesMax = 16;
 inline constexpr size_t kRetentionSessionBytesMax = 32;
 inline constexpr std::chrono::seconds kRetentionTtlMax = std::chrono::hours(24 * 366);
+/// Retention::type of a sliding window or a state at the end of a turn. A node delays its write to
+/// NVMe, and Client::report_replaced() applies to it.
+inline constexpr const char* kCheckpointType = "checkpoint";
 
 struct Retention {
   RetentionPriority priority = RetentionPriority::normal;

@@ -40,9 +40,12 @@ struct PlannedBlocksRequest {
   DeviceOrder after{};                      // of each load; only a stream
   std::chrono::milliseconds deadline{0};    // of each load; 0: the client's default
   const Clock* clock = nullptr;             // for tests; null: the system's monotonic clock
-  /// The same chunks in the other KV cache groups. A chunk is loaded if it arrives in all groups.
-  /// plan() needs their pools and block ids, and those of `blocks`. Not with `inputs_found`.
+  /// The same chunks in other KV cache groups or groups of heads. A chunk is loaded if it arrives
+  /// in all groups, or as layer inputs. plan() needs their pools and block ids, and those of
+  /// `blocks`.
   std::span<const BlockBatch> other_groups{};
+  /// For a plan() without pools: the bytes of the other groups, in times those of `blocks`.
+  double other_bytes = 0;
 };
 
 /// What is expected of a planned load.

@@ -247,6 +247,10 @@ class Client {
   /// Tells the nodes how many tokens the engine has generated for a request. `last` is the key of
   /// the request's last full chunk. A hint for the eviction policy: it reports no errors.
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
+  /// Tells the nodes that their conversation has a later checkpoint than these objects. Those of
+  /// the type kCheckpointType then leave first and are not written to NVMe, unless a client uses
+  /// them again. A hint: it reports no errors.
+  void report_replaced(NamespaceId ns, std::span<const ChunkKey> keys);
 
   // Blocks of a paged KV cache in the memory of ClientConfig::device, which may be a GPU. These are
   // submitting calls for any number of keys, and need no registered memory. The completion has one

@@ -95,6 +95,7 @@ terrace_library(storage
           placement/nvme_write_admission.cc
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
           placement/whole_read.cc
+          placement/checkpoints.cc
           placement/retention_table.cc placement/shared_publisher.cc placement/shared_write_back.cc
           placement/slab_balancer.cc placement/slab_registry.cc placement/write_back.cc
           recovery/nvme_recovery.cc recovery/dram_recovery.cc

@@ -11,6 +11,7 @@
 #include "storage/maintenance/store_admin.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/nvme/staging.h"
+#include "storage/placement/checkpoints.h"
 #include "storage/placement/eviction_guard.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
@@ -161,6 +162,15 @@ void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
     }
     if (id != kNoEntry && behind != kNoEntry && id != behind) store_.policy->follows(behind, id);
     behind = id;
+  }
+}
+
+void ChunkStore::replaced(NamespaceId ns, std::span<const ChunkKey> keys) {
+  for (const ChunkKey& key : keys) {
+    for (const ChunkKey& part : {key, cold_key(key)}) {
+      const uint32_t id = store_.index.find(ns, part);
+      if (id != kNoEntry) store_.checkpoints->replace(id);
+    }
   }
 }
 

@@ -146,6 +146,8 @@ class ChunkStore {
   /// so that the beginning of a prefix outlives its end. The policy learns that each key follows
   /// the one before it.
   void touch(NamespaceId ns, std::span<const ChunkKey> keys);
+  /// Those of these objects that are checkpoints leave first, and are not written to NVMe.
+  void replaced(NamespaceId ns, std::span<const ChunkKey> keys);
   /// Counts a request for an object that does not exist, by the reason of its removal if the
   /// removal log still has it (config.departures_bytes).
   void count_miss(NamespaceId ns, const ChunkKey& key);

@@ -16,6 +16,7 @@
 #include "storage/maintenance/trimmer.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/nvme/staging.h"
+#include "storage/placement/checkpoints.h"
 #include "storage/placement/eviction_guard.h"
 #include "storage/placement/evictor.h"
 #include "storage/placement/first_use_verifier.h"
@@ -72,6 +73,7 @@ struct Store::Owned {
   SlabBalancer balancer;
   SlabRegistry registry;
   WriteBack write_back;
+  Checkpoints checkpoints;
   SharedWriteBack shared_write_back;
   SharedSweeper sweeper;
   SingleFlight single_flight;
@@ -113,6 +115,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       balancer(parts),
       registry(parts, [this](uint32_t slab) { reclaimer.slab_replaced(slab); }),
       write_back(parts),
+      checkpoints(parts),
       shared_write_back(parts),
       sweeper(parts),
       single_flight(parts),
@@ -147,6 +150,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.balancer = &balancer;
   parts.registry = &registry;
   parts.write_back = &write_back;
+  parts.checkpoints = &checkpoints;
   parts.trimmer = &trimmer;
 }
 
@@ -164,6 +168,7 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->retention);
   catalog.subscribe(&owned_->promoter);
   catalog.subscribe(&owned_->write_back);
+  catalog.subscribe(&owned_->checkpoints);
   if (owned_->shared->present()) catalog.subscribe(&owned_->shared_write_back);
   catalog.subscribe(&owned_->evictor);
   catalog.subscribe(&owned_->reclaimer);
@@ -180,6 +185,7 @@ Store::~Store() {
   parts.admin.stop_local_passes();
   parts.trimmer.stop();
   parts.retention.stop();
+  parts.checkpoints.stop();
   parts.balancer.stop();
   parts.registry.stop();
   parts.parts.update_gauges = [] {};
@@ -313,6 +319,7 @@ void Store::stop_background() {
   owned_->admin.stop();
   owned_->trimmer.stop();
   owned_->retention.stop();
+  owned_->checkpoints.stop();
   owned_->reuse_stats.stop();
   owned_->single_flight.stop();
   owned_->sweeper.stop();

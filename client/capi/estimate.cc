@@ -40,7 +40,16 @@ namespace capi = terrace::capi;
 int32_t terrace_estimate(terrace_client* client, uint32_t ns, const uint8_t* keys,
                          const terrace_key_info* infos, size_t count, uint64_t prompt_tokens,
                          uint32_t deadline_ms, terrace_plan* plan) {
+  return terrace_estimate_groups(client, ns, keys, infos, count, prompt_tokens, deadline_ms, 0,
+                                 plan);
+}
+
+// NOLINTNEXTLINE(readability-function-size): the parameters are those of the C interface
+int32_t terrace_estimate_groups(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                                const terrace_key_info* infos, size_t count, uint64_t prompt_tokens,
+                                uint32_t deadline_ms, double other_bytes, terrace_plan* plan) {
   terrace::EstimateOptions options;
+  options.other_bytes = other_bytes;
   options.prompt_tokens = prompt_tokens;
   options.deadline = std::chrono::milliseconds(deadline_ms);
   const auto estimate = client->client->estimate(

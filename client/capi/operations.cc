@@ -347,6 +347,10 @@ void terrace_report_output(terrace_client* client, uint32_t ns, const uint8_t* k
                            uint32_t tokens) {
   client->client->report_output(NamespaceId{ns}, capi::keys_of(key, 1)[0], tokens);
 }
+void terrace_report_replaced(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                             size_t count) {
+  client->client->report_replaced(NamespaceId{ns}, capi::keys_of(keys, count));
+}
 void terrace_release(terrace_client* client, uint64_t lease) {
   client->client->release(terrace::LeaseId{lease});
 }

@@ -1,5 +1,6 @@
 // The calls of terrace_planned.h.
 #include <algorithm>
+#include <deque>
 #include <vector>
 
 #include "client/capi/handle.h"
@@ -40,6 +41,10 @@ class PlannedCall {
     TERRACE_ASSIGN_OR_RETURN(const terrace_planned_request from, read(given));
     TERRACE_RETURN_IF_ERROR(kv_.read_all(from.ns, from.objects, from.infos));
     TERRACE_RETURN_IF_ERROR(inputs_.read_all(from.input_ns, from.inputs, from.input_infos));
+    for (const terrace_batch& group : std::span(from.other_groups, from.other_group_count)) {
+      TERRACE_RETURN_IF_ERROR(others_.emplace_back().read_all(group.ns, group.objects, nullptr));
+      other_batches_.push_back(others_.back().batch);
+    }
     return PlannedBlocksRequest{.blocks = kv_.batch,
                                 .found = kv_.found,
                                 .ready = from.ready,
@@ -49,12 +54,16 @@ class PlannedCall {
                                 .inputs_found = inputs_.found,
                                 .input_tokens_per_s = from.input_tokens_per_s,
                                 .after = {from.stream},
-                                .deadline = std::chrono::milliseconds(from.deadline_ms)};
+                                .deadline = std::chrono::milliseconds(from.deadline_ms),
+                                .other_groups = other_batches_,
+                                .other_bytes = from.other_bytes};
   }
 
  private:
   PlannedObjects kv_;
   PlannedObjects inputs_;
+  std::deque<PlannedObjects> others_;
+  std::vector<BlockBatch> other_batches_;
 };
 }  // namespace
 }  // namespace terrace::capi

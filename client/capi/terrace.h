@@ -282,6 +282,9 @@ TERRACE_API void terrace_touch(terrace_client* client, uint32_t ns, const uint8_
 /* A request whose last full chunk has this key has ended after so many generated tokens. */
 TERRACE_API void terrace_report_output(terrace_client* client, uint32_t ns, const uint8_t* key,
                                        uint32_t tokens);
+/* Client::report_replaced(): their conversation has a later checkpoint than these objects. */
+TERRACE_API void terrace_report_replaced(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                                         size_t count);
 /* Ends a lease. */
 TERRACE_API void terrace_release(terrace_client* client, uint64_t lease);
 /* Requests an early end. The operation still completes once. */
@@ -315,6 +318,12 @@ TERRACE_API int32_t terrace_estimate(terrace_client* client, uint32_t ns, const 
                                      const terrace_key_info* infos, size_t count,
                                      uint64_t prompt_tokens, uint32_t deadline_ms,
                                      terrace_plan* plan);
+/* The same for a load whose other groups have `other_bytes` times the bytes of these keys. */
+TERRACE_API int32_t terrace_estimate_groups(terrace_client* client, uint32_t ns,
+                                            const uint8_t* keys, const terrace_key_info* infos,
+                                            size_t count, uint64_t prompt_tokens,
+                                            uint32_t deadline_ms, double other_bytes,
+                                            terrace_plan* plan);
 /* The engine computed the first `tokens` tokens of a prompt in this time, without loaded KV. */
 TERRACE_API void terrace_report_compute(terrace_client* client, uint64_t tokens,
                                         uint64_t elapsed_ns);

@@ -8,6 +8,7 @@
 //   terrace_planned_finish(load, NULL);
 #pragma once
 #include "terrace.h"
+#include "terrace_blocks.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -32,6 +33,10 @@ typedef struct {
   const terrace_key_info* input_infos; /* NULL: none is stored */
   double input_tokens_per_s;           /* K and V of all layers from their inputs */
   uint32_t input_ns;
+  /* The same chunks in other KV cache groups or groups of heads. A chunk needs all of them. */
+  const terrace_batch* other_groups;
+  size_t other_group_count;
+  double other_bytes; /* for an estimate without them: their bytes, in times those of `objects` */
 } terrace_planned_request;
 #define TERRACE_PLANNED_REQUEST_INIT \
   { .size = sizeof(terrace_planned_request) }

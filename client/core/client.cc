@@ -282,6 +282,10 @@ void Client::release(LeaseId lease) {
 void Client::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
   core_->submitter.touch(ns, keys);
 }
+void Client::report_replaced(NamespaceId ns, std::span<const ChunkKey> keys) {
+  for (size_t at = 0; at < keys.size(); at += kKeysPerRequestMax)
+    core_->submitter.touch(ns, keys.subspan(at), true);
+}
 void Client::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) {
   core_->submitter.report_output(ns, last, tokens);
 }

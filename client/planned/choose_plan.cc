@@ -109,12 +109,6 @@ double block_bytes(const BlockBatch& batch) {
   return sum;
 }
 
-/// The bytes of a chunk's layer inputs, of those of its KV. 0: the engine does not use inputs.
-double input_ratio(const PlannedBlocksRequest& request) {
-  return request.inputs.pool.empty() ? 0
-                                     : block_bytes(request.inputs) / block_bytes(request.blocks);
-}
-
 /// As EstimateOptions::other_bytes.
 double other_bytes(const PlannedBlocksRequest& request) {
   const auto bytes = [](const BlockBatch& batch) {
@@ -123,6 +117,12 @@ double other_bytes(const PlannedBlocksRequest& request) {
   double sum = 0;
   for (const BlockBatch& group : request.other_groups) sum += bytes(group);
   return sum / std::max(bytes(request.blocks), 1.0);
+}
+
+/// The bytes of a chunk's layer inputs, of those of its KV. 0: the engine does not use inputs.
+double input_ratio(const PlannedBlocksRequest& request) {
+  if (request.inputs.pool.empty()) return 0;
+  return block_bytes(request.inputs) / block_bytes(request.blocks) / (1 + other_bytes(request));
 }
 
 /// Inputs pay while the engine projects them about as fast as they arrive. On a faster link a mix
@@ -171,7 +171,7 @@ StatusOr<ChosenBlockPlan> choose_block_plan(Client* client, const PlannedBlocksR
   const EstimateOptions wanted{.prompt_tokens = plain.prompt_tokens,
                                .deadline = std::chrono::hours(1),
                                .token_split = true,
-                               .other_bytes = other_bytes(request)};
+                               .other_bytes = other_bytes(request) + request.other_bytes};
   TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
                            client->estimate(blocks.ns, blocks.keys, request.found, wanted));
   estimate.plan.end = end_behind_gaps(estimate);

@@ -224,10 +224,6 @@ StatusOr<std::unique_ptr<PlannedBlockLoad>> PlannedBlockLoad::start(
     TERRACE_RETURN_IF_ERROR(check_batch("another group", group, chunks, chunks));
   }
   if (!request.inputs_found.empty()) {
-    if (!request.other_groups.empty()) {
-      return error(StatusCode::kInvalidArgument,
-                   "planned load: layer inputs need a model with one KV cache group");
-    }
     TERRACE_RETURN_IF_ERROR(
         check_batch("layer inputs", request.inputs, request.inputs_found.size(), chunks));
   }

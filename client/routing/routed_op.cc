@@ -58,7 +58,8 @@ void RoutedOps::close(std::function<void()> idle) {
   for (const auto& [id, op] : live_) op->cancel(error(StatusCode::kCancelled, "client closed"));
 }
 
-void RoutedOps::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts) const {
+void RoutedOps::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts,
+                      bool replaced) const {
   const NodeList nodes = context_.nodes->list();
   std::vector<KeyPlace> places = context_.places->find(keys);
   for (size_t i = 0; i < keys.size() && !prompts; ++i) {
@@ -72,7 +73,7 @@ void RoutedOps::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool promp
     }
     if (its.empty()) continue;
     proto::TouchKeys body;
-    body.set_keys(pack_keys(its));
+    *(replaced ? body.mutable_replaced() : body.mutable_keys()) = pack_keys(its);
     context_.operations->send_hint(ns, slot, MessageKind::touch_keys, &body);
   }
 }

@@ -60,8 +60,9 @@ class RoutedOps {
   /// Cancels all operations. `idle` runs once when none is left.
   void close(std::function<void()> idle);
 
-  /// As Client::touch() and Client::report_output(). The messages may get lost.
-  void touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts) const;
+  /// As Client::touch() or report_replaced(), and Client::report_output(). The messages may get
+  /// lost.
+  void touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts, bool replaced) const;
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) const;
 
  private:

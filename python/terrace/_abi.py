@@ -387,6 +387,9 @@ class PlannedRequest(Structure):
         ("input_infos", c_char_p),
         ("input_tokens_per_s", c_double),
         ("input_ns", c_uint32),
+        ("other_groups", c_char_p),
+        ("other_group_count", c_size_t),
+        ("other_bytes", c_double),
     ]
 
 
@@ -515,11 +518,26 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_list": (c_int32, [c_void_p, c_uint32, c_char_p, c_uint32, POINTER(Options), c_void_p]),
     "terrace_touch": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
     "terrace_report_output": (None, [c_void_p, c_uint32, c_char_p, c_uint32]),
+    "terrace_report_replaced": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
     "terrace_release": (None, [c_void_p, c_uint64]),
     "terrace_cancel": (None, [c_void_p, c_uint64]),
     "terrace_estimate": (
         c_int32,
         [c_void_p, c_uint32, c_char_p, c_char_p, c_size_t, c_uint64, c_uint32, POINTER(Plan)],
+    ),
+    "terrace_estimate_groups": (
+        c_int32,
+        [
+            c_void_p,
+            c_uint32,
+            c_char_p,
+            c_char_p,
+            c_size_t,
+            c_uint64,
+            c_uint32,
+            c_double,
+            POINTER(Plan),
+        ],
     ),
     "terrace_report_compute": (None, [c_void_p, c_uint64, c_uint64]),
     "terrace_rates": (c_size_t, [c_void_p, c_void_p, c_size_t]),

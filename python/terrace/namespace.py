@@ -151,11 +151,12 @@ class Namespace:
         *,
         prompt_tokens: int = 0,
         deadline: float | None = None,
+        other_bytes: float = 0,
     ) -> Estimate:
         """How many chunks of a prompt to load, so that its first token is ready soonest. `found`:
         the results of lookup() or match() for the keys, which are in prefix order. `prompt_tokens`
         includes those without a key. Loads that take longer than `deadline` do not count. Neither
-        blocks nor uses the network."""
+        blocks nor uses the network. `other_bytes`: of other groups, in times those of the keys."""
         count = sum(len(result.codes) for result in found)
         if count != count_keys(keys):
             raise ValueError(f"results of {count} keys for {count_keys(keys)} keys")
@@ -163,8 +164,8 @@ class Namespace:
         plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         check(
             self.client._call(
-                "estimate", self.id, keys, infos, count, prompt_tokens,
-                _milliseconds(deadline), ctypes.byref(plan),
+                "estimate_groups", self.id, keys, infos, count, prompt_tokens,
+                _milliseconds(deadline), other_bytes, ctypes.byref(plan),
             )
         )  # fmt: skip
         return Estimate(plan.load, plan.time_ns / 1e9, plan.compute_ns / 1e9)
@@ -296,6 +297,11 @@ class Namespace:
         if count_keys(last_key) != 1:
             raise ValueError(f"{count_keys(last_key)} keys; one is needed")
         self.client._call("report_output", self.id, last_key, tokens)
+
+    def report_replaced(self, keys: bytes) -> None:
+        """Their conversation has a later checkpoint than these objects. Those with the retention
+        type "checkpoint" then leave first, and are not written to NVMe. A hint."""
+        self.client._call("report_replaced", self.id, keys, count_keys(keys))
 
     def _submit(self, name: str, held: Held | None, *arguments: object) -> Operation:
         return self.client._submit(name, held, self.id, *arguments)

@@ -12,6 +12,7 @@ client/planned_blocks.h describes it in full.
 from __future__ import annotations
 
 import ctypes
+from collections.abc import Sequence
 from ctypes import c_void_p
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -19,7 +20,7 @@ from typing import NamedTuple
 from terrace import _abi
 from terrace._library import LIBRARY, check
 from terrace.batching import count_keys
-from terrace.blocks import Blocks, objects_of
+from terrace.blocks import Blocks, PackedBlocks, objects_of
 from terrace.namespace import Estimate, Namespace, _milliseconds
 from terrace.operation import Result
 
@@ -72,17 +73,21 @@ class PlannedLoad:
         inputs: StoredInputs | None = None,
         stream: int = 0,
         deadline: float | None = None,
+        other_groups: Sequence[Blocks] = (),
     ) -> None:
         """`blocks` has the chunks from the first token of the prompt on, and `found` is the result
         of their lookup. The engine has the first `ready` chunks, and computes `step_chunks` or more
         well at a time. `stream` and `deadline` are those of each Client.load_blocks(). The first
-        poll() starts the loads. terrace.Error INVALID_ARGUMENT: the numbers do not match."""
+        poll() starts the loads. terrace.Error INVALID_ARGUMENT: the numbers do not match.
+        `other_groups`: the same chunks in other KV cache groups or groups of heads."""
         self._load = c_void_p()
         self._report: LoadReport | None = None
         self._client = blocks.namespace.client  # must outlive the load
         request = _request(blocks.namespace, objects_of(blocks), found, prompt_tokens)
         request.ready, request.step_chunks = ready, step_chunks
         request.stream, request.deadline_ms = stream, _milliseconds(deadline)
+        others = PackedBlocks(other_groups)
+        request.other_groups, request.other_group_count = others.batches, len(other_groups)
         if inputs is not None:
             objects = objects_of(inputs.blocks)
             request.inputs = ctypes.pointer(objects)
@@ -93,13 +98,19 @@ class PlannedLoad:
 
     @staticmethod
     def estimate(
-        namespace: Namespace, keys: bytes, found: Result, *, prompt_tokens: int = 0
+        namespace: Namespace,
+        keys: bytes,
+        found: Result,
+        *,
+        prompt_tokens: int = 0,
+        other_bytes: float = 0,
     ) -> Estimate:
         """Only plans. No chunk from Estimate.load on is worth loading. Unlike in
         Namespace.estimate(), some chunks before it may be computed or missing."""
         objects = _abi.Objects(ctypes.sizeof(_abi.Objects), keys, count_keys(keys))
         plan = _abi.Plan(ctypes.sizeof(_abi.Plan))
         request = _request(namespace, objects, found, prompt_tokens)
+        request.other_bytes = other_bytes
         check(namespace.client._call("planned_estimate", request, plan))
         return Estimate(plan.load, plan.time_ns / 1e9, plan.compute_ns / 1e9)
 

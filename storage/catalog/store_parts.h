@@ -22,6 +22,7 @@
 namespace terrace {
 
 class Arena;
+class Checkpoints;
 class EvictionGuard;
 class Evictor;
 class FirstUseVerifier;
@@ -101,7 +102,8 @@ struct StoreParts {
   TierPrices* prices = nullptr;
   HbmTier* hbm = nullptr;
   SharedTier* shared = nullptr;
-  Evictor* evictor = nullptr;  // storage/placement/
+  Checkpoints* checkpoints = nullptr;  // storage/placement/
+  Evictor* evictor = nullptr;
   EvictionGuard* guard = nullptr;
   FirstUseVerifier* first_use = nullptr;
   NamespaceQuota* quota = nullptr;

@@ -8,6 +8,7 @@
 #include "storage/dram/arena.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
+#include "storage/placement/checkpoints.h"
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/write_back.h"
 #include "storage/shared/shared_tier.h"
@@ -67,6 +68,8 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
                         bool may_demote) const {
   const double nvme_price = tier == Tier::dram ? demotion_price(may_demote) : -1;
   std::vector<EvictCandidate> candidates;
+  // Checkpoints whose writes were delayed. A put cannot wait for those, so the walk goes on.
+  std::vector<uint32_t> unwritten;
   uint64_t found = 0;
   uint64_t free = 0;  // unpinned candidates
   if (need > 0 && victims_max > 0) {
@@ -75,7 +78,13 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
       candidates.push_back(tier == Tier::dram   ? dram_candidate(id, nvme_price)
                            : tier == Tier::nvme ? nvme_candidate(id)
                                                 : quota_candidate(id));
-      const bool pinned = candidates.back().pinned;
+      EvictCandidate& its = candidates.back();
+      if (!its.pinned && its.may_demote && !its.has_slower_copy &&
+          store_.checkpoints->delayed(id)) {
+        unwritten.push_back(id);
+        its.pinned = true;
+      }
+      const bool pinned = its.pinned;
       if (!pinned) {
         found += candidates.back().bytes;
         ++free;
@@ -85,7 +94,9 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
       return pinned ? Visit::passed : Visit::taken;
     });
   }
-  return plan_eviction(candidates, need);
+  EvictPlan victims = plan_eviction(candidates, need);
+  victims.demote.insert(victims.demote.end(), unwritten.begin(), unwritten.end());
+  return victims;
 }
 
 /// The price of the space that evicting these objects frees: the highest of their values.

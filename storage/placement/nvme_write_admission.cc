@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "storage/catalog/tier_prices.h"
+#include "storage/placement/checkpoints.h"
 
 namespace terrace {
 
@@ -21,15 +22,12 @@ void NvmeWriteAdmission::update() {
 }
 
 bool NvmeWriteAdmission::admits(uint32_t id, double price) {
-  if (!store_.prices->worth(id, Tier::nvme, price)) return false;
+  if (store_.checkpoints->replaced(id) || !store_.prices->worth(id, Tier::nvme, price))
+    return false;
   if (!budget_.limited()) return true;
   update();
   const Nanos now = store_.loop->now();
-  const double value = store_.policy->value(id, now);
-  typical_value_ += (value - typical_value_) * (typical_value_ == 0 ? 1 : kForget);
-  const double left = budget_.left(now);
-  const double raised = price_on_budget(price, typical_value_, left);
-  if (left > 0 && (raised == price || value > raised)) return true;
+  if (budget_.admits(store_.policy->value(id, now), price, now)) return true;
   store_.metrics.budget_refused.add();
   return false;
 }

@@ -18,10 +18,8 @@ class NvmeWriteAdmission {
   void update();
 
  private:
-  static constexpr double kForget = 1.0 / 256;
   StoreParts& store_;
   WriteBudget budget_;
-  uint64_t seen_bytes_ = 0;   // bytes written to NVMe until the last update()
-  double typical_value_ = 0;  // moving average over the candidates
+  uint64_t seen_bytes_ = 0;  // bytes written to NVMe until the last update()
 };
 }  // namespace terrace

@@ -11,6 +11,7 @@
 #include "storage/device/sector_memory.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
+#include "storage/placement/checkpoints.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/nvme_writer.h"
@@ -51,6 +52,7 @@ bool WriteBack::behind() const {
 void WriteBack::write_back_all() {
   for (uint32_t id = 0; id < store_.index.ids_end(); ++id) {
     const IndexEntry& entry = store_.index[id];
+    if (store_.checkpoints->replaced(id) && !entry.retained) continue;
     if (entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked)) write_back(id, false);
   }
 }

@@ -100,6 +100,9 @@ class EvictionPolicy {
   virtual void used(uint32_t id, Nanos now) = 0;
   /// Multiplies the weight that known() gave `id`. This is not a use. LRU ignores it.
   virtual void reweigh(uint32_t /*id*/, float /*factor*/) {}
+  /// A replaced object has no value, and leaves before the objects that follow it. Only the learned
+  /// policy does that.
+  virtual void set_replaced(uint32_t /*id*/, bool /*replaced*/) {}
   /// Each user of `id` uses `parent` before it, so `id` is useless in a tier without `parent`. The
   /// last call counts. A call that would create a cycle is ignored. kNoEntry: `id` follows none.
   virtual void follows(uint32_t id, uint32_t parent) = 0;

@@ -52,6 +52,7 @@ double LearnedPolicy::rate(uint32_t id, Nanos now) const {
 }
 
 double LearnedPolicy::value(uint32_t id, Nanos now) const {
+  if (replaced(id)) return 0;
   if (!trusted_) return lru_value(records_[id].last_use, now);
   return rate(id, now) * density_of(id) * (1 - kDepthDiscount * in_prompt(id).depth);
 }
@@ -128,6 +129,7 @@ void LearnedPolicy::remember_more() {
 }
 
 void LearnedPolicy::forgotten(uint32_t id) {
+  if (replaced(id)) replaced_[id] = false;
   unpair(id);
   records_.forgotten(id);
   tree_.remove(id);
@@ -151,6 +153,12 @@ void LearnedPolicy::used(uint32_t id, Nanos now) {
 
 void LearnedPolicy::reweigh(uint32_t id, float factor) {
   records_.reweigh(id, factor);
+  change(id);
+}
+
+void LearnedPolicy::set_replaced(uint32_t id, bool replaced) {
+  replaced_.grow_to(id + 1);
+  replaced_[id] = replaced;
   change(id);
 }
 
@@ -370,7 +378,8 @@ uint64_t LearnedPolicy::size(Tier tier, uint32_t list) const {
 uint64_t LearnedPolicy::memory_bytes() const {
   uint64_t bytes = records_.memory_bytes() + tree_.memory_bytes() + due_.memory_bytes() +
                    due_places_.memory_bytes() + is_changed_.memory_bytes() +
-                   in_prompt_.memory_bytes() + parts_.memory_bytes() + kOrphans * sizeof(Orphan);
+                   in_prompt_.memory_bytes() + parts_.memory_bytes() + replaced_.memory_bytes() +
+                   kOrphans * sizeof(Orphan);
   for (const EndLists& each : lists_) bytes += each.memory_bytes();
   return bytes + (own_learner_ != nullptr ? own_learner_->memory_bytes() : 0);
 }
@@ -467,7 +476,9 @@ void LearnedPolicy::set_needed(uint32_t cold, bool needed) {
 
 /// Whether `id` is a cold part whose hot part is neither in `tier` nor in a faster one. The hot
 /// part can leave before the cold part is put. The cold part is then the first to leave the tier.
+/// So is a replaced object.
 bool LearnedPolicy::stranded(Tier tier, uint32_t id) const {
+  if (replaced(id)) return true;
   if (!part(id).cold) return false;
   const std::optional<uint32_t> hot = hot_part_of(id);
   return !hot || !tree_.within(tier, *hot);

@@ -47,6 +47,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   void forgotten(uint32_t id) override;
   void used(uint32_t id, Nanos now) override;
   void reweigh(uint32_t id, float factor) override;
+  void set_replaced(uint32_t id, bool replaced) override;
   void follows(uint32_t id, uint32_t parent) override;
   void entered(Tier tier, uint32_t list, uint32_t id) override;
   void left(Tier tier, uint32_t id) override;
@@ -102,6 +103,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   void pair(uint32_t cold, uint32_t hot);
   void unpair(uint32_t id);
   void set_needed(uint32_t cold, bool needed);
+  bool replaced(uint32_t id) const { return id < replaced_.size() && replaced_[id]; }
   bool stranded(Tier tier, uint32_t id) const;
   float density_of(uint32_t id) const;
   void change(uint32_t id);
@@ -121,6 +123,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   ReuseLearner* learner_;             // that one, or another policy's
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
+  ChunkedArray<bool> replaced_;       // by id; empty until the first such object
   /// Clients that report whole prompts also copy prefixes, which arrive after their children. For
   /// other clients no orphan waits, because a block with a child is always worth a write to NVMe.
   bool gets_copies_ = false;

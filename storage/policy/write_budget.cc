@@ -31,6 +31,13 @@ double WriteBudget::left(Nanos now) const {
   return limited() ? available(now) / burst_ : 1;
 }
 
+bool WriteBudget::admits(double value, double price, Nanos now) {
+  constexpr double kForget = 1.0 / 256;
+  typical_value_ += (value - typical_value_) * (typical_value_ == 0 ? 1 : kForget);
+  const double raised = price_on_budget(price, typical_value_, left(now));
+  return left(now) > 0 && (raised == price || value > raised);
+}
+
 double price_on_budget(double price, double typical_value, double left) {
   if (left >= kNoTrouble) return price;
   if (left <= 0) return std::numeric_limits<double>::infinity();

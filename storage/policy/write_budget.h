@@ -17,6 +17,11 @@ class WriteBudget {
   void spend(uint64_t bytes, Nanos now);
   /// The balance as a share of the largest possible one: 0 to 1, or negative.
   double left(Nanos now) const;
+  /// Whether a limited budget allows the write of an object that is worth the `price` of its space.
+  /// Call it for each such object, because it learns their typical `value`.
+  bool admits(double value, double price, Nanos now);
+  /// Sets the balance to 0.
+  void exhaust() { saved_ = 0; }
 
  private:
   double available(Nanos now) const;
@@ -24,6 +29,7 @@ class WriteBudget {
   double burst_ = 0;  // largest possible balance
   double saved_ = 0;  // balance at since_
   Nanos since_{0};
+  double typical_value_ = 0;  // moving average over the candidates
 };
 
 /// The price of NVMe space while `left` of the budget is left. Down to one half it is `price`.

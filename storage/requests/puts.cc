@@ -12,6 +12,7 @@
 #include "storage/format/unit_crcs.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
+#include "storage/placement/checkpoints.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/namespace_quota.h"
 #include "storage/placement/nvme_writer.h"
@@ -509,7 +510,11 @@ void Puts::publish(const std::shared_ptr<Put>& put, const NvmeCopy* copy) {
   const uint32_t id = make_visible(put);
   if (copy != nullptr) store_.catalog->attach_nvme(id, *copy);
   store_.metrics.puts_committed.add();
-  if (copy == nullptr && store_.config.write_through) store_.write_back->write_through(id);
+  if (put->spec.retention.type == kCheckpointType) {
+    store_.checkpoints->add(id);
+  } else if (copy == nullptr && store_.config.write_through) {
+    store_.write_back->write_through(id);
+  }
   over(put);
 }
 
@@ -518,6 +523,7 @@ void Puts::answer_duplicate(const std::shared_ptr<Put>& put, uint32_t id) {
   if (!put->spec.copy) {
     store_.catalog->touch(id);
     store_.catalog->set_copy(id, false);
+    if (put->spec.retention.type != kCheckpointType) store_.checkpoints->keep(id);
   }
   link_to_prompt(put->spec, id);
   const std::shared_ptr<ArenaSpace>& space = store_.dram_copy(id);

@@ -150,6 +150,10 @@ Status StoreConfig::validate() const {
   if (scrub_period.count() > 0 && scrub_mib_per_s == 0) {
     return bad("scrub_mib_per_s", 0, "at least 1 while scrub_period is not 0");
   }
+  if (checkpoint_write_delay.count() < 0 || checkpoint_write_delay > std::chrono::hours(1)) {
+    return bad("checkpoint_write_delay_s", static_cast<uint64_t>(checkpoint_write_delay.count()),
+               "0 to 3600");
+  }
   if (uses_period.count() < 0 || uses_period > std::chrono::hours(24)) {
     return bad("uses_period_s", static_cast<uint64_t>(uses_period.count()),
                "at most 86400; 0: what was learned of uses ends with the node");

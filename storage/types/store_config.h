@@ -45,6 +45,7 @@ struct StoreConfig {
   uint32_t watermark_permille = 10;  // share of each tier that eviction keeps free; at most 20
   uint32_t promote_hits = 2;         // the NVMe read that copies an object to DRAM; 0: none
   bool write_through = true;         // memory puts are also written to NVMe
+  std::chrono::seconds checkpoint_write_delay{300};  // of that write, for kCheckpointType
   uint32_t puts_in_flight_max = 4096;
   uint32_t device_reads_in_flight_max = 64;
   uint32_t device_writes_in_flight_max = 32;

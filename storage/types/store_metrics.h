@@ -76,6 +76,7 @@ struct StoreMetrics {
   Counter budget_left_permille;                  // current share of the largest possible balance
   Counter write_batches, write_batched_objects;  // several small objects in one write to NVMe
   Counter promotions, promotions_abandoned, demotions, erases, evictions_undemoted;
+  Counter checkpoints_replaced;
   Counter promotions_unworthy, demotions_unworthy;  // not made: value below the price
   /// By tier: the value of the object that eviction would remove next
   /// (storage/policy/eviction_policy.h), times 1e18; 0 while the tier has free space. For DRAM the

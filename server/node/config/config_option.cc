@@ -79,6 +79,9 @@ std::vector<Option> nvme_options(StoreConfig* s) {
             &s->nvme_write_budget_gib_per_day, kGiB),
       boolean("forget-missing-devices", "At start, drop the objects of devices that are missing",
               &s->forget_missing_devices),
+      duration("checkpoint-write-delay-s",
+               "Delay of the write to NVMe for a window or state that a later turn may replace",
+               &s->checkpoint_write_delay),
   };
 }
 

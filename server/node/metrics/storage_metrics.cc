@@ -111,6 +111,8 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
        &m.promotions_unworthy},
       {"demotions_unworthy", "Objects not written: worth less than the NVMe price.",
        &m.demotions_unworthy},
+      {"checkpoints_replaced", "Windows and states that a later turn has replaced.",
+       &m.checkpoints_replaced},
       {"hbm_errors", "Copies to or from the GPU that failed.", &m.hbm_errors},
       {"hbm_unworthy", "Objects not copied to HBM: worth less than its price.", &m.hbm_unworthy},
       {"erases", "Objects erased by clients.", &m.erases},

@@ -323,6 +323,8 @@ Status Router::dispatch_quick(Session* session, const Message& message) {
       const Namespace* ns = session->find_namespace(request.namespace_id());
       if (ns == nullptr) return ok_status();
       context_->store->touch(ns->id, keys);
+      TERRACE_ASSIGN_OR_RETURN(const auto old, view_keys(request.replaced(), kKeysPerRequestMax));
+      context_->store->replaced(ns->id, old);
       TERRACE_ASSIGN_OR_RETURN(const auto answered, view_keys(request.answered(), 1));
       for (const ChunkKey& key : answered) {
         context_->prompts->answered(ns->id, key, request.output_tokens());
