@@ -51,13 +51,12 @@ class AdviceReport {
  public:
   AdviceReport(const AdviseArguments& arguments, const LoadedTrace& trace, const TierAdvice& advice)
       : arguments_(arguments), advice_(advice) {
-    double tokens = 0;
     for (const TraceRequest& request : trace.requests) {
-      tokens += static_cast<double>(request.input_tokens);
+      tokens_ += static_cast<double>(request.input_tokens);
       has_answers_ = has_answers_ || request.output_tokens > 0;
     }
     without_ = load_of(arguments, trace, 0);
-    with_ = load_of(arguments, trace, tokens > 0 ? advice.best.hit_tokens / tokens : 0);
+    with_ = load_of(arguments, trace, hit_share(advice.best));
   }
   Json to_json() const;
   void print() const;
@@ -68,6 +67,10 @@ class AdviceReport {
     return static_cast<uint64_t>(static_cast<double>(blocks) * arguments_.options.block_tokens *
                                  arguments_.options.saving.kv_bytes_per_token);
   }
+  double hit_share(const SizedTiers& tiers) const {
+    return tokens_ > 0 ? tiers.hit_tokens / tokens_ : 0;
+  }
+  void print_writes() const;
   Json json_of_tiers(const SizedTiers& tiers) const;
   Json json_of_engines(const EngineLoad& load) const;
   std::string engines_text(const EngineLoad& load) const;
@@ -77,6 +80,7 @@ class AdviceReport {
 
   const AdviseArguments& arguments_;
   const TierAdvice& advice_;
+  double tokens_ = 0;  // of all prompts
   EngineLoad without_;
   EngineLoad with_;
   bool has_answers_ = false;  // the trace has their lengths
@@ -86,6 +90,9 @@ Json AdviceReport::json_of_tiers(const SizedTiers& tiers) const {
   return {{"dram_bytes", bytes(tiers.dram_blocks)},
           {"nvme_bytes", bytes(tiers.nvme_blocks)},
           {"first_token_s", tiers.first_token_s},
+          {"hit_share", hit_share(tiers)},
+          {"nvme_written_bytes_per_day", static_cast<uint64_t>(tiers.nvme_bytes_per_day)},
+          {"write_budget_bytes_per_day", static_cast<uint64_t>(tiers.write_budget)},
           {"storage_per_month", tiers.storage_month},
           {"compute_per_month", tiers.compute_month}};
 }
@@ -105,7 +112,10 @@ Json AdviceReport::to_json() const {
               {"no_cache", json_of_tiers(advice_.none)},
               {"gain_per_month_of_one_more_gib",
                {{"dram", advice_.dram_gib_gain}, {"nvme", advice_.nvme_gib_gain}}},
-              {"tried", Json::array()}};
+              {"tried", Json::array()},
+              {"by_write_budget", Json::array()}};
+  for (const SizedTiers& tiers : advice_.by_budget)
+    out["by_write_budget"].push_back(json_of_tiers(tiers));
   for (const SizedTiers& tiers : advice_.tried) out["tried"].push_back(json_of_tiers(tiers));
   out["engine_memory"] = {{"with_cache", json_of_engines(with_)},
                           {"no_cache", json_of_engines(without_)},
@@ -122,6 +132,20 @@ std::string AdviceReport::engines_text(const EngineLoad& load) const {
   return human_count(needed) + (needed == 1 ? " engine" : " engines") + " (each can serve " +
          fixed(stable_requests_per_s(arguments_.engine, load.mean), 2) + " of " +
          fixed(load.requests_per_s, 2) + " requests per second)";
+}
+
+void AdviceReport::print_writes() const {
+  Table table({"write budget/day", "written to nvme/day", "drive writes/day", "hit tokens"});
+  const auto add = [&](const SizedTiers& tiers) {
+    table.add(
+        {tiers.write_budget > 0 ? human_bytes(static_cast<uint64_t>(tiers.write_budget)) : "none",
+         human_bytes(static_cast<uint64_t>(tiers.nvme_bytes_per_day)),
+         fixed(tiers.nvme_bytes_per_day / static_cast<double>(bytes(tiers.nvme_blocks)), 1),
+         fixed(100 * hit_share(tiers), 1) + "%"});
+  };
+  if (advice_.best.write_budget > 0) add(advice_.best);
+  std::ranges::for_each(advice_.by_budget, add);
+  std::printf("\nWear of nvme with the advised sizes:\n%s", table.text().c_str());
 }
 
 void AdviceReport::print() const {
@@ -142,6 +166,7 @@ void AdviceReport::print() const {
     std::printf("\nNo size reaches the goal of %s s. This is the cheapest that reaches %s s.\n",
                 fixed(arguments_.options.goal_s, 3).c_str(), fixed(advice_.goal_s, 3).c_str());
   }
+  if (!advice_.by_budget.empty()) print_writes();
   std::printf("\nOne more GiB, saved per month after its price: dram %s, nvme %s\n",
               fixed(advice_.dram_gib_gain, 2).c_str(), fixed(advice_.nvme_gib_gain, 2).c_str());
   std::printf("KV memory of the engines: %s\n  without a cache: %s\n", engines_text(with_).c_str(),
@@ -233,11 +258,15 @@ void add_advise(Command app, Invocation* invocation) {
   command.add_option("--policy", &arguments->policy, "Eviction policy of the nodes").show_default();
   command.add_option("--form", &arguments->form, "How engines store KV: plain, exact or hot")
       .show_default();
+  command
+      .add_size("--write-budget", &arguments->options.write_budget,
+                "Bytes that all nodes together may write to nvme in a day. 0: no limit")
+      .range(0.0, 1e18);
   add_prices(command, &arguments->options.prices);
   add_engine(command, arguments.get());
   command.footer(
       examples("  terrace advise --trace generated --goal 2s\n"
-               "  terrace advise --trace conversation.jsonl.gz --goal 800ms\n"
+               "  terrace advise --trace conversation.jsonl.gz --goal 800ms --write-budget 20TiB\n"
                "  terrace advise --trace agents.kvt --dram-price 3.5 --nvme-price 0.1 --json\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {

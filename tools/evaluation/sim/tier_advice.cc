@@ -15,7 +15,9 @@ constexpr double kNvmeShares[] = {0, 0.03, 0.1, 0.3, 1};
 constexpr double kFiner = 1.8;  // about the square root of the step from one share to the next
 constexpr double kOneMore = 1.25;
 constexpr double kNearlyShortest = 1.05;
-constexpr double kSecondsPerMonth = 30 * 24 * 3600.0;
+constexpr double kBudgetShares[] = {0.5, 0.25, 0.125};
+constexpr double kDaysPerMonth = 30;
+constexpr double kSecondsPerMonth = kDaysPerMonth * 24 * 3600.0;
 constexpr double kGib = 1 << 30;
 
 using Sizes = std::pair<uint64_t, uint64_t>;  // blocks of DRAM, of NVMe
@@ -28,7 +30,7 @@ class Advisor {
     months_ = std::max(std::chrono::duration<double>(span).count(), 1.0) / kSecondsPerMonth;
   }
 
-  SizedTiers simulate(const Sizes& sizes) const;
+  SizedTiers simulate(const Sizes& sizes, double write_budget) const;
   std::vector<SizedTiers> simulate(const std::vector<Sizes>& all,
                                    const std::function<void(size_t)>& progress) const;
   std::vector<Sizes> coarse() const;
@@ -50,8 +52,9 @@ class Advisor {
   double months_ = 0;
 };
 
-SizedTiers Advisor::simulate(const Sizes& sizes) const {
-  SizedTiers out{.dram_blocks = sizes.first, .nvme_blocks = sizes.second};
+SizedTiers Advisor::simulate(const Sizes& sizes, double write_budget) const {
+  SizedTiers out{
+      .dram_blocks = sizes.first, .nvme_blocks = sizes.second, .write_budget = write_budget};
   std::vector<double> times;
   times.reserve(requests_.size());
   TierSimOptions options;
@@ -59,6 +62,7 @@ SizedTiers Advisor::simulate(const Sizes& sizes) const {
   options.nvme_blocks = sizes.second;
   options.block_tokens = options_.block_tokens;
   options.saving = options_.saving;
+  options.nvme_bytes_per_day = static_cast<uint64_t>(std::ceil(write_budget));
   options.on_lookup = [&times, &out](const SimulatedLookup& found) {
     times.push_back(found.prefill_s);
     out.hit_tokens += found.hit_tokens;
@@ -74,6 +78,8 @@ SizedTiers Advisor::simulate(const Sizes& sizes) const {
       gib(sizes.first) * prices.dram_gib_month + gib(sizes.second) * prices.nvme_gib_month;
   const double busy_s = sim.counts().recompute_s - sim.counts().saved_s;
   out.compute_month = busy_s / 3600 * prices.compute_hour / months_;
+  const uint64_t written = sim.counts().writes[static_cast<size_t>(Tier::nvme)];
+  out.nvme_bytes_per_day = gib(written) * kGib / (months_ * kDaysPerMonth);
   return out;
 }
 
@@ -83,14 +89,14 @@ std::vector<SizedTiers> Advisor::simulate(const std::vector<Sizes>& all,
   std::atomic<size_t> next = 0, done = 0;
   const auto work = [&] {
     for (size_t i = next++; i < all.size(); i = next++) {
-      out[i] = simulate(all[i]);
+      out[i] = simulate(all[i], options_.write_budget);
       ++done;
     }
   };
   std::vector<std::thread> threads;
   for (unsigned i = 1; i < options_.threads; ++i) threads.emplace_back(work);
   for (size_t i = next++; i < all.size(); i = next++) {
-    out[i] = simulate(all[i]);
+    out[i] = simulate(all[i], options_.write_budget);
     if (progress) progress(++done);
   }
   for (std::thread& thread : threads) thread.join();
@@ -151,7 +157,7 @@ TierAdvice advise_tiers(std::span<const TraceRequest> requests, const AdviceOpti
   const Advisor advisor(requests, options);
   TierAdvice advice;
   std::vector<Sizes> sizes = advisor.coarse();
-  const size_t all = sizes.size() + 8 + 2 + 1;
+  const size_t all = sizes.size() + 8 + 2 + 1 + std::size(kBudgetShares);
   size_t before = 0;
   const auto simulate = [&](const std::vector<Sizes>& some) {
     std::vector<SizedTiers> found = advisor.simulate(some, [&](size_t done) {
@@ -173,6 +179,14 @@ TierAdvice advise_tiers(std::span<const TraceRequest> requests, const AdviceOpti
   const double nvme = advisor.gib(more[1].nvme_blocks - advice.best.nvme_blocks);
   advice.dram_gib_gain = (advice.best.total_month() - more[0].total_month()) / dram;
   advice.nvme_gib_gain = (advice.best.total_month() - more[1].total_month()) / nvme;
+  if (advice.best.nvme_blocks == 0) return advice;
+  const Sizes best{advice.best.dram_blocks, advice.best.nvme_blocks};
+  advice.by_budget = {options.write_budget == 0 ? advice.best : advisor.simulate(best, 0)};
+  for (const double share : kBudgetShares) {
+    const double budget = share * advice.by_budget[0].nvme_bytes_per_day;
+    advice.by_budget.push_back(advisor.simulate(best, budget));
+    if (progress) progress(++before, all);
+  }
   return advice;
 }
 }  // namespace terrace

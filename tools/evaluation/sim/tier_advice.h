@@ -25,16 +25,19 @@ struct AdviceOptions {
   uint32_t block_tokens = 512;
   SavingModel saving;
   unsigned threads = 1;
+  double write_budget = 0;  // bytes that all nodes may write to NVMe in a day; 0: no limit
 };
 
 /// What one pair of sizes gives.
 struct SizedTiers {
   uint64_t dram_blocks = 0;
   uint64_t nvme_blocks = 0;
-  double first_token_s = 0;  // at the percentile
-  double storage_month = 0;  // price of the tiers
-  double compute_month = 0;  // price of the engines' time for prompts
-  double hit_tokens = 0;     // of all requests, from the tiers
+  double first_token_s = 0;       // at the percentile
+  double storage_month = 0;       // price of the tiers
+  double compute_month = 0;       // price of the engines' time for prompts
+  double hit_tokens = 0;          // of all requests, from the tiers
+  double write_budget = 0;        // as in AdviceOptions
+  double nvme_bytes_per_day = 0;  // written
   double total_month() const { return storage_month + compute_month; }
 };
 
@@ -47,6 +50,9 @@ struct TierAdvice {
   /// What one more GiB than `best` saves in a month, beyond its price.
   double dram_gib_gain = 0;
   double nvme_gib_gain = 0;
+  /// The sizes of `best` without a write budget, and with a half, a quarter and an eighth of the
+  /// writes that they then make. Empty: `best` has no NVMe.
+  std::vector<SizedTiers> by_budget;
 };
 
 /// `requests`: in order of time, at least one with a block. `progress` is called by the caller's

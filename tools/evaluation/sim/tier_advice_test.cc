@@ -46,6 +46,33 @@ TEST(TierAdvice, a_goal_out_of_reach_becomes_nearly_the_shortest_time) {
   }
 }
 
+TEST(TierAdvice, counts_writes_by_the_day_and_keeps_to_a_budget) {
+  std::vector<TraceRequest> requests(401);  // half a day, in which 100 blocks come in turn
+  for (size_t i = 0; i < requests.size(); ++i) {
+    requests[i].time = std::chrono::hours(1000) + seconds(108 * i);
+    requests[i].input_tokens = 512;
+    requests[i].block_ids = {i % 100};
+  }
+  AdviceOptions options;
+  options.prices = {1e3, 0, 1};
+  options.goal_s = 100;
+  const double block = 512 * options.saving.kv_bytes_per_token;
+  const TierAdvice advice = advise_tiers(requests, options);
+  EXPECT_NEAR(advice.best.nvme_bytes_per_day / block, 200, 1e-6);
+  EXPECT_EQ(advice.best.hit_tokens, 301 * 512);
+  ASSERT_EQ(advice.by_budget.size(), 4u);
+  for (size_t i = 1; i < 4; ++i) {
+    const SizedTiers& its = advice.by_budget[i];
+    EXPECT_NEAR(its.write_budget / block, 200 >> i, 1e-6);
+    EXPECT_LE(its.nvme_bytes_per_day, its.write_budget + 2 * block);
+    EXPECT_GT(its.nvme_bytes_per_day, its.write_budget / 2);
+    EXPECT_LT(its.hit_tokens, advice.by_budget[i - 1].hit_tokens);
+  }
+  options.write_budget = 50 * block;
+  for (const SizedTiers& its : advise_tiers(requests, options).tried)
+    EXPECT_LE(its.nvme_bytes_per_day, 52 * block);
+}
+
 TEST(TierAdvice, follows_the_prices) {
   const TierAdvice dear = advice_for(100, {1e6, 1e6, 1});
   const TierAdvice cheap = advice_for(100, {1e-6, 1e-6, 1e3});

@@ -5,6 +5,7 @@
 #include <unordered_set>
 
 #include "storage/index/index.h"
+#include "storage/policy/write_budget.h"
 
 namespace terrace {
 
@@ -48,6 +49,9 @@ class TierSim::Core {
   void tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids);
   double tokens_of(const TraceRequest& request, size_t place) const;
   double position_of(size_t place) const;
+  uint64_t block_bytes() const {
+    return static_cast<uint64_t>(options_.block_tokens * options_.saving.kv_bytes_per_token);
+  }
   uint32_t id_of(uint64_t block);
   void store(uint32_t id, const TraceRequest& request, size_t place);
   void use(uint32_t id);
@@ -64,6 +68,7 @@ class TierSim::Core {
   const std::unique_ptr<EvictionPolicy> policy_;
   const TierSimOptions options_;
   Nanos now_{0};
+  WriteBudget budget_{0, now_};
   std::unordered_map<uint64_t, uint32_t> ids_;
   std::vector<Block> blocks_;
   std::array<Victims, kTierCount> victims_;
@@ -128,7 +133,10 @@ void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<u
 
 void TierSim::Core::request(const TraceRequest& request) {
   now_ = std::max(now_, request.time);
-  ++counts.requests;
+  if (counts.requests++ == 0) {
+    budget_ = WriteBudget(options_.nvme_bytes_per_day, now_);
+    budget_.exhaust();
+  }
   counts.references += request.block_ids.size();
   std::vector<uint32_t> ids;
   for (const uint64_t block : request.block_ids) ids.push_back(id_of(block));
@@ -154,7 +162,7 @@ void TierSim::Core::request(const TraceRequest& request) {
 void TierSim::Core::store(uint32_t id, const TraceRequest& request, size_t place) {
   ObjectWorth worth;
   worth.name = name_of(id);
-  worth.bytes = static_cast<uint64_t>(options_.block_tokens * options_.saving.kv_bytes_per_token);
+  worth.bytes = block_bytes();
   worth.recompute_s = options_.saving.recompute_s(position_of(place), tokens_of(request, place));
   policy_->known(id, worth, now_);
   if (full(Tier::dram) && !make_room(Tier::dram)) return policy_->forgotten(id);
@@ -177,9 +185,15 @@ bool TierSim::Core::full(Tier tier) const {
 }
 
 bool TierSim::Core::worth_it(uint32_t id, Tier tier) {
-  if (!full(tier)) return true;
-  const uint32_t other = victim(tier);
-  return other != kNoEntry && policy_->worth(id, tier, policy_->value(other, now_), now_);
+  double price = 0;
+  if (full(tier)) {
+    const uint32_t other = victim(tier);
+    if (other == kNoEntry) return false;
+    price = policy_->value(other, now_);
+    if (!policy_->worth(id, tier, price, now_)) return false;
+  }
+  if (tier != Tier::nvme || !budget_.limited()) return true;
+  return budget_.admits(policy_->value(id, now_), price, now_);
 }
 
 uint32_t TierSim::Core::victim(Tier tier) {
@@ -218,6 +232,7 @@ void TierSim::Core::enter(Tier tier, uint32_t id) {
   policy_->entered(tier, kList, id);
   (tier == Tier::dram ? blocks_[id].dram : blocks_[id].nvme) = true;
   if (tier == Tier::dram) blocks_[id].nvme_hits = 0;
+  if (tier == Tier::nvme && budget_.limited()) budget_.spend(block_bytes(), now_);
   ++counts.writes[static_cast<size_t>(tier)];
 }
 

@@ -38,6 +38,9 @@ struct TierSimOptions {
   uint32_t promote_hits = 1;  // hits on NVMe before a block is promoted to DRAM
   SavingModel saving;
   std::function<void(const SimulatedLookup&)> on_lookup{};  // optional; of each request, in order
+  /// The nodes' write budget; 0: none. Its balance begins at 0, so that a short trace cannot write
+  /// more than its share of a day.
+  uint64_t nvme_bytes_per_day = 0;
 };
 
 struct TierSimCounts {
