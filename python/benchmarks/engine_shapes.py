@@ -29,9 +29,9 @@ from terrace.engines.engine_store import Contents, EngineStore, Memory
 from terrace.engines.options import Options, read_options
 from terrace.engines.page_runs import PageRuns
 from terrace.engines.runs import RUN_TOKENS, blocks_per_run
+from terrace.engines.vllm_connector.group_cache import Shard
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
-from terrace.engines.vllm_connector.worker_setup import GroupCache
 
 KIB, MIB = 1 << 10, 1 << 20
 STEP_BYTES = 256 * MIB  # of one save: what a step of 2,048 tokens of the 8B model computes
@@ -50,6 +50,7 @@ class Group:
     plane_bytes: int  # of one block of one layer, K and V together
     block_tokens: int = 16
     window: int = sys.maxsize  # a prompt needs only so many last tokens
+    shards: int = 1  # groups of heads
 
     def blocks(self, tokens: int) -> int:
         return min(tokens, self.window) // self.block_tokens
@@ -57,7 +58,9 @@ class Group:
     @property
     def run_blocks(self) -> int:
         tokens = RUN_TOKENS if self.window == sys.maxsize else 0
-        return blocks_per_run(tokens, self.block_tokens, self.layers * self.plane_bytes)
+        return blocks_per_run(
+            tokens, self.block_tokens, self.layers * self.plane_bytes // self.shards
+        )
 
 
 LARGE = "large chunks"
@@ -68,6 +71,15 @@ SHAPES = {
     "MLA": [Group(61, 72 * KIB, block_tokens=64)],  # DeepSeek-V3: 576 values for each token
     "hybrid": [Group(18, 32 * KIB), Group(18, 32 * KIB, window=128)],  # gpt-oss-120b
 }
+# With --head-groups: Llama 3.1 8B in vLLM's blocks, by the heads of one rank.
+BY_HEADS = {
+    f"{heads} heads{'' if shards == 1 else ' in groups'}": [
+        Group(32, heads * 32 * KIB, 64, shards=shards)
+    ]
+    for heads in (8, 2)
+    for shards in (1, heads)
+}
+HEAD_GROUPS_RATIO_MIN = 0.95
 FILLER_TOKENS = NVME_DRAM_BYTES // (32 * MIB) * 512  # of large chunks
 
 
@@ -105,30 +117,34 @@ class PoolCalls:
         self._client = client
         self._groups = []
         for number, cache in enumerate(prompt.caches):
-            layers = {str(i): layer for i, layer in enumerate(cache)}
-            layout = GroupLayout.of(list(layers), layers, cache.shape[1])
-            fingerprint = terrace.Fingerprint(model_id=name, **layout.geometry(512))
-            stored = StoredGroup(number, f"{name}-{number}".replace(" ", "-"), fingerprint, 0)
-            size, namespace = sum(layout.plane_bytes), stored.open(client)
-            if (run := prompt.groups[number].run_blocks) > 1:
-                namespace.open_runs(run)
-            self._groups.append(
-                GroupCache(stored, layout, namespace, layout.pool(), size, True, "exact", (0, 1))
-            )
+            shards, group = [], prompt.groups[number]
+            for shard, heads in enumerate(cache.chunk(group.shards, 2)):
+                layers = {str(i): layer for i, layer in enumerate(heads)}
+                layout = GroupLayout.of(list(layers), layers, cache.shape[1])
+                model = terrace.Fingerprint(model_id=name, **layout.geometry(512))
+                stored = StoredGroup(number, f"{name}-{number}".replace(" ", "-"), model, shard)
+                shards.append(Shard(stored, layout, stored.open(client), layout.pool(), "exact"))
+                if group.run_blocks > 1:
+                    shards[-1].namespace.open_runs(group.run_blocks)
+            self._groups.append(shards)
+
+    def _batches(self, blocks: GroupBlocks) -> list[terrace.Blocks]:
+        return [shard.batch(blocks, Subject(), None) for shard in self._groups[blocks.group]]
 
     def save(self, blocks: GroupBlocks, durability: str) -> Callable[[], bool]:
-        batch = self._groups[blocks.group].batch(blocks, Subject(), None)
-        save = self._client.save_blocks([batch], durability=durability, deadline=DEADLINE)
+        save = self._client.save_blocks(
+            self._batches(blocks), durability=durability, deadline=DEADLINE
+        )
         return lambda: save.wait().ok
 
     def load(self, prompt: list[GroupBlocks], tier: str) -> bool:
-        batches = [self._groups[each.group].batch(each, Subject(), None) for each in prompt]
+        batches = [batch for each in prompt for batch in self._batches(each)]
         result = self._client.load_blocks(batches, deadline=DEADLINE).wait()
         return not any(result.codes) and result.tier_bytes[tier] >= 0.99 * result.bytes
 
     def erase(self, blocks: GroupBlocks) -> None:
-        cache = self._groups[blocks.group]
-        keys = cache.batch(blocks, Subject(), None).keys
+        cache = self._groups[blocks.group][0]
+        keys = b"".join(batch.keys for batch in self._batches(blocks))
         for first in range(0, len(keys), 512 * 32):
             for namespace in filter(None, (cache.namespace, cache.namespace.runs)):
                 namespace.erase(keys[first : first + 512 * 32]).wait()
@@ -257,7 +273,8 @@ def node_for(tier: str, stored_bytes: int, directory: str) -> Iterator[str]:
 
 def measure(path: str, endpoint: str, memory: torch.Tensor, options: Any) -> dict[str, Prompt]:
     caller, transport, tier, *_ = f"{path}-dram".split("-")
-    prompts = {name: Prompt(groups, options.tokens, memory) for name, groups in SHAPES.items()}
+    shapes = BY_HEADS if options.head_groups else SHAPES
+    prompts = {name: Prompt(groups, options.tokens, memory) for name, groups in shapes.items()}
     filler = Prompt(SHAPES[LARGE], FILLER_TOKENS, memory)
     given = read_options({"endpoints": endpoint, "data_path": transport, "load_deadline": DEADLINE})
     device = {"test": "test:0", "cpu": "cpu"}.get(caller)
@@ -295,6 +312,14 @@ def add_results(report: Report, path: str, prompts: dict[str, Prompt]) -> None:
     report.figures[f"{path}: library, µs per block"] = statistics.median(most.library_us)
 
 
+def compare_head_groups(report: Report, path: str, prompts: dict[str, Prompt]) -> None:
+    for name in list(prompts)[::2]:
+        for verb, whole in prompts[name].rates.items():
+            report.figures[f"{path}: {verb} of {name}, GB/s"] = statistics.median(whole)
+            ratio = Report.ratio(prompts[f"{name} in groups"].rates[verb], whole)
+            report.at_least(f"{path}: {verb} of {name} in groups", ratio, HEAD_GROUPS_RATIO_MIN)
+
+
 def main(options: argparse.Namespace) -> Report:
     if options.tokens < SHAPES[LARGE][0].block_tokens:
         raise Unmeasurable(f"--tokens {options.tokens}: a large chunk has 512")
@@ -302,7 +327,9 @@ def main(options: argparse.Namespace) -> Report:
     largest = max(bytes_of(groups, options.tokens) for groups in SHAPES.values())
     memory = torch.empty(max(largest, NVME_DRAM_BYTES), dtype=torch.uint8)
     number_words(memory, compare=False)
-    report = Report()
+    report, add = Report(), compare_head_groups if options.head_groups else add_results
+    if options.head_groups:
+        options.paths = [path for path in options.paths if not path.startswith("host")]
     for tier in ("dram", "nvme"):
         paths = [path for path in options.paths if path.endswith("nvme") == (tier == "nvme")]
         if not paths:
@@ -310,13 +337,18 @@ def main(options: argparse.Namespace) -> Report:
         with node_for(tier, largest, options.directory) as endpoint:
             for path in paths:
                 print(f"engine_shapes: {path}", file=sys.stderr)
-                add_results(report, path, measure(path, endpoint, memory, options))
+                add(report, path, measure(path, endpoint, memory, options))
     return report
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--paths", nargs="+", choices=PATHS, default=PATHS, metavar="PATH", help="%(choices)s"
+    )
+    parser.add_argument(
+        "--head-groups",
+        action="store_true",
+        help="compare an object for each head with one for each rank",
     )
     parser.add_argument("--tokens", type=positive, default=32_000, help="of the prompt")
     parser.add_argument("--directory", default="/var/tmp", help="on the disk to measure")

@@ -4,6 +4,7 @@ speeds: computing all, loading all, and both at once. Some splits meet a node th
 frozen at a random moment. A node's limit on a tenant's traffic is the link.
 
 $(tools/engine-environment) python/benchmarks/split_loads.py [sweep] [inputs]
+$(tools/engine-environment vllm) python/benchmarks/split_loads.py kinds --tokens 4096
 
 Exit codes: 0 done; 1 a target was missed, or the run failed."""
 
@@ -38,6 +39,7 @@ from vllm_rig import (
 from terrace.engines.features import CACHE
 
 LINKS = (0.02, 0.1, 0.3, 1, 3, 10)  # time to load a prompt, in times to compute it
+KINDS = ("windows", "mla", "fp8", "eagle", "lora")
 ROUNDING = 1e-3  # of log-probabilities in float32
 WATCHED = list(range(100, 200))  # tokens
 
@@ -45,15 +47,20 @@ WATCHED = list(range(100, 200))  # tokens
 class Bench:
     """One engine, one node, and one stored prompt."""
 
-    def __init__(self, engine: Any, node: LocalNode, config: pathlib.Path, tokens: int) -> None:
-        self.engine, self.node, self._config = engine, node, config
+    def __init__(
+        self, engine: Any, node: LocalNode, config: pathlib.Path, tokens: int, lora: Any
+    ) -> None:
+        self.engine, self.node, self._config, self._lora = engine, node, config, lora
         ask(engine, [5], only=[])
         self._side = scheduler_of(engine).connector._scheduler
         for seed in range(2):  # the connector measures the engine
             self.tokens = random.Random(seed).choices(range(200, 300), k=tokens + 1)
-            self._expected = ask(engine, self.tokens, only=WATCHED)
+            self._expected = ask(engine, self.tokens, only=WATCHED, lora=self._lora)
             settle(engine)
-        self.bytes = tokens // 32 * worker_side()._caches.groups[0].block_bytes
+        groups, blocks = worker_side()._caches.groups, tokens // 32
+        self.bytes = sum(
+            (rule.trailing or blocks) * groups[rule.group].block_bytes for rule in self._side._rules
+        )
         self.error = 0.0  # the largest of a log-probability
 
     def set_link(self, seconds: float) -> None:
@@ -80,7 +87,7 @@ class Bench:
         self._side._lookups._silent = False
 
     def split(self) -> float:
-        reply = ask(self.engine, self.tokens, only=WATCHED)
+        reply = ask(self.engine, self.tokens, only=WATCHED, lora=self._lora)
         apart = (reply.log_probabilities - self._expected.log_probabilities)[WATCHED]
         self.error = max(self.error, float(apart.abs().max()))
         return float(reply.seconds)
@@ -127,7 +134,9 @@ def changed(options: object, **values: object) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def bench_of(model: str, tokens: int, **options: object) -> Iterator[Bench]:
+def bench_of(
+    model: str, tokens: int, of_vllm: Any = (), lora: Any = None, **options: object
+) -> Iterator[Bench]:
     with tempfile.TemporaryDirectory() as folder:
         config = pathlib.Path(folder, "node.toml")
         config.write_text("")
@@ -136,9 +145,9 @@ def bench_of(model: str, tokens: int, **options: object) -> Iterator[Bench]:
         arguments = {"max_model_len": 2 * tokens, "kv_cache_memory_bytes": 512 << 20}
         with (
             LocalNode(*sizes, "--config", str(config), "--data-directory", folder) as node,
-            engine_on(node, model, defaults | options, **arguments) as engine,
+            engine_on(node, model, defaults | options, **arguments | dict(of_vllm)) as engine,
         ):
-            yield Bench(engine, node, config, tokens)
+            yield Bench(engine, node, config, tokens, lora)
 
 
 def sweep(options: argparse.Namespace, targets: Targets) -> None:
@@ -212,19 +221,66 @@ def inputs(options: argparse.Namespace, targets: Targets) -> None:
             targets.check("largest error of a log-probability", bench.error, most=ROUNDING)
 
 
+def kind_of(name: str, folder: str, tokens: int) -> tuple[str, dict[str, Any], Any]:
+    """A random model with wide feed-forward layers, vLLM's arguments, and an adapter."""
+    from families.models import write_family
+    from vllm.lora.request import LoRARequest
+    from vllm_models import write_adapter, write_eagle
+
+    llama = {"num_hidden_layers": 4, "num_key_value_heads": 2}
+    family, sizes = {
+        "windows": ("Gemma 3", {"sliding_window": tokens // 16, "num_key_value_heads": 4}),
+        "mla": ("DeepSeek V3", {"first_k_dense_replace": 2}),
+        "fp8": ("Llama", llama | {"head_dim": 128}),
+    }.get(name, ("Llama", llama))
+    sizes |= {"intermediate_size": 4096, "max_position_embeddings": 2 * tokens}
+    model = write_family(f"{folder}/model", family, **sizes)
+    arguments: dict[str, Any] = {"max_num_batched_tokens": 512, "max_model_len": tokens + 64}
+    lora = None
+    if name == "fp8":
+        arguments["kv_cache_dtype"] = "fp8"
+    elif name == "eagle":
+        arguments["speculative_config"] = write_eagle(f"{folder}/draft", positions=2 * tokens)
+    elif name == "lora":
+        arguments |= {"enable_lora": True, "max_lora_rank": 8}
+        lora = LoRARequest("one", 1, write_adapter(pathlib.Path(folder, "adapter"), seed=1))
+    return model, arguments, lora
+
+
+def kinds(options: argparse.Namespace, targets: Targets) -> None:
+    """Each kind of engine over a link that is as slow as computing."""
+    for name in options.kinds:
+        with tempfile.TemporaryDirectory() as folder:
+            model, arguments, lora = kind_of(name, folder, options.tokens)
+            with bench_of(model, options.tokens, arguments, lora, layer_inputs=False) as bench:
+                usual = statistics.median(bench.computed() for _ in range(3))
+                bench.set_link(usual)
+                bench.set_link(usual * usual / bench.loaded())
+                # The node charges the last fetch of a load to the next one, unless time passes.
+                ways = (bench.computed, bench.loaded, bench.computed, bench.split)
+                rows = [[way() for way in ways][1:] for _ in range(options.rounds)]
+        loaded, computed, split = map(statistics.median, zip(*rows, strict=True))
+        print(
+            f"{name}: computed {computed:.2f} s, loaded {loaded:.2f} s, both {split:.2f} s; "
+            f"log-probabilities differ by {bench.error:.1g}"
+        )
+        targets.check(f"{name}: speed-up", min(computed, loaded) / split, least=1.4)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("parts", nargs="*", default=["sweep", "inputs"])
     parser.add_argument("--model", default=MODEL)
+    parser.add_argument("--kinds", nargs="+", choices=KINDS, default=KINDS)
     parser.add_argument("--tokens", type=int, default=1024)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--faults", type=int, default=2, help="of each kind on each link")
     parser.add_argument("--seed", type=int, default=1)
     options, targets = parser.parse_args(), Targets()
     for part in options.parts:
-        {"sweep": sweep, "inputs": inputs}[part](options, targets)
+        {"sweep": sweep, "inputs": inputs, "kinds": kinds}[part](options, targets)
     return int(targets.missed > 0)
 
 

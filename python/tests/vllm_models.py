@@ -52,7 +52,7 @@ def write_model_with_tokenizer(folder, kv_heads=2):
     return write_model(folder, kv_heads=kv_heads)
 
 
-def write_eagle(folder, kv_heads=2):
+def write_eagle(folder, kv_heads=2, positions=4096):
     """A draft model for write_model(), with the embeddings of its target."""
     import torch
     from safetensors.torch import save_file
@@ -60,12 +60,28 @@ def write_eagle(folder, kv_heads=2):
 
     torch.manual_seed(2)
     config = LlamaConfig(**SIZES, num_hidden_layers=1, num_key_value_heads=kv_heads, head_dim=32)
-    config.architectures = ["LlamaForCausalLM"]
+    config.architectures, config.max_position_embeddings = ["LlamaForCausalLM"], positions
     config.save_pretrained(folder)
     weights = LlamaModel(config).state_dict().items()
     own = {name: each for name, each in weights if "layers" in name and "input_l" not in name}
     save_file(own | {"fc.weight": 0.1 * torch.randn(128, 256)}, f"{folder}/model.safetensors")
     return eagle_of(folder)
+
+
+def write_eagle3(folder):
+    """As write_eagle(). It takes the states of three layers, and its attention also the token."""
+    import torch
+    from safetensors.torch import load_file, save_file
+
+    write_eagle(folder)
+    weights = load_file(f"{folder}/model.safetensors")
+    for name in (f"layers.0.self_attn.{each}_proj.weight" for each in "qkv"):
+        weights[name] = 0.1 * torch.randn(len(weights[name]), 256)
+    for name in ("layers.0.input_layernorm", "layers.0.hidden_norm", "norm"):
+        weights[f"{name}.weight"] = torch.ones(128)
+    weights |= {"fc.weight": 0.1 * torch.randn(128, 384), "lm_head.weight": torch.randn(320, 128)}
+    save_file({name: each.clone() for name, each in weights.items()}, f"{folder}/model.safetensors")
+    return eagle_of(folder) | {"method": "eagle3"}
 
 
 def eagle_of(folder):

@@ -35,7 +35,7 @@ def sampling(params=None, **more):
     return SamplingParams(extra_args={"kv_transfer_params": params} if params else None, **settings)
 
 
-def ask(engine, tokens, params=None, *, keep_cache=False, salt=None, only=None):
+def ask(engine, tokens, params=None, *, keep_cache=False, salt=None, only=None, lora=None):
     """`only`: the tokens whose log-probabilities are wanted. For all, the engine needs
     max_logprobs=-1."""
     if not keep_cache:
@@ -43,7 +43,7 @@ def ask(engine, tokens, params=None, *, keep_cache=False, salt=None, only=None):
     prompt = {"prompt_token_ids": list(tokens)} | ({"cache_salt": salt} if salt else {})
     wanted = {"logprobs": -1} if only is None else {"logprob_token_ids": only} if only else {}
     how, began = sampling(params, **wanted), time.monotonic()
-    (output,) = engine.llm.generate([prompt], how, use_tqdm=False)
+    (output,) = engine.llm.generate([prompt], how, use_tqdm=False, lora_request=lora)
     seconds = time.monotonic() - began
     first = output.outputs[0].logprobs[0] if wanted else {}
     values = torch.zeros(max(first, default=0) + 1)

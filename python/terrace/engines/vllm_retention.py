@@ -4,30 +4,63 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from typing import Any
 
 import terrace
+from terrace.engines.vllm_internals.scheduler import Request
 from terrace.engines.warnings import Warnings
 from terrace.retention import SESSION_BYTES_MAX, is_tag
 
 
-def retention_of(params: object, warnings: Warnings) -> terrace.Retention | None:
+@dataclass(frozen=True)
+class Hints:
+    retention: terrace.Retention | None = None
+    saves: bool = True
+
+
+_NO_HINTS = Hints()
+
+
+def hints_of(params: object, request: Request | None, warnings: Warnings) -> Hints:
+    """Reads vLLM's session_id and kv_hints. The fields of retention_of() come before them."""
+    if request is None or not request.has_hints:
+        return _NO_HINTS if params is None else Hints(retention_of(params, warnings))
+    retained, saves = set(), True
+    for action, payload in request.hints():
+        lease = str(payload.get("lease_id") or request.session_id)
+        if action == "cpu.retain":
+            retained.add(lease)
+        elif action == "cpu.release":
+            retained.discard(lease)
+        elif action == "cpu.invalidate" and payload.get("scope") == "request":
+            saves = False
+        else:
+            warnings.log(
+                f"the action {action!r:.80} of kv_hints is ignored; Terrace follows cpu.retain, "
+                'cpu.release, and cpu.invalidate with the scope "request"'
+            )
+    defaults = {"session": request.session_id, "priority": "high" if retained else ""}
+    return Hints(retention_of(params, warnings, **{k: v for k, v in defaults.items() if v}), saves)
+
+
+def retention_of(params: object, warnings: Warnings, **defaults: str) -> terrace.Retention | None:
     """Reads `"kv_transfer_params": {"terrace": {...}}`. Wrong values are logged and ignored,
     because they must not fail the request."""
     given = params.get("terrace") if isinstance(params, Mapping) else None
     try:
-        return None if given is None else _read(given)
+        if given is not None:
+            return _read(given, defaults)
     except ValueError as error:
         warnings.log(f'"terrace" in kv_transfer_params is ignored: {error}')
-        return None
+    return _read({}, defaults) if defaults else None
 
 
-def _read(given: object) -> terrace.Retention:
+def _read(given: object, defaults: dict[str, Any]) -> terrace.Retention:
     names = [each.name for each in fields(terrace.Retention)]
     if not isinstance(given, Mapping) or not given.keys() <= set(names):
         raise ValueError(f"{given!r:.200} is not an object with some of {', '.join(names)}")
-    values: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
+    values = defaults | {name: value for name, value in given.items() if value is not None}
     session = str(values.get("session", ""))
     if not is_tag(session, SESSION_BYTES_MAX):  # such as a UUID; only equality matters
         session = hashlib.sha256(session.encode(errors="replace")).hexdigest()[:SESSION_BYTES_MAX]

@@ -24,10 +24,10 @@ from terrace.engines.identity.checkpoint import UnknownCheckpoint, adapter_diges
 from terrace.engines.identity.settings import ignored_options
 from terrace.engines.options import Options, read_options
 from terrace.engines.prompts import Prompt, has_several_nodes
-from terrace.engines.vllm_internals import identity
+from terrace.engines.vllm_internals import identity, needs
 from terrace.engines.vllm_internals import tier as vllm
 from terrace.engines.vllm_internals.scheduler import Request
-from terrace.engines.vllm_retention import retention_of
+from terrace.engines.vllm_retention import Hints, hints_of
 from terrace.engines.warnings import Warnings
 
 _LAST_FORMER_RELEASE = (0, 35)  # of vLLM, with which a tier stored under the former identity
@@ -36,7 +36,7 @@ _LAST_FORMER_RELEASE = (0, 35)  # of vLLM, with which a tier stored under the fo
 @dataclass(eq=False)
 class _Request:
     adapter: str = ""  # a digest of its LoRA adapter
-    retention: terrace.Retention | None = None
+    hints: Hints = field(default_factory=Hints)
     theirs: Request | None = None
     former: set[bytes] = field(default_factory=set)  # names found only under the former identity
     found: dict[bytes, bool | None] = field(default_factory=dict)  # by name; None: not known yet
@@ -66,12 +66,18 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         try:
             self._engine = engine = vllm.Offloading(self, arguments, features)
             described = _describe(engine, ignored)
+            if not engine.is_equal_for_all_sizes:
+                why = (
+                    'vLLM needs "canonical_layout": true, and a model for which it has that layout'
+                )
+                features.turn_off(why, needs.SIZES, chosen=True)
         except Exception as error:
             features.turn_off(Refusal.text_of(error), CACHE)
         self._caches = CACHE in features
         if self._caches:
             self._open(options, *described)
-        features.log(logging.getLogger(f"vllm.{__name__}"), ())  # vLLM shows only its own INFO
+        # vLLM shows only its own INFO.
+        features.log(logging.getLogger(f"vllm.{__name__}"), (needs.SIZES,))
 
     def _open(
         self, options: Options, own: Contents, former: Contents | None, values: dict[str, Any]
@@ -87,10 +93,10 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
     def on_new_request(self, req_context: Any) -> Any:
         if self._caches:
             with self._guard:
-                retention = retention_of(vllm.parameters_of(req_context), self._warnings)
                 theirs = vllm.calling_request()
+                hints = hints_of(vllm.parameters_of(req_context), theirs, self._warnings)
                 adapter = self._adapter(theirs) if self._engine.has_adapters else ""
-                self._requests[vllm.id_of(req_context)] = _Request(adapter, retention, theirs)
+                self._requests[vllm.id_of(req_context)] = _Request(adapter, hints, theirs)
         return vllm.request_context()
 
     def _adapter(self, request: Request | None) -> str:
@@ -148,7 +154,7 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
             # vLLM does not say how long the windows are. Any group needs at least its last chunk.
             {group: 1 for group in groups if group != self._full_group},
             0 if request.theirs is None else request.theirs.num_prompt_tokens,
-            tags=request.retention,
+            tags=request.hints.retention,
             counted=first,
         )
         names = self._names(keys, request)
@@ -180,7 +186,10 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         if self._caches:
             with self._guard:
                 job = vllm.Job.of(theirs)
-                self._jobs.append((theirs, job, self._start(job), time.monotonic()))
+                if job.loads or self._request(job.context).hints.saves:
+                    self._jobs.append((theirs, job, self._start(job), time.monotonic()))
+                else:
+                    self._failed.append(vllm.failure(theirs))
                 return
             self._lose_keys_of(theirs)
         self._failed.append(vllm.failure(theirs))
@@ -201,7 +210,9 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
             return self._store.load_with_former(names, memory, request.former)
         if request.lookup is None and has_several_nodes(self._store.client):
             self._ask(request, job.keys)
-        return self._store.store(names, memory, [request.lookup] * len(names), request.retention)
+        return self._store.store(
+            names, memory, [request.lookup] * len(names), request.hints.retention
+        )
 
     def get_finished_jobs(self) -> Iterable[Any]:
         results, self._failed = self._failed, []
@@ -283,6 +294,8 @@ def _describe(
     except UnknownCheckpoint as unknown:
         warn_of_unknown_weights(unknown)
         weights, model = engine.named_weights(), engine.model
+    if engine.is_equal_for_all_sizes:
+        ignored = [*ignored, *identity.OF_RANKS]
     settings, former = identity.vllm_settings(config, ignored), None
     if identity.release() <= _LAST_FORMER_RELEASE:
         values = {"weights": weights, "settings": identity.former_settings(config)}

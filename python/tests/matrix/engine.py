@@ -97,7 +97,9 @@ def arguments_of(folder, model, scheduling, form):
         }  # fmt: skip
     if scheduling == "eagle":
         arguments["speculative_config"] = eagle_of(f"{folder}-eagle")
-    if scheduling == "two-ranks":
+    if scheduling == "context":
+        arguments["decode_context_parallel_size"] = 2
+    if scheduling in ("two-ranks", "resized", "context"):
         arguments["tensor_parallel_size"] = 2
     if scheduling == "two-stages":
         arguments["pipeline_parallel_size"] = 2
@@ -105,14 +107,15 @@ def arguments_of(folder, model, scheduling, form):
 
 
 class MatrixEngine(Engine):
-    def __init__(self, folder, model, scheduling, form, options=None):
-        super().__init__(folder, options, **arguments_of(folder, model, scheduling, form))
+    def __init__(self, folder, model, scheduling, form, options=None, **more):
+        super().__init__(folder, options, **arguments_of(folder, model, scheduling, form) | more)
         config = self.llm.llm_engine.vllm_config
         assert getattr(config, "use_v2_model_runner", True)  # the only one since 0.34
         # vLLM's default for pooling and for a pipeline depends on its release.
-        if model != "pooling" and scheduling not in ("two-stages", *DRAFTS):
+        if model not in ("pooling", "family") and scheduling not in ("two-stages", *DRAFTS):
             assert config.scheduler_config.async_scheduling == (scheduling != "sync")
         self.params = None  # the kv_transfer_params of all requests
+        self.request = {}  # further arguments of add_request()
         self.before_request = lambda: None
         self.pools = model == "pooling"
         self.preempts = scheduling == "preemption"
@@ -146,7 +149,7 @@ class MatrixEngine(Engine):
             how.extra_args = self.params and {"kv_transfer_params": self.params}
             self.before_request()
             how = PoolingParams(task="embed") if self.pools else how
-            engine.add_request(name, {"prompt_token_ids": prompt}, how)
+            engine.add_request(name, {"prompt_token_ids": prompt}, how, **self.request)
         outputs, end = {}, time.monotonic() + HANG_SECONDS
         while engine.has_unfinished_requests():
             assert time.monotonic() < end, "a request hangs"

@@ -12,9 +12,10 @@ PATHS = ("host", "views", "ring")
 MODES = ("whole", "by-layer", "split", "documents")
 SIDE_MODES = MODES[2:]  # they need the side pass
 # All but "sync" have async scheduling, which is vLLM's default. The first two have chunked prefill.
+# resized: four ranks store, two meet the faults, one reads. context: decode context parallelism.
 SCHEDULING = (
     "async", "sync", "preemption", "burst", "ngram", "eagle", "two-ranks", "two-stages",
-    "data-parallel",
+    "data-parallel", "resized", "context",
 )  # fmt: skip
 DRAFTS = ("ngram", "eagle")
 FORMS = ("plain", "exact", "fp8")  # exact runs in bfloat16; fp8 is vLLM's type, stored plain
@@ -73,11 +74,15 @@ class Setup:
         drafts, side = self.scheduling in DRAFTS, self.mode in SIDE_MODES
         return not any(
             (
-                side and (self.model != "dense" or drafts or self.scheduling == "two-stages"),
+                side and self.model in ("state", "pooling"),
+                side and self.scheduling in ("two-stages", "context"),
+                self.mode == "documents" and (self.model != "dense" or drafts),
+                self.scheduling == "context" and (self.model != "mla" or self.form != "plain"),
+                self.scheduling == "resized" and (self.form != "plain" or self.mode == "documents"),
                 self.mode == "documents" and (self.form != "plain" or self.scheduling == "burst"),
                 self.model == "pooling" and (drafts or self.scheduling == "preemption"),
                 self.scheduling == "eagle" and self.model != "dense",  # the draft model is a Llama
-                self.form == "fp8" and (side or self.model in ("mla", "pooling")),
+                self.form == "fp8" and self.model == "pooling",
                 self.mode == "by-layer" and not self._may_load_by_layer() and self.path != "views",
                 # A server hides its scheduler, so the fault comes while a slow link is busy.
                 self.scheduling == "data-parallel"
@@ -95,6 +100,8 @@ class Setup:
         """Why this release of vLLM cannot run it."""
         if self.scheduling == "ngram" and release < (0, 32):
             return "model runner V2 has no n-gram drafts"
+        if self.scheduling in ("resized", "context") and release < (0, 36):
+            return "the test platform has these ranks only for vLLM 0.36"
         return ""
 
     def _may_load_by_layer(self):
@@ -146,9 +153,10 @@ def sample(seed):
         ("window", "views", "whole", "preemption"),
         ("window", "ring", "whole", "burst"),
         ("state", "host", "whole", "sync"),
-        ("mla", "views", "whole", "two-ranks"),
+        ("mla", "views", "whole", "context"),
         ("pooling", "host", "whole", "async"),
         ("dense", "ring", "split", "two-ranks"),
+        ("window", "views", "split", "resized"),
         ("dense", "views", "documents", "async"),
     ]
     server = Setup("dense", "ring", "whole", "data-parallel", cases=_ONE)

@@ -78,9 +78,9 @@ def options_of(setup, nodes):
     return options
 
 
-def engine_of(setup, folder, nodes):
+def engine_of(setup, folder, nodes, **more):
     engine = MatrixEngine(
-        folder, setup.model, setup.scheduling, setup.form, options_of(setup, nodes)
+        folder, setup.model, setup.scheduling, setup.form, options_of(setup, nodes), **more
     )
     if setup.form != "plain":
         engine.llm.collective_rpc(witness.watch, args=(folder,))
@@ -103,9 +103,18 @@ def run_setup(setup, folder, seed, answers):
     """Raises AssertionError, or returns a line for each case."""
     with LocalNode(*NODE) as healthy, LocalNode(*NODE) as failing:
         nodes = healthy, failing
+        if setup.scheduling == "resized":
+            in_own_process(store_with_four_ranks, setup, folder, seed, healthy)
         lines = in_own_process(meet_faults, setup, folder, seed, answers, nodes, serves=failing)
         in_own_process(read_all, setup, folder, seed, answers, nodes)
     return lines
+
+
+def store_with_four_ranks(setup, folder, seed, node):
+    engine = engine_of(setup, folder, [node], tensor_parallel_size=4)
+    for case in setup.cases:
+        until_stored(engine, case.prompts(seed)[0], STORED_TOKENS)
+    engine.close()
 
 
 def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
@@ -113,6 +122,8 @@ def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
     if setup.scheduling in plan.DRAFTS:
         right = {prompt: said.tokens for prompt, said in answers.items()}
         engine.llm.collective_rpc(draft_from, args=(right,))
+    for case in setup.cases if setup.scheduling == "resized" else ():
+        assert engine.ask([case.prompts(seed)[0]], 1)[0].cached == STORED_TOKENS
     reads_views = setup.path == "views" or (setup.path == "host" and current_platform.is_cuda())
     saboteur = Saboteur(engine, failing, nodes[0], damages=not reads_views)
     lines = []
@@ -227,6 +238,9 @@ def check_side_work(setup, case, said, gained):
     else:
         loaded, computed = said.reuse["tokens_loaded"], said.reuse["tokens_computed"]
         seen = f"loaded {loaded} tokens of documents, computed {computed}"
+    if setup.model == "window" and harms and case.moment == "before-lookup":
+        assert said.cached < STORED_TOKENS, seen  # no pass continues behind a gap
+        return seen
     # A worker's client asks the frozen node for all blocks first, and a split does not wait for it.
     assert loaded > 0 or (setup.mode, case.fault) == ("split", "stall"), seen
     assert computed > 0 or not harms, seen
@@ -271,7 +285,8 @@ def until_stored(engine, prompt, tokens, tokens_out=1, each=lambda _: None):
 def read_all(setup, folder, seed, answers, nodes):
     """A failed node leaves gaps, behind which no engine would look. So this engine fills them, and
     then must load everything. The nodes keep the first version of each block."""
-    engine = engine_of(setup, folder, nodes)
+    ranks = {"tensor_parallel_size": 1} if setup.scheduling == "resized" else {}
+    engine = engine_of(setup, folder, nodes, **ranks)
     block = engine.scheduler.block_size
     if setup.scheduling == "burst":
         store_burst(engine, setup, plan.burst(seed), answers)

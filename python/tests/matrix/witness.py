@@ -14,14 +14,15 @@ def watch(worker, folder):
     """For collective_rpc(). `folder`: the model's."""
     side, folder = worker_side(), pathlib.Path(f"{folder}-saved")
     folder.mkdir(exist_ok=True)
-    client, caches = side._caches.client, side._caches.groups.values()
+    client = side._caches.client
+    caches = [shard for group in side._caches.groups.values() for shard in group.shards]
     save_blocks, load_blocks, loaded = client.save_blocks, client.load_blocks, side.loads.loaded
     batches_of = {}
     worker.blocks_compared = 0
 
     def files(batches):
         for batch in batches:
-            (cache,) = (each for each in caches if each.namespace is batch.namespace)
+            (cache,) = (each for each in caches if each.pool is batch.pool)
             for key, block in zip(each_key(batch.keys), batch.ids, strict=True):
                 digest = hashlib.sha256(key)
                 for tensor in cache.layout.tensors:

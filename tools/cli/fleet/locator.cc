@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <bit>
+#include <charconv>
 #include <set>
 #include <tuple>
 
@@ -18,6 +19,15 @@ constexpr size_t kNodesAskedAtOnce = 32;
 std::string_view model_name(std::string_view path) {
   while (path.ends_with('/')) path.remove_suffix(1);
   return path.substr(path.rfind('/') + 1);
+}
+
+/// 0: the layout of the vLLM connector does not say how many objects a block has.
+uint32_t shards_in(std::string_view layout) {
+  constexpr std::string_view kField = ", shards ";
+  uint32_t shards = 0;
+  if (const size_t at = layout.find(kField); at != std::string_view::npos)
+    std::from_chars(layout.data() + at + kField.size(), layout.data() + layout.size(), shards);
+  return shards <= kLocateRanksMax ? shards : 0;
 }
 
 bool is_missing(const KeyInfo& key) {
@@ -192,8 +202,10 @@ void Locator::ask(const Source& source, std::span<const ChunkKey> prompt, size_t
   }
 }
 
-StatusOr<Location> Locator::locate(const LocateQuery& query) {
+StatusOr<Location> Locator::locate(LocateQuery query) {
   TERRACE_ASSIGN_OR_RETURN(const Opened ns, choose(query));
+  if (const uint32_t shards = shards_in(ns.layout); shards > 0 && !query.tokens.empty())
+    query.ranks = shards;
   TERRACE_ASSIGN_OR_RETURN(const std::vector<ChunkKey> keys, keys_of(ns, query));
   Location location{ns.name, ns.block_tokens, keys.size() / query.ranks, {}};
   for (NodeInfo& node : client_->nodes()) location.nodes.emplace_back().node = std::move(node);

@@ -46,7 +46,7 @@ class Locator {
   Status add_namespace(const std::string& name, const Fingerprint& fingerprint);
   /// kNotFound: no namespace fits the query. kInvalidArgument: several do, its keys do not follow
   /// from tokens, or they are too many.
-  StatusOr<Location> locate(const LocateQuery& query);
+  StatusOr<Location> locate(LocateQuery query);
 
  private:
   struct Opened {

@@ -15,6 +15,7 @@ import terrace
 from terrace.engines.features import CACHE, OptionError, Refusal
 from terrace.engines.vllm_connector.messages import Reports, Work
 from terrace.engines.vllm_connector.metrics import PrometheusCounters, Statistics
+from terrace.engines.vllm_connector.namespaces import reads_former_identity
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.scheduler import SchedulerSide
 from terrace.engines.vllm_connector.worker import WorkerSide
@@ -31,11 +32,11 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
         self._engine = vllm_config, kv_cache_config
-        self._options = Options.read(interface.options_of(vllm_config))
+        self._options = Options.read(
+            interface.options_of(vllm_config), interface.kv_role_of(vllm_config)
+        )
         self._features = self._options.features()
         needs.probe(self._features, config=vllm_config)
-        if interface.divides_decode_context(vllm_config):
-            self._features.turn_off("it does not support decode context parallelism", CACHE)
         self._scheduler: SchedulerSide | None = None
         self._worker: WorkerSide | None = None
         self._work = Work(step=0)
@@ -49,6 +50,13 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         """A lost save is a later miss. But True also makes vLLM drop the outputs in flight of a
         request that it preempts, and those may depend on a load by layer that fails."""
         return self._options.layerwise
+
+    @classmethod
+    def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
+        """A preference, for groups of heads. It would hide what an earlier Terrace has stored."""
+        if interface.options_of(vllm_config).get("head_groups") == 1 or reads_former_identity():
+            return None
+        return interface.head_major_layout(vllm_config)
 
     # In the scheduler.
 
@@ -100,12 +108,15 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
                 self._scheduler.update(result, result.reports.of_workers)
 
     def request_finished(
-        self, request: Any, *_: Any, **__: Any
+        self, request: Any, block_ids: Any, *_: Any, **__: Any
     ) -> tuple[bool, dict[str, Any] | None]:
-        response = None if self._scheduler is None else self._scheduler.remove(request)
-        return False, response  # saves hold their own references to blocks
+        return self.request_finished_all_groups(request, [block_ids])
 
-    request_finished_all_groups = request_finished
+    def request_finished_all_groups(
+        self, request: Any, block_ids: Any, *_: Any, **__: Any
+    ) -> tuple[bool, dict[str, Any] | None]:
+        response = None if self._scheduler is None else self._scheduler.remove(request, block_ids)
+        return False, response  # saves hold their own references to blocks
 
     def take_events(self) -> list[Any]:
         announcer = self._scheduler and self._scheduler.announcer

@@ -16,7 +16,7 @@ from terrace._library import KEY_BYTES
 from terrace.engines.features import Features
 from terrace.engines.host_blocks import Change, HostBlocks, Level
 from terrace.engines.host_watch import HostWatch
-from terrace.engines.vllm_connector.lookup import Store
+from terrace.engines.vllm_connector.found import Store
 from terrace.engines.vllm_connector.messages import Subject, approximate_hashes
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options

@@ -7,6 +7,7 @@ but `exact` always gives back the bytes that it got.
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Callable, Iterator
 
 import torch
@@ -19,11 +20,20 @@ from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_internals.worker import Layer
 from terrace.hot_cold import CODED_DTYPES
 
+_TILE_CHANNELS = 64  # kernels/codec/split.h
+
+
+def heads_per_tile(layer: Layer | None) -> int:
+    """A shard with fewer heads would have padding in its parts."""
+    if layer is None or layer.is_e4m3:
+        return 1
+    return _TILE_CHANNELS // math.gcd(_TILE_CHANNELS, layer.head_size)
+
 
 def coded_planes(
-    layout: GroupLayout, layer_of: Callable[[str], Layer | None], block_tokens: int
+    layout: GroupLayout, layer_of: Callable[[str], Layer | None], block_tokens: int, shards: int = 1
 ) -> tuple[terrace.CodedPlane, ...]:
-    """Raises Refusal."""
+    """`layout`: the first of the rank's `shards`. Raises Refusal."""
     names = {plane: name for name, plane in reversed(layout.plane_of.items())}
     runs = layout.pool().planes
     offsets = itertools.accumulate((run.block_bytes for run in runs), initial=0)
@@ -33,10 +43,10 @@ def coded_planes(
     for number, tensor in enumerate(layout.tensors):
         if (layer := layer_of(names.get(number, ""))) is None:
             raise Refusal("it has layers without K and V")
-        if str(tensor.dtype) not in CODED_DTYPES:
-            raise Refusal(f"its type is {tensor.dtype}, not bfloat16 or float16")
+        if str(tensor.dtype) not in CODED_DTYPES and not layer.is_e4m3:
+            raise Refusal(f"its type is {tensor.dtype}, not bfloat16, float16 or fp8_e4m3")
         own = [(run, offset) for run, offset in placed if run.layer == number]
-        views = _views(layer, tensor, block_tokens)
+        views = [view.chunk(shards, 2)[0] for view in _views(layer, tensor, block_tokens)]
         for view, keys in zip(views, (True, False), strict=False):
             # An attention kernel may divide a block into several smaller ones.
             for part, values in enumerate(view[: tensor.shape[1]]):
@@ -51,6 +61,9 @@ def _views(layer: Layer, tensor: torch.Tensor, block_tokens: int) -> list[torch.
     try:
         if layer.latent:
             return [tensor[0].view(-1, tokens, 1, layer.head_size)]
+        if layer.is_e4m3:
+            with torch.inference_mode():
+                return _fp8_views(layer, tokens)
         shape = KvShape(1, layer.heads, layer.head_size, tensor.dtype)
         found = PagedWriter.probe(layer.cache, layer.write, shape, tokens, len(layer.cache))
     except (AttributeError, RuntimeError, ValueError) as error:
@@ -58,6 +71,24 @@ def _views(layer: Layer, tensor: torch.Tensor, block_tokens: int) -> list[torch.
     if found is None:
         raise Refusal("strides do not describe the layout of its attention backend")
     return [found.k_cache, found.v_cache]
+
+
+def _fp8_views(layer: Layer, tokens: int) -> list[torch.Tensor]:
+    """In vLLM's usual layout, which a pattern in block 1 confirms. Scales change its values, so
+    only the zeros count."""
+    cache = layer.cache.view(torch.uint8)
+    views, before = list(cache.transpose(1, 2).split(layer.head_size, -1)), cache[1].clone()
+    size, random = (2, tokens, layer.heads, layer.head_size), torch.Generator().manual_seed(1)
+    pattern = torch.randint(2, size, generator=random, device="cpu").to(
+        cache.device, torch.bfloat16
+    )
+    try:
+        layer.write(pattern[0], pattern[1], torch.arange(tokens, 2 * tokens, device=cache.device))
+        if not torch.equal(torch.stack([view[1] for view in views]) != 0, pattern != 0):
+            raise Refusal("its attention backend has an unknown layout for fp8")
+    finally:
+        cache[1] = before
+    return views
 
 
 def _planes(
@@ -76,9 +107,8 @@ def _planes(
         if run.address <= begin and end <= run.address + run.block_bytes:
             strides = values.stride(0), values.stride(1), values.stride(2)
             at = offset + begin - run.address
-            yield terrace.CodedPlane(
-                at, (tokens, heads, size), strides, keys, CODED_DTYPES[str(values.dtype)], *place
-            )
+            dtype = CODED_DTYPES.get(str(values.dtype), "fp8_e4m3")
+            yield terrace.CodedPlane(at, (tokens, heads, size), strides, keys, dtype, *place)
             return
     if heads == 1:
         raise Refusal("the values of one head lie apart in its blocks")

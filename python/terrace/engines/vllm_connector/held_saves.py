@@ -29,6 +29,7 @@ class HeldSaves:
     def __init__(self, pool: Blocks, step_tokens: int) -> None:
         self._pool, self._step_tokens = pool, step_tokens
         self._parked: dict[str, list[_Held]] = {}  # by request
+        self._windows: dict[str, _Held] = {}  # parked too
         self._unsent: deque[_Held] = deque()
         self._sent: deque[_Held] = deque()
 
@@ -48,12 +49,22 @@ class HeldSaves:
         held = self._hold(save, known, after_step, tokens)
         self._parked.setdefault(known.request.request_id, []).append(held)
 
+    def park_windows(self, save: Save, known: Known, after_step: int, tokens: int) -> None:
+        """As park(), but the request's next windows replace it."""
+        replaced = self._windows.get(request_id := known.request.request_id)
+        self._windows[request_id] = self._hold(save, known, after_step, tokens)
+        if replaced is not None:
+            self._pool.free(replaced.blocks)
+
     def unpark(self, request_id: str) -> None:
         self._unsent += self._parked.pop(request_id, ())
+        if request_id in self._windows:
+            self._unsent.append(self._windows.pop(request_id))
 
     def unpark_preempted(self, scheduled: Container[str]) -> None:
-        for request_id in [each for each in self._parked if each not in scheduled]:
-            if self._pool.has_one_user(self._parked[request_id][-1].blocks[-1]):
+        newest = self._windows | {name: held[-1] for name, held in self._parked.items()}
+        for request_id, held in newest.items():
+            if request_id not in scheduled and self._pool.has_one_user(held.blocks[-1]):
                 self.unpark(request_id)
 
     def _hold(self, save: Save, known: Known, after_step: int, earlier_tokens: int) -> _Held:
@@ -83,7 +94,7 @@ class HeldSaves:
 
     def drop_unsent(self) -> None:
         """Requests that still run plan these saves again."""
-        for request_id in list(self._parked):
+        for request_id in [*self._parked, *self._windows]:
             self.unpark(request_id)
         while self._unsent:
             held = self._unsent.pop()

@@ -1,7 +1,7 @@
 """The blocks of vLLM's KV caches as chunks of Terrace.
 
-A KV cache group has one block table for all its layers. Block i of a group, on one rank, is one
-object with a plane for each layer. A plane has the bytes in the order of the engine's memory, and
+A KV cache group has one block table for all its layers. Block i of a group is one object for each
+shard, with a plane for each layer. A plane has the bytes in the order of the engine's memory, and
 that order is part of the namespace's identity.
 """
 
@@ -22,7 +22,7 @@ _RUNS_MAX = 256  # contiguous runs of bytes in one block of one layer
 
 @dataclass(frozen=True)
 class GroupLayout:
-    """The cache of one KV cache group on one rank."""
+    """The cache of one KV cache group on one rank, or one shard of it."""
 
     tensors: list[torch.Tensor]  # one for each plane, with the block as first dimension
     plane_of: dict[str, int]  # of each layer; the last one if it has several

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 import terrace
 from terrace.engines.guard import Guard
 from terrace.engines.options import Options
+from terrace.engines.vllm_connector.group_cache import Transfer
 from terrace.engines.vllm_connector.messages import Load
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches
@@ -22,6 +23,7 @@ from terrace.engines.warnings import Warnings
 log = logging.getLogger(f"vllm.{__name__}")
 
 _LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
+_WAIT_SECONDS_MIN = 0.05  # a healthy node may need so long for any load
 
 
 @dataclass(eq=False)
@@ -30,7 +32,7 @@ class Loading:
 
     load: Load
     ids: list[int]  # the blocks of this worker
-    bytes: int = 0
+    transfer: Transfer = field(default_factory=Transfer)
     begun: float = field(default_factory=time.monotonic)
     operation: terrace.Operation | None = None
     spoiled: bool = False  # the model has run a layer that was not there
@@ -45,10 +47,12 @@ class Loads:
         self._running: list[Loading] = []  # by layer, in this step
         self._layers_awaited: set[str] = set()  # in this step
         self._bytes = 0  # in flight
+        self._compute_seconds = 0.0  # of the loads in flight
         self.unawaited_layer = ""  # one that has run without waiting for its blocks
         # Of the loads that have ended since the last report:
         self.finished: set[str] = set()  # requests that wait for that
         self.failed: set[str] = set()
+        self.late: set[str] = set()
         self.restart: set[str] = set()  # vLLM must compute them from the beginning
         self.bad_blocks: set[int] = set()
 
@@ -59,8 +63,7 @@ class Loads:
     def add(self, load: Load) -> None:
         groups = self._caches.groups
         own = [blocks for blocks in load.blocks if blocks.group in groups]
-        size = sum(len(blocks.ids) * groups[blocks.group].block_bytes for blocks in own)
-        self._waiting.append(Loading(load, [i for blocks in own for i in blocks.ids], size))
+        self._waiting.append(Loading(load, [i for blocks in own for i in blocks.ids]))
 
     def fail(self, load: Load) -> None:
         """Ends a load that has not begun."""
@@ -83,16 +86,15 @@ class Loads:
         """False: the load has failed."""
         load, caches = loading.load, self._caches
         groups = caches.former_groups if load.former else caches.groups
-        batches = [
-            groups[blocks.group].batch(blocks, load.subject, load.place)
-            for blocks in load.blocks
-            if blocks.group in groups
-        ]
+        transfer = loading.transfer = Transfer.of_load(groups, load, load.blocks)
         # Loads share the link, so each may take as long as all of them.
-        deadline = self._options.load_seconds(self._bytes + loading.bytes)
+        deadline = self._options.load_seconds(self._bytes + transfer.bytes)
+        if load.compute_seconds:
+            computing = self._compute_seconds + load.compute_seconds
+            deadline = min(deadline, max(computing, _WAIT_SECONDS_MIN))
         try:
             loading.operation = caches.client.load_blocks(
-                batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
+                transfer.batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
             )
         except terrace.Error as error:
             if error.status is terrace.Status.RESOURCE_EXHAUSTED and not load.by_layer:
@@ -101,7 +103,8 @@ class Loads:
             self._warnings.warn(str(error))
             return False
         loading.operation.tag = loading
-        self._bytes += loading.bytes
+        self._bytes += transfer.bytes
+        self._compute_seconds += load.compute_seconds
         if load.by_layer:
             self._running.append(loading)
         return True
@@ -112,10 +115,14 @@ class Loads:
             return
         (cache,) = self._caches.groups.values()
         self._layers_awaited.add(name)
-        if (plane := cache.layout.plane_of.get(name)) is None:
+        if name not in cache.layout.plane_of:
             return
         for loading in self._running:
             if not loading.spoiled and loading.operation is not None:
+                layouts = (
+                    [cache.layout] if loading.load.former else [s.layout for s in cache.shards]
+                )
+                plane = max(layout.plane_of.get(name, 0) for layout in layouts)
                 try:
                     loading.operation.wait_layer(
                         plane, self._options.load_deadline + _LAYER_SECONDS
@@ -140,9 +147,12 @@ class Loads:
             self.loaded(loading, loading.operation.wait())
 
     def loaded(self, loading: Loading, result: terrace.Result) -> None:
-        self._bytes -= loading.bytes
+        self._bytes -= loading.transfer.bytes
+        self._compute_seconds -= loading.load.compute_seconds
         self._statistics.add("bytes_loaded", result.bytes)
-        bad = [block for block, code in zip(loading.ids, result.codes, strict=True) if code]
+        if terrace.Status.DEADLINE_EXCEEDED in (codes := loading.transfer.codes(result)):
+            self.late.add(loading.load.request)
+        bad = [block for block, code in zip(loading.ids, codes, strict=True) if code]
         if bad:
             self._warnings.warn(result.message)
         # vLLM discards a request's step only if one of its blocks is bad.

@@ -11,87 +11,25 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import terrace
 from terrace._library import KEY_BYTES
 from terrace.engines.documents.search import Waits
 from terrace.engines.prompts import has_several_nodes, split_prompt
+from terrace.engines.vllm_connector import checkpoints
+from terrace.engines.vllm_connector.found import LEASE_SECONDS, Lookup, Store
+from terrace.engines.vllm_connector.load_choice import LoadChoice
 from terrace.engines.vllm_connector.messages import Hello, StoredGroup, Subject, approximate_hashes
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.rules import restorable_tokens
 from terrace.engines.vllm_connector.run_rule import RunRule
 from terrace.engines.vllm_internals.groups import GroupRule
 from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 
-# An answer of the nodes is used for this long, and the found objects are kept from eviction twice
-# as long. Afterwards the scheduler asks again.
-FRESH_SECONDS = 5.0
 _IN_FLIGHT_MAX = 256  # lookups; the others wait here, because a client has 1024 operations
 _PROBE_SECONDS = 1.0
-_TRIAL_BLOCKS = 4
-_TRIAL_SECONDS, _TRIAL_SECONDS_MAX = 1.0, 60.0
-
-
-@dataclass
-class Store:
-    """The objects of one KV cache group on some ranks."""
-
-    rule: GroupRule
-    shards: tuple[int, ...]
-    namespace: terrace.Namespace
-    run_blocks: int = 1
-
-
-@dataclass(frozen=True)
-class SplitPlan:
-    """The workers load some of the first `estimate.load` blocks, and compute the others."""
-
-    estimate: terrace.Estimate
-    found: terrace.Result  # on all shards
-
-
-@dataclass(eq=False)
-class Lookup:
-    """What the nodes have of a list of blocks, once `done`. The lookup thread writes, the scheduler
-    reads `done` first."""
-
-    hashes: Sequence[bytes]
-    prompt_tokens: int
-    subject: Callable[[], Subject | None]  # called on the lookup thread; None: nothing is stored
-    tags: terrace.Retention | None = None
-    counted: bool = True  # False: the nodes have counted its request already
-    loads: bool = True  # False: only the place is needed
-    may_split: bool = True  # False: no side pass can compute beside its load
-    former: bool = False  # it looks under the former identity
-    compares: bool = True  # False: load all, also if computing seems faster
-    asked: float = field(default_factory=time.monotonic)
-    begun: bool = False
-    done: bool = False
-    place: terrace.Place | None = None
-    failed: bool = False  # for some blocks there was no answer, so they count as missing
-    dropped: bool = False  # the scheduler needs neither the answer nor the leases
-    leases: list[int] = field(default_factory=list)
-    # For each store: [i] is 0 if all its shards have block i, else 1. Empty: nothing is there.
-    missing: list[bytearray] = field(default_factory=list)
-    runs: bytes = b""  # as terrace.Result.runs
-    waits_for: int = 0  # operations
-    # Loading more tokens would take longer than computing them. None: load all.
-    worth_tokens: int | None = None
-    # Of the first store's first shard: keys and what was found. All load alike.
-    sample: tuple[bytes, terrace.Result] | None = None
-    split: SplitPlan | None = None  # None: the workers only load
-    inputs: terrace.Result | None = None  # what was found of the blocks' layer inputs
-    # Of an engine in `hot`: so many first hashes are stored as exact. None: not known yet.
-    exact_hashes: int | None = None
-
-    def split_end(self, tokens_max: int, block_tokens: int) -> int:
-        """The tokens up to the last block that the split loads."""
-        assert self.split is not None
-        blocks = min(self.split.estimate.load, tokens_max // block_tokens)
-        return (self.missing[0].rfind(0, 0, blocks) + 1) * block_tokens
 
 
 @dataclass(eq=False)
@@ -99,6 +37,7 @@ class _Task:
     """A generator that yields the operations it waits for."""
 
     steps: Waits
+    lookup: Lookup | None = None  # it fails with the task
     waits_for: int = 0
 
 
@@ -113,8 +52,8 @@ class LookupThread:
         self.stores: list[Store] = []
         self.former_stores: list[Store] = []
         self.reads_former = False  # set before the job open()
-        self.splits = False  # the workers can compute while they load
-        self.by_layer = False  # loads without a split go by layer
+        self.finds_tails = False
+        self.choice = LoadChoice(options.common)
         self.uses_inputs = False
         self._inputs: terrace.Namespace | None = None
         self._queue: deque[Lookup | Callable[[], None]] = deque()
@@ -124,8 +63,6 @@ class LookupThread:
         # itself goes on without a silent one.
         self._probe_at = 0.0
         self._silent = False
-        self._trial_at = 0.0
-        self._trial_seconds = _TRIAL_SECONDS
         self._warnings = Warnings(log)
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._ends = False
@@ -153,40 +90,40 @@ class LookupThread:
 
     def open(self, workers: Sequence[Hello], rules: Sequence[GroupRule], runs: RunRule) -> None:
         """A job: opens the namespaces of all workers."""
-        self.stores = self._open([each for hello in workers for each in hello.groups], rules)
+        self.stores = self._open([hello.groups for hello in workers], rules)
         for store in self.stores:
             if (blocks := runs.blocks_of(store.rule)) > 1:
                 store.namespace.open_runs(blocks)
                 store.run_blocks = blocks
-        former = [each for hello in workers for each in hello.former_groups]
+        former = [hello.former_groups for hello in workers]
         self.former_stores = self._open(former, rules)
         if (inputs := workers[0].abilities.inputs) is not None:
             self._inputs = inputs.open(self._client)
         workers[0].label.open(self._client)
 
-    def _open(self, groups: Sequence[StoredGroup], rules: Sequence[GroupRule]) -> list[Store]:
-        stores = []
-        # The first store should have every block: _compare() and the nodes go by it.
+    def _open(
+        self, workers: Sequence[list[StoredGroup]], rules: Sequence[GroupRule]
+    ) -> list[Store]:
+        stores, groups = [], [each for its in workers for each in its]
+        # The first store should have every block: LoadChoice and the nodes go by it.
         for rule in sorted(rules, key=lambda rule: (not rule.full, rule.trailing > 0)):
             own = {each.namespace: each for each in groups if each.group == rule.group}
             for name, one in own.items():
                 shards = tuple(sorted({each.shard for each in groups if each.namespace == name}))
-                stores.append(Store(rule, shards, one.open(self._client)))
+                loaded = sum(each.namespace == name for each in workers[0])
+                stores.append(Store(rule, shards, one.open(self._client), one.block_bytes, loaded))
         return stores
-
-    def _stores_of(self, lookup: Lookup) -> list[Store]:
-        return self.former_stores if lookup.former else self.stores
 
     def report_output(self, hashes: Sequence[bytes], subject: Subject, tokens: int) -> None:
         """A job: tells the nodes how long the answer was that ended in these stored blocks."""
-        for store in self.stores:
-            blocks, holder = self._blocks(hashes, store), store.namespace
+        for store in self.stores[:1]:  # the nodes learn from the first part of a prompt
+            step = store.rule.block_tokens // self._hash_tokens
+            blocks, holder = list(hashes[step - 1 :: step]), store.namespace
             if holder.runs is not None and len(blocks) >= store.run_blocks:
                 # The next turn asks for the last run again, but not for the blocks behind it.
                 blocks, holder = blocks[store.run_blocks - 1 :: store.run_blocks], holder.runs
-            for shard in store.shards:
-                if last := subject.names(blocks[-1:], shard):
-                    holder.report_output(store.namespace.raw_keys(last), tokens)
+            if blocks:
+                holder.report_output(store.keys(blocks[-1:], subject, store.shards[0]), tokens)
 
     def drop(self, lookup: Lookup) -> None:
         """Releases the leases of the lookup, also those that arrive later. Any thread."""
@@ -230,7 +167,7 @@ class LookupThread:
             return
         tag.waits_for -= 1
         if tag.waits_for == 0:
-            self._guarded(None, self._resume, tag)
+            self._guarded(tag.lookup, self._resume, tag)
 
     def _guarded(self, lookup: Lookup | None, call: Callable[..., None], *given: object) -> None:
         try:
@@ -240,12 +177,8 @@ class LookupThread:
             if lookup is not None:
                 self.drop(lookup)
                 lookup.missing = []
+                lookup.hit_tokens = lookup.attended_tokens = lookup.tail = 0
                 lookup.failed = lookup.done = True
-
-    def _blocks(self, hashes: Sequence[bytes], store: Store) -> list[bytes]:
-        """The hashes of the store's blocks."""
-        step = store.rule.block_tokens // self._hash_tokens
-        return list(hashes[step - 1 :: step])  # a block's last hash covers all of it
 
     def _begin(self, lookup: Lookup) -> None:
         if lookup.dropped:
@@ -255,7 +188,7 @@ class LookupThread:
             lookup.failed = lookup.done = True
             return
         self._probe_at = now + _PROBE_SECONDS
-        lookup.begun = True
+        lookup.begun, lookup.stores = True, self.former_stores if lookup.former else self.stores
         if (subject := lookup.subject()) is None:
             lookup.done = True
         elif lookup.former:
@@ -265,12 +198,13 @@ class LookupThread:
 
     def _start(self, lookup: Lookup, subject: Subject) -> None:
         self._submit(lookup, subject)
-        lookup.done = lookup.waits_for == 0
+        if lookup.waits_for == 0:
+            self._resume(_Task(self._conclude(lookup), lookup))
 
     def _find_former(self, lookup: Lookup, subject: Subject) -> Waits:
         """Asks for the first block first. So former namespaces cost little once they are empty."""
         store = self.former_stores[0]
-        if (first := self._blocks(lookup.hashes, store)[:1]) and not store.rule.trailing:
+        if (first := lookup.hashes_of(store)[:1]) and not store.rule.trailing:
             names = subject.names(first + approximate_hashes(first), store.shards[0])
             part = terrace.Part(store.namespace, store.namespace.raw_keys(names))
             operation = self._client.lookup_prompt(
@@ -289,9 +223,8 @@ class LookupThread:
         return self._options.approximate and lookup.exact_hashes is None
 
     def _continue_behind_exact(self, lookup: Lookup) -> None:
-        rules, size = [store.rule for store in self.stores], self._hash_tokens
-        tokens = restorable_tokens(lookup.missing, rules, len(lookup.hashes) * size)
-        lookup.exact_hashes = tokens // size
+        size = self._hash_tokens
+        lookup.exact_hashes = lookup.restorable(len(lookup.hashes) * size) // size
         lookup.hashes = approximate_hashes(lookup.hashes, lookup.exact_hashes)
         lookup.missing, lookup.sample = [], None
         if not lookup.failed and (subject := lookup.subject()) is not None:
@@ -299,11 +232,11 @@ class LookupThread:
 
     def _submit(self, lookup: Lookup, subject: Subject) -> None:
         parts, missing_of_parts, probes = [], [], self._probes(lookup)
-        for store in self._stores_of(lookup):
-            hashes = self._blocks(lookup.hashes, store)
+        for store in lookup.stores:
+            hashes = lookup.hashes_of(store)
             lookup.missing.append(bytearray(len(hashes)))
             for shard in store.shards:
-                keys = store.namespace.raw_keys(subject.names(hashes, shard))
+                keys = store.keys(hashes, subject, shard)
                 parts.append(terrace.Part(store.namespace, keys, store.rule.trailing))
                 missing_of_parts.append(lookup.missing[-1])
         for number, some in enumerate(split_prompt(parts)):
@@ -311,7 +244,7 @@ class LookupThread:
                 list(some.values()),
                 prompt_tokens=lookup.prompt_tokens,
                 tags=lookup.tags,
-                lease=2 * FRESH_SECONDS if lookup.loads and not probes else 0,
+                lease=LEASE_SECONDS if lookup.loads and not probes else 0,
                 deadline=self._options.common.find_deadline,
                 counted=lookup.counted and number == 0 and not probes,
                 form=self._options.form,
@@ -326,7 +259,7 @@ class LookupThread:
 
     def _find_inputs(self, inputs: terrace.Namespace, lookup: Lookup, subject: Subject) -> Waits:
         """In a lookup of their own, because the prompt is a hit without them."""
-        keys = inputs.raw_keys(subject.names(self._blocks(lookup.hashes, self.stores[0]), 0))
+        keys = inputs.raw_keys(subject.names(lookup.hashes_of(self.stores[0]), 0))
         operation = self._client.lookup_prompt(
             [terrace.Part(inputs, keys)], deadline=self._options.common.find_deadline, counted=False
         )
@@ -370,58 +303,20 @@ class LookupThread:
         if lookup.waits_for == 0 and self._probes(lookup):
             self._continue_behind_exact(lookup)
         if lookup.waits_for == 0:
-            if lookup.loads and lookup.compares and not self._options.always_load:
-                self._compare(lookup)
-            lookup.sample = None
-            lookup.done = True
+            self._resume(_Task(self._conclude(lookup), lookup))
 
-    def _compare(self, lookup: Lookup) -> None:
-        """Compares loading with computing, by what the workers and the engine measured."""
-        if lookup.sample is None:
-            return
-        store, missing = self._stores_of(lookup)[0], lookup.missing[0]
-        keys, found = lookup.sample
-        if self.splits and lookup.may_split and len(found.codes) == len(missing) and 0 in missing:
-            found = found.without(missing)
-            tokens = max(lookup.prompt_tokens, len(missing) * store.rule.block_tokens)
-            planned = terrace.PlannedLoad.estimate(
-                store.namespace, keys, found, prompt_tokens=tokens
-            )
-            pays = not (self.by_layer and _loads_fast(store.namespace, keys, found, planned.load))
-            # Until the engine has shown its speed, only a gap is a reason to compute.
-            if (planned.compute_seconds and pays) or 1 in missing[: planned.load]:
-                lookup.split = SplitPlan(planned, found)
-                return
-        size = len(missing) * found.first(1).infos[0].bytes
-        estimate = store.namespace.estimate(
-            keys,
-            [found],
-            prompt_tokens=lookup.prompt_tokens,
-            deadline=self._options.common.load_seconds(size),
-        )
-        stored = len(missing) if 1 not in missing else missing.index(1)
-        if not estimate.compute_seconds or estimate.load >= stored:
-            self._trial_seconds = _TRIAL_SECONDS
-            return
-        lookup.worth_tokens = max(estimate.load, self._trial()) * store.rule.block_tokens
-
-    def _trial(self) -> int:
-        """The blocks to load although it seems slow: a few now and then, less and less often. So
-        the connector notices when the nodes are fast again."""
-        now = time.monotonic()
-        if now < self._trial_at:
-            return 0
-        self._trial_at = now + self._trial_seconds
-        self._trial_seconds = min(2 * self._trial_seconds, _TRIAL_SECONDS_MAX)
-        return _TRIAL_BLOCKS
-
-
-def _loads_fast(
-    namespace: terrace.Namespace, keys: bytes, found: terrace.Result, blocks: int
-) -> bool:
-    """Whether the first blocks load four times as fast as they are computed. A split then saves
-    less than a fifth of the time."""
-    if not blocks:
-        return False
-    estimate = namespace.estimate(keys[: blocks * KEY_BYTES], [found.first(blocks)])
-    return estimate.seconds < estimate.compute_seconds / 4
+    def _conclude(self, lookup: Lookup) -> Waits:
+        subject = lookup.subject()
+        if subject is not None and lookup.missing and not (lookup.failed or lookup.former):
+            if self.finds_tails and lookup.loads:
+                yield from checkpoints.find_tail(self._client, self._options, lookup, subject)
+            if lookup.counted:
+                checkpoints.replace_earlier(lookup, subject)
+        lookup.hit_tokens = lookup.hit(lookup.tokens_max)
+        lookup.attended_tokens = lookup.attended(lookup.tokens_max)
+        if lookup.dropped:
+            self.drop(lookup)
+        elif lookup.loads and lookup.compares and not self._options.always_load:
+            self.choice.choose(lookup)
+        lookup.sample = None
+        lookup.done = True

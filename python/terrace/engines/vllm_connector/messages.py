@@ -55,18 +55,45 @@ class GroupBlocks:
     scores: TokenScores | None = None  # of their tokens
     runs: Sequence[tuple[bytes, int]] = ()  # as in terrace.Blocks, with hashes for keys
 
+    def part(self, first: int, end: int) -> GroupBlocks:
+        """The blocks [first, end) of a save. No run may cross either bound."""
+        if first == 0 and end >= len(self.ids):
+            return self
+        scores = self.scores
+        if scores is not None:
+            size = len(scores.values) // len(self.ids)
+            scores = TokenScores(scores.heads, scores.values[first * size : end * size])
+        return GroupBlocks(
+            self.group, self.hashes[first:end], self.ids[first:end],
+            self.hashes[first - 1] if first else self.parent, (0, 0) if first else self.exact_ends,
+            scores, [(hash_, at - first) for hash_, at in self.runs if first <= at < end],
+        )  # fmt: skip
+
+
+@dataclass(frozen=True)
+class SideTables:
+    """The blocks that the side passes of a load use."""
+
+    tables: list[list[int]]  # of each KV cache group
+    windows: frozenset[int]  # these groups have scratch blocks before those that the load fills
+    windows_begin: int  # the first token of which the load fills a window's block
+    pass_tokens: int  # the scratch blocks hold no longer pass
+
 
 @dataclass(frozen=True)
 class Split:
     """A load that may compute some of its blocks. They begin with the prompt's first block."""
 
-    tokens: Sequence[int]  # of the blocks
+    tokens: Sequence[int]  # of the blocks, and the next one for a draft model
     prompt_tokens: int
     ready: int  # blocks that vLLM's own cache has
     found: terrace.Result
     inputs_found: terrace.Result | None  # of their layer inputs
     rates: bytes  # how fast the engine computes
     seconds: float  # to compute the prompt; 0: unknown
+    slow: bool  # as in SplitPlan
+    side: SideTables
+    lora: object  # Request.lora
 
 
 @dataclass(frozen=True)
@@ -80,6 +107,7 @@ class Load:
     place: terrace.Place | None
     split: Split | None = None
     former: bool = False  # its blocks are stored under the former identity
+    compute_seconds: float = 0  # of its tokens. It waits no longer; 0: for load_deadline
 
     @staticmethod
     def lost(request: str, ids: list[int], by_layer: bool, keeps_prefix: bool) -> Load:
@@ -144,7 +172,7 @@ class Work(WorkMetadata):  # type: ignore[misc]
 
 @dataclass(frozen=True)
 class StoredGroup:
-    """Where a worker keeps the blocks of one KV cache group."""
+    """Where a worker keeps one shard of a KV cache group."""
 
     group: int
     namespace: str
@@ -152,6 +180,7 @@ class StoredGroup:
     shard: int
     planes: tuple[terrace.CodedPlane, ...] = ()  # empty: the namespace is not coded
     run_blocks: int = 1  # above 1: the worker has opened the namespace of such runs
+    block_bytes: int = 0
 
     def open(self, client: terrace.Client) -> terrace.Namespace:
         if self.planes:
@@ -192,6 +221,7 @@ class Report:
     weights_changed: bool = False  # since Work.identify
     features: Features | None = None  # in its first report, and when it has lost one
     failed: set[str] = field(default_factory=set)  # requests whose loads failed
+    late: set[str] = field(default_factory=set)  # those of them that met their deadline
     cut_short: set[str] = field(default_factory=set)  # whose blocks are stored, but came too late
     rates: bytes = b""  # how fast the nodes deliver
     outcomes: dict[str, DocumentOutcome] = field(default_factory=dict)  # by request

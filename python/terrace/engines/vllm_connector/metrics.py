@@ -20,6 +20,9 @@ COUNTERS = {
     "load_seconds": "Time that requests waited for their blocks, added up.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
+    "loads_late": "Loads that took longer than computing. The engine then avoids their node.",
+    "splits_without_blocks": "Loads without side passes, because vLLM had no blocks for their "
+    "sliding windows.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",

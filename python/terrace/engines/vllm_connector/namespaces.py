@@ -7,6 +7,7 @@ under it, in the releases of vLLM with which that Terrace could store any.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from typing import Any
 
@@ -18,11 +19,16 @@ from terrace.engines.runs import RUN_TOKENS
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import StoredGroup
 from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.shards import ShardSet
 from terrace.engines.vllm_internals import identity as vllm
 from terrace.engines.vllm_internals.worker import Group, Worker
 
 _LAST_FORMER_RELEASE = (0, 33)
 _MODEL_CHARACTERS_MAX = 64
+
+
+def reads_former_identity() -> bool:
+    return vllm.release() <= _LAST_FORMER_RELEASE
 
 
 class Namespaces:
@@ -32,6 +38,7 @@ class Namespaces:
             weights = digest_of(vllm.vllm_weights(config))
         except UnknownCheckpoint:
             weights = weights_in_memory  # of this rank alone, so each rank gets its own namespace
+        self.of_rank_alone = weights == weights_in_memory
         self._name, self._lookahead = vllm.model_name(config), vllm.lookahead_tokens(config)
         common: dict[str, Any] = {"weights": weights, "backends": engine.backends()}
         common["namespace"] = options.common.namespace
@@ -41,34 +48,54 @@ class Namespaces:
         )
         self._current = {**common, "model": vllm.model_type(config), "settings": settings}
         self._current["lookahead"] = self._lookahead
+        # The number and the shapes of its shards say all that a block owes to the ranks.
+        self._of_shards = {**self._current, "settings": without(settings, vllm.OF_RANKS)}
         self._former = None
-        if vllm.release() <= _LAST_FORMER_RELEASE:
+        if reads_former_identity():
             self._former = {**common, "model": self._name, "settings": vllm.former_settings(config)}
 
-    def of_blocks(self, group: Group, layout: GroupLayout) -> list[StoredGroup]:
-        """The plain namespace that the worker writes to, and then those that it only reads."""
-        (stage, rank), tokens = self._engine.place, group.block_tokens
-        shard = rank - (self._engine.ranks.own if group.replicated else 0)
-        stored = []
-        for identity in filter(None, (self._current, self._former)):
-            digest = digest_of([identity, stage, group.number, tokens, layout.description()])
-            # tools/cli/fleet/locator.cc reads these words.
-            current = identity is self._current
-            place = f"vllm, {tokens} tokens, stage {stage}, group {group.number}"
-            fingerprint = _fingerprint(
-                identity,
-                engine_layout=f"{place}, {'identity' if current else 'settings'} {digest}",
-                block_hash=f"lookahead {self._lookahead}" if current and self._lookahead else "",
-                **layout.geometry(tokens),
-            )
-            stored.append(StoredGroup(group.number, _name(identity, digest), fingerprint, shard))
-        return stored
+    def of_blocks(self, group: Group, shards: ShardSet) -> StoredGroup:
+        """The plain namespace that the worker writes these shards to."""
+        words = f"shards {shards.count}, identity"
+        hashed = f"lookahead {self._lookahead}" if self._lookahead else ""
+        return self._of_blocks(
+            self._of_shards, group, shards.first, shards.description(), words, block_hash=hashed
+        )
 
-    def of_documents(self, geometry: dict[str, Any], shard: int) -> StoredGroup:
+    def former_of_blocks(self, group: Group, layout: GroupLayout) -> StoredGroup | None:
+        """The one that it only reads. That has an object for each rank."""
+        if self._former is None:
+            return None
+        stored = self._of_blocks(self._former, group, layout, layout.description(), "settings")
+        return dataclasses.replace(stored, shard=self._rank_in(group))
+
+    def _rank_in(self, group: Group) -> int:
+        return self._engine.place[1] - (self._engine.ranks.own if group.replicated else 0)
+
+    def _of_blocks(
+        self,
+        identity: dict[str, Any],
+        group: Group,
+        layout: GroupLayout,
+        description: dict[str, Any],
+        words: str,
+        **fields: Any,
+    ) -> StoredGroup:
+        stage, tokens = self._engine.place[0], group.block_tokens
+        digest = digest_of([identity, stage, group.number, tokens, description])
+        # tools/cli/fleet/locator.cc reads this text.
+        text = f"vllm, {tokens} tokens, stage {stage}, group {group.number}, {words} {digest}"
+        fingerprint = _fingerprint(
+            identity, engine_layout=text, **fields, **layout.geometry(tokens)
+        )
+        name, size = _name(identity, digest), sum(layout.plane_bytes)
+        return StoredGroup(group.number, name, fingerprint, 0, block_bytes=size)
+
+    def of_documents(self, geometry: dict[str, Any]) -> StoredGroup:
         """Documents keep the former identity where there is one, because indexes name their
         namespace. They hold no bytes in the order of an attention backend."""
         identity = {**(self._former or self._current), "backends": None}
-        return self._beside("documents", identity, geometry, shard)
+        return self._beside("documents", identity, geometry, self._rank_in(self._engine.groups[0]))
 
     def of_inputs(self, geometry: dict[str, Any]) -> StoredGroup:
         return self._beside("inputs", self._current, geometry, 0)
@@ -90,9 +117,9 @@ class Namespaces:
         return StoredGroup(0, name, _fingerprint(named, engine_layout="vllm, label"), 0)
 
     def identity(self, layouts: Sequence[Any], coded: Sequence[bool]) -> Identity:
-        """For the comparison with other engines. The arguments have an item for each group."""
+        """For the comparison with other engines. The arguments describe the namespaces."""
         values = {name: self._current[name] for name in ("weights", "namespace", "lookahead")}
-        values |= self._current["settings"]
+        values |= self._of_shards["settings"]
         values["attention backends"] = sorted(set(self._engine.backends().values()))
         values |= {"layout of the KV cache": list(layouts), "kv_form": any(coded)}
         if self._options.run_tokens != RUN_TOKENS:

@@ -18,6 +18,8 @@ from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
 
 _MIB_MAX = 1 << 20
+_ACCESS = ("both", "store", "load", "kv_role")
+_ACCESS_OF_ROLE = {"kv_producer": "store", "kv_consumer": "load"}
 _FLAG = (lambda value: type(value) is bool, "true or false")
 
 
@@ -34,6 +36,8 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     ),
     "announced_blocks": adapters.whole(0, 1 << 26),
     "run_tokens": RUN_TOKENS_CHECK,
+    "head_groups": adapters.whole(1, 64),
+    "access": (lambda value: value in _ACCESS, f"one of {', '.join(_ACCESS)}"),
     "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
     "layerwise": _FLAG,
     "always_load": _FLAG,
@@ -87,6 +91,9 @@ class Options:
     host_node: str = ""  # whose blocks it announces. Empty: the nodes of this host
     ignore_options: Sequence[str] = ()  # further options of vLLM that do not change the KV
     run_tokens: int = RUN_TOKENS  # at most so many are stored as one object. 0: each block is one
+    # The tensor-parallel sizes that divide this number share KV. 1: one object for each rank.
+    head_groups: int = 8
+    access: str = "both"  # or only "store", or only "load"
 
     @property
     def approximate(self) -> bool:
@@ -99,13 +106,20 @@ class Options:
         return "exact" if self.kv_form == "plain" else self.kv_form
 
     @staticmethod
-    def read(given: Mapping[str, Any]) -> Options:
+    def read(given: Mapping[str, Any], kv_role: str = "kv_both") -> Options:
         """ValueError names an option that does not exist, or a wrong value."""
         own = {name: given[name] for name in _OWN if name in given}
         for name, value in own.items():
             valid, wanted = _OWN[name]
             if not valid(value):
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+        if own.get("access") == "kv_role":
+            own["access"] = _ACCESS_OF_ROLE.get(kv_role, "both")
+        if (own.get("role"), own.get("access")) in (("prefill", "load"), ("decode", "store")):
+            raise ValueError(
+                f"Terrace: an engine with the role {own['role']} cannot only {own['access']}; "
+                'set access to "both"'
+            )
         rest = {name: value for name, value in given.items() if name not in _OWN}
         own["ignore_options"] = ignored_options(rest.pop("ignore_options", ()))
         return Options(adapters.read_options(rest, also=(*_OWN, "ignore_options")), **own)
@@ -114,6 +128,9 @@ class Options:
         """Without those that the options turn off."""
         features = Features()
         for off, why, names in (
+            (self.access == "store", "access is store", needs.OF_LOADS),
+            (self.access == "load", "access is load", (needs.SAVES,)),
+            (self.head_groups == 1, "head_groups is 1", (needs.SIZES,)),
             (not self.side_pass, "side_pass is false", needs.OF_SIDE_PASS),
             (self.always_load, "always_load is true", (needs.BESIDE,)),
             (not self.layer_inputs, "layer_inputs is false", (needs.INPUTS,)),

@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import logging
 import time
 
-from terrace.engines.vllm_connector import rules
 from terrace.engines.vllm_connector.engine_identity import EngineIdentity
-from terrace.engines.vllm_connector.lookup import FRESH_SECONDS, Lookup, LookupThread
+from terrace.engines.vllm_connector.found import FRESH_SECONDS, Lookup
+from terrace.engines.vllm_connector.late_nodes import LateNodes
+from terrace.engines.vllm_connector.lookup import LookupThread
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.requests import Known
+from terrace.engines.warnings import Warnings
+
+log = logging.getLogger(f"vllm.{__name__}")
 
 _PATIENCE_SECONDS = 1.0  # with the lookup thread, beyond find_deadline
 
@@ -28,6 +33,7 @@ class PrefixSearch:
     ) -> None:
         self._lookups, self._identity, self._statistics = lookups, identity, statistics
         self._patience = find_deadline + _PATIENCE_SECONDS
+        self._late_nodes, self._warnings = LateNodes(), Warnings(log)
 
     def ask(self, known: Known) -> None:
         self.release(known)
@@ -51,6 +57,19 @@ class PrefixSearch:
             self._lookups.drop(lookup)
         known.lookup = known.former_lookup = None
 
+    def load_ended(self, known: Known, *, late: bool) -> None:
+        now, lookup = time.monotonic(), known.lookup
+        if lookup is not None and late and known.compute_seconds:
+            pause = self._late_nodes.late(lookup.holder, known.compute_seconds, now)
+            self._statistics.add("loads_late")
+            self._warnings.log(
+                f"a load from node {lookup.holder:016x} was late, so for {pause:.1f} s the engine "
+                "computes what that node has"
+            )
+        elif lookup is not None:
+            self._late_nodes.in_time(lookup.holder, now)
+        self.release(known)
+
     def _lookup_of(self, known: Known, *, loads: bool) -> Lookup:
         request, earlier, awaited = known.request, known.counted, known.awaited
         subject = functools.partial(known.subject, self._identity.update)
@@ -59,8 +78,11 @@ class PrefixSearch:
         if awaited is not None and awaited.partial is not None:
             hashes[awaited.partial.index :] = [awaited.partial.hash]
         # The nodes have counted the request when prefill looked it up.
-        lookup = Lookup(hashes, tokens, subject, known.retention, first and not awaited, loads)
-        lookup.may_split = not request.has_embeddings
+        lookup = Lookup(
+            hashes, known.hash_tokens, tokens, request.num_tokens - 1, subject, known.retention,
+            first and not awaited, loads,
+        )  # fmt: skip
+        lookup.may_split = request.is_text
         lookup.compares = awaited is None  # a prefill would stall the other requests of decode
         if earlier is None:
             self._statistics.add("lookups")
@@ -79,33 +101,37 @@ class PrefixSearch:
         if failed:
             self._statistics.add("lookups_failed")
             lookup.failed = False  # it is counted
-        limit = known.request.num_tokens - 1  # vLLM computes at least one token
-        tokens = self._restorable(lookup.missing, limit)
+        tokens = known.found_tokens = lookup.hit_tokens
+        known.found_tail = lookup.tail
+        if (shared := lookup.attended_tokens) > tokens and known.awaited is None:
+            # vLLM has freed the windows before the end of its own hit.
+            known.request.branch = max(known.request.branch, shared, computed)
         # vLLM's own cache may have blocks that the nodes lost.
         known.stored_tokens = tokens if lookup.missing else computed
         former, known.loads_former = known.former_lookup, False
-        if former is not None and (more := self._restorable(former.missing, limit)) > tokens:
+        if former is not None and (more := former.hit_tokens) > tokens:
             # The request then saves these blocks under the current identity.
             lookup, tokens, known.loads_former, known.place = former, more, True, former.place
         known.stored_runs = lookup.runs
         if lookup.missing:
             known.exact_hashes = lookup.exact_hashes or 0
         if known.awaited is not None:
-            return self._handed_over(known, lookup.missing, tokens, failed=failed)
+            return self._handed_over(known, lookup, tokens, failed=failed)
         return max(0, self._worth_loading(known, lookup, tokens) - computed)
-
-    def _restorable(self, missing: list[bytearray], limit: int) -> int:
-        of_stores = [store.rule for store in self._lookups.stores]
-        return rules.restorable_tokens(missing, of_stores, limit) if missing else 0
 
     def _worth_loading(self, known: Known, lookup: Lookup, stored: int) -> int:
         """The end of the load, in tokens."""
         computed, end = known.local_tokens, stored
+        if lookup.split is not None and max(0, stored - computed) < lookup.split.tokens_min:
+            lookup.split = None
         if lookup.missing and lookup.split is not None:
-            block_tokens = self._lookups.stores[0].rule.block_tokens
-            end = lookup.split_end(known.request.num_tokens - 1, block_tokens)
+            end = lookup.split_end()
+        elif self._late_nodes.avoids(lookup.holder, time.monotonic()):
+            end = 0
         elif lookup.worth_tokens is not None and max(lookup.worth_tokens, computed) < stored:
-            end = self._restorable(lookup.missing, max(lookup.worth_tokens, computed))
+            end = lookup.hit(max(lookup.worth_tokens, computed))
+        share = max(0, end - computed) / (lookup.tokens_max + 1)
+        known.compute_seconds = share * lookup.compute_seconds
         spared = max(0, stored - max(end, computed))
         # vLLM asks again in each step until the request fits.
         self._statistics.add("tokens_not_worth_loading", max(0, spared - known.spared_tokens))
@@ -113,13 +139,17 @@ class PrefixSearch:
         return end
 
     def _handed_over(
-        self, known: Known, missing: list[bytearray], stored: int, *, failed: bool
+        self, known: Known, lookup: Lookup, stored: int, *, failed: bool
     ) -> int | None:
         """As loadable(). `stored`: the tokens of full blocks that the nodes have."""
         assert known.lookup is not None
         assert known.awaited is not None
         awaited, partial = known.awaited, known.awaited.partial
-        wanted = self._restorable([bytearray(len(each)) for each in missing], awaited.tokens)
+        missing, unit = lookup.missing, known.hash_tokens
+        complete = dataclasses.replace(lookup, missing=[bytearray(len(each)) for each in missing])
+        wanted = complete.restorable(awaited.tokens)
+        if self._lookups.finds_tails and missing:
+            wanted = min(awaited.tokens // unit * unit, known.hashed_tokens())
         if partial is not None and missing:
             wanted = partial.end if awaited.tokens == partial.end else wanted
             if not any(1 in each for each in missing):
@@ -128,7 +158,8 @@ class PrefixSearch:
         if not awaited.over:
             lacks = found < wanted and not failed
             in_vain = lacks and self._identity.differs_from_prefill(awaited.identity)
-            if lacks and not in_vain and awaited.goes_on(found, known.lookup.asked):
+            progress = max(found, lookup.attended(awaited.tokens))  # checkpoints come last
+            if lacks and not in_vain and awaited.goes_on(progress, known.lookup.asked):
                 self.release(known)
                 return None
             awaited.over = True

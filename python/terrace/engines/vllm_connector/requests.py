@@ -6,17 +6,18 @@ import hashlib
 import math
 import time
 from array import array
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 import terrace
 from terrace.engines.identity.checkpoint import adapter_digest
 from terrace.engines.vllm_connector.document_requests import DocumentRequest
+from terrace.engines.vllm_connector.found import Lookup
 from terrace.engines.vllm_connector.handover import Awaited, PartialBlock
-from terrace.engines.vllm_connector.lookup import Lookup
 from terrace.engines.vllm_connector.messages import (
     Adapter,
     GroupBlocks,
+    SideTables,
     Split,
     Subject,
     approximate_hashes,
@@ -49,6 +50,11 @@ class Known:
     gave_up: bool = False  # a load or lookup failed: vLLM computes, else it would ask for ever
     local_tokens: int = 0  # found in vLLM's own prefix cache
     stored_tokens: int = 0  # that the nodes have or were sent
+    found_tokens: int = 0  # that the nodes had at its lookup
+    found_tail: int = 0  # Lookup.tail
+    has_run: bool = False  # in its present blocks, so none of them waits for a load
+    saves: bool = True
+    compute_seconds: float = 0  # of the tokens of its load; 0: unknown
     stored_runs: bytes = b""  # Lookup.runs, for its load
     spared_tokens: int = 0  # stored ones that are counted as not worth loading
     by_layer: bool = False  # it would run while its blocks arrive
@@ -91,19 +97,28 @@ class Known:
             self.place, self.placing = self.placing.place or self.place, None
         return False
 
-    def split(self, end: int, block_tokens: int, rates: Callable[[], bytes]) -> Split | None:
-        """For a load that ends after `end` tokens. None: its lookup has planned no split."""
-        lookup, count = self.lookup, end // block_tokens
-        if lookup is None or lookup.split is None or self.loads_former:
-            return None
+    @property
+    def splits(self) -> bool:
+        """Its lookup has planned to compute beside the load."""
+        return self.lookup is not None and self.lookup.split is not None and not self.loads_former
+
+    def split(self, end: int, side: SideTables, rates: bytes) -> Split:
+        """If it `splits`. For a load that ends after `end` tokens."""
+        lookup = self.lookup
+        assert lookup is not None
+        assert lookup.split is not None
+        size = lookup.stores[0].rule.block_tokens
         return Split(
-            array("i", self.request.all_token_ids[:end]),
+            array("i", self.request.all_token_ids[: end + 1]),
             self.request.num_tokens,
-            self.local_tokens // block_tokens,
-            lookup.split.found.first(count),
-            lookup.inputs and lookup.inputs.first(count),
-            rates(),
+            self.local_tokens // size,
+            lookup.split.found.first(end // size),
+            lookup.inputs and lookup.inputs.first(end // size),
+            rates,
             lookup.split.estimate.compute_seconds,
+            lookup.split.slow,
+            side,
+            self.request.lora,
         )
 
     def hashed_tokens(self) -> int:
@@ -131,7 +146,14 @@ class Known:
         """The blocks that end after token `begin` and by token `end`, without those that vLLM
         skips. `ids` is the request's block table."""
         size = rule.block_tokens
-        wanted = [i for i in range(begin // size, end // size) if ids[i] != _NULL_BLOCK]
+        return self.chosen_blocks(rule, ids, range(begin // size, end // size), saves=saves)
+
+    def chosen_blocks(
+        self, rule: GroupRule, ids: Sequence[int], chosen: Iterable[int], *, saves: bool
+    ) -> GroupBlocks:
+        """As blocks(), for these ascending places in the table."""
+        size = rule.block_tokens
+        wanted = [i for i in chosen if ids[i] != _NULL_BLOCK]
         hashes = [self.stored_hash((i + 1) * size, saves=saves) for i in wanted]
         follows = wanted and wanted[0] > 0 and wanted[-1] - wanted[0] == len(wanted) - 1
         parent = self.stored_hash(wanted[0] * size) if follows else None

@@ -6,6 +6,7 @@ computes. Parameters named `theirs` are vLLM's objects.
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import logging
 import time
@@ -17,12 +18,13 @@ from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.admission import Admission
 from terrace.engines.vllm_connector.announcer import start_announcer
+from terrace.engines.vllm_connector.checkpoints import report_replaced
 from terrace.engines.vllm_connector.document_requests import DocumentRequests
 from terrace.engines.vllm_connector.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.handover import Handover
 from terrace.engines.vllm_connector.held_saves import HeldSaves
 from terrace.engines.vllm_connector.lookup import LookupThread
-from terrace.engines.vllm_connector.messages import Load, Report, Save, Subject, Work
+from terrace.engines.vllm_connector.messages import GroupBlocks, Load, Report, Save, Subject, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.prefill_timer import PrefillTimer
@@ -31,17 +33,22 @@ from terrace.engines.vllm_connector.requests import Known
 from terrace.engines.vllm_connector.run_rule import RunRule
 from terrace.engines.vllm_connector.save_rules import SaveRules
 from terrace.engines.vllm_connector.scores import TokenScores
+from terrace.engines.vllm_connector.scratch_windows import ScratchWindows
 from terrace.engines.vllm_connector.unverified import UnverifiedBlocks
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals import scheduler as vllm
 from terrace.engines.vllm_internals.side_pass import tokenizer_of
-from terrace.engines.vllm_retention import retention_of
+from terrace.engines.vllm_retention import hints_of
 from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
 
 _IDLE_SECONDS = 0.0005
 _PARTIAL_BLOCK = terrace.Retention(ttl=600)  # only the same prompt can use it
+
+
+def _of_checkpoint(retention: terrace.Retention | None) -> terrace.Retention:
+    return dataclasses.replace(retention or terrace.Retention(), type="checkpoint")
 
 
 class SchedulerSide:
@@ -53,7 +60,14 @@ class SchedulerSide:
         self._options, self.features, self._rules = options, features, engine.rules
         self.statistics = Statistics()
         self._guard, self._warnings = Guard(log, self.statistics.add_error), Warnings(log)
-        self._saves = SaveRules(self._rules, engine.blocks, speculates=engine.draft_tokens > 0)
+        # The hot part of a block depends on all its slots.
+        resume = dataclasses.replace(
+            engine.resume, tails=engine.resume.tails and not options.approximate
+        )
+        self._scratch = ScratchWindows(self._rules, engine.blocks)
+        self._saves = SaveRules(
+            self._rules, resume, engine.blocks, speculates=engine.draft_tokens > 0
+        )
         self._held = HeldSaves(engine.blocks, engine.step_tokens)
         self._unverified = UnverifiedBlocks(engine.blocks, self._rules[0].block_tokens)
         self._admission = Admission(
@@ -62,6 +76,7 @@ class SchedulerSide:
         )  # fmt: skip
         self._client = options.connect()
         self._lookups = LookupThread(self._client, options, engine.hash_tokens)
+        self._lookups.finds_tails = resume.tails
         self._identity, self._timer = EngineIdentity(), PrefillTimer()
         self._known: dict[str, Known] = {}
         self._work = Work(step=1)
@@ -117,7 +132,7 @@ class SchedulerSide:
         return self._work.step == 1 or bool(self._held) or self._workers_busy or announces
 
     def would_free_blocks(self) -> bool:
-        return self._held.would_free_blocks()
+        return bool(self._scratch) or self._held.would_free_blocks()
 
     @property
     def _by_layer(self) -> bool:
@@ -142,7 +157,11 @@ class SchedulerSide:
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
             known = Known(request, self._engine.hash_tokens, hot=self._options.approximate)
-            known.retention = retention_of(request.kv_transfer_params, self._warnings)
+            hints = hints_of(request.kv_transfer_params, request, self._warnings)
+            known.retention, known.saves = (
+                hints.retention,
+                hints.saves and self._options.access != "load",
+            )
             known.scores = TokenScores.read(request.kv_transfer_params, self._warnings)
             if has_adapter:
                 self._lookups.add(known.find_adapter)
@@ -170,7 +189,7 @@ class SchedulerSide:
             return None, False
         if known is None:
             return 0, False
-        known.local_tokens = computed
+        known.local_tokens, known.has_run = computed, False
         with self._guard:
             tokens = self._loadable_tokens(known)
             if tokens and not self._admits(known, computed + tokens):
@@ -185,8 +204,7 @@ class SchedulerSide:
         request = known.request
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
         has_prefill = request.num_tokens - end > 1 + self._engine.draft_tokens
-        splits = known.lookup is not None and known.lookup.split is not None
-        known.by_layer = self._by_layer and has_prefill and not (known.approximate or splits)
+        known.by_layer = self._by_layer and has_prefill and not (known.approximate or known.splits)
         return known.by_layer or self._admission.admits(request.request_id, end, request.num_tokens)
 
     def _loadable_tokens(self, known: Known) -> int | None:
@@ -230,7 +248,9 @@ class SchedulerSide:
         if known.documents is not None and known.approximate:
             self._work.documents.append(self.documents.work(known.documents, tables[0], begin))
             return
-        split = known.split(end, self._rules[0].block_tokens, self._client.rates)
+        side = self._scratch.lend(known, tables, end) if known.splits else None
+        split = known.split(end, side, self._client.rates()) if side else None
+        self.statistics.add("splits_without_blocks", int(known.splits and not side))
         partial = (
             awaited.partial if awaited and awaited.partial and awaited.partial.end == end else None
         )
@@ -243,12 +263,21 @@ class SchedulerSide:
         ]
         if partial is not None:
             wanted.append(partial.of(tables[0]))
+        elif end == known.found_tail:
+            wanted += [
+                GroupBlocks(
+                    r.group, [known.stored_hash(end)], [tables[r.group][end // r.block_tokens]]
+                )
+                for r in self._rules
+                if end % r.block_tokens
+            ]
         subject = known.subject(known.update)
         assert subject is not None  # the lookup has found blocks with it
         self._work.loads.append(
             Load(
                 known.request.request_id, subject, [each for each in wanted if each.ids],
                 known.by_layer, self._engine.keeps_prefix, known.place, split, known.loads_former,
+                known.compute_seconds,
             )
         )  # fmt: skip
 
@@ -292,25 +321,42 @@ class SchedulerSide:
                 self._timer.schedule(request_id, computed[request_id], scheduled, prompt, now)
             else:
                 self._report(request_id, now)
-            if self._identity.current and not known.approximate:
+            known.has_run = True
+            if self._may_save(known):
                 self._plan_save(known, computed[request_id] + scheduled, step)
 
-    def _plan_save(self, known: Known, computed: int, step: vllm.Step) -> None:
+    def _may_save(self, known: Known) -> bool:
+        return known.saves and self._identity.current and not known.approximate
+
+    def _plan_save(self, known: Known, computed: int, step: vllm.Step | vllm.Ending) -> None:
         """`computed`: the request's tokens after this step."""
         new = self._saves.new_blocks(known, computed, step)
-        saves = [(new.blocks, known.retention)] if new.blocks else []
+        saves = [(new.blocks, known.retention, new.earlier_tokens)] if new.blocks else []
+        if new.checkpoints:
+            # Many requests may end in one step, each with a state of the size of a block.
+            earlier = self._engine.resume.alignment if isinstance(step, vllm.Ending) else 0
+            saves.append((new.checkpoints, _of_checkpoint(known.retention), earlier))
         if (partial := known.unsaved_partial) is not None and computed >= partial.end:
-            saves.append(([partial.of(step.tables(known.request.request_id)[0])], _PARTIAL_BLOCK))
+            table = step.tables(known.request.request_id)[0]
+            saves.append(([partial.of(table)], _PARTIAL_BLOCK, 0))
             known.unsaved_partial, known.partial_end = None, partial.end
-        if saves or new.parked:
+        if saves or new.parked or new.windows:
             if (subject := known.subject(self._identity.update)) is None:
                 return
             after = self._last_sync_load
-            for some, retention in saves:
-                self._held.add(Save(subject, some, retention), known, after, new.earlier_tokens)
+            for some, retention, earlier in saves:
+                self._held.add(Save(subject, some, retention), known, after, earlier)
             if new.parked:
                 tokens = min(new.end - known.stored_tokens, new.end % self._saves.runs.tokens)
                 self._held.park(Save(subject, new.parked, known.retention), known, after, tokens)
+            if new.windows:
+                save = Save(subject, new.windows, _of_checkpoint(known.retention))
+                self._held.park_windows(save, known, after, new.window_tokens)
+            if new.checkpoints and known.found_tail:  # no later lookup would find that tail
+                tail, known.found_tail = [known.stored_hash(known.found_tail)], 0
+                self._lookups.add(
+                    functools.partial(report_replaced, self._lookups.stores, tail, subject)
+                )
             if known.needs_place:
                 self._search.find_place(known)
         known.stored_tokens = max(known.stored_tokens, new.end)
@@ -328,15 +374,19 @@ class SchedulerSide:
             self._held.drop_unsent()
         self._reported_step = reports[0].step
         self._held.gathered(min(report.gathered for report in reports))
+        late = {request for report in reports for request in report.late}
         for known in self._unverified.settle(self._reported_step, failed):
-            self._search.release(known)
+            self._search.load_ended(known, late=known.request.request_id in late)
+        for request_id in result.ended_loads:
+            self._scratch.take_back(request_id)
         for request_id in failed | result.ended_loads:
             if (loaded := self._known.get(request_id)) is None:
                 continue
-            self._search.release(loaded)
+            self._search.load_ended(loaded, late=request_id in late)
             loaded.gave_up |= request_id in reports[0].cut_short
             if request_id in failed:
                 loaded.gave_up, loaded.stored_tokens = True, 0
+                loaded.found_tokens = loaded.found_tail = 0
                 loaded.needs_place = True  # its node may be dead
         self._workers_busy = any(report.busy for report in reports)
         self._identity.take(reports)
@@ -366,12 +416,12 @@ class SchedulerSide:
                 self.features.merge(report.features)
         if self._by_layer:
             self.features.turn_off("layerwise is true", needs.INPUTS, chosen=True)
-        self._lookups.by_layer = self._by_layer
+        self._lookups.choice.by_layer = self._by_layer
         hellos = [r.hello for r in sorted(reports, key=lambda r: r.worker) if r.hello is not None]
         if hellos and CACHE in self.features:
             self._opened = True
             self._lookups.reads_former = bool(hellos[0].former_groups)
-            self._lookups.splits = needs.BESIDE in self.features
+            self._lookups.choice.splits = needs.BESIDE in self.features
             runs = self._saves.runs = RunRule.agreed(hellos, self._rules, self.features)
             self._lookups.add(functools.partial(self._lookups.open, hellos, self._rules, runs))
             self.documents.open(self._client, [hello.abilities for hello in hellos])
@@ -379,11 +429,15 @@ class SchedulerSide:
         if hellos or len(self.features.off) > lost:
             self.features.log(log, needs.OF_CONNECTOR)
 
-    def remove(self, theirs: Any) -> dict[str, Any] | None:
+    def remove(self, theirs: Any, tables: Sequence[list[int]]) -> dict[str, Any] | None:
         """Returns the kv_transfer_params of the response."""
         if (known := self._known.pop(request_id := vllm.id_of(theirs), None)) is None:
             return None
         self._admission.remove(request_id)
+        if known.has_run and self._may_save(known) and CACHE in self.features:
+            with self._guard:  # the hashes of the last step were not known when vLLM planned it
+                ending = vllm.Ending(known.request, tables, self._engine)
+                self._plan_save(known, ending.computed, ending)
         self._held.unpark(request_id)
         self._search.release(known)
         with self._guard:

@@ -51,15 +51,20 @@ class TokenScores:
         )
 
     def for_save(
-        self, blocks: int, planes: Sequence[terrace.CodedPlane], layers: int, rank: int, ranks: int
+        self,
+        blocks: int,
+        planes: Sequence[terrace.CodedPlane],
+        layers: int,
+        shard: int,
+        shards: int,
     ) -> terrace.Scores | None:
-        """The share of one of the tensor-parallel `ranks`. None: they are not for these planes."""
+        """The share of one of the model's `shards`. None: they are not for these planes."""
         heads = max(plane.first_head + plane.shape[1] for plane in planes)
-        if self.heads not in (1, heads * ranks) or heads % layers:
+        if self.heads not in (1, heads * shards) or heads % layers:
             return None
         scores = torch.frombuffer(bytearray(self.values), dtype=torch.uint8)
         scores = scores.view(blocks, -1, self.heads)
         if self.heads > 1:
-            scores = scores.unflatten(2, (layers, ranks, -1))[:, :, :, rank].flatten(2)
+            scores = scores.unflatten(2, (layers, shards, -1))[:, :, :, shard].flatten(2)
         values = array("f", scores.mT.float().contiguous().numpy().tobytes())
         return terrace.Scores(values, heads=scores.shape[2], tokens=scores.shape[1])

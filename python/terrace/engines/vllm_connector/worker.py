@@ -18,6 +18,7 @@ from terrace import Status
 from terrace.engines.features import CACHE, Features, OptionError, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.prompts import has_several_nodes
+from terrace.engines.vllm_connector.group_cache import Transfer
 from terrace.engines.vllm_connector.loads import Loading, Loads
 from terrace.engines.vllm_connector.messages import DocumentOutcome, Hello, Load, Report, Work
 from terrace.engines.vllm_connector.metrics import OF_CLIENT, Statistics
@@ -45,7 +46,7 @@ class WorkerSide:
         self._features_told = -1  # how many were off at the last report
         self._place = 0, 0
         self._caches: WorkerCaches | None = None
-        self._saves: set[terrace.Operation] = set()
+        self._saves: dict[terrace.Operation, Transfer] = {}
         self._gathering: deque[tuple[int, terrace.Operation]] = deque()  # by step
         self._step = self._saved_step = 0
         self._no_saves_until = self._rates_at = 0.0
@@ -60,6 +61,8 @@ class WorkerSide:
         self._side = SideWork(options, features, self.statistics)
         self._totals: dict[str, int] = {}  # of the client, at the last report
         self._side_tokens = 0  # of this step
+        self._ended_requests: set[str] = set()  # since the last side work
+        self._drafts = self._side_work_waits = False
         self._outcomes: dict[str, DocumentOutcome] = {}
 
     def register(self, config: Any, caches: Any, tensors: dict[str, Any]) -> None:
@@ -71,6 +74,7 @@ class WorkerSide:
             self._place = engine.place
             self._weights, self._adapters = Weights(engine), Adapters(engine)
             late_layers = engine.draft_layers()
+            self._drafts = bool(late_layers)
             self._caches = open_caches(
                 self._options, self._features, engine, tensors, self._weights.at_start
             )
@@ -127,7 +131,7 @@ class WorkerSide:
     def start_loads(self, work: Work) -> None:
         if self._caches is None:
             return
-        self._side.start(work, saves=self._may_save())
+        self._side.start(work, self._may_load, saves=self._may_save())
         for load in work.loads:
             if load.is_lost:
                 self.loads.fail(load)
@@ -143,7 +147,9 @@ class WorkerSide:
         return not self._weights.changed and self._adapters.may_load(load.subject.adapter)
 
     def _may_save(self) -> bool:
-        return self._caches is not None and not (self._weights.changed or self._weights.mixed)
+        if self._caches is None or needs.SAVES not in self._features:
+            return False
+        return not (self._weights.changed or self._weights.mixed)
 
     def save(self, work: Work) -> None:
         """Starts one gather of all saves of the step. Called after the model's work is enqueued."""
@@ -151,38 +157,29 @@ class WorkerSide:
         if is_due and work.saves and self._caches is not None and self._may_save():
             with self._guard:
                 self._save(self._caches, work)
+        if self._side_work_waits:
+            self._do_side_work()
 
     def _save(self, caches: WorkerCaches, work: Work) -> None:
-        groups = caches.groups
-        own = [
-            (groups[blocks.group], blocks, save)
-            for save in work.saves
-            if self._adapters.may_save(save.subject.adapter)
-            for blocks in save.blocks
-            if blocks.group in groups and groups[blocks.group].saves
-        ]
-        if not own:
+        saves = [save for save in work.saves if self._adapters.may_save(save.subject.adapter)]
+        transfer = Transfer.of_saves(caches.groups, saves, caches.save_ring_bytes)
+        if not (count := transfer.blocks):
             return
-        count = sum(len(blocks.ids) for _, blocks, _ in own)
         if time.monotonic() < self._no_saves_until or len(self._saves) >= _SAVES_MAX:
             self.statistics.add("blocks_save_failed", count)
             return
-        size = sum(len(blocks.ids) * cache.block_bytes for cache, blocks, _ in own)
         try:
             operation = caches.client.save_blocks(
-                [
-                    cache.batch(blocks, save.subject, save.place, save.retention)
-                    for cache, blocks, save in own
-                ],
+                transfer.batches,
                 stream=caches.stream(),
-                deadline=self._options.common.store_seconds(size),
+                deadline=self._options.common.store_seconds(transfer.bytes),
             )
         except terrace.Error as error:
             self._warnings.warn(str(error))
             self._no_saves_until = time.monotonic() + _RETRY_SECONDS
             self.statistics.add("blocks_save_failed", count)
             return
-        self._saves.add(operation)
+        self._saves[operation] = transfer
         self._gathering.append((work.step, operation))
 
     def take_ended_loads(self, ended_requests: set[str]) -> tuple[set[str], set[str]]:
@@ -192,19 +189,30 @@ class WorkerSide:
         assert self._caches is not None
         loads = self.loads
         self._poll(self._caches.client)
-        outdated = self._weights.changed
-        for job in self._side.advance(self._side_tokens, ended_requests, outdated=outdated):
+        self._ended_requests |= ended_requests
+        # A draft model that has yet to run needs the buffers of the step's batch as they are.
+        self._side_work_waits = self._drafts and self._saved_step < self._step
+        if not self._side_work_waits:
+            self._do_side_work()
+        ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
+        self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
+        return ended
+
+    def _do_side_work(self) -> None:
+        loads, ended, self._ended_requests = self.loads, self._ended_requests, set()
+        self._side_work_waits = False
+        for job in self._side.advance(self._side_tokens, ended, outdated=self._weights.changed):
             loads.finished.add(job.request)
-            loads.bad_blocks.update(job.blocks[job.filled :])
+            if job.keeps_prefix:
+                loads.bad_blocks.update(job.blocks[job.filled :])
+            elif job.filled < len(job.blocks):
+                loads.restart.add(job.request)
             if job.failed:
                 loads.failed.add(job.request)
             elif job.filled < len(job.blocks):
                 self._cut_short.add(job.request)
             if job.outcome is not None:
                 self._outcomes[job.request] = job.outcome
-        ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
-        self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
-        return ended
 
     def _poll(self, client: terrace.Client) -> None:
         self.loads.end_step()
@@ -213,19 +221,18 @@ class WorkerSide:
         for operation in client.poll():
             assert operation.result is not None
             if operation.tag is None:
-                self._saves.remove(operation)
-                self._saved(client, operation.result)
+                self._saved(client, self._saves.pop(operation), operation.result)
             elif isinstance(operation.tag, Loading):  # side work looks at its own operations
                 self.loads.loaded(operation.tag, operation.result)
 
-    def _saved(self, client: terrace.Client, result: terrace.Result) -> None:
-        good = result.codes.count(Status.OK) + result.codes.count(Status.ALREADY_EXISTS)
-        dropped = result.codes.count(Status.RESOURCE_EXHAUSTED)
+    def _saved(self, client: terrace.Client, transfer: Transfer, result: terrace.Result) -> None:
+        codes = transfer.codes(result)
+        good, dropped = codes.count(Status.OK), codes.count(Status.RESOURCE_EXHAUSTED)
         self.statistics.add("blocks_saved", good)
         self.statistics.add("bytes_saved", result.bytes)
         self.statistics.add("blocks_save_dropped", dropped)
-        self.statistics.add("blocks_save_failed", len(result.codes) - good - dropped)
-        if good < len(result.codes):
+        self.statistics.add("blocks_save_failed", len(codes) - good - dropped)
+        if good < len(codes):
             self._warnings.warn(result.message)
         if result.status is Status.DEADLINE_EXCEEDED and not has_several_nodes(client):
             self._no_saves_until = time.monotonic() + _RETRY_SECONDS
@@ -247,8 +254,14 @@ class WorkerSide:
             return report
         if self._options.kv_form != "plain":
             before, self._totals = self._totals, self._caches.client.statistics()
+            coded = (
+                sum(bool(s.stored.planes) for s in c.shards) for c in self._caches.groups.values()
+            )
+            shards = max(1, *coded)  # the client counts each shard of a block
             for name, its in OF_CLIENT.items():
-                self.statistics.add(name, self._totals[its] - before.get(its, 0))
+                unit = shards if name.startswith("blocks") else 1
+                self.statistics.add(name, self._totals[its] // unit - before.get(its, 0) // unit)
+        report.late, self.loads.late = self.loads.late, set()
         report.weights_changed = self._weights.changed
         report.cut_short, self._cut_short = self._cut_short, set()
         report.outcomes, self._outcomes = self._outcomes, {}

@@ -11,69 +11,26 @@ from typing import Any
 import torch
 
 import terrace
-from terrace._library import KEY_BYTES
 from terrace.engines.features import Features, OptionError, Refusal
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.runs import RUN_BYTES_MAX, blocks_per_run
-from terrace.engines.vllm_connector.coded_planes import coded_planes
+from terrace.engines.vllm_connector.coded_planes import coded_planes, heads_per_tile
+from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import (
     Abilities,
-    GroupBlocks,
     Hello,
     StoredGroup,
-    Subject,
 )
 from terrace.engines.vllm_connector.namespaces import Namespaces
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.self_test import check_copies
+from terrace.engines.vllm_connector.shards import ShardSet, shard_sets
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals.worker import Group, Worker
 
 _SAVE_RING_BYTES_MAX = 4 << 30  # by default
 _SAVE_RING_BYTES_MIN = 4096
-
-
-@dataclass(frozen=True)
-class GroupCache:
-    """The engine's cache of one KV cache group, and where its blocks are stored."""
-
-    stored: StoredGroup
-    layout: GroupLayout
-    namespace: terrace.Namespace
-    pool: terrace.Pool
-    block_bytes: int
-    saves: bool  # False: another rank has the same bytes, and stores them
-    form: str
-    rank: tuple[int, int]  # its tensor-parallel rank, and how many there are
-
-    def batch(
-        self,
-        blocks: GroupBlocks,
-        subject: Subject,
-        place: terrace.Place | None,
-        retention: terrace.Retention | None = None,
-    ) -> terrace.Blocks:
-        names = subject.names(blocks.hashes, self.stored.shard)
-        keys = self.namespace.raw_keys(names)
-        parent = None
-        if blocks.parent is not None:
-            parent = self.namespace.raw_keys(subject.names([blocks.parent], self.stored.shard))
-        scores = None
-        if blocks.scores is not None and self.stored.planes:
-            layers = len(self.layout.tensors)
-            scores = blocks.scores.for_save(len(names), self.stored.planes, layers, *self.rank)
-        last = subject.names([hash_ for hash_, _ in blocks.runs], self.stored.shard)
-        run_keys = self.namespace.raw_keys(last) if last and self.namespace.runs else b""
-        runs = [
-            (run_keys[at : at + KEY_BYTES], blocks.runs[at // KEY_BYTES][1])
-            for at in range(0, len(run_keys), KEY_BYTES)
-        ]
-        return terrace.Blocks(
-            self.namespace, self.pool, keys, blocks.ids, names,
-            retention=retention, place=place, parent=parent,
-            form=self.form, exact_ends=blocks.exact_ends, scores=scores, runs=runs,
-        )  # fmt: skip
 
 
 @dataclass(frozen=True)
@@ -83,8 +40,10 @@ class WorkerCaches:
     client: terrace.Client
     device: torch.device
     names: Namespaces
+    save_ring_bytes: int
     groups: dict[int, GroupCache] = field(default_factory=dict)
     former_groups: dict[int, GroupCache] = field(default_factory=dict)  # only for loads
+    layouts: list[dict[str, Any]] = field(default_factory=list)  # of each namespace
 
     def stream(self) -> int:
         """The stream on which the engine works now."""
@@ -93,10 +52,10 @@ class WorkerCaches:
 
     def hello(self, abilities: Abilities) -> Hello:
         own, former = (
-            [c.stored for c in each.values()] for each in (self.groups, self.former_groups)
+            [shard.stored for cache in each.values() for shard in cache.shards]
+            for each in (self.groups, self.former_groups)
         )
-        layouts = [cache.layout.description() for cache in self.groups.values()]
-        identity = self.names.identity(layouts, [bool(group.planes) for group in own])
+        identity = self.names.identity(self.layouts, [bool(group.planes) for group in own])
         return Hello(own, former, self.names.label(), identity, abilities)
 
 
@@ -116,16 +75,28 @@ def open_caches(
     if len(devices) != 1:
         raise Refusal(f"the KV cache is on {len(devices)} devices; it must be on one")
     names = Namespaces(options, engine, weights_in_memory)
+    if names.of_rank_alone:
+        features.turn_off("the files of the weights are not on this machine", needs.SIZES)
     # Two steps of the model, and what HeldSaves adds to them of earlier steps.
     tokens = 3 * engine.step_tokens + 2 * options.run_tokens
     save_bytes = sum(
         (tokens // group.block_tokens + 1) * sum(layout.plane_bytes) for group, layout in layouts
     )
     save_bytes = min(max(save_bytes, _SAVE_RING_BYTES_MIN), _SAVE_RING_BYTES_MAX)
-    device = devices.pop()
-    opened = WorkerCaches(_connect(options, device, save_bytes), device, names)
+    device, save_bytes = devices.pop(), options.staging_mib << 20 or save_bytes
+    opened = WorkerCaches(_connect(options, device, save_bytes), device, names, save_bytes)
+    plain = []  # for each group, why it is not coded
     try:
-        plain = [_open_group(opened, options, engine, group, layout) for group, layout in layouts]
+        for group, layout in layouts:
+            views, why = engine.head_views(group, tensors)
+            features.turn_off(why, needs.SIZES)
+            heads = (
+                heads_per_tile(engine.layer(next(iter(views)))) if needs.CODED in features else 1
+            )
+            sets = shard_sets(views, engine.blocks, group.position, options.head_groups, heads)
+            opened.groups[group.number] = GroupCache(layout, [])
+            plain.append(max(_open_shards(opened, options, engine, group, each) for each in sets))
+            _open_former(opened, options, engine, group)
         _open_runs(opened, options, [group for group, _ in layouts if group.may_be_full])
     except BaseException:
         opened.client.close()
@@ -147,7 +118,7 @@ def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> te
         return options.connect(
             device=options.test_device or ("cpu" if device.type == "cpu" else str(device)),
             load_ring_bytes=options.load_ring_mib << 20,
-            save_ring_bytes=options.staging_mib << 20 or save_ring_bytes,
+            save_ring_bytes=save_ring_bytes,
         )
     except terrace.Error as error:
         if error.status in (terrace.Status.UNAVAILABLE, terrace.Status.RESOURCE_EXHAUSTED):
@@ -155,68 +126,82 @@ def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> te
         raise
 
 
-def _open_group(
-    opened: WorkerCaches, options: Options, engine: Worker, group: Group, layout: GroupLayout
+def _open_shards(
+    opened: WorkerCaches, options: Options, engine: Worker, group: Group, shards: ShardSet
 ) -> str:
-    """Opens coded namespaces if the options want that and the group allows it, else plain ones.
-    Returns why the group does not allow it."""
-    stored, why = opened.names.of_blocks(group, layout), ""
-    namespace = None
+    """Opens a coded namespace if the options want that and the shards allow it, else a plain one.
+    Returns why they do not allow it."""
+    stored, why = opened.names.of_blocks(group, shards), ""
+    namespace, slices = None, group.position.context_ranks
     if options.kv_form != "plain":
         try:
-            planes = coded_planes(layout, engine.layer, group.block_tokens)
-            if 2 * sum(layout.plane_bytes) > options.load_ring_mib << 20:
+            tokens, own = group.block_tokens // slices, len(shards.layouts)
+            coded = _coded(stored, coded_planes(shards.first, engine.layer, tokens, own))
+            if 2 * own * stored.block_bytes > options.load_ring_mib << 20:
                 raise Refusal(f"load_ring_mib, {options.load_ring_mib}, holds no two of its blocks")
-            digest = digest_of([plane.pack().hex() for plane in planes])[:8]
-            coded = [
-                dataclasses.replace(
-                    each, namespace=f"{each.namespace}-coded-{digest}", planes=planes
-                )
-                for each in stored
-            ]
-            stored, namespace = coded, _open_checked(opened, coded[0], layout)
+            stored, namespace = coded, _open_checked(opened, coded, shards)
         except terrace.Error:
             raise
         except Exception as error:
             why = Refusal.text_of(error)
-    cache = GroupCache(
-        stored[0], layout, namespace or _open_checked(opened, stored[0], layout), layout.pool(),
-        sum(layout.plane_bytes), not group.replicated or engine.ranks.first, options.form,
-        (engine.ranks.own, engine.ranks.count),
-    )  # fmt: skip
-    opened.groups[group.number] = cache
-    for former in stored[1:]:
-        opened.former_groups[group.number] = dataclasses.replace(
-            cache, stored=former, namespace=former.open(opened.client)
+    namespace = namespace or _open_checked(opened, stored, shards)
+    opened.layouts.append(shards.description())
+    opened.groups[group.number].shards.extend(
+        Shard(
+            dataclasses.replace(stored, shard=number), layout, namespace, layout.pool(),
+            options.form, shards.saves or opened.names.of_rank_alone,
+            shards.count if slices == 1 else 0,
         )
+        for number, layout in shards.layouts.items()
+    )  # fmt: skip
     return why
+
+
+def _open_former(opened: WorkerCaches, options: Options, engine: Worker, group: Group) -> None:
+    cache = opened.groups[group.number]
+    layout, tokens = cache.layout, group.block_tokens // group.position.context_ranks
+    if (stored := opened.names.former_of_blocks(group, layout)) is None:
+        return
+    if all(shard.stored.planes for shard in cache.shards):
+        stored = _coded(stored, coded_planes(layout, engine.layer, tokens))
+    shard = Shard(stored, layout, stored.open(opened.client), layout.pool(), options.form)
+    opened.former_groups[group.number] = GroupCache(layout, [shard])
+
+
+def _coded(plain: StoredGroup, planes: tuple[terrace.CodedPlane, ...]) -> StoredGroup:
+    digest = digest_of([plane.pack().hex() for plane in planes])[:8]
+    return dataclasses.replace(plain, namespace=f"{plain.namespace}-coded-{digest}", planes=planes)
 
 
 def _open_runs(opened: WorkerCaches, options: Options, groups: list[Group]) -> None:
     """The runs of all groups have equally many tokens."""
     if not groups:
         return
-    rings = [options.staging_mib, 0 if options.kv_form == "plain" else options.load_ring_mib]
-    bytes_max = min([RUN_BYTES_MAX, *((mib << 20) // 2 for mib in rings if mib)])
     unit = math.lcm(*(group.block_tokens for group in groups))
-    unit_bytes = max(unit // g.block_tokens * opened.groups[g.number].block_bytes for g in groups)
-    tokens = unit * blocks_per_run(options.run_tokens, unit, unit_bytes, bytes_max)
-    for group in groups:
-        cache, blocks = opened.groups[group.number], tokens // group.block_tokens
-        if blocks > 1 and tokens <= options.run_tokens and unit_bytes <= bytes_max:
-            cache.namespace.open_runs(blocks)
-            stored = dataclasses.replace(cache.stored, run_blocks=blocks)
-            opened.groups[group.number] = dataclasses.replace(cache, stored=stored)
+    caches = [(unit // group.block_tokens, opened.groups[group.number]) for group in groups]
+    # Sizes that share KV need equal runs, so by default only the bytes of a shard count.
+    unit_bytes = max(n * shard.stored.block_bytes for n, cache in caches for shard in cache.shards)
+    coded_ring = 0 if options.kv_form == "plain" else options.load_ring_mib << 20
+    save_ring = (options.staging_mib << 20) // max(len(cache.shards) for _, cache in caches)
+    bytes_max = min([RUN_BYTES_MAX, *(ring // 2 for ring in (coded_ring, save_ring) if ring)])
+    units = blocks_per_run(options.run_tokens, unit, unit_bytes, bytes_max)
+    if units * unit > options.run_tokens or unit_bytes > bytes_max:
+        return
+    for blocks, cache in caches:
+        for i, shard in enumerate(cache.shards if units * blocks > 1 else ()):
+            if shard.namespace.runs is None:
+                shard.namespace.open_runs(units * blocks)
+            stored = dataclasses.replace(shard.stored, run_blocks=units * blocks)
+            cache.shards[i] = dataclasses.replace(shard, stored=stored)
 
 
-def _open_checked(
-    opened: WorkerCaches, stored: StoredGroup, layout: GroupLayout
-) -> terrace.Namespace:
+def _open_checked(opened: WorkerCaches, stored: StoredGroup, shards: ShardSet) -> terrace.Namespace:
     try:
         namespace = stored.open(opened.client)
     except terrace.Error as error:
         if stored.planes and error.status is terrace.Status.INVALID_ARGUMENT:
             raise Refusal(f"its blocks hold more than K and V: {error}") from error
         raise
-    check_copies(opened.client, namespace, layout.pool(), layout.tensors, opened.stream())
+    for layout in shards.layouts.values():
+        check_copies(opened.client, namespace, layout.pool(), layout.tensors, opened.stream())
     return namespace

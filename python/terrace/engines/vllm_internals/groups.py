@@ -23,22 +23,59 @@ class GroupRule:
     full: bool = False  # a request keeps all its blocks
 
 
+@dataclass(frozen=True)
+class ResumeRule:
+    """Where vLLM's own cache keeps windows and states, beside where prompts branch. In tokens."""
+
+    alignment: int  # the blocks of all groups end at its multiples
+    interval: int = 0  # between periodic checkpoints; 0: there are none
+    lookahead: int = 0  # behind a block, that its hash covers
+    tails: bool = False  # a request can also resume inside a block, after any hash
+
+    def aligned(self, tokens: int) -> int:
+        return tokens - tokens % self.alignment
+
+    def is_periodic(self, tokens: int) -> bool:
+        return self.interval > 0 and tokens % self.interval == 0
+
+    def of_prompt(self, tokens: int) -> tuple[int, int]:
+        """For the same prompt again, and for a longer one."""
+        return max(0, tokens - max(1, self.lookahead)), tokens
+
+
+def spec_of(group: Any, layer: str) -> Any:
+    spec = getattr(group, "kv_cache_spec", group)
+    return spec.kv_cache_specs.get(layer) if hasattr(spec, "kv_cache_specs") else spec
+
+
 def specs_of(group: Any) -> list[Any]:
     """The specs of a group's layers. Since vLLM 0.35 the group has them itself."""
     spec = getattr(group, "kv_cache_spec", group)
     return list(spec.kv_cache_specs.values()) if hasattr(spec, "kv_cache_specs") else [spec]
 
 
-def block_tokens_of(group: Any) -> int:
-    return int(getattr(group, "kv_cache_spec", group).block_size)
+def context_ranks_of(group: Any, config: Any) -> int:
+    """The ranks that divide the tokens of each block: decode context parallelism."""
+    spec = getattr(group, "kv_cache_spec", group)
+    divided = getattr(spec, "dcp_sharded", not hasattr(spec, "shapes"))
+    return int(config.parallel_config.decode_context_parallel_size) if divided else 1
+
+
+def block_tokens_of(group: Any, config: Any) -> int:
+    """On all ranks together."""
+    return int(getattr(group, "kv_cache_spec", group).block_size) * context_ranks_of(group, config)
+
+
+def shards_max_of(spec: Any) -> int | None:
+    """Tensor-parallel ranks beyond so many have replicas. vLLM 0.30 does not say it of MLA."""
+    if getattr(spec, "tp_replicated", False) or type(spec).__name__ == "MLAAttentionSpec":
+        return 1
+    return getattr(spec, "max_tp_shards", None)
 
 
 def is_replicated(group: Any) -> bool:
-    """Whether all tensor-parallel ranks have the same KV, as with MLA. vLLM 0.30 does not say."""
-    return all(
-        getattr(spec, "max_tp_shards", None) == 1 or type(spec).__name__ == "MLAAttentionSpec"
-        for spec in specs_of(group)
-    )
+    """Whether all tensor-parallel ranks have the same K and V, as with MLA."""
+    return all(shards_max_of(spec) == 1 and not hasattr(spec, "shapes") for spec in specs_of(group))
 
 
 def may_be_full(group: Any) -> bool:
@@ -51,7 +88,7 @@ def may_be_full(group: Any) -> bool:
 
 def rule_of(number: int, group: Any, manager: Any) -> GroupRule:
     """By what the group's layers hold, and by which blocks its manager frees. Raises Refusal."""
-    kind, tokens = type(manager), block_tokens_of(group)
+    kind, tokens = type(manager), int(manager.block_size)
     state = all(hasattr(spec, "shapes") for spec in specs_of(group))
     attends = all(hasattr(spec, "num_kv_heads") for spec in specs_of(group))
     # Such a manager has further rules: sinks, gaps behind the prompt, or blocks on the host.

@@ -51,6 +51,12 @@ _FILE_LOADERS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor"
 # Other kinds of RoPE choose their frequencies by max_model_len.
 _FIXED_ROPES = {"default", "linear", "llama3", "yarn", "deepseek_yarn", "mrope", "proportional"}
 _DRAFTS_WITHOUT_KV = ("ngram", "ngram_gpu", "suffix")
+# The tensor-parallel size, what vLLM derives from it, and what a worker sets in the scheduler's
+# configuration if both share a process.
+OF_RANKS = (
+    "*tensor_parallel_size", "world_size", "*page_size_padded", "hash_block_size",
+    "cache_hit_alignment_tokens",
+)  # fmt: skip
 
 
 def release() -> tuple[int, ...]:

@@ -8,6 +8,8 @@ from typing import Any
 
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
 
+from terrace.engines.callers import find_in_callers
+
 
 def _class(module: str, name: str) -> Any:
     try:
@@ -41,6 +43,12 @@ def options_of(config: Any) -> Any:
     return transfer.kv_connector_extra_config
 
 
-def divides_decode_context(config: Any) -> bool:
-    parallel = getattr(config, "parallel_config", None)
-    return bool(getattr(parallel, "decode_context_parallel_size", 1) > 1)
+def kv_role_of(config: Any) -> str:
+    return str(config.kv_transfer_config.kv_role)
+
+
+def head_major_layout(config: Any) -> str | None:
+    """The layout in which each head of a block is contiguous. None: vLLM chooses. MLA has no heads,
+    and a MultiConnector stops if its connectors ask for different layouts."""
+    beside_others = find_in_callers("cls", "_get_connector_classes_and_configs") is not None
+    return None if beside_others or getattr(config.model_config, "use_mla", True) else "LBHNC"

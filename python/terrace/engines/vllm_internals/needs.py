@@ -20,9 +20,12 @@ CODED = "hot and cold parts"
 EVENTS = "KV events"
 ADAPTERS = "KV of LoRA adapters"
 RUNS = "runs of blocks"
+SAVES = "saves"
+SIZES = "sharing between tensor-parallel sizes"
 _SIDE_PASS = "side passes"  # stands for the next three
 OF_SIDE_PASS = (BESIDE, INPUTS, DOCUMENTS)
-OF_CONNECTOR = (LOADS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS)
+OF_CONNECTOR = (LOADS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS, SIZES)
+OF_LOADS = (LOADS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS)
 
 
 _BASE = "vllm.distributed.kv_transfer.kv_connector.v1.base:"
@@ -50,6 +53,7 @@ _NEEDS = {
         _REQUEST,
         """request_id block_hashes all_token_ids prompt_token_ids num_tokens num_prompt_tokens
         num_output_tokens kv_transfer_params lora_request prompt_embeds mm_features
+        num_computed_tokens num_in_flight_tokens
         prefix_cache_hit_limit|skip_reading_prefix_cache""",
     )
     + behind(
@@ -101,6 +105,7 @@ _NEEDS = {
         parallel_config.data_parallel_size model_config.is_multimodal_model model_config.dtype
         model_config.max_model_len model_config.get_hidden_size model_config.get_vocab_size""",
     ),
+    BESIDE: behind("manager.block_pool.", "get_cached_block get_new_blocks get_num_free_blocks"),
     INPUTS: behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(f"{_CONTEXT}ForwardContext.", "slot_mapping skip_compiled"),
     DOCUMENTS: behind(_REQUEST, "cache_salt resumable"),

@@ -3,6 +3,7 @@ thread may read a Request."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
@@ -11,7 +12,8 @@ from typing import Any
 from terrace.engines.callers import find_in_callers
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.vllm_internals import needs
-from terrace.engines.vllm_internals.groups import GroupRule, block_tokens_of, rule_of
+from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule, block_tokens_of, rule_of
+from terrace.engines.vllm_internals.identity import lookahead_tokens
 
 
 def _theirs(name: str) -> Any:
@@ -32,6 +34,38 @@ class Request:
     num_prompt_tokens: int = _theirs("num_prompt_tokens")
     num_output_tokens: int = _theirs("num_output_tokens")
     kv_transfer_params: object = _theirs("kv_transfer_params")
+    lora: object = _theirs("lora_request")  # for a side pass; None: it has no adapter
+
+    @property
+    def session_id(self) -> str:
+        return str(getattr(self.theirs, "session_id", None) or "")
+
+    @property
+    def has_hints(self) -> bool:
+        return bool(
+            getattr(self.theirs, "kv_hints", None) or getattr(self.theirs, "session_id", "")
+        )
+
+    def hints(self) -> list[tuple[str, dict[str, Any]]]:
+        """The type and the payload of each action in kv_hints. A type ends in its versions if these
+        are unknown."""
+        hints: Any = getattr(self.theirs, "kv_hints", None)
+        actions = []
+        for each in hints.actions if hints is not None else ():
+            versions = f" {each.action_version} of protocol {hints.protocol_version}"
+            known = hints.protocol_version == "0.1" and each.action_version.split(".")[0] == "1"
+            actions.append((each.action_type + ("" if known else versions), each.payload))
+        return actions
+
+    @property
+    def branch(self) -> int:
+        """The tokens that its prompt shares with another one, if no checkpoint is there. vLLM then
+        keeps one. It sets this anew before each question to the connector."""
+        return int(getattr(self.theirs, "shared_prefix_boundary", 0))
+
+    @branch.setter
+    def branch(self, tokens: int) -> None:
+        self.theirs.shared_prefix_boundary = tokens
 
     @property
     def cache_salt(self) -> str | None:
@@ -116,6 +150,31 @@ class Step:
         return tuple(offers.get(request_id, ()))
 
 
+class Ending:
+    """As Step, for a request that has run and now ends. vLLM has not freed its blocks yet."""
+
+    def __init__(self, request: Request, tables: Sequence[list[int]], engine: Scheduler) -> None:
+        theirs, self._tables = request.theirs, tables
+        processed = max(0, theirs.num_computed_tokens - theirs.num_in_flight_tokens)
+        # The last token of an answer has no KV.
+        self.computed: int = min(processed, max(request.num_prompt_tokens, request.num_tokens - 1))
+        self._states = []
+        end = engine.resume.aligned(self.computed)
+        for rule in engine.rules if end > request.num_prompt_tokens else ():
+            manager = engine.managers[rule.group]
+            if rule.state and hasattr(manager, "cache_blocks_on_free"):
+                # vLLM would call it next. It gives the answer's last state its hash, if valid.
+                manager.cache_blocks_on_free(theirs)
+                block = tables[rule.group][end // rule.block_tokens - 1]
+                self._states.append((rule.group, block, end))
+
+    def tables(self, _request_id: str) -> Sequence[list[int]]:
+        return self._tables
+
+    def states(self, _request_id: str) -> Sequence[tuple[int, int, int]]:
+        return self._states
+
+
 @dataclass(frozen=True)
 class StepResult:
     """What all workers and all connectors say of one step."""
@@ -144,6 +203,19 @@ class Blocks:
     def free(self, ids: Sequence[int]) -> None:
         """`ids`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks([self._pool.blocks[i] for i in reversed(ids)])
+
+    def free_count(self) -> int:
+        """With those that only vLLM's own cache has."""
+        return int(self._pool.get_num_free_blocks())
+
+    def take(self, count: int) -> list[int]:
+        """Free blocks, which are held until free()."""
+        return [block.block_id for block in self._pool.get_new_blocks(count)]
+
+    def cached(self, hash_: bytes, group: int) -> int | None:
+        """The block of vLLM's own cache with this hash."""
+        found = self._pool.get_cached_block(hash_, [group])
+        return int(found[0].block_id) if found else None
 
     def has_one_user(self, block: int) -> bool:
         return bool(self._pool.blocks[block].ref_cnt == 1)
@@ -182,14 +254,16 @@ class Scheduler:
         self._config, groups = config, caches.kv_cache_groups
         self.blocks = Blocks(manager)
         self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
-        managers = manager.coordinator.single_type_managers
+        managers = self.managers = manager.coordinator.single_type_managers
         self.rules = [rule_of(i, groups[i], managers[i]) for i in caches.prefix_cacheable_group_ids]
         self._check_rules()
         by_group = {rule.group: rule for rule in self.rules}
         # Of all groups, also those that no prefix fills.
         self.all_rules = [
-            by_group.get(i, GroupRule(i, block_tokens_of(group))) for i, group in enumerate(groups)
+            by_group.get(i, GroupRule(i, block_tokens_of(group, config)))
+            for i, group in enumerate(groups)
         ]
+        self.resume = self._resume_rule(manager.coordinator)
         # Whether vLLM can continue from the blocks before one that failed to load.
         self.keeps_prefix = len(groups) == 1 and self.rules[0].full
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
@@ -200,15 +274,28 @@ class Scheduler:
             features.turn_off(
                 'vLLM would end a request whose load fails. Set "kv_load_failure_policy": '
                 '"recompute" in the outermost --kv-transfer-config',
-                *(needs.LOADS, needs.BY_LAYER, needs.BESIDE, needs.DOCUMENTS, needs.EVENTS),
+                *needs.OF_LOADS,
             )
         if not self.keeps_prefix:
             features.turn_off(
                 "the model has sliding windows, state layers or several KV cache groups",
-                *(needs.BY_LAYER, *needs.OF_SIDE_PASS),
+                *(needs.BY_LAYER, needs.INPUTS, needs.DOCUMENTS),
             )
+        features.turn_off(_split_refusal(self.all_rules), needs.BESIDE)
         if needs.BY_LAYER in features:
             features.turn_off(_layer_refusal(config, scheduler), needs.BY_LAYER)
+
+    def _resume_rule(self, coordinator: Any) -> ResumeRule:
+        alignment = math.lcm(*(rule.block_tokens for rule in self.all_rules))
+        interval = getattr(self._config.cache_config, "prefix_cache_retention_interval", None)
+        attention = {(rule.full, rule.block_tokens) for rule in self.rules if not rule.state}
+        tails = getattr(coordinator, "enable_partial_hash_hits", False)
+        return ResumeRule(
+            alignment,
+            alignment if interval is None else interval,
+            lookahead_tokens(self._config),
+            tails and attention == {(True, alignment)},
+        )
 
     def _check_rules(self) -> None:
         if not self.rules:
@@ -238,6 +325,16 @@ def _refusal(config: Any) -> str:
         return "external_launcher runs a scheduler in each rank, and they could disagree"
     if getattr(config.cache_config, "calculate_kv_scales", False):
         return "with calculate_kv_scales each engine scales its KV differently"
+    return ""
+
+
+def _split_refusal(rules: Sequence[GroupRule]) -> str:
+    """Why side passes cannot compute the front of a load. Empty: they can."""
+    if any(rule.state for rule in rules):
+        return "the model has state layers"
+    attention = {(rule.full, rule.block_tokens) for rule in rules if not rule.trailing}
+    if [full for full, _ in attention] != [True]:
+        return "the model needs full attention with one block size, and else only sliding windows"
     return ""
 
 

@@ -1,7 +1,8 @@
 """Runs vLLM's own model on chosen positions of one request, outside of vLLM's batch.
 
 The connector's self-check tests it at the start. Token ids, block tables and rows are int64 tensors
-on the CPU. A pass only enqueues work on the engine's stream, and never waits for the device.
+on the CPU. With several KV cache groups, a table has a row for each. A pass only enqueues work on
+the engine's stream, and never waits for the device.
 """
 
 from __future__ import annotations
@@ -16,8 +17,13 @@ import torch
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.repair import Seen, Watcher
 from terrace.engines.features import Refusal
+from terrace.engines.vllm_internals import drafts, groups
 from terrace.engines.vllm_internals.attention import attentions_of, before_forward
+from terrace.engines.vllm_internals.identity import model_type
 from terrace.engines.vllm_internals.worker import Layer, Worker
+
+# Models for images that compute a text from its token ids alone. Others need further inputs.
+_TEXT_BY_TOKENS = ("gemma3",)
 
 
 class _Enough(Exception):
@@ -30,19 +36,44 @@ def engine_refusal(worker: Worker) -> str:
     parallel, model = config.parallel_config, config.model_config
     layers = [worker.layer(name) for group in worker.groups for name in group.layers]
     experts = getattr(model, "is_moe", True)
+    # Else the step still needs its own adapters after the side work.
+    adapts = getattr(config, "use_v2_model_runner", True) and model.runner_type == "generate"
+    context = getattr(parallel, "prefill_context_parallel_size", 1)
+    unsupported = {
+        "LoRA with pooling or model runner V1": config.lora_config is not None and not adapts,
+        "this kind of draft model": len(worker.models) > 1 and not drafts.is_known(worker),
+        "pipeline parallelism": parallel.pipeline_parallel_size > 1,
+        "context parallelism": context * parallel.decode_context_parallel_size > 1,
+        "data-parallel experts": parallel.data_parallel_size > 1 and experts,
+        "models for images or sound": (
+            model.is_multimodal_model and model_type(config) not in _TEXT_BY_TOKENS
+        ),
+        "caches that no prefix fills": len(worker.groups) < len(worker.caches.kv_cache_groups),
+        "layers without K and V": None in layers,
+        # A block's old bytes could be NaN in the other type.
+        "groups of different types": (
+            len(worker.groups) > 1 and len({each.cache.dtype for each in layers if each}) > 1
+        ),
+    }
+    return _first("side passes do not support", unsupported)
+
+
+def hook_refusal(worker: Worker) -> str:
+    """Why a side pass of this engine shows and takes no K and V, as documents and layer inputs
+    need. Empty: it does."""
+    config, layers = worker.config, map(worker.layer, worker.groups[0].layers)
     unsupported = {
         "LoRA": config.lora_config is not None,
         "speculative decoding": config.speculative_config is not None,
-        "pipeline parallelism": parallel.pipeline_parallel_size > 1,
-        "context parallelism": getattr(parallel, "prefill_context_parallel_size", 1) > 1,
-        "data-parallel experts": parallel.data_parallel_size > 1 and experts,
-        "models for images or sound": model.is_multimodal_model,
-        "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
-        "MLA, or layers without K and V": any(each is None or each.latent for each in layers),
+        "models for images or sound": config.model_config.is_multimodal_model,
+        "several KV cache groups": len(worker.groups) > 1,
+        "MLA": any(each is None or each.latent for each in layers),
     }
-    return next(
-        (f"side passes do not support {what}" for what, has in unsupported.items() if has), ""
-    )
+    return _first("they do not support", unsupported)
+
+
+def _first(words: str, unsupported: dict[str, bool]) -> str:
+    return next((f"{words} {what}" for what, has in unsupported.items() if has), "")
 
 
 def tokenizer_of(config: Any) -> Any:
@@ -55,17 +86,18 @@ def tokenizer_of(config: Any) -> Any:
 class SidePass:
     def __init__(self, worker: Worker) -> None:
         """After engine_refusal(). Raises Refusal, or anything if vLLM has other internals."""
-        from vllm.config import set_current_vllm_config
-
-        config, (group,) = worker.config, worker.caches.kv_cache_groups
+        config, self._runner = worker.config, worker.runner
+        self._draft = drafts.Draft(worker) if worker.draft_layers() else None
+        self._has_hooks = not hook_refusal(worker)
         self._config, self._model = config, worker.models[0]
-        self.names = worker.groups[0].layers
+        self.names = [name for group in worker.groups for name in group.layers]
         self._layers: list[Layer] = list(filter(None, map(worker.layer, self.names)))
         first, limits = self._layers[0], config.scheduler_config
-        if first.cache.shape[0] != worker.blocks:
+        if any(layer.cache.shape[0] != worker.blocks for layer in self._layers):
             raise Refusal("the attention kernel divides the blocks; choose a smaller --block-size")
         self.device: torch.device = first.cache.device
-        self.block_tokens = worker.groups[0].block_tokens
+        self.group_tokens = [group.block_tokens for group in worker.groups]  # of a block
+        self.block_tokens = max(worker.groups, key=lambda group: group.may_be_full).block_tokens
         self.tokens_max: int = limits.max_num_batched_tokens
         self.runs_max: int = limits.max_num_seqs
         self.positions_max: int = config.model_config.max_model_len
@@ -73,17 +105,14 @@ class SidePass:
         self.vocabulary: int = config.model_config.get_vocab_size()
         dtype = config.model_config.dtype
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
-        self._around = attentions_of(
-            self._model,
-            [layer.module for layer in self._layers],
-            torch.empty(0, dtype=dtype, device=self.device),
-            self.positions_max,
-        )
-        spec = getattr(group, "kv_cache_spec", None) or group.kv_cache_specs[self.names[0]]
-        # The builders of the model runner keep the buffers of the running batch.
-        with set_current_vllm_config(config):
-            builder = first.module.get_attn_backend().get_builder_cls()
-            self._builder = builder(spec, self.names, config, self.device)
+        self._builders = list(_builders_of(worker, self.device))
+        if self._has_hooks:
+            self._around = attentions_of(
+                self._model,
+                [layer.module for layer in self._layers],
+                torch.empty(0, dtype=dtype, device=self.device),
+                self.positions_max,
+            )
 
     def on_device(self, values: torch.Tensor) -> torch.Tensor:
         """A copy from memory that is not pinned would wait for the stream."""
@@ -91,10 +120,17 @@ class SidePass:
             return values
         return values.pin_memory().to(self.device, non_blocking=True)
 
-    def slots(self, table: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
+    def slots(self, table: torch.Tensor, rows: torch.Tensor, group: int = 0) -> torch.Tensor:
         """Where the KV of these positions is in the cache, on the device."""
-        size = self.block_tokens
+        size, table = self.group_tokens[group], torch.atleast_2d(table)[group]
         return self.on_device(table[rows // size] * size + rows % size)
+
+    def use_adapter(self, lora: Any, tokens: int) -> None:
+        """For the next pass, of so many tokens. `lora`: Request.lora. vLLM chooses the adapters of
+        its batch anew in each step."""
+        if self._config.lora_config is not None:
+            number, wanted = (lora.lora_int_id, {lora}) if lora else (0, set())
+            self._runner._set_active_loras((number,), (number,) * tokens, wanted)
 
     def run(
         self,
@@ -106,7 +142,10 @@ class SidePass:
     ) -> None:
         """Computes the KV of the ascending `rows` into the blocks `table`. They must fit tokens_max
         and runs_max. With `last_layer`, the pass ends when `watch` has seen that layer, whose KV it
-        does not write."""
+        does not write. A draft model needs the token behind the last row."""
+        if not self._has_hooks:
+            self._forward(tokens, table, rows, [], None)
+            return
         last = len(self._layers) - 1 if last_layer is None else last_layer
 
         def before_attention(seen: Seen, slots: torch.Tensor) -> None:
@@ -139,24 +178,39 @@ class SidePass:
         """Each run of neighbouring rows poses as a request that ends with the run, and all share
         the table. A layer writes all KV before it attends, so the stock causal kernel gives later
         runs the new KV of earlier ones."""
+        runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
+        runs = sorted(runs, key=len)  # FlashInfer and MLA want those of one token first
+        rows, tables = torch.cat(runs), torch.atleast_2d(table)
+        positions = self.on_device(rows)
+        slots = [self.slots(table, rows, group) for group in range(len(tables))]
+        metadata: dict[str, Any] = {}
+        slots_of: dict[str, torch.Tensor] = {}
+        for group, names, builder in self._builders:
+            built = builder.build(0, self._metadata(runs, tables[group], slots[group]))
+            metadata |= dict.fromkeys(names, built)
+            slots_of |= dict.fromkeys(names, slots[group])
+        ids = self.on_device(tokens[rows].int())
+        with self._context(metadata, slots_of, len(rows)) as hooks:
+            if call is not None:
+                self._hook(hooks, watched, positions, lambda seen: call(seen, slots[0]))
+            output = self._model(input_ids=ids, positions=positions)
+        if self._draft is not None:
+            with self._context(metadata, slots_of, len(rows)):
+                self._draft.run(ids, self.on_device(tokens[rows + 1].int()), positions, output)
+        return output[0] if isinstance(output, tuple) else output, positions
+
+    @contextlib.contextmanager
+    def _context(
+        self, metadata: dict[str, Any], slots: dict[str, torch.Tensor], tokens: int
+    ) -> Iterator[contextlib.ExitStack]:
+        """Of one pass of one model. Compiled code calls no hooks, and knows only some sizes."""
         from vllm.forward_context import set_forward_context
 
-        runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
-        runs = sorted(runs, key=len)  # FlashInfer wants those of one token first
-        rows = torch.cat(runs)
-        positions, slots = self.on_device(rows), self.slots(table, rows)
         context = set_forward_context(
-            dict.fromkeys(self.names, self._metadata(runs, table, slots)),
-            self._config,
-            num_tokens=len(rows),
-            slot_mapping=dict.fromkeys(self.names, slots),
-            skip_compiled=True,  # compiled code calls no hooks, and knows only some sizes
+            metadata, self._config, num_tokens=tokens, slot_mapping=slots, skip_compiled=True
         )
         with context, _without_connectors(), contextlib.ExitStack() as hooks:
-            if call is not None:
-                self._hook(hooks, watched, positions, lambda seen: call(seen, slots))
-            ids = self.on_device(tokens[rows].int())
-            return self._model(input_ids=ids, positions=positions), positions
+            yield hooks
 
     def _metadata(
         self, runs: Sequence[torch.Tensor], table: torch.Tensor, slots: torch.Tensor
@@ -166,7 +220,7 @@ class SidePass:
         counts = torch.tensor([0, *map(len, runs)])
         starts = counts.cumsum(0).int()
         lengths = torch.tensor([int(run[-1]) + 1 for run in runs], dtype=torch.int32)
-        common = CommonAttentionMetadata(
+        return CommonAttentionMetadata(
             query_start_loc=self.on_device(starts),
             query_start_loc_cpu=starts,
             seq_lens=self.on_device(lengths),
@@ -178,7 +232,6 @@ class SidePass:
             block_table_tensor=self.on_device(table.int()).repeat(len(runs), 1),
             slot_mapping=slots,
         )
-        return self._builder.build(0, common)
 
     def _hook(
         self,
@@ -258,6 +311,25 @@ class SidePass:
         from vllm.forward_context import get_forward_context
 
         get_forward_context().skip_compiled = True
+
+
+def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[int, list[str], Any]]:
+    """For the layers of each kind: their group, their names, and a builder of their metadata. The
+    builders of the model runner keep the buffers of the running batch."""
+    from vllm.config import set_current_vllm_config
+
+    kinds: dict[tuple[int, Any, Any, bool], list[str]] = {}
+    of_draft = worker.draft_layers()
+    for group, theirs in enumerate(worker.caches.kv_cache_groups):
+        for name in theirs.layer_names:
+            layer = worker.layer(name)
+            assert layer is not None
+            builder = layer.module.get_attn_backend().get_builder_cls()
+            kind = group, builder, groups.spec_of(theirs, name), name in of_draft
+            kinds.setdefault(kind, []).append(name)
+    with set_current_vllm_config(worker.config):
+        for (group, builder, spec, _), names in kinds.items():
+            yield group, names, builder(spec, names, worker.config, device)
 
 
 @contextlib.contextmanager

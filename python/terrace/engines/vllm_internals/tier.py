@@ -135,6 +135,9 @@ class Offloading:
             "vllm": ".".join(map(str, identity.release())),
             "row_bytes": self.row_bytes,
         }
+        self.is_equal_for_all_sizes = self.layout.get("parallel_agnostic", True) and bool(
+            self.layout.get("canonical_format") or self.layout.get("replicated_layout")
+        )
 
     def named_weights(self) -> list[str]:
         """What the configuration says of weights whose files are unknown."""

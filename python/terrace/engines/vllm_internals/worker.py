@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,7 +11,7 @@ import torch
 
 from terrace.engines.callers import find_in_callers
 from terrace.engines.features import CACHE, Features, Refusal
-from terrace.engines.vllm_internals import groups, needs
+from terrace.engines.vllm_internals import groups, heads, needs
 
 
 @dataclass(frozen=True)
@@ -23,6 +23,7 @@ class Group:
     block_tokens: int
     replicated: bool  # all tensor-parallel ranks have the same KV
     may_be_full: bool
+    position: heads.Position
 
 
 class Layer:
@@ -33,6 +34,7 @@ class Layer:
         self.latent = hasattr(module, "kv_lora_rank")
         self.heads: int = 1 if self.latent else module.num_kv_heads
         self.head_size: int = module.head_size
+        self.is_e4m3 = getattr(module, "kv_cache_dtype", "") in ("fp8", "fp8_e4m3")
 
     @property
     def cache(self) -> torch.Tensor:
@@ -91,7 +93,9 @@ class Worker:
 
         self.config, self.caches = config, caches  # for the other files of this package
         self.ranks = Ranks()
+        self.runner = worker.model_runner
         context = parallel_state.get_pcp_group().rank_in_group
+        self._prefill_ranks: int = parallel_state.get_pcp_group().world_size
         # Its pipeline stage, and its rank in that stage.
         self.place: tuple[int, int] = (
             parallel_state.get_pp_group().rank_in_group,
@@ -103,9 +107,14 @@ class Worker:
             Group(
                 i,
                 list(g.layer_names),
-                groups.block_tokens_of(g),
+                groups.block_tokens_of(g, config),
                 groups.is_replicated(g),
                 groups.may_be_full(g),
+                heads.Position(
+                    self.place[1],
+                    self._prefill_ranks * self.ranks.count,
+                    groups.context_ranks_of(g, config),
+                ),
             )
             for i, g in enumerate(caches.kv_cache_groups)
             if i in caches.prefix_cacheable_group_ids
@@ -120,6 +129,26 @@ class Worker:
         """None: it holds something else, such as a state or the keys of an indexer."""
         module = self._modules.get(name)
         return Layer(module) if hasattr(module, "impl") and hasattr(module, "head_size") else None
+
+    def head_views(
+        self, group: Group, tensors: Mapping[str, Any]
+    ) -> tuple[dict[str, list[heads.HeadView]], str]:
+        """By layer of this rank, and why they cannot be divided; empty: they can."""
+        theirs = self.caches.kv_cache_groups[group.number]
+        specs = {name: groups.spec_of(theirs, name) for name in group.layers if name in tensors}
+        replicated = heads.kv_heads_by_layer(self.models, self.ranks.count)
+        most = {n: groups.shards_max_of(spec) for n, spec in specs.items()}
+        for name, spec in specs.items():
+            if getattr(spec, "num_kv_heads", 0) == 1:
+                most[name] = most[name] or replicated.get(self._modules.get(name))
+        if self._prefill_ranks > 1:
+            most, why = dict.fromkeys(specs), "the engine has prefill context parallelism"
+        else:
+            try:
+                return {n: heads.head_views(specs[n], tensors[n], most[n]) for n in specs}, ""
+            except Exception as error:
+                why = Refusal.text_of(error)
+        return {n: heads.whole_views(tensors[n], most[n]) for n in specs}, why
 
     def backends(self) -> dict[str, str]:
         """By layer. They order the bytes of a cache differently under the same shape."""

@@ -96,7 +96,7 @@ def test_the_model_uses_the_loaded_bytes(engine, expected, own_node):
 
 def replace_a_block(endpoint):
     """Replaces the run of a prompt by zeros, as no engine would."""
-    cache = worker_side()._caches.groups[0]
+    cache = worker_side()._caches.groups[0].shards[0]
     with terrace.Client(endpoint) as client:
         ns = client.namespace(cache.namespace.name, cache.namespace.fingerprint)
         ns = ns.open_runs(cache.stored.run_blocks)
@@ -216,7 +216,7 @@ def test_all_groups_of_a_request_go_to_one_node(tmp_path):
         counted = [call for call in spy.call_args_list if call.kwargs["counted"]]
         assert [call.kwargs["prompt_tokens"] for call in counted] == [94] * 16
         assert {tuple(part.trailing > 0 for part in call.args[0]) for call in counted} == {
-            (False, True)
+            (False, False, True, True)  # each group has two heads
         }
         assert len(saved) == 20
         full, window = (

@@ -37,7 +37,7 @@ def cached_kv(engine, tokens):
     chunks = torch.stack([torch.cat([t[i].flatten() for t in tensors]) for i in ids])
     planes = [
         chunks.as_strided((len(ids), *p.shape), (chunks.stride(0), *p.strides), p.offset // 2)
-        for p in cache.stored.planes
+        for p in cache.shards[0].stored.planes
     ]
     return torch.stack(planes, 1).unflatten(1, (-1, 2)).double()
 

@@ -8,9 +8,11 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 
 
 def objects():
-    """How many runs and single blocks the node has of full attention."""
-    (single,) = (c.namespace for c in worker_side()._caches.groups.values() if c.namespace.runs)
-    return tuple(len(each.list().wait().check().entries) for each in (single.runs, single))
+    """How many runs and single blocks the node has of full attention, for each shard."""
+    groups = worker_side()._caches.groups.values()
+    (shards,) = (each.shards for each in groups if each.shards[0].namespace.runs)
+    both = shards[0].namespace.runs, shards[0].namespace
+    return tuple(len(each.list().wait().check().entries) / len(shards) for each in both)
 
 
 def longer(one, tokens):

@@ -36,6 +36,7 @@ class Job:
     filled: int = 0  # of the blocks; vLLM computes the others
     failed: bool = False  # a node has lost blocks, or is lost
     outcome: DocumentOutcome | None = None
+    keeps_prefix: bool = True  # as in Load
 
     def release(self, filled: int) -> None:
         self.released, self.filled = True, filled
@@ -87,6 +88,8 @@ class Budget:
         rows: torch.Tensor,
         watch: Watcher | None = None,
         last_layer: int | None = None,
+        *,
+        lora: object = None,
     ) -> Steps:
         """SidePass.run() for any number of rows. Ends when the device is done."""
         side = self._side
@@ -101,6 +104,7 @@ class Budget:
                 yield
             count = max(1, int((costs <= self._left).sum()))
             began = self._device.event()
+            side.use_adapter(lora, count)
             side.run(tokens, table, rows[:count], watch, last_layer)
             ended = self._device.event()
             self._left -= float(costs[count - 1])

@@ -13,9 +13,9 @@ from collections.abc import Callable
 import torch
 
 import terrace
+from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm_connector.messages import GroupBlocks, Save
 from terrace.engines.vllm_connector.side.parts import SideParts
-from terrace.engines.vllm_connector.worker_setup import GroupCache
 
 _STAGING_BYTES_MAX = 256 << 20  # for the inputs of one step; further blocks get none
 
@@ -23,7 +23,7 @@ _STAGING_BYTES_MAX = 256 << 20  # for the inputs of one step; further blocks get
 def input_planes(kv: GroupCache, size: int) -> list[terrace.Plane]:
     """The first `size` bytes of each layer's blocks. Empty: inputs do not fit there, or are no
     smaller than KV."""
-    first = {plane.layer: plane for plane in reversed(kv.pool.planes)}
+    first = {plane.layer: plane for plane in reversed(kv.layout.pool().planes)}
     fits = all(plane.block_bytes >= size for plane in first.values())
     if not fits or size * len(first) >= kv.block_bytes:
         return []
@@ -31,7 +31,7 @@ def input_planes(kv: GroupCache, size: int) -> list[terrace.Plane]:
 
 
 class LayerInputs:
-    def __init__(self, parts: SideParts, cache: GroupCache) -> None:
+    def __init__(self, parts: SideParts, cache: Shard) -> None:
         """`cache`: the inputs' namespace, with input_planes() as its pool."""
         self._parts, self._side, self.cache = parts, parts.side, cache
         self.pay = False  # by the last planned load
@@ -66,7 +66,7 @@ class LayerInputs:
             wanted = [
                 pair for pair in zip(blocks.hashes, blocks.ids, strict=True) if pair[1] in row_of
             ]
-            wanted = wanted[: _STAGING_BYTES_MAX // self.cache.block_bytes - len(rows)]
+            wanted = wanted[: _STAGING_BYTES_MAX // self.cache.stored.block_bytes - len(rows)]
             if wanted:
                 ids = list(range(len(rows), len(rows) + len(wanted)))
                 self._kept.append((save, GroupBlocks(0, [hash_ for hash_, _ in wanted], ids)))
@@ -95,7 +95,7 @@ class LayerInputs:
         self._kept, self._staging, self._layers_kept = [], None, 0
         if staging is None or layers != len(staging):  # a full CUDA graph calls no hooks
             return
-        size = self.cache.block_bytes // layers
+        size = self.cache.stored.block_bytes // layers
         planes = [
             terrace.Plane(each.data_ptr(), size, size, len(each), layer)
             for layer, each in enumerate(staging)

@@ -18,7 +18,7 @@ from terrace.engines.vllm_connector.side.device import Device
 from terrace.engines.vllm_connector.side.placer import Placer
 from terrace.engines.vllm_internals.side_pass import SidePass
 
-_BLOCKS = 5  # the first is vLLM's placeholder
+_BLOCKS = 5  # with one KV cache group; the first is vLLM's placeholder
 _FAR_POSITIONS = 64  # at which the fused kernel is compared with the model's RoPE
 # Of an output's length. Rounding differs between batches, and grows over the layers.
 _ERROR_MAX = {torch.float32: 1e-3}
@@ -27,11 +27,13 @@ _ERROR_SHARE_MAX = 0.2  # of the error that a missing context causes
 
 
 @contextlib.contextmanager
-def borrowed_blocks(tensors: Sequence[torch.Tensor]) -> Iterator[list[torch.Tensor]]:
-    """The bytes of the first blocks of each plane, which get their contents back."""
-    if tensors[0].shape[0] < _BLOCKS:
-        raise Refusal(f"the KV cache has fewer than {_BLOCKS} blocks")
-    blocks = [tensor[:_BLOCKS].view(torch.uint8) for tensor in tensors]
+def borrowed_blocks(groups: Sequence[Sequence[torch.Tensor]]) -> Iterator[list[torch.Tensor]]:
+    """The bytes of the first blocks of each plane, which get their contents back. KV cache groups
+    share their memory, so each needs other blocks."""
+    count = 1 + (_BLOCKS - 1) * len(groups)
+    if groups[0][0].shape[0] < count:
+        raise Refusal(f"the KV cache has fewer than {count} blocks")
+    blocks = [tensor[:count].view(torch.uint8) for tensors in groups for tensor in tensors]
     before = [each.clone() for each in blocks]
     try:
         yield blocks
@@ -44,19 +46,22 @@ class SelfCheck:
     def __init__(self, side: SidePass, blocks: list[torch.Tensor]) -> None:
         """Runs the ordinary pass. `blocks`: of borrowed_blocks()."""
         self._side, self._blocks = side, blocks
-        count = min(
-            side.block_tokens + 8, 2 * side.block_tokens, side.tokens_max, side.positions_max
-        )
+        size, groups = min(side.group_tokens), len(side.group_tokens)
+        count = min(size + 8, 2 * size, side.tokens_max, side.positions_max)
         random = torch.Generator().manual_seed(1)
-        self._tokens = torch.randint(side.vocabulary, (count,), generator=random, device="cpu")
+        self._tokens = torch.randint(side.vocabulary, (count + 1,), generator=random, device="cpu")
         self._rows = torch.arange(count)
         runs = [[1], [3, 4], [count // 2], [count - 2, count - 1]][-side.runs_max :]
         self._scattered = torch.tensor(sorted({row for run in runs for row in run}))
-        self._table = torch.tensor([4, 3])
+        ordinary, second = torch.arange(1, 1 + 4 * groups).view(2, groups, 2)
+        self._table = second.flip(1)
         self._slots = side.slots(self._table, self._rows)
         self._erase()
-        self._expected = side.outputs(self._tokens, torch.tensor([1, 2]), self._rows)
-        self._misplaced = any(each[3:].any() or not each[1].any() for each in blocks)
+        side.use_adapter(None, count)
+        self._expected = side.outputs(self._tokens, ordinary, self._rows)
+        self._misplaced = any(
+            each[second].any() or not each[ordinary[:, 0]].any() for each in blocks
+        )
         self._erase()
         self._error_without_context = self._error()
         self._seen: list[Seen] = []
@@ -67,12 +72,13 @@ class SelfCheck:
             each.zero_()
 
     def _error(self) -> float:
+        self._side.use_adapter(None, len(self._scattered))
         got = self._side.outputs(self._tokens, self._table, self._scattered)
         expected = self._expected[self._scattered]
         return float(((got - expected).norm(dim=1) / expected.norm(dim=1)).mean())
 
     def _compare(self, what: str) -> None:
-        error, limit = self._error(), _ERROR_MAX.get(self._side.shape.dtype, _ERROR_MAX_16_BITS)
+        error, limit = self._error(), _ERROR_MAX.get(self._side.cache(0).dtype, _ERROR_MAX_16_BITS)
         limit = min(limit, _ERROR_SHARE_MAX * self._error_without_context)
         if not error < limit:
             raise Refusal(
@@ -84,6 +90,7 @@ class SelfCheck:
         self._erase()
         began = device.event()
         for rows in self._rows.tensor_split(2):
+            self._side.use_adapter(None, len(rows))
             self._side.run(self._tokens, self._table, rows)
         ended = device.event()
         self._compare("a prompt computed in parts")  # waits for the device

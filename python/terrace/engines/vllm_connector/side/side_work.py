@@ -13,7 +13,8 @@ import terrace
 from terrace.engines.documents.auxiliary import AuxiliaryModel
 from terrace.engines.features import Features, OptionError, Refusal
 from terrace.engines.guard import Guard
-from terrace.engines.vllm_connector.messages import Abilities, Save, Work
+from terrace.engines.vllm_connector.group_cache import Shard
+from terrace.engines.vllm_connector.messages import Abilities, Load, Save, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.side.assembly import DocumentJobs
@@ -58,7 +59,9 @@ class SideWork:
                 raise Refusal(refusal)
             side = self._together(side_pass.SidePass, engine)
             device = Device(side.device, late=bool(self._options.test_device))
-            with torch.inference_mode(), borrowed_blocks(opened.groups[0].layout.tensors) as blocks:
+            self._features.turn_off(side_pass.hook_refusal(engine), needs.INPUTS, needs.DOCUMENTS)
+            tensors = [cache.layout.tensors for cache in opened.groups.values()]
+            with torch.inference_mode(), borrowed_blocks(tensors) as blocks:
                 check = self._together(SelfCheck, side, blocks)
                 self._together(check.check_passes, device)
                 self._parts = SideParts(
@@ -68,7 +71,7 @@ class SideWork:
                 )  # fmt: skip
                 self._try(needs.DOCUMENTS, self._set_up_documents, check, engine, opened, device)
                 self._try(needs.INPUTS, self._set_up_inputs, check, opened)
-            self._split = SplitLoad(self._parts, opened.groups[0], self.inputs)
+            self._split = SplitLoad(self._parts, opened.groups, self.inputs)
         except Refusal as refusal:
             self._features.turn_off(str(refusal), *needs.OF_SIDE_PASS)
 
@@ -95,12 +98,12 @@ class SideWork:
     def _set_up_documents(
         self, check: SelfCheck, engine: Worker, opened: WorkerCaches, device: Device
     ) -> None:
-        shape, shard = self._parts.side.shape, opened.groups[0].stored.shard
+        shape = self._parts.side.shape
         try:
             self._together(check.observe)
             placer = self._together(check.checked_placer)
             self._together(check.check_placed)
-            stored = self._together(lambda: opened.names.of_documents(shape.geometry(), shard))
+            stored = self._together(lambda: opened.names.of_documents(shape.geometry()))
             namespace = self._together(
                 opened.client.documents, stored.namespace, stored.fingerprint
             )
@@ -113,7 +116,7 @@ class SideWork:
                 "Terrace: documents get %d MiB of %s, not document_mib; lower "
                 "--gpu-memory-utilization for more", limit >> 20, self._parts.side.device,
             )  # fmt: skip
-        store = DocumentStore(self._parts, namespace, shard, limit)
+        store = DocumentStore(self._parts, namespace, stored.shard, limit)
         self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary_model(engine))
         self.abilities.documents = stored
         self.abilities.document_chunks_max = limit // shape.chunk_bytes
@@ -141,13 +144,9 @@ class SideWork:
         self._together(check.check_projection)
         layers = [terrace.Layer.opaque(size)] * len(planes)
         stored = opened.names.of_inputs({"tokens_per_chunk": side.block_tokens, "layers": layers})
-        cache = dataclasses.replace(
-            kv,
-            stored=stored,
-            namespace=self._together(stored.open, opened.client),
-            pool=terrace.Pool(planes),
-            block_bytes=sum(plane.block_bytes for plane in planes),
-        )
+        stored = dataclasses.replace(stored, block_bytes=sum(each.block_bytes for each in planes))
+        namespace = self._together(stored.open, opened.client)
+        cache = Shard(stored, kv.layout, namespace, terrace.Pool(planes), self._options.form)
         self.inputs = LayerInputs(self._parts, cache)
         self.abilities.inputs = stored
 
@@ -160,11 +159,11 @@ class SideWork:
         if self.inputs is not None and self.uses_inputs and saves:
             self.inputs.keep(saves)
 
-    def start(self, work: Work, *, saves: bool) -> None:
+    def start(self, work: Work, may_load: Callable[[Load], bool], *, saves: bool) -> None:
         """Adds the jobs of a step. saves=False: vLLM's cache may hold KV of other weights."""
         for load in work.loads:
             if load.split is not None:
-                self.jobs.add(self._split.job(load))
+                self.jobs.add(self._split.job(load, may_load))
         for each in work.documents:
             assert self._documents is not None
             self.jobs.add(self._documents.job(each, saves=saves))

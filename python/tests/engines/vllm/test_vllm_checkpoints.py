@@ -1,0 +1,97 @@
+"""Windows and states are stored where a request can resume. The oracle is vLLM without a connector,
+for the answers and for the hits."""
+
+import pytest
+from vllm_engine import write_model  # sets the environment
+
+pytest.importorskip("vllm", reason="run it with tools/check-engines")
+from families.columns import later_turns
+from families.engines import FamilyEngine, check, new_node
+from several_nodes import until
+from terrace.evaluation.vllm_server import metric
+from vllm_checks import before_next_load, worker_side
+from vllm_models import write_state_model
+from vllm_reuse import random_tokens
+
+LARGE_BLOCKS = {"block_size": 256, "prefix_match_unit": 32}
+
+
+def objects():
+    """Of the last KV cache group without runs, for each shard."""
+    groups = worker_side()._caches.groups.values()
+    shards = [each.shards for each in groups if not each.shards[0].namespace.runs][-1]
+    return len(shards[0].namespace.list().wait().check().entries) / len(shards)
+
+
+def of_node(node, name):
+    return metric(node.metrics_port, f"terrace_storage_{name}_total")
+
+
+@pytest.fixture(scope="module")
+def gemma(tmp_path_factory):
+    return write_model(tmp_path_factory.mktemp("gemma"), window=64, layers=2)
+
+
+@pytest.mark.parametrize(("interval", "blocks", "hit"), [(0, 2, 0), (256, 6, 512), (None, 19, 512)])
+def test_windows_follow_the_retention_interval(gemma, own_node, interval, blocks, hit):
+    prompt = random_tokens(1, 620)
+    with FamilyEngine(gemma, own_node, prefix_cache_retention_interval=interval) as engine:
+        engine.alone(prompt)
+        assert objects() == blocks
+        assert engine.alone(prompt[:530] + [7] * 9).cached == hit
+
+
+def test_a_branch_inside_a_run_hits_as_in_the_cache_of_vllm(gemma, own_node):
+    prompts = [random_tokens(0, 360) + random_tokens(seed, 200) for seed in (1, 2, 3)]
+    with FamilyEngine(gemma) as oracle:
+        right = [oracle.ask([each], 2)[0] for each in prompts][-1]
+    with FamilyEngine(gemma, own_node) as engine:
+        engine.ask(prompts[:1], 2)
+        engine.alone(prompts[1])
+        check(said := engine.alone(prompts[2]), right)
+    assert said.cached == right.cached == 352
+
+
+def test_a_long_conversation_leaves_its_last_checkpoints_on_nvme(gemma, tmp_path):
+    disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
+    with new_node(*disk) as node:
+        with FamilyEngine(gemma, node) as engine:
+            pool, prompt = engine.scheduler.kv_cache_manager.block_pool, random_tokens(0, 130)
+            free = pool.get_num_free_blocks()
+            prompt += engine.alone(prompt, 100).tokens
+            assert objects() == 4, "at the ends of the prompt and of the answer, and none between"
+            for turn in (1, 2, 3):
+                said = engine.alone(longer := prompt + random_tokens(turn, 126))
+                assert said.cached == len(prompt) // 32 * 32
+                prompt = longer + said.tokens
+            assert (objects(), pool.get_num_free_blocks()) == (10, free)
+        until(lambda: of_node(node, "checkpoints_replaced") == 6 * 2, "three windows are replaced")
+        node.stop()
+        node.start()
+        with FamilyEngine(gemma, node) as fresh:
+            assert objects() == 4
+            check(again := fresh.alone(longer), said)
+            assert again.cached == 608
+
+
+def test_states_resume_inside_a_block(tmp_path):
+    ours, own = later_turns(write_state_model(tmp_path), **LARGE_BLOCKS)
+    assert ours == own == [608, 608, 608, 512]
+
+
+def test_a_tail_serves_a_short_prompt_and_decode_and_may_fail(tmp_path, own_node):
+    model, short, long = write_state_model(tmp_path), random_tokens(1, 100), random_tokens(1, 400)
+    with FamilyEngine(model, **LARGE_BLOCKS) as oracle:
+        right = oracle.alone(long)
+    with FamilyEngine(model, own_node, **LARGE_BLOCKS) as engine:
+        engine.alone(short)
+        check(said := engine.alone(long), right)
+        assert said.cached == 96
+        until(lambda: of_node(own_node, "checkpoints_replaced") > 0, "the first tail is replaced")
+        engine.params = {"terrace_prefill": {"tokens": 384}}
+        said, gained = engine.gained(engine.alone, long)
+        check(said, right)
+        assert (said.cached, gained["handovers"], gained["handovers_incomplete"]) == (384, 1, 0)
+        before_next_load(engine, own_node.kill)
+        check(engine.alone(long), right)
+        assert engine.counters()["blocks_load_failed"] > 0
