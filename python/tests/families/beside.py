@@ -1,0 +1,66 @@
+"""An engine whose side passes take as long as its link."""
+
+import time
+
+from vllm_checks import before_next_load, worker_side
+from vllm_reuse import random_tokens
+
+from families.engines import ROUNDING, SLOW_BYTES_PER_SECOND, check
+
+STORED = 768
+OPTIONS = {"always_load": False, "layer_inputs": False, "run_tokens": 128}
+
+
+class EvenLink:
+    """`engine` has OPTIONS and a slow_node(). Its first answer is computed, so it is the oracle."""
+
+    def __init__(self, engine, node, slack=ROUNDING):
+        self.engine, self._node, self._slack = engine, node, slack
+        engine.side._report = lambda *_: None  # vLLM's own passes are not slowed
+        self.prompt = random_tokens("beside", STORED + 9)
+        self._right = engine.alone(self.prompt)
+        assert self._right.cached == 0
+        self.seconds, self.before_pass = 1, lambda: None
+        self.seconds = self.ask(slowness=1000)["bytes_loaded"] / SLOW_BYTES_PER_SECOND
+
+    def slow_down_passes(self):
+        side = worker_side()._side._parts.side
+        run = side.run
+
+        def slow_run(tokens, table, rows, *more):
+            self.before_pass()
+            time.sleep(len(rows) / STORED * self.seconds)
+            run(tokens, table, rows, *more)
+
+        side.run = slow_run
+
+    def ask(self, slowness=1):
+        """Checks the answer, and returns what the counters have gained."""
+        for _ in range(60):  # each report moves the estimate by a limited factor
+            self.engine.side._client.report_compute(STORED, self.seconds * slowness)
+        said, gained = self.engine.gained(self.engine.alone, self.prompt)
+        check(said, self._right, self._slack)
+        return gained
+
+    def check_split(self):
+        gained = self.ask()
+        assert gained["blocks_loaded"] > 0, gained
+        assert 0 < gained["tokens_computed_beside_loads"] < STORED, gained
+
+    def check_stall(self):
+        self.before_pass = self._node.freeze
+        gained = self.ask()
+        self.before_pass = lambda: None
+        self._node.thaw()
+        assert gained["blocks_load_failed"] > 0, gained
+        assert gained["tokens_computed_beside_loads"] > 0, gained
+
+    def check_bounded_wait(self):
+        """Without side passes. The node answers lookups, and stalls in the load."""
+        before_next_load(self.engine, self._node.freeze)
+        self.engine.before_forget = self._node.thaw
+        gained = self.ask(slowness=2)
+        assert gained["loads_late"] == 1, gained
+        assert gained["load_seconds"] < 2 * self.seconds + 2, "load_deadline is 10 s"
+        gained = self.ask(slowness=1000)
+        assert (gained["blocks_loaded"], gained["tokens_not_worth_loading"]) == (0, STORED), gained

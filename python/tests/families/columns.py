@@ -1,0 +1,152 @@
+"""The columns of the table. Each takes a model's folder, checks one feature, and returns the text
+of its cell."""
+
+from matrix.processes import in_own_process
+from terrace.engines.vllm_internals import needs
+from vllm_reuse import random_tokens
+
+from families import beside
+from families.engines import (
+    FamilyEngine,
+    OffloadingEngine,
+    check,
+    new_node,
+    slow_node,
+    stored_bytes,
+)
+
+PROMPT_TOKENS, ANSWER_TOKENS = 2090, 40  # the answer completes a block
+SIZES, SHARED = (1, 2, 4), 320
+FP8 = {"dtype": "bfloat16", "kv_cache_dtype": "fp8"}
+
+
+def stored(folder):
+    """Of one turn. vLLM's offloading stores the answer too, which is not its default."""
+
+    def size(kind, options):
+        with new_node() as node, kind(folder, node, options) as engine:
+            engine.alone(random_tokens(1, PROMPT_TOKENS), ANSWER_TOKENS)
+            return stored_bytes(node)
+
+    theirs = in_own_process(size, OffloadingEngine, {"offload_prompt_only": False})
+    ratio = size(FamilyEngine, {}) / theirs
+    assert ratio <= 1.1, ratio
+    return f"{ratio:.2f}"
+
+
+def later_turns(folder, **arguments):
+    """Returns the hits in Terrace and in vLLM's own cache, of: a second turn; the first prompt with
+    another answer; the first prompt again; and the second prompt that branches from it."""
+    first, more = random_tokens(1, 630), random_tokens(2, 20)
+    with FamilyEngine(folder, **arguments) as oracle:
+        (said,) = oracle.ask([first], 11)  # its last computed token completes a block
+        branches = [first[:520] + random_tokens(seed, 100) for seed in (3, 4)]
+        prompts = [first + said.tokens + more, first + more, first, *branches]
+        own = [oracle.ask([each], 2)[0].cached for each in prompts]
+        oracle.forget()
+        answers = [oracle.alone(each) for each in prompts]
+    with new_node() as node, FamilyEngine(folder, node, **arguments) as engine:
+        check(engine.alone(first, 11), said)
+        got = [engine.alone(each) for each in prompts]
+    for one, right in zip(got, answers, strict=True):
+        check(one, right)
+    del own[3], got[3]
+    return [each.cached for each in got], own
+
+
+def hits(folder):
+    ours, own = later_turns(folder)
+    assert all(a >= b > 0 for a, b in zip(ours, own, strict=True)), (ours, own)
+    return f"{ours[0]} ({own[0]})"
+
+
+def _share(folder, kind, options):
+    """Each size stores a prompt of its own, and loads those of the others."""
+    prompts = {size: random_tokens(size, SHARED + 9) for size in SIZES}
+
+    def answers():
+        with FamilyEngine(folder) as oracle:
+            return {size: oracle.alone(prompt) for size, prompt in prompts.items()}
+
+    def serve(size, writers):
+        with kind(folder, node, options, tensor_parallel_size=size) as engine:
+            return {writer: engine.alone(prompts[writer]) for writer in writers}
+
+    right, found, sizes = in_own_process(answers), set(), []
+    with new_node() as node:
+        for size, writers in ((1, [1]), (2, [1, 2]), (4, SIZES), (2, [4]), (1, [2, 4])):
+            for writer, said in in_own_process(serve, size, writers).items():
+                check(said, right[writer])
+                found |= {said.cached} if writer != size else set()
+            sizes.append(stored_bytes(node))
+    if found == {0}:
+        return "no"
+    assert found == {SHARED}, found
+    assert [each / sizes[0] for each in sizes] == [1, 2, 3, 3, 3], "all sizes store equal bytes"
+    return "yes"
+
+
+def sizes(folder):
+    return _share(folder, FamilyEngine, {})
+
+
+def tier_sizes(folder):
+    return _share(folder, OffloadingEngine, {"canonical_layout": True})
+
+
+def context(folder):
+    """Stored by two ranks that divide the tokens, and loaded by two such pairs."""
+    prompt = random_tokens(1, SHARED + 9)
+
+    def serve(node, ranks):
+        divided = {"tensor_parallel_size": ranks, "decode_context_parallel_size": 2}
+        with FamilyEngine(folder, node, **divided) as engine:
+            return engine.alone(prompt)
+
+    try:
+        right = in_own_process(serve, None, 2)
+    except AssertionError:  # of vLLM alone
+        return "could not run"
+    with new_node() as node:
+        for ranks, cached in ((2, 0), (4, SHARED)):
+            check(said := in_own_process(serve, node, ranks), right)
+            assert said.cached == cached
+    return "yes"
+
+
+def computes_beside(folder):
+    with slow_node() as node, FamilyEngine(folder, node, beside.OPTIONS) as engine:
+        link = beside.EvenLink(engine, node)
+        if needs.BESIDE not in engine.side.features:
+            link.check_bounded_wait()
+            return "bounded wait"
+        link.slow_down_passes()
+        link.check_split()
+        link.check_stall()
+    return "yes"
+
+
+def fp8_parts(folder):
+    """vLLM's own cache has the same bits, so the answers are equal without any rounding."""
+    prompt = random_tokens(1, 521)
+    with new_node() as node, FamilyEngine(folder, node, {"kv_form": "exact"}, **FP8) as engine:
+        engine.ask([prompt], 2)
+        right = engine.alone(prompt)
+        said, gained = engine.gained(engine.alone, prompt)
+        check(said, right, 0)
+        assert said.cached == right.cached > 0
+        assert gained["blocks_loaded_from_parts"] > 0, engine.side.features
+        return (
+            "but for states" if any(needs.CODED in n for n in engine.side.features.off) else "yes"
+        )
+
+
+COLUMNS = {
+    "bytes": ("stored bytes, of vLLM's offloading", stored),
+    "hits": ("hit tokens of a second turn (in vLLM's cache)", hits),
+    "sizes": ("1, 2 and 4 ranks share", sizes),
+    "tier": ("the same in the tier", tier_sizes),
+    "context": ("decode context parallelism", context),
+    "beside": ("computing beside a load", computes_beside),
+    "fp8": ("hot and cold parts of fp8", fp8_parts),
+}
