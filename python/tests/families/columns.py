@@ -1,8 +1,13 @@
 """The columns of the table. Each takes a model's folder, checks one feature, and returns the text
 of its cell."""
 
+import itertools
+
 from matrix.processes import in_own_process
+from matrix.server import Server, complete
 from terrace.engines.vllm_internals import needs
+from terrace.evaluation.vllm_server import Router
+from vllm_checks import PATIENT
 from vllm_reuse import random_tokens
 
 from families import beside
@@ -60,19 +65,20 @@ def hits(folder):
     return f"{ours[0]} ({own[0]})"
 
 
+def _answers(folder, prompts):
+    with FamilyEngine(folder) as oracle:
+        return {name: oracle.alone(prompt) for name, prompt in prompts.items()}
+
+
 def _share(folder, kind, options):
     """Each size stores a prompt of its own, and loads those of the others."""
     prompts = {size: random_tokens(size, SHARED + 9) for size in SIZES}
-
-    def answers():
-        with FamilyEngine(folder) as oracle:
-            return {size: oracle.alone(prompt) for size, prompt in prompts.items()}
 
     def serve(size, writers):
         with kind(folder, node, options, tensor_parallel_size=size) as engine:
             return {writer: engine.alone(prompts[writer]) for writer in writers}
 
-    right, found, sizes = in_own_process(answers), set(), []
+    right, found, sizes = in_own_process(_answers, folder, prompts), set(), []
     with new_node() as node:
         for size, writers in ((1, [1]), (2, [1, 2]), (4, SIZES), (2, [4]), (1, [2, 4])):
             for writer, said in in_own_process(serve, size, writers).items():
@@ -92,6 +98,29 @@ def sizes(folder):
 
 def tier_sizes(folder):
     return _share(folder, OffloadingEngine, {"canonical_layout": True})
+
+
+def routed(folder):
+    """Each size prefills for each other one, behind vllm-router."""
+    prompts = {pair: random_tokens(pair, SHARED + 9) for pair in itertools.permutations(SIZES, 2)}
+    right = in_own_process(_answers, folder, prompts)
+    with new_node() as node:
+        options = {"endpoints": node.endpoint, "prefill_deadline": 10, **PATIENT}
+        servers = {
+            size: Server(folder, options, {"dtype": "float32", "tensor_parallel_size": size})
+            for size in SIZES
+        }
+        for pair, prompt in prompts.items():
+            prefill, decode = (servers[size] for size in pair)
+            roles = ["--vllm-pd-disaggregation", "--prefill", prefill.url, "--decode", decode.url]
+            before = decode.loaded_tokens()
+            with Router([*roles, "--policy", "round_robin"]) as router:
+                check(complete(router.call, prompt, 2), right[pair])
+            assert decode.loaded_tokens() - before >= SHARED, pair
+        for server in servers.values():
+            names = ("handovers", "handovers_incomplete", "blocks_load_failed")
+            assert list(map(server.counter, names)) == [2, 0, 0]
+    return "yes"
 
 
 def context(folder):
@@ -145,6 +174,7 @@ COLUMNS = {
     "bytes": ("stored bytes, of vLLM's offloading", stored),
     "hits": ("hit tokens of a second turn (in vLLM's cache)", hits),
     "sizes": ("1, 2 and 4 ranks share", sizes),
+    "router": ("the same as prefill and decode", routed),
     "tier": ("the same in the tier", tier_sizes),
     "context": ("decode context parallelism", context),
     "beside": ("computing beside a load", computes_beside),

@@ -22,10 +22,11 @@ def _wait_for_saves(_worker):
 
 
 class FamilyEngine(MatrixEngine):
-    """With vLLM's default scheduling. `node` None: without a connector."""
+    """`node` None: without a connector. An option that is None gets its default."""
 
     def __init__(self, folder, node=None, options=(), **arguments):
-        ours = node and {"endpoints": node.endpoint, **PATIENT, **dict(options)}
+        given = {name: each for name, each in (PATIENT | dict(options)).items() if each is not None}
+        ours = node and {"endpoints": node.endpoint, **given}
         arguments = {"max_model_len": 2560, "gpu_memory_utilization": 0.7} | arguments
         super().__init__(folder, "family", "plain", "plain", ours, **arguments)
         self.side = node and self.scheduler.connector._scheduler

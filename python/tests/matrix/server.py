@@ -38,9 +38,18 @@ def serve(arguments):
     main()
 
 
+def complete(call, prompt, tokens):
+    request = {"prompt": prompt, "max_tokens": tokens, "temperature": 0, "ignore_eos": True}
+    request |= {"logprobs": 0, "return_token_ids": True, "return_tokens_as_token_ids": True}
+    reply = call("/v1/completions", request)
+    (one,), details = reply["choices"], reply["usage"].get("prompt_tokens_details") or {}
+    return Said(
+        one["token_ids"], one["logprobs"]["token_logprobs"], details.get("cached_tokens", 0)
+    )
+
+
 class Server:
-    def __init__(self, setup, folder, node):
-        options = run.options_of(setup, [node]) | PATIENT | {"load_deadline": 5, "staging_mib": 8}
+    def __init__(self, folder, options, arguments):
         connector = {
             "kv_connector": "TerraceConnector",
             "kv_connector_module_path": "terrace.engines.vllm_connector",
@@ -48,9 +57,10 @@ class Server:
             "kv_connector_extra_config": options,
         }
         self._port = _free_port("127.0.0.1")
-        given = arguments_of(folder, setup.model, setup.scheduling, setup.form) | {
+        self.url = f"http://127.0.0.1:{self._port}"
+        given = arguments | {
             "host": "127.0.0.1", "port": self._port, "block_size": BLOCK_TOKENS, "max_num_seqs": 4,
-            "max_model_len": TOKENS_MAX, "data_parallel_size": 2, "api_server_count": 1,
+            "max_model_len": TOKENS_MAX, "api_server_count": 1,
             "kv_transfer_config": json.dumps(connector),
         }  # fmt: skip
         flags = [f"--{name.replace('_', '-')}={value}" for name, value in given.items()]
@@ -69,20 +79,17 @@ class Server:
     def _call(self, path, body=None, rank=0):
         headers = {"Content-Type": "application/json", "X-data-parallel-rank": str(rank)}
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"http://127.0.0.1:{self._port}{path}", data, headers)
+        request = urllib.request.Request(self.url + path, data, headers)
         with _DIRECT.open(request, timeout=HANG_SECONDS) as reply:
             return json.loads(reply.read() or "null")
 
     def ask(self, prompt, rank, tokens):
         """With vLLM's own caches empty."""
         self._call("/reset_prefix_cache", {})
-        request = {"prompt": prompt, "max_tokens": tokens, "temperature": 0, "ignore_eos": True}
-        request |= {"logprobs": 0, "return_token_ids": True, "return_tokens_as_token_ids": True}
-        reply = self._call("/v1/completions", request, rank)
-        (one,), details = reply["choices"], reply["usage"].get("prompt_tokens_details") or {}
-        return Said(
-            one["token_ids"], one["logprobs"]["token_logprobs"], details.get("cached_tokens", 0)
-        )
+        return complete(lambda path, body: self._call(path, body, rank), prompt, tokens)
+
+    def loaded_tokens(self):
+        return metric(self._port, "vllm:external_prefix_cache_hits_total")
 
     def counter(self, name):
         return metric(self._port, f"vllm:terrace_{name}_total")
@@ -94,7 +101,11 @@ def run_server(setup, folder, seed, answers):
         config = pathlib.Path(scratch, "node.toml")
         config.write_text(SLOW)
         with LocalNode("--dram-bytes", "64MiB", "--shm", "false", "--config", str(config)) as node:
-            server = Server(setup, folder, node)
+            options = (
+                run.options_of(setup, [node]) | PATIENT | {"load_deadline": 5, "staging_mib": 8}
+            )
+            arguments = arguments_of(folder, setup.model, setup.scheduling, setup.form)
+            server = Server(folder, options, arguments | {"data_parallel_size": 2})
             lines = [f"{c}: {run_case(server, node, setup, c, seed, answers)}" for c in setup.cases]
             assert not server.counter("unexpected_errors")
     return lines

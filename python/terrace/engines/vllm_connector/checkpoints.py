@@ -1,4 +1,4 @@
-"""The stages of a lookup for models with sliding windows or states. They run on the lookup thread.
+"""The work of the lookup thread for models with sliding windows or states.
 
 A checkpoint is what such layers need to resume at one position: the last blocks of each window, and
 the states. If it lies inside a block of full attention, that block is its partial tail.
@@ -6,11 +6,9 @@ the states. If it lies inside a block of full attention, that block is its parti
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import terrace
 from terrace.engines.documents.search import Waits
-from terrace.engines.vllm_connector.found import LEASE_SECONDS, Lookup, Store
+from terrace.engines.vllm_connector.found import LEASE_SECONDS, Lookup
 from terrace.engines.vllm_connector.messages import Subject
 from terrace.engines.vllm_connector.options import Options
 
@@ -40,18 +38,16 @@ def find_tail(client: terrace.Client, options: Options, lookup: Lookup, subject:
             lookup.tail = begin + (i + 1) * unit
 
 
-def replace_earlier(lookup: Lookup, subject: Subject) -> None:
-    """Tells the nodes of the checkpoints before the one that the request resumes from. That one
-    stays for a user who edits the last message."""
-    tokens = lookup.restorable(lookup.tokens_max)
-    for store, missing in zip(lookup.stores, lookup.missing, strict=True):
-        if store.rule.trailing:
-            hashes = lookup.hashes_of(store)
-            before = range(tokens // store.rule.block_tokens - store.rule.trailing)
-            report_replaced([store], [hashes[i] for i in before if not missing[i]], subject)
-
-
-def report_replaced(stores: Sequence[Store], hashes: list[bytes], subject: Subject) -> None:
-    for store in stores if hashes else ():
-        keys = b"".join(store.keys(hashes, subject, shard) for shard in store.shards)
-        store.namespace.report_replaced(keys)
+def replace_before(tokens: int, alignment: int, lookup: Lookup, subject: Subject) -> None:
+    """The request has a checkpoint after so many tokens. Tells the nodes of the earlier ones that
+    its lookup has found."""
+    unit, aligned = lookup.hash_tokens, tokens - tokens % alignment
+    for store, missing in zip(lookup.stores, lookup.missing, strict=False):
+        rule, hashes = store.rule, lookup.hashes_of(store)
+        before = range(aligned // rule.block_tokens - rule.trailing) if rule.trailing else ()
+        old = [hash_ for i, hash_ in zip(before, hashes, strict=False) if not missing[i]]
+        if 0 < lookup.tail <= tokens - unit:
+            old.append(lookup.hashes[lookup.tail // unit - 1])
+        if old:
+            keys = b"".join(store.keys(old, subject, shard) for shard in store.shards)
+            store.namespace.report_replaced(keys)

@@ -306,12 +306,9 @@ class LookupThread:
             self._resume(_Task(self._conclude(lookup), lookup))
 
     def _conclude(self, lookup: Lookup) -> Waits:
-        subject = lookup.subject()
-        if subject is not None and lookup.missing and not (lookup.failed or lookup.former):
-            if self.finds_tails and lookup.loads:
-                yield from checkpoints.find_tail(self._client, self._options, lookup, subject)
-            if lookup.counted:
-                checkpoints.replace_earlier(lookup, subject)
+        has_tails = self.finds_tails and lookup.loads and not (lookup.failed or lookup.former)
+        if has_tails and lookup.missing and (subject := lookup.subject()) is not None:
+            yield from checkpoints.find_tail(self._client, self._options, lookup, subject)
         lookup.hit_tokens = lookup.hit(lookup.tokens_max)
         lookup.attended_tokens = lookup.attended(lookup.tokens_max)
         if lookup.dropped:

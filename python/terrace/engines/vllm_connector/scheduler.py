@@ -18,7 +18,7 @@ from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.admission import Admission
 from terrace.engines.vllm_connector.announcer import start_announcer
-from terrace.engines.vllm_connector.checkpoints import report_replaced
+from terrace.engines.vllm_connector.checkpoints import replace_before
 from terrace.engines.vllm_connector.document_requests import DocumentRequests
 from terrace.engines.vllm_connector.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.handover import Handover
@@ -352,11 +352,6 @@ class SchedulerSide:
             if new.windows:
                 save = Save(subject, new.windows, _of_checkpoint(known.retention))
                 self._held.park_windows(save, known, after, new.window_tokens)
-            if new.checkpoints and known.found_tail:  # no later lookup would find that tail
-                tail, known.found_tail = [known.stored_hash(known.found_tail)], 0
-                self._lookups.add(
-                    functools.partial(report_replaced, self._lookups.stores, tail, subject)
-                )
             if known.needs_place:
                 self._search.find_place(known)
         known.stored_tokens = max(known.stored_tokens, new.end)
@@ -386,7 +381,7 @@ class SchedulerSide:
             loaded.gave_up |= request_id in reports[0].cut_short
             if request_id in failed:
                 loaded.gave_up, loaded.stored_tokens = True, 0
-                loaded.found_tokens = loaded.found_tail = 0
+                loaded.found_tokens = 0
                 loaded.needs_place = True  # its node may be dead
         self._workers_busy = any(report.busy for report in reports)
         self._identity.take(reports)
@@ -438,6 +433,7 @@ class SchedulerSide:
             with self._guard:  # the hashes of the last step were not known when vLLM planned it
                 ending = vllm.Ending(known.request, tables, self._engine)
                 self._plan_save(known, ending.computed, ending)
+                self._replace_checkpoints(known)
         self._held.unpark(request_id)
         self._search.release(known)
         with self._guard:
@@ -446,6 +442,17 @@ class SchedulerSide:
             self._timer.drop(request_id)
             return self._response(known) or None
         return None
+
+    def _replace_checkpoints(self, known: Known) -> None:
+        """The one at the end of the prompt stays, because the next turn may drop the answer."""
+        resume, lookup = self._engine.resume, known.counted
+        tokens, _ = resume.of_prompt(known.request.num_prompt_tokens)
+        if self._engine.keeps_prefix or known.stored_tokens + known.hash_tokens <= tokens:
+            return
+        if lookup is not None and lookup.done and (subject := lookup.subject()) is not None:
+            self._lookups.add(
+                functools.partial(replace_before, tokens, resume.alignment, lookup, subject)
+            )
 
     def _response(self, known: Known) -> dict[str, Any]:
         """Also tells the nodes and the routers of the request's end."""

@@ -7,9 +7,11 @@ from vllm_engine import write_model  # sets the environment
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families.columns import later_turns
 from families.engines import FamilyEngine, check, new_node
+from families.models import write_family
 from several_nodes import until
 from terrace.evaluation.vllm_server import metric
-from vllm_checks import before_next_load, worker_side
+from terrace.local_node import LocalNode
+from vllm_checks import PATIENT, before_next_load, worker_side
 from vllm_models import write_state_model
 from vllm_reuse import random_tokens
 
@@ -52,7 +54,7 @@ def test_a_branch_inside_a_run_hits_as_in_the_cache_of_vllm(gemma, own_node):
     assert said.cached == right.cached == 352
 
 
-def test_a_long_conversation_leaves_its_last_checkpoints_on_nvme(gemma, tmp_path):
+def test_a_long_conversation_leaves_its_last_checkpoint_on_nvme(gemma, tmp_path):
     disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
     with new_node(*disk) as node:
         with FamilyEngine(gemma, node) as engine:
@@ -65,13 +67,33 @@ def test_a_long_conversation_leaves_its_last_checkpoints_on_nvme(gemma, tmp_path
                 assert said.cached == len(prompt) // 32 * 32
                 prompt = longer + said.tokens
             assert (objects(), pool.get_num_free_blocks()) == (10, free)
-        until(lambda: of_node(node, "checkpoints_replaced") == 6 * 2, "three windows are replaced")
+        until(lambda: of_node(node, "checkpoints_replaced") == 8 * 2, "four windows are replaced")
         node.stop()
         node.start()
         with FamilyEngine(gemma, node) as fresh:
-            assert objects() == 4
+            assert objects() == 2
             check(again := fresh.alone(longer), said)
             assert again.cached == 608
+
+
+def test_default_options_with_fp8_over_a_full_node_that_dies(tmp_path):
+    """The node holds the last windows of all conversations, but not the earlier ones too."""
+    model = write_family(tmp_path, "Gemma 3", head_dim=128, sliding_window=256)
+    turns = [[random_tokens(chat, 10 + 256 * turn) for chat in range(5)] for turn in (1, 2, 3, 4)]
+    with FamilyEngine(model, kv_cache_dtype="fp8") as oracle:
+        right = [oracle.alone(each, 1) for each in turns[-1]]
+    with (
+        LocalNode("--dram-bytes", "16MiB") as node,
+        FamilyEngine(model, node, dict.fromkeys(PATIENT), kv_cache_dtype="fp8") as engine,
+    ):
+        for turn, prompts in enumerate(turns):
+            said = [engine.alone(each, 1) for each in prompts]
+            assert [each.cached for each in said] == [256 * turn] * 5
+        assert of_node(node, "evictions") > 0
+        before_next_load(engine, node.kill)
+        for one, its in zip(said + engine.ask(prompts, 1), 2 * right, strict=True):
+            check(one, its, 0.1)
+        assert engine.counters()["blocks_load_failed"] > 0
 
 
 def test_states_resume_inside_a_block(tmp_path):

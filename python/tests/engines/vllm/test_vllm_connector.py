@@ -199,15 +199,15 @@ def test_all_groups_of_a_request_go_to_one_node(tmp_path):
     hybrid = write_model(tmp_path, window=64)
     with running(3) as nodes, engine_on(nodes[0], hybrid, options_for(nodes)) as engine:
         side, saved = scheduler_of(engine).connector._scheduler, {}
-        add = side._held.add
+        hold = side._held._hold
 
         def note(save, known, *more):
             for blocks in save.blocks:
                 names = save.subject.names(blocks.hashes, 0)
                 saved.setdefault(known, {}).setdefault(blocks.group, []).extend(names)
-            add(save, known, *more)
+            return hold(save, known, *more)
 
-        side._held.add = note
+        side._held._hold = note
         client = side._client
         with mock.patch.object(client, "lookup_prompt", wraps=client.lookup_prompt) as spy:
             store(engine, [prompt(number, 94) for number in range(8)], tokens=4)

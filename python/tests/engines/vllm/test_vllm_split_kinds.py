@@ -10,8 +10,9 @@ from vllm_engine import BLOCK_TOKENS, write_model  # sets the environment
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families import beside
 from families.engines import ROUNDING, FamilyEngine, slow_node
+from families.models import FAMILIES, write_family
 from vllm_checks import before_next_load, worker_side
-from vllm_models import write_adapter, write_eagle, write_eagle3
+from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3
 
 
 @contextlib.contextmanager
@@ -45,6 +46,20 @@ def test_windows_behind_a_local_hit_without_blocks_and_when_they_are_lost(tmp_pa
         assert pool.get_num_free_blocks() == free
 
 
+def test_text_in_the_gemma_for_images(tmp_path):
+    from transformers import AutoConfig, AutoModelForImageTextToText
+
+    vision = dict(hidden_size=24, intermediate_size=32, num_hidden_layers=1, image_size=32)
+    text = SIZES | FAMILIES["Gemma 3"][1]
+    config = AutoConfig.for_model(
+        "gemma3", text_config=text, vision_config=vision, mm_tokens_per_image=4
+    )
+    torch.manual_seed(1)
+    AutoModelForImageTextToText.from_config(config).save_pretrained(tmp_path)
+    with even_link(str(tmp_path), language_model_only=True) as link:
+        link.check_split()
+
+
 def test_fp8(tmp_path):
     model = write_model(tmp_path, kv_heads=4, layers=8)
     with even_link(model, slack=0.1, kv_cache_dtype="fp8") as link:
@@ -76,21 +91,35 @@ def kv_of_draft(engine):
     return layout.tensors[layout.plane_of[max(worker_side().loads._late_layers)]][ids]
 
 
-def write_small_model(folder):
-    return {
-        "method": "draft_model",
-        "model": write_model(folder, layers=2),
-        "num_speculative_tokens": 2,
-    }
+def write_with_mtp(folder):
+    from safetensors.torch import load_file, save_file
+
+    model = write_family(folder, "DeepSeek V3", num_nextn_predict_layers=1)
+    weights = load_file(f"{model}/model.safetensors")
+    weights |= {name.replace("layers.1.", "layers.2."): each for name, each in weights.items()}
+    own = dict.fromkeys(("enorm", "hnorm", "shared_head.norm"), torch.ones(128))
+    own |= dict.fromkeys(("embed_tokens", "shared_head.head"), weights["lm_head.weight"])
+    own["eh_proj"] = 0.1 * torch.randn(128, 256)
+    weights |= {f"model.layers.2.{name}.weight": each for name, each in own.items()}
+    save_file({name: each.clone() for name, each in weights.items()}, f"{model}/model.safetensors")
+    return model
 
 
-@pytest.mark.parametrize("write_draft", [write_eagle, write_eagle3, write_small_model])
-def test_a_pass_computes_the_kv_that_the_speculator_does(tmp_path, write_draft):
-    model, seen = (
-        write_model(tmp_path / "model", layers=7 if write_draft is write_eagle3 else 4),
-        [],
-    )
-    with even_link(model, speculative_config=write_draft(tmp_path / "draft")) as link:
+def write_with_draft(folder, method):
+    """The model, and vLLM's speculative_config."""
+    speculation = {"method": method, "num_speculative_tokens": 1}
+    if method == "mtp":
+        return write_with_mtp(folder), speculation
+    model = write_model(folder / "model", layers=7 if method == "eagle3" else 4)
+    if method == "draft_model":  # with other heads, so that the group has two namespaces
+        return model, speculation | {"model": write_model(folder / "draft", layers=2, kv_heads=1)}
+    return model, (write_eagle if method == "eagle" else write_eagle3)(folder / "draft")
+
+
+@pytest.mark.parametrize("method", ["eagle", "eagle3", "mtp", "draft_model"])
+def test_a_pass_computes_the_kv_that_the_speculator_does(tmp_path, method):
+    (model, speculation), seen = write_with_draft(tmp_path, method), []
+    with even_link(model, speculative_config=speculation) as link:
         link.engine.before_forget = lambda: seen.append(kv_of_draft(link.engine))
         assert link.ask(slowness=1000)["tokens_computed_beside_loads"] == 0
         link.check_split()
