@@ -162,7 +162,9 @@ def _open_former(opened: WorkerCaches, options: Options, engine: Worker, group: 
     layout, tokens = cache.layout, group.block_tokens // group.position.context_ranks
     if (stored := opened.names.former_of_blocks(group, layout)) is None:
         return
-    if all(shard.stored.planes for shard in cache.shards):
+    types = {plane.dtype for shard in cache.shards for plane in shard.stored.planes}
+    # Release 0.2.0 stored fp8 plain in every form.
+    if all(shard.stored.planes for shard in cache.shards) and "fp8_e4m3" not in types:
         stored = _coded(stored, coded_planes(layout, engine.layer, tokens))
     shard = Shard(stored, layout, stored.open(opened.client), layout.pool(), options.form)
     opened.former_groups[group.number] = GroupCache(layout, [shard])
