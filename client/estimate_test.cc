@@ -135,6 +135,29 @@ TEST_F(EstimateTest, after_a_node_hung_its_chunks_are_computed) {
   EXPECT_EQ(after.plan.kind, PlanKind::compute_all) << after.plan.reason;
 }
 
+TEST_F(EstimateTest, a_client_without_the_lookup_takes_the_rates_of_the_named_holder) {
+  for (uint32_t hung = 0; hung < 2; ++hung) {
+    const std::vector<uint64_t> numbers = numbers_on(1, kChunks);
+    for (const uint64_t number : numbers) store(number, chunk_bytes_);
+    const std::vector<ChunkKey> keys = keys_of(numbers);
+    const Completion lookup = finish(client_->lookup(model_, keys, {}));
+    client_.reset();
+    SetUp();
+    client_->report_compute(uint64_t{kChunks} * kTokens, milliseconds(100));
+    const std::vector<uint64_t> other = numbers_on(hung, 1, 1000);
+    store(other[0], chunk_bytes_);
+    ASSERT_TRUE(finish(client_->lookup(model_, keys_of(other), {})).status.ok());
+    nodes_[hung]->set(Fault::frozen);
+    FetchOptions options;
+    options.deadline = milliseconds(300);
+    ASSERT_FALSE(finish(fetch(other, chunk_bytes_, options, model_)).status.ok());
+    nodes_[hung]->set(Fault::none);
+    const auto got = client_->estimate(model_, keys, lookup.keys, {.place = lookup.place});
+    ASSERT_TRUE(got.ok());
+    EXPECT_EQ(got->plan.kind, hung == 1 ? PlanKind::compute_all : PlanKind::load_all) << hung;
+  }
+}
+
 TEST_F(EstimateTest, a_later_client_and_one_that_loads_nothing_know_the_rates) {
   for (uint64_t i = 0; i < kChunks; ++i) store(i, chunk_bytes_);
   const std::string file = ::testing::TempDir() + "/estimate rates";

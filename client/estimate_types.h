@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "base/chunk_key.h"
+#include "base/node_id.h"
 #include "base/status.h"
 
 namespace terrace {
@@ -71,6 +72,8 @@ struct EstimateOptions {
   uint32_t step_chunks = 0;
   /// The bytes that other KV cache groups add to each load, as a multiple of those of the keys.
   double other_bytes = 0;
+  /// From the lookup, if another client made it. It says which nodes' rates apply.
+  PromptPlace place{};
 };
 
 /// Consecutive chunks in the same tier, or consecutive chunks that cannot be loaded.

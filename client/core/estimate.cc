@@ -60,6 +60,20 @@ void add_queue(const KeyInfo& info, const ChunkPlace& place, std::vector<NodeLoa
   rate.delay_s = std::max(rate.delay_s, info.load_us * 1e-6);
 }
 
+/// If the place names several nodes, a key without a known holder counts for the first of them.
+std::vector<KeyPlace> holders_of(const ClientTables& tables, std::span<const ChunkKey> keys,
+                                 const PromptPlace& place) {
+  if (place.holders[0] == kAnyNode) return tables.places.find(keys);
+  const NodeList nodes = tables.nodes.list();
+  const auto first = index_of(nodes.candidates, place.holders[0]);
+  std::vector<KeyPlace> holders;
+  holders.reserve(keys.size());
+  for (const uint32_t slot : tables.places.sources(nodes, keys, place, true)) {
+    holders.push_back({.holder = slot == kNoSlot && first ? nodes.slots[*first] : slot});
+  }
+  return holders;
+}
+
 std::vector<ChunkPlace> places_of(std::span<const KeyPlace> keys, std::span<const KeyInfo> found,
                                   std::vector<NodeLoadRates>* rates) {
   std::vector<ChunkPlace> places(keys.size());
@@ -180,7 +194,8 @@ StatusOr<Estimate> estimate_load(const ClientTables& tables, NamespaceId ns,
   ChunkShape shape{info->tokens_per_chunk, info->chunk_shape->bytes(),
                    static_cast<uint32_t>(info->chunk_shape->layer_source.size())};
   Rates rates = rates_now(tables.measurements, tables.clock.now());
-  std::vector<ChunkPlace> places = places_of(tables.places.find(keys), found, &rates.rates);
+  std::vector<ChunkPlace> places =
+      places_of(holders_of(tables, keys, options.place), found, &rates.rates);
   if (info->codec != nullptr)
     count_decoding(*info->codec, tables.measurements.coding(), &shape, &places, &rates.rates);
   for (NodeLoadRates& of_node : rates.rates) {

@@ -171,7 +171,8 @@ StatusOr<ChosenBlockPlan> choose_block_plan(Client* client, const PlannedBlocksR
   const EstimateOptions wanted{.prompt_tokens = plain.prompt_tokens,
                                .deadline = std::chrono::hours(1),
                                .token_split = true,
-                               .other_bytes = other_bytes(request) + request.other_bytes};
+                               .other_bytes = other_bytes(request) + request.other_bytes,
+                               .place = blocks.place};
   TERRACE_ASSIGN_OR_RETURN(Estimate estimate,
                            client->estimate(blocks.ns, blocks.keys, request.found, wanted));
   estimate.plan.end = end_behind_gaps(estimate);
