@@ -226,6 +226,16 @@ def resident_bytes():
         return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+@pytest.fixture
+def small_pages():
+    """The kernel may join pages to a huge one at any time, which adds up to 2 MiB."""
+    prctl, set_thp_disable = ctypes.CDLL(None).prctl, 41
+    prctl(set_thp_disable, 1, 0, 0, 0)
+    yield
+    prctl(set_thp_disable, 0, 0, 0, 0)
+
+
+@pytest.mark.usefixtures("small_pages")
 def test_memory_stays_flat(files, keys):
     def run(count):
         into = bytearray(10)
