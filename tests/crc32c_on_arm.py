@@ -15,7 +15,7 @@ SOURCES = ["base/crc32c/variants_test.cc", "base/crc32c/variants.cc", "base/crc3
            "base/crc32c/fold128.cc", "base/crc32c/fold256.cc", "base/crc32c/fold512.cc",
            "base/crc32c/fold_arm.cc", "base/clock.cc", "base/system/prng.cc",
            "kernels/codec/split_test.cc", "kernels/codec/neon.cc", "kernels/codec/scalar.cc",
-           "kernels/codec/split.cc", "kernels/codec/tiles.cc"]
+           "kernels/codec/split.cc", "kernels/codec/tiles.cc", "kernels/codec/fp8.cc"]
 # There is no ISA-L for ARM here.
 WITHOUT_ISAL = """#include "base/crc32c/variants.h"
 void terrace::add_isal_variant(std::vector<Crc32cVariant>*) {}
