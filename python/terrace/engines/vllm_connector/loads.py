@@ -150,7 +150,9 @@ class Loads:
         self._bytes -= loading.transfer.bytes
         self._compute_seconds -= loading.load.compute_seconds
         self._statistics.add("bytes_loaded", result.bytes)
-        if terrace.Status.DEADLINE_EXCEEDED in (codes := loading.transfer.codes(result)):
+        codes = loading.transfer.codes(result)
+        # In a block's code, another shard's error can hide the deadline.
+        if terrace.Status.DEADLINE_EXCEEDED in (result.status, *result.codes):
             self.late.add(loading.load.request)
         bad = [block for block, code in zip(loading.ids, codes, strict=True) if code]
         if bad:
