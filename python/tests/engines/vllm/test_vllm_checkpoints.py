@@ -83,7 +83,7 @@ def test_default_options_with_fp8_over_a_full_node_that_dies(tmp_path):
     with FamilyEngine(model, kv_cache_dtype="fp8") as oracle:
         right = [oracle.alone(each, 1) for each in turns[-1]]
     with (
-        LocalNode("--dram-bytes", "16MiB") as node,
+        LocalNode("--dram-bytes", "20MiB") as node,
         FamilyEngine(model, node, dict.fromkeys(PATIENT), kv_cache_dtype="fp8") as engine,
     ):
         for turn, prompts in enumerate(turns):
