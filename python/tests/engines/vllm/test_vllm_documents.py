@@ -211,8 +211,14 @@ def test_a_search_brings_ingested_documents_to_dram(engine, store, documents):
     """The application knows the documents only from the response to their ingest."""
     tokens, ranges = joined(LEAD, documents, [])
     how = sampling({"documents": ranges, "ingest": "nvme"})
-    (output,) = engine.llm.generate([{"prompt_token_ids": tokens}], how, use_tqdm=False)
-    response = json.loads(json.dumps(output.kv_transfer_params))
+    response = {}
+
+    def is_ingested():
+        (output,) = engine.llm.generate([{"prompt_token_ids": tokens}], how, use_tqdm=False)
+        response.update(json.loads(json.dumps(output.kv_transfer_params)))
+        return not response["reuse"]["error"]
+
+    until(is_ingested, "the worker has reconnected after the restarts of earlier tests")
     store.restart()
     until(lambda: not reuse(engine, [LEAD, LEAD])[0].reuse["error"], "the node is back")
     with terrace.Client(store.endpoint) as client:
