@@ -1,5 +1,6 @@
 terrace_library(base
   SOURCES chunk_key.cc clock.cc digest.cc geometry.cc host_port.cc identity.cc prefix_rule.cc rendezvous.cc system/salted_names.cc
+          purge/purge_log.cc purge/purge_rules.cc
           retention.cc status.cc version.cc
           crc32c/choice.cc crc32c/fold128.cc crc32c/fold256.cc crc32c/fold512.cc crc32c/fold_arm.cc
           crc32c/isal.cc crc32c/variants.cc
@@ -7,7 +8,7 @@ terrace_library(base
           loop/mailbox.cc loop/ring.cc
           loop/workers.cc
           system/buffer.cc system/copy_crc32c.cc system/cpu.cc system/crc32c.cc
-          system/directory_lock.cc system/durable_file.cc system/host.cc
+          system/directory_lock.cc system/durable_file.cc system/host.cc system/hosts_file.cc
           system/log.cc system/machine_memory.cc system/memory_file.cc system/prng.cc
           system/text_file.cc system/token_file.cc
           text/nearest.cc text/printable.cc text/quantity.cc text/text_decoder.cc text/utf8.cc
@@ -29,6 +30,8 @@ terrace_test(loop/loop_io_test DEPS terrace::base)
 terrace_test(loop/loop_test DEPS terrace::base)
 terrace_test(system/machine_memory_test DEPS terrace::base)
 terrace_test(prefix_rule_test DEPS terrace::base)
+terrace_test(purge/purge_test DEPS terrace::base)
+terrace_test(system/hosts_file_test DEPS terrace::base)
 terrace_test(rendezvous_test DEPS terrace::base)
 terrace_test(loop/ring_test DEPS terrace::base PkgConfig::uring)
 terrace_test(status_test DEPS terrace::base)

@@ -1,4 +1,6 @@
 #include "base/retention.h"
+#include "base/bytes.h"
+#include "base/identity.h"
 
 #include <algorithm>
 
@@ -29,6 +31,13 @@ const char* name_of(RetentionPriority priority) {
       break;
   }
   return "normal";
+}
+
+uint64_t salt_tag_of(std::string_view cache_salt) {
+  if (cache_salt.empty()) return 0;
+  const ChunkKey hash = sha256(cache_salt);
+  const std::string_view bytes(reinterpret_cast<const char*>(hash.digest.data()), sizeof(uint64_t));
+  return std::max<uint64_t>(ByteReader(bytes).u64(), 1);
 }
 
 Status Retention::validate() const {

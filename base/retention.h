@@ -3,6 +3,7 @@
 #include <chrono>
 #include <cstdint>
 #include <string>
+#include <string_view>
 
 #include "base/status.h"
 
@@ -30,9 +31,10 @@ struct Retention {
   /// it.
   bool pin = false;
   // Tags, for the eviction policy and for `terrace explain`.
-  std::string type;     // "system", "document", "history", ...; printable ASCII
-  uint32_t turn = 0;    // of the conversation
-  std::string session;  // printable ASCII
+  std::string type;       // "system", "document", "history", ...; printable ASCII
+  uint32_t turn = 0;      // of the conversation
+  std::string session;    // printable ASCII
+  uint64_t salt_tag = 0;  // salt_tag_of() the request's cache_salt, for `terrace purge`; 0: none
 
   bool operator==(const Retention&) const = default;
   /// All fields have their defaults.
@@ -40,4 +42,8 @@ struct Retention {
   /// kInvalidArgument names the field and its limit.
   Status validate() const;
 };
+
+/// The first eight bytes of the salt's SHA-256 as a little-endian number, or 1 if they are zeros.
+/// 0 for an empty salt.
+uint64_t salt_tag_of(std::string_view cache_salt);
 }  // namespace terrace

@@ -52,6 +52,7 @@ enum class MessageKind : uint16_t {
   describe_reply = 29,
   prefetch_request = 30,
   prefetch_reply = 31,
+  load_report = 32,
 };
 
 /// True for requests whose reply a step of the engine waits for, and for these replies.

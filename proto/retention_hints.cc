@@ -11,6 +11,7 @@ void pack_retention(const Retention& retention, proto::RetentionHints* out) {
   out->set_type(retention.type);
   out->set_turn(retention.turn);
   out->set_session(retention.session);
+  out->set_salt_tag(retention.salt_tag);
 }
 
 StatusOr<Retention> unpack_retention(const proto::RetentionHints& hints) {
@@ -25,6 +26,7 @@ StatusOr<Retention> unpack_retention(const proto::RetentionHints& hints) {
   out.type = hints.type();
   out.turn = hints.turn();
   out.session = hints.session();
+  out.salt_tag = hints.salt_tag();
   TERRACE_RETURN_IF_ERROR(out.validate());
   return out;
 }

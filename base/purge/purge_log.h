@@ -1,0 +1,72 @@
+// The purges of a cluster. Commands, nodes and controllers each have a log, and merge the logs of
+// the others into it. The order of the merges does not matter. No I/O, no clock. Values.
+#pragma once
+#include <compare>
+#include <cstdint>
+#include <map>
+#include <set>
+#include <string>
+#include <string_view>
+
+#include "base/bytes.h"
+#include "base/status.h"
+
+namespace terrace {
+
+/// Erases the objects of a tenant that were stored before it. Each field that is set narrows it.
+struct Purge {
+  std::string tenant;
+  /// Above the numbers of the tenant's earlier purges, and at least the time in us since 1970.
+  uint64_t number = 0;
+  std::string ns{};       // with the namespaces of its runs
+  std::string session{};  // as in Retention, like the next. A purge has at most one of the two
+  uint64_t salt_tag = 0;
+  bool keeps_pinned = false;  // only without a session and a salt
+  bool overwrite = false;     // nodes also write zeros over the bytes on their disks
+  auto operator<=>(const Purge&) const = default;  // NOLINT(modernize-use-nullptr): has no pointer
+
+  /// kInvalidArgument names the field and its limit.
+  Status validate() const;
+  void write(ByteWriter* out) const;
+  /// The caller checks `in` and validates the result.
+  static Purge read(ByteReader* in);
+};
+
+/// The number for a new purge, if `highest` is the highest number or stamp that nodes report.
+uint64_t next_purge_number(uint64_t highest, int64_t unix_s);
+
+class PurgeLog {
+ public:
+  /// Beyond this size, the tenant with the most purges loses its oldest ones.
+  static constexpr size_t kBytesMax = size_t{1} << 20;
+
+  PurgeLog() = default;
+  explicit PurgeLog(const Purge& one) : purges_{one} {}
+  /// Returns whether this log has changed.
+  bool merge(const PurgeLog& other);
+  bool operator==(const PurgeLog&) const = default;
+
+  /// By tenant, then by number.
+  const std::set<Purge>& purges() const { return purges_; }
+  /// By tenant: the log has dropped its purges up to this number.
+  const std::map<std::string, uint64_t>& floors() const { return floors_; }
+  /// The highest number of the tenant; 0: it has had no purge.
+  uint64_t newest(const std::string& tenant) const;
+  PurgeLog of_tenant(const std::string& tenant) const;
+
+  /// docs/formats.md has the format. An empty log has no bytes.
+  std::string encode() const;
+  /// kInvalidArgument: the bytes are no log.
+  static StatusOr<PurgeLog> decode(std::string_view bytes);
+  /// Equal for equal logs, and 0 for an empty one. Encodes the log.
+  uint64_t digest() const;
+
+ private:
+  uint64_t floor_of(const std::string& tenant) const;
+  void drop_up_to(const std::string& tenant, uint64_t number);
+  void fit();
+
+  std::set<Purge> purges_;
+  std::map<std::string, uint64_t> floors_;
+};
+}  // namespace terrace
