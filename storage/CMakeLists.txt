@@ -18,7 +18,8 @@ terrace_library(storage_media
           index/metadata_db.cc index/metadata_row.cc index/metadata_store.cc index/namespace_file.cc
           shared/medium/file_calls.cc shared/medium/s3_metrics.cc shared/medium/shared_directory.cc
           shared/medium/shared_lease.cc shared/medium/shared_medium.cc shared/medium/shared_names.cc
-          shared/medium/shared_object.cc shared/medium/shared_sweep_pass.cc
+          shared/medium/shared_object.cc shared/medium/shared_purge.cc
+          shared/medium/shared_sweep_pass.cc
           shared/medium/shared_verify.cc
           shared/s3/s3_config.cc shared/s3/s3_sign.cc ${s3_sources}
   DEPS terrace::base
@@ -77,7 +78,7 @@ endforeach()
 terrace_library(storage
   SOURCES chunk_store.cc store.cc
           catalog/object_catalog.cc catalog/object_io.cc
-          catalog/object_reachable.cc catalog/tier_prices.cc
+          catalog/object_reachable.cc catalog/purge_guard.cc catalog/tier_prices.cc
           dram/arena.cc dram/arena_evictable.cc dram/arena_memory.cc dram/arena_recovery.cc
           dram/arena_slab_ownership.cc dram/arena_space.cc dram/hold_queue.cc dram/slab.cc
           dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc
@@ -88,7 +89,7 @@ terrace_library(storage
           maintenance/memory_check.cc
           maintenance/nvme_resizer.cc maintenance/object_admin.cc maintenance/reuse_stats_file.cc
           maintenance/reuse_stats_recorder.cc maintenance/scrubber.cc maintenance/store_admin.cc
-          maintenance/trimmer.cc
+          maintenance/overwriter.cc maintenance/purger.cc maintenance/trimmer.cc
           nvme/device_queue.cc nvme/device_selection.cc nvme/nvme_resize.cc nvme/nvme_status.cc
           nvme/nvme_tier.cc nvme/nvme_trim.cc nvme/staging.cc
           placement/eviction_guard.cc placement/evictor.cc placement/first_use_verifier.cc placement/namespace_quota.cc

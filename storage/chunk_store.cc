@@ -6,6 +6,7 @@
 #include "base/cold_key.h"
 #include "base/system/prefetch.h"
 #include "storage/catalog/object_catalog.h"
+#include "storage/catalog/tier_prices.h"
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/maintenance/store_admin.h"
@@ -13,6 +14,7 @@
 #include "storage/nvme/staging.h"
 #include "storage/placement/checkpoints.h"
 #include "storage/placement/eviction_guard.h"
+#include "storage/placement/first_use_verifier.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
 #include "storage/policy/learned/reuse_learner.h"
@@ -81,6 +83,10 @@ StoreAdmin& ChunkStore::admin() {
   return owner_->admin();
 }
 
+Purger& ChunkStore::purger() {
+  return owner_->purger();
+}
+
 // Sharing domains and their memory.
 
 void ChunkStore::assign_domain(NamespaceId ns, DomainId domain) {
@@ -97,6 +103,10 @@ std::optional<SlabAddress> ChunkStore::slab_address_of(const std::byte* address)
 
 StatusOr<SlabDescriptor> ChunkStore::export_slab(uint32_t slab) {
   return store_.arena->export_slab(slab);
+}
+
+void ChunkStore::renew_slabs(DomainId domain) {
+  store_.balancer->renew(domain);
 }
 
 void ChunkStore::on_slab_memory(SlabListener listener) {
@@ -273,6 +283,12 @@ Status ChunkStore::prefetch(NamespaceId ns, const ChunkKey& key, Op* op) {
   return owner_->prefetcher().prefetch(ns, key, op);
 }
 
+void ChunkStore::verify_soon(NamespaceId ns, const ChunkKey& key) {
+  const uint32_t id = store_.index.find(ns, key);
+  if (store_.closing() || id == kNoEntry || store_.dram_copy(id) == nullptr) return;
+  store_.first_use->verify(id, true, [](const Status&) {});
+}
+
 void ChunkStore::use_io_threads(IoThreads* io_threads) {
   store_.io_threads = io_threads;
 }
@@ -370,6 +386,14 @@ ChunkStore::TierUse ChunkStore::tier_use(Tier tier) const {
   store_.update_gauges();
   return {store_.metrics.capacity_bytes[i].get(), store_.metrics.used_bytes[i].get(),
           store_.metrics.objects[i].get()};
+}
+
+double ChunkStore::price(NamespaceId ns) const {
+  return store_.nvme->works() ? store_.prices->nvme() : store_.prices->dram(store_.domains.of(ns));
+}
+
+bool ChunkStore::evicts_in_lru_order() const {
+  return store_.config.policy == PolicyKind::lru || store_.metrics.lru_order.get() != 0;
 }
 
 bool ChunkStore::hbm_works() const {

@@ -45,6 +45,7 @@ class IoThreads;
 class Accelerator;
 class ObjectCatalog;
 class ObjectReads;
+class Purger;
 class Store;
 class StoreAdmin;
 struct StoreParts;
@@ -92,6 +93,8 @@ class ChunkStore {
   void close(Op* op);
   /// The functions for administrators: storage/maintenance/store_admin.h.
   StoreAdmin& admin();
+  /// Purges and maximum ages: storage/maintenance/purger.h.
+  Purger& purger();
 
   // Sharing domains.
 
@@ -116,6 +119,9 @@ class ChunkStore {
   /// another epoch. kInvalidArgument: no such slab; kFailedPrecondition: the slab has no owner;
   /// kUnavailable: there is no /proc; kResourceExhausted: no file descriptors are left.
   StatusOr<SlabDescriptor> export_slab(uint32_t slab);
+  /// Gives the domain's slabs new memory, one after the other, so that the mappings of former
+  /// readers show zeros. Their objects move to other slabs.
+  void renew_slabs(DomainId domain);
   using SlabListener =
       std::function<void(uint32_t slab, std::span<std::byte> memory, bool present)>;
   /// `listener` is told about the memory of slabs, so that it can register it with a transport. It
@@ -225,9 +231,12 @@ class ChunkStore {
   /// few calls in progress. Errors as for open_reader() and read(), and kResourceExhausted: DRAM
   /// has no space, or too many bytes are being promoted.
   Status prefetch(NamespaceId ns, const ChunkKey& key, Op* op);
-  /// `listener` is called when an object is quarantined that readers may have read directly in DRAM
-  /// or HBM. Bytes that were shown without verification must not be used any more. There is one
-  /// listener; nullptr removes it.
+  /// Verifies the object's copy in DRAM soon, and quarantines it if it is damaged. Reads verify the
+  /// copies in other tiers.
+  void verify_soon(NamespaceId ns, const ChunkKey& key);
+  /// `listener` is called when an object is quarantined or purged that readers may have read
+  /// directly in DRAM or HBM. Bytes that were shown without verification must not be used any more.
+  /// There is one listener; nullptr removes it.
   void on_quarantine(std::function<void(const ChunkKey& key)> listener);
   /// Calls `listener` whenever a copy leaves a tier. It must not call the store. There is one
   /// listener; nullptr removes it.
@@ -287,8 +296,8 @@ class ChunkStore {
   Status landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
                 std::span<const uint32_t> crcs, std::span<const uint32_t> computed = {});
   /// Makes the object durable as requested, then visible; then `op` completes. All units must have
-  /// landed. Refused: kInvalidArgument (units are missing), kUnavailable (the store is closing). If
-  /// a device fails, `op` completes with its error and the object is absent.
+  /// landed. Refused: kInvalidArgument (units are missing), kAborted (a purge), kUnavailable (the
+  /// store is closing). If a device fails, `op` completes with its error and the object is absent.
   Status commit(ChunkWriter* writer, Op* op);
 
   /// Removes all copies of an object, which is invisible at once. `op` completes with OK when a
@@ -333,6 +342,12 @@ class ChunkStore {
     uint64_t objects = 0;
   };
   TierUse tier_use(Tier tier) const;
+  /// The value of the object that this node loses next to make room for the namespace. 0: it has
+  /// free space.
+  double price(NamespaceId ns) const;
+  /// By its configuration, or while the learned policy is not trusted. Values are then not those
+  /// of other nodes.
+  bool evicts_in_lru_order() const;
   /// True: the node has an HBM tier, and its device works.
   bool hbm_works() const;
   /// Expected microseconds until the first byte of an object arrives from the fastest of `tiers`,

@@ -5,11 +5,13 @@
 
 #include "base/system/buffer.h"
 #include "storage/catalog/object_catalog.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/index/metadata_store.h"
 #include "storage/index/row_queue.h"
+#include "storage/maintenance/purger.h"
 #include "storage/maintenance/reuse_stats_recorder.h"
 #include "storage/maintenance/scrubber.h"
 #include "storage/maintenance/store_admin.h"
@@ -55,6 +57,7 @@ struct Store::Owned {
   RowQueue rows;
   ObjectCatalog catalog;
   TierPrices prices;
+  PurgeGuard purges;
   std::unique_ptr<HbmTier> hbm;        // ~Store() destroys it before the other parts
   std::unique_ptr<SharedTier> shared;  // the same
   Evictor evictor;
@@ -83,6 +86,7 @@ struct Store::Owned {
   Trimmer trimmer;
   ReuseStatsRecorder reuse_stats;
   StoreAdmin admin;
+  Purger purger;
 };
 
 Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferPool buffers)
@@ -124,7 +128,8 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       scrubber(parts),
       trimmer(parts),
       reuse_stats(parts),
-      admin(parts) {
+      admin(parts),
+      purger(parts, purges) {
   parts.arena = arena.get();
   parts.nvme = &nvme;
   parts.staging = staging.get();
@@ -132,6 +137,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.rows = &rows;
   parts.catalog = &catalog;
   parts.prices = &prices;
+  parts.purges = &purges;
   parts.hbm = hbm.get();
   parts.shared = shared.get();
   parts.evictor = &evictor;
@@ -184,6 +190,7 @@ Store::~Store() {
   parts.scrubber.stop();
   parts.admin.stop_local_passes();
   parts.trimmer.stop();
+  parts.purger.stop();
   parts.retention.stop();
   parts.checkpoints.stop();
   parts.balancer.stop();
@@ -215,6 +222,9 @@ SingleFlight& Store::single_flight() {
 }
 StoreAdmin& Store::admin() {
   return owned_->admin;
+}
+Purger& Store::purger() {
+  return owned_->purger;
 }
 
 // Opening.
@@ -318,6 +328,7 @@ void Store::stop_background() {
   owned_->nvme.stop();
   owned_->admin.stop();
   owned_->trimmer.stop();
+  owned_->purger.stop();
   owned_->retention.stop();
   owned_->checkpoints.stop();
   owned_->reuse_stats.stop();

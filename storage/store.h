@@ -13,6 +13,7 @@ namespace terrace {
 class Accelerator;
 class ObjectReads;
 class Prefetcher;
+class Purger;
 class SharedMedium;
 class SingleFlight;
 class StoreAdmin;
@@ -42,6 +43,7 @@ class Store {
   Prefetcher& prefetcher();
   SingleFlight& single_flight();
   StoreAdmin& admin();
+  Purger& purger();
   /// The highest namespace number among the objects that open() found; 0 if it found none.
   uint32_t highest_namespace() const { return highest_namespace_; }
 

@@ -315,6 +315,19 @@ Extent ExtentMap::free_mibs(uint64_t from, uint32_t most) const {
   return {static_cast<uint32_t>(block), std::min(run, most) * kSlotBlocks};
 }
 
+Extent ExtentMap::free_run(uint64_t from, uint32_t most) const {
+  uint64_t at = from - first_block_;
+  const Region& region = regions_[static_cast<size_t>(at / kRegionBlocks)];
+  const uint64_t end = std::min(blocks_, (at / kRegionBlocks + 1) * kRegionBlocks);
+  const auto used = [&region](uint64_t block) {
+    return region.used && (region.used[block % kRegionBlocks / 64] >> (block % 64) & 1) != 0;
+  };
+  while (at < end && used(at)) ++at;
+  uint32_t count = 0;
+  while (at + count < end && count < most && !used(at + count)) ++count;
+  return {static_cast<uint32_t>(std::min<uint64_t>(first_block_ + at, UINT32_MAX)), count};
+}
+
 /// Sets or clears the bits of an extent. If a bit already has the new value, returns false and
 /// changes nothing.
 bool ExtentMap::mark(const Extent& extent, bool used) {

@@ -72,6 +72,10 @@ class ExtentMap {
   /// most `most` (> 0) MiBs. The run stays free. The extent has no blocks if there is no such run.
   Extent free_mibs(uint64_t from, uint32_t most) const;
 
+  /// The first run of free blocks at or after block `from` in its region, of at most `most` (> 0)
+  /// blocks. If there is none, the extent has no blocks and begins where the region ends.
+  Extent free_run(uint64_t from, uint32_t most) const;
+
   // Resizing, in whole regions.
 
   /// Sets a limit: nothing more is allocated from byte `bytes` of the map on, a multiple of

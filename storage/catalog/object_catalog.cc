@@ -134,6 +134,7 @@ void ObjectCatalog::unpin(uint32_t id) {
 }
 
 void ObjectCatalog::evict(uint32_t id, Then gone) {
+  store_.metrics.evicted_from_node_bytes.add(index_[id].stored_bytes());
   for (CatalogObserver* const observer : observers_) observer->object_evicted(id);
   unlink(id, false, std::move(gone));
 }

@@ -35,6 +35,7 @@ class NvmeWriteAdmission;
 class NvmeWriter;
 class ObjectCatalog;
 class Promoter;
+class PurgeGuard;
 class Puts;
 class Reclaimer;
 class Relocator;
@@ -100,6 +101,7 @@ struct StoreParts {
   RowQueue* rows = nullptr;
   ObjectCatalog* catalog = nullptr;
   TierPrices* prices = nullptr;
+  PurgeGuard* purges = nullptr;
   HbmTier* hbm = nullptr;
   SharedTier* shared = nullptr;
   Checkpoints* checkpoints = nullptr;  // storage/placement/

@@ -61,10 +61,12 @@ ObjectHints hints_of(const ObjectHeader& header) {
     if (!out.kept) return out;  // the start of the next field is unknown
     fields.remove_prefix(used);
   }
-  if ((header.optional_features & kFeatureWorth) == 0) return out;
-  if (fields.size() < kWorthRecordBytes) return out;
-  const uint32_t worth = ByteReader(fields).u32();
-  if (unpack_worth(worth)) out.worth = worth;
+  ByteReader in(fields);
+  if ((header.optional_features & kFeatureWorth) != 0) {
+    const uint32_t worth = in.u32();
+    if (unpack_worth(worth)) out.worth = worth;
+  }
+  if ((header.optional_features & kFeaturePurgeStamp) != 0) out.purge_stamp = in.u64();
   return out;
 }
 
@@ -79,6 +81,13 @@ void add_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth
     record.u32(worth);
     header->optional_fields += record.take();
   }
+}
+
+void add_purge_stamp(ObjectHeader* header, uint64_t stamp) {
+  header->optional_features |= kFeaturePurgeStamp;
+  ByteWriter record;
+  record.u64(stamp);
+  header->optional_fields += record.take();
 }
 
 void set_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth) {

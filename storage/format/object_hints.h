@@ -17,6 +17,8 @@ namespace terrace {
 inline constexpr uint32_t kFeatureNamespaceDigest = 1;
 inline constexpr uint32_t kFeatureRetention = 2;
 inline constexpr uint32_t kFeatureWorth = 4;
+/// In the shared tier: the stamp of base/purge/purge_rules.h.
+inline constexpr uint32_t kFeaturePurgeStamp = 8;
 inline constexpr size_t kWorthRecordBytes = 4;
 
 /// What a client says about an object's worth.
@@ -36,6 +38,7 @@ std::optional<WorthHint> unpack_worth(uint32_t packed);
 struct ObjectHints {
   std::optional<RetentionRecord> kept;  // nullopt: the client gave none
   uint32_t worth = 0;                   // packed
+  std::optional<uint64_t> purge_stamp{};
   bool operator==(const ObjectHints&) const = default;
 };
 /// Reads the hints of any header. Hints that cannot be decoded count as not given.
@@ -43,6 +46,8 @@ ObjectHints hints_of(const ObjectHeader& header);
 /// Appends the hints to the existing optional fields, which must have lower bits. Default values
 /// take no bytes.
 void add_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth);
+/// Appends the stamp, after add_hints().
+void add_purge_stamp(ObjectHeader* header, uint64_t stamp);
 /// Replaces all optional fields of a local header by the hints.
 void set_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth);
 }  // namespace terrace

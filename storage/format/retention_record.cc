@@ -8,6 +8,7 @@
 namespace terrace {
 namespace {
 constexpr uint8_t kPinned = 1;
+constexpr uint8_t kSalted = 2;
 }  // namespace
 
 RetentionRecord retention_record_of(const Retention& retention, int64_t now_s) {
@@ -17,6 +18,7 @@ RetentionRecord retention_record_of(const Retention& retention, int64_t now_s) {
   kept.turn = retention.turn;
   kept.type = retention.type;
   kept.session = retention.session;
+  kept.salt_tag = retention.salt_tag;
   if (retention.ttl.count() > 0) {
     const int64_t end = std::max<int64_t>(0, now_s) + retention.ttl.count();
     kept.expires_s = static_cast<uint32_t>(std::clamp<int64_t>(end, 1, ~uint32_t{0}));
@@ -38,7 +40,7 @@ float weight_of(RetentionPriority priority) {
 
 std::string encode_retention(const RetentionRecord& kept) {
   ByteWriter out;
-  out.u8(kept.pinned ? kPinned : 0);
+  out.u8((kept.pinned ? kPinned : 0) | (kept.salt_tag != 0 ? kSalted : 0));
   out.u8(static_cast<uint8_t>(kept.priority));
   out.u8(static_cast<uint8_t>(kept.type.size()));
   out.u8(static_cast<uint8_t>(kept.session.size()));
@@ -46,6 +48,7 @@ std::string encode_retention(const RetentionRecord& kept) {
   out.u32(kept.turn);
   out.raw(kept.type);
   out.raw(kept.session);
+  if (kept.salt_tag != 0) out.u64(kept.salt_tag);
   return out.take();
 }
 
@@ -57,8 +60,9 @@ std::optional<RetentionRecord> decode_retention(std::string_view bytes, size_t* 
   const uint8_t priority = in.u8();
   const uint8_t type = in.u8();
   const uint8_t session = in.u8();
-  *used = kRetentionRecordMin + type + session;
-  const bool good = (flags & ~kPinned) == 0 &&
+  const bool salted = (flags & kSalted) != 0;
+  *used = kRetentionRecordMin + type + session + (salted ? kSaltTagBytes : 0);
+  const bool good = (flags & ~(kPinned | kSalted)) == 0 &&
                     priority <= static_cast<uint8_t>(RetentionPriority::high) &&
                     type <= kRetentionTypeBytesMax && session <= kRetentionSessionBytesMax &&
                     bytes.size() >= *used;
@@ -69,6 +73,8 @@ std::optional<RetentionRecord> decode_retention(std::string_view bytes, size_t* 
   kept.turn = in.u32();
   kept.type = in.raw(type);
   kept.session = in.raw(session);
+  if (salted) kept.salt_tag = in.u64();
+  if (salted && kept.salt_tag == 0) return std::nullopt;
   if (!is_printable_ascii(kept.type) || !is_printable_ascii(kept.session)) return std::nullopt;
   return kept;
 }

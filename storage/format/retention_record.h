@@ -11,8 +11,10 @@
 namespace terrace {
 
 inline constexpr size_t kRetentionRecordMin = 12;
+/// Without a salt tag, which takes kSaltTagBytes more.
 inline constexpr size_t kRetentionRecordMax =
     kRetentionRecordMin + kRetentionTypeBytesMax + kRetentionSessionBytesMax;
+inline constexpr size_t kSaltTagBytes = 8;
 
 /// Retention with an absolute time of expiry.
 struct RetentionRecord {
@@ -22,6 +24,7 @@ struct RetentionRecord {
   uint32_t turn = 0;
   std::string type;
   std::string session;
+  uint64_t salt_tag = 0;
   bool operator==(const RetentionRecord&) const = default;
   bool plain() const { return *this == RetentionRecord(); }
 };

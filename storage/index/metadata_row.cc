@@ -26,6 +26,11 @@ static_assert(kRowExtentsMax * kRowExtentBytes <= kVariableMax, "a row is at mos
 static_assert(kWorthRecordBytes + kRetentionRecordMax + 2 * kRowExtentBytes <= kVariableMax,
               "a header lies in the first extents");
 
+/// They come on top of kRowBytesMax.
+size_t salt_bytes(const MetadataRow& row) {
+  return row.kept && row.kept->salt_tag != 0 ? kSaltTagBytes : 0;
+}
+
 uint32_t row_crc(std::string_view key, std::string_view value) {
   return crc32c(value, crc32c(key));
 }
@@ -81,7 +86,7 @@ std::string row_key(NamespaceId ns, const ChunkKey& key) {
 
 std::string encode_row(const MetadataRow& row) {
   const std::string hints = encode_hints(row);
-  const size_t room = (kVariableMax - hints.size()) / kRowExtentBytes;
+  const size_t room = (kVariableMax + salt_bytes(row) - hints.size()) / kRowExtentBytes;
   const size_t count = std::min({row.extents.size(), kRowExtentsMax, room});
   const bool complete = row.extents_complete && count == row.extents.size();
   ByteWriter out;
@@ -128,8 +133,7 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   const size_t plain_bytes = kRowFixedBytes + extents * kRowExtentBytes;
   const bool hints = version >= kVersionKept;
   const bool fits = hints ? body > plain_bytes : body == plain_bytes;
-  const bool bounded = key.size() + value.size() <= kRowBytesMax;
-  if (extents > kRowExtentsMax || !fits || !bounded) {
+  if (extents > kRowExtentsMax || !fits) {
     return damaged_row(std::to_string(extents) + " extents in " + std::to_string(body) + " bytes");
   }
   MetadataRow row;
@@ -154,6 +158,9 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   if (hints) {
     TERRACE_RETURN_IF_ERROR(decode_hints(value.substr(plain_bytes, body - plain_bytes),
                                          version == kVersionWorth, &row));
+  }
+  if (key.size() + value.size() > kRowBytesMax + salt_bytes(row)) {
+    return damaged_row(std::to_string(value.size()) + " bytes");
   }
   return row;
 }

@@ -122,8 +122,10 @@ bool Scrubber::next_object() {
 }
 
 void Scrubber::check_dram_piece() {
+  const uint64_t before = store_.metrics.bytes_verified.get();
   const Status result = work_->dram->step(kMiB, &store_.metrics.bytes_verified);
-  store_.metrics.scrubbed_bytes.add(kMiB);
+  const uint64_t bytes = store_.metrics.bytes_verified.get() - before;
+  store_.metrics.scrubbed_bytes.add(bytes);
   // False if the copy was quarantined meanwhile, or replaced by a new one.
   const bool still_there = store_.dram_copy(work_->id).get() == work_->dram->space();
   if (!result.ok()) {
@@ -138,7 +140,7 @@ void Scrubber::check_dram_piece() {
     work_->dram.reset();
     if (pass_ != nullptr || !store_.index[work_->id].has(IndexEntry::on_nvme)) end_object(true);
   }
-  arm(kMiB);
+  arm(bytes);
 }
 
 /// Reads the header, then up to 1 MiB of one section per step.

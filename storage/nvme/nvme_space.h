@@ -138,6 +138,12 @@ class NvmeMap {
     end_trim(extent, false);
   }
 
+  /// Reserves the first free run from block *next on, of at most `bytes_max` and a quarter of the
+  /// free space, and moves *next behind it. It searches one region, so *out may have no blocks.
+  /// True: the end of the map was reached.
+  bool take_free(uint64_t* next, uint64_t bytes_max, Extent* out);
+  void give_back(const Extent& extent);
+
   // Resizing (nvme_resize.cc), in whole regions of ExtentMap. Nothing is trimmed meanwhile.
 
   /// As ExtentMap::bar_from. The caller must then empty the space beyond the limit.

@@ -113,6 +113,11 @@ class NvmeTier {
   void trim_hangs(const Extent& extent);
   void hung_trim_ended(const Extent& extent);
 
+  /// The map of a device whose free space can be written now. Errors as may_trim().
+  StatusOr<NvmeMap*> map_to_overwrite(uint16_t device_index) const;
+  /// As DeviceQueue::sync. The device must be present.
+  void sync(uint16_t device_index, std::function<void(Status)> done);
+
   // Resizing (nvme_resize.cc). The device must be present.
 
   /// kNotFound: no such device. kUnavailable: it is missing or does not answer.

@@ -1,4 +1,4 @@
-// Trimming: selects the free space that a device of the NVMe tier discards.
+// Selects the free space that a device of the NVMe tier discards, or that gets zeros.
 #include <algorithm>
 #include <string>
 
@@ -47,6 +47,36 @@ void NvmeMap::end_trim(const Extent& extent, bool trimmed) {
     untouched_[extent.block / kBlocksPerMib + mib] = true;
   }
   if (freed_) freed_();
+}
+
+bool NvmeMap::take_free(uint64_t* next, uint64_t bytes_max, Extent* out) {
+  *out = {};
+  if (*next * ExtentMap::kBlockBytes >= map_.capacity_bytes()) return true;
+  const uint64_t bytes =
+      std::clamp(map_.free_bytes() / kShare, uint64_t{ExtentMap::kBlockBytes}, bytes_max);
+  *out = map_.free_run(*next, static_cast<uint32_t>(bytes / ExtentMap::kBlockBytes));
+  out->device = device_index_;
+  *next = std::max(*next + 1, uint64_t{out->block} + out->blocks);
+  if (out->blocks == 0) return false;
+  map_.set_used({out, 1}, true);
+  touch({out, 1});
+  return false;
+}
+
+void NvmeMap::give_back(const Extent& extent) {
+  map_.set_used({&extent, 1}, false);
+  if (freed_) freed_();
+}
+
+StatusOr<NvmeMap*> NvmeTier::map_to_overwrite(uint16_t device_index) const {
+  TERRACE_ASSIGN_OR_RETURN(const Unit* const unit, asked_for(device_index));
+  if (unit->resizing) return refused(*unit, "is being resized: it is overwritten afterwards");
+  if (!readable(*unit)) return refused(*unit, "is missing or does not answer");
+  return unit->map.get();
+}
+
+void NvmeTier::sync(uint16_t device_index, std::function<void(Status)> done) {
+  unit_of(device_index)->queue->sync(std::move(done));
 }
 
 Status NvmeTier::may_trim(uint16_t device_index) const {

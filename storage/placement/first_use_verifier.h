@@ -19,9 +19,10 @@ class FirstUseVerifier {
   using Then = std::function<void(Status)>;
   explicit FirstUseVerifier(StoreParts& store) : store_(store) {}
 
-  /// Verifies the entry's DRAM copy, which must be unverified. The entry is pinned meanwhile.
-  /// `then` runs once, on a later turn. OK: the copy is as good as one that was just put.
-  /// kDataLoss: the copy is damaged and was quarantined. `urgent`: a caller waits for the bytes.
+  /// Verifies the entry's DRAM copy, also one that a client has reported. The entry is pinned
+  /// meanwhile. `then` runs once, on a later turn. OK: the copy is as good as one that was just
+  /// put. kDataLoss: the copy is damaged and was quarantined. `urgent`: a caller waits for the
+  /// bytes.
   void verify(uint32_t id, bool urgent, Then then);
   /// Records the result of a check of the whole DRAM copy, by this class or by the scrubber.
   void looked_at(uint32_t id, bool good);

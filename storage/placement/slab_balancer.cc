@@ -1,11 +1,14 @@
 #include "storage/placement/slab_balancer.h"
 
 #include <algorithm>
+#include <cstring>
 #include <utility>
 
 #include "base/check.h"
+#include "storage/catalog/object_catalog.h"
 #include "storage/dram/arena.h"
 #include "storage/placement/evictor.h"
+#include "storage/placement/reclaimer.h"
 #include "storage/placement/slab_registry.h"
 
 namespace terrace {
@@ -15,6 +18,11 @@ constexpr Nanos kStepPeriod = microseconds(200);
 constexpr Nanos kIdlePeriod = milliseconds(5);  // when all remaining objects are in use
 constexpr size_t kUsesMax = 1024;               // records, before those of idle domains are removed
 constexpr Nanos kForgetPeriod = seconds(1);     // because the removal visits all records
+
+bool is_in_dram(const IndexEntry& entry) {
+  return entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked) &&
+         entry.resident != kNoEntry;
+}
 }  // namespace
 
 SlabBalancer::SlabBalancer(StoreParts& store) : store_(store), timer_([this] { step(); }) {}
@@ -157,7 +165,8 @@ void SlabBalancer::start_move(uint32_t slab, DomainId to) {
 void SlabBalancer::step() {
   if (store_.closing()) return;
   const Nanos now = store_.loop->now();
-  bool more = false;
+  renew_next();
+  bool more = !stale_.empty();
   bool progress = false;
   for (auto move = moves_.begin(); move != moves_.end();) {
     if (!move->replacing && store_.arena->empty(move->slab)) {
@@ -191,11 +200,23 @@ void SlabBalancer::empty(Move* move) {
     move->progress = false;
   }
   std::vector<uint32_t> ids;
-  const size_t end = std::min(spaces.size(), move->next + kBatch);
+  size_t end = std::min(spaces.size(), move->next + kBatch);
   for (size_t i = move->next; i < end; ++i) {
     if (spaces[i]->entry() != kNoEntry) ids.push_back(spaces[i]->entry());
   }
   const size_t before = spaces.size();
+  if (move->renews) {
+    constexpr uint64_t kCopiedBytesMax = 4 * kMiB;  // in one step
+    uint64_t bytes = 0;
+    size_t count = 0;
+    while (count < ids.size() && bytes < kCopiedBytesMax) {
+      bytes += store_.index[ids[count++]].stored_bytes();
+    }
+    if (count < ids.size()) end = move->next + count;
+    ids.resize(count);
+    std::erase_if(ids, [this](uint32_t id) { return relocate(id); });
+    std::erase_if(ids, [this](uint32_t id) { return !is_in_dram(store_.index[id]); });
+  }
   store_.evictor->evict_from_dram(ids);
   const size_t gone = before - store_.arena->spaces_in(move->slab).size();
   move->next = end - std::min(gone, end);
@@ -208,6 +229,58 @@ void SlabBalancer::replaced(uint32_t slab) {
   if (move == moves_.end()) return;  // the slab was added
   if (move->to != kNoDomain) store_.metrics.slabs_replaced.add();
   moves_.erase(move);
+  stale_.erase(slab);
+}
+
+void SlabBalancer::renew(DomainId domain) {
+  for (const uint32_t slab : store_.arena->holding(domain).slabs) stale_[slab] = domain;
+  for (const Move& move : moves_) {
+    if (!move.replacing) stale_.try_emplace(move.slab, domain);  // it may return to the domain
+  }
+  if (!store_.closing() && !timer_.armed()) store_.loop->arm(&timer_, store_.loop->now());
+}
+
+/// One at a time, so that the slab that was renewed last has room for the objects of the next.
+void SlabBalancer::renew_next() {
+  if (stale_.empty() || !moves_.empty() || !store_.registry->knows_all()) return;
+  std::erase_if(stale_, [this](const auto& each) {
+    return std::ranges::count(store_.arena->holding(each.second).slabs, each.first) == 0;
+  });
+  const auto next =
+      std::ranges::find_if(stale_, [this](const auto& each) { return may_move(each.first); });
+  if (next == stale_.end()) return;
+  begin(next->first, next->second);
+  moves_.back().renews = true;
+}
+
+/// Copies an object to other space in DRAM. False: it must be evicted instead, or is in use.
+bool SlabBalancer::relocate(uint32_t id) {
+  constexpr uint64_t kRelocatedBytesMax = 64 * kMiB;  // the loop copies it at once
+  const IndexEntry& entry = store_.index[id];
+  if (!is_in_dram(entry) || entry.pins > 0 || entry.stored_bytes() > kRelocatedBytesMax)
+    return false;
+  const std::shared_ptr<ArenaSpace> from = store_.dram_copy(id);
+  if (!from->verified()) return false;
+  store_.catalog->pin(id);
+  const std::shared_ptr<ArenaSpace> to =
+      store_.reclaimer->dram_space(from->domain(), from->bytes(), false);
+  store_.catalog->unpin(id);
+  if (to == nullptr) return false;
+  std::vector<iovec> source, target;
+  from->memory(0, from->bytes(), &source);
+  uint64_t offset = 0;
+  for (const iovec& piece : source) {
+    target.clear();
+    to->memory(std::exchange(offset, offset + piece.iov_len), piece.iov_len, &target);
+    const auto* bytes = static_cast<const std::byte*>(piece.iov_base);
+    for (const iovec& run : target) {
+      std::memcpy(run.iov_base, std::exchange(bytes, bytes + run.iov_len), run.iov_len);
+    }
+  }
+  store_.catalog->drop_dram(id);
+  to->commit(entry.generation);
+  store_.catalog->attach_dram(id, to);
+  return true;
 }
 
 bool SlabBalancer::shed() {

@@ -13,6 +13,7 @@
 // turn.
 #pragma once
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <unordered_map>
 #include <vector>
@@ -39,6 +40,9 @@ class SlabBalancer {
   size_t share() const;
   /// Called when the memory of a slab was replaced, or a slab was added or removed.
   void replaced(uint32_t slab);
+
+  /// As ChunkStore::renew_slabs.
+  void renew(DomainId domain);
 
   // For making DRAM smaller. All slabs must be populated.
 
@@ -69,6 +73,7 @@ class SlabBalancer {
     size_t next = 0;        // position in the slab's list of objects
     bool progress = false;  // this pass over the objects freed some
     bool replacing = false;
+    bool renews = false;  // the slab stays with its domain, whose objects move to other slabs
   };
   bool active(DomainId domain) const;
   std::optional<uint32_t> choose(DomainId taker) const;
@@ -80,6 +85,8 @@ class SlabBalancer {
   void start_move(uint32_t retired, DomainId to);
   void step();
   void empty(Move* move);
+  void renew_next();
+  bool relocate(uint32_t id);
   void forget_idle();
 
   StoreParts& store_;
@@ -87,6 +94,7 @@ class SlabBalancer {
   Nanos forgot_{0};
   std::vector<Move> moves_;
   std::unordered_map<uint32_t, Nanos> resting_;  // slabs that could not be emptied: when to retry
+  std::map<uint32_t, DomainId> stale_;  // slabs that wait for new memory, with their domains
   Timer timer_;
 };
 }  // namespace terrace

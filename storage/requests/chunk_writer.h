@@ -29,6 +29,8 @@ struct PutSpec {
   /// Another node has the object too, so eviction prefers it. A put without this, also a duplicate,
   /// makes it an original. So does a restart.
   bool copy = false;
+  /// Of a copy: ObjectTraits::purge_stamp of its source. A purge that has come since refuses it.
+  std::optional<uint64_t> purge_stamp;
   uint64_t pinned_bytes_max =
       ~uint64_t{0};  // quota of the namespace's pinned bytes, for retention.pin
 };

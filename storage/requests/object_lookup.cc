@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "storage/catalog/purge_guard.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/retention_table.h"
 #include "storage/shared/shared_tier.h"
@@ -49,7 +50,8 @@ std::optional<ObjectTraits> describe_object(const StoreParts& store, NamespaceId
   ObjectTraits out;
   out.worth = unpack_worth(store.index[id].worth).value_or(WorthHint());
   if (const RetentionRecord* const kept = store.retention->find(id)) {
-    out.retention = {kept->priority, {}, kept->pinned, kept->type, kept->turn, kept->session};
+    out.retention = {kept->priority, {}, kept->pinned, kept->type, kept->turn, kept->session,
+                     kept->salt_tag};
     if (kept->expires_s != 0) {
       const std::chrono::seconds left(int64_t{kept->expires_s} - unix_seconds());
       if (left.count() <= 0) return std::nullopt;  // a TTL of 0 would mean no limit
@@ -62,6 +64,7 @@ std::optional<ObjectTraits> describe_object(const StoreParts& store, NamespaceId
   const ObjectInfo info = info_of(store, id);
   out.durability = (info.tiers & mask_of(Tier::shared)) != 0 ? Durability::shared : info.durability;
   out.value = store.policy->value(id, now);
+  out.purge_stamp = store.purges->stamp(ns);
   return out;
 }
 

@@ -13,6 +13,7 @@ struct ObjectTraits {
   Retention retention;             // as it is now: the TTL is the time that is left
   std::optional<ChunkKey> parent;  // nullopt: none, not on this node, or the policy is LRU
   Durability durability = Durability::memory;
-  double value = 0;  // EvictionPolicy::value
+  double value = 0;          // EvictionPolicy::value
+  uint64_t purge_stamp = 0;  // base/purge/purge_rules.h
 };
 }  // namespace terrace

@@ -8,6 +8,7 @@
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/object_reachable.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/dram/arena.h"
 #include "storage/format/unit_crcs.h"
 #include "storage/index/row_queue.h"
@@ -36,6 +37,19 @@ Durability Puts::durability_of(const PutSpec& spec) const {
   return entry.has(IndexEntry::durable) || entry.retained ? Durability::nvme : Durability::memory;
 }
 
+/// The retention that the put's object has if it is committed at `now_s`.
+RetentionRecord Puts::retention_of(const PutSpec& spec, int64_t now_s) const {
+  RetentionRecord kept = retention_record_of(spec.retention, now_s);
+  store_.purges->limit_age(spec.ns, now_s, &kept);
+  return kept;
+}
+
+Status Puts::check_not_purged(const PutSpec& spec) const {
+  const RetentionRecord tags = retention_record_of(spec.retention, 0);
+  if (!store_.purges->forbids(spec.ns, tags, spec.purge_stamp.value_or(0))) return ok_status();
+  return error(StatusCode::kAborted, "put: a purge has selected the object meanwhile");
+}
+
 ChunkWriter::~ChunkWriter() {
   if (puts_ != nullptr) puts_->abandon(put_);
 }
@@ -59,6 +73,8 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
     metrics.puts_refused_device.add();
     return possible;
   }
+  if (!spec.purge_stamp) spec.purge_stamp = store_.purges->stamp_of_put(spec.ns, spec.copy);
+  TERRACE_RETURN_IF_ERROR(check_not_purged(spec));
   if (in_flight_ >= store_.config.puts_in_flight_max) {
     metrics.puts_refused_in_flight.add();
     return error(StatusCode::kResourceExhausted,
@@ -72,10 +88,8 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
   put->header.raw_key = put->spec.raw_key;
   put->header.user_meta = put->spec.user_meta;
   put->header.sections = put->spec.sections;
-  set_hints(
-      &put->header,
-      retention_record_of(put->spec.retention, 0),  // only the size of the record matters here
-      pack_worth(put->spec.worth));
+  set_hints(&put->header, retention_of(put->spec, 0),  // only the size of the record matters here
+            pack_worth(put->spec.worth));
   put->logical_bytes = total_bytes(put->spec.sections);
   uint32_t units = 0;
   for (const SectionSpec& section : put->spec.sections) units += units_of(section.bytes);
@@ -397,10 +411,11 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
   if (put->space == nullptr || put->committing)
     return invalid_commit("commit of a put that is not open");
   if (put->missing > 0) return invalid_commit(std::to_string(put->missing) + " units did not land");
+  TERRACE_RETURN_IF_ERROR(check_not_purged(put->spec));
   put->op = op;
   put->committing = true;
   put->header.generation = store_.catalog->next_generation();
-  RetentionRecord kept = retention_record_of(put->spec.retention, unix_seconds());
+  RetentionRecord kept = retention_of(put->spec, unix_seconds());
   const uint32_t old = store_.index.find(put->spec.ns, put->spec.key);
   kept.pinned |= old != kNoEntry && store_.index[old].retained;
   set_hints(&put->header, kept, pack_worth(put->spec.worth));
@@ -467,7 +482,9 @@ void Puts::keep_here(const std::shared_ptr<Put>& put, const Status& why) {
   // replace it.
   if (store_.index.find(put->spec.ns, put->spec.key) == kNoEntry) {
     const uint32_t id = make_visible(put);
-    if (store_.config.write_through) store_.write_back->write_through(id);
+    if (!undo_if_purged(put->spec, id) && store_.config.write_through) {
+      store_.write_back->write_through(id);
+    }
     finish(put, error(why.code(),
                       "put: only this node has the object, not the shared tier: " + why.message()));
   } else {
@@ -506,10 +523,19 @@ void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
   }
 }
 
+/// A purge may come while a commit waits for a disk. The put then counts as the earlier of the two.
+bool Puts::undo_if_purged(const PutSpec& spec, uint32_t id) {
+  if (check_not_purged(spec).ok()) return false;
+  store_.catalog->log_removal(id, Tier::dram, RemovalReason::cleared, true);
+  store_.catalog->unlink(id, false, nullptr);
+  return true;
+}
+
 void Puts::publish(const std::shared_ptr<Put>& put, const NvmeCopy* copy) {
   const uint32_t id = make_visible(put);
   if (copy != nullptr) store_.catalog->attach_nvme(id, *copy);
   store_.metrics.puts_committed.add();
+  if (undo_if_purged(put->spec, id)) return over(put);
   if (put->spec.retention.type == kCheckpointType) {
     store_.checkpoints->add(id);
   } else if (copy == nullptr && store_.config.write_through) {

@@ -59,6 +59,9 @@ class Puts {
   uint32_t readable(const PutSpec& spec) const;
   Durability durability_of(const PutSpec& spec) const;
   Status check_durability(const PutSpec& spec) const;
+  RetentionRecord retention_of(const PutSpec& spec, int64_t now_s) const;
+  Status check_not_purged(const PutSpec& spec) const;
+  bool undo_if_purged(const PutSpec& spec, uint32_t id);
   Status check_quotas(const Put& put) const;
   std::shared_ptr<void> reserve(const Put& put);
   Status take_space(Put& put);

@@ -9,6 +9,7 @@
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/object_reachable.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/dram/arena.h"
 #include "storage/format/object_hints.h"
 #include "storage/placement/namespace_quota.h"
@@ -86,7 +87,15 @@ void SharedLoader::header_read(const std::shared_ptr<Load>& load) {
   local.ns = load->name.ns;
   const ObjectHints hints = hints_of(local);
   RetentionRecord kept = hints.kept.value_or(RetentionRecord());
-  if (kept.expires_s != 0 && int64_t{kept.expires_s} <= unix_seconds()) return expired(load);
+  const int64_t published_s = load->copy.generation.published_s();
+  store_.purges->limit_age(local.ns, published_s, &kept);
+  if (kept.expires_s != 0 && int64_t{kept.expires_s} <= unix_seconds()) {
+    return discard(load, RemovalReason::expired);
+  }
+  load->purge_stamp = hints.purge_stamp.value_or(purge_stamp_at(published_s));
+  if (store_.purges->forbids(local.ns, kept, load->purge_stamp)) {
+    return discard(load, RemovalReason::cleared);
+  }
   kept.pinned = false;                   // a pin holds only on the node of the put
   set_hints(&local, kept, hints.worth);  // replaces the fields that only shared objects have
   if (const Status room = take_space(load.get()); !room.ok()) return failed(load, room);
@@ -129,10 +138,11 @@ Status SharedLoader::take_space(Load* load) {
   return ok_status();
 }
 
-void SharedLoader::expired(const std::shared_ptr<Load>& load) {
-  const Status why = error(StatusCode::kNotFound, "its ttl is over");
+void SharedLoader::discard(const std::shared_ptr<Load>& load, RemovalReason reason) {
+  const Status why = error(StatusCode::kNotFound,
+                           reason == RemovalReason::expired ? "its ttl is over" : "it was purged");
   miss(why);
-  store_.shared->forget(load->copy, RemovalReason::expired);
+  store_.shared->forget(load->copy, reason);
   store_.shared->discard(load->copy);
   end(load, why);
 }
@@ -157,13 +167,14 @@ void SharedLoader::bytes_read(const std::shared_ptr<Load>& load) {
 Status SharedLoader::publish(Load* load) {
   const auto& [ns, key] = load->name;
   if (is_reachable(store_, store_.index.find(ns, key))) return ok_status();
-  if (!store_.shared->has(ns, key)) {
+  ObjectHeader& header = load->header->header;
+  const RetentionRecord kept = hints_of(header).kept.value_or(RetentionRecord());
+  if (!store_.shared->has(ns, key) || store_.purges->forbids(ns, kept, load->purge_stamp)) {
     return error(StatusCode::kNotFound, "it was erased meanwhile");
   }
   if (store_.puts->writing(load->name)) {  // only one object of a name may be visible
     return error(StatusCode::kNotFound, "a put of it is under way");
   }
-  ObjectHeader& header = load->header->header;
   header.generation = store_.catalog->next_generation();
   load->reserved.reset();
   const uint32_t id = store_.catalog->publish_in_dram(header, load->header_bytes, load->space);

@@ -37,6 +37,7 @@ class SharedLoader {
   struct Load {
     ObjectName name;
     SharedName copy;
+    uint64_t purge_stamp = 0;
     Nanos since{0};
     std::shared_ptr<SharedHeader> header;  // used by the thread until its call has ended
     std::shared_ptr<ArenaSpace> space;
@@ -49,7 +50,7 @@ class SharedLoader {
   Status take_space(Load* load);
   void bytes_read(const std::shared_ptr<Load>& load);
   Status publish(Load* load);
-  void expired(const std::shared_ptr<Load>& load);
+  void discard(const std::shared_ptr<Load>& load, RemovalReason reason);
   void failed(const std::shared_ptr<Load>& load, const Status& why);
   void end(const std::shared_ptr<Load>& load, const Status& result);
   void miss(const Status& why);

@@ -11,13 +11,23 @@ void SharedTier::begin_pass() {
   if (stopped_ || listing_ != nullptr) return;
   listing_ = std::make_unique<Listing>();
   listing_->namespaces = set_.namespaces();
+  listing_->waiting = std::exchange(await_listing_, {});
   list_namespace();
 }
 
+void SharedTier::list_again(std::function<void()> then) {
+  await_listing_.push_back(std::move(then));
+  if (!stopped_ && listing_ == nullptr) store_.loop->arm(&next_pass_, store_.loop->now());
+}
+
 void SharedTier::pass_over() {
-  listing_.reset();
-  if (!stopped_)
-    store_.loop->arm(&next_pass_, store_.loop->now() + store_.config.shared_list_period);
+  const std::unique_ptr<Listing> over = std::move(listing_);
+  if (stopped_) return;
+  const Nanos pause = await_listing_.empty() ? store_.config.shared_list_period : Nanos(0);
+  store_.loop->arm(&next_pass_, store_.loop->now() + pause);
+  for (std::function<void()>& then : over->waiting) {
+    over->namespaces.empty() ? then() : await_listing_.push_back(std::move(then));
+  }
 }
 
 /// Lists the folders of the next namespace.

@@ -9,5 +9,6 @@ namespace terrace {
 struct SharedTier::Listing {
   std::vector<NamespaceId> namespaces;  // remaining ones; the last one is being listed
   std::vector<uint32_t> folders;        // remaining ones of that namespace
+  std::vector<std::function<void()>> waiting;
 };
 }  // namespace terrace

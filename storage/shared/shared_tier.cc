@@ -7,6 +7,7 @@
 #include "base/check.h"
 #include "base/limits.h"
 #include "base/system/machine_memory.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/shared/shared_listing.h"
 
 namespace terrace {
@@ -139,6 +140,8 @@ Status SharedTier::publish(SharedSource source, SharedPriority priority, Then th
   const auto erased = std::make_shared<Erased>(false);
   const auto shortage = std::make_shared<SharedShortage>(SharedShortage::none);
   const uint32_t expires_s = hints_of(source.header).kept.value_or(RetentionRecord()).expires_s;
+  const uint64_t stamp = store_.purges->stamp(source.ns);
+  add_purge_stamp(&source.header, stamp);
   call.work = [medium = medium_, target, erased, shortage, bytes, header = std::move(source.header),
                data = std::move(source.data)] {
     Status done = publish_shared(medium.get(), target, header, data);
@@ -169,6 +172,7 @@ Status SharedTier::publish(SharedSource source, SharedPriority priority, Then th
   Publishing& publishing = publishing_[name];
   publishing.erased = erased;
   publishing.expires_s = expires_s;
+  publishing.purge_stamp = stamp;
   publishing.waiting.push_back(std::move(then));
   return ok_status();
 }
@@ -217,6 +221,12 @@ void SharedTier::published(const ObjectName& name, SharedGeneration generation, 
   if (on_published_) on_published_(name.ns, name.key);
   update_gauges();
   tell();
+}
+
+bool SharedTier::publishes_before(NamespaceId ns, uint64_t purge_number) const {
+  return std::ranges::any_of(publishing_, [&](const auto& each) {
+    return each.first.ns == ns && each.second.purge_stamp < purge_number;
+  });
 }
 
 void SharedTier::set_shortage(SharedShortage now) {

@@ -84,6 +84,11 @@ class SharedTier {
   bool publishing(NamespaceId ns, const ChunkKey& key) const {
     return publishing_.contains({ns, key});
   }
+  /// Whether a copy that is older than this purge is being published.
+  bool publishes_before(NamespaceId ns, uint64_t purge_number) const;
+  /// Lists the tier soon. `then` runs once, when the known copies are those of a listing that began
+  /// after this call. It does not run after stop().
+  void list_again(std::function<void()> then);
   bool knows(NamespaceId ns) const { return set_.digest_of(ns) != nullptr; }
   /// True if this node published the object so recently that no sweeper can have evicted it, and
   /// does not know of its removal.
@@ -170,7 +175,8 @@ class SharedTier {
   struct Publishing {
     std::shared_ptr<Erased> erased;  // the key was erased meanwhile; the thread removes the copy
     uint32_t expires_s = 0;          // as RetentionRecord::expires_s
-    std::vector<Then> waiting;       // the callers; the source is that of the first one
+    uint64_t purge_stamp = 0;
+    std::vector<Then> waiting;  // the callers; the source is that of the first one
     /// Erases that start when the publish has ended.
     std::vector<std::function<void()>> erases;
   };
@@ -184,6 +190,7 @@ class SharedTier {
   std::unordered_map<ObjectName, FreshCopy, ObjectNameHash> fresh_;
   std::deque<ObjectName> fresh_order_;
   std::unique_ptr<Listing> listing_;
+  std::vector<std::function<void()>> await_listing_;  // for the next one
   uint64_t bytes_max_;
   std::function<void(NamespaceId, const ChunkKey&)> on_published_;
   SharedShortage shortage_ = SharedShortage::none;

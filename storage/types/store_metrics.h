@@ -90,6 +90,7 @@ struct StoreMetrics {
   // Of a sample of the blocks that requests asked for: hits of this store, of an LRU cache of its
   // size, and of one of twice its size.
   Counter sampled_blocks, sampled_hits, sampled_lru_hits, sampled_twice_hits;
+  Counter evicted_from_node_bytes;      // of objects that eviction took from their last tier
   Counter lru_order, lru_order_begins;  // 1 while the learned policy is not trusted; how often
   // Reuse statistics: objects with statistics of an earlier run, and files that could not be used.
   Counter uses_recalled, uses_refused, uses_writes, uses_write_failures;

@@ -146,6 +146,25 @@ TestObject object_of(uint64_t n, uint64_t bytes = 300'000) {
   return TestObject(n, {bytes});
 }
 
+TEST_F(DomainTest, renewed_slabs_keep_their_objects_and_leave_old_mappings_empty) {
+  assign(1, 1);
+  for (uint64_t n = 0; n < 100; ++n) put_patiently(1, 1, TestObject(n, {100'000}));
+  const std::vector<Mapped> former = mapped_;
+  ASSERT_GE(former.size(), 3u);
+  const auto is_empty = [](const Mapped& each) {
+    const auto* const bytes = static_cast<const char*>(each.at);
+    return bytes[0] == 0 && std::memcmp(bytes, bytes + 1, 4 * kMiB - 1) == 0;
+  };
+  EXPECT_TRUE(std::ranges::none_of(former, is_empty));
+  const uint64_t replaced = store_->metrics().slabs_replaced.get();
+  store_->renew_slabs(DomainId{1});
+  ASSERT_TRUE(driver_->until(
+      [&] { return store_->metrics().slabs_replaced.get() >= replaced + former.size(); }));
+  for (uint64_t n = 0; n < 100; ++n) EXPECT_TRUE(driver_->get(TestObject(n, {100'000})).ok()) << n;
+  for (uint64_t n = 100; n < 200; ++n) put_patiently(1, 1, TestObject(n, {100'000}));
+  EXPECT_TRUE(std::ranges::all_of(former, is_empty));
+}
+
 TEST_F(DomainTest, a_flood_leaves_the_others_their_share) {
   assign(1, 1);
   assign(2, 2);

@@ -311,6 +311,30 @@ Status SharedDirectory::remove(const std::string& name) {
   return gone < 0 ? directory_status(gone, "unlink " + path_of(name)) : ok_status();
 }
 
+/// The name goes last, so that a repetition finds a file that still has bytes.
+Status SharedDirectory::destroy(const std::string& name) {
+  const std::string path = path_of(name);
+  const File file(files_, files_->open(path, O_WRONLY | O_NONBLOCK | O_NOFOLLOW, 0));
+  if (!file) return directory_status(file.fd(), "open " + path);
+  FileCalls::Facts found;
+  if (const int asked = files_->facts(file.fd(), &found); asked < 0) {
+    return directory_status(asked, "stat " + path);
+  }
+  std::vector<std::byte> zeros(std::min<uint64_t>(found.bytes, uint64_t{1} << 20));
+  for (uint64_t left = found.bytes; left > 0;) {
+    const iovec piece{zeros.data(), std::min<size_t>(left, zeros.size())};
+    const ssize_t put = files_->write(file.fd(), {&piece, 1});
+    if (put == -EINTR) continue;
+    if (put <= 0)
+      return directory_status(put < 0 ? static_cast<int>(put) : -ENOSPC, "write " + path);
+    left -= static_cast<uint64_t>(put);
+  }
+  if (const int synced = files_->sync(file.fd()); synced < 0) {
+    return directory_status(synced, "sync " + path);
+  }
+  return remove(name);
+}
+
 void SharedDirectory::remove_folder(const std::string& name) {
   (void)files_->remove_directory(path_of(name));  // a publish creates the folder again
 }

@@ -30,6 +30,7 @@ class SharedDirectory final : public SharedMedium {
   Status move(const std::string& from, const std::string& to) override;
   Status settle(const std::string& folder) override;
   Status remove(const std::string& name) override;
+  Status destroy(const std::string& name) override;
   void remove_folder(const std::string& name) override;
   SharedShortage shortage(uint64_t bytes) override;
   StatusOr<std::vector<std::string>> list(const std::string& folder, size_t max) override;

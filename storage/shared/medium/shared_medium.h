@@ -94,6 +94,8 @@ class SharedMedium {
   virtual Status settle(const std::string&) { return ok_status(); }
   /// kNotFound.
   virtual Status remove(const std::string& name) = 0;
+  /// As remove(), after writing zeros over the bytes where the medium writes in place.
+  virtual Status destroy(const std::string& name) { return remove(name); }
   /// Removes a folder if it is empty, where folders take space.
   virtual void remove_folder(const std::string&) {}
   /// After kResourceExhausted for an object of `bytes`: what the medium is short of.

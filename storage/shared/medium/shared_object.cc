@@ -126,6 +126,7 @@ Status publish_shared(SharedMedium* medium, const SharedName& name, const Object
   shared.optional_features = kFeatureNamespaceDigest;
   shared.optional_fields = text_of_digest(name.ns);
   add_hints(&shared, hints.kept.value_or(RetentionRecord()), hints.worth);
+  if (hints.purge_stamp) add_purge_stamp(&shared, *hints.purge_stamp);
   std::vector<std::byte> head(header_bytes(shared, 0));
   encode(shared, head);
   std::vector<iovec> pieces{{head.data(), head.size()}};

@@ -1,0 +1,53 @@
+#include "storage/catalog/purge_guard.h"
+
+#include <algorithm>
+
+#include "base/clock.h"
+
+namespace terrace {
+namespace {
+/// A stamp by the clock is so old that a purge seldom needs longer to reach the node.
+constexpr int64_t kClockStampLagSeconds = 10;
+}  // namespace
+
+uint64_t purge_stamp_at(int64_t unix_s) {
+  return next_purge_number(0, unix_s) - 1;
+}
+
+const NamespaceOwner* PurgeGuard::owner_of(NamespaceId ns) const {
+  const auto found = owners_.find(ns);
+  return found == owners_.end() ? nullptr : &found->second;
+}
+
+uint64_t PurgeGuard::clock_stamp() const {
+  return hears_all_ ? 0 : purge_stamp_at(unix_seconds() - kClockStampLagSeconds);
+}
+
+uint64_t PurgeGuard::stamp(NamespaceId ns) const {
+  const NamespaceOwner* const owner = owner_of(ns);
+  const uint64_t carried_out = owner == nullptr ? 0 : rules.stamp(owner->tenant);
+  return rules.erasing() ? carried_out : std::max(carried_out, clock_stamp());
+}
+
+uint64_t PurgeGuard::stamp_of_put(NamespaceId ns, bool copy) const {
+  if (rules.log().purges().empty()) return 0;
+  if (copy) return purge_stamp_at(unix_seconds() - kClockStampLagSeconds);
+  const NamespaceOwner* const owner = owner_of(ns);
+  return owner == nullptr ? 0 : rules.log().newest(owner->tenant);
+}
+
+bool PurgeGuard::forbids(NamespaceId ns, const RetentionRecord& kept, uint64_t stamp) const {
+  if (rules.log().purges().empty()) return false;
+  const NamespaceOwner* const owner = owner_of(ns);
+  return owner != nullptr && rules.index()->forbids(owner->tags(kept), stamp);
+}
+
+void PurgeGuard::limit_age(NamespaceId ns, int64_t stored_s, RetentionRecord* kept) const {
+  const NamespaceOwner* const owner = owner_of(ns);
+  if (owner == nullptr || owner->max_age.count() == 0) return;
+  Retention oldest;
+  oldest.ttl = owner->max_age;
+  const uint32_t end_s = retention_record_of(oldest, stored_s).expires_s;
+  if (kept->expires_s == 0 || kept->expires_s > end_s) kept->expires_s = end_s;
+}
+}  // namespace terrace

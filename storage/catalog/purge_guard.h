@@ -1,0 +1,65 @@
+// Applies the purges that a store knows, and the maximum ages of its tenants, to the objects of its
+// namespaces. storage/maintenance/purger.h erases them. Thread-confined.
+#pragma once
+#include <chrono>
+#include <cstdint>
+#include <optional>
+#include <string>
+#include <unordered_map>
+
+#include "base/chunk_key.h"
+#include "base/purge/purge_rules.h"
+#include "storage/format/retention_record.h"
+
+namespace terrace {
+
+/// Whose objects a namespace has.
+struct NamespaceOwner {
+  std::string tenant;
+  std::string name;
+  std::string blocks_name{};        // as PurgeTags::blocks_ns
+  std::chrono::seconds max_age{0};  // 0: no limit
+
+  /// The result points into the owner and into `kept`.
+  PurgeTags tags(const RetentionRecord& kept, bool pinned = false) const {
+    return {tenant, name, blocks_name, kept.session, kept.salt_tag, pinned};
+  }
+  /// Whether the purge may select objects of the namespace.
+  bool concerns(const Purge& purge) const {
+    return purge.tenant == tenant &&
+           (purge.ns.empty() || purge.ns == name || purge.ns == blocks_name);
+  }
+};
+
+class PurgeGuard {
+ public:
+  /// No purge selects the objects of a namespace without an owner.
+  void set_owner(NamespaceId ns, const NamespaceOwner& owner) { owners_.try_emplace(ns, owner); }
+  /// Null: it has none.
+  const NamespaceOwner* owner_of(NamespaceId ns) const;
+  const std::unordered_map<NamespaceId, NamespaceOwner>& owners() const { return owners_; }
+  /// A controller tells this store of all purges. Without one it may never hear of those of other
+  /// nodes, so its stamps follow its clock, and later copies are not refused for ever.
+  void hears_all_purges() { hears_all_ = true; }
+  /// The highest stamp that the store has given out by its clock.
+  uint64_t clock_stamp() const;
+
+  /// For a copy that leaves the store now.
+  uint64_t stamp(NamespaceId ns) const;
+  /// For a put that begins now, and has no stamp of its own. `copy`: as in PutSpec.
+  uint64_t stamp_of_put(NamespaceId ns, bool copy) const;
+  /// Whether a purge that is newer than `stamp` selects the object.
+  bool forbids(NamespaceId ns, const RetentionRecord& kept, uint64_t stamp) const;
+  /// Shortens the life of an object that was stored at `stored_s` to its tenant's maximum age.
+  void limit_age(NamespaceId ns, int64_t stored_s, RetentionRecord* kept) const;
+
+  PurgeRules rules;
+
+ private:
+  std::unordered_map<NamespaceId, NamespaceOwner> owners_;
+  bool hears_all_ = false;
+};
+
+/// The stamp of what was stored at this time by a release without stamps.
+uint64_t purge_stamp_at(int64_t unix_s);
+}  // namespace terrace
