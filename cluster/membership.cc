@@ -62,6 +62,7 @@ Membership::Membership(const MembershipOptions& options, MembershipRecord stored
       entry.quiet_since = now - std::max(options_.gone_after, options_.suspect_after);
     }
   }
+  for (const ClusterMember& member : published_.missing) missing_[member.name] = member;
   excuse_live_members(now);
 }
 
@@ -72,7 +73,10 @@ StatusOr<bool> Membership::heartbeat(const NodeHeartbeat& beat, Nanos now) {
                      std::to_string(beat.cluster_epoch) + ": restart it");
   }
   note_pause(now);
-  if (!entries_.contains(beat.member.name)) TERRACE_RETURN_IF_ERROR(admit(beat, now));
+  const auto known = entries_.find(beat.member.name);
+  const bool is_away = known == entries_.end() || known->second.state() == NodeState::gone;
+  if (beat.lacks_purges && is_away) return false;
+  if (known == entries_.end()) TERRACE_RETURN_IF_ERROR(admit(beat, now));
   Entry& entry = entries_.at(beat.member.name);
   TERRACE_RETURN_IF_ERROR(check_name(entry, beat, now));
   // The last heartbeat of a process can arrive after the first one of its successor.
@@ -97,6 +101,7 @@ Status Membership::admit(const NodeHeartbeat& beat, Nanos now) {
     }
     entries_.erase(gone);
   }
+  missing_.erase(beat.member.name);
   Entry& entry = entries_[beat.member.name];
   entry.shown = entry.said = member_in_state(beat.member, NodeState::up);
   entry.process.boot_id = beat.boot_id;
@@ -161,6 +166,10 @@ Status Membership::set_state(const std::string& name, NodeState state, Nanos now
   if (now < gather_until_) {
     return error(StatusCode::kUnavailable,
                  "the controller is still gathering the members: try again in a few seconds");
+  }
+  if (state == NodeState::gone && missing_.erase(name) > 0) {
+    changed_ = urgent_ = true;
+    return ok_status();
   }
   const auto found = entries_.find(name);
   if (found == entries_.end()) {
@@ -233,6 +242,9 @@ void Membership::judge_silences(Nanos now, Nanos elapsed) {
     } else if (waits || hears_nobody) {
       entry.quiet_since = std::min(entry.quiet_since + elapsed, now - options_.suspect_after);
     } else if (silence >= options_.gone_after + options_.forget_after) {
+      if (entry.process.ordered != NodeState::gone) {
+        missing_[at->first] = member_in_state(entry.shown, NodeState::gone);
+      }
       at = entries_.erase(at);
       changed_ = true;
       continue;
@@ -244,12 +256,32 @@ void Membership::judge_silences(Nanos now, Nanos elapsed) {
   }
 }
 
-/// A node that starts under a new name leaves its old name behind, with the same endpoint.
-void Membership::retire_replaced_members() {
+std::set<std::string_view> Membership::served_endpoints() const {
   std::set<std::string_view> served;
   for (const auto& [name, entry] : entries_) {
     if (entry.health == Health::live && entry.report) served.insert(entry.shown.endpoint);
   }
+  return served;
+}
+
+std::vector<ClusterMember> Membership::holders() const {
+  const std::set<std::string_view> served = served_endpoints();
+  std::vector<ClusterMember> all;
+  for (const auto& [name, entry] : entries_) {
+    const bool replaced = entry.health != Health::live && served.contains(entry.shown.endpoint);
+    if (replaced || entry.process.ordered == NodeState::gone) continue;
+    all.push_back(member_in_state(entry.shown, entry.state()));
+  }
+  for (const auto& [name, member] : missing_) all.push_back(member);
+  return all;
+}
+
+/// A node that starts under a new name leaves its old name behind, with the same endpoint.
+void Membership::retire_replaced_members() {
+  const std::set<std::string_view> served = served_endpoints();
+  std::erase_if(missing_, [&](const auto& each) { return served.contains(each.second.endpoint); });
+  // The record must fit into the store.
+  while (entries_.size() + missing_.size() > kClusterNodesMax) missing_.erase(missing_.begin());
   for (auto& [name, entry] : entries_) {
     if (entry.health == Health::suspect && served.contains(entry.shown.endpoint)) {
       entry.health = Health::gone;
@@ -292,6 +324,7 @@ std::optional<MembershipRecord> Membership::tick(Nanos now) {
     next.view.members.push_back(member_in_state(entry.shown, entry.state()));
     next.processes.push_back(entry.process);
   }
+  for (const auto& [name, member] : missing_) next.missing.push_back(member);
   if (next == published_ && !outdated_) return std::nullopt;
   // A restart of a node that stayed up in the view changes only the record.
   if (next.view != view() || outdated_) next.view.epoch = ++highest_epoch_;

@@ -7,7 +7,9 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
+#include <string_view>
 #include <vector>
 
 #include "base/clock.h"
@@ -32,6 +34,7 @@ struct NodeHeartbeat {
   uint64_t cluster_epoch = 0;  // of the view that the node has
   StoredLoad load;
   std::string version;
+  bool lacks_purges = false;  // it has not carried out all that the controller has stored
 };
 
 /// What outlives the controller.
@@ -43,6 +46,8 @@ struct MembershipRecord {
   };
   ClusterView view;
   std::vector<Process> processes;  // one for each member of the view
+  /// Lost members that have left the view. They may come back with their objects.
+  std::vector<ClusterMember> missing{};
   bool operator==(const MembershipRecord&) const = default;
 };
 
@@ -51,11 +56,13 @@ class Membership {
   /// `stored`: empty if the store has none.
   Membership(const MembershipOptions& options, MembershipRecord stored, Nanos now);
 
-  /// Returns whether the reply contains view(). O(log members). kAlreadyExists: another live node
+  /// Returns whether the reply contains view(). O(log members). A node that lacks purges neither
+  /// joins nor returns. kAlreadyExists: another live node
   /// has the name. kResourceExhausted: kClusterNodesMax. kInvalidArgument: an impossible epoch.
   StatusOr<bool> heartbeat(const NodeHeartbeat& beat, Nanos now);
-  /// Orders up, draining or gone; the next tick() returns a record with it. kNotFound,
-  /// kInvalidArgument: suspect. kUnavailable: the members are still being gathered.
+  /// Orders up, draining or gone; the next tick() returns a record with it. A missing member can
+  /// only be gone. kNotFound, kInvalidArgument: suspect. kUnavailable: the members are still being
+  /// gathered.
   Status set_state(const std::string& name, NodeState state, Nanos now);
   /// Returns a record if there is a new one to store. If it is not published, a later call returns
   /// one with a higher epoch. O(members).
@@ -65,6 +72,10 @@ class Membership {
 
   /// The newest published view. Epoch 0: there is none.
   const ClusterView& view() const { return published_.view; }
+  const std::vector<ClusterMember>& missing() const { return published_.missing; }
+  /// The nodes that may serve objects, now or later: the members and the missing ones, unless they
+  /// were removed, or replaced at their endpoint. O(members).
+  std::vector<ClusterMember> holders() const;
   /// Whether view() has the effect of every set_state() so far.
   bool orders_published() const { return !urgent_ && !in_doubt_; }
   /// Most members fell silent at once. The fault is probably the controller's, so they stay up.
@@ -104,11 +115,13 @@ class Membership {
   void note_cut_off(Nanos now);
   void judge_silences(Nanos now, Nanos elapsed);
   void retire_replaced_members();
+  std::set<std::string_view> served_endpoints() const;
   std::vector<double> copy_rates() const;
 
   MembershipOptions options_;
   MembershipRecord published_;
-  std::map<std::string, Entry> entries_;  // by name
+  std::map<std::string, Entry> entries_;          // by name
+  std::map<std::string, ClusterMember> missing_;  // by name
   uint64_t loaded_epoch_;
   uint64_t highest_epoch_;  // that was proposed or reported
   bool changed_ = false;    // the entries may differ from `published_`

@@ -89,6 +89,30 @@ class MembershipTest : public testing::Test {
   std::unique_ptr<Membership> membership;
 };
 
+TEST_F(MembershipTest, ALostNodeMustConfirmPurgesUntilItIsRemoved) {
+  start(3);
+  nodes[1].reaches = false;
+  run(seconds(120));
+  lead();
+  EXPECT_EQ(states(), "uu");
+  EXPECT_EQ(membership->holders().size(), 3U);
+  order(1, NodeState::gone);
+  lead();
+  EXPECT_EQ(membership->holders().size(), 2U);
+}
+
+TEST_F(MembershipTest, ARemovedNodeReturnsOnlyWithAllPurges) {
+  start(3);
+  order(1, NodeState::gone);
+  restart(1);
+  nodes[0].beat.lacks_purges = nodes[1].beat.lacks_purges = true;
+  run(seconds(5));
+  EXPECT_EQ(states(), "ugu");
+  nodes[1].beat.lacks_purges = false;
+  run(seconds(2));
+  EXPECT_EQ(states(), "uuu");
+}
+
 TEST_F(MembershipTest, ASilentNodeBecomesSuspectThenGoneAndIsForgotten) {
   start(3);
   EXPECT_EQ(view().epoch, 1U);

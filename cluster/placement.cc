@@ -14,6 +14,11 @@ constexpr uint32_t kForksOfSharedMin = 3;
 constexpr double kFillMargin = 1.05;
 /// A node that is emptier has evicted nothing, so a block that it lacks is still on its way.
 constexpr double kFillOfEvicting = 0.5;
+/// A conversation leaves its host if the turnover there is so much higher than on another node.
+/// Hosts with equal load differ by less, and so keep their conversations.
+constexpr double kTurnoverMargin = 1.3;
+/// It stays all the same if the other node's next victim is worth so much more.
+constexpr double kPriceMargin = 4;
 /// Nodes whose times to the first byte are below this count as equally busy.
 constexpr uint32_t kIdleLoadUs = 1000;
 
@@ -53,17 +58,19 @@ bool is_shared_prefix(const PromptSearch& search, size_t keys) {
   return forks >= std::clamp(depth / rest, kForksOfSharedMin, kForksOfPopular);
 }
 
-/// Of the possible homes that hold the last stored block, the one that holds most of the others.
+/// Of the possible homes that hold the last stored block: one that delivers, then one of the
+/// client's host, then the one that holds most of the other blocks.
 std::optional<uint32_t> conversation_home(Candidates nodes, const PromptSearch& search,
                                           const Eligible& possible) {
-  std::optional<std::tuple<size_t, NodeId, uint32_t>> best;
+  std::optional<std::tuple<bool, bool, size_t, NodeId, uint32_t>> best;
   for (const NodeAnswer& answer : search.answers()) {
     if (!answer.held[search.depth() - 1] || !possible(nodes[answer.node])) continue;
-    const std::tuple its(held_count(answer, search.depth()), nodes[answer.node].id, answer.node);
+    const std::tuple its(answer.link == LinkHealth::good, nodes[answer.node].local,
+                         held_count(answer, search.depth()), nodes[answer.node].id, answer.node);
     if (!best || its > *best) best = its;
   }
   if (!best) return std::nullopt;
-  return std::get<2>(*best);
+  return std::get<4>(*best);
 }
 
 /// The possible home that had more of the prompt than any node holds now, and has evicted it. Its
@@ -82,23 +89,70 @@ std::optional<uint32_t> former_home(Candidates nodes, const PromptSearch& search
   return deepest->second;
 }
 
-std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
-                                    const ChunkKey& seed) {
-  const Eligible possible = possible_homes(nodes);
-  if (const auto home = former_home(nodes, search, possible)) return home;
-  if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
-    if (const auto home = conversation_home(nodes, search, possible)) return home;
-  }
+/// A node that says nothing counts as one with room.
+bool is_full(const NodeAnswer* answer) {
+  return answer != nullptr && answer->pressure && !answer->pressure->has_room;
+}
+
+/// The emptier of two choices while they have room, and else the one with less turnover. If both
+/// are full, any node that has room comes before them.
+std::optional<uint32_t> calm_node(Candidates nodes, const PromptSearch& search,
+                                  const ChunkKey& seed, const Eligible& possible) {
   const std::vector<uint32_t> choices = rank_nodes(nodes, seed, 2, possible);
   if (choices.empty()) return std::nullopt;
   const NodeAnswer* const first = answer_of(search, choices.front());
   const NodeAnswer* const second = answer_of(search, choices.back());
-  const bool fuller =
-      first != nullptr && second != nullptr && first->fill > second->fill * kFillMargin;
-  return fuller ? choices.back() : choices.front();
+  if (first == nullptr || second == nullptr) return choices.front();
+  if (is_full(first) != is_full(second)) return is_full(first) ? second->node : first->node;
+  if (!is_full(first)) return first->fill > second->fill * kFillMargin ? second->node : first->node;
+  std::set<NodeId> with_room;
+  for (const NodeAnswer& answer : search.answers()) {
+    if (answer.pressure && answer.pressure->has_room) with_room.insert(nodes[answer.node].id);
+  }
+  const std::vector<uint32_t> roomy = rank_nodes(nodes, seed, 1, [&](const Candidate& node) {
+    return with_room.contains(node.id) && possible(node);
+  });
+  if (!roomy.empty()) return roomy.front();
+  return second->pressure->turnover < first->pressure->turnover ? second->node : first->node;
 }
 
-/// Adds a copy in another failure domain if a holder says that the prefix is worth more copies.
+/// Whether a new conversation displaces less on `other` than on the full node `own`.
+bool is_cheaper(const Pressure& other, const Pressure& own) {
+  if (other.has_room) return true;
+  if (own.price && other.price && *other.price > *own.price * kPriceMargin) return false;
+  return own.turnover > other.turnover * kTurnoverMargin;
+}
+
+/// A node of another host that is a better home for a new conversation than the full node `own`.
+std::optional<uint32_t> cheaper_home(Candidates nodes, const PromptSearch& search,
+                                     const ChunkKey& seed, const Pressure& own) {
+  std::set<NodeId> known;
+  for (const NodeAnswer& answer : search.answers()) {
+    if (answer.pressure) known.insert(nodes[answer.node].id);
+  }
+  const auto other = calm_node(nodes, search, seed, [&known](const Candidate& node) {
+    return usable(node) && !node.local && known.contains(node.id);
+  });
+  if (!other || !is_cheaper(*answer_of(search, *other)->pressure, own)) return std::nullopt;
+  return other;
+}
+
+std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
+                                    const ChunkKey& seed) {
+  const std::optional<uint32_t> preferred = calm_node(nodes, search, seed, possible_homes(nodes));
+  if (!preferred) return std::nullopt;
+  const NodeAnswer* const its = answer_of(search, *preferred);
+  const bool host_is_full = nodes[*preferred].local && is_full(its);
+  const Eligible possible = host_is_full ? usable : possible_homes(nodes);
+  if (const auto home = former_home(nodes, search, possible)) return home;
+  if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
+    if (const auto home = conversation_home(nodes, search, possible)) return home;
+  }
+  if (!host_is_full) return preferred;
+  return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);
+}
+
+/// Adds copies in other failure domains if a holder says that the prefix is worth more copies.
 void replicate(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                PromptPlan* plan) {
   const auto& answers = search.answers();
@@ -115,12 +169,15 @@ void replicate(Candidates nodes, std::span<const ChunkKey> keys, const PromptSea
     if (held_count(answer, hot) == hot && node.takes_puts) domains.insert(node.domain);
   }
   for (const PrefixCopy& copy : plan->copies) domains.insert(nodes[copy.to].domain);
-  if (domains.size() >= hottest->copies) return;
   const auto elsewhere = [&domains](const Candidate& node) {
     return usable(node) && !domains.contains(node.domain);
   };
-  for (const uint32_t to : rank_nodes(nodes, keys[hot - 1], 1, elsewhere)) {
-    plan->copies.push_back({to, hot});
+  // All at once, because a client whose own node has the whole prompt asks no other node.
+  while (domains.size() < hottest->copies) {
+    const std::vector<uint32_t> next = rank_nodes(nodes, keys[hot - 1], 1, elsewhere);
+    if (next.empty()) return;
+    plan->copies.push_back({next.front(), hot});
+    domains.insert(nodes[next.front()].domain);
   }
 }
 
@@ -158,7 +215,7 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
     plan.copies.push_back({*plan.home, prefix});
   }
   replicate(nodes, keys, search, &plan);
-  const bool had_a_choice = std::count_if(nodes.begin(), nodes.end(), possible_homes(nodes)) > 1;
+  const bool had_a_choice = std::count_if(nodes.begin(), nodes.end(), usable) > 1;
   if (had_a_choice && search.depth() < keys.size()) {
     plan.hints.push_back(own_hint(keys.size(), search, *plan.home));
   }
@@ -173,18 +230,35 @@ std::optional<uint32_t> choose_new_home(Candidates nodes, const ChunkKey& seed) 
 }
 
 std::vector<uint32_t> reading_order(Candidates nodes, std::span<const NodeAnswer> answers) {
-  std::vector<std::tuple<bool, uint32_t, bool, size_t, uint32_t>> costs;
+  std::vector<std::tuple<LinkHealth, bool, uint32_t, bool, size_t, uint32_t>> costs;
   for (uint32_t i = 0; i < answers.size(); ++i) {
     const NodeAnswer& answer = answers[i];
     const Candidate& node = nodes[answer.node];
     const size_t lacks = answer.held.size() - held_count(answer, answer.held.size());
-    costs.emplace_back(!node.local, std::bit_width(answer.load_us / kIdleLoadUs), !node.near, lacks,
-                       i);
+    costs.emplace_back(answer.link, !node.local, std::bit_width(answer.load_us / kIdleLoadUs),
+                       !node.near, lacks, i);
   }
   std::sort(costs.begin(), costs.end());
   std::vector<uint32_t> order;
   order.reserve(costs.size());
-  for (const auto& cost : costs) order.push_back(std::get<4>(cost));
+  for (const auto& cost : costs) order.push_back(std::get<5>(cost));
   return order;
+}
+
+std::vector<double> drain_shares(std::span<const DrainTarget> targets, double bytes) {
+  double weights = 0;
+  double free_bytes = 0;
+  for (const DrainTarget& target : targets) {
+    weights += target.weight;
+    free_bytes += target.free_bytes;
+  }
+  const double fits = std::min(bytes, free_bytes);
+  std::vector<double> shares;
+  shares.reserve(targets.size());
+  for (const DrainTarget& target : targets) {
+    const double free_share = fits > 0 ? fits * target.free_bytes / free_bytes : 0;
+    shares.push_back(free_share + (bytes - fits) * target.weight / weights);
+  }
+  return shares;
 }
 }  // namespace terrace

@@ -28,11 +28,12 @@ struct PromptPlan {
   std::vector<HintToSend> hints{};
 };
 
-/// Plans a prompt after its search is over. The home is a node of the client's host, if it has one.
-/// Among the possible nodes, a conversation stays with the holder of its last stored block, or with
-/// the node that has evicted it. A new one goes to the emptier of two nodes that `seed` chooses.
-/// The home gets a copy of the stored prefix, so that the prompt depends on one node only. A plan
-/// may have hints in a cluster of any size. `home`: a search of later blocks has chosen it.
+/// Plans a prompt after its search is over. The home is a node of the client's host while that has
+/// room. Otherwise a conversation stays with the holder of its last stored block, or with the node
+/// that has evicted it. A new one leaves the host if another node evicts clearly less. Among equal
+/// nodes it goes to the calmer of two that `seed` chooses. The home gets a copy of the stored
+/// prefix, so that the prompt depends on one node only. A plan may have hints in a cluster of any
+/// size. `home`: a search of later blocks has chosen it.
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                        const ChunkKey& seed, std::optional<uint32_t> home = {});
 
@@ -40,7 +41,16 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
 /// `seed` says. Nullopt: no node takes puts.
 std::optional<uint32_t> choose_new_home(Candidates nodes, const ChunkKey& seed);
 
-/// The indexes of `answers` in the order in which a client prefers to read from their nodes: the
-/// nearest, then one that is clearly less busy, then the one that holds most.
+/// The indexes of `answers` in the order in which a client prefers to read from their nodes: one
+/// that delivers, then the nearest, then one that is clearly less busy, then the one that holds
+/// most.
 std::vector<uint32_t> reading_order(Candidates nodes, std::span<const NodeAnswer> answers);
+
+struct DrainTarget {
+  double weight = 1;
+  double free_bytes = 0;
+};
+/// Divides the `bytes` of a draining node. They fill the same share of each target's free space.
+/// What does not fit there is divided by weight.
+std::vector<double> drain_shares(std::span<const DrainTarget> targets, double bytes);
 }  // namespace terrace

@@ -110,10 +110,57 @@ TEST(PlacementTest, the_own_node_is_the_home_and_gets_the_stored_prefix) {
   ASSERT_EQ(plan.copies.size(), 1u);
   EXPECT_EQ(plan.copies[0].to, 3u);
   EXPECT_EQ(plan.copies[0].blocks, 5u);
-  EXPECT_TRUE(plan.hints.empty());
+  ASSERT_EQ(plan.hints.size(), 1u);
+  EXPECT_EQ(plan.hints[0].owner, 3u);
   EXPECT_EQ(choose_new_home(cluster.members, keys[0]), 3u);
   cluster.members[3].reachable = false;
   EXPECT_EQ(cluster.plan(keys).home, 0u);
+}
+
+TEST(PlacementTest, a_new_conversation_leaves_a_full_host_only_for_a_clearly_cheaper_node) {
+  TestCluster cluster(2);
+  cluster.move_client(0);
+  const auto home_beside = [&](const Pressure& own, std::optional<Pressure> other) {
+    cluster.nodes[0].facts.pressure = own;
+    cluster.nodes[1].facts.pressure = other;
+    return cluster.plan(prompt_of({}, 1, 8)).home;
+  };
+  const Pressure full{false, 1, 1};
+  EXPECT_EQ(home_beside({}, Pressure{}), 0u);
+  EXPECT_EQ(home_beside(full, Pressure{}), 1u);
+  EXPECT_EQ(home_beside(full, Pressure{false, 0.9, 1}), 0u);
+  EXPECT_EQ(home_beside(full, Pressure{false, 0.5, 1}), 1u);
+  EXPECT_EQ(home_beside(full, Pressure{false, 0.5, 10}), 0u) << "its victims are worth more";
+  EXPECT_EQ(home_beside(full, std::nullopt), 0u) << "a node of an older release";
+}
+
+TEST(PlacementTest, a_full_host_reads_a_conversation_at_its_home) {
+  TestCluster cluster(4);
+  const PromptKeys keys = prompt_of({}, 1, 8);
+  cluster.nodes[0].store(keys, 0, 5);
+  cluster.move_client(3);
+  for (KeysOfNode& node : cluster.nodes) node.facts.pressure = Pressure{false, 1};
+  EXPECT_EQ(cluster.plan(keys).home, 0u);
+  EXPECT_TRUE(cluster.plan(keys).copies.empty());
+}
+
+TEST(PlacementTest, a_holder_that_delivers_comes_before_one_that_was_late) {
+  TestCluster cluster(2);
+  const PromptKeys keys = prompt_of({}, 1, 8);
+  for (KeysOfNode& node : cluster.nodes) node.store(keys, 0, 5);
+  for (const uint32_t late : {0u, 1u}) {
+    cluster.nodes[late].facts.link = LinkHealth::doubtful;
+    cluster.nodes[1 - late].facts.link = LinkHealth::good;
+    const PromptSearch search = cluster.search(keys);
+    EXPECT_EQ(search.answers()[reading_order(cluster.members, search.answers())[0]].node, 1 - late);
+    EXPECT_EQ(cluster.plan(keys).home, 1 - late);
+  }
+}
+
+TEST(PlacementTest, a_drain_fills_free_space_first) {
+  const std::vector<DrainTarget> targets = {{1, 0}, {1, 30}, {2, 10}};
+  EXPECT_EQ(drain_shares(targets, 20), (std::vector<double>{0, 15, 5}));
+  EXPECT_EQ(drain_shares(targets, 80), (std::vector<double>{10, 40, 30}));
 }
 
 TEST(PlacementTest, a_conversation_leaves_a_node_that_takes_no_puts) {

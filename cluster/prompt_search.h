@@ -2,10 +2,13 @@
 // answers. Pure: the client and the simulator send the messages. Thread-confined.
 #pragma once
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
 #include "cluster/candidates.h"
+#include "cluster/link_health.h"
+#include "cluster/pressure.h"
 
 namespace terrace {
 
@@ -26,6 +29,8 @@ struct NodeAnswer {
   double fill = 0;       // the used share of its capacity, 0 to 1
   uint32_t load_us = 0;  // its estimate of the time to the first byte
   std::vector<HolderHint> hints{};
+  std::optional<Pressure> pressure{};  // nullopt: the node does not say
+  LinkHealth link = LinkHealth::good;
 };
 
 /// A prefix with so many different successors is popular: many nodes hold it.

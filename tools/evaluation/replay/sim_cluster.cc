@@ -13,7 +13,8 @@ namespace {
 
 // In the order of their enums.
 const std::vector<std::string> kSimPlacementNames = {"prompt", "no-copies", "fixed-depth", "hash"};
-const std::vector<std::string> kSimEnginesNames = {"dedicated", "in-turn", "by-cache"};
+const std::vector<std::string> kSimEnginesNames = {"dedicated", "in-turn", "by-cache", "sticky",
+                                                   "one-busy"};
 const std::vector<std::string> kSimEventNames = {"death", "join", "drain", "restart"};
 constexpr uint64_t kSimulatedLearnerBytes = 16 << 20;  // of a node that evicts
 constexpr uint64_t kSimulatedKeysMax = 1 << 22;        // of one request on one rank
@@ -136,6 +137,8 @@ std::vector<ClusterFigure> figures_of(const ClusterReport& report, uint32_t node
       figures.end(),
       {{"fullest", "fullest node / mean", report.fullest, 2},
        {"copied", "bytes copied / bytes stored", ratio_of(c.copied_blocks, c.stored_blocks), 2},
+       {"local_percent", "bytes on the own host, %",
+        searched(100 * ratio_of(c.local_blocks, c.moved_blocks))},
        {"found_percent", "found, % of what asking all finds", searched(100 * found), 2},
        {"asked_mean", "nodes asked per lookup", each(c.asked)},
        {"asked_max", "  at most", most(c.asked_max), 0},
@@ -206,7 +209,7 @@ Option SimNodes::add_to(Command command) {
       command
           .add_option("--engines", &engines,
                       "With --nodes: on hosts without a node, or on the nodes' hosts and chosen in "
-                      "turn or by the longest stored prefix")
+                      "turn, by the longest stored prefix, by conversation, or always the same")
           .one_of(kSimEnginesNames)
           .show_default(),
       command.add_option("--clients", &clients, "With --nodes: engines; without it, one per node")

@@ -20,6 +20,8 @@ enum class SimEngines : uint8_t {
   dedicated,  // no engine is on the host of a node; they get requests in turn
   in_turn,    // the engines are on the hosts of the nodes, and get requests in turn
   by_cache,   // the same, but a router prefers the host with the longest prefix
+  sticky,     // the same, but the first two blocks of a prompt choose its host
+  one_busy,   // the same, but one host gets all requests
 };
 
 struct ClusterSimOptions {
@@ -41,9 +43,11 @@ struct ClusterCounts {
   uint64_t stored_blocks = 0;  // by engines
   uint64_t copied_blocks = 0;  // between nodes
   // Of the placements that search.
-  uint64_t held_tokens = 0;  // the hits of a client that asks all nodes
-  uint64_t asked = 0;        // nodes, over all lookups
-  uint64_t asked_max = 0;    // in one lookup
+  uint64_t held_tokens = 0;   // the hits of a client that asks all nodes
+  uint64_t moved_blocks = 0;  // that engines have loaded or stored
+  uint64_t local_blocks = 0;  // of these, on their own host
+  uint64_t asked = 0;         // nodes, over all lookups
+  uint64_t asked_max = 0;     // in one lookup
   uint64_t rounds = 0;
   uint64_t rounds_max = 0;
   uint64_t hint_messages = 0;

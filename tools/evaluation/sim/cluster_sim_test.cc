@@ -66,6 +66,19 @@ TEST(ClusterSimTest, the_other_placements_lose_more_than_a_share) {
   EXPECT_EQ(local.counts.hit_tokens, hashed.counts.hit_tokens);
 }
 
+TEST(ClusterSimTest, full_nodes_are_one_pool_for_all_ways_to_choose_an_engine) {
+  const CacheTrace trace(generate_trace({.requests = 2000, .new_blocks_max = 6}, 5), 512);
+  ClusterSimOptions options{
+      .nodes = 1, .capacity = trace.unique_blocks() / 3, .policy = PolicyKind::lru};
+  const double one_node = simulate_cluster(trace, options, {}).hits;
+  options.nodes = 8;
+  for (const SimEngines engines : {SimEngines::one_busy, SimEngines::in_turn, SimEngines::sticky}) {
+    options.engines = engines;
+    EXPECT_GE(simulate_cluster(trace, options, {}).hits, 0.9 * one_node)
+        << static_cast<int>(engines);
+  }
+}
+
 TEST(ClusterSimTest, a_thousand_nodes_need_no_more_messages_than_a_few) {
   const CacheTrace trace(generate_trace({.requests = 1000, .new_blocks_max = 6}, 4), 512);
   const ClusterCounts counts = simulate_cluster(trace, {.nodes = 1000, .clients = 10}, {}).counts;

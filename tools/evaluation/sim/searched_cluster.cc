@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstring>
 #include <map>
+#include <numeric>
 #include <set>
 
 #include "base/system/prng.h"
@@ -92,6 +93,7 @@ class SearchedCluster final : public ClusterModel {
   std::vector<uint64_t> connections_;
   std::vector<SimulatedClient> clients_;
   std::vector<uint64_t> routed_;  // requests, by host
+  double now_s_ = 0;
 };
 
 /// The position of the first block from `from` on that the node lacks.
@@ -105,6 +107,10 @@ uint32_t SearchedCluster::blocks_held(uint32_t node, const BlockRequest& request
 /// The client for a request. Client i is on the host of node i modulo the number of nodes.
 size_t SearchedCluster::route(const BlockRequest& request, size_t ahead) {
   const uint64_t turn = counts().requests + ahead;
+  if (options().engines == SimEngines::one_busy) return 0;
+  if (options().engines == SimEngines::sticky) {
+    return Prng(request.blocks[request.blocks.size() > 1 ? 1 : 0]).below(clients_.size());
+  }
   if (options().engines != SimEngines::by_cache) return turn % clients_.size();
   const auto hosts = static_cast<uint32_t>(std::min(routed_.size(), clients_.size()));
   std::tuple<uint32_t, uint64_t, uint32_t> best{0, 0, 0};
@@ -146,6 +152,7 @@ NodeAnswer SearchedCluster::answer(uint32_t node, const SimulatedPrompt& prompt,
   const uint64_t capacity = options().capacity / options().nodes;
   its.fill = static_cast<double>(nodes()[node].size()) /
              static_cast<double>(capacity == 0 ? unique_blocks_ : capacity);
+  if (counted) its.pressure = nodes()[node].pressure(now_s_);
   if (counted || members_.size() > kAskAllNodesMax)
     its.hints = indexes_[node].hints_for(prompt.names);
   return its;
@@ -224,7 +231,10 @@ void SearchedCluster::read(const BlockRequest& request, const PromptSearch& foun
     const uint32_t first = *std::find_if(order.begin(), order.end(), [&](uint32_t each) {
       return found.answers()[each].held[i * options().keys_per_block];
     });
-    nodes()[found.answers()[first].node].read(request.blocks[i], request.time_s);
+    const uint32_t node = found.answers()[first].node;
+    nodes()[node].read(request.blocks[i], request.time_s);
+    ++count()->moved_blocks;
+    count()->local_blocks += members_[node].local ? 1 : 0;
   }
 }
 
@@ -239,7 +249,10 @@ void SearchedCluster::store(const BlockRequest& request, uint32_t found, const P
     count()->copied_blocks +=
         node.store(request.blocks.first(found), 0, request.time_s, kSimulatedCopyWeight);
   }
-  count()->stored_blocks += node.store(request.blocks, found, request.time_s);
+  const uint32_t stored = node.store(request.blocks, found, request.time_s);
+  count()->stored_blocks += stored;
+  count()->moved_blocks += stored;
+  if (members_[home].local) count()->local_blocks += stored;
   node.evict(request.time_s);
   for (const uint32_t block : request.blocks) {
     clients_[client].places.use(uint64_t{block} + 1) = members_[home].id;
@@ -253,6 +266,7 @@ uint64_t SearchedCluster::serve(const BlockRequest& request, std::vector<uint64_
   }
   const SimulatedPrompt prompt(request.blocks, options().keys_per_block);
   const size_t client = route(request, 0);
+  now_s_ = request.time_s;
   ++routed_[client % routed_.size()];
   if (losses != nullptr) add_losses(request, prompt, client, losses);
   const PromptSearch found = search(prompt, client, true);
@@ -294,6 +308,18 @@ void SearchedCluster::drain(uint32_t node, double time_s) {
   for (const std::vector<uint32_t>& blocks : prompts) {
     for (size_t i = 1; i < blocks.size(); ++i) successors[blocks[i - 1]].insert(blocks[i]);
   }
+  const uint64_t capacity = options().capacity / options().nodes;
+  std::vector<DrainTarget> takers;
+  takers.reserve(targets.size());
+  for (const uint32_t each : targets) {
+    takers.push_back({1, static_cast<double>(capacity - std::min(capacity, nodes()[each].size()))});
+  }
+  std::vector<double> ends = drain_shares(takers, static_cast<double>(nodes()[node].size()));
+  std::partial_sum(ends.begin(), ends.end(), ends.begin());
+  const auto by_share = [&](uint32_t block) {
+    const double point = ends.back() * static_cast<double>(Prng(block).below(1024)) / 1024;
+    return targets[static_cast<size_t>(std::ranges::upper_bound(ends, point) - ends.begin())];
+  };
   const uint32_t per_block = options().keys_per_block;
   for (const std::vector<uint32_t>& blocks : prompts) {
     const SimulatedPrompt prompt(blocks, per_block);
@@ -302,8 +328,7 @@ void SearchedCluster::drain(uint32_t node, double time_s) {
     const auto holder = std::find_if(targets.begin(), targets.end(), [&](uint32_t each) {
       return nodes()[each].has(blocks.back());
     });
-    const uint32_t target =
-        holder != targets.end() ? *holder : targets[Prng(blocks[first]).below(targets.size())];
+    const uint32_t target = holder != targets.end() ? *holder : by_share(blocks[first]);
     count()->copied_blocks += nodes()[target].store(blocks, 0, time_s);
     nodes()[target].evict(time_s);
     for (size_t key = 1; key < prompt.keys.size(); key *= 2) add_hints(prompt, key, target);

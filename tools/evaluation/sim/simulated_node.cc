@@ -12,7 +12,9 @@ constexpr uint64_t kSimulatedBlockBytes = 1 << 20;  // equal for all, so any siz
 }  // namespace
 
 SimulatedNode::SimulatedNode(uint64_t capacity, PolicyKind kind)
-    : capacity_(capacity), policy_(capacity == 0 ? nullptr : make_policy(kind)) {}
+    : capacity_(capacity),
+      by_lru_(kind == PolicyKind::lru),
+      policy_(capacity == 0 ? nullptr : make_policy(kind)) {}
 
 Nanos SimulatedNode::advance(double time_s) {
   const std::chrono::duration<double> time(time_s);
@@ -64,8 +66,21 @@ uint32_t SimulatedNode::store(std::span<const uint32_t> prompt, size_t first, do
   return added;
 }
 
+std::optional<Pressure> SimulatedNode::pressure(double time_s) {
+  if (policy_ == nullptr) return std::nullopt;
+  const Nanos now = advance(time_s);
+  Pressure its = meter_.at(static_cast<double>(size()) / static_cast<double>(capacity_), now);
+  if (its.has_room || by_lru_ || size() < capacity_) return its;
+  for (const uint32_t id : first_victims(*policy_, Tier::dram, kSimulatedList, now, 1)) {
+    its.price = policy_->value(id, now);
+  }
+  return its;
+}
+
 void SimulatedNode::evict(double time_s) {
   if (policy_ == nullptr || size() <= capacity_) return;
+  meter_.evicted(static_cast<double>(size() - capacity_) / static_cast<double>(capacity_),
+                 advance(time_s));
   for (const uint32_t id :
        first_victims(*policy_, Tier::dram, kSimulatedList, advance(time_s), size() - capacity_)) {
     policy_->left(Tier::dram, id);

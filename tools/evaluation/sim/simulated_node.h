@@ -3,10 +3,12 @@
 #pragma once
 #include <cstdint>
 #include <memory>
+#include <optional>
 #include <span>
 #include <unordered_map>
 #include <vector>
 
+#include "cluster/pressure.h"
 #include "storage/policy/learned/reuse_learner.h"
 #include "storage/policy/policy_kind.h"
 #include "tools/evaluation/sim/baselines/block_policy.h"
@@ -34,6 +36,8 @@ class SimulatedNode {
   /// ObjectWorth.
   uint32_t store(std::span<const uint32_t> prompt, size_t first, double time_s, float weight = 1);
   void evict(double time_s);
+  /// Nullopt: the node never evicts.
+  std::optional<Pressure> pressure(double time_s);
 
   /// For each block that no other one follows: the blocks that lead to it, and itself.
   std::vector<std::vector<uint32_t>> prompts() const;
@@ -47,6 +51,8 @@ class SimulatedNode {
   void add(Object object, float weight, Nanos now);
 
   uint64_t capacity_;
+  bool by_lru_;
+  PressureMeter meter_;
   std::unique_ptr<EvictionPolicy> policy_;
   std::unordered_map<uint32_t, uint32_t> ids_;  // by block
   std::vector<Object> objects_;                 // by id

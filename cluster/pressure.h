@@ -1,0 +1,40 @@
+// How hard a node evicts, by which clients choose the home of a conversation. No clock.
+// Thread-confined.
+#pragma once
+#include <optional>
+
+#include "base/clock.h"
+#include "base/decaying_sum.h"
+
+namespace terrace {
+
+struct Pressure {
+  bool has_room = true;  // it takes new blocks without evicting others
+  /// The share of its capacity that it has evicted lately. The price jumps with each eviction,
+  /// while this shows for how long an object stays.
+  double turnover = 0;
+  /// The value of its next victim. Nullopt: it evicts in LRU order, whose values have another unit.
+  std::optional<double> price{};
+};
+
+class PressureMeter {
+ public:
+  /// `share`: of the node's capacity.
+  void evicted(double share, Nanos now) {
+    turnover_.add(share, now);
+    evicts_until_ = now + kCalmAfter;
+  }
+  /// `fill`: the used share of the capacity. The result has no price.
+  Pressure at(double fill, Nanos now) const {
+    return {fill < kFillOfFull && now >= evicts_until_, turnover_.at(now)};
+  }
+
+ private:
+  static constexpr double kFillOfFull = 0.9;
+  /// A node may evict below that fill, because of a quota or of the slabs of other tenants.
+  static constexpr Nanos kCalmAfter = seconds(60);
+
+  DecayingSum turnover_{seconds(1200)};
+  Nanos evicts_until_ = Nanos::min();
+};
+}  // namespace terrace
