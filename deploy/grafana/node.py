@@ -95,6 +95,15 @@ def add_panels(board: dashboard.Dashboard) -> None:
     board.with_panel(number(
         "Malformed requests", "Connections per second that a node closed because of one.",
         "cps", rate("terrace_server_protocol_errors_total", over="$__range"), NONE_IS_GOOD, 8))
+    board.with_panel(number(
+        "Late loads", "Loads per second that clients gave up, because the node delivered too little.",
+        "ops", rate("terrace_server_late_loads_total", over="$__range"), NONE_IS_GOOD, 8))
+    board.with_panel(number(
+        "Damaged loads", "Objects per second that failed their checksums in a client.",
+        "ops", rate("terrace_server_damaged_loads_total", over="$__range"), NONE_IS_GOOD, 8))
+    board.with_panel(number(
+        "Slow links", "Pairs of a tenant and a host whose clients avoid a chosen node now.",
+        "short", f'sum({series("terrace_server_slow_links")})', NONE_IS_GOOD, 8))
     add_shares(board)
     add_requests(board)
     add_clients(board)

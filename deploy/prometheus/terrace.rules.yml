@@ -73,6 +73,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has objects that it does not deliver in time or whole."
+      - alert: TerraceNodeSlow
+        expr: max_over_time(terrace_server_slow_links[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients avoid {{ $labels.instance }}, because its loads are late."
+      - alert: TerraceDamagedLoads
+        expr: increase(terrace_server_damaged_loads_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Clients got damaged bytes from {{ $labels.instance }}, and did not use them."
       - alert: TerraceNvmeTooSlow
         expr: rate(terrace_storage_evictions_undemoted_total[10m]) > 0
         for: 10m

@@ -45,6 +45,8 @@ tests:
       - {alertname: TerracePutsRefused, eval_time: 2h}
       - {alertname: TerraceOverloaded, eval_time: 2h}
       - {alertname: TerraceLoadsFail, eval_time: 2h}
+      - {alertname: TerraceNodeSlow, eval_time: 2h}
+      - {alertname: TerraceDamagedLoads, eval_time: 2h}
       - {alertname: TerraceNvmeTooSlow, eval_time: 2h}
       - {alertname: TerraceDeviceFails, eval_time: 2h}
       - {alertname: TerraceDamagedData, eval_time: 2h}
@@ -64,6 +66,8 @@ tests:
       - {series: 'terrace_server_overload_refusals_total{job="terrace", instance="ill", lane="load"}', values: "0+60x60"}
       - {series: 'terrace_server_fetch_misses_total{job="terrace", instance="ill", reason="DATA_LOSS"}', values: "0+60x60"}
       - {series: 'terrace_server_fetch_hits_total{job="terrace", instance="ill"}', values: "0+600x60"}
+      - {series: 'terrace_server_slow_links{job="terrace", instance="ill"}', values: "1x60"}
+      - {series: 'terrace_server_damaged_loads_total{job="terrace", instance="ill"}', values: "0+1x60"}
       - {series: 'terrace_storage_evictions_undemoted_total{job="terrace", instance="ill"}', values: "0+60x60"}
       - {series: 'terrace_storage_device_health{job="terrace", instance="ill", path="/d", health="fenced"}', values: "1x60"}
       - {series: 'terrace_storage_quarantined_objects_total{job="terrace", instance="ill"}', values: "0+1x60"}
@@ -97,6 +101,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace, instance: ill}
             exp_annotations: {summary: "ill has objects that it does not deliver in time or whole."}
+      - alertname: TerraceNodeSlow
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill}
+            exp_annotations: {summary: "Clients avoid ill, because its loads are late."}
+      - alertname: TerraceDamagedLoads
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill}
+            exp_annotations: {summary: "Clients got damaged bytes from ill, and did not use them."}
       - alertname: TerraceNvmeTooSlow
         eval_time: 50m
         exp_alerts:

@@ -68,6 +68,7 @@ void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out) {
   count("heartbeat", calls.heartbeat);
   count("cluster_status", calls.cluster_status);
   count("set_node_state", calls.set_node_state);
+  count("sync_purges", calls.sync_purges);
 }
 
 void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,

@@ -29,6 +29,7 @@ Status IndexServer::open() {
   options.quota_bytes = config_.quotas();
   TERRACE_ASSIGN_OR_RETURN(service_,
                            IndexService::open(std::move(options), credentials_.get(), &clock_));
+  service_->limit_ages(config_.tenants);
   if (!config_.config_files.empty()) {
     quota_watch_ =
         std::make_unique<FileWatch>(config_.config_files, [this] { return read_quotas(); });
@@ -59,6 +60,7 @@ bool IndexServer::read_quotas() {
     return false;
   }
   service_->store().set_quotas(fresh.quotas(), config_.store.default_quota_bytes);
+  service_->limit_ages(fresh.tenants);
   log_info("event=quotas_read tenants={}", fresh.tenants.size());
   return true;
 }

@@ -45,6 +45,10 @@ class IndexService::Calls final : public proto::Index::Service {
                       proto::IndexRemoveReply* reply) override {
     return answer(IndexCall::remove, &IndexStore::remove, *call, *request, reply);
   }
+  grpc::Status Purge(grpc::ServerContext* call, const proto::IndexPurgeRequest* request,
+                     proto::IndexPurgeReply* reply) override {
+    return answer(IndexCall::remove, &IndexStore::purge, *call, *request, reply);
+  }
   const IndexCallMetrics& metrics() const { return metrics_; }
 
  private:
@@ -90,6 +94,14 @@ IndexService::~IndexService() = default;
 
 grpc::Service* IndexService::calls() {
   return calls_.get();
+}
+
+void IndexService::limit_ages(const std::vector<TenantConfig>& tenants) {
+  std::map<std::string, std::chrono::seconds> by_tenant;
+  for (const TenantConfig& tenant : tenants) {
+    if (tenant.max_age.count() > 0) by_tenant[tenant.name] = tenant.max_age;
+  }
+  store_->set_max_ages(std::move(by_tenant));
 }
 
 void IndexService::add_metrics(MetricSink* out) const {

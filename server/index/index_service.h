@@ -28,6 +28,8 @@ class IndexService {
   /// For one gRPC server.
   grpc::Service* calls();
   IndexStore& store() { return *store_; }
+  /// Applies the max_age of these tenants, and of no others.
+  void limit_ages(const std::vector<TenantConfig>& tenants);
   void add_metrics(MetricSink* out) const;
 
  private:

@@ -1,11 +1,12 @@
 terrace_library(node
   SOURCES node.cc slab_exporter.cc
           accounting/account_table.cc accounting/client_account.cc accounting/looked_up_keys.cc
-          cluster/checked_file.cc cluster/heartbeat_link.cc cluster/prompt_advisor.cc
+          cluster/checked_file.cc cluster/heartbeat_link.cc cluster/load_reports.cc
+          cluster/node_purges.cc cluster/prompt_advisor.cc
           config/config.cc config/config_check.cc config/config_option.cc config/node_devices.cc
           config/node_identity.cc config/open_accelerator.cc config/open_index_service.cc
           config/open_shared_medium.cc
-          control/call_service.cc control/control_service.cc
+          control/call_service.cc control/control_service.cc control/purge_service.cc
           control/record_service.cc control/status_counters.cc control/tier_service.cc control/tier_status_report.cc
           control/event_service.cc control/status_activity.cc
           events/event_logs.cc events/node_events.cc

@@ -4,6 +4,8 @@
 #include "base/system/log.h"
 #include "base/system/prng.h"
 #include "server/node/cluster/heartbeat_link.h"
+#include "server/node/cluster/load_reports.h"
+#include "server/node/cluster/node_purges.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/config/node_devices.h"
 #include "server/node/config/open_accelerator.h"
@@ -69,6 +71,8 @@ class Node::Core {
   std::unique_ptr<NodeEvents> events;
   std::unique_ptr<PromptObserver> prompts;
   std::unique_ptr<PromptAdvisor> advisor;
+  std::unique_ptr<LoadReports> reports;
+  std::unique_ptr<NodePurges> purges;
   std::unique_ptr<Pacer> pacer;
   std::unique_ptr<ScanQueue> scans;
   std::unique_ptr<Router> router;
@@ -144,10 +148,15 @@ Status Node::Core::start() {
   context.prompts = prompts.get();
   advisor = std::make_unique<PromptAdvisor>(store.get(), loop.get(), config.store.data_directory);
   context.advisor = advisor.get();
+  reports = std::make_unique<LoadReports>(loop.get(), &counters);
+  context.reports = reports.get();
+  purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
+  context.purges = purges.get();
+  purges->recover();
   PacerOptions pacing;
   pacing.window_bytes = config.wire_window_bytes;
   for (const TenantConfig& tenant : config.tenants) {
-    pacing.tenant_bytes_per_s_max[tenant.name] = tenant.limit;
+    if (tenant.limit > 0) pacing.tenant_bytes_per_s_max[tenant.name] = tenant.limit;
   }
   pacer = std::make_unique<Pacer>(loop.get(), std::move(pacing));
   context.pacer = pacer.get();
@@ -207,7 +216,7 @@ Status Node::Core::open_store() {
   store->use_io_threads(io_threads.get());
   if (!config.hbm_tenant.empty()) store->keep_hbm_for(namespaces->domain_of(config.hbm_tenant));
   namespaces->never_reuse(store->highest_namespace());
-  for (const auto& ns : namespaces->all()) store->name_namespace(ns->id, ns->shared_digest);
+  for (const auto& ns : namespaces->all()) introduce_namespace(*ns, config.tenants, store.get());
   return ok_status();
 }
 
@@ -245,7 +254,7 @@ Status Node::Core::open_ports() {
   if (fleet != nullptr) facts.controller = fleet->service();
   context.fleet = fleet == nullptr ? nullptr : &fleet->metrics();
   if (!config.join.empty()) {
-    cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get());
+    cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get(), purges.get());
   }
   context.cluster = cluster.get();
   index = open_index_service(config, credentials.get(), machine_clock());
@@ -338,6 +347,7 @@ void Node::Core::shut_down() {
   if (control != nullptr) close_control(&control, loop.get());
   index.reset();
   cluster.reset();
+  purges.reset();
   fleet.reset();
   close_part(transports.get(), loop.get(), "transports");
   close_part(router.get(), loop.get(), "sessions");
@@ -356,6 +366,7 @@ void Node::Core::shut_down() {
   if (views != nullptr) views->close();
   views.reset();
   router.reset();
+  reports.reset();
   scans.reset();
   pacer.reset();
   if (advisor != nullptr) advisor->save_hints();

@@ -1,4 +1,6 @@
 #include "server/service/grpc_client.h"
+#include "base/host_port.h"
+#include "base/system/hosts_file.h"
 
 #include <grpc/support/time.h>
 
@@ -20,7 +22,12 @@ StatusOr<std::shared_ptr<grpc::Channel>> open_server_channel(
     TERRACE_ASSIGN_OR_RETURN(const auto read, kept == nullptr ? fresh : kept->update(fresh));
     credentials = grpc::SslCredentials({read->pem().ca, read->pem().key, read->pem().certificate});
   }
-  return grpc::CreateCustomChannel(server, credentials, arguments);
+  const StatusOr<HostPort> parts = split_host_port(server, 0);
+  const std::string listed = parts.ok() ? listed_grpc_target(parts->host, parts->port) : "";
+  if (listed.empty()) return grpc::CreateCustomChannel(server, credentials, arguments);
+  arguments.SetString(GRPC_ARG_DEFAULT_AUTHORITY, server);
+  if (!tls.ca.empty()) arguments.SetSslTargetNameOverride(parts->host);
+  return grpc::CreateCustomChannel(listed, credentials, arguments);
 }
 
 void limit_call(grpc::ClientContext* call, Nanos timeout) {

@@ -9,6 +9,9 @@ namespace terrace {
 namespace {
 constexpr int kMessageBytesMax = 4 << 20;
 constexpr int kClosingMs = 1'000;
+// The connections of a host that has vanished end after the sum of these.
+constexpr int kServerPingMs = 30'000;
+constexpr int kServerPingTimeoutMs = 20'000;
 }  // namespace
 
 StatusOr<std::unique_ptr<GrpcServer>> GrpcServer::start(
@@ -31,6 +34,10 @@ StatusOr<std::unique_ptr<GrpcServer>> GrpcServer::start(
   builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
   // Clients send pings to notice a silent server (client/session/grpc_channel.h).
   builder.AddChannelArgument(GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS, 5'000);
+  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIME_MS, kServerPingMs);
+  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kServerPingTimeoutMs);
+  builder.AddChannelArgument(GRPC_ARG_KEEPALIVE_PERMIT_WITHOUT_CALLS, 1);
+  builder.AddChannelArgument(GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);  // no limit
   made->server_ = builder.BuildAndStart();
   if (!made->server_ || bound == 0) {
     return error(StatusCode::kUnavailable, "cannot listen on " + address);

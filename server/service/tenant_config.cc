@@ -13,6 +13,7 @@
 
 namespace terrace {
 namespace {
+constexpr uint64_t kTenantAgeSecondsMax = uint64_t{3650} * 24 * 3600;
 
 /// A word of the tables [[token]] and [[tenant]].
 struct TableWord {
@@ -53,11 +54,20 @@ std::vector<TableWord> tenant_words(const std::string& limit_name, TenantConfig*
       const StatusOr<uint64_t> size = parse_size(text->get());
       if (size.ok() && *size <= INT64_MAX) bytes = static_cast<int64_t>(*size);
     }
-    if (bytes && *bytes > 0) tenant->limit = static_cast<uint64_t>(*bytes);
+    if (bytes) tenant->limit = static_cast<uint64_t>(std::max<int64_t>(*bytes, 1));
     return bytes.has_value();
   };
+  const auto max_age = [tenant](const toml::node& node) {
+    const std::string text = node.is_integer() ? std::to_string(node.value_or(int64_t{0}))
+                                               : node.value_or(std::string());
+    const StatusOr<uint64_t> age_s = parse_duration(text, seconds(1));
+    if (!age_s.ok() || *age_s == 0 || *age_s > kTenantAgeSecondsMax) return false;
+    tenant->max_age = std::chrono::seconds(*age_s);
+    return true;
+  };
   return {{"name", "text in quotes", text_into(&tenant->name)},
-          {limit_name, "bytes, as 500000000 or \"500MB\"", limit}};
+          {limit_name, "bytes, as 500000000 or \"500MB\"", limit},
+          {"max_age", "a time of 1 s to 3650 d, as \"30d\" or \"12h\"", max_age}};
 }
 
 std::vector<std::string> names_in_file(const std::vector<Option>& options) {
@@ -123,9 +133,10 @@ Status add_token(TokenConfig token, const toml::table& table, const FileErrors& 
 Status add_tenant(TenantConfig tenant, const toml::table& table, const FileErrors& errors,
                   TablePlaces* places, const TenantTables& into) {
   tenant.where = errors.place(table.source());
-  if (tenant.name.empty() || tenant.limit < kMiB) {
+  const bool only_age = tenant.limit == 0 && tenant.max_age.count() > 0;
+  if (tenant.name.empty() || (tenant.limit < kMiB && !only_age)) {
     return errors.refuse(table.source(), "[[tenant]] \"" + tenant.name + "\": needs name, and " +
-                                             into.limit_name + " of at least 1048576");
+                                             into.limit_name + " of at least 1048576 or max_age");
   }
   if (const auto [place, is_new] = places->emplace(tenant.name, into.tenants->size()); !is_new) {
     const TenantConfig& other = (*into.tenants)[place->second];
@@ -195,8 +206,10 @@ std::string tenant_toml_of(const std::vector<Option>& options,
   std::string out;
   for (const Option& o : options) out += name_in_file(o.name) + " = " + o.show() + "\n";
   for (const TenantConfig& tenant : tenants) {
-    out += "[[tenant]]\nname = " + quoted_toml(tenant.name) + "\n" + limit_name + " = " +
-           std::to_string(tenant.limit) + "\n";
+    out += "[[tenant]]\nname = " + quoted_toml(tenant.name) + "\n";
+    if (tenant.limit > 0) out += limit_name + " = " + std::to_string(tenant.limit) + "\n";
+    if (tenant.max_age.count() == 0) continue;
+    out += "max_age = \"" + std::to_string(tenant.max_age.count()) + "s\"\n";
   }
   return out;
 }

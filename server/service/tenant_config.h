@@ -1,5 +1,6 @@
 // Tenants in a configuration file: the tables [[token]] and [[tenant]].
 #pragma once
+#include <chrono>
 #include <cstdint>
 #include <string>
 #include <vector>
@@ -18,11 +19,12 @@ struct TokenConfig {
   std::string where;        // FILE:LINE of its table, for messages
 };
 
-/// The limit of one tenant.
+/// The limits of one tenant. It has at least one.
 struct TenantConfig {
   std::string name;
-  uint64_t limit = 0;  // at least 1 MiB; each program says of what
-  std::string where;   // as in TokenConfig
+  uint64_t limit = 0;               // at least 1 MiB; each program says of what. 0: none
+  std::string where;                // as in TokenConfig
+  std::chrono::seconds max_age{0};  // of all that it stores; 0: no limit
 };
 
 /// Where the tables of a file go.

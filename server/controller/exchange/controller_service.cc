@@ -90,6 +90,12 @@ class ControllerService final : public proto::Controller::Service {
     return to_grpc(allowed.ok() ? members_()->set_state(*request, reply) : allowed);
   }
 
+  grpc::Status SyncPurges(grpc::ServerContext* call, const proto::SyncPurgesRequest* request,
+                          proto::SyncPurgesReply* reply) override {
+    const Status allowed = admit(*call, &calls_->sync_purges);
+    return to_grpc(allowed.ok() ? members_()->sync_purges(*request, reply) : allowed);
+  }
+
  private:
   Status admit(const grpc::ServerContext& call, std::atomic<uint64_t>* count) const {
     count->fetch_add(1, std::memory_order_relaxed);

@@ -30,6 +30,7 @@ struct ControllerCallCounts {
   std::atomic<uint64_t> heartbeat{0};
   std::atomic<uint64_t> cluster_status{0};
   std::atomic<uint64_t> set_node_state{0};
+  std::atomic<uint64_t> sync_purges{0};
 };
 
 /// `authorize` checks the token of a call, which is empty if there is none. All pointers outlive

@@ -1,6 +1,7 @@
 #include "server/controller/members/member_registry.h"
 
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "base/system/thread_name.h"
@@ -88,11 +89,13 @@ Status MemberRegistry::heartbeat(const proto::HeartbeatRequest& request,
     refusals_.warning("event=heartbeat_refused error=\"{}\"", status);
     return status;
   };
-  const StatusOr<NodeHeartbeat> beat = unpack_heartbeat(request);
+  StatusOr<NodeHeartbeat> beat = unpack_heartbeat(request);
   if (!beat.ok()) return refuse(beat.status());
   Lock lock(mutex_);
   TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
   if (!reply->leader().empty()) return ok_status();
+  beat->lacks_purges = request.has_purges() && request.purges() != purges_digest_;
+  reply->set_purges_differ(beat->lacks_purges);
   const StatusOr<bool> outdated = membership_->heartbeat(*beat, clock_->now());
   if (!outdated.ok()) return refuse(outdated.status());
   if (*outdated) reply->set_view(encoded_view_);
@@ -130,12 +133,42 @@ Status MemberRegistry::set_state(const proto::SetNodeStateRequest& request,
   return ok_status();
 }
 
+Status MemberRegistry::sync_purges(const proto::SyncPurgesRequest& request,
+                                   proto::SyncPurgesReply* reply) {
+  TERRACE_ASSIGN_OR_RETURN(const PurgeLog theirs, PurgeLog::decode(request.purges()));
+  Lock lock(mutex_);
+  TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
+  if (!reply->leader().empty()) return ok_status();
+  const uint64_t term = term_;
+  const auto replaced = [&] { return membership_ == nullptr || term_ != term; };
+  const auto stored = [&] { return purges_ == theirs || !PurgeLog(purges_).merge(theirs); };
+  if (!stored()) {
+    unstored_purges_.merge(theirs);
+    work_.notify_all();
+    progress_.wait_for(lock, kOrderWait, [&] { return stopping_ || replaced() || stored(); });
+    if (replaced() || !stored()) {
+      return error(StatusCode::kUnavailable,
+                   store_->name() + " has not confirmed the purges. " + store_status_.message());
+    }
+  }
+  if (purges_ != theirs) reply->set_purges(purges_.encode());
+  // From now on no other node joins without these purges.
+  reply->set_holders(encoded_cluster_view({membership_->view().epoch, membership_->holders(), {}}));
+  return ok_status();
+}
+
 void MemberRegistry::fill_status(proto::ClusterStatusReply* reply) const {
   reply->set_view(encoded_view_);
+  reply->set_missing(encoded_cluster_view({0, membership_->missing(), {}}));
+  std::set<std::string> lost;
+  for (const ClusterMember& member : membership_->holders()) {
+    if (member.state == NodeState::gone) lost.insert(member.name);
+  }
   const Nanos now = clock_->now();
   for (const ClusterMember& member : membership_->view().members) {
     proto::ClusterStatusReply::Node* const node = reply->add_nodes();
     node->set_name(member.name);
+    node->set_lost(lost.contains(member.name));
     const Membership::Report* const report = membership_->report_of(member.name);
     if (report == nullptr) continue;
     node->set_seen_ms_ago(static_cast<uint64_t>((now - report->at) / milliseconds(1)));
@@ -161,14 +194,33 @@ void MemberRegistry::run() {
   Lock lock(mutex_);
   while (!stopping_) {
     if (has_members()) {
+      store_purges(&lock);
       advance(&lock);
     } else {
       take_over(store_->term(), &lock);
     }
     progress_.notify_all();
     if (stopping_) break;
+    if (has_members() && store_status_.ok() && unstored_purges_ != PurgeLog()) continue;
     work_.wait_for(lock, store_status_.ok() ? kMemberTickPeriod : kMemberStoreRetry);
   }
+}
+
+/// If the store has lost a part, the nodes will report themselves, their epoch and their purges.
+template <class Record>
+StatusOr<Record> MemberRegistry::load(StoredPart part,
+                                      StatusOr<Record> (*parse)(std::string_view)) {
+  const StatusOr<std::string> bytes = store_->load(part);
+  StatusOr<Record> record = bytes.ok() ? parse(*bytes) : bytes.status();
+  if (record.status().code() == StatusCode::kDataLoss) {
+    TERRACE_ASSIGN_OR_RETURN(const std::string aside, store_->set_aside(part));
+    log_error("event={}_damaged store=\"{}\" moved_to=\"{}\" error=\"{}\"",
+              part == StoredPart::purges ? "purges" : "members", store_->name(), aside,
+              record.status());
+    return Record();
+  }
+  if (record.status().code() == StatusCode::kNotFound) return Record();
+  return record;
 }
 
 void MemberRegistry::take_over(uint64_t term, Lock* lock) {
@@ -178,10 +230,14 @@ void MemberRegistry::take_over(uint64_t term, Lock* lock) {
     return;
   }
   lock->unlock();
-  StatusOr<MembershipRecord> loaded = load();
+  StatusOr<MembershipRecord> loaded = load(StoredPart::members, membership_record_of);
+  StatusOr<PurgeLog> purges =
+      loaded.ok() ? load(StoredPart::purges, stored_purges_of) : loaded.status();
   lock->lock();
-  note_store(loaded.status());
-  if (!loaded.ok()) return;
+  note_store(purges.status());
+  if (!purges.ok()) return;
+  purges_ = *std::move(purges);
+  purges_digest_ = purges_.digest();
   log_info("event=members_loaded store=\"{}\" members={} epoch={}", store_->name(),
            loaded->view.members.size(), loaded->view.epoch);
   encoded_view_ = encoded_cluster_view(loaded->view);
@@ -189,18 +245,22 @@ void MemberRegistry::take_over(uint64_t term, Lock* lock) {
   term_ = term;
 }
 
-/// Without stored members, the nodes will report themselves and their epoch.
-StatusOr<MembershipRecord> MemberRegistry::load() {
-  const StatusOr<std::string> bytes = store_->load(StoredPart::members);
-  StatusOr<MembershipRecord> record = bytes.ok() ? membership_record_of(*bytes) : bytes.status();
-  if (record.status().code() == StatusCode::kDataLoss) {
-    TERRACE_ASSIGN_OR_RETURN(const std::string aside, store_->set_aside(StoredPart::members));
-    log_error("event=members_damaged store=\"{}\" moved_to=\"{}\" error=\"{}\"", store_->name(),
-              aside, record.status());
-    return MembershipRecord();
+void MemberRegistry::store_purges(Lock* lock) {
+  if (unstored_purges_ == PurgeLog()) return;
+  PurgeLog next = purges_;
+  if (!next.merge(std::exchange(unstored_purges_, {}))) return;
+  lock->unlock();
+  const uint64_t digest = next.digest();
+  const Status stored = store_->save(StoredPart::purges, to_bytes(next));
+  lock->lock();
+  note_store(stored);
+  if (!stored.ok()) {
+    unstored_purges_.merge(next);
+    return;
   }
-  if (record.status().code() == StatusCode::kNotFound) return MembershipRecord();
-  return record;
+  log_info("event=purges_stored purges={}", next.purges().size());
+  purges_ = std::move(next);
+  purges_digest_ = digest;
 }
 
 void MemberRegistry::advance(Lock* lock) {

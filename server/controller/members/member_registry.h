@@ -1,5 +1,6 @@
-// Runs the Membership while this controller leads, and answers the calls about members. One thread
-// stores each view before any caller sees it; heartbeats do not wait for the store. Thread-safe.
+// Runs the Membership while this controller leads, and answers the calls about members and the
+// purges that they must carry out. One thread stores each view and each purge before any caller
+// sees it; heartbeats do not wait for the store. Thread-safe.
 #pragma once
 #include <condition_variable>
 #include <memory>
@@ -7,6 +8,7 @@
 #include <string>
 #include <thread>
 
+#include "base/purge/purge_log.h"
 #include "base/system/log.h"
 #include "cluster/membership.h"
 #include "server/controller/stores/state_store.h"
@@ -17,6 +19,8 @@ class ClusterStatusReply;
 class HeartbeatReply;
 class HeartbeatRequest;
 class SetNodeStateRequest;
+class SyncPurgesReply;
+class SyncPurgesRequest;
 }  // namespace proto
 
 class MemberRegistry {
@@ -40,6 +44,8 @@ class MemberRegistry {
   Status status(proto::ClusterStatusReply* reply);
   /// Blocks until the view is stored, for at most 5 s.
   Status set_state(const proto::SetNodeStateRequest& request, proto::ClusterStatusReply* reply);
+  /// Blocks likewise until the purges are stored. kInvalidArgument: they are no log.
+  Status sync_purges(const proto::SyncPurgesRequest& request, proto::SyncPurgesReply* reply);
 
   Overview overview() const;
   /// Of the latest load or save of this leader.
@@ -58,7 +64,9 @@ class MemberRegistry {
   // Of the storing thread. They release the lock while they call the store.
   void run();
   void take_over(uint64_t term, Lock* lock);
-  StatusOr<MembershipRecord> load();
+  template <class Record>
+  StatusOr<Record> load(StoredPart part, StatusOr<Record> (*parse)(std::string_view));
+  void store_purges(Lock* lock);
   void advance(Lock* lock);
   void note_store(const Status& status);
 
@@ -75,6 +83,9 @@ class MemberRegistry {
   std::unique_ptr<Membership> membership_;  // null: it does not lead, or has not loaded them
   uint64_t term_ = 0;                       // for which they were loaded
   std::string encoded_view_;                // made once for all replies
+  PurgeLog purges_;                         // that are stored
+  uint64_t purges_digest_ = 0;
+  PurgeLog unstored_purges_;
   Status store_status_;
   uint64_t store_failures_ = 0;
   std::thread thread_;

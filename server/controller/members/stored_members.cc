@@ -21,6 +21,7 @@ std::string to_bytes(const MembershipRecord& record) {
     message.add_boot_ids(process.boot_id);
     message.add_ordered(static_cast<uint32_t>(process.ordered));
   }
+  if (!record.missing.empty()) message.set_missing(encoded_cluster_view({0, record.missing, {}}));
   return with_checksum(message);
 }
 
@@ -34,11 +35,29 @@ StatusOr<MembershipRecord> membership_record_of(std::string_view bytes) {
   if (!view.ok() || message.boot_ids_size() != count || message.ordered_size() != count) {
     return damaged;
   }
-  MembershipRecord record{*std::move(view), {}};
+  if (!packed.ParseFromString(message.missing())) return damaged;
+  StatusOr<ClusterView> missing = unpack_cluster_view(packed);
+  if (!missing.ok()) return damaged;
+  MembershipRecord record{*std::move(view), {}, std::move(missing->members)};
   for (int i = 0; i < count; ++i) {
     if (message.ordered(i) > static_cast<uint32_t>(NodeState::gone)) return damaged;
     record.processes.push_back({message.boot_ids(i), static_cast<NodeState>(message.ordered(i))});
   }
   return record;
+}
+
+std::string to_bytes(const PurgeLog& purges) {
+  proto::StoredPurges message;
+  message.set_purges(purges.encode());
+  return with_checksum(message);
+}
+
+StatusOr<PurgeLog> stored_purges_of(std::string_view bytes) {
+  const Status damaged = error(StatusCode::kDataLoss, "stored purges are damaged");
+  proto::StoredPurges message;
+  if (!parse_checked(bytes, &message)) return damaged;
+  StatusOr<PurgeLog> purges = PurgeLog::decode(message.purges());
+  if (!purges.ok()) return damaged;
+  return purges;
 }
 }  // namespace terrace

@@ -1,8 +1,9 @@
-// The bytes in which the store keeps the members. Pure functions.
+// The bytes in which the store keeps the members and their purges. Pure functions.
 #pragma once
 #include <string>
 #include <string_view>
 
+#include "base/purge/purge_log.h"
 #include "base/status.h"
 #include "cluster/membership.h"
 
@@ -14,4 +15,7 @@ std::string encoded_cluster_view(const ClusterView& view);
 std::string to_bytes(const MembershipRecord& record);
 /// kDataLoss: the bytes are damaged.
 StatusOr<MembershipRecord> membership_record_of(std::string_view bytes);
+/// The same with StoredPurges.
+std::string to_bytes(const PurgeLog& purges);
+StatusOr<PurgeLog> stored_purges_of(std::string_view bytes);
 }  // namespace terrace

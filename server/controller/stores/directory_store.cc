@@ -15,6 +15,7 @@ constexpr size_t kBytesMax = size_t{16} << 20;
 constexpr off_t kCheckedBytes = 64 << 10;  // a little more than one version
 
 const char* file_of_part(StoredPart part) {
+  if (part == StoredPart::purges) return "PURGES";
   return part == StoredPart::parameters ? "PARAMETERS" : "MEMBERS";
 }
 }  // namespace

@@ -1,6 +1,6 @@
-// Keeps the parameters and the members in etcd, which several controllers share. One of them leads:
-// its key exists as long as it extends its lease. Every write depends on that key, so a controller
-// that was replaced cannot change anything.
+// Keeps the parameters, members and purges in etcd, which several controllers share. One of them
+// leads: its key exists as long as it extends its lease. Every write depends on that key, so a
+// controller that was replaced cannot change anything.
 #pragma once
 #include <atomic>
 #include <condition_variable>
@@ -34,13 +34,16 @@ class EtcdStore final : public StateStore {
   StatusOr<std::string> set_aside(StoredPart part) override;
 
  private:
-  /// Each part has its own client, because each has its own thread.
+  /// Each part has its own client, because they differ in their threads.
   struct Part {
     const std::string key;
     EtcdClient client;
     std::string damaged_key() const { return key + ".damaged"; }
   };
-  Part& part_of(StoredPart part) { return part == StoredPart::parameters ? parameters_ : members_; }
+  Part& part_of(StoredPart part) {
+    if (part == StoredPart::purges) return purges_;
+    return part == StoredPart::parameters ? parameters_ : members_;
+  }
   void limit_history(EtcdClient* client);
   /// False: etcd may have other users.
   StatusOr<bool> compact_if_alone(EtcdClient* client);
@@ -57,6 +60,7 @@ class EtcdStore final : public StateStore {
   std::string address_;  // before the thread begins
   Part parameters_;
   Part members_;
+  Part purges_;
   std::atomic<int64_t> saves_{0};
   std::atomic<bool> shared_{false};  // the log says that etcd may have other users
   EtcdClient votes_;                 // of the election's thread

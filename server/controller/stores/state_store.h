@@ -1,5 +1,5 @@
-// Where the fleet's parameters and members outlive the controller, and which controller may change
-// them.
+// Where the fleet's parameters, members and purges outlive the controller, and which controller may
+// change them.
 #pragma once
 #include <cstdint>
 #include <string>
@@ -8,10 +8,11 @@
 
 namespace terrace {
 
-enum class StoredPart : uint8_t { parameters, members };
+enum class StoredPart : uint8_t { parameters, members, purges };
 
-/// load(), save() and set_aside() block, and belong to one thread for each part. check() belongs to
-/// that of the parameters. term(), leader() and name() are thread-safe and return at once.
+/// load(), save() and set_aside() block, and belong to one thread for the parameters and one for
+/// the other parts. check() belongs to that of the parameters. term(), leader() and name() are
+/// thread-safe and return at once.
 class StateStore {
  public:
   virtual ~StateStore() = default;

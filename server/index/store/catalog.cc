@@ -82,9 +82,15 @@ void Catalog::charge(Scope* scope, uint64_t added, uint64_t freed) {
 bool Catalog::create(uint64_t log, ByteReader* in) {
   const std::string owner(in->text(kRecordBodyBytesMax));
   const std::string name(in->text(kIndexScopeBytesMax));
-  if (!in->ok() || log == 0 || scopes_.contains(log)) return false;
+  const std::string ns(in->left() > 0 ? in->text(kIndexScopeBytesMax) : "");
+  if (!in->ok() || log == 0) return false;
+  if (const auto known = scopes_.find(log); known != scopes_.end()) {
+    if (!ns.empty()) known->second->books.owner = ns;
+    return !ns.empty();
+  }
   if (const ScopeRef earlier = names_->find(owner, name)) drop(earlier->log());
   const auto scope = std::make_shared<Scope>(log, owner, name);
+  scope->books.owner = ns;
   scopes_.emplace(log, scope);
   names_->insert(scope);
   ++tenant(owner).scopes;

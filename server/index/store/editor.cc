@@ -52,6 +52,11 @@ void Editor::set_quotas(std::map<std::string, uint64_t> quota_bytes, uint64_t de
   default_quota_bytes_ = default_quota_bytes;
 }
 
+void Editor::set_max_ages(std::map<std::string, std::chrono::seconds> by_tenant) {
+  const MutexLock lock(&mutex);
+  max_ages_ = std::move(by_tenant);
+}
+
 uint64_t Editor::quota(const std::string& tenant) const {
   const auto own = quota_bytes_.find(tenant);
   if (own != quota_bytes_.end() && own->second != 0) return own->second;
@@ -119,11 +124,19 @@ Status Editor::add(const std::string& tenant, const proto::IndexAddRequest& requ
   // A replaced entry gets a record of its own, so that damage to the new one cannot bring it back.
   Removals removals(scope.get());
   uint64_t serial = catalog.next_serial();
+  const auto max_age = max_ages_.find(tenant);
   for (EntryFields& entry : fields) {
     entry.serial = serial++;
+    if (max_age != max_ages_.end()) {
+      const int64_t end_ms = now_ms + milliseconds(max_age->second).count();
+      if (entry.expires_ms == 0 || entry.expires_ms > end_ms) entry.expires_ms = end_ms;
+    }
     if (const Entry* old = find_entry(scope, entry.id)) removals.add(*old);
   }
   return grow({tenant, name, scope.get(), bytes}, &removals, [&](uint64_t log, Change* change) {
+    const std::string& owner = request.scope().owner();
+    if (!owner.empty() && (!scope || scope->books.owner.empty()))
+      change->scope(log, tenant, name, owner);
     change->add(log, request.dimensions(), fields);
   });
 }
@@ -184,6 +197,24 @@ StatusOr<uint64_t> Editor::remove(const std::string& tenant,
   }
   TERRACE_RETURN_IF_ERROR(commit(&change));
   return removed;
+}
+
+Status Editor::purge(const std::string& tenant, const std::string& owner,
+                     proto::IndexPurgeReply* reply) {
+  const MutexLock lock(&mutex);
+  Change change;
+  for (const auto& [log, scope] : catalog.scopes()) {
+    if (scope->tenant() != tenant) continue;
+    const Scope::Books& books = scope->books;
+    if (owner.empty() || books.owner == owner) {
+      reply->set_removed(reply->removed() + books.entries.size());
+      change.drop(log);
+    } else if (books.owner.empty() && !books.entries.empty()) {
+      reply->set_unowned_scopes(reply->unowned_scopes() + 1);
+    }
+  }
+  change.mark();  // so that the next snapshot begins a new log, and replaces all files
+  return commit(&change);
 }
 
 bool Editor::expire(int64_t now_ms) {

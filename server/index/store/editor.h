@@ -24,10 +24,13 @@ class Editor : public StoreState {
   /// Returns the number of entries that were there and had not expired.
   StatusOr<uint64_t> remove(const std::string& tenant, const proto::IndexRemoveRequest& request,
                             int64_t now_ms);
+  /// Drops the scopes of the tenant that have this owner, or all if it is empty.
+  Status purge(const std::string& tenant, const std::string& owner, proto::IndexPurgeReply* reply);
   /// Removes some expired entries. False if there were none, or the log refuses.
   bool expire(int64_t now_ms);
 
   void set_quotas(std::map<std::string, uint64_t> quota_bytes, uint64_t default_quota_bytes);
+  void set_max_ages(std::map<std::string, std::chrono::seconds> by_tenant);
   void add_stats(IndexStoreStats* stats);
 
  private:
@@ -56,5 +59,6 @@ class Editor : public StoreState {
   const uint64_t memory_bytes_;
   std::map<std::string, uint64_t> quota_bytes_ TERRACE_GUARDED_BY(mutex);
   uint64_t default_quota_bytes_ TERRACE_GUARDED_BY(mutex);
+  std::map<std::string, std::chrono::seconds> max_ages_ TERRACE_GUARDED_BY(mutex);
 };
 }  // namespace terrace::vectors

@@ -49,6 +49,7 @@ class IndexStore::Parts {
   vectors::Indexer indexer;
   Nanos recovery_time{0};
   std::atomic<uint64_t> snapshots{0};
+  Mutex snapshotting;  // taken before the store's lock
 
  private:
   bool keep_up() {
@@ -56,6 +57,7 @@ class IndexStore::Parts {
     if (!editor.journal) return false;
     editor.journal->sync();
     if (clock_.now() < no_snapshot_before_ || !wants_snapshot()) return false;
+    const MutexLock one_at_a_time(&snapshotting);
     const Status written = vectors::write_snapshot(&editor);
     if (written.ok()) {
       ++snapshots;
@@ -140,6 +142,22 @@ Status IndexStore::remove(const std::string& tenant, const proto::IndexRemoveReq
                            parts_->editor.remove(tenant, request, parts_->unix_ms()));
   reply->set_removed(removed);
   return ok_status();
+}
+
+Status IndexStore::purge(const std::string& tenant, const proto::IndexPurgeRequest& request,
+                         proto::IndexPurgeReply* reply) {
+  TERRACE_RETURN_IF_ERROR(vectors::check_scope(request.scope()));
+  // Another snapshot would delete the old files before they are overwritten.
+  const MutexLock lock(&parts_->snapshotting);
+  vectors::Editor& editor = parts_->editor;
+  TERRACE_RETURN_IF_ERROR(editor.purge(tenant, request.scope().owner(), reply));
+  if (!editor.journal) return ok_status();
+  if (request.overwrite()) return vectors::write_snapshot(&editor, true);
+  return editor.journal->sync_now();
+}
+
+void IndexStore::set_max_ages(std::map<std::string, std::chrono::seconds> by_tenant) {
+  parts_->editor.set_max_ages(std::move(by_tenant));
 }
 
 void IndexStore::set_quotas(std::map<std::string, uint64_t> quota_bytes,

@@ -85,9 +85,14 @@ class IndexStore {
                     proto::IndexReadNotesReply* reply);
   Status remove(const std::string& tenant, const proto::IndexRemoveRequest& request,
                 proto::IndexRemoveReply* reply);
+  /// Also the errors of the files.
+  Status purge(const std::string& tenant, const proto::IndexPurgeRequest& request,
+               proto::IndexPurgeReply* reply);
 
   /// Replaces the options of these names. A tenant above its new quota shrinks with its next add.
   void set_quotas(std::map<std::string, uint64_t> quota_bytes, uint64_t default_quota_bytes);
+  /// Shortens the ttl of the entries that these tenants add from now on.
+  void set_max_ages(std::map<std::string, std::chrono::seconds> by_tenant);
   /// Not OK while the files cannot be written. Searches work even then.
   Status health() const;
   IndexStoreStats stats() const;

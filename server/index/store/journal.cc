@@ -176,6 +176,12 @@ void Journal::sync() {
   in_doubt_ = true;
 }
 
+Status Journal::sync_now() {
+  const MutexLock lock(&mutex_);
+  if (::fdatasync(log_->get()) != 0) return errno_status(errno, "sync " + path("log", number_));
+  return sync_failure_;
+}
+
 StatusOr<uint64_t> Journal::start_log() {
   const MutexLock lock(&mutex_);
   if (log_bytes_ == kFileHeadBytes) return number_;
@@ -185,18 +191,37 @@ StatusOr<uint64_t> Journal::start_log() {
   return number_;
 }
 
-Status Journal::adopt_snapshot(uint64_t number) {
+Status Journal::adopt_snapshot(uint64_t number, bool overwrite) {
   const std::string file = path("snapshot", number);
   if (std::rename(draft_path().c_str(), file.c_str()) != 0) {
     return errno_status(errno, "rename " + draft_path());
   }
   if (::fsync(lock_.get()) != 0) return errno_status(errno, "sync " + directory_);
+  if (overwrite) TERRACE_RETURN_IF_ERROR(overwrite_before(number));
   delete_before(number);
   const MutexLock lock(&mutex_);
   older_bytes_ = bytes_of_file(file);
   older_records_ = 0;
   in_doubt_ = false;
   sync_failure_ = ok_status();
+  return ok_status();
+}
+
+Status Journal::overwrite_before(uint64_t number) const {
+  const std::string zeros(size_t{1} << 20, '\0');
+  for (const char* kind : {"snapshot", "log"}) {
+    TERRACE_ASSIGN_OR_RETURN(const std::set<uint64_t> found, numbers(kind));
+    for (auto old = found.begin(); old != found.end() && *old < number; ++old) {
+      const std::string file = path(kind, *old);
+      const Fd fd(::open(file.c_str(), O_WRONLY | O_CLOEXEC | O_NONBLOCK));
+      if (!fd) return errno_status(errno, "open " + file);
+      for (uint64_t at = 0, bytes = bytes_of_file(file); at < bytes; at += zeros.size()) {
+        TERRACE_RETURN_IF_ERROR(
+            write_at(fd.get(), file, at, std::string_view(zeros).substr(0, bytes - at)));
+      }
+      if (::fdatasync(fd.get()) != 0) return errno_status(errno, "sync " + file);
+    }
+  }
   return ok_status();
 }
 

@@ -24,12 +24,15 @@ class Journal {
   Status append(Change* change);
   /// Makes the log survive a power loss. After a failed append, tries whether one works again.
   void sync();
+  /// The same for a caller that must know the result. Appends wait for it.
+  Status sync_now();
   /// Ends the current log, unless it is empty. Returns the number for a snapshot of this moment.
   StatusOr<uint64_t> start_log();
   /// Where a snapshot is written before adopt_snapshot().
   std::string draft_path() const { return directory_ + "/snapshot.new"; }
   /// Makes the synced draft the snapshot `number`, and deletes the files that it replaces.
-  Status adopt_snapshot(uint64_t number);
+  /// `overwrite`: it first writes zeros over them.
+  Status adopt_snapshot(uint64_t number, bool overwrite);
 
   /// Whether the files take much longer to read than a snapshot of `live_bytes` would, or are in
   /// doubt.
@@ -48,6 +51,7 @@ class Journal {
   void report_damage(const std::string& file, const char* lost) TERRACE_REQUIRES(mutex_);
   Status create_log(uint64_t number) TERRACE_REQUIRES(mutex_);
   Status cut_log() TERRACE_REQUIRES(mutex_);
+  Status overwrite_before(uint64_t number) const;
   void delete_before(uint64_t number) const;
 
   const std::string directory_;

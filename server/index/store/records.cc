@@ -69,10 +69,12 @@ void Change::mark() {
   append(RecordKind::mark, 0, {});
 }
 
-void Change::scope(uint64_t scope, std::string_view tenant, std::string_view name) {
+void Change::scope(uint64_t scope, std::string_view tenant, std::string_view name,
+                   std::string_view owner) {
   ByteWriter out;
   out.text(tenant);
   out.text(name);
+  if (!owner.empty()) out.text(owner);
   append(RecordKind::scope, scope, std::move(out));
 }
 

@@ -55,7 +55,9 @@ struct EntryFields {
 class Change {
  public:
   void mark();
-  void scope(uint64_t scope, std::string_view tenant, std::string_view name);
+  /// Creates a scope, or gives its owner to one that exists.
+  void scope(uint64_t scope, std::string_view tenant, std::string_view name,
+             std::string_view owner = {});
   void add(uint64_t scope, uint32_t dimensions, std::span<const EntryFields> entries);
   /// The uses of an entry, and its last notes. `appended` counts all its notes, with these.
   void history(uint64_t scope, uint64_t id, uint32_t uses, uint32_t appended,

@@ -9,6 +9,8 @@
 
 namespace terrace::vectors {
 namespace {
+constexpr size_t kIndexNamespaceBytesMax = 256;
+
 Status refused(std::string why) {
   return error(StatusCode::kInvalidArgument, std::move(why));
 }
@@ -56,6 +58,9 @@ StatusOr<std::vector<float>> unit_vectors(const std::string& bytes, size_t dimen
 }  // namespace
 
 Status check_scope(const proto::IndexScope& scope) {
+  TERRACE_RETURN_IF_ERROR(check_bytes("the namespace of the scope", scope.owner().size(),
+                                      kIndexNamespaceBytesMax,
+                                      "give the name that it has on the nodes"));
   return check_bytes("the name of the scope", scope.name().size(), kIndexScopeBytesMax,
                      "use a hash of it");
 }

@@ -29,6 +29,7 @@ class Scope {
   struct Books {
     std::unordered_map<uint64_t, EntryRef, IdHash> entries;
     uint64_t bytes = 0;  // that count against the quota
+    std::string owner;   // the namespace by which a purge selects the scope; empty: unknown
     /// Grows when the scope loses all entries. An index of an earlier epoch is of no use.
     uint64_t epoch = 0;
     /// While an index is built: the entries that have come since.

@@ -20,6 +20,7 @@ struct ScopeCopy {
   uint32_t dimensions;
   std::vector<EntryRef> entries;
   std::shared_ptr<VectorIndex> index;
+  std::string owner;
 };
 
 class SnapshotWriter {
@@ -40,7 +41,7 @@ class SnapshotWriter {
  private:
   Status write_scope(ScopeCopy copy) {
     const Scope& scope = *copy.scope;
-    piece_.scope(scope.log(), scope.tenant(), scope.name());
+    piece_.scope(scope.log(), scope.tenant(), scope.name(), copy.owner);
     proto::IndexReadNotesReply read;
     scope.read_notes(0, &read);
     const std::vector<std::string_view> notes(read.notes().begin(), read.notes().end());
@@ -98,7 +99,7 @@ class SnapshotWriter {
 };
 }  // namespace
 
-Status write_snapshot(StoreState* state) {
+Status write_snapshot(StoreState* state, bool overwrite) {
   Journal& journal = *state->journal;
   journal.sync();  // leaves little for the sync under the lock
   uint64_t number = 0;
@@ -107,14 +108,15 @@ Status write_snapshot(StoreState* state) {
     const MutexLock lock(&state->mutex);
     TERRACE_ASSIGN_OR_RETURN(number, journal.start_log());
     for (const auto& [log, scope] : state->catalog.scopes()) {
-      copies.push_back({scope, scope->dimensions(), scope->all_entries(), scope->index()});
+      copies.push_back(
+          {scope, scope->dimensions(), scope->all_entries(), scope->index(), scope->books.owner});
     }
   }
   const std::string path = journal.draft_path();
   const Fd fd(::open(path.c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640));
   if (!fd) return errno_status(errno, "create " + path);
   Status written = SnapshotWriter(state, fd.get()).write(std::move(copies));
-  if (written.ok()) written = journal.adopt_snapshot(number);
+  if (written.ok()) written = journal.adopt_snapshot(number, overwrite);
   if (!written.ok()) ::unlink(path.c_str());
   return written;
 }

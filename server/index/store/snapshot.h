@@ -6,5 +6,6 @@
 namespace terrace::vectors {
 
 /// Blocking; one at a time. Needs a journal. kCancelled if the store stops meanwhile.
-Status write_snapshot(StoreState* state);
+/// `overwrite`: as in Journal::adopt_snapshot().
+Status write_snapshot(StoreState* state, bool overwrite = false);
 }  // namespace terrace::vectors

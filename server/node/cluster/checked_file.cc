@@ -12,15 +12,16 @@ constexpr uint32_t kCheckedFileVersion = 1;
 constexpr size_t kCheckedFileBytesMax = 64 * kMiB;
 }  // namespace
 
-void save_checked_file(const std::string& directory, const std::string& name,
-                       std::string_view content) {
-  if (directory.empty()) return;
+Status save_checked_file(const std::string& directory, const std::string& name,
+                         std::string_view content) {
+  if (directory.empty()) return ok_status();
   ByteWriter out;
   out.u32(kCheckedFileVersion);
   out.u32(crc32c(content, crc32c(name)));
   out.raw(content);
-  const Status saved = write_durably(directory, name, out.take());
+  Status saved = write_durably(directory, name, out.take());
   if (!saved.ok()) log_warning("event=file_not_saved file={} error=\"{}\"", name, saved);
+  return saved;
 }
 
 std::optional<std::string> load_checked_file(const std::string& directory,

@@ -1,15 +1,17 @@
-// Files of the data directory that only save time after a restart, so that a node does without a
+// Files of the data directory whose contents a node can learn again, so that it does without a
 // damaged one. docs/formats.md has the format. Blocking; any thread.
 #pragma once
 #include <optional>
 #include <string>
 #include <string_view>
 
+#include "base/status.h"
+
 namespace terrace {
 
-/// Logs a failure. Does nothing if `directory` is empty.
-void save_checked_file(const std::string& directory, const std::string& name,
-                       std::string_view content);
+/// Also logs a failure. Does nothing if `directory` is empty.
+Status save_checked_file(const std::string& directory, const std::string& name,
+                         std::string_view content);
 /// nullopt: there is no such directory or file, or the file cannot be used, which is logged.
 std::optional<std::string> load_checked_file(const std::string& directory, const std::string& name);
 }  // namespace terrace

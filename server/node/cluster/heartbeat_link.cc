@@ -12,6 +12,7 @@
 #include "proto/cluster_messages.h"
 #include "proto/controller.pb.h"
 #include "server/node/cluster/checked_file.h"
+#include "server/node/cluster/node_purges.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/learning/remote_controller.h"
@@ -21,10 +22,12 @@ namespace {
 constexpr char kClusterFile[] = "CLUSTER";
 }  // namespace
 
-HeartbeatLink::HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor)
+HeartbeatLink::HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor,
+                             NodePurges* purges)
     : config_(config),
       loop_(loop),
       advisor_(advisor),
+      purges_(purges),
       controller_(std::make_unique<RemoteController>(config, joined_controllers(config))) {
   const auto saved = load_checked_file(config.store.data_directory, kClusterFile);
   if (!saved) return;
@@ -69,6 +72,7 @@ void HeartbeatLink::beat() {
   loop_->arm(&timer_, loop_->now() + milliseconds(900 + random_.below(200)));
   const std::shared_ptr<const ClusterView> newest = view();
   advisor_->follow(newest);
+  advisor_->note_evictions();
   // A controller that has lost its data learns from this that the node is draining.
   const ClusterMember* const shown = newest == nullptr ? nullptr : newest->find(member_.name);
   const bool draining = shown != nullptr && shown->state == NodeState::draining;
@@ -84,6 +88,7 @@ void HeartbeatLink::beat() {
   heartbeat->set_capacity_bytes(use.capacity);
   heartbeat->set_boot_id(boot_id_);
   heartbeat->set_version(kVersion);
+  heartbeat->set_purges(purges_->carried_out());
   for (const uint64_t bytes : advisor_->bytes_by_rate()) heartbeat->add_bytes_by_rate(bytes);
   {
     const MutexLock lock(&mutex_);
@@ -112,6 +117,7 @@ Status HeartbeatLink::send(proto::HeartbeatRequest* heartbeat) {
   heartbeat->set_cluster_epoch(metrics_.epoch.get());
   proto::HeartbeatReply reply;
   TERRACE_RETURN_IF_ERROR(controller_->heartbeat(*heartbeat, &reply));
+  purges_->note_heartbeat(reply.purges_differ());
   if (reply.view().empty()) return ok_status();
   TERRACE_RETURN_IF_ERROR(adopt(reply.view()));
   if (metrics_.epoch.get() > heartbeat->cluster_epoch()) unsaved_view_ = reply.view();
@@ -151,7 +157,7 @@ void HeartbeatLink::save_view() {
   out.raw(std::exchange(unsaved_view_, {}));
   saving_ = std::async(std::launch::async, [this, content = out.take()] {
     name_this_thread("save-view");
-    save_checked_file(config_.store.data_directory, kClusterFile, content);
+    (void)save_checked_file(config_.store.data_directory, kClusterFile, content);
   });
 }
 }  // namespace terrace

@@ -18,6 +18,7 @@
 
 namespace terrace {
 
+class NodePurges;
 class PromptAdvisor;
 class RemoteController;
 namespace proto {
@@ -35,7 +36,7 @@ class HeartbeatLink {
  public:
   /// Reads the view of the previous run. All arguments outlive the link. Loop thread only, like all
   /// functions that do not say otherwise.
-  HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor);
+  HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor, NodePurges* purges);
   ~HeartbeatLink();
   /// Sends heartbeats from the next turn of the loop on.
   /// `has_index`: the index service answers on the control port.
@@ -58,6 +59,7 @@ class HeartbeatLink {
   const NodeConfig& config_;
   Loop* const loop_;
   PromptAdvisor* const advisor_;
+  NodePurges* const purges_;
   const std::unique_ptr<RemoteController> controller_;
   HeartbeatMetrics metrics_;
 

@@ -11,6 +11,7 @@ namespace terrace {
 namespace {
 constexpr char kHintsFile[] = "HINTS";
 constexpr size_t kPromptIndexEntries = size_t{1} << 18;  // at most 48 MiB
+constexpr Nanos kPriceLifetime = milliseconds(100);
 }  // namespace
 
 PromptAdvisor::PromptAdvisor(const ChunkStore* store, const Loop* loop, std::string data_directory)
@@ -31,7 +32,7 @@ void PromptAdvisor::save_hints() const {
     out.u64(block);
     out.u64(static_cast<uint64_t>(holder));
   });
-  if (out.size() > 0) save_checked_file(data_directory_, kHintsFile, out.take());
+  if (out.size() > 0) (void)save_checked_file(data_directory_, kHintsFile, out.take());
 }
 
 Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
@@ -57,7 +58,31 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
   const ChunkStore::TierUse use = own_use();
   const auto capacity = static_cast<double>(std::max<uint64_t>(use.capacity, 1));
   facts->set_fill(static_cast<float>(std::min(1.0, static_cast<double>(use.used) / capacity)));
+  add_pressure(ns, facts);
   return ok_status();
+}
+
+void PromptAdvisor::note_evictions() {
+  const uint64_t all = store_->metrics().evicted_from_node_bytes.get();
+  const auto fresh = static_cast<double>(all - std::exchange(evicted_bytes_, all));
+  if (fresh == 0) return;
+  pressure_.evicted(fresh / static_cast<double>(std::max<uint64_t>(own_use().capacity, 1)),
+                    loop_->now());
+}
+
+void PromptAdvisor::add_pressure(NamespaceId ns, proto::PromptFacts* facts) {
+  note_evictions();
+  const Nanos now = loop_->now();
+  const Pressure pressure = pressure_.at(facts->fill(), now);
+  proto::PromptFacts::Pressure* const out = facts->mutable_pressure();
+  out->set_has_room(pressure.has_room);
+  out->set_turnover(static_cast<float>(pressure.turnover));
+  if (pressure.has_room || store_->evicts_in_lru_order()) return;
+  if (std::exchange(priced_ns_, ns) != ns || now >= priced_until_) {
+    price_ = store_->price(ns);
+    priced_until_ = now + kPriceLifetime;
+  }
+  if (price_ > 0) out->set_price(price_);
 }
 
 void PromptAdvisor::add_heat(NamespaceId ns, std::span<const uint64_t> names,

@@ -1,5 +1,5 @@
-// What a node tells the clients that search several nodes for a prompt: forks, hints, heat and its
-// fill. Loop thread only.
+// What a node tells the clients that search several nodes for a prompt: forks, hints, heat, its
+// fill and its pressure. Loop thread only.
 #pragma once
 #include <memory>
 #include <span>
@@ -7,6 +7,7 @@
 #include <unordered_map>
 #include <vector>
 
+#include "cluster/pressure.h"
 #include "cluster/prompt_heat.h"
 #include "cluster/prompt_index.h"
 #include "proto/data.pb.h"
@@ -32,6 +33,9 @@ class PromptAdvisor {
   /// The view says how many copies a prefix is worth.
   void follow(std::shared_ptr<const ClusterView> view) { view_ = std::move(view); }
 
+  /// Gives the meter the evictions since the last call. Call it about once a second.
+  void note_evictions();
+
   /// DRAM and NVMe together. HBM has only second copies.
   ChunkStore::TierUse own_use() const;
   std::vector<uint64_t> bytes_by_rate() const { return heat_.bytes_by_rate(loop_->now()); }
@@ -39,12 +43,19 @@ class PromptAdvisor {
  private:
   void add_heat(NamespaceId ns, std::span<const uint64_t> names, std::span<const uint64_t> held,
                 bool counts, proto::PromptFacts* facts);
+  void add_pressure(NamespaceId ns, proto::PromptFacts* facts);
 
   const ChunkStore* const store_;
   const Loop* const loop_;
   const std::string data_directory_;
   PromptIndex index_;
   PromptHeat heat_;
+  PressureMeter pressure_;
+  uint64_t evicted_bytes_ = 0;  // that the meter knows of
+  // The search for the next victim takes too long for each lookup.
+  NamespaceId priced_ns_{};
+  Nanos priced_until_{0};
+  double price_ = 0;
   std::unordered_map<NamespaceId, uint64_t> objects_per_block_;  // absent: 1
   std::shared_ptr<const ClusterView> view_;                      // null: the node has none
 };

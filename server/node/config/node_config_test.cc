@@ -118,6 +118,22 @@ TEST(NodeConfigTest, errors_name_their_option) {
 }
 
 const std::string kDigest(64, 'a');
+TEST(NodeConfigTest, a_tenant_may_have_only_a_maximum_age) {
+  const auto table = [](const char* age) {
+    return std::string("[[tenant]]\nname = 'a'\nmax_age = ") + age;
+  };
+  for (const char* age : {"'30d'", "\"720 h\"", "2592000"}) {
+    NodeConfig config, again;
+    ASSERT_TRUE(apply_text(table(age), &config).ok()) << age;
+    ASSERT_TRUE(apply_text(to_toml(config), &again).ok()) << age;
+    EXPECT_EQ(again.tenants.at(0).max_age, std::chrono::days(30));
+  }
+  for (const char* age : {"0", "-1", "'soon'", "true", "'4000d'"}) {
+    NodeConfig config;
+    EXPECT_NE(apply_text(table(age), &config).message().find("max_age"), std::string::npos) << age;
+  }
+}
+
 const std::string kToken = "[[token]]\ntenant = \"batch\"\nsha256 = \"" + kDigest + "\"\n";
 
 TEST(NodeConfigTest, tables_refuse_what_they_would_ignore) {

@@ -16,6 +16,7 @@
 #include "server/node/control/status_activity.h"
 #include "server/node/control/status_counters.h"
 #include "server/node/control/tier_service.h"
+#include "server/service/grpc_caller.h"
 #include "server/service/grpc_server.h"
 #include "server/service/server_credentials.h"
 #include "transport/rdma/rdma_transport.h"
@@ -83,14 +84,16 @@ class ControlService final : public proto::Control::Service {
                    "client speaks protocol " + std::to_string(request.protocol_version()) +
                        ", node " + std::to_string(kProtocolVersion) + ": upgrade the older one");
     }
-    std::string tenant;
-    TERRACE_RETURN_IF_ERROR(authenticate(*context_, call, request.tenant(), &tenant));
-    const std::string client = request.client().substr(0, 128);
-    std::string name = request.client_name();
-    if (name.empty()) name = host_of_peer(call.peer());
-    auto opened = on_loop(context_->loop, [router = router_, tenant, client, name] {
-      return router->open_session(tenant, client, name);
-    });
+    SessionCaller caller;
+    if (!context_->config->dev) {
+      TERRACE_ASSIGN_OR_RETURN(caller.token, token_of(*context_->credentials, call));
+    }
+    TERRACE_RETURN_IF_ERROR(authenticate(*context_, call, request.tenant(), &caller.tenant));
+    caller.client = request.client().substr(0, 128);
+    caller.host = host_of_peer(call.peer());
+    caller.name = request.client_name().empty() ? caller.host : request.client_name();
+    auto opened = on_loop(context_->loop,
+                          [router = router_, caller] { return router->open_session(caller); });
     if (!opened.ok()) return opened.status();
     TERRACE_ASSIGN_OR_RETURN(const Secret secret, *std::move(opened));
     reply->set_secret(secret.data(), secret.size());
@@ -109,6 +112,7 @@ class ControlService final : public proto::Control::Service {
     reply->set_takes_packed_fetch(true);
     reply->set_rdma_paths_max(RdmaOptions().paths_max);
     reply->set_maps_save_ring(true);
+    reply->set_takes_reports(true);
     reply->set_has_index(facts_.index != nullptr);
     reply->set_index_endpoint(named_index_endpoint(*context_->config));
     reply->set_joins(context_->cluster != nullptr);
@@ -168,7 +172,7 @@ class ControlService final : public proto::Control::Service {
       Session* session =
           router_->find_session(std::as_bytes(std::span(secret.data(), secret.size())));
       context_->store->assign_domain(ns->id, ns->domain);  // before a client can put into it
-      context_->store->name_namespace(ns->id, ns->shared_digest);
+      introduce_namespace(*ns, context_->config->tenants, context_->store);
       if (session != nullptr) session->add_namespace(ns);
       return session != nullptr;
     });

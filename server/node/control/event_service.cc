@@ -37,6 +37,7 @@ Status read_events(const NodeContext& context, const grpc::ServerContext& call,
       context.loop->now() + std::min(milliseconds(request.wait_ms()), kEventWaitMax);
   for (size_t at_least = request.wait_ms() == 0 ? 1 : kEventsPerReply;; at_least = 1) {
     if (context.draining) return error(StatusCode::kUnavailable, "it is shutting down");
+    TERRACE_RETURN_IF_ERROR(authenticate(context, call, tenant, &tenant));  // it may be revoked
     TERRACE_ASSIGN_OR_RETURN(
         const StatusOr<EventLogs::Part> part,
         on_loop(context.loop, [events = context.events, tenant, from, at_least] {

@@ -108,6 +108,7 @@ Status record_requests(const NodeContext& context, const grpc::ServerContext& ca
   LogCursor next;
   std::optional<uint64_t> left_out;  // when the call began
   while (!call.IsCancelled() && !context.draining) {
+    TERRACE_RETURN_IF_ERROR(authenticate_admin(context, call));  // the token may be revoked
     auto read = on_loop(context.loop, [node = &context, next, accesses = request.accesses()] {
       return read_logs(*node, next, accesses);
     });

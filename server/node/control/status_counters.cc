@@ -99,6 +99,9 @@ void fill_counters(const NodeContext& context, proto::NodeStatusReply* reply) {
     (*out)[name + "_gained_by_twice"] = window.gained_by_twice.get();
   }
   (*out)["protocol_errors"] = context.counters->protocol_errors.get();
+  (*out)["late_loads"] = context.counters->reported_late.get();
+  (*out)["damaged_loads"] = context.counters->reported_damaged.get();
+  (*out)["slow_links"] = context.counters->slow_links.get();
   count_transports(context, out);
   if (context.fleet == nullptr) return;
   (*out)["controller_parameters_version"] = context.fleet->version.get();

@@ -13,6 +13,7 @@
 #include "proto/message_kind.h"
 #include "proto/tiers.grpc.pb.h"
 #include "server/node/control/call_service.h"
+#include "server/node/control/purge_service.h"
 #include "server/node/control/tier_status_report.h"
 #include "server/node/requests/index_scan_queue.h"
 #include "storage/maintenance/store_admin.h"
@@ -92,6 +93,12 @@ class TierService final : public proto::TierAdmin::Service {
   grpc::Status Clear(grpc::ServerContext* call, const proto::ClearRequest* request,
                      grpc::ServerWriter<proto::ClearProgress>* writer) override {
     return to_grpc(clear(*call, *request, writer));
+  }
+  grpc::Status Purge(grpc::ServerContext* call, const proto::PurgeRequest* request,
+                     proto::PurgeReply* reply) override {
+    const Status result = answer_purge(*context_, *call, *request, reply);
+    reply->set_node_id(node_id_);
+    return to_grpc(result);
   }
   grpc::Status Verify(grpc::ServerContext* call, const proto::VerifyRequest* request,
                       grpc::ServerWriter<proto::VerifyProgress>* writer) override {
@@ -254,6 +261,8 @@ class TierService final : public proto::TierAdmin::Service {
                const std::function<Progress()>& step) const {
     Nanos reported{0};
     for (bool over = false; !over && !call.IsCancelled() && !context_->draining;) {
+      std::string tenant;  // the token may be revoked meanwhile
+      TERRACE_RETURN_IF_ERROR(authenticate(*context_, call, "", &tenant));
       TERRACE_ASSIGN_OR_RETURN(Progress now, run_scan_step(call, step));
       over = now.over();
       if (over || context_->loop->now() - reported >= kReportPeriod) {

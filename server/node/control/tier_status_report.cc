@@ -139,6 +139,8 @@ proto::TierStatusReply tier_status_reply(const NodeContext& context) {
   const AccountTable::Totals totals = context.counters->accounts.totals();
   out.set_objects_found(totals.found_objects);
   out.set_objects_missed(totals.missed_objects);
+  const bool by_lru = context.store->evicts_in_lru_order();
+  out.set_eviction_order(name_of(by_lru ? PolicyKind::lru : context.config->store.policy));
   for (Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, Tier::shared}) {
     const ChunkStore::TierUse use = context.store->tier_use(tier);
     if (use.capacity == 0) continue;

@@ -13,6 +13,9 @@ namespace terrace {
 namespace {
 constexpr Nanos kCallTimeout = seconds(40);      // longer than a controller needs to refuse
 constexpr Nanos kHeartbeatTimeout = seconds(1);  // shorter than a node may be silent
+/// A new channel outlasts the calls that time out for so long, because a slow name server or link
+/// may need longer for one connection than a call has.
+constexpr Nanos kConnectPatience = seconds(15);
 
 /// The cause and the option, in place of gRPC's words for a failed connection.
 std::string cause_of(const Status& failed, const TlsFiles& tls, const std::string& option) {
@@ -20,7 +23,7 @@ std::string cause_of(const Status& failed, const TlsFiles& tls, const std::strin
     return failed.message().find(part) != std::string::npos;
   };
   if (failed.code() == StatusCode::kUnimplemented)
-    return "it is no controller: check the option " + option;
+    return "it is no controller, or one of an older release: check the option " + option;
   if (says("Deadline Exceeded")) return "it does not answer in time";
   if (says("Connection refused")) return "nothing listens there: is the controller running?";
   if (says("DNS resolution failed")) return "its name cannot be looked up";
@@ -51,10 +54,12 @@ RemoteController::RemoteController(const NodeConfig& config, std::vector<std::st
 
 template <class Call>
 Status RemoteController::call(const std::string& endpoint, Nanos timeout, const Call& start) {
-  if (channel_ == nullptr || endpoint != current_) {
-    TERRACE_ASSIGN_OR_RETURN(channel_, open_server_channel(endpoint, tls_, &credentials_));
-    current_ = endpoint;
+  OpenChannel& open = channels_[endpoint];
+  if (open.channel == nullptr) {
+    TERRACE_ASSIGN_OR_RETURN(open.channel, open_server_channel(endpoint, tls_, &credentials_));
+    open.opened_at = clock_.now();
   }
+  current_ = endpoint;
   grpc::ClientContext context;
   limit_call(&context, timeout);
   if (!token_file_.empty()) {
@@ -62,11 +67,13 @@ Status RemoteController::call(const std::string& endpoint, Nanos timeout, const 
     context.AddMetadata("authorization", "Bearer " + token);
   }
   Status result = begin(&context)
-                      ? from_grpc(start(proto::Controller::NewStub(channel_).get(), &context))
+                      ? from_grpc(start(proto::Controller::NewStub(open.channel).get(), &context))
                       : error(StatusCode::kCancelled, "the node stops");
   (void)begin(nullptr);
   if (result.ok()) return result;
-  channel_.reset();  // the next call reads the certificates again
+  const bool may_connect = result.code() == StatusCode::kDeadlineExceeded &&
+                           clock_.now() - open.opened_at < kConnectPatience;
+  if (!may_connect) channels_.erase(endpoint);  // the next call reads the certificates again
   return error(result.code(), "controller " + endpoint + ": " + cause_of(result, tls_, option_));
 }
 
@@ -84,7 +91,10 @@ Status RemoteController::ask_leader(Method method, Nanos timeout, const Request&
     result = call(next, timeout, [&](proto::Controller::Stub* stub, grpc::ClientContext* context) {
       return (stub->*method)(context, request, reply);
     });
-    if (result.ok() && reply->leader().empty()) return result;
+    if (result.ok() && reply->leader().empty()) {
+      std::erase_if(channels_, [this](const auto& each) { return each.first != current_; });
+      return result;
+    }
     const bool answered = result.ok();
     if (answered) {
       result = error(StatusCode::kUnavailable,
@@ -96,7 +106,6 @@ Status RemoteController::ask_leader(Method method, Nanos timeout, const Request&
     next = answered && is_new_endpoint(asked, reply->leader()) ? reply->leader() : first_new(asked);
   }
   current_.clear();
-  channel_.reset();  // it leads to the follower that answered last, not to the first controller
   return result;
 }
 
@@ -108,6 +117,11 @@ Status RemoteController::exchange(const proto::ExchangeRequest& request,
 Status RemoteController::heartbeat(const proto::HeartbeatRequest& request,
                                    proto::HeartbeatReply* reply) {
   return ask_leader(&proto::Controller::Stub::Heartbeat, kHeartbeatTimeout, request, reply);
+}
+
+Status RemoteController::sync_purges(const proto::SyncPurgesRequest& request, Nanos timeout,
+                                     proto::SyncPurgesReply* reply) {
+  return ask_leader(&proto::Controller::Stub::SyncPurges, timeout, request, reply);
 }
 
 void RemoteController::stop() {

@@ -1,5 +1,6 @@
 // Calls the controllers of a fleet, of which one leads.
 #pragma once
+#include <map>
 #include <memory>
 #include <mutex>
 #include <string>
@@ -19,6 +20,8 @@ namespace terrace {
 namespace proto {
 class HeartbeatReply;
 class HeartbeatRequest;
+class SyncPurgesReply;
+class SyncPurgesRequest;
 }  // namespace proto
 
 class RemoteController final : public FleetController {
@@ -28,6 +31,9 @@ class RemoteController final : public FleetController {
   Status exchange(const proto::ExchangeRequest& request, proto::ExchangeReply* reply) override;
   /// Thread and errors as exchange(). It waits for each controller at most 1 s.
   Status heartbeat(const proto::HeartbeatRequest& request, proto::HeartbeatReply* reply);
+  /// The same, with a wait of `timeout`.
+  Status sync_purges(const proto::SyncPurgesRequest& request, Nanos timeout,
+                     proto::SyncPurgesReply* reply);
   void stop() override;
 
  private:
@@ -46,7 +52,12 @@ class RemoteController final : public FleetController {
   const TlsFiles tls_;
   LastGood<TlsCredentials::Shared> credentials_;
   std::string current_;  // that answered last
-  std::shared_ptr<grpc::Channel> channel_;
+  struct OpenChannel {
+    std::shared_ptr<grpc::Channel> channel;
+    Nanos opened_at{0};
+  };
+  const SystemClock clock_;
+  std::map<std::string, OpenChannel> channels_;  // by endpoint
   std::mutex mutex_;
   grpc::ClientContext* running_ = nullptr;  // guarded by mutex_
   bool stopping_ = false;                   // guarded by mutex_

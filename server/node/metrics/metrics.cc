@@ -81,6 +81,16 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
   }
   out->counter("terrace_server_protocol_errors_total",
                "Connections closed because of a malformed request.", c.protocol_errors);
+  out->counter("terrace_server_sessions_revoked_total",
+               "Sessions that were closed because their token was removed.", c.sessions_revoked);
+  out->counter("terrace_server_late_loads_total",
+               "Loads from this node that clients have given up.", c.reported_late);
+  out->counter("terrace_server_damaged_loads_total",
+               "Objects from this node that failed their checksums in a client.",
+               c.reported_damaged);
+  out->gauge("terrace_server_slow_links",
+             "Pairs of a tenant and a host whose clients avoid this node because of late loads.",
+             c.slow_links);
 }
 
 using CounterList = std::vector<std::tuple<const char*, const char*, const Counter*>>;

@@ -45,8 +45,8 @@ void add_slabs(const StoreMetrics& m, MetricSink* out) {
   out->gauge("terrace_storage_slabs", "Slabs of the DRAM tier: owned by a tenant, or unowned.",
              m.slabs_owned, {{"state", "owned"}});
   out->gauge("terrace_storage_slab_domains", "Tenants with slabs.", m.slab_domains);
-  out->counter("terrace_storage_slabs_replaced_total", "Slabs moved to another tenant.",
-               m.slabs_replaced);
+  out->counter("terrace_storage_slabs_replaced_total",
+               "Slabs moved to another tenant, or renewed after a revocation.", m.slabs_replaced);
   out->counter("terrace_storage_slab_moves_given_up_total",
                "Slabs not moved: objects in use for 10 s.", m.slab_moves_given_up);
   out->counter("terrace_storage_slab_replace_failures_total",

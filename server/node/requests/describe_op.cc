@@ -66,6 +66,7 @@ StatusCode DescribeOp::describe(const Item& item, proto::DescribeReply::Object* 
   if (found->parent) object.set_parent(pack_keys({&*found->parent, 1}));
   object.set_durability(static_cast<uint32_t>(found->durability));
   object.set_value(found->value);
+  object.set_purge_stamp(found->purge_stamp);
   const size_t bytes = object.ByteSizeLong();
   if (reply_bytes_ + bytes > kDescriptionsBytesMax) return StatusCode::kResourceExhausted;
   reply_bytes_ += bytes;

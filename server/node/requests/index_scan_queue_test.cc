@@ -33,7 +33,7 @@ class ScanQueueTest : public testing::DramStoreTest {
     ns_ = *opened;
   }
   std::unique_ptr<Session> session() {
-    auto made = std::make_unique<Session>(&context_, "tenant", "client", Secret());
+    auto made = std::make_unique<Session>(&context_, SessionCaller{"tenant"}, Secret());
     made->add_namespace(ns_);
     return made;
   }

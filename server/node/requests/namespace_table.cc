@@ -3,7 +3,10 @@
 #include <algorithm>
 
 #include "base/limits.h"
+#include "server/service/tenant_config.h"
+#include "storage/chunk_store.h"
 #include "storage/index/namespace_file.h"
+#include "storage/maintenance/purger.h"
 
 namespace terrace {
 namespace {
@@ -190,5 +193,20 @@ std::vector<std::shared_ptr<const Namespace>> NamespaceTable::all() const {
   for (const auto& [id, ns] : by_id_) out.push_back(ns);
   std::sort(out.begin(), out.end(), [](const auto& a, const auto& b) { return a->id < b->id; });
   return out;
+}
+
+void introduce_namespace(const Namespace& ns, const std::vector<TenantConfig>& tenants,
+                         ChunkStore* store) {
+  NamespaceOwner owner{ns.tenant, ns.name};
+  // As info_of_runs() of the client names them.
+  const size_t suffix = ns.name.rfind("-runs-");
+  if (suffix != std::string::npos && ns.fingerprint.engine_layout.starts_with("runs of ")) {
+    owner.blocks_name = ns.name.substr(0, suffix);
+  }
+  for (const TenantConfig& tenant : tenants) {
+    if (tenant.name == ns.tenant) owner.max_age = tenant.max_age;
+  }
+  store->purger().guard().set_owner(ns.id, owner);
+  store->name_namespace(ns.id, ns.shared_digest);
 }
 }  // namespace terrace

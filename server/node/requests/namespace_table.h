@@ -18,6 +18,9 @@
 
 namespace terrace {
 
+class ChunkStore;
+struct TenantConfig;
+
 /// Immutable.
 struct Namespace {
   NamespaceId id{};
@@ -34,6 +37,10 @@ struct Namespace {
   /// kInvalidArgument: the message names what the namespace stores and what was offered.
   Status check_sections(const std::vector<SectionSpec>& offered) const;
 };
+
+/// Makes the namespace known to the store, before a client can use it. Loop thread.
+void introduce_namespace(const Namespace& ns, const std::vector<TenantConfig>& tenants,
+                         ChunkStore* store);
 
 class NamespaceTable {
  public:

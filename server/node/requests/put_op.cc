@@ -5,6 +5,7 @@
 #include "base/limits.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
+#include "server/node/cluster/node_purges.h"
 #include "server/node/learning/prompt_observer.h"
 #include "transport/shm/shm_transport.h"
 
@@ -68,6 +69,13 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
   TERRACE_ASSIGN_OR_RETURN(const auto parent, view_keys(request.parent(), 1));
   if (!parent.empty()) op->spec_.parent = parent[0];
   op->spec_.copy = request.copy();
+  if (request.has_purge_stamp()) {
+    if (!context->purges->informed()) {
+      return error(StatusCode::kAborted,
+                   "put: the node takes no copies until its controller answers");
+    }
+    op->spec_.purge_stamp = request.purge_stamp();
+  }
   WorthHint* const worth = &op->spec_.worth;
   worth->recompute_us = request.recompute_us();
   if (request.has_importance()) worth->importance = request.importance();

@@ -6,6 +6,7 @@
 #include "proto/data.pb.h"
 #include "proto/field_count.h"
 #include "proto/outcome.h"
+#include "server/node/cluster/load_reports.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/learning/prompt_used.h"
@@ -24,6 +25,7 @@ namespace terrace {
 namespace {
 
 constexpr Nanos kConnectTimeout = seconds(30);
+constexpr Nanos kTokenCheckPeriod = milliseconds(500);
 
 template <class T>
 Status parse(const Message& message, T* into) {
@@ -82,6 +84,25 @@ Status take_hints(NodeContext* context, const Session* session, const Message& m
   return ok_status();
 }
 
+Status take_load_report(NodeContext* context, const Session* session, const Message& message) {
+  proto::LoadReport report;
+  TERRACE_RETURN_IF_ERROR(parse(message, &report));
+  TERRACE_ASSIGN_OR_RETURN(const auto damaged, view_keys(report.damaged(), kKeysPerRequestMax));
+  if (report.late_ms() > 0) context->reports->late(session->link(), milliseconds(report.late_ms()));
+  if (report.recovered()) context->reports->recovered(session->link());
+  const Namespace* ns = session->find_namespace(report.namespace_id());
+  if (ns == nullptr || damaged.empty()) return ok_status();
+  context->reports->damaged(session->link(), damaged.size());
+  // The fault may be the client's or the network's, so the node checks before it drops.
+  for (const ChunkKey& key : damaged) context->store->verify_soon(ns->id, key);
+  return ok_status();
+}
+
+bool may_have_mappings(const Session& session) {
+  return session.was_connected() && kind_of(session.peer()) == TransportKind::shm &&
+         session.domain() != kNoDomain;
+}
+
 std::string text_of_bytes(std::span<const std::byte> bytes) {
   return {reinterpret_cast<const char*>(bytes.data()), bytes.size()};
 }
@@ -94,15 +115,20 @@ struct Router::Entry {
   Timer timer;  // until the client connects
 };
 
-Router::Router(NodeContext* context) : context_(context) {}
+Router::Router(NodeContext* context) : context_(context) {
+  if (!context->config->dev) end_revoked_sessions();
+}
 
 Router::~Router() {
+  context_->loop->disarm(&token_timer_);
   TERRACE_CHECK(sessions_.empty());
 }
 
-StatusOr<Secret> Router::open_session(const std::string& tenant, const std::string& client,
-                                      const std::string& name) {
+StatusOr<Secret> Router::open_session(const SessionCaller& caller) {
   if (closed_ != nullptr) return error(StatusCode::kUnavailable, "node is shutting down");
+  if (!context_->config->dev) end_revoked_sessions();
+  if (revocations_.revoked(caller.token))
+    return error(StatusCode::kUnauthenticated, "unknown token");
   if (sessions_.size() >= context_->config->sessions_max) {
     context_->counters->sessions_refused.add();
     return error(StatusCode::kResourceExhausted,
@@ -112,13 +138,35 @@ StatusOr<Secret> Router::open_session(const std::string& tenant, const std::stri
   Secret secret;
   secure_random(secret);
   const Key key = text_of_bytes(secret);
-  auto entry =
-      std::make_unique<Entry>(std::make_unique<Session>(context_, tenant, client, secret, name),
-                              [this, key] { remove(key); });
+  auto entry = std::make_unique<Entry>(std::make_unique<Session>(context_, caller, secret),
+                                       [this, key] { remove(key); });
   context_->loop->arm(&entry->timer, context_->loop->now() + kConnectTimeout);
   sessions_.emplace(key, std::move(entry));
   context_->counters->sessions_opened.add();
   return secret;
+}
+
+void Router::end_revoked_sessions() {
+  context_->loop->arm(&token_timer_, context_->loop->now() + kTokenCheckPeriod);
+  if (!revocations_.follow(context_->credentials->tokens())) return;
+  std::vector<Key> revoked;
+  for (const auto& [key, entry] : sessions_) {
+    if (revocations_.revoked(entry->session->token())) revoked.push_back(key);
+  }
+  for (const Key& key : revoked) {
+    const Session& session = *sessions_.at(key)->session;
+    context_->counters->sessions_revoked.add();
+    log_info("event=session_revoked client=\"{}\" tenant=\"{}\"", session.client(),
+             session.tenant());
+    if (may_have_mappings(session)) revocations_.note_mapping(session.token(), session.domain());
+    if (!session.was_connected()) {
+      remove(key);
+    } else if (session.connected()) {
+      context_->transport->close_peer(session.peer(),
+                                      error(StatusCode::kUnauthenticated, "the token was removed"));
+    }
+  }
+  for (const DomainId domain : revocations_.take_exposed()) context_->store->renew_slabs(domain);
 }
 
 Session* Router::find_session(std::span<const std::byte> secret) {
@@ -154,6 +202,10 @@ void Router::remove(const Key& key) {
   // This may run inside the entry's own timer, so the entry is destroyed on a later turn.
   const std::shared_ptr<Entry> gone = std::move(found->second);
   sessions_.erase(found);
+  const Session& session = *gone->session;
+  if (may_have_mappings(session) && !revocations_.revoked(session.token())) {
+    revocations_.note_mapping(session.token(), session.domain());
+  }
   context_->loop->disarm(&gone->timer);
   context_->loop->defer([gone] {});
   if (sessions_.empty() && closed_ != nullptr) {
@@ -237,6 +289,8 @@ Status Router::dispatch(Session* session, const Message& message) {
       return take_prompt_used(context_, session, message);
     case MessageKind::add_hints:
       return take_hints(context_, session, message);
+    case MessageKind::load_report:
+      return take_load_report(context_, session, message);
     default:
       return dispatch_quick(session, message);
   }

@@ -6,6 +6,7 @@
 #include <unordered_map>
 
 #include "base/system/log.h"
+#include "server/node/requests/revocations.h"
 #include "server/node/requests/session.h"
 #include "transport/transport.h"
 
@@ -16,10 +17,10 @@ class Router final : public TransportHandler {
   explicit Router(NodeContext* context);
   ~Router();
 
-  /// Creates a session, which ends if the client does not connect within 30 s. `client`: for logs;
-  /// `name`: for metrics. kResourceExhausted: there are sessions_max sessions.
-  StatusOr<Secret> open_session(const std::string& tenant, const std::string& client,
-                                const std::string& name);
+  /// Creates a session, which ends if the client does not connect within 30 s, and within a second
+  /// after the node has lost its token. kResourceExhausted: there are sessions_max sessions.
+  /// kUnauthenticated: the token has just been removed.
+  StatusOr<Secret> open_session(const SessionCaller& caller);
   /// Null: there is no such session.
   Session* find_session(std::span<const std::byte> secret);
   /// Null: the peer's session has ended.
@@ -49,11 +50,14 @@ class Router final : public TransportHandler {
   Status dispatch_quick(Session* session, const Message& message);
   Status dispatch_release(Session* session, const Message& message);
   void remove(const Key& key);
+  void end_revoked_sessions();
 
   NodeContext* const context_;
   std::unordered_map<Key, std::unique_ptr<Entry>> sessions_;
   std::unordered_map<uint64_t, Key> by_peer_;
   Op* closed_ = nullptr;
   FaultLog errors_log_;
+  Revocations revocations_;
+  Timer token_timer_{[this] { end_revoked_sessions(); }};
 };
 }  // namespace terrace

@@ -87,14 +87,14 @@ uint64_t NodeContext::pinned_quota() const {
   return std::max(store->tier_use(Tier::dram).capacity, store->tier_use(Tier::nvme).capacity) / 8;
 }
 
-Session::Session(NodeContext* context, std::string tenant, std::string client, const Secret& secret,
-                 const std::string& name)
+Session::Session(NodeContext* context, SessionCaller caller, const Secret& secret)
     : context_(context),
-      tenant_(std::move(tenant)),
-      client_(std::move(client)),
+      caller_(std::move(caller)),
+      link_(caller_.tenant, caller_.host),
       secret_(secret),
       leases_(context->loop, kLeasesPerSessionMax, &context->counters->leases),
-      account_(&context->counters->accounts, &context->loop->clock(), tenant_, name) {
+      account_(&context->counters->accounts, &context->loop->clock(), caller_.tenant,
+               caller_.name) {
   context_->counters->sessions.add();
 }
 

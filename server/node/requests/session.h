@@ -29,8 +29,10 @@ namespace terrace {
 class DeviceLoanTable;
 class HeartbeatLink;
 class IndexService;
+class LoadReports;
 class ServerCredentials;
 class NodeEvents;
+class NodePurges;
 class PromptAdvisor;
 class PromptObserver;
 struct ControllerLinkMetrics;
@@ -55,6 +57,8 @@ struct NodeContext {
   NodeEvents* events = nullptr;
   PromptObserver* prompts = nullptr;
   PromptAdvisor* advisor = nullptr;
+  LoadReports* reports = nullptr;
+  NodePurges* purges = nullptr;
   Pacer* pacer = nullptr;
   ScanQueue* scans = nullptr;
   ShmTransport* shm = nullptr;  // null without shared memory, like the next two
@@ -70,6 +74,16 @@ struct NodeContext {
 };
 
 using Secret = std::array<std::byte, 16>;
+
+/// Who has opened a session.
+struct SessionCaller {
+  std::string tenant;
+  std::string client{};  // for logs
+  std::string name{};    // for metrics
+  std::string host{};    // its address
+  TokenConfig token{};   // without a digest if the node needs no tokens
+};
+
 class Session;
 
 /// One request that takes more than one turn of the loop. Its session owns it, by tag. It calls
@@ -112,13 +126,14 @@ class Operation {
 
 class Session {
  public:
-  /// `client`: for logs; `name`: for metrics.
-  Session(NodeContext* context, std::string tenant, std::string client, const Secret& secret,
-          const std::string& name = {});
+  Session(NodeContext* context, SessionCaller caller, const Secret& secret);
   ~Session();
 
-  const std::string& tenant() const { return tenant_; }
-  const std::string& client() const { return client_; }
+  const std::string& tenant() const { return caller_.tenant; }
+  const std::string& client() const { return caller_.client; }
+  const TokenConfig& token() const { return caller_.token; }
+  /// As LoadReports::Link.
+  const std::pair<std::string, std::string>& link() const { return link_; }
   const Secret& secret() const { return secret_; }
   PeerId peer() const { return peer_; }
   bool connected() const { return connected_; }
@@ -163,8 +178,8 @@ class Session {
 
  private:
   NodeContext* const context_;
-  const std::string tenant_;
-  const std::string client_;
+  const SessionCaller caller_;
+  const std::pair<std::string, std::string> link_;
   const Secret secret_;
   PeerId peer_{};
   bool connected_ = false;
