@@ -88,8 +88,9 @@ class IndexClient {
   /// first. On return the entries survive a kill of a service that has a data directory. A long
   /// list goes in several requests, each with the deadline: after an error a part may be there.
   /// kResourceExhausted: the tenant's quota, or the service's memory or disk.
+  /// `ns`: the namespace of the objects. A purge of the first one that is named removes the scope.
   Status add(std::string_view scope, std::span<const VectorEntry> entries,
-             Duration deadline = kIndexWriteDeadline);
+             Duration deadline = kIndexWriteDeadline, std::string_view ns = {});
   /// At most `count` entries, nearest first. None if there is no such scope. The search is exact in
   /// small scopes, and approximate in large ones.
   StatusOr<std::vector<Neighbor>> search(std::string_view scope, std::span<const float> vector,

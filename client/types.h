@@ -198,6 +198,9 @@ struct PutItem {
   /// The block before this one in its prompt. Without a `place`, the object goes to the node on
   /// which this client has seen its parent.
   std::optional<ChunkKey> parent{};
+  /// For a copy: that of the object's description. A node refuses the copy with kAborted if a
+  /// purge that selects the object has come since.
+  std::optional<uint64_t> purge_stamp{};
 };
 
 struct PutOptions : OpOptions {
@@ -262,6 +265,7 @@ struct ObjectDescription {
   std::optional<ChunkKey> parent;
   Durability durability = Durability::memory;  // that it has now
   double value = 0;                            // by its node's policy: the lowest is evicted first
+  std::optional<uint64_t> purge_stamp{};       // nullopt: the node knows no purges
 };
 
 struct Completion {

@@ -89,6 +89,12 @@ void terrace_index_free(terrace_index* index) {
 
 int32_t terrace_index_add(terrace_index* index, const terrace_scope* scope,
                           const terrace_index_entry* entries, size_t count) {
+  return terrace_index_add_for(index, scope, nullptr, entries, count);
+}
+
+int32_t terrace_index_add_for(terrace_index* index, const terrace_scope* scope,
+                              const char* namespace_name, const terrace_index_entry* entries,
+                              size_t count) {
   std::vector<terrace::VectorEntry> all;
   all.reserve(count);
   for (const terrace_index_entry& entry : std::span(entries, count)) {
@@ -97,7 +103,8 @@ int32_t terrace_index_add(terrace_index* index, const terrace_scope* scope,
                    entry.worth});
   }
   return capi::report(index->index->add(capi::view_of(scope->name), all,
-                                        capi::deadline_of(scope, kIndexWriteDeadline)));
+                                        capi::deadline_of(scope, kIndexWriteDeadline),
+                                        capi::text(namespace_name)));
 }
 
 int32_t terrace_index_search(terrace_index* index, const terrace_scope* scope, const float* vector,

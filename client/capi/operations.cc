@@ -241,7 +241,8 @@ StatusOr<Retention> retention_of(const terrace_retention* given) {
                      from.pin != 0,
                      text(from.type),
                      from.turn,
-                     text(from.session)};
+                     text(from.session),
+                     salt_tag_of(text(from.cache_salt))};
   TERRACE_RETURN_IF_ERROR(to.validate());
   return to;
 }

@@ -65,6 +65,10 @@ TERRACE_API void terrace_index_free(terrace_index* index);
 
 TERRACE_API int32_t terrace_index_add(terrace_index* index, const terrace_scope* scope,
                                       const terrace_index_entry* entries, size_t count);
+/* The same, with the namespace of the objects. A purge of it removes the scope. */
+TERRACE_API int32_t terrace_index_add_for(terrace_index* index, const terrace_scope* scope,
+                                          const char* namespace_name,
+                                          const terrace_index_entry* entries, size_t count);
 /* Sets the neighbors of the reply. */
 TERRACE_API int32_t terrace_index_search(terrace_index* index, const terrace_scope* scope,
                                          const float* vector, size_t dimensions, uint32_t count,

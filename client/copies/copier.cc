@@ -302,6 +302,7 @@ class BufferedCopier final : public Copier {
       item.retention = description.retention;
       item.retention.pin = description.retention.pin && !job_->keeps_source;
       item.parent = description.parent;
+      item.purge_stamp = description.purge_stamp;
     }
     PutOptions wanted;
     wanted.sources_ready = batch->has_bytes;

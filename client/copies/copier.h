@@ -20,7 +20,8 @@ struct CopyResult {
   uint64_t bytes = 0;
   Status status;                        // the first failure
   std::vector<ChunkKey> failed_keys{};  // of Copier::copy()
-  NodeId failed_node = kAnyNode;        // its failure ended the job early
+  uint64_t left = 0;  // by hand_over(), because a full target holds only more valuable ones
+  NodeId failed_node = kAnyNode;  // its failure ended the job early
 };
 
 /// Thread-confined, except for cancel().

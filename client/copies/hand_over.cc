@@ -9,7 +9,9 @@
 #include "base/limits.h"
 #include "client/copies/node_calls.h"
 #include "client/copies/node_contents.h"
+#include "client/submit/client_loop.h"
 #include "cluster/candidates.h"
+#include "cluster/placement.h"
 
 namespace terrace {
 namespace {
@@ -22,12 +24,20 @@ constexpr size_t kHandOverJobKeys = 1024;
 constexpr size_t kChainsTogetherMax = 64;
 /// So many other targets are offered an object that its target refuses.
 constexpr size_t kOtherTargetsMax = 3;
+/// So many nodes with the most free space are targets, beside those that the source's id chooses.
+constexpr size_t kEmptiestTargets = 4;
+constexpr Nanos kConnectPoll = milliseconds(100);
 
 /// The objects of one namespace that wait for their copy to one target.
 struct PendingCopies {
   std::vector<uint32_t> objects;
   uint64_t bytes = 0;
 };
+
+bool is_transient(const Status& status) {
+  return status.code() == StatusCode::kUnavailable ||
+         status.code() == StatusCode::kDeadlineExceeded;
+}
 
 class HandOver {
  public:
@@ -44,7 +54,9 @@ class HandOver {
       status = send_all();
       if (failures_ == failures) break;
     }
-    for (uint32_t i = 0; i < holders_.size(); ++i) result_.failed += !is_safe(i);
+    for (uint32_t i = 0; i < holders_.size(); ++i) {
+      if (!is_safe(i)) ++(left_.contains(i) ? result_.left : result_.failed);
+    }
     if (status.ok() && result_.failed > 0) status = failure_;
     if (status.ok() && result_.failed > 0) {
       status = error(StatusCode::kUnavailable, "no other node is up to take the objects");
@@ -60,6 +72,7 @@ class HandOver {
       targets_.push_back({node.id, node.weight});
     }
     sent_.resize(targets_.size());
+    await_nodes(namespaces);
     for (const NamespaceId ns : namespaces) {
       TERRACE_RETURN_IF_ERROR(contents_.read(client_, from_, ns, [this] { return report(); }));
     }
@@ -69,6 +82,28 @@ class HandOver {
     TERRACE_ASSIGN_OR_RETURN(copier_,
                              Copier::create(Submitter::of(client_), kHandOverBufferBytes, true));
     return report();
+  }
+
+  /// An engine's client skips a node that is slow to connect, and a hand-over would drop it.
+  void await_nodes(std::span<const NamespaceId> namespaces) {
+    if (options_.patience == Nanos(0)) return;
+    const SystemClock clock;
+    const Nanos end = clock.now() + options_.patience;
+    std::vector<NodeId> nodes = {from_};
+    for (const uint32_t target : spread_targets()) nodes.push_back(targets_[target].id);
+    const ChunkKey any;
+    for (const NodeId node : nodes) {
+      for (const NamespaceId ns : namespaces) {
+        while (clock.now() < end && is_transient(calls_.lookup(node, ns, {&any, 1}).status())) {
+          pause_caller(kConnectPoll);
+        }
+      }
+    }
+  }
+
+  TargetRoom room_of(uint32_t target) const {
+    const auto found = options_.rooms.find(targets_[target].id);
+    return found == options_.rooms.end() ? TargetRoom() : found->second;
   }
 
   Status report() const {
@@ -86,7 +121,15 @@ class HandOver {
 
   /// The targets that get conversations.
   std::vector<uint32_t> spread_targets() const {
-    return targets_for(key_of_seed(static_cast<uint64_t>(from_)), kAskAllNodesMax);
+    std::vector<uint32_t> all =
+        targets_for(key_of_seed(static_cast<uint64_t>(from_)), targets_.size());
+    if (all.size() <= kAskAllNodesMax) return all;
+    std::stable_sort(all.begin() + kAskAllNodesMax, all.end(), [this](uint32_t a, uint32_t b) {
+      return room_of(a).free_bytes > room_of(b).free_bytes;
+    });
+    all.resize(std::min(all.size(), kAskAllNodesMax + kEmptiestTargets));
+    while (all.size() > kAskAllNodesMax && room_of(all.back()).free_bytes == 0) all.pop_back();
+    return all;
   }
 
   void drop_target(uint32_t target, const Status& why) {
@@ -137,22 +180,39 @@ class HandOver {
       return std::tie(a->shape, a->value) < std::tie(b->shape, b->value);
     });
     const std::vector<uint32_t> targets = spread_targets();
-    double weights = 0;
-    for (const uint32_t target : targets) weights += targets_[target].weight;
+    std::vector<DrainTarget> takers;
+    takers.reserve(targets.size());
+    for (const uint32_t target : targets) {
+      takers.push_back({targets_[target].weight, static_cast<double>(room_of(target).free_bytes)});
+    }
+    const std::vector<double> shares = drain_shares(takers, bytes);
     size_t run = 0;
-    double room = bytes * targets_[targets[0]].weight / weights;
+    double room = shares[0];
     for (size_t first = 0, end = 0; first < open.size(); first = end) {
       double together = 0;
       for (; end < open.size() && end - first < kChainsTogetherMax; ++end) {
         if (open[end]->shape != open[first]->shape) break;
         together += static_cast<double>(open[end]->bytes);
       }
-      while (room < together / 2 && run + 1 < targets.size()) {
-        room += bytes * targets_[targets[++run]].weight / weights;
-      }
+      while (room < together / 2 && run + 1 < targets.size()) room += shares[++run];
       room -= together;
       for (size_t i = first; i < end; ++i) open[i]->target = targets[run];
     }
+  }
+
+  /// Whether the object stays behind, because it would displace a more valuable one, or because
+  /// its parent stays.
+  bool leaves(uint32_t index, uint32_t target) {
+    const ListedObject& object = contents_.objects()[index];
+    const double price = room_of(target).price;
+    const bool stays =
+        !object.hashed && ((price > 0 && object.value < price) || left_.contains(object.parent));
+    if (stays) {
+      left_.insert(index);
+    } else {
+      left_.erase(index);
+    }
+    return stays;
   }
 
   /// Returns early, with OK, when a target fails.
@@ -166,10 +226,12 @@ class HandOver {
                      [](const BlockChain& a, const BlockChain& b) { return a.value > b.value; });
     std::map<std::pair<uint32_t, NamespaceId>, PendingCopies> pending;
     std::vector<std::unordered_set<uint32_t>> taken = sent_;
+    left_.clear();
     for (const BlockChain& chain : chains) {
       PendingCopies& job = pending[{chain.target, contents_.objects()[chain.ends.back()].ns}];
       for (const uint32_t end : chain.ends) {
         for (const uint32_t object : contents_.take_prefix(end, &taken[chain.target])) {
+          if (leaves(object, chain.target)) continue;
           job.objects.push_back(object);
           job.bytes += contents_.objects()[object].bytes;
           if (job.bytes < kHandOverJobBytes && job.objects.size() < kHandOverJobKeys) continue;
@@ -237,6 +299,7 @@ class HandOver {
   std::vector<Candidate> targets_;                  // one that has failed is not reachable
   std::vector<std::unordered_set<uint32_t>> sent_;  // by target: the objects that it has
   std::vector<uint32_t> holders_;                   // by object: a target that has it
+  std::unordered_set<uint32_t> left_;               // objects that are not worth their copy
   size_t failures_ = 0;                             // of targets
   Status failure_;                                  // the first one of a target or an object
   uint64_t done_bytes_ = 0;

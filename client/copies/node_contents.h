@@ -34,7 +34,7 @@ struct ListedObject {
 /// shares with other conversations.
 struct BlockChain {
   std::vector<uint32_t> ends;  // its blocks without successors; the last one is the deepest
-  uint64_t bytes = 0;
+  uint64_t bytes = 0;          // that its objects take on a node
   double value = std::numeric_limits<double>::lowest();  // the highest of its ends
   /// Equal for the ranks of a conversation: its session tag, or else its length.
   std::pair<uint64_t, uint32_t> shape{};
@@ -58,6 +58,8 @@ class NodeContents {
  private:
   /// A block with fewer successors is a turn of one conversation, not a shared prefix.
   static constexpr uint32_t kSuccessorsOfSharedMin = 3;
+  /// A node stores an object in whole pages, after a page for its header.
+  static constexpr uint64_t kPageBytes = 4096;
 
   std::vector<uint32_t> depths();
 
@@ -150,7 +152,7 @@ inline void NodeContents::link() {
     if (begins) chains_.emplace_back();
     object.needs_hint = !object.hashed && (siblings != 1 || std::has_single_bit(depth[index]));
     BlockChain& chain = chains_[chain_of[index]];
-    chain.bytes += object.bytes;
+    chain.bytes += (object.bytes + 2 * kPageBytes - 1) / kPageBytes * kPageBytes;
     if (successors[index] > 0) continue;
     chain.ends.push_back(index);
     chain.value = std::max(chain.value, object.value);

@@ -107,7 +107,7 @@ void open_when_reachable(ClientTables* tables, NodeSlot* node, const Info& info,
     }
     if (state == NodeSession::State::up) {
       const StatusOr<uint32_t> remote_id = node->control->open_namespace(
-          node->session->secret(), info->name, info->canonical, kOtherNodesTimeout);
+          node->session->secret(), info->name, info->canonical, tables->config.open_timeout);
       if (remote_id.ok() || !is_unreachable(remote_id.status().code())) {
         return tables->namespaces.set_remote_id(ns, node->index, remote_id);
       }

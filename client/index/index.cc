@@ -137,7 +137,7 @@ IndexClient::IndexClient(std::string tenant, std::unique_ptr<IndexServices> serv
 IndexClient::~IndexClient() = default;
 
 Status IndexClient::add(std::string_view scope, std::span<const VectorEntry> entries,
-                        Duration deadline) {
+                        Duration deadline, std::string_view ns) {
   for (const VectorEntry& entry : entries) {
     const Status checked = check_index_entry(entry, entries[0].vector.size());
     if (checked.ok()) continue;
@@ -145,6 +145,7 @@ Status IndexClient::add(std::string_view scope, std::span<const VectorEntry> ent
   }
   while (!entries.empty()) {
     TERRACE_ASSIGN_OR_RETURN(auto request, request_for<proto::IndexAddRequest>(tenant_, scope));
+    request.mutable_scope()->set_owner(std::string(ns));
     take_entries(&entries, &request);
     TERRACE_RETURN_IF_ERROR(
         call_home(services_.get(), &IndexStub::Add, request, deadline).status());

@@ -22,6 +22,7 @@ StatusOr<ObjectDescription> description_of(const proto::DescribeReply::Object& o
   out.durability = static_cast<Durability>(
       std::min(object.durability(), static_cast<uint32_t>(Durability::shared)));
   out.value = object.value();
+  if (object.has_purge_stamp()) out.purge_stamp = object.purge_stamp();
   return out;
 }
 

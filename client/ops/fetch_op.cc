@@ -158,8 +158,10 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
   if (outcome != StatusCode::kOk) {
     completion->status.update(error(outcome, "node: " + reply_.outcome().message()));
   }
+  std::vector<ChunkKey> damaged;
   for (size_t i = 0; i < check.items(); ++i) {
     const StatusCode code = code_of(i, why);
+    if (check.failed(i)) damaged.push_back(check.key(i));
     completion->key_codes.push_back(code);
     if (code == StatusCode::kNotFound && !on_done) operations()->counters()->misses.add();
     if (code == StatusCode::kOk || !completion->status.ok()) continue;
@@ -167,6 +169,7 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
         error(code, "key " + std::to_string(i) + " of " + std::to_string(check.items()) + " (" +
                         check.key(i).hex().substr(0, 16) + "...): " + name_of(code));
   }
+  if (!damaged.empty()) operations()->report_damage(head, damaged);
   completion->bytes = check.bytes_good();
   operations()->counters()->bytes_fetched.add(completion->bytes);
   completion->tier_bytes = check.tier_bytes();

@@ -11,6 +11,10 @@ namespace {
 // Ids of parts have this bit, which no engine's operation has.
 constexpr uint64_t kPartBit = uint64_t{1} << 63;
 constexpr size_t kUnsentMax = 256;  // messages that wait for one node's session
+// A load that has failed is late only if it had this time, and its node delivered less than this.
+// Otherwise its deadline was too short for its size.
+constexpr Nanos kLateLoadMin = milliseconds(200);
+constexpr double kSlowBytesPerS = 250e6;
 }  // namespace
 
 Operations::Operations(Parts parts)
@@ -241,6 +245,7 @@ bool Operations::waited_in_vain(const ClientOp& op, const Completion& completion
 void Operations::measure(const ClientOp& op, const Completion& completion) {
   if (!op.fetches() || op.head.priority != Priority::load) return;
   const bool given_up = waited_in_vain(op, completion);
+  judge_delivery(op, completion, given_up);
   TierBytes bytes = completion.tier_bytes;
   if (completion.bytes > 0) {
     const uint64_t all = delivered_[op.head.node].bytes - op.head.node_bytes;
@@ -250,6 +255,35 @@ void Operations::measure(const ClientOp& op, const Completion& completion) {
     }
   }
   parts_.measurements->add_load(op.head.node, bytes, given_up, completion.elapsed, loop()->now());
+}
+
+void Operations::judge_delivery(const ClientOp& op, const Completion& completion, bool given_up) {
+  if (!op.started() || closed_) return;
+  NodeSession& session = links_.session(op.head.node);
+  proto::LoadReport message;
+  if (completion.status.ok()) {
+    if (completion.bytes == 0 || !session.end_slow()) return;
+    message.set_recovered(true);
+    return report(op.head, std::move(message));
+  }
+  const bool expired = completion.status.code() == StatusCode::kDeadlineExceeded;
+  if ((!expired && !given_up) || completion.elapsed < kLateLoadMin) return;
+  const auto bytes = static_cast<double>(delivered_[op.head.node].bytes - op.head.node_bytes);
+  if (bytes >= kSlowBytesPerS * std::chrono::duration<double>(completion.elapsed).count()) return;
+  session.set_slow();
+  message.set_late_ms(static_cast<uint32_t>(completion.elapsed / milliseconds(1)));
+  report(op.head, std::move(message));
+}
+
+void Operations::report_damage(const ClientOp::Head& head, std::span<const ChunkKey> keys) {
+  proto::LoadReport message;
+  message.set_damaged(pack_keys(keys));
+  report(head, std::move(message));
+}
+
+void Operations::report(const ClientOp::Head& head, proto::LoadReport message) {
+  if (!links_.session(head.node).takes_reports()) return;
+  send_hint(head.ns, head.node, MessageKind::load_report, &message);
 }
 
 void Operations::on_peer(PeerId, std::span<const std::byte, 16>) {}  // the client does not listen

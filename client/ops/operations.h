@@ -64,6 +64,8 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
                         NodeId holder);
   void send_prompt_used(uint32_t node, std::vector<NamespaceId> namespaces,
                         proto::PromptUsed message);
+  /// Tells the node of this operation that the bytes of these objects failed their checksums.
+  void report_damage(const ClientOp::Head& head, std::span<const ChunkKey> keys);
   /// Makes the node show that it lives. If it does not, it loses its session.
   void probe(NamespaceId ns, uint32_t node);
   /// Ends all operations as kCancelled. `idle` runs once when no operation is left.
@@ -117,6 +119,8 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   void count(const Completion& completion);
   bool waited_in_vain(const ClientOp& op, const Completion& completion);
   void measure(const ClientOp& op, const Completion& completion);
+  void judge_delivery(const ClientOp& op, const Completion& completion, bool given_up);
+  void report(const ClientOp::Head& head, proto::LoadReport message);
   /// Oldest first. `node`: only operations on that node.
   std::vector<ClientOp*> all(bool started, std::optional<uint32_t> node = std::nullopt);
 

@@ -159,6 +159,11 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
   ++asked.answered;
   asked.overdue = false;
   if (reply.lease != kNoLease) asked.leases.push_back(reply.lease);
+  if (piece.part == 0) asked.answer.link = link_to(node, facts);
+  // The engine then computes the blocks, and stores them on a node that delivers.
+  if (query_.request && asked.answer.link == LinkHealth::avoided) {
+    for (KeyInfo& info : reply.keys) (info = {}).code = StatusCode::kNotFound;
+  }
   const size_t first = first_keys_[piece.part] + piece.first;
   for (size_t i = 0; i < piece.count; ++i) {
     asked.infos[first + i] = reply.keys[i];
@@ -181,6 +186,14 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
   advance();
 }
 
+/// The node knows the reports of all clients of this host, but may not have the latest of this one.
+LinkHealth ClusterSearch::link_to(uint32_t node, const proto::PromptFacts& facts) const {
+  const bool slow = context_.operations->links().session(nodes_.slots[node]).slow();
+  return static_cast<LinkHealth>(std::clamp(
+      facts.link(), static_cast<uint32_t>(slow ? LinkHealth::doubtful : LinkHealth::good),
+      static_cast<uint32_t>(LinkHealth::avoided)));
+}
+
 /// A node answers the pieces in their order.
 void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& facts,
                               Asked* asked) const {
@@ -193,6 +206,11 @@ void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& fact
     answer.load_us = std::max(answer.load_us, asked->infos[i].load_us);
   }
   answer.fill = query_.reads_fill ? facts.fill() : 0;
+  if (query_.reads_fill && facts.has_pressure()) {
+    const proto::PromptFacts::Pressure& its = facts.pressure();
+    answer.pressure = {its.has_room(), its.turnover()};
+    if (its.has_price()) answer.pressure->price = its.price();
+  }
   if (piece.first == 0) answer.copies = std::max(facts.copies(), 1u);
   if (answer.hot == piece.first) answer.hot += std::min(facts.hot(), piece.count);
   const int hints = std::min(facts.hint_positions_size(), facts.hint_holders_size());
@@ -305,7 +323,12 @@ void ClusterSearch::finish() {
   }
   choose_holders();
   explain_missing_keys();
-  for (const auto& [node, asked] : asked_) nodes_.candidates[node].reachable = asked.failure.ok();
+  std::vector<uint32_t> slow;
+  for (const auto& [node, asked] : asked_) {
+    nodes_.candidates[node].reachable = asked.failure.ok();
+    if (asked.answer.link >= LinkHealth::slow) slow.push_back(node);
+  }
+  nodes_.spare_from_puts(slow);
   context_.operations->loop()->defer(
       [self = shared_from_this()] { std::exchange(self->done_, nullptr)(self.get()); });
 }

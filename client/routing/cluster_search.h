@@ -96,6 +96,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   void ask(uint32_t node, size_t pieces);
   void send_more(uint32_t node);
   void take(uint32_t node, const Piece& piece, Completion reply, const proto::PromptFacts& facts);
+  LinkHealth link_to(uint32_t node, const proto::PromptFacts& facts) const;
   void add_facts(const Piece& piece, const proto::PromptFacts& facts, Asked* asked) const;
   void advance();
   bool ask_for_other_parts();

@@ -5,6 +5,7 @@
 
 #include "client/routing/cluster_search.h"
 #include "client/routing/routed_transfer.h"
+#include "cluster/placement.h"
 
 namespace terrace {
 namespace {
@@ -92,6 +93,25 @@ class RoutedRead final : public RoutedTransfer {
     context().places->set_holders(keys_of(join_.items(part)), slots);
   }
 
+  /// The engine stores the rest of a late load on another node. That one needs the blocks that have
+  /// arrived too, or they would be missing when the client avoids the slow node.
+  void copy_from_slow_node(uint32_t part, const Completion& result) {
+    const uint32_t slot = parts_[part].slot;
+    if (result.status.ok() || !context().copy || !operations().links().session(slot).slow()) return;
+    const NodeList nodes = context().nodes->list();
+    const auto from = nodes.index_of_slot(slot);
+    if (!from || nodes.candidates[*from].takes_puts || work_.block_tokens == 0) return;
+    const NodeId slow = nodes.candidates[*from].id;
+    const auto to = choose_new_home(nodes.candidates, key_of_seed(static_cast<uint64_t>(slow)));
+    if (!to) return;
+    CopyJob job{head().ns, {}, slow, nodes.candidates[*to].id, false};
+    for (size_t k = 0; k < result.key_codes.size(); ++k) {
+      if (result.key_codes[k] == StatusCode::kOk)
+        job.keys.push_back(work_.keys[join_.items(part)[k]]);
+    }
+    if (!job.keys.empty()) context().copy(std::move(job));
+  }
+
   void part_ended(uint32_t part, Completion result) override {
     std::vector<uint32_t> failed;
     bool node_failed = false;
@@ -102,6 +122,7 @@ class RoutedRead final : public RoutedTransfer {
       if (its_fault || is_miss(code)) failed.push_back(join_.items(part)[k]);
     }
     remember_holder(part, result);
+    copy_from_slow_node(part, result);
     if (failed.empty() || !may_read_again(part)) return settle(part, std::move(result));
     if (node_failed) failed_slots_.push_back(parts_[part].slot);
     join_.set_layers(part, 0);

@@ -32,6 +32,7 @@ struct SessionOffer {
   NodeInfo node;
   bool takes_prompts = false;  // it knows the messages of version 0.2
   bool takes_prefetch = false;
+  bool takes_reports = false;
   bool takes_packed_fetch = false;
   bool maps_save_ring = false;
   uint32_t rdma_paths_max = 4;

@@ -1,6 +1,7 @@
 #include "client/session/grpc_channel.h"
 
 #include "base/host_port.h"
+#include "base/system/hosts_file.h"
 #include "client/session/fork_check.h"
 
 namespace terrace {
@@ -52,13 +53,15 @@ StatusOr<std::shared_ptr<grpc::Channel>> open_channel(const std::string& endpoin
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIME_MS, kKeepaliveMs);
   arguments.SetInt(GRPC_ARG_KEEPALIVE_TIMEOUT_MS, kKeepaliveTimeoutMs);
   arguments.SetInt(GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);  // no limit
+  const std::string listed = listed_grpc_target(parts.host, parts.port);
   std::shared_ptr<grpc::ChannelCredentials> credentials = grpc::InsecureChannelCredentials();
   if (tls.credentials != nullptr) {
     const TlsFiles& pem = tls.credentials->pem();
     credentials = grpc::SslCredentials({pem.ca, pem.key, pem.certificate});
-    if (tls.name != parts.host) arguments.SetSslTargetNameOverride(tls.name);
+    if (tls.name != parts.host || !listed.empty()) arguments.SetSslTargetNameOverride(tls.name);
   }
-  return grpc::CreateCustomChannel(join_host_port(parts.host, parts.port), credentials, arguments);
+  return grpc::CreateCustomChannel(listed.empty() ? join_host_port(parts.host, parts.port) : listed,
+                                   credentials, arguments);
 }
 
 Status status_of_call(const grpc::Status& status, const std::string& node,

@@ -81,6 +81,7 @@ class GrpcControl final : public ControlChannel {
     if (reply.index_endpoint().empty() && reply.has_index()) offer.node.index_endpoint = endpoint_;
     offer.takes_prompts = reply.takes_prompts();
     offer.takes_prefetch = reply.takes_prefetch();
+    offer.takes_reports = reply.takes_reports();
     offer.takes_packed_fetch = reply.takes_packed_fetch();
     offer.maps_save_ring = reply.maps_save_ring();
     if (reply.rdma_paths_max() > 0) offer.rdma_paths_max = reply.rdma_paths_max();

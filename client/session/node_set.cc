@@ -23,6 +23,15 @@ uint32_t NodeList::owner_of(const ChunkKey& key) const {
   return rank_nodes(candidates, key, 1, [](const Candidate&) { return true; })[0];
 }
 
+void NodeList::spare_from_puts(std::span<const uint32_t> slow) {
+  if (slow.empty()) return;
+  std::vector<Candidate> spared = candidates;
+  for (const uint32_t node : slow) spared[node].takes_puts = false;
+  const auto takes_puts = [](const Candidate& node) { return node.reachable && node.takes_puts; };
+  if (std::ranges::none_of(spared, takes_puts)) return;
+  for (const uint32_t node : slow) candidates[node].takes_puts = false;
+}
+
 NodeSet::NodeSet(const ClientConfig& config, std::vector<std::unique_ptr<ControlChannel>> controls)
     : config_(config), host_(host_identity(false)), single_(config.endpoints.size() == 1) {
   TERRACE_CHECK(controls.size() == config.endpoints.size());
@@ -277,8 +286,10 @@ NodeList NodeSet::list() const {
   const bool on_demand = members->size() > kSessionsKept;
   NodeList list;
   std::set<uint64_t> near;
+  std::vector<uint32_t> slow;
   for (const Member& member : *members) {
     const NodeSession& session = *member.slot->session;
+    if (session.slow()) slow.push_back(static_cast<uint32_t>(list.slots.size()));
     const NodeSession::State state = session.state();
     const bool connects =
         state == NodeSession::State::idle ||
@@ -297,6 +308,7 @@ NodeList NodeSet::list() const {
     node.near = near.contains(node.domain);
     node.takes_puts |= none;  // a suspect or draining node is better than none
   }
+  list.spare_from_puts(slow);
   return list;
 }
 

@@ -10,6 +10,7 @@
 #include <map>
 #include <memory>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -37,6 +38,8 @@ struct NodeList {
   std::optional<uint32_t> index_of_slot(uint32_t slot) const;
   /// The node on which an object that belongs to no prompt is expected.
   uint32_t owner_of(const ChunkKey& key) const;
+  /// These candidates take no puts, unless no other one does.
+  void spare_from_puts(std::span<const uint32_t> slow);
 };
 
 class NodeSet final : public NodeSession::Listener {

@@ -35,6 +35,7 @@ NodeSession::~NodeSession() {
   parts_.loop->disarm(&retry_);
   parts_.loop->disarm(&skip_timer_);
   parts_.loop->disarm(&answer_timer_);
+  parts_.loop->disarm(&slow_timer_);
 }
 
 void NodeSession::connect(bool opening) {
@@ -88,12 +89,17 @@ NodeInfo NodeSession::info() const {
   return info;
 }
 
+/// The first attempt has all the time of open(). A later one must not keep the worker busy for
+/// long. But every second one of those that time out gets more, or a slow link would never connect.
+Nanos NodeSession::attempt_timeout() const {
+  const Nanos longest = config_.open_timeout;
+  return first_ || (timeouts_ > 0 && timeouts_ % 2 == 0) ? longest
+                                                         : std::min(longest, kProbeTimeout);
+}
+
 void NodeSession::begin_attempt() {
   if (state() == State::idle) return become_inactive();
-  // The first attempt has all the time of open(). A later one must not keep the worker busy for
-  // long.
-  Nanos timeout = config_.open_timeout;
-  if (!first_) timeout = std::min(timeout, kProbeTimeout);
+  const Nanos timeout = attempt_timeout();
   const Status posted = parts_.worker->post([this, timeout] { negotiate(timeout); });
   if (!posted.ok()) failed(posted);
 }
@@ -127,9 +133,7 @@ void NodeSession::session_opened(StatusOr<SessionOffer> offer) {
   if (state() == State::closed) return;
   if (!offer.ok()) return failed(offer.status());
   offer_ = *std::move(offer);
-  Nanos timeout = config_.open_timeout;
-  if (!first_) timeout = std::min(timeout, kProbeTimeout);
-  connect_by_ = parts_.loop->now() + timeout;
+  connect_by_ = parts_.loop->now() + attempt_timeout();
   address_ = 0;
   if (config_.data_path == DataPath::rdma) return exchange_queue_pairs();
   const Status shm = config_.data_path == DataPath::tcp
@@ -243,6 +247,8 @@ void NodeSession::connected(Status result) {
   }
   takes_prompts_ = offer_.takes_prompts;
   takes_prefetch_ = offer_.takes_prefetch;
+  takes_reports_ = offer_.takes_reports;
+  timeouts_ = 0;
   takes_packed_fetch_ = offer_.takes_packed_fetch;
   maps_save_ring_ = offer_.maps_save_ring;
   joins_ = offer_.joins;
@@ -262,6 +268,7 @@ void NodeSession::connected(Status result) {
 void NodeSession::failed(const Status& why) {
   if (state() == State::closed) return;
   ++failures_;
+  timeouts_ = why.code() == StatusCode::kDeadlineExceeded ? timeouts_ + 1 : 0;
   if (first_) {
     first_ = false;
     parts_.listener->first_attempt(parts_.node, why);
@@ -291,6 +298,17 @@ void NodeSession::record_message() {
   silent_expiries_ = 0;
   late_.store(false, std::memory_order_relaxed);
   if (answer_timer_.armed()) parts_.loop->disarm(&answer_timer_);
+}
+
+void NodeSession::set_slow() {
+  was_slow_ = true;
+  slow_.store(true, std::memory_order_relaxed);
+  parts_.loop->arm(&slow_timer_, parts_.loop->now() + kSlowTime);
+}
+
+bool NodeSession::end_slow() {
+  slow_.store(false, std::memory_order_relaxed);
+  return std::exchange(was_slow_, false);
 }
 
 void NodeSession::expect_answer() {

@@ -37,6 +37,9 @@ class NodeSession {
   static constexpr Nanos kOtherNodesTimeout = seconds(1);
   /// A node that sends nothing for so long after expect_answer() is skipped.
   static constexpr Nanos kAnswerTimeout = seconds(1);
+  /// After a late load the node gets no puts for so long, in which the engine computes the blocks
+  /// and stores them again.
+  static constexpr Nanos kSlowTime = seconds(10);
 
   class Listener {
    public:
@@ -88,6 +91,10 @@ class NodeSession {
   bool awaits_answer() const { return answer_timer_.armed(); }
   /// Lookups go on without the node until it sends a message.
   void set_late() { late_.store(up(), std::memory_order_relaxed); }
+  /// A load was late, because the node delivered too little.
+  void set_slow();
+  /// A load was in time. Returns true if it is the first one since set_slow().
+  bool end_slow();
   /// An operation on this node begins, or ends.
   void begin_use();
   void end_use() { --uses_; }
@@ -96,6 +103,7 @@ class NodeSession {
   // Of the newest session.
   bool takes_prompts() const { return takes_prompts_; }
   bool takes_prefetch() const { return takes_prefetch_; }
+  bool takes_reports() const { return takes_reports_; }
   bool takes_packed_fetch() const { return takes_packed_fetch_; }
   bool maps_save_ring() const { return maps_save_ring_; }
   bool joins() const { return joins_; }
@@ -109,6 +117,7 @@ class NodeSession {
   NodeInfo info() const;
   bool was_up() const { return was_up_.load(std::memory_order_relaxed); }
   bool late() const { return late_.load(std::memory_order_relaxed); }
+  bool slow() const { return slow_.load(std::memory_order_relaxed); }
   /// The newest session is, or was, over shared memory.
   bool local() const { return local_.load(std::memory_order_relaxed); }
   const std::string& endpoint() const { return endpoint_; }
@@ -122,6 +131,7 @@ class NodeSession {
     NodeSession* const owner;
   };
   void begin_attempt();
+  Nanos attempt_timeout() const;
   void negotiate(Nanos timeout);  // worker thread
   StatusOr<SessionOffer> open_all(Nanos timeout);
   void session_opened(StatusOr<SessionOffer> offer);
@@ -145,15 +155,18 @@ class NodeSession {
   const ClientConfig& config_;
   const std::string endpoint_;
   std::atomic<State> state_{State::idle};
-  std::atomic<bool> was_up_{false}, late_{false}, local_{false};
+  std::atomic<bool> was_up_{false}, late_{false}, slow_{false}, local_{false};
   bool active_ = false;  // an attempt, a peer or a retry is under way, also for a while when idle
   bool takes_prompts_ = false, takes_prefetch_ = false, takes_packed_fetch_ = false, joins_ = false;
-  bool maps_save_ring_ = false;
+  bool maps_save_ring_ = false, takes_reports_ = false;
+  bool was_slow_ = false;  // until a load is in time
+  uint32_t timeouts_ = 0;  // attempts in a row that ran out of time
   uint32_t uses_ = 0;
   Nanos last_used_{0};
   Timer retry_;
   Timer skip_timer_;
   Timer answer_timer_;
+  Timer slow_timer_{[this] { slow_.store(false, std::memory_order_relaxed); }};
   Connected connected_op_;
   Prng prng_;
   PeerId peer_{};

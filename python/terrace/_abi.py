@@ -29,6 +29,7 @@ class Retention(Structure):
         ("session", c_char_p),
         ("type", c_char_p),
         ("turn", c_uint32),
+        ("cache_salt", c_char_p),
     ]
 
 
@@ -591,6 +592,10 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_index_open": (c_int32, [c_void_p, c_char_p, POINTER(c_void_p)]),
     "terrace_index_free": (None, [c_void_p]),
     "terrace_index_add": (c_int32, [c_void_p, POINTER(Scope), POINTER(IndexEntry), c_size_t]),
+    "terrace_index_add_for": (
+        c_int32,
+        [c_void_p, POINTER(Scope), c_char_p, POINTER(IndexEntry), c_size_t],
+    ),
     "terrace_index_search": (
         c_int32,
         [c_void_p, POINTER(Scope), c_void_p, c_size_t, c_uint32, POINTER(POINTER(IndexReply))],

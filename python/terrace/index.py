@@ -75,9 +75,15 @@ class Index:
         check(client._call("index_open", joined.encode(), byref(self._handle)))
 
     def add(
-        self, scope: bytes, entries: Sequence[IndexEntry], *, deadline: float | None = None
+        self,
+        scope: bytes,
+        entries: Sequence[IndexEntry],
+        *,
+        deadline: float | None = None,
+        namespace: str = "",
     ) -> None:
-        """An entry replaces the one with its id. All vectors of a scope have the same size."""
+        """An entry replaces the one with its id. All vectors of a scope have the same size.
+        `namespace` is that of the objects; `terrace purge` of it removes the scope."""
         entries = list(entries)  # keeps their bytes alive
         packed = (_abi.IndexEntry * len(entries))()
         for i, entry in enumerate(entries):
@@ -86,7 +92,7 @@ class Index:
                 _id(entry.id), vector, len(vector) // 4, _to_c("key", entry.key),
                 _to_c("data", entry.data), _ttl_ms(entry.ttl), entry.worth,
             )  # fmt: skip
-        self._call("add", scope, deadline, packed, len(packed))
+        self._call("add_for", scope, deadline, namespace.encode(), packed, len(packed))
 
     def search(
         self, scope: bytes, vector: Vector, count: int = 1, *, deadline: float | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from terrace import _abi
 
@@ -33,6 +33,8 @@ class Retention:
     session: str = ""
     type: str = ""  # "system", "document", "history", "answer", "tool", or another
     turn: int = 0  # of the conversation
+    # Of the request, by which `terrace purge` selects. Nodes get only a hash of it.
+    cache_salt: str = field(default="", repr=False)
 
     def __post_init__(self) -> None:
         valid = {
@@ -51,6 +53,7 @@ class Retention:
                 f"at most {_TYPE_BYTES_MAX} printable ASCII characters",
             ),
             "turn": (type(self.turn) is int and 0 <= self.turn < 1 << 32, "a whole number from 0"),
+            "cache_salt": (isinstance(self.cache_salt, str), "text"),
         }
         for name, (holds, wanted) in valid.items():
             if not holds:
@@ -65,4 +68,5 @@ class Retention:
             session=self.session.encode(),
             type=self.type.encode(),
             turn=self.turn,
+            cache_salt=self.cache_salt.encode(errors="replace").replace(b"\0", b"?"),
         )

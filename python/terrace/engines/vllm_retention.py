@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 import terrace
@@ -23,7 +23,16 @@ _NO_HINTS = Hints()
 
 
 def hints_of(params: object, request: Request | None, warnings: Warnings) -> Hints:
-    """Reads vLLM's session_id and kv_hints. The fields of retention_of() come before them."""
+    """Reads vLLM's session_id, kv_hints and cache_salt. The fields of retention_of() come before
+    the first two."""
+    hints = _hints_without_salt(params, request, warnings)
+    salt = request.cache_salt if request is not None else None
+    if not salt:
+        return hints
+    return Hints(replace(hints.retention or terrace.Retention(), cache_salt=salt), hints.saves)
+
+
+def _hints_without_salt(params: object, request: Request | None, warnings: Warnings) -> Hints:
     if request is None or not request.has_hints:
         return _NO_HINTS if params is None else Hints(retention_of(params, warnings))
     retained, saves = set(), True
@@ -57,7 +66,7 @@ def retention_of(params: object, warnings: Warnings, **defaults: str) -> terrace
 
 
 def _read(given: object, defaults: dict[str, Any]) -> terrace.Retention:
-    names = [each.name for each in fields(terrace.Retention)]
+    names = [each.name for each in fields(terrace.Retention) if each.name != "cache_salt"]
     if not isinstance(given, Mapping) or not given.keys() <= set(names):
         raise ValueError(f"{given!r:.200} is not an object with some of {', '.join(names)}")
     values = defaults | {name: value for name, value in given.items() if value is not None}

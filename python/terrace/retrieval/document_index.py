@@ -95,7 +95,7 @@ class DocumentIndex:
             IndexEntry(_entry_id(key), vector, key, its, ttl)
             for key, vector, its in zip(map(_key_of, documents), vectors, data, strict=True)
         ]
-        self._index.add(self.scope, entries, deadline=deadline)
+        self._index.add(self.scope, entries, deadline=deadline, namespace=self._documents.name)
 
     def remove(self, documents: Sequence[DocumentId], *, deadline: float | None = None) -> int:
         """Returns how many entries it has removed. The KV stays. Raises as add() does."""

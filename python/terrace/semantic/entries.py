@@ -101,6 +101,7 @@ class Entries:
     ) -> None:
         self._objects = client.namespace(name, Fingerprint(model_id="semantic cache"))
         self._index = client.index(index_endpoints)
+        self._name = name
         self._read, self._write = deadline, _WRITE_DEADLINES * deadline
         self._durability = durability
 
@@ -183,7 +184,7 @@ class Entries:
         added = IndexEntry(
             _id_of(entry.digest), query.vector, entry.key, data + query.sketches, ttl, worth
         )
-        self._index.add(query.scope, [added], deadline=self._write)
+        self._index.add(query.scope, [added], deadline=self._write, namespace=self._name)
 
 
 def _id_of(digest: bytes) -> int:

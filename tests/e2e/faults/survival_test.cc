@@ -173,10 +173,14 @@ TEST_P(Survival, a_flipped_bit_in_dram_fails_every_range_that_has_it) {
   constexpr uint64_t kBytes = 300'000, kFlipped = 100'000;  // in the second unit of five
   NodeProcess node({"--dram-bytes", "32MiB", "--scrub-period-s", "0"});
   TestClient client(node.endpoint(), kBytes);
-  ASSERT_EQ(client.put("a", kBytes, Durability::memory), StatusCode::kOk);
   const std::vector<std::byte> content = TestClient::content("a", kBytes);
-  ASSERT_TRUE(node.damage_dram(std::span(content).subspan(kFlipped, 64)));
   const auto fetch = [&](std::initializer_list<std::pair<uint64_t, uint64_t>> ranges) {
+    // The node drops the object after each report of the client.
+    EXPECT_TRUE(comes_to(node, "quarantined_objects", client.sdk().statistics().crc_failures));
+    if (node.counter("quarantined_objects") == node.counter("puts_committed")) {
+      EXPECT_EQ(client.put("a", kBytes, Durability::memory), StatusCode::kOk);
+      EXPECT_TRUE(node.damage_dram(std::span(content).subspan(kFlipped, 64)));
+    }
     std::vector<Fragment> fragments;
     for (const auto& [begin, end] : ranges)
       fragments.push_back({begin, client.region(), begin, end - begin});
@@ -190,6 +194,7 @@ TEST_P(Survival, a_flipped_bit_in_dram_fails_every_range_that_has_it) {
   EXPECT_EQ(fetch({{5, 9}, {kFlipped, kBytes}}), StatusCode::kDataLoss);
   EXPECT_EQ(fetch({{0, kBytes}}), StatusCode::kDataLoss);
   EXPECT_EQ(client.sdk().statistics().crc_failures, 4u);
+  EXPECT_TRUE(comes_to(node, "damaged_loads", 4));
 }
 
 TEST_P(Survival, a_flipped_byte_on_disk_is_a_counted_miss) {

@@ -69,7 +69,7 @@ class Request:
 
     @property
     def cache_salt(self) -> str | None:
-        salt: str | None = self.theirs.cache_salt
+        salt: str | None = getattr(self.theirs, "cache_salt", None)
         return salt
 
     @cache_salt.setter

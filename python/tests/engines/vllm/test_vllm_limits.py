@@ -189,6 +189,18 @@ def test_a_state_is_stored_under_the_hash_of_its_own_tokens(tmp_path, own_node):
         assert second.cached == [640]
 
 
+def test_a_purge_erases_the_blocks_and_states_of_one_cache_salt(tmp_path, own_node):
+    purge = [programs.path_of("terrace"), "--node", own_node.endpoint, "purge", "--yes"]
+    prompts = [prompt(0, 690) | {"cache_salt": salt} for salt in ("alice", "bob")]
+    with engine_on(own_node, write_state_model(tmp_path), block_size=128) as engine:
+        right = store(engine, prompts).tokens
+        assert engine.answer(prompts).cached == [640, 640]
+        settle(engine)
+        subprocess.run([*purge, "--cache-salt", "alice"], check=True)
+        after = engine.answer(prompts)
+        assert (after.cached, after.tokens) == ([0, 640], right)
+
+
 def test_a_request_says_what_it_is_worth(tmp_path, own_node):
     model = write_mla_model(tmp_path)
     session = "3f2b8c1e-7a4d-4e0b-9c55-1d2e3f4a5b6c"  # longer than a node's tag
