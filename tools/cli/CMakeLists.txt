@@ -1,7 +1,7 @@
 # The parts that need neither a client nor a running node.
 terrace_library(cli_parts
   SOURCES child_process.cc clean_up.cc json.cc output.cc stop_signal.cc objects/content.cc
-          fleet/locate_query.cc fleet/vllm_hashes.cc
+          cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
   DEPS terrace::base
   PRIVATE_DEPS nlohmann_json::nlohmann_json)
 terrace_test(cli_units_test DEPS terrace::cli_parts LABELS one_thread)
@@ -17,11 +17,13 @@ terrace_binary(terrace
           cluster/certificates.cc cluster/cluster.cc cluster/cluster_folder.cc
           cluster/controller_calls.cc cluster/drain.cc
           cluster/host_files.cc cluster/hosts.cc cluster/init.cc cluster/status.cc
+          cluster/token.cc
           fleet/activity.cc fleet/events.cc fleet/http_server.cc fleet/locate.cc fleet/locator.cc
           fleet/top.cc
           node/controller.cc node/doctor.cc node/fsck.cc node/machine_checks.cc node/node.cc node/tier.cc
           node/tier_actions.cc node/tier_resize.cc node/tier_trim.cc
           objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/pin_move.cc
+          objects/purge.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
   DEPS terrace::cli_program terrace::storage terrace::trace OpenSSL::Crypto

@@ -6,6 +6,7 @@
 #include <limits>
 
 #include "base/limits.h"
+#include "tools/cli/cluster/token_tables.h"
 #include "tools/cli/objects/content.h"
 #include "tools/cli/output.h"
 
@@ -31,6 +32,22 @@ TEST(Content, is_the_same_in_pieces_and_finds_every_wrong_byte) {
   }
   EXPECT_GT(count_differences(seed, 8, std::span(whole).first(4096)), 4000u);
   EXPECT_GT(count_differences(seed + 1, 0, whole), 4000u);
+}
+
+TEST(TokenTables, a_rotation_and_its_end_change_only_the_digest) {
+  const std::string old(64, 'a'), fresh(64, 'b'), other(64, 'c');
+  const auto node = [&](const std::string& digest) {
+    return "dram_bytes = 1\n\n# ours\n[[ token ]] # x\nsha256='" + digest + "'\nadmin = true\n" +
+           "\n[[token]]\nsha256 = '" + other + "'\n# sha256 = '" + old + "'\n";
+  };
+  const std::string both = with_second_token(node(std::string(64, 'A')), old, fresh);
+  EXPECT_TRUE(has_token(both, old) && has_token(both, fresh));
+  EXPECT_EQ(without_token(both, old), node(fresh));
+  EXPECT_FALSE(has_token(node(fresh), old));
+  const auto controller = [&](const std::string& digest) {
+    return "token_sha256 = \"" + other + "," + digest + "\"\n";
+  };
+  EXPECT_EQ(without_token(with_second_token(controller(old), old, fresh), old), controller(fresh));
 }
 
 TEST(Output, reads_well) {

@@ -13,6 +13,7 @@ void add_pin(Command app, Invocation* invocation);
 void add_unpin(Command app, Invocation* invocation);
 void add_move(Command app, Invocation* invocation);
 void add_clear(Command app, Invocation* invocation);
+void add_purge(Command app, Invocation* invocation);
 void add_tier(Command app, Invocation* invocation);
 void add_node(Command app, Invocation* invocation);
 void add_cluster(Command app, Invocation* invocation);

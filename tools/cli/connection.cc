@@ -132,11 +132,12 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   return config;
 }
 
-StatusOr<std::unique_ptr<Client>> connect(const Globals& globals) {
+StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient) {
   TERRACE_ASSIGN_OR_RETURN(ClientConfig config, client_config(globals));
   // A command prefers a right answer to a quick one, and its lookups move nothing between nodes.
   config.node_patience = std::min(milliseconds(globals.timeout_ms), kCommandPatience);
   config.copy_buffer_bytes = 0;
+  if (patient) config.open_timeout = milliseconds(globals.timeout_ms);
   const WaitNotice notice("node " + globals.node);
   StatusOr<std::unique_ptr<Client>> client = Client::open(config);
   if (!client.ok()) return as_wrong_usage(client.status());

@@ -24,7 +24,8 @@ std::vector<std::string> node_names(const Globals& globals);
 /// The client's configuration according to the global options. Errors: those of Globals::token and
 /// ClientConfig::validate().
 StatusOr<ClientConfig> client_config(const Globals& globals);
-StatusOr<std::unique_ptr<Client>> connect(const Globals& globals);
+/// `patient`: each node may take all of --timeout-ms to connect.
+StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient = false);
 /// Their endpoints. None in a cluster so large that the client connects to a node only on demand.
 std::vector<std::string> nodes_without_session(const Client& client);
 /// kNotFound. The message names the nodes that could not be asked.

@@ -30,6 +30,30 @@ void list_evaluation_commands(Command app, Invocation* /*invocation*/) {
   for (const EvaluationCommand& command : kEvaluationCommands) {
     app.add_command(command.name, command.help);
   }
+  app.group_new_commands("Try and measure");
+}
+
+void add_object_commands(Command app, Invocation* invocation) {
+  for (const AddCommand add :
+       {add_put, add_get, add_ls, add_stat, add_explain, add_pin, add_unpin, add_move}) {
+    add(app, invocation);
+  }
+  app.group_new_commands("Objects");
+  for (const AddCommand add : {add_rm, add_clear, add_purge}) add(app, invocation);
+  app.group_new_commands("Erase");
+}
+
+void add_node_commands(Command app, Invocation* invocation) {
+  for (const AddCommand add :
+       {add_cluster, add_node, add_tier, add_controller, add_doctor, add_fsck}) {
+    add(app, invocation);
+  }
+  app.group_new_commands("Nodes and clusters");
+}
+
+void add_watch_commands(Command app, Invocation* invocation) {
+  for (const AddCommand add : {add_top, add_events, add_locate, add_trace}) add(app, invocation);
+  app.group_new_commands("Watch");
 }
 
 /// The first argument that is neither a global option nor its value; empty if there is none.
@@ -70,15 +94,10 @@ int run_terrace(int argc, char** argv, char** environment) {
   for (const EvaluationCommand& command : kEvaluationCommands) {
     if (named == command.name) return become_evaluation_program(command.name, argv);
   }
-  return run_command_line(argc, argv, {.variables = environment},
-                          "terrace - keeps the KV cache of language models; talks to a node",
-                          {add_put,     add_get,        add_ls,
-                           add_stat,    add_rm,         add_explain,
-                           add_pin,     add_unpin,      add_move,
-                           add_clear,   add_tier,       add_node,
-                           add_cluster, add_controller, add_top,
-                           add_events,  add_locate,     add_trace,
-                           add_fsck,    add_doctor,     list_evaluation_commands});
+  return run_command_line(
+      argc, argv, {.variables = environment},
+      "terrace - keeps the KV cache of language models; talks to a node",
+      {add_object_commands, add_node_commands, add_watch_commands, list_evaluation_commands});
 }
 }  // namespace
 }  // namespace terrace

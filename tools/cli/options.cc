@@ -15,6 +15,7 @@
 namespace terrace {
 namespace {
 constexpr size_t kHelpColumn = 36;
+constexpr char kUsualGroup[] = "Subcommands";
 
 template <class Value>
 Option add(CLI::App* app, const std::string& names, Value* value, const std::string& help) {
@@ -117,7 +118,8 @@ Option Option::show_default() const {
 
 template <class Number>
 Option Option::range(Number min, Number max) const {
-  option_->check(CLI::Range(min, max));
+  // The refusal names the range, which would crowd the help text.
+  option_->check(CLI::Range(min, max).description(""));
   return *this;
 }
 template Option Option::range(int, int) const;
@@ -142,6 +144,12 @@ bool Option::given() const {
 
 Command Command::add_command(const std::string& name, const std::string& help) const {
   return Command(app_->add_subcommand(name, help));
+}
+
+void Command::group_new_commands(const std::string& title) const {
+  for (CLI::App* const command : app_->get_subcommands({})) {
+    if (command->get_group() == kUsualGroup) command->group(title);
+  }
 }
 
 void Command::require_command() const {
@@ -249,7 +257,7 @@ CommandLine::CommandLine(const std::string& help, const std::string& version)
   app_->set_version_flag("--version", version);
   app_->fallthrough();
   app_->get_formatter()->column_width(kHelpColumn);
-  app_->group("Subcommands");
+  app_->group(kUsualGroup);
 #if CLI11_VERSION_MAJOR * 100 + CLI11_VERSION_MINOR >= 206
   // These releases would break the lines of examples, and name a missing option before a wrong one.
   app_->get_formatter()->enable_footer_formatting(false);

@@ -54,6 +54,8 @@ class Command {
   Command add_command(const std::string& name, const std::string& help) const;
   /// Refuses a command line that names none of this command's subcommands.
   void require_command() const;
+  /// The help text lists the subcommands that were added since the last call under this title.
+  void group_new_commands(const std::string& title) const;
 
   Option add_option(const std::string& names, std::string* value, const std::string& help) const;
   Option add_option(const std::string& names, std::vector<std::string>* values,

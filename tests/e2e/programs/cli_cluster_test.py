@@ -5,70 +5,16 @@ kills some. Follows docs/cluster.md as far as one machine allows.
 
 Usage: cli_cluster_test.py DIRECTORY_OF_PROGRAMS"""
 
-import contextlib
-import json
 import os
 import pathlib
-import random
 import re
 import shutil
-import socket
-import subprocess
-import tempfile
-import time
 import unittest
 
-from cli_harness import PROGRAMS, CliCase, Node
+from cli_harness import CliCase, Node
+from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in, free_addresses
 
 PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs" / "cluster.md"
-SMALL = ("--in-place", "--dram-bytes", "64MiB")
-
-
-def free_addresses(count):
-    """Each has five free ports in a row, below those that the kernel gives to other tests."""
-    for _ in range(100):
-        first = random.randrange(10_000, 30_000)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
-            for port in range(first, first + 5 * count):
-                held.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return [f"127.0.0.1:{first + 5 * i}" for i in range(count)]
-    raise AssertionError("no free ports")
-
-
-def end(process):
-    process.kill()
-    process.wait()
-    process.stdout.close()
-
-
-def files_in(folder):
-    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
-
-
-class FolderCase(unittest.TestCase):
-    def setUp(self):
-        self.root = pathlib.Path(tempfile.mkdtemp(prefix="terrace cluster's "))
-        self.addCleanup(shutil.rmtree, self.root)
-        self.folder = self.root / "terrace-cluster"
-
-    def shell(self, script, *arguments, code=0):
-        done = subprocess.run(
-            ["sh", "-ec", script, "sh", *map(str, arguments)],
-            cwd=self.root,
-            env={**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}"},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=120,
-            check=False,
-        )
-        if code is not None:
-            self.assertEqual(done.returncode, code, f"{arguments}\n{done.stdout}{done.stderr}")
-        return done
-
-    def init(self, *arguments, code=0):
-        done = self.shell('terrace cluster init --json "$@"', *arguments, code=code)
-        return json.loads(done.stdout)
 
 
 class InitTest(FolderCase):
@@ -164,52 +110,7 @@ class InitTest(FolderCase):
         self.assertEqual(self.init("a")["hosts"][0]["controller"], "a:7413")
 
 
-class RunningTest(FolderCase):
-    def spawn(self, *command):
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        self.addCleanup(end, process)
-        return process
-
-    def start(self, written):
-        """Starts what init has written, and returns the processes by their address."""
-        started = {}
-        for role, program in (("controller", "terrace-controller"), ("node", "terraced")):
-            for host in written["hosts"]:
-                if host[role]:
-                    config = self.folder / host["folder"] / f"etc/terrace/{role}.toml"
-                    started[host[role]] = self.spawn(PROGRAMS / program, "--config", config)
-                    self.assertIn(b"ready", started[host[role]].stdout.readline())
-        return started
-
-    def admin(self, *arguments, code=0):
-        return self.shell('. terrace-cluster/admin.env; terrace "$@"', *arguments, code=code)
-
-    def ask(self, *arguments, code=0):
-        return json.loads(self.admin(*arguments, "--json", code=code).stdout)
-
-    def wait_until(self, condition):
-        """A node gets a new view with its next heartbeat."""
-        deadline = time.monotonic() + 60
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.2)
-
-    def wait_for_states(self, states):
-        deadline = time.monotonic() + 60
-        while True:
-            status = self.ask("cluster", "status", code=None)
-            if {node["node"]: node["state"] for node in status["nodes"]} == states:
-                return status
-            self.assertLess(time.monotonic(), deadline, status)
-            time.sleep(0.2)
-
-    def as_engine(self, tenant, node):
-        token = self.folder / f"engines/{tenant}.token"
-        return ("--node", node, "--tenant", tenant, "--token-file", token)
-
-    def names(self, *arguments):
-        return sorted(entry["name"] for entry in self.ask("ls", *arguments)["objects"])
-
+class RunningTest(RunningCase):
     def test_the_life_of_a_cluster(self):
         a, b, c = free_addresses(3)
         written = self.init(a, b, "--tenants", "chat,search", *SMALL, "--nvme-bytes", "64MiB")
@@ -270,10 +171,12 @@ class RunningTest(FolderCase):
         self.assertEqual([each["role"] for each in status["controllers"]], ["fails"])
         self.assertIn(f"controller {controller}", self.admin("cluster", "drain", c, code=2).stderr)
 
-        cleared = self.admin("--node", a, "clear", "--namespace", "files", "--yes")
+        clear = ("--node", a, "clear", "--namespace", "files", "--yes", "--timeout-ms", 3000)
+        cleared = self.admin(*clear, code=1)
         self.assertIn("--scope cluster clears all", cleared.stderr)
         self.assertTrue(self.names("--node", a))
-        self.admin("--node", a, "--scope", "cluster", "clear", "--namespace", "files", "--yes")
+        cleared = self.admin(*clear, "--scope", "cluster", code=2)
+        self.assertIn("not confirmed by controller", cleared.stderr)
         self.assertEqual(self.names("--node", a), [])
 
     def check_refusals(self, a, b):

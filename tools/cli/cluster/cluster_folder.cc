@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <cstdio>
 #include <filesystem>
 #include <sstream>
 
@@ -19,14 +20,7 @@
 
 namespace terrace {
 namespace {
-constexpr const char* kSettingsFile = "settings";
-constexpr size_t kClusterFileBytesMax = size_t{4} << 20;
-
-std::string new_token() {
-  ChunkKey random;
-  secure_random(random.digest);
-  return random.hex();
-}
+constexpr size_t kTenantNameBytesMax = 128;
 
 std::string settings_line(const char* name, const std::vector<std::string>& words) {
   std::string line = name;
@@ -82,7 +76,7 @@ StatusOr<ClusterPlan> read_cluster_files(const std::string& folder) {
   ClusterPlan plan;
   plan.folder = folder;
   TERRACE_ASSIGN_OR_RETURN(const std::string settings, text_of(kSettingsFile));
-  std::istringstream lines(settings);
+  std::istringstream lines(with_line_feeds(settings));
   for (std::string line; std::getline(lines, line);) {
     const std::vector<std::string> words = words_of_lists({line.substr(0, line.find('#'))});
     if (words.empty()) continue;
@@ -96,8 +90,14 @@ StatusOr<ClusterPlan> read_cluster_files(const std::string& folder) {
   TERRACE_ASSIGN_OR_RETURN(plan.authority.key, text_of("ca.key"));
   TERRACE_ASSIGN_OR_RETURN(plan.admin_token, read_token(folder + "/admin.token"));
   TERRACE_ASSIGN_OR_RETURN(plan.controller_token, read_token(folder + "/controller.token"));
-  for (auto& [tenant, token] : plan.tenants) {
-    TERRACE_ASSIGN_OR_RETURN(token, read_token(folder + "/engines/" + tenant + ".token"));
+  for (size_t i = 0, tenants = plan.tenants.size(); i < tenants; ++i) {
+    const std::string tenant = plan.tenants[i].first;
+    const std::string path = folder + "/engines/" + tenant + ".token";
+    if (::access(path.c_str(), F_OK) != 0 && ::access((path + kRevokedToken).c_str(), F_OK) == 0)
+      continue;
+    TERRACE_ASSIGN_OR_RETURN(plan.tenants[i].second, read_token(path));
+    const StatusOr<std::string> old = read_token(path + kOldToken);
+    if (old.ok()) plan.tenants.emplace_back(tenant, *old);
   }
   const StatusOr<std::string> etcd_ca = text_of("etcd-ca.pem");
   if (!etcd_ca.ok() && etcd_ca.status().code() != StatusCode::kNotFound) return etcd_ca.status();
@@ -131,6 +131,25 @@ Status write_new_file(const std::string& path, const PlannedFile& planned,
   return ok_status();
 }
 }  // namespace
+
+std::string new_token() {
+  ChunkKey random;
+  secure_random(random.digest);
+  return random.hex();
+}
+
+Status check_tenant_name(const std::string& tenant) {
+  constexpr const char* kAllowed =
+      "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-@";
+  if (!tenant.empty() && tenant.size() <= kTenantNameBytesMax &&
+      tenant.find_first_not_of(kAllowed) == std::string::npos) {
+    return ok_status();
+  }
+  return error(StatusCode::kInvalidArgument,
+               "tenant \"" + tenant +
+                   "\": use up to 128 letters, digits and . _ - @, or add its [[token]] to "
+                   "node.toml yourself");
+}
 
 StatusOr<bool> holds_cluster(const std::string& folder) {
   std::error_code problem;
@@ -183,5 +202,18 @@ Status write_new_files(const std::string& folder, const std::vector<PlannedFile>
     }
   }
   return written;
+}
+
+Status replace_files(const std::string& folder, std::vector<PlannedFile> files) {
+  const std::string draft = ".new-" + std::to_string(::getpid());
+  for (PlannedFile& file : files) file.path += draft;
+  TERRACE_RETURN_IF_ERROR(write_new_files(folder, files));
+  for (const PlannedFile& file : files) {
+    const std::string path = folder + "/" + file.path;
+    if (std::rename(path.c_str(), path.substr(0, path.size() - draft.size()).c_str()) != 0) {
+      return errno_status(errno, "rename " + path);
+    }
+  }
+  return ok_status();
 }
 }  // namespace terrace

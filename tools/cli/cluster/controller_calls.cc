@@ -33,13 +33,15 @@ bool is_from_leader(const proto::ClusterStatusReply& reply, const std::string& c
 
 StatusOr<LeaderAnswer> unpack_answer(const proto::ClusterStatusReply& reply,
                                      const std::string& leader) {
-  proto::ClusterView message;
-  if (!message.ParseFromString(reply.view())) {
+  proto::ClusterView message, missing;
+  if (!message.ParseFromString(reply.view()) || !missing.ParseFromString(reply.missing())) {
     return error(StatusCode::kInternal, "controller " + leader + ": its cluster view is malformed");
   }
   LeaderAnswer answer;
   answer.leader = leader;
   TERRACE_ASSIGN_OR_RETURN(answer.view, unpack_cluster_view(message));
+  TERRACE_ASSIGN_OR_RETURN(ClusterView lost, unpack_cluster_view(missing));
+  answer.missing = std::move(lost.members);
   for (const auto& node : reply.nodes()) answer.nodes[node.name()] = node;
   return answer;
 }

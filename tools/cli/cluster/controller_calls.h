@@ -28,6 +28,7 @@ struct LeaderAnswer {
   std::string leader;  // HOST:PORT
   ClusterView view;
   std::map<std::string, proto::ClusterStatusReply::Node> nodes;  // by name
+  std::vector<ClusterMember> missing;  // lost members that have left the view
 };
 
 class ControllerCalls {

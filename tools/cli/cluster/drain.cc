@@ -8,6 +8,7 @@
 #include "base/text/printable.h"
 #include "client/copies/hand_over.h"
 #include "proto/control.grpc.pb.h"
+#include "proto/tiers.grpc.pb.h"
 #include "tools/cli/admin_call.h"
 #include "tools/cli/child_process.h"
 #include "tools/cli/cluster/cluster_commands.h"
@@ -23,6 +24,7 @@ constexpr milliseconds kViewPollPause{100};
 constexpr milliseconds kViewSpreadMax{5'000};    // five heartbeats
 constexpr milliseconds kClientsFollowIn{1'200};  // they ask a node every second
 constexpr size_t kMembersNamedMax = 20;
+constexpr uint64_t kReserveDivisor = 50;  // eviction keeps up to a fiftieth of a tier free
 
 using ListedNamespace = proto::ListNamespacesReply::Namespace;
 
@@ -88,7 +90,10 @@ StatusOr<ChosenMember> choose_member(const Globals& globals, const MemberArgumen
   TERRACE_ASSIGN_OR_RETURN(ControllerCalls calls,
                            ControllerCalls::open(globals, arguments.controller, join));
   TERRACE_ASSIGN_OR_RETURN(LeaderAnswer known, calls.find_leader());
-  TERRACE_ASSIGN_OR_RETURN(ClusterMember member, member_called(known.view, arguments.node));
+  ClusterView all = known.view;
+  all.members.insert(all.members.end(), known.missing.begin(), known.missing.end());
+  std::ranges::sort(all.members, {}, &ClusterMember::name);
+  TERRACE_ASSIGN_OR_RETURN(ClusterMember member, member_called(all, arguments.node));
   return ChosenMember{std::move(calls), std::move(known), std::move(member)};
 }
 
@@ -156,12 +161,47 @@ void await_view(const Globals& globals, const ClusterView& view) {
   pause_for(kClientsFollowIn);
 }
 
+/// Objects leave a node from its last tier, so that one counts.
+TargetRoom room_in(const proto::TierStatusReply& status, bool same_unit) {
+  TargetRoom room;
+  for (const auto& tier : status.tiers()) {
+    if (tier.tier() != name_of(Tier::dram) && tier.tier() != name_of(Tier::nvme)) continue;
+    const uint64_t usable = tier.capacity_bytes() - tier.capacity_bytes() / kReserveDivisor;
+    room.free_bytes = usable - std::min(usable, tier.used_bytes());
+    room.price = same_unit && room.free_bytes == 0 ? tier.price() : 0;
+  }
+  return room;
+}
+
+std::map<NodeId, TargetRoom> rooms_of_targets(const Globals& globals, const Client& client,
+                                              const std::string& source) {
+  std::map<std::string, NodeId> ids;
+  std::vector<std::string> nodes = {source};
+  for (const NodeInfo& node : client.nodes()) {
+    if (node.state != NodeState::up || node.endpoint == source) continue;
+    ids[node.endpoint] = node.id;
+    nodes.push_back(node.endpoint);
+  }
+  NodeRound round(globals, nodes);
+  std::map<NodeId, TargetRoom> rooms;
+  std::string order;  // of the source, which answers first
+  for (const auto& [node, status] : round.ask<proto::TierStatusReply>([&](const std::string& name) {
+         return admin_call<proto::TierAdmin>(globals, name, proto::TierStatusRequest(),
+                                             &proto::TierAdmin::Stub::TierStatus);
+       })) {
+    if (node == source) order = status.eviction_order();
+    if (node != source)
+      rooms[ids.at(node)] = room_in(status, !order.empty() && order == status.eviction_order());
+  }
+  return rooms;
+}
+
 StatusOr<CopyResult> hand_over_tenant(Globals globals, const ClusterMember& member,
                                       const std::vector<ListedNamespace>& namespaces) {
   globals.node = member.endpoint;
   globals.scope = Scope::cluster;
   globals.tenant = namespaces.front().tenant();
-  TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<Client> client, connect(globals));
+  TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<Client> client, connect(globals, true));
   std::vector<NamespaceId> ids;
   CopyResult refused;
   for (const ListedNamespace& ns : namespaces) {
@@ -176,6 +216,8 @@ StatusOr<CopyResult> hand_over_tenant(Globals globals, const ClusterMember& memb
   }
   Progress bar("drain " + printable(globals.tenant), 100, !globals.json);
   HandOverOptions options;
+  options.rooms = rooms_of_targets(globals, *client, member.endpoint);
+  options.patience = milliseconds(globals.timeout_ms);
   options.progress = [&bar](uint64_t done, uint64_t all) {
     bar.show(done / std::max<uint64_t>(1, all / 100),
              human_bytes(done) + " of " + human_bytes(all));
@@ -201,11 +243,9 @@ int hand_over_all(const Globals& globals, const ClusterMember& member) {
     CopyResult result = tried.ok() ? *tried : CopyResult();
     result.status.update(tried.status());
     complete &= result.failed == 0 && result.status.ok();
-    Json entry = {{"tenant", tenant},
-                  {"copied", result.copied},
-                  {"bytes", result.bytes},
-                  {"present", result.present},
-                  {"failed", result.failed}};
+    Json entry = {{"tenant", tenant},      {"copied", result.copied},
+                  {"bytes", result.bytes}, {"present", result.present},
+                  {"left", result.left},   {"failed", result.failed}};
     if (!result.status.ok()) entry["error"] = json_of(result.status);
     tenants.push_back(entry);
     if (globals.json) continue;
@@ -213,6 +253,10 @@ int hand_over_all(const Globals& globals, const ClusterMember& member) {
                 shown_name(tenant).c_str(), human_count(result.copied).c_str(),
                 human_bytes(result.bytes).c_str(), human_count(result.present).c_str(),
                 human_count(result.failed).c_str());
+    if (result.left > 0) {
+      std::printf("  %s were left, because the full nodes hold only more valuable ones\n",
+                  human_count(result.left).c_str());
+    }
     if (!result.status.ok()) std::printf("  %s\n", printable(result.status.to_string()).c_str());
   }
   if (globals.json) {
@@ -262,6 +306,18 @@ int run_cluster_drain(const MemberArguments& arguments, const Globals& globals) 
   return hand_over_all(globals, chosen->member);
 }
 
+void mention_controller(const ChosenMember& chosen) {
+  const StatusOr<HostPort> node = parse_host(chosen.member.endpoint, kDefaultControlPort);
+  for (const auto& [controller, answer] : chosen.calls.answers()) {
+    const StatusOr<HostPort> its = parse_host(controller, kUsualControllerPort);
+    if (!node.ok() || !its.ok() || its->host != node->host) continue;
+    std::fprintf(stderr,
+                 "terrace cluster remove: the controller %s is on this node's host; move it before "
+                 "the host goes\n",
+                 printable(controller).c_str());
+  }
+}
+
 int run_cluster_remove(const MemberArguments& arguments, const Globals& globals) {
   const StatusOr<ChosenMember> chosen = choose_member(globals, arguments);
   if (!chosen.ok()) return report_failure(globals, "cluster remove", chosen.status());
@@ -271,6 +327,7 @@ int run_cluster_remove(const MemberArguments& arguments, const Globals& globals)
                                 "node " + chosen->member.name +
                                     " is up, and its objects would be lost: drain it, or --force"));
   }
+  mention_controller(*chosen);
   return change_state(globals, "cluster remove", *chosen, NodeState::gone,
                       "is gone. Stop and disable its terraced: it joins again when it restarts");
 }

@@ -41,11 +41,6 @@ std::string toml_line(const std::string& name, const std::string& value) {
   return line + "\"\n";
 }
 
-std::string digest_of_token(std::string token) {
-  const iovec whole{token.data(), token.size()};
-  return sha256_of({&whole, 1}).hex();
-}
-
 std::string size_in_file(uint64_t bytes) {
   if (bytes % kGiB == 0) return std::to_string(bytes / kGiB) + "GiB";
   return bytes % kMiB == 0 ? std::to_string(bytes / kMiB) + "MiB" : std::to_string(bytes);
@@ -88,11 +83,9 @@ std::string node_toml(const ClusterPlan& plan, const HostPort& host, const std::
             toml_line("nvme_bytes", size_in_file(plan.nvme_bytes));
   }
   for (const auto& [tenant, token] : plan.tenants) {
-    text +=
-        "\n[[token]]\n" + toml_line("tenant", tenant) + toml_line("sha256", digest_of_token(token));
+    if (!token.empty()) text += token_table(tenant, token);
   }
-  return text + "\n[[token]]\n" + toml_line("tenant", plan.tenants.front().first) +
-         toml_line("sha256", digest_of_token(plan.admin_token)) +
+  return text + token_table(plan.tenants.front().first, plan.admin_token) +
          "admin = true\nany_tenant = true\n";
 }
 
@@ -114,6 +107,16 @@ std::string controller_toml(const ClusterPlan& plan, const HostPort& host,
   return plan.etcd_ca.empty() ? text : text + toml_line("etcd_ca", etc + "etcd-ca.pem");
 }
 }  // namespace
+
+std::string digest_of_token(std::string token) {
+  const iovec whole{token.data(), token.size()};
+  return sha256_of({&whole, 1}).hex();
+}
+
+std::string token_table(const std::string& tenant, const std::string& token) {
+  return "\n[[token]]\n" + toml_line("tenant", tenant) +
+         toml_line("sha256", digest_of_token(token));
+}
 
 std::string folder_of_host(const HostPort& host, uint16_t usual_port) {
   std::string name = host.host;

@@ -28,7 +28,8 @@ struct ClusterPlan {
   KeyedCertificate authority;
   std::string admin_token;
   std::string controller_token;
-  std::vector<std::pair<std::string, std::string>> tenants;  // name and token; at least one
+  std::vector<std::pair<std::string, std::string>>
+      tenants;  // name and token; at least one. An empty token is revoked
   std::vector<HostPort> controllers;
   std::vector<std::string> etcd;
   std::string etcd_ca;             // PEM
@@ -54,6 +55,11 @@ StatusOr<std::vector<PlannedFile>> files_of_host(const ClusterPlan& plan, const 
                                                  const HostRoles& roles);
 /// The variables of `terrace` for the administrator, as a shell script.
 PlannedFile admin_environment(const ClusterPlan& plan, const std::vector<HostPort>& nodes);
+
+/// The 64 hex digits by which configurations name a token.
+std::string digest_of_token(std::string token);
+/// The table [[token]] of a tenant, after an empty line.
+std::string token_table(const std::string& tenant, const std::string& token);
 
 /// The endpoints with commas between them.
 std::string endpoint_list(const std::vector<HostPort>& hosts);

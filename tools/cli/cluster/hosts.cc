@@ -17,7 +17,8 @@ constexpr size_t kDnsNameBytesMax = 253;
 constexpr size_t kDnsLabelBytesMax = 63;
 constexpr uint16_t kControlPortMax = 65532;  // data, metrics and a controller follow it
 constexpr auto kColumnTitles = std::to_array<std::string_view>(
-    {"host", "hosts", "hostname", "name", "node", "nodes", "address", "ip"});
+    {"host", "hosts", "hostname", "name", "node", "nodes", "address", "ip", "server", "servers",
+     "machine", "machines", "hostnames", "host_name", "names", "addresses", "fqdn"});
 
 /// The shortest form of an IP address. Empty: `host` is none.
 std::string shortest_address(const std::string& host) {
@@ -56,6 +57,11 @@ std::vector<std::string> words_of_host_line(std::string line) {
 
 bool is_ip_address(const std::string& host) {
   return !shortest_address(host).empty();
+}
+
+std::string with_line_feeds(std::string text) {
+  std::replace(text.begin(), text.end(), '\r', '\n');
+  return text;
 }
 
 std::vector<std::string> words_of_lists(const std::vector<std::string>& lists) {
@@ -109,7 +115,7 @@ StatusOr<std::vector<HostPort>> read_hosts_file(const std::string& path) {
   const StatusOr<std::string> text = read_text_file(path, kHostsFileBytesMax);
   if (!text.ok()) return error(StatusCode::kInvalidArgument, text.status().message());
   std::vector<HostPort> hosts;
-  std::istringstream lines(*text);
+  std::istringstream lines(with_line_feeds(*text));
   size_t number = 0;
   for (std::string line; std::getline(lines, line);) {
     const std::string place = path + ":" + std::to_string(++number) + ": ";

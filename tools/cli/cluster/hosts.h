@@ -22,4 +22,6 @@ StatusOr<std::vector<HostPort>> parse_hosts(const std::vector<std::string>& list
                                             uint16_t default_port);
 /// Reads a file with one host on each line. "#" begins a comment. kInvalidArgument names the line.
 StatusOr<std::vector<HostPort>> read_hosts_file(const std::string& path);
+/// For the result of read_text_file(), in which a CR alone may end a line.
+std::string with_line_feeds(std::string text);
 }  // namespace terrace

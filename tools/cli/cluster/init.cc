@@ -19,7 +19,6 @@
 namespace terrace {
 namespace {
 constexpr uint64_t kDramStepBytes = 64 * kMiB;
-constexpr size_t kTenantNameBytesMax = 128;
 
 struct InitArguments {
   std::vector<std::string> hosts;
@@ -45,18 +44,10 @@ Status wrong_init(const std::string& why) {
   return error(StatusCode::kInvalidArgument, why);
 }
 
-/// Tenants' names become the names of files.
 Status take_tenants(const std::string& list, ClusterPlan* plan) {
-  constexpr const char* kAllowed =
-      "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-@";
   std::set<std::string> seen;
   for (const std::string& tenant : words_of_lists({list})) {
-    if (tenant.size() > kTenantNameBytesMax ||
-        tenant.find_first_not_of(kAllowed) != std::string::npos) {
-      return wrong_init("tenant \"" + tenant +
-                        "\": use up to 128 letters, digits and . _ - @, or add its [[token]] to "
-                        "node.toml yourself");
-    }
+    TERRACE_RETURN_IF_ERROR(check_tenant_name(tenant));
     if (seen.insert(tenant).second) plan->tenants.emplace_back(tenant, "");
   }
   return plan->tenants.empty() ? wrong_init("--tenants names none") : ok_status();
@@ -107,7 +98,8 @@ StatusOr<ClusterPlan> stored_plan(const InitArguments& arguments, const std::str
       (arguments.in_place && !plan.in_place) || !std::ranges::all_of(controllers, is_known)) {
     return wrong_init(folder +
                       " holds a cluster, whose controllers, etcd, tenants and --in-place stay: "
-                      "leave these options out to add hosts, or choose another --directory");
+                      "leave these options out to add hosts, or choose another --directory. "
+                      "`terrace cluster token add` adds a tenant");
   }
   return plan;
 }

@@ -27,6 +27,10 @@ struct MemberRow {
   uint64_t used_bytes = 0;
   uint64_t capacity_bytes = 0;
   std::string version{};
+  bool lost = false;
+  // What clients have reported to the node since it started.
+  uint64_t late_loads = 0;
+  uint64_t damaged_loads = 0;
 };
 
 /// Collects what the nodes and controllers say.
@@ -54,7 +58,11 @@ class ClusterSurvey {
       if (member.state != NodeState::gone) members.push_back(member.endpoint);
     }
     ask_nodes(members);
+    open_sessions();
     for (const ClusterMember& member : view_.members) add_row({member.endpoint, member});
+    for (const ClusterMember& member : leader_ ? leader_->missing : std::vector<ClusterMember>()) {
+      add_row({.endpoint = member.endpoint, .member = member, .lost = true});
+    }
     for (const std::string& node : node_names(globals_)) {
       if (!is_listed(node)) add_row({node});
     }
@@ -84,6 +92,31 @@ class ClusterSurvey {
     for (const auto& [node, failure] : round.failures()) {
       statuses_.emplace(node, name_wrong_server(globals_, failure));
     }
+  }
+
+  /// As an engine does, because the data port may be blocked while the control port answers.
+  void open_sessions() {
+    std::vector<std::string> nodes;
+    for (const auto& [node, status] : statuses_) {
+      if (status.ok()) nodes.push_back(node);
+    }
+    NodeRound round(globals_, std::move(nodes));
+    round.ask<bool>([this](const std::string& node) -> StatusOr<bool> {
+      Globals one = globals_;
+      one.node = node;
+      one.scope = Scope::named;
+      if (one.data_path == DataPath::automatic) one.data_path = DataPath::tcp;  // as other hosts
+      TERRACE_RETURN_IF_ERROR(connect(one).status());
+      return true;
+    });
+    session_failures_ = round.failures();
+    const auto refused = [](const auto& each) {
+      return each.second.code() == StatusCode::kPermissionDenied;
+    };
+    if (std::erase_if(session_failures_, refused) == 0) return;
+    std::fprintf(stderr,
+                 "terrace cluster status: the data ports are not checked: name the token's tenant "
+                 "in --tenant\n");
   }
 
   Status ask_controllers(const ControllerArguments& arguments, const std::string& join) {
@@ -120,11 +153,22 @@ class ClusterSurvey {
       row.used_bytes = heard.used_bytes();
       row.capacity_bytes = heard.capacity_bytes();
       row.version = heard.version();
+      row.lost = heard.lost();
     }
     const auto asked = statuses_.find(row.endpoint);
     if (asked != statuses_.end()) row.failure = asked->second.status();
     row.reachable = asked != statuses_.end() && asked->second.ok();
     if (row.reachable) take_status(*asked->second, &row);
+    if (const auto failed = session_failures_.find(row.endpoint);
+        failed != session_failures_.end()) {
+      row.reachable = false;
+      row.failure =
+          error(failed->second.code(), "no session for data: " + failed->second.message());
+    }
+    if (row.lost) {
+      problems_.push_back("node " + row.name + " is lost: start it, or `terrace cluster remove " +
+                          row.name + "`");
+    }
     if (!row.member) {
       if (!row.reachable) problems_.push_back(row.failure.message());
       if (is_cluster_) {
@@ -143,6 +187,12 @@ class ClusterSurvey {
   void take_status(const proto::NodeStatusReply& status, MemberRow* row) {
     if (!row->member) row->name = status.node_id();
     row->version = status.version();
+    row->late_loads = counter_of(status, "late_loads");
+    row->damaged_loads = counter_of(status, "damaged_loads");
+    if (const uint64_t links = counter_of(status, "slow_links"); links > 0) {
+      problems_.push_back("node " + row->name + " delivers too slowly, so clients on " +
+                          human_count(links) + " hosts avoid it: its log names them");
+    }
     row->used_bytes = row->capacity_bytes = 0;
     for (const auto& tier : status.tiers()) {
       if (tier.tier() == "shared") continue;
@@ -175,7 +225,8 @@ class ClusterSurvey {
       Json entry = {{"node", row.endpoint},         {"node_id", row.name},
                     {"state", state_of(row)},       {"reachable", row.reachable},
                     {"used_bytes", row.used_bytes}, {"capacity_bytes", row.capacity_bytes},
-                    {"version", row.version}};
+                    {"version", row.version},       {"lost", row.lost},
+                    {"late_loads", row.late_loads}, {"damaged_loads", row.damaged_loads}};
       if (row.member) {
         entry["weight"] = row.member->weight;
         entry["failure_domain"] = row.member->failure_domain;
@@ -229,7 +280,15 @@ class ClusterSurvey {
                  or_dash(row.member ? row.member->failure_domain : ""), fill_of(row),
                  or_dash(row.version)});
     }
-    std::printf("\n%s\n%s", table.text().c_str(), problems_.empty() ? "all is well\n" : "");
+    std::printf("\n%s\n", table.text().c_str());
+    for (const MemberRow& row : rows_) {
+      if (row.late_loads + row.damaged_loads == 0) continue;
+      std::printf(
+          "since node %s started, clients have reported %s late loads and %s damaged objects\n",
+          printable(row.name).c_str(), human_count(row.late_loads).c_str(),
+          human_count(row.damaged_loads).c_str());
+    }
+    if (problems_.empty()) std::printf("all is well\n");
     for (const std::string& problem : problems_) std::printf("%s\n", printable(problem).c_str());
   }
 
@@ -240,6 +299,7 @@ class ClusterSurvey {
   std::optional<LeaderAnswer> leader_;
   std::map<std::string, Status> controllers_;
   std::map<std::string, StatusOr<proto::NodeStatusReply>> statuses_;  // by endpoint
+  std::map<std::string, Status> session_failures_;                    // by endpoint
   std::map<uint64_t, std::string> by_boot_;
   std::vector<MemberRow> rows_;
   std::vector<std::string> problems_;

@@ -139,11 +139,34 @@ void add_tenants(const proto::NodeActivity& before, const proto::NodeActivity& a
     sum.add(is_new ? proto::NodeActivity::Use() : before.tenants().at(name), use, elapsed_s);
   }
 }
+
+using Cells = std::vector<std::string>;
+
+/// Each part has the first column.
+std::string table_of_columns(const std::vector<Cells>& rows, size_t first, size_t end) {
+  const auto part = [&](const Cells& row) {
+    Cells cells = {row[0]};
+    for (size_t i = first; i < end; ++i) cells.push_back(row[i]);
+    return cells;
+  };
+  Table table(part(rows[0]));
+  for (size_t i = 1; i < rows.size(); ++i) table.add(part(rows[i]));
+  return table.text();
+}
+
+std::string node_tables(const std::vector<Cells>& rows, size_t columns) {
+  constexpr size_t kFirstLatency = 7;
+  std::string whole = table_of_columns(rows, 1, rows[0].size());
+  if (columns == 0 || whole.find('\n') <= columns) return whole;
+  return table_of_columns(rows, 1, kFirstLatency) + "\n" +
+         table_of_columns(rows, kFirstLatency, rows[0].size());
+}
 }  // namespace
 
-ActivityReport activity_between(const StatusSample& before, const StatusSample& after) {
-  Table nodes({"node", "dram", "nvme", "keys/s", "hits", "out/s", "in/s", "load p50", "load p99",
-               "put p99"});
+ActivityReport activity_between(const StatusSample& before, const StatusSample& after,
+                                size_t columns) {
+  std::vector<Cells> nodes = {{"node", "dram", "nvme", "keys/s", "hits", "out/s", "in/s",
+                               "load p50", "load p99", "put p99"}};
   Json node_list = Json::array(), failed = Json::array(), tenant_list = Json::array();
   std::map<std::string, UseRates> tenants;
   std::string failures;
@@ -159,7 +182,7 @@ ActivityReport activity_between(const StatusSample& before, const StatusSample& 
     const proto::NodeStatusReply& earlier = continues ? *found->second : *status;
     const double elapsed_s = growth(earlier.uptime_ms(), status->uptime_ms()) / 1e3;
     const ActivityRow row = node_row(endpoint, earlier.activity(), *status, elapsed_s);
-    nodes.add(row.cells);
+    nodes.push_back(row.cells);
     node_list.push_back(row.json);
     add_tenants(earlier.activity(), status->activity(), elapsed_s, &tenants);
   }
@@ -170,7 +193,8 @@ ActivityReport activity_between(const StatusSample& before, const StatusSample& 
     tenant_list.push_back(row.json);
   }
   // Nodes are last, because a terminal cuts the end of a long report.
-  return {failures + (failures.empty() ? "" : "\n") + table.text() + "\n" + nodes.text(),
-          {{"nodes", node_list}, {"tenants", tenant_list}, {"failed_nodes", failed}}};
+  return {
+      failures + (failures.empty() ? "" : "\n") + table.text() + "\n" + node_tables(nodes, columns),
+      {{"nodes", node_list}, {"tenants", tenant_list}, {"failed_nodes", failed}}};
 }
 }  // namespace terrace

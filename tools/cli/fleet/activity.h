@@ -16,6 +16,8 @@ struct ActivityReport {
   std::string text;
   Json json;
 };
-/// A node that is not in `before`, or has restarted since, has no rates.
-ActivityReport activity_between(const StatusSample& before, const StatusSample& after);
+/// A node that is not in `before`, or has restarted since, has no rates. A table of nodes that
+/// is wider than `columns` becomes two; 0: no limit.
+ActivityReport activity_between(const StatusSample& before, const StatusSample& after,
+                                size_t columns = 0);
 }  // namespace terrace

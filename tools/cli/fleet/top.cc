@@ -42,6 +42,12 @@ class TopScreen {
   TopScreen(const TopScreen&) = delete;
   TopScreen& operator=(const TopScreen&) = delete;
 
+  /// 0: unknown.
+  static size_t columns() {
+    winsize size{};
+    return ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 ? size.ws_col : 0;
+  }
+
   static void show(const std::string& report) {
     winsize size{};
     const int rows = ::ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 ? size.ws_row : 0;
@@ -106,7 +112,7 @@ int run_top(const TopArguments& arguments, Globals globals) {
   std::optional<TopScreen> screen;
   if (!globals.json && ::isatty(STDOUT_FILENO) == 1) {
     screen.emplace();
-    TopScreen::show(activity_between({}, before).text);
+    TopScreen::show(activity_between({}, before, TopScreen::columns()).text);
   }
   const auto interval =
       std::chrono::round<Nanos>(std::chrono::duration<double>(arguments.interval_s));
@@ -115,7 +121,7 @@ int run_top(const TopArguments& arguments, Globals globals) {
     if (screen ? screen->wait(interval) : wait_for_stop(interval)) break;
     follow_members(globals, before, &nodes);
     StatusSample after = sample_nodes(globals, nodes);
-    const ActivityReport report = activity_between(before, after);
+    const ActivityReport report = activity_between(before, after, TopScreen::columns());
     if (screen) {
       TopScreen::show(report.text);
     } else {

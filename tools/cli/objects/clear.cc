@@ -1,8 +1,9 @@
-// `terrace clear`: removes the objects of a namespace and its runs, from one tier or from all.
+// `terrace clear`: removes the objects of a namespace and its runs, from one tier or from all. For
+// a whole namespace on all nodes, it makes a purge that spares pinned objects.
 #include <cstdio>
-#include <iostream>
 #include <map>
 #include <memory>
+#include <optional>
 
 #include "base/limits.h"
 #include "base/text/printable.h"
@@ -11,6 +12,7 @@
 #include "tools/cli/admin_call.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/objects/purge_run.h"
 #include "tools/cli/objects/tier_objects.h"
 #include "tools/cli/output.h"
 
@@ -102,41 +104,76 @@ Status clear_all(const Globals& globals, const ClearArguments& arguments, const 
   return ok_status();
 }
 
-bool agreed(const Globals& globals, const ClearArguments& arguments, uint64_t objects,
-            uint64_t bytes) {
-  if (arguments.yes) return true;
-  if (globals.json) return false;
+std::string clear_question(const Globals& globals, const ClearArguments& arguments,
+                           std::span<const ListedNamespace> chosen) {
+  uint64_t objects = 0, bytes = 0;
+  for (const ListedNamespace& ns : chosen) {
+    objects += ns.objects();
+    bytes += ns.bytes();
+  }
+  const std::string what = arguments.prefix.empty()
+                               ? "all objects"
+                               : "objects named " + shown_name(arguments.prefix) + "...";
   const std::string where = arguments.tier.empty() ? "every tier, the shared one included"
                                                    : "the tier " + arguments.tier +
                                                          ", also those that have no other copy";
-  std::printf("Clear %s of namespace \"%s\" (%s objects, %s) of tenant \"%s\" from %s? [y/N] ",
-              arguments.prefix.empty()
-                  ? "all objects"
-                  : ("objects named " + shown_name(arguments.prefix) + "...").c_str(),
-              printable(arguments.ns).c_str(), human_count(objects).c_str(),
-              human_bytes(bytes).c_str(), printable(globals.tenant).c_str(), where.c_str());
-  std::fflush(stdout);
-  std::string answer;
-  std::getline(std::cin, answer);
-  return answer == "y" || answer == "yes";
+  return "Clear " + what + " of namespace \"" + printable(arguments.ns) + "\" (" +
+         human_count(objects) + " objects, " + human_bytes(bytes) + ") of tenant \"" +
+         printable(globals.tenant) + "\" from " + where + "?";
 }
 
-void mention_other_members(const Globals& globals, size_t named) {
+/// Whether --node leaves out members of its cluster. `mention`: it says so.
+bool leaves_out_members(const Globals& globals, bool mention) {
+  const size_t named = node_names(globals).size();
   const std::vector<ClusterMember> members = known_cluster(globals).view.members;
   const auto count = static_cast<size_t>(std::ranges::count_if(
       members, [](const ClusterMember& member) { return member.state != NodeState::gone; }));
-  if (count <= named) return;
-  std::fprintf(stderr,
-               "terrace clear: --node names %zu of the cluster's %zu nodes, and the others keep "
-               "their objects; --scope cluster clears all\n",
-               named, count);
+  if (count > named && mention) {
+    std::fprintf(stderr,
+                 "terrace clear: --node names %zu of the cluster's %zu nodes, and the others keep "
+                 "their objects; --scope cluster clears all, and --scope named only these\n",
+                 named, count);
+  }
+  return count > named;
+}
+
+Json report_cleared(const Globals& globals, const ClearArguments& arguments, const Cleared& cleared,
+                    bool any_node) {
+  if (!globals.json && any_node) {
+    std::printf("%s objects cleared (%s), %s kept: pinned or in use, %s failed\n",
+                human_count(cleared.objects).c_str(), human_bytes(cleared.bytes).c_str(),
+                human_count(cleared.kept).c_str(), human_count(cleared.failed).c_str());
+  }
+  return {{"namespace", arguments.ns},  {"tier", arguments.tier.empty() ? "all" : arguments.tier},
+          {"cleared", cleared.objects}, {"bytes", cleared.bytes},
+          {"kept", cleared.kept},       {"failed", cleared.failed}};
+}
+
+/// Nullopt: a node is of a release without purges. `cleared` then has what the others have done.
+std::optional<int> clear_by_purge(const Globals& globals, const ClearArguments& arguments,
+                                  const NodeRound& round, Cleared* cleared) {
+  const StatusOr<PurgeOutcome> outcome = run_purge(
+      globals, {.tenant = globals.tenant, .ns = arguments.ns, .keeps_pinned = true}, round);
+  if (!outcome.ok()) return report_failure(globals, "clear", outcome.status());
+  *cleared = {outcome->objects, outcome->bytes};
+  for (const auto& [node, failure] : outcome->unconfirmed) {
+    if (failure.code() != StatusCode::kUnimplemented) continue;
+    std::fprintf(
+        stderr, "terrace clear: node %s is of an older release, so copies may bring objects back\n",
+        printable(node).c_str());
+    return std::nullopt;
+  }
+  cleared->kept = outcome->pinned;
+  const Json result = report_cleared(globals, arguments, *cleared, !outcome->confirmed.empty());
+  if (cleared->kept > 0 && !globals.json)
+    std::printf("`terrace purge` also erases pinned objects\n");
+  return finish_purge(globals, "clear", *outcome, result, cleared->kept == 0 ? kExitOk : kExitNo);
 }
 
 int run_clear(const ClearArguments& arguments, Globals globals) {
-  if (globals.scope == Scope::usual) {
-    globals.scope = Scope::named;
-    mention_other_members(globals, node_names(globals).size());
-  }
+  const bool usual = globals.scope == Scope::usual;
+  const bool partial = globals.scope != Scope::cluster && leaves_out_members(globals, usual);
+  if (usual) globals.scope = Scope::named;
   NodeRound round(globals, globals.scope);
   const auto namespaces = list_namespaces(globals, &round);
   const auto known = std::find_if(namespaces.begin(), namespaces.end(),
@@ -149,33 +186,20 @@ int run_clear(const ClearArguments& arguments, Globals globals) {
               "no namespace \"" + arguments.ns + "\" of tenant \"" + globals.tenant + "\""));
   }
   const std::vector<ListedNamespace> chosen = with_runs(*known, namespaces);
-  uint64_t objects = 0, bytes = 0;
-  for (const ListedNamespace& ns : chosen) {
-    objects += ns.objects();
-    bytes += ns.bytes();
-  }
-  if (!agreed(globals, arguments, objects, bytes)) {
+  if (!arguments.yes && !user_agrees(globals, clear_question(globals, arguments, chosen))) {
     return report_failure(globals, "clear",
                           error(StatusCode::kAborted, "nothing was cleared: answer y, or --yes"));
   }
   Cleared cleared;
+  if (!partial && arguments.tier.empty() && arguments.prefix.empty()) {
+    if (const auto code = clear_by_purge(globals, arguments, round, &cleared)) return *code;
+  }
   for (const ListedNamespace& ns : chosen) {
     const Status done = clear_all(globals, arguments, ns, &round, &cleared);
     if (!done.ok()) return report_failure(globals, "clear", done);
   }
-  if (!globals.json && !round.all_failed()) {
-    std::printf("%s objects cleared (%s), %s kept: pinned or in use, %s failed\n",
-                human_count(cleared.objects).c_str(), human_bytes(cleared.bytes).c_str(),
-                human_count(cleared.kept).c_str(), human_count(cleared.failed).c_str());
-  }
-  return round.finish("clear",
-                      {{"namespace", arguments.ns},
-                       {"tier", arguments.tier.empty() ? "all" : arguments.tier},
-                       {"cleared", cleared.objects},
-                       {"bytes", cleared.bytes},
-                       {"kept", cleared.kept},
-                       {"failed", cleared.failed}},
-                      cleared.failed == 0 ? kExitOk : kExitNo);
+  return round.finish("clear", report_cleared(globals, arguments, cleared, !round.all_failed()),
+                      cleared.failed == 0 && !(partial && usual) ? kExitOk : kExitNo);
 }
 }  // namespace
 

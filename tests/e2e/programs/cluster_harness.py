@@ -1,0 +1,111 @@
+"""Shared by the tests of clusters: the folder of `terrace cluster init`, and its servers."""
+
+import contextlib
+import json
+import os
+import pathlib
+import random
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+import unittest
+
+from cli_harness import PROGRAMS
+
+SMALL = ("--in-place", "--dram-bytes", "64MiB")
+
+
+def free_addresses(count):
+    """Each has five free ports in a row, below those that the kernel gives to other tests."""
+    for _ in range(100):
+        first = random.randrange(10_000, 30_000)
+        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
+            for port in range(first, first + 5 * count):
+                held.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return [f"127.0.0.1:{first + 5 * i}" for i in range(count)]
+    raise AssertionError("no free ports")
+
+
+def end(process):
+    process.kill()
+    process.wait()
+    process.stdout.close()
+
+
+def files_in(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+class FolderCase(unittest.TestCase):
+    def setUp(self):
+        self.root = pathlib.Path(tempfile.mkdtemp(prefix="terrace cluster's "))
+        self.addCleanup(shutil.rmtree, self.root)
+        self.folder = self.root / "terrace-cluster"
+
+    def shell(self, script, *arguments, code=0):
+        done = subprocess.run(
+            ["sh", "-ec", script, "sh", *map(str, arguments)],
+            cwd=self.root,
+            env={**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        if code is not None:
+            self.assertEqual(done.returncode, code, f"{arguments}\n{done.stdout}{done.stderr}")
+        return done
+
+    def init(self, *arguments, code=0):
+        done = self.shell('terrace cluster init --json "$@"', *arguments, code=code)
+        return json.loads(done.stdout)
+
+
+class RunningCase(FolderCase):
+    def spawn(self, *command):
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        self.addCleanup(end, process)
+        return process
+
+    def start(self, written):
+        """Starts what init has written, and returns the processes by their address."""
+        started = {}
+        for role, program in (("controller", "terrace-controller"), ("node", "terraced")):
+            for host in written["hosts"]:
+                if host[role]:
+                    config = self.folder / host["folder"] / f"etc/terrace/{role}.toml"
+                    started[host[role]] = self.spawn(PROGRAMS / program, "--config", config)
+                    self.assertIn(b"ready", started[host[role]].stdout.readline())
+        return started
+
+    def admin(self, *arguments, code=0):
+        return self.shell('. terrace-cluster/admin.env; terrace "$@"', *arguments, code=code)
+
+    def ask(self, *arguments, code=0):
+        return json.loads(self.admin(*arguments, "--json", code=code).stdout)
+
+    def wait_until(self, condition):
+        """A node gets a new view with its next heartbeat."""
+        deadline = time.monotonic() + 60
+        while not condition():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.2)
+
+    def wait_for_states(self, states):
+        deadline = time.monotonic() + 60
+        while True:
+            status = self.ask("cluster", "status", code=None)
+            if {node["node"]: node["state"] for node in status["nodes"]} == states:
+                return status
+            self.assertLess(time.monotonic(), deadline, status)
+            time.sleep(0.2)
+
+    def as_engine(self, tenant, node):
+        token = self.folder / f"engines/{tenant}.token"
+        return ("--node", node, "--tenant", tenant, "--token-file", token)
+
+    def names(self, *arguments):
+        return sorted(entry["name"] for entry in self.ask("ls", *arguments)["objects"])

@@ -1,0 +1,174 @@
+// `terrace purge`: erases a tenant, namespace, session or cache_salt in the whole cluster.
+#include <algorithm>
+#include <cstdio>
+#include <memory>
+
+#include "base/identity.h"
+#include "base/retention.h"
+#include "base/text/nearest.h"
+#include "base/text/printable.h"
+#include "proto/index.grpc.pb.h"
+#include "tools/cli/admin_call.h"
+#include "tools/cli/commands.h"
+#include "tools/cli/connection.h"
+#include "tools/cli/objects/purge_run.h"
+#include "tools/cli/output.h"
+
+namespace terrace {
+namespace {
+struct PurgeArguments {
+  std::string ns, session, cache_salt;
+  bool overwrite = false;
+  bool yes = false;
+};
+
+/// As the vLLM adapters shorten a session id that is no tag.
+std::string session_tag_of(const std::string& session) {
+  Retention tagged;
+  tagged.session = session;
+  if (tagged.validate().ok()) return session;
+  return sha256(session).hex().substr(0, kRetentionSessionBytesMax);
+}
+
+std::string purge_question(const Globals& globals, const PurgeArguments& arguments) {
+  std::string what = "all objects and index entries";
+  if (!arguments.session.empty()) what = "session \"" + printable(arguments.session) + "\"";
+  if (!arguments.cache_salt.empty()) what = "the objects of this cache_salt";
+  if (!arguments.ns.empty()) what += " in namespace \"" + printable(arguments.ns) + "\"";
+  return "Erase " + what + " of tenant \"" + printable(globals.tenant) +
+         "\" on all nodes, pinned ones too?";
+}
+
+/// A mistyped name must not look like a purge that has worked. The purge runs all the same, because
+/// an index service or a node that is away may have the name.
+bool knows_selection(const Globals& globals, const std::string& ns, NodeRound round) {
+  std::vector<std::string> names;
+  for (const auto& each : list_namespaces(globals, &round)) names.push_back(each.name());
+  if (round.all_failed() || (ns.empty() ? !names.empty() : std::ranges::count(names, ns) > 0))
+    return true;
+  const std::string what = ns.empty() ? "a namespace" : "the namespace \"" + ns + "\"";
+  std::fprintf(stderr, "terrace purge: no node has %s of tenant \"%s\"%s\n",
+               printable(what).c_str(), printable(globals.tenant).c_str(),
+               ns.empty() ? "" : printable(did_you_mean(ns, names)).c_str());
+  return false;
+}
+
+proto::IndexPurgeReply purge_indexes(const Globals& globals, const Purge& purge,
+                                     PurgeOutcome* outcome) {
+  proto::IndexPurgeRequest request;
+  request.mutable_scope()->set_tenant(purge.tenant);
+  request.mutable_scope()->set_owner(purge.ns);
+  request.set_overwrite(purge.overwrite);
+  const auto call = [&](const std::string& service) -> StatusOr<proto::IndexPurgeReply> {
+    // To overwrite, the service writes all its entries anew.
+    TERRACE_ASSIGN_OR_RETURN(const AdminCall begun,
+                             begin_admin_call(globals, service, purge.overwrite));
+    const WaitNotice notice("index service " + service);
+    proto::IndexPurgeReply reply;
+    TERRACE_RETURN_IF_ERROR(status_of_call(
+        proto::Index::NewStub(begun.channel)->Purge(begun.context.get(), request, &reply), service,
+        "index service"));
+    return reply;
+  };
+  NodeRound round(globals,
+                  std::vector(outcome->index_services.begin(), outcome->index_services.end()));
+  proto::IndexPurgeReply total;
+  for (const auto& [service, reply] : round.ask<proto::IndexPurgeReply>(call)) {
+    total.set_removed(total.removed() + reply.removed());
+    total.set_unowned_scopes(total.unowned_scopes() + reply.unowned_scopes());
+  }
+  for (const auto& [service, failure] : round.failures()) {
+    outcome->unconfirmed.emplace("index service " + service, failure);
+  }
+  return total;
+}
+
+void print_purged(const PurgeOutcome& outcome, const proto::IndexPurgeReply& index,
+                  bool overwrite) {
+  std::printf("%s objects erased (%s) on %s nodes, %s in the shared tier, %s index entries\n",
+              human_count(outcome.objects).c_str(), human_bytes(outcome.bytes).c_str(),
+              human_count(outcome.confirmed.size()).c_str(),
+              human_count(outcome.shared_objects).c_str(), human_count(index.removed()).c_str());
+  if (overwrite)
+    std::printf("%s of nvme overwritten\n", human_bytes(outcome.overwritten_bytes).c_str());
+  if (index.unowned_scopes() == 0) return;
+  std::printf(
+      "%s scopes of the index name no namespace, and stay; a purge of the tenant removes them\n",
+      human_count(index.unowned_scopes()).c_str());
+}
+
+int run_purge_command(const PurgeArguments& arguments, const Globals& globals) {
+  const auto refuse = [&](StatusCode code, const std::string& why) {
+    return report_failure(globals, "purge", error(code, why));
+  };
+  if (globals.scope == Scope::named) {
+    return refuse(
+        StatusCode::kInvalidArgument,
+        "a purge reaches all members of a cluster: leave out --scope, or use terrace clear");
+  }
+  if (const Status usable = client_config(globals).status(); !usable.ok()) {
+    return report_failure(globals, "purge", usable);
+  }
+  const NodeRound round(globals, Scope::cluster);
+  const bool known = knows_selection(globals, arguments.ns, round);
+  if (!arguments.yes && !user_agrees(globals, purge_question(globals, arguments))) {
+    return refuse(StatusCode::kAborted, "nothing was erased: answer y, or --yes");
+  }
+  const Purge purge{.tenant = globals.tenant,
+                    .ns = arguments.ns,
+                    .session = session_tag_of(arguments.session),
+                    .salt_tag = salt_tag_of(arguments.cache_salt),
+                    .overwrite = arguments.overwrite};
+  StatusOr<PurgeOutcome> outcome = run_purge(globals, purge, round);
+  if (!outcome.ok()) return report_failure(globals, "purge", outcome.status());
+  proto::IndexPurgeReply index;
+  // Index entries have neither a session nor a salt.
+  if (purge.session.empty() && purge.salt_tag == 0)
+    index = purge_indexes(globals, purge, &*outcome);
+  if (!globals.json && !outcome->confirmed.empty()) print_purged(*outcome, index, purge.overwrite);
+  return finish_purge(
+      globals, "purge", *outcome,
+      {{"tenant", purge.tenant},
+       {"namespace", purge.ns},
+       {"known", known},
+       {"objects", outcome->objects},
+       {"bytes", outcome->bytes},
+       {"shared_objects", outcome->shared_objects},
+       {"overwritten_bytes", outcome->overwritten_bytes},
+       {"index_entries", index.removed()},
+       {"unowned_scopes", index.unowned_scopes()},
+       {"confirmed", std::vector(outcome->confirmed.begin(), outcome->confirmed.end())}});
+}
+}  // namespace
+
+void add_purge(Command app, Invocation* invocation) {
+  const Command command =
+      app.add_command("purge", "Erase a tenant, namespace, session or cache_salt everywhere");
+  auto arguments = std::make_shared<PurgeArguments>();
+  const Option ns = command.add_option("--namespace", &arguments->ns, "Only this one, of --tenant");
+  const Option session = command.add_option("--session", &arguments->session,
+                                            "Only the objects that this session has stored");
+  const Option salt = command
+                          .add_option("--cache-salt", &arguments->cache_salt,
+                                      "Only those of requests with this cache_salt")
+                          .excludes(session);
+  command.add_flag("--overwrite", &arguments->overwrite,
+                   "Also write zeros over their bytes, and over all free space on nvme");
+  command.add_flag("--yes", &arguments->yes, "Do not ask");
+  command.footer(examples(
+      "  terrace purge --tenant acme --overwrite\n"
+      "  terrace purge --namespace llama-8b\n"
+      "  terrace purge --session 7d0c9a52 --yes --json\n"
+      "Exit code 0: no node serves any of it again. Otherwise it names who has not confirmed.\n"));
+  command.when_chosen([=] {
+    // An unset variable of a script must not select the whole tenant.
+    if ((ns.given() && arguments->ns.empty()) || (session.given() && arguments->session.empty()) ||
+        (salt.given() && arguments->cache_salt.empty())) {
+      command.refuse("--namespace, --session and --cache-salt must not be empty");
+    }
+    invocation->run = [arguments](const Globals& globals) {
+      return run_purge_command(*arguments, globals);
+    };
+  });
+}
+}  // namespace terrace
