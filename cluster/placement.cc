@@ -14,11 +14,13 @@ constexpr uint32_t kForksOfSharedMin = 3;
 constexpr double kFillMargin = 1.05;
 /// A node that is emptier has evicted nothing, so a block that it lacks is still on its way.
 constexpr double kFillOfEvicting = 0.5;
-/// A conversation leaves its host if the turnover there is so much higher than on another node.
-/// Hosts with equal load differ by less, and so keep their conversations.
+/// A conversation leaves its host if the turnover there is so much higher than on another node, or
+/// the price. Hosts with equal load seldom differ so much, and keep their conversations.
 constexpr double kTurnoverMargin = 1.3;
-/// It stays all the same if the other node's next victim is worth so much more.
-constexpr double kPriceMargin = 4;
+constexpr double kPriceMargin = 6;
+/// Among full nodes, a conversation chooses from so many. All clients would rush to the cheapest
+/// one of a larger number.
+constexpr size_t kFullChoices = 3;
 /// Nodes whose times to the first byte are below this count as equally busy.
 constexpr uint32_t kIdleLoadUs = 1000;
 
@@ -94,15 +96,20 @@ bool is_full(const NodeAnswer* answer) {
   return answer != nullptr && answer->pressure && !answer->pressure->has_room;
 }
 
-/// The emptier of two choices while they have room, and else the one with less turnover. If both
-/// are full, any node that has room comes before them.
+bool displaces_less(const Pressure& one, const Pressure& other) {
+  if (one.price && other.price) return *one.price < *other.price;
+  return one.turnover < other.turnover;
+}
+
+/// The emptier of two choices while they have room. If both are full: any node that has room, or
+/// else the one of a few choices on which the conversation displaces least.
 std::optional<uint32_t> calm_node(Candidates nodes, const PromptSearch& search,
                                   const ChunkKey& seed, const Eligible& possible) {
-  const std::vector<uint32_t> choices = rank_nodes(nodes, seed, 2, possible);
+  const std::vector<uint32_t> choices = rank_nodes(nodes, seed, kFullChoices, possible);
   if (choices.empty()) return std::nullopt;
-  const NodeAnswer* const first = answer_of(search, choices.front());
-  const NodeAnswer* const second = answer_of(search, choices.back());
-  if (first == nullptr || second == nullptr) return choices.front();
+  const NodeAnswer* const first = answer_of(search, choices[0]);
+  const NodeAnswer* const second = choices.size() > 1 ? answer_of(search, choices[1]) : nullptr;
+  if (first == nullptr || second == nullptr) return choices[0];
   if (is_full(first) != is_full(second)) return is_full(first) ? second->node : first->node;
   if (!is_full(first)) return first->fill > second->fill * kFillMargin ? second->node : first->node;
   std::set<NodeId> with_room;
@@ -113,13 +120,21 @@ std::optional<uint32_t> calm_node(Candidates nodes, const PromptSearch& search,
     return with_room.contains(node.id) && possible(node);
   });
   if (!roomy.empty()) return roomy.front();
-  return second->pressure->turnover < first->pressure->turnover ? second->node : first->node;
+  const NodeAnswer* best = first;
+  for (const uint32_t choice : choices) {
+    const NodeAnswer* const its = answer_of(search, choice);
+    if (is_full(its) && displaces_less(*its->pressure, *best->pressure)) best = its;
+  }
+  return best->node;
 }
 
-/// Whether a new conversation displaces less on `other` than on the full node `own`.
+/// Whether a new conversation should leave the full node `own` for `other`.
 bool is_cheaper(const Pressure& other, const Pressure& own) {
   if (other.has_room) return true;
-  if (own.price && other.price && *other.price > *own.price * kPriceMargin) return false;
+  if (own.price && other.price) {
+    if (*own.price > *other.price * kPriceMargin) return true;
+    if (*other.price > *own.price * kPriceMargin) return false;
+  }
   return own.turnover > other.turnover * kTurnoverMargin;
 }
 

@@ -1,6 +1,8 @@
 // How hard a node evicts, by which clients choose the home of a conversation. No clock.
 // Thread-confined.
 #pragma once
+#include <algorithm>
+#include <cstdint>
 #include <optional>
 
 #include "base/clock.h"
@@ -10,12 +12,19 @@ namespace terrace {
 
 struct Pressure {
   bool has_room = true;  // it takes new blocks without evicting others
-  /// The share of its capacity that it has evicted lately. The price jumps with each eviction,
-  /// while this shows for how long an object stays.
+  /// The share of its capacity that it has evicted lately. Unlike the price, it changes slowly.
   double turnover = 0;
-  /// The value of its next victim. Nullopt: it evicts in LRU order, whose values have another unit.
+  /// The mean value of the objects that the prompt would displace. Nullopt: the node evicts in LRU
+  /// order, whose values have another unit.
   std::optional<double> price{};
 };
+
+/// Over how many victims a node with `stored` objects takes the price for `fresh` new ones. One is
+/// enough for a prompt that is small beside the node.
+inline uint32_t priced_victims(uint64_t fresh, uint64_t stored) {
+  constexpr uint64_t kVictimsMax = 256;
+  return fresh <= stored / kVictimsMax ? 1 : static_cast<uint32_t>(std::min(fresh, kVictimsMax));
+}
 
 class PressureMeter {
  public:

@@ -388,8 +388,8 @@ ChunkStore::TierUse ChunkStore::tier_use(Tier tier) const {
           store_.metrics.objects[i].get()};
 }
 
-double ChunkStore::price(NamespaceId ns) const {
-  return store_.nvme->works() ? store_.prices->nvme() : store_.prices->dram(store_.domains.of(ns));
+double ChunkStore::price(NamespaceId ns, uint32_t victims) const {
+  return store_.prices->of_node(store_.domains.of(ns), victims);
 }
 
 bool ChunkStore::evicts_in_lru_order() const {

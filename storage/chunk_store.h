@@ -342,9 +342,9 @@ class ChunkStore {
     uint64_t objects = 0;
   };
   TierUse tier_use(Tier tier) const;
-  /// The value of the object that this node loses next to make room for the namespace. 0: it has
-  /// free space.
-  double price(NamespaceId ns) const;
+  /// The mean value of the next `victims` objects that this node loses to make room for the
+  /// namespace, once it is full. The time grows with their number.
+  double price(NamespaceId ns, uint32_t victims) const;
   /// By its configuration, or while the learned policy is not trusted. Values are then not those
   /// of other nodes.
   bool evicts_in_lru_order() const;

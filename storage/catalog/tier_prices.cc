@@ -37,6 +37,18 @@ double TierPrices::nvme() const {
   return lists.empty() ? 0 : lists[0].value;
 }
 
+double TierPrices::of_node(DomainId domain, uint32_t victims) const {
+  const std::vector<ListPrice> lists =
+      store_.nvme->works() ? nvme_lists() : std::vector<ListPrice>();
+  const Tier tier = lists.empty() ? Tier::dram : Tier::nvme;
+  const uint32_t list = lists.empty() ? static_cast<uint32_t>(domain) : lists[0].list;
+  const Nanos now = store_.loop->now();
+  const std::vector<uint32_t> ids = first_victims(*store_.policy, tier, list, now, victims);
+  double sum = 0;
+  for (const uint32_t id : ids) sum += store_.policy->value(id, now);
+  return ids.empty() ? 0 : sum / static_cast<double>(ids.size());
+}
+
 void TierPrices::tell(Tier tier, double price) const {
   constexpr double kScale = 1e18;  // values are bounded (base/recompute_cost.h)
   store_.metrics.price_e18[static_cast<size_t>(tier)].set(static_cast<uint64_t>(price * kScale));

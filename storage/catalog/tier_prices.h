@@ -16,6 +16,8 @@ class TierPrices {
   /// The price for a sharing domain in DRAM. 0: it has free space.
   double dram(DomainId domain) const;
   double nvme() const;
+  /// The mean value of the next `victims` objects that leave the node for those of the domain.
+  double of_node(DomainId domain, uint32_t victims) const;
   /// The price in a list of the policy. Its objects share `capacity` bytes, of which `free` are
   /// free.
   double of_list(Tier tier, uint32_t list, uint64_t free, uint64_t capacity) const;

@@ -58,7 +58,7 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
   const ChunkStore::TierUse use = own_use();
   const auto capacity = static_cast<double>(std::max<uint64_t>(use.capacity, 1));
   facts->set_fill(static_cast<float>(std::min(1.0, static_cast<double>(use.used) / capacity)));
-  add_pressure(ns, facts);
+  add_pressure(ns, keys.size() - depth, facts);
   return ok_status();
 }
 
@@ -70,7 +70,7 @@ void PromptAdvisor::note_evictions() {
                     loop_->now());
 }
 
-void PromptAdvisor::add_pressure(NamespaceId ns, proto::PromptFacts* facts) {
+void PromptAdvisor::add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts) {
   note_evictions();
   const Nanos now = loop_->now();
   const Pressure pressure = pressure_.at(facts->fill(), now);
@@ -78,18 +78,24 @@ void PromptAdvisor::add_pressure(NamespaceId ns, proto::PromptFacts* facts) {
   out->set_has_room(pressure.has_room);
   out->set_turnover(static_cast<float>(pressure.turnover));
   if (pressure.has_room || store_->evicts_in_lru_order()) return;
-  if (std::exchange(priced_ns_, ns) != ns || now >= priced_until_) {
-    price_ = store_->price(ns);
+  const uint32_t victims = priced_victims(fresh_blocks * objects_per_block(ns), own_use().objects);
+  if (victims == 1 && (std::exchange(priced_ns_, ns) != ns || now >= priced_until_)) {
+    price_ = store_->price(ns, 1);
     priced_until_ = now + kPriceLifetime;
   }
-  if (price_ > 0) out->set_price(price_);
+  const double price = victims == 1 ? price_ : store_->price(ns, victims);
+  if (price > 0) out->set_price(price);
+}
+
+uint64_t PromptAdvisor::objects_per_block(NamespaceId ns) const {
+  const auto noted = objects_per_block_.find(ns);
+  return noted == objects_per_block_.end() ? 1 : noted->second;
 }
 
 void PromptAdvisor::add_heat(NamespaceId ns, std::span<const uint64_t> names,
                              std::span<const uint64_t> held, bool counts,
                              proto::PromptFacts* facts) {
-  const auto noted = objects_per_block_.find(ns);
-  const uint64_t objects = noted == objects_per_block_.end() ? 1 : noted->second;
+  const uint64_t objects = objects_per_block(ns);
   std::vector<PromptHeat::Block> blocks;
   blocks.reserve(held.size());
   for (size_t i = 0; i < held.size() && held[i] > 0; ++i) {

@@ -41,9 +41,10 @@ class PromptAdvisor {
   std::vector<uint64_t> bytes_by_rate() const { return heat_.bytes_by_rate(loop_->now()); }
 
  private:
+  uint64_t objects_per_block(NamespaceId ns) const;
   void add_heat(NamespaceId ns, std::span<const uint64_t> names, std::span<const uint64_t> held,
                 bool counts, proto::PromptFacts* facts);
-  void add_pressure(NamespaceId ns, proto::PromptFacts* facts);
+  void add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts);
 
   const ChunkStore* const store_;
   const Loop* const loop_;
@@ -52,7 +53,7 @@ class PromptAdvisor {
   PromptHeat heat_;
   PressureMeter pressure_;
   uint64_t evicted_bytes_ = 0;  // that the meter knows of
-  // The search for the next victim takes too long for each lookup.
+  // The price of one victim serves many lookups.
   NamespaceId priced_ns_{};
   Nanos priced_until_{0};
   double price_ = 0;

@@ -31,7 +31,7 @@ struct NodeConfig {
   std::string tls_client_ca;      // who signs the clients' certificates; empty: they need none
   bool unencrypted_rdma = false;  // accept RDMA although TLS is on
   std::string controller;         // of the fleet: HOST:PORT, separated by commas; empty: none
-  std::chrono::milliseconds controller_period{60'000};
+  std::chrono::milliseconds controller_period{15'000};
   std::string controller_token_file;
   std::string controller_ca;  // PEM file; empty: no TLS to the controller
   std::string join;  // controllers of the cluster: HOST[:PORT], separated by commas; empty: none

@@ -13,8 +13,9 @@ struct LearnedParameters {
   bool operator==(const LearnedParameters&) const = default;
 };
 
-/// What learners that all began with `base` have learned together. Each weight moves by the mean of
-/// their changes, in proportion to how much each learner has learned about it. Parameters of
-/// another size are left out.
+/// What learners that all began with `base` have learned together. Small changes of a weight add
+/// up, as they would in one learner that saw all requests. Large ones have each reached about the
+/// same goal, so the weight moves by their mean, in proportion to how much each learner has
+/// learned. Parameters of another size are left out.
 LearnedParameters merge(const LearnedParameters& base, std::span<const LearnedParameters> learned);
 }  // namespace terrace

@@ -5,7 +5,7 @@
 
 namespace terrace {
 namespace {
-constexpr double kExchangePeriodS = 60;  // of the nodes with their controller
+constexpr double kExchangePeriodS = 15;  // of the nodes with their controller
 /// An exchange takes as long as several requests, and after fewer it has little to pass on.
 constexpr size_t kRequestsPerExchangeMin = 8;
 constexpr double kRestartS = 10;

@@ -152,7 +152,8 @@ NodeAnswer SearchedCluster::answer(uint32_t node, const SimulatedPrompt& prompt,
   const uint64_t capacity = options().capacity / options().nodes;
   its.fill = static_cast<double>(nodes()[node].size()) /
              static_cast<double>(capacity == 0 ? unique_blocks_ : capacity);
-  if (counted) its.pressure = nodes()[node].pressure(now_s_);
+  if (counted)
+    its.pressure = nodes()[node].pressure(now_s_, prompt.blocks.size() - depth / per_block);
   if (counted || members_.size() > kAskAllNodesMax)
     its.hints = indexes_[node].hints_for(prompt.names);
   return its;
@@ -249,6 +250,7 @@ void SearchedCluster::store(const BlockRequest& request, uint32_t found, const P
     count()->copied_blocks +=
         node.store(request.blocks.first(found), 0, request.time_s, kSimulatedCopyWeight);
   }
+  node.evict(request.time_s, request.blocks.size() - found);  // as a node does for puts in flight
   const uint32_t stored = node.store(request.blocks, found, request.time_s);
   count()->stored_blocks += stored;
   count()->moved_blocks += stored;

@@ -66,23 +66,25 @@ uint32_t SimulatedNode::store(std::span<const uint32_t> prompt, size_t first, do
   return added;
 }
 
-std::optional<Pressure> SimulatedNode::pressure(double time_s) {
+std::optional<Pressure> SimulatedNode::pressure(double time_s, uint64_t blocks) {
   if (policy_ == nullptr) return std::nullopt;
   const Nanos now = advance(time_s);
   Pressure its = meter_.at(static_cast<double>(size()) / static_cast<double>(capacity_), now);
-  if (its.has_room || by_lru_ || size() < capacity_) return its;
-  for (const uint32_t id : first_victims(*policy_, Tier::dram, kSimulatedList, now, 1)) {
-    its.price = policy_->value(id, now);
-  }
+  if (its.has_room || by_lru_ || size() == 0) return its;
+  const auto victims =
+      first_victims(*policy_, Tier::dram, kSimulatedList, now, priced_victims(blocks, size()));
+  double sum = 0;
+  for (const uint32_t id : victims) sum += policy_->value(id, now);
+  its.price = sum / static_cast<double>(victims.size());
   return its;
 }
 
-void SimulatedNode::evict(double time_s) {
-  if (policy_ == nullptr || size() <= capacity_) return;
-  meter_.evicted(static_cast<double>(size() - capacity_) / static_cast<double>(capacity_),
-                 advance(time_s));
+void SimulatedNode::evict(double time_s, uint64_t room) {
+  if (policy_ == nullptr || size() + room <= capacity_) return;
+  const uint64_t excess = std::min(size(), size() + room - capacity_);
+  meter_.evicted(static_cast<double>(excess) / static_cast<double>(capacity_), advance(time_s));
   for (const uint32_t id :
-       first_victims(*policy_, Tier::dram, kSimulatedList, advance(time_s), size() - capacity_)) {
+       first_victims(*policy_, Tier::dram, kSimulatedList, advance(time_s), excess)) {
     policy_->left(Tier::dram, id);
     policy_->forgotten(id);
     ids_.erase(objects_[id].block);

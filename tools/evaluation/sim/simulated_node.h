@@ -35,9 +35,10 @@ class SimulatedNode {
   /// number. It uses the others. It may exceed its capacity until evict(). `weight`: as in
   /// ObjectWorth.
   uint32_t store(std::span<const uint32_t> prompt, size_t first, double time_s, float weight = 1);
-  void evict(double time_s);
-  /// Nullopt: the node never evicts.
-  std::optional<Pressure> pressure(double time_s);
+  /// Evicts until `room` blocks are free.
+  void evict(double time_s, uint64_t room = 0);
+  /// For a prompt of which it lacks `blocks`. Nullopt: the node never evicts.
+  std::optional<Pressure> pressure(double time_s, uint64_t blocks);
 
   /// For each block that no other one follows: the blocks that lead to it, and itself.
   std::vector<std::vector<uint32_t>> prompts() const;
