@@ -8,7 +8,7 @@ terrace_library(base
           loop/mailbox.cc loop/ring.cc
           loop/workers.cc
           system/buffer.cc system/copy_crc32c.cc system/cpu.cc system/crc32c.cc
-          system/directory_lock.cc system/durable_file.cc system/host.cc system/hosts_file.cc
+          system/directory_lock.cc system/durable_file.cc system/host.cc hosts/hosts_file.cc
           system/log.cc system/machine_memory.cc system/memory_file.cc system/prng.cc
           system/text_file.cc system/token_file.cc
           text/nearest.cc text/printable.cc text/quantity.cc text/text_decoder.cc text/utf8.cc
@@ -31,7 +31,7 @@ terrace_test(loop/loop_test DEPS terrace::base)
 terrace_test(system/machine_memory_test DEPS terrace::base)
 terrace_test(prefix_rule_test DEPS terrace::base)
 terrace_test(purge/purge_test DEPS terrace::base)
-terrace_test(system/hosts_file_test DEPS terrace::base)
+terrace_test(hosts/hosts_file_test DEPS terrace::base)
 terrace_test(rendezvous_test DEPS terrace::base)
 terrace_test(loop/ring_test DEPS terrace::base PkgConfig::uring)
 terrace_test(status_test DEPS terrace::base)

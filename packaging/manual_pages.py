@@ -66,7 +66,7 @@ def write_command(out, program, command):
     inner = []
     out += [f".SS {roff(usage.removeprefix('Usage: '))}", roff(description)]
     for heading, lines in parts(rest[0]):
-        if heading == "Subcommands":
+        if heading.startswith(("Subcommands", "Commands ")):
             inner = [term for term, _ in entries(lines)]
         else:
             common = (i for i, line in enumerate(lines) if line.startswith("Exit codes:"))
@@ -85,8 +85,8 @@ def page_of(program, section):
            ".SH SYNOPSIS", roff(usage)]
     commands = []
     for heading, lines in parts(rest):
-        if heading == "Subcommands":
-            commands = [term for term, _ in entries(lines)]
+        if heading.startswith(("Subcommands", "Commands ")):
+            commands += [term for term, _ in entries(lines)]
             continue
         if any(lines):
             name, _, remark = heading.partition(" (")  # "Options (in the file with _ for -)"

@@ -1,7 +1,7 @@
 #include "client/session/grpc_channel.h"
 
 #include "base/host_port.h"
-#include "base/system/hosts_file.h"
+#include "base/hosts/hosts_file.h"
 #include "client/session/fork_check.h"
 
 namespace terrace {

@@ -259,7 +259,21 @@ void NodeSession::connected(Status result) {
   ++epoch_;
   record_message();
   parts_.loop->disarm(&skip_timer_);
+  const bool was_skipped = state() == State::skipped;
   set_state(State::up);
+  // The engine may have opened a namespace during this attempt, and passed the node by.
+  if (was_skipped) {
+    (void)parts_.worker->post([this] {
+      for (const OpenedNamespaces::Listed& listed : parts_.namespaces->all()) {
+        const Status known = parts_.namespaces->remote_id(listed.ns, parts_.node).status();
+        if (known.code() != StatusCode::kUnavailable) continue;
+        parts_.namespaces->set_remote_id(
+            listed.ns, parts_.node,
+            parts_.control->open_namespace(secret_, listed.info->name, listed.info->canonical,
+                                           config_.open_timeout));
+      }
+    });
+  }
   // First, so that Client::open() knows of the other members when it sees this answer.
   parts_.listener->session_up(parts_.node, std::exchange(offer_.cluster, std::nullopt));
   if (std::exchange(first_, false)) parts_.listener->first_attempt(parts_.node, ok_status());

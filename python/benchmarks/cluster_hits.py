@@ -42,7 +42,7 @@ LEASE_SECONDS = 10
 READY_SECONDS = 60
 FLEET_VERSION = "terrace_server_controller_parameters_version"  # absent without a controller
 # The defaults of a node and the controller. The benchmark shortens them as it does the trace.
-EXCHANGE_MS, MERGE_MS = 60_000, 10_000
+EXCHANGE_MS, MERGE_MS = 15_000, 10_000
 
 
 @dataclasses.dataclass(frozen=True)

@@ -148,7 +148,7 @@ Status Node::Core::start() {
   context.prompts = prompts.get();
   advisor = std::make_unique<PromptAdvisor>(store.get(), loop.get(), config.store.data_directory);
   context.advisor = advisor.get();
-  reports = std::make_unique<LoadReports>(loop.get(), &counters);
+  reports = std::make_unique<LoadReports>(loop.get());
   context.reports = reports.get();
   purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
   context.purges = purges.get();

@@ -1,6 +1,6 @@
 #include "server/service/grpc_client.h"
 #include "base/host_port.h"
-#include "base/system/hosts_file.h"
+#include "base/hosts/hosts_file.h"
 
 #include <grpc/support/time.h>
 

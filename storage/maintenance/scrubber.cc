@@ -140,7 +140,7 @@ void Scrubber::check_dram_piece() {
     work_->dram.reset();
     if (pass_ != nullptr || !store_.index[work_->id].has(IndexEntry::on_nvme)) end_object(true);
   }
-  arm(bytes);
+  arm(std::max<uint64_t>(bytes, kCrcUnitBytes));  // small objects take time too
 }
 
 /// Reads the header, then up to 1 MiB of one section per step.

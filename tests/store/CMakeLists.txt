@@ -31,7 +31,7 @@ terrace_test(eviction/policy_replay_test OPTIMIZED DEPS terrace::storage terrace
 terrace_test(populating_test DEPS terrace::storage)
 terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented
              SHARDS 2 TIMEOUT_S 1200)
-terrace_test(purger_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
+terrace_test(erase/purger_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(read_promotion_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(recovery_slow_test DEPS terrace::storage terrace::sim LABELS slow)
 terrace_test(recovery_test DEPS terrace::storage terrace::sim LABELS uninstrumented)

@@ -151,7 +151,7 @@ TEST(ScrubberTest, goes_on_behind_a_long_run_of_erased_objects) {
     world.clock.advance(milliseconds(100));
   }
   EXPECT_EQ(world.store->metrics().scrub_passes.get(), 1u);
-  EXPECT_EQ(world.store->metrics().scrubbed_bytes.get(), (kAll - kErased) * kMiB);
+  EXPECT_EQ(world.store->metrics().scrubbed_bytes.get(), kAll - kErased);
 }
 }  // namespace
 }  // namespace terrace

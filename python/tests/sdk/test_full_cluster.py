@@ -121,7 +121,9 @@ def test_conversations_leave_a_slow_node(cluster, tmp_path):
     assert status["nodes"][2]["late_loads"] >= 2
     time.sleep(3)  # users type, while the blocks that did arrive are copied
     assert engine.turn(chats) >= 0.95
-    until(lambda: "n2 delivers too slowly" in str(cluster.terrace("cluster", "status")), "a problem")
+    until(
+        lambda: "n2 delivers too slowly" in str(cluster.terrace("cluster", "status")), "a problem"
+    )
 
 
 def test_copies_of_readers_bring_nothing_back(cluster):

@@ -8,7 +8,7 @@ constexpr size_t kReportingLinksMax = 16'384;
 }
 
 void LoadReports::late(const Link& link, Nanos waited) {
-  counters_->reported_late.add();
+  metrics_.late.add();
   late_log_.warning("event=load_late tenant=\"{}\" host={} waited_ms={}", link.first, link.second,
                     waited / milliseconds(1));
   if (links_.size() >= kReportingLinksMax && !links_.contains(link)) return;
@@ -21,7 +21,7 @@ void LoadReports::recovered(const Link& link) {
 }
 
 void LoadReports::damaged(const Link& link, size_t objects) {
-  counters_->reported_damaged.add(objects);
+  metrics_.damaged.add(objects);
   damage_log_.warning("event=load_damaged tenant=\"{}\" host={} objects={}", link.first,
                       link.second, objects);
 }
@@ -34,7 +34,7 @@ LinkHealth LoadReports::health(const Link& link) const {
 void LoadReports::count_slow_links() {
   const Nanos now = loop_->now();
   std::erase_if(links_, [now](const auto& each) { return each.second.forgotten(now); });
-  counters_->slow_links.set(static_cast<uint64_t>(std::ranges::count_if(
+  metrics_.slow_links.set(static_cast<uint64_t>(std::ranges::count_if(
       links_, [now](const auto& each) { return each.second.health(now) >= LinkHealth::slow; })));
   if (!links_.empty()) loop_->arm(&timer_, now + milliseconds(250));
 }

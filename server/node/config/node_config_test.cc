@@ -120,7 +120,7 @@ TEST(NodeConfigTest, errors_name_their_option) {
 const std::string kDigest(64, 'a');
 TEST(NodeConfigTest, a_tenant_may_have_only_a_maximum_age) {
   const auto table = [](const char* age) {
-    return std::string("[[tenant]]\nname = 'a'\nmax_age = ") + age;
+    return std::string("dev = true\n[[tenant]]\nname = 'a'\nmax_age = ") + age;
   };
   for (const char* age : {"'30d'", "\"720 h\"", "2592000"}) {
     NodeConfig config, again;

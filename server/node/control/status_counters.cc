@@ -2,6 +2,7 @@
 
 #include <string>
 
+#include "server/node/cluster/load_reports.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/views/device_loan_table.h"
@@ -99,9 +100,9 @@ void fill_counters(const NodeContext& context, proto::NodeStatusReply* reply) {
     (*out)[name + "_gained_by_twice"] = window.gained_by_twice.get();
   }
   (*out)["protocol_errors"] = context.counters->protocol_errors.get();
-  (*out)["late_loads"] = context.counters->reported_late.get();
-  (*out)["damaged_loads"] = context.counters->reported_damaged.get();
-  (*out)["slow_links"] = context.counters->slow_links.get();
+  (*out)["late_loads"] = context.reports->metrics().late.get();
+  (*out)["damaged_loads"] = context.reports->metrics().damaged.get();
+  (*out)["slow_links"] = context.reports->metrics().slow_links.get();
   count_transports(context, out);
   if (context.fleet == nullptr) return;
   (*out)["controller_parameters_version"] = context.fleet->version.get();

@@ -3,6 +3,7 @@
 #include "base/version.h"
 #include "server/index/index_service.h"
 #include "server/node/cluster/heartbeat_link.h"
+#include "server/node/cluster/load_reports.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/metrics/accounting_metrics.h"
@@ -83,14 +84,16 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
                "Connections closed because of a malformed request.", c.protocol_errors);
   out->counter("terrace_server_sessions_revoked_total",
                "Sessions that were closed because their token was removed.", c.sessions_revoked);
+}
+
+void add_load_reports(const LoadReportMetrics& m, MetricSink* out) {
   out->counter("terrace_server_late_loads_total",
-               "Loads from this node that clients have given up.", c.reported_late);
+               "Loads from this node that clients have given up.", m.late);
   out->counter("terrace_server_damaged_loads_total",
-               "Objects from this node that failed their checksums in a client.",
-               c.reported_damaged);
+               "Objects from this node that failed their checksums in a client.", m.damaged);
   out->gauge("terrace_server_slow_links",
              "Pairs of a tenant and a host whose clients avoid this node because of late loads.",
-             c.slow_links);
+             m.slow_links);
 }
 
 using CounterList = std::vector<std::tuple<const char*, const char*, const Counter*>>;
@@ -222,6 +225,7 @@ void add_all(const NodeContext& context, const TransportMetrics& transports, Nan
                *transports.device_borrowers);
   }
   add_credentials(*context.credentials, out);
+  add_load_reports(context.reports->metrics(), out);
   if (context.fleet != nullptr) add_fleet(*context.fleet, out);
   if (context.cluster != nullptr) add_cluster(context.cluster->metrics(), out);
   if (context.index != nullptr) context.index->add_metrics(out);

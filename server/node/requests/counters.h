@@ -43,8 +43,6 @@ struct NodeCounters {
   Counter sessions, sessions_opened, sessions_refused, operations_in_flight;
   std::array<Counter, 3> overload_refusals;  // by priority
   Counter protocol_errors;
-  Counter reported_late, reported_damaged;  // by clients: loads, and objects
-  Counter slow_links;  // pairs of a tenant and a host whose clients store elsewhere now
   Counter sessions_revoked;
   AccountTable accounts;
 

@@ -6,7 +6,7 @@
 #include <unordered_map>
 
 #include "base/system/log.h"
-#include "server/node/requests/revocations.h"
+#include "server/node/access/revocations.h"
 #include "server/node/requests/session.h"
 #include "transport/transport.h"
 

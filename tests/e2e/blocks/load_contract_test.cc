@@ -155,6 +155,7 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     EXPECT_TRUE(writer_->unregister_memory(range.region).ok());
     EXPECT_TRUE(node_.damage_dram(known));
   }
+  bool node_drops_one() const { return comes_to(node_, "quarantined_objects", 1); }
   void kill_node() {
     node_.kill();
     EXPECT_TRUE(holds_within(kPatience, [this] { return !engine_->nodes()[0].up; }));
@@ -324,9 +325,10 @@ TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
   if (!reads_views()) {  // the client does not verify views
     damage(9);
     EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
+    EXPECT_TRUE(node_drops_one()) << "the client has reported it";
+  } else {
+    erase(9);
   }
-
-  erase(9);
   EXPECT_EQ(load(), (std::set<uint32_t>{9, kLast}));
 
   erase(15);

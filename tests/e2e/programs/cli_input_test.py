@@ -266,7 +266,7 @@ class FirstStepsTest(unittest.TestCase):
     # They start nodes of their own for a long time, need a data directory or a trace, or check this
     # machine.
     OTHERS = {"demo", "bench", "replay", "fsck", "doctor", "trace"}
-    LAST = ("rm", "clear")
+    LAST = ("rm", "clear", "purge")
     UNTIL_CTRL_C = {"top", "events", "locate"}
     SAY_WHY_NOT = {("tier", "drain"): "no nvme tier", ("tier", "trim"): "no nvme tier",
                    ("cluster", "drain"): "joined no cluster",
@@ -275,7 +275,8 @@ class FirstStepsTest(unittest.TestCase):
     def first_examples(self, *command):
         text = subprocess.run([PROGRAMS / "terrace", *command, "--help"], check=True,
                               capture_output=True, text=True).stdout
-        names = re.findall(r"^  ([a-z]+)  ", text.partition("\nSubcommands:\n")[2], re.M)
+        groups = re.findall(r"\n(?:Subcommands|Commands .*):\n((?:.+\n)*)", text)
+        names = re.findall(r"^  ([a-z]+)  ", "".join(groups), re.M)
         for name in names:
             if name not in self.OTHERS:
                 yield from self.first_examples(*command, name)

@@ -38,7 +38,12 @@ class ClusterPurgeTest(RunningCase):
 
         def only(role, address=None):
             hosts = [h for h in written["hosts"] if h[role] and address in (None, h[role])]
-            return {"hosts": [{"node": "", "controller": ""} | {k: h[k] for k in ("folder", role)} for h in hosts]}
+            return {
+                "hosts": [
+                    {"node": "", "controller": ""} | {k: h[k] for k in ("folder", role)}
+                    for h in hosts
+                ]
+            }
 
         end(running[c])
         purge = ("--node", a, "purge", "--session", "alice", "--overwrite", "--yes")

@@ -405,7 +405,7 @@ class CliTest(CliCase):
             self.assertFalse(re.findall(r"[^ -~\n]", text), f"{command}: control characters")
             if command:
                 self.assertIn("Examples:", text, command)
-            _, _, commands = text.partition("\nSubcommands:\n")
+            commands = "".join(re.findall(r"\n(?:Subcommands|Commands .*):\n((?:.+\n)*)", text))
             names = re.findall(r"^  ([a-z]+)  ", commands, re.M)
             for name in names:
                 check(*command, name)

@@ -250,7 +250,6 @@ void SearchedCluster::store(const BlockRequest& request, uint32_t found, const P
     count()->copied_blocks +=
         node.store(request.blocks.first(found), 0, request.time_s, kSimulatedCopyWeight);
   }
-  node.evict(request.time_s, request.blocks.size() - found);  // as a node does for puts in flight
   const uint32_t stored = node.store(request.blocks, found, request.time_s);
   count()->stored_blocks += stored;
   count()->moved_blocks += stored;

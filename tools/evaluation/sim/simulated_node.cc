@@ -79,9 +79,9 @@ std::optional<Pressure> SimulatedNode::pressure(double time_s, uint64_t blocks) 
   return its;
 }
 
-void SimulatedNode::evict(double time_s, uint64_t room) {
-  if (policy_ == nullptr || size() + room <= capacity_) return;
-  const uint64_t excess = std::min(size(), size() + room - capacity_);
+void SimulatedNode::evict(double time_s) {
+  if (policy_ == nullptr || size() <= capacity_) return;
+  const uint64_t excess = size() - capacity_;
   meter_.evicted(static_cast<double>(excess) / static_cast<double>(capacity_), advance(time_s));
   for (const uint32_t id :
        first_victims(*policy_, Tier::dram, kSimulatedList, advance(time_s), excess)) {

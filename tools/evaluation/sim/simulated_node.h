@@ -35,8 +35,7 @@ class SimulatedNode {
   /// number. It uses the others. It may exceed its capacity until evict(). `weight`: as in
   /// ObjectWorth.
   uint32_t store(std::span<const uint32_t> prompt, size_t first, double time_s, float weight = 1);
-  /// Evicts until `room` blocks are free.
-  void evict(double time_s, uint64_t room = 0);
+  void evict(double time_s);
   /// For a prompt of which it lacks `blocks`. Nullopt: the node never evicts.
   std::optional<Pressure> pressure(double time_s, uint64_t blocks);
 

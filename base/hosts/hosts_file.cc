@@ -1,4 +1,4 @@
-#include "base/system/hosts_file.h"
+#include "base/hosts/hosts_file.h"
 
 #include <arpa/inet.h>
 
