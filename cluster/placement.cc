@@ -17,7 +17,7 @@ constexpr double kFillOfEvicting = 0.5;
 /// A conversation leaves its host if the turnover there is so much higher than on another node, or
 /// the price. Hosts with equal load seldom differ so much, and keep their conversations.
 constexpr double kTurnoverMargin = 1.3;
-constexpr double kPriceMargin = 6;
+constexpr double kPriceMargin = 16;
 /// Among full nodes, a conversation chooses from so many. All clients would rush to the cheapest
 /// one of a larger number.
 constexpr size_t kFullChoices = 3;

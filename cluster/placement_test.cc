@@ -130,8 +130,8 @@ TEST(PlacementTest, a_new_conversation_leaves_a_full_host_only_for_a_clearly_che
   EXPECT_EQ(home_beside(full, Pressure{}), 1u);
   EXPECT_EQ(home_beside(full, Pressure{false, 0.9, 1}), 0u);
   EXPECT_EQ(home_beside(full, Pressure{false, 0.5, 1}), 1u);
-  EXPECT_EQ(home_beside(full, Pressure{false, 0.5, 10}), 0u) << "its victims are worth more";
-  EXPECT_EQ(home_beside(full, Pressure{false, 1, 0.1}), 1u) << "its victims are worth less";
+  EXPECT_EQ(home_beside(full, Pressure{false, 0.5, 20}), 0u) << "its victims are worth more";
+  EXPECT_EQ(home_beside(full, Pressure{false, 1, 0.05}), 1u) << "its victims are worth less";
   EXPECT_EQ(home_beside(full, std::nullopt), 0u) << "a node of an older release";
 }
 
