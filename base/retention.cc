@@ -1,8 +1,9 @@
 #include "base/retention.h"
-#include "base/bytes.h"
-#include "base/identity.h"
 
 #include <algorithm>
+
+#include "base/bytes.h"
+#include "base/identity.h"
 
 namespace terrace {
 namespace {

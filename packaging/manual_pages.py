@@ -66,7 +66,7 @@ def write_command(out, program, command):
     inner = []
     out += [f".SS {roff(usage.removeprefix('Usage: '))}", roff(description)]
     for heading, lines in parts(rest[0]):
-        if heading.startswith(("Subcommands", "Commands ")):
+        if heading.startswith("Subcommands"):
             inner = [term for term, _ in entries(lines)]
         else:
             common = (i for i, line in enumerate(lines) if line.startswith("Exit codes:"))
@@ -85,7 +85,7 @@ def page_of(program, section):
            ".SH SYNOPSIS", roff(usage)]
     commands = []
     for heading, lines in parts(rest):
-        if heading.startswith(("Subcommands", "Commands ")):
+        if heading.startswith("Subcommands"):
             commands += [term for term, _ in entries(lines)]
             continue
         if any(lines):

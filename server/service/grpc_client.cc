@@ -1,8 +1,9 @@
 #include "server/service/grpc_client.h"
-#include "base/host_port.h"
-#include "base/hosts/hosts_file.h"
 
 #include <grpc/support/time.h>
+
+#include "base/host_port.h"
+#include "base/hosts/hosts_file.h"
 
 namespace terrace {
 namespace {

@@ -30,7 +30,7 @@ void list_evaluation_commands(Command app, Invocation* /*invocation*/) {
   for (const EvaluationCommand& command : kEvaluationCommands) {
     app.add_command(command.name, command.help);
   }
-  app.group_new_commands("Commands that measure");
+  app.group_new_commands("Subcommands that measure");
 }
 
 void add_object_commands(Command app, Invocation* invocation) {
@@ -38,9 +38,9 @@ void add_object_commands(Command app, Invocation* invocation) {
        {add_put, add_get, add_ls, add_stat, add_explain, add_pin, add_unpin, add_move}) {
     add(app, invocation);
   }
-  app.group_new_commands("Commands for objects");
+  app.group_new_commands("Subcommands for objects");
   for (const AddCommand add : {add_rm, add_clear, add_purge}) add(app, invocation);
-  app.group_new_commands("Commands that erase");
+  app.group_new_commands("Subcommands that erase");
 }
 
 void add_node_commands(Command app, Invocation* invocation) {
@@ -48,12 +48,12 @@ void add_node_commands(Command app, Invocation* invocation) {
        {add_cluster, add_node, add_tier, add_controller, add_doctor, add_fsck}) {
     add(app, invocation);
   }
-  app.group_new_commands("Commands for nodes and clusters");
+  app.group_new_commands("Subcommands for nodes and clusters");
 }
 
 void add_watch_commands(Command app, Invocation* invocation) {
   for (const AddCommand add : {add_top, add_events, add_locate, add_trace}) add(app, invocation);
-  app.group_new_commands("Commands that watch");
+  app.group_new_commands("Subcommands that watch");
 }
 
 /// The first argument that is neither a global option nor its value; empty if there is none.

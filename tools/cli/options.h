@@ -55,6 +55,7 @@ class Command {
   /// Refuses a command line that names none of this command's subcommands.
   void require_command() const;
   /// The help text lists the subcommands that were added since the last call under this title.
+  /// It begins with "Subcommands", which is what scripts look for.
   void group_new_commands(const std::string& title) const;
 
   Option add_option(const std::string& names, std::string* value, const std::string& help) const;

@@ -275,7 +275,7 @@ class FirstStepsTest(unittest.TestCase):
     def first_examples(self, *command):
         text = subprocess.run([PROGRAMS / "terrace", *command, "--help"], check=True,
                               capture_output=True, text=True).stdout
-        groups = re.findall(r"\n(?:Subcommands|Commands .*):\n((?:.+\n)*)", text)
+        groups = re.findall(r"\nSubcommands.*:\n((?:.+\n)*)", text)
         names = re.findall(r"^  ([a-z]+)  ", "".join(groups), re.M)
         for name in names:
             if name not in self.OTHERS:

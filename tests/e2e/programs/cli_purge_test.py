@@ -113,7 +113,7 @@ class OneNodePurgeTest(CliCase):
         self.run_terrace("put", "--namespace", "theirs", self.write_file("theirs", 100))
         cleared = self.run_json("clear", "--namespace", "ours", "--yes", code=1)
         self.assertEqual((cleared["cleared"], cleared["kept"]), (1, 1))
-        self.run_terrace("purge", "--namespace", "ours", code=1)  # nobody has said yes
+        self.run_terrace("purge", "--namespace", "ours", code=1)  # without --yes
         self.run_terrace("purge", "--session", "", "--yes", code=2)
         self.assertIn(b"mean ours", self.run_terrace("purge", "--namespace", "our", "--yes").stderr)
         self.assertEqual(self.run_json("purge", "--namespace", "ours", "--yes")["objects"], 1)

@@ -405,7 +405,7 @@ class CliTest(CliCase):
             self.assertFalse(re.findall(r"[^ -~\n]", text), f"{command}: control characters")
             if command:
                 self.assertIn("Examples:", text, command)
-            commands = "".join(re.findall(r"\n(?:Subcommands|Commands .*):\n((?:.+\n)*)", text))
+            commands = "".join(re.findall(r"\nSubcommands.*:\n((?:.+\n)*)", text))
             names = re.findall(r"^  ([a-z]+)  ", commands, re.M)
             for name in names:
                 check(*command, name)

@@ -43,6 +43,7 @@ TEST_F(CheckpointsTest, only_those_that_stay_are_written_after_the_delay) {
   EXPECT_EQ(world_.store->metrics().checkpoints_replaced.get(), 2u);
   world_.store->touch(world_.driver->ns, {{object(3).key}});
   replace(3);
+  ASSERT_TRUE(world_.driver->until([this] { return written() > 0; }));
   world_.wait(milliseconds(100));
   EXPECT_EQ(written(), 1u);
   world_.clock.advance(world_.config.checkpoint_write_delay);

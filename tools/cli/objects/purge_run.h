@@ -29,7 +29,7 @@ struct PurgeOutcome {
 StatusOr<PurgeOutcome> run_purge(const Globals& globals, Purge selection, const NodeRound& round);
 
 /// Prints who has not confirmed on stderr, or with --json in one object with the fields of
-/// `result`. Returns `code`, or a worse one if somebody has not confirmed.
+/// `result`. Returns `code`, or a worse one if a server has not confirmed.
 int finish_purge(const Globals& globals, const std::string& command, const PurgeOutcome& outcome,
                  const Json& result, int code = kExitOk);
 
