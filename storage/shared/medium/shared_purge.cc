@@ -32,7 +32,7 @@ Status SharedPurge::advance() {
                    folders_.back() + " has too many names to be sure that no copy is left");
     }
   } else if (!names_.empty()) {
-    const Status looked = look_at(target, names_.back());
+    Status looked = look_at(target, names_.back());
     if (!looked.ok() && looked.code() != StatusCode::kNotFound) return looked;
     names_.pop_back();
   } else {

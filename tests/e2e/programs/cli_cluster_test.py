@@ -170,7 +170,9 @@ class RunningTest(RunningCase):
         self.assertEqual([node["state"] for node in status["nodes"]], ["up", "gone", "up"])
         self.assertEqual([each["role"] for each in status["controllers"]], ["fails"])
         self.assertIn(f"controller {controller}", self.admin("cluster", "drain", c, code=2).stderr)
+        self.check_clear_without_controller(a)
 
+    def check_clear_without_controller(self, a):
         clear = ("--node", a, "clear", "--namespace", "files", "--yes", "--timeout-ms", 3000)
         cleared = self.admin(*clear, code=1)
         self.assertIn("--scope cluster clears all", cleared.stderr)

@@ -65,9 +65,10 @@ class TokenChange {
     }
     const std::string token = new_token();
     for (const auto& [name, text] : configs_) {
-      if (!is_controller(name))
+      if (!is_controller(name)) {
         change(name,
                text + (text.ends_with('\n') ? "" : "\n") + token_table(arguments_.tenant, token));
+      }
     }
     written_.push_back({file_, token + "\n"});
     if (!exists(file_ + kRevokedToken)) {
