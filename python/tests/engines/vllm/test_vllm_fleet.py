@@ -183,6 +183,12 @@ def test_routers_follow_an_eviction_while_the_engines_are_idle(fleet, routing, p
     routing.until_known(prompt, "a", None)
     print(f"known after an eviction: {seconds:.2f} s")
     assert routing.route(prompt) == ("b", 3 * BLOCK_TOKENS)
+    # A node that has just evicted would send the prompts of the next tests to the other host.
+    command = [programs.path_of("terrace"), "--node", fleet.nodes["a"].endpoint, "--scope", "named"]
+    subprocess.run([*command, "clear", "--namespace", "other", "--yes"], check=True)
+    fleet.nodes["a"].kill()
+    fleet.nodes["a"].start()
+    routing.until_back("a")
 
 
 def test_routers_follow_a_node_that_freezes_and_restarts(fleet, routing, prompts):
