@@ -8,6 +8,10 @@ namespace terrace {
 namespace {
 /// A stamp by the clock is so old that a purge seldom needs longer to reach the node.
 constexpr int64_t kClockStampLagSeconds = 10;
+
+uint64_t lagging_stamp() {
+  return purge_stamp_at(unix_seconds() - kClockStampLagSeconds);
+}
 }  // namespace
 
 uint64_t purge_stamp_at(int64_t unix_s) {
@@ -20,7 +24,7 @@ const NamespaceOwner* PurgeGuard::owner_of(NamespaceId ns) const {
 }
 
 uint64_t PurgeGuard::clock_stamp() const {
-  return hears_all_ ? 0 : purge_stamp_at(unix_seconds() - kClockStampLagSeconds);
+  return hears_all_ ? 0 : lagging_stamp();
 }
 
 uint64_t PurgeGuard::stamp(NamespaceId ns) const {
@@ -31,7 +35,7 @@ uint64_t PurgeGuard::stamp(NamespaceId ns) const {
 
 uint64_t PurgeGuard::stamp_of_put(NamespaceId ns, bool copy) const {
   if (rules.log().purges().empty()) return 0;
-  if (copy) return purge_stamp_at(unix_seconds() - kClockStampLagSeconds);
+  if (copy) return lagging_stamp();
   const NamespaceOwner* const owner = owner_of(ns);
   return owner == nullptr ? 0 : rules.log().newest(owner->tenant);
 }

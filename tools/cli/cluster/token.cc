@@ -87,10 +87,12 @@ class TokenChange {
       return wrong(path(file_ + kOldToken) + " is still valid: first run " + revoke_old_command());
     }
     const std::string token = new_token();
+    const std::string old_digest = digest_of_token(old);
+    const std::string new_digest = digest_of_token(token);
     for (const auto& [name, text] : configs_) {
-      if (!has_token(text, digest_of_token(old))) continue;
-      change(name, with_second_token(text, digest_of_token(old), digest_of_token(token)));
-      if (!has_token(written_.back().text, digest_of_token(token))) return by_hand(name, old);
+      if (!has_token(text, old_digest)) continue;
+      change(name, with_second_token(text, old_digest, new_digest));
+      if (!has_token(written_.back().text, new_digest)) return by_hand(name, old_digest);
     }
     for (const auto& [name, text] : configs_) {
       const std::string copy = name.substr(0, name.rfind('/') + 1) + kNodesTokenFile;
@@ -113,12 +115,12 @@ class TokenChange {
     std::map<std::string, std::string> changed = configs_;
     for (const std::string& file : files) {
       TERRACE_ASSIGN_OR_RETURN(const std::string token, token_in(file));
+      const std::string digest = digest_of_token(token);
       for (auto& [name, text] : changed) {
-        if (has_token(text, digest_of_token(token)))
-          text = without_token(text, digest_of_token(token));
-        if (has_token(text, digest_of_token(token))) return by_hand(name, token);
+        if (has_token(text, digest)) text = without_token(text, digest);
+        if (has_token(text, digest)) return by_hand(name, digest);
       }
-      digests_.push_back(digest_of_token(token));
+      digests_.push_back(digest);
     }
     for (const auto& [name, text] : changed) {
       if (text != configs_.at(name)) change(name, text);
@@ -162,8 +164,8 @@ class TokenChange {
     std::error_code problem;
     return std::filesystem::exists(path(name), problem);
   }
-  Status by_hand(const std::string& name, const std::string& token) const {
-    return wrong(path(name) + " has the digest " + digest_of_token(token) +
+  Status by_hand(const std::string& name, const std::string& digest) const {
+    return wrong(path(name) + " has the digest " + digest +
                  " outside a table [[token]], so nothing was changed: move it into one");
   }
   std::string revoke_old_command() const {
