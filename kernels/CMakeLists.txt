@@ -1,4 +1,6 @@
-terrace_library(kernels SOURCES host_accelerator.cc paged_copy.cc)
+terrace_library(kernels
+  SOURCES cuda_accelerator.cc cuda_driver.cc cuda_gpu.cc host_accelerator.cc paged_copy.cc
+  DEPS ${CMAKE_DL_LIBS})
 terrace_test(accelerator_test OPTIMIZED SOURCES accelerator_contract.cc DEPS terrace::kernels)
 terrace_test(paged_copy_test DEPS terrace::kernels terrace::base)
 add_subdirectory(codec)
@@ -7,10 +9,14 @@ add_subdirectory(recompute)
 add_subdirectory(documents)
 
 if(TERRACE_HAS_CUDA)
-  terrace_library(kernels_cuda
-    SOURCES cuda_accelerator.cc host_registration.cc paged_copy.cu
-    DEPS terrace::kernels CUDA::cudart_static)
+  terrace_library(kernels_cuda SOURCES host_registration.cc paged_copy.cu
+                  DEPS terrace::kernels CUDA::cudart_static)
   add_subdirectory(check)
   add_test(NAME gpu_check COMMAND gpu_check)
   set_tests_properties(gpu_check PROPERTIES LABELS gpu SKIP_RETURN_CODE 77 TIMEOUT 300)
+  if(CUDAToolkit_VERSION VERSION_GREATER_EQUAL 13)  # older headers lack some of the functions
+    terrace_test(cuda_driver_test ALONE UNSANITIZED DEPS terrace::kernels CUDA::toolkit LABELS extended)
+    target_compile_definitions(cuda_driver_test PRIVATE
+                               TERRACE_CUDA_DRIVER_LIBRARY="${CUDA_cuda_driver_LIBRARY}")
+  endif()
 endif()

@@ -1,7 +1,7 @@
 // Device memory for a storage tier: slabs, background copies between them and host memory, and
 // handles through which other processes of the host read them.
 //
-// Implementations: CudaAccelerator (cuda_accelerator.h, built if CUDA is found) and HostAccelerator
+// Implementations: CudaAccelerator (cuda_accelerator.h) and HostAccelerator
 // (host_accelerator.h), its CPU version in ordinary memory. Both pass
 // kernels/accelerator_contract.h and, on a GPU, gpu_check. This interface does not know chunks.
 #pragma once

@@ -13,8 +13,8 @@ import sys
 import tempfile
 
 GPUS = {"12.0.76": (75, 80, 86, 89, 90), "12.8.93": (100, 120)}
-KERNELS = ("terrace_copy_pieces", "terrace_decode_planes")
-IMAGES = 3  # the third has the kernels for documents
+KERNELS = ("terrace_copy_pieces", "terrace_decode_planes", "terrace_checksum_pieces")
+IMAGES = 4  # the last has the kernels for documents
 
 
 def assembler(release, folder):

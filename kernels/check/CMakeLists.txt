@@ -6,7 +6,6 @@ if(CMAKE_SOURCE_DIR STREQUAL CMAKE_CURRENT_SOURCE_DIR)
     set(CMAKE_CUDA_ARCHITECTURES 80 90)
   endif()
   project(terrace_gpu_check LANGUAGES CXX CUDA)
-  set(TERRACE_NVCC ${CMAKE_CUDA_COMPILER})
   set(CMAKE_CXX_STANDARD 20)
   set(CMAKE_CUDA_STANDARD 17)
   if(NOT CMAKE_BUILD_TYPE)
@@ -16,16 +15,7 @@ endif()
 find_package(CUDAToolkit REQUIRED)
 add_executable(gpu_check main.cc accelerator_check.cc check.cc copy_measure.cc layer_kv_check.cc paged_check.cc
   registration_check.cc ../accelerator_contract.cc ../cuda_accelerator.cc ../host_registration.cc ../paged_copy.cc ../paged_copy.cu
-  ../recompute/layer_kv.cc ../recompute/layer_kv_on_device.cu
-  documents_check.cc ../documents/on_cpu.cc ../documents/on_gpu.cc ../engine/cuda_driver.cc
-  codec_check.cc ../engine/cuda_device.cc ../codec/avx2.cc ../codec/avx512.cc ../codec/neon.cc ../codec/scalar.cc
-  ../codec/fp8.cc ../codec/split.cc ../codec/tiles.cc)
-include(../../cmake/kernel_image.cmake)
-terrace_kernel_image(gpu_check ../documents/device_code.cu TERRACE_HAS_DOCUMENT_KERNELS)
-terrace_kernel_image(gpu_check ../codec/decode_planes.cu TERRACE_HAS_DECODE_KERNEL)
-# Only a reference here, so the build does not spend time on vectorizing it.
-set_source_files_properties(../documents/on_cpu.cc PROPERTIES
-                            COMPILE_OPTIONS "-O0;-ffp-contract=off;-fopenmp-simd")
+  ../recompute/layer_kv.cc ../recompute/layer_kv_on_device.cu ../cuda_driver.cc ../cuda_gpu.cc)
 target_include_directories(gpu_check PRIVATE ../..)
 target_link_libraries(gpu_check PRIVATE CUDA::cudart_static CUDA::cublas ${CMAKE_DL_LIBS})
 target_compile_options(gpu_check PRIVATE

@@ -41,10 +41,6 @@ int run(int argc, char** argv) {
   if (measure) measure_paged_copy(copied, &table);
   check_layer_kv(&table);
   if (measure) measure_layer_kv(&table);
-  check_documents(&table);
-  if (measure) measure_documents(&table);
-  check_codec(&table);
-  if (measure) measure_codec(&table);
   std::printf("\n%d failed\n", table.failures());
   return table.failures() == 0 ? 0 : 1;
 }

@@ -1,4 +1,4 @@
-// The decoder of one CUDA thread block. decode_planes.cu runs it on a GPU, and tests on a CPU.
+// The decoder of one team of CUDA threads. decode_planes.cu runs it on a GPU, and tests on a CPU.
 //
 // It is a sequence of phases. `Threads::each(phase)` calls phase(thread) for all kSplitThreads
 // threads, in any order, and ends with a barrier. The code between two phases is the same for all

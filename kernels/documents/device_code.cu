@@ -1,5 +1,5 @@
 // The kernels for a GPU. on_gpu.cc loads them by their names. They use only barriers and shared
-// memory, so that kernels_test.cc can run this file on threads of a CPU.
+// memory, so that the stand-in driver (tests/cuda/) can run them.
 #include "kernels/documents/arithmetic.h"
 #include "kernels/documents/launch.h"
 

@@ -6,7 +6,11 @@
 // (test_device.h). All functions are thread-safe.
 #pragma once
 #include <cstddef>
+#include <memory>
+#include <optional>
 #include <span>
+#include <string>
+#include <vector>
 
 #include "kernels/accelerator.h"
 #include "kernels/codec/split.h"
@@ -18,10 +22,42 @@ namespace terrace {
 /// A cudaEvent_t.
 using DeviceEvent = void*;
 
+/// Memory of a device that a network card can reach. No CPU may access it. The destructor frees it.
+class DeviceAllocation {
+ public:
+  virtual ~DeviceAllocation() = default;
+  virtual std::span<std::byte> addresses() const = 0;
+  /// A descriptor that this object owns. -1: the driver exports none, so a card needs
+  /// nvidia-peermem.
+  virtual int dmabuf() const = 0;
+};
+
 class EngineDevice : public SlabOpener {
  public:
-  /// Whether the device can read a node's memory, so that no CPU has to copy it.
+  /// The device's PCI address, such as "0000:1b:00.0". Empty if it has none.
+  virtual std::string pci_address() const { return {}; }
+  /// Whether the device can read a node's DRAM, so that no CPU has to copy it.
   virtual bool reads_views() const = 0;
+  /// The same for a node's HBM tier, which needs no pinning.
+  virtual bool reads_hbm_views() const { return reads_views(); }
+  /// One sentence for each fast path that this device lacks, with the cost and the cure.
+  virtual std::vector<std::string> fallbacks() const { return {}; }
+  /// Each later launch uses at most so many of the device's processors; at least 1.
+  virtual void limit_processors(uint32_t /*processors*/) {}
+
+  /// Nullopt: the device has no memory of its own, and the next two functions fail.
+  virtual std::optional<uint64_t> free_bytes() const { return std::nullopt; }
+  /// The error says why a card cannot reach this device, or that its memory is full.
+  virtual DeviceResult allocate_for_rdma(uint64_t /*bytes*/,
+                                         std::unique_ptr<DeviceAllocation>* /*out*/) {
+    return {801, name() + " has no memory of its own"};  // cudaErrorNotSupported
+  }
+  /// Starts to compute the checksums of such memory with one launch, under the rules of decode().
+  /// This launch and later ones see what a card had written before the call.
+  virtual DeviceResult checksum(DeviceStream /*stream*/, std::span<ChecksumPiece> /*table*/) {
+    return {801, name() + " has no memory of its own"};
+  }
+
   /// Lets copies use `memory`, whole pages, until unregister_host().
   virtual DeviceResult register_host(std::span<const std::byte> memory, HostAccess access) = 0;
   /// No copy may use the memory any more.

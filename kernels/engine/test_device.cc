@@ -78,7 +78,7 @@ std::shared_ptr<TestDevice::Stream> TestDevice::stream_of(DeviceStream stream) {
 DeviceResult TestDevice::copy(DeviceStream stream, std::span<const CopyPiece> table) {
   const MutexLock lock(&mutex_);
   const std::shared_ptr<Stream> on = stream_of(stream);
-  Job job{table, {}, {}, {}};
+  Job job{table, {}, {}};
   if (const Registration* const of_table = registration_of(table.data())) {
     job.registrations.insert(of_table->number);
   } else if (!on->of_engine) {
@@ -97,8 +97,7 @@ DeviceResult TestDevice::copy(DeviceStream stream, std::span<const CopyPiece> ta
     }
   }
   if (!on->of_engine) ++(job.in_device.empty() ? counts_.gathers : counts_.scatters);
-  on->jobs.push_back(std::move(job));
-  poison_if_due(*on);
+  start(on.get(), std::move(job));
   return {};
 }
 
@@ -109,7 +108,7 @@ DeviceResult TestDevice::decode(DeviceStream stream, std::span<DecodeJob> table)
   if (of_table == nullptr || of_table->access == HostAccess::read_only) {
     return {700, "the table is not in writable registered memory"};  // cudaErrorIllegalAddress
   }
-  Job job{{}, {of_table->number}, {}, {}, table, {table.begin(), table.end()}};
+  Job job{{}, {of_table->number}, {}, table, {table.begin(), table.end()}};
   for (const DecodeJob& one : table) {
     for (const std::span<const std::byte> part :
          {std::span(one.hot, hot_bytes_of(one.plane, one.marks)),
@@ -126,44 +125,38 @@ DeviceResult TestDevice::decode(DeviceStream stream, std::span<DecodeJob> table)
     }
   }
   ++counts_.scatters;
-  const std::shared_ptr<Stream> on = stream_of(stream);
-  on->jobs.push_back(std::move(job));
-  poison_if_due(*on);
+  start(stream_of(stream).get(), std::move(job));
   return {};
 }
 
-/// Poisons the destinations of the stream's last job, if no job before it has to run first.
-void TestDevice::poison_if_due(const Stream& stream) {
-  const auto over = [](const Job& job) {
-    return job.after.stream != nullptr && job.after.stream->ended >= job.after.jobs;
-  };
-  if (!std::all_of(stream.jobs.begin(), stream.jobs.end() - 1, over)) return;
-  for (const CopyPiece& piece : stream.jobs.back().table) {
-    std::fill_n(piece.to, piece.bytes, kPoison);
+/// Poisons the job's destinations now, if no job before it has to run first.
+void TestDevice::start(Stream* stream, Job job) {
+  if (stream->idle()) {
+    for (const CopyPiece& piece : job.table) std::fill_n(piece.to, piece.bytes, kPoison);
+    for (DecodeJob& decode : job.decodes) {
+      poison_values(decode);
+      decode.damaged = 1;
+    }
   }
-  for (DecodeJob& job : stream.jobs.back().decodes) {
-    poison_values(job);
-    job.damaged = 1;
-  }
+  stream->add([this, job = std::move(job)]() TERRACE_REQUIRES(mutex_) { run(job); });
 }
 
 DeviceResult TestDevice::record(DeviceStream stream, DeviceEvent* out) {
   const MutexLock lock(&mutex_);
   const std::shared_ptr<Stream> on = stream_of(stream);
-  *out = new Event{on, on->ended + on->jobs.size()};
+  *out = new Event{on->end(), on->of_engine};
   return {};
 }
 
 DeviceResult TestDevice::wait(DeviceStream stream, DeviceEvent event) {
   const MutexLock lock(&mutex_);
-  stream_of(stream)->jobs.push_back({{}, {}, {}, *static_cast<Event*>(event)});
+  stream_of(stream)->wait_for(static_cast<Event*>(event)->moment);
   return {};
 }
 
 bool TestDevice::passed(DeviceEvent event) {
-  const Event& moment = *static_cast<Event*>(event);
   const MutexLock lock(&mutex_);
-  return moment.stream->ended >= moment.jobs;
+  return static_cast<Event*>(event)->moment.passed();
 }
 
 std::chrono::microseconds TestDevice::next_lag() {
@@ -176,24 +169,13 @@ DeviceResult TestDevice::synchronize(DeviceEvent event) {
   const int64_t lag_us = next_lag().count();
   const timespec lag{lag_us / 1'000'000, lag_us % 1'000'000 * 1000};
   (void)::nanosleep(&lag, nullptr);  // a signal only shortens it
-  const Event& moment = *static_cast<Event*>(event);
+  const Event& awaited = *static_cast<Event*>(event);
   const MutexLock lock(&mutex_);
-  if (moment.stream->of_engine || engine_threads_.contains(std::this_thread::get_id())) {
+  if (awaited.of_engine || engine_threads_.contains(std::this_thread::get_id())) {
     ++counts_.engine_synchronizations;
   }
-  run_until(moment);
+  awaited.moment.reach();
   return {};
-}
-
-void TestDevice::run_until(const Event& event) {
-  Stream& stream = *event.stream;
-  while (stream.ended < event.jobs) {
-    const Job job = std::move(stream.jobs.front());
-    stream.jobs.pop_front();
-    if (job.after.stream != nullptr) run_until(job.after);
-    run(job);
-    ++stream.ended;
-  }
 }
 
 void TestDevice::run(const Job& job) {

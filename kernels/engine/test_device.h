@@ -9,7 +9,6 @@
 #pragma once
 #include <chrono>
 #include <cstdint>
-#include <deque>
 #include <map>
 #include <memory>
 #include <set>
@@ -17,6 +16,7 @@
 #include <vector>
 
 #include "kernels/engine/engine_device.h"
+#include "kernels/engine/late_stream.h"
 #include "kernels/host_accelerator.h"
 #include "kernels/mutex.h"
 
@@ -59,36 +59,30 @@ class TestDevice final : public EngineDevice {
   void destroy_event(DeviceEvent event) override;
 
  private:
-  struct Stream;
-  /// The moment at which so many jobs of a stream have run.
+  struct Stream : LateStream {
+    bool of_engine = true;
+  };
   struct Event {
-    std::shared_ptr<Stream> stream;
-    uint64_t jobs = 0;
+    LateStream::Moment moment;
+    bool of_engine = false;
   };
   struct Registration {
     uint64_t bytes = 0;
     HostAccess access = HostAccess::read_write;
     uint64_t number = 0;
   };
-  /// A launch, or a wait for `after`.
+  /// A launch.
   struct Job {
     std::span<const CopyPiece> table;
     std::set<uint64_t> registrations;  // that the launch uses
     std::vector<CopyPiece> in_device;  // the pieces that write to the device's memory
-    Event after;
     std::span<DecodeJob> decodes{};
     std::vector<DecodeJob> decodes_at_launch{};
   };
-  struct Stream {
-    bool of_engine = true;
-    std::deque<Job> jobs;
-    uint64_t ended = 0;  // jobs
-  };
   std::shared_ptr<Stream> stream_of(DeviceStream stream) TERRACE_REQUIRES(mutex_);
   const Registration* registration_of(const void* address) const TERRACE_REQUIRES(mutex_);
-  void run_until(const Event& event) TERRACE_REQUIRES(mutex_);
+  void start(Stream* stream, Job job) TERRACE_REQUIRES(mutex_);
   void run(const Job& job) TERRACE_REQUIRES(mutex_);
-  void poison_if_due(const Stream& stream) TERRACE_REQUIRES(mutex_);
   std::chrono::microseconds next_lag();
 
   HostAccelerator slabs_;

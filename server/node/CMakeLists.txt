@@ -29,10 +29,6 @@ terrace_library(node
           warm_restart/warm_recovery.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::storage terrace::service
        terrace::controller terrace::index_service)
-if(TERRACE_HAS_CUDA)
-  target_link_libraries(terrace_node PRIVATE terrace::kernels_cuda)
-  target_compile_definitions(terrace_node PRIVATE TERRACE_HAS_CUDA)
-endif()
 terrace_binary(terraced SOURCES main.cc DEPS terrace::node)
 terrace_test(accounting/accounting_test DEPS terrace::node)
 terrace_test(events/event_logs_test DEPS terrace::node)

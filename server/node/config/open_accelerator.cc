@@ -3,10 +3,8 @@
 #include <charconv>
 #include <optional>
 
-#include "kernels/host_accelerator.h"
-#ifdef TERRACE_HAS_CUDA
 #include "kernels/cuda_accelerator.h"
-#endif
+#include "kernels/host_accelerator.h"
 
 namespace terrace {
 namespace {
@@ -24,22 +22,14 @@ std::optional<int> ordinal_of(const std::string& device) {
   return whole ? std::optional(ordinal) : std::nullopt;
 }
 
-StatusOr<std::shared_ptr<Accelerator>> open_cuda([[maybe_unused]] int ordinal) {
-#ifdef TERRACE_HAS_CUDA
+StatusOr<std::shared_ptr<Accelerator>> open_cuda(int ordinal) {
   std::unique_ptr<Accelerator> made;
-  DeviceResult status = make_cuda_accelerator(ordinal, &made);
-  if (status.ok()) status = select_cuda_device(ordinal);
+  const DeviceResult status = make_cuda_accelerator(ordinal, &made);
   if (!status.ok()) {
     return error(StatusCode::kUnavailable,
                  "hbm-device=cuda:" + std::to_string(ordinal) + ": " + status.message);
   }
   return std::shared_ptr<Accelerator>(std::move(made));
-#else
-  return error(StatusCode::kFailedPrecondition,
-               "hbm-device=cuda:" + std::to_string(ordinal) +
-                   ": terraced was built without CUDA (build it where nvcc is found, or leave out "
-                   "hbm-bytes)");
-#endif
 }
 }  // namespace
 

@@ -1,4 +1,4 @@
-// The functions of the NVIDIA driver that CudaDevice calls. They are loaded at run time, so the
+// The functions of the NVIDIA driver that Terrace calls. They are loaded at run time, so the
 // library builds without CUDA and starts without a GPU. Where CUDA's headers are installed,
 // cuda_driver_test compares these types and numbers with them.
 #pragma once
@@ -37,7 +37,25 @@
   FUNCTION(launch, cuLaunchKernel, void*, unsigned, unsigned, unsigned, unsigned, unsigned, \
            unsigned, unsigned, void*, void**, void**)                                       \
   FUNCTION(open_handle, cuIpcOpenMemHandle_v2, CudaAddress*, CudaIpcHandle, unsigned)       \
-  FUNCTION(close_handle, cuIpcCloseMemHandle, CudaAddress)
+  FUNCTION(close_handle, cuIpcCloseMemHandle, CudaAddress)                                  \
+  FUNCTION(make_handle, cuIpcGetMemHandle, CudaIpcHandle*, CudaAddress)                     \
+  FUNCTION(select_context, cuCtxSetCurrent, void*)                                          \
+  FUNCTION(version, cuDriverGetVersion, int*)                                               \
+  FUNCTION(pci_address, cuDeviceGetPCIBusId, char*, int, int)                               \
+  FUNCTION(memory_info, cuMemGetInfo_v2, size_t*, size_t*)                                  \
+  FUNCTION(allocate, cuMemAlloc_v2, CudaAddress*, size_t)                                   \
+  FUNCTION(free, cuMemFree_v2, CudaAddress)                                                 \
+  FUNCTION(fill, cuMemsetD8Async, CudaAddress, unsigned char, size_t, void*)                \
+  FUNCTION(set_pointer_attribute, cuPointerSetAttribute, const void*, int, CudaAddress)     \
+  FUNCTION(drain, cuStreamSynchronize, void*)
+
+// Those that came after CUDA 11.1. They are null in a driver that lacks them.
+#define TERRACE_CUDA_LATER_FUNCTIONS(FUNCTION)                                             \
+  FUNCTION(flush_rdma_writes, cuFlushGPUDirectRDMAWrites, int, int)                        \
+  FUNCTION(export_range, cuMemGetHandleForAddressRange, void*, CudaAddress, size_t, int,   \
+           unsigned long long)                                                             \
+  FUNCTION(copy_batch, cuMemcpyBatchAsync_v2, CudaAddress*, CudaAddress*, size_t*, size_t, \
+           CudaCopyAttributes*, size_t*, size_t, void*)
 
 namespace terrace {
 
@@ -46,10 +64,32 @@ struct CudaIpcHandle {
   std::array<std::byte, 64> bytes;
 };
 
+struct CudaCopyAttributes {
+  int source_order = 1;  // the order of the stream
+  std::array<int, 4> location_hints{};
+  unsigned flags = 1;  // prefer a copy engine to the processors
+};
+inline CudaAddress cuda_address(const void* address) {
+  return reinterpret_cast<uintptr_t>(address);
+}
+inline std::byte* pointer_of(CudaAddress address) {
+  return reinterpret_cast<std::byte*>(address);  // NOLINT(performance-no-int-to-ptr): the driver's
+}
+
 struct CudaDriver {
+  // Attributes of a GPU.
   static constexpr int kProcessorCount = 16;
   static constexpr int kUsesHostPointers = 91;
+  static constexpr int kUsesHostPageTables = 100;
   static constexpr int kRegistersReadOnly = 113;
+  static constexpr int kHasGpuDirect = 116;
+  static constexpr int kRdmaFlushOptions = 117;
+  static constexpr int kRdmaWriteOrder = 118;
+  static constexpr int kExportsDmabufs = 124;
+  // Values and flags.
+  static constexpr int kFlushByHost = 1, kOrderedForOwner = 100, kThisContext = 0;
+  static constexpr int kSynchronousOperations = 6, kDmabufHandle = 1;
+  static constexpr int kInvalidValue = 1, kNotSupported = 801;
   static constexpr unsigned kRegisterPortable = 1, kRegisterMapped = 2, kRegisterReadOnly = 8;
   static constexpr unsigned kStreamNonBlocking = 1;
   static constexpr unsigned kEventBlocking = 1, kEventWithoutTiming = 2;
@@ -57,6 +97,7 @@ struct CudaDriver {
 
 #define TERRACE_CUDA_MEMBER(member, symbol, ...) int (*member)(__VA_ARGS__) = nullptr;
   TERRACE_CUDA_FUNCTIONS(TERRACE_CUDA_MEMBER)
+  TERRACE_CUDA_LATER_FUNCTIONS(TERRACE_CUDA_MEMBER)
 #undef TERRACE_CUDA_MEMBER
 
   /// Finds all functions in a library, which then stays loaded. The error names what is missing.

@@ -1,6 +1,6 @@
 // Goal: the hand-written declarations of the driver are CUDA's own. Method: the compiler compares
 // them with cuda.h, and the test finds every symbol in the toolkit's stub of the driver.
-#include "kernels/engine/cuda_driver.h"
+#include "kernels/cuda_driver.h"
 
 #include <cuda.h>
 #include <gtest/gtest.h>
@@ -23,6 +23,14 @@ template <>
 struct Plain<CUipcMemHandle> {
   using Type = CudaIpcHandle;
 };
+template <>
+struct Plain<CUipcMemHandle*> {
+  using Type = CudaIpcHandle*;
+};
+template <>
+struct Plain<CUmemcpyAttributes*> {
+  using Type = CudaCopyAttributes*;
+};
 template <class... Parameters>
 struct Plain<CUresult (*)(Parameters...)> {
   using Type = int (*)(typename Plain<Parameters>::Type...);
@@ -31,6 +39,7 @@ struct Plain<CUresult (*)(Parameters...)> {
 #define TERRACE_SAME_TYPE(member, symbol, ...) \
   static_assert(std::is_same_v<Plain<decltype(&symbol)>::Type, decltype(CudaDriver::member)>);
 TERRACE_CUDA_FUNCTIONS(TERRACE_SAME_TYPE)
+TERRACE_CUDA_LATER_FUNCTIONS(TERRACE_SAME_TYPE)
 #undef TERRACE_SAME_TYPE
 
 static_assert(sizeof(CudaIpcHandle) == sizeof(CUipcMemHandle));
@@ -39,6 +48,25 @@ static_assert(CudaDriver::kUsesHostPointers ==
               CU_DEVICE_ATTRIBUTE_CAN_USE_HOST_POINTER_FOR_REGISTERED_MEM);
 static_assert(CudaDriver::kRegistersReadOnly ==
               CU_DEVICE_ATTRIBUTE_READ_ONLY_HOST_REGISTER_SUPPORTED);
+static_assert(CudaDriver::kUsesHostPageTables ==
+              CU_DEVICE_ATTRIBUTE_PAGEABLE_MEMORY_ACCESS_USES_HOST_PAGE_TABLES);
+static_assert(CudaDriver::kHasGpuDirect == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_SUPPORTED);
+static_assert(CudaDriver::kRdmaFlushOptions ==
+              CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_FLUSH_WRITES_OPTIONS);
+static_assert(CudaDriver::kRdmaWriteOrder == CU_DEVICE_ATTRIBUTE_GPU_DIRECT_RDMA_WRITES_ORDERING);
+static_assert(CudaDriver::kExportsDmabufs == CU_DEVICE_ATTRIBUTE_DMA_BUF_SUPPORTED);
+static_assert(CudaDriver::kFlushByHost == CU_FLUSH_GPU_DIRECT_RDMA_WRITES_OPTION_HOST);
+static_assert(CudaDriver::kOrderedForOwner == CU_GPU_DIRECT_RDMA_WRITES_ORDERING_OWNER);
+static_assert(CudaDriver::kOrderedForOwner == CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TO_OWNER);
+static_assert(CudaDriver::kThisContext == CU_FLUSH_GPU_DIRECT_RDMA_WRITES_TARGET_CURRENT_CTX);
+static_assert(CudaDriver::kSynchronousOperations == CU_POINTER_ATTRIBUTE_SYNC_MEMOPS);
+static_assert(CudaDriver::kDmabufHandle == CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD);
+static_assert(CudaDriver::kInvalidValue == CUDA_ERROR_INVALID_VALUE);
+static_assert(CudaDriver::kNotSupported == CUDA_ERROR_NOT_SUPPORTED);
+static_assert(sizeof(CudaCopyAttributes) == sizeof(CUmemcpyAttributes));
+static_assert(offsetof(CudaCopyAttributes, flags) == offsetof(CUmemcpyAttributes, flags));
+static_assert(CudaCopyAttributes().source_order == CU_MEMCPY_SRC_ACCESS_ORDER_STREAM);
+static_assert(CudaCopyAttributes().flags == CU_MEMCPY_FLAG_PREFER_OVERLAP_WITH_COMPUTE);
 static_assert(CudaDriver::kRegisterPortable == CU_MEMHOSTREGISTER_PORTABLE);
 static_assert(CudaDriver::kRegisterMapped == CU_MEMHOSTREGISTER_DEVICEMAP);
 static_assert(CudaDriver::kRegisterReadOnly == CU_MEMHOSTREGISTER_READ_ONLY);
@@ -51,6 +79,9 @@ TEST(CudaDriverTest, finds_every_function_in_the_library_of_the_toolkit) {
   CudaDriver driver;
   const DeviceResult loaded = CudaDriver::load(TERRACE_CUDA_DRIVER_LIBRARY, &driver);
   EXPECT_TRUE(loaded.ok()) << loaded.message;
+#define TERRACE_FOUND(member, symbol, ...) EXPECT_NE(driver.member, nullptr) << #symbol;
+  TERRACE_CUDA_LATER_FUNCTIONS(TERRACE_FOUND)
+#undef TERRACE_FOUND
 }
 
 TEST(CudaDriverTest, names_the_library_or_function_that_is_missing) {

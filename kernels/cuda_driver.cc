@@ -1,4 +1,4 @@
-#include "kernels/engine/cuda_driver.h"
+#include "kernels/cuda_driver.h"
 
 #include <dlfcn.h>
 
@@ -18,6 +18,8 @@ DeviceResult CudaDriver::load(const char* library, CudaDriver* out) {
     if (*member == nullptr) missing = symbol;
   };
 #define TERRACE_CUDA_FIND(member, symbol, ...) find(&out->member, #symbol);
+  TERRACE_CUDA_LATER_FUNCTIONS(TERRACE_CUDA_FIND)
+  missing = nullptr;
   TERRACE_CUDA_FUNCTIONS(TERRACE_CUDA_FIND)
 #undef TERRACE_CUDA_FIND
   if (missing == nullptr) return {};
