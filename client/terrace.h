@@ -329,6 +329,9 @@ class Client {
   StatusOr<Completion> wait(OpId op, std::chrono::milliseconds timeout);
 
   ClientStatistics statistics() const;
+  /// The fast paths of the device that this client cannot take, each with its cause, cost and cure.
+  /// The log has each as a warning. Thread-safe.
+  std::vector<std::string> device_fallbacks() const;
   /// Adds a prompt to the statistics. PlannedLoad::finish() does it.
   void count_plan(const PlannedLoadReport& report);
   /// The members of the cluster, or else the config's endpoints in their order.

@@ -110,6 +110,10 @@ struct ClientConfig {
   /// RDMA ports such as "mlx5_0,mlx5_1:2", at most 8. The first is paired with the node's first,
   /// and so on. Empty: all active ones.
   std::string rdma_devices{};
+  /// The most processors (SMs) of a GPU that one copy or decode launch uses; 1 to 1024.
+  uint32_t copy_processors = 16;
+  /// Over RDMA, place the rings in the GPU's memory if its self-test passes.
+  bool gpu_direct = true;
   Status validate() const;
 };
 
@@ -311,6 +315,10 @@ struct ClientStatistics {  // totals since open
   uint64_t chunks_coded = 0;                    // saved as a hot and a cold part
   uint64_t chunks_exact = 0, chunks_hot = 0;    // decoded from both parts; from the hot one alone
   uint64_t cold_missing = 0, cold_foreign = 0;  // wanted, but not there; cut or of another writer
+  // Of the device.
+  uint64_t bytes_gpu_direct =
+      0;  // that RDMA moved to or from its memory, and whose checksums it computed
+  uint64_t device_fallbacks = 0;  // the number of Client::device_fallbacks()
 };
 
 /// A node's description of itself at the start of its session, and the state of that session.

@@ -10,7 +10,7 @@ terrace_library(transport
   SOURCES transport.cc transport_set.cc
           frames/frame_receiver.cc frames/region_table.cc frames/run_sums.cc frames/shm_format.cc
           frames/socket_address.cc frames/transfer_check.cc frames/wire_format.cc
-          rdma/rdma_memory.cc rdma/rdma_stream.cc rdma/rdma_wire.cc
+          rdma/rdma_loopback.cc rdma/rdma_memory.cc rdma/rdma_stream.cc rdma/rdma_wire.cc
           shm/shm_connection.cc shm/shm_copier.cc shm/shm_listener.cc shm/shm_memory.cc
           shm/shm_peer.cc shm/shm_peer_receive.cc shm/shm_transport.cc
           tcp/socket_request.cc tcp/tcp_connection.cc

@@ -49,13 +49,19 @@ Transport* TransportSet::of(PeerId peer) const {
 }
 
 StatusOr<RegionId> TransportSet::register_region(std::span<std::byte> memory) {
+  return register_with(
+      [memory](Transport* transport) { return transport->register_region(memory); });
+}
+
+StatusOr<RegionId> TransportSet::register_with(
+    const std::function<StatusOr<RegionId>(Transport*)>& add) {
   Status refused;
   std::optional<RegionId> region;
   std::vector<Transport*> have;
   // Calls all transports, even after a refusal. Their tables assign equal ids only if they receive
   // the same calls.
   for (Transport* transport : all_) {
-    const StatusOr<RegionId> each = transport->register_region(memory);
+    const StatusOr<RegionId> each = add(transport);
     refused.update(each.status());
     if (!each.ok()) continue;
     TERRACE_CHECK(!region || *each == *region);

@@ -16,6 +16,8 @@ class TransportSet final : public Transport {
   void add(TransportKind kind, Transport* transport);
 
   StatusOr<RegionId> register_region(std::span<std::byte> memory) override;
+  /// As register_region(), where `add` makes the one call that registers the region in a transport.
+  StatusOr<RegionId> register_with(const std::function<StatusOr<RegionId>(Transport*)>& add);
   void when_prepared(RegionId region, Op* op) override;
   Status unregister_region(RegionId region) override;
   bool region_in_use(RegionId region) const override;

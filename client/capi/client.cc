@@ -260,6 +260,8 @@ void terrace_get_statistics(terrace_client* client, terrace_statistics* statisti
   to.scatters = from.scatters;
   to.gathers = from.gathers;
   to.bytes_from_views = from.bytes_from_views;
+  to.bytes_gpu_direct = from.bytes_gpu_direct;
+  to.device_fallbacks = from.device_fallbacks;
   to.failovers = from.failovers;
   to.nodes_late = from.nodes_late;
   to.chunks_coded = from.chunks_coded;

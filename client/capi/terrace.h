@@ -395,6 +395,8 @@ typedef struct {
   uint64_t scatters, gathers, bytes_from_views; /* of terrace_blocks.h */
   uint64_t failovers, nodes_late, bytes_copied; /* with several nodes */
   uint64_t chunks_coded, chunks_exact, chunks_hot, cold_missing, cold_foreign; /* coded chunks */
+  uint64_t bytes_gpu_direct; /* that RDMA moved to or from the device's memory */
+  uint64_t device_fallbacks; /* fast paths of the device that are off; the log has the causes */
 } terrace_statistics;
 #define TERRACE_STATISTICS_INIT \
   { .size = sizeof(terrace_statistics) }

@@ -365,7 +365,12 @@ StatusOr<Completion> Client::wait(OpId op, std::chrono::milliseconds timeout) {
 }
 
 ClientStatistics Client::statistics() const {
-  return core_->tables.counters.snapshot();
+  ClientStatistics totals = core_->tables.counters.snapshot();
+  totals.device_fallbacks = device_fallbacks().size();
+  return totals;
+}
+std::vector<std::string> Client::device_fallbacks() const {
+  return core_->tables.fallbacks.all();
 }
 std::vector<NodeInfo> Client::nodes() const {
   return core_->tables.nodes.infos();

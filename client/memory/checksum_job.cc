@@ -7,6 +7,7 @@ namespace terrace {
 
 void ChecksumJob::add(const FragmentMap& map, ByteRange range, const RegionUses& memory,
                       uint32_t seed) {
+  device_ = memory.device();
   spans_.clear();
   const uint64_t found = map.locate(range, FragmentMap::kNoLimit, &spans_);
   TERRACE_CHECK(found == range.bytes);
@@ -21,5 +22,9 @@ void ChecksumJob::add(const FragmentMap& map, ByteRange range, const RegionUses&
 
 void ChecksumJob::compute() {
   for (const Piece& piece : pieces_) crcs_[piece.crc] = crc32c(piece.bytes, crcs_[piece.crc]);
+}
+
+void ChecksumJob::join(const Piece& piece, uint32_t crc) {
+  crcs_[piece.crc] = crc32c_join(crcs_[piece.crc], crc, piece.bytes.size());
 }
 }  // namespace terrace

@@ -11,7 +11,7 @@ void MemoryRegistration::start(std::shared_ptr<MemoryRegistration> self, Transpo
                                MemoryTable* regions) {
   transport_ = transport;
   regions_ = regions;
-  const StatusOr<RegionId> region = transport->register_region(memory_);
+  const StatusOr<RegionId> region = add_ ? add_() : transport->register_region(memory_);
   if (!region.ok()) return finish(region.status());
   region_ = *region;
   self_ = std::move(self);
@@ -30,7 +30,7 @@ void MemoryRegistration::finish(StatusOr<RegionId> result) {
   if (result.ok() && abandoned_) {
     TERRACE_CHECK(transport_->unregister_region(region_).ok());
   } else if (result.ok()) {
-    regions_->add(region_, memory_);
+    regions_->add(region_, memory_, device_);
   }
   outcome_ = std::move(result);
   changed_.notify_all();

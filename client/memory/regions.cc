@@ -13,9 +13,9 @@ std::string name_of(RegionId region) {
 }
 }  // namespace
 
-void MemoryTable::add(RegionId region, std::span<std::byte> memory) {
+void MemoryTable::add(RegionId region, std::span<std::byte> memory, ChecksumDevice* device) {
   const std::lock_guard lock(mutex_);
-  regions_[region].memory = memory;
+  regions_[region] = {memory, device};
 }
 
 Status MemoryTable::begin_remove(RegionId region) {
@@ -48,14 +48,14 @@ size_t MemoryTable::size() const {
   return regions_.size();
 }
 
-StatusOr<std::span<std::byte>> MemoryTable::begin_use(RegionId region) {
+StatusOr<MemoryTable::Entry> MemoryTable::begin_use(RegionId region) {
   const std::lock_guard lock(mutex_);
   const auto found = regions_.find(region);
   if (found == regions_.end() || found->second.removing) {
     return error(StatusCode::kInvalidArgument, name_of(region) + " is not registered");
   }
   ++found->second.uses;
-  return found->second.memory;
+  return found->second;
 }
 
 void MemoryTable::end_use(RegionId region) {
@@ -66,7 +66,7 @@ void MemoryTable::end_use(RegionId region) {
 }
 
 RegionUses::RegionUses(RegionUses&& other) noexcept
-    : table_(other.table_), uses_(std::move(other.uses_)) {
+    : table_(other.table_), uses_(std::move(other.uses_)), device_(other.device_) {
   other.uses_.clear();
 }
 
@@ -80,11 +80,16 @@ const RegionUses::Use* RegionUses::find(RegionId region) const {
 Status RegionUses::add(const RemoteSpan& span) {
   const Use* use = find(span.region);
   if (use == nullptr) {
-    TERRACE_ASSIGN_OR_RETURN(const std::span<std::byte> memory, table_->begin_use(span.region));
+    TERRACE_ASSIGN_OR_RETURN(const MemoryTable::Entry entry, table_->begin_use(span.region));
     const auto it =
         std::lower_bound(uses_.begin(), uses_.end(), span.region,
                          [](const Use& u, RegionId wanted) { return u.region < wanted; });
-    use = &*uses_.insert(it, {span.region, memory});
+    use = &*uses_.insert(it, {span.region, entry.memory});
+    if (uses_.size() == 1) device_ = entry.device;
+    if (device_ != entry.device) {
+      return error(StatusCode::kInvalidArgument,
+                   name_of(span.region) + " and an earlier one are in different kinds of memory");
+    }
   }
   if (span.length > use->memory.size() || span.offset > use->memory.size() - span.length) {
     return error(StatusCode::kInvalidArgument, "a span of " + std::to_string(span.length) +

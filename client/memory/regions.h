@@ -13,10 +13,14 @@
 
 namespace terrace {
 
+class ChecksumDevice;  // client/memory/checksum_job.h
+
 /// Thread-safe.
 class MemoryTable {
  public:
-  void add(RegionId region, std::span<std::byte> memory);
+  /// `device` is not null for the memory of a device. An operation that uses such a region uses no
+  /// other.
+  void add(RegionId region, std::span<std::byte> memory, ChecksumDevice* device = nullptr);
   /// Refuses new uses from now on. kNotFound; kFailedPrecondition: an operation uses the region.
   Status begin_remove(RegionId region);
   /// Undoes begin_remove(), because the transport did not unregister the region.
@@ -28,10 +32,11 @@ class MemoryTable {
   friend class RegionUses;
   struct Entry {
     std::span<std::byte> memory;
+    ChecksumDevice* device = nullptr;
     uint32_t uses = 0;
     bool removing = false;
   };
-  StatusOr<std::span<std::byte>> begin_use(RegionId region);
+  StatusOr<Entry> begin_use(RegionId region);
   void end_use(RegionId region);
 
   mutable std::mutex mutex_;
@@ -53,6 +58,8 @@ class RegionUses {
   /// The memory of `span`; empty if add() was not called for the region, or if the span is not
   /// inside it.
   std::span<std::byte> at(const RemoteSpan& span) const;
+  /// As in MemoryTable::add().
+  ChecksumDevice* device() const { return device_; }
 
  private:
   struct Use {
@@ -62,5 +69,6 @@ class RegionUses {
   const Use* find(RegionId region) const;
   MemoryTable* table_;
   std::vector<Use> uses_;  // by region
+  ChecksumDevice* device_ = nullptr;
 };
 }  // namespace terrace

@@ -71,17 +71,22 @@ void ClientOp::quiesce(uint64_t tag) {
 
 void ClientOp::compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take) {
   IoThreads* const threads = operations_->io_threads();
-  if (threads == nullptr || !threads->has_room() || job.bytes() < kHandOverBytesMin) {
+  ChecksumDevice* const device = job.device();
+  if (device == nullptr &&
+      (threads == nullptr || !threads->has_room() || job.bytes() < kHandOverBytesMin)) {
     job.compute();
     return take(job.crcs());
   }
   ++quiescing_;
   const auto shared = std::make_shared<ChecksumJob>(std::move(job));
-  const auto work = [shared] { shared->compute(); };
-  threads->run(operations_->loop(), work, [this, shared, take = std::move(take)] {
+  const auto done = [this, shared, take = std::move(take)](const Status& computed) {
+    if (!computed.ok()) end(computed);
     if (!ending_) take(shared->crcs());
     quiesce_done();
-  });
+  };
+  if (device != nullptr) return device->compute(shared.get(), done);
+  threads->run(
+      operations_->loop(), [shared] { shared->compute(); }, [done] { done(ok_status()); });
 }
 
 void ClientOp::quiesce_done() {

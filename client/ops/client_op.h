@@ -82,9 +82,10 @@ class ClientOp {
   void close_tag(uint64_t tag);
   /// Ends the node's access to memory under this tag, then calls on_quiesced().
   void quiesce(uint64_t tag);
-  /// Computes the checksums and passes them to `take`, which must not call finish(). A large job
-  /// runs on an I/O thread if one has room, and any other inside this call. A job on a thread
-  /// counts as a quiesce(), because it reads the engine's memory. An early end drops its result.
+  /// Computes the checksums and passes them to `take`, which must not call finish(). A job runs
+  /// on its device, or on an I/O thread if it is large and one has room, or else inside this call.
+  /// The first two count as a quiesce(), because they read the engine's memory. An early end drops
+  /// their result.
   void compute(ChecksumJob job, std::function<void(std::span<const uint32_t>)> take);
   /// Completes the operation now. No transport may access its memory any more.
   void finish(const Status& why);

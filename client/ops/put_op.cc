@@ -166,11 +166,15 @@ bool ClientPut::may_hash() {
   if (ending() || hashing_.empty()) return false;
   const IoThreads* const threads = operations()->io_threads();
   // Each put may have one job, so that the end of a job of its own always continues it.
-  return slices_.empty() || (threads->has_room() && slices_.size() < threads->jobs_wanted());
+  if (slices_.empty()) return true;
+  return parts_.memory->device() == nullptr && threads->has_room() &&
+         slices_.size() < threads->jobs_wanted();
 }
 
 bool ClientPut::slice() {
-  const uint64_t bytes_max = operations()->io_threads() == nullptr ? kSliceBytes : step_bytes_;
+  if (!may_hash()) return false;
+  uint64_t bytes_max = operations()->io_threads() == nullptr ? kSliceBytes : step_bytes_;
+  if (parts_.memory->device() != nullptr) bytes_max = kBytesInFlightMax;  // a launch takes long
   ChecksumJob job;
   std::vector<UnitRun> runs;
   while (may_hash() && job.bytes() < bytes_max) {

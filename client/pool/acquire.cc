@@ -48,13 +48,16 @@ void Acquirer::begin(LoadPart* part, uint64_t ring_bytes) {
   ++(is_view(part->step) ? view_parts_ : ring_parts_);
   if (part->step == LoadStep::nvme_view) ++nvme_parts_;
   part->released_before = released_;
-  if (part->step == LoadStep::hbm_view && clock_.now() < hbm_again_)
+  if (part->step == LoadStep::hbm_view && reads_dram_ && hbm_is_paused())
     part->step = LoadStep::dram_view;
   if (ring_bytes == 0) return;
   // One slot for the whole part: parts do not shrink to the gaps that others leave.
   std::span<std::byte> rest = part->slot = ring_->take(ring_bytes);
+  // One request uses one kind of memory. A CPU reads what LoadStep::read_heads fetches.
+  const bool mirrored = part->step == LoadStep::ring && ring_->in_mirror(ring_->mirrored(rest));
   for_objects(part, [&](const ChunkRead& read, ObjectRead& object) {
     object.slot = rest.first(room_for(read, object, part->step));
+    object.fetched = mirrored ? ring_->mirrored(object.slot) : object.slot;
     rest = rest.subspan(object.slot.size());
   });
 }
@@ -78,9 +81,9 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
     const size_t first = fragments.size();
     const ByteRange proof = object.proof, data = object.data;
     if (proof.bytes > 0)
-      fragments.push_back(ring_->fragment(proof.offset, object.slot.first(proof.bytes)));
+      fragments.push_back(ring_->fragment(proof.offset, object.fetched.first(proof.bytes)));
     if (data.bytes > 0)
-      fragments.push_back(ring_->fragment(data.offset, object.slot.last(data.bytes)));
+      fragments.push_back(ring_->fragment(data.offset, object.fetched.last(data.bytes)));
     items.push_back({object.key, std::span(fragments).subspan(first)});
   });
   FetchOptions options{given};
@@ -138,7 +141,7 @@ std::optional<LoadStep> Acquirer::next_source(const LoadPart& part, const ChunkR
         views_->valid(read.first.view->id) && (!read.cold || views_->valid(read.cold->view->id));
     return valid ? std::nullopt : std::optional(LoadStep::ring);
   }
-  if (part.step == LoadStep::hbm_view) return LoadStep::dram_view;
+  if (part.step == LoadStep::hbm_view) return reads_dram_ ? LoadStep::dram_view : LoadStep::ring;
   if (part.waits_for_quota && read.code == StatusCode::kResourceExhausted) return part.step;
   const auto not_in_dram = [](const ObjectRead& object) {
     return object.view == nullptr && object.code == StatusCode::kFailedPrecondition;

@@ -14,8 +14,15 @@ class Acquirer {
  public:
   /// All outlive the acquirer.
   Acquirer(Submitter* submitter, const Views* views, EngineDevice* device, SlotRing* ring)
-      : submitter_(submitter), views_(views), ring_(ring), mappings_(views, device) {}
+      : submitter_(submitter),
+        views_(views),
+        ring_(ring),
+        reads_dram_(device->reads_views()),
+        reads_hbm_(device->reads_hbm_views()),
+        mappings_(views, device, submitter->fallbacks()) {}
 
+  /// Whether a new load should ask the nodes of this host for views. Any thread.
+  bool tries_views() const { return reads_dram_ || (reads_hbm_ && !hbm_is_paused()); }
   /// Whether a part that needs so many bytes of the ring may begin now.
   bool has_room(LoadStep step, uint64_t ring_bytes) const;
   /// After has_room(). Each part that begins must be released.
@@ -32,16 +39,19 @@ class Acquirer {
 
  private:
   void check_views(LoadPart* part);
+  bool hbm_is_paused() const { return clock_.now() < hbm_again_.load(); }
 
   Submitter* const submitter_;
   const Views* const views_;
   SlotRing* const ring_;
+  const bool reads_dram_, reads_hbm_;
   const SystemClock clock_;
   ViewMappings mappings_;
   size_t view_parts_ = 0, ring_parts_ = 0;
   size_t nvme_parts_ = 0;               // of view_parts_
   uint64_t viewed_ = 0, released_ = 0;  // chunks
   bool view_quota_full_ = false;
-  Nanos hbm_again_{0};  // the HBM tier had nothing, so it is not asked before this time
+  /// The HBM tier had nothing, so it is not asked before this time.
+  std::atomic<Nanos> hbm_again_{Nanos(0)};
 };
 }  // namespace terrace

@@ -72,7 +72,7 @@ StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> given, const Bloc
   for (size_t b = 0; b < batches.size(); ++b) {
     const size_t chunks = batches[b].keys.size();
     std::vector<bool> viewable(chunks);
-    if (parts_.device->reads_views()) viewable = parts_.submitter->on_this_host(batches[b]);
+    if (acquirer_.tries_views()) viewable = parts_.submitter->on_this_host(batches[b]);
     const Resolver& resolver =
         load->resolvers.emplace_back(&load->batches[b], batches[b], std::move(viewable),
                                      load->progress.in_ranges(b), parts_.counters);

@@ -1,6 +1,7 @@
 #include "client/pool/block_saver.h"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 
 #include "base/limits.h"
@@ -75,8 +76,9 @@ std::vector<CopyPiece> BlockSaver::take_slots(Save* save) const {
     const uint64_t bytes = batch.blocks.object_bytes();
     while (batch.end < batch.chunks.size() &&
            !(in_parts && taken > 0 && taken + bytes > ring.bytes() / 4)) {
-      const std::span<std::byte> slot = batch.chunks[batch.end].slot = ring.take(bytes);
+      std::span<std::byte>& slot = batch.chunks[batch.end].slot = ring.take(bytes);
       if (slot.empty()) break;
+      if (!batch.encodes) slot = ring.mirrored(slot);  // only a CPU encodes
       batch.blocks.add_pieces(batch.end++, 0, slot, PagedDirection::gather, &pieces);
       taken += bytes;
       ++save->in_ring;
@@ -127,13 +129,15 @@ void BlockSaver::encode(Batch* batch) {
   }
 }
 
-/// The chunks of a namespace and a prompt's home go into the same puts.
+/// The chunks of a namespace, a prompt's home and one kind of memory go into the same puts.
 void BlockSaver::put(Save* save) {
-  std::map<std::pair<NamespaceId, NodeId>, ObjectPuts::Group> groups;
+  std::map<std::tuple<NamespaceId, NodeId, bool>, ObjectPuts::Group> groups;
   for (Batch& batch : save->batches) {
     const ObjectPuts::Group none{batch.ns, batch.home};
-    ObjectPuts::Group& group = groups.try_emplace({batch.ns, batch.home}, none).first->second;
     for (; batch.first < batch.end; ++batch.first) {
+      const bool mirrored = parts_.ring->in_mirror(batch.chunks[batch.first].slot);
+      ObjectPuts::Group& group =
+          groups.try_emplace({batch.ns, batch.home, mirrored}, none).first->second;
       group.chunks.push_back(&batch.chunks[batch.first]);
       if (group.chunks.size() == kKeysPerRequestMax / 2)
         save->puts->start(std::exchange(group, none));

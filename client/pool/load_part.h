@@ -53,7 +53,8 @@ struct ObjectRead {
   // Once it is acquired:
   StatusCode code = StatusCode::kOk;
   std::span<std::byte> slot{};       // of the ring: room for `proof`, then for `data`
-  const ObjectView* view = nullptr;  // null: the bytes are in the slot
+  std::span<std::byte> fetched{};    // the slot, or its place in the ring's mirror
+  const ObjectView* view = nullptr;  // null: the bytes are in `fetched`
   ChunkCodec::Starts starts{};       // of a hot or a cold part
 };
 

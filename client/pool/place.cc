@@ -6,7 +6,7 @@ namespace terrace {
 namespace {
 
 std::byte* in_slot(const ObjectRead& object, uint64_t offset) {
-  return object.slot.data() + object.proof.bytes + (offset - object.data.offset);
+  return object.fetched.data() + object.proof.bytes + (offset - object.data.offset);
 }
 
 /// Calls `visit(offset in the object, bytes)` for each contiguous piece of the range.
@@ -27,6 +27,10 @@ void for_pieces(const ObjectRead& object, ByteRange range, const Visit& visit) {
 
 void copy_head(const ObjectRead& object, uint64_t bytes, std::vector<CopyPiece>* copies) {
   if (object.code != StatusCode::kOk) return;
+  if (object.view == nullptr) {
+    if (object.fetched.data() == object.slot.data()) return;
+    return copies->push_back({object.slot.data(), object.fetched.data(), bytes});
+  }
   for_pieces(object, {0, bytes}, [&](uint64_t offset, std::span<const std::byte> piece) {
     copies->push_back({&object.slot[offset], piece.data(), piece.size()});
   });
@@ -51,7 +55,7 @@ std::span<const std::byte> plane_bytes(const ObjectRead& object, size_t plane,
 std::vector<CopyPiece> head_copies(const LoadPart& part) {
   std::vector<CopyPiece> copies;
   for (const ChunkRead& read : part.reads) {
-    if (!read.coded || read.first.view == nullptr) continue;
+    if (!read.coded) continue;
     copy_head(read.first, part.batch->codec->hot_head_bytes(), &copies);
     if (read.cold) copy_head(*read.cold, part.batch->codec->cold_head_bytes(), &copies);
   }

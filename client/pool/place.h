@@ -4,8 +4,9 @@
 
 namespace terrace {
 
-/// Copies the heads of viewed hot and cold parts to their slots. A CPU cannot read a view of HBM,
-/// and the marks that bound a decoder's reads must not change when a view is revoked.
+/// Copies the heads of hot and cold parts to their slots, from views and from the ring's mirror. A
+/// CPU cannot read the memory of a GPU, and the marks that bound a decoder's reads must not change
+/// when a view is revoked.
 std::vector<CopyPiece> head_copies(const LoadPart& part);
 
 struct Placement {

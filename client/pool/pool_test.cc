@@ -198,9 +198,9 @@ TEST_F(PoolTest, parts_decode_from_views_in_any_pieces) {
         const auto piece = rest.first(std::min(rest.size(), 1 + random.below(20 + 80 * block)));
         section.pieces.emplace_back(pieces.emplace_back(piece.begin(), piece.end()));
       }
-      return ObjectRead{key_of(0),    bytes,           {},
-                        {0, bytes},   StatusCode::kOk, std::span(slot).subspan(offset, bytes),
-                        &views.back()};
+      const std::span<std::byte> room = std::span(slot).subspan(offset, bytes);
+      return ObjectRead{key_of(0),       bytes, {},   {0, bytes},
+                        StatusCode::kOk, room,  room, &views.back()};
     };
     LoadPart part{&batch, 0, LoadStep::dram_view, {0, chunk.size()}};
     part.reads.push_back({0, true, viewed(0, hot_bytes), viewed(hot_bytes, cold_bytes)});

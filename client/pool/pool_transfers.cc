@@ -1,19 +1,15 @@
 #include "client/pool/pool_transfers.h"
 
 #include <algorithm>
-#include <future>
 #include <string>
 #include <utility>
 
+#include "client/pool/gpu_direct.h"
+
 namespace terrace {
 namespace {
-
-Status wait_for(const std::function<void(const CopyQueue::Ended&)>& launch) {
-  const auto ended = std::make_shared<std::promise<Status>>();
-  std::future<Status> result = ended->get_future();
-  launch([ended](const Status& status) { ended->set_value(status); });
-  return result.get();
-}
+/// Of the scatters and of the gathers: room for about 300,000 pieces in flight.
+constexpr uint64_t kTableBytes = 8 * kMiB;
 }  // namespace
 
 StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submitter,
@@ -21,15 +17,23 @@ StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submit
   std::unique_ptr<PoolTransfers> self(new PoolTransfers(tables));
   const ClientConfig& config = tables->config;
   EngineDevice* const device = config.device.get();
-  for (std::unique_ptr<CopyQueue>* queue : {&self->gate_, &self->scatters_, &self->gathers_}) {
-    TERRACE_ASSIGN_OR_RETURN(*queue, CopyQueue::create(device));
-  }
+  device->limit_processors(config.copy_processors);
+  for (const std::string& text : device->fallbacks())
+    tables->fallbacks.add(device->name() + ": " + text);
+  TERRACE_ASSIGN_OR_RETURN(self->gate_, CopyQueue::create(device, 4 * kKiB));
+  TERRACE_ASSIGN_OR_RETURN(self->scatters_, CopyQueue::create(device, kTableBytes));
+  TERRACE_ASSIGN_OR_RETURN(self->gathers_, CopyQueue::create(device, kTableBytes));
   TERRACE_ASSIGN_OR_RETURN(self->load_ring_,
                            SlotRing::create(submitter, device, config.load_ring_bytes, false));
   const bool uses_shm =
       config.data_path == DataPath::automatic || config.data_path == DataPath::shm;
   TERRACE_ASSIGN_OR_RETURN(self->save_ring_,
                            SlotRing::create(submitter, device, config.save_ring_bytes, uses_shm));
+  // The stream of the scatters never waits for the engine's work.
+  self->checksums_ = std::make_unique<DeviceChecksums>(submitter, &self->thread_,
+                                                       self->scatters_.get(), &tables->counters);
+  mirror_rings({submitter, tables, self->scatters_.get(), self->checksums_.get()},
+               self->load_ring_.get(), self->save_ring_.get());
   self->loader_ = std::make_unique<BlockLoader>(BlockLoader::Parts{
       submitter, &self->operations_, &tables->views, &tables->measurements, &tables->counters,
       device, &self->thread_, self->load_ring_.get(), self->scatters_.get(), self->gate_.get()});
@@ -83,11 +87,12 @@ Status PoolTransfers::copy(const BlockBatch& from, std::span<const uint32_t> to,
   std::vector<CopyPiece> gather, scatter;
   source.add_pieces(0, 0, slot.first(bytes), PagedDirection::gather, &gather);
   target.add_pieces(0, 0, slot.first(bytes), PagedDirection::scatter, &scatter);
-  Status status = wait_for([&](const auto& ended) { gathers_->start(gather, after, ended); });
+  Status status = CopyQueue::wait_until_ended(
+      [&](const auto& ended) { gathers_->start(gather, after, ended); });
   if (status.ok()) {
-    status = ns->codec
-                 ? encode_and_decode(*ns->codec, slot, target)
-                 : wait_for([&](const auto& ended) { scatters_->start(scatter, after, ended); });
+    status = ns->codec ? encode_and_decode(*ns->codec, slot, target)
+                       : CopyQueue::wait_until_ended(
+                             [&](const auto& ended) { scatters_->start(scatter, after, ended); });
   }
   save_ring_->give_back(slot);
   thread_.post([this] { saver_->resume(); });
@@ -107,7 +112,8 @@ Status PoolTransfers::encode_and_decode(const ChunkCodec& codec, std::span<std::
   Nanos fastest = Nanos::max();
   for (int run = 0; run < 3; ++run) {
     const Nanos began = SystemClock().now();
-    TERRACE_RETURN_IF_ERROR(wait_for([&](const auto& ended) { scatters_->decode(&jobs, ended); }));
+    TERRACE_RETURN_IF_ERROR(
+        CopyQueue::wait_until_ended([&](const auto& ended) { scatters_->decode(&jobs, ended); }));
     fastest = std::min(fastest, SystemClock().now() - began);
   }
   tables_.measurements.add_decode(true, codec.chunk_bytes(), fastest);

@@ -5,6 +5,7 @@
 
 #include "client/pool/block_loader.h"
 #include "client/pool/block_saver.h"
+#include "client/pool/device_checksums.h"
 
 namespace terrace {
 
@@ -34,6 +35,7 @@ class PoolTransfers {
   ClientTables& tables_;
   BlockOperations operations_;
   std::unique_ptr<SlotRing> load_ring_, save_ring_;
+  std::unique_ptr<DeviceChecksums> checksums_;
   std::unique_ptr<BlockLoader> loader_;
   std::unique_ptr<BlockSaver> saver_;
   // The queues end first and the threads next, because each posts to what is declared before it.

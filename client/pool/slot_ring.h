@@ -1,11 +1,12 @@
 // Pinned memory for bytes between the nodes and the device. Slots come back in any order, so that a
-// slow node holds only its own. Thread-safe.
+// slow node holds only its own. The first part of a ring may have a mirror in the device's memory:
+// a slot there can use either place. Thread-safe.
 #pragma once
 #include <cstdint>
-#include <map>
 #include <memory>
 #include <span>
 
+#include "client/pool/free_ranges.h"
 #include "client/pool/pinned_memory.h"
 #include "client/submit/submitter.h"
 #include "kernels/mutex.h"
@@ -19,15 +20,21 @@ class SlotRing {
   /// it to read.
   static StatusOr<std::unique_ptr<SlotRing>> create(Submitter* submitter, EngineDevice* device,
                                                     uint64_t bytes, bool shared);
+  /// `addresses` are the device's, and registered as `region`. Call it before any other thread uses
+  /// the ring.
+  void set_mirror(std::span<std::byte> addresses, RegionId region);
+  /// The slot's place in the mirror, or the slot itself if it has none.
+  std::span<std::byte> mirrored(std::span<std::byte> slot) const;
+  bool in_mirror(std::span<const std::byte> bytes) const;
   uint64_t bytes() const { return memory_->span().size(); }
   /// Whether take() would succeed now, and whether it would in an empty ring.
   bool has_room(uint64_t bytes);
   bool could_hold(uint64_t bytes) const;
   /// A contiguous slot. Empty: there is no room now.
   std::span<std::byte> take(uint64_t bytes);
-  /// `slot` is from take(). Neither the device nor a transport may use it any more.
+  /// `slot` is from take() or mirrored(). Neither the device nor a transport may use it any more.
   void give_back(std::span<std::byte> slot);
-  /// `bytes` of the ring, as the bytes of an object from `object_offset` on.
+  /// `bytes` of the ring or its mirror, as the bytes of an object from `object_offset` on.
   Fragment fragment(uint64_t object_offset, std::span<const std::byte> bytes) const;
 
  private:
@@ -37,7 +44,9 @@ class SlotRing {
   EngineDevice* const device_;
   const std::unique_ptr<PinnedMemory> memory_;
   const RegionId region_;
+  std::span<std::byte> mirror_;
+  RegionId mirror_region_{};
   Mutex mutex_;
-  std::map<uint64_t, uint64_t> free_ TERRACE_GUARDED_BY(mutex_);  // offset -> bytes; none adjacent
+  FreeRanges free_ TERRACE_GUARDED_BY(mutex_);
 };
 }  // namespace terrace

@@ -4,40 +4,75 @@
 #include <iterator>
 #include <utility>
 
-#include "base/system/log.h"
+#include "base/system/thread_name.h"
 
 namespace terrace {
+namespace {
+constexpr Nanos kMappingsPeriod = milliseconds(200);
+}
+
+ViewMappings::ViewMappings(const Views* views, EngineDevice* device, Fallbacks* fallbacks)
+    : views_(views), device_(device), fallbacks_(fallbacks) {
+  if (device->reads_views()) thread_ = std::thread([this] { run(); });
+}
 
 ViewMappings::~ViewMappings() {
-  ends_ = true;
-  thread_.post([this] { follow({}); });
+  {
+    const MutexLock lock(&mutex_);
+    ends_ = true;
+    changed_.notify_one();
+  }
+  if (thread_.joinable()) thread_.join();
 }
 
 void ViewMappings::update() {
   const uint64_t version = views_->memory_version();
-  if (std::exchange(version_, version) == version || posted_.exchange(true)) return;
-  thread_.post([this] {
-    posted_ = false;
-    follow(views_->memory());
-  });
+  const MutexLock lock(&mutex_);
+  if (version != version_) changed_.notify_one();
 }
 
-void ViewMappings::follow(std::vector<ViewMemory> listed) {
-  for (const ViewMemory& each : known_) {
-    if (!std::ranges::binary_search(listed, each.id, {}, &ViewMemory::id)) remove(each);
+/// Pins one slab at a time, so that a node's end never waits behind many.
+void ViewMappings::run() {
+  name_this_thread("terrace-pin");
+  const SystemClock clock;
+  Nanos pause_end{0};
+  for (uint64_t followed = 0;;) {
+    const uint64_t version = views_->memory_version();
+    if (std::exchange(followed, version) != version) follow(views_->memory());
+    auto next = known_.upper_bound(last_tried_);
+    if (const Nanos began = clock.now(); next != known_.end() && began >= pause_end) {
+      last_tried_ = next->first;
+      add((next++)->second);
+      // Pinning holds locks of the driver that all engines of the host need. They get half the
+      // time.
+      pause_end = 2 * clock.now() - began;
+    }
+    const MutexLock lock(&mutex_);
+    if (ends_) break;
+    version_ = version;
+    if (version != views_->memory_version()) continue;
+    changed_.wait_for(mutex_, next == known_.end()
+                                  ? kMappingsPeriod
+                                  : std::min(kMappingsPeriod, pause_end - clock.now()));
   }
-  for (const ViewMemory& each : listed) {
-    if (!ends_ && !std::ranges::binary_search(known_, each.id, {}, &ViewMemory::id)) add(each);
-  }
-  known_ = std::move(listed);
+  follow({});
+}
+
+void ViewMappings::follow(const std::vector<ViewMemory>& listed) {
+  std::erase_if(known_, [&](const auto& each) {
+    const bool gone = !std::ranges::binary_search(listed, each.first, {}, &ViewMemory::id);
+    if (gone) remove(each.second);
+    return gone;
+  });
+  for (const ViewMemory& each : listed) known_.emplace(each.id, each);
 }
 
 void ViewMappings::add(const ViewMemory& mapping) {
   const DeviceResult pinned = device_->register_host(mapping.memory, HostAccess::read_only);
   if (!pinned.ok()) {
-    return log_warning(
-        "event=view_not_pinned bytes={} error=\"{}: its objects go through the ring\"",
-        mapping.memory.size(), pinned.message);
+    return fallbacks_->add("a slab of a node is not pinned (" + pinned.message +
+                           "), so a CPU copies its blocks; give the node less DRAM, or the engine "
+                           "a higher limit of locked memory");
   }
   const MutexLock lock(&mutex_);
   registered_[mapping.memory.data()] = mapping.memory.size();

@@ -24,7 +24,7 @@ struct ClientCounters {
   SharedCounter crc_failures, puts_deduplicated, reconnects;
   std::array<SharedCounter, kPlanKinds> plans;
   SharedCounter prefill_saved_us, prefill_lost_us, chunks_given_up, bytes_in_vain;
-  SharedCounter scatters, gathers, bytes_from_views;
+  SharedCounter scatters, gathers, bytes_from_views, bytes_gpu_direct;
   SharedCounter failovers, nodes_late, bytes_copied;
   SharedCounter chunks_coded, chunks_exact, chunks_hot, cold_missing, cold_foreign;
 
@@ -41,6 +41,7 @@ struct ClientCounters {
     out.scatters = scatters.get();
     out.gathers = gathers.get();
     out.bytes_from_views = bytes_from_views.get();
+    out.bytes_gpu_direct = bytes_gpu_direct.get();
     out.failovers = failovers.get();
     out.nodes_late = nodes_late.get();
     out.bytes_copied = bytes_copied.get();

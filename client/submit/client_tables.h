@@ -7,7 +7,9 @@
 #include "client/routing/key_places.h"
 #include "client/session/control_channel.h"
 #include "client/session/counters.h"
+#include "client/session/fallbacks.h"
 #include "client/session/namespaces.h"
+#include "kernels/engine/engine_device.h"
 
 namespace terrace {
 
@@ -29,5 +31,8 @@ struct ClientTables {
   Completions completions;
   Views views;
   Measurements measurements;
+  Fallbacks fallbacks;
+  /// Set while the client opens. They are here because the cards release them only with the loop.
+  std::vector<std::unique_ptr<DeviceAllocation>> device_rings;
 };
 }  // namespace terrace

@@ -371,18 +371,36 @@ StatusOr<OpId> Submitter::put(NamespaceId ns, std::span<const PutItem> items,
 }
 
 StatusOr<RegionId> Submitter::register_memory(std::span<std::byte> memory) {
+  return run_registration(std::make_shared<MemoryRegistration>(memory));
+}
+
+StatusOr<RegionId> Submitter::register_device_memory(const RdmaTransport::DeviceMemory& memory,
+                                                     ChecksumDevice* checksums) {
+  const auto add = [this, memory] {
+    ClientTransports& transports = loop_.transports();
+    // The other transports only keep the ids equal. A client of RDMA has no peer in them.
+    return transports.all.register_with([&](Transport* transport) {
+      return transport == transports.rdma.get() && memory.dmabuf >= 0
+                 ? transports.rdma->register_device_memory(memory)
+                 : transport->register_region(memory.addresses);
+    });
+  };
+  return run_registration(std::make_shared<MemoryRegistration>(memory.addresses, checksums, add));
+}
+
+StatusOr<RegionId> Submitter::run_registration(
+    const std::shared_ptr<MemoryRegistration>& registering) {
   TERRACE_RETURN_IF_ERROR(loop_.check_usable());
-  if (memory.empty()) return error(StatusCode::kInvalidArgument, "a region of 0 bytes");
+  if (registering->bytes() == 0) return error(StatusCode::kInvalidArgument, "a region of 0 bytes");
   if (tables_.regions.size() >= kRegionsPerSessionMax) {
     return error(StatusCode::kResourceExhausted,
                  "regions of one client: at most " + std::to_string(kRegionsPerSessionMax));
   }
-  auto registering = std::make_shared<MemoryRegistration>(memory);
   TERRACE_RETURN_IF_ERROR(loop_.post([this, registering] {
     registering->start(registering, &loop_.transports().all, &tables_.regions);
   }));
   // Engines choose a short open_timeout so that they start without a node. Pinning needs no node.
-  const Nanos pinning = std::chrono::seconds(30 + (memory.size() >> 30));
+  const Nanos pinning = std::chrono::seconds(30 + (registering->bytes() >> 30));
   return registering->wait(std::max<Nanos>(tables_.config.open_timeout, pinning));
 }
 

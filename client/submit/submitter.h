@@ -7,6 +7,8 @@
 
 namespace terrace {
 
+class MemoryRegistration;  // client/memory/memory_registration.h
+
 class Submitter {
  public:
   using Info = std::shared_ptr<const NamespaceInfo>;
@@ -48,6 +50,13 @@ class Submitter {
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   void release_views(std::span<const ViewId> views);
 
+  /// As register_memory(), for memory of a device that only RDMA uses. A negative dmabuf registers
+  /// it by its addresses. `checksums` outlives the operations on the region.
+  StatusOr<RegionId> register_device_memory(const RdmaTransport::DeviceMemory& memory,
+                                            ChecksumDevice* checksums);
+  /// Runs the task on the loop. Only while an operation keeps the loop open.
+  void on_loop(Task task) { loop_.post_with_retry(std::move(task)); }
+  Fallbacks* fallbacks() const { return &tables_.fallbacks; }
   /// As SharedRegion::set().
   void share_region(RegionId region, std::span<std::byte> memory, Fd file);
   /// kFailedPrecondition: forked or closed. kUnavailable: all nodes are skipped. kInvalidArgument.
@@ -59,6 +68,7 @@ class Submitter {
   uint32_t holder_of(const ChunkKey& key) const;
 
  private:
+  StatusOr<RegionId> run_registration(const std::shared_ptr<MemoryRegistration>& registering);
   StatusOr<Info> check_chunks(NamespaceId ns, size_t keys, const OpOptions& options) const;
   /// The slot of the only node that the operation may use. Nullopt: the client chooses among
   /// several. Errors of check_submit(), and kUnavailable: `options.node` is not one of the client's

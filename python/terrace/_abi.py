@@ -211,6 +211,8 @@ class Statistics(Structure):
         ("chunks_hot", c_uint64),
         ("cold_missing", c_uint64),
         ("cold_foreign", c_uint64),
+        ("bytes_gpu_direct", c_uint64),
+        ("device_fallbacks", c_uint64),
     ]
 
 

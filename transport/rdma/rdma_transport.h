@@ -71,9 +71,9 @@ class RdmaTransport final : public Transport {
   /// As register_region(). Operations of this side may use the memory only once it is prepared,
   /// because the CPU copies memory that a NIC has not registered. To verify bytes that arrived
   /// there, copy them to host memory first. when_prepared() reports kUnimplemented if the NIC of a
-  /// port does not support dmabufs, and kFailedPrecondition if it rejects this one. Not for a
-  /// transport in a TransportSet, whose regions have one id in all transports. kInvalidArgument: no
-  /// descriptor, or no addresses.
+  /// port does not support dmabufs, and kFailedPrecondition if it rejects this one. In a
+  /// TransportSet, call it through register_with(). kInvalidArgument: no descriptor, or no
+  /// addresses.
   StatusOr<RegionId> register_device_memory(const DeviceMemory& memory);
   /// kResourceExhausted: over RLIMIT_MEMLOCK (the message says what to do), or the device is full.
   void when_prepared(RegionId region, Op* op) override;

@@ -27,6 +27,9 @@ COUNTERS = {
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
+    "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",
+    "device_fallbacks": "Fast paths of the GPU that a worker cannot take. The engine's log and "
+    "`terrace doctor --hardware` say why.",
     "blocks_announced": "KV blocks of the host's nodes that the engine announced to routers.",
     "blocks_withdrawn": "KV blocks whose announcement the engine withdrew.",
     "handovers": "Requests for which the engine waited for the blocks of a prefill engine.",
@@ -52,6 +55,8 @@ COUNTERS = {
 
 # name in the statistics -> name in those of a worker's client
 OF_CLIENT = {
+    "bytes_gpu_direct": "bytes_gpu_direct",
+    "device_fallbacks": "device_fallbacks",
     "blocks_saved_as_parts": "chunks_coded",
     "blocks_loaded_from_parts": "chunks_exact",
     "blocks_loaded_hot": "chunks_hot",

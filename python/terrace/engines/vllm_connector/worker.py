@@ -252,15 +252,12 @@ class WorkerSide:
             )
         if self._caches is None:
             return report
-        if self._options.kv_form != "plain":
-            before, self._totals = self._totals, self._caches.client.statistics()
-            coded = (
-                sum(bool(s.stored.planes) for s in c.shards) for c in self._caches.groups.values()
-            )
-            shards = max(1, *coded)  # the client counts each shard of a block
-            for name, its in OF_CLIENT.items():
-                unit = shards if name.startswith("blocks") else 1
-                self.statistics.add(name, self._totals[its] // unit - before.get(its, 0) // unit)
+        before, self._totals = self._totals, self._caches.client.statistics()
+        coded = (sum(bool(s.stored.planes) for s in c.shards) for c in self._caches.groups.values())
+        shards = max(1, *coded)  # the client counts each shard of a block
+        for name, its in OF_CLIENT.items():
+            unit = shards if name.startswith("blocks") else 1
+            self.statistics.add(name, self._totals[its] // unit - before.get(its, 0) // unit)
         report.late, self.loads.late = self.loads.late, set()
         report.weights_changed = self._weights.changed
         report.cut_short, self._cut_short = self._cut_short, set()

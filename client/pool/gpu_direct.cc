@@ -1,0 +1,107 @@
+#include "client/pool/gpu_direct.h"
+
+#include <algorithm>
+#include <cstring>
+#include <string>
+
+#include "base/limits.h"
+#include "base/system/crc32c.h"
+#include "base/system/prng.h"
+#include "transport/rdma/rdma_loopback.h"
+
+namespace terrace {
+namespace {
+
+constexpr uint64_t kSelfTestBytes = 4 * kMiB;
+/// Of the device's free memory, for each ring. The engine has sized its cache before, and still
+/// needs the rest for its activations and graphs.
+constexpr uint64_t kFreeShare = 8;
+
+Status wrong_bytes(const char* what) {
+  return error(StatusCode::kDataLoss, std::string("the self-test found wrong bytes ") + what +
+                                          " (check the IOMMU and PCIe ACS)");
+}
+
+/// The device writes what the cards read, and then reads what they write. `host` is pinned.
+Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory,
+                 std::span<std::byte> host) {
+  const uint64_t bytes = std::min(kSelfTestBytes, memory.addresses.size());
+  memory.addresses = memory.addresses.first(bytes);
+  std::vector<std::byte> read(bytes), written(bytes);
+  Prng(1).fill(host.first(bytes));
+  Prng(2).fill(written);
+  const CopyPiece piece{memory.addresses.data(), host.data(), bytes};
+  TERRACE_RETURN_IF_ERROR(CopyQueue::wait_until_ended([&](const auto& ended) {
+    parts.queue->start({&piece, 1}, std::nullopt, ended);
+  }));
+  TERRACE_RETURN_IF_ERROR(
+      rdma_loopback(rdma_options_for(parts.tables->config.rdma_devices), memory, read, written));
+  if (std::memcmp(read.data(), host.data(), bytes) != 0) return wrong_bytes("from the GPU");
+  std::vector<ChecksumPiece> sums;
+  for (uint64_t at = 0; at < bytes; at += kCrcUnitBytes)
+    sums.push_back({&memory.addresses[at],
+                    static_cast<uint32_t>(std::min<uint64_t>(kCrcUnitBytes, bytes - at))});
+  TERRACE_RETURN_IF_ERROR(
+      CopyQueue::wait_until_ended([&](const auto& ended) { parts.queue->checksum(&sums, ended); }));
+  for (size_t i = 0; i < sums.size(); ++i) {
+    if (sums[i].crc != crc32c(std::span(written).subspan(i * kCrcUnitBytes, sums[i].bytes)))
+      return wrong_bytes("in the GPU");
+  }
+  return ok_status();
+}
+
+/// `by_dmabuf` is nullopt before the first self-test has passed.
+Status mirror(const GpuDirectParts& parts, SlotRing* ring, uint64_t bytes,
+              std::optional<bool>* by_dmabuf) {
+  std::unique_ptr<DeviceAllocation> made;
+  TERRACE_RETURN_IF_ERROR(status_of(parts.tables->config.device->allocate_for_rdma(bytes, &made)));
+  RdmaTransport::DeviceMemory memory{by_dmabuf->value_or(true) ? made->dmabuf() : -1, 0,
+                                     made->addresses()};
+  if (!*by_dmabuf) {
+    const std::span<std::byte> host = ring->take(std::min(kSelfTestBytes, bytes));
+    Status tested = self_test(parts, memory, host);
+    if (!tested.ok() && std::exchange(memory.dmabuf, -1) >= 0) {
+      const Status plain = self_test(parts, memory, host);
+      tested = plain.ok() ? plain
+                          : error(plain.code(), "as a dmabuf: " + tested.message() +
+                                                    "; through nvidia-peermem: " + plain.message());
+    }
+    ring->give_back(host);
+    TERRACE_RETURN_IF_ERROR(tested);
+    *by_dmabuf = memory.dmabuf >= 0;
+  }
+  TERRACE_ASSIGN_OR_RETURN(const RegionId region,
+                           parts.submitter->register_device_memory(memory, parts.checksums));
+  ring->set_mirror(memory.addresses, region);
+  parts.tables->device_rings.push_back(std::move(made));
+  return ok_status();
+}
+}  // namespace
+
+void mirror_rings(const GpuDirectParts& parts, SlotRing* loads, SlotRing* saves) {
+  const ClientConfig& config = parts.tables->config;
+  if (config.data_path != DataPath::rdma || !config.gpu_direct) return;
+  const std::optional<uint64_t> free = config.device->free_bytes();
+  if (!free) return;
+  Fallbacks& fallbacks = parts.tables->fallbacks;
+  const uint64_t bytes_max = *free / kFreeShare / kMiB * kMiB;
+  Status mirrored;
+  // The launch that verifies a card's writes also makes them visible.
+  if (!config.verify) mirrored = error(StatusCode::kFailedPrecondition, "verify is off");
+  if (bytes_max == 0) mirrored = error(StatusCode::kResourceExhausted, "its memory is full");
+  std::optional<bool> by_dmabuf;
+  for (const auto& [ring, name] : {std::pair(loads, "load"), std::pair(saves, "save")}) {
+    if (mirrored.ok())
+      mirrored = mirror(parts, ring, std::min(ring->bytes(), bytes_max), &by_dmabuf);
+    if (!mirrored.ok() || ring->bytes() <= bytes_max) continue;
+    fallbacks.add("the GPU has room for " + std::to_string(bytes_max / kMiB) + " of the " +
+                  std::to_string(ring->bytes() / kMiB) + " MiB of the " + name +
+                  " ring, so larger bursts pass the host's memory; leave more of the GPU's memory "
+                  "free, or make the ring smaller");
+  }
+  if (mirrored.ok()) return;
+  fallbacks.add("RDMA does not reach the memory of the GPU (" + mirrored.message() +
+                "), so blocks pass the host's memory; GPUDirect needs a data-center GPU with the "
+                "open kernel modules or nvidia-peermem, and gpu_direct=false ends this warning");
+}
+}  // namespace terrace
