@@ -1,6 +1,6 @@
 # The parts that need neither a client nor a running node.
 terrace_library(cli_parts
-  SOURCES child_process.cc clean_up.cc json.cc output.cc stop_signal.cc objects/content.cc
+  SOURCES child_process.cc clean_up.cc json.cc local_node.cc output.cc stop_signal.cc objects/content.cc
           cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
   DEPS terrace::base
   PRIVATE_DEPS nlohmann_json::nlohmann_json)
@@ -11,6 +11,15 @@ terrace_library(cli_program
   SOURCES command.cc connection.cc global_options.cc node_round.cc options.cc objects/files.cc
   DEPS terrace::cli_parts terrace::client terrace::controller_messages terrace::proto
   PRIVATE_DEPS CLI11::CLI11 terrace::library_logs)
+
+# For `terrace doctor`, and for the tests of the CUDA code.
+terrace_library(hardware_checks
+  SOURCES hardware/gpu_rig.cc hardware/hardware.cc hardware/kernel_checks.cc hardware/path_checks.cc
+          hardware/product_check.cc
+  DEPS terrace::cli_parts terrace::client terrace::document_kernels)
+if(TERRACE_NVCC)
+  terrace_kernel_image(terrace_hardware_checks ../../kernels/probe/matrix_product.cu TERRACE_HAS_PRODUCT_KERNEL)
+endif()
 
 terrace_binary(terrace
   SOURCES main.cc
@@ -26,5 +35,5 @@ terrace_binary(terrace
           objects/purge.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
-  DEPS terrace::cli_program terrace::storage terrace::trace OpenSSL::Crypto
+  DEPS terrace::cli_program terrace::hardware_checks terrace::storage terrace::trace OpenSSL::Crypto
        PkgConfig::libmicrohttpd)

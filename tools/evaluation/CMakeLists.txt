@@ -3,7 +3,7 @@ add_subdirectory(reference_engine)
 
 # The parts that do not use the client.
 terrace_library(evaluation_parts
-  SOURCES local_node.cc plot.cc temporary_directory.cc
+  SOURCES plot.cc temporary_directory.cc
           bench/fio.cc bench/math.cc bench/memcpy.cc bench/perftest.cc bench/redis.cc
           bench/report.cc bench/socket.cc bench/tls.cc
           replay/geometry_option.cc replay/schedule.cc

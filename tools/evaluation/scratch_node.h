@@ -5,7 +5,7 @@
 #include <string>
 
 #include "storage/types/store_config.h"
-#include "tools/evaluation/local_node.h"
+#include "tools/cli/local_node.h"
 #include "tools/evaluation/temporary_directory.h"
 
 namespace terrace {

@@ -1,15 +1,18 @@
 // `terrace doctor`: checks whether this machine can run a node, and whether the node answers.
 #include <charconv>
 #include <cstdio>
+#include <fstream>
 #include <map>
 #include <memory>
 #include <optional>
 #include <sstream>
 
+#include "base/limits.h"
 #include "base/version.h"
 #include "tools/cli/child_process.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/hardware/hardware.h"
 #include "tools/cli/node/machine_checks.h"
 #include "tools/cli/node_round.h"
 #include "tools/cli/output.h"
@@ -24,6 +27,10 @@ constexpr uint16_t kDefaultPorts[] = {7410, 7411, 7412};  // control, data, metr
 struct DoctorArguments {
   std::string directory = ".";
   std::string engine;  // its Python
+  bool hardware = false;
+  uint32_t gpu = 0;
+  uint64_t bytes = 256 * kMiB;
+  std::string report = "terrace-hardware.json";
 };
 
 Verdict verdict_of(const std::string& name) {
@@ -147,6 +154,7 @@ std::vector<Check> all_checks(const DoctorArguments& arguments, const Globals& g
                                check_open_files(),
                                check_direct_io(arguments.directory),
                                check_clock()};
+  std::ranges::copy(check_gpus(), std::back_inserter(checks));
   const std::vector<Check> node = check_node(globals);
   const bool reached = node.front().verdict == Verdict::ok;
   const bool here = reached && node_names(globals).front().starts_with("127.0.0.1:");
@@ -159,8 +167,31 @@ std::vector<Check> all_checks(const DoctorArguments& arguments, const Globals& g
   return checks;
 }
 
+/// Before the long work.
+Status open_report(const DoctorArguments& arguments, std::ofstream* report) {
+  if (arguments.bytes < kHardwareChunkBytes || arguments.bytes > kGiB) {
+    return error(StatusCode::kInvalidArgument,
+                 "--bytes " + human_bytes(arguments.bytes) + ": 1 MiB to 1 GiB");
+  }
+  report->open(arguments.report);
+  if (*report) return ok_status();
+  return error(
+      StatusCode::kInvalidArgument,
+      "--report " + arguments.report + ": cannot write it; name a file in a folder of yours");
+}
+
 int run_doctor(const DoctorArguments& arguments, const Globals& globals) {
-  const std::vector<Check> checks = all_checks(arguments, globals);
+  std::ofstream report;
+  if (const Status opened = arguments.hardware ? open_report(arguments, &report) : ok_status();
+      !opened.ok())
+    return report_failure(globals, "doctor", opened);
+  std::vector<Check> checks = all_checks(arguments, globals);
+  HardwareReport hardware;
+  if (arguments.hardware) {
+    hardware = check_hardware(static_cast<int>(arguments.gpu),
+                              arguments.bytes / kHardwareChunkBytes * kHardwareChunkBytes);
+    std::ranges::copy(hardware.checks, std::back_inserter(checks));
+  }
   Verdict worst = Verdict::ok;
   Json list = Json::array();
   Table table({"verdict", "check", "found"}, true);
@@ -175,11 +206,19 @@ int run_doctor(const DoctorArguments& arguments, const Globals& globals) {
     if (check.advice.empty()) continue;
     advice += "\n" + std::string(name_of(check.verdict)) + "  " + check.name + ": " + check.advice;
   }
+  Json answer = {{"command", "doctor"},
+                 {"ok", worst != Verdict::fail},
+                 {"worst", name_of(worst)},
+                 {"checks", list}};
+  if (arguments.hardware) {
+    answer["figures"] = hardware.figures;
+    report << answer.indented_text() << std::endl;
+    advice += report ? "\nThe report is in " + arguments.report +
+                           ". Please send it to the developers of Terrace."
+                     : "\nThe report could not be written to " + arguments.report + "; use --json.";
+  }
   if (globals.json) {
-    print_json({{"command", "doctor"},
-                {"ok", worst != Verdict::fail},
-                {"worst", name_of(worst)},
-                {"checks", list}});
+    print_json(answer);
   } else {
     std::printf("%s%s%s", table.text().c_str(), advice.c_str(), advice.empty() ? "" : "\n");
   }
@@ -195,8 +234,19 @@ void add_doctor(Command app, Invocation* invocation) {
       .show_default();
   command.add_option("--engine", &arguments->engine,
                      "Python of an inference engine: checks its packages and its connection too");
+  command.add_flag(
+      "--hardware", &arguments->hardware,
+      "Verify and measure each path between a GPU and a node of its own; takes a minute");
+  command.add_option("--gpu", &arguments->gpu, "With --hardware: the ordinal of an idle GPU")
+      .range(uint32_t{0}, uint32_t{1023})
+      .show_default();
+  command.add_size("--bytes", &arguments->bytes,
+                   "With --hardware: KV of each measurement; default 256MiB");
+  command.add_option("--report", &arguments->report, "With --hardware: the file for the report")
+      .show_default();
   command.footer(
       examples("  terrace doctor\n"
+               "  terrace doctor --hardware --gpu 3\n"
                "  terrace doctor --engine /opt/vllm/bin/python\n"
                "  terrace doctor --directory /var/lib/terrace\n"
                "  terrace --node 10.0.0.7:7410 doctor --json\n"));

@@ -5,17 +5,11 @@
 #include <string>
 #include <vector>
 
+#include "tools/cli/verdict.h"
+
 namespace terrace {
 
-enum class Verdict : uint8_t { ok, warn, fail };
 const char* name_of(Verdict verdict);
-
-struct Check {
-  std::string name;
-  Verdict verdict = Verdict::ok;
-  std::string found;
-  std::string advice;  // what the user should do; empty if nothing
-};
 
 /// io_uring with zero-copy send. Without it the event loop uses epoll, which is a warning only.
 Check check_io_uring();

@@ -4,7 +4,7 @@
 #include <map>
 #include <string>
 
-#include "tools/evaluation/local_node.h"
+#include "tools/cli/local_node.h"
 
 namespace terrace {
 

@@ -6,8 +6,8 @@
 
 #include "base/limits.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/local_node.h"
 #include "tools/evaluation/commands.h"
-#include "tools/evaluation/local_node.h"
 #include "tools/evaluation/replay/geometry_option.h"
 #include "tools/evaluation/replay/replay_driver.h"
 #include "tools/evaluation/replay/trace_option.h"

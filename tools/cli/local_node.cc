@@ -1,4 +1,4 @@
-#include "tools/evaluation/local_node.h"
+#include "tools/cli/local_node.h"
 
 #include <fcntl.h>
 #include <poll.h>
@@ -11,7 +11,7 @@
 
 namespace terrace {
 namespace {
-constexpr size_t kOutputBytesMax = size_t{1} << 20;  // that are read before the ready line
+constexpr size_t kBytesBeforeReadyMax = size_t{1} << 20;  // that are read before the ready line
 constexpr size_t kLogTailBytes = 800;
 
 std::string log_tail(const std::string& path) {
@@ -95,7 +95,7 @@ Status LocalNode::wait_ready(const LocalNodeOptions& options) {
   const Nanos deadline = clock.now() + options.ready_timeout;
   std::string text;
   std::array<char, 4096> chunk{};
-  while (text.size() < kOutputBytesMax) {
+  while (text.size() < kBytesBeforeReadyMax) {
     const auto left = std::chrono::duration_cast<milliseconds>(deadline - clock.now());
     if (left.count() <= 0) {
       return error(
