@@ -1,0 +1,16 @@
+# The CUDA code over a stand-in for the driver (stand_in.h). It lands in a folder of its own, so that
+# only a program that is linked with it or has that folder in LD_LIBRARY_PATH loads it.
+add_library(cuda_stand_in SHARED EXCLUDE_FROM_ALL stand_in_driver.cc stand_in_kernels.cc thread_block.cc)
+set_target_properties(cuda_stand_in PROPERTIES OUTPUT_NAME cuda SOVERSION 1 CXX_VISIBILITY_PRESET hidden
+                      VISIBILITY_INLINES_HIDDEN ON LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/stand-in)
+target_include_directories(cuda_stand_in PRIVATE ${PROJECT_SOURCE_DIR})
+target_link_libraries(cuda_stand_in PRIVATE terrace_warnings)
+target_compile_options(cuda_stand_in PRIVATE -ffp-contract=off -fno-strict-aliasing -Wno-unknown-pragmas
+                       -fsanitize=alignment -fsanitize-undefined-trap-on-error)
+target_compile_definitions(cuda_stand_in INTERFACE TERRACE_STAND_IN_FOLDER="$<TARGET_FILE_DIR:cuda_stand_in>")
+
+set(TERRACE_TEST_KIND system)
+terrace_test(cuda_kernels_test OPTIMIZED SOURCES ../../kernels/accelerator_contract.cc
+             DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
+terrace_test(cuda_client_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
+terrace_python_test(doctor_hardware_test)

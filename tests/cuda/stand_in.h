@@ -1,0 +1,32 @@
+// A libcuda.so.1 without a GPU, for tests. The unmodified library loads it in place of NVIDIA's
+// driver, and it runs the real .cu files on the CPU.
+//
+// - Work runs as late as its stream allows, and a copy poisons its destinations as early as it may.
+// - A launch that reads a table, or moves bytes, without pinned memory fails the context. So does a
+//   barrier that some threads never reach. A misaligned access ends the process.
+// - Memory that it does not know is the engine's device memory, so a CPU engine can use it.
+//
+// It cannot show speed, races within a warp, or faults of the machine code.
+#pragma once
+#include <cstdint>
+
+extern "C" {
+/// Takes "NAME=VALUE,...", as the variable TERRACE_STAND_IN does at the start. "reset" restores all
+/// settings and revives the context. Thread-safe. An unknown name ends the process.
+///
+///   gpu           H100 (default), A100, B200, B300, GH200 or RTX5090
+///   free_mib      the GPU's free memory
+///   pin_ms        the time to pin 256 MiB; 13 as measured on an H200
+///   hold_pins     1: pinning waits until this is 0 again
+///   refuse_pins   1: read-only memory cannot be pinned now
+///   no_kernels    1: the driver refuses the PTX
+///   guard         1: a CPU or a new RDMA registration faults on allocated device memory
+///   flips         so many of the next checksum launches find one bit of their bytes flipped
+///   skip_barrier  each thread skips the barrier with this number in a launch, counted from 1
+void stand_in_set(const char* settings);
+
+/// How often a function of the driver was called or a kernel has run, by its name. Or one of:
+/// pinned_bytes, pinned_read_only_bytes, held_pins, events, blocks_max (of a launch that has a
+/// table), kernels_never_run (of the loaded modules). Thread-safe.
+int64_t stand_in_count(const char* name);
+}
