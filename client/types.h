@@ -107,9 +107,17 @@ struct ClientConfig {
   /// Memory through which the client copies stored prefixes to the node that gets the rest of their
   /// prompt, and hot ones to other nodes. Allocated for the first copy. 0: it copies nothing.
   uint64_t copy_buffer_bytes = uint64_t{64} << 20;
-  /// RDMA ports such as "mlx5_0,mlx5_1:2", at most 8. The first is paired with the node's first,
-  /// and so on. Empty: all active ones.
+  /// RDMA ports such as "mlx5_0,mlx5_1:2", at most 8; all of them are used. Or a filter as in
+  /// NCCL_IB_HCA: "mlx5" (a prefix), "=mlx5_0,mlx5_1" (exact names), "^mlx5_2" (all others). Of the
+  /// ports that pass it, or of all if this is empty, the client uses the nearest to `device`.
   std::string rdma_devices{};
+  /// Further options of RDMA, TCP and shared memory, with the names that a node has for them, such
+  /// as "rdma_gid_index=3, tcp_socket_buffer_bytes=4MiB". `terraced --help` lists them.
+  std::string transport_options{};
+  /// The most processors (SMs) of a GPU that one copy or decode launch uses; 1 to 1024.
+  uint32_t copy_processors = 16;
+  /// Over RDMA, place the rings in the GPU's memory if its self-test passes.
+  bool gpu_direct = true;
   Status validate() const;
 };
 
@@ -311,6 +319,13 @@ struct ClientStatistics {  // totals since open
   uint64_t chunks_coded = 0;                    // saved as a hot and a cold part
   uint64_t chunks_exact = 0, chunks_hot = 0;    // decoded from both parts; from the hot one alone
   uint64_t cold_missing = 0, cold_foreign = 0;  // wanted, but not there; cut or of another writer
+  // Of RDMA. A path is a pair of ports in one session.
+  uint64_t rdma_paths_up = 0, rdma_paths_down = 0;  // now; those that are down wait for a retry
+  uint64_t rdma_paths_skipped = 0;                  // attempts to connect a path that failed
+  uint64_t rdma_path_failures = 0;                  // of paths that had worked
+  uint64_t rdma_paths_restored = 0;                 // by a retry
+  uint64_t rdma_spare_paths = 0;   // over a slow or distant port, because no other pair worked
+  uint64_t rdma_strict_ports = 0;  // now: ports that refuse relaxed ordering
 };
 
 /// A node's description of itself at the start of its session, and the state of that session.

@@ -20,6 +20,8 @@ using DeviceEvent = void*;
 
 class EngineDevice : public SlabOpener {
  public:
+  /// The device's PCI address, such as "0000:1b:00.0". Empty if it has none.
+  virtual std::string pci_address() const { return {}; }
   /// Whether the device can read a node's memory, so that no CPU has to copy it.
   virtual bool reads_views() const = 0;
   /// Lets copies use `memory`, whole pages, until unregister_host().
