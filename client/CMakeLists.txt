@@ -1,5 +1,5 @@
 terrace_library(client
-  SOURCES config.cc documents.cc endpoints.cc
+  SOURCES config.cc documents.cc endpoints.cc transport_config.cc
           coded/chunk_codec.cc coded/planes.cc
           copies/background_copier.cc copies/copier.cc copies/hand_over.cc
           index/index.cc index/index_services.cc

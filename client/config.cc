@@ -2,10 +2,10 @@
 
 #include "base/limits.h"
 #include "base/loop/io_threads.h"
-#include "base/system/cpu.h"
 #include "base/text/ascii.h"
 #include "client/endpoints.h"
 #include "client/terrace.h"
+#include "client/transport_config.h"
 
 namespace terrace {
 namespace {
@@ -16,6 +16,16 @@ Status bad_config(const std::string& what) {
 
 std::string in_milliseconds(std::chrono::milliseconds time) {
   return std::to_string(time.count()) + " ms";
+}
+
+Status validate_hardware(const ClientConfig& config) {
+  constexpr uint32_t kCopyProcessorsMax = 1024;
+  if (config.copy_processors < 1 || config.copy_processors > kCopyProcessorsMax) {
+    return bad_config("copy_processors " + std::to_string(config.copy_processors) + "; 1 to " +
+                      std::to_string(kCopyProcessorsMax));
+  }
+  const Status transports = transport_options_for(config).status();
+  return transports.ok() ? ok_status() : bad_config(transports.message());
 }
 }  // namespace
 
@@ -79,7 +89,6 @@ Status ClientConfig::validate() const {
     return bad_config("copy_buffer_bytes " + std::to_string(copy_buffer_bytes) +
                       "; 0, or 1 MiB to 16 GiB");
   }
-  const Status parsed = parse_cpu_list(cpus).status();
-  return parsed.ok() ? ok_status() : bad_config("cpus: " + parsed.message());
+  return validate_hardware(*this);
 }
 }  // namespace terrace

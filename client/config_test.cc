@@ -65,6 +65,11 @@ TEST(ClientConfig, each_mistake_names_its_field) {
       {"poll_for", [](ClientConfig* c) { c->poll_for = std::chrono::seconds(2); }},
       {"operations_max", [](ClientConfig* c) { c->operations_max = 0; }},
       {"operations_max", [](ClientConfig* c) { c->operations_max = 1025; }},
+      {"copy_processors", [](ClientConfig* c) { c->copy_processors = 0; }},
+      {"copy_processors", [](ClientConfig* c) { c->copy_processors = 1025; }},
+      {"rdma_devices", [](ClientConfig* c) { c->rdma_devices = "mlx5_0:0"; }},
+      {"transport_options: rdma_service_level",
+       [](ClientConfig* c) { c->transport_options = "rdma_service_level=16"; }},
   };
   for (const Case& one : cases) {
     ClientConfig config;

@@ -1,7 +1,8 @@
 # Without the headers of libibverbs, RdmaTransport::create() returns an error.
 if(ibverbs_FOUND)
   set(rdma_sources rdma/rdma_address.cc rdma/rdma_device.cc rdma/rdma_grants.cc rdma/rdma_peer.cc
-      rdma/rdma_peer_failover.cc rdma/rdma_queue_pair.cc rdma/rdma_transfers.cc rdma/rdma_transfers_post.cc
+      rdma/rdma_peer_failover.cc rdma/rdma_peer_paths.cc rdma/rdma_queue_pair.cc rdma/rdma_router.cc
+      rdma/rdma_transfers.cc rdma/rdma_transfers_post.cc
       rdma/rdma_transport.cc rdma/verbs.cc)
 else()
   set(rdma_sources rdma/rdma_unavailable.cc)
@@ -10,6 +11,8 @@ terrace_library(transport
   SOURCES transport.cc transport_set.cc
           frames/frame_receiver.cc frames/region_table.cc frames/run_sums.cc frames/shm_format.cc
           frames/socket_address.cc frames/transfer_check.cc frames/wire_format.cc
+          options/transport_options.cc
+          rdma/ports/port_choice.cc rdma/ports/port_pairing.cc
           rdma/rdma_memory.cc rdma/rdma_stream.cc rdma/rdma_wire.cc
           shm/shm_connection.cc shm/shm_copier.cc shm/shm_listener.cc shm/shm_memory.cc
           shm/shm_peer.cc shm/shm_peer_receive.cc shm/shm_transport.cc
@@ -23,6 +26,9 @@ if(ibverbs_FOUND)
   terrace_test(rdma/verbs_test DEPS terrace::transport)
 endif()
 terrace_test(frames/frame_receiver_test DEPS terrace::transport)
+terrace_test(options/transport_options_test DEPS terrace::transport)
+terrace_test(rdma/ports/port_choice_test DEPS terrace::transport)
+terrace_test(rdma/ports/port_pairing_test DEPS terrace::transport)
 terrace_test(rdma/rdma_memory_test DEPS terrace::transport)
 terrace_test(rdma/rdma_wire_test DEPS terrace::transport)
 terrace_test(frames/run_sums_test DEPS terrace::transport)

@@ -35,6 +35,9 @@ StatusOr<ClientConfig> config_of(const terrace_config* given) {
   set(&config.token_file, from.token_file);
   set(&config.name, from.name);
   set(&config.rdma_devices, from.rdma_devices);
+  set(&config.transport_options, from.transport_options);
+  set(&config.copy_processors, from.copy_processors);
+  config.gpu_direct = from.no_gpu_direct == 0;
   set(&config.cpus, from.cpus);
   set(&config.tls_ca_file, from.tls_ca_file);
   set(&config.tls_certificate_file, from.tls_certificate_file);
@@ -268,6 +271,13 @@ void terrace_get_statistics(terrace_client* client, terrace_statistics* statisti
   to.cold_missing = from.cold_missing;
   to.cold_foreign = from.cold_foreign;
   to.bytes_copied = from.bytes_copied;
+  to.rdma_paths_up = from.rdma_paths_up;
+  to.rdma_paths_down = from.rdma_paths_down;
+  to.rdma_paths_skipped = from.rdma_paths_skipped;
+  to.rdma_path_failures = from.rdma_path_failures;
+  to.rdma_paths_restored = from.rdma_paths_restored;
+  to.rdma_spare_paths = from.rdma_spare_paths;
+  to.rdma_strict_ports = from.rdma_strict_ports;
   for (const terrace::NodeInfo& node : client->client->nodes()) {
     ++to.nodes;
     to.nodes_up += node.up ? 1 : 0;

@@ -87,8 +87,11 @@ typedef struct {
   uint64_t save_ring_bytes;
   uint32_t only_endpoints; /* 1: follow_cluster is false */
   uint32_t node_patience_ms;
-  int64_t copy_buffer_bytes; /* negative: the client copies nothing between nodes */
-  const char* rdma_devices;  /* such as "mlx5_0,mlx5_1:2" */
+  int64_t copy_buffer_bytes;     /* negative: the client copies nothing between nodes */
+  const char* rdma_devices;      /* such as "mlx5_0,mlx5_1:2" */
+  const char* transport_options; /* such as "rdma_gid_index=3, rdma_traffic_class=106" */
+  uint32_t copy_processors;
+  uint32_t no_gpu_direct; /* 1: gpu_direct is false */
 } terrace_config;
 #define TERRACE_CONFIG_INIT \
   { .size = sizeof(terrace_config) }
@@ -395,6 +398,8 @@ typedef struct {
   uint64_t scatters, gathers, bytes_from_views; /* of terrace_blocks.h */
   uint64_t failovers, nodes_late, bytes_copied; /* with several nodes */
   uint64_t chunks_coded, chunks_exact, chunks_hot, cold_missing, cold_foreign; /* coded chunks */
+  uint64_t rdma_paths_up, rdma_paths_down, rdma_strict_ports;                  /* now */
+  uint64_t rdma_paths_skipped, rdma_path_failures, rdma_paths_restored, rdma_spare_paths;
 } terrace_statistics;
 #define TERRACE_STATISTICS_INIT \
   { .size = sizeof(terrace_statistics) }

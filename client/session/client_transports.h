@@ -5,6 +5,7 @@
 
 #include "client/session/shared_region.h"
 #include "client/terrace.h"
+#include "transport/options/transport_options.h"
 #include "transport/rdma/rdma_transport.h"
 #include "transport/shm/shm_transport.h"
 #include "transport/tcp/tcp_transport.h"
@@ -14,18 +15,14 @@ namespace terrace {
 
 struct ClientTransports {
   /// Sets up RDMA only for DataPath::rdma. If that fails, `rdma_status` has the reason.
-  /// `io_threads` may be null; else they outlive this object.
-  ClientTransports(Loop* loop, TransportHandler* handler, const ClientConfig& config,
-                   IoThreads* io_threads)
-      : tcp(loop, handler, {.io_threads = io_threads}),
-        shm(loop, handler, {.io_threads = io_threads, .second_thread = config.io_threads == 0},
-            &shared),
-        all(loop) {
+  ClientTransports(Loop* loop, TransportHandler* handler, DataPath path,
+                   const TransportOptions& options)
+      : tcp(loop, handler, options.tcp), shm(loop, handler, options.shm, &shared), all(loop) {
     all.add(TransportKind::tcp, &tcp);
     all.add(TransportKind::shm, &shm);
-    if (config.data_path != DataPath::rdma) return;
+    if (path != DataPath::rdma) return;
     StatusOr<std::unique_ptr<RdmaTransport>> made =
-        RdmaTransport::create(loop, handler, rdma_options_for(config.rdma_devices));
+        RdmaTransport::create(loop, handler, options.rdma);
     rdma_status = made.status();
     if (!made.ok()) return;
     rdma = *std::move(made);

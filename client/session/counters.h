@@ -6,6 +6,7 @@
 #include <cstdint>
 
 #include "client/terrace.h"
+#include "transport/rdma/rdma_options.h"
 
 namespace terrace {
 
@@ -27,6 +28,7 @@ struct ClientCounters {
   SharedCounter scatters, gathers, bytes_from_views;
   SharedCounter failovers, nodes_late, bytes_copied;
   SharedCounter chunks_coded, chunks_exact, chunks_hot, cold_missing, cold_foreign;
+  RdmaMetrics rdma;  // only the loop writes these
 
   ClientStatistics snapshot() const {
     ClientStatistics out{operations.get(),    completed_ok.get(),      misses.get(),
@@ -49,6 +51,13 @@ struct ClientCounters {
     out.chunks_hot = chunks_hot.get();
     out.cold_missing = cold_missing.get();
     out.cold_foreign = cold_foreign.get();
+    out.rdma_paths_up = rdma.paths_up.get();
+    out.rdma_paths_down = rdma.paths_down.get();
+    out.rdma_paths_skipped = rdma.paths_skipped.get();
+    out.rdma_path_failures = rdma.path_failures.get();
+    out.rdma_paths_restored = rdma.paths_restored.get();
+    out.rdma_spare_paths = rdma.spare_paths.get();
+    out.rdma_strict_ports = rdma.strict_ports.get();
     return out;
   }
 };

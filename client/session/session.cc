@@ -202,26 +202,30 @@ void NodeSession::exchange_queue_pairs() {
   peer_ = local->peer;
   const Nanos timeout = connect_by_ - parts_.loop->now();
   const auto exchange = [this, rdma, secret = offer_.secret, offer = *local, timeout] {
-    StatusOr<std::string> remote = parts_.control->open_rdma(secret, offer.endpoint, timeout);
-    const Status way = remote.ok() ? rdma->resolve_route(*remote) : ok_status();
-    if (!way.ok()) remote = way;
-    while (!parts_.loop->post([this, offer, remote] { queue_pairs_received(offer.peer, remote); })
-                .ok()) {
+    const StatusOr<std::string> remote = parts_.control->open_rdma(secret, offer.endpoint, timeout);
+    const StatusOr<RdmaRoutes> routes =
+        remote.ok() ? rdma->resolve_routes(offer, *remote) : remote.status();
+    const auto received = [this, peer = offer.peer, routes,
+                           endpoint = remote.ok() ? *remote : std::string()] {
+      queue_pairs_received(peer, endpoint, routes);
+    };
+    while (!parts_.loop->post(received).ok()) {
       if (!parts_.worker->pause(kMailboxRetry)) return;
     }
   };
   const Status posted = parts_.worker->post(exchange);
-  if (!posted.ok()) queue_pairs_received(peer_, posted);
+  if (!posted.ok()) queue_pairs_received(peer_, "", posted);
 }
 
-void NodeSession::queue_pairs_received(PeerId peer, const StatusOr<std::string>& remote) {
+void NodeSession::queue_pairs_received(PeerId peer, const std::string& endpoint,
+                                       const StatusOr<RdmaRoutes>& routes) {
   RdmaTransport* const rdma = parts_.transports->rdma.get();
-  if (state() == State::closed || !remote.ok()) {
+  if (state() == State::closed || !routes.ok()) {
     rdma->close_peer(peer, error(StatusCode::kCancelled, "no session"));
-    if (!remote.ok()) failed(remote.status());
+    if (!routes.ok()) failed(routes.status());
     return;
   }
-  const Status begun = rdma->establish(peer, *remote, connect_by_, &connected_op_);
+  const Status begun = rdma->establish(peer, endpoint, connect_by_, &connected_op_, *routes);
   if (!begun.ok()) failed(begun);
 }
 

@@ -143,7 +143,8 @@ class NodeSession {
   StatusOr<PeerId> connect_shm();
   void connect_failed(const Status& why);
   void exchange_queue_pairs();
-  void queue_pairs_received(PeerId peer, const StatusOr<std::string>& remote);
+  void queue_pairs_received(PeerId peer, const std::string& endpoint,
+                            const StatusOr<RdmaRoutes>& routes);
   void connected(Status result);
   void failed(const Status& why);
   void retry_later();

@@ -5,6 +5,7 @@
 #include "base/system/cpu.h"
 #include "base/system/thread_name.h"
 #include "client/plan/saved_rates.h"
+#include "client/transport_config.h"
 
 namespace terrace {
 namespace {
@@ -96,12 +97,16 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
       IoThreads::start(client_io_threads_for(tables_.config.io_threads, count_cpus(options.cpus)),
                        options, &tables_.clock);
   if (!io_threads.ok()) return started->set_value(io_threads.status());
+  StatusOr<TransportOptions> transport_options = transport_options_for(tables_.config);
+  if (!transport_options.ok()) return started->set_value(transport_options.status());
+  transport_options->use(io_threads->get());
+  transport_options->rdma.metrics = &tables_.counters.rdma;
   {
     std::shared_ptr<SlabOpener> slabs = tables_.config.accelerator;
     if (slabs == nullptr) slabs = tables_.config.device;
     Operations operations({loop_, &tables_.completions, &tables_.namespaces, &tables_.counters,
                            &tables_.views, &tables_.measurements, slabs, io_threads->get()});
-    ClientTransports transports(loop_, &operations, tables_.config, io_threads->get());
+    ClientTransports transports(loop_, &operations, tables_.config.data_path, *transport_options);
     operations.bind(&transports);
     RoutedOps routed({&operations, &tables_.nodes, &tables_.places, tables_.config.node_patience,
                       std::move(copy)});

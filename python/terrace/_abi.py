@@ -62,6 +62,9 @@ class Config(Structure):
         ("node_patience_ms", c_uint32),
         ("copy_buffer_bytes", c_int64),
         ("rdma_devices", c_char_p),
+        ("transport_options", c_char_p),
+        ("copy_processors", c_uint32),
+        ("no_gpu_direct", c_uint32),
     ]
 
 
@@ -211,6 +214,13 @@ class Statistics(Structure):
         ("chunks_hot", c_uint64),
         ("cold_missing", c_uint64),
         ("cold_foreign", c_uint64),
+        ("rdma_paths_up", c_uint64),
+        ("rdma_paths_down", c_uint64),
+        ("rdma_strict_ports", c_uint64),
+        ("rdma_paths_skipped", c_uint64),
+        ("rdma_path_failures", c_uint64),
+        ("rdma_paths_restored", c_uint64),
+        ("rdma_spare_paths", c_uint64),
     ]
 
 

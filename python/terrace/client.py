@@ -5,7 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 
@@ -57,7 +57,7 @@ class Client(Connection):
     nodes. Each text option that is None comes from the environment: TERRACE_ENDPOINTS,
     TERRACE_TENANT, TERRACE_TOKEN, TERRACE_TOKEN_FILE, TERRACE_NAME, TERRACE_DATA_PATH,
     TERRACE_TLS_CA_FILE, TERRACE_TLS_CERTIFICATE_FILE, TERRACE_TLS_KEY_FILE, TERRACE_TLS_NAME,
-    TERRACE_RATES_FILE, TERRACE_RDMA_DEVICES. Times are in seconds.
+    TERRACE_RATES_FILE, TERRACE_RDMA_DEVICES, TERRACE_TRANSPORT_OPTIONS. Times are in seconds.
 
     Take the result of every operation: with Operation.wait(), with await, or with poll(). Until
     then the client keeps the operation's buffers alive.
@@ -91,6 +91,9 @@ class Client(Connection):
         node_patience: float = 0.04,
         copy_buffer_bytes: int = 64 << 20,
         rdma_devices: str | None = None,
+        transport_options: str | Mapping[str, int | str] | None = None,
+        copy_processors: int = 16,
+        gpu_direct: bool = True,
     ) -> None:
         """`device` holds the pools of load_blocks() and save_blocks(): "cpu", "cuda:N", or "test",
         which is host memory that behaves like a GPU at its worst. The rings are pinned memory for
@@ -99,7 +102,16 @@ class Client(Connection):
         follow_cluster=False: use only the endpoints, also if they belong to a cluster.
         `node_patience`: how long a lookup waits for a silent node that is not known to hold its
         keys. Through `copy_buffer_bytes` of memory the client copies stored prefixes to other
-        nodes; 0: it copies nothing."""
+        nodes; 0: it copies nothing.
+
+        `transport_options`: of RDMA, TCP and shared memory, with the names that a node has for
+        them: {"rdma_gid_index": 3} or "rdma_gid_index=3, rdma_mtu_bytes=1024". One copy or decode
+        launch uses at most `copy_processors` processors (SMs) of a GPU. `gpu_direct`: over RDMA,
+        place the rings in the GPU's memory if its self-test passes."""
+        if not 1 <= copy_processors <= 1024:
+            raise ValueError(f"copy_processors is {copy_processors}; it must be 1 to 1024")
+        if isinstance(transport_options, Mapping):
+            transport_options = ",".join(f"{k}={v}" for k, v in transport_options.items())
         if not 0.001 <= node_patience <= 10:
             raise ValueError(f"node_patience is {node_patience}; it must be 0.001 to 10 seconds")
         if not 0 <= copy_buffer_bytes < 1 << 63:
@@ -122,6 +134,9 @@ class Client(Connection):
             tls_name=_setting(tls_name, "TLS_NAME"),
             rates_file=_setting(rates_file, "RATES_FILE"),
             rdma_devices=_setting(rdma_devices, "RDMA_DEVICES"),
+            transport_options=_setting(transport_options, "TRANSPORT_OPTIONS"),
+            copy_processors=copy_processors,
+            no_gpu_direct=not gpu_direct,
             io_threads=io_threads,
             data_path=number_of("data_path", data_path_of(data_path), DATA_PATHS),
             data_connections=data_connections,

@@ -231,8 +231,8 @@ Status Node::Core::open_ports() {
   transports = std::make_unique<TransportSet>(loop.get());
   context.transport = transports.get();
   const auto expected = [this](std::span<const std::byte, 16> s) { return router->expects(s); };
-  TcpOptions tcp_options;
-  tcp_options.io_threads = io_threads.get();
+  config.transports.use(io_threads.get());
+  TcpOptions tcp_options = config.transports.tcp;
   if (credentials->tls() != nullptr) tcp_options.tls = [this] { return credentials->tls(); };
   tcp = std::make_unique<TcpTransport>(loop.get(), router.get(), tcp_options);
   transports->add(TransportKind::tcp, tcp.get());
@@ -269,8 +269,17 @@ Status Node::Core::open_ports() {
 }
 
 Status Node::Core::open_rdma() {
-  TERRACE_ASSIGN_OR_RETURN(
-      rdma, RdmaTransport::create(loop.get(), router.get(), rdma_options_for(config.rdma_devices)));
+  RdmaOptions options = config.transports.rdma;
+  TERRACE_ASSIGN_OR_RETURN(options.near_cpus, parse_cpu_list(config.cpus));
+  TERRACE_ASSIGN_OR_RETURN(rdma, RdmaTransport::create(loop.get(), router.get(), options));
+  for (const RdmaPortReport& port : rdma->ports()) {
+    log_info("event=rdma_port port={} state=\"{}\"", port.name, port.text);
+    if (!port.active || port.peers_max >= std::min(options.peers_max, config.sessions_max))
+      continue;
+    log_warning(
+        "event=rdma_few_peers port={} peers_max={} why=\"its queues have room for no more\"",
+        port.name, port.peers_max);
+  }
   transports->add(TransportKind::rdma, rdma.get());
   context.rdma = rdma.get();
   if (!store->staging_memory().empty()) rdma->expect_memory(store->staging_memory());
@@ -286,9 +295,8 @@ void Node::Core::on_slab_memory(uint32_t slab, std::span<std::byte> memory, bool
 
 StatusOr<std::string> Node::Core::open_shm(
     uint64_t boot_id, std::function<bool(std::span<const std::byte, 16>)> expected) {
-  ShmOptions options;
+  ShmOptions options = config.transports.shm;
   options.same_user_allowed = config.dev;
-  options.io_threads = io_threads.get();
   ViewOptions viewing;
   viewing.bytes_max =
       config.view_bytes_max != 0 ? config.view_bytes_max : config.store.dram_bytes / 4;

@@ -17,6 +17,7 @@ struct Reader final : RdmaInStream::Sink {
   Status record_received(const RdmaRecord& record, std::span<const std::byte> body) override {
     TERRACE_CHECK(body.size() == record.body_bytes && body.size() <= kBodyBytesMax);
     if (record.type == RdmaRecordType::grant) (void)decode_rdma_grant(body, record.bytes);
+    if (record.type == RdmaRecordType::path) (void)decode_rdma_path(body);
     if (record.type == RdmaRecordType::write || record.type == RdmaRecordType::read) {
       std::vector<RemoteSpan> spans(record.count);
       (void)decode_spans(body, spans, record.bytes);

@@ -203,12 +203,12 @@ TEST_F(RdmaLinkTest, an_unreachable_endpoint_is_detected_before_accept) {
   start(of_a, of_b);
   const auto asked = a.rdma->open(secret_of(1));
   ASSERT_TRUE(asked.ok());
-  ASSERT_TRUE(b.rdma->resolve_route(asked->endpoint).ok());
+  ASSERT_TRUE(b.rdma->pair_ports(asked->endpoint).ok());
   StatusOr<RdmaEndpoint> unreachable = decode_rdma_endpoint(asked->endpoint);
   ASSERT_TRUE(unreachable.ok());
   unreachable->paths[0].gid[15] = 99;  // the last byte of an IPv4 address
-  EXPECT_EQ(b.rdma->resolve_route(encode(*unreachable)).code(), StatusCode::kUnavailable);
-  EXPECT_EQ(b.rdma->resolve_route("no endpoint").code(), StatusCode::kInvalidArgument);
+  EXPECT_EQ(b.rdma->pair_ports(encode(*unreachable)).status().code(), StatusCode::kUnavailable);
+  EXPECT_EQ(b.rdma->pair_ports("no endpoint").status().code(), StatusCode::kInvalidArgument);
   a.rdma->close_peer(asked->peer, StatusCode::kCancelled);
 }
 

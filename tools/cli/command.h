@@ -36,7 +36,7 @@ struct Globals {
   std::string client_name;                       // ClientConfig::name
   std::string tls_ca, tls_certificate, tls_key;  // files
   std::string tls_name;
-  std::string rdma_devices;
+  std::string rdma_devices, transport_options;
   DataPath data_path = DataPath::automatic;
   bool json = false;
   int64_t timeout_ms = 10'000;

@@ -126,6 +126,7 @@ StatusOr<ClientConfig> client_config(const Globals& globals) {
   config.tls_key_file = globals.tls_key;
   config.tls_name = globals.tls_name;
   config.rdma_devices = globals.rdma_devices;
+  config.transport_options = globals.transport_options;
   config.default_deadline = milliseconds(globals.timeout_ms);
   config.open_timeout = std::min(milliseconds(globals.timeout_ms), config.open_timeout);
   TERRACE_RETURN_IF_ERROR(config.validate());

@@ -50,7 +50,9 @@ GlobalOptions::GlobalOptions(const Command& program, Globals* globals)
   add_text(program, "--tls-name", "TERRACE_TLS_NAME", &globals->tls_name,
            "Name in the nodes' certificates, if it is not that of --node");
   add_text(program, "--rdma-devices", "TERRACE_RDMA_DEVICES", &globals->rdma_devices,
-           "RDMA ports such as mlx5_0,mlx5_1:2. Default: all active ones");
+           "RDMA ports such as mlx5_0,mlx5_1:2, or a filter as in NCCL_IB_HCA");
+  add_text(program, "--transport-options", "TERRACE_TRANSPORT_OPTIONS", &globals->transport_options,
+           "NAME=VALUE,... with the node's options of RDMA, TCP and shared memory");
   program.add_flag("--json", &globals->json, "Print one JSON object instead of text");
   program
       .add_duration("--timeout-ms", &globals->timeout_ms, "How long an operation may take",

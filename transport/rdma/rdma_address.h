@@ -12,6 +12,7 @@ namespace terrace {
 struct RdmaAddress {
   ibv_gid gid{};
   uint8_t gid_index = 0;
+  uint8_t subnet_bits = 128;  // of `gid`, by the netmask of its network device; 128: unknown
   uint16_t lid = 0;
   bool ethernet = false;
 };

@@ -5,10 +5,12 @@
 
 #include <algorithm>
 #include <cerrno>
+#include <cmath>
 #include <cstring>
 #include <utility>
 
 #include "base/check.h"
+#include "base/system/cpu.h"
 
 namespace terrace {
 namespace {
@@ -17,7 +19,6 @@ namespace {
 constexpr uint64_t kFrameBit = uint64_t{1} << 63;
 constexpr uint32_t kChunkFrames = 40;
 constexpr uint32_t kCompletionsAtFirst = 4096;
-constexpr uint32_t kFramesMax = 16384;  // receive buffers of one port
 constexpr int kPollBatch = 16;
 
 bool make_nonblocking(int fd) {
@@ -49,6 +50,28 @@ uint8_t mtu_enum(uint32_t bytes) {
   while (mtu < 5 && (128u << (mtu + 1)) <= bytes) ++mtu;
   return mtu;
 }
+
+StatusOr<std::vector<RdmaPortChoice>> choose_ports_here(const RdmaOptions& options,
+                                                        std::span<const std::string> devices) {
+  const std::vector<uint32_t> cpus =
+      options.near_cpus.empty() ? cpus_of_this_thread() : options.near_cpus;
+  return choose_rdma_ports(read_rdma_ports(kSysfs, devices),
+                           {.names = options.devices,
+                            .ports_max = std::clamp<size_t>(options.paths_max, 1, kRdmaPathsMax),
+                            .gpu = read_pci_place(kSysfs, options.near_gpu),
+                            .numa_nodes = numa_nodes_of(cpus)});
+}
+
+RdmaPortReport report_of(const RdmaPortChoice& choice) {
+  const char* const use = choice.use == RdmaPortUse::regular ? "used: "
+                          : choice.use == RdmaPortUse::spare ? "spare: "
+                                                             : "not used: ";
+  RdmaPortReport report{.name = choice.port.name(), .text = use + choice.why};
+  if (choice.port.gbit_per_s > 0) {
+    report.text += "; " + std::to_string(std::lround(choice.port.gbit_per_s)) + " Gb/s";
+  }
+  return report;
+}
 }  // namespace
 
 class RdmaDevice::Watch final : public IoOp {
@@ -74,8 +97,8 @@ RdmaDevice::~RdmaDevice() {
   TERRACE_CHECK(!poll_scheduled_);
 }
 
-StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(const RdmaOptions& options,
-                                                                        Loop* loop, Sink* sink) {
+StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(
+    const RdmaOptions& options, Loop* loop, Sink* sink, std::vector<RdmaPortReport>* report) {
   TERRACE_RETURN_IF_ERROR(system_verbs().status());
   int count = 0;
   ibv_device** const list = verbs().get_device_list(&count);
@@ -84,60 +107,71 @@ StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(const Rd
     return error(StatusCode::kUnavailable,
                  "no RDMA device: ibv_get_device_list found none; load a driver or use tcp");
   }
+  std::vector<std::string> names;
+  for (int i = 0; i < count; ++i) names.emplace_back(verbs().get_device_name(list[i]));
+  TERRACE_ASSIGN_OR_RETURN(const std::vector<RdmaPortChoice> choices,
+                           choose_ports_here(options, names));
   std::vector<std::unique_ptr<RdmaDevice>> out;
-  const size_t paths_max = std::clamp<size_t>(options.paths_max, 1, kRdmaPathsMax);
   Status first_problem;
-  const auto try_port = [&](ibv_device* device, uint8_t port) {
-    auto opened = std::unique_ptr<RdmaDevice>(new RdmaDevice(options, loop, sink));
-    Status status = opened->open(device, port);
-    if (status.ok()) out.push_back(std::move(opened));
-    first_problem.update(status);
-    return status;
-  };
-  for (const std::string& wanted : options.devices) {
-    const size_t colon = wanted.find(':');
-    const std::string name = wanted.substr(0, colon);
-    const int port = colon == std::string::npos ? 1 : std::atoi(wanted.c_str() + colon + 1);
-    const auto found = std::find_if(list, list + count, [&name](ibv_device* device) {
-      return name == verbs().get_device_name(device);
-    });
-    if (found == list + count || port < 1 || port > 255 || out.size() == paths_max) {
-      return error(StatusCode::kUnavailable, "no RDMA device " + wanted + ", or too many named");
+  bool any_active = false;
+  for (const RdmaPortChoice& choice : choices) {
+    RdmaPortReport line = report_of(choice);
+    if (choice.use != RdmaPortUse::none) {
+      auto opened = std::unique_ptr<RdmaDevice>(new RdmaDevice(options, loop, sink));
+      Status status =
+          opened->open(list[std::ranges::find(names, choice.port.device) - names.begin()], choice);
+      if (!status.ok() && choice.named) return status;
+      if (status.ok()) {
+        status = opened->check_active();
+        opened->describe(&line);
+        out.push_back(std::move(opened));
+      }
+      line.used = true;
+      line.active = status.ok();
+      if (!status.ok()) line.text += "; " + status.message();
+      any_active = any_active || status.ok();
+      first_problem.update(status);
     }
-    TERRACE_RETURN_IF_ERROR(try_port(*found, static_cast<uint8_t>(port)));
+    if (report != nullptr) report->push_back(std::move(line));
   }
-  for (int i = 0; i < count && options.devices.empty(); ++i) {
-    for (uint8_t port = 1; port <= 2 && out.size() < paths_max; ++port) {
-      (void)try_port(list[i], port);
-    }
-  }
-  if (out.empty()) return first_problem;
+  if (!any_active) return first_problem;
   return out;
 }
 
-Status RdmaDevice::open(ibv_device* device, uint8_t port) {
-  name_ = verbs().get_device_name(device);
-  if (port != 1) name_ += ":" + std::to_string(port);
-  port_number_ = port;
+Status RdmaDevice::open(ibv_device* device, const RdmaPortChoice& choice) {
+  name_ = choice.port.name();
+  port_number_ = choice.port.number;
+  spare_ = choice.use == RdmaPortUse::spare;
   context_.reset(verbs().open_device(device));
   if (!context_) return verbs_error(errno, "opening RDMA device " + name_);
   ibv_port_attr attributes{};
   int failed = verbs().query_device(context_.get(), &limits_);
-  if (failed == 0) failed = query_port(context_.get(), port, &attributes);
+  if (failed == 0) failed = query_port(context_.get(), port_number_, &attributes);
   if (failed != 0) return verbs_error(failed, "querying RDMA device " + name_);
-  if (attributes.state != IBV_PORT_ACTIVE) {
-    return error(StatusCode::kUnavailable, "RDMA port " + name_ + " is not active");
+  if (options_.partition_index >= std::max<uint32_t>(attributes.pkey_tbl_len, 1)) {
+    return error(StatusCode::kUnavailable,
+                 "rdma_partition_index=" + std::to_string(options_.partition_index) +
+                     ": RDMA port " + name_ + " has " + std::to_string(attributes.pkey_tbl_len) +
+                     " partition keys; choose a lower index");
   }
-  TERRACE_ASSIGN_OR_RETURN(address_, read_address(attributes));
-  mtu_ = static_cast<uint8_t>(attributes.active_mtu);
-  if (options_.mtu != 0) mtu_ = std::min(mtu_, mtu_enum(options_.mtu));
+  ethernet_ = attributes.link_layer == IBV_LINK_LAYER_ETHERNET;
+  read_link();
+  TERRACE_RETURN_IF_ERROR(create_queues());
+  if (options_.relaxed_ordering) try_relaxed_ordering();
+  return ok_status();
+}
+
+Status RdmaDevice::create_queues() {
   domain_.reset(verbs().alloc_pd(context_.get()));
   channel_.reset(verbs().create_comp_channel(context_.get()));
   if (!domain_ || !channel_) return verbs_error(errno, "setting up RDMA device " + name_);
   const int completions = std::min<int>(kCompletionsAtFirst, limits_.max_cqe);
   cq_.reset(verbs().create_cq(context_.get(), completions, nullptr, channel_.get(), 0));
   ibv_srq_init_attr receives{};
-  receives.attr.max_wr = std::min<uint32_t>(kFramesMax, static_cast<uint32_t>(limits_.max_srq_wr));
+  // Half of the completion queue stays for the queue pairs.
+  frames_max_ = std::min(options_.receive_buffers_max,
+                         static_cast<uint32_t>(std::min(limits_.max_srq_wr, limits_.max_cqe / 2)));
+  receives.attr.max_wr = frames_max_;
   receives.attr.max_sge = 1;
   srq_.reset(verbs().create_srq(domain_.get(), &receives));
   if (!cq_ || !srq_ || !make_nonblocking(channel_.get()->fd) ||
@@ -149,40 +183,103 @@ Status RdmaDevice::open(ibv_device* device, uint8_t port) {
   return ok_status();
 }
 
-/// New queue pairs use the new address. A port without any GID keeps the old one; the next GID
-/// causes another event.
-void RdmaDevice::address_changed() {
+/// Completions still follow the data of their requests. Frames keep the strict order.
+void RdmaDevice::try_relaxed_ordering() {
+  StatusOr<AlignedBuffer> page = AlignedBuffer::allocate(4 * kKiB);
+  const int access = rights_of(RdmaAccess::peers) | IBV_ACCESS_RELAXED_ORDERING;
+  if (page.ok() && register_with_flags(page->span(), access).ok()) {
+    data_access_ = IBV_ACCESS_RELAXED_ORDERING;
+  }
+}
+
+void RdmaDevice::describe(RdmaPortReport* report) const {
+  const uint32_t completions = static_cast<uint32_t>(limits_.max_cqe);
+  const uint32_t by_completions = std::max(completions / (kRdmaPathCompletions + kRdmaPathFrames),
+                                           (completions - frames_max_) / kRdmaPathCompletions);
+  report->peers_max =
+      std::min({options_.peers_max, by_completions, static_cast<uint32_t>(limits_.max_qp / 2)});
+  report->strict = strict();
+  const Link now = link();
+  if (!now.status.ok()) return;
+  report->text += "; " + network_of(pairing_port()) + ", GID " +
+                  std::to_string(now.address.gid_index) + ", MTU " + std::to_string(128 << now.mtu);
+}
+
+/// New queue pairs use the new address. A port without any GID is down until the event of its next.
+void RdmaDevice::read_link() {
+  Link next = link();
   ibv_port_attr attributes{};
-  if (query_port(context_.get(), port_number_, &attributes) != 0) return;
-  const StatusOr<RdmaAddress> found = read_address(attributes);
-  if (!found.ok()) return;
-  const std::lock_guard lock(address_mutex_);
-  address_ = *found;
+  if (query_port(context_.get(), port_number_, &attributes) != 0 ||
+      attributes.state != IBV_PORT_ACTIVE) {
+    next.status = error(StatusCode::kUnavailable, "RDMA port " + name_ + " is not active");
+  } else {
+    const StatusOr<RdmaAddress> found =
+        read_rdma_address(context_.get(), port_number_, attributes, options_.gid_index, name_);
+    next.status = found.status();
+    if (found.ok()) next.address = *found;
+    next.mtu = static_cast<uint8_t>(attributes.active_mtu);
+    if (options_.mtu != 0) next.mtu = std::min(next.mtu, mtu_enum(options_.mtu));
+  }
+  const std::lock_guard lock(link_mutex_);
+  link_ = std::move(next);
 }
 
-StatusOr<RdmaAddress> RdmaDevice::read_address(const ibv_port_attr& attributes) const {
-  return read_rdma_address(context_.get(), port_number_, attributes, options_.gid_index, name_);
+RdmaDevice::Link RdmaDevice::link() const {
+  const std::lock_guard lock(link_mutex_);
+  return link_;
 }
 
-RdmaAddress RdmaDevice::address() const {
-  const std::lock_guard lock(address_mutex_);
-  return address_;
+Status RdmaDevice::check_active() const {
+  return link().status;
+}
+
+PairingPort RdmaDevice::pairing_port() const {
+  const Link now = link();
+  PairingPort out{.ethernet = ethernet_,
+                  .spare = spare_,
+                  .active = now.status.ok(),
+                  .subnet_bits = now.address.subnet_bits};
+  std::memcpy(out.gid.data(), now.address.gid.raw, out.gid.size());
+  return out;
+}
+
+ibv_ah_attr RdmaDevice::route_to(const RdmaPathEndpoint& to) const {
+  ibv_ah_attr out{};
+  out.port_num = port_number_;
+  out.dlid = to.lid;
+  out.sl = static_cast<uint8_t>(options_.service_level);
+  if (!ethernet_) return out;
+  out.is_global = 1;
+  std::memcpy(out.grh.dgid.raw, to.gid.data(), to.gid.size());
+  out.grh.sgid_index = link().address.gid_index;
+  out.grh.hop_limit = 64;
+  out.grh.traffic_class = static_cast<uint8_t>(options_.traffic_class);
+  return out;
+}
+
+/// Creating an address handle makes the kernel resolve the route, as connecting a queue pair does.
+int RdmaDevice::resolve(const RdmaPathEndpoint& to) const {
+  ibv_ah_attr way = route_to(to);
+  const VerbsAddress found(verbs().create_ah(domain_.get(), &way));
+  return found ? 0 : std::max(errno, 1);
 }
 
 RdmaPathEndpoint RdmaDevice::endpoint() const {
-  const RdmaAddress here = address();
+  const Link now = link();
   RdmaPathEndpoint out;
-  std::memcpy(out.gid.data(), here.gid.raw, out.gid.size());
-  out.lid = here.lid;
-  out.ethernet = here.ethernet;
-  out.mtu = mtu_;
+  std::memcpy(out.gid.data(), now.address.gid.raw, out.gid.size());
+  out.lid = now.address.lid;
+  out.ethernet = ethernet_;
+  out.spare = spare_;
+  out.mtu = now.mtu;
   out.reads_max = static_cast<uint8_t>(std::clamp(limits_.max_qp_rd_atom, 1, 16));
   return out;
 }
 
 StatusOr<std::unique_ptr<RdmaKeys>> RdmaDevice::register_memory(std::span<std::byte> memory,
                                                                 RdmaAccess access) const {
-  TERRACE_ASSIGN_OR_RETURN(VerbsMemory registered, register_with_flags(memory, rights_of(access)));
+  TERRACE_ASSIGN_OR_RETURN(VerbsMemory registered,
+                           register_with_flags(memory, rights_of(access) | data_access_));
   return std::unique_ptr<RdmaKeys>(std::make_unique<RegisteredKeys>(std::move(registered)));
 }
 
@@ -191,7 +288,7 @@ StatusOr<std::unique_ptr<RdmaKeys>> RdmaDevice::register_dmabuf(int dmabuf, uint
                                                                 RdmaAccess access) const {
   VerbsMemory registered(verbs().reg_dmabuf_mr(domain_.get(), offset, addresses.size(),
                                                reinterpret_cast<uint64_t>(addresses.data()), dmabuf,
-                                               rights_of(access)));
+                                               rights_of(access) | data_access_));
   if (registered) {
     return std::unique_ptr<RdmaKeys>(std::make_unique<RegisteredKeys>(std::move(registered)));
   }
@@ -220,26 +317,22 @@ StatusOr<VerbsMemory> RdmaDevice::register_with_flags(std::span<std::byte> memor
 }
 
 Status RdmaDevice::reserve(uint32_t completions, uint32_t frames) {
-  const uint32_t wanted = cq_reserved_ + completions;
+  const uint32_t target = std::min(frames_wanted_ + frames, frames_max_);
+  const uint32_t wanted = cq_reserved_ + completions + std::max(target, frames_posted_);
   const auto have = static_cast<uint32_t>(cq_.get()->cqe);
   if (wanted > have) {
     const uint32_t next =
         std::min(std::max(wanted, 2 * have), static_cast<uint32_t>(limits_.max_cqe));
     if (wanted > next || verbs().resize_cq(cq_.get(), static_cast<int>(next)) != 0) {
       return error(StatusCode::kResourceExhausted,
-                   "too many peers for the completion queue of " + name_);
+                   "too many peers for the completion queue of " + name_ + ", which has at most " +
+                       std::to_string(limits_.max_cqe) + " entries; use more nodes, or tcp");
     }
   }
-  if (frames_wanted_ + frames > kFramesMax) {
-    return error(StatusCode::kResourceExhausted,
-                 "too many peers for the receive queue of " + name_);
-  }
-  while (frames_posted_ + free_buffers_.size() < frames_wanted_ + frames) {
-    TERRACE_RETURN_IF_ERROR(add_chunk());
-  }
-  cq_reserved_ = wanted;
+  while (frames_posted_ + free_buffers_.size() < target) TERRACE_RETURN_IF_ERROR(add_chunk());
+  cq_reserved_ += completions;
   frames_wanted_ += frames;
-  while (frames_posted_ < frames_wanted_) {
+  while (frames_posted_ < target && !free_buffers_.empty()) {
     const uint32_t buffer = free_buffers_.back();
     free_buffers_.pop_back();
     post_receive(buffer);
@@ -251,6 +344,10 @@ Status RdmaDevice::reserve(uint32_t completions, uint32_t frames) {
 void RdmaDevice::release(uint32_t completions, uint32_t frames) {
   cq_reserved_ -= completions;
   frames_wanted_ -= frames;
+}
+
+size_t RdmaDevice::buffers() const {
+  return chunks_.size() * kChunkFrames;
 }
 
 Status RdmaDevice::add_chunk() {
@@ -313,11 +410,17 @@ void RdmaDevice::async_ready() {
     const bool this_port = event.element.port_num == port_number_;
     verbs().ack_async_event(&event);
     if (type == IBV_EVENT_DEVICE_FATAL || (type == IBV_EVENT_PORT_ERR && this_port)) {
-      sink_->port_lost(this, error(StatusCode::kUnavailable,
-                                   "RDMA port " + name_ + ": " + verbs().event_type_str(type)));
+      const Status why = error(StatusCode::kUnavailable,
+                               "RDMA port " + name_ + ": " + verbs().event_type_str(type));
+      {
+        const std::lock_guard lock(link_mutex_);
+        link_.status = why;
+      }
+      sink_->port_lost(this, why);
     }
-    const bool moved = type == IBV_EVENT_GID_CHANGE || type == IBV_EVENT_LID_CHANGE;
-    if (moved && this_port) address_changed();
+    const bool changed = type == IBV_EVENT_GID_CHANGE || type == IBV_EVENT_LID_CHANGE ||
+                         type == IBV_EVENT_PORT_ACTIVE;
+    if (changed && this_port) read_link();
     if (type == IBV_EVENT_DEVICE_FATAL)
       return;  // do not wait again, because the descriptor stays readable
   }
@@ -379,7 +482,7 @@ size_t RdmaDevice::dispatch(const ibv_wc& completion) {
   const size_t bytes = good ? std::min(completion.byte_len, kRdmaFrameBytes) : 0;
   if (good) sink_->frame_received(this, completion.qp_num, buffer_at(buffer).first(bytes));
   --frames_posted_;
-  if (frames_posted_ < frames_wanted_) {
+  if (frames_posted_ < frames_target()) {
     post_receive(buffer);
   } else {
     free_buffers_.push_back(buffer);

@@ -96,7 +96,7 @@ void RdmaGrants::try_grant(Slot* slot) {
   }
   size_t best = session_->paths();
   for (size_t path = 0; path < session_->paths(); ++path) {
-    if (session_->data_queue_pair(path) == nullptr) continue;
+    if (!session_->may_grant(path)) continue;
     if (best == session_->paths() || granted_bytes_[path] < granted_bytes_[best]) best = path;
   }
   if (best == session_->paths()) return;
@@ -104,7 +104,7 @@ void RdmaGrants::try_grant(Slot* slot) {
   for (size_t i = 0; i < slot->spans.size(); ++i) {
     const auto memory = std::span(static_cast<const std::byte*>(slot->fragments[i].iov_base),
                                   slot->fragments[i].iov_len);
-    shared_->memory->find_remote(best, slot->spans[i].region, memory, &entries);
+    shared_->memory->find_remote(session_->nic_of(best), slot->spans[i].region, memory, &entries);
   }
   slot->state = State::granted;
   slot->path = static_cast<uint8_t>(best);

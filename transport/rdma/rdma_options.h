@@ -12,13 +12,22 @@
 
 namespace terrace {
 
+struct RdmaMetrics;
+
+/// transport/options/transport_options.cc has the names and limits of these fields.
 struct RdmaOptions {
-  /// Ports to use, "mlx5_0" (its first port) or "mlx5_0:2", in the order in which they are paired
-  /// with those of the peer. Empty: every active port, at most `paths_max`.
+  /// Names of ports, or a filter; see choose_rdma_ports(). Empty: all ports.
   std::vector<std::string> devices;
-  uint32_t paths_max = 8;  // the most ports that are used
-  int gid_index = -1;      // -1: prefers RoCE v2, then IPv4 addresses, then the first GID
-  uint32_t mtu = 0;        // path MTU in bytes (256 to 4096); 0: the port's MTU
+  uint32_t paths_max = 8;        // the most ports that are used
+  int gid_index = -1;            // -1: prefers RoCE v2, then IPv4 addresses, then the first GID
+  uint32_t mtu = 0;              // path MTU in bytes (256 to 4096); 0: the port's MTU
+  uint32_t traffic_class = 0;    // of RoCE packets: DSCP times 4, plus the ECN bits
+  uint32_t service_level = 0;    // of InfiniBand, or the priority of a VLAN
+  uint32_t partition_index = 0;  // in the port's table of partition keys
+  bool relaxed_ordering = true;  // of the PCIe accesses to data, where the card accepts it
+  /// Of 8 KiB, per port. All peers share them, and a sender waits while none is free.
+  uint32_t receive_buffers_max = 16384;
+  Nanos path_retry_interval = seconds(5);  // the client tries a failed path again after this time
   uint32_t send_queue_bytes_max = 64u << 20;  // per peer, accepted by write() and not yet done
   uint32_t message_queue_max = 4096;          // per peer
   uint32_t peers_max = 4096;
@@ -43,10 +52,12 @@ struct RdmaOptions {
   /// Bounce buffers of 1 MiB and of 16 KiB, for transfers of unregistered memory.
   uint32_t bounce_buffers = 4;
   uint32_t small_bounce_buffers = 64;
+  /// The PCI address of the GPU to which the ports should be near. Empty: near to `near_cpus`.
+  std::string near_gpu{};
+  std::vector<uint32_t> near_cpus{};  // empty: those of the thread that creates the transport
+  /// Where the transport counts, for an owner that reads them after its end. Null: in itself.
+  RdmaMetrics* metrics = nullptr;
 };
-
-/// The defaults, with the ports of a list such as "mlx5_0, mlx5_1:2".
-RdmaOptions rdma_options_for(std::string devices);
 
 /// The loop writes these. Any thread may read them.
 struct RdmaMetrics {
@@ -67,11 +78,27 @@ struct RdmaMetrics {
   Counter registered_bytes;      // now; of all devices
   Counter registrations_flying;  // now; regions and expected memory that the NICs are registering
   Counter registration_failures;
-  Counter lane_resets;  // data queue pairs replaced on working paths
-  Counter paths_up;     // now, all peers
-  Counter path_failures;
-  Counter queued_bytes;  // now, all peers
-  Counter peers;         // now
+  Counter lane_resets;    // data queue pairs replaced on working paths
+  Counter paths_up;       // now, all peers: a packet has crossed them
+  Counter paths_down;     // now, all peers: failed or skipped, and not restored
+  Counter path_failures;  // of paths that were up
+  Counter paths_skipped;  // attempts to connect a path that failed
+  Counter paths_restored;
+  Counter spare_paths;      // over a spare port, because no other pair worked
+  Counter strict_ports;     // now: ports that refuse relaxed ordering
+  Counter receive_buffers;  // now; of all devices
+  Counter queued_bytes;     // now, all peers
+  Counter peers;            // now
   std::array<Counter, kCloseReasons> closes;
+};
+
+/// One port of this host, as a transport would use it. For people.
+struct RdmaPortReport {
+  std::string name;
+  bool used = false;       // also as a spare
+  bool active = false;     // known only if it is used
+  std::string text;        // its use and the reason, its link layer, rate and subnet
+  bool strict = false;     // it refuses the relaxed ordering that the options ask for
+  uint32_t peers_max = 0;  // for which its queues have room, at most that of the options
 };
 }  // namespace terrace

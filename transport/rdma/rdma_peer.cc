@@ -31,41 +31,18 @@ RdmaPeer::RdmaPeer(PeerId id, RdmaShared* shared, Host* host, const Secret& secr
           goodbye_over_ = true;
           return host_->schedule_finish();
         }
+        for (const Path& path : paths_) record_silence(path);
         close(CloseReason::handshake,
               error(StatusCode::kDeadlineExceeded, "the handshake did not end by the deadline"));
       }),
       release_timer_([this] { release_fired(); }) {
+  paths_.reserve(kRdmaPathsMax);
   shared_->metrics.peers.add();
 }
 
 RdmaPeer::~RdmaPeer() {
   TERRACE_CHECK(state_ == State::finished);
   shared_->metrics.peers.sub();
-}
-
-Status RdmaPeer::connect(const RdmaEndpoint& remote, Nanos deadline, Op* op) {
-  while (paths_.size() > remote.paths.size()) {
-    drop_path(paths_.size() - 1);
-    paths_.pop_back();
-  }
-  const Nanos limit = shared_->options.dead_peer_timeout;
-  for (size_t i = 0; i < paths_.size(); ++i) {
-    Path& path = paths_[i];
-    path.remote = remote.paths[i];
-    TERRACE_RETURN_IF_ERROR(path.message->connect(path.remote, path.remote.message_qpn,
-                                                  path.remote.message_psn, limit));
-    TERRACE_RETURN_IF_ERROR(
-        path.data->connect(path.remote, path.remote.data_qpn, path.remote.data_psn, limit));
-    path.data_connected = true;
-  }
-  connect_op_ = op;
-  state_ = State::handshaking;
-  shared_->loop->arm(&deadline_, deadline);
-  if (!accepted_) {
-    out_.push_control({.type = RdmaRecordType::hello}, secret_);
-    schedule_pump();
-  }
-  return ok_status();
 }
 
 void RdmaPeer::end_connect(Status result) {
@@ -135,15 +112,23 @@ void RdmaPeer::pump() {
   if (state_ == State::open || state_ == State::handshaking) pump_frames();
 }
 
-RdmaPeer::Path* RdmaPeer::message_path() {
-  const auto it = std::find_if(paths_.begin(), paths_.end(), [](const Path& p) { return p.alive; });
-  return it == paths_.end() ? nullptr : &*it;
+/// Takes the first proven path. Frames leave a working path only when all are acknowledged, because
+/// it could still send an older one from a buffer that was reused.
+void RdmaPeer::choose_message_path() {
+  if (message_path_ != nullptr && sent_ != acknowledged_) return;
+  const auto first = std::ranges::find(paths_, true, &Path::proven);
+  message_path_ = first == paths_.end() ? nullptr : &*first;
+  if (message_path_ == nullptr) return;
+  for (uint64_t sequence = acknowledged_ + 1; sequence <= sent_; ++sequence) {
+    shared_->metrics.frames_again.add();
+    if (!post_frame(sequence)) break;  // that path failed, too, and another one sent its frames
+  }
 }
 
 void RdmaPeer::pump_frames() {
+  choose_message_path();
   while (sent_ - acknowledged_ < kRdmaFrameWindow && !out_.empty()) {
-    Path* path = message_path();
-    if (path == nullptr || path->message->free_slots() < 2) return;
+    if (message_path_ == nullptr || message_path_->message->free_slots() < 2) return;
     const size_t index = (sent_ + 1) % kRdmaFrameWindow;
     frame_bytes_[index] =
         static_cast<uint32_t>(out_.fill(frame_at(index).subspan(kRdmaFrameHeaderBytes)));
@@ -151,8 +136,8 @@ void RdmaPeer::pump_frames() {
   }
   if (out_.empty() && transfers_.can_request_grant()) schedule_pump();
   if (received_ - acknowledged_to_peer_ < kAcknowledgeAfter) return;
-  if (Path* path = message_path(); path != nullptr && path->message->free_slots() >= 2) {
-    (void)post_acknowledgement(path, false);
+  if (message_path_ != nullptr && message_path_->message->free_slots() >= 2) {
+    (void)post_acknowledgement(message_path_, false);
   }
 }
 
@@ -169,7 +154,7 @@ bool RdmaPeer::post_frame(uint64_t sequence) {
           .bytes = frame_bytes_[index], .sequence = sequence, .acknowledged = received_},
       frame.first<kRdmaFrameHeaderBytes>());
   acknowledged_to_peer_ = received_;
-  return post_bytes(message_path(), frame, false);
+  return post_bytes(message_path_, frame, false);
 }
 
 bool RdmaPeer::post_acknowledgement(Path* path, bool goodbye) {
@@ -200,10 +185,11 @@ bool RdmaPeer::post_bytes(Path* path, std::span<std::byte> frame, bool signaled)
   return false;
 }
 
-void RdmaPeer::frame_received(std::span<const std::byte> frame) {
+void RdmaPeer::frame_received(size_t path, std::span<const std::byte> frame) {
   if (state_ != State::handshaking && state_ != State::open) return;
   shared_->metrics.frames_in.add();
   heard_since_tick_ = true;
+  prove(path);
   const StatusOr<RdmaFrameHeader> header = decode_rdma_frame(frame);
   if (!header.ok()) return close(CloseReason::bad_frame, header.status());
   if (header->goodbye) {
@@ -249,10 +235,11 @@ Status RdmaPeer::handshake_record(const RdmaRecord& record, std::span<const std:
   was_open_ = true;
   if (accepted_) send_control({.type = RdmaRecordType::hello_ok}, {}, {});
   for (size_t path = 0; path < paths_.size(); ++path) {
-    if (!paths_[path].alive) announce_loss(path);
+    if (std::exchange(paths_[path].unannounced, false)) announce_loss(path);
   }
   if (accepted_) {
     shared_->handler->on_peer(id_, secret_);
+    if (state_ == State::open) probe_new_paths();  // only now has the client connected them
   } else {
     end_connect(ok_status());
   }
@@ -296,6 +283,8 @@ Status RdmaPeer::transfer_record(const RdmaRecord& record, std::span<const std::
       return ok_status();
     case RdmaRecordType::lane:
       return queue_pair_record(record);
+    case RdmaRecordType::path:
+      return path_record(record, body);
     case RdmaRecordType::hello:
     case RdmaRecordType::hello_ok:
       break;
@@ -325,7 +314,7 @@ void RdmaPeer::close(CloseReason reason, Status why, bool send_goodbye) {
 bool RdmaPeer::drained() const {
   if (state_ != State::closing) return false;
   return goodbye_over_ || std::all_of(paths_.begin(), paths_.end(), [](const Path& path) {
-           return !path.alive || path.message->idle();
+           return !path.proven || path.message->idle();
          });
 }
 
@@ -334,7 +323,10 @@ void RdmaPeer::finish() {
   state_ = State::finished;
   shared_->loop->disarm(&deadline_);
   shared_->loop->disarm(&release_timer_);
-  for (size_t path = 0; path < paths_.size(); ++path) drop_path(path);
+  for (size_t path = 0; path < paths_.size(); ++path) {
+    drop_path(path);
+    set_down(&paths_[path], false);
+  }
   const Status gone = error(StatusCode::kUnavailable, "the peer was closed: " + why_.message());
   out_.clear();
   grants_.end();

@@ -10,52 +10,51 @@
 namespace terrace {
 namespace {
 
-constexpr uint32_t kFramesPosted = kRdmaFrameWindow + 8;  // receive buffers of one path
 constexpr uint32_t kQueuePairNumberMax = 0xFFFFFF;
 /// A path whose data queue pair is lost this often, without a byte moved in between, is given up.
 constexpr uint32_t kResetsMax = 16;
 
 }  // namespace
 
-Status RdmaPeer::make_paths(size_t paths) {
-  TERRACE_ASSIGN_OR_RETURN(frames_,
-                           AlignedBuffer::allocate((kRdmaFrameWindow + 4) * kRdmaFrameBytes));
-  for (size_t i = 0; i < paths; ++i) {
-    Path path;
-    path.device = shared_->devices[i].get();
-    TERRACE_ASSIGN_OR_RETURN(
-        path.frames, path.device->register_with_flags(frames_.span(), IBV_ACCESS_LOCAL_WRITE));
-    TERRACE_RETURN_IF_ERROR(
-        path.device->reserve(RdmaQueuePair::kCompletions + kFramesPosted, kFramesPosted));
-    shared_->metrics.paths_up.add();
-    paths_.push_back(std::move(path));  // from here on drop_path() releases the reservation
-    TERRACE_ASSIGN_OR_RETURN(paths_[i].message, make_queue_pair(i, RdmaQueuePair::Kind::message));
-    TERRACE_ASSIGN_OR_RETURN(paths_[i].data, make_queue_pair(i, RdmaQueuePair::Kind::data));
+/// After an error the caller drops the path.
+Status RdmaPeer::make_path(size_t index, size_t port) {
+  Path& path = paths_[index];
+  path.port = port;
+  RdmaDevice* const device = device_of(path);
+  TERRACE_RETURN_IF_ERROR(device->check_active());
+  if (frames_.span().empty()) {
+    TERRACE_ASSIGN_OR_RETURN(frames_,
+                             AlignedBuffer::allocate((kRdmaFrameWindow + 4) * kRdmaFrameBytes));
   }
+  TERRACE_ASSIGN_OR_RETURN(VerbsMemory frames,
+                           device->register_with_flags(frames_.span(), IBV_ACCESS_LOCAL_WRITE));
+  const size_t buffers = device->buffers();
+  const Status reserved = device->reserve(kRdmaPathCompletions, kRdmaPathFrames);
+  shared_->metrics.receive_buffers.add(device->buffers() - buffers);
+  TERRACE_RETURN_IF_ERROR(reserved);
+  path.frames = std::move(frames);  // from here on drop_path() releases the reservation
+  TERRACE_ASSIGN_OR_RETURN(path.message, make_queue_pair(index, RdmaQueuePair::Kind::message));
+  TERRACE_ASSIGN_OR_RETURN(path.data, make_queue_pair(index, RdmaQueuePair::Kind::data));
   return ok_status();
 }
 
-RdmaEndpoint RdmaPeer::endpoint() const {
-  RdmaEndpoint out;
-  for (const Path& path : paths_) {
-    RdmaPathEndpoint here = path.device->endpoint();
-    here.message_qpn = path.message->qpn();
-    here.message_psn = path.message->psn();
-    here.data_qpn = path.data->qpn();
-    here.data_psn = path.data->psn();
-    out.paths.push_back(here);
-  }
-  return out;
+RdmaPathEndpoint RdmaPeer::endpoint_of(const Path& path) const {
+  RdmaPathEndpoint here = device_of(path)->endpoint();
+  here.message_qpn = path.message->qpn();
+  here.message_psn = path.message->psn();
+  here.data_qpn = path.data->qpn();
+  here.data_psn = path.data->psn();
+  return here;
 }
 
 StatusOr<std::unique_ptr<RdmaQueuePair>> RdmaPeer::make_queue_pair(size_t path,
                                                                    RdmaQueuePair::Kind kind) {
   const uint32_t serial = shared_->next_serial++ & 0x7FFFFFFF;
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<RdmaQueuePair> queue_pair,
-                           RdmaQueuePair::create(paths_[path].device, kind, serial));
+                           RdmaQueuePair::create(device_of(paths_[path]), kind, serial));
   shared_->queue_pairs[serial] = {.peer = this, .path = path, .kind = kind};
   if (kind == RdmaQueuePair::Kind::message) {
-    shared_->device_queue_pairs[path].serial_of[queue_pair->qpn()] = serial;
+    shared_->device_queue_pairs[paths_[path].port].serial_of[queue_pair->qpn()] = serial;
   }
   return queue_pair;
 }
@@ -65,18 +64,42 @@ void RdmaPeer::destroy_queue_pair(size_t path, std::unique_ptr<RdmaQueuePair>* q
   if (*queue_pair == nullptr) return;
   shared_->queue_pairs.erase((*queue_pair)->serial());
   if (queue_pair == &paths_[path].message)
-    shared_->device_queue_pairs[path].serial_of.erase((*queue_pair)->qpn());
+    shared_->device_queue_pairs[paths_[path].port].serial_of.erase((*queue_pair)->qpn());
   queue_pair->reset();
 }
 
 void RdmaPeer::drop_path(size_t index) {
   Path& path = paths_[index];
-  if (!std::exchange(path.alive, false)) return;
-  path.data_connected = false;
+  if (!path.frames) return;
+  path.alive = path.data_connected = false;
+  if (std::exchange(path.proven, false)) shared_->metrics.paths_up.sub();
+  if (message_path_ == &path) message_path_ = nullptr;
   destroy_queue_pair(index, &path.data);
   destroy_queue_pair(index, &path.message);
-  path.device->release(RdmaQueuePair::kCompletions + kFramesPosted, kFramesPosted);
-  shared_->metrics.paths_up.sub();
+  path.frames.reset();
+  device_of(path)->release(kRdmaPathCompletions, kRdmaPathFrames);
+}
+
+void RdmaPeer::drop_paths_from(size_t first) {
+  for (; paths_.size() > first; paths_.pop_back()) {
+    drop_path(paths_.size() - 1);
+    set_down(&paths_.back(), false);
+  }
+}
+
+bool RdmaPeer::has_path() const {
+  return std::ranges::any_of(paths_, &Path::alive);
+}
+
+void RdmaPeer::record_silence(const Path& path) {
+  if (!accepted_ || !path.alive || path.proven) return;
+  shared_->router.record_silence(path.remote, path.port);
+}
+
+void RdmaPeer::port_lost(size_t port, const Status& why) {
+  for (size_t index = 0; index < paths_.size(); ++index) {
+    if (paths_[index].port == port) path_lost(index, why);
+  }
 }
 
 RdmaQueuePair* RdmaPeer::data_queue_pair(size_t path) {
@@ -93,26 +116,32 @@ void RdmaPeer::path_lost(size_t index, const Status& why) {
     }
     return;
   }
-  const bool carried_messages = message_path() == &paths_[index];
-  drop_path(index);
-  shared_->metrics.path_failures.add();
-  if (message_path() == nullptr) return close(CloseReason::peer_closed, why, false);
-  ++paths_[index].queue_pair_version;
-  if (carried_messages) {
-    for (uint64_t sequence = acknowledged_ + 1; sequence <= sent_; ++sequence) {
-      shared_->metrics.frames_again.add();
-      if (!post_frame(sequence)) break;  // that path failed, too, and another one sent its frames
+  Path& path = paths_[index];
+  if (path.proven) {
+    drop_path(index);
+    set_down(&path, true);
+    shared_->metrics.path_failures.add();
+    if (has_path()) {
+      shared_->lost_log.warning("event=rdma_path_failed port={} peer=\"{}\" why=\"{}\"",
+                                device_of(path)->name(), network_of(path.remote), why.message());
     }
-    if (state_ != State::open && state_ != State::handshaking) return;
+  } else {
+    record_silence(path);
+    skip_path(index, error(StatusCode::kUnavailable,
+                           "no packet reaches " + network_of(path.remote) + ": " + why.message()));
   }
+  if (!has_path()) return close(CloseReason::peer_closed, why, false);
+  ++path.queue_pair_version;
+  choose_message_path();
+  if (state_ != State::open && state_ != State::handshaking) return;
   announce_loss(index);
   transfers_.queue_pair_lost(index);
   grants_.queue_pair_lost(index);
 }
 
-/// send_control() drops the record during the handshake. handshake_record() then announces all
-/// paths that were lost until its end.
+/// send_control() drops the record until the handshake has ended. handshake_record() then sends it.
 void RdmaPeer::announce_loss(size_t index) {
+  paths_[index].unannounced = state_ != State::open;
   send_control({.type = RdmaRecordType::lane,
                 .path = static_cast<uint8_t>(index),
                 .id = paths_[index].queue_pair_version},
@@ -198,6 +227,7 @@ void RdmaPeer::completed(size_t index, RdmaQueuePair::Kind kind, const ibv_wc& c
   if (!received) {
     const std::optional<RdmaQueuePair::SignaledRequest> request = queue_pair.pop_signaled();
     if (state_ == State::closing) return host_->schedule_finish();
+    prove(index);
     schedule_pump();
     if (!request || request->transfer == 0 || state_ != State::open) return;
     resets_without_progress_ = 0;
@@ -214,7 +244,7 @@ void RdmaPeer::completed(size_t index, RdmaQueuePair::Kind kind, const ibv_wc& c
 }
 
 void RdmaPeer::queue_pair_failed(size_t index, RdmaQueuePair::Kind kind, const ibv_wc& completion) {
-  const Status why = error(StatusCode::kUnavailable, paths_[index].device->name() + ": " +
+  const Status why = error(StatusCode::kUnavailable, device_of(paths_[index])->name() + ": " +
                                                          verbs().wc_status_str(completion.status));
   if (state_ == State::closing || kind == RdmaQueuePair::Kind::message)
     return path_lost(index, why);
@@ -256,5 +286,6 @@ void RdmaPeer::tick(Nanos interval) {
     if (path.probe_in <= Nanos(0)) probe(&path);
     if (state_ != State::open) return;
   }
+  retry_paths(interval);
 }
 }  // namespace terrace

@@ -14,7 +14,8 @@ namespace terrace {
 namespace {
 
 constexpr uint32_t kInlineBytes = 220;
-constexpr uint8_t kRetries = 6;                // some drivers retry for ever with 7
+constexpr uint8_t kRetries = 6;  // some drivers retry for ever with 7
+constexpr uint8_t kRetryForEver = 7;
 constexpr uint8_t kReceiverNotReadyWait = 20;  // 10 ms, encoded
 constexpr uint32_t kSignalEvery = 16;  // requests; a signaled completion frees slots of the queue
 
@@ -24,33 +25,7 @@ uint8_t timeout_exponent(Nanos limit) {
   const auto t = static_cast<int>(std::bit_width(static_cast<uint64_t>(unit))) - 1;
   return static_cast<uint8_t>(std::clamp(t, 8, 22));
 }
-
-ibv_ah_attr route_to(const RdmaDevice& device, const RdmaPathEndpoint& to) {
-  ibv_ah_attr out{};
-  const RdmaAddress here = device.address();
-  out.port_num = device.port();
-  out.dlid = to.lid;
-  if (!here.ethernet) return out;
-  out.is_global = 1;
-  std::memcpy(out.grh.dgid.raw, to.gid.data(), to.gid.size());
-  out.grh.sgid_index = here.gid_index;
-  out.grh.hop_limit = 64;
-  return out;
-}
 }  // namespace
-
-/// Creating an address handle makes the kernel resolve the route, as connecting a queue pair does.
-Status resolve_routes(std::span<const std::unique_ptr<RdmaDevice>> devices,
-                      const std::string& endpoint) {
-  TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint to, decode_rdma_endpoint(endpoint));
-  for (size_t i = 0; i < std::min(devices.size(), to.paths.size()); ++i) {
-    ibv_ah_attr way = route_to(*devices[i], to.paths[i]);
-    const VerbsAddress found(verbs().create_ah(devices[i]->domain(), &way));
-    if (found) continue;
-    return verbs_error(errno, "resolving the route to a peer's port from " + devices[i]->name());
-  }
-  return ok_status();
-}
 
 StatusOr<std::unique_ptr<RdmaQueuePair>> RdmaQueuePair::create(RdmaDevice* device, Kind kind,
                                                                uint32_t serial) {
@@ -95,6 +70,7 @@ Status RdmaQueuePair::initialize() {
   ibv_qp_attr init{};
   init.qp_state = IBV_QPS_INIT;
   init.port_num = device_->port();
+  init.pkey_index = static_cast<uint16_t>(device_->options().partition_index);
   init.qp_access_flags = IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE | IBV_ACCESS_REMOTE_READ;
   const int failed = verbs().modify_qp(
       qp_.get(), &init, IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS);
@@ -117,7 +93,7 @@ Status RdmaQueuePair::connect(const RdmaPathEndpoint& to, uint32_t qpn, uint32_t
   receive.rq_psn = psn;
   receive.max_dest_rd_atomic = here.reads_max;
   receive.min_rnr_timer = kReceiverNotReadyWait;
-  receive.ah_attr = route_to(*device_, to);
+  receive.ah_attr = device_->route_to(to);
   int failed =
       verbs().modify_qp(qp_.get(), &receive,
                         IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN |
@@ -130,7 +106,8 @@ Status RdmaQueuePair::connect(const RdmaPathEndpoint& to, uint32_t qpn, uint32_t
   send.sq_psn = psn_;
   send.timeout = timeout_exponent(dead_peer_timeout);
   send.retry_cnt = kRetries;
-  send.rnr_retry = kRetries;
+  // Frames wait for a buffer that all peers share. The peer's stall timeout limits that wait.
+  send.rnr_retry = kind_ == Kind::message ? kRetryForEver : kRetries;
   send.max_rd_atomic = static_cast<uint8_t>(
       std::min<int>(to.reads_max, std::clamp(device_->limits().max_qp_init_rd_atom, 1, 255)));
   failed = verbs().modify_qp(qp_.get(), &send,

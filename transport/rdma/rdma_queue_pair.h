@@ -11,11 +11,6 @@
 
 namespace terrace {
 
-/// Resolves the route from each of `devices` to its path in `endpoint`; see
-/// RdmaTransport::resolve_route().
-Status resolve_routes(std::span<const std::unique_ptr<RdmaDevice>> devices,
-                      const std::string& endpoint);
-
 class RdmaQueuePair {
  public:
   enum class Kind : uint8_t { message, data };
@@ -23,9 +18,8 @@ class RdmaQueuePair {
   static constexpr uint32_t kDataDepth = 128;
   static constexpr uint32_t kImmediatesPosted = kRdmaTransfers + 8;
   static constexpr uint32_t kPiecesMax = 16;
-  /// The most completions that one queue pair of each kind can have in the queue at once, also when
-  /// they are flushed.
-  static constexpr uint32_t kCompletions = kMessageDepth + kDataDepth + kImmediatesPosted;
+  // Even if all requests of both queue pairs of a path are flushed at once.
+  static_assert(kMessageDepth + kDataDepth + kImmediatesPosted == kRdmaPathCompletions);
 
   /// `serial` is unique within the transport. kResourceExhausted.
   static StatusOr<std::unique_ptr<RdmaQueuePair>> create(RdmaDevice* device, Kind kind,

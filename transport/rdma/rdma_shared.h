@@ -9,6 +9,7 @@
 #include "transport/frames/region_table.h"
 #include "transport/rdma/rdma_memory.h"
 #include "transport/rdma/rdma_queue_pair.h"
+#include "transport/rdma/rdma_router.h"
 #include "transport/transport.h"
 
 namespace terrace {
@@ -17,14 +18,20 @@ class RdmaPeer;
 
 struct RdmaShared {
   RdmaShared(Loop* loop_of_all, TransportHandler* handler_of_all, const RdmaOptions& given)
-      : loop(loop_of_all), handler(handler_of_all), options(given) {}
+      : loop(loop_of_all),
+        handler(handler_of_all),
+        options(given),
+        metrics(given.metrics != nullptr ? *given.metrics : own_metrics) {}
   Loop* const loop;
   TransportHandler* const handler;
   const RdmaOptions options;
-  RdmaMetrics metrics;
+  RdmaMetrics own_metrics;
+  RdmaMetrics& metrics;
   RegionTable regions;
   std::vector<std::unique_ptr<RdmaDevice>> devices;
+  RdmaRouter router{&devices};
   std::unique_ptr<RdmaMemory> memory;
+  FaultLog skipped_log, lost_log, spare_log, restored_log;  // of paths
   /// The owner of a queue pair. Completions find it by the serial in their request, messages by the
   /// queue pair's number on the device.
   struct QueuePairOwner {
@@ -52,6 +59,10 @@ class RdmaSession {
   /// Bytes of control records that wait to be sent.
   virtual size_t control_bytes() const = 0;
   virtual size_t paths() const = 0;
+  /// The number of the path's port in RdmaShared::devices, and of its NIC in RdmaMemory.
+  virtual size_t nic_of(size_t path) const = 0;
+  /// Whether the path has a data queue pair, packets are known to cross it, and it is needed.
+  virtual bool may_grant(size_t path) const = 0;
   /// The connected data queue pair of a path, or null, and its version, which counts the
   /// replacements.
   virtual RdmaQueuePair* data_queue_pair(size_t path) = 0;

@@ -55,7 +55,7 @@ bool RdmaTransfers::all_local(const Transfer& transfer, size_t device) const {
 /// is free.
 bool RdmaTransfers::prepare(Transfer* transfer) {
   if (!transfer->bounce.empty()) return true;  // granted a second time
-  if (all_local(*transfer, transfer->path)) {
+  if (all_local(*transfer, session_->nic_of(transfer->path))) {
     transfer->from = transfer->pieces;
     return true;
   }
@@ -106,9 +106,9 @@ RdmaTransfers::Posted RdmaTransfers::post(Transfer* transfer) {
     const RdmaGrantEntry& entry = transfer->grant[transfer->entry];
     ibv_send_wr request{};
     size_t count = 0;
-    const uint32_t bytes =
-        gather(transfer, transfer->path, entry.length - static_cast<uint32_t>(transfer->entry_done),
-               std::span(entries).first(queue_pair->pieces_max()), &count);
+    const uint32_t bytes = gather(transfer, session_->nic_of(transfer->path),
+                                  entry.length - static_cast<uint32_t>(transfer->entry_done),
+                                  std::span(entries).first(queue_pair->pieces_max()), &count);
     request.sg_list = entries.data();
     request.num_sge = static_cast<int>(count);
     request.wr.rdma.remote_addr = entry.address + transfer->entry_done;

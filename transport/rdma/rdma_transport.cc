@@ -3,7 +3,7 @@
 #include <fcntl.h>
 
 #include <algorithm>
-#include <sstream>
+#include <atomic>
 #include <unordered_map>
 #include <utility>
 #include <vector>
@@ -17,18 +17,33 @@ namespace {
 
 /// A timeout is noticed late by a quarter of its length at most.
 Nanos rdma_tick_interval(const RdmaOptions& options) {
-  const Nanos least = std::min(options.send_stall_timeout, options.keepalive_interval);
+  const Nanos least = std::min(
+      {options.send_stall_timeout, options.keepalive_interval, options.path_retry_interval});
   return std::clamp<Nanos>(least / 4, milliseconds(10), seconds(1));
 }
-}  // namespace
 
-RdmaOptions rdma_options_for(std::string devices) {
-  std::ranges::replace(devices, ',', ' ');
-  std::istringstream names(devices);
-  RdmaOptions options;
-  for (std::string name; names >> name;) options.devices.push_back(name);
-  return options;
+constexpr size_t kRouteThreadsMax = 4;
+
+StatusOr<RdmaEndpoint> decode_offer(const std::string& endpoint) {
+  TERRACE_ASSIGN_OR_RETURN(RdmaEndpoint offer, decode_rdma_endpoint(endpoint));
+  for (const RdmaPathEndpoint& path : offer.paths) {
+    if (path.state == RdmaPathState::offered) continue;
+    return error(StatusCode::kInvalidArgument, "an RDMA offer with a path that has no address");
+  }
+  return offer;
 }
+
+void warn_of_port(const RdmaPortReport& port) {
+  if (!port.used) return;
+  if (!port.active) log_warning("event=rdma_port_down port={} state=\"{}\"", port.name, port.text);
+  if (port.strict) {
+    log_warning(
+        "event=rdma_strict_ordering port={} why=\"it refuses relaxed ordering, which can lower the "
+        "rate; update its driver, or set rdma_relaxed_ordering=false\"",
+        port.name);
+  }
+}
+}  // namespace
 
 class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host {
  public:
@@ -36,13 +51,15 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   Core(Loop* loop, TransportHandler* handler, const RdmaOptions& options)
       : shared_(loop, handler, options),
         interval_(rdma_tick_interval(options)),
-        tick_([this] { tick(); }) {}
+        tick_([this] { tick(); }),
+        route_threads_(loop, kRouteThreadsMax, "terrace-route") {}
   ~Core() { TERRACE_CHECK(closed_ || !started_); }
 
   Status start();
   StatusOr<Offer> open(const Secret& secret, size_t paths_max);
-  Status establish(PeerId id, const std::string& endpoint, Nanos deadline, Op* op);
-  StatusOr<Offer> accept(const Secret& secret, const std::string& endpoint);
+  Status establish(PeerId id, const std::string& endpoint, Nanos deadline, Op* op,
+                   RdmaRoutes routes);
+  StatusOr<Offer> accept(const Secret& secret, const std::string& endpoint, RdmaRoutes routes);
   void close(Op* op);
   RdmaPeer* find(PeerId id) const {
     const auto it = peers_.find(static_cast<uint64_t>(id));
@@ -54,6 +71,7 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   bool borrows(RegionId region) const;
   void cancel(Op* op);
   RdmaShared& shared() { return shared_; }
+  const std::vector<RdmaPortReport>& ports() const { return ports_; }
 
   // RdmaDevice::Sink
   void completed(uint32_t serial, const ibv_wc& completion) override;
@@ -66,9 +84,10 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   // RdmaPeer::Host
   void schedule_pump(RdmaPeer* peer) override;
   void schedule_finish() override { schedule_reap(); }
+  void find_route(RdmaPeer* peer, std::function<RdmaRoute()> find) override;
 
  private:
-  StatusOr<RdmaPeer*> add_peer(const Secret& secret, bool accepted, size_t paths);
+  StatusOr<RdmaPeer*> add_peer(const Secret& secret, bool accepted);
   void forget(RdmaPeer* peer);
   void wake_bounced();
   void pump();
@@ -86,15 +105,21 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   bool pump_scheduled_ = false;
   bool in_round_ = false;  // inside a poll: poll_finished() will pump
   bool reap_scheduled_ = false;
-  bool closing_ = false;
+  std::atomic<bool> closing_{false};  // the threads for routes read it
   bool devices_closed_ = false;
   bool closed_ = false;
   Op* close_op_ = nullptr;
+  std::vector<RdmaPortReport> ports_;
+  Workers route_threads_;  // last member, because its threads use the others
 };
 
 Status RdmaTransport::Core::start() {
   TERRACE_ASSIGN_OR_RETURN(shared_.devices,
-                           RdmaDevice::open_all(shared_.options, shared_.loop, this));
+                           RdmaDevice::open_all(shared_.options, shared_.loop, this, &ports_));
+  for (const RdmaPortReport& port : ports_) {
+    warn_of_port(port);
+    if (port.strict) shared_.metrics.strict_ports.add();
+  }
   shared_.device_queue_pairs.resize(shared_.devices.size());
   std::vector<const RdmaNic*> nics;
   for (const auto& device : shared_.devices) nics.push_back(device.get());
@@ -102,25 +127,23 @@ Status RdmaTransport::Core::start() {
       shared_.memory, RdmaMemory::create(shared_.options, shared_.loop, std::move(nics),
                                          &shared_.metrics, [this] { registration_finished(); }));
   started_ = true;
+  shared_.router.tick(shared_.loop->now());
   for (const auto& device : shared_.devices) device->start();
   shared_.loop->arm(&tick_, shared_.loop->now() + interval_);
   return ok_status();
 }
 
-StatusOr<RdmaPeer*> RdmaTransport::Core::add_peer(const Secret& secret, bool accepted,
-                                                  size_t paths) {
+StatusOr<RdmaPeer*> RdmaTransport::Core::add_peer(const Secret& secret, bool accepted) {
   if (closing_) return error(StatusCode::kUnavailable, "the transport is closing");
   if (peers_.size() >= shared_.options.peers_max) {
-    return error(StatusCode::kResourceExhausted, "too many peers");
+    return error(StatusCode::kResourceExhausted,
+                 "too many peers: rdma_peers_max is " + std::to_string(shared_.options.peers_max));
   }
   const PeerId id = make_peer_id(TransportKind::rdma);
   auto owned = std::make_unique<RdmaPeer>(id, &shared_, this, secret, accepted);
   RdmaPeer* const peer = owned.get();
   peers_[static_cast<uint64_t>(id)] = std::move(owned);
-  const Status made = peer->make_paths(paths);
-  if (made.ok()) return peer;
-  forget(peer);
-  return made;
+  return peer;
 }
 
 /// Deletes a peer that was not reported to the handler.
@@ -131,40 +154,57 @@ void RdmaTransport::Core::forget(RdmaPeer* peer) {
 }
 
 StatusOr<RdmaTransport::Offer> RdmaTransport::Core::open(const Secret& secret, size_t paths_max) {
-  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer,
-                           add_peer(secret, false, std::min(shared_.devices.size(), paths_max)));
-  return Offer{.peer = peer->id(), .endpoint = encode(peer->endpoint())};
+  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer, add_peer(secret, false));
+  std::vector<size_t> ports;
+  const StatusOr<RdmaEndpoint> endpoint = peer->offer(paths_max, &ports);
+  if (endpoint.ok()) return Offer{peer->id(), encode(*endpoint), std::move(ports)};
+  forget(peer);
+  return endpoint.status();
 }
 
 Status RdmaTransport::Core::establish(PeerId id, const std::string& endpoint, Nanos deadline,
-                                      Op* op) {
+                                      Op* op, RdmaRoutes routes) {
   RdmaPeer* const peer = find(id);
   if (peer == nullptr || peer->established()) {
     return error(StatusCode::kNotFound, "no RDMA offer waits for this endpoint");
   }
   const StatusOr<RdmaEndpoint> remote = decode_rdma_endpoint(endpoint);
-  Status connected = remote.ok() ? peer->connect(*remote, deadline, op) : remote.status();
+  Status connected =
+      remote.ok() ? peer->establish(*remote, std::move(routes), deadline, op) : remote.status();
   if (!connected.ok()) forget(peer);
   return connected;
 }
 
 StatusOr<RdmaTransport::Offer> RdmaTransport::Core::accept(const Secret& secret,
-                                                           const std::string& endpoint) {
-  TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint remote, decode_rdma_endpoint(endpoint));
+                                                           const std::string& endpoint,
+                                                           RdmaRoutes routes) {
+  TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint remote, decode_offer(endpoint));
   for (const auto& [id, peer] : peers_) {
     if (peer->accepted() && peer->secret() == secret) {
       return error(StatusCode::kAlreadyExists, "this session is connected already");
     }
   }
-  const size_t paths = std::min(remote.paths.size(), shared_.devices.size());
-  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer, add_peer(secret, true, paths));
-  const Status connected =
-      peer->connect(remote, shared_.loop->now() + shared_.options.handshake_timeout, nullptr);
-  if (!connected.ok()) {
-    forget(peer);
-    return connected;
-  }
-  return Offer{.peer = peer->id(), .endpoint = encode(peer->endpoint())};
+  if (routes.empty()) routes = shared_.router.pair(remote);
+  TERRACE_CHECK(routes.size() == remote.paths.size());
+  TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer, add_peer(secret, true));
+  const StatusOr<RdmaEndpoint> answer = peer->answer(
+      remote, std::move(routes), shared_.loop->now() + shared_.options.handshake_timeout);
+  if (answer.ok()) return Offer{.peer = peer->id(), .endpoint = encode(*answer)};
+  forget(peer);
+  return answer.status();
+}
+
+void RdmaTransport::Core::find_route(RdmaPeer* peer, std::function<RdmaRoute()> find) {
+  const auto route = std::make_shared<RdmaRoute>();
+  route_threads_.add(
+      [this, route, find = std::move(find)] {
+        if (!closing_) *route = find();
+      },
+      [this, route, id = peer->id()](const Status& ran) {
+        route->status.update(ran);
+        if (RdmaPeer* const waiting = this->find(id)) waiting->route_found(*route);
+        if (closing_) schedule_reap();
+      });
 }
 
 StatusOr<RegionId> RdmaTransport::Core::register_region(std::span<std::byte> memory, Fd dmabuf,
@@ -218,7 +258,8 @@ void RdmaTransport::Core::frame_received(RdmaDevice* device, uint32_t qpn,
     if (shared_.devices[i].get() != device) continue;
     const auto serial = shared_.device_queue_pairs[i].serial_of.find(qpn);
     if (serial == shared_.device_queue_pairs[i].serial_of.end()) return;
-    shared_.queue_pairs.at(serial->second).peer->frame_received(frame);
+    const RdmaShared::QueuePairOwner owner = shared_.queue_pairs.at(serial->second);
+    owner.peer->frame_received(owner.path, frame);
   }
 }
 
@@ -293,6 +334,7 @@ void RdmaTransport::Core::reap() {
 void RdmaTransport::Core::tick() {
   shared_.loop->arm(&tick_, shared_.loop->now() + interval_);
   for (const auto& [id, peer] : peers_) peer->tick(interval_);
+  shared_.router.tick(shared_.loop->now());
 }
 
 void RdmaTransport::Core::close(Op* op) {
@@ -314,6 +356,7 @@ void RdmaTransport::Core::finish_close() {
   const bool busy = std::any_of(shared_.devices.begin(), shared_.devices.end(),
                                 [](const auto& device) { return !device->drained(); });
   if (busy || pump_scheduled_ || reap_scheduled_ || !shared_.memory->idle()) return;
+  if (!route_threads_.idle()) return;
   closed_ = true;
   shared_.loop->disarm(&tick_);
   shared_.loop->defer(close_op_, ok_status());
@@ -334,15 +377,44 @@ StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16> sec
                                                    size_t paths_max) {
   return core_->open(secret, paths_max);
 }
-Status RdmaTransport::establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op) {
-  return core_->establish(peer, endpoint, deadline, op);
+Status RdmaTransport::establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op,
+                                RdmaRoutes routes) {
+  return core_->establish(peer, endpoint, deadline, op, std::move(routes));
 }
 StatusOr<RdmaTransport::Offer> RdmaTransport::accept(std::array<std::byte, 16> secret,
-                                                     const std::string& endpoint) {
-  return core_->accept(secret, endpoint);
+                                                     const std::string& endpoint,
+                                                     RdmaRoutes routes) {
+  return core_->accept(secret, endpoint, std::move(routes));
 }
-Status RdmaTransport::resolve_route(const std::string& endpoint) const {
-  return resolve_routes(core_->shared().devices, endpoint);
+
+StatusOr<RdmaRoutes> RdmaTransport::pair_ports(const std::string& endpoint) const {
+  TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint offer, decode_offer(endpoint));
+  RdmaRouter& router = core_->shared().router;
+  RdmaRoutes routes = router.pair(offer);
+  TERRACE_RETURN_IF_ERROR(router.check_any(offer, routes));
+  return routes;
+}
+
+StatusOr<RdmaRoutes> RdmaTransport::resolve_routes(const Offer& offer,
+                                                   const std::string& endpoint) const {
+  TERRACE_ASSIGN_OR_RETURN(const RdmaEndpoint answer, decode_rdma_endpoint(endpoint));
+  RdmaRoutes routes(std::min(offer.ports.size(), answer.paths.size()));
+  for (size_t i = 0; i < routes.size(); ++i) {
+    if (answer.paths[i].state == RdmaPathState::offered) routes[i].port = offer.ports[i];
+  }
+  const RdmaRouter& router = core_->shared().router;
+  router.resolve(answer.paths, &routes);
+  TERRACE_RETURN_IF_ERROR(router.check_any(answer, routes));
+  return routes;
+}
+
+StatusOr<std::vector<RdmaPortReport>> RdmaTransport::survey(const RdmaOptions& options) {
+  std::vector<RdmaPortReport> ports;
+  TERRACE_RETURN_IF_ERROR(RdmaDevice::open_all(options, nullptr, nullptr, &ports).status());
+  return ports;
+}
+const std::vector<RdmaPortReport>& RdmaTransport::ports() const {
+  return core_->ports();
 }
 const RdmaMetrics& RdmaTransport::metrics() const {
   return core_->shared().metrics;

@@ -10,9 +10,11 @@
 #include <memory>
 #include <span>
 #include <string>
+#include <vector>
 
 #include "base/loop/loop.h"
 #include "transport/rdma/rdma_options.h"
+#include "transport/rdma/rdma_route.h"
 #include "transport/transport.h"
 
 namespace terrace {
@@ -20,38 +22,54 @@ namespace terrace {
 class RdmaTransport final : public Transport {
  public:
   /// Opens the ports of `options` and registers the bounce buffers. kUnavailable: built without
-  /// libibverbs, no device, or a port that is not active. kResourceExhausted: over RLIMIT_MEMLOCK,
+  /// libibverbs, no device, or no active port. kResourceExhausted: over RLIMIT_MEMLOCK,
   /// or out of queues. `loop` and `handler` outlive the transport.
   static StatusOr<std::unique_ptr<RdmaTransport>> create(Loop* loop, TransportHandler* handler,
                                                          const RdmaOptions& options);
+  /// The ports of this host, and how create() would use them. Opens them for a moment. Errors as
+  /// create().
+  static StatusOr<std::vector<RdmaPortReport>> survey(const RdmaOptions& options);
   /// close() must have completed.
   ~RdmaTransport() override;
 
-  /// The endpoint of one side: opaque bytes for the other side, at most 176 of them.
+  /// The endpoint of one side: opaque bytes for the other side, at most 336 of them.
   struct Offer {
     PeerId peer{};
     std::string endpoint;
+    std::vector<size_t> ports{};  // of a client's paths, for resolve_routes()
   };
   /// Client: makes the queue pairs. The caller sends their endpoint to the node, in OpenRdma,
   /// together with `secret`. Until establish() the peer does not time out, and only close_peer()
   /// may be called for it, which then causes no callback. kResourceExhausted: too many peers, or
-  /// out of queues. kUnavailable: the transport is closing, or a port went down.
+  /// out of queues. kUnavailable: the transport is closing, or all ports are down.
   /// `paths_max`: what the node accepts.
   StatusOr<Offer> open(std::array<std::byte, 16> secret, size_t paths_max = SIZE_MAX);
-  /// Blocks until the kernel has resolved the routes to the ports in `endpoint`, so that accept()
-  /// and establish() do not wait for that on the loop. A port that does not answer takes a second.
-  /// Thread-safe while the transport lives. kUnavailable. kInvalidArgument: a malformed endpoint.
-  Status resolve_route(const std::string& endpoint) const;
+  /// Node: pairs the ports in a client's `endpoint` with its own, for accept(). Blocks until the
+  /// kernel has resolved the routes, so that the loop does not wait for that: a second if ports do
+  /// not answer, and at most two. Thread-safe while the transport lives. kUnavailable: no pair
+  /// works; the message lists the ports. kInvalidArgument: a malformed endpoint.
+  StatusOr<RdmaRoutes> pair_ports(const std::string& endpoint) const;
+  /// Client: resolves the routes to `endpoint`, the answer to `offer`, for establish(). Otherwise
+  /// as pair_ports().
+  StatusOr<RdmaRoutes> resolve_routes(const Offer& offer, const std::string& endpoint) const;
   /// Client: connects to `endpoint`, the node's answer. `op` completes with OK when the peer can be
   /// used, else with kUnavailable or kDeadlineExceeded; then on_peer_closed() is not called.
   /// `deadline` is a time of the loop's clock. If the call itself returns an error, `op` is
   /// untouched and the offer is forgotten. kInvalidArgument, kFailedPrecondition: a malformed or
-  /// incompatible endpoint. kNotFound: no such offer. kUnavailable: a port refused.
-  Status establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op);
+  /// incompatible endpoint. kNotFound: no such offer. kUnavailable: no path is left.
+  ///
+  /// A path that fails, now or later, is skipped and offered again every `path_retry_interval`.
+  /// Without `routes` the call blocks while it resolves them.
+  Status establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op,
+                   RdmaRoutes routes = {});
   /// Node: connects to `endpoint`, that of the client, and returns its own. on_peer() follows with
   /// the client's first message. Without one the peer is dropped after `handshake_timeout`. Errors
-  /// as open() and establish(). kAlreadyExists: this secret has a peer.
-  StatusOr<Offer> accept(std::array<std::byte, 16> secret, const std::string& endpoint);
+  /// as open() and establish(). kAlreadyExists: this secret has a peer. `routes` are those of
+  /// pair_ports() for this endpoint; without them the call blocks like that function.
+  StatusOr<Offer> accept(std::array<std::byte, 16> secret, const std::string& endpoint,
+                         RdmaRoutes routes = {});
+  /// The ports of this host, as create() found them. Thread-safe.
+  const std::vector<RdmaPortReport>& ports() const;
   /// Valid while the transport lives.
   const RdmaMetrics& metrics() const;
 

@@ -14,21 +14,32 @@ StatusOr<std::unique_ptr<RdmaTransport>> RdmaTransport::create(Loop*, TransportH
       "built without RDMA: libibverbs-dev was not found; install it and rebuild, or use tcp");
 }
 
+StatusOr<std::vector<RdmaPortReport>> RdmaTransport::survey(const RdmaOptions& options) {
+  return create(nullptr, nullptr, options).status();
+}
+
 RdmaTransport::RdmaTransport(std::unique_ptr<Core> core) : core_(std::move(core)) {}
 RdmaTransport::~RdmaTransport() = default;
 
-StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16>) {
+StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16>, size_t) {
   return StatusCode::kUnavailable;
 }
-Status RdmaTransport::establish(PeerId, const std::string&, Nanos, Op*) {
+Status RdmaTransport::establish(PeerId, const std::string&, Nanos, Op*, RdmaRoutes) {
   return StatusCode::kUnavailable;
 }
-StatusOr<RdmaTransport::Offer> RdmaTransport::accept(std::array<std::byte, 16>,
-                                                     const std::string&) {
+StatusOr<RdmaTransport::Offer> RdmaTransport::accept(std::array<std::byte, 16>, const std::string&,
+                                                     RdmaRoutes) {
   return StatusCode::kUnavailable;
 }
-Status RdmaTransport::resolve_route(const std::string&) const {
+StatusOr<RdmaRoutes> RdmaTransport::pair_ports(const std::string&) const {
   return StatusCode::kUnavailable;
+}
+StatusOr<RdmaRoutes> RdmaTransport::resolve_routes(const Offer&, const std::string&) const {
+  return StatusCode::kUnavailable;
+}
+const std::vector<RdmaPortReport>& RdmaTransport::ports() const {
+  static const std::vector<RdmaPortReport> none;
+  return none;
 }
 const RdmaMetrics& RdmaTransport::metrics() const {
   static const RdmaMetrics none;

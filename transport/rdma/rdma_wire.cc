@@ -10,7 +10,8 @@ namespace {
 
 constexpr uint32_t kEndpointMagic = 0x45445254;  // "TRDE" in memory order
 constexpr uint32_t kNumberMax = 0xFFFFFF;        // queue pair numbers and PSNs have 24 bits
-constexpr size_t kPathBytes = 40;
+constexpr uint16_t kSkipsPaths = 1;
+constexpr uint16_t kSparePort = 1;
 constexpr uint8_t kGoodbye = 1;
 
 Status malformed(const char* what) {
@@ -32,6 +33,8 @@ T get(const std::byte* from) {
 }
 
 Status check_path(const RdmaPathEndpoint& path) {
+  if (path.state > RdmaPathState::failed) return malformed("an RDMA path of an unknown state");
+  if (path.state != RdmaPathState::offered) return ok_status();
   if (path.mtu < 1 || path.mtu > 5) return malformed("an RDMA path MTU that does not exist");
   if (path.reads_max == 0) return malformed("an RDMA path that serves no reads");
   if (path.message_qpn == 0 || path.data_qpn == 0 || path.message_qpn > kNumberMax ||
@@ -70,6 +73,9 @@ Status check_body(const RdmaRecord& record) {
         return malformed("a grant without a valid table of addresses");
       }
       return ok_status();
+    case RdmaRecordType::path:
+      return record.body_bytes == kRdmaPathBytes ? ok_status()
+                                                 : malformed("a path of a wrong length");
     case RdmaRecordType::hello_ok:
     case RdmaRecordType::refused:
     case RdmaRecordType::landed:
@@ -83,29 +89,53 @@ Status check_body(const RdmaRecord& record) {
 }
 }  // namespace
 
+std::string encode(const RdmaPathEndpoint& path) {
+  ByteWriter out;
+  out.raw(path.gid.data(), path.gid.size());
+  out.u16(path.lid);
+  out.u8(path.ethernet ? 1 : 0);
+  out.u8(path.mtu);
+  out.u8(path.reads_max);
+  out.u8(static_cast<uint8_t>(path.state));
+  out.u16(path.spare ? kSparePort : 0);
+  out.u32(path.message_qpn);
+  out.u32(path.message_psn);
+  out.u32(path.data_qpn);
+  out.u32(path.data_psn);
+  return out.take();
+}
+
+StatusOr<RdmaPathEndpoint> decode_rdma_path(std::span<const std::byte> bytes) {
+  if (bytes.size() != kRdmaPathBytes) return malformed("a path of a wrong length");
+  ByteReader in(std::string_view(reinterpret_cast<const char*>(bytes.data()), bytes.size()));
+  RdmaPathEndpoint path;
+  in.raw(path.gid.data(), path.gid.size());
+  path.lid = in.u16();
+  path.ethernet = in.u8() != 0;
+  path.mtu = in.u8();
+  path.reads_max = in.u8();
+  path.state = static_cast<RdmaPathState>(in.u8());
+  path.spare = (in.u16() & kSparePort) != 0;
+  path.message_qpn = in.u32();
+  path.message_psn = in.u32();
+  path.data_qpn = in.u32();
+  path.data_psn = in.u32();
+  TERRACE_RETURN_IF_ERROR(check_path(path));
+  return path;
+}
+
 std::string encode(const RdmaEndpoint& endpoint) {
   ByteWriter out;
   out.u32(kEndpointMagic);
   out.u8(kRdmaVersion);
   out.u8(static_cast<uint8_t>(endpoint.paths.size()));
-  out.u16(0);
+  out.u16(endpoint.skips_paths ? kSkipsPaths : 0);
   out.u32(kRdmaFrameBytes);
   out.u16(kRdmaFrameWindow);
   out.u16(kRdmaTransfers);
-  for (const RdmaPathEndpoint& path : endpoint.paths) {
-    out.raw(path.gid.data(), path.gid.size());
-    out.u16(path.lid);
-    out.u8(path.ethernet ? 1 : 0);
-    out.u8(path.mtu);
-    out.u8(path.reads_max);
-    out.u8(0);
-    out.u16(0);
-    out.u32(path.message_qpn);
-    out.u32(path.message_psn);
-    out.u32(path.data_qpn);
-    out.u32(path.data_psn);
-  }
-  return out.take();
+  std::string bytes = out.take();
+  for (const RdmaPathEndpoint& path : endpoint.paths) bytes += encode(path);
+  return bytes;
 }
 
 StatusOr<RdmaEndpoint> decode_rdma_endpoint(std::string_view bytes) {
@@ -118,30 +148,19 @@ StatusOr<RdmaEndpoint> decode_rdma_endpoint(std::string_view bytes) {
                                                       std::to_string(kRdmaVersion));
   }
   const size_t count = in.u8();
-  (void)in.u16();
+  RdmaEndpoint endpoint{.skips_paths = (in.u16() & kSkipsPaths) != 0};
   const bool same =
       in.u32() == kRdmaFrameBytes && in.u16() == kRdmaFrameWindow && in.u16() == kRdmaTransfers;
   if (in.ok() && !same) {
     return error(StatusCode::kFailedPrecondition, "the peer uses other RDMA window sizes");
   }
-  if (!in.ok() || count == 0 || count > kRdmaPathsMax || in.left() != count * kPathBytes) {
+  if (!in.ok() || count == 0 || count > kRdmaPathsMax || in.left() != count * kRdmaPathBytes) {
     return malformed("an RDMA endpoint of a wrong length");
   }
-  RdmaEndpoint endpoint;
+  const auto paths = std::as_bytes(std::span(bytes)).last(in.left());
   for (size_t i = 0; i < count; ++i) {
-    RdmaPathEndpoint path;
-    in.raw(path.gid.data(), path.gid.size());
-    path.lid = in.u16();
-    path.ethernet = in.u8() != 0;
-    path.mtu = in.u8();
-    path.reads_max = in.u8();
-    (void)in.u8();
-    (void)in.u16();
-    path.message_qpn = in.u32();
-    path.message_psn = in.u32();
-    path.data_qpn = in.u32();
-    path.data_psn = in.u32();
-    TERRACE_RETURN_IF_ERROR(check_path(path));
+    TERRACE_ASSIGN_OR_RETURN(const RdmaPathEndpoint path,
+                             decode_rdma_path(paths.subspan(i * kRdmaPathBytes, kRdmaPathBytes)));
     endpoint.paths.push_back(path);
   }
   return endpoint;
@@ -190,7 +209,7 @@ void encode(const RdmaRecord& record, std::span<std::byte, kRdmaRecordBytes> int
 StatusOr<RdmaRecord> decode_rdma_record(std::span<const std::byte, kRdmaRecordBytes> bytes) {
   const auto type = get<uint8_t>(&bytes[0]);
   if (type < static_cast<uint8_t>(RdmaRecordType::hello) ||
-      type > static_cast<uint8_t>(RdmaRecordType::lane)) {
+      type > static_cast<uint8_t>(RdmaRecordType::path)) {
     return malformed("a record of an unknown type");
   }
   const RdmaRecord record{.type = static_cast<RdmaRecordType>(type),

@@ -27,6 +27,12 @@ inline constexpr uint32_t kRdmaTransfers = 64;
 inline constexpr uint32_t kRdmaTransferBodiesMax = 2 * kBodyBytesMax;
 
 // Endpoint: the addresses of one side's queue pairs.
+/// In a node's answer. Only an offered path has an address and queue pairs.
+enum class RdmaPathState : uint8_t {
+  offered = 0,
+  unpaired = 1,  // the node has no port for it
+  failed = 2,    // its pair does not work now; the client may offer it again
+};
 struct RdmaPathEndpoint {
   std::array<uint8_t, 16> gid{};
   uint16_t lid = 0;
@@ -37,16 +43,23 @@ struct RdmaPathEndpoint {
   uint32_t message_psn = 0;
   uint32_t data_qpn = 0;
   uint32_t data_psn = 0;
+  RdmaPathState state = RdmaPathState::offered;
+  bool spare = false;  // slow or distant: for use only if no other pair works
   bool operator==(const RdmaPathEndpoint&) const = default;
 };
 struct RdmaEndpoint {
-  std::vector<RdmaPathEndpoint> paths;
+  std::vector<RdmaPathEndpoint> paths{};  // an answer has the partners in the order of the offer
+  bool skips_paths = false;  // the sender knows the states of paths, and the record `path`
   bool operator==(const RdmaEndpoint&) const = default;
 };
 std::string encode(const RdmaEndpoint& endpoint);
 /// kInvalidArgument: too short, too long, or a value that no port has. kFailedPrecondition: another
 /// version, or other windows.
 StatusOr<RdmaEndpoint> decode_rdma_endpoint(std::string_view bytes);
+inline constexpr size_t kRdmaPathBytes = 40;
+std::string encode(const RdmaPathEndpoint& path);
+/// kInvalidArgument.
+StatusOr<RdmaPathEndpoint> decode_rdma_path(std::span<const std::byte> bytes);
 
 // Frame: one SEND.
 struct RdmaFrameHeader {
@@ -81,10 +94,13 @@ enum class RdmaRecordType : uint8_t {
   /// A data queue pair was replaced (argument: its number, bytes: PSN), or its path was abandoned
   /// (argument 0). id: version of the queue pair.
   lane = 13,
+  /// The client offers new queue pairs for a path that has failed, or the node answers. body: one
+  /// path of an endpoint. id: version of the data queue pair.
+  path = 14,
 };
 struct RdmaRecord {
   RdmaRecordType type = RdmaRecordType::message;
-  uint8_t path = 0;    // of grant and lane
+  uint8_t path = 0;    // of grant, lane and path
   uint16_t count = 0;  // message: kind; write, read, grant: entries of the table
   uint32_t body_bytes = 0;
   uint64_t tag = 0;

@@ -36,6 +36,18 @@ TEST(RdmaEndpoint, round_trips_and_has_its_golden_bytes) {
   EXPECT_EQ(bytes.substr(32, 8), std::string("\x01\0\x01\x05\x10\0\0\0", 8));
 }
 
+TEST(RdmaEndpoint, flags_and_states_are_in_the_bytes_that_earlier_versions_ignore) {
+  RdmaEndpoint endpoint{.paths = {path(1), {.state = RdmaPathState::failed}}, .skips_paths = true};
+  endpoint.paths[0].spare = true;
+  std::string bytes = encode(endpoint);
+  EXPECT_EQ(*decode_rdma_endpoint(bytes), endpoint);
+  EXPECT_EQ(bytes.substr(6, 2), std::string("\x01\0", 2));
+  EXPECT_EQ(bytes.substr(37, 3), std::string("\0\x01\0", 3));
+  EXPECT_EQ(bytes[77], 2);
+  bytes[77] = 3;
+  EXPECT_EQ(decode_rdma_endpoint(bytes).status().code(), StatusCode::kInvalidArgument);
+}
+
 TEST(RdmaEndpoint, every_truncation_and_every_extension_is_refused) {
   const std::string bytes = encode(RdmaEndpoint{.paths = {path(1), path(2)}});
   for (size_t length = 0; length < bytes.size(); ++length) {
@@ -120,7 +132,9 @@ TEST(RdmaRecord, lengths_and_counts_are_checked) {
     EXPECT_FALSE(ok({.type = type, .body_bytes = 1}));
   }
   EXPECT_FALSE(ok({.type = static_cast<RdmaRecordType>(0)}));
-  EXPECT_FALSE(ok({.type = static_cast<RdmaRecordType>(14)}));
+  EXPECT_TRUE(ok({.type = RdmaRecordType::path, .body_bytes = 40}));
+  EXPECT_FALSE(ok({.type = RdmaRecordType::path, .body_bytes = 39}));
+  EXPECT_FALSE(ok({.type = static_cast<RdmaRecordType>(15)}));
 }
 
 TEST(RdmaGrant, the_sum_must_be_the_requested_length) {

@@ -13,12 +13,14 @@ CLIENT_OPTIONS = (
     "endpoints", "tenant", "token", "token_file", "name", "data_path", "tls_ca_file",
     "tls_certificate_file", "tls_key_file", "tls_name", "follow_cluster", "node_patience",
     "copy_buffer_bytes", "io_threads", "data_connections", "cpus", "rdma_devices",
+    "transport_options", "copy_processors", "gpu_direct",
 )  # fmt: skip
 _SECONDS = (
     lambda value: type(value) in (int, float) and 0 < value < math.inf,
     "a number of seconds",
 )
 _TEXT = (lambda value: isinstance(value, str), "a text")
+FLAG = (lambda value: type(value) is bool, "true or false")
 
 
 def whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
@@ -31,7 +33,7 @@ def whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
 # For each option that is not a text: its check, and what that wants.
 _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "endpoints": (lambda _: True, "a text or a list"),
-    "follow_cluster": (lambda value: type(value) is bool, "true or false"),
+    "follow_cluster": FLAG,
     "node_patience": (
         lambda value: type(value) in (int, float) and 0.001 <= value <= 10,
         "a number of seconds from 0.001 to 10",
@@ -42,6 +44,12 @@ _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
     ),
     "io_threads": whole(0, 64),
     "data_connections": whole(0, 15),
+    "transport_options": (
+        lambda value: isinstance(value, (str, Mapping)),
+        'a dictionary, or a text such as "rdma_gid_index=3, rdma_mtu_bytes=1024"',
+    ),
+    "copy_processors": whole(1, 1024),
+    "gpu_direct": FLAG,
     **dict.fromkeys(("find_deadline", "load_deadline", "store_deadline"), _SECONDS),
 }
 

@@ -4,13 +4,17 @@ import ctypes
 import mmap
 import os
 import pathlib
+import subprocess
 import time
 import types
+from collections.abc import Callable
 
 import pytest
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
+from terrace.engines.engine_client import EngineClient
 from terrace.engines.lmcache import TerraceConnector
+from terrace.engines.options import read_options
 from terrace.local_node import LocalNode
 
 pytestmark = pytest.mark.skipif(
@@ -55,3 +59,39 @@ def test_registration_may_take_longer_than_the_wait_for_a_node():
         began = time.monotonic()
         client.register(memory)
         assert time.monotonic() - began > 0.002
+
+
+def wait_for(there: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 10
+    while not there():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+@pytest.mark.skipif(
+    not pathlib.Path("/sys/class/infiniband/rxe3").exists(), reason="needs 4 devices"
+)
+def test_an_adapter_skips_a_card_that_drops_packets_and_takes_it_back() -> None:
+    rule = ["pref", "5", "to", "192.168.77.1", "unreachable"]  # the address of rxe0
+    with LocalNode("--rdma", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "64MiB") as node:
+        options = read_options(
+            {
+                "endpoints": node.endpoint,
+                "data_path": "rdma",
+                "rdma_devices": "rxe0,rxe2",
+                "transport_options": {"rdma_path_retry_interval_ms": 100},
+            }
+        )
+        subprocess.run(["ip", "rule", "add", *rule], check=True)
+        try:
+            client = EngineClient(options)
+            assert client.statistics()["nodes_up"] == 1
+            wait_for(lambda: client.statistics()["rdma_paths_skipped"] >= 1)
+            counts = client.statistics()
+            assert (counts["rdma_paths_up"], counts["rdma_paths_down"]) == (1, 1)
+        finally:
+            subprocess.run(["ip", "rule", "del", *rule], check=True)
+        with client:
+            wait_for(lambda: client.statistics()["rdma_paths_up"] == 2)
+            counts = client.statistics()
+            assert (counts["rdma_paths_restored"], counts["reconnects"]) == (1, 0)

@@ -10,6 +10,7 @@
 #include "server/service/systemd_environment.h"
 #include "server/service/tenant_config.h"
 #include "storage/types/store_config.h"
+#include "transport/options/transport_options.h"
 
 namespace terrace {
 
@@ -21,9 +22,8 @@ struct NodeConfig {
   uint16_t data_port = 7411;     // framed protocol; 0 picks a free one
   uint16_t metrics_port = 7412;  // Prometheus; 0 picks a free one
   bool metrics = true;
-  bool rdma = false;         // clients may exchange queue pairs
-  std::string rdma_devices;  // as rdma_options_for()
-  bool shm = true;           // clients of this host may use shared memory
+  bool rdma = false;       // clients may exchange queue pairs
+  bool shm = true;         // clients of this host may use shared memory
   std::string shm_socket;  // path or @name of the socket for them; empty: the node chooses an @name
   bool dev = false;        // no tokens needed; any client may name any tenant
   std::string tls_certificate;  // PEM files; empty: no TLS
@@ -44,6 +44,7 @@ struct NodeConfig {
   std::vector<TokenConfig> tokens;
   std::vector<TenantConfig> tenants;  // limits: bytes per second, to and from all their clients
   StoreConfig store;
+  TransportOptions transports;
   std::string cpus;                       // CPUs of the data loop, "0-3,8"; empty: any
   std::chrono::microseconds poll_for{0};  // how long the data loop polls before it sleeps
   uint32_t io_threads = 0;                // as io_threads_for()

@@ -1,5 +1,6 @@
 #include "server/node/config/config_option.h"
 
+#include <algorithm>
 #include <array>
 #include <charconv>
 
@@ -263,6 +264,25 @@ std::vector<Option> session_options(NodeConfig* c) {
   };
 }
 
+Option option_for_node(const TransportOption& from) {
+  std::string name = from.name;
+  std::ranges::replace(name, '_', '-');
+  const auto set = [name, set = from.set](const std::string& value) {
+    const Status status = set(value);
+    return status.ok() ? status : bad_value(name, value, status.message());
+  };
+  const auto quoted = [show = from.show] { return quoted_toml(show()); };
+  return {name, from.help, set, from.kind == TransportOption::Kind::text ? quoted : from.show,
+          from.kind == TransportOption::Kind::flag};
+}
+
+std::vector<Option> transport_options(NodeConfig* c) {
+  std::vector<Option> all;
+  for (const TransportOption& each : option_table(&c->transports)) {
+    all.push_back(option_for_node(each));
+  }
+  return all;
+}
 }  // namespace
 
 std::vector<Option> options_of(NodeConfig* c) {
@@ -278,8 +298,6 @@ std::vector<Option> options_of(NodeConfig* c) {
       boolean("rdma",
               "Accept RDMA sessions. Needs an active RDMA port and RLIMIT_MEMLOCK for all of DRAM",
               &c->rdma),
-      text("rdma-devices", "RDMA ports such as mlx5_0,mlx5_1:2, at most 8. Empty: all active ones",
-           &c->rdma_devices),
       boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
       text("shm-socket", "Unix socket for them: a path or @name. Empty: a generated @name",
            &c->shm_socket),
@@ -333,6 +351,7 @@ std::vector<Option> options_of(NodeConfig* c) {
   for (Option& each : namespace_and_history_options(c)) all.push_back(std::move(each));
   for (Option& each : warm_recovery_options(c)) all.push_back(std::move(each));
   for (Option& each : shared_options(s)) all.push_back(std::move(each));
+  for (Option& each : transport_options(c)) all.push_back(std::move(each));
   return all;
 }
 }  // namespace terrace

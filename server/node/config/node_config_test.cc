@@ -29,6 +29,24 @@ TEST(NodeConfigTest, printed_configuration_reads_back) {
   EXPECT_EQ(to_toml(again), to_toml(config));
 }
 
+TEST(NodeConfigTest, the_options_of_transports_are_in_the_file) {
+  NodeConfig config;
+  ASSERT_TRUE(apply_text("dev = true\nrdma_devices = '^=mlx5_1, mlx5_2'\nrdma_gid_index = 3\n"
+                         "tcp_zero_copy = false\nshm_stall_timeout_ms = '1min'",
+                         &config)
+                  .ok());
+  NodeConfig again;
+  ASSERT_TRUE(apply_text(to_toml(config), &again).ok());
+  EXPECT_EQ(again.transports.rdma.devices, (std::vector<std::string>{"^=mlx5_1", "mlx5_2"}));
+  EXPECT_EQ(again.transports.rdma.gid_index, 3);
+  EXPECT_FALSE(again.transports.tcp.zero_copy);
+  EXPECT_EQ(again.transports.shm.stall_timeout, seconds(60));
+  const std::string said = apply_text("rdma_traffic_class = 256", &config).message();
+  EXPECT_NE(said.find("rdma-traffic-class=\"256\": want a whole number from 0 to 255"),
+            std::string::npos)
+      << said;
+}
+
 TEST(NodeConfigTest, choices_have_any_letter_case) {
   NodeConfig config;
   ASSERT_TRUE(

@@ -140,14 +140,17 @@ class ControlService final : public proto::Control::Service {
     });
     if (!taken.ok()) return taken.status();
     if (!*taken) return used();
-    TERRACE_RETURN_IF_ERROR(context_->rdma->resolve_route(request.endpoint()));
-    auto accepted = on_loop(context_->loop, [this, request, used]() -> StatusOr<std::string> {
-      const Session* session = session_of(request);
-      if (session == nullptr || session->was_connected()) return used();
-      TERRACE_ASSIGN_OR_RETURN(const RdmaTransport::Offer offer,
-                               context_->rdma->accept(session->secret(), request.endpoint()));
-      return offer.endpoint;
-    });
+    TERRACE_ASSIGN_OR_RETURN(const RdmaRoutes routes,
+                             context_->rdma->pair_ports(request.endpoint()));
+    auto accepted =
+        on_loop(context_->loop, [this, request, used, routes]() -> StatusOr<std::string> {
+          const Session* session = session_of(request);
+          if (session == nullptr || session->was_connected()) return used();
+          TERRACE_ASSIGN_OR_RETURN(
+              const RdmaTransport::Offer offer,
+              context_->rdma->accept(session->secret(), request.endpoint(), routes));
+          return offer.endpoint;
+        });
     if (!accepted.ok()) return accepted.status();
     TERRACE_ASSIGN_OR_RETURN(const std::string endpoint, *std::move(accepted));
     reply->set_endpoint(endpoint);

@@ -79,6 +79,11 @@ void count_transports(const NodeContext& context, Counters* out) {
     (*out)["rdma_bytes_sent"] = context.rdma->metrics().bytes_out.get();
     (*out)["rdma_bytes_bounced"] = context.rdma->metrics().bounced_bytes.get();
     (*out)["rdma_registrations_flying"] = context.rdma->metrics().registrations_flying.get();
+    (*out)["rdma_registration_failures"] = context.rdma->metrics().registration_failures.get();
+    (*out)["rdma_paths_up"] = context.rdma->metrics().paths_up.get();
+    (*out)["rdma_paths_down"] = context.rdma->metrics().paths_down.get();
+    (*out)["rdma_spare_paths"] = context.rdma->metrics().spare_paths.get();
+    (*out)["rdma_strict_ports"] = context.rdma->metrics().strict_ports.get();
   }
 }
 }  // namespace

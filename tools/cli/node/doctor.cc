@@ -11,6 +11,7 @@
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/node/machine_checks.h"
+#include "tools/cli/node/rdma_checks.h"
 #include "tools/cli/node_round.h"
 #include "tools/cli/output.h"
 
@@ -102,6 +103,7 @@ void check_members(const Globals& globals, const Client& client, NodeRound* roun
                        status.version() + (same ? ", like this program"
                                                 : ", this program is " + std::string(kVersion)),
                        same ? "" : "install the same version on both sides"});
+    if (auto rdma = check_rdma_of_node(node, status)) checks->push_back(*std::move(rdma));
   }
 }
 
@@ -121,6 +123,7 @@ std::vector<Check> check_node(Globals globals) {
   NodeRound round(globals, Scope::cluster);
   check_members(globals, **client, &round, &checks);
   const StatusOr<std::optional<Completion>> done = probe(client->get(), globals, &round);
+  if (globals.data_path == DataPath::rdma) checks.push_back(check_rdma_paths(**client));
   if (!done.ok()) {
     checks.push_back({"lookup", Verdict::fail, done.status().to_string(),
                       "see the node's log and `terrace node status`"});
@@ -147,6 +150,7 @@ std::vector<Check> all_checks(const DoctorArguments& arguments, const Globals& g
                                check_open_files(),
                                check_direct_io(arguments.directory),
                                check_clock()};
+  for (Check& rdma : check_rdma_ports(globals)) checks.push_back(std::move(rdma));
   const std::vector<Check> node = check_node(globals);
   const bool reached = node.front().verdict == Verdict::ok;
   const bool here = reached && node_names(globals).front().starts_with("127.0.0.1:");

@@ -20,7 +20,6 @@ from terrace.hot_cold import KV_FORMS
 _MIB_MAX = 1 << 20
 _ACCESS = ("both", "store", "load", "kv_role")
 _ACCESS_OF_ROLE = {"kv_producer": "store", "kv_consumer": "load"}
-_FLAG = (lambda value: type(value) is bool, "true or false")
 
 
 # For each option: its check, and what that wants.
@@ -39,9 +38,9 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "head_groups": adapters.whole(1, 64),
     "access": (lambda value: value in _ACCESS, f"one of {', '.join(_ACCESS)}"),
     "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
-    "layerwise": _FLAG,
-    "always_load": _FLAG,
-    "side_pass": _FLAG,
+    "layerwise": adapters.FLAG,
+    "always_load": adapters.FLAG,
+    "side_pass": adapters.FLAG,
     "layer_inputs": (lambda value: type(value) is bool or value == "auto", 'true, false or "auto"'),
     "document_separator": (lambda value: value == "" or is_separator(value), SEPARATOR_RULE),
     "document_repair": (lambda value: value in list(METHODS), f"one of {', '.join(METHODS)}"),

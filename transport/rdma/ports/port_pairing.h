@@ -1,0 +1,45 @@
+// Pairs the ports of a client with those of a node. Pure functions; needs no verbs.
+#pragma once
+#include <array>
+#include <cstddef>
+#include <cstdint>
+#include <functional>
+#include <optional>
+#include <span>
+#include <string>
+#include <vector>
+
+namespace terrace {
+
+struct PairingPort {
+  std::array<uint8_t, 16> gid{};
+  bool ethernet = true;
+  bool spare = false;  // used only if no pair of regular ports works
+  // Only of the node's ports:
+  bool active = true;
+  uint8_t subnet_bits = 128;  // of `gid`
+  uint64_t last_paired = 0;   // higher is later
+};
+
+/// Such as "RoCE 10.1.2.3/24" or "InfiniBand fe80::/64".
+std::string network_of(const PairingPort& port);
+
+/// What is known against a pair. Lower is better.
+struct PairDoubt {
+  bool broken = false;        // there is no route
+  uint64_t last_silence = 0;  // when packets did not cross it; higher is later. 0: never
+  auto operator<=>(const PairDoubt&) const = default;
+};
+using PairDoubts = std::function<PairDoubt(size_t client_port, size_t node_port)>;
+
+/// For each port of the client, its partner among `node`, or none. No port is in two pairs. A pair
+/// has one link layer, and one IP version or InfiniBand subnet. Pairs without a doubt go first,
+/// then those within an IP subnet. A client with fewer ports than the node gets those that were
+/// paired longest ago; else equal positions decide. A pair that is broken, or has an inactive port,
+/// is returned if its ports have no better one, so that it can be tried again.
+///
+/// `in_order`: for a client that can leave out only its last ports. Its first port chooses first.
+std::vector<std::optional<size_t>> pair_rdma_ports(std::span<const PairingPort> client,
+                                                   std::span<const PairingPort> node,
+                                                   const PairDoubts& doubts, bool in_order);
+}  // namespace terrace
