@@ -7,6 +7,7 @@
 #include "base/limits.h"
 #include "base/system/crc32c.h"
 #include "base/system/prng.h"
+#include "client/transport_config.h"
 #include "transport/rdma/rdma_loopback.h"
 
 namespace terrace {
@@ -34,8 +35,9 @@ Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory
   TERRACE_RETURN_IF_ERROR(CopyQueue::wait_until_ended([&](const auto& ended) {
     parts.queue->start({&piece, 1}, std::nullopt, ended);
   }));
-  TERRACE_RETURN_IF_ERROR(
-      rdma_loopback(rdma_options_for(parts.tables->config.rdma_devices), memory, read, written));
+  TERRACE_ASSIGN_OR_RETURN(const TransportOptions options,
+                           transport_options_for(parts.tables->config));
+  TERRACE_RETURN_IF_ERROR(rdma_loopback(options.rdma, memory, read, written));
   if (std::memcmp(read.data(), host.data(), bytes) != 0) return wrong_bytes("from the GPU");
   std::vector<ChecksumPiece> sums;
   for (uint64_t at = 0; at < bytes; at += kCrcUnitBytes)
