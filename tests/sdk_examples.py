@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the C++ examples of docs/sdk.md compile, in their order, as one program.
+"""Checks that the C++ examples of docs/sdk/cpp.md compile, in their order, as one program.
 
 Usage: sdk_examples.py ROOT COMPILER"""
 import pathlib
@@ -10,7 +10,7 @@ import sys
 
 def main():
     root, compiler = pathlib.Path(sys.argv[1]), sys.argv[2]
-    page = root / "docs" / "sdk.md"
+    page = root / "docs/sdk/cpp.md"
     text = page.read_text()
     program = ""
     for example in re.finditer(r"(?ms)^```cpp\n(.*?)^```", text):

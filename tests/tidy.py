@@ -180,7 +180,8 @@ def names_nothing(root, text):
 
 
 def text_problems(root, names):
-    texts = [*root.glob("*.md"), *root.glob("docs/*.md"), *(root / name for name in names)]
+    texts = [*root.glob("*.md"), *root.glob("docs/**/*.md"), *root.glob("tools/bench/*.md")]
+    texts += [root / name for name in names]
     for path in texts:
         for number, line in enumerate(path.read_text().splitlines(), 1):
             if path.suffix != ".md" and "//" not in line:

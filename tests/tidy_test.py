@@ -16,7 +16,7 @@ CASES = {
     "base/h.h": ("// h\n", "no #pragma once"),
     "base/i.cc": ("// i" + "i" * 120 + "\n", "longer than 100 columns"),
     "base/j.cc": ("// See base/gone.h.\n", "there is no base/gone.h"),
-    "docs/k.md": ("In `storage/gone_test`.\n", "there is no storage/gone_test"),
+    "docs/design/k.md": ("In `storage/gone_test`.\n", "there is no storage/gone_test"),
     "docs/l.md": ("Run `pip install -U 'terrace[semantic]'`.\n", "installs another project"),
     "python/m.py": ('advice = "pip install terrace, or"\n', "installs another project"),
 }

@@ -1,5 +1,5 @@
 # Three nodes, a controller, Prometheus and Grafana, for a first look. Build the packages first
-# (docs/install.md):
+# (docs/operate/install.md):
 #   cd deploy/compose && docker compose up --build
 #   terrace --node 127.0.0.1:7410 node status
 # Clients run on this machine, so each node advertises the port that it publishes there. A data port

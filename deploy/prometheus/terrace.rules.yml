@@ -1,4 +1,4 @@
-# Recording and alert rules. docs/monitoring.md says what to do about each alert. The job of the nodes
+# Recording and alert rules. docs/operate/monitor.md says what to do about each alert. The job of the nodes
 # must be "terrace", that of the controllers "terrace-controller", and that of the index services
 # "terrace-index" (deploy/prometheus/prometheus.yml).
 groups:

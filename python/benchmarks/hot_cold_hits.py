@@ -61,7 +61,7 @@ def real_kv(tokens: int) -> np.ndarray:
     import torch
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    text = (ROOT / "docs/overview.md").read_text()
+    text = (ROOT / "docs/design/architecture.md").read_text()
     ids = AutoTokenizer.from_pretrained(MODEL)(text, return_tensors="pt").input_ids[:, :tokens]
     if ids.shape[1] < tokens:
         raise ValueError(f"blocks of {tokens} tokens; the text has only {ids.shape[1]}")

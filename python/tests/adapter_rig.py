@@ -21,7 +21,7 @@ os.environ |= {
     "no_proxy": f"127.0.0.1,{os.environ.get('no_proxy', '')}",
 }
 
-PAGE = pathlib.Path(__file__).parents[2] / "docs/semantic-adapters.md"
+PAGE = pathlib.Path(__file__).parents[2] / "docs/semantic/adapters.md"
 LEARNED = LearnedThreshold(0.2)  # a high rate, so that few requests teach it
 QUESTION = "What is the capital of France?"
 PARAPHRASE = "Which city is the capital of France?"

@@ -55,7 +55,7 @@ class DashboardsTest(unittest.TestCase):
         fired = re.findall(r"alertname: (\w+)\n *eval_time: \w+\n *exp_alerts:",
                            (RULES / "terrace.rules_test.yml").read_text())
         self.assertEqual(set(fired), alerts)
-        page = (ROOT / "docs/monitoring.md").read_text()
+        page = (ROOT / "docs/operate/monitor.md").read_text()
         self.assertEqual(set(re.findall(r"(?m)^\| `(Terrace\w+)` \|", page)), alerts)
 
 

@@ -200,7 +200,7 @@ class PrometheusTest(unittest.TestCase):
         self.assertEqual({labels["instance"] for labels, _ in firing}, servers)
 
     def test_the_manual_has_the_metrics_of_a_member(self):
-        page = (ROOT / "docs/monitoring.md").read_text()
+        page = (ROOT / "docs/reference/metrics.md").read_text()
         served = self.node.query(f'{{job="{JOB}", __name__=~"terrace_cluster_.*"}}')
         self.assertEqual(set(re.findall(r"(?m)^\| `(terrace_cluster_\w+)`", page)),
                          {labels["__name__"] for labels, _ in served})

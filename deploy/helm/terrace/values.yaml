@@ -1,4 +1,4 @@
-# docs/deploy.md, "Helm", describes the chart. NAME below stands for the release's name.
+# docs/operate/deploy.md, "Helm", describes the chart. NAME below stands for the release's name.
 image:
   repository: registry.example.org/terrace  # build it from deploy/container/Containerfile
   tag: ""  # empty: the chart's appVersion
@@ -12,7 +12,7 @@ node:
   nvme: 400Gi  # 0: no NVMe tier
   extraMemory: 4Gi  # beside dram: buffers, and 220 bytes for each object
   cpu: 4
-  options: {}  # more options of docs/configure.md, such as {policy: lru}
+  options: {}  # more options of docs/reference/options.md, such as {policy: lru}
   seccompProfile: ""  # a profile on the machine that allows io_uring. Empty: the runtime's
 
 gpuHosts:
@@ -41,13 +41,13 @@ tls:
   # Empty: NAME-tls, which the chart makes, valid for five years.
   secretName: ""
 
-index:  # the index service, for the semantic cache and retrieval (docs/index-service.md)
+index:  # the index service, for the semantic cache and retrieval (docs/semantic/index-service.md)
   enabled: false
   memory: 4Gi  # for the entries of all tenants
   volume: 16Gi  # four times the memory
   storageClassName: ""  # empty: the default class
 
-locate:  # the HTTP service for routers (docs/fleet.md)
+locate:  # the HTTP service for routers (docs/engines/routing.md)
   enabled: false
   tenant: default
   replicas: 2

@@ -1,4 +1,4 @@
-# A store of three nodes with DRAM and NVMe. See docs/deploy.md, "Kubernetes".
+# A store of three nodes with DRAM and NVMe. See docs/operate/deploy.md, "Kubernetes".
 resources:
 - service.yaml
 - statefulset.yaml

@@ -1,5 +1,5 @@
 """Runs tiny models of each family in a real vLLM over real nodes, and compares the results with
-the table in docs/models.md."""
+the table in docs/engines/models.md."""
 
 import argparse
 import itertools
@@ -18,7 +18,7 @@ from families.columns import COLUMNS, FP8
 from families.engines import FamilyEngine
 from families.models import FAMILIES, write_family
 
-PAGE = pathlib.Path(__file__).parents[3] / "docs/models.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs/engines/models.md"
 HEAD = f"| family | {' | '.join(title for title, _ in COLUMNS.values())} |"
 NOT_RUN = "could not run"
 SAMPLE = (

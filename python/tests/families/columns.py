@@ -171,12 +171,12 @@ def fp8_parts(folder):
 
 
 COLUMNS = {
-    "bytes": ("stored bytes, of vLLM's offloading", stored),
-    "hits": ("hit tokens of a second turn (in vLLM's cache)", hits),
-    "sizes": ("1, 2 and 4 ranks share", sizes),
-    "router": ("the same as prefill and decode", routed),
-    "tier": ("the same in the tier", tier_sizes),
+    "bytes": ("stored bytes ÷ bytes that vLLM's offloading stores", stored),
+    "hits": ("hit tokens of a second turn (with vLLM's own cache)", hits),
+    "sizes": ("engines with 1, 2 and 4 ranks share KV", sizes),
+    "router": ("they share as prefill and decode", routed),
+    "tier": ("they share through the offloading tier", tier_sizes),
     "context": ("decode context parallelism", context),
-    "beside": ("computing beside a load", computes_beside),
-    "fp8": ("hot and cold parts of fp8", fp8_parts),
+    "beside": ("overlapped loading", computes_beside),
+    "fp8": ("compression of fp8 KV", fp8_parts),
 }

@@ -1,13 +1,20 @@
-"""The programs in docs/python.md run as they stand there, but for the node's port."""
+"""The programs in docs/sdk/python.md run as they stand there, but for the node's port. The examples
+for vLLM have the configuration that the tests with a real server use."""
 
 import ctypes
+import json
 import pathlib
 import re
 
 import pytest
 import terrace
+from manual_examples import configurations
+from terrace.engines import vllm_plugin
+from terrace.engines.options import read_options
+from terrace.evaluation.vllm_server import CONNECTOR
+from terrace.hot_cold import KV_FORMS
 
-PAGE = pathlib.Path(__file__).parents[3] / "docs/python.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs/sdk/python.md"
 
 
 @pytest.fixture(scope="module")
@@ -42,3 +49,28 @@ def test_a_pool_of_tensors(programs):
     last = ctypes.c_uint16.from_address(pool.planes[1].address + 8 * pool.planes[1].stride - 2)
     last.value = 0x3F80
     assert tensors[1].flatten()[-1] == 1.0
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        "README",
+        "docs/quick-start",
+        "docs/engines/vllm",
+        "docs/engines/routing",
+        "docs/engines/compression",
+    ],
+)
+def test_the_examples_of_the_vllm_connector(page):
+    (example,) = configurations(f"{page}.md", "--kv-transfer-config")
+    options = example.pop("kv_connector_extra_config", {})
+    assert example == json.loads(CONNECTOR)
+    assert options.pop("kv_form", "plain") in KV_FORMS
+    read_options(options)
+
+
+def test_the_example_of_the_offloading_tier():
+    _, example = configurations("docs/engines/others.md", "--kv-transfer-config")
+    (tier,) = example["kv_connector_extra_config"]["secondary_tiers"]
+    assert tier.pop("type") == vllm_plugin.TIER
+    read_options(tier)

@@ -1,11 +1,11 @@
-"""Each row of docs/methods.md names a test that exists."""
+"""Each row of docs/reference/methods.md names a test that exists."""
 
 import pathlib
 import re
 
 ROOT = pathlib.Path(__file__).parents[3]
 FOLDERS = ("base", "client", "cluster", "kernels", "python", "server", "storage", "tests", "tools")
-TABLE = (ROOT / "docs/methods.md").read_text().split("## Not covered")[0]
+TABLE = (ROOT / "docs/reference/methods.md").read_text().split("## Not covered")[0]
 
 
 def test_each_method_names_a_test_that_exists():

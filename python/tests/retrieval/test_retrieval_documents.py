@@ -25,7 +25,7 @@ TEXTS = [
     "The striker scored twice in the final.", "Aspirin thins the blood.",
     "The central bank has raised its rate.", "Tulips bloom in April.",
 ]  # fmt: skip
-PAGE = pathlib.Path(__file__).parents[3] / "docs/retrieval.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs/semantic/retrieval.md"
 
 
 def vectors_of(count):

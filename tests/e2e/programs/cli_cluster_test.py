@@ -14,7 +14,7 @@ import unittest
 from cli_harness import CliCase, Node
 from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in, free_addresses
 
-PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs" / "cluster.md"
+PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs/operate/cluster.md"
 
 
 class InitTest(FolderCase):

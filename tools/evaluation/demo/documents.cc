@@ -41,7 +41,7 @@ StatusOr<std::string> default_documents_directory() {
   for (int level = 0; level < kLevelsUp; ++level, at = at.parent_path()) {
     const fs::path docs = at / "docs";
     std::error_code ignored;
-    if (fs::exists(docs / "overview.md", ignored)) return docs.string();
+    if (fs::exists(docs / "concepts.md", ignored)) return docs.string();
   }
   return error(StatusCode::kNotFound, "no docs directory above " + self + ": name one with --docs");
 }

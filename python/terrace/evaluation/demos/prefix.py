@@ -136,7 +136,7 @@ def report(
 def default_text() -> str:
     """A text that is on this machine: a page of this project, or the source of a Python module."""
     docs = pathlib.Path(__file__).parents[4] / "docs"
-    page = docs / "performance.md"
+    page = docs / "reference/formats.md"
     return str(page if page.exists() else pathlib.Path(argparse.__file__))
 
 

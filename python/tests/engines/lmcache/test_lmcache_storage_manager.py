@@ -6,6 +6,7 @@ import os
 import time
 
 import pytest
+from manual_examples import configurations
 
 os.environ.setdefault("LMCACHE_TRACK_USAGE", "false")
 pytest.importorskip(
@@ -38,17 +39,15 @@ DATA = [torch.randn(LAYOUT.shapes[0], generator=torch.Generator().manual_seed(i)
 managers = itertools.count()
 
 
+(EXAMPLE,) = configurations("docs/engines/others.md", "--l2-adapter")
+
+
 class Engine:
     """A StorageManager with nothing in memory yet."""
 
     def __init__(self, endpoint, deadlines=PATIENT):
         connector = NativePluginL2AdapterConfig.from_dict(
-            {
-                "type": "native_plugin",
-                "module_path": "terrace.engines.lmcache",
-                "class_name": "TerraceConnector",
-                "adapter_params": {"endpoints": endpoint, **deadlines},
-            }
+            EXAMPLE | {"adapter_params": {"endpoints": endpoint, **deadlines}}
         )
         memory = L1MemoryManagerConfig(
             size_in_bytes=64 << 20,

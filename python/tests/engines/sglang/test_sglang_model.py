@@ -12,6 +12,7 @@ import pytest
 import torch
 import transformers
 from hidden_names import chosen, hide, probed_names
+from manual_examples import configurations
 from matrix.processes import in_own_process
 from sglang.srt.entrypoints.engine import Engine
 from sglang.srt.managers.io_struct import RpcReqOutput
@@ -21,6 +22,7 @@ from vllm_engine import write_model
 from vllm_reuse import random_tokens
 
 PROMPT, STORED, TOKENS = random_tokens(1, 403), 400, 4
+(EXAMPLE,) = configurations("docs/engines/others.md", "--hicache-storage-backend-extra-config")
 
 
 @pytest.fixture(scope="module")
@@ -32,9 +34,7 @@ class Rig:
     def __init__(self, folder, node, options=(), dtype="float32"):
         self.model = transformers.AutoModelForCausalLM.from_pretrained(folder).requires_grad_(False)
         self.slack = 1e-3 if dtype == "float32" else 0.3
-        extra = {
-            "backend_name": "terrace", "interface_v1": 1, "module_path": "terrace.engines.sglang",
-            "class_name": "TerraceHiCache", "hicache_storage_pass_prefix_keys": True,
+        extra = EXAMPLE | {
             "endpoints": node.endpoint, "find_deadline": 5, "load_deadline": 5, **dict(options),
         }  # fmt: skip
         self.engine = Engine(

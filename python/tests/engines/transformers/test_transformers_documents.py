@@ -366,7 +366,7 @@ def test_generate_equals_that_of_transformers(tokenizer, connect):
 
 
 def test_the_program_of_the_manual(model, tokenizer, node, tmp_path):
-    page = (pathlib.Path(__file__).parents[4] / "docs/transformers.md").read_text()
+    page = (pathlib.Path(__file__).parents[4] / "docs/engines/transformers.md").read_text()
     program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1]
     model.save_pretrained(tmp_path)
     tokenizer.save_pretrained(tmp_path)

@@ -222,8 +222,8 @@ def test_calibrate_and_the_program_of_the_manual(run, folder, own_node, tmp_path
     code, out, _ = run("calibrate", folder, "handbook.txt", *SHORT, "--update", "--json")
     assert (code, json.loads(out)["version"]) == (0, 2)
 
-    page = (ROOT / "docs/small-form.md").read_text()
-    program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0]
+    page = (ROOT / "docs/engines/compression.md").read_text()
+    program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1]
     program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", folder)
     program = program.replace('"127.0.0.1:7410"', f'"{own_node.endpoint}", **PATIENT')
     first, second = {"PATIENT": PATIENT}, {"PATIENT": PATIENT}

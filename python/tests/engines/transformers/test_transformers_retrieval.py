@@ -16,7 +16,7 @@ from terrace.retrieval import ChunkEmbeddings, DocumentIndex
 from test_transformers_documents import DOCUMENTS, PATIENT, QUESTION, tiny
 
 IDS = [terrace.DocumentId.root([]).then(tokens) for tokens in DOCUMENTS]
-PAGE = pathlib.Path(__file__).parents[4] / "docs/retrieval.md"
+PAGE = pathlib.Path(__file__).parents[4] / "docs/semantic/retrieval.md"
 
 
 def load(rag, numbers):

@@ -1,0 +1,17 @@
+"""The commands of the manual's pages, for tests that use what a reader would paste."""
+
+import json
+import pathlib
+import re
+import shlex
+
+ROOT = pathlib.Path(__file__).parents[2]
+
+
+def configurations(page, flag):
+    """The JSON behind this flag, in each shell example of the page that has it."""
+    found = []
+    for script in re.findall(r"(?ms)^```sh\n(.*?)^```", (ROOT / page).read_text()):
+        words = shlex.split(script.replace("\\\n", " "), comments=True)
+        found += [json.loads(words[at + 1]) for at, word in enumerate(words) if word == flag]
+    return found

@@ -1,0 +1,1 @@
+"""What tools/docs generates and checks. It needs only the standard library."""
