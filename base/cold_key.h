@@ -1,4 +1,4 @@
-// The key of a chunk's cold part (docs/hot-and-cold.md). Pure.
+// The key of a chunk's cold part (docs/engines/compression.md). Pure.
 #pragma once
 #include <cstddef>
 #include <string_view>

@@ -96,7 +96,8 @@ std::vector<SectionSpec> layer_input_sections(const std::vector<SectionSpec>& ch
 /// Sum of the sections' bytes.
 uint64_t total_bytes(const std::vector<SectionSpec>& sections);
 
-/// The geometry as little-endian bytes in a fixed order, for the fingerprint. See docs/formats.md.
+/// The geometry as little-endian bytes in a fixed order, for the fingerprint. See
+/// docs/reference/formats.md.
 std::string canonical_bytes(const Geometry& geometry);
 /// True if a layer has joined planes, or a V of another width than K. Builds that do not know them
 /// must refuse the fingerprint; all others keep the bytes that they always had.

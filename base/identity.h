@@ -1,5 +1,5 @@
 // Fingerprints and chunk keys: they decide which engines can share bytes. Pure functions. Byte
-// layouts: docs/formats.md; golden vectors: base/identity_test.cc.
+// layouts: docs/reference/formats.md; golden vectors: base/identity_test.cc.
 #pragma once
 #include <cstdint>
 #include <span>
@@ -65,14 +65,14 @@ struct KeyParts {
   std::span<const uint32_t> tokens;  // empty for raw
   std::string_view extra;            // LoRA and multimodal digests, or the bytes of the raw key
 };
-/// SHA-256 of the parts. See docs/formats.md.
+/// SHA-256 of the parts. See docs/reference/formats.md.
 ChunkKey key_of(const KeyParts& parts);
 /// The keys of the full chunks of a token sequence, first to last. A partial last chunk has no key.
 /// `parts.tokens` is the whole sequence, `parts.parent` the key before it or zero.
 std::vector<ChunkKey> chain_keys(KeyParts parts);
 /// The key of a chunk's layer inputs, an object of their own beside the chunk. `token_bytes`: of
 /// one token's input to one layer. Inputs of another width or type have another key, so an engine
-/// never loads them. See docs/formats.md.
+/// never loads them. See docs/reference/formats.md.
 ChunkKey layer_input_key(const ChunkKey& chunk, uint32_t token_bytes);
 /// SHA-256 of any bytes, as a ChunkKey.
 ChunkKey sha256(std::string_view bytes);

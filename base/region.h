@@ -25,7 +25,7 @@ struct Fragment {
   uint64_t length = 0;
   bool operator==(const Fragment&) const = default;
 };
-static_assert(sizeof(Fragment) == 32, "travels as a packed array, docs/formats.md");
+static_assert(sizeof(Fragment) == 32, "travels as a packed array, docs/reference/formats.md");
 
 /// One plane of a paged KV cache, as seen by the objects of a request. The tokens of a chunk are in
 /// blocks b0, b1, ... Its first `block_bytes` logical bytes from `object_offset` are at `offset +
@@ -38,5 +38,5 @@ struct PoolPlane {
   uint64_t block_bytes = 0;
   bool operator==(const PoolPlane&) const = default;
 };
-static_assert(sizeof(PoolPlane) == 40, "travels as a packed array, docs/formats.md");
+static_assert(sizeof(PoolPlane) == 40, "travels as a packed array, docs/reference/formats.md");
 }  // namespace terrace

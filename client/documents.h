@@ -13,7 +13,7 @@
 // a = document_behind(root, A), then those of document_behind(a, B), and so on.
 //
 // No key of Client::prefix_keys() equals a key of a document, so an exact request cannot load one.
-// All functions are thread-safe, and use no network. docs/formats.md has the bytes.
+// All functions are thread-safe, and use no network. docs/reference/formats.md has the bytes.
 #pragma once
 #include <cstdint>
 #include <span>

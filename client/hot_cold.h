@@ -1,6 +1,6 @@
 // The values for a coded namespace (Client::open_coded_namespace()), which can store a chunk as two
 // objects: a hot part of 5.5 bits a value, and a cold part that makes it exact.
-// docs/hot-and-cold.md compares the forms. client/terrace.h includes this file.
+// docs/engines/compression.md compares the forms. client/terrace.h includes this file.
 #pragma once
 #include <cstdint>
 #include <span>

@@ -8,7 +8,8 @@
 //
 // The rows of each head are sorted by their scores, and cut into bands. A band is an object, and an
 // earlier band has a higher importance. So the nodes keep the first bands in DRAM, and let the
-// others sink to NVMe. One node holds all bands of a table. docs/formats-ranked.md has the bytes.
+// others sink to NVMe. One node holds all bands of a table. docs/reference/formats-ranked.md has
+// the bytes.
 //
 // Rules for all calls:
 // - They are thread-safe, and block until their deadline at most. Afterwards nothing accesses the

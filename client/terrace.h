@@ -15,8 +15,8 @@
 //   eventfd is readable while completions wait.
 // - After completion the client and the nodes do not access the operation's memory any more. This
 //   holds for every result, also for cancelled and expired operations.
-// - Any node may hold any key, and the client finds it (docs/placement.md). An operation has one
-//   id, one completion, and one code per key in the order of the keys. If a node is lost, a put
+// - Any node may hold any key, and the client finds it (docs/design/placement.md). An operation has
+//   one id, one completion, and one code per key in the order of the keys. If a node is lost, a put
 //   goes to another node, and a fetch to another copy; without one, only that node's keys fail. The
 //   client skips a node that has been silent for a second.
 // - The codes kNotFound, kDataLoss, kAborted, kUnavailable and kDeadlineExceeded of a key mean that
@@ -221,10 +221,10 @@ class Client {
   /// once.
   void release_view(ViewId view);
   /// The mappings that contain this client's views. An engine can register each mapping once with
-  /// its GPU (kernels/host_registration.h) and copy directly from views; see docs/gpu.md. A mapping
-  /// is listed before the completion of its first view can be taken. It is removed from the list
-  /// after the node has reclaimed the memory or the session has ended, once no view uses it. Then
-  /// unregister the mapping and destroy `held`, because until then the system cannot free the
+  /// its GPU (kernels/host_registration.h) and copy directly from views; see docs/sdk/gpu.md. A
+  /// mapping is listed before the completion of its first view can be taken. It is removed from the
+  /// list after the node has reclaimed the memory or the session has ended, once no view uses it.
+  /// Then unregister the mapping and destroy `held`, because until then the system cannot free the
   /// memory. `held` may outlive the client. A listed mapping does not mean that its views are
   /// valid: call view_valid() for each view.
   std::vector<ViewMemory> view_memory() const;

@@ -8,7 +8,7 @@ import pathlib
 import re
 import sys
 
-# top-level folder -> folders that it may include (docs/overview.md, "Parts")
+# top-level folder -> folders that it may include (docs/design/architecture.md, "Directories")
 ALLOWED = {
     "base": {"base"},
     "cluster": {"base", "cluster"},

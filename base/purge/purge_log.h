@@ -54,7 +54,7 @@ class PurgeLog {
   uint64_t newest(const std::string& tenant) const;
   PurgeLog of_tenant(const std::string& tenant) const;
 
-  /// docs/formats.md has the format. An empty log has no bytes.
+  /// docs/reference/formats.md has the format. An empty log has no bytes.
   std::string encode() const;
   /// kInvalidArgument: the bytes are no log.
   static StatusOr<PurgeLog> decode(std::string_view bytes);

@@ -98,7 +98,7 @@ class PurgeRules {
   /// Null: the node does not know the purge. Only advance() changes the stage.
   PurgeProgress* progress(const Purge& purge);
 
-  /// For the next run. docs/formats.md has the format.
+  /// For the next run. docs/reference/formats.md has the format.
   std::string encode() const;
   /// All purges begin with erasing again, because a crash may have undone erasures.
   /// kInvalidArgument: the bytes are not from encode().

@@ -1,5 +1,5 @@
 // Turns the bytes of a chunk into its hot and its cold part, and those into work for a decoder.
-// docs/formats-split.md has the bytes. Immutable; no I/O.
+// docs/reference/formats-split.md has the bytes. Immutable; no I/O.
 #pragma once
 #include <functional>
 #include <span>

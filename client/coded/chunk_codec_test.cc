@@ -1,6 +1,6 @@
-// Goal: the parts of a chunk have the bytes that docs/formats-split.md says, and no part that a
-// node may hold makes a decoder leave its memory. python/tests/sdk/test_hot_cold.py has the real
-// nodes.
+// Goal: the parts of a chunk have the bytes that docs/reference/formats-split.md says, and no part
+// that a node may hold makes a decoder leave its memory. python/tests/sdk/test_hot_cold.py has the
+// real nodes.
 #include "client/coded/chunk_codec.h"
 
 #include <gtest/gtest.h>

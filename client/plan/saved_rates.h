@@ -1,4 +1,5 @@
-// The measured rates as text, for ClientConfig::rates_file. The format is in docs/formats.md.
+// The measured rates as text, for ClientConfig::rates_file. The format is in
+// docs/reference/formats.md.
 #pragma once
 #include <cstdint>
 #include <span>

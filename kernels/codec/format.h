@@ -1,5 +1,5 @@
-// The rules of the split format (docs/formats-split.md): where the bytes of a tile are, and how one
-// value becomes a code and a tail. The CPU and the CUDA kernel share them.
+// The rules of the split format (docs/reference/formats-split.md): where the bytes of a tile are,
+// and how one value becomes a code and a tail. The CPU and the CUDA kernel share them.
 #pragma once
 #include "kernels/codec/split.h"
 

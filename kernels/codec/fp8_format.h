@@ -1,5 +1,5 @@
-// The rules of the split format for fp8 e4m3 (docs/formats-split.md). The CPU and the CUDA kernel
-// share them. A magnitude counts steps of 2^-9, the smallest positive value.
+// The rules of the split format for fp8 e4m3 (docs/reference/formats-split.md). The CPU and the
+// CUDA kernel share them. A magnitude counts steps of 2^-9, the smallest positive value.
 #pragma once
 #include "kernels/codec/format.h"
 

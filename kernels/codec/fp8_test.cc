@@ -1,6 +1,6 @@
 // Goal: both parts of an fp8 plane give back every bit, the hot part alone stays within its error,
-// and the bytes are those of docs/formats-split.md. Method: seeded planes through all decoders,
-// also that of the CUDA kernel, against the values in floating point.
+// and the bytes are those of docs/reference/formats-split.md. Method: seeded planes through all
+// decoders, also that of the CUDA kernel, against the values in floating point.
 #include <gtest/gtest.h>
 
 #include <cmath>

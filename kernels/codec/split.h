@@ -1,6 +1,6 @@
 // The split codec: divides each value of K or V into a hot part, which approximates it, and
-// a cold part, which makes it exact. docs/formats-split.md has the bytes. All functions are
-// thread-safe, and all instruction sets give the same bytes.
+// a cold part, which makes it exact. docs/reference/formats-split.md has the bytes. All functions
+// are thread-safe, and all instruction sets give the same bytes.
 //
 // A plane is coded in tiles of up to 16 tokens and 64 channels. The channels of a token are those
 // of all its heads, head after head. Tiles are in the order of their tokens, then their channels.

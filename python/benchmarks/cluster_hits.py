@@ -75,7 +75,7 @@ def block_ids(text: str) -> Iterator[int]:
 
 
 def read_trace(path: pathlib.Path, count: int) -> Trace:
-    """The first requests of a file in the format .kvt (docs/traces.md)."""
+    """The first requests of a file in the format .kvt (docs/reference/traces.md)."""
     data = path.read_bytes()
     if path.suffix == ".zst":
         data = subprocess.run(["zstd", "-dc"], input=data, capture_output=True, check=True).stdout

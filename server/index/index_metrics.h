@@ -1,4 +1,4 @@
-// The metrics of the index service. docs/index-service.md lists them.
+// The metrics of the index service. docs/reference/metrics.md lists them.
 #pragma once
 #include <array>
 #include <cstdint>

@@ -40,7 +40,7 @@ Status serve_as_node(NodeConfig config, char** environment) {
 
 int main(int argc, char** argv, char** environment) {
   std::signal(SIGPIPE, SIG_IGN);  // the reader of the log may end before the node
-  // The node starts the keeper process itself; see docs/restart.md, "Warm recovery".
+  // The node starts the keeper process itself; see docs/operate/restart.md, "Warm recovery".
   if (argc > 1 && std::string(argv[1]) == "--keeper") {
     return terrace::run_keeper_program(argc - 2, argv + 2);
   }

@@ -1,5 +1,6 @@
 // The file or block device that holds the data of the NVMe tier: its identity, its creation, and
-// the zeroes that are written before first use. docs/formats.md specifies the identity block.
+// the zeroes that are written before first use. docs/reference/formats.md specifies the identity
+// block.
 //
 // The first write to a preallocated extent is slower than later writes. So a new file is filled
 // with zeroes: a small file before it is used, a larger one by a thread in the background. That

@@ -1,5 +1,6 @@
 // The file DEVICES of a data directory. It lists the devices of the NVMe tier, so that a missing,
-// moved or replaced device is recognised. docs/formats.md specifies it. The functions block.
+// moved or replaced device is recognised. docs/reference/formats.md specifies it. The functions
+// block.
 //
 // A directory whose only device is the file inside it has no such file. A device index is never
 // reused, so an extent on a removed device can never refer to another device.

@@ -12,7 +12,7 @@
 namespace terrace {
 namespace {
 
-// Sizes of the fixed part; docs/formats.md specifies it.
+// Sizes of the fixed part; docs/reference/formats.md specifies it.
 constexpr size_t kFixedBytes = 96;
 constexpr size_t kCrcAt = 88;
 constexpr size_t kSectionBytes = 16;

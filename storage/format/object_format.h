@@ -1,5 +1,5 @@
-// The object header: the bytes before every object, in every tier. docs/formats.md specifies it. A
-// golden file per version proves that every later build can read that version.
+// The object header: the bytes before every object, in every tier. docs/reference/formats.md
+// specifies it. A golden file per version proves that every later build can read that version.
 //
 // Layout of a stored object: the header, padded to 4 KiB; then the sections, one after the other,
 // padded to 4 KiB at the end of the object. Only the object is aligned to sectors, not its

@@ -1,5 +1,5 @@
 // What a client says about an object when it puts it: its worth and its retention. Encodes and
-// decodes the optional fields of the header (docs/formats.md 3.6, 3.7). Pure functions.
+// decodes the optional fields of the header (docs/reference/formats.md 3.6, 3.7). Pure functions.
 #pragma once
 #include <cstdint>
 #include <optional>

@@ -1,5 +1,5 @@
 // An object's retention as the node stores it: in memory, and encoded in the object's header and
-// row (docs/formats.md 3.6). Pure functions.
+// row (docs/reference/formats.md 3.6). Pure functions.
 #pragma once
 #include <cstdint>
 #include <optional>

@@ -1,5 +1,5 @@
 // The bytes that make a slab self-describing: its header block, and a directory with one entry per
-// 4 KiB block. docs/formats-slab.md specifies them. Pure functions.
+// 4 KiB block. docs/reference/formats-slab.md specifies them. Pure functions.
 #pragma once
 #include <array>
 #include <atomic>

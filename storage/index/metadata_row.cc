@@ -10,7 +10,7 @@ namespace {
 
 // Layout: version u8, flags u8, extents u8, reserved u8, six numbers, the extents, the worth
 // (version 4), a retention record (version 3, and version 4 if the retention is not the default),
-// CRC32C. docs/formats.md specifies it.
+// CRC32C. docs/reference/formats.md specifies it.
 constexpr uint8_t kRowVersion = 1;
 // As version 1, with extents on other devices than device 0.
 constexpr uint8_t kVersionWithDevice = 2;

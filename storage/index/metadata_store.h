@@ -45,8 +45,9 @@ inline constexpr size_t kRowKeyBytes = 36;
 inline constexpr size_t kRowExtentsMax = 10;
 /// The key of a row: namespace as u32be ‖ digest.
 std::string row_key(NamespaceId ns, const ChunkKey& key);
-/// The value of a row; docs/formats.md specifies it. Leaves out extents beyond kRowExtentsMax and
-/// those for which the hints leave no space. `extents_complete` is then written as false.
+/// The value of a row; docs/reference/formats.md specifies it. Leaves out extents beyond
+/// kRowExtentsMax and those for which the hints leave no space. `extents_complete` is then written
+/// as false.
 std::string encode_row(const MetadataRow& row);
 /// kDataLoss: wrong length, version, checksum or counts.
 StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value);

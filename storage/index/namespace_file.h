@@ -11,7 +11,7 @@
 namespace terrace {
 
 inline constexpr const char* kNamespaceFile = "NAMESPACES";
-/// docs/formats.md specifies the encoding. A checksum covers all of it.
+/// docs/reference/formats.md specifies the encoding. A checksum covers all of it.
 std::string encode_namespaces(const std::vector<NamespaceRow>& rows);
 /// kDataLoss: truncated, too long, or the checksum differs.
 StatusOr<std::vector<NamespaceRow>> decode_namespaces(std::string_view bytes);

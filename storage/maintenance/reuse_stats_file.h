@@ -1,5 +1,5 @@
-// The file with a policy's reuse statistics in the data directory (docs/formats.md 3.8). If it is
-// lost, predictions are less accurate, but no data is lost. Blocking; any thread.
+// The file with a policy's reuse statistics in the data directory (docs/reference/formats.md 3.8).
+// If it is lost, predictions are less accurate, but no data is lost. Blocking; any thread.
 #pragma once
 #include <cstdint>
 #include <string>

@@ -1,4 +1,4 @@
-// The configuration of a store. docs/configure.md describes the options.
+// The configuration of a store. docs/reference/options.md describes the options.
 #pragma once
 #include <chrono>
 #include <cstdint>

@@ -32,7 +32,7 @@ DEPLOY = ROOT / "deploy"
 BASE = DEPLOY / "kubernetes/base"
 OVERLAYS = sorted((DEPLOY / "kubernetes/overlays").iterdir())
 EXAMPLES = DEPLOY / "kubernetes/examples"
-# The oldest version that docs/deploy.md allows, and the newest with a schema.
+# The oldest version that docs/operate/deploy.md allows, and the newest with a schema.
 KUBERNETES = ("1.29", "1.37")
 UNITS = {"": 1, "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40}
 SMALL = ["--control-port", "0", "--data-port", "0", "--metrics-port", "0", "--listen-host",

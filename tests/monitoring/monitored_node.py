@@ -1,7 +1,7 @@
 """A real node with three tiers, a real Prometheus that reads it, and load from several tenants.
 
 By itself it keeps both under load for a while, then runs a command with Prometheus' address, for
-example to draw the picture in docs/monitoring.md:
+example to draw the picture in docs/operate/monitor.md:
 
 Usage: monitored_node.py DIRECTORY_OF_PROGRAMS SECONDS COMMAND [ARGUMENT]...   ({url}: the address)"""
 import json

@@ -1,7 +1,7 @@
 // Goal: after a purge that was confirmed, no member serves what it selected, and all else stays.
 // Method: the real logs, rules and membership in simulated processes, under readers, copies, a
 // shared tier, concurrent commands, crashes and partitions. The processes follow the protocol of
-// docs/erase.md. Each canary breaks one of its steps. TERRACE_SEED runs one seed alone.
+// docs/design/placement.md. Each canary breaks one of its steps. TERRACE_SEED runs one seed alone.
 #include <gtest/gtest.h>
 
 #include <cstdlib>

@@ -1,6 +1,6 @@
 // Goal: a store recovers a million objects within five seconds, and a full tier of 6 TB with
 // default limits. Method: the test writes their rows through the metadata store, and then opens a
-// store. It prints the figures of docs/performance.md.
+// store. It prints the figures of tools/bench/measurements.md.
 #include <gtest/gtest.h>
 
 #include <malloc.h>

@@ -1,4 +1,5 @@
-// Converts a line of a trace to a record, and a request to a line. docs/traces.md has the formats.
+// Converts a line of a trace to a record, and a request to a line. docs/reference/traces.md has the
+// formats.
 //
 //   kvt       time_s TAB category TAB turn TAB session TAB input TAB output TAB ids ("0-11,57")
 //   mooncake  {"timestamp": ms, "input_length": n, "output_length": n, "hash_ids": [..]}

@@ -1,6 +1,6 @@
 // Bodies of the frames that a shared-memory session adds to wire_format.h: transfers that name
-// memory files instead of carrying payload. Every byte is specified in docs/formats.md. Pure
-// functions.
+// memory files instead of carrying payload. Every byte is specified in docs/reference/formats.md.
+// Pure functions.
 #pragma once
 #include <cstddef>
 #include <cstdint>

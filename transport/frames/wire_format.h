@@ -1,5 +1,5 @@
 // The frame header in front of everything on a data connection, and the fragment table of data
-// frames. docs/formats.md specifies every byte, and golden tests check them. Integers are
+// frames. docs/reference/formats.md specifies every byte, and golden tests check them. Integers are
 // little-endian. Pure functions. Nothing is allocated before a header was accepted.
 #pragma once
 #include <array>

@@ -1,6 +1,6 @@
-// Goal: the bytes on a data connection are those of docs/formats.md, and no invalid header, hello
-// or fragment table is accepted. Method: golden bytes, round trips, one invalid field at a time,
-// every single bit flipped.
+// Goal: the bytes on a data connection are those of docs/reference/formats.md, and no invalid
+// header, hello or fragment table is accepted. Method: golden bytes, round trips, one invalid field
+// at a time, every single bit flipped.
 #include "transport/frames/wire_format.h"
 
 #include <gtest/gtest.h>

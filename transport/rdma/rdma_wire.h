@@ -1,6 +1,6 @@
 // The wire format between RDMA peers: the endpoint, which travels over the control channel, the
-// frame around everything that is sent, and the records inside. docs/formats.md specifies every
-// byte. Pure functions; includes no verbs. All input is untrusted.
+// frame around everything that is sent, and the records inside. docs/reference/formats.md specifies
+// every byte. Pure functions; includes no verbs. All input is untrusted.
 #pragma once
 #include <array>
 #include <cstddef>

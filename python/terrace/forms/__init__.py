@@ -1,6 +1,6 @@
 """What the stored forms of KV need a model for: the small form, and scores.
 
-docs/small-form.md is the manual. `texts` needs no torch.
+docs/engines/compression.md is the manual. `texts` needs no torch.
 """
 
 # Of the small form, for each value: the default and the limits.

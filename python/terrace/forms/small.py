@@ -1,4 +1,4 @@
-"""The codec of the small form. docs/small-form.md has the bytes.
+"""The codec of the small form. docs/reference/formats-pca.md has the bytes.
 
 KV is [layers, K or V, tokens, heads, head_size], with K before RoPE. The codec runs on the CPU.
 """

@@ -3,7 +3,7 @@
     request = terrace.rag.chat_request(system_prompt, documents, question)
     response = openai_client.chat.completions.create(model=model, **request)
 
-It needs no tokenizer and no other package. docs/documents.md says what reuse costs in quality.
+It needs no tokenizer and no other package. docs/engines/rag.md says what reuse costs in quality.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Search beside the KV. It needs numpy, of the extra `semantic`. docs/retrieval.md is the
+"""Search beside the KV. It needs numpy, of the extra `semantic`. docs/semantic/retrieval.md is the
 manual.
 
 - DocumentIndex finds documents by a vector, and starts to load their KV.

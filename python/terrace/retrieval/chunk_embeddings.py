@@ -1,5 +1,5 @@
 """One embedding for every few tokens of a stored document, and the way back to its tokens or KV
-(REFRAG, 2025). docs/retrieval.md has the bytes."""
+(REFRAG, 2025). docs/reference/formats-index.md has the bytes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _TYPES = {
     "int8": "i1",
 }
 _FRAGMENTS_PER_FETCH = 32_768
-_NODES_ASKED_MAX = 16  # by one search (docs/placement.md)
+_NODES_ASKED_MAX = 16  # by one search (docs/design/placement.md)
 _RETENTION = Retention("high", type="document")
 # Lost embeddings come back only after a prefill of their document. This is one of a model with 8
 # billion parameters on a GPU. By its size alone the object would look cheap, and leave first.

@@ -1,6 +1,6 @@
 """Knowledge as rows of K and V, searched level by level (AtlasKV, 2025).
 
-A table is five ranked tables on one node. docs/retrieval.md has their bytes.
+A table is five ranked tables on one node. docs/reference/formats-index.md has their bytes.
 """
 
 from __future__ import annotations

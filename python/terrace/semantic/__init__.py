@@ -1,4 +1,4 @@
-"""A cache of answers that finds a question in other words. docs/semantic-cache.md is its manual.
+"""A cache of answers that finds a question in other words. docs/semantic/cache.md is its manual.
 
 cache = terrace.SemanticCache("10.0.0.1:7410", error_rate=0.02)
 found = cache.check(question, model="my-model")

@@ -43,7 +43,7 @@ class Lookup:
     """What check() found. True if it is a hit. It can be pickled."""
 
     hit: bool
-    reason: str  # one of REASONS; docs/semantic-cache.md explains them
+    reason: str  # one of REASONS; docs/semantic/cache.md explains them
     answer: str | None = None  # None for a miss
     data: bytes = b""  # as given to store()
     question: str = ""  # the stored one

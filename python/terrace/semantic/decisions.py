@@ -110,7 +110,7 @@ _AUDITS_TO_RUIN = 3.0  # one wrong answer in an audit costs less than the balanc
 class LearnedThreshold:
     """Learns for each entry how near a question must be, so that at most `error_rate` of the
     requests get a wrong answer. At least `audit_rate` of the questions that could be served go to
-    the model instead, to measure that. docs/semantic-cache.md has the method and its limits."""
+    the model instead, to measure that. docs/semantic/cache.md has the method and its limits."""
 
     error_rate: float = 0.02
     audit_rate: float = 0.05

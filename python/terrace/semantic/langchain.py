@@ -1,4 +1,4 @@
-"""The semantic cache as the cache of LangChain. docs/semantic-adapters.md is its manual.
+"""The semantic cache as the cache of LangChain. docs/semantic/adapters.md is its manual.
 
 set_llm_cache(TerraceCache(terrace.SemanticCache("10.0.0.1:7410")))
 """

@@ -1,4 +1,4 @@
-"""The semantic cache as the cache of LiteLLM. docs/semantic-adapters.md is its manual.
+"""The semantic cache as the cache of LiteLLM. docs/semantic/adapters.md is its manual.
 
 litellm.cache = TerraceCache(terrace.SemanticCache("10.0.0.1:7410"))
 """

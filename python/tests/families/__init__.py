@@ -1,1 +1,1 @@
-"""Writes the table of docs/models.md: which features each family of models gets in vLLM."""
+"""Writes the table of docs/engines/models.md: which features each family of models gets in vLLM."""

@@ -1,7 +1,7 @@
 """Runs the official wheels of vLLM and SGLang on CPU tensors, with the code that they run on a GPU.
 
 tools/engine-environment makes Python import this package at its start, and registers
-vllm_platform() as a plug-in of vLLM. docs/engines.md says what is real and what is replaced.
+vllm_platform() as a plug-in of vLLM. docs/limits.md says what is real and what is replaced.
 """
 
 import gc

@@ -1,5 +1,5 @@
 // The state of the index service: the entries and notes of all tenants, their search, and their
-// files. proto/index.proto says what each call does; docs/formats-index.md has the files.
+// files. proto/index.proto says what each call does; docs/reference/formats-index.md has the files.
 #pragma once
 #include <cstddef>
 #include <cstdint>

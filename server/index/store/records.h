@@ -1,5 +1,6 @@
-// The records of logs and snapshots, as docs/formats-index.md describes them. Every change of the
-// store is made from records, so a restart repeats exactly what has happened. Values only.
+// The records of logs and snapshots, as docs/reference/formats-index.md describes them. Every
+// change of the store is made from records, so a restart repeats exactly what has happened. Values
+// only.
 #pragma once
 #include <cstdint>
 #include <optional>

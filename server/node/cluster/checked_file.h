@@ -1,5 +1,5 @@
 // Files of the data directory whose contents a node can learn again, so that it does without a
-// damaged one. docs/formats.md has the format. Blocking; any thread.
+// damaged one. docs/reference/formats.md has the format. Blocking; any thread.
 #pragma once
 #include <optional>
 #include <string>

@@ -1,5 +1,5 @@
 // The messages between a node and its keeper process: one packet per request, and one per reply.
-// docs/formats.md specifies them. Pure functions.
+// docs/reference/formats.md specifies them. Pure functions.
 #pragma once
 #include <array>
 #include <cstddef>

@@ -2,9 +2,9 @@
 // blocks were evicted. No I/O, no clock. Thread-confined.
 //
 // When a block is used again after a time t, that is one observation of the model of
-// docs/policies.md: P(used again) x P(t). When it was not used again yet, that is one too: 1 -
-// P(used again) x P(gap < age). So the learner never waits for an outcome, and eviction does not
-// bias it.
+// docs/design/eviction.md: P(used again) x P(t). When it was not used again yet, that is one too:
+// 1 - P(used again) x P(gap < age). So the learner never waits for an outcome, and eviction does
+// not bias it.
 #pragma once
 #include <algorithm>
 #include <array>

@@ -1,5 +1,5 @@
 // The shared tier's medium on a directory of any POSIX file system. Any number of nodes may use it
-// at once. Layout: docs/formats.md, section 5.
+// at once. Layout: docs/reference/formats.md, section 5.
 #pragma once
 #include <atomic>
 #include <memory>

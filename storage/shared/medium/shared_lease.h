@@ -1,6 +1,6 @@
 // Leases in the shared tier: they give one of all nodes the right to do something for a limited
 // time. Blocking, so call these functions on a thread of storage/shared/medium/shared_calls.h.
-// Format: docs/formats.md, section 5.
+// Format: docs/reference/formats.md, section 5.
 //
 // A lease is an object whose name ends in its fencing token. A node takes over a lease by creating
 // the next token, which succeeds for only one node. No clocks of different machines are compared: a

@@ -1,5 +1,5 @@
 // The names of objects, leases and folders in the shared tier. Every node computes the same names.
-// Pure functions. Format: docs/formats.md, section 5.
+// Pure functions. Format: docs/reference/formats.md, section 5.
 #pragma once
 #include <cstdint>
 #include <optional>

@@ -1,5 +1,5 @@
 // The shared tier's medium in a bucket of an S3 server that supports If-None-Match on PUT. Names
-// are keys. The requests of each call, and why they are safe: docs/storage-engine.md, "On an S3
+// are keys. The requests of each call, and why they are safe: docs/design/storage.md, "On an S3
 // bucket".
 //
 // Every call ends within three quarters of `timeout`, plus the time that its bytes need, with

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Goal: `terrace cluster` sets up a cluster that works, and no command hides a dead node.
 Method: starts real nodes and controllers from the files of `cluster init`, with TLS and tokens, and
-kills some. Follows docs/cluster.md as far as one machine allows.
+kills some. Follows docs/operate/cluster.md as far as one machine allows.
 
 Usage: cli_cluster_test.py DIRECTORY_OF_PROGRAMS"""
 

@@ -1,6 +1,6 @@
 // Goal: with a real node and the real SDK over real sockets, stored objects can be fetched from
-// every tier, layer by layer. Lookup, list, lease and erase work as docs/sdk.md says. Method: one
-// terraced per test with its own directory. Every fetched byte is compared.
+// every tier, layer by layer. Lookup, list, lease and erase work as docs/sdk/cpp.md says. Method:
+// one terraced per test with its own directory. Every fetched byte is compared.
 #include <gtest/gtest.h>
 #include <poll.h>
 

@@ -1,5 +1,5 @@
-// Goal: the frames that a node sends for a fetch match docs/formats.md, and many small sections
-// share few frames. Method: a client with plain sockets, which parses the frames itself.
+// Goal: the frames that a node sends for a fetch match docs/reference/formats.md, and many small
+// sections share few frames. Method: a client with plain sockets, which parses the frames itself.
 #include <gtest/gtest.h>
 
 #include <cstring>

@@ -1,4 +1,5 @@
-// `terrace locate`: an HTTP service that tells routers which nodes have a prompt (docs/fleet.md).
+// `terrace locate`: an HTTP service that tells routers which nodes have a prompt
+// (docs/engines/routing.md).
 #include <cstdio>
 #include <memory>
 

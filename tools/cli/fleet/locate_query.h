@@ -1,4 +1,4 @@
-// The body of a request to `terrace locate` (docs/fleet.md). Pure.
+// The body of a request to `terrace locate` (docs/reference/commands.md). Pure.
 #pragma once
 #include <cstdint>
 #include <string>

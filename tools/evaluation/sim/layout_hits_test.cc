@@ -1,6 +1,6 @@
 // Goal: runs cost at most 2 % of the hits, and shards that evict separately would cost more. That
 // is why a host has one node. Method: public traces through the node's learned policy. The tests
-// print the figures of docs/performance.md. Without TERRACE_TRACES they are skipped.
+// print the figures of tools/bench/measurements.md. Without TERRACE_TRACES they are skipped.
 #include <gtest/gtest.h>
 
 #include <algorithm>

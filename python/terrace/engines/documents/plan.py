@@ -1,4 +1,5 @@
-"""What a request asks for in its kv_transfer_params. docs/documents.md describes the fields."""
+"""What a request asks for in its kv_transfer_params. docs/reference/engine-options.md describes the
+fields."""
 
 from __future__ import annotations
 

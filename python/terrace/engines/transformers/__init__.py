@@ -1,4 +1,4 @@
-"""Terrace for Hugging Face transformers. docs/transformers.md is the manual.
+"""Terrace for Hugging Face transformers. docs/engines/transformers.md is the manual.
 
 KvStore gives model.generate() a cache, exact or within a budget:
 

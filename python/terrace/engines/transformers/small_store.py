@@ -1,4 +1,4 @@
-"""The KV of documents on the nodes, in the small form. docs/small-form.md is the manual.
+"""The KV of documents on the nodes, in the small form. docs/engines/compression.md is the manual.
 
 All that a model with this store computes may depend on approximate KV. So it reads and writes only
 a namespace of its own, in which every key covers the digest of the basis.

@@ -35,7 +35,7 @@ modes:
 {_MODES}
 
 With --methods it measures importance methods beside the modes fp8 and hot. "all" takes hours on a
-CPU. docs/importance.md describes them, and a wrong name lists them.
+CPU. docs/reference/selection-methods.md describes them, and a wrong name lists them.
 
 {TEXTS_HELP}
 

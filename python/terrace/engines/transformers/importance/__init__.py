@@ -1,5 +1,6 @@
-"""Methods that keep or fetch only the important tokens of a context. docs/importance.md is the
-manual. A Method combines plug-ins, and catalog.py names the published combinations.
+"""Methods that keep or fetch only the important tokens of a context.
+docs/engines/token-selection.md is the manual. A Method combines plug-ins, and catalog.py names the
+published combinations.
 
     store.cache(ids, "kvzip", 0.25)
     store.cache(ids, Method(scores.SnapKv(window=32), budgets.AdaKv()), 0.25)
