@@ -17,6 +17,14 @@ def link_problems(pages: Pages) -> Iterator[str]:
                 yield f"{path.relative_to(ROOT)}: broken link {link}"
 
 
+def path_problems(sources: Pages) -> Iterator[str]:
+    """Comments and messages name pages, too."""
+    for path, text in sources.items():
+        for page in sorted(set(re.findall(r"(?<![\w/])docs/[\w/-]+\.md", text))):
+            if not (ROOT / page).exists():
+                yield f"{path.relative_to(ROOT)}: there is no {page}"
+
+
 def contents_problems(pages: Pages) -> Iterator[str]:
     """Both tables of contents have every page."""
     contents, site = pages[ROOT / "docs/README.md"], (ROOT / "mkdocs.yml").read_text()
@@ -35,6 +43,7 @@ def stale_problems(pages: Pages, programs: Programs) -> Iterator[str]:
 def all_problems(programs: Programs) -> Iterator[str]:
     pages = all_pages()
     yield from link_problems(pages)
+    yield from path_problems(names.product_sources())
     yield from contents_problems(pages)
     yield from stale_problems(pages, programs)
     yield from names.option_problems(pages, programs)

@@ -89,6 +89,10 @@ class CanaryTest(unittest.TestCase):
             pages = PAGES | {CANARY: f"[a]({link}) [b](limits.md#never-run)"}
             self.names_once(checks.link_problems(pages), link)
 
+    def test_a_comment_names_a_page_that_is_gone(self):
+        source = {ROOT / "base/a.h": "// See docs/limits.md and docs/design/gone.md."}
+        self.names_once(checks.path_problems(source), "docs/design/gone.md")
+
     def test_a_page_that_the_contents_lack(self):
         self.names_once(checks.contents_problems(PAGES | {CANARY: ""}), "canary.md")
 
