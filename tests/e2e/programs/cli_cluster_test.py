@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Goal: `terrace cluster` sets up a cluster that works, and no command hides a dead node.
 Method: starts real nodes and controllers from the files of `cluster init`, with TLS and tokens, and
-kills some. Follows docs/cluster.md as far as one machine allows.
+kills some. Follows docs/operate/cluster.md as far as one machine allows.
 
 Usage: cli_cluster_test.py DIRECTORY_OF_PROGRAMS"""
 
@@ -14,7 +14,7 @@ import unittest
 from cli_harness import CliCase, Node
 from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in, free_addresses
 
-PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs" / "cluster.md"
+PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs/operate/cluster.md"
 
 
 class InitTest(FolderCase):
