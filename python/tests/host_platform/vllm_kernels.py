@@ -5,10 +5,13 @@ import itertools
 
 import torch
 
+from host_platform import cuda_rules
+
 _FP8 = torch.float8_e4m3fn
 
 
 def _write(key, value, key_cache, value_cache, slots, _dtype, k_scale, v_scale):  # noqa: PLR0917
+    cuda_rules.reshape_and_cache(key, value, key_cache, slots)
     rows = (slots >= 0).nonzero()[:, 0]
     at = slots[rows] // key_cache.shape[1], slots[rows] % key_cache.shape[1]
     for cache, new, scale in ((key_cache, key, k_scale), (value_cache, value, v_scale)):
@@ -28,6 +31,7 @@ def _read(cache, table, begin, end, scale):
 
 
 def _attend(*, q, k, v, out, cu_seqlens_q, seqused_k, window_size, block_table, **more):
+    cuda_rules.attention(q, cu_seqlens_q, seqused_k, block_table)
     assert more["causal"] is True
     assert not any(more[name] for name in ("softcap", "alibi_slopes"))
     starts = cu_seqlens_q.tolist()
@@ -119,6 +123,7 @@ def install():
         is_greedy = not temperature[rows].any()
         return logits.argmax(-1) if is_greedy else draw(logits, rows, temperature, *more, **named)
 
+    cuda_rules.install_for_rope()
     short_conv.causal_conv1d_fn = _convolve
     draw, sampler.gumbel_sample = sampler.gumbel_sample, sample
     logprob.compute_token_logprobs = lambda logits, ids, *_, **__: (

@@ -56,8 +56,9 @@ class OwnAttention:
         """`k`: [tokens, heads, head size]. Raises Refusal."""
         if self.rope is None:
             raise Refusal("a layer has no RoPE, so its K cannot be moved")
-        unused = k.new_zeros(len(k), k.shape[2])
-        return self.rope(positions, unused, k.flatten(1).clone())[1].view(k.shape)
+        keys = k.flatten(1).clone()
+        # The CUDA kernel wants a query with a multiple of K's heads.
+        return self.rope(positions, torch.zeros_like(keys), keys)[1].view(k.shape)
 
     def rope_table(self) -> tuple[torch.Tensor, bool]:
         """The cosines and sines by position, and whether RoPE pairs neighbouring dimensions."""
