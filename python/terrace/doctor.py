@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import importlib.metadata
 import json
+import os
 import platform
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -70,6 +71,18 @@ def check_plugin() -> Check:
     )
 
 
+def check_allocator() -> Check:
+    """vLLM looks for exactly this text in this variable."""
+    if "expandable_segments:True" not in os.environ.get("PYTORCH_CUDA_ALLOC_CONF", ""):
+        return Check("vllm allocator", "ok", "no expandable_segments in PYTORCH_CUDA_ALLOC_CONF")
+    return Check(
+        "vllm allocator",
+        "warn",
+        "PYTORCH_CUDA_ALLOC_CONF has expandable_segments:True, with which vLLM refuses connectors",
+        "remove it, or start vLLM with --enable-cumem-allocator",
+    )
+
+
 def check_nodes() -> list[Check]:
     """Opens a client as the engines do, from the environment."""
     try:
@@ -92,7 +105,7 @@ def all_checks() -> list[Check]:
         Check("engines", "warn", "none", "install vllm, lmcache or sglang into this environment")
     ]
     if any(engine.check == "vllm" for engine in engines):
-        checks.append(check_plugin())
+        checks += [check_plugin(), check_allocator()]
     return checks + check_nodes()
 
 

@@ -34,6 +34,17 @@ def test_untested_releases_of_an_engine_are_named(monkeypatch):
     assert doctor.check_engine("vllm", ("0.32", "0.32")) is None
 
 
+def test_an_allocator_with_which_vllm_refuses_connectors_is_named(node, monkeypatch, capsys):
+    monkeypatch.setenv("TERRACE_ENDPOINTS", node.endpoint)
+    monkeypatch.setattr(doctor, "_version_of", {"vllm": "0.36.0"}.get)
+    for setting, warns in (("True", True), ("False", False)):
+        given = f"max_split_size_mb:64,expandable_segments:{setting}"
+        monkeypatch.setenv("PYTORCH_CUDA_ALLOC_CONF", given)
+        _, text = answer(capsys)
+        assert ("warn  vllm allocator" in text) == warns
+        assert ("--enable-cumem-allocator" in text) == warns
+
+
 def test_lines_have_four_fields_for_the_command_line(capsys):
     code, text = answer(capsys, "--lines")
     assert code == 0

@@ -106,6 +106,7 @@ class SidePass:
         dtype = config.model_config.dtype
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
         self._builders = list(_builders_of(worker, self.device))
+        _share_workspace(worker.runner, [builder for _, _, builder in self._builders])
         if self._has_hooks:
             self._around = attentions_of(
                 self._model,
@@ -330,6 +331,24 @@ def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[int, li
     with set_current_vllm_config(worker.config):
         for (group, builder, spec, _), names in kinds.items():
             yield group, names, builder(spec, names, worker.config, device)
+
+
+def _share_workspace(runner: Any, builders: Sequence[Any]) -> None:
+    """Each builder of FlashInfer would allocate 394 MiB or more, after vLLM has divided the GPU's
+    memory. One workspace serves all, because they work on one stream."""
+    needy = [builder for builder in builders if hasattr(builder, "set_workspace_buffer")]
+    if not needy:
+        return
+    theirs = [
+        builder._get_workspace_buffer()  # None: a composite of backends that need none
+        for kinds in runner.attn_groups
+        for kind in kinds
+        for builder in kind.metadata_builders
+        if hasattr(builder, "_get_workspace_buffer")
+    ]
+    if workspaces := [each for each in theirs if each is not None]:
+        for builder in needy:
+            builder.set_workspace_buffer(max(workspaces, key=torch.numel))
 
 
 @contextlib.contextmanager
