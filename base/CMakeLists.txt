@@ -8,6 +8,7 @@ terrace_library(base
           loop/mailbox.cc loop/ring.cc
           loop/workers.cc
           system/buffer.cc system/copy_crc32c.cc system/cpu.cc system/crc32c.cc
+          kernel/control_groups.cc kernel/huge_pages.cc
           system/directory_lock.cc system/durable_file.cc system/host.cc hosts/hosts_file.cc
           system/log.cc system/machine_memory.cc system/memory_file.cc system/prng.cc
           system/text_file.cc system/token_file.cc
@@ -17,6 +18,7 @@ terrace_library(base
 set_property(SOURCE version.cc PROPERTY COMPILE_DEFINITIONS TERRACE_VERSION="${PROJECT_VERSION}")
 terrace_test(system/buffer_test DEPS terrace::base)
 terrace_test(bytes_test DEPS terrace::base)
+terrace_test(kernel/control_groups_test DEPS terrace::base)
 terrace_test(system/copy_crc32c_test DEPS terrace::base)
 terrace_test(crc32c/variants_test DEPS terrace::base)
 terrace_test(system/cpu_test DEPS terrace::base)

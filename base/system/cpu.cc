@@ -10,6 +10,8 @@
 #include <filesystem>
 #include <memory>
 
+#include "base/kernel/control_groups.h"
+
 namespace terrace {
 namespace {
 
@@ -100,6 +102,13 @@ std::vector<uint32_t> cpus_of_this_thread() {
     if (set.has(cpu)) cpus.push_back(cpu);
   }
   return cpus;
+}
+
+size_t count_cpus(std::span<const uint32_t> cpus) {
+  const size_t count = cpus.empty() ? cpus_of_this_thread().size() : cpus.size();
+  const std::optional<uint64_t> quota =
+      groups_cpu_quota(read_kernel_file("/proc/self/cgroup"), read_kernel_file);
+  return std::min<size_t>(count, quota.value_or(count));
 }
 
 Status pin_this_thread(std::span<const uint32_t> cpus) {

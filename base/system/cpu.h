@@ -24,10 +24,9 @@ std::string format_cpu_list(std::span<const uint32_t> cpus);
 Status pin_this_thread(std::span<const uint32_t> cpus);
 /// The CPUs on which the calling thread may run.
 std::vector<uint32_t> cpus_of_this_thread();
-/// The number of these CPUs. Empty: of those of the calling thread.
-inline size_t count_cpus(std::span<const uint32_t> cpus) {
-  return cpus.empty() ? cpus_of_this_thread().size() : cpus.size();
-}
+/// How many of these CPUs the process can keep busy: the quota of its control groups may allow
+/// fewer. Empty: of those of the calling thread. Reads files of the kernel.
+size_t count_cpus(std::span<const uint32_t> cpus);
 
 /// The NUMA nodes that have one of `cpus`.
 std::vector<uint32_t> numa_nodes_of(std::span<const uint32_t> cpus);

@@ -6,8 +6,8 @@
 
 namespace terrace {
 
-/// `io_threads` may be null.
-inline void log_data_path(const Loop& loop, const IoThreads* io_threads) {
+/// `io_threads` may be null. `cpus`: as count_cpus().
+inline void log_data_path(const Loop& loop, const IoThreads* io_threads, size_t cpus) {
   const char* const backend = name_of(loop.kind());
   if (loop.io_uring_refusal().empty()) {
     log_info("event=event_loop backend={}", backend);
@@ -16,6 +16,7 @@ inline void log_data_path(const Loop& loop, const IoThreads* io_threads) {
                 loop.io_uring_refusal());
   }
   log_info("event=crc32c sum={} copy={}", crc32c_choice().sum.name, crc32c_choice().copy.name);
-  log_info("event=io_threads count={}", io_threads == nullptr ? 0 : io_threads->count());
+  log_info("event=io_threads count={} cpus={}", io_threads == nullptr ? 0 : io_threads->count(),
+           cpus);
 }
 }  // namespace terrace

@@ -129,7 +129,7 @@ Status Node::Core::start() {
   config.store.numa_node = numa_node_of(options.cpus);
   TERRACE_ASSIGN_OR_RETURN(loop, Loop::create(options, machine_clock()));
   TERRACE_RETURN_IF_ERROR(start_io_threads(options));
-  log_data_path(*loop, io_threads.get());
+  log_data_path(*loop, io_threads.get(), count_cpus(options.cpus));
   if (!config.store.data_directory.empty()) TERRACE_RETURN_IF_ERROR(open_data_directory());
   namespaces = std::make_unique<NamespaceTable>(metadata.get(), config.store.data_directory,
                                                 config.namespaces_per_tenant_max);

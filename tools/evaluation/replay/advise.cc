@@ -1,8 +1,8 @@
 // `terrace advise`: which sizes of DRAM and NVMe a trace needs, and how many engines.
 #include <algorithm>
 #include <cstdio>
-#include <thread>
 
+#include "base/system/cpu.h"
 #include "tools/cli/output.h"
 #include "tools/evaluation/commands.h"
 #include "tools/evaluation/replay/trace_option.h"
@@ -189,7 +189,7 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
   AdviceOptions& options = arguments->options;
   options.policy = *policy;
   options.block_tokens = trace->block_tokens;
-  options.threads = std::clamp(std::thread::hardware_concurrency(), 1U, trace->simulations_max);
+  options.threads = std::clamp(static_cast<uint32_t>(count_cpus({})), 1U, trace->simulations_max);
   arguments->engine.tokens = arguments->engine_bytes / options.saving.kv_bytes_per_token;
   options.saving = form->saving(options.saving);  // only now: an engine holds its KV plain
   Progress progress("advise", 1000, !globals.json);

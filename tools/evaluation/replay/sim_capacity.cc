@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <charconv>
 #include <cstdio>
-#include <thread>
 
+#include "base/system/cpu.h"
 #include "tools/cli/output.h"
 #include "tools/evaluation/plot.h"
 #include "tools/evaluation/sim/cache_sim.h"
@@ -203,7 +203,7 @@ int run_sim_capacities(const SimCapacities& capacities, const std::vector<std::s
   for (const StoredForm& form : forms) {
     const StatusOr<std::vector<CapacityRow>> some = simulate_all(
         capacities, policies, form, prepared, saving,
-        std::min(std::thread::hardware_concurrency(), trace.simulations_max), !globals.json);
+        std::min(static_cast<uint32_t>(count_cpus({})), trace.simulations_max), !globals.json);
     if (!some.ok()) return report_failure(globals, "sim", some.status());
     rows.insert(rows.end(), some->begin(), some->end());
   }
