@@ -310,6 +310,7 @@ void Store::update_gauges() {
   metrics.slabs_owned.set(arena.slab_count() - unowned);
   metrics.slab_domains.set(arena.holdings().size());
   metrics.slab_replace_failures.set(arena.replace_failures());
+  metrics.slab_huge_page_refusals.set(arena.huge_page_refusals());
   metrics.slab_keep_failures.set(arena.keep_failures());
   if (owned_->shared->present()) owned_->shared->update_gauges();
   if (owned_->hbm->present()) owned_->hbm->update_gauges();

@@ -33,7 +33,7 @@ std::vector<uint32_t> nodes_for_slabs(const StoreConfig& config) {
 Arena::Arena(const StoreConfig& config, const RetainedSlabs& retained)
     : populate_threads_(config.populate_memory ? config.populate_threads : 0),
       lock_(config.lock_memory),
-      huge_pages_(config.huge_pages),
+      huge_pages_{config.huge_pages, config.transparent_huge_pages},
       numa_nodes_(nodes_for_slabs(config)),
       slab_bytes_(config.slab_size()),
       retention_(retained.keeper, retained.owner),

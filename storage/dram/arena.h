@@ -55,6 +55,7 @@ class Arena {
   uint64_t free_bytes() const { return capacity_ - used_; }
   uint64_t withheld_bytes() const { return withheld_; }
   uint64_t locked_bytes() const { return worker_.locked_bytes(); }
+  uint64_t huge_page_refusals() const { return worker_.huge_page_refusals(); }
   /// Slabs that have memory.
   uint32_t slab_count() const { return slab_count_; }
   uint64_t slab_bytes() const { return slab_bytes_; }
@@ -172,7 +173,7 @@ class Arena {
 
   const uint32_t populate_threads_;  // 0: pages come at their first use
   const bool lock_;
-  const bool huge_pages_;
+  const HugePages huge_pages_;
   const std::vector<uint32_t> numa_nodes_;  // that get slabs in turn; empty: any
   std::byte* base_ = nullptr;
   std::byte* reserved_ = nullptr;

@@ -30,7 +30,7 @@ double used_when_full(uint64_t seed, uint64_t least, uint64_t most) {
   config.dram_bytes = 4 * kGiB;
   config.slab_bytes = 256 * kMiB;
   config.populate_memory = false;
-  config.huge_pages = false;
+  config.huge_pages = config.transparent_huge_pages = false;
   config.lock_memory = false;
   StatusOr<std::unique_ptr<Arena>> arena = Arena::create(config);
   EXPECT_TRUE(arena.ok());

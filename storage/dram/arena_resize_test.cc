@@ -88,7 +88,7 @@ TEST(ArenaSizeTest, memory_that_the_machine_has_not_is_an_error_and_no_signal) {
   ASSERT_NE(place, MAP_FAILED);
   if (::madvise(place, 0, MADV_POPULATE_WRITE) != 0) GTEST_SKIP() << "the kernel is too old";
   {
-    SlabMemory slab(static_cast<std::byte*>(place), 0, kSlab, false, std::nullopt);
+    SlabMemory slab(static_cast<std::byte*>(place), 0, kSlab, HugePages{}, std::nullopt);
     Fd file(::memfd_create("slab", MFD_CLOEXEC));
     const uint64_t whole = slab_data_offset(kSlab) + kSlab;
     ASSERT_EQ(::ftruncate(file.get(), static_cast<off_t>(whole - kMiB)), 0);

@@ -20,7 +20,7 @@ struct ArenaSlab {
     replacing,  // the worker uses its memory
     absent,     // has no memory
   };
-  ArenaSlab(std::byte* data, uint64_t first_byte, uint64_t bytes, bool huge_pages,
+  ArenaSlab(std::byte* data, uint64_t first_byte, uint64_t bytes, HugePages huge_pages,
             std::optional<uint32_t> numa_node)
       : space(first_byte, bytes),
         held(first_byte, bytes),

@@ -7,15 +7,18 @@
 #include <fcntl.h>
 #include <gtest/gtest.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cstring>
+#include <fstream>
 #include <map>
 #include <string>
 #include <vector>
 
+#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
 #include "base/system/prng.h"
 #include "storage/dram/arena_recovery.h"
@@ -148,13 +151,56 @@ TEST(ArenaTest, memory_is_populated_in_the_background_with_or_without_locks) {
     StoreConfig config = small(128 * kMiB);
     config.populate_memory = true;
     config.lock_memory = lock;
-    config.huge_pages = lock;
+    config.huge_pages = config.transparent_huge_pages = lock;
     StatusOr<std::unique_ptr<Arena>> arena = Arena::create(config);
     ASSERT_TRUE(arena.ok());
     EXPECT_NE((*arena)->allocate(kA, kMiB), nullptr) << "the first slab serves at once";
     while (!(*arena)->populated()) std::this_thread::yield();
     EXPECT_LE((*arena)->locked_bytes(), 128 * kMiB);
   }
+}
+
+uint64_t shared_huge_page_bytes() {
+  std::ifstream file("/proc/self/smaps_rollup");
+  uint64_t kib = 0;
+  for (std::string word; file >> word;) {
+    if (word == "ShmemPmdMapped:") file >> kib;
+  }
+  return kib * kKiB;
+}
+
+struct PopulatedPages {
+  uint64_t huge_bytes = 0;
+  uint64_t refusals = 0;
+};
+
+/// Of two slabs of 4 MiB.
+PopulatedPages populate_without_reserved_pages(bool transparent) {
+  StoreConfig config = small(8 * kMiB);
+  config.slab_bytes = 4 * kMiB;
+  config.populate_memory = true;
+  config.huge_pages = false;
+  config.transparent_huge_pages = transparent;
+  const uint64_t before = shared_huge_page_bytes();
+  const std::unique_ptr<Arena> arena = *Arena::create(config);
+  while (!arena->populated()) std::this_thread::yield();
+  return {shared_huge_page_bytes() - before, arena->huge_page_refusals()};
+}
+
+TEST(ArenaTest, transparent_huge_pages_need_no_reserved_ones) {
+  if (!try_huge_page().ok()) GTEST_SKIP() << "the kernel gives no transparent huge pages";
+  const PopulatedPages pages = populate_without_reserved_pages(true);
+  EXPECT_GT(pages.huge_bytes, 0u);
+  EXPECT_TRUE(pages.huge_bytes >= 8 * kMiB || pages.refusals > 0) << "memory may be fragmented";
+}
+
+TEST(ArenaTest, slabs_that_get_no_huge_pages_are_counted_if_they_asked) {
+  const auto before = static_cast<unsigned long>(::prctl(PR_GET_THP_DISABLE, 0UL, 0UL, 0UL, 0UL));
+  ASSERT_EQ(::prctl(PR_SET_THP_DISABLE, 1UL, 0UL, 0UL, 0UL), 0);
+  EXPECT_FALSE(try_huge_page().ok());
+  EXPECT_EQ(populate_without_reserved_pages(true).refusals, 2u);
+  EXPECT_EQ(populate_without_reserved_pages(false).refusals, 0u);
+  ::prctl(PR_SET_THP_DISABLE, before & 1, 0UL, 0UL, 0UL);
 }
 
 std::span<std::byte> bytes_of(const ArenaSpace& space) {

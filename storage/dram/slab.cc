@@ -1,7 +1,9 @@
 #include "storage/dram/slab.h"
 
 #include <fcntl.h>
+#include <linux/magic.h>
 #include <sys/mman.h>
+#include <sys/vfs.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -10,6 +12,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"
@@ -18,9 +21,6 @@
 
 #ifndef MADV_POPULATE_WRITE
 #define MADV_POPULATE_WRITE 23
-#endif
-#ifndef MADV_COLLAPSE
-#define MADV_COLLAPSE 25
 #endif
 
 namespace terrace {
@@ -50,13 +50,9 @@ void reserve(std::byte* at, uint64_t bytes) {
   TERRACE_CHECK(::mmap(at, bytes, PROT_NONE, flags, -1, 0) != MAP_FAILED);
 }
 
-/// Makes transparent huge pages of `memory`, as far as the kernel can (Linux 6.1). Most hosts give
-/// none to memory files unless a program asks like this. The kernel needs a first page of each.
-void collapse(std::span<std::byte> memory) {
-  for (size_t at = 0; at < memory.size(); at += kHugePageBytes) {
-    (void)::madvise(memory.data() + at, kPageBytes, MADV_POPULATE_WRITE);
-  }
-  (void)::madvise(memory.data(), memory.size(), MADV_COLLAPSE);
+bool has_reserved_pages(const Fd& file) {
+  struct statfs system {};
+  return ::fstatfs(file.get(), &system) == 0 && system.f_type == HUGETLBFS_MAGIC;
 }
 
 /// Writes to every page without changing its contents.
@@ -117,7 +113,7 @@ Status SlabMemory::map(const std::array<std::byte, 16>& owner, uint64_t epoch) {
   if (fd_) give_memory_back(fd_, file_bytes);
   let_go();
   bool mapped = false;
-  if (huge_pages_) {  // works only if the administrator reserved huge pages
+  if (huge_pages_.reserved) {  // works only if the administrator reserved huge pages
     if (StatusOr<Fd> fd = make_memfd(file_bytes, true); fd.ok() && map_from(*fd).ok()) {
       fd_ = std::move(*fd);
       mapped = true;
@@ -127,7 +123,7 @@ Status SlabMemory::map(const std::array<std::byte, 16>& owner, uint64_t epoch) {
     TERRACE_ASSIGN_OR_RETURN(Fd fd, make_memfd(file_bytes, false));
     TERRACE_RETURN_IF_ERROR(map_from(fd));
     fd_ = std::move(fd);
-    if (huge_pages_) ::madvise(data_, bytes_, MADV_HUGEPAGE);  // a hint
+    if (huge_pages_.transparent) ::madvise(data_, bytes_, MADV_HUGEPAGE);  // a hint
   }
   prefer_node();
   SlabHeader header;
@@ -167,10 +163,14 @@ Status SlabMemory::populate(bool lock, const std::atomic<bool>& stop,
                             std::atomic<uint64_t>* locked) {
   locked->fetch_sub(locked_, std::memory_order_relaxed);  // the memory that map() released
   locked_ = 0;
+  huge_page_refusal_ = ok_status();
+  const bool transparent = huge_pages_.transparent && !has_reserved_pages(fd_);
   for (uint64_t at = 0; at < bytes_; at += kPopulateStep) {
     if (stop.load(std::memory_order_relaxed)) return ok_status();
     const uint64_t bytes = std::min(kPopulateStep, bytes_ - at);
-    if (huge_pages_) collapse({data_ + at, bytes});
+    if (transparent) {
+      if (Status made = make_huge_pages({data_ + at, bytes}); !made.ok()) huge_page_refusal_ = made;
+    }
     if (::madvise(data_ + at, bytes, MADV_POPULATE_WRITE) != 0) {
       const int why = errno;
       if (why == ENOMEM || why == EFAULT || why == EHWPOISON) {

@@ -21,11 +21,17 @@ std::string slab_name(const std::array<std::byte, 16>& uuid);
 /// on.
 void give_memory_back(const Fd& file, uint64_t bytes);
 
+/// The kinds of huge pages that a slab may use.
+struct HugePages {
+  bool reserved = false;
+  bool transparent = false;
+};
+
 class SlabMemory {
  public:
   /// `data`: the address of the slab's data. The `bytes` of address space there belong to the
   /// caller. `numa_node`: the node that its pages should come from.
-  SlabMemory(std::byte* data, uint64_t first_block, uint64_t bytes, bool huge_pages,
+  SlabMemory(std::byte* data, uint64_t first_block, uint64_t bytes, HugePages huge_pages,
              std::optional<uint32_t> numa_node)
       : data_(data),
         first_block_(first_block),
@@ -55,6 +61,8 @@ class SlabMemory {
   /// `locked` counts the locked bytes of all slabs. kResourceExhausted: the machine has no memory
   /// for some pages, and the kernel would kill a process that uses them. The caller may try again.
   Status populate(bool lock, const std::atomic<bool>& stop, std::atomic<uint64_t>* locked);
+  /// Why the last populate() has left small pages where it asked for transparent huge ones.
+  const Status& huge_page_refusal() const { return huge_page_refusal_; }
   /// Opens a descriptor that can neither write the memfd nor map it writable. kUnavailable: there
   /// is no /proc; kResourceExhausted: no descriptors.
   StatusOr<Fd> open_read_only() const;
@@ -81,11 +89,12 @@ class SlabMemory {
   std::byte* const data_;
   const uint64_t first_block_;
   const uint64_t bytes_;
-  const bool huge_pages_;
+  const HugePages huge_pages_;
   const std::optional<uint32_t> numa_node_;
   Fd fd_;
   std::array<std::byte, 16> uuid_{};
   std::byte* meta_ = nullptr;
+  Status huge_page_refusal_;
   uint64_t locked_ = 0;  // locked bytes of this slab
 };
 }  // namespace terrace

@@ -23,6 +23,16 @@ void SlabWorker::start_without_thread(uint32_t slabs) {
   populated_.store(slabs, std::memory_order_release);
 }
 
+Status SlabWorker::populate_slab(SlabMemory* memory) {
+  TERRACE_RETURN_IF_ERROR(memory->populate(lock_, stop_, &locked_));
+  if (const Status& refusal = memory->huge_page_refusal(); !refusal.ok()) {
+    refusals_.fetch_add(1, std::memory_order_relaxed);
+    small_pages_log_.warning("event=slab_small_pages error=\"{}\" cure=\"see terrace doctor\"",
+                             refusal);
+  }
+  return ok_status();
+}
+
 void SlabWorker::stop() {
   {
     const std::lock_guard lock(mutex_);
@@ -56,9 +66,7 @@ void SlabWorker::run() {
 }
 
 void SlabWorker::populate_all() {
-  const auto populate = [this](uint32_t i) {
-    return slabs_[i].memory->populate(lock_, stop_, &locked_);
-  };
+  const auto populate = [this](uint32_t i) { return populate_slab(slabs_[i].memory); };
   // Without a thread for it, a slab is populated here, when its result is needed.
   const auto launch =
       threads_ > 1 ? std::launch::async | std::launch::deferred : std::launch::deferred;
@@ -113,7 +121,7 @@ bool SlabWorker::work_on(const SlabJob& job, bool populate) {
   }
   Status there = memory.map(retention_.owner(), job.epoch);
   if (there.ok() && populate) {
-    there = memory.populate(lock_, stop_, &locked_);
+    there = populate_slab(&memory);
     if (!there.ok()) memory.drop(&locked_);
   }
   if (!there.ok()) {

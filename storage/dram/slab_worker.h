@@ -56,8 +56,11 @@ class SlabWorker {
   uint64_t locked_bytes() const { return locked_.load(std::memory_order_relaxed); }
   /// Attempts that failed because the machine had no memory.
   uint64_t failures() const { return failures_.load(std::memory_order_relaxed); }
+  /// Slabs that have got small pages in place of transparent huge ones.
+  uint64_t huge_page_refusals() const { return refusals_.load(std::memory_order_relaxed); }
 
  private:
+  Status populate_slab(SlabMemory* memory);
   void run();
   void populate_all();
   void work_on_jobs(bool wait);
@@ -70,12 +73,14 @@ class SlabWorker {
   std::atomic<uint32_t> populated_{0};
   std::atomic<uint64_t> locked_{0};
   std::atomic<uint64_t> failures_{0};
+  std::atomic<uint64_t> refusals_{0};
   std::atomic<bool> stop_{false};
   std::mutex mutex_;
   std::condition_variable wake_;
   std::deque<SlabJob> jobs_;        // guarded by mutex_
   std::vector<uint32_t> finished_;  // guarded by mutex_
   FaultLog populate_log_;
+  FaultLog small_pages_log_;
   FaultLog replace_log_{"slab_replaced"};
   std::thread thread_;
 };

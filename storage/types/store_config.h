@@ -18,7 +18,8 @@ struct StoreConfig {
   std::string data_directory;
   uint64_t dram_bytes = uint64_t{1} << 30;  // a multiple of 64 MiB, or 1 to 63 MiB
   uint64_t slab_bytes = 0;                  // of the memory file of a slab; 0: slab_size() decides
-  bool huge_pages = true;                   // if the host has them
+  bool huge_pages = true;                   // reserved ones, if the host has them
+  bool transparent_huge_pages = true;       // for slabs without reserved ones
   bool lock_memory = true;                  // if the limits allow it
   bool populate_memory = true;              // in the background
   uint32_t populate_threads = 1;

@@ -84,7 +84,7 @@ struct StoreMetrics {
   std::array<Counter, kTierCount> price_e18;
   Counter slabs_unowned, slabs_owned, slab_domains;  // current; domains that own slabs
   Counter slabs_populating;                          // current; after the start
-  Counter slabs_replaced, slab_moves_given_up, slab_replace_failures;
+  Counter slabs_replaced, slab_moves_given_up, slab_replace_failures, slab_huge_page_refusals;
   Counter scrubbed_bytes, scrub_passes;
   Counter recovered_objects, recovery_dropped_rows, recovery_us;
   // Of a sample of the blocks that requests asked for: hits of this store, of an LRU cache of its

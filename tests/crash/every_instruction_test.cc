@@ -42,7 +42,7 @@ StoreConfig tiny() {
   config.dram_bytes = kMiB;
   config.slab_bytes = kMiB;
   config.populate_memory = false;
-  config.huge_pages = false;
+  config.huge_pages = config.transparent_huge_pages = false;
   return config;
 }
 

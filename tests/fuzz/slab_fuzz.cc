@@ -38,7 +38,7 @@ class Files final : public SlabKeeper {
     config.dram_bytes = kSlabs * kMiB;
     config.slab_bytes = kMiB;
     config.populate_memory = false;
-    config.huge_pages = false;
+    config.huge_pages = config.transparent_huge_pages = false;
     RetainedSlabs retained;
     retained.keeper = this;
     for (const RetainedFile& each : files_) {

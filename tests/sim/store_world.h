@@ -102,7 +102,7 @@ class StoreWorld {
     // leave first, although all this happens within a second.
     config.policy = PolicyKind::value;
     config.populate_memory = false;
-    config.huge_pages = false;
+    config.huge_pages = config.transparent_huge_pages = false;
     config.staging_bytes = 4 * kMiB;
     config.scrub_period = seconds(0);
     config.device_timeout = seconds(5);

@@ -161,7 +161,9 @@ std::vector<Option> memory_options(NodeConfig* c) {
             "Slab size: 1 to 63 MiB, or a multiple of 64 MiB up to 1 GiB. 0: 1/8 of DRAM, 4 to "
             "256 MiB",
             &s->slab_bytes),
-      boolean("huge-pages", "Use huge pages if the host has them", &s->huge_pages),
+      boolean("huge-pages", "Use reserved huge pages if the host has them", &s->huge_pages),
+      boolean("transparent-huge-pages", "Ask for transparent huge pages where none are reserved",
+              &s->transparent_huge_pages),
       boolean("lock-memory", "Lock the tier in memory if the limits allow it", &s->lock_memory),
       bytes("hbm-bytes",
             "GPU memory for second copies of hot objects, taken at start: a multiple of 2 MiB. 0: "

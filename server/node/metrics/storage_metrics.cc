@@ -51,6 +51,9 @@ void add_slabs(const StoreMetrics& m, MetricSink* out) {
                "Slabs not moved: objects in use for 10 s.", m.slab_moves_given_up);
   out->counter("terrace_storage_slab_replace_failures_total",
                "Slabs not replaced because the host had no memory.", m.slab_replace_failures);
+  out->counter("terrace_storage_slab_huge_page_refusals_total",
+               "Slabs with small pages in place of transparent huge ones.",
+               m.slab_huge_page_refusals);
 }
 
 /// Results of warm recovery, and of the later checks of recovered objects.

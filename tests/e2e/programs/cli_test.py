@@ -10,6 +10,7 @@ import pathlib
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 import unittest
@@ -391,6 +392,26 @@ class CliTest(CliCase):
     def test_doctor_finds_the_node(self):
         done = self.run_terrace("doctor", "--directory", self.root)
         self.assertRegex(done.stdout.decode(), r"ok\s+node 127")
+
+    def test_small_pages_have_a_warning_a_metric_and_a_line_of_the_doctor(self):
+        refuse = "ctypes.CDLL(None).prctl(41, *map(ctypes.c_ulong, (1, 0, 0, 0)))"  # THP_DISABLE
+        before = (sys.executable, "-c",
+                  f"import ctypes, os, sys; {refuse}; os.execv(sys.argv[1], sys.argv[1:])")
+        report = self.run_json("doctor", "--directory", self.root, before=before, code=None)
+        [line] = [check for check in report["checks"] if check["check"] == "huge pages"]
+        self.assertIn("transparent ones are refused", line["found"])
+        with open(self.root / "small.log", "w+") as log:
+            node = Node(self.root / "small", "--huge-pages", "false", before=before, stderr=log)
+            try:
+                metrics, end = f"http://127.0.0.1:{node.ready['metrics_port']}", time.time() + 60
+                while not re.search(rb"(?m)^terrace_storage_slab_huge_page_refusals_total\S* 8$",
+                                    urllib.request.urlopen(f"{metrics}/metrics").read()):
+                    self.assertLess(time.time(), end, "eight slabs are not counted")
+                    time.sleep(0.05)
+            finally:
+                node.stop()
+            log.seek(0)
+            self.assertIn("event=slab_small_pages", log.read())
 
     def test_wrong_usage_is_two_and_says_what(self):
         for arguments in (("no-such-command",), ("put",), ("get", "k", "--bogus")):

@@ -2,6 +2,7 @@
 
 #include <arpa/inet.h>
 #include <fcntl.h>
+#include <linux/capability.h>
 #include <netinet/in.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
@@ -14,10 +15,12 @@
 #include <cmath>
 #include <cstdlib>
 #include <cstring>
+#include <filesystem>
 #include <fstream>
 
 #include "base/clock.h"
 #include "base/crc32c/choice.h"
+#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
 #include "base/loop/loop.h"
 #include "base/system/buffer.h"
@@ -50,6 +53,17 @@ uint64_t meminfo(const std::string& name) {
   }
   return 0;
 }
+
+/// Root in a container usually lacks this right to exceed RLIMIT_MEMLOCK.
+bool has_ipc_lock() {
+  std::ifstream file("/proc/self/status");
+  uint64_t effective = 0;
+  for (std::string word; file >> word;) {
+    if (word == "CapEff:") file >> std::hex >> effective;
+  }
+  return (effective >> CAP_IPC_LOCK & 1) != 0;
+}
+
 std::string limit_text(rlim_t limit) {
   return limit == RLIM_INFINITY ? "unlimited" : human_bytes(limit);
 }
@@ -102,33 +116,36 @@ Check check_io_uring() {
 }
 
 Check check_memlock() {
-  rlimit limit{};
-  ::getrlimit(RLIMIT_MEMLOCK, &limit);
-  const bool enough = limit.rlim_cur == RLIM_INFINITY || limit.rlim_cur >= kLockedBytesWanted;
-  const std::string found = "may lock " + limit_text(limit.rlim_cur);
-  if (enough || ::geteuid() == 0) {
-    return {"memlock", Verdict::ok, found + (enough ? "" : ", but runs as root"), ""};
-  }
-  return {
-      "memlock", Verdict::warn, found,
-      "the dram tier stays unlocked and unregistered, which is slower: LimitMEMLOCK=infinity in "
-      "the unit, or `ulimit -l unlimited`"};
+  rlimit limits{};
+  ::getrlimit(RLIMIT_MEMLOCK, &limits);
+  const rlim_t limit = limits.rlim_cur;
+  const std::string found = "may lock " + limit_text(limit);
+  if (limit == RLIM_INFINITY) return {"memlock", Verdict::ok, found, ""};
+  if (has_ipc_lock()) return {"memlock", Verdict::ok, found + ", but has CAP_IPC_LOCK", ""};
+  std::error_code failed;
+  const bool has_rdma = !std::filesystem::is_empty("/sys/class/infiniband", failed) && !failed;
+  if (!has_rdma && limit >= kLockedBytesWanted) return {"memlock", Verdict::ok, found, ""};
+  const std::string harm = has_rdma
+                               ? "each RDMA card counts all registered memory again"
+                               : "the dram tier stays unlocked and unregistered, which is slower";
+  return {"memlock", Verdict::warn, found,
+          harm +
+              ": LimitMEMLOCK=infinity in the unit (for pods: in that of the container "
+              "runtime), `--ulimit memlock=-1`, or `ulimit -l unlimited`"};
 }
 
 Check check_huge_pages() {
   const uint64_t pages = meminfo("HugePages_Total");
   const uint64_t free_pages = meminfo("HugePages_Free");
-  const std::string transparent = first_line("/sys/kernel/mm/transparent_hugepage/shmem_enabled");
-  const std::string found = std::to_string(free_pages) + " of " + std::to_string(pages) +
-                            " reserved pages free; transparent for shared memory: " +
-                            (transparent.empty() ? "unknown" : transparent);
-  const bool transparent_works = transparent.find("[always]") != std::string::npos ||
-                                 transparent.find("[advise]") != std::string::npos ||
-                                 transparent.find("[within_size]") != std::string::npos;
-  if (free_pages > 0 || transparent_works) return {"huge pages", Verdict::ok, found, ""};
+  const Status transparent = try_huge_page();
+  const std::string found =
+      std::to_string(free_pages) + " of " + std::to_string(pages) +
+      " reserved pages free; transparent ones " +
+      (transparent.ok() ? "work" : "are refused (" + transparent.message() + ")");
+  if (free_pages > 0 || transparent.ok()) return {"huge pages", Verdict::ok, found, ""};
   return {"huge pages", Verdict::warn, found,
-          "copies from dram cost more: sysctl vm.nr_hugepages=N, or `echo advise > "
-          "/sys/kernel/mm/transparent_hugepage/shmem_enabled`"};
+          "copies from dram cost more: sysctl vm.nr_hugepages=N, or Linux 6.1 and anything but "
+          "deny in /sys/kernel/mm/transparent_hugepage/shmem_enabled"};
 }
 
 Check check_open_files() {
