@@ -10,6 +10,7 @@ import contextlib
 import json
 import re
 import subprocess
+import tempfile
 import time
 import unittest
 
@@ -17,17 +18,41 @@ import kubernetes_validate
 import tomllib
 import yaml
 from api_server import KUBECTL, api_server
-from deploy_test import DEPLOY, KUBERNETES, PROGRAMS, ROOT, below, container_files, run, running
+from deploy_test import (
+    DEPLOY,
+    KUBERNETES,
+    PROGRAMS,
+    ROOT,
+    below,
+    container_files,
+    defaults,
+    example,
+    run,
+    running,
+)
 
 CHART = DEPLOY / "helm/terrace"
 EXAMPLE = DEPLOY / "helm/examples/vllm-and-router.yaml"
 ALL = "locate.enabled=true,monitoring.serviceMonitor=true,monitoring.alerts=true"
 ALL += ",monitoring.dashboards=true,tenants={default,chat},index.enabled=true"
 OPERATOR = "monitoring.coreos.com"
+RELEASED = "d893976"
+HARDWARE = {
+    "hostNetwork": True,
+    "priorityClassName": "system-node-critical",
+    "runtimeClassName": "nvidia",
+    "devices": {"rdma/hca_shared_devices_a": 1, "nvidia.com/gpu": 1},
+    "podAnnotations": {"k8s.v1.cni.cncf.io/networks": "rails"},
+    "env": [{"name": "TERRACED_ADVERTISE", "value": "127.0.0.1"}],
+    "volumes": [{"name": "shared", "hostPath": {"path": "/mnt/shared"}}],
+    "volumeMounts": [{"name": "shared", "mountPath": "/shared"}],
+}
 
 
-def render(values, name="terrace"):
-    text = run("helm", "template", name, CHART, "--kube-version", KUBERNETES[0], "--set", values)
+def render(values, name="terrace", node=None):
+    """`node`: values below that key, as in a file."""
+    command = ("helm", "template", name, CHART, "--kube-version", KUBERNETES[0], "-f", "-")
+    text = run(*command, "--set", values, input=json.dumps({"node": node or {}}))
     return {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(text)}
 
 
@@ -96,7 +121,7 @@ class Chart(unittest.TestCase):
             kubectl("create", "-f", "-", give=kinds)
             kubectl("wait", "--for=condition=Established", "crd", "--all")
             for mode, level in (("gpuHosts", "privileged"), ("pool", "restricted")):
-                there, values = ("-n", mode.lower()), f"{ALL},mode={mode}"
+                there, values = ("-n", mode.lower()), f"{ALL},mode={mode},gpuHosts.dataPath=/nvme"
                 kubectl("create", "namespace", there[1])
                 kubectl("label", "ns", there[1], f"pod-security.kubernetes.io/enforce={level}")
                 helm = ("helm", "--kubeconfig", config, *there, "upgrade", "--install", "terrace")
@@ -116,14 +141,100 @@ class Chart(unittest.TestCase):
                     pods.append({**pod, "apiVersion": "v1", "kind": "Pod"})
                     pod["metadata"]["name"] = name
                 kubectl(*there, "create", "-f", "-", give=pods)
+            self.check_hardware(kubectl)
+            self.check_data_path(config, kubectl)
             kubectl("-n", "gpuhosts", "apply", "-f", EXAMPLE)
             for overlay in ("controller", "gpu-hosts"):
                 kubectl("apply", "--dry-run=server", "-k", DEPLOY / "kubernetes/overlays" / overlay)
 
+    def check_hardware(self, kubectl):
+        runtime = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "handler": "nvidia"}
+        pod = pods_of(render("mode=gpuHosts", node=HARDWARE))["terrace"]
+        pod |= {"apiVersion": "v1", "kind": "Pod"}
+        pod["metadata"]["name"] = "with-hardware"
+        kubectl("create", "-f", "-", give=[runtime | {"metadata": {"name": "nvidia"}}])
+        made = json.loads(kubectl("-n", "gpuhosts", "create", "-o", "json", "-f", "-", give=[pod]))
+        spec, container = made["spec"], made["spec"]["containers"][0]
+        for key in ("hostNetwork", "priorityClassName", "runtimeClassName"):
+            self.assertEqual(spec[key], HARDWARE[key])
+        self.assertEqual(spec["dnsPolicy"], "ClusterFirstWithHostNet")
+        self.assertIn("k8s.v1.cni.cncf.io/networks", made["metadata"]["annotations"])
+        for device in HARDWARE["devices"]:
+            self.assertEqual(container["resources"]["limits"][device], "1")
+        self.assertIn(HARDWARE["volumeMounts"][0], container["volumeMounts"])
+        advertised = [each for each in container["env"] if each["name"] == "TERRACED_ADVERTISE"]
+        self.assertEqual(advertised, HARDWARE["env"])
+
+    def check_data_path(self, config, kubectl):
+        def install(name, chart, *more):
+            """Returns the nodes' folder, and whether Helm has warned."""
+            notes = run("helm", "--kubeconfig", config, "upgrade", "--install", name, chart, *more)
+            nodes = json.loads(kubectl("get", "daemonset", name, "-o", "json"))
+            volumes = {each["name"]: each for each in nodes["spec"]["template"]["spec"]["volumes"]}
+            return volumes["data"]["hostPath"]["path"], "WARNING" in notes
+
+        with self.assertRaisesRegex(AssertionError, "set gpuHosts.dataPath"):
+            install("new", CHART)
+        self.assertEqual(install("new", CHART, "--set", "gpuHosts.dataPath=/a"), ("/a", False))
+        self.assertEqual(install("new", CHART, "--reset-values"), ("/a", True))
+        rdma = ("--set", "node.options.rdma=true,node.options.unencrypted-rdma=true")
+        notes = run("helm", "--kubeconfig", config, "upgrade", "new", CHART, *rdma)
+        self.assertIn("LimitMEMLOCK=infinity", notes)
+        with tempfile.TemporaryDirectory() as folder:
+            run("git", "-C", ROOT, "archive", "-o", f"{folder}/tar", RELEASED, "deploy")
+            run("tar", "-xf", "tar", cwd=folder)
+            path, _ = install("old", f"{folder}/deploy/helm/terrace")
+        self.assertEqual(install("old", CHART, "--reuse-values"), (path, False))
+        self.assertEqual(install("old", CHART, "--reset-values"), (path, True))
+        volumes = pods_of(render("createSecrets=false"))["terrace"]["spec"]["volumes"]
+        self.assertEqual(volumes[-1]["hostPath"]["path"], path, "Argo CD sees no existing release")
+
+    def test_each_option_of_the_node_can_be_set(self):
+        """With the types of a file of values. Only the node knows the list of options."""
+        plain = "mode=pool,tls.enabled=false,node.nvme=0"
+        ours = tomllib.loads(render(plain)["ConfigMap", "terrace"]["data"]["node.toml"])
+        ours = {*ours, "node_id", "advertise"} - {"huge_pages"}
+        options = {
+            name.replace("-", "_"): json.loads(text)
+            if re.fullmatch(r"\d+|true|false", text)
+            else text
+            for name, text in defaults().items()
+            if name.replace("-", "_") not in ours
+        }
+        self.assertGreater(len(options), 70)
+        options |= {"control_port": 8410, "data_port": 8411, "failure_domain": "rack-1"}
+        options["tenant"] = [{"name": "default", "bytes_per_s_max": 5_000_000_000}]
+        resources = render(plain, node={"options": options | {"cpus": [0, "0-0"]}})
+        pod = pods_of(resources)["terrace"]
+        variables, files = inside(pod, resources)
+        written = tomllib.loads(files["/etc/terrace"]["node.toml"])
+        self.assertEqual(written, written | options | {"cpus": "0,0-0"})
+        self.assertNotIn("TERRACED_FAILURE_DOMAIN", variables)
+        container = pod["spec"]["containers"][0]
+        self.assertEqual([each["containerPort"] for each in container["ports"]], [8410, 8411, 7412])
+        self.assertNotRegex(json.dumps(list(resources.values())), r"\b741[01]\b")
+        variables |= {"TERRACED_JOIN": "", "TERRACED_CONTROLLER_TOKEN_FILE": ""}
+        with running("terraced", container["args"], variables, files) as node:
+            token = data_of(resources, "Secret", "terrace-admin")["token"]
+            status = (PROGRAMS / "terrace", "--node", node, "node", "status", "--all")
+            self.assertIn("rack-1", run(*status, env={"TERRACE_TOKEN": token}))
+
+    def test_engines_have_shared_memory_for_their_ranks_and_an_image(self):
+        vllm = next(yaml.safe_load_all(EXAMPLE.read_text()))["spec"]["template"]
+        for pod in (vllm["spec"], example("engine")["spec"]):
+            mounts = {
+                each["mountPath"]: each["name"] for each in pod["containers"][0]["volumeMounts"]
+            }
+            volumes = {each["name"]: each for each in pod["volumes"]}
+            self.assertEqual(volumes[mounts["/dev/shm"]]["emptyDir"]["medium"], "Memory")
+        recipe = (DEPLOY / "container/Containerfile.vllm").read_text()
+        tested = (ROOT / "python/tests/requirements-official.txt").read_text().split()
+        self.assertIn("vllm==" + re.search(r"BASE=\S+:v(\S+)", recipe)[1], tested)
+
     def test_resources_follow_the_oldest_schemas(self):
         plain = "mode=pool,tls.enabled=false,node.nvme=0,image.pullSecrets={mine}"
         for values in (f"{ALL},node.seccompProfile=terrace.json", plain):
-            for resource in render(values).values():
+            for resource in render(values, node=HARDWARE if values == plain else None).values():
                 if not resource["apiVersion"].startswith(OPERATOR):
                     kubernetes_validate.validate(resource, KUBERNETES[0], strict=True)
 
@@ -223,6 +334,10 @@ class Chart(unittest.TestCase):
             ("node.drum=1Gi", "drum"),
             ("mode=daemonset", "gpuHosts"),
             ("node.options.dram_bytes=1GiB", "the chart sets"),
+            ("node.options.node_id=one", "set TERRACED_NODE_ID in node.env"),
+            ("node.options.data-port=0", "data_port must be a fixed port"),
+            ("node.options.rdma=true", "unencrypted_rdma=true"),
+            ("node.devices.memory=1Gi", "memory"),
             ("locate.enabled=true,tenants={chat}", "one of tenants: chat"),
         ):
             with self.subTest(values), self.assertRaisesRegex(AssertionError, f"(?s)\n.*{said}"):

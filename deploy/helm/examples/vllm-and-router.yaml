@@ -48,7 +48,10 @@ spec:
         - {name: socket, mountPath: /run/terrace-shm, readOnly: true}
         - {name: token, mountPath: /run/secrets/terrace, readOnly: true}
         - {name: tls, mountPath: /run/secrets/terrace-tls, readOnly: true}
+        - {name: shm, mountPath: /dev/shm}
       volumes:
+      # For the processes of tensor parallelism, which need more than a pod's 64 MiB.
+      - {name: shm, emptyDir: {medium: Memory, sizeLimit: 8Gi}}
       - {name: socket, hostPath: {path: /run/terrace-shm, type: DirectoryOrCreate}}
       - {name: token, secret: {secretName: terrace-tenant-default}}
       - name: tls

@@ -12,14 +12,25 @@ node:
   nvme: 400Gi  # 0: no NVMe tier
   extraMemory: 4Gi  # beside dram: buffers, and 220 bytes for each object
   cpu: 4
-  options: {}  # more options of docs/configure.md, such as {policy: lru}
+  options: {}  # more options of docs/configure.md, such as {policy: lru, rdma_devices: [mlx5_0]}
   seccompProfile: ""  # a profile on the machine that allows io_uring. Empty: the runtime's
+  priorityClassName: ""
+  runtimeClassName: ""  # such as nvidia, for the HBM tier
+  hostNetwork: false  # RDMA cards that pods share belong to the machine's network
+  devices: {}  # of device plugins, such as {rdma/hca_shared_devices_a: 1, nvidia.com/gpu: 1}
+  podAnnotations: {}  # such as the networks of Multus
+  # As in a pod. For the files, folders and secrets that options name.
+  env: []
+  volumes: []
+  volumeMounts: []
 
 gpuHosts:
   nodeSelector: {}  # empty: nvidia.com/gpu.present=true
   tolerations:
   - {key: nvidia.com/gpu, operator: Exists}
-  dataPath: /var/lib/terrace-pod  # a folder on the machine's NVMe
+  # A folder on the machine's NVMe. A new release needs it. Empty: an upgrade keeps the folder, and
+  # `helm template` takes /var/lib/terrace-pod.
+  dataPath: ""
   socketPath: /run/terrace-shm  # engines mount it at the same path
 
 pool:

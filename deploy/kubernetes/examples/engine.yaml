@@ -9,7 +9,7 @@ spec:
     runAsUser: 1000  # any user but the node's, which gets TCP
   containers:
   - name: vllm
-    image: registry.example.org/vllm-with-terrace  # vLLM and the Python package terrace
+    image: registry.example.org/vllm-with-terrace  # deploy/container/Containerfile.vllm
     command: [vllm, serve, MODEL, --kv-transfer-config]
     args: ['{"kv_connector": "TerraceConnector", "kv_role": "kv_both"}']
     env:
@@ -27,9 +27,12 @@ spec:
     # The folder, because a node that restarts makes a new socket. The path must be the node's.
     - {name: socket, mountPath: /run/terrace-shm, readOnly: true}
     - {name: token, mountPath: /run/secrets/terrace, readOnly: true}
+    - {name: shm, mountPath: /dev/shm}
   tolerations:
   - {key: nvidia.com/gpu, operator: Exists}
   volumes:
+  - name: shm  # for the processes of tensor parallelism, which need more than a pod's 64 MiB
+    emptyDir: {medium: Memory, sizeLimit: 8Gi}
   - name: socket
     hostPath: {path: /run/terrace-shm, type: DirectoryOrCreate}
   - name: token

@@ -18,6 +18,46 @@ app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
 {{- mulf (regexFind "[0-9.]+" $text) $unit | int64 -}}
 {{- end }}
 
+{{/* An option of the nodes, in either spelling, or nothing. Argument: (list $ "data_port"). */}}
+{{- define "terrace.option" -}}
+{{- range $option, $value := (index . 0).Values.node.options }}
+{{- if eq (replace "-" "_" $option) (index $ 1) }}{{ $value }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* A port of the nodes. Argument: (list $ "control"). */}}
+{{- define "terrace.port" -}}
+{{- $option := printf "%s_port" (index . 1) }}
+{{- $usual := get (dict "control" 7410 "data" 7411 "metrics" 7412) (index . 1) }}
+{{- $port := include "terrace.option" (list (index . 0) $option) | default $usual | int }}
+{{- if le $port 0 }}
+{{- fail (printf "node.options.%s must be a fixed port, which the Services can name" $option) }}
+{{- end }}
+{{- $port }}
+{{- end }}
+
+{{/*
+The machine's folder for the NVMe tier. /var/lib is usually on the root disk, and kubelet evicts pods
+when that fills. So a new release must choose. Only with a cluster does lookup tell that it is new.
+*/}}
+{{- define "terrace.dataPath" -}}
+{{- $path := .Values.gpuHosts.dataPath }}
+{{- if not $path }}
+{{- $existing := lookup "apps/v1" "DaemonSet" .Release.Namespace "" }}
+{{- range $existing.items }}
+{{- if eq .metadata.name $.Release.Name }}
+{{- range .spec.template.spec.volumes }}
+{{- if and (eq .name "data") .hostPath }}{{ $path = .hostPath.path }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if and (not $path) $existing .Release.IsInstall }}
+{{- fail (printf "set gpuHosts.dataPath to a folder on the machines' NVMe with %v free, or node.nvme=0. An earlier release has its data in /var/lib/terrace-pod" .Values.node.nvme) }}
+{{- end }}
+{{- end }}
+{{- $path | default "/var/lib/terrace-pod" }}
+{{- end }}
+
 {{- define "terrace.tlsSecret" -}}
 {{ .Values.tls.secretName | default (printf "%s-tls" .Release.Name) }}
 {{- end }}

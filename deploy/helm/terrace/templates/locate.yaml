@@ -25,7 +25,7 @@ spec:
         command: [terrace, locate]
         args: {{ toStrings .Values.locate.arguments | concat (list "--listen-host" "0.0.0.0") | toJson }}
         env:
-        - {name: TERRACE_ENDPOINTS, value: "{{ $name }}:7410"}
+        - {name: TERRACE_ENDPOINTS, value: "{{ $name }}:{{ include "terrace.port" (list . "control") }}"}
         - {name: TERRACE_TENANT, value: {{ quote $tenant }}}
         - {name: TERRACE_TOKEN_FILE, value: /run/secrets/terrace/token}
         {{- if .Values.tls.enabled }}

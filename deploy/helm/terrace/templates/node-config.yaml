@@ -21,14 +21,27 @@
 {{- $_ = set $ours $option (printf "/run/secrets/terrace-tls/%s" $file) }}
 {{- end }}
 {{- end }}
-{{- /* A pod may use huge pages only if it requests them. */}}
+{{- /* A pod may use reserved huge pages only if it requests them. Transparent ones are free. */}}
 {{- $all := dict "huge_pages" false }}
+{{- $tables := dict }}
 {{- range $option, $value := .Values.node.options }}
 {{- $option = replace "-" "_" $option }}
 {{- if hasKey $ours $option }}
 {{- fail (printf "node.options has %s, which the chart sets from its other values" $option) }}
 {{- end }}
+{{- if has $option (list "node_id" "advertise") }}
+{{- fail (printf "node.options has %s, which must differ between nodes; set TERRACED_%s in node.env" $option (upper $option)) }}
+{{- end }}
+{{- if not (kindIs "slice" $value) }}
 {{- $_ = set $all $option $value }}
+{{- else if has $option (list "tenant" "token") }}
+{{- $_ = set $tables $option $value }}
+{{- else }}
+{{- $_ = set $all $option (join "," $value) }}
+{{- end }}
+{{- end }}
+{{- if and .Values.tls.enabled (eq (toString $all.rdma) "true") (ne (toString $all.unencrypted_rdma) "true") }}
+{{- fail "RDMA is not encrypted, but TLS is on: set node.options.unencrypted_rdma=true, or tls.enabled=false" }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
@@ -38,4 +51,12 @@ data:
   node.toml: |
     {{- range $option, $value := merge $ours $all }}
     {{ $option }} = {{ toRawJson $value }}
+    {{- end }}
+    {{- range $name, $list := $tables }}
+    {{- range $list }}
+    [[{{ $name }}]]
+    {{- range $key, $value := . }}
+    {{ $key }} = {{ toRawJson $value }}
+    {{- end }}
+    {{- end }}
     {{- end }}

@@ -10,9 +10,9 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- $labels | nindent 4 }}
   ports:
-  - {name: control, port: 7410}
-  - {name: data, port: 7411}
-  - {name: metrics, port: 7412}
+  - {name: control, port: {{ include "terrace.port" (list . "control") }}}
+  - {name: data, port: {{ include "terrace.port" (list . "data") }}}
+  - {name: metrics, port: {{ include "terrace.port" (list . "metrics") }}}
 ---
 # The one name that engines need. It leads to a ready node, which tells them the others.
 apiVersion: v1
@@ -26,8 +26,8 @@ spec:
   {{- end }}
   selector: {{- $labels | nindent 4 }}
   ports:
-  - {name: control, port: 7410}
-  - {name: data, port: 7411}
+  - {name: control, port: {{ include "terrace.port" (list . "control") }}}
+  - {name: data, port: {{ include "terrace.port" (list . "data") }}}
 ---
 # For envFrom in the pods of engines.
 apiVersion: v1
@@ -35,7 +35,7 @@ kind: ConfigMap
 metadata:
   name: {{ .Release.Name }}-engine
 data:
-  TERRACE_ENDPOINTS: {{ .Release.Name }}-cluster.{{ .Release.Namespace }}:7410
+  TERRACE_ENDPOINTS: {{ .Release.Name }}-cluster.{{ .Release.Namespace }}:{{ include "terrace.port" (list . "control") }}
   {{- if .Values.tls.enabled }}
   TERRACE_TLS_CA_FILE: /run/secrets/terrace-tls/ca.crt
   TERRACE_TLS_NAME: {{ .Release.Name }}-cluster

@@ -37,9 +37,20 @@ spec:
       labels: {{- $labels | nindent 8 }}
       annotations:  # a node reads only tokens and certificates again while it runs
         checksum/config: {{ include (print .Template.BasePath "/node-config.yaml") . | sha256sum | quote }}
+        {{- with .Values.node.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "terrace.pod" (list . .Values.node.seccompProfile) | nindent 6 }}
       terminationGracePeriodSeconds: 120  # drain_timeout_ms, three steps of up to 30 s, a reserve
+      {{- with .Values.node.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.node.runtimeClassName }}
+      runtimeClassName: {{ quote . }}
+      {{- end }}
+      {{- if .Values.node.hostNetwork }}
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet  # for the controller's name
+      {{- end }}
       tolerations: {{ toJson $place.tolerations }}
       {{- if $onHosts }}
       nodeSelector: {{ $place.nodeSelector | default (dict "nvidia.com/gpu.present" "true") | toJson }}
@@ -75,24 +86,35 @@ spec:
         {{- include "terrace.container" . | nindent 8 }}
         args: [--config, /etc/terrace/node.toml, --config, /run/secrets/terrace/tokens.toml]
         env:
-        - name: TERRACED_NODE_ID  # the name that stays with the data
-          valueFrom: {fieldRef: {fieldPath: {{ ternary "spec.nodeName" "metadata.name" $onHosts }}}}
-        - name: TERRACED_ADVERTISE
-          valueFrom: {fieldRef: {fieldPath: status.podIP}}
-        - name: TERRACED_FAILURE_DOMAIN
-          valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-        {{- if .Values.tls.enabled }}
+        {{- /* The node's id is the name that stays with the data. */}}
+        {{- $fields := dict "node_id" (ternary "spec.nodeName" "metadata.name" $onHosts) }}
+        {{- $_ := merge $fields (dict "advertise" "status.podIP" "failure_domain" "spec.nodeName") }}
+        {{- range $option, $field := $fields }}
+        {{- $variable := printf "TERRACED_%s" (upper $option) }}
+        {{- $given := include "terrace.option" (list $ $option) }}
+        {{- range $.Values.node.env }}{{ if eq .name $variable }}{{ $given = true }}{{ end }}{{ end }}
+        {{- if not $given }}{{/* a variable would win over the option */}}
+        - name: {{ $variable }}
+          valueFrom: {fieldRef: {fieldPath: {{ $field }}}}
+        {{- end }}
+        {{- end }}
         # For the command terrace: in the probe, and in kubectl exec.
+        - {name: TERRACE_ENDPOINTS, value: "127.0.0.1:{{ include "terrace.port" (list . "control") }}"}
+        {{- if .Values.tls.enabled }}
         - {name: TERRACE_TLS_CA_FILE, value: /run/secrets/terrace-tls/ca.crt}
         - {name: TERRACE_TLS_NAME, value: {{ $name }}-cluster}
         {{- end }}
+        {{- with .Values.node.env }}{{ toYaml . | nindent 8 }}{{ end }}
         ports:
-        - {name: control, containerPort: 7410}
-        - {name: data, containerPort: 7411}
-        - {name: metrics, containerPort: 7412}
+        - {name: control, containerPort: {{ include "terrace.port" (list . "control") }}}
+        - {name: data, containerPort: {{ include "terrace.port" (list . "data") }}}
+        - {name: metrics, containerPort: {{ include "terrace.port" (list . "metrics") }}}
         resources:  # equal, so that the machine never kills the node for the memory of others
           {{- range list "requests" "limits" }}
-          {{ . }}: {cpu: {{ quote $.Values.node.cpu }}, memory: {{ add $dram $extra }}Mi}
+          {{ . }}:
+            cpu: {{ quote $.Values.node.cpu }}
+            memory: {{ add $dram $extra }}Mi
+            {{- with $.Values.node.devices }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- end }}
         startupProbe:  # recovery reads the index: seconds for millions of objects
           tcpSocket: {port: control}
@@ -118,7 +140,9 @@ spec:
         {{- if $onHosts }}
         - {name: socket, mountPath: {{ quote $socket }}}
         {{- end }}
+        {{- with .Values.node.volumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
+      {{- with .Values.node.volumes }}{{ toYaml . | nindent 6 }}{{ end }}
       - {name: config, configMap: {name: {{ $name }}}}
       - {name: tokens, secret: {secretName: {{ $name }}-tokens}}
       - {name: controller-token, secret: {secretName: {{ $name }}-controller}}
@@ -128,7 +152,7 @@ spec:
       {{- if $onHosts }}
       - {name: socket, hostPath: {path: {{ quote $socket }}, type: DirectoryOrCreate}}
       {{- if $nvme }}
-      - {name: data, hostPath: {path: {{ quote $place.dataPath }}, type: DirectoryOrCreate}}
+      - {name: data, hostPath: {path: {{ include "terrace.dataPath" . | quote }}, type: DirectoryOrCreate}}
       {{- end }}
       {{- end }}
 {{- if not $onHosts }}
