@@ -1,15 +1,19 @@
-"""An adapter over RDMA. Needs a device: `.ci/run` has a software one in a virtual machine."""
+"""Adapters over RDMA. Needs devices: `.ci/run` has software ones in a virtual machine."""
 
 import ctypes
+import json
 import mmap
 import os
 import pathlib
+import subprocess
 import time
 import types
 
 import pytest
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
+from rdma_links import FAULTS, OVER_RDMA, links_with, needs_two_cables
+from terrace import programs
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
 
@@ -55,3 +59,49 @@ def test_registration_may_take_longer_than_the_wait_for_a_node():
         began = time.monotonic()
         client.register(memory)
         assert time.monotonic() - began > 0.002
+
+
+@needs_two_cables
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_worker_of_vllm_loads_layer_by_layer(fault):
+    """The calls of the connector's worker. test_vllm_rdma.py has the whole engine."""
+    layers, blocks, block = 8, 16, 32 << 10
+    plane = blocks * block
+    stored, loaded = bytearray(os.urandom(layers * plane)), bytearray(layers * plane)
+    model = terrace.Fingerprint(
+        model_id="links", tokens_per_chunk=16, layers=[terrace.Layer.opaque(block // 16)] * layers
+    )
+    rings = {"device": "cpu", "load_ring_bytes": 16 << 20, "save_ring_bytes": 16 << 20}
+    with (
+        links_with(fault) as links,
+        terrace.Client(links.node.endpoint, deadline=60, **rings, **OVER_RDMA) as client,
+    ):
+        namespace = client.namespace("blocks", model)
+        keys = namespace.prefix_keys(range(16 * blocks))
+
+        def batch(memory):
+            at = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+            planes = [terrace.Plane(at + n * plane, block, block, blocks, n) for n in range(layers)]
+            return [terrace.Blocks(namespace, terrace.Pool(planes), keys, range(blocks))]
+
+        client.save_blocks(batch(stored)).wait().check()
+        links.before_load()
+        load = client.load_blocks(batch(loaded), by_layer=True)
+        for layer in range(layers):
+            load.wait_layer(layer, 60)
+            ready = slice((layer + 1) * plane)
+            assert loaded[ready] == stored[ready], layer
+            if layer == 0:
+                links.after_first_layer(load, layers)
+        links.check_load(load.wait().check().bytes)
+
+
+def test_the_doctor_wants_unlimited_locked_memory_for_cards(tmp_path):
+    as_in_a_container = ("setpriv", "--bounding-set", "-ipc_lock", "prlimit")
+    with LocalNode("--dram-bytes", "8MiB") as node:
+        doctor = ("--node", node.endpoint, "--json", "doctor", "--directory", tmp_path)
+        for limit, verdict in ((64 << 30, "warn"), ("unlimited", "ok")):
+            command = (*as_in_a_container, f"--memlock={limit}", programs.path_of("terrace"))
+            report = subprocess.run([*command, *doctor], capture_output=True, check=False).stdout
+            (line,) = (each for each in json.loads(report)["checks"] if each["check"] == "memlock")
+            assert line["verdict"] == verdict
