@@ -8,7 +8,7 @@ terrace_library(base
           loop/mailbox.cc loop/ring.cc
           loop/workers.cc
           system/buffer.cc system/copy_crc32c.cc system/cpu.cc system/crc32c.cc
-          kernel/control_groups.cc kernel/huge_pages.cc
+          kernel/control_groups.cc
           system/directory_lock.cc system/durable_file.cc system/host.cc hosts/hosts_file.cc
           system/log.cc system/machine_memory.cc system/memory_file.cc system/prng.cc
           system/text_file.cc system/token_file.cc

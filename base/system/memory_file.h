@@ -1,5 +1,6 @@
 // Memory files: memory with a descriptor, which other processes can map. Thread-safe.
 #pragma once
+#include <cstddef>
 #include <cstdint>
 #include <span>
 
@@ -21,4 +22,11 @@ bool is_sealed_file(const Fd& file);
 /// A new read-only descriptor of the same file. A duplicated descriptor would keep the write
 /// access. kUnavailable if /proc is missing; other errors are errno's.
 StatusOr<Fd> reopen_read_only(const Fd& file);
+
+/// Most hosts give memory files transparent huge pages only on request. This makes them of
+/// `memory`, a shared mapping whose address equals its offset modulo their size. The rest at its
+/// ends stays as it is. An error: the kernel has made only some, or none, as before Linux 6.1.
+Status make_huge_pages(std::span<std::byte> memory);
+/// Tries that with one page.
+Status try_huge_page();
 }  // namespace terrace

@@ -18,8 +18,8 @@
 #include <string>
 #include <vector>
 
-#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
+#include "base/system/memory_file.h"
 #include "base/system/prng.h"
 #include "storage/dram/arena_recovery.h"
 #include "tests/sim/sim_keeper.h"

@@ -12,7 +12,6 @@
 #include <utility>
 
 #include "base/check.h"
-#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"

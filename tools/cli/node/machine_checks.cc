@@ -20,11 +20,11 @@
 
 #include "base/clock.h"
 #include "base/crc32c/choice.h"
-#include "base/kernel/huge_pages.h"
 #include "base/limits.h"
 #include "base/loop/loop.h"
 #include "base/system/buffer.h"
 #include "base/system/handle.h"
+#include "base/system/memory_file.h"
 #include "base/version.h"
 #include "tools/cli/output.h"
 
