@@ -10,10 +10,9 @@ import time
 import types
 
 import pytest
+import rdma_links
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
-from rdma_links import FAULTS, OVER_RDMA, links_with, needs_two_cables
-from terrace import programs
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
 
@@ -50,19 +49,8 @@ def test_without_the_engines_memory_the_start_fails():
         TerraceConnector(endpoints=node.endpoint, data_path="rdma")
 
 
-def test_registration_may_take_longer_than_the_wait_for_a_node():
-    memory = mmap.mmap(-1, 64 << 20)
-    with (
-        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
-        terrace.Client(node.endpoint, data_path="rdma", open_timeout=0.002) as client,
-    ):
-        began = time.monotonic()
-        client.register(memory)
-        assert time.monotonic() - began > 0.002
-
-
-@needs_two_cables
-@pytest.mark.parametrize("fault", FAULTS)
+@rdma_links.needs_two_cables
+@pytest.mark.parametrize("fault", rdma_links.FAULTS)
 def test_a_worker_of_vllm_loads_layer_by_layer(fault):
     """The calls of the connector's worker. test_vllm_rdma.py has the whole engine."""
     layers, blocks, block = 8, 16, 32 << 10
@@ -73,8 +61,8 @@ def test_a_worker_of_vllm_loads_layer_by_layer(fault):
     )
     rings = {"device": "cpu", "load_ring_bytes": 16 << 20, "save_ring_bytes": 16 << 20}
     with (
-        links_with(fault) as links,
-        terrace.Client(links.node.endpoint, deadline=60, **rings, **OVER_RDMA) as client,
+        rdma_links.links_with(fault) as links,
+        terrace.Client(links.node.endpoint, deadline=60, **rings, **rdma_links.OVER_RDMA) as client,
     ):
         namespace = client.namespace("blocks", model)
         keys = namespace.prefix_keys(range(16 * blocks))
@@ -101,7 +89,22 @@ def test_the_doctor_wants_unlimited_locked_memory_for_cards(tmp_path):
     with LocalNode("--dram-bytes", "8MiB") as node:
         doctor = ("--node", node.endpoint, "--json", "doctor", "--directory", tmp_path)
         for limit, verdict in ((64 << 30, "warn"), ("unlimited", "ok")):
-            command = (*as_in_a_container, f"--memlock={limit}", programs.path_of("terrace"))
+            command = (
+                *as_in_a_container,
+                f"--memlock={limit}",
+                terrace.programs.path_of("terrace"),
+            )
             report = subprocess.run([*command, *doctor], capture_output=True, check=False).stdout
             (line,) = (each for each in json.loads(report)["checks"] if each["check"] == "memlock")
             assert line["verdict"] == verdict
+
+
+def test_registration_may_take_longer_than_the_wait_for_a_node():
+    memory = mmap.mmap(-1, 64 << 20)
+    with (
+        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
+        terrace.Client(node.endpoint, data_path="rdma", open_timeout=0.002) as client,
+    ):
+        began = time.monotonic()
+        client.register(memory)
+        assert time.monotonic() - began > 0.002

@@ -5,11 +5,12 @@ import pytest
 from matrix.engine import fill_with_noise
 from rdma_links import FAULTS, OVER_RDMA, SILENT, links_with, needs_two_cables
 from vllm_checks import engine_on, store, worker_side
-from vllm_engine import FULL, prompt, write_model
+from vllm_engine import BLOCK_TOKENS, prompt, write_model
 from vllm_reuse import forget
 
 pytestmark = needs_two_cables
-LAYERS, ONE, TOKENS = 8, [prompt(0)], 4
+LAYERS, BLOCKS, TOKENS = 8, 30, 4
+ONE = [prompt(0, BLOCKS * BLOCK_TOKENS + 12)]
 
 
 @pytest.fixture(scope="module")
@@ -32,20 +33,24 @@ def test_a_load_by_layer_gives_equal_tokens(model, right, fault):
         forget(engine)
         engine.llm.collective_rpc(fill_with_noise)
         loads, awaited = worker_side().loads, []
-        wait = loads.wait_for_layer
+        submit, wait = loads.submit, loads.wait_for_layer
+
+        def submitted(may_load):
+            """An emulated model would reach its first layer only after the load."""
+            submit(may_load)
+            for loading in loads._running:
+                loading.operation.wait_layer(0, 60)
+                links.after_first_layer(loading.operation, LAYERS)
 
         def watched(name):
+            awaited.extend(name for _ in loads._running)
             wait(name)
-            for loading in loads._running:
-                awaited.append(name)
-                if len(awaited) == 1:
-                    links.after_first_layer(loading.operation, LAYERS)
 
-        loads.wait_for_layer = watched
+        loads.submit, loads.wait_for_layer = submitted, watched
         links.before_load()
         answer = engine.answer(ONE, TOKENS)
-        assert (answer.tokens, answer.cached) == (right, [FULL])
+        assert (answer.tokens, answer.cached) == (right, [BLOCKS * BLOCK_TOKENS])
         assert len(set(awaited)) == LAYERS
         counters = engine.counters()
-        assert (counters["blocks_loaded"], counters["blocks_load_failed"]) == (9, 0)
+        assert (counters["blocks_loaded"], counters["blocks_load_failed"]) == (BLOCKS, 0)
         links.check_load(counters["bytes_loaded"])
