@@ -17,8 +17,10 @@ endif()
 foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet cluster partitions vectors)
   add_subdirectory(${part})
 endforeach()
+add_custom_target(test_drivers)  # that tests in Python load
 if(TERRACE_NVCC)  # without it the library has no kernels
   add_subdirectory(cuda)
+  add_dependencies(test_drivers cuda_stand_in)
 endif()
 if(TERRACE_HAS_CUDA)
   add_subdirectory(gpu)

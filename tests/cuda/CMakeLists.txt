@@ -14,3 +14,18 @@ terrace_test(cuda_kernels_test OPTIMIZED SOURCES ../../kernels/accelerator_contr
              DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_client_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_python_test(doctor_hardware_test)
+
+if(TERRACE_HAS_CUDA)
+  foreach(source paged_copy recompute/layer_kv_on_device)
+    set(file ${PROJECT_SOURCE_DIR}/kernels/${source}.cu)
+    set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${file})
+    file(READ ${file} text)
+    string(REGEX REPLACE "([a-z_]+)<<<" "launch_on_fibers(\\1, " text "${text}")
+    string(REPLACE ">>>(" ")(" text "${text}")
+    get_filename_component(name ${source} NAME)
+    file(CONFIGURE OUTPUT ${name}.inc CONTENT "@text@" @ONLY)
+  endforeach()
+  terrace_test(cuda_runtime_kernels_test ALONE SOURCES thread_block.cc LABELS extended
+               DEPS CUDA::toolkit terrace::base terrace::kernels terrace::layer_kv)
+  target_include_directories(cuda_runtime_kernels_test SYSTEM PRIVATE ${CMAKE_CURRENT_BINARY_DIR})
+endif()

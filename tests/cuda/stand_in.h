@@ -16,6 +16,7 @@ extern "C" {
 ///
 ///   gpu           H100 (default), A100, B200, B300, GH200 or RTX5090
 ///   free_mib      the GPU's free memory
+///   lag_ms        a wait for an event takes up to so much longer
 ///   pin_ms        the time to pin 256 MiB; 13 as measured on an H200
 ///   hold_pins     1: pinning waits until this is 0 again
 ///   refuse_pins   1: read-only memory cannot be pinned now

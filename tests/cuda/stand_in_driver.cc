@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <cstdlib>
 #include <mutex>
+#include <random>
 #include <set>
 #include <sstream>
 #include <thread>
@@ -24,8 +25,8 @@ const std::map<std::string, Model> kModels = {
     {"A100", {108, 1, 0, 1, 0}},   {"H100", {132, 1, 0, 1, 100}},  {"B200", {148, 1, 0, 1, 100}},
     {"B300", {160, 0, 0, 1, 100}}, {"GH200", {132, 0, 1, 1, 100}}, {"RTX5090", {170, 1, 0, 0, 0}}};
 const std::map<std::string, int64_t> kDefaults = {
-    {"free_mib", 8192}, {"pin_ms", 13}, {"hold_pins", 0}, {"refuse_pins", 0},
-    {"no_kernels", 0},  {"guard", 0},   {"flips", 0},     {"skip_barrier", 0}};
+    {"free_mib", 8192}, {"lag_ms", 1}, {"pin_ms", 13}, {"hold_pins", 0},   {"refuse_pins", 0},
+    {"no_kernels", 0},  {"guard", 0},  {"flips", 0},   {"skip_barrier", 0}};
 constexpr int kGpus = 8;
 
 thread_local int contexts = 0;  // on the thread's stack
@@ -108,7 +109,8 @@ struct Driver {
   std::condition_variable changed;
   std::string gpu = "H100";
   std::map<std::string, int64_t> settings = kDefaults, counts;
-  int failure = kOk;  // of the context; it stays
+  int failure = kOk;        // of the context; it stays
+  std::minstd_rand random;  // NOLINT(cert-msc32-c,cert-msc51-cpp): runs should repeat
   Memory memory;
   std::map<void*, std::shared_ptr<LateStream>> streams;
   std::set<std::string> loaded;  // kernels
@@ -124,6 +126,11 @@ Driver& driver() {
 struct Call {
   explicit Call(const char* name) : lock(driver().mutex) { ++driver().counts[name]; }
   Driver* operator->() const { return &driver(); }
+  void pause(int64_t microseconds) {
+    lock.unlock();
+    std::this_thread::sleep_for(std::chrono::microseconds(microseconds));
+    lock.lock();
+  }
   std::unique_lock<std::mutex> lock;
 };
 
@@ -156,10 +163,7 @@ int pin(Call* held, void* address, size_t bytes, unsigned flags) {
   ++call->counts["held_pins"];
   call->changed.wait(held->lock, [&] { return call->settings["hold_pins"] == 0; });
   --call->counts["held_pins"];
-  const int64_t microseconds = call->settings["pin_ms"] * 1000 * static_cast<int64_t>(bytes) >> 28;
-  held->lock.unlock();
-  std::this_thread::sleep_for(std::chrono::microseconds(microseconds));
-  held->lock.lock();
+  held->pause(call->settings["pin_ms"] * 1000 * static_cast<int64_t>(bytes) >> 28);
   return call->memory.pin(
       address, bytes, flagged || !writable ? Memory::Kind::pinned_read_only : Memory::Kind::pinned);
 }
@@ -334,8 +338,9 @@ int cuEventQuery(void* event) {
   return moment_of(event).passed() ? kOk : kNotReady;
 }
 int cuEventSynchronize(void* event) {
-  std::this_thread::sleep_for(std::chrono::microseconds(200));  // other streams may overtake
   TERRACE_IN_ANY_CONTEXT(call);
+  const auto lag_us = static_cast<int64_t>(call->random() % 1000) * call->settings["lag_ms"];
+  call.pause(lag_us);  // other streams may overtake
   return call->reach(moment_of(event));
 }
 int cuEventDestroy_v2(void* event) {

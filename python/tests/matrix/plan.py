@@ -6,8 +6,8 @@ import random
 from dataclasses import dataclass, replace
 
 MODELS = ("dense", "window", "state", "mla", "pooling")
-# The test device reads views over shared memory, and the ring over TCP. On a GPU all three run on
-# that GPU.
+# The stand-in GPU reads views over shared memory, and the ring over TCP. Without nvcc the test
+# device does. On a GPU all three run on that GPU.
 PATHS = ("host", "views", "ring")
 MODES = ("whole", "by-layer", "split", "documents")
 SIDE_MODES = MODES[2:]  # they need the side pass

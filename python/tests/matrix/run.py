@@ -6,6 +6,7 @@ import itertools
 import time
 
 import repair_reference
+import stand_in
 import torch
 from terrace.engines.vllm_internals.identity import release
 from terrace.local_node import LocalNode
@@ -74,11 +75,13 @@ def options_of(setup, nodes):
         "store_deadline": DEADLINE_SECONDS,
     }
     if setup.path != "host" and not current_platform.is_cuda():
-        options["test_device"] = "test:20"
+        options["test_device"] = "cuda:0" if stand_in.BUILT else "test:20"
     return options
 
 
 def engine_of(setup, folder, nodes, **more):
+    if options_of(setup, nodes).get("test_device") == "cuda:0":
+        stand_in.load("lag_ms=20")
     engine = MatrixEngine(
         folder, setup.model, setup.scheduling, setup.form, options_of(setup, nodes), **more
     )

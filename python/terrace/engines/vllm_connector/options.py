@@ -18,6 +18,7 @@ from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
 
 _MIB_MAX = 1 << 20
+_TEST_DEVICES = r"(test(:\d{1,4})?|cuda:\d{1,3})?"
 _ACCESS = ("both", "store", "load", "kv_role")
 _ACCESS_OF_ROLE = {"kv_producer": "store", "kv_consumer": "load"}
 
@@ -47,8 +48,8 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "document_variants": (lambda value: type(value) is int and 1 <= value <= 16, "1 to 16"),
     "auxiliary_model": (lambda value: isinstance(value, str), "a model's name or folder"),
     "test_device": (
-        lambda value: isinstance(value, str) and bool(re.fullmatch(r"(test(:\d{1,4})?)?", value)),
-        '"test" or "test:MS"',
+        lambda value: isinstance(value, str) and bool(re.fullmatch(_TEST_DEVICES, value)),
+        '"test", "test:MS" or "cuda:N"',
     ),
 }
 
@@ -69,7 +70,8 @@ class Options:
     load_ring_mib: int = 256
     # True: load what is stored, also if computing it seems faster.
     always_load: bool = False
-    # "test" or "test:MS": an engine on a CPU runs over the library's test device.
+    # "test" or "test:MS": an engine on a CPU runs over the library's test device. "cuda:N": over a
+    # stand-in for NVIDIA's driver.
     test_device: str = ""
     # False: the connector never runs the model, so it loads only whole prefixes.
     side_pass: bool = True
