@@ -41,6 +41,7 @@ nav:
       - operate/cluster.md
       - operate/controller.md
       - operate/deploy.md
+      - operate/hardware.md
       - operate/tiers.md
       - operate/shared-tier.md
       - operate/restart.md
