@@ -232,6 +232,12 @@ void NodeSession::queue_pairs_received(PeerId peer, const std::string& endpoint,
 /// Tries TCP with a new session, because the node may have used up the secret of this one.
 void NodeSession::connect_failed(const Status& why) {
   if (trying_ == DataPath::tcp) return try_next_address(why) ? void() : failed(address_failure_);
+  // The node pairs the ports of a new session differently, so open() must not give up yet.
+  const bool silent = trying_ == DataPath::rdma && why.code() == StatusCode::kUnavailable;
+  if (silent && first_ && failures_ == 0) {
+    ++failures_;
+    return begin_attempt();
+  }
   if (trying_ != DataPath::shm || config_.data_path != DataPath::automatic) return failed(why);
   avoid_shm_until_ = parts_.loop->now() + kAvoidShm;
   begin_attempt();

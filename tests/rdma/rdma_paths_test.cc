@@ -2,6 +2,7 @@
 // they work. The options of the network reach the queue pairs. Method: virtual cables with a subnet
 // each, which the test creates, unroutes, cuts and repairs. Needs root, RDMA, and the routing rules
 // of a virtual machine with two or more devices.
+#include <algorithm>
 #include <atomic>
 #include <cerrno>
 #include <cstdlib>
@@ -115,7 +116,10 @@ class RdmaCablesTest : public RdmaFixture {
     }
     return used;
   }
+  /// Data flows while the path comes back.
   void expect_restored(uint64_t times) {
+    const Nanos end = clock.now() + seconds(8);
+    while (node().paths_up.get() < 2 && clock.now() < end && !HasFailure()) cables_used();
     ASSERT_TRUE(both_have(2));
     EXPECT_EQ(cables_used(), "12");
     for (const RdmaMetrics* side : {&client(), &node()}) {
@@ -165,6 +169,22 @@ TEST_F(RdmaCablesTest, an_unroutable_port_is_skipped_until_it_has_a_route) {
   EXPECT_TRUE(turn_until([&] { return client().paths_skipped.get() >= 2; })) << "it retries";
   cable(1, "route");
   expect_restored(1);
+}
+
+TEST_F(RdmaCablesTest, a_route_that_only_the_client_lacks_is_skipped_too) {
+  start(of_a, of_b);
+  const auto asked = a.rdma->open(secret_of(1));
+  const auto answered = b.rdma->accept(secret_of(1), asked->endpoint);
+  RdmaRoutes routes = *a.rdma->resolve_routes(*asked, answered->endpoint);
+  routes[0].status = StatusCode::kUnavailable;
+  CountingOp op;
+  ASSERT_TRUE(
+      a.rdma->establish(asked->peer, answered->endpoint, clock.now() + seconds(5), &op, routes)
+          .ok());
+  ASSERT_TRUE(turn_until([&] { return op.runs == 1; }));
+  a.side.peer = asked->peer;
+  expect_restored(1);
+  EXPECT_EQ(node().paths_skipped.get(), 1u);
 }
 
 TEST_F(RdmaCablesTest, without_a_working_pair_the_error_lists_the_ports) {

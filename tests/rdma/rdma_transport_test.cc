@@ -32,11 +32,13 @@ class RdmaTransportTest : public RdmaFixture {
     raws.clear();
   }
   /// A raw peer on a's loop that b has accepted. With `greet` it has finished the handshake.
-  RawRdmaPeer* raw_peer(bool greet = true) {
+  RawRdmaPeer* raw_peer(bool greet = true, bool skips_paths = false) {
     raws.push_back(std::make_unique<RawRdmaPeer>(a.side.loop.get()));
     RawRdmaPeer* raw = raws.back().get();
     const int who = 100 + static_cast<int>(raws.size());
-    const auto answered = b.rdma->accept(secret_of(who), raw->endpoint());
+    RdmaEndpoint offer = *decode_rdma_endpoint(raw->endpoint());
+    offer.skips_paths = skips_paths;
+    const auto answered = b.rdma->accept(secret_of(who), encode(offer));
     EXPECT_TRUE(answered.ok()) << answered.status().to_string();
     raw->connect(answered->endpoint);
     if (greet) {
@@ -166,6 +168,22 @@ TEST_F(RdmaTransportTest, invalid_records_close_only_their_sender) {
     expect_served(correct);
   }
   EXPECT_EQ(b.side.messages.size(), 0u);
+}
+
+TEST_F(RdmaTransportTest, an_unexpected_offer_of_a_path_closes_its_sender) {
+  const auto offer = [this](bool skips_paths, uint8_t path) {
+    RawRdmaPeer* raw = raw_peer(true, skips_paths);
+    const std::string body = encode(decode_rdma_endpoint(raw->endpoint())->paths[0]);
+    raw->send({.type = RdmaRecordType::path, .path = path, .id = 3},
+              std::as_bytes(std::span(body)));
+    EXPECT_TRUE(
+        turn_until([&] { return raw->goodbye || raw->got.contains(RdmaRecordType::path); }));
+    return !raw->goodbye;
+  };
+  EXPECT_TRUE(offer(true, kRdmaPathsMax - 1));
+  EXPECT_FALSE(offer(true, kRdmaPathsMax));
+  EXPECT_FALSE(offer(true, 0)) << "that path works";
+  EXPECT_FALSE(offer(false, 1)) << "its endpoint did not announce the record";
 }
 
 TEST_F(RdmaTransportTest, a_peer_that_never_reads_is_closed_at_the_queue_limit) {

@@ -108,6 +108,7 @@ StatusOr<std::vector<std::unique_ptr<RdmaDevice>>> RdmaDevice::open_all(
                  "no RDMA device: ibv_get_device_list found none; load a driver or use tcp");
   }
   std::vector<std::string> names;
+  names.reserve(static_cast<size_t>(count));
   for (int i = 0; i < count; ++i) names.emplace_back(verbs().get_device_name(list[i]));
   TERRACE_ASSIGN_OR_RETURN(const std::vector<RdmaPortChoice> choices,
                            choose_ports_here(options, names));

@@ -130,6 +130,13 @@ void RdmaPeer::path_lost(size_t index, const Status& why) {
     skip_path(index, error(StatusCode::kUnavailable,
                            "no packet reaches " + network_of(path.remote) + ": " + why.message()));
   }
+  if (!has_path() && state_ == State::handshaking) {
+    return close(CloseReason::peer_closed,
+                 error(StatusCode::kUnavailable,
+                       "no packet crosses a pair of RDMA ports: " + why.message() +
+                           "; name ports of one network in rdma_devices, or use tcp"),
+                 false);
+  }
   if (!has_path()) return close(CloseReason::peer_closed, why, false);
   ++path.queue_pair_version;
   choose_message_path();

@@ -7,7 +7,7 @@ namespace terrace {
 namespace {
 
 constexpr Nanos kSilenceCounts = seconds(60);
-constexpr size_t kSilencesMax = 65536;
+constexpr size_t kPairsMax = 65536;
 
 PairingPort pairing_port_of(const RdmaPathEndpoint& path) {
   return {.gid = path.gid, .ethernet = path.ethernet, .spare = path.spare};
@@ -27,17 +27,19 @@ RdmaRoutes RdmaRouter::choose(const RdmaEndpoint& offer, Ports excluded, const F
   for (const RdmaPathEndpoint& path : offer.paths) theirs.push_back(pairing_port_of(path));
   std::vector<PairingPort> ours;
   std::vector<size_t> ports;  // of `ours`
-  std::array<std::array<PairDoubt, kRdmaPathsMax>, kRdmaPathsMax> doubts{};
+  std::array<std::array<PairHistory, kRdmaPathsMax>, kRdmaPathsMax> histories{};
   const std::lock_guard lock(mutex_);
   for (size_t port = 0; port < devices_.size(); ++port) {
     if (excluded[port]) continue;
     for (size_t i = 0; i < theirs.size(); ++i) {
-      PairDoubt& doubt = doubts[i][ours.size()];
+      PairHistory& history = histories[i][ours.size()];
       const auto known = tried.find({i, port});
-      doubt.broken = known != tried.end() && !known->second.ok();
-      const auto silence = silences_.find({offer.paths[i].gid, offer.paths[i].lid, port});
+      history.broken = known != tried.end() && !known->second.ok();
+      const Pair pair{offer.paths[i].gid, offer.paths[i].lid, port};
+      history.worked = successes_.contains(pair);
+      const auto silence = silences_.find(pair);
       if (silence != silences_.end()) {
-        doubt.last_silence = static_cast<uint64_t>(silence->second.count()) + 1;
+        history.last_silence = static_cast<uint64_t>(silence->second.count()) + 1;
       }
     }
     ports.push_back(port);
@@ -45,7 +47,8 @@ RdmaRoutes RdmaRouter::choose(const RdmaEndpoint& offer, Ports excluded, const F
     ours.back().last_paired = last_paired_[port];
   }
   const auto partners = pair_rdma_ports(
-      theirs, ours, [&doubts](size_t c, size_t n) { return doubts[c][n]; }, !offer.skips_paths);
+      theirs, ours, [&histories](size_t c, size_t n) { return histories[c][n]; },
+      !offer.skips_paths);
   RdmaRoutes routes(theirs.size());
   for (size_t i = 0; i < routes.size(); ++i) {
     if (!partners[i]) continue;
@@ -145,12 +148,15 @@ Status RdmaRouter::check_any(const RdmaEndpoint& remote, const RdmaRoutes& route
 
 void RdmaRouter::record_silence(const RdmaPathEndpoint& remote, size_t port) {
   const std::lock_guard lock(mutex_);
-  if (silences_.size() < kSilencesMax) silences_[{remote.gid, remote.lid, port}] = now_;
+  successes_.erase({remote.gid, remote.lid, port});
+  if (silences_.size() < kPairsMax) silences_[{remote.gid, remote.lid, port}] = now_;
 }
 
 void RdmaRouter::record_success(const RdmaPathEndpoint& remote, size_t port) {
   const std::lock_guard lock(mutex_);
   silences_.erase({remote.gid, remote.lid, port});
+  if (successes_.size() == kPairsMax) successes_.clear();
+  successes_.insert({remote.gid, remote.lid, port});
 }
 
 void RdmaRouter::tick(Nanos now) {

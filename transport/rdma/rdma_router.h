@@ -1,11 +1,12 @@
-// Finds the port of this side for each port of a peer, and remembers the pairs that packets did not
-// cross. Thread-safe. The kernel takes a second to give up on a port that does not answer, so the
+// Finds the port of this side for each port of a peer, and remembers which pairs packets have
+// crossed. Thread-safe. The kernel takes a second to give up on a port that does not answer, so the
 // functions that resolve routes do not belong on the loop.
 #pragma once
 #include <bitset>
 #include <map>
 #include <memory>
 #include <mutex>
+#include <set>
 #include <span>
 #include <tuple>
 #include <vector>
@@ -44,6 +45,7 @@ class RdmaRouter {
   const std::vector<std::unique_ptr<RdmaDevice>>& devices_;
   std::mutex mutex_;  // guards all below
   std::map<Pair, Nanos> silences_;
+  std::set<Pair> successes_;
   std::array<uint64_t, kRdmaPathsMax> last_paired_{};
   uint64_t pairings_ = 0;
   Nanos now_{0};

@@ -33,20 +33,20 @@ bool can_pair(const PairingPort& client, const PairingPort& node) {
 struct PairCandidate {
   size_t client = 0;
   size_t node = 0;
-  PairDoubt doubt;
+  PairHistory history;
   bool spare = false;
   bool routed = false;
   uint64_t last_paired = 0;
 
   auto rank(bool in_order) const {
-    return std::tuple(in_order ? client : 0, doubt, spare, routed, last_paired, client != node,
-                      client, node);
+    return std::tuple(in_order ? client : 0, history.broken, history.last_silence, spare, routed,
+                      !history.worked, last_paired, client != node, client, node);
   }
 };
 
 std::vector<PairCandidate> ranked_pairs(std::span<const PairingPort> client,
-                                        std::span<const PairingPort> node, const PairDoubts& doubts,
-                                        bool in_order) {
+                                        std::span<const PairingPort> node,
+                                        const PairHistories& histories, bool in_order) {
   const auto regular = [](const PairingPort& port) { return !port.spare; };
   const bool spread =
       !in_order && std::ranges::count_if(client, regular) < std::ranges::count_if(node, regular);
@@ -54,11 +54,11 @@ std::vector<PairCandidate> ranked_pairs(std::span<const PairingPort> client,
   for (size_t c = 0; c < client.size(); ++c) {
     for (size_t n = 0; n < node.size(); ++n) {
       if (!can_pair(client[c], node[n])) continue;
-      PairDoubt doubt = doubts(c, n);
-      doubt.broken = doubt.broken || !node[n].active;
+      PairHistory history = histories(c, n);
+      history.broken = history.broken || !node[n].active;
       pairs.push_back({.client = c,
                        .node = n,
-                       .doubt = doubt,
+                       .history = history,
                        .spare = client[c].spare || node[n].spare,
                        .routed = node[n].ethernet &&
                                  !share_bits(client[c].gid, node[n].gid, node[n].subnet_bits),
@@ -80,16 +80,17 @@ std::string network_of(const PairingPort& port) {
   }
   const size_t skipped = has_ipv4(port) ? kIpv4Bits : 0;
   ::inet_ntop(skipped > 0 ? AF_INET : AF_INET6, &gid[skipped / 8], text.data(), text.size());
-  const std::string address = "RoCE " + std::string(text.data());
+  std::string address = "RoCE " + std::string(text.data());
   if (port.subnet_bits == 128) return address;
   return address + "/" + std::to_string(port.subnet_bits - skipped);
 }
 
 Partners pair_rdma_ports(std::span<const PairingPort> client, std::span<const PairingPort> node,
-                         const PairDoubts& doubts, bool in_order) {
-  std::vector<PairCandidate> pairs = ranked_pairs(client, node, doubts, in_order);
+                         const PairHistories& histories, bool in_order) {
+  std::vector<PairCandidate> pairs = ranked_pairs(client, node, histories, in_order);
   const bool regular_works = std::ranges::any_of(pairs, [in_order](const PairCandidate& pair) {
-    return !pair.spare && pair.doubt == PairDoubt{} && (!in_order || pair.client == 0);
+    return !pair.spare && !pair.history.broken && pair.history.last_silence == 0 &&
+           (!in_order || pair.client == 0);
   });
   Partners partners(client.size());
   std::vector<bool> taken(node.size());

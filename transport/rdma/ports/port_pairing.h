@@ -24,22 +24,23 @@ struct PairingPort {
 /// Such as "RoCE 10.1.2.3/24" or "InfiniBand fe80::/64".
 std::string network_of(const PairingPort& port);
 
-/// What is known against a pair. Lower is better.
-struct PairDoubt {
-  bool broken = false;        // there is no route
-  uint64_t last_silence = 0;  // when packets did not cross it; higher is later. 0: never
-  auto operator<=>(const PairDoubt&) const = default;
+/// What is known of a pair.
+struct PairHistory {
+  bool broken = false;        // there is no route now
+  uint64_t last_silence = 0;  // when packets did not cross it; higher is later. 0: not lately
+  bool worked = false;        // in an earlier session
 };
-using PairDoubts = std::function<PairDoubt(size_t client_port, size_t node_port)>;
+using PairHistories = std::function<PairHistory(size_t client_port, size_t node_port)>;
 
 /// For each port of the client, its partner among `node`, or none. No port is in two pairs. A pair
-/// has one link layer, and one IP version or InfiniBand subnet. Pairs without a doubt go first,
-/// then those within an IP subnet. A client with fewer ports than the node gets those that were
-/// paired longest ago; else equal positions decide. A pair that is broken, or has an inactive port,
-/// is returned if its ports have no better one, so that it can be tried again.
+/// has one link layer, and one IP version or InfiniBand subnet. Pairs that have not failed go
+/// first, then those within an IP subnet, then those that have worked. A client with fewer ports
+/// than the node gets those that were paired longest ago; else equal positions decide.
+/// A pair that is broken, or has an inactive port, is returned if its ports have no better one, so
+/// that it can be tried again.
 ///
 /// `in_order`: for a client that can leave out only its last ports. Its first port chooses first.
 std::vector<std::optional<size_t>> pair_rdma_ports(std::span<const PairingPort> client,
                                                    std::span<const PairingPort> node,
-                                                   const PairDoubts& doubts, bool in_order);
+                                                   const PairHistories& histories, bool in_order);
 }  // namespace terrace

@@ -9,7 +9,7 @@ namespace terrace {
 namespace {
 
 using PortList = std::vector<PairingPort>;
-using KnownDoubts = std::map<std::pair<size_t, size_t>, PairDoubt>;
+using KnownPairs = std::map<std::pair<size_t, size_t>, PairHistory>;
 
 /// 10.SUBNET.0.1/24.
 PairingPort roce(uint8_t subnet) {
@@ -24,11 +24,11 @@ PairingPort as_spare(PairingPort port) {
 }
 
 /// A digit for each port of the client: its partner, or '-'.
-std::string partners(const PortList& client, const PortList& node, KnownDoubts known = {},
+std::string partners(const PortList& client, const PortList& node, KnownPairs known = {},
                      bool in_order = false) {
-  const auto doubts = [&known](size_t c, size_t n) { return known[{c, n}]; };
+  const auto histories = [&known](size_t c, size_t n) { return known[{c, n}]; };
   std::string text;
-  for (const auto& partner : pair_rdma_ports(client, node, doubts, in_order)) {
+  for (const auto& partner : pair_rdma_ports(client, node, histories, in_order)) {
     text += partner ? std::to_string(*partner) : "-";
   }
   return text;
@@ -80,6 +80,7 @@ TEST(RdmaPairing, clients_with_one_port_spread_over_the_ports_of_the_node) {
   EXPECT_EQ(all, "01230123");
   node[0].last_paired = 99;
   EXPECT_EQ(partners({infiniband()}, node, {}, true), "0") << "as earlier nodes did";
+  EXPECT_EQ(partners({infiniband()}, node, {{{0, 0}, {.worked = true}}}), "0");
 }
 
 TEST(RdmaPairing, the_first_port_of_an_earlier_client_chooses_first) {
