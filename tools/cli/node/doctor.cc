@@ -19,6 +19,7 @@ namespace terrace {
 namespace {
 constexpr Nanos kLookupMax = milliseconds(100);
 constexpr int64_t kNodeTimeoutMs = 2'000;
+constexpr int64_t kRdmaNodeTimeoutMs = 5'000;  // each side may wait for ports without a route
 constexpr milliseconds kEngineTimeout{30'000};
 constexpr uint16_t kDefaultPorts[] = {7410, 7411, 7412};  // control, data, metrics
 
@@ -110,7 +111,9 @@ void check_members(const Globals& globals, const Client& client, NodeRound* roun
 /// Connects to the node and times one lookup. A node that cannot be reached is a failure only if
 /// --node was given, else a warning.
 std::vector<Check> check_node(Globals globals) {
-  globals.timeout_ms = std::min(globals.timeout_ms, kNodeTimeoutMs);
+  globals.timeout_ms =
+      std::min(globals.timeout_ms,
+               globals.data_path == DataPath::rdma ? kRdmaNodeTimeoutMs : kNodeTimeoutMs);
   const std::string name = "node " + globals.node;
   StatusOr<std::unique_ptr<Client>> client = connect(globals);
   if (!client.ok()) {
