@@ -298,7 +298,7 @@ std::vector<Option> options_of(NodeConfig* c) {
       number("metrics-port", "Prometheus metrics. 0 picks a free port", &c->metrics_port),
       boolean("metrics", "Serve metrics", &c->metrics),
       boolean("rdma",
-              "Accept RDMA sessions. Needs an active RDMA port and RLIMIT_MEMLOCK for all of DRAM",
+              "Accept RDMA sessions. Needs an active RDMA port and an unlimited RLIMIT_MEMLOCK",
               &c->rdma),
       boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
       text("shm-socket", "Unix socket for them: a path or @name. Empty: a generated @name",

@@ -5,6 +5,7 @@
 #include <filesystem>
 #include <fstream>
 #include <string_view>
+#include <tuple>
 #include <utility>
 
 #include "base/text/ascii.h"
@@ -166,11 +167,17 @@ void rank_ports(std::vector<RdmaPortChoice*> left, const RdmaPortWishes& wishes)
   demote("below half of the best rate", [&](const RdmaPort& port) {
     return port.gbit_per_s > 0 && 2 * port.gbit_per_s < fastest;
   });
+  const std::vector<RdmaPortChoice*> fast = left;
   size_t nearest = 0;
   for (const auto* each : left) nearest = std::max(nearest, nearness(each->port.place, wishes));
   demote("others are nearer to " + target,
          [&](const RdmaPort& port) { return nearness(port.place, wishes) < nearest; });
   for (RdmaPortChoice* each : left) each->why = "none is nearer to " + target;
+  if (has_gpu && left.size() == 1 && fast.size() > 1) {
+    spares.push_back(std::ranges::max(fast, {}, [&](const RdmaPortChoice* each) {
+      return std::tuple(each != left[0], nearness(each->port.place, wishes), each->port.gbit_per_s);
+    }));
+  }
   size_t used = 0;
   for (auto* group : {&left, &spares}) {
     std::ranges::stable_sort(*group, std::greater(),

@@ -65,8 +65,9 @@ Status check_rdma_port_names(std::span<const std::string> names);
 /// means the first port. Otherwise the names are a filter as in NCCL_IB_HCA: they are prefixes,
 /// or exact after a leading "=", and a "^" before all inverts the filter. Of the active ports that
 /// pass, those below half of the best rate are slow. With a GPU, the nearest of the others are
-/// used, and no spares, because each port would have to register the GPU's memory. Without one,
-/// those on `numa_nodes` are regular, and the distant and slow ones are spares.
+/// used. If that is one port, the next nearest is its only spare, because each port has to register
+/// the GPU's memory. Without a GPU, those on `numa_nodes` are regular, and the distant and slow
+/// ones are spares.
 ///
 /// kUnavailable: no port is left, a name matches none, or more than `ports_max` are named.
 /// kInvalidArgument: as check_rdma_port_names().

@@ -109,15 +109,18 @@ TEST_P(EightGpuHost, the_tree_is_read) {
   EXPECT_TRUE(read_pci_place(root_, "0000:ff:00.0").path.empty());
 }
 
-TEST_P(EightGpuHost, each_gpu_gets_the_fast_port_of_its_switch) {
+TEST_P(EightGpuHost, each_gpu_gets_the_fast_port_of_its_switch_and_its_neighbours_as_a_spare) {
   for (int number = 0; number < 8; ++number) {
-    EXPECT_EQ(chosen({.gpu = gpu(number)}), std::to_string(kPortOfGpu[number]));
+    const std::string own = std::to_string(kPortOfGpu[number]);
+    const std::string spare = "(" + std::to_string(kPortOfGpu[number ^ 1]) + ")";
+    EXPECT_EQ(chosen({.gpu = gpu(number)}),
+              number % 2 == 0 ? own + " " + spare : spare + " " + own);
   }
 }
 
 TEST_P(EightGpuHost, without_that_port_a_gpu_gets_the_next_nearest) {
   take_down("mlx5_0");
-  EXPECT_EQ(chosen({.gpu = gpu(0)}), "3") << "behind the same host bridge";
+  EXPECT_EQ(chosen({.gpu = gpu(0)}), "3 (4)") << "behind the same host bridge";
   take_down("mlx5_3");
   EXPECT_EQ(chosen({.gpu = gpu(0)}), "1 4 5") << "on the same NUMA node";
 }
@@ -139,12 +142,12 @@ TEST_P(EightGpuHost, names_of_devices_are_used_as_they_stand) {
 }
 
 TEST_P(EightGpuHost, filters_are_those_of_nccl) {
-  EXPECT_EQ(chosen({.names = {"mlx5"}, .gpu = gpu(5)}), "9");
+  EXPECT_EQ(chosen({.names = {"mlx5"}, .gpu = gpu(5)}), "(6) 9");
   EXPECT_EQ(chosen({.names = {"mlx5_:2"}}), "8:2");
-  EXPECT_EQ(chosen({.names = {"=mlx5_1", "mlx5_7", "absent"}, .gpu = gpu(5)}), "7");
+  EXPECT_EQ(chosen({.names = {"=mlx5_1", "mlx5_7", "absent"}, .gpu = gpu(5)}), "(1) 7");
   EXPECT_EQ(chosen({.names = {"=mlx5_8"}}), "8 8:2");
   EXPECT_EQ(chosen({.names = {"^mlx5_1"}, .gpu = gpu(7)}), "6 7 9") << "also mlx5_10 and mlx5_11";
-  EXPECT_EQ(chosen({.names = {"^=mlx5_1"}, .gpu = gpu(7)}), "11");
+  EXPECT_EQ(chosen({.names = {"^=mlx5_1"}, .gpu = gpu(7)}), "(10) 11");
 }
 
 TEST_P(EightGpuHost, errors_say_what_is_there) {
