@@ -25,7 +25,10 @@ class DoctorHardware(unittest.TestCase):
 
     def doctor(self, settings, *options):
         """Returns the exit code and the printed object."""
-        driver = {"LD_LIBRARY_PATH": str(PROGRAMS.parent / "stand-in"), "TERRACE_STAND_IN": settings}
+        driver = {
+            "LD_LIBRARY_PATH": str(PROGRAMS.parent / "stand-in"),
+            "TERRACE_STAND_IN": settings,
+        }
         command = [PROGRAMS / "terrace", "--json", "doctor", *options]
         ended = subprocess.run(
             command, env=os.environ | driver, cwd=self.folder, capture_output=True, check=False
@@ -45,7 +48,9 @@ class DoctorHardware(unittest.TestCase):
         for name in () if HAS_RDMA else RDMA_PATHS:
             self.assertIn("no RDMA card", checks[name]["found"])
         for processors in (8, 16, 132):
-            self.assertGreater(figures[f"copy_processors={processors}"]["product_beside_copy_ms"], 0)
+            self.assertGreater(
+                figures[f"copy_processors={processors}"]["product_beside_copy_ms"], 0
+            )
 
     def test_names_a_fallback_and_fails_for_wrong_bytes(self):
         options = ("--hardware", "--bytes", "1MiB", "--report", "b300.json")

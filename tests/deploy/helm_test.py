@@ -173,8 +173,9 @@ class Chart(unittest.TestCase):
             volumes = {each["name"]: each for each in nodes["spec"]["template"]["spec"]["volumes"]}
             return volumes["data"]["hostPath"]["path"], "WARNING" in notes
 
-        with self.assertRaisesRegex(AssertionError, "set gpuHosts.dataPath"):
-            install("new", CHART)
+        self.assertEqual(install("new", CHART), ("/var/lib/terrace-pod", True))
+        same_id = ("--set", "gpuHosts.dataPath=/a,node.options.node_id=one")
+        self.assertEqual(install("new", CHART, *same_id), ("/a", True))
         self.assertEqual(install("new", CHART, "--set", "gpuHosts.dataPath=/a"), ("/a", False))
         self.assertEqual(install("new", CHART, "--reset-values"), ("/a", True))
         rdma = ("--set", "node.options.rdma=true,node.options.unencrypted-rdma=true")
@@ -334,7 +335,6 @@ class Chart(unittest.TestCase):
             ("node.drum=1Gi", "drum"),
             ("mode=daemonset", "gpuHosts"),
             ("node.options.dram_bytes=1GiB", "the chart sets"),
-            ("node.options.node_id=one", "set TERRACED_NODE_ID in node.env"),
             ("node.options.data-port=0", "data_port must be a fixed port"),
             ("node.options.rdma=true", "unencrypted_rdma=true"),
             ("node.devices.memory=1Gi", "memory"),

@@ -14,7 +14,7 @@ IoThreads* SecondCopyThread::take(uint64_t bytes, bool more_wait, size_t running
   const bool behind = more_wait && run_bytes_ >= kRunBytesMin;
   run_bytes_ += bytes;
   if (!behind || bytes < kHandOverBytesMin || running >= kRunningMax) return nullptr;
-  if (!std::exchange(tried_, true) && cpus_of_this_thread().size() > 1) {
+  if (!std::exchange(tried_, true) && count_cpus({}) > 1) {
     StatusOr<std::unique_ptr<IoThreads>> started = IoThreads::start(1, {}, clock);
     if (started.ok()) thread_ = *std::move(started);
   }

@@ -28,8 +28,8 @@ gpuHosts:
   nodeSelector: {}  # empty: nvidia.com/gpu.present=true
   tolerations:
   - {key: nvidia.com/gpu, operator: Exists}
-  # A folder on the machine's NVMe. A new release needs it. Empty: an upgrade keeps the folder, and
-  # `helm template` takes /var/lib/terrace-pod.
+  # A folder on the machine's NVMe. Empty: /var/lib/terrace-pod, with a warning. An upgrade keeps
+  # its folder.
   dataPath: ""
   socketPath: /run/terrace-shm  # engines mount it at the same path
 

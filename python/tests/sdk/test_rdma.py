@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 import pytest
 import rdma_links
+import stand_in
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
 from terrace.engines.engine_client import EngineClient
@@ -53,20 +54,27 @@ def test_without_the_engines_memory_the_start_fails():
 
 
 @rdma_links.needs_two_cables
-@pytest.mark.parametrize("fault", rdma_links.FAULTS)
-def test_a_worker_of_vllm_loads_layer_by_layer(fault):
+@pytest.mark.parametrize(
+    ("device", "fault"),
+    [("cpu", each) for each in rdma_links.FAULTS]
+    + [("cuda:0", each) for each in rdma_links.FAULTS[1:] if stand_in.BUILT],
+)
+def test_a_worker_of_vllm_loads_layer_by_layer(device, fault):
     """The calls of the connector's worker. test_vllm_rdma.py has the whole engine."""
+    driver = stand_in.load() if device == "cuda:0" else None
     layers, blocks, block = 8, 16, 32 << 10
     plane = blocks * block
     stored, loaded = bytearray(os.urandom(layers * plane)), bytearray(layers * plane)
     model = terrace.Fingerprint(
         model_id="links", tokens_per_chunk=16, layers=[terrace.Layer.opaque(block // 16)] * layers
     )
-    rings = {"device": "cpu", "load_ring_bytes": 16 << 20, "save_ring_bytes": 16 << 20}
+    rings = {"device": device, "load_ring_bytes": 16 << 20, "save_ring_bytes": 16 << 20}
     with (
         rdma_links.links_with(fault) as links,
         terrace.Client(links.node.endpoint, deadline=60, **rings, **rdma_links.OVER_RDMA) as client,
     ):
+        if driver:
+            driver.stand_in_set(b"guard=1")
         namespace = client.namespace("blocks", model)
         keys = namespace.prefix_keys(range(16 * blocks))
 
@@ -85,6 +93,7 @@ def test_a_worker_of_vllm_loads_layer_by_layer(fault):
             if layer == 0:
                 links.after_first_layer(load, layers)
         links.check_load(load.wait().check().bytes)
+        assert client.statistics()["bytes_gpu_direct"] == (2 * len(stored) if driver else 0)
 
 
 def test_the_doctor_wants_unlimited_locked_memory_for_cards(tmp_path):

@@ -38,7 +38,7 @@ app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
 
 {{/*
 The machine's folder for the NVMe tier. /var/lib is usually on the root disk, and kubelet evicts pods
-when that fills. So a new release must choose. Only with a cluster does lookup tell that it is new.
+when that fills. So NOTES.txt warns of a release that has not chosen. An upgrade keeps its folder.
 */}}
 {{- define "terrace.dataPath" -}}
 {{- $path := .Values.gpuHosts.dataPath }}
@@ -50,9 +50,6 @@ when that fills. So a new release must choose. Only with a cluster does lookup t
 {{- if and (eq .name "data") .hostPath }}{{ $path = .hostPath.path }}{{ end }}
 {{- end }}
 {{- end }}
-{{- end }}
-{{- if and (not $path) $existing .Release.IsInstall }}
-{{- fail (printf "set gpuHosts.dataPath to a folder on the machines' NVMe with %v free, or node.nvme=0. An earlier release has its data in /var/lib/terrace-pod" .Values.node.nvme) }}
 {{- end }}
 {{- end }}
 {{- $path | default "/var/lib/terrace-pod" }}

@@ -29,9 +29,6 @@
 {{- if hasKey $ours $option }}
 {{- fail (printf "node.options has %s, which the chart sets from its other values" $option) }}
 {{- end }}
-{{- if has $option (list "node_id" "advertise") }}
-{{- fail (printf "node.options has %s, which must differ between nodes; set TERRACED_%s in node.env" $option (upper $option)) }}
-{{- end }}
 {{- if not (kindIs "slice" $value) }}
 {{- $_ = set $all $option $value }}
 {{- else if has $option (list "tenant" "token") }}

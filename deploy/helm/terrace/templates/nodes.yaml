@@ -91,7 +91,7 @@ spec:
         {{- $_ := merge $fields (dict "advertise" "status.podIP" "failure_domain" "spec.nodeName") }}
         {{- range $option, $field := $fields }}
         {{- $variable := printf "TERRACED_%s" (upper $option) }}
-        {{- $given := include "terrace.option" (list $ $option) }}
+        {{- $given := and (eq $option "failure_domain") (include "terrace.option" (list $ $option)) }}
         {{- range $.Values.node.env }}{{ if eq .name $variable }}{{ $given = true }}{{ end }}{{ end }}
         {{- if not $given }}{{/* a variable would win over the option */}}
         - name: {{ $variable }}

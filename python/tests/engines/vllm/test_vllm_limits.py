@@ -7,7 +7,9 @@ import threading
 import time
 
 import pytest
+import stand_in
 import terrace
+from several_nodes import until
 from terrace import programs
 from terrace.local_node import LocalNode
 from vllm_checks import (  # before vllm: it sets the environment
@@ -173,6 +175,22 @@ def test_a_hit_of_32000_tokens_through_a_ring_for_512(tmp_path):
         assert engine.counters()["blocks_load_failed"] == before["blocks_load_failed"]
         steps = scheduler_of(engine).connector._scheduler._work.step - steps
         assert 0 < client.statistics()["gathers"] - gathers["gathers"] <= steps
+
+
+@pytest.mark.skipif(not stand_in.BUILT, reason="the stand-in for a GPU needs nvcc")
+def test_an_idle_engine_frees_a_dead_nodes_memory_and_counts_its_fallback(model, own_node):
+    driver = stand_in.load("no_kernels=1")
+    with engine_on(own_node, model, {"test_device": "cuda:0"}) as engine:
+        right = store(engine, ONE).tokens
+        answer = engine.answer(ONE)
+        assert (answer.tokens, answer.cached) == (right, [FULL])
+        assert engine.counters()["device_fallbacks"] == 1
+        until(lambda: driver.stand_in_count(b"pinned_read_only_bytes") > 0, "a slab is pinned")
+        own_node.kill()
+        died = time.monotonic()
+        until(lambda: driver.stand_in_count(b"pinned_read_only_bytes") == 0, "it is unpinned")
+        assert time.monotonic() - died < 2
+        assert engine.answer(ONE).tokens == right
 
 
 def test_a_state_is_stored_under_the_hash_of_its_own_tokens(tmp_path, own_node):
