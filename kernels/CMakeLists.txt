@@ -7,6 +7,7 @@ add_subdirectory(codec)
 add_subdirectory(engine)
 add_subdirectory(recompute)
 add_subdirectory(documents)
+add_subdirectory(probe)
 
 if(TERRACE_HAS_CUDA)
   terrace_library(kernels_cuda SOURCES host_registration.cc paged_copy.cu

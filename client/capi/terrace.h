@@ -400,7 +400,7 @@ typedef struct {
   uint64_t chunks_coded, chunks_exact, chunks_hot, cold_missing, cold_foreign; /* coded chunks */
   uint64_t bytes_gpu_direct; /* that RDMA moved to or from the device's memory */
   uint64_t device_fallbacks; /* fast paths of the device that are off; the log has the causes */
-  uint64_t rdma_paths_up, rdma_paths_down, rdma_strict_ports;                  /* now */
+  uint64_t rdma_paths_up, rdma_paths_down, rdma_strict_ports; /* now */
   uint64_t rdma_paths_skipped, rdma_path_failures, rdma_paths_restored, rdma_spare_paths;
 } terrace_statistics;
 #define TERRACE_STATISTICS_INIT \

@@ -14,4 +14,7 @@ struct SquareProduct {
   float* c = nullptr;
   uint32_t size = 0;
 };
+
+/// The PTX of the kernel terrace_matrix_product(SquareProduct). Null: built without nvcc.
+const char* matrix_product_image();
 }  // namespace terrace

@@ -1,6 +1,6 @@
-"""Goal: `terrace doctor --hardware` verifies each path, reports what is off, and fails for wrong bytes.
-Method: the real command over the stand-in driver, whose speeds mean nothing. Where the host has an RDMA
-card, the paths over RDMA must work too."""
+"""Goal: `terrace doctor --hardware` verifies each path, reports what is off, and fails for wrong
+bytes. Method: the real command over the stand-in driver, whose speeds mean nothing. Where the host
+has an RDMA card, the paths over RDMA must work too."""
 
 import json
 import os

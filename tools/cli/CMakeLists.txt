@@ -16,10 +16,7 @@ terrace_library(cli_program
 terrace_library(hardware_checks
   SOURCES hardware/gpu_rig.cc hardware/hardware.cc hardware/kernel_checks.cc hardware/path_checks.cc
           hardware/product_check.cc
-  DEPS terrace::cli_parts terrace::client terrace::document_kernels)
-if(TERRACE_NVCC)
-  terrace_kernel_image(terrace_hardware_checks ../../kernels/probe/matrix_product.cu TERRACE_HAS_PRODUCT_KERNEL)
-endif()
+  DEPS terrace::cli_parts terrace::client terrace::document_kernels terrace::probe)
 
 terrace_binary(terrace
   SOURCES main.cc

@@ -91,7 +91,7 @@ class Loopback final : TransportHandler {
   Status accept_read(PeerId, uint64_t, std::span<const RemoteSpan>) override { return ok_status(); }
   void on_peer_closed(PeerId, const Status& why) override { failure_.update(why); }
 
-  const SystemClock clock_;
+  const SystemClock clock_{};
   std::unique_ptr<Loop> loop_;
   std::unique_ptr<RdmaTransport> owner_, node_;
   std::vector<std::unique_ptr<Counted>> ops_;

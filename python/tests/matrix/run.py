@@ -75,13 +75,19 @@ def options_of(setup, nodes):
         "store_deadline": DEADLINE_SECONDS,
     }
     if setup.path != "host" and not current_platform.is_cuda():
-        options["test_device"] = "cuda:0" if stand_in.BUILT else "test:20"
+        options["test_device"] = device_like_a_gpu()
     return options
 
 
+def device_like_a_gpu():
+    """For this process, and the servers that it starts."""
+    if not stand_in.BUILT:
+        return "test:20"
+    stand_in.load("lag_ms=20")
+    return "cuda:0"
+
+
 def engine_of(setup, folder, nodes, **more):
-    if options_of(setup, nodes).get("test_device") == "cuda:0":
-        stand_in.load("lag_ms=20")
     engine = MatrixEngine(
         folder, setup.model, setup.scheduling, setup.form, options_of(setup, nodes), **more
     )

@@ -8,13 +8,6 @@
 #include "kernels/probe/matrix_product.h"
 #include "tools/cli/output.h"
 
-#ifdef TERRACE_HAS_PRODUCT_KERNEL
-#include <matrix_product_image.h>
-#define TERRACE_PRODUCT_IMAGE terrace_matrix_product_image
-#else
-#define TERRACE_PRODUCT_IMAGE nullptr
-#endif
-
 namespace terrace {
 namespace {
 
@@ -36,7 +29,7 @@ class ProductRun {
   Status open() {
     const char* const name = "terrace_matrix_product";
     TERRACE_RETURN_IF_ERROR(
-        status_of(rig_.gpu().load(TERRACE_PRODUCT_IMAGE, {&name, 1}, &kernel_)));
+        status_of(rig_.gpu().load(matrix_product_image(), {&name, 1}, &kernel_)));
     const uint64_t size = job_.size, count = size * size;
     auto* const a = reinterpret_cast<float*>(rig_.host().data());
     for (uint64_t i = 0; i < count; ++i) a[i] = static_cast<float>(i % 7);  // so all sums are exact
