@@ -105,11 +105,11 @@ std::string log_text(std::string_view format, std::span<const LogValue> values) 
 
 void write_log(LogLevel level, std::string_view line) {
   // spdlog's first logger has no name, and writes to stdout. That belongs to the library's user.
-  static spdlog::logger* const kOfLibrary =
+  static spdlog::logger* const of_library =
       new spdlog::logger("terrace", std::make_shared<spdlog::sinks::stderr_color_sink_mt>());
   spdlog::logger* const chosen = spdlog::default_logger_raw();
   if (!logs(level)) return;
-  (chosen->name().empty() ? kOfLibrary : chosen)
+  (chosen->name().empty() ? of_library : chosen)
       ->log(spdlog_level(level), spdlog::string_view_t(line.data(), line.size()));
 }
 

@@ -40,9 +40,10 @@ Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory
   TERRACE_RETURN_IF_ERROR(rdma_loopback(options.rdma, memory, read, written));
   if (std::memcmp(read.data(), host.data(), bytes) != 0) return wrong_bytes("from the GPU");
   std::vector<ChecksumPiece> sums;
-  for (uint64_t at = 0; at < bytes; at += kCrcUnitBytes)
+  for (uint64_t at = 0; at < bytes; at += kCrcUnitBytes) {
     sums.push_back({&memory.addresses[at],
                     static_cast<uint32_t>(std::min<uint64_t>(kCrcUnitBytes, bytes - at))});
+  }
   TERRACE_RETURN_IF_ERROR(
       CopyQueue::wait_until_ended([&](const auto& ended) { parts.queue->checksum(&sums, ended); }));
   for (size_t i = 0; i < sums.size(); ++i) {

@@ -1,7 +1,11 @@
 // Goal: every kernel gives the bytes of its CPU version, every function of the driver is called in
 // a right way, and the stand-in notices what a GPU would. Method: the stand-in driver, with
 // canaries.
+#include <sys/wait.h>
+#include <unistd.h>
+
 #include <cstring>
+#include <thread>
 
 #include "kernels/accelerator_contract.h"
 #include "kernels/cuda_accelerator.h"
@@ -36,23 +40,21 @@ class CudaKernelsTest : public StandInTest {
       return std::vector(rig->host().data(), &rig->host()[piece.size()]);
     });
   }
+  /// The stand-in, unlike NVIDIA's driver, works in a forked process.
+  static bool seen_elsewhere(const DeviceSlabHandle& handle, uint64_t bytes, uint64_t seed) {
+    const pid_t child = ::fork();
+    if (child == 0) {
+      std::unique_ptr<OpenedSlab> opened;
+      std::vector<std::byte> expected(bytes), seen(bytes);
+      fill_from(seed, expected);
+      const bool read =
+          open_accelerator()->open_slab(handle, bytes, &opened).ok() && opened->read(0, seen).ok();
+      std::_Exit(read && seen == expected ? 0 : 1);
+    }
+    int status = 1;
+    return ::waitpid(child, &status, 0) == child && status == 0;
+  }
   static void expect_accelerator_contract() {
-    // The stand-in, unlike NVIDIA's driver, works in a forked process.
-    const auto seen_elsewhere = [](const DeviceSlabHandle& handle, uint64_t bytes, uint64_t seed) {
-      EXPECT_EXIT(
-          {
-            std::unique_ptr<OpenedSlab> opened;
-            std::vector<std::byte> expected(bytes);
-            std::vector<std::byte> seen(bytes);
-            fill_from(seed, expected);
-            const bool read = open_accelerator()->open_slab(handle, bytes, &opened).ok() &&
-                              opened->read(0, seen).ok();
-            std::_Exit(read && seen == expected ? 0 : 1);
-          },
-          ::testing::ExitedWithCode(0), "");
-      return !HasFailure();
-    };
-    GTEST_FLAG_SET(death_test_style, "fast");
     for (const ContractResult& result : check_accelerator(open_accelerator().get(), seen_elsewhere))
       EXPECT_TRUE(result.held) << result.promise << ": " << result.detail;
   }

@@ -112,7 +112,7 @@ TEST(CudaRuntimeKernelsTest, k_and_v_from_layer_inputs_are_those_of_the_cpu_vers
 }  // namespace
 }  // namespace terrace
 
-// The names are NVIDIA's. NOLINTBEGIN(readability-identifier-naming,readability-inconsistent-*)
+// The names are NVIDIA's. NOLINTBEGIN(readability-identifier-naming,readability-function-size)
 cudaError_t cudaGetDevice(int* device) {
   *device = 0;
   return cudaSuccess;
@@ -154,11 +154,12 @@ cublasStatus_t cublasGemmEx(cublasHandle_t, cublasOperation_t of_a, cublasOperat
   };
   for (int at = 0; at < m * n; ++at) {
     float sum = 0;
-    for (int i = 0; i < k; ++i)
+    for (int i = 0; i < k; ++i) {
       sum += terrace::element(a, index(i, at % m, lda), a_type) *
              terrace::element(b, index(i, at / m, ldb), b_type);
+    }
     static_cast<float*>(c)[index(at % m, at / m, ldc)] = sum;
   }
   return CUBLAS_STATUS_SUCCESS;
 }
-// NOLINTEND(readability-identifier-naming,readability-inconsistent-*)
+// NOLINTEND(readability-identifier-naming,readability-function-size)

@@ -118,8 +118,8 @@ struct Driver {
 
 /// Never destroyed, because threads of the library may outlive main().
 Driver& driver() {
-  static auto* const kDriver = new Driver;
-  return *kDriver;
+  static auto* const only = new Driver;
+  return *only;
 }
 
 /// One call of a function: it holds the lock, and is counted.
@@ -173,7 +173,7 @@ LateStream::Moment& moment_of(void* event) {
 }
 }  // namespace
 
-// The names are CUDA's. NOLINTBEGIN(readability-identifier-naming)
+// The names are CUDA's. NOLINTBEGIN(readability-identifier-naming,readability-function-size)
 extern "C" {
 #define TERRACE_DECLARE(member, symbol, ...) [[gnu::visibility("default")]] int symbol(__VA_ARGS__);
 TERRACE_CUDA_FUNCTIONS(TERRACE_DECLARE)
@@ -421,7 +421,7 @@ int cuLaunchKernel(void* function, unsigned blocks, unsigned blocks_y, unsigned 
   });
   return kOk;
 }
-// NOLINTEND(readability-identifier-naming)
+// NOLINTEND(readability-identifier-naming,readability-function-size)
 
 [[gnu::visibility("default")]] void stand_in_set(const char* settings) {
   const Call call(__func__);

@@ -49,7 +49,7 @@ Kernel kernel_of(void (*function)(Row*, uint64_t)) {
 const std::map<std::string, Kernel>& kernels_by_name() {
 #define TERRACE_KERNEL(space, name) \
   { #name, kernel_of(&space::name) }
-  static const std::map<std::string, Kernel> kAll = {
+  static const std::map<std::string, Kernel> all = {
       TERRACE_KERNEL(copy_kernel, terrace_copy_pieces),
       TERRACE_KERNEL(checksum_kernel, terrace_checksum_pieces),
       TERRACE_KERNEL(decode_kernel, terrace_decode_planes),
@@ -59,6 +59,6 @@ const std::map<std::string, Kernel>& kernels_by_name() {
       TERRACE_KERNEL(kernels::device, terrace_deviation_kernel),
       TERRACE_KERNEL(kernels::device, terrace_merge_kernel)};
 #undef TERRACE_KERNEL
-  return kAll;
+  return all;
 }
 }  // namespace terrace::stand_in

@@ -140,9 +140,10 @@ Status check_document_kernels(const GpuRig& rig) {
         std::ranges::copy(bytes, rig.host().begin());
         kernels::run_on_cpu(job_at(bytes.data()));
         Status ran = rig.upload(bytes.size());
-        if (ran.ok())
+        if (ran.ok()) {
           ran = rig.finish(
               kernels::start_on_gpu(job_at(rig.memory().data()), rig.ordinal(), rig.stream()));
+        }
         if (ran.ok()) ran = rig.download(bytes.size());
         if (ran.ok() && !std::ranges::equal(bytes, rig.host().first(bytes.size())))
           ran = differs(name);

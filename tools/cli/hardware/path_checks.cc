@@ -218,13 +218,15 @@ std::span<const GpuPath> gpu_paths() {
 
 void check_path(const GpuRig& rig, const GpuPath& path, uint64_t bytes, HardwareReport* report) {
   PathRun run(rig, path, bytes);
-  if (const Status opened = run.open(); !opened.ok())
+  if (const Status opened = run.open(); !opened.ok()) {
     return report->checks.push_back(
         {path.name, Verdict::warn, "not checked: " + opened.message(), ""});
+  }
   const StatusOr<std::optional<PathRates>> measured = run.measure();
-  if (!measured.ok())
+  if (!measured.ok()) {
     return report->checks.push_back(
         {path.name, Verdict::fail, measured.status().to_string(), kSendReport});
+  }
   if (!*measured) {
     std::string why;
     for (const std::string& fallback : run.fallbacks()) why += (why.empty() ? "" : ". ") + fallback;
