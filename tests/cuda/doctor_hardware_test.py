@@ -61,6 +61,13 @@ class DoctorHardware(unittest.TestCase):
         self.assertIn("right bytes; load", checks["HBM views"]["found"])
         self.assertTrue((self.folder / "b300.json").exists())
 
+    def test_a_load_of_many_parts_stays_within_the_quota_of_views(self):
+        """Without kernels, because the stand-in would take minutes for them."""
+        _, printed = self.doctor("no_kernels=1", "--hardware", "--bytes", "96MiB")
+        checks = {check["check"]: check for check in printed["checks"]}
+        for name in ("DRAM views", "HBM views", "TCP"):
+            self.assertIn("right bytes; load", checks[name]["found"], checks[name])
+
     def test_plain_doctor_lists_each_gpu_with_its_fallbacks(self):
         _, printed = self.doctor("gpu=B300")
         last = [check for check in printed["checks"] if check["check"] == "gpu 7"]
@@ -71,7 +78,7 @@ class DoctorHardware(unittest.TestCase):
     def test_refuses_at_once_what_cannot_work(self):
         code, printed = self.doctor("gpu=H100", "--hardware", "--gpu", "8")
         self.assertEqual((code, printed["checks"][-1]["check"]), (1, "hardware"))
-        for options in (("--bytes", "1KiB"), ("--bytes", "1TiB"), ("--report", "no/folder.json")):
+        for options in (("--bytes", "1KiB"), ("--bytes", "513MiB"), ("--report", "no/folder.json")):
             code, printed = self.doctor("gpu=H100", "--hardware", *options)
             self.assertEqual(code, 2)
             self.assertIn(options[0], printed["error"]["message"])

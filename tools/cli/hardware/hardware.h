@@ -21,8 +21,9 @@ struct HardwareReport {
 /// without an NVIDIA driver.
 std::vector<Check> check_gpus();
 
-/// Each measurement moves `bytes` of KV, a multiple of kHardwareChunkBytes. It needs about five
-/// times that of the GPU's memory. Blocks for about a minute, and names each step on stderr.
+/// Each measurement moves `bytes` of KV, 1 to kKeysPerRequestMax times kHardwareChunkBytes. It
+/// needs about ten times that of the GPU's memory. Blocks for about a minute, and names each step
+/// on stderr.
 HardwareReport check_hardware(int ordinal, uint64_t bytes);
 inline constexpr uint64_t kHardwareChunkBytes = uint64_t{1} << 20;
 }  // namespace terrace

@@ -89,7 +89,8 @@ Status PathRun::open() {
   options.dram_bytes = tier_bytes;
   options.log_file = "/proc/self/fd/" + std::to_string(log.get());
   if (path_.kind == Kind::hbm_views) {
-    options.flags = {"--hbm-bytes",  std::to_string(tier_bytes),
+    // The views of one client may hold an eighth of that tier.
+    options.flags = {"--hbm-bytes",  std::to_string(2 * tier_bytes),
                      "--hbm-tenant", "default",
                      "--hbm-device", "cuda:" + std::to_string(rig_.ordinal())};
   }
@@ -176,7 +177,7 @@ StatusOr<std::optional<PathRates>> PathRun::measure() {
   compute(rig_.host().first(bytes_));
   TERRACE_RETURN_IF_ERROR(rig_.upload(bytes_));
   const SystemClock clock;
-  const Nanos end = clock.now() + kWarmUpMax;
+  Nanos end = clock.now() + kWarmUpMax;
   Status saved = transfer(false);  // a new node may still populate its DRAM
   while (saved.code() == StatusCode::kResourceExhausted && clock.now() < end)
     saved = transfer(false);
@@ -187,9 +188,15 @@ StatusOr<std::optional<PathRates>> PathRun::measure() {
                                 [this] { return wait(client_->erase_chunks(ns_, keys_, {})); }));
   const bool may_come = path_.kind == Kind::hbm_views ||
                         (path_.kind == Kind::dram_views && rig_.device()->reads_views());
-  while (true) {
+  end = clock.now() + kWarmUpMax;
+  for (uint64_t in_hbm = 0;;) {
     TERRACE_ASSIGN_OR_RETURN(const bool taken, verified_load());
     if (taken) break;
+    // Each load brings only a few objects into the HBM tier.
+    if (const uint64_t now = last_.tier_bytes[static_cast<size_t>(Tier::hbm)]; now > in_hbm) {
+      in_hbm = now;
+      end = clock.now() + kWarmUpMax;
+    }
     if (!may_come || clock.now() > end) return std::optional<PathRates>();
     pause_for(milliseconds(100));
   }

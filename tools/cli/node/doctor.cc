@@ -176,9 +176,10 @@ std::vector<Check> all_checks(const DoctorArguments& arguments, const Globals& g
 
 /// Before the long work.
 Status open_report(const DoctorArguments& arguments, std::ofstream* report) {
-  if (arguments.bytes < kHardwareChunkBytes || arguments.bytes > kGiB) {
+  if (arguments.bytes < kHardwareChunkBytes ||
+      arguments.bytes > kKeysPerRequestMax * kHardwareChunkBytes) {
     return error(StatusCode::kInvalidArgument,
-                 "--bytes " + human_bytes(arguments.bytes) + ": 1 MiB to 1 GiB");
+                 "--bytes " + human_bytes(arguments.bytes) + ": 1 MiB to 512 MiB");
   }
   report->open(arguments.report);
   if (*report) return ok_status();
