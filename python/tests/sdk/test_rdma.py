@@ -8,13 +8,13 @@ import pathlib
 import subprocess
 import time
 import types
-from collections.abc import Callable
 
 import pytest
 import rdma_links
 import stand_in
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
+from several_nodes import until
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.lmcache import TerraceConnector
 from terrace.engines.options import read_options
@@ -122,13 +122,6 @@ def test_registration_may_take_longer_than_the_wait_for_a_node():
         assert time.monotonic() - began > 0.002
 
 
-def wait_for(there: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 10
-    while not there():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
-
-
 @pytest.mark.skipif(
     not pathlib.Path("/sys/class/infiniband/rxe3").exists(), reason="needs 4 devices"
 )
@@ -147,12 +140,12 @@ def test_an_adapter_skips_a_card_that_drops_packets_and_takes_it_back() -> None:
         try:
             client = EngineClient(options)
             assert client.statistics()["nodes_up"] == 1
-            wait_for(lambda: client.statistics()["rdma_paths_skipped"] >= 1)
+            until(lambda: client.statistics()["rdma_paths_skipped"] >= 1, "a path is skipped", 10)
             counts = client.statistics()
             assert (counts["rdma_paths_up"], counts["rdma_paths_down"]) == (1, 1)
         finally:
             subprocess.run(["ip", "rule", "del", *rule], check=True)
         with client:
-            wait_for(lambda: client.statistics()["rdma_paths_up"] == 2)
+            until(lambda: client.statistics()["rdma_paths_up"] == 2, "both paths work", 10)
             counts = client.statistics()
             assert (counts["rdma_paths_restored"], counts["reconnects"]) == (1, 0)
