@@ -134,6 +134,6 @@ def add_command(commands: Any) -> None:
         epilog=EXAMPLES,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--json", action="store_true")
+    parser.add_argument("--json", action="store_true", help="print the results as JSON")
     parser.add_argument("--lines", action="store_true", help=argparse.SUPPRESS)
     parser.set_defaults(run=run)

@@ -18,7 +18,7 @@ from terrace.forms import BITS, BITS_MAX, BITS_MIN, CALIBRATION_CONTEXTS
 from terrace.forms.texts import counted, default_texts, read_texts, windows
 from terrace.namespace import DURABILITIES
 
-BITS_HELP = f"for each value of the small form, {BITS_MIN} to {BITS_MAX}; default: {BITS}"
+BITS_HELP = f"bits per value of PCA compression, {BITS_MIN} to {BITS_MAX}; default: {BITS}"
 TEXTS_HELP = """A TEXT is a file or a folder. In a .jsonl file each line is a text: a string, or an
 object with "text". The default is prose and code that come with Python."""
 CALIBRATE_EXAMPLES = f"""examples:
@@ -150,18 +150,19 @@ def add_model_options(
     add("model", metavar="MODEL", help="a folder, or a name on the model hub")
     if file:
         add("file", metavar="FILE", type=pathlib.Path, help=file)
-    add("texts", metavar="TEXT", type=pathlib.Path, nargs="*", default=[], help="see below")
-    add("--contexts", type=positive, default=contexts, metavar="N", help=f"at most; {default}")
-    add("--tokens", type=positive, default=1024, metavar="N", help=f"of a context; {default}")
-    add("--dtype", choices=dtypes, default=dtypes[0], help=f"of the model; {default}")
-    add("--device", default="cpu", help=f"of the model, such as cuda; {default}")
+    add("texts", metavar="TEXT", type=pathlib.Path, nargs="*", default=[], help="texts to use")
+    add("--contexts", type=positive, default=contexts, metavar="N",
+        help=f"the most contexts to take from the texts; {default}")  # fmt: skip
+    add("--tokens", type=positive, default=1024, metavar="N", help=f"tokens per context; {default}")
+    add("--dtype", choices=dtypes, default=dtypes[0], help=f"the model's data type; {default}")
+    add("--device", default="cpu", help=f"the model's device, such as cuda; {default}")
     add("--json", action="store_true", help="print the result as JSON")
 
 
 def add_commands(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = commands.add_parser(
         "calibrate",
-        help="make the basis that the small form of a model needs",
+        help="make the basis that PCA compression needs for a model",
         description="Makes the next version of a model's basis, and stores it pinned on the nodes.",
         epilog=CALIBRATE_EXAMPLES,
     )
@@ -170,12 +171,13 @@ def add_commands(commands: argparse._SubParsersAction[argparse.ArgumentParser]) 
     add(
         "--endpoints",
         default=os.environ.get("TERRACE_ENDPOINTS"),
-        help="default: TERRACE_ENDPOINTS",
+        help="the nodes; default: TERRACE_ENDPOINTS",
     )
     add("--namespace", default="", help="the engine's option of this name")
     add("--update", action="store_true", help="start from the newest version, by Oja's rule")
     add("--bits", type=float, help=f"{BITS_HELP}, or those of the updated version")
-    add("--durability", choices=DURABILITIES, help="default: nvme if the node has it, else memory")
+    add("--durability", choices=DURABILITIES,
+        help="the basis's durability; default: nvme if the node has it, else memory")  # fmt: skip
     add(
         "--keep", type=positive, default=2, metavar="N", help="erase all but N versions; default: 2"
     )
@@ -183,10 +185,10 @@ def add_commands(commands: argparse._SubParsersAction[argparse.ArgumentParser]) 
 
     parser = commands.add_parser(
         "train",
-        help="train what the importance methods lexico, sparsecache and attention-predictor need",
+        help="train the token selection methods lexico, sparsecache and attention-predictor",
         description="Trains two dictionaries and a predictor of attention for a model.",
         epilog=TRAIN_EXAMPLES,
     )
     dtypes = ("auto", "bfloat16", "float16", "float32")
-    add_model_options(parser, CALIBRATION_CONTEXTS, *dtypes, file="gets the result; .safetensors")
+    add_model_options(parser, CALIBRATION_CONTEXTS, *dtypes, file="the new .safetensors file")
     parser.set_defaults(run=functools.partial(run_command, "train", _train))

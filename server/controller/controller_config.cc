@@ -36,12 +36,13 @@ Option copy_share_option(double* target) {
     std::array<char, 32> digits{};
     return std::string(digits.data(), std::to_chars(digits.begin(), digits.end(), *target).ptr);
   };
-  return {
-      .name = "copy-share",
-      .help = "Share of the cluster's capacity for copies of hot prefixes, up to 0.5. 0: no copies",
-      .set = set,
-      .show = show,
-      .fraction = true};
+  return {.name = "copy-share",
+          .help =
+              "Share of the cluster's capacity for replicas of popular prefixes, up to 0.5. 0: no "
+              "replicas",
+          .set = set,
+          .show = show,
+          .fraction = true};
 }
 
 std::vector<Option> etcd_options(EtcdConfig* e) {
@@ -50,13 +51,15 @@ std::vector<Option> etcd_options(EtcdConfig* e) {
           "etcd",
           "Keep parameters and members in etcd: HOST:PORT or URLs, comma-separated. Empty: no etcd",
           &e->endpoints),
-      text("etcd-prefix", "Begin of its keys. Controllers of one fleet have the same", &e->prefix),
-      text("etcd-user", "User of etcd. Empty: without a password", &e->user),
-      text("etcd-password-file", "File with the user's password", &e->password_file),
+      text("etcd-prefix",
+           "Prefix of the keys in etcd. All controllers of a cluster need the same prefix",
+           &e->prefix),
+      text("etcd-user", "User name for etcd. Empty: no login", &e->user),
+      text("etcd-password-file", "File with the password of etcd_user", &e->password_file),
       text("etcd-ca", "Use TLS: PEM file with the CAs of etcd's certificate. Empty: off", &e->ca),
-      text("etcd-certificate", "PEM file with the certificate for etcd. Empty: none",
+      text("etcd-certificate", "PEM file with a client certificate for etcd. Empty: none",
            &e->certificate),
-      text("etcd-key", "PEM file with its key", &e->key),
+      text("etcd-key", "PEM file with the key of etcd_certificate", &e->key),
       duration("etcd-lease-s",
                "Time until another controller replaces one that dies or hangs, 2 to 600",
                &e->lease),
@@ -66,18 +69,18 @@ std::vector<Option> etcd_options(EtcdConfig* e) {
 std::vector<Option> options_of(ControllerConfig* c) {
   std::vector<Option> all = {
       text("listen-host", "Address on which both ports listen", &c->listen_host),
-      number("control-port", "gRPC, for nodes and for terrace controller. 0 picks a free port",
+      number("control-port", "Port of gRPC, for nodes and administrators. 0 picks a free port",
              &c->control_port),
-      number("metrics-port", "Prometheus metrics at /metrics, and /health. 0 picks a free port",
-             &c->metrics_port),
+      number("metrics-port", "Port of /metrics and /health. 0 picks a free port", &c->metrics_port),
       text("advertise",
            "HOST or HOST:PORT under which nodes reach this controller when it leads. Empty: "
            "listen-host, or the name of the machine if that is no single address",
            &c->advertise),
       text("data-directory",
-           "Keep parameters and members in this directory, without other controllers",
+           "Keep learned parameters and members in this directory. For a single controller",
            &c->data_directory),
-      duration("merge-period-ms", "Shortest time between two versions, up to 20000. Reports wait",
+      duration("merge-period-ms",
+               "Shortest time between two merges of the nodes' learned parameters, up to 20000",
                &c->merge_period),
       duration("node-gone-after-s", "Silence after which a suspect node is gone, at least 3",
                &c->node_gone_after),
@@ -88,7 +91,7 @@ std::vector<Option> options_of(ControllerConfig* c) {
       text("tls-certificate",
            "Use TLS: PEM file with the certificate, then its intermediate ones. Empty: off",
            &c->tls_certificate),
-      text("tls-key", "PEM file with its key", &c->tls_key),
+      text("tls-key", "PEM file with the key of tls_certificate", &c->tls_key),
       text("tls-client-ca",
            "Accept only nodes with a certificate that these CAs signed. Empty: all nodes",
            &c->tls_client_ca),

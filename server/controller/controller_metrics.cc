@@ -23,8 +23,8 @@ void add_member_metrics(const MemberRegistry::Overview& now, MetricSink* out) {
   out->add_gauge("terrace_controller_cluster_epoch", "Epoch of the newest cluster view.",
                  static_cast<double>(now.view.epoch), {});
   out->add_gauge("terrace_controller_cut_off",
-                 "1 while most members are silent, and therefore stay up.", now.cut_off ? 1 : 0,
-                 {});
+                 "1 while most members are silent. The controller then changes no member's state.",
+                 now.cut_off ? 1 : 0, {});
 }
 }  // namespace
 
@@ -35,17 +35,21 @@ void add_controller_metrics(const ParameterExchange& exchange, const MemberRegis
   const ParameterExchange::Overview now = exchange.overview();
   out->add_gauge("terrace_controller_leads", "1 while this controller leads.", now.leads ? 1 : 0,
                  {});
-  out->add_gauge("terrace_controller_parameters_version", "Newest version of the parameters.",
+  out->add_gauge("terrace_controller_parameters_version",
+                 "Newest version of the learned parameters.",
                  now.newest == nullptr ? 0 : static_cast<double>(now.newest->version.number), {});
   out->add_counter("terrace_controller_store_failures_total",
                    "Failed calls of the store: its directory or etcd.",
                    static_cast<double>(now.store_failures + cluster.store_failures), {});
-  out->add_gauge("terrace_controller_nodes", "Nodes that asked since this controller started.",
+  out->add_gauge("terrace_controller_nodes",
+                 "Nodes that have called this controller since its start.",
                  static_cast<double>(now.nodes.size()), {});
   for (const auto& entry : now.nodes) {
     const NodeRecord& record = entry.second;
     const std::string name = "terrace_controller_reports_total";
-    const std::string help = "Reports of a node: merged, clipped (merged in part), refused.";
+    const std::string help =
+        "Reports of a node's learned parameters, by result: merged, clipped (merged in part) or "
+        "refused.";
     const auto count = [&](const char* result, uint64_t reports) {
       out->add_counter(name, help, static_cast<double>(reports),
                        {{"node", entry.first}, {"result", result}});
@@ -60,7 +64,8 @@ void add_controller_metrics(const ParameterExchange& exchange, const MemberRegis
 
 void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out) {
   const auto count = [out](const char* call, uint64_t number) {
-    out->add_counter("terrace_controller_calls_total", "Calls of the controller, refused ones too.",
+    out->add_counter("terrace_controller_calls_total",
+                     "Calls of the controller, including refused calls.",
                      static_cast<double>(number), {{"call", call}});
   };
   count("exchange", calls.exchange);
@@ -74,7 +79,9 @@ void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out) {
 void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,
                             MetricSink* out) {
   const char* const name = "terrace_controller_credentials_refused";
-  const char* const help = "1 while the newest file cannot be used and the old one stays.";
+  const char* const help =
+      "1 while a changed file of tokens or certificates is unusable, and the server keeps the old "
+      "content.";
   out->add_gauge(name, help, tokens.refused() ? 1 : 0, {{"file", "tokens"}});
   out->add_gauge(name, help, certificate.refused() ? 1 : 0, {{"file", "certificate"}});
   const TlsCredentials::Shared tls = certificate.now();

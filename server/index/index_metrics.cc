@@ -29,7 +29,7 @@ void add_index_tenant(const IndexTenantStats& tenant, MetricSink* out) {
   };
   gauge("terrace_vectors_entries", "Entries of a tenant.", tenant.entries);
   gauge("terrace_vectors_scopes", "Scopes of a tenant.", tenant.scopes);
-  gauge("terrace_vectors_used_bytes", "Memory that counts against its quota.", tenant.bytes);
+  gauge("terrace_vectors_used_bytes", "Memory that counts against a tenant's quota.", tenant.bytes);
   gauge("terrace_vectors_quota_bytes", "Quota of a tenant.", tenant.quota_bytes);
   const auto left = [&](const char* reason, uint64_t entries) {
     out->add_counter("terrace_vectors_dropped_entries_total",
@@ -67,19 +67,19 @@ void add_index_store_metrics(const IndexStore& store, MetricSink* out) {
                            const MetricSink::Labels& labels = {}) {
     out->add_gauge(name, help, static_cast<double>(value), labels);
   };
-  gauge("terrace_vectors_disk_bytes", "Size of the files.", now.disk_bytes);
+  gauge("terrace_vectors_disk_bytes", "Size of the index service's files.", now.disk_bytes);
   const char* const indexed = "terrace_vectors_indexed_scopes";
   const char* const indexed_help = "Scopes whose search is approximate, by their index.";
   gauge(indexed, indexed_help, now.graph_scopes, {{"kind", "graph"}});
   gauge(indexed, indexed_help, now.binary_scopes, {{"kind", "binary"}});
   gauge("terrace_vectors_unindexed_entries", "Entries that wait for their place in an index.",
         now.unindexed_entries);
-  gauge("terrace_vectors_damaged_files", "Damaged files that the start found.", now.damaged_files);
-  gauge("terrace_vectors_write_failing", "1 while the files cannot be written.",
+  gauge("terrace_vectors_damaged_files", "Damaged files found at the start.", now.damaged_files);
+  gauge("terrace_vectors_write_failing", "1 while the index service cannot write its files.",
         store.health().ok() ? 0 : 1);
   out->add_counter("terrace_vectors_snapshots_total", "Snapshots that were written.",
                    static_cast<double>(now.snapshots), {});
-  out->add_gauge("terrace_vectors_recovery_seconds", "Time that the start took to read the files.",
+  out->add_gauge("terrace_vectors_recovery_seconds", "Time to read the files at the start.",
                  std::chrono::duration<double>(now.recovery_time).count(), {});
 }
 }  // namespace terrace

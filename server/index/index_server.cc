@@ -72,7 +72,9 @@ void IndexServer::add_metrics(MetricSink* out) const {
   out->add_gauge("terrace_vectors_build_info", "Version of the index service.", 1,
                  {{"version", kVersion}});
   const char* const name = "terrace_vectors_credentials_refused";
-  const char* const help = "1 while the newest file cannot be used and the old one stays.";
+  const char* const help =
+      "1 while a changed file of tokens or certificates is unusable, and the server keeps the old "
+      "content.";
   out->add_gauge(name, help, credentials_->tokens_refused() ? 1 : 0, {{"file", "tokens"}});
   const TlsCredentials::Shared tls = credentials_->tls();
   if (tls == nullptr) return;

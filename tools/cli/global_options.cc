@@ -34,19 +34,21 @@ GlobalOptions::GlobalOptions(const Command& program, Globals* globals)
       token_file_(add_text(program, "--token-file", "TERRACE_TOKEN_FILE", &token_path_,
                            "File that holds the tenant's token; or set TERRACE_TOKEN")),
       transport_(program.add_choice("--transport", &globals->data_path, transport_choices(),
-                                    "How bytes travel; default auto [TERRACE_DATA_PATH]")) {
+                                    "The transport; default auto [TERRACE_DATA_PATH]")) {
   program.add_choice("--scope", &globals->scope,
                      {{"named", Scope::named}, {"cluster", Scope::cluster}},
                      "The nodes of --node, or all members of their cluster. Default: named for "
                      "clear, node health and changes of tiers, else cluster");
-  add_text(program, "--tenant", "TERRACE_TENANT", &globals->tenant, "Whose namespaces");
+  add_text(program, "--tenant", "TERRACE_TENANT", &globals->tenant,
+           "The tenant on whose objects the command acts");
   add_text(program, "--client-name", "TERRACE_NAME", &globals->client_name,
            "Name in the node's metrics instead of this host's address");
   add_text(program, "--tls-ca", "TERRACE_TLS_CA_FILE", &globals->tls_ca,
            "Use TLS; file with the CA that signed the nodes' certificates");
   add_text(program, "--tls-certificate", "TERRACE_TLS_CERTIFICATE_FILE", &globals->tls_certificate,
            "File with a client certificate, for nodes that ask for one");
-  add_text(program, "--tls-key", "TERRACE_TLS_KEY_FILE", &globals->tls_key, "File with its key");
+  add_text(program, "--tls-key", "TERRACE_TLS_KEY_FILE", &globals->tls_key,
+           "File with the key of --tls-certificate");
   add_text(program, "--tls-name", "TERRACE_TLS_NAME", &globals->tls_name,
            "Name in the nodes' certificates, if it is not that of --node");
   add_text(program, "--rdma-devices", "TERRACE_RDMA_DEVICES", &globals->rdma_devices,

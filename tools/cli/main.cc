@@ -19,11 +19,12 @@ struct EvaluationCommand {
   const char* help;
 };
 constexpr auto kEvaluationCommands = std::to_array<EvaluationCommand>(
-    {{"demo", "An engine answers over documents, out of a node of its own"},
+    {{"demo", "Start a node, and let a small engine answer questions with KV from it"},
      {"bench", "Measure a node beside this machine's own ceilings"},
-     {"replay", "Replay a trace against a node, every byte compared"},
-     {"sim", "What each eviction policy would save on a trace; moves nothing"},
-     {"advise", "Sizes of dram and nvme that cost least for a trace, and how many engines"}});
+     {"replay", "Replay a trace against a node, and compare every byte"},
+     {"sim", "Simulate eviction policies on a trace"},
+     {"advise",
+      "Find the cheapest sizes of DRAM and NVMe, and the number of engines, for a trace"}});
 
 /// Only for the help text. main() starts the other program before the parse.
 void list_evaluation_commands(Command app, Invocation* /*invocation*/) {
@@ -96,7 +97,7 @@ int run_terrace(int argc, char** argv, char** environment) {
   }
   return run_command_line(
       argc, argv, {.variables = environment},
-      "terrace - keeps the KV cache of language models; talks to a node",
+      "terrace - administers and measures the nodes that store the KV cache of language models",
       {add_object_commands, add_node_commands, add_watch_commands, list_evaluation_commands});
 }
 }  // namespace

@@ -8,6 +8,7 @@
 #include <sstream>
 #include <type_traits>
 
+#include "base/limits.h"
 #include "base/text/nearest.h"
 #include "base/text/printable.h"
 #include "base/text/quantity.h"
@@ -187,7 +188,8 @@ Option Command::add_option(const std::string& names, double* value, const std::s
 
 Option Command::add_size(const std::string& names, uint64_t* value, const std::string& help,
                          uint64_t unit) const {
-  return add_quantity(app_, names, value, help, unit == 1 ? "SIZE" : "MIB",
+  const char* const type = unit == 1 ? "SIZE" : unit == kKiB ? "KIB" : "MIB";
+  return add_quantity(app_, names, value, help, type,
                       [unit](const std::string& text) { return size_text(text, unit); });
 }
 

@@ -220,14 +220,17 @@ def add_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -
     )
     add = parser.add_argument
     add("path", type=pathlib.Path, metavar="DIR", help="a folder, or one file")
-    add("--server", action="append", required=True, metavar="URL", help="of vLLM; may be repeated")
-    add("--model", default="", help="default: the server's")
+    add("--server", action="append", required=True, metavar="URL",
+        help="a vLLM server; may be repeated")  # fmt: skip
+    add("--model", default="", help="the model's name; default: the server's model")
     system = parser.add_mutually_exclusive_group().add_argument
     system("--system", default="", metavar="TEXT", help="the system prompt of later requests")
-    system("--system-file", type=pathlib.Path, metavar="FILE")
-    add("--separator", default=SEPARATOR, metavar="TEXT", help="default: %(default)r")
-    add("--alone", action="store_true", help="compute them without the system prompt, for kvlink")
-    add("--durability", choices=DURABILITIES, default="memory", help="default: %(default)s")
+    system("--system-file", type=pathlib.Path, metavar="FILE", help="a file with that prompt")
+    add("--separator", default=SEPARATOR, metavar="TEXT",
+        help="the text between documents in a prompt; default: %(default)r")  # fmt: skip
+    add("--alone", action="store_true", help="leave out the system prompt, for kvlink")
+    add("--durability", choices=DURABILITIES, default="memory",
+        help="the documents' durability; default: %(default)s")  # fmt: skip
     add("--pattern", action="append", help='only files like "*.md"; may be repeated')
     add("--verbatim", action="store_true", help="take a .json, .csv or .tsv file as one document")
     add("--jobs", type=int, default=4, help="requests at once on each server (default 4)")

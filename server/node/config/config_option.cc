@@ -23,7 +23,8 @@ Option policy(PolicyKind* target) {
     return ok_status();
   };
   return {"policy",
-          "Eviction order: learned, value or lru. The first two keep what saves most recomputation",
+          "Eviction policy: learned, value or lru. The first two keep the objects that save the "
+          "most computation",
           set, [target] { return std::string("\"") + name_of(*target) + '"'; }};
 }
 
@@ -57,12 +58,13 @@ Option weight_option(double* target) {
         digits.data(),
         std::to_chars(digits.begin(), digits.end(), *target, std::chars_format::fixed).ptr);
   };
-  return {"weight",
-          "Its share of new conversations, relative to other nodes. 0: its DRAM and NVMe in GiB",
-          set,
-          show,
-          /*flag=*/false,
-          /*fraction=*/true};
+  return {
+      "weight",
+      "The node's share of new conversations, relative to other nodes. 0: its DRAM and NVMe in GiB",
+      set,
+      show,
+      /*flag=*/false,
+      /*fraction=*/true};
 }
 
 std::vector<Option> nvme_options(StoreConfig* s) {
@@ -81,43 +83,50 @@ std::vector<Option> nvme_options(StoreConfig* s) {
       boolean("forget-missing-devices", "At start, drop the objects of devices that are missing",
               &s->forget_missing_devices),
       duration("checkpoint-write-delay-s",
-               "Delay of the write to NVMe for a window or state that a later turn may replace",
+               "Delay of the write-back of a checkpoint, which a later turn may replace",
                &s->checkpoint_write_delay),
   };
 }
 
 std::vector<Option> shared_options(StoreConfig* s) {
   return {
-      text("shared-directory", "Directory on a shared file system. Empty: none",
+      text("shared-directory", "Directory of the shared tier, on a shared file system. Empty: none",
            &s->shared_directory),
       text("shared-s3",
-           "Bucket instead of a directory: http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Empty: none",
+           "S3 bucket of the shared tier, instead of a directory: "
+           "http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Empty: none",
            &s->shared_s3.url),
       text("shared-s3-region", "Region for which requests are signed", &s->shared_s3.region),
-      boolean("shared-s3-path-style", "false: the bucket is part of the host name",
+      boolean("shared-s3-path-style",
+              "Put the bucket's name into the path of a request. false: into the host name",
               &s->shared_s3.path_style),
       text("shared-s3-credentials-file",
            "Credentials file in the format of the AWS CLI. Empty: the AWS_* variables",
            &s->shared_s3.credentials_file),
-      text("shared-s3-profile", "Profile of that file", &s->shared_s3.profile),
-      text("shared-s3-ca-file", "CA certificates for the server. Empty: those of the system",
+      text("shared-s3-profile", "Profile in shared_s3_credentials_file", &s->shared_s3.profile),
+      text("shared-s3-ca-file", "CA certificates for the S3 server. Empty: those of the system",
            &s->shared_s3.ca_file),
       bytes("shared-bytes-max",
-            "Size of the tier, of all nodes together. Required with a shared tier",
+            "Size of the shared tier, for all nodes together. Required with a shared tier",
             &s->shared_bytes_max),
       number("shared-threads",
-             "Concurrent calls to it, up to 64. Background work uses half of them",
+             "Limit of concurrent calls to the shared tier, up to 64. Background work uses half of "
+             "them",
              &s->shared_threads),
-      duration("shared-timeout-ms", "Deadline of a call, plus 1 s for each 16 MiB",
+      duration("shared-timeout-ms",
+               "Deadline of a call to the shared tier, plus 1 s for each 16 MiB",
                &s->shared_timeout),
-      duration("shared-list-period-ms", "Interval for listing what other nodes published",
+      duration("shared-list-period-ms",
+               "Interval for listing the objects that other nodes wrote to the shared tier",
                &s->shared_list_period),
-      duration("shared-sweep-period-ms", "Interval for measuring the tier and evicting from it",
+      duration("shared-sweep-period-ms",
+               "Interval for measuring the shared tier and evicting from it",
                &s->shared_sweep_period),
       duration("shared-generate-lease-ms",
                "Time until another node may compute the chunk of a node that died",
                &s->shared_generate_lease),
-      duration("shared-grace-s", "Age below which the sweeper leaves objects alone",
+      duration("shared-grace-s",
+               "Time after its last use in which the sweeper does not evict an object",
                &s->shared_grace),
   };
 }
@@ -133,7 +142,7 @@ std::vector<Option> namespace_and_history_options(NodeConfig* c) {
             "ones. 0: none",
             &s->namespace_bytes_max),
       bytes("namespace-pinned-bytes-max",
-            "Quota of its pinned objects. 0: 1/8 of the larger of DRAM and NVMe",
+            "Quota of each namespace's pinned objects. 0: 1/8 of the larger of DRAM and NVMe",
             &c->namespace_pinned_bytes_max),
       duration("uses-period-s", "Interval for saving reuse statistics, up to 86400. 0 disables it",
                &s->uses_period),
@@ -157,7 +166,8 @@ std::vector<Option> warm_recovery_options(NodeConfig* c) {
 std::vector<Option> memory_options(NodeConfig* c) {
   StoreConfig* const s = &c->store;
   return {
-      bytes("dram-bytes", "Size of the tier: a multiple of 64 MiB, or 1 to 63 MiB", &s->dram_bytes),
+      bytes("dram-bytes", "Size of the DRAM tier: a multiple of 64 MiB, or 1 to 63 MiB",
+            &s->dram_bytes),
       bytes("slab-bytes",
             "Slab size: 1 to 63 MiB, or a multiple of 64 MiB up to 1 GiB. 0: 1/8 of DRAM, 4 to "
             "256 MiB",
@@ -165,14 +175,16 @@ std::vector<Option> memory_options(NodeConfig* c) {
       boolean("huge-pages", "Use reserved huge pages if the host has them", &s->huge_pages),
       boolean("transparent-huge-pages", "Ask for transparent huge pages where none are reserved",
               &s->transparent_huge_pages),
-      boolean("lock-memory", "Lock the tier in memory if the limits allow it", &s->lock_memory),
+      boolean("lock-memory", "Lock the DRAM tier in memory if RLIMIT_MEMLOCK allows it",
+              &s->lock_memory),
       bytes("hbm-bytes",
-            "GPU memory for second copies of hot objects, taken at start: a multiple of 2 MiB. 0: "
-            "no HBM tier",
+            "GPU memory for second copies of popular objects, taken at start: a multiple of 2 MiB. "
+            "0: no HBM tier",
             &s->hbm_bytes),
-      choice("hbm-device", "GPU that provides it. host is for tests", &c->hbm_device),
+      choice("hbm-device", "GPU of the HBM tier. The value host is for tests", &c->hbm_device),
       text("hbm-tenant",
-           "Hold only this tenant's objects and lend them to its engines. Empty: all tenants",
+           "Keep only this tenant's objects in HBM, and let its engines map them. Empty: all "
+           "tenants",
            &c->hbm_tenant),
   };
 }
@@ -198,7 +210,7 @@ std::vector<Option> tls_options(NodeConfig* c) {
       text("tls-certificate",
            "Use TLS: PEM file with the certificate, then its intermediate ones. Empty: off",
            &c->tls_certificate),
-      text("tls-key", "PEM file with its key", &c->tls_key),
+      text("tls-key", "PEM file with the key of tls_certificate", &c->tls_key),
       text("tls-client-ca",
            "Accept only clients with a certificate that these CAs signed. Empty: all clients",
            &c->tls_client_ca),
@@ -219,31 +231,31 @@ std::vector<Option> controller_options(NodeConfig* c) {
            &c->advertise),
       weight_option(&c->weight),
       text("failure-domain",
-           "Nodes that may fail together, such as a rack, have the same one. Empty: the node alone",
+           "Name of the nodes that may fail together, such as a rack. Empty: the node alone",
            &c->failure_domain),
       text("index",
            "HOST[:PORT] of an index service, which clients learn from this node. Empty: none, or "
            "with dev one inside the node",
            &c->index),
       text("controller",
-           "Controllers of the fleet, with which nodes learn together: HOST:PORT, comma-separated. "
-           "Empty: none",
+           "Learn with these controllers, but join no cluster: HOST:PORT, comma-separated. Empty: "
+           "none",
            &c->controller),
       duration("controller-period-ms", "Interval for exchanging what the node has learned",
                &c->controller_period),
-      text("controller-token-file", "File with the token for them. Empty: without a token",
+      text("controller-token-file", "File with the token for the controllers. Empty: no token",
            &c->controller_token_file),
       text("controller-ca",
-           "Use TLS to them: PEM file with the CAs of their certificates. Empty: off",
+           "Use TLS to the controllers: PEM file with the CAs of their certificates. Empty: off",
            &c->controller_ca),
   };
 }
 
 std::vector<Option> session_options(NodeConfig* c) {
   return {
-      number("sessions-max", "Concurrent sessions", &c->sessions_max),
+      number("sessions-max", "Limit of concurrent sessions", &c->sessions_max),
       number("operations-in-flight-max",
-             "Concurrent operations. Puts may use 6/8 of them, prefetches 7/8",
+             "Limit of concurrent operations. Puts may use 6/8 of them, and prefetches 7/8",
              &c->operations_in_flight_max),
       bytes("fetch-window-bytes",
             "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 8 MiB, or 32 MiB with I/O threads",
@@ -252,16 +264,18 @@ std::vector<Option> session_options(NodeConfig* c) {
             "Bytes in flight to and from all clients, 2 MiB to 1 GiB. Priorities share it. 0: 16 "
             "MiB, or 32 MiB for each I/O thread",
             &c->wire_window_bytes),
-      bytes("view-bytes-max", "DRAM that views may pin; one client half of it. 0: 1/4 of DRAM",
+      bytes("view-bytes-max",
+            "DRAM that views may pin. One client may pin half of it. 0: 1/4 of DRAM",
             &c->view_bytes_max),
-      duration("view-hold-max-ms", "Age from which a view can be revoked for another one",
+      duration("view-hold-max-ms",
+               "Age from which the node may revoke a view to make room for another view",
                &c->view_hold_max),
       duration("view-grace-ms", "Time between revoking a view and reusing its memory",
                &c->view_grace),
-      duration("lease-max-ms", "Longest lease", &c->lease_max),
+      duration("lease-max-ms", "Longest lease that a client may take on an object", &c->lease_max),
       duration("operation-deadline-max-ms", "Longest deadline of an operation",
                &c->operation_deadline_max),
-      duration("drain-timeout-ms", "Time for running operations at a clean stop",
+      duration("drain-timeout-ms", "Time that running operations get to finish at a clean stop",
                &c->drain_timeout),
   };
 }
@@ -292,16 +306,19 @@ std::vector<Option> options_of(NodeConfig* c) {
   std::vector<Option> all = {
       node_id_option(c),
       text("listen-host", "Address on which all three ports listen", &c->listen_host),
-      number("control-port", "gRPC: sessions, namespaces, administration. 0 picks a free port",
+      number("control-port",
+             "Port of gRPC, for sessions, namespaces and administration. 0 picks a free port",
              &c->control_port),
-      number("data-port", "Data protocol. 0 picks a free port", &c->data_port),
-      number("metrics-port", "Prometheus metrics. 0 picks a free port", &c->metrics_port),
+      number("data-port", "Port of the data protocol. 0 picks a free port", &c->data_port),
+      number("metrics-port", "Port of the Prometheus metrics. 0 picks a free port",
+             &c->metrics_port),
       boolean("metrics", "Serve metrics", &c->metrics),
       boolean("rdma",
               "Accept RDMA sessions. Needs an active RDMA port and an unlimited RLIMIT_MEMLOCK",
               &c->rdma),
       boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
-      text("shm-socket", "Unix socket for them: a path or @name. Empty: a generated @name",
+      text("shm-socket",
+           "Unix socket for shared-memory sessions: a path or @name. Empty: a generated @name",
            &c->shm_socket),
       boolean("dev",
               "Accept every client without a token, as any tenant and as administrator. For tests",
@@ -315,20 +332,21 @@ std::vector<Option> options_of(NodeConfig* c) {
             "each device",
             &s->staging_bytes),
       policy(&s->policy),
-      number("watermark-permille", "Share of each tier that eviction keeps free, up to 20",
+      number("watermark-permille",
+             "Share of each tier that eviction keeps free, in thousandths, up to 20",
              &s->watermark_permille),
       number("promote-hits",
-             "Number of the NVMe read that copies an object to DRAM, up to 255. 0: never",
+             "Reads from NVMe after which an object is promoted to DRAM, up to 255. 0: never",
              &s->promote_hits),
       boolean("write-through",
               "Also write objects put with durability memory to NVMe, in the background",
               &s->write_through),
       number("puts-in-flight-max",
-             "Concurrent puts. One session may have 1/8 of them, and always 576",
+             "Limit of concurrent puts. One session may have 1/8 of them, but at least 576",
              &s->puts_in_flight_max),
-      number("device-reads-in-flight-max", "Concurrent reads of one device, up to 4096",
+      number("device-reads-in-flight-max", "Limit of concurrent reads of one device, up to 4096",
              &s->device_reads_in_flight_max),
-      number("device-writes-in-flight-max", "Concurrent writes of one device, up to 4096",
+      number("device-writes-in-flight-max", "Limit of concurrent writes to one device, up to 4096",
              &s->device_writes_in_flight_max),
       duration("device-timeout-ms", "Deadline of one device request", &s->device_timeout),
       duration("scrub-period-s", "Interval between starts of scrub passes. 0 disables them",
@@ -340,7 +358,7 @@ std::vector<Option> options_of(NodeConfig* c) {
       boolean("demote-on-close", "At a clean stop, write objects that lie only in DRAM to NVMe",
               &s->demote_on_close),
       number("objects-max",
-             "Objects in the index. 0: one for each 512 KiB of the tiers, as far as 1/8 of the "
+             "Limit of stored objects. 0: one for each 512 KiB of the tiers, as far as 1/8 of the "
              "memory holds them, and at least 20 million",
              &s->objects_max),
   };

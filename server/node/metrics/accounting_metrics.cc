@@ -11,8 +11,8 @@ AccountLabels with(AccountLabels labels, const char* name, const char* value) {
 }
 
 void add_requested(const CacheCounters& c, const AccountLabels& who, MetricSink* out) {
-  const char* const objects = "Objects that clients asked for. The sum of both results is all.";
-  const char* const tokens = "Tokens of these objects.";
+  const char* const objects = "Objects that clients asked for, by whether they were found.";
+  const char* const tokens = "Tokens that clients asked for, by whether they were found.";
   const AccountLabels found = with(who, "result", "found");
   const AccountLabels missed = with(who, "result", "missed");
   out->counter("terrace_server_requested_objects_total", objects, c.found_objects, found);
@@ -29,8 +29,8 @@ void add_qualities(const CacheCounters& c, const AccountLabels& who, MetricSink*
   out->counter(name, help, c.exact_blocks, with(who, "quality", "exact"));
   out->counter(name, help, c.hot_blocks, with(who, "quality", "hot"));
   out->counter("terrace_server_saved_bytes_total",
-               "Bytes by which the parts of these blocks are smaller than whole chunks.",
-               c.saved_bytes, who);
+               "Bytes that compression saved in the blocks that engines could load.", c.saved_bytes,
+               who);
 }
 
 void add_served(const CacheCounters& c, const AccountLabels& who, const StoreMetrics& store,
@@ -58,7 +58,7 @@ void add_saved(const CacheCounters& c, const AccountLabels& who, MetricSink* out
   out->counter("terrace_server_loads_total", "Fetches and views that served an object.", c.loads,
                who);
   out->add_counter("terrace_server_load_wait_seconds_total",
-                   "Time that engines waited for fetches and views of priority load.",
+                   "Time that engines waited for fetches and views, without prefetches.",
                    seconds_of(c.load_us), who);
 }
 }  // namespace

@@ -8,8 +8,8 @@ namespace {
 
 void add_window(const PromptObserver::Window& window, MetricSink* out) {
   const char* const help =
-      "Share of the keys that clients looked up and could load, and with a cache that evicts in "
-      "LRU order, or of twice or unlimited size.";
+      "Share of the looked-up keys that clients could load: from this cache, or from a simulated "
+      "cache with LRU order, twice the size or no limit.";
   const auto asked = static_cast<double>(window.asked.get());
   const auto found = static_cast<double>(window.found.get());
   const auto add = [&](const char* cache, double hits) {
@@ -29,18 +29,20 @@ void add_learning(const PromptObserver::Metrics& metrics, const StoreMetrics& st
                   MetricSink* out) {
   out->counter("terrace_server_learned_requests_total",
                "Lookups that the eviction policy has learned from.", metrics.prompts);
-  out->counter("terrace_server_learned_blocks_total", "Keys of these lookups.", metrics.blocks);
-  out->add_counter("terrace_server_learning_seconds_total", "CPU time that this took.",
+  out->counter("terrace_server_learned_blocks_total",
+               "Keys that the eviction policy has learned from.", metrics.blocks);
+  out->add_counter("terrace_server_learning_seconds_total",
+                   "CPU time that the eviction policy took to learn.",
                    static_cast<double>(metrics.worked_ns.get()) * 1e-9, {});
   out->counter("terrace_server_learning_skipped_requests_total",
-               "Lookups that it has not learned from, because the node was busy.",
+               "Lookups that the eviction policy skipped because the node was busy.",
                metrics.left_out);
   for (const PromptObserver::Window& window : metrics.windows) add_window(window, out);
   out->counter("terrace_storage_sampled_keys_total",
                "Keys of lookups that are in the sample for shadow caches.", store.sampled_blocks);
   const char* const hits =
-      "Of the sampled keys: hits of this cache, and of LRU caches of its size and of twice its "
-      "size.";
+      "Hits among the sampled keys: in this cache, and in LRU shadow caches of its size and of "
+      "twice its size.";
   out->counter("terrace_storage_sampled_hits_total", hits, store.sampled_hits, {{"cache", "this"}});
   out->counter("terrace_storage_sampled_hits_total", hits, store.sampled_lru_hits,
                {{"cache", "lru"}});
@@ -49,7 +51,7 @@ void add_learning(const PromptObserver::Metrics& metrics, const StoreMetrics& st
   out->gauge("terrace_storage_lru_order",
              "1 while the node evicts in LRU order, because its learned policy had fewer hits.",
              store.lru_order);
-  out->counter("terrace_storage_lru_order_begins_total", "How often that has begun.",
-               store.lru_order_begins);
+  out->counter("terrace_storage_lru_order_begins_total",
+               "Times that the node switched to LRU order.", store.lru_order_begins);
 }
 }  // namespace terrace

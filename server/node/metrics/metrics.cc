@@ -45,7 +45,8 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
                    {{"op", op}, {"code", name_of(static_cast<StatusCode>(code))}});
     }
     out->histogram("terrace_server_operation_latency_seconds",
-                   "From arrival of the request to its answer.", c.ops[k].latency, {{"op", op}});
+                   "Time from the arrival of a request to its answer.", c.ops[k].latency,
+                   {{"op", op}});
   }
   for (size_t code = 0; code < NodeCounters::kCodes; ++code) {
     if (code == 0) {
@@ -64,7 +65,8 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
   }
   out->counter("terrace_server_put_bytes_total", "Bytes received and verified.", c.put_bytes);
   out->counter("terrace_server_put_mapped_bytes_total",
-               "Of these, copied straight from a client's save ring.", c.put_mapped_bytes);
+               "Bytes of puts that the node copied directly from a client's save ring.",
+               c.put_mapped_bytes);
   out->counter("terrace_server_leases_refused_total",
                "Lookups answered without a lease, because their session had too many.",
                c.leases_refused);
@@ -161,7 +163,8 @@ void add_rdma(const RdmaMetrics& m, MetricSink* out) {
        {"spare_paths", "Paths over a slow or distant port, because no other pair worked.",
         &m.spare_paths},
        {"lane_resets", "Queue pairs replaced on a working path.", &m.lane_resets},
-       {"registration_failures", "Regions that a NIC refused to register: see RLIMIT_MEMLOCK.",
+       {"registration_failures",
+        "Regions that an RDMA card refused to register: see RLIMIT_MEMLOCK.",
         &m.registration_failures}},
       {{"queued_bytes", "Bytes accepted and not yet sent.", &m.queued_bytes},
        {"peers", "Connected clients.", &m.peers},
@@ -169,7 +172,7 @@ void add_rdma(const RdmaMetrics& m, MetricSink* out) {
        {"paths_down", "Failed or skipped paths of all clients.", &m.paths_down},
        {"strict_ports", "Ports that refuse relaxed ordering.", &m.strict_ports},
        {"receive_buffers", "Buffers of 8 KiB for messages.", &m.receive_buffers},
-       {"registered_bytes", "Memory registered with NICs.", &m.registered_bytes},
+       {"registered_bytes", "Memory registered with RDMA cards.", &m.registered_bytes},
        {"registrations_flying", "Registrations in progress; their bytes are copied meanwhile.",
         &m.registrations_flying}},
       m.closes, out);
@@ -187,9 +190,9 @@ void add_views(const ViewMetrics& m, MetricSink* out) {
 
 void add_fleet(const ControllerLinkMetrics& m, MetricSink* out) {
   out->gauge("terrace_server_controller_silent",
-             "1 while no controller of the fleet answers: the node learns alone.", m.silent);
+             "1 while no controller answers. The node then learns alone.", m.silent);
   out->gauge("terrace_server_controller_parameters_version",
-             "Version of the fleet's learned parameters that the node uses.", m.version);
+             "Version of the controller's learned parameters that the node uses.", m.version);
   out->counter("terrace_server_controller_exchanges_total", "Exchanges with the controller.",
                m.exchanges, {{"result", "ok"}});
   out->counter("terrace_server_controller_exchanges_total", "Exchanges with the controller.",
@@ -206,7 +209,9 @@ void add_cluster(const HeartbeatMetrics& m, MetricSink* out) {
 
 void add_credentials(const ServerCredentials& credentials, MetricSink* out) {
   const char* const name = "terrace_server_credentials_refused";
-  const char* const help = "1 while the newest file cannot be used and the node keeps the old one.";
+  const char* const help =
+      "1 while a changed file of tokens or certificates is unusable, and the node keeps the old "
+      "content.";
   out->add_gauge(name, help, credentials.tokens_refused() ? 1 : 0, {{"file", "tokens"}});
   const TlsCredentials::Shared tls = credentials.tls();
   if (tls == nullptr) return;

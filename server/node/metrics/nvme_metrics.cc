@@ -10,13 +10,14 @@ constexpr DeviceHealth kHealths[] = {DeviceHealth::ok, DeviceHealth::slow, Devic
 
 void add_device(const NvmeDeviceMetrics& m, MetricSink* out) {
   const Labels device = {{"device", std::to_string(m.device_index)}, {"path", m.path}};
-  out->counter("terrace_storage_device_read_bytes_total", "Bytes read.", m.read_bytes, device);
-  out->counter("terrace_storage_device_written_bytes_total", "Bytes written, without the index.",
-               m.write_bytes, device);
-  out->counter("terrace_storage_device_failed_requests_total", "Requests failed.", m.errors,
-               device);
-  out->counter("terrace_storage_device_late_requests_total", "Requests over device_timeout_ms.",
-               m.timeouts, device);
+  out->counter("terrace_storage_device_read_bytes_total", "Bytes read from the device.",
+               m.read_bytes, device);
+  out->counter("terrace_storage_device_written_bytes_total",
+               "Bytes written to the device, without the index.", m.write_bytes, device);
+  out->counter("terrace_storage_device_failed_requests_total",
+               "Requests to the device that failed.", m.errors, device);
+  out->counter("terrace_storage_device_late_requests_total",
+               "Requests to the device that exceeded device_timeout_ms.", m.timeouts, device);
   out->counter("terrace_storage_device_fences_total",
                "Times that the device was fenced after errors.", m.fences, device);
   out->counter("terrace_storage_device_slow_total",
@@ -33,8 +34,8 @@ void add_device(const NvmeDeviceMetrics& m, MetricSink* out) {
                  1e-3 * static_cast<double>(m.drive_writes_milli.get()), device);
   out->counter("terrace_storage_device_trimmed_bytes_total", "Bytes trimmed.", m.trimmed_bytes,
                device);
-  out->counter("terrace_storage_device_failed_trims_total", "TRIM requests failed or late.",
-               m.failed_trims, device);
+  out->counter("terrace_storage_device_failed_trims_total",
+               "TRIM requests that failed or were late.", m.failed_trims, device);
   for (const DeviceHealth health : kHealths) {
     Labels labels = device;
     labels.emplace_back("health", name_of(health));
@@ -50,13 +51,13 @@ void add_nvme_devices(const StoreMetrics& m, MetricSink* out) {
   out->counter("terrace_storage_device_misses_total",
                "Keys looked up whose device is missing or does not answer.", m.device_misses);
   out->counter("terrace_storage_device_retries_total",
-               "Objects refused by one device, stored on another.", m.device_retries);
+               "Objects that one device refused and another device stored.", m.device_retries);
   out->counter("terrace_storage_nvme_too_large_total", "Objects larger than any device.",
                m.nvme_too_large);
   out->counter("terrace_storage_nvme_budget_spent_bytes_total",
-               "Bytes written while there is a budget.", m.budget_spent_bytes);
+               "Bytes that counted against the write budget of NVMe.", m.budget_spent_bytes);
   out->counter("terrace_storage_nvme_budget_refused_total",
-               "Objects not written because of the budget.", m.budget_refused);
+               "Objects not written to NVMe because of the write budget.", m.budget_refused);
   out->add_gauge(
       "terrace_storage_nvme_budget_left_ratio",
       "Share of the largest possible write budget that is left; 0: only durable puts are written.",
@@ -64,7 +65,7 @@ void add_nvme_devices(const StoreMetrics& m, MetricSink* out) {
   out->counter("terrace_storage_write_batches_total", "Writes that hold several small objects.",
                m.write_batches);
   out->counter("terrace_storage_write_batched_objects_total",
-               "Objects written together with others.", m.write_batched_objects);
+               "Small objects that shared a write with other objects.", m.write_batched_objects);
   out->gauge("terrace_storage_device_missing_objects",
              "Objects on devices that were missing at start.", m.device_missing_objects);
 }

@@ -21,10 +21,9 @@ void add_removals(const StoreMetrics& m, MetricSink* out) {
                      "Seconds of recomputation per second that evicted objects were expected to "
                      "save (policy lru: no unit).",
                      1e-9 * static_cast<double>(m.evicted_value_e9[t].get()), label);
-    out->histogram(
-        "terrace_storage_time_to_free_seconds",
-        "Time from the request for space until it was free, of requests that had to wait.",
-        m.time_to_free[t], label);
+    out->histogram("terrace_storage_time_to_free_seconds",
+                   "Time that a request waited for free space, if it had to wait.",
+                   m.time_to_free[t], label);
   }
   for (size_t why = 0; why <= kRemovalReasons; ++why) {
     out->counter(

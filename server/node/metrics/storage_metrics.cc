@@ -18,16 +18,18 @@ void add_tiers(const StoreMetrics& m, MetricSink* out) {
   for (Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, Tier::shared}) {
     const auto t = static_cast<size_t>(tier);
     const Labels label = tier_label(t);
-    out->counter("terrace_storage_reads_total", "Reads.", m.reads[t], label);
-    out->counter("terrace_storage_read_bytes_total", "Bytes read.", m.read_bytes[t], label);
-    out->counter("terrace_storage_writes_total", "Writes.", m.writes[t], label);
-    out->counter("terrace_storage_write_bytes_total", "Bytes written.", m.write_bytes[t], label);
+    out->counter("terrace_storage_reads_total", "Reads from the tier.", m.reads[t], label);
+    out->counter("terrace_storage_read_bytes_total", "Bytes read from the tier.", m.read_bytes[t],
+                 label);
+    out->counter("terrace_storage_writes_total", "Writes to the tier.", m.writes[t], label);
+    out->counter("terrace_storage_write_bytes_total", "Bytes written to the tier.",
+                 m.write_bytes[t], label);
     out->counter("terrace_storage_evictions_total", "Objects evicted.", m.evictions[t], label);
     out->counter("terrace_storage_evicted_bytes_total", "Bytes evicted.", m.evicted_bytes[t],
                  label);
     out->gauge("terrace_storage_used_bytes", "Bytes in use.", m.used_bytes[t], label);
     out->gauge("terrace_storage_capacity_bytes", "Size of the tier.", m.capacity_bytes[t], label);
-    out->gauge("terrace_storage_objects", "Objects.", m.objects[t], label);
+    out->gauge("terrace_storage_objects", "Objects in the tier.", m.objects[t], label);
     out->add_gauge("terrace_storage_price",
                    "Value of the object that leaves next, in seconds of recomputation saved per "
                    "byte and second (policy lru: no unit); 0 while there is room.",
@@ -48,7 +50,8 @@ void add_slabs(const StoreMetrics& m, MetricSink* out) {
   out->counter("terrace_storage_slabs_replaced_total",
                "Slabs moved to another tenant, or renewed after a revocation.", m.slabs_replaced);
   out->counter("terrace_storage_slab_moves_given_up_total",
-               "Slabs not moved: objects in use for 10 s.", m.slab_moves_given_up);
+               "Slabs not moved to another tenant, because their objects stayed in use for 10 s.",
+               m.slab_moves_given_up);
   out->counter("terrace_storage_slab_replace_failures_total",
                "Slabs not replaced because the host had no memory.", m.slab_replace_failures);
   out->counter("terrace_storage_slab_huge_page_refusals_total",
@@ -58,18 +61,19 @@ void add_slabs(const StoreMetrics& m, MetricSink* out) {
 
 /// Results of warm recovery, and of the later checks of recovered objects.
 void add_warm(const StoreMetrics& m, MetricSink* out) {
-  out->gauge("terrace_storage_warm_slabs", "Slabs recovered from memory.", m.warm_slabs);
-  out->gauge("terrace_storage_warm_objects", "Objects recovered from memory.", m.warm_objects);
-  out->gauge("terrace_storage_warm_bytes", "Bytes recovered from memory.", m.warm_bytes);
+  out->gauge("terrace_storage_warm_slabs", "Slabs that warm recovery restored.", m.warm_slabs);
+  out->gauge("terrace_storage_warm_objects", "Objects that warm recovery restored.",
+             m.warm_objects);
+  out->gauge("terrace_storage_warm_bytes", "Bytes that warm recovery restored.", m.warm_bytes);
   for (size_t why = 0; why < kRecoveryRefusals; ++why) {
     const Labels reason = {{"reason", name_of(static_cast<RecoveryRefusal>(why))}};
-    out->gauge("terrace_storage_warm_slabs_refused", "Slabs not recovered from memory, by reason.",
+    out->gauge("terrace_storage_warm_slabs_refused", "Slabs that warm recovery refused, by reason.",
                m.warm_slabs_refused[why], reason);
     out->gauge("terrace_storage_warm_objects_refused",
-               "Objects not recovered from memory, by reason.", m.warm_objects_refused[why],
+               "Objects that warm recovery refused, by reason.", m.warm_objects_refused[why],
                reason);
   }
-  const char* const checked = "Objects recovered from memory and verified since, by result.";
+  const char* const checked = "Checks of objects that warm recovery restored, by result.";
   out->counter("terrace_storage_warm_checks_total", checked, m.warm_verified_objects,
                {{"result", "good"}});
   out->counter("terrace_storage_warm_checks_total", checked, m.warm_failed_objects,
@@ -77,7 +81,8 @@ void add_warm(const StoreMetrics& m, MetricSink* out) {
   out->counter("terrace_storage_warm_checked_bytes_total",
                "Bytes of recovered objects that passed their check.", m.warm_verified_bytes);
   out->gauge("terrace_storage_slab_keep_failures",
-             "Slabs that are not retained: a restart will lose them.", m.slab_keep_failures);
+             "Slabs that nothing holds for warm recovery. A restart will lose them.",
+             m.slab_keep_failures);
   out->add_gauge("terrace_storage_warm_seconds", "Duration of warm recovery.",
                  static_cast<double>(m.warm_us.get()) * 1e-6, {});
 }
@@ -98,26 +103,30 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
   }
   const std::vector<std::tuple<const char*, const char*, const Counter*>> counters = {
       {"puts_committed", "Objects stored.", &m.puts_committed},
-      {"puts_deduplicated", "Objects already present.", &m.puts_deduplicated},
+      {"puts_deduplicated", "Puts of objects that the node already had.", &m.puts_deduplicated},
       {"header_failures", "Damaged object headers.", &m.header_failures},
       {"quarantined_objects", "Objects removed because of damage.", &m.quarantined_objects},
       {"device_errors", "Requests that failed, on all devices.", &m.device_errors},
-      {"device_timeouts", "Requests over device_timeout_ms, on all devices.", &m.device_timeouts},
+      {"device_timeouts", "Requests that exceeded device_timeout_ms, on all devices.",
+       &m.device_timeouts},
       {"staging_waits", "Reads that waited for staging_bytes.", &m.staging_waits},
       {"promotions", "Objects copied from NVMe to DRAM.", &m.promotions},
-      {"promotions_abandoned", "Objects not copied: the client read only a part.",
+      {"promotions_abandoned", "Objects not promoted to DRAM, because the client read only a part.",
        &m.promotions_abandoned},
       {"evictions_undemoted", "Objects evicted from DRAM before NVMe had them.",
        &m.evictions_undemoted},
       {"demotions", "Objects written from DRAM to NVMe.", &m.demotions},
-      {"promotions_unworthy", "Objects not copied: worth less than the DRAM price.",
+      {"promotions_unworthy",
+       "Objects not promoted to DRAM, because their value was below its price.",
        &m.promotions_unworthy},
-      {"demotions_unworthy", "Objects not written: worth less than the NVMe price.",
+      {"demotions_unworthy",
+       "Objects not written to NVMe, because their value was too low for its price.",
        &m.demotions_unworthy},
-      {"checkpoints_replaced", "Windows and states that a later turn has replaced.",
+      {"checkpoints_replaced", "Checkpoints that a later turn has replaced.",
        &m.checkpoints_replaced},
       {"hbm_errors", "Copies to or from the GPU that failed.", &m.hbm_errors},
-      {"hbm_unworthy", "Objects not copied to HBM: worth less than its price.", &m.hbm_unworthy},
+      {"hbm_unworthy", "Objects not copied to HBM, because their value was below its price.",
+       &m.hbm_unworthy},
       {"erases", "Objects erased by clients.", &m.erases},
       {"scrubbed_bytes", "Bytes read by the scrubber.", &m.scrubbed_bytes},
       {"scrub_passes", "Scrub passes.", &m.scrub_passes},
@@ -139,11 +148,11 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
     out->gauge("terrace_storage_device_requests", "Queue depth of all devices.",
                m.device_waiting[kind], {{"kind", name}, {"state", "waiting"}});
   }
-  out->counter("terrace_storage_crc_failures_total", "Units that failed their CRC.",
+  out->counter("terrace_storage_crc_failures_total", "Units of 64 KiB that failed their checksum.",
                m.crc_failures_hbm, tier_label(static_cast<size_t>(Tier::hbm)));
-  out->counter("terrace_storage_crc_failures_total", "Units that failed their CRC.",
+  out->counter("terrace_storage_crc_failures_total", "Units of 64 KiB that failed their checksum.",
                m.crc_failures_dram, tier_label(static_cast<size_t>(Tier::dram)));
-  out->counter("terrace_storage_crc_failures_total", "Units that failed their CRC.",
+  out->counter("terrace_storage_crc_failures_total", "Units of 64 KiB that failed their checksum.",
                m.crc_failures_nvme, tier_label(static_cast<size_t>(Tier::nvme)));
   out->gauge("terrace_storage_recovered_objects", "Objects found at start.", m.recovered_objects);
   out->gauge("terrace_storage_uses_recalled_objects", "Objects with reuse statistics at start.",
@@ -162,30 +171,34 @@ void add_shared(const SharedMetrics& m, MetricSink* out) {
                  reason);
   }
   const std::vector<std::tuple<const char*, const char*, const Counter*>> counters = {
-      {"hits", "Objects loaded and verified.", &m.hits},
-      {"publishes", "Objects written by this node.", &m.publishes},
-      {"publish_bytes", "Bytes written by this node.", &m.publish_bytes},
-      {"demotions", "Objects written before eviction.", &m.demotions},
-      {"evictions_unshared", "Objects evicted before they were written.", &m.evictions_unshared},
-      {"quarantined", "Damaged copies quarantined.", &m.quarantined},
-      {"sweeps", "Sweeps by this node.", &m.sweeps},
-      {"sweep_failures", "Sweeps that failed.", &m.sweep_failures},
-      {"swept_objects", "Objects evicted from the tier.", &m.swept_objects},
-      {"swept_bytes", "Bytes evicted from the tier.", &m.swept_bytes},
-      {"timeouts", "Calls over shared_timeout_ms.", &m.timeouts},
-      {"touch_failures", "Objects read, but not marked as used.", &m.touch_failures},
-      {"fences", "Times that it was fenced.", &m.fences},
-      {"listings", "Namespaces listed.", &m.listings},
-      {"listing_failures", "Listings that failed.", &m.listing_failures}};
+      {"hits", "Objects loaded from the shared tier and verified.", &m.hits},
+      {"publishes", "Objects that this node wrote to the shared tier.", &m.publishes},
+      {"publish_bytes", "Bytes that this node wrote to the shared tier.", &m.publish_bytes},
+      {"demotions", "Objects written to the shared tier before their eviction.", &m.demotions},
+      {"evictions_unshared", "Objects evicted before they were written to the shared tier.",
+       &m.evictions_unshared},
+      {"quarantined", "Damaged objects that the node removed from the shared tier.",
+       &m.quarantined},
+      {"sweeps", "Sweeps of the shared tier by this node.", &m.sweeps},
+      {"sweep_failures", "Sweeps of the shared tier that failed.", &m.sweep_failures},
+      {"swept_objects", "Objects evicted from the shared tier.", &m.swept_objects},
+      {"swept_bytes", "Bytes evicted from the shared tier.", &m.swept_bytes},
+      {"timeouts", "Calls to the shared tier that exceeded shared_timeout_ms.", &m.timeouts},
+      {"touch_failures",
+       "Objects of the shared tier that the node read, but could not mark as used.",
+       &m.touch_failures},
+      {"fences", "Times that the node fenced the shared tier.", &m.fences},
+      {"listings", "Listings of a namespace in the shared tier.", &m.listings},
+      {"listing_failures", "Listings of the shared tier that failed.", &m.listing_failures}};
   for (const auto& [name, help, count] : counters) {
     out->counter(std::string("terrace_storage_shared_") + name + "_total", help, *count);
   }
-  out->gauge("terrace_storage_shared_fenced", "1 while the tier is fenced.", m.fenced);
+  out->gauge("terrace_storage_shared_fenced", "1 while the shared tier is fenced.", m.fenced);
   out->gauge("terrace_storage_shared_sweeper", "1 if this node is the sweeper.", m.sweeper);
-  out->gauge("terrace_storage_shared_directory_bytes", "Size of the tier at its last sweep.",
+  out->gauge("terrace_storage_shared_directory_bytes", "Size of the shared tier at its last sweep.",
              m.directory_bytes);
-  out->gauge("terrace_storage_shared_hanging_calls", "Late calls that still hold a thread.",
-             m.hanging);
+  out->gauge("terrace_storage_shared_hanging_calls",
+             "Late calls to the shared tier that still hold a thread.", m.hanging);
 }
 
 void add_requests(const S3Metrics& m, MetricSink* out) {
@@ -203,10 +216,11 @@ void add_requests(const S3Metrics& m, MetricSink* out) {
   }
   out->add_counter("terrace_storage_s3_retries_total", "Requests that repeated an earlier attempt.",
                    number(m.retries), {});
-  out->add_counter("terrace_storage_s3_sent_bytes_total", "Bytes of request bodies.",
-                   number(m.sent_bytes), {});
-  out->add_counter("terrace_storage_s3_received_bytes_total", "Bytes of response bodies.",
-                   number(m.received_bytes), {});
+  out->add_counter("terrace_storage_s3_sent_bytes_total",
+                   "Bytes of request bodies sent to the bucket.", number(m.sent_bytes), {});
+  out->add_counter("terrace_storage_s3_received_bytes_total",
+                   "Bytes of response bodies received from the bucket.", number(m.received_bytes),
+                   {});
 }
 }  // namespace
 

@@ -48,8 +48,9 @@ StatusOr<LeaderAnswer> unpack_answer(const proto::ClusterStatusReply& reply,
 }  // namespace
 
 void add_controller_arguments(const Command& command, ControllerArguments* arguments) {
-  command.add_option("--controller", &arguments->list,
-                     "HOST[:PORT],...; default: those that the nodes of --node have joined");
+  command.add_option(
+      "--controller", &arguments->list,
+      "The controllers, as HOST[:PORT],... Default: those that the nodes of --node have joined");
   command.add_option("--controller-token-file", &arguments->token_file,
                      "File with the controller's token; default: the token for the nodes");
   command.add_option("--controller-ca", &arguments->ca,

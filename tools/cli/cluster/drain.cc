@@ -335,7 +335,7 @@ int run_cluster_remove(const MemberArguments& arguments, const Globals& globals)
 Command add_member_command(const Command& cluster, const char* name, const char* help,
                            MemberArguments* arguments) {
   const Command command = cluster.add_command(name, help);
-  command.add_option("NODE", &arguments->node, "Its name in cluster status, or its address")
+  command.add_option("NODE", &arguments->node, "The node's name in cluster status, or its address")
       .required();
   add_controller_arguments(command, &arguments->controller);
   return command;
@@ -347,7 +347,7 @@ void add_cluster_drain(Command cluster, Invocation* invocation) {
   const Command command = add_member_command(
       cluster, "drain", "Give a node no new prompts, and copy its objects to the others",
       arguments.get());
-  command.add_flag("--undo", &arguments->undo, "It gets new prompts again");
+  command.add_flag("--undo", &arguments->undo, "Give the node new prompts again");
   command.footer(
       examples("  terrace cluster drain cache-2\n"
                "  terrace cluster drain cache-2 --undo\n"
@@ -363,7 +363,8 @@ void add_cluster_remove(Command cluster, Invocation* invocation) {
   auto arguments = std::make_shared<MemberArguments>();
   const Command command = add_member_command(
       cluster, "remove", "Take a drained or dead node out of the cluster", arguments.get());
-  command.add_flag("--force", &arguments->force, "Also if it is up; its objects are lost");
+  command.add_flag("--force", &arguments->force,
+                   "Remove the node even if it is up; its objects are lost");
   command.footer(examples("  terrace cluster remove cache-2\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {

@@ -272,31 +272,36 @@ int run_init(const InitArguments& arguments, const Globals& globals) {
 
 void add_cluster_init(Command cluster, Invocation* invocation) {
   const Command command = cluster.add_command(
-      "init", "Write certificates, tokens and configurations; with the same folder: add hosts");
+      "init", "Write the certificates, tokens and configurations of a cluster, or add hosts to it");
   auto arguments = std::make_shared<InitArguments>();
   command.add_option("HOST", &arguments->hosts,
                      "Names or addresses of the nodes. HOST:PORT takes PORT and the next two");
   command.add_option("--hosts-file", &arguments->hosts_file, "File with one host on each line");
   command.add_option("--directory", &arguments->directory, "The cluster's folder").show_default();
-  const Option dram =
-      command.add_size("--dram-bytes", &arguments->dram_bytes, "Of each node; default 1GiB");
-  const Option nvme = command.add_size("--nvme-bytes", &arguments->nvme_bytes,
-                                       "Of each node, in /var/lib/terrace; default: no nvme tier");
-  command.add_option("--tenants", &arguments->tenants, "Each gets a token; default: --tenant");
-  command.add_option("--controller", &arguments->controllers,
-                     "HOST[:PORT],...; several need --etcd. Default: on the first host");
+  const Option dram = command.add_size("--dram-bytes", &arguments->dram_bytes,
+                                       "Size of each node's DRAM tier; default 1GiB");
+  const Option nvme =
+      command.add_size("--nvme-bytes", &arguments->nvme_bytes,
+                       "Size of each node's NVMe tier, in /var/lib/terrace; default: no NVMe tier");
+  command.add_option("--tenants", &arguments->tenants,
+                     "The tenants that get a token; default: --tenant");
+  command.add_option(
+      "--controller", &arguments->controllers,
+      "The controllers, as HOST[:PORT],... Several need --etcd. Default: the first host");
   command.add_option("--etcd", &arguments->etcd, "The servers of a running etcd, HOST:PORT,...");
   command.add_option("--etcd-ca", &arguments->etcd_ca, "File with the CA of etcd's certificate");
   command.add_option("--name", &arguments->names,
                      "More names in each node's certificate, such as one DNS name for all");
-  command.add_option("--failure-domain", &arguments->failure_domain, "Of these hosts, as rack-a");
+  command.add_option("--failure-domain", &arguments->failure_domain,
+                     "The failure domain of these hosts, such as rack-a");
   command.add_option("--listen-host", &arguments->listen_host,
-                     "Default: 0.0.0.0, or :: for a HOST that is an IPv6 address");
-  command.add_option("--days", &arguments->days, "For which the certificates are valid")
+                     "Address on which the servers listen. Default: 0.0.0.0, or :: for a HOST that "
+                     "is an IPv6 address");
+  command.add_option("--days", &arguments->days, "Days for which the certificates are valid")
       .range(uint32_t{1}, uint32_t{3650})
       .show_default();
   command.add_flag("--in-place", &arguments->in_place,
-                   "To try it on this machine: the programs run from the folder");
+                   "Try the cluster on this machine: the programs run from the folder");
   command.footer(examples(
       "  terrace cluster init cache-1 cache-2 cache-3 --dram-bytes 64GiB --nvme-bytes 1TiB\n"
       "  terrace cluster init cache-4     # one more, with the same CA and settings\n"

@@ -315,7 +315,7 @@ int run_cluster_status(const ControllerArguments& arguments, const Globals& glob
 
 void add_cluster_status(Command cluster, Invocation* invocation) {
   const Command command =
-      cluster.add_command("status", "The controllers and each node, dead ones too");
+      cluster.add_command("status", "Show the controllers and all nodes, including dead nodes");
   auto arguments = std::make_shared<ControllerArguments>();
   add_controller_arguments(command, arguments.get());
   command.footer(

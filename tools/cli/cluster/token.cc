@@ -230,7 +230,8 @@ void add_token_action(const Command& token, Invocation* invocation, const std::s
                       const char* help, TokenAction action) {
   const Command command = token.add_command(name, help);
   auto arguments = std::make_shared<TokenArguments>();
-  const Option tenant = command.add_option("TENANT", &arguments->tenant, "Whose token");
+  const Option tenant =
+      command.add_option("TENANT", &arguments->tenant, "The tenant that owns the token");
   command.add_option("--directory", &arguments->directory, "The cluster's folder").show_default();
   if (action == &TokenChange::add) {
     tenant.required();
@@ -242,7 +243,8 @@ void add_token_action(const Command& token, Invocation* invocation, const std::s
         .excludes(admin);
   }
   const bool revokes = action == &TokenChange::revoke;
-  if (revokes) command.add_flag("--old", &arguments->old, "Only the one from before the rotation");
+  if (revokes)
+    command.add_flag("--old", &arguments->old, "Revoke only the token from before the rotation");
   command.footer(examples("  terrace cluster token " + name + " acme\n"));
   command.when_chosen([=] {
     if (!tenant.given() && !arguments->admin && !arguments->nodes)
@@ -270,7 +272,7 @@ void add_cluster_token(Command cluster, Invocation* invocation) {
   add_token_action(token, invocation, "rotate",
                    "Make a new token; the old one stays valid until revoke --old",
                    &TokenChange::rotate);
-  add_token_action(token, invocation, "revoke", "End a token and its sessions",
+  add_token_action(token, invocation, "revoke", "Remove a token, and close its sessions",
                    &TokenChange::revoke);
 }
 }  // namespace terrace

@@ -181,7 +181,7 @@ void add_events(Command app, Invocation* invocation) {
   const Command command = app.add_command(
       "events", "Show what nodes store, move and remove for the tenant, until Ctrl-C");
   const auto arguments = std::make_shared<EventsArguments>();
-  command.add_option("--namespace", &arguments->ns, "Only this namespace");
+  command.add_option("--namespace", &arguments->ns, "Show only the events of this namespace");
   command.add_option("--from", &arguments->from, "Continue at this cursor of an earlier run");
   command.add_option("--count", &arguments->count, "Stop after so many events");
   command.add_duration("--seconds", &arguments->seconds, "Stop after this time");

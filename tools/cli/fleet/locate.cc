@@ -141,7 +141,9 @@ Status serve_routers(const LocateArguments& arguments, const Globals& globals) {
 void add_locate_options(const Command& command, LocateArguments* to) {
   command.add_option("--listen-host", &to->host, "Address to listen on; 0.0.0.0: all")
       .show_default();
-  command.add_option("--port", &to->port, "0 picks a free one").range(0u, 65535u).show_default();
+  command.add_option("--port", &to->port, "Port to listen on; 0 picks a free port")
+      .range(0u, 65535u)
+      .show_default();
   command.add_option(
       "--access-token-file", &to->access_token_file,
       "Callers must send this file's token as a bearer token. Default: anyone may ask");
@@ -150,9 +152,10 @@ void add_locate_options(const Command& command, LocateArguments* to) {
                        milliseconds(1));
   command.add_size("--dram-rate", &to->dram_rate,
                    "Bytes per second that an engine loads from DRAM, for load_ms (default 10GB)");
-  command.add_size("--nvme-rate", &to->nvme_rate, "The same from NVMe (default 2GB)");
+  command.add_size("--nvme-rate", &to->nvme_rate,
+                   "Bytes per second that an engine loads from NVMe (default 2GB)");
   command.add_size("--shared-rate", &to->shared_rate,
-                   "The same from the shared tier (default 500MB)");
+                   "Bytes per second that an engine loads from the shared tier (default 500MB)");
   using Algorithm = VllmHashing::Algorithm;
   command.add_choice<Algorithm>(
       "--vllm-hash", &to->vllm.algorithm,

@@ -94,10 +94,10 @@ int run_controller_status(const Globals& globals) {
 
 void add_controller(Command app, Invocation* invocation) {
   const Command command =
-      app.add_command("controller", "Ask the controller of a fleet; --node names it");
+      app.add_command("controller", "Show the status of the controller that --node names");
   command.require_command();
-  const Command status =
-      command.add_command("status", "Version, leader, and the nodes that ask it");
+  const Command status = command.add_command(
+      "status", "Show the controller's version, the leader, and the nodes that call it");
   status.footer(
       examples("  terrace controller status              # the one inside terraced --dev\n"
                "  terrace --node controller-1:7413 controller status\n"));

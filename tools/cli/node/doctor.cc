@@ -236,9 +236,9 @@ int run_doctor(const DoctorArguments& arguments, const Globals& globals) {
 
 void add_doctor(Command app, Invocation* invocation) {
   const Command command =
-      app.add_command("doctor", "Check this machine and the node; say what to do");
+      app.add_command("doctor", "Check this machine and the node, and suggest remedies");
   auto arguments = std::make_shared<DoctorArguments>();
-  command.add_option("--directory", &arguments->directory, "Where a node's data would lie")
+  command.add_option("--directory", &arguments->directory, "The data directory to check")
       .show_default();
   command.add_option("--engine", &arguments->engine,
                      "Python of an inference engine: checks its packages and its connection too");
@@ -249,7 +249,7 @@ void add_doctor(Command app, Invocation* invocation) {
       .range(uint32_t{0}, uint32_t{1023})
       .show_default();
   command.add_size("--bytes", &arguments->bytes,
-                   "With --hardware: KV of each measurement; default 256MiB");
+                   "With --hardware: bytes of KV in each measurement; default 256MiB");
   command.add_option("--report", &arguments->report, "With --hardware: the file for the report")
       .show_default();
   command.footer(

@@ -61,16 +61,16 @@ int run_fsck(FsckOptions options, const Globals& globals) {
 }  // namespace
 
 void add_fsck(Command app, Invocation* invocation) {
-  const Command command =
-      app.add_command("fsck", "Check the data directory of a node that does not run");
+  const Command command = app.add_command("fsck", "Check the data directory of a stopped node");
   auto options = std::make_shared<FsckOptions>();
   auto headers_only = std::make_shared<bool>(false);
   command.add_option("DIRECTORY", &options->data_directory, "The node's data directory").required();
-  command.add_option("--data-file", &options->data_file,
-                     "Its data files or devices, comma between, when they lie elsewhere");
+  command.add_option(
+      "--data-file", &options->data_file,
+      "The node's data files or devices, comma-separated, if they are outside the directory");
   command.add_flag("--headers-only", headers_only.get(), "Do not read the objects' bytes");
   command.add_flag("--rebuild", &options->rebuild,
-                   "Make the durable index anew from the object headers");
+                   "Rebuild the durable index from the object headers");
   command.footer(
       examples("  terrace fsck /var/lib/terrace\n"
                "  terrace fsck /var/lib/terrace --headers-only --json\n"

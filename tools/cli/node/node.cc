@@ -136,7 +136,8 @@ int run_node_health(const Globals& globals) {
 }
 
 void add_node_health(const Command& app, Invocation* invocation) {
-  const Command health = app.add_command("health", "Whether it serves clients; needs no token");
+  const Command health =
+      app.add_command("health", "Check whether a node serves clients; needs no token");
   health.footer(
       examples("  terrace node health\n"
                "  terrace --node cache-1:7410,cache-2:7410 node health\n"));
@@ -145,11 +146,12 @@ void add_node_health(const Command& app, Invocation* invocation) {
 }  // namespace
 
 void add_node(Command app, Invocation* invocation) {
-  const Command command = app.add_command("node", "Ask about a node");
+  const Command command = app.add_command("node", "Show the status or the health of a node");
   command.require_command();
-  const Command status = command.add_command("status", "Tiers, sessions, recovery, counters");
+  const Command status =
+      command.add_command("status", "Show a node's tiers, sessions, recovery and counters");
   auto all = std::make_shared<bool>(false);
-  status.add_flag("--all", all.get(), "Counters and configuration too");
+  status.add_flag("--all", all.get(), "Also show the counters and the configuration");
   status.footer(
       examples("  terrace node status\n"
                "  terrace --node 10.0.0.7:7410 node status --all\n"

@@ -135,7 +135,8 @@ int run_tier_status(const Globals& globals) {
 }
 
 void add_status(Command tier, Invocation* invocation) {
-  const Command status = tier.add_command("status", "Bytes, objects, prices, hits and health");
+  const Command status =
+      tier.add_command("status", "Show the fill, price, hits and health of each tier");
   status.footer(
       examples("  terrace tier status\n"
                "  terrace --node a:7410,b:7410 tier status --json\n"));
@@ -147,7 +148,8 @@ constexpr AddCommand kActions[] = {add_status, add_tier_verify, add_tier_drain, 
 }  // namespace
 
 void add_tier(Command app, Invocation* invocation) {
-  const Command command = app.add_command("tier", "Look after the tiers of a node");
+  const Command command =
+      app.add_command("tier", "Show, verify, drain, trim and resize the tiers of a node");
   command.require_command();
   command.footer(examples("  terrace tier status\n"));
   for (const AddCommand action : kActions) action(command, invocation);

@@ -169,12 +169,12 @@ void add_tier_verify(Command tier, Invocation* invocation) {
   auto arguments = std::make_shared<VerifyArguments>();
   command
       .add_option("TIER", &arguments->tier,
-                  "dram, nvme or shared; of shared each node of --node reads all: name one")
+                  "The tier. Each node of --node reads the whole shared tier, so name only one")
       .required()
       .one_of({"dram", "nvme", "shared"});
   command
       .add_size("--mib-per-s", &arguments->mib_per_s,
-                "At most; default: the node's scrub_mib_per_s", kMiB)
+                "Limit of the read rate; default: the node's scrub_mib_per_s", kMiB)
       .range(uint64_t{1}, uint64_t{1'000'000});
   command.footer(
       examples("  terrace tier verify dram\n"
@@ -189,21 +189,22 @@ void add_tier_verify(Command tier, Invocation* invocation) {
 }
 
 void add_tier_drain(Command tier, Invocation* invocation) {
-  const Command command = tier.add_command("drain", "Before a maintenance: of a tier or a device");
+  const Command command = tier.add_command("drain", "Prepare a tier or a device for maintenance");
   auto arguments = std::make_shared<DrainArguments>();
   command
       .add_option("TIER", &arguments->tier,
-                  "dram: its objects stay, and are on nvme too; nvme: no new objects on a device")
+                  "dram: also write its objects to NVMe. nvme: put no new objects on a device")
       .required()
       .one_of({"dram", "nvme"});
-  const Option device = command.add_option("--device", &arguments->device,
-                                           "Of nvme: its number in tier status; on one node");
+  const Option device =
+      command.add_option("--device", &arguments->device,
+                         "The number of an NVMe device in tier status; name only one node");
   device.range(0, 65535);
   const Option undo =
-      command.add_flag("--undo", &arguments->undo, "Of nvme: it gets new objects again");
+      command.add_flag("--undo", &arguments->undo, "Give the NVMe device new objects again");
   command
       .add_flag("--empty", &arguments->empty,
-                "Of nvme: move what it has to the other devices, by way of dram")
+                "Move the objects of the NVMe device to the other devices, through DRAM")
       .excludes(undo);
   command.footer(
       examples("  terrace tier drain dram\n"

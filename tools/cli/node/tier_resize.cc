@@ -85,17 +85,22 @@ int run_resize(const ResizeArguments& arguments, const Globals& globals) {
 }  // namespace
 
 void add_tier_resize(Command tier, Invocation* invocation) {
-  const Command command = tier.add_command("resize", "Change the size of a tier while it runs");
+  const Command command =
+      tier.add_command("resize", "Change the size of a tier while the node runs");
   auto arguments = std::make_shared<ResizeArguments>();
   command
-      .add_option("TIER", &arguments->tier,
-                  "hbm, dram, nvme (a device of it), or shared: what all nodes together may keep")
+      .add_option(
+          "TIER", &arguments->tier,
+          "The tier. The size of nvme is that of one device, and that of shared is for all nodes")
       .required()
       .one_of({"hbm", "dram", "nvme", "shared"});
-  command.add_size("BYTES", &arguments->bytes, "As 64GiB; dram has whole slabs, nvme 64 MiB")
+  command
+      .add_size("BYTES", &arguments->bytes,
+                "The new size, such as 64GiB. DRAM changes by whole slabs, and NVMe by 64 MiB")
       .required();
-  const Option device = command.add_option("--device", &arguments->device,
-                                           "Of nvme: its number in tier status; on one node");
+  const Option device =
+      command.add_option("--device", &arguments->device,
+                         "The number of an NVMe device in tier status; name only one node");
   device.range(0, 65535);
   command.footer(
       examples("  terrace tier resize dram 1GiB\n"

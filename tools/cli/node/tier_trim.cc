@@ -83,8 +83,9 @@ void add_tier_trim(Command tier, Invocation* invocation) {
   const Command command = tier.add_command("trim", "Tell block devices which space is free");
   auto arguments = std::make_shared<TrimArguments>();
   command.add_option("TIER", &arguments->tier, "nvme").required().one_of({"nvme"});
-  const Option device = command.add_option("--device", &arguments->device,
-                                           "Only this one: its number in tier status; on one node");
+  const Option device = command.add_option(
+      "--device", &arguments->device,
+      "Trim only the device with this number in tier status; name only one node");
   device.range(0, 65535);
   command.footer(
       examples("  terrace tier trim nvme\n"

@@ -204,13 +204,18 @@ int run_clear(const ClearArguments& arguments, Globals globals) {
 }  // namespace
 
 void add_clear(Command app, Invocation* invocation) {
-  const Command command = app.add_command("clear", "Drop the objects of a namespace");
+  const Command command =
+      app.add_command("clear", "Erase the objects of a namespace, except pinned objects");
   auto arguments = std::make_shared<ClearArguments>();
-  command.add_option("--namespace", &arguments->ns, "Which one, of --tenant").required();
-  command.add_option("--tier", &arguments->tier, "Only the copies there; default: all tiers")
+  command.add_option("--namespace", &arguments->ns, "The namespace of --tenant to clear")
+      .required();
+  command
+      .add_option("--tier", &arguments->tier,
+                  "Erase only the copies in this tier; default: all tiers")
       .one_of({"dram", "nvme", "shared"});
-  command.add_option("--prefix", &arguments->prefix, "Only raw objects whose names begin so");
-  command.add_flag("--yes", &arguments->yes, "Do not ask");
+  command.add_option("--prefix", &arguments->prefix,
+                     "Erase only raw objects whose names begin with this text");
+  command.add_flag("--yes", &arguments->yes, "Do not ask for confirmation");
   command.footer(
       examples("  terrace clear --namespace files\n"
                "  terrace clear --namespace llama-8b --tier dram --scope cluster --yes\n"

@@ -219,10 +219,11 @@ int run_explain(const ExplainArguments& arguments, const Globals& globals) {
 
 void add_explain(Command app, Invocation* invocation) {
   const Command command =
-      app.add_command("explain", "Say where an object is and why, or why it went");
+      app.add_command("explain", "Show where an object is, or why it was removed");
   auto arguments = std::make_shared<ExplainArguments>();
-  command.add_option("KEY", &arguments->key, "Its name, or key: and 64 hex digits").required();
-  command.add_option("--namespace", &arguments->ns, "Where to look").show_default();
+  command.add_option("KEY", &arguments->key, "The object's name, or key: and 64 hex digits")
+      .required();
+  command.add_option("--namespace", &arguments->ns, "The object's namespace").show_default();
   command.footer(
       examples("  terrace explain report.pdf\n"
                "  terrace explain --namespace llama-8b key:5f0c... --json\n"));

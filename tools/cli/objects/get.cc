@@ -150,11 +150,12 @@ int run_get(const GetArguments& arguments, const Globals& globals) {
 }  // namespace
 
 void add_get(Command app, Invocation* invocation) {
-  const Command command = app.add_command("get", "Fetch a raw object, every byte verified");
+  const Command command = app.add_command("get", "Fetch a raw object and verify it");
   auto arguments = std::make_shared<GetArguments>();
-  command.add_option("KEY", &arguments->key, "Its name, or key: and 64 hex digits").required();
+  command.add_option("KEY", &arguments->key, "The object's name, or key: and 64 hex digits")
+      .required();
   command.add_option("-o,--output", &arguments->output, "File to write; default, or -: stdout");
-  command.add_option("--namespace", &arguments->ns, "Where to look").show_default();
+  command.add_option("--namespace", &arguments->ns, "The object's namespace").show_default();
   command.footer(
       examples("  terrace get report.pdf -o copy.pdf\n"
                "  terrace get notes.txt | less\n"));

@@ -74,9 +74,9 @@ int ls_namespaces(const Globals& globals) {
 void add_ls(Command app, Invocation* invocation) {
   const Command command = app.add_command("ls", "List the objects of a namespace");
   auto arguments = std::make_shared<LsArguments>();
-  command.add_option("--namespace", &arguments->ns, "Which one").show_default();
+  command.add_option("--namespace", &arguments->ns, "The namespace to list").show_default();
   command.add_flag("--namespaces", &arguments->namespaces, "List the namespaces instead");
-  command.add_option("--limit", &arguments->limit, "Objects to list at most")
+  command.add_option("--limit", &arguments->limit, "The most objects to list")
       .range(uint64_t{1}, uint64_t{1'000'000})
       .show_default();
   command.footer(

@@ -46,8 +46,9 @@ int run_move(const KeepArguments& arguments, const Globals& globals) {
 Command add_keys(Command app, const char* name, const char* what,
                  const std::shared_ptr<KeepArguments>& arguments) {
   const Command command = app.add_command(name, what);
-  command.add_option("KEY", &arguments->keys, "Names, or key: and 64 hex digits").required();
-  command.add_option("--namespace", &arguments->ns, "Where they are").show_default();
+  command.add_option("KEY", &arguments->keys, "The objects' names, or key: and 64 hex digits")
+      .required();
+  command.add_option("--namespace", &arguments->ns, "The objects' namespace").show_default();
   return command;
 }
 }  // namespace
@@ -81,8 +82,9 @@ void add_move(Command app, Invocation* invocation) {
   const auto arguments = std::make_shared<KeepArguments>();
   const Command command = add_keys(app, "move", "Move objects to another tier", arguments);
   command
-      .add_option("--to", &arguments->to,
-                  "dram: a copy there, slower ones stay; nvme, shared: a copy, faster ones go")
+      .add_option(
+          "--to", &arguments->to,
+          "The tier that gets a copy. With nvme or shared, the copies in faster tiers are removed")
       .required()
       .one_of({"dram", "nvme", "shared"});
   command.footer(

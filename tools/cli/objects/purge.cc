@@ -145,21 +145,21 @@ void add_purge(Command app, Invocation* invocation) {
   const Command command =
       app.add_command("purge", "Erase a tenant, namespace, session or cache_salt everywhere");
   auto arguments = std::make_shared<PurgeArguments>();
-  const Option ns = command.add_option("--namespace", &arguments->ns, "Only this one, of --tenant");
+  const Option ns =
+      command.add_option("--namespace", &arguments->ns, "Erase only this namespace of --tenant");
   const Option session = command.add_option("--session", &arguments->session,
-                                            "Only the objects that this session has stored");
+                                            "Erase only the objects that this session has stored");
   const Option salt = command
                           .add_option("--cache-salt", &arguments->cache_salt,
-                                      "Only those of requests with this cache_salt")
+                                      "Erase only the objects of requests with this cache_salt")
                           .excludes(session);
   command.add_flag("--overwrite", &arguments->overwrite,
-                   "Also write zeros over their bytes, and over all free space on nvme");
-  command.add_flag("--yes", &arguments->yes, "Do not ask");
-  command.footer(examples(
-      "  terrace purge --tenant acme --overwrite\n"
-      "  terrace purge --namespace llama-8b\n"
-      "  terrace purge --session 7d0c9a52 --yes --json\n"
-      "Exit code 0: no node serves any of it again. Otherwise it names who has not confirmed.\n"));
+                   "Also write zeros over the erased bytes, and over all free space on NVMe");
+  command.add_flag("--yes", &arguments->yes, "Do not ask for confirmation");
+  command.footer(
+      examples("  terrace purge --tenant acme --overwrite\n  terrace purge --namespace llama-8b\n  "
+               "terrace purge --session 7d0c9a52 --yes --json\nExit code 0: no node serves any of "
+               "it again. Otherwise the command names the servers that have not confirmed.\n"));
   command.when_chosen([=] {
     // An unset variable of a script must not select the whole tenant.
     if ((ns.given() && arguments->ns.empty()) || (session.given() && arguments->session.empty()) ||

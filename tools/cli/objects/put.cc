@@ -156,16 +156,17 @@ void add_retention(Command command, PutArguments* arguments) {
                      {{"low", RetentionPriority::low},
                       {"normal", RetentionPriority::normal},
                       {"high", RetentionPriority::high}},
-                     "An eighth, once or eight times its value");
+                     "Multiplies the object's value for eviction by 1/8, 1 or 8");
   command
-      .add_duration("--ttl-s", &arguments->ttl_s, "It is a miss after so many seconds; 0: never",
+      .add_duration("--ttl-s", &arguments->ttl_s, "Time to live; 0: unlimited",
                     std::chrono::seconds(1))
       .range(int64_t{0}, int64_t{kRetentionTtlMax.count()})
       .show_default();
-  command.add_flag("--pin", &retention->pin, "Never evict it from its node");
-  command.add_option("--type", &retention->type, "What it is: document, system, history, ...");
-  command.add_option("--turn", &retention->turn, "Turn of the conversation");
-  command.add_option("--session", &retention->session, "The conversation");
+  command.add_flag("--pin", &retention->pin, "Never evict the object from its node");
+  command.add_option("--type", &retention->type,
+                     "Tag for the kind of object: document, system, history, ...");
+  command.add_option("--turn", &retention->turn, "Tag for the turn of the conversation");
+  command.add_option("--session", &retention->session, "Tag that names the conversation");
 }
 }  // namespace
 
@@ -175,14 +176,13 @@ void add_put(Command app, Invocation* invocation) {
   command.add_option("FILE", &arguments->files, "Files to store; each one's path is its key")
       .required();
   command.add_option("--key", &arguments->key, "Key of a single file, instead of its path");
-  command
-      .add_option("--namespace", &arguments->ns, "Where to store; a new name creates the namespace")
+  command.add_option("--namespace", &arguments->ns, "The namespace; a new name creates it")
       .show_default();
   const Option durability = command.add_choice(
       "--durability", &arguments->durability,
       {{"memory", Durability::memory}, {"nvme", Durability::nvme}, {"shared", Durability::shared}},
-      "What done means: memory, nvme (survives a power cut; default where a node has this tier), "
-      "or shared (survives the loss of the node)");
+      "When the put counts as done: memory, nvme (survives a power cut; default where a node has "
+      "this tier), or shared (survives the loss of the node)");
   command.add_flag("--replace", &arguments->replace, "Replace a key that holds other bytes");
   add_retention(command, arguments.get());
   command.footer(

@@ -49,8 +49,9 @@ int run_rm(const RmArguments& arguments, const Globals& globals) {
 void add_rm(Command app, Invocation* invocation) {
   const Command command = app.add_command("rm", "Erase objects");
   auto arguments = std::make_shared<RmArguments>();
-  command.add_option("KEY", &arguments->keys, "Names, or key: and 64 hex digits").required();
-  command.add_option("--namespace", &arguments->ns, "Where they are").show_default();
+  command.add_option("KEY", &arguments->keys, "The objects' names, or key: and 64 hex digits")
+      .required();
+  command.add_option("--namespace", &arguments->ns, "The objects' namespace").show_default();
   command.footer(
       examples("  terrace rm report.pdf\n"
                "  terrace rm a b c --json\n"));

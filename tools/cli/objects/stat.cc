@@ -53,8 +53,9 @@ int run_stat(const StatArguments& arguments, const Globals& globals) {
 void add_stat(Command app, Invocation* invocation) {
   const Command command = app.add_command("stat", "Show size and tiers of an object");
   auto arguments = std::make_shared<StatArguments>();
-  command.add_option("KEY", &arguments->key, "Its name, or key: and 64 hex digits").required();
-  command.add_option("--namespace", &arguments->ns, "Where to look").show_default();
+  command.add_option("KEY", &arguments->key, "The object's name, or key: and 64 hex digits")
+      .required();
+  command.add_option("--namespace", &arguments->ns, "The object's namespace").show_default();
   command.footer(
       examples("  terrace stat report.pdf\n"
                "  terrace stat report.pdf --json\n"));

@@ -77,11 +77,13 @@ int run_copy(const CopyArguments& arguments, const char* command, const Change& 
 
 std::shared_ptr<CopyArguments> add_files(Command command) {
   auto arguments = std::make_shared<CopyArguments>();
-  command.add_option("IN", &arguments->input, "Mooncake or Qwen-Bailian JSON, or .kvt; also packed")
+  command
+      .add_option("IN", &arguments->input,
+                  "Mooncake or Qwen-Bailian JSON, or .kvt; plain, .gz or .zst")
       .required();
   command
       .add_option("OUT", &arguments->output,
-                  "New file, packed if it ends in .gz or .zst; -: standard output")
+                  "New file, compressed if it ends in .gz or .zst; -: standard output")
       .required();
   arguments->format.add_to(command);
   add_reading_options(command, &arguments->reading);

@@ -10,19 +10,19 @@ inline void add_reading_options(Command command, TraceReading* reading) {
   command.add_choice<Nanos>(
       "--time-unit", &reading->time_unit,
       {{"s", seconds(1)}, {"ms", milliseconds(1)}, {"us", microseconds(1)}, {"ns", Nanos(1)}},
-      "Of the trace's times; default: by its format, or Unix time");
+      "Unit of the trace's times; default: by its format, or Unix time");
   command
       .add_option("--block-tokens", &reading->block_tokens,
                   "Tokens of a block, if the trace does not state them")
       .range(1U, kTraceBlockTokensMax);
-  command.add_choice("--joined", &reading->joined,
-                     {{"merge", JoinedLogs::merge}, {"append", JoinedLogs::append}},
-                     "Several logs in the file ran at the same time, or one after the other");
+  command.add_choice(
+      "--joined", &reading->joined, {{"merge", JoinedLogs::merge}, {"append", JoinedLogs::append}},
+      "For a file with several logs: whether they ran at the same time, or one after the other");
   command.add_flag("--separate-ids", &reading->separate_ids,
-                   "Each of these logs numbers its blocks anew");
+                   "Each log in the file has its own ids of blocks");
   command
       .add_size("--sort-memory", &reading->sort_bytes,
-                "For sorting requests by time; default: 256MiB")
+                "Memory for sorting requests by time; default: 256MiB")
       .range(uint64_t{1} << 20, uint64_t{1} << 48);
 }
 }  // namespace terrace

@@ -209,7 +209,7 @@ void add_trace_record(Command trace, Invocation* invocation) {
   const auto arguments = std::make_shared<RecordArguments>();
   command
       .add_option("FILE", &arguments->output,
-                  "New file, packed if it ends in .gz or .zst; -: standard output")
+                  "New file, compressed if it ends in .gz or .zst; -: standard output")
       .required();
   command.add_duration("--seconds", &arguments->seconds, "Stop after this time");
   command.add_option(

@@ -7,7 +7,7 @@ namespace terrace {
 void OutputFormat::add_to(Command command) {
   command.add_choice("--format", &choice,
                      {{"kvt", Choice::kvt}, {"mooncake", Choice::mooncake}, {"qwen", Choice::qwen}},
-                     "Format of OUT; without it, as its name says (.kvt, .jsonl)");
+                     "Format of the new file; default: by its extension (.kvt, .jsonl)");
 }
 
 TraceFormat OutputFormat::of(const std::string& path, TraceFormat json_format) const {
@@ -18,7 +18,7 @@ TraceFormat OutputFormat::of(const std::string& path, TraceFormat json_format) c
 }
 
 void add_trace(Command app, Invocation* invocation) {
-  const Command trace = app.add_command("trace", "Record what clients ask for; work on traces");
+  const Command trace = app.add_command("trace", "Record, inspect and convert traces of requests");
   trace.require_command();
   add_trace_record(trace, invocation);
   add_trace_stats(trace, invocation);

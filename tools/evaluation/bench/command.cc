@@ -24,7 +24,9 @@ void add_report_options(Command command, BenchOptions* options) {
 }
 
 void add_round_length(Command command, BenchOptions* options) {
-  command.add_duration("--seconds-per-round", &options->seconds_per_round, "Length of each part")
+  command
+      .add_duration("--seconds-per-round", &options->seconds_per_round,
+                    "Duration of each measurement in a round")
       .range(0.05, 3600.0)
       .show_default();
 }
@@ -36,12 +38,14 @@ void add_common(Command command, BenchOptions* options) {
   command.add_option("--client-cpus", &options->client_cpus, "CPUs of the client's data thread");
   command
       .add_option("--io-threads", &options->io_threads,
-                  "Of node and client; 1: their loops move the bytes; 0: by the number of CPUs")
+                  "I/O threads of the node and of the client. 1: their event loops move the bytes. "
+                  "0: by the number of CPUs")
       .range(0u, kIoThreadsMax)
       .show_default();
   command
       .add_duration("--poll-us", &options->poll_us,
-                    "How long both look for work before they sleep; 0: event wait", microseconds(1))
+                    "Time for which the node and the client poll before they sleep",
+                    microseconds(1))
       .range(0u, 1'000'000u)
       .show_default();
 }
@@ -65,7 +69,7 @@ void add_working_set(Command command, BenchOptions* options, uint64_t min_mib, u
 
 void add_tier_option(Command command, BenchOptions* options) {
   command.add_choice("--tier", &options->tier, {{"dram", Tier::dram}, {"nvme", Tier::nvme}},
-                     "Where the objects lie (default dram)");
+                     "The tier of the objects (default dram)");
 }
 
 void add_chunk_options(Command command, BenchOptions* options) {
@@ -81,7 +85,7 @@ void fetch_options(Command command, BenchOptions* options) {
   add_tier_option(command, options);
   command
       .add_option("--transport", &options->transport,
-                  "How bytes travel; rdma needs a device, and perftest for its ceiling")
+                  "The transport; rdma needs a device, and perftest for its ceiling")
       .one_of({"tcp", "shm", "view", "rdma"})
       .show_default();
   add_count(command, "--block-tokens", &options->block_tokens, 65536,
@@ -131,7 +135,7 @@ void small_options(Command command, BenchOptions* options) {
   options->working_set_mib = 256;
   add_common(command, options);
   add_tier_option(command, options);
-  command.add_option("--transport", &options->transport, "How bytes travel")
+  command.add_option("--transport", &options->transport, "The transport")
       .one_of({"tcp", "shm"})
       .show_default();
   add_count(command, "--objects", &options->objects, kKeysPerRequestMax,
@@ -174,7 +178,7 @@ void host_options(Command command, BenchOptions* options) {
   options->io_threads = 2;
   add_report_options(command, options);
   add_count(command, "--io-threads", &options->io_threads, kIoThreadsMax,
-            "Of node and client; 1: their loops move the bytes");
+            "I/O threads of the node and of the client. 1: their event loops move the bytes");
   command.add_option("--path", &options->path, "What to measure")
       .one_of({"all", "views", "tcp", "nvme", "save", "lookup"})
       .show_default();
@@ -243,24 +247,26 @@ struct Benchmark {
   StatusOr<BenchReport> (*run)(const BenchOptions&, const Globals&);  // null: bench_plan()
 };
 constexpr Benchmark kBenchmarks[] = {
-    {"fetch", "Chunks from a tier into registered memory", fetch_options, bench_fetch},
-    {"put", "Chunks out of registered memory into a tier", put_options, bench_put},
-    {"pressure", "Puts at line rate into a node whose tiers are all full", pressure_options,
-     bench_pressure},
-    {"promotion", "Chunks from nvme while every one of them becomes a dram copy", promotion_options,
+    {"fetch", "Measure fetches of chunks from a tier", fetch_options, bench_fetch},
+    {"put", "Measure puts of chunks into a tier", put_options, bench_put},
+    {"pressure", "Measure puts at full speed into a node whose tiers are all full",
+     pressure_options, bench_pressure},
+    {"promotion", "Measure fetches from NVMe that promote every chunk to DRAM", promotion_options,
      bench_promotion},
-    {"small", "Batches of small objects beside as many bytes in one chunk", small_options,
+    {"small", "Compare batches of small objects with as many bytes in one chunk", small_options,
      bench_small},
-    {"latency", "One small request at a time: lookups, and fetches of 64 KiB", latency_options,
+    {"latency", "Measure the latency of single lookups, and of fetches of 64 KiB", latency_options,
      bench_latency},
-    {"lookup", "Batches of keys, alone and beside a fetch", lookup_options, bench_lookup},
-    {"host", "The rates at which the serial threads of a host with 8 GPUs are full", host_options,
-     bench_host},
-    {"index", "Memory per object, and recovery after SIGKILL", index_options, bench_index},
-    {"scale", "Lookups and memory with ten times as many objects", scale_options, bench_scale},
-    {"plan", "Load or compute: prompts over links of any speed", plan_options, nullptr},
-    {"restart", "DRAM hits after SIGKILL, the memory kept meanwhile", restart_options,
-     bench_restart}};
+    {"lookup", "Measure lookups of batches of keys, alone and beside a fetch", lookup_options,
+     bench_lookup},
+    {"host", "Extrapolate the throughput that saturates a thread on a host with 8 GPUs",
+     host_options, bench_host},
+    {"index", "Measure the memory per object, and the recovery after SIGKILL", index_options,
+     bench_index},
+    {"scale", "Compare lookups and memory with ten times as many objects", scale_options,
+     bench_scale},
+    {"plan", "Compare loading with prefill over links of many speeds", plan_options, nullptr},
+    {"restart", "Measure warm recovery of DRAM after SIGKILL", restart_options, bench_restart}};
 
 int run_benchmark(const Benchmark& benchmark, const BenchOptions& options, const Globals& globals) {
   if (benchmark.run == nullptr) return bench_plan(options, globals);

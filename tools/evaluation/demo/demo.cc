@@ -43,29 +43,35 @@ int Demo::run() {
 }
 
 void add_demo(Command app, Invocation* invocation) {
-  const Command command =
-      app.add_command("demo", "An engine answers over documents, out of a node of its own");
+  const Command command = app.add_command(
+      "demo", "Start a node, and let a small engine answer questions with KV from it");
   auto options = std::make_shared<DemoOptions>();
   command.add_option("--docs", &options->docs,
                      "Directory of .md and .txt files; default: the checkout's docs");
   command.add_option("--model", &options->model,
                      "Directory with config.json and model.safetensors; default: built in");
-  command.add_option("--documents", &options->documents, "So many of them, the largest")
+  command
+      .add_option("--documents", &options->documents,
+                  "Number of documents; the demo takes the largest")
       .range(1u, 100u)
       .show_default();
-  command.add_option("--document-tokens", &options->document_tokens, "Of each, at most")
+  command
+      .add_option("--document-tokens", &options->document_tokens,
+                  "The most tokens of each document")
       .range(256u, 16'384u)
       .show_default();
-  command.add_option("--rounds", &options->rounds, "Each question so often; medians count")
+  command
+      .add_option("--rounds", &options->rounds,
+                  "Times to ask each question; figures are their medians")
       .range(1u, 100u)
       .show_default();
   command.add_flag("!--no-slow-link", &options->slow_link,
                    "Leave out the question over a slow link");
   command.add_flag("--tiers", &options->tiers,
-                   "No engine: objects through all tiers of a node and back");
+                   "Instead, move objects through all tiers of a node and back");
   command.add_flag("--cluster", &options->cluster,
-                   "No model: conversations on four nodes that die, join, freeze and drain");
-  command.add_option("--directory", &options->directory, "Where the node's files go")
+                   "Instead, serve conversations from four nodes that die, join, freeze and drain");
+  command.add_option("--directory", &options->directory, "Directory for the node's files")
       .show_default();
   command.footer(
       examples("  terrace demo\n"

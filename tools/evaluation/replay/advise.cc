@@ -203,13 +203,15 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
 
 void add_prices(Command command, CapacityPrices* prices) {
   command
-      .add_option("--dram-price", &prices->dram_gib_month, "Of one GiB for a month, any currency")
+      .add_option("--dram-price", &prices->dram_gib_month,
+                  "Price of one GiB of DRAM for a month, in any currency")
       .range(0.0, 1e9)
       .show_default();
-  command.add_option("--nvme-price", &prices->nvme_gib_month, "The same for nvme")
+  command
+      .add_option("--nvme-price", &prices->nvme_gib_month, "Price of one GiB of NVMe for a month")
       .range(0.0, 1e9)
       .show_default();
-  command.add_option("--compute-price", &prices->compute_hour, "Of one engine for an hour")
+  command.add_option("--compute-price", &prices->compute_hour, "Price of one engine for an hour")
       .range(0.0, 1e9)
       .show_default();
 }
@@ -222,7 +224,7 @@ void add_engine(Command command, AdviseArguments* arguments) {
       .show_default();
   command
       .add_size("--kv-bytes-per-token", &arguments->options.saving.kv_bytes_per_token,
-                "KV of one token")
+                "Bytes of KV of one token")
       .range(1.0, 1e9)
       .show_default();
   command.add_size("--engine-memory", &arguments->engine_bytes, "Memory of one engine for KV")
@@ -243,20 +245,22 @@ void add_engine(Command command, AdviseArguments* arguments) {
 
 void add_advise(Command app, Invocation* invocation) {
   const Command command = app.add_command(
-      "advise", "Sizes of dram and nvme that cost least for a trace, and how many engines");
+      "advise", "Find the cheapest sizes of DRAM and NVMe, and the number of engines, for a trace");
   auto arguments = std::make_shared<AdviseArguments>();
   arguments->trace.add_to(command);
-  command.add_option("--seed", &arguments->seed, "Of a generated trace").show_default();
+  command.add_option("--seed", &arguments->seed, "Seed of a generated trace").show_default();
   command
       .add_duration("--goal", &arguments->options.goal_s,
-                    "An answer begins within this time, if no engine is busy")
+                    "Goal for the time to first token, if no engine is busy")
       .range(0.0, 1e6)
       .show_default();
-  command.add_option("--percentile", &arguments->options.percentile, "Of answers that reach it")
+  command
+      .add_option("--percentile", &arguments->options.percentile,
+                  "Percentage of the requests that must reach the goal")
       .range(1.0, 100.0)
       .show_default();
   command.add_option("--policy", &arguments->policy, "Eviction policy of the nodes").show_default();
-  command.add_option("--form", &arguments->form, "How engines store KV: plain, exact or hot")
+  command.add_option("--form", &arguments->form, "The engines' encoding: plain, exact or hot")
       .show_default();
   command
       .add_size("--write-budget", &arguments->options.write_budget,

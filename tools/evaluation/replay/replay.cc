@@ -103,28 +103,39 @@ int run_replay(const ReplayArguments& arguments, const Globals& globals) {
 void add_options(Command command, ReplayArguments* arguments) {
   ReplayOptions* const driver = &arguments->driver;
   arguments->trace.add_to(command);
-  command.add_option("--geometry", &arguments->geometry, "KV of one block, preset or fields")
+  command
+      .add_option("--geometry", &arguments->geometry,
+                  "The KV of one block, as a preset or as fields")
       .show_default();
-  command.add_option("--scale", &arguments->scale, "Block bytes, times this").show_default();
-  command.add_option("--speed", &driver->speed, "Times as fast as the trace; 0: one by one")
+  command.add_option("--scale", &arguments->scale, "Factor for the bytes of a block")
+      .show_default();
+  command
+      .add_option("--speed", &driver->speed,
+                  "Speed relative to the trace; 0: one request after the other")
       .range(0.0, 1e6)
       .show_default();
-  command.add_option("--in-flight", &driver->requests_in_flight, "Requests at once, at most")
+  command.add_option("--in-flight", &driver->requests_in_flight, "Limit of concurrent requests")
       .range(1u, 256u)
       .show_default();
   command.add_choice(
       "--durability", &driver->durability,
       {{"memory", Durability::memory}, {"nvme", Durability::nvme}, {"shared", Durability::shared}},
-      "Of what is stored (default memory)");
-  command.add_option("--seed", &driver->seed, "Of the contents and keys").show_default();
+      "Durability of the puts (default memory)");
+  command.add_option("--seed", &driver->seed, "Seed of the contents and keys").show_default();
   command.add_option("--connections", &arguments->connections, "Data connections")
       .range(1u, 15u)
       .show_default();
-  command.add_size("--dram-mib", &arguments->dram_mib, "Of its own node: dram tier", kMiB)
+  command
+      .add_size("--dram-mib", &arguments->dram_mib,
+                "Size of the DRAM tier of the command's own node", kMiB)
       .show_default();
-  command.add_size("--nvme-mib", &arguments->nvme_mib, "Of its own node: nvme tier; 0: none", kMiB)
+  command
+      .add_size("--nvme-mib", &arguments->nvme_mib,
+                "Size of the NVMe tier of the command's own node; 0: none", kMiB)
       .show_default();
-  command.add_option("--directory", &arguments->directory, "Where its own node's files go")
+  command
+      .add_option("--directory", &arguments->directory,
+                  "Directory for the files of the command's own node")
       .show_default();
   command.add_option("--node-flag", &arguments->node_flags,
                      "More flags of its own node, e.g. --node-flag=--promote-hits=1");
@@ -133,7 +144,7 @@ void add_options(Command command, ReplayArguments* arguments) {
 
 void add_replay(Command app, Invocation* invocation) {
   const Command command =
-      app.add_command("replay", "Replay a trace against a node, every byte compared");
+      app.add_command("replay", "Replay a trace against a node, and compare every byte");
   auto arguments = std::make_shared<ReplayArguments>();
   add_options(command, arguments.get());
   command.footer(

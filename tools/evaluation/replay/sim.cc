@@ -136,32 +136,34 @@ int run_sim(const SimArguments& arguments, const Globals& globals) {
 
 void add_options(Command command, SimArguments* arguments) {
   arguments->trace.add_to(command, false);
-  command.add_option("--seed", &arguments->seed, "Of a generated trace").show_default();
+  command.add_option("--seed", &arguments->seed, "Seed of a generated trace").show_default();
   command
       .add_option("--dram-percent", &arguments->dram_percent,
-                  "Size of dram, in percent of the trace's different blocks")
+                  "Size of DRAM, in percent of the trace's distinct blocks")
       .range(0.001, 100.0)
       .show_default();
   const Option nodes = arguments->cluster.add_to(command);
-  command.add_option("--nvme-percent", &arguments->nvme_percent, "The same of nvme; 0: none")
+  command
+      .add_option("--nvme-percent", &arguments->nvme_percent,
+                  "Size of NVMe, in percent of the trace's distinct blocks; 0: none")
       .range(0.0, 100.0)
       .show_default()
       .excludes(nodes);
   command
-      .add_option(
-          "--policy", &arguments->policies,
-          "learned, value, lru, or several; with --capacity also all, or one of many others")
+      .add_option("--policy", &arguments->policies,
+                  "Eviction policies: learned, value or lru. With --capacity also the published "
+                  "policies, or all")
       .show_default()
       .excludes(nodes);
   command
       .add_option("--form", &arguments->forms,
-                  "How engines store KV: plain, exact, hot, or several. Sizes count plain blocks")
+                  "The engines' encoding: plain, exact, hot, or several. Sizes count plain blocks")
       .excludes(nodes);
   arguments->capacities.add_to(command);
   TierSimOptions* const options = &arguments->options;
   command
       .add_option("--promote-hits", &options->promote_hits,
-                  "Hits in nvme until a block comes into dram")
+                  "Hits on NVMe after which a block is promoted to DRAM")
       .range(1u, 255u)
       .show_default();
   command
@@ -169,25 +171,26 @@ void add_options(Command command, SimArguments* arguments) {
                   "How fast the engine computes at the beginning of a prompt")
       .range(1.0, 1e9)
       .show_default();
-  command.add_size("--kv-bytes-per-token", &options->saving.kv_bytes_per_token, "KV of one token")
+  command
+      .add_size("--kv-bytes-per-token", &options->saving.kv_bytes_per_token,
+                "Bytes of KV of one token")
       .range(1.0, 1e9)
       .show_default();
   command
       .add_size("--dram-bytes-per-s", &options->saving.bytes_per_s[static_cast<size_t>(Tier::dram)],
-                "How fast dram is loaded")
+                "Throughput of loads from DRAM")
       .range(1e3, 1e15)
       .show_default();
   command
       .add_size("--nvme-bytes-per-s", &options->saving.bytes_per_s[static_cast<size_t>(Tier::nvme)],
-                "How fast nvme is loaded")
+                "Throughput of loads from NVMe")
       .range(1e3, 1e15)
       .show_default();
 }
 }  // namespace
 
 void add_sim(Command app, Invocation* invocation) {
-  const Command command =
-      app.add_command("sim", "What each eviction policy would save on a trace; moves nothing");
+  const Command command = app.add_command("sim", "Simulate eviction policies on a trace");
   auto arguments = std::make_shared<SimArguments>();
   add_options(command, arguments.get());
   command.footer(examples(

@@ -178,7 +178,7 @@ void SimCapacities::add_to(Command command) {
   command.add_option("--capacity", &shares,
                      "Compare policies on one cache of this share of the trace's blocks: 1%, or "
                      "several with commas");
-  command.add_option("--capacity-blocks", &blocks, "The same in blocks");
+  command.add_option("--capacity-blocks", &blocks, "As --capacity, but as a number of blocks");
   command.add_flag("--csv", &csv, "With --capacity: print comma-separated values");
   command.add_option("--plot", &plot, "With --capacity: draw the prefix hits into this PNG file");
 }

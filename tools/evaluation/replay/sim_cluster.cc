@@ -212,7 +212,9 @@ Option SimNodes::add_to(Command command) {
                       "turn, by the longest stored prefix, by conversation, or always the same")
           .one_of(kSimEnginesNames)
           .show_default(),
-      command.add_option("--clients", &clients, "With --nodes: engines; without it, one per node")
+      command
+          .add_option("--clients", &clients,
+                      "With --nodes: the number of engines; default: one per node")
           .range(1u, 1'000'000u),
       command
           .add_option("--event", &events,
@@ -222,7 +224,9 @@ Option SimNodes::add_to(Command command) {
           .add_option("--key-tokens", &key_tokens,
                       "With --nodes: the engines' block size, if it is below the trace's")
           .range(1u, kTraceBlockTokensMax),
-      command.add_option("--ranks", &ranks, "With --nodes: each has its own key for a block")
+      command
+          .add_option("--ranks", &ranks,
+                      "With --nodes: the number of ranks, each with its own key for a block")
           .range(1u, 1024u)
           .show_default()};
   return count;

@@ -89,7 +89,7 @@ void add_shape(Command command, TraceShape* shape) {
   command.add_option("--block-tokens", &shape->block_tokens, "Tokens of a block")
       .range(1u, kTraceBlockTokensMax)
       .show_default();
-  command.add_option("--requests-per-s", &shape->requests_per_second, "Mean rate")
+  command.add_option("--requests-per-s", &shape->requests_per_second, "Mean rate of requests")
       .range(1e-6, 1e6)
       .show_default();
   command
@@ -97,10 +97,13 @@ void add_shape(Command command, TraceShape* shape) {
                   "Share of requests that continue a conversation")
       .range(0u, 100u)
       .show_default();
-  command.add_option("--system-prompts", &shape->system_prompts, "Number of different ones")
+  command
+      .add_option("--system-prompts", &shape->system_prompts, "Number of different system prompts")
       .range(0u, 1'000'000u)
       .show_default();
-  command.add_option("--system-prompt-blocks", &shape->system_prompt_blocks, "Length of each")
+  command
+      .add_option("--system-prompt-blocks", &shape->system_prompt_blocks,
+                  "Blocks of each system prompt")
       .range(0u, 10'000u)
       .show_default();
   command.add_option("--new-blocks", &shape->new_blocks_max, "Most blocks that one turn adds")
@@ -108,7 +111,7 @@ void add_shape(Command command, TraceShape* shape) {
       .show_default();
   command
       .add_option("--blocks-per-request", &shape->blocks_per_request_max,
-                  "A conversation ends before it exceeds this")
+                  "A conversation ends before it exceeds so many blocks")
       .range(1u, 100'000u)
       .show_default();
 }

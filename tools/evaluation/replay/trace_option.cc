@@ -19,7 +19,7 @@ void TraceOption::add_to(Command command, bool required) {
       "--trace", &name,
       "Mooncake or Qwen-Bailian JSON, or .kvt, plain, .gz or .zst; or: generated");
   if (required) trace.required();
-  command.add_option("--requests", &requests_max, "Only so many, the earliest; 0: all")
+  command.add_option("--requests", &requests_max, "Use only so many of the first requests; 0: all")
       .range(uint64_t{0}, uint64_t{100'000'000})
       .show_default();
   command.add_flag("--drop-partial-tail", &drop_partial_tail,

@@ -71,7 +71,7 @@ class SmallStore(Store):
             try:
                 self.version = self.versions.load(self._number)
             except (terrace.Error, Damaged) as error:
-                self.client.warn(f"the small form needs `python -m terrace calibrate`: {error}")
+                self.client.warn(f"PCA compression needs `python -m terrace calibrate`: {error}")
         if self.version is not None:
             super().load(documents)
 

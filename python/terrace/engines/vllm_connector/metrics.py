@@ -21,8 +21,8 @@ COUNTERS = {
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
     "loads_late": "Loads that took longer than computing. The engine then avoids their node.",
-    "splits_without_blocks": "Loads without side passes, because vLLM had no blocks for their "
-    "sliding windows.",
+    "splits_without_blocks": "Loads that were not overlapped with prefill, because vLLM had no "
+    "blocks for their sliding windows.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",
@@ -33,16 +33,16 @@ COUNTERS = {
     "blocks_announced": "KV blocks of the host's nodes that the engine announced to routers.",
     "blocks_withdrawn": "KV blocks whose announcement the engine withdrew.",
     "handovers": "Requests for which the engine waited for the blocks of a prefill engine.",
-    "handovers_incomplete": "Those with blocks that came too late: the engine computed them.",
-    "handovers_of_other_identity": "Those whose prefill engine shares no KV with this engine.",
-    "handover_seconds": "Time from their arrival to the end of that wait, added up.",
-    "blocks_saved_as_parts": "Saved blocks that the engine coded as a hot and a cold part.",
+    "handovers_incomplete": "Handovers with blocks that came too late: the engine computed them.",
+    "handovers_of_other_identity": "Handovers whose prefill engine shares no KV with this engine.",
+    "handover_seconds": "Time from the arrival of a request to the end of its handover, added up.",
+    "blocks_saved_as_parts": "Saved blocks that the engine encoded as a hot and a cold part.",
     "blocks_loaded_from_parts": "Loaded blocks that the engine decoded exactly from both parts.",
     "blocks_loaded_hot": "Loaded blocks that the engine decoded from their hot part alone.",
-    "cold_parts_missing": "Cold parts that a load wanted, and that no node had any more.",
-    "cold_parts_foreign": "Cold parts that were cut, or belonged to another writer's hot part.",
-    "tokens_computed_beside_loads": "Tokens that side passes computed while the rest of their "
-    "prompt was loaded, or to fill a gap.",
+    "cold_parts_missing": "Cold parts that were evicted before their load.",
+    "cold_parts_foreign": "Cold parts that were truncated or did not match their hot part.",
+    "tokens_computed_beside_loads": "Tokens that extra forward passes computed while the rest of "
+    "their prompt was loaded, or to fill a gap.",
     "blocks_loaded_as_inputs": "Loaded blocks whose K and V the engine computed from layer inputs.",
     "blocks_saved_as_inputs": "Blocks whose layer inputs were sent to the nodes beside their KV.",
     "document_tokens_loaded": "Tokens of documents loaded from the nodes.",

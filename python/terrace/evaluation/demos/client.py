@@ -313,8 +313,12 @@ def add_command(commands: Any) -> None:
         metavar="HOST:PORT,...",
         help="running nodes, which are not killed; default: a node of the demo's own",
     )
-    parser.add_argument("--tokens", type=prompt_tokens, default=1024, help="default: 1024, 64 MiB")
-    parser.add_argument("--directory", default="/var/tmp", help="for the node's files (/var/tmp)")
+    parser.add_argument(
+        "--tokens", type=prompt_tokens, default=1024, help="tokens of the prompt (1024: 64 MiB)"
+    )
+    parser.add_argument(
+        "--directory", default="/var/tmp", help="directory for the node's files (/var/tmp)"
+    )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     semantic.add_options(parser)
     parser.set_defaults(run=run)

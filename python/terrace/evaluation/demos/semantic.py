@@ -195,14 +195,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
     group.add_argument(
         "--semantic", action="store_true", default=False,
-        help="show its hits, errors and time saved instead",
+        help="show the semantic cache's hits, errors and saved time instead",
     )  # fmt: skip
-    add("questions", pathlib.Path, "FILE.csv", 'yours, in the columns "question" and "answer"')
+    add("questions", pathlib.Path, "FILE.csv", 'a table with the columns "question" and "answer"')
     add("requests", int, "COUNT", "at most so many questions, in random order")
-    add("error-rate", float, "SHARE", "of wrong answers, for the learned decision")
-    add("thresholds", float, "COSINE", "the fixed ones beside it", nargs="*")
-    add("embedding", str, "MODEL", "a folder, or a name on the model hub")
-    add("model-seconds", float, "SECONDS", "that one answer is assumed to take")
-    add("server", str, "URL", "an OpenAI server, to measure that time")
-    add("model", str, "NAME", "of that server; default: its first")
-    add("seed", int, "NUMBER", "of the order")
+    add("error-rate", float, "SHARE", "share of wrong answers that the learned decision may give")
+    add("thresholds", float, "COSINE", "fixed thresholds to compare it with", nargs="*")
+    add("embedding", str, "MODEL", "the embedding model: a folder, or a name on the model hub")
+    add("model-seconds", float, "SECONDS", "time that one answer is assumed to take")
+    add("server", str, "URL", "an OpenAI server, to measure the time of an answer")
+    add("model", str, "NAME", "the server's model; default: its first")
+    add("seed", int, "NUMBER", "seed of the order of the questions")

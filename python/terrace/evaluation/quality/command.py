@@ -38,7 +38,7 @@ QUALITY_EXAMPLES = f"""examples:
 modes:
 {_MODES}
 
-With --methods it measures importance methods beside the modes fp8 and hot. "all" takes hours on a
+With --methods it measures token selection beside the modes fp8 and hot. "all" takes hours on a
 CPU. docs/reference/selection-methods.md describes them, and a wrong name lists them.
 
 {TEXTS_HELP}
@@ -135,25 +135,27 @@ def _budgets(text: str) -> list[float]:
 def add_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     parser = commands.add_parser(
         "quality",
-        help="measure the size and the quality of stored forms of KV and of importance methods",
-        description="Compares each stored form with exact KV. Starts a node of its own.",
+        help="measure the size and the quality of encodings and of token selection methods",
+        description="Compares each encoding with exact KV. Starts a node of its own.",
         epilog=QUALITY_EXAMPLES,
     )
     add_model_options(parser, 6, "bfloat16", "float16")
     add = parser.add_argument
-    add("--modes", type=_modes, metavar="A,B", help="default: all")
-    add("--methods", metavar="A,B", help='importance methods, or "all"; default: none')
+    add("--modes", type=_modes, metavar="A,B", help="the encodings to measure; default: all")
+    add("--methods", metavar="A,B", help='token selection methods, or "all"; default: none')
     add("--budgets", type=_budgets, default=BUDGETS, metavar="A,B",
         help=f"shares of the KV; default: {','.join(map(str, BUDGETS))}")  # fmt: skip
-    add("--trained", type=pathlib.Path, metavar="FILE", help="from `train`; default: train now")
+    add("--trained", type=pathlib.Path, metavar="FILE",
+        help="the file that `train` wrote; default: train now")  # fmt: skip
     add("--generated", type=positive, default=0, metavar="N",
         help="the last N tokens of a context come as a long generation")  # fmt: skip
-    add("--step", type=positive, default=1, metavar="N", help="of these in one pass; default: 1")
-    add("--seed", type=int, default=0, help="of the planted facts; default: 0")
+    add("--step", type=positive, default=1, metavar="N",
+        help="generated tokens in one forward pass; default: 1")  # fmt: skip
+    add("--seed", type=int, default=0, help="seed of the planted facts; default: 0")
     add("--bits", type=float, default=BITS, help=BITS_HELP)
     add("--calibration", type=pathlib.Path, action="append", default=[], metavar="TEXT",
-        help="for the small form's basis and for training; may be repeated")  # fmt: skip
+        help="a text for the PCA basis and for training; may be repeated")  # fmt: skip
     add("--upcast", action="store_true",
         help="multiply in float32: faster on a CPU without 16-bit instructions")  # fmt: skip
-    add("--plot", type=pathlib.Path, metavar="FILE", help="also draw it; needs matplotlib")
+    add("--plot", type=pathlib.Path, metavar="FILE", help="also draw a chart; needs matplotlib")
     parser.set_defaults(run=functools.partial(run_command, "quality", _quality))
