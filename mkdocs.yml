@@ -60,6 +60,7 @@ nav:
       - design/placement.md
       - design/eviction.md
       - design/loading.md
+      - design/semantic-cache.md
   - results.md
   - limits.md
   - Reference:
@@ -68,6 +69,7 @@ nav:
       - reference/commands.md
       - reference/metrics.md
       - reference/python.md
+      - reference/semantic-cache.md
       - reference/methods.md
       - reference/selection-methods.md
       - reference/traces.md

@@ -35,7 +35,7 @@ class Lookup:
     """What check() found. True if it is a hit. It can be pickled."""
 
     hit: bool
-    reason: str  # one of REASONS; docs/semantic/cache.md explains them
+    reason: str  # one of REASONS; docs/reference/semantic-cache.md explains them
     answer: str | None = None  # None for a miss
     data: bytes = b""  # as given to store()
     question: str = ""  # the stored one
@@ -87,6 +87,8 @@ class SemanticCache:
         judge(question, stored question, its answer) must accept each hit that is not identical.
         `dialogue`: earlier messages must be "similar", each with a cosine of `dialogue_similarity`,
         or "exact"; or "ignore" them. `deadline`: seconds for each read; writes get four times that.
+        `ttl`: seconds for which an answer stays; None: until it is evicted. `durability`: of the
+        answers on the nodes. `index_endpoints`: None: the index services that the nodes name.
         `seed` makes the choice of audits repeatable."""
         if decision is not None and error_rate is not None:
             raise ValueError("give error_rate or decision, not both: the decision has its own rate")
@@ -251,7 +253,8 @@ class SemanticCache:
         self._entries.clear()
 
     def statistics(self) -> dict[str, float]:
-        """Totals of this object, with a count for each of REASONS. The manual lists them."""
+        """Totals of this object, with a count for each of REASONS. docs/reference/semantic-cache.md
+        lists them."""
         return self._totals.copy()
 
     def close(self) -> None:

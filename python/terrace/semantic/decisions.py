@@ -127,7 +127,8 @@ _RESERVE = 100.0  # wrong answers
 class LearnedThreshold:
     """Learns for each entry how near a question must be, so that at most `error_rate` of the
     requests get a wrong answer. At least `audit_rate` of the questions that could be served go to
-    the model instead, to measure that. docs/semantic/cache.md has the method and its limits."""
+    the model instead, to measure that. docs/design/semantic-cache.md has the method, and
+    docs/semantic/cache.md its limits."""
 
     error_rate: float = 0.02
     audit_rate: float = 0.05

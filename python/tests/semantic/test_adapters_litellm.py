@@ -334,4 +334,5 @@ def test_a_wrong_option_of_the_proxy_is_refused(node, settings, message):
 
 
 def test_the_manual_has_each_option_of_the_proxy():
-    assert [name for name in OPTIONS if f"\n| `{name}` |" not in rig.PAGE.read_text()] == []
+    reference = (rig.PAGE.parents[1] / "reference/semantic-cache.md").read_text()
+    assert [name for name in OPTIONS if f"\n| `{name}` |" not in reference] == []
