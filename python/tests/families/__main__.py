@@ -19,7 +19,7 @@ from families.engines import FamilyEngine
 from families.models import FAMILIES, write_family
 
 PAGE = pathlib.Path(__file__).parents[3] / "docs/engines/models.md"
-HEAD = f"| family | {' | '.join(title for title, _ in COLUMNS.values())} |"
+HEAD = f"| Family | {' | '.join(title for title, _ in COLUMNS.values())} |"
 NOT_RUN = "could not run"
 SAMPLE = (
     ("Qwen3-Next", "sizes"), ("Qwen3", "tier"), ("Gemma 3", "bytes"), ("gpt-oss", "hits"),

@@ -148,7 +148,7 @@ def computes_beside(folder):
         link = beside.EvenLink(engine, node)
         if needs.BESIDE not in engine.side.features:
             link.check_bounded_wait()
-            return "bounded wait"
+            return "no"
         link.slow_down_passes()
         link.check_split()
         link.check_stall()
@@ -165,18 +165,17 @@ def fp8_parts(folder):
         check(said, right, 0)
         assert said.cached == right.cached > 0
         assert gained["blocks_loaded_from_parts"] > 0, engine.side.features
-        return (
-            "but for states" if any(needs.CODED in n for n in engine.side.features.off) else "yes"
-        )
+        in_part = any(needs.CODED in name for name in engine.side.features.off)
+        return "attention layers only" if in_part else "yes"
 
 
 COLUMNS = {
-    "bytes": ("stored bytes ÷ bytes that vLLM's offloading stores", stored),
-    "hits": ("hit tokens of a second turn (with vLLM's own cache)", hits),
-    "sizes": ("engines with 1, 2 and 4 ranks share KV", sizes),
-    "router": ("they share as prefill and decode", routed),
-    "tier": ("they share through the offloading tier", tier_sizes),
-    "context": ("decode context parallelism", context),
-    "beside": ("overlapped loading", computes_beside),
-    "fp8": ("compression of fp8 KV", fp8_parts),
+    "bytes": ("Stored bytes ÷ bytes that vLLM's offloading stores", stored),
+    "hits": ("Hit tokens of a second turn: Terrace (vLLM's own cache)", hits),
+    "sizes": ("Sharing between tensor-parallel sizes", sizes),
+    "router": ("Handover between those sizes", routed),
+    "tier": ("Sharing through the offloading tier", tier_sizes),
+    "context": ("Decode context parallelism", context),
+    "beside": ("Overlapped loading", computes_beside),
+    "fp8": ("Compression of fp8 KV", fp8_parts),
 }
