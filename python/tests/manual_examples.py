@@ -13,6 +13,11 @@ def scripts(page):
     return re.findall(r"(?ms)^```sh\n(.*?)^```", (ROOT / page).read_text())
 
 
+def programs(page):
+    """The Python examples of the page."""
+    return re.findall(r"(?ms)^```python\n(.*?)^```", (ROOT / page).read_text())
+
+
 def words_of(script):
     return shlex.split(script.replace("\\\n", " "), comments=True)
 

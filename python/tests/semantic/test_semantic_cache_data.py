@@ -5,6 +5,7 @@ import random
 import huggingface_hub
 import pytest
 import semantic_data as data
+from manual_examples import programs
 from terrace.semantic import FixedThreshold, OnnxEmbedding, SemanticCache, SimilarAnswers
 from terrace.semantic.embedding import DEFAULT_MODEL
 
@@ -90,3 +91,9 @@ def test_similar_answers(model):
     assert same(stored, fresh)
     for old, new in (("5", "7"), ("Leeds", "York"), ("normally", "never")):
         assert not same(stored, fresh.replace(old, new))
+
+
+def test_the_program_of_the_manual(node, capsys):
+    (program,) = programs("docs/semantic/cache.md")
+    exec(program.replace('"127.0.0.1:7410"', f'"{node.endpoint}", deadline=10'), {})
+    assert capsys.readouterr().out == "empty None\nidentical Paris.\n"

@@ -295,6 +295,7 @@ def test_calibrate_and_the_program_of_the_manual(run, folder, own_node, tmp_path
     page = (ROOT / "docs/engines/compression.md").read_text()
     program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1]
     program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", folder)
+    program = program.replace("README.md", "handbook.txt")
     program = program.replace('"127.0.0.1:7410"', f'"{own_node.endpoint}", **PATIENT')
     first, second = {"PATIENT": PATIENT}, {"PATIENT": PATIENT}
     exec(program, first)

@@ -303,7 +303,7 @@ def test_the_programs_of_the_manual(model, node, tmp_path):
         program = program.replace('"127.0.0.1:7410"', f'"{node.endpoint}", **PATIENT')
         runs = [{"PATIENT": PATIENT}, {"PATIENT": PATIENT}]
         for names in runs:
-            exec(program.replace("handbook.txt", str(tmp_path / "handbook.txt")), names)
+            exec(program.replace("README.md", str(tmp_path / "handbook.txt")), names)
         assert runs[1]["cache"].loaded_tokens > 200
         assert torch.equal(runs[0]["output"], runs[1]["output"])
 

@@ -1,0 +1,32 @@
+"""The manual's example for SGLang runs as pasted. tools/check-long runs this file."""
+
+import contextlib
+import subprocess
+import sys
+
+from manual_examples import scripts
+from manual_reader import Reader
+
+SERVER = "127.0.0.1:30000"
+SERVER_NEEDS = ("soundfile==0.14.0",)  # beyond the engine that the other tests run
+LAUNCH = (
+    "import host_platform.sglang_device, runpy;"
+    " runpy.run_module('sglang.launch_server', run_name='__main__')"
+)
+ON_A_CPU = (
+    "--device cpu --attention-backend torch_native --grammar-backend none --page-size 16"
+    " --max-total-tokens 4096 --context-length 4096 --sleep-on-idle"
+)
+
+
+def test_sglang_stores_on_the_node(tmp_path):
+    start = scripts("docs/engines/others.md")[0]
+    assert "\npython -m sglang.launch_server " in start
+    python = f'shift 2; exec {sys.executable} -c "{LAUNCH}" "$@" {ON_A_CPU}'
+    install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", tmp_path]
+    subprocess.run([*install, *SERVER_NEEDS], check=True)
+    with contextlib.ExitStack() as stack:
+        reader = Reader(stack, tmp_path, {"python": python})
+        terminal = reader.paste(start).until_serving(SERVER)
+        assert "Terrace features" in terminal.output()
+        reader.ask_until_stored(SERVER)

@@ -1,0 +1,160 @@
+"""The examples of the README, the quick start and the pages on vLLM run as pasted, and each one
+uses the feature that it shows. tools/check-long runs this file."""
+
+import contextlib
+import json
+import re
+import shlex
+
+import pytest
+from manual_examples import ROOT, programs, scripts
+from manual_reader import MODEL, NODE, Reader
+
+SERVER, ROUTER = "127.0.0.1:8000", "127.0.0.1:30000"
+BLOCK_TOKENS = 64  # vLLM's default on a GPU
+RUN_BLOCKS = 4
+ON_A_CPU = f"--enforce-eager --kv-cache-memory-bytes {256 << 20}"
+COMMANDS = {"vllm": f'exec python -m vllm.entrypoints.cli.main "$@" {ON_A_CPU}'}
+
+
+@pytest.fixture
+def reader(tmp_path):
+    with contextlib.ExitStack() as stack:
+        yield Reader(stack, tmp_path, COMMANDS)
+
+
+def ask(reader, address, first=1, **more):
+    """Sends the 300 tokens from `first` on. Returns the log-probabilities of the answer."""
+    request = {"model": MODEL, "prompt": list(range(first, first + 300)), "max_tokens": 2}
+    request |= {"temperature": 0, "logprobs": 0, **more}
+    command = f"curl -sSf {address}/v1/completions -H 'Content-Type: application/json' -d "
+    output = reader.paste(command + shlex.quote(json.dumps(request))).finish()
+    return json.loads(output)["choices"][0]["logprobs"]["token_logprobs"]
+
+
+def span(page, begin):
+    """The page's first command in a sentence or a table that begins like this."""
+    return re.search(f"`({begin}[^`]*)`", (ROOT / page).read_text())[1]
+
+
+def json_in(output):
+    """curl also prints its progress."""
+    return json.JSONDecoder().raw_decode(output[output.rindex("\n{") + 1 :])[0]
+
+
+def test_the_quick_start(reader):
+    start, prompt, count = scripts("docs/quick-start.md")[-3:]
+    assert scripts("README.md")[1] == start
+    node, vllm, server = start.partition("vllm serve")
+    reader.paste(node).finish()
+
+    def hit_tokens():
+        """Of a new server."""
+        terminal = reader.paste(vllm + server).until_serving(SERVER)
+        assert "Terrace features" in terminal.output()
+        usage = json_in(reader.paste(prompt).finish())["usage"]
+        blocks = (usage["prompt_tokens"] - 1) // BLOCK_TOKENS
+        reader.until_metric(NODE, "terrace_storage_objects", sum(divmod(blocks, RUN_BLOCKS)))
+        hits = float(reader.paste(count).finish().split()[-1])
+        terminal.close()
+        return hits, blocks * BLOCK_TOKENS
+
+    assert hit_tokens()[0] == 0
+    hits, stored = hit_tokens()
+    assert hits == stored > RUN_BLOCKS * BLOCK_TOKENS
+
+
+def test_a_full_cluster_with_tls_erases_one_customer(reader):
+    page, admin = "docs/operate/cluster.md", ". terrace-cluster/admin.env\n"
+    said = reader.paste(span(page, "terrace cluster init 127") + " --dram-bytes 64MiB").finish()
+    start, _, status = said.partition("Next:")[2].partition(" terrace cluster status")
+    assert not status.strip()
+    nodes = reader.paste(f"{start}until terrace cluster status; do sleep 1; done")
+    nodes.finish()
+    fill = "for i in $(seq 60); do head -c 4M /dev/urandom >$i; terrace put $i || true; rm $i; done"
+    reader.paste(admin + fill).finish()
+    for metrics in ("127.0.0.1:7502", "127.0.0.1:7512"):
+        assert reader.metric(metrics, "terrace_storage_evictions_total") > 0
+
+    engine = "cp terrace-cluster/ca.pem terrace-cluster/engines/default.token .\n"
+    engine += scripts(page)[1].replace("cache-1,cache-2,cache-3", "127.0.0.1:7500")
+    server = reader.paste(engine).until_serving(SERVER)
+    answers = {salt: ask(reader, SERVER, cache_salt=salt) for salt in ("gone", "kept", "lost")}
+    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_total", 3 * RUN_BLOCKS)
+    server.close()
+
+    def hit_tokens(salt):
+        before = reader.metric(SERVER, "vllm:external_prefix_cache_hits_total")
+        assert ask(reader, SERVER, cache_salt=salt) == pytest.approx(answers[salt], abs=0.1)
+        return reader.metric(SERVER, "vllm:external_prefix_cache_hits_total") - before
+
+    reader.paste(engine).until_serving(SERVER)
+    purge = span("docs/operate/erase.md", "terrace purge --tenant chat --cache-salt")
+    said = reader.paste(f"{admin}{purge.replace('chat', 'default')} --yes", SALT="gone").finish()
+    assert re.search(r"(?m)^[1-9]\d* objects erased", said), said
+    assert (hit_tokens("gone"), hit_tokens("kept")) == (0, RUN_BLOCKS * BLOCK_TOKENS)
+    said = reader.paste(f"{admin}terrace node status\nterrace tier status").finish()
+    assert "unlimited" in said
+    assert "missed because" in said
+    nodes.close()
+    assert hit_tokens("lost") == 0
+
+
+def test_retention_documents_and_events(reader):
+    start, retain = scripts("docs/engines/vllm.md")
+    reader.paste(start).until_serving(SERVER)
+    command = reader.paste(scripts("docs/engines/routing.md")[-1])
+    program = reader.python(*programs("docs/engines/routing.md"))
+
+    assert json_in(reader.paste(retain).finish())["usage"]["prompt_tokens"] > 256
+    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_total", RUN_BLOCKS)
+    reader.paste("terrace purge --session chat-17 --yes").finish()
+    command.until(lambda: "removed" in command.output(), "the command prints the removal")
+
+    reader.paste(*scripts("docs/engines/rag.md")).finish()
+    output = reader.python(*programs("docs/engines/rag.md")).finish()
+    assert "Oslo" in output
+    assert "'documents_found': 2" in output
+    program.until(lambda: "stored" in program.output(), "the program prints an event")
+
+
+def test_compression(reader):
+    reader.paste(scripts("docs/engines/compression.md")[0]).until_serving(SERVER)
+    reader.python(programs("docs/engines/compression.md")[0]).finish()
+    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_as_parts_total", RUN_BLOCKS)
+
+
+def test_routing(reader):
+    server, by_cache, locate, handover, _ = scripts("docs/engines/routing.md")
+    controller = reader.address("reader")
+    reader.paste(f"terrace-controller --dev --listen-host {controller}")
+    hosts = {host: reader.address(host) for host in ("gpu-1", "gpu-2")}
+    node = f"terraced --dev --listen-host 0.0.0.0 --join {controller} --advertise"
+    started = [reader.paste(f"{node} {host} &\n{server}", host) for host in hosts]
+    first, second = (f"{address}:8000" for address in hosts.values())
+    for terminal, address in zip(started, (first, second), strict=True):
+        terminal.until_serving(address)
+
+    router = reader.paste(by_cache).until_serving(ROUTER)
+    ask(reader, second)
+    reader.until_metric(second, "vllm:terrace_blocks_announced_total", 16)
+    for _ in range(4):
+        ask(reader, ROUTER)
+    assert reader.metric(first, "vllm:request_success_total") == 0
+    router.close()
+
+    found = json_in(reader.paste(locate, "gpu-1").finish())["nodes"]
+    assert [(each["host"], each["tokens"]) for each in found] == [(hosts["gpu-2"], 288)]
+
+    reader.paste(handover).until_serving(ROUTER)
+    ask(reader, ROUTER, first=1000)
+    reader.until_metric(second, "vllm:terrace_handovers_total")
+    reader.until_metric(second, "vllm:terrace_blocks_loaded_total", 16)
+
+
+def test_the_offloading_tier(reader):
+    # vLLM's own copies to host memory need a GPU.
+    stand_in = '"CpuTieringSpec", "spec_module_path": "cpu_tiering"'
+    start = scripts("docs/engines/others.md")[2].replace('"TieringOffloadingSpec"', stand_in)
+    reader.paste(start).until_serving(SERVER)
+    reader.ask_until_stored(SERVER)
