@@ -299,31 +299,9 @@ std::vector<Option> transport_options(NodeConfig* c) {
   }
   return all;
 }
-}  // namespace
 
-std::vector<Option> options_of(NodeConfig* c) {
-  StoreConfig* s = &c->store;
-  std::vector<Option> all = {
-      node_id_option(c),
-      text("listen-host", "Address on which all three ports listen", &c->listen_host),
-      number("control-port",
-             "Port of gRPC, for sessions, namespaces and administration. 0 picks a free port",
-             &c->control_port),
-      number("data-port", "Port of the data protocol. 0 picks a free port", &c->data_port),
-      number("metrics-port", "Port of the Prometheus metrics. 0 picks a free port",
-             &c->metrics_port),
-      boolean("metrics", "Serve metrics", &c->metrics),
-      boolean("rdma",
-              "Accept RDMA sessions. Needs an active RDMA port and an unlimited RLIMIT_MEMLOCK",
-              &c->rdma),
-      boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
-      text("shm-socket",
-           "Unix socket for shared-memory sessions: a path or @name. Empty: a generated @name",
-           &c->shm_socket),
-      boolean("dev",
-              "Accept every client without a token, as any tenant and as administrator. For tests",
-              &c->dev),
-      text("log-level", "debug, info, warn, error or off", &c->log_level),
+std::vector<Option> store_options(StoreConfig* s) {
+  return {
       text("data-directory",
            "Directory of the index and of the default data file. Empty: no NVMe tier",
            &s->data_directory),
@@ -362,6 +340,34 @@ std::vector<Option> options_of(NodeConfig* c) {
              "memory holds them, and at least 20 million",
              &s->objects_max),
   };
+}
+}  // namespace
+
+std::vector<Option> options_of(NodeConfig* c) {
+  StoreConfig* s = &c->store;
+  std::vector<Option> all = {
+      node_id_option(c),
+      text("listen-host", "Address on which all three ports listen", &c->listen_host),
+      number("control-port",
+             "Port of gRPC, for sessions, namespaces and administration. 0 picks a free port",
+             &c->control_port),
+      number("data-port", "Port of the data protocol. 0 picks a free port", &c->data_port),
+      number("metrics-port", "Port of the Prometheus metrics. 0 picks a free port",
+             &c->metrics_port),
+      boolean("metrics", "Serve metrics", &c->metrics),
+      boolean("rdma",
+              "Accept RDMA sessions. Needs an active RDMA port and an unlimited RLIMIT_MEMLOCK",
+              &c->rdma),
+      boolean("shm", "Accept shared-memory sessions from clients on this host", &c->shm),
+      text("shm-socket",
+           "Unix socket for shared-memory sessions: a path or @name. Empty: a generated @name",
+           &c->shm_socket),
+      boolean("dev",
+              "Accept every client without a token, as any tenant and as administrator. For tests",
+              &c->dev),
+      text("log-level", "debug, info, warn, error or off", &c->log_level),
+  };
+  for (Option& each : store_options(s)) all.push_back(std::move(each));
   for (Option& each : thread_options(c)) all.push_back(std::move(each));
   for (Option& each : tls_options(c)) all.push_back(std::move(each));
   for (Option& each : controller_options(c)) all.push_back(std::move(each));

@@ -87,7 +87,7 @@ void add_warm(const StoreMetrics& m, MetricSink* out) {
                  static_cast<double>(m.warm_us.get()) * 1e-6, {});
 }
 
-void add_store(const StoreMetrics& m, MetricSink* out) {
+void add_refused_puts(const StoreMetrics& m, MetricSink* out) {
   const std::vector<std::pair<const char*, const Counter*>> refusals = {
       {"space", &m.puts_refused_space},
       {"quota", &m.puts_refused_quota},
@@ -101,6 +101,9 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
     out->counter("terrace_storage_puts_refused_total", "Puts not stored, by reason.", *count,
                  {{"reason", reason}});
   }
+}
+
+void add_store(const StoreMetrics& m, MetricSink* out) {
   const std::vector<std::tuple<const char*, const char*, const Counter*>> counters = {
       {"puts_committed", "Objects stored.", &m.puts_committed},
       {"puts_deduplicated", "Puts of objects that the node already had.", &m.puts_deduplicated},
@@ -228,6 +231,7 @@ void add_storage(const StoreMetrics& metrics, MetricSink* out) {
   add_tiers(metrics, out);
   add_slabs(metrics, out);
   add_warm(metrics, out);
+  add_refused_puts(metrics, out);
   add_store(metrics, out);
   add_nvme_devices(metrics, out);
   add_shared(metrics.shared, out);
