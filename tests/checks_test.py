@@ -154,6 +154,7 @@ class TableTest(unittest.TestCase):
         self.assertEqual(unnamed, {"bench_report", "semantic_peers", "vllm_rig"})  # helpers
 
     def test_each_benchmark_replaces_its_own_table_and_marks_a_miss(self):
+        sys.path.insert(0, str(ROOT / "tools"))  # as when it runs as a script
         bench = runpy.run_path(ROOT / "tools/bench-all")
         target = {"what": "ratio", "value": 0.5, "sense": "at least", "limit": 0.85, "held": False}
         page = bench["PAGE"].read_text()

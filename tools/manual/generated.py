@@ -77,7 +77,7 @@ def part(name: str, programs: Programs) -> str | None:
         case ["python"]:
             return python_api.reference()
         case ["results", title]:
-            return results.TABLES[title]()
+            return results.PARTS[title]()
     raise ValueError(f"nothing generates the part {name}")
 
 
@@ -88,7 +88,7 @@ def changes(pages: Pages, programs: Programs) -> dict[pathlib.Path, str]:
         text = part(found[2], programs)
         return found[0] if text is None else f"{found[1]}\n{text}\n{found[3]}"
 
-    old = {**pages, results.CHART: results.CHART.read_text() if results.CHART.exists() else ""}
-    new = {path: GENERATED.sub(fresh, text) for path, text in pages.items()}
-    new[results.CHART] = results.chart()
+    charts = results.charts()
+    old = {**pages, **{path: path.read_text() if path.exists() else "" for path in charts}}
+    new = {path: GENERATED.sub(fresh, text) for path, text in pages.items()} | charts
     return {path: text for path, text in new.items() if text != old[path]}

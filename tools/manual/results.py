@@ -1,12 +1,22 @@
-"""The tables and the chart of docs/results.md, from the output of tools/bench-all."""
+"""The tables and charts of docs/results.md, from the output of tools/bench-all."""
 
+import pathlib
 import re
+from typing import NamedTuple
 from xml.sax.saxutils import escape
 
 from manual.pages import ROOT, rows_below, table
 
 OUTPUT = ROOT / "tools/bench/measurements.md"
-CHART = ROOT / "docs/images/peers.svg"
+IMAGES = ROOT / "docs/images"
+# The benchmarks and studies that the page quotes.
+SOURCES = (
+    "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
+    "fetch-nvme", "put-dram", "put-nvme", "small-shm", "lookup", "engine-shapes", "host", "plan",
+    "split-loads", "eviction-chats", "eviction-agents", "cluster-hits", "node-loss",
+    "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
+    "semantic-cache",
+)  # fmt: skip
 
 # For each row of a table: its title, the benchmark, and how that benchmark's rows begin.
 _MOONCAKE = (
@@ -20,22 +30,34 @@ _CEILINGS = (
     ("Fetch from DRAM over TLS", "fetch-tls", "OpenSSL over a socket", "OpenSSL over"),
     ("Fetch from DRAM over shared memory", "fetch-shm", "`memcpy` on two threads", "memcpy"),
     ("Fetch from DRAM over software RDMA", "fetch-rdma", "`ib_write_bw`", "ib_write_bw"),
-    ("Fetch from NVMe over TCP", "fetch-nvme", "fio and sockets together", "fio and raw sockets"),
+    ("Fetch from NVMe over TCP", "fetch-nvme", "fio", "fio 1 MiB read"),
     ("Put to DRAM over TCP", "put-dram", "Raw sockets", "raw socket"),
     ("Durable put to NVMe over TCP", "put-nvme", "fio", "fio 1 MiB write"),
 )
-_CONNECTOR = (
-    ("Load from DRAM on the same host", "cpu-shm: load"),
-    ("Load from DRAM over TCP", "cpu-tcp: load"),
-    ("Load from NVMe on the same host", "cpu-shm-nvme: load"),
-    ("Save to DRAM on the same host", "cpu-shm: save"),
+_CONNECTOR = (  # the rows of engine-shapes, and of host
+    ("Load from DRAM on the same host", "cpu-shm: load", "load from views"),
+    ("Load from DRAM over TCP", "cpu-tcp: load", "load over TCP"),
+    ("Load from NVMe on the same host", "cpu-shm-nvme: load", "load from NVMe"),
+    ("Save on the same host", "cpu-shm: save", "save with full tiers"),
 )
-_HOST = (
-    ("Load from DRAM on the same host", "load from views"),
-    ("Load from DRAM over TCP", "load over TCP"),
-    ("Load from NVMe on the same host", "load from NVMe"),
-    ("Save with full tiers", "save with full tiers"),
-)
+_POLICIES = {
+    "learned": "**Terrace's learned policy**",
+    "lru": "LRU",
+    "s3-fifo": "S3-FIFO (Yang et al. 2023)",
+    "arc": "ARC (Megiddo and Modha 2003)",
+    "w-tinylfu": "W-TinyLFU (Einziger et al. 2017)",
+    "workload-aware": "Workload-aware (KVCache Cache in the Wild, ATC 2025)",
+    "belady": "Belady's upper bound, which knows the future",
+}
+
+
+class Pair(NamedTuple):
+    """Throughputs in GB/s. `other` names a peer or a ceiling."""
+
+    work: str
+    ours: float
+    other: str
+    theirs: float
 
 
 def _figure(benchmark: str, begin: str) -> float:
@@ -47,95 +69,113 @@ def _figure(benchmark: str, begin: str) -> float:
     return max(figures)
 
 
-def _commit(benchmark: str) -> str:
-    found = re.search(rf"<!-- {benchmark} -->\n.* commit (.*):\n", OUTPUT.read_text())
-    if not found:
-        raise ValueError(f"{OUTPUT.name}: {benchmark} names no commit")
-    return found[1]
+def _origin() -> str:
+    """ValueError: the page would mix commits or machines."""
+    output, names = OUTPUT.read_text(), dict[str, list[str]]()
+    for name in SOURCES:
+        found = re.search(rf"<!-- {name} -->\n`.*` on (.*):\n", output)
+        names.setdefault(found[1] if found else "no output", []).append(name)
+    if len(names) > 1:
+        listed = "; ".join(f"{', '.join(each)}: {origin}" for origin, each in names.items())
+        raise ValueError(f"{OUTPUT.name} mixes runs, so run tools/bench-all --results: {listed}")
+    return f"**All figures were measured on {next(iter(names))}.**\n"
 
 
 def _number(value: float) -> str:
     return f"{value:,.0f}" if value >= 20 else f"{value:.1f}" if value >= 1 else f"{value:.2f}"
 
 
-def _mooncake() -> list[tuple[str, float, float]]:
+def _mooncake() -> list[Pair]:
     return [
-        (title, _figure("mooncake", f"{row} Terrace"), _figure("mooncake", f"{row} Mooncake"))
-        for title, row in _MOONCAKE
+        Pair(
+            work,
+            _figure("mooncake", f"{row} Terrace"),
+            "Mooncake Store",
+            _figure("mooncake", f"{row} Mooncake"),
+        )
+        for work, row in _MOONCAKE
     ]
 
 
-def _peers() -> str:
-    rows = [
-        (title, _number(ours), "Mooncake Store", _number(theirs), _commit("mooncake"))
-        for title, ours, theirs in _mooncake()
+def _lmcache() -> list[Pair]:
+    return [
+        Pair(
+            f"LMCache {row}s",
+            _figure("lmcache", f"{row}, Terrace, GB/s"),
+            f"LMCache's backend for {peer}",
+            _figure("lmcache", f"{row}, {peer}, GB/s"),
+        )
+        for row in ("load", "store")
+        for peer in ("files", "Redis")
     ]
-    for title, row in (("LMCache loads", "load"), ("LMCache stores", "store")):
-        for peer in ("files", "Redis"):
-            ours, theirs = (_figure("lmcache", f"{row}, {who}, GB/s") for who in ("Terrace", peer))
-            name = f"LMCache's backend for {peer}"
-            rows.append((title, _number(ours), name, _number(theirs), _commit("lmcache")))
-    return table(("Work", "Terrace (GB/s)", "Peer", "Peer (GB/s)", "Commit"), rows)
+
+
+def _ceilings() -> list[Pair]:
+    return [
+        Pair(work, _figure(of, "Terrace"), name, _figure(of, row))
+        for work, of, name, row in _CEILINGS
+    ]
+
+
+def _pairs(other: str, pairs: list[Pair]) -> str:
+    rows = [(each.work, _number(each.ours), each.other, _number(each.theirs)) for each in pairs]
+    return table(("Work", "Terrace (GB/s)", other, f"{other} (GB/s)"), rows)
 
 
 def _vllm() -> str:
     rows = [
-        (store, _number(_figure("vllm", f"first token, warm, {store}")), _commit("vllm"))
+        (store, _number(_figure("vllm", f"first token, warm, {store}")))
         for store in ("Terrace", "vLLM's offloading", "LMCache")
     ]
-    return table(("Store", "Time to first token of a stored prefix (ms)", "Commit"), rows)
-
-
-def _ceilings() -> str:
-    rows = [
-        (title, _number(_figure(of, "Terrace")), name, _number(_figure(of, row)), _commit(of))
-        for title, of, name, row in _CEILINGS
-    ]
-    return table(("Work", "Terrace (GB/s)", "Ceiling", "Ceiling (GB/s)", "Commit"), rows)
+    return table(("Store", "Time to first token of a stored prefix (ms)"), rows)
 
 
 def _connector() -> str:
     rows = []
-    for title, row in _CONNECTOR:
+    for work, row, host_row in _CONNECTOR:
         large = _figure("engine-shapes", f"{row} of large chunks")
         rate = large * _figure("engine-shapes", f"{row}, 70B")  # which is relative to large chunks
-        rows.append((title, _number(rate), _commit("engine-shapes")))
-    return table(("Work", "Measured throughput of one rank (GB/s)", "Commit"), rows)
+        rows.append((work, _number(rate), _number(_figure("host", f"{host_row}: extrapolated"))))
+    head = ("Work", "Measured throughput of one rank (GB/s)", "Extrapolated limit of a node (GB/s)")
+    return table(head, rows)
 
 
-def _host() -> str:
-    rows = [
-        (title, _number(_figure("host", f"{row}: extrapolated")), _commit("host"))
-        for title, row in _HOST
-    ]
-    return table(("Work", "Extrapolated limit of one node (GB/s)", "Commit"), rows)
+def _eviction() -> str:
+    hits: dict[str, dict[str, str]] = {}  # by the column's heading, and by policy
+    for trace, study in (("Conversations", "eviction-chats"), ("Agents", "eviction-agents")):
+        output = OUTPUT.read_text().partition(f"<!-- {study} -->")[2].partition("<!-- end -->")[0]
+        for policy, capacity, rate in re.findall(r"(?m)^(\S+) +(\d+)\.00 +\S+ +\S+ +(\S+)", output):
+            hits.setdefault(f"{trace}, capacity {capacity} %", {})[policy] = f"{float(rate):.1f}"
+    rows = [(name, *(each[policy] for each in hits.values())) for policy, name in _POLICIES.items()]
+    return table(("Prefix hit rate (%)", *hits), rows)
 
 
-TABLES = {
-    "peers": _peers,
+PARTS = {
+    "origin": _origin,
+    "peers": lambda: _pairs("Peer", _mooncake() + _lmcache()),
     "vllm": _vllm,
-    "ceilings": _ceilings,
+    "ceilings": lambda: _pairs("Ceiling", _ceilings()),
     "connector": _connector,
-    "host": _host,
+    "eviction": _eviction,
 }
 
 
-def chart() -> str:
-    """Pairs of bars, as SVG."""
-    rows, left, pitch, longest = _mooncake(), 270, 52, 300
-    scale = longest / max(max(ours, theirs) for _, ours, theirs in rows)
+def _chart(title: str, pairs: list[Pair]) -> str:
+    """Two bars for each pair, as SVG."""
+    left, pitch, longest = 270, 52, 300
+    scale = longest / max(max(each.ours, each.theirs) for each in pairs)
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="720" height="{48 + pitch * len(rows)}"'
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="780" height="{48 + pitch * len(pairs)}"'
         ' font-family="sans-serif" font-size="13" fill="#222">',
         '<rect width="100%" height="100%" fill="#fff"/>',
-        '<text x="10" y="22" font-weight="bold">Loads from DRAM in GB/s (higher is better)</text>',
+        f'<text x="10" y="22" font-weight="bold">{title} in GB/s (higher is better)</text>',
     ]
-    for number, (title, ours, theirs) in enumerate(rows):
+    for number, pair in enumerate(pairs):
         top = 42 + number * pitch
-        parts.append(f'<text x="10" y="{top + 24}">{escape(title)}</text>')
+        parts.append(f'<text x="10" y="{top + 24}">{escape(pair.work)}</text>')
         for y, name, value, color in (
-            (top, "Terrace", ours, "#1f6fb2"),
-            (top + 20, "Mooncake Store", theirs, "#9aa3ab"),
+            (top, "Terrace", pair.ours, "#1f6fb2"),
+            (top + 20, pair.other.replace("`", ""), pair.theirs, "#9aa3ab"),
         ):
             width = round(value * scale)
             parts += [
@@ -143,3 +183,10 @@ def chart() -> str:
                 f'<text x="{left + width + 6}" y="{y + 14}">{_number(value)} {name}</text>',
             ]
     return "\n".join([*parts, "</svg>\n"])
+
+
+def charts() -> dict[pathlib.Path, str]:
+    return {
+        IMAGES / "peers.svg": _chart("Loads from DRAM", _mooncake()),
+        IMAGES / "ceilings.svg": _chart("Throughput beside the machine's ceiling", _ceilings()),
+    }

@@ -8,15 +8,17 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
 import unittest
+from unittest import mock
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tools"))
 
-from manual import checks, metrics, names, results  # noqa: E402
+from manual import checks, generated, metrics, names, results  # noqa: E402
 from manual.pages import all_pages  # noqa: E402
 from manual.programs import Programs  # noqa: E402
 
@@ -110,9 +112,18 @@ class CanaryTest(unittest.TestCase):
             self.names_once(checks.stale_problems(pages, PROGRAMS), page)
 
     def test_a_stale_chart(self):
-        self.addCleanup(setattr, results, "CHART", results.CHART)
-        results.CHART = ROOT / "docs/images/dashboard.svg"
-        self.names_once(checks.stale_problems({}, PROGRAMS), "dashboard.svg")
+        with tempfile.TemporaryDirectory() as folder:
+            images = pathlib.Path(shutil.copytree(results.IMAGES, f"{folder}/images"))
+            (images / "ceilings.svg").write_text("<svg/>")
+            with mock.patch.object(results, "IMAGES", images):
+                self.assertEqual(list(generated.changes({}, PROGRAMS)), [images / "ceilings.svg"])
+
+    def test_results_of_two_commits(self):
+        text = re.sub(r"(<!-- quality -->\n.* commit `)", r"\1f", results.OUTPUT.read_text())
+        with tempfile.NamedTemporaryFile("w") as file:
+            (output := pathlib.Path(file.name)).write_text(text)
+            with mock.patch.object(results, "OUTPUT", output):
+                self.assertRaisesRegex(ValueError, "; quality: ", results.PARTS["origin"])
 
     def test_a_page_names_an_option_that_nothing_takes(self):
         for text, what in (
