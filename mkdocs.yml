@@ -10,6 +10,7 @@ plugins: [search]
 validation:
   omitted_files: warn
   anchors: warn
+  unrecognized_links: warn
 markdown_extensions:
   - pymdownx.superfences
   - toc:

@@ -162,7 +162,7 @@ PARTS = {
 
 def _chart(title: str, pairs: list[Pair]) -> str:
     """Two bars for each pair, as SVG."""
-    left, pitch, longest = 270, 52, 300
+    left, pitch, longest = 290, 52, 300
     scale = longest / max(max(each.ours, each.theirs) for each in pairs)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="780" height="{48 + pitch * len(pairs)}"'
