@@ -121,6 +121,8 @@ def test_retention_documents_and_events(reader):
 def test_compression(reader):
     reader.paste(scripts("docs/engines/compression.md")[0]).until_serving(SERVER)
     reader.python(programs("docs/engines/compression.md")[0]).finish()
+    reader.until_metric(NODE, "terrace_server_put_bytes_total", 1 << 20)
+    ask(reader, SERVER, prompt=[1])  # too short to store; an idle engine reports no counters
     reader.until_metric(SERVER, "vllm:terrace_blocks_saved_as_parts_total", RUN_BLOCKS)
 
 
