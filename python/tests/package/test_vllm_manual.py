@@ -2,13 +2,15 @@
 uses the feature that it shows. tools/check-long runs this file."""
 
 import contextlib
+import importlib.metadata
 import json
 import re
 import shlex
 
 import pytest
-from manual_examples import ROOT, programs, scripts
+from manual_examples import ROOT, programs, scripts, words_of
 from manual_reader import MODEL, NODE, Reader
+from several_nodes import until
 
 SERVER, ROUTER = "127.0.0.1:8000", "127.0.0.1:30000"
 BLOCK_TOKENS = 64  # vLLM's default on a GPU
@@ -32,6 +34,16 @@ def ask(reader, address, first=1, **more):
     return json.loads(output)["choices"][0]["logprobs"]["token_logprobs"]
 
 
+def until_counted(reader, server, name, least=1):
+    """An idle engine reports no counters, so it gets requests that are too short to store."""
+
+    def counted():
+        ask(reader, server, prompt=[1])
+        return reader.metric(server, f"vllm:terrace_{name}_total") >= least
+
+    until(counted, f"{name} is at least {least}")
+
+
 def span(page, begin):
     """The page's first command in a sentence or a table that begins like this."""
     return re.search(f"`({begin}[^`]*)`", (ROOT / page).read_text())[1]
@@ -45,6 +57,7 @@ def json_in(output):
 def test_the_quick_start(reader):
     start, prompt, count = scripts("docs/quick-start.md")[-3:]
     assert scripts("README.md")[1] == start
+    assert f"vllm=={importlib.metadata.version('vllm')}" in words_of(start)
     node, vllm, server = start.partition("vllm serve")
     reader.paste(node).finish()
 
@@ -80,7 +93,7 @@ def test_a_full_cluster_with_tls_erases_one_customer(reader):
     engine += scripts(page)[1].replace("cache-1,cache-2,cache-3", "127.0.0.1:7500")
     server = reader.paste(engine).until_serving(SERVER)
     answers = {salt: ask(reader, SERVER, cache_salt=salt) for salt in ("gone", "kept", "lost")}
-    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_total", 3 * RUN_BLOCKS)
+    until_counted(reader, SERVER, "blocks_saved", 3 * RUN_BLOCKS)
     server.close()
 
     def hit_tokens(salt):
@@ -107,7 +120,7 @@ def test_retention_documents_and_events(reader):
     program = reader.python(*programs("docs/engines/routing.md"))
 
     assert json_in(reader.paste(retain).finish())["usage"]["prompt_tokens"] > 256
-    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_total", RUN_BLOCKS)
+    until_counted(reader, SERVER, "blocks_saved", RUN_BLOCKS)
     reader.paste("terrace purge --session chat-17 --yes").finish()
     command.until(lambda: "removed" in command.output(), "the command prints the removal")
 
@@ -122,8 +135,7 @@ def test_compression(reader):
     reader.paste(scripts("docs/engines/compression.md")[0]).until_serving(SERVER)
     reader.python(programs("docs/engines/compression.md")[0]).finish()
     reader.until_metric(NODE, "terrace_server_put_bytes_total", 1 << 20)
-    ask(reader, SERVER, prompt=[1])  # too short to store; an idle engine reports no counters
-    reader.until_metric(SERVER, "vllm:terrace_blocks_saved_as_parts_total", RUN_BLOCKS)
+    until_counted(reader, SERVER, "blocks_saved_as_parts", RUN_BLOCKS)
 
 
 def test_routing(reader):
@@ -139,7 +151,7 @@ def test_routing(reader):
 
     router = reader.paste(by_cache).until_serving(ROUTER)
     ask(reader, second)
-    reader.until_metric(second, "vllm:terrace_blocks_announced_total", 16)
+    until_counted(reader, second, "blocks_announced", 16)
     for _ in range(4):
         ask(reader, ROUTER)
     assert reader.metric(first, "vllm:request_success_total") == 0
@@ -150,8 +162,8 @@ def test_routing(reader):
 
     reader.paste(handover).until_serving(ROUTER)
     ask(reader, ROUTER, first=1000)
-    reader.until_metric(second, "vllm:terrace_handovers_total")
-    reader.until_metric(second, "vllm:terrace_blocks_loaded_total", 16)
+    until_counted(reader, second, "handovers")
+    until_counted(reader, second, "blocks_loaded", 16)
 
 
 def test_the_offloading_tier(reader):

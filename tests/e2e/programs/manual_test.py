@@ -8,7 +8,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,7 +17,7 @@ from unittest import mock
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tools"))
 
-from manual import checks, generated, metrics, names, results  # noqa: E402
+from manual import checks, metrics, names, results  # noqa: E402
 from manual.pages import all_pages  # noqa: E402
 from manual.programs import Programs  # noqa: E402
 
@@ -112,11 +111,9 @@ class CanaryTest(unittest.TestCase):
             self.names_once(checks.stale_problems(pages, PROGRAMS), page)
 
     def test_a_stale_chart(self):
-        with tempfile.TemporaryDirectory() as folder:
-            images = pathlib.Path(shutil.copytree(results.IMAGES, f"{folder}/images"))
-            (images / "ceilings.svg").write_text("<svg/>")
-            with mock.patch.object(results, "IMAGES", images):
-                self.assertEqual(list(generated.changes({}, PROGRAMS)), [images / "ceilings.svg"])
+        charts = results.charts() | {results.IMAGES / "ceilings.svg": "<svg/>"}
+        with mock.patch.object(results, "charts", return_value=charts):
+            self.names_once(checks.stale_problems({}, PROGRAMS), "ceilings.svg")
 
     def test_results_of_two_commits(self):
         text = re.sub(r"(<!-- quality -->\n.* commit `)", r"\1f", results.OUTPUT.read_text())
