@@ -13,13 +13,14 @@ import shlex
 import signal
 import subprocess
 import sys
-import urllib.request
 
 import pytest
 import tomllib
+from fleet_hosts import DIRECT
 from huggingface_hub import snapshot_download
 from manual_examples import ROOT, scripts
 from several_nodes import until
+from terrace.evaluation.vllm_server import metric_at
 
 sys.path.append(str(ROOT / "tests/partitions"))
 from network import Network, NotPermittedError
@@ -28,7 +29,6 @@ MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 HOSTS = ("reader", "gpu-1", "gpu-2")
 NODE = "127.0.0.1:7412"  # its metrics
 SECONDS = 900
-_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def _pip():
@@ -78,7 +78,7 @@ class Terminal:
 
     def until_serving(self, address):
         def answers():
-            with contextlib.suppress(OSError), _DIRECT.open(f"http://{address}/health", timeout=9):
+            with contextlib.suppress(OSError), DIRECT.open(f"http://{address}/health", timeout=9):
                 return True
             return False
 
@@ -140,15 +140,11 @@ class Reader:
         self._stack.callback(terminal.close)
         return terminal
 
-    def python(self, program, host="reader"):
-        return self.paste(f"python -c {shlex.quote(program)}", host)
+    def python(self, program):
+        return self.paste(f"python -c {shlex.quote(program)}")
 
     def metric(self, address, name):
-        """The sum of the series."""
-        with _DIRECT.open(f"http://{address}/metrics") as page:
-            lines = page.read().decode().splitlines()
-        series = (line for line in lines if line.startswith((f"{name} ", f"{name}{{")))
-        return sum(float(line.split()[-1]) for line in series)
+        return metric_at(f"http://{address}", name)
 
     def until_metric(self, address, name, least=1):
         until(lambda: self.metric(address, name) >= least, f"{name} is at least {least}")

@@ -38,7 +38,8 @@ def _open(url: str, body: Any = None) -> Any:
     return _DIRECT.open(request, timeout=_ANSWER_SECONDS)
 
 
-def _metric_at(url: str, name: str, label: str = "") -> float:
+def metric_at(url: str, name: str, label: str = "") -> float:
+    """The sum of a metric's series that have `label`, at the server with this URL."""
     with _open(f"{url}/metrics") as page:
         lines = page.read().decode().splitlines()
     series = (line for line in lines if line.startswith((f"{name} ", f"{name}{{")))
@@ -47,7 +48,7 @@ def _metric_at(url: str, name: str, label: str = "") -> float:
 
 def metric(port: int, name: str) -> float:
     """The sum of a metric's series on a page of Prometheus."""
-    return _metric_at(f"http://127.0.0.1:{port}", name)
+    return metric_at(f"http://127.0.0.1:{port}", name)
 
 
 def _free_port(host: str) -> int:
@@ -179,7 +180,7 @@ class VllmServer(OpenAiServer):
 
     def metric(self, name: str, label: str = "") -> float:
         """The sum of the series that have `label`, such as 'engine="0"'."""
-        return _metric_at(self.url, name, label)
+        return metric_at(self.url, name, label)
 
     def counter(self, name: str) -> float:
         """One of the connector's."""

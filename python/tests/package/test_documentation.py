@@ -3,23 +3,21 @@ for vLLM have the configuration that the tests with a real server use."""
 
 import ctypes
 import json
-import pathlib
-import re
 
+import manual_examples
 import pytest
 import terrace
-from manual_examples import configurations
 from terrace.engines import vllm_plugin
 from terrace.engines.options import read_options
 from terrace.evaluation.vllm_server import CONNECTOR
 from terrace.hot_cold import KV_FORMS
 
-PAGE = pathlib.Path(__file__).parents[3] / "docs/sdk/python.md"
+PAGE = "docs/sdk/python.md"
 
 
 @pytest.fixture(scope="module")
 def programs():
-    return re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    return manual_examples.programs(PAGE)
 
 
 def test_a_first_round_trip(programs, node, capsys):
@@ -62,7 +60,7 @@ def test_a_pool_of_tensors(programs):
     ],
 )
 def test_the_examples_of_the_vllm_connector(page):
-    (example,) = configurations(f"{page}.md", "--kv-transfer-config")
+    (example,) = manual_examples.configurations(f"{page}.md", "--kv-transfer-config")
     options = example.pop("kv_connector_extra_config", {})
     assert example == json.loads(CONNECTOR)
     assert options.pop("kv_form", "plain") in KV_FORMS
@@ -70,7 +68,7 @@ def test_the_examples_of_the_vllm_connector(page):
 
 
 def test_the_example_of_the_offloading_tier():
-    _, example = configurations("docs/engines/others.md", "--kv-transfer-config")
+    _, example = manual_examples.configurations("docs/engines/others.md", "--kv-transfer-config")
     (tier,) = example["kv_connector_extra_config"]["secondary_tiers"]
     assert tier.pop("type") == vllm_plugin.TIER
     read_options(tier)

@@ -2,10 +2,9 @@
 exhaustive search, and the tiers from which a load gets its bytes."""
 
 import contextlib
-import pathlib
-import re
 import time
 
+import manual_examples
 import numpy as np
 import pytest
 import terrace
@@ -25,7 +24,7 @@ TEXTS = [
     "The striker scored twice in the final.", "Aspirin thins the blood.",
     "The central bank has raised its rate.", "Tulips bloom in April.",
 ]  # fmt: skip
-PAGE = pathlib.Path(__file__).parents[3] / "docs/semantic/retrieval.md"
+PAGE = "docs/semantic/retrieval.md"
 
 
 def vectors_of(count):
@@ -147,7 +146,7 @@ def test_wrong_arguments_get_a_message(client):
 
 
 def test_the_program_on_knowledge_in_the_manual(node, capsys):
-    programs = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    programs = manual_examples.programs(PAGE)
     (program,) = (each for each in programs if "KnowledgeStore" in each)
     exec(programs[0] + program.replace("127.0.0.1:7410", node.endpoint), {})
     assert capsys.readouterr().out == "Oslo\n"

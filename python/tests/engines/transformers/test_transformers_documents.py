@@ -5,10 +5,9 @@ import copy
 import functools
 import itertools
 import os
-import pathlib
 import random
-import re
 
+import manual_examples
 import pytest
 import terrace
 import torch
@@ -366,8 +365,7 @@ def test_generate_equals_that_of_transformers(tokenizer, connect):
 
 
 def test_the_program_of_the_manual(model, tokenizer, node, tmp_path):
-    page = (pathlib.Path(__file__).parents[4] / "docs/engines/transformers.md").read_text()
-    program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1]
+    program = manual_examples.programs("docs/engines/transformers.md")[1]
     model.save_pretrained(tmp_path)
     tokenizer.save_pretrained(tmp_path)
     program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(tmp_path))

@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 
+import manual_examples
 import pytest
 import torch
 import transformers
@@ -292,8 +293,7 @@ def test_calibrate_and_the_program_of_the_manual(run, folder, own_node, tmp_path
     code, out, _ = run("calibrate", folder, "handbook.txt", *SHORT, "--update", "--json")
     assert (code, json.loads(out)["version"]) == (0, 2)
 
-    page = (ROOT / "docs/engines/compression.md").read_text()
-    program = re.findall(r"```python\n(.*?)```", page, re.DOTALL)[1]
+    program = manual_examples.programs("docs/engines/compression.md")[1]
     program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", folder)
     program = program.replace("README.md", "handbook.txt")
     program = program.replace('"127.0.0.1:7410"', f'"{own_node.endpoint}", **PATIENT')

@@ -3,10 +3,9 @@ same method without a node, and kvpress."""
 
 import copy
 import dataclasses
-import pathlib
-import re
 import threading
 
+import manual_examples
 import pytest
 import terrace
 import torch
@@ -297,8 +296,7 @@ def test_the_programs_of_the_manual(model, node, tmp_path):
     (tmp_path / "handbook.txt").write_text("The code of the gate is 4711. " * 8)
     byte_tokenizer().save_pretrained(tmp_path)
     for page in ("transformers", "token-selection"):
-        text = (pathlib.Path(__file__).parents[4] / f"docs/engines/{page}.md").read_text()
-        program = re.findall(r"```python\n(.*?)```", text, re.DOTALL)[0]
+        program = manual_examples.programs(f"docs/engines/{page}.md")[0]
         program = program.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(tmp_path))
         program = program.replace('"127.0.0.1:7410"', f'"{node.endpoint}", **PATIENT')
         runs = [{"PATIENT": PATIENT}, {"PATIENT": PATIENT}]

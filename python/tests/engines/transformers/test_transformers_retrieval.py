@@ -1,9 +1,8 @@
 """terrace.retrieval with KV that a real engine has stored."""
 
-import pathlib
-import re
 import zlib
 
+import manual_examples
 import numpy as np
 import pytest
 import terrace
@@ -16,7 +15,7 @@ from terrace.retrieval import ChunkEmbeddings, DocumentIndex
 from test_transformers_documents import DOCUMENTS, PATIENT, QUESTION, tiny
 
 IDS = [terrace.DocumentId.root([]).then(tokens) for tokens in DOCUMENTS]
-PAGE = pathlib.Path(__file__).parents[4] / "docs/semantic/retrieval.md"
+PAGE = "docs/semantic/retrieval.md"
 
 
 def load(rag, numbers):
@@ -89,7 +88,7 @@ def bag_of_words(texts):
 
 def test_the_programs_on_documents_in_the_manual(node, capsys):
     names = {"np": np, "terrace": terrace, "embed": bag_of_words, "PATIENT": PATIENT}
-    for program in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL):
+    for program in manual_examples.programs(PAGE):
         if "rag.store" in program:
             exec(program.replace('"127.0.0.1:7410"', f'"{node.endpoint}", **PATIENT'), names)
     names["rag"].close()
