@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import terrace
 from several_nodes import until
-from terrace.evaluation.vllm_server import _DIRECT, _free_port, _metric_at, metric
+from terrace.evaluation.vllm_server import _DIRECT, _free_port, metric, metric_at
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
 from vllm_engine import BLOCK_TOKENS
@@ -133,7 +133,7 @@ def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
             busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
             busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=HANG_SECONDS)
             asked = thread.submit(ask, 1, ANSWER_TOKENS)
-            while not (_metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
+            while not (metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
                 pass
             (node.kill if case.fault == "kill" else node.freeze)()
             asked.result()

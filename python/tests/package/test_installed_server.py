@@ -13,7 +13,7 @@ import pytest
 import terrace
 import terrace.rag
 import vllm_engine
-from terrace.evaluation.vllm_server import VllmServer, _metric_at
+from terrace.evaluation.vllm_server import VllmServer, metric_at
 from terrace.local_node import LocalNode
 from vllm_models import write_model_with_tokenizer
 
@@ -114,7 +114,7 @@ def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, co
             busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
             busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=60)
             asked = thread.submit(server.complete, prompt, 8)
-            while not (_metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
+            while not (metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
                 pass
             node.kill()
             assert asked.result()["answer"] == right
