@@ -82,7 +82,10 @@ class LoadSchedule {
   /// Returns the fetch to give up now, or `wait`: go on.
   LoadAction before_layer(Nanos now);
   /// No fetch starts any more, and next() gives up those in flight.
-  void cancel() { cancelled_ = true; }
+  void cancel() {
+    cancelled_ = true;
+    whole_ = false;
+  }
 
   /// After next(): all chunks before this one are loaded or computed.
   uint32_t ready_chunks() const { return front_; }
