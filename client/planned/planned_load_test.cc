@@ -15,6 +15,10 @@ namespace {
 constexpr uint32_t kSplitChunks = 10, kSplitLayers = 3, kSplitTokens = 16;
 constexpr uint64_t kSplitPlane = kSplitTokens * 2 * 32 * 2;
 constexpr uint64_t kSplitBytes = 2 * kSplitLayers * kSplitPlane;
+// For 4,096 tokens. The slow engine waits for one whole load; the fast one computes beside loads.
+constexpr milliseconds kSlowEngine = seconds(10'000), kFastEngine{50};
+constexpr milliseconds kPatient = seconds(15);
+constexpr uint32_t kNeverCancelled = 99;
 
 class PlannedLoadTest : public ClientFixture {
  protected:
@@ -56,13 +60,13 @@ class PlannedLoadTest : public ClientFixture {
     request.block_ids = blocks;
     request.chunk_tokens = kSplitTokens;
     request.prompt_tokens = kSplitChunks * kSplitTokens + 1;
-    request.deadline = milliseconds(300);
+    request.deadline = deadline_;
     auto load = PlannedLoad::start(client_.get(), request);
     EXPECT_TRUE(load.ok()) << load.status().to_string();
     return *std::move(load);
   }
   /// The client then expects that the engine needs so long for a prompt.
-  void engine_takes(seconds time) {
+  void engine_takes(milliseconds time) {
     client_->report_compute(1, microseconds(1));
     client_->report_compute(4096, time);
   }
@@ -78,6 +82,20 @@ class PlannedLoadTest : public ClientFixture {
     }
     for (uint32_t i = step.first; i < kSplitChunks; ++i) mark(block + i);
     return false;
+  }
+  /// A client that has seen a fault would expect a slow node, and load nothing.
+  PlannedLoadReport run_on_new_client(FakeNode::Fault fault, milliseconds engine,
+                                      uint32_t cancelled_at) {
+    TearDown();
+    SetUp();
+    engine_takes(engine);
+    node_->set(fault);
+    const std::unique_ptr<PlannedLoad> load = start(0);
+    uint32_t steps = 0;
+    do {
+      if (steps++ == cancelled_at) load->cancel();
+    } while (advance(load.get(), 0));
+    return load->finish();
   }
   void mark(uint32_t block) {
     for (const PoolSegment& plane : pool_) {
@@ -105,40 +123,36 @@ class PlannedLoadTest : public ClientFixture {
     EXPECT_EQ(report.bytes - report.bytes_vain, count * kSplitBytes);
   }
 
+  milliseconds deadline_ = kPatient;
   NamespaceId model_{};
   std::vector<PoolSegment> pool_;
   std::vector<ChunkKey> keys_;
 };
 
 TEST_F(PlannedLoadTest, faults_and_cancels_never_mix_loaded_and_computed_kv) {
-  uint32_t most_loaded = 0;
+  using enum FakeNode::Fault;
   for (const FakeNode::Fault fault :
-       {FakeNode::Fault::none, FakeNode::Fault::frozen, FakeNode::Fault::wrong_crc,
-        FakeNode::Fault::reply_first, FakeNode::Fault::missing_frame, FakeNode::Fault::dies_midway,
-        FakeNode::Fault::short_reply}) {
-    for (const uint32_t cancelled_at : {0u, 1u, 2u, 5u, 99u}) {
-      std::fill(memory_.begin(), memory_.end(), kGuard);
-      node_->set(fault);
-      for (int i = 0; i < 20; ++i) engine_takes(seconds(cancelled_at % 2 == 0 ? 100 : 1));
-      const std::unique_ptr<PlannedLoad> load = start(0);
-      uint32_t steps = 0;
-      do {
-        if (steps++ == cancelled_at) load->cancel();
-      } while (advance(load.get(), 0));
-      SCOPED_TRACE("fault " + std::to_string(static_cast<int>(fault)) + ", cancelled at " +
-                   std::to_string(cancelled_at));
-      const PlannedLoadReport report = load->finish();
-      expect_all(report, 0);
-      most_loaded = std::max(most_loaded, report.loaded);
-      node_->set(FakeNode::Fault::none);
-      if (HasFailure()) return;
+       {none, reply_first, frozen, wrong_crc, missing_frame, dies_midway, short_reply}) {
+    const bool delivers = fault == none || fault == reply_first;
+    deadline_ = delivers ? kPatient : milliseconds(50);
+    for (const milliseconds engine : {kSlowEngine, kFastEngine}) {
+      for (const uint32_t cancelled_at : {0u, 1u, 2u, 5u, kNeverCancelled}) {
+        SCOPED_TRACE(testing::Message() << "fault " << static_cast<int>(fault) << ", engine "
+                                        << engine.count() << " ms, cancelled at " << cancelled_at);
+        const PlannedLoadReport report = run_on_new_client(fault, engine, cancelled_at);
+        expect_all(report, 0);
+        EXPECT_EQ(report.loaded + report.given_up > 0, cancelled_at > 0) << "a load has started";
+        if (engine == kSlowEngine && cancelled_at == kNeverCancelled) {
+          EXPECT_EQ(report.loaded == kSplitChunks, delivers) << report.loaded << " chunks loaded";
+        }
+        if (HasFailure()) return;
+      }
     }
   }
-  EXPECT_EQ(most_loaded, kSplitChunks);
 }
 
 TEST_F(PlannedLoadTest, two_plans_may_load_the_same_chunks) {
-  engine_takes(seconds(100));
+  engine_takes(kSlowEngine);
   const std::unique_ptr<PlannedLoad> a = start(0), b = start(kSplitChunks);
   bool a_runs = true, b_runs = true;
   while (a_runs || b_runs) {
