@@ -60,6 +60,10 @@ def links_with(fault):
             for port, _, _ in FIRST_CABLE:
                 _run(f"ip neigh flush dev {port} nud permanent")
         options = ("--rdma", "true", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "32MiB")
+        if fault == "a card fails":
+            # A card sends 128 packets ahead. At 4 KiB each they queue for 1 s on the slowed cable,
+            # and for 2 s after a retransmission, so the healthy path would count as dead.
+            options += ("--rdma-mtu-bytes", "1024")
         node = stack.enter_context(LocalNode(*options, "--slab-bytes", "32MiB"))
         _fill(node)
         yield Links(node, fault, stack)
