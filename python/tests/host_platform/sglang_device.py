@@ -84,8 +84,9 @@ multiprocessing.set_start_method("fork", force=True)  # so that the scheduler in
 multiprocessing.set_start_method = nothing
 
 from sglang.srt import models  # noqa: E402
-from sglang.srt.mem_cache.pool_host import common, mha  # noqa: E402
+from sglang.srt.mem_cache.pool_host import base, common, mha  # noqa: E402
 
+base.HICACHE_HOST_MEMORY_RESERVE_BYTES = 0  # else it starts only with 10 GiB of free memory
 mha.MHATokenToKVPoolHost.load_to_device_per_layer = _load
 mha.MHATokenToKVPoolHost.backup_from_device_all_layer = _back_up
 common.ALLOC_MEMORY_FUNCS["cpu"] = lambda dims, dtype, *_, **__: torch.zeros(dims, dtype=dtype)
