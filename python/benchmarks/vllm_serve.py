@@ -18,6 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -162,6 +163,10 @@ def main(options: argparse.Namespace) -> Report:
         ports = {}
         for name, (connector, module, extra) in start_stores(stack).items():
             transfer = {"kv_connector": connector, "kv_connector_module_path": module}
+            transfer["engine_id"] = engine_id = uuid.uuid4().hex
+            # vLLM leaves the shared memory of its offloading behind.
+            offloaded = pathlib.Path(f"/dev/shm/vllm_offload_{engine_id}.mmap")
+            stack.callback(offloaded.unlink, missing_ok=True)
             text = json.dumps(transfer | {"kv_role": "kv_both", "kv_connector_extra_config": extra})
             ports[name] = start_engine(stack, model, tokens, "--kv-transfer-config", text)
             cold = bench_serve(model, ports[name], tokens)

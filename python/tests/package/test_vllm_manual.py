@@ -4,6 +4,7 @@ uses the feature that it shows. tools/check-long runs this file."""
 import contextlib
 import importlib.metadata
 import json
+import os
 import re
 import shlex
 
@@ -170,5 +171,10 @@ def test_the_offloading_tier(reader):
     # vLLM's own copies to host memory need a GPU.
     stand_in = '"CpuTieringSpec", "spec_module_path": "cpu_tiering"'
     start = scripts("docs/engines/others.md")[2].replace('"TieringOffloadingSpec"', stand_in)
-    reader.paste(start).until_serving(SERVER)
-    reader.ask_until_stored(SERVER)
+    server = reader.paste(start)
+    try:
+        server.until_serving(SERVER)
+        reader.ask_until_stored(SERVER)
+    finally:  # vLLM leaves its 2 GiB of shared memory behind, also after Ctrl-C
+        for path in re.findall(r"Created mmap file (\S+)", server.output()):
+            os.unlink(path)
