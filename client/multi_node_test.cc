@@ -60,6 +60,31 @@ TEST_F(NodesTest, misses_have_their_codes_in_the_callers_order) {
   EXPECT_EQ(client_->statistics().failed, 0u) << "a miss is no failure";
 }
 
+TEST_F(NodesTest, a_miss_after_a_write_is_aborted) {
+  constexpr uint64_t kBytes = 4 << 20;
+  store(0, kBytes);
+  nodes_[owner(0)]->set(Fault::evicts_midway);
+  const Completion done = finish(fetch({numbers_on(owner(0), 1, 1)[0], 0}, kBytes));
+  EXPECT_TRUE(guarded(0, kBytes));
+  ASSERT_FALSE(guarded(kBytes, 2 * kBytes));
+  EXPECT_EQ(done.key_codes, (std::vector{StatusCode::kNotFound, StatusCode::kAborted}));
+  EXPECT_EQ(done.status.code(), StatusCode::kAborted);
+}
+
+TEST_F(NodesTest, a_miss_after_a_write_of_another_node_is_aborted) {
+  store(0, 1000);
+  ASSERT_TRUE(finish(client_->lookup(ns_, keys_of({0}), {})).status.ok());
+  nodes_[owner(0)]->set(Fault::wrong_crc);
+  FakeNode& other = *nodes_[(owner(0) + 1) % kNodes];
+  other.add(key_of(0), content(0, 1000));
+  other.set(Fault::evicts);
+  const Completion done = finish(fetch({0}, 1000));
+  ASSERT_FALSE(guarded(0, 1000));
+  EXPECT_EQ(client_->statistics().failovers, 1u);
+  EXPECT_EQ(done.key_codes, std::vector{StatusCode::kAborted});
+  EXPECT_EQ(done.status.code(), StatusCode::kAborted);
+}
+
 TEST_F(NodesTest, a_put_goes_to_the_owners_section_by_section) {
   constexpr uint32_t kItems = 60;
   constexpr uint32_t kSections = 4;

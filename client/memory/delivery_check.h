@@ -55,6 +55,7 @@ class DeliveryCheck {
   std::span<const Item> wanted() const { return items_; }
   const ChunkKey& key(size_t item) const { return items_[item].key; }
   bool whole(size_t item) const;
+  bool written(size_t item) const { return states_[item].claimed.size() > 0; }
   bool failed(size_t item) const { return states_[item].failed; }
   /// Bytes of all items that arrived and passed the check.
   uint64_t bytes_good() const { return bytes_good_; }

@@ -160,11 +160,15 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
   }
   std::vector<ChunkKey> damaged;
   for (size_t i = 0; i < check.items(); ++i) {
-    const StatusCode code = code_of(i, why);
+    StatusCode code = code_of(i, why);
+    // kNotFound promises unchanged memory, as a key's code and as the status of all that failed.
+    if (code == StatusCode::kNotFound && check.written(i)) code = StatusCode::kAborted;
     if (check.failed(i)) damaged.push_back(check.key(i));
     completion->key_codes.push_back(code);
     if (code == StatusCode::kNotFound && !on_done) operations()->counters()->misses.add();
-    if (code == StatusCode::kOk || !completion->status.ok()) continue;
+    const StatusCode so_far = completion->status.code();
+    if (code == StatusCode::kOk || code == so_far) continue;
+    if (so_far != StatusCode::kOk && so_far != StatusCode::kNotFound) continue;
     completion->status =
         error(code, "key " + std::to_string(i) + " of " + std::to_string(check.items()) + " (" +
                         check.key(i).hex().substr(0, 16) + "...): " + name_of(code));

@@ -91,7 +91,10 @@ StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> given, const Bloc
 void BlockLoader::open_gate(Load* load, const Status& status) {
   load->gate_open = true;
   load->opened = clock_.now();
-  if (!status.ok()) stop(load, status);
+  if (!status.ok()) {
+    load->stopped = status;  // replaces a cancellation, after which place() may still write
+    stop(load, status);
+  }
   for (const std::function<void()>& launch : std::exchange(load->at_gate, {})) launch();
   advance();
 }
@@ -238,6 +241,7 @@ void BlockLoader::place(const PartPointer& part) {
   if (!stopped.ok() && !wanted) return end_part(part.get(), stopped);
   copy(part, head_copies(*part), [this, part] {
     for (ChunkRead& read : part->reads) part->resolver->check(part->range, &read);
+    part->load->progress.before_writing(part.get());
     part->placement = placement_of(*part);
     copy(part, std::exchange(part->placement.copies, {}), [this, part] { decode(part); });
   });

@@ -49,6 +49,7 @@ LoadProgress::LoadProgress(std::span<const LoadBatch> batches, bool by_layer,
       begin = end;
     }
   }
+  written_.resize(result_.key_codes.size());
   std::sort(order.begin(), order.end());
   passes_.reserve(order.size());
   for (const auto& [layers, batch, begin, end] : order) {
@@ -76,6 +77,14 @@ std::optional<size_t> LoadProgress::next(LoadStep step) const {
 void LoadProgress::take(const LoadPart& part) {
   std::deque<uint32_t>& waiting = passes_[part.pass].waiting[static_cast<size_t>(part.step)];
   waiting.erase(waiting.begin(), waiting.begin() + std::ssize(part.reads));
+}
+
+void LoadProgress::before_writing(LoadPart* part) {
+  for (ChunkRead& read : part->reads) {
+    const uint32_t key = first_key_[passes_[part->pass].batch] + read.chunk;
+    if (result_.key_codes[key] == StatusCode::kNotFound) read.code = StatusCode::kNotFound;
+    if (read.code == StatusCode::kOk) written_[key] = true;
+  }
 }
 
 void LoadProgress::move_on(const LoadPart& part, uint32_t chunk, LoadStep step) {
@@ -111,11 +120,15 @@ void LoadProgress::fail_waiting(const Status& why) {
 
 void LoadProgress::failed(size_t pass, uint32_t chunk, const Status& why) {
   const uint32_t key = first_key_[passes_[pass].batch] + chunk;
+  const Status reason = why.code() == StatusCode::kNotFound && written_[key]
+                            ? error(StatusCode::kAborted, "a chunk was removed during its load")
+                            : why;
   if (result_.key_codes[key] == StatusCode::kOk) {
-    result_.key_codes[key] = why.code();
+    result_.key_codes[key] = reason.code();
     lost_.push_back(key);
   }
-  if (result_.status.ok() || result_.status.code() == StatusCode::kNotFound) result_.status = why;
+  if (result_.status.ok() || result_.status.code() == StatusCode::kNotFound)
+    result_.status = reason;
   end_chunk(pass);
 }
 

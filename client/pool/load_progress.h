@@ -29,6 +29,9 @@ class LoadProgress {
   const Pass& pass(size_t index) const { return passes_[index]; }
   /// The part has the first chunks that wait for its step in its pass.
   void take(const LoadPart& part);
+  /// kNotFound promises unchanged blocks. So the part's chunks that have this code from another
+  /// pass get it here too, and a later miss of those that it writes becomes kAborted.
+  void before_writing(LoadPart* part);
 
   // Each chunk of a part ends with one of these calls.
   void arrived(const LoadPart& part) { end_chunk(part.pass); }
@@ -57,6 +60,7 @@ class LoadProgress {
   size_t first_open_ = 0;                       // of passes_
   uint32_t layers_ = 0;
   std::vector<uint32_t> lost_;
+  std::vector<bool> written_;  // by key
   Completion result_;
 };
 }  // namespace terrace

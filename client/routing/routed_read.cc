@@ -1,6 +1,7 @@
 // Fetches, views and prefetches over several nodes. Keys go to the node where the client expects
 // them. It searches for the others, and for those that fail there.
 #include <algorithm>
+#include <set>
 #include <utility>
 
 #include "client/routing/cluster_search.h"
@@ -112,7 +113,21 @@ class RoutedRead final : public RoutedTransfer {
     if (!job.keys.empty()) context().copy(std::move(job));
   }
 
+  /// kNotFound promises unchanged memory, but a node that failed before may have written to it.
+  void abort_written_misses(uint32_t part, Completion* result) {
+    for (size_t k = 0; k < result->key_codes.size(); ++k) {
+      StatusCode& code = result->key_codes[k];
+      const uint32_t item = join_.items(part)[k];
+      if (code != StatusCode::kOk && code != StatusCode::kNotFound) maybe_written_.insert(item);
+      if (code != StatusCode::kNotFound || !maybe_written_.contains(item)) continue;
+      code = StatusCode::kAborted;
+      if (result->status.code() == StatusCode::kNotFound)
+        result->status = error(code, "it lacks a key whose fetch from another node had failed");
+    }
+  }
+
   void part_ended(uint32_t part, Completion result) override {
+    if (kind_ == ReadKind::fetch) abort_written_misses(part, &result);
     std::vector<uint32_t> failed;
     bool node_failed = false;
     for (size_t k = 0; k < result.key_codes.size(); ++k) {
@@ -166,6 +181,7 @@ class RoutedRead final : public RoutedTransfer {
 
   const ReadKind kind_;
   const bool streams_;
+  std::set<uint32_t> maybe_written_;  // items
   std::vector<std::shared_ptr<ClusterSearch>> searches_;
 };
 }  // namespace

@@ -251,6 +251,10 @@ void FakeNode::fetch(PeerId peer, uint64_t tag, const proto::FetchRequest& reque
     if (fault_ == Fault::missing_frame) frames.pop_back();
     if (fault_ == Fault::foreign_item) frames.front().delivery.item = 1000;
     if (fault_ == Fault::dies_midway) frames.resize(frames.size() / 2);
+    if (fault_ == Fault::evicts || fault_ == Fault::evicts_midway) {
+      frames.resize(fault_ == Fault::evicts ? 0 : frames.size() / 2);
+      std::ranges::fill(*out.mutable_codes(), static_cast<char>(StatusCode::kNotFound));
+    }
     if (fault_ == Fault::short_reply) out.mutable_codes()->pop_back();
   }
   out.set_frames(frames.size());

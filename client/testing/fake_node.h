@@ -30,6 +30,8 @@ class FakeNode final : public TransportHandler {
     reply_first,     // the reply arrives before the frames, which is allowed
     missing_frame,   // one frame is never sent, and not counted
     dies_midway,     // closes the peer after half of the frames
+    evicts,          // a lookup finds the objects, and a fetch does not
+    evicts_midway,   // the same after half of the frames
     foreign_item,    // frames for an item that was not requested
     never_replies,   // all frames, no reply
     short_reply,     // too few codes

@@ -262,6 +262,16 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     }
   }
 
+  void expect_unchanged(size_t key) const {
+    const std::vector unchanged(kPlaneBytes, std::byte{0xff});
+    for (const DeviceSegment& plane : groups_[key / kChunks].pool) {
+      ASSERT_EQ(
+          std::memcmp(plane.address + key % kChunks * kPlaneBytes, unchanged.data(), kPlaneBytes),
+          0)
+          << "key " << key;
+    }
+  }
+
   std::set<uint32_t> load_all() {
     const OpId op = *engine_->load_blocks(batches_, {.by_layer = order_ == Order::by_layer});
     std::set<uint32_t> lost;
@@ -275,6 +285,9 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     const Completion done = end(engine_.get(), op);
     EXPECT_EQ(done.status.ok(), lost.empty()) << done.status.to_string();
     bytes_ = done.bytes;
+    for (size_t key = 0; key < done.key_codes.size(); ++key) {
+      if (done.key_codes[key] == StatusCode::kNotFound) expect_unchanged(key);
+    }
     EXPECT_EQ(std::reduce(done.tier_bytes.begin(), done.tier_bytes.end()), bytes_);
     return lost;
   }
@@ -336,6 +349,29 @@ TEST_P(LoadContractTest, takes_its_way_and_loses_only_what_a_fault_hits) {
 
   lost = load([this] { kill_node(); });
   EXPECT_GT(lost.size(), reads_views() ? kChunks - 1 : 4);
+}
+
+TEST(LoadByLayer, not_found_means_unchanged_while_chunks_come_and_go) {
+  const NodeProcess node({"--dram-bytes", "32MiB"});
+  const BlockPool::Shape shape{.blocks = kChunks};
+  BlockPool other(blocks_config(node, *open_device("cpu"), DataPath::tcp), shape);
+  ASSERT_TRUE(other.store(ids_from(1, kLast)));
+  // The ring has no room for the second layer before the first launch has ended.
+  const auto at_launch = [&other, first = true](const auto&) mutable {
+    if (!std::exchange(first, false)) return;
+    EXPECT_TRUE(other.store(ids_from(0, 1)));
+    const auto erase = other.sdk().erase(other.batch({}, {}).ns, other.keys(ids_from(1, 1)), {});
+    EXPECT_TRUE(other.end(*erase).status.ok());
+  };
+  const auto device = std::make_shared<WatchedDevice>(*open_device("cpu"), at_launch);
+  BlockPool pool(blocks_config(node, device, DataPath::tcp, 128 * kKiB), shape);
+  pool.compute(999, 0);
+  const Completion done = pool.end(pool.load(ids_from(0, kChunks), 0, {.by_layer = true}));
+  EXPECT_EQ(done.key_codes[0], StatusCode::kNotFound);
+  EXPECT_TRUE(pool.holds(999, 0));
+  EXPECT_EQ(done.key_codes[1], StatusCode::kAborted);
+  EXPECT_TRUE(pool.holds(1, 1, 1));
+  EXPECT_EQ(done.status.code(), StatusCode::kAborted);
 }
 
 std::string name_of_way(const ::testing::TestParamInfo<Way>& info) {
