@@ -23,14 +23,16 @@ class CopyDirection {
     if (stream_ != nullptr) (void)gpu_.call("destroying a stream", driver_.destroy_stream, stream_);
   }
   DeviceResult clear(CudaAddress at, uint64_t bytes) const {
-    return gpu_.call("clearing device memory", [&] {
+    DeviceResult cleared = gpu_.start("clearing device memory", [&] {
       const int code = driver_.fill(at, 0, bytes, stream_);
       return code == 0 ? driver_.drain(stream_) : code;
     });
+    if (!cleared.ok()) gpu_.drain(stream_);
+    return cleared;
   }
   void copy(CudaAddress slab, std::span<const DeviceSlab::Piece> pieces, bool in,
             DeviceSlab::Ended ended) {
-    DeviceResult started = gpu_.call("copying an object", [&] {
+    DeviceResult started = gpu_.start("copying an object", [&] {
       for (const DeviceSlab::Piece& piece : pieces) {
         const CudaAddress there = slab + piece.offset, host = cuda_address(piece.host);
         if (const int code =
@@ -43,12 +45,10 @@ class CopyDirection {
     if (started.ok()) started = gpu_.record(stream_, &event);
     lane_->add(
         [this, event, started] {
-          if (!started.ok()) {  // the pieces before the one that failed may still use the memory
-            (void)gpu_.call("waiting for a copy", driver_.drain, stream_);
-            return DeviceResult(started);
-          }
-          DeviceResult waited = gpu_.call("waiting for a copy", driver_.synchronize, event);
-          (void)gpu_.call("destroying an event", driver_.destroy_event, event);
+          DeviceResult waited =
+              started.ok() ? gpu_.call("waiting for a copy", driver_.synchronize, event) : started;
+          if (started.ok()) (void)gpu_.call("destroying an event", driver_.destroy_event, event);
+          if (!waited.ok()) gpu_.drain(stream_);  // some pieces may still use the memory
           return waited;
         },
         std::move(ended));
@@ -125,7 +125,11 @@ class CudaAccelerator final : public Accelerator {
     return status;
   }
   DeviceResult forget_host(std::span<std::byte> memory) override {
-    return expected_.erase(memory.data()) > 0 ? gpu_->unpin(memory) : DeviceResult();
+    if (expected_.erase(memory.data()) == 0) return {};
+    DeviceResult unpinned = gpu_->unpin(memory);
+    // Copies of new memory at this address would use the old pages.
+    if (!unpinned.ok()) gpu_->give_up();
+    return unpinned;
   }
   DeviceResult open_slab(const DeviceSlabHandle& handle, uint64_t bytes,
                          std::unique_ptr<OpenedSlab>* out) override {

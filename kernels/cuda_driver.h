@@ -19,6 +19,7 @@
   FUNCTION(release_context, cuDevicePrimaryCtxRelease_v2, int)                              \
   FUNCTION(push_context, cuCtxPushCurrent_v2, void*)                                        \
   FUNCTION(pop_context, cuCtxPopCurrent_v2, void**)                                         \
+  FUNCTION(exchange_capture_mode, cuThreadExchangeStreamCaptureMode, int*)                  \
   FUNCTION(register_host, cuMemHostRegister_v2, void*, size_t, unsigned)                    \
   FUNCTION(unregister_host, cuMemHostUnregister, void*)                                     \
   FUNCTION(make_stream, cuStreamCreate, void**, unsigned)                                   \
@@ -89,11 +90,15 @@ struct CudaDriver {
   // Values and flags.
   static constexpr int kFlushByHost = 1, kOrderedForOwner = 100, kThisContext = 0;
   static constexpr int kSynchronousOperations = 6, kDmabufHandle = 1;
-  static constexpr int kInvalidValue = 1, kNotSupported = 801;
+  static constexpr int kInvalidValue = 1, kNotSupported = 801, kUnknown = 999;
+  static constexpr int kRelaxedCapture = 2;
   static constexpr unsigned kRegisterPortable = 1, kRegisterMapped = 2, kRegisterReadOnly = 8;
   static constexpr unsigned kStreamNonBlocking = 1;
   static constexpr unsigned kEventBlocking = 1, kEventWithoutTiming = 2;
   static constexpr unsigned kLazyPeerAccess = 1;
+  /// By cuda.h, a context runs nothing after one of these errors. Any other may leave work running.
+  static constexpr std::array kFatalErrors = {4,   226, 700, 702, 709, 710, 714, 715,
+                                              716, 717, 718, 719, 721, 810, 911};
 
 #define TERRACE_CUDA_MEMBER(member, symbol, ...) int (*member)(__VA_ARGS__) = nullptr;
   TERRACE_CUDA_FUNCTIONS(TERRACE_CUDA_MEMBER)

@@ -63,6 +63,17 @@ static_assert(CudaDriver::kSynchronousOperations == CU_POINTER_ATTRIBUTE_SYNC_ME
 static_assert(CudaDriver::kDmabufHandle == CU_MEM_RANGE_HANDLE_TYPE_DMA_BUF_FD);
 static_assert(CudaDriver::kInvalidValue == CUDA_ERROR_INVALID_VALUE);
 static_assert(CudaDriver::kNotSupported == CUDA_ERROR_NOT_SUPPORTED);
+static_assert(CudaDriver::kUnknown == CUDA_ERROR_UNKNOWN);
+static_assert(CudaDriver::kRelaxedCapture == CU_STREAM_CAPTURE_MODE_RELAXED);
+static_assert(CudaDriver::kFatalErrors ==
+              std::to_array<int>({CUDA_ERROR_DEINITIALIZED, CUDA_ERROR_CONTAINED,
+                                  CUDA_ERROR_ILLEGAL_ADDRESS, CUDA_ERROR_LAUNCH_TIMEOUT,
+                                  CUDA_ERROR_CONTEXT_IS_DESTROYED, CUDA_ERROR_ASSERT,
+                                  CUDA_ERROR_HARDWARE_STACK_ERROR, CUDA_ERROR_ILLEGAL_INSTRUCTION,
+                                  CUDA_ERROR_MISALIGNED_ADDRESS, CUDA_ERROR_INVALID_ADDRESS_SPACE,
+                                  CUDA_ERROR_INVALID_PC, CUDA_ERROR_LAUNCH_FAILED,
+                                  CUDA_ERROR_TENSOR_MEMORY_LEAK, CUDA_ERROR_MPS_CLIENT_TERMINATED,
+                                  CUDA_ERROR_EXTERNAL_DEVICE}));
 static_assert(sizeof(CudaCopyAttributes) == sizeof(CUmemcpyAttributes));
 static_assert(offsetof(CudaCopyAttributes, flags) == offsetof(CUmemcpyAttributes, flags));
 static_assert(CudaCopyAttributes().source_order == CU_MEMCPY_SRC_ACCESS_ORDER_STREAM);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <array>
 #include <cctype>
+#include <thread>
 #include <utility>
 
 namespace terrace {
@@ -102,8 +103,8 @@ DeviceResult CudaGpu::load(const char* image, std::span<const char* const> names
 
 DeviceResult CudaGpu::launch(const char* what, void* kernel, unsigned blocks, unsigned threads,
                              DeviceStream stream, void** arguments) const {
-  return call(what, driver_.launch, kernel, blocks, 1U, 1U, threads, 1U, 1U, 0U, stream, arguments,
-              nullptr);
+  return start(what, driver_.launch, kernel, blocks, 1U, 1U, threads, 1U, 1U, 0U, stream, arguments,
+               nullptr);
 }
 
 bool CudaGpu::pins_read_only() const {
@@ -134,6 +135,39 @@ DeviceResult CudaGpu::record(DeviceStream stream, void** event) const {
     if (made == 0 && recorded != 0) (void)driver_.destroy_event(*event);
     return recorded;
   });
+}
+
+void CudaGpu::give_up() const {
+  Time never = kNever;
+  given_up_at_.compare_exchange_strong(never, Time::clock::now());
+}
+
+/// The two kinds of wait use different functions of the driver, so one that keeps failing is no
+/// obstacle.
+bool CudaGpu::try_to_drain(DeviceStream stream) const {
+  constexpr const char* kWhat = "waiting for a stream";
+  const auto runs_nothing = [](const DeviceResult& waited) {
+    return waited.ok() || std::ranges::count(CudaDriver::kFatalErrors, waited.code) > 0;
+  };
+  if (runs_nothing(call(kWhat, driver_.drain, stream))) return true;
+  void* event = nullptr;
+  if (!record(stream, &event).ok()) return false;
+  const DeviceResult waited = call(kWhat, driver_.synchronize, event);
+  (void)call("destroying an event", driver_.destroy_event, event);
+  return runs_nothing(waited);
+}
+
+/// A dead GPU may answer every call with an error that cuda.h does not call fatal, so the attempts
+/// need an end. Should the GPU be alive, its last launch has had seconds for milliseconds of work.
+void CudaGpu::drain(DeviceStream stream) const {
+  constexpr std::chrono::seconds kPatience(5);
+  const Time began = Time::clock::now();
+  while (!try_to_drain(stream)) {
+    const Time long_ago = Time::clock::now() - kPatience;
+    if (given_up_at_.load() < long_ago) return;
+    if (began < long_ago) give_up();
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+  }
 }
 
 DeviceResult CudaGpu::open_slab(const DeviceSlabHandle& handle, uint64_t bytes,

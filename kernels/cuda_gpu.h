@@ -1,6 +1,8 @@
 // One GPU, through the NVIDIA driver: its attributes, its primary context, and the calls that the
 // engine's device and the HBM tier have in common. All const functions are thread-safe.
 #pragma once
+#include <atomic>
+#include <chrono>
 #include <memory>
 #include <span>
 #include <string>
@@ -42,11 +44,28 @@ class CudaGpu : public std::enable_shared_from_this<CudaGpu> {
   template <class Function, class... Arguments>
   DeviceResult call(const char* what, const Function& function, Arguments... arguments) const {
     if (const int pushed = driver_.push_context(context_)) return driver_.result_of(pushed, what);
+    // In the default mode, a wait fails while any thread captures a graph, and spoils that graph.
+    int mode = CudaDriver::kRelaxedCapture;
+    const bool relaxed = driver_.exchange_capture_mode(&mode) == 0;
     const int code = function(arguments...);
+    if (relaxed) (void)driver_.exchange_capture_mode(&mode);
     void* popped = nullptr;
     (void)driver_.pop_context(&popped);
     return driver_.result_of(code, what);
   }
+  /// call() for a function that gives work to a stream. Some of it may run also after an error.
+  template <class Function, class... Arguments>
+  DeviceResult start(const char* what, const Function& function, Arguments... arguments) const {
+    if (given_up_at_.load() == kNever) return call(what, function, arguments...);
+    return {CudaDriver::kUnknown,
+            std::string(what) +
+                ": the GPU was given up after errors of its driver; restart the process"};
+  }
+  /// From now on, start() fails.
+  void give_up() const;
+  /// Blocks until the stream's work so far has ended, or the context is lost. If the driver refuses
+  /// every kind of wait for 5 s, gives the GPU up, and returns 5 s after that at the latest.
+  void drain(DeviceStream stream) const;
 
   /// Finds kernels in a PTX image, which stays loaded as long as this object. A null `image` is an
   /// error that says that the build had no nvcc. `kernels` has room for one of each name.
@@ -67,12 +86,16 @@ class CudaGpu : public std::enable_shared_from_this<CudaGpu> {
                          std::unique_ptr<OpenedSlab>* out) const;
 
  private:
+  using Time = std::chrono::steady_clock::time_point;
+  static constexpr Time kNever = Time::max();
   CudaGpu() = default;
+  bool try_to_drain(DeviceStream stream) const;
 
   CudaDriver driver_;
   int device_ = 0;
   void* context_ = nullptr;
   std::vector<void*> modules_;
   std::string name_;
+  mutable std::atomic<Time> given_up_at_{kNever};
 };
 }  // namespace terrace

@@ -112,12 +112,13 @@ bool CopyQueue::follow(const DeviceResult& started, Ended ended) {
   return succeeded;
 }
 
-/// Waits also after an error, because some of the pieces may be under way. A device that cannot
-/// record an event has lost its context, and runs nothing any more.
+/// Waits also after an error, because some of the pieces may be under way. The error of a wait
+/// stands even if the stream then drains, because it may be that of the launch.
 DeviceResult CopyQueue::finish(const DeviceResult& started, const DeviceResult& recorded,
                                DeviceEvent event) {
   const DeviceResult waited = recorded.ok() ? device_->synchronize(event) : recorded;
   if (recorded.ok()) device_->destroy_event(event);
+  if (!waited.ok()) device_->drain(stream_);
   return started.ok() ? waited : started;
 }
 

@@ -156,6 +156,7 @@ class CudaDevice final : public EngineDevice {
   void destroy_event(DeviceEvent event) override {
     (void)gpu_->call("destroying an event", driver_.destroy_event, event);
   }
+  void drain(DeviceStream stream) override { gpu_->drain(stream); }
 
  private:
   template <class Row>
@@ -193,9 +194,9 @@ DeviceResult CudaDevice::copy(DeviceStream stream, std::span<const CopyPiece> ta
   };
   // The driver takes no batch on the default stream.
   if (driver_.copy_batch != nullptr && stream != nullptr && (!loaded_.ok() || few_and_large()))
-    return gpu_->call(kWhat, [&] { return copy_batch(stream, table); });
+    return gpu_->start(kWhat, [&] { return copy_batch(stream, table); });
   if (loaded_.ok()) return launch(kWhat, kCopy, stream, table);
-  return gpu_->call(kWhat, [&] {
+  return gpu_->start(kWhat, [&] {
     for (const CopyPiece& piece : table) {
       const int code =
           driver_.copy(cuda_address(piece.to), cuda_address(piece.from), piece.bytes, stream);

@@ -84,9 +84,12 @@ class EngineDevice : public SlabOpener {
   virtual DeviceResult wait(DeviceStream stream, DeviceEvent event) = 0;
   /// Does not block. False also after an error.
   virtual bool passed(DeviceEvent event) = 0;
-  /// Blocks until the event has passed.
+  /// Blocks until the event has passed. After an error, the work before it may still run.
   virtual DeviceResult synchronize(DeviceEvent event) = 0;
   /// Allowed before the event has passed. Streams that wait for it go on waiting.
   virtual void destroy_event(DeviceEvent event) = 0;
+  /// Blocks until the stream's work so far has ended or will never run. A device whose record() or
+  /// synchronize() can fail must override it.
+  virtual void drain(DeviceStream /*stream*/) {}
 };
 }  // namespace terrace

@@ -13,6 +13,7 @@ set(TERRACE_TEST_KIND system)
 terrace_test(cuda_kernels_test OPTIMIZED SOURCES ../../kernels/accelerator_contract.cc
              DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_client_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
+terrace_test(cuda_faults_test DEPS cuda_stand_in terrace_e2e)
 terrace_python_test(doctor_hardware_test)
 
 if(TERRACE_HAS_CUDA)

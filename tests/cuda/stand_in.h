@@ -12,7 +12,8 @@
 
 extern "C" {
 /// Takes "NAME=VALUE,...", as the variable TERRACE_STAND_IN does at the start. "reset" restores all
-/// settings and revives the context. Thread-safe. An unknown name ends the process.
+/// settings and revives the context. "forget" drops the pins and the count of events, which
+/// failed calls leave behind. Thread-safe. An unknown name ends the process.
 ///
 ///   gpu           H100 (default), A100, B200, B300, GH200 or RTX5090
 ///   free_mib      the GPU's free memory
@@ -24,10 +25,16 @@ extern "C" {
 ///   guard         1: a CPU or a new RDMA registration faults on allocated device memory
 ///   flips         so many of the next checksum launches find one bit of their bytes flipped
 ///   skip_barrier  each thread skips the barrier with this number in a launch, counted from 1
+///   capture       1: another thread captures a graph, so only calls in relaxed mode work
+///   fail          functions that fail, joined by "+". Earlier work goes on, as does half a batch
+///   fail_after    so many of their calls succeed first
+///   fail_calls    so many fail then; default 1
+///   fail_code     their error; default 2, out of memory. Only with 700 is the context lost
 void stand_in_set(const char* settings);
 
 /// How often a function of the driver was called or a kernel has run, by its name. Or one of:
 /// pinned_bytes, pinned_read_only_bytes, held_pins, events, blocks_max (of a launch that has a
-/// table), kernels_never_run (of the loaded modules). Thread-safe.
+/// table), kernels_never_run (of the loaded modules), failed_calls (by `fail` or `capture`),
+/// pending (copies and launches that will still run). Thread-safe.
 int64_t stand_in_count(const char* name);
 }

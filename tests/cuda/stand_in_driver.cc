@@ -25,11 +25,14 @@ const std::map<std::string, Model> kModels = {
     {"A100", {108, 1, 0, 1, 0}},   {"H100", {132, 1, 0, 1, 100}},  {"B200", {148, 1, 0, 1, 100}},
     {"B300", {160, 0, 0, 1, 100}}, {"GH200", {132, 0, 1, 1, 100}}, {"RTX5090", {170, 1, 0, 0, 0}}};
 const std::map<std::string, int64_t> kDefaults = {
-    {"free_mib", 8192}, {"lag_ms", 1}, {"pin_ms", 13}, {"hold_pins", 0},   {"refuse_pins", 0},
-    {"no_kernels", 0},  {"guard", 0},  {"flips", 0},   {"skip_barrier", 0}};
+    {"free_mib", 8192},         {"lag_ms", 1},     {"pin_ms", 13},    {"hold_pins", 0},
+    {"refuse_pins", 0},         {"no_kernels", 0}, {"guard", 0},      {"flips", 0},
+    {"skip_barrier", 0},        {"capture", 0},    {"fail_after", 0}, {"fail_calls", 1},
+    {"fail_code", kOutOfMemory}};
 constexpr int kGpus = 8;
 
 thread_local int contexts = 0;  // on the thread's stack
+thread_local int capture_mode = 0;
 
 struct Driver {
   Driver() {
@@ -42,6 +45,12 @@ struct Driver {
                         value = word.substr(word.find('=') + 1);
       if (name == "reset") {
         settings = kDefaults, gpu = "H100", failure = kOk, counts["blocks_max"] = 0;
+        failing.clear();
+      } else if (name == "forget") {
+        memory.unpin_all();
+        counts["events"] = 0;
+      } else if (name == "fail") {
+        failing = "+" + value + "+";
       } else if (name == "gpu") {
         gpu = value;
       } else {
@@ -56,6 +65,31 @@ struct Driver {
     std::shared_ptr<LateStream>& found = streams[handle];
     if (found == nullptr) found = std::make_shared<LateStream>();
     return *found;
+  }
+  /// The error that `fail` gives to this call.
+  int fault_of(const std::string& function) {
+    if (failing.find("+" + function + "+") == failing.npos) return kOk;
+    if (settings["fail_after"]-- > 0 || settings["fail_calls"]-- <= 0) return kOk;
+    ++counts["failed_calls"];
+    if (settings["fail_code"] == kIllegalAddress) {
+      failure = kIllegalAddress;
+      for (const auto& [handle, each] : streams) reach(each->end());  // drops their work
+    }
+    return static_cast<int>(settings["fail_code"]);
+  }
+  /// CUDA does not list the calls that a capture forbids, so this forbids all that need a context.
+  int state_of_thread() {
+    if (contexts == 0) return kInvalidContext;
+    if (settings["capture"] == 0 || capture_mode == CudaDriver::kRelaxedCapture) return kOk;
+    ++counts["failed_calls"];
+    return kCaptureUnsupported;
+  }
+  void add(void* on, std::function<void()> work) {
+    ++counts["pending"];
+    stream(on).add([this, work = std::move(work)] {
+      work();
+      --counts["pending"];
+    });
   }
   /// Only the device's own work may access its memory.
   void on_device(const std::function<void()>& work) {
@@ -87,7 +121,7 @@ struct Driver {
   }
   int copy(void* on, const std::vector<Move>& moves) {
     poison(on, moves);
-    stream(on).add([this, moves] {
+    add(on, [this, moves] {
       if (!allows(moves)) return;
       for (const Move& move : moves) std::memcpy(const_cast<void*>(move.to), move.from, move.bytes);
     });
@@ -107,7 +141,7 @@ struct Driver {
 
   std::mutex mutex;  // guards all members
   std::condition_variable changed;
-  std::string gpu = "H100";
+  std::string gpu = "H100", failing;
   std::map<std::string, int64_t> settings = kDefaults, counts;
   int failure = kOk;        // of the context; it stays
   std::minstd_rand random;  // NOLINT(cert-msc32-c,cert-msc51-cpp): runs should repeat
@@ -180,73 +214,83 @@ TERRACE_CUDA_FUNCTIONS(TERRACE_DECLARE)
 TERRACE_CUDA_LATER_FUNCTIONS(TERRACE_DECLARE)
 #undef TERRACE_DECLARE
 
-/// Begins a function that needs a context. The first form also works in one that has failed.
+/// Begins a function.
+#define TERRACE_CALL(call) \
+  Call call(__func__);     \
+  if (const int fault = driver().fault_of(__func__)) return fault
+/// Begins one that needs a context. The first form also works in a context that has failed.
 #define TERRACE_IN_ANY_CONTEXT(call) \
-  Call call(__func__);               \
-  if (contexts == 0) return kInvalidContext
+  TERRACE_CALL(call);                \
+  if (const int state = driver().state_of_thread()) return state
 #define TERRACE_IN_CONTEXT(call) \
   TERRACE_IN_ANY_CONTEXT(call);  \
   if (driver().failure != kOk) return driver().failure
 
 int cuInit(unsigned) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   return kOk;
 }
 int cuDriverGetVersion(int* version) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   *version = 13000;
   return kOk;
 }
 int cuGetErrorName(int code, const char** name) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   static std::map<int, std::string> names;
   *name = names.try_emplace(code, "error " + std::to_string(code) + " of the stand-in")
               .first->second.c_str();
   return kOk;
 }
 int cuDeviceGet(int* device, int ordinal) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   *device = ordinal;
   return ordinal >= 0 && ordinal < kGpus ? kOk : kInvalidDevice;
 }
 int cuDeviceGetName(char* name, int bytes, int) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   (void)std::snprintf(name, static_cast<size_t>(bytes), "stand-in %s", call->gpu.c_str());
   return kOk;
 }
 int cuDeviceGetPCIBusId(char* name, int bytes, int device) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   (void)std::snprintf(name, static_cast<size_t>(bytes), "0000:%02X:00.0", 0x1B + 16 * device);
   return kOk;
 }
 int cuDeviceGetAttribute(int* value, int number, int) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   *value = attribute_of(call->model(), number);
   return kOk;
 }
 
 int cuDevicePrimaryCtxRetain(void** context, int) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   *context = &driver();
   return kOk;
 }
 int cuDevicePrimaryCtxRelease_v2(int) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   return kOk;
 }
 int cuCtxPushCurrent_v2(void* context) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   if (context != &driver()) return kInvalidContext;
   ++contexts;
   return kOk;
 }
 int cuCtxPopCurrent_v2(void**) {
-  TERRACE_IN_ANY_CONTEXT(call);
+  TERRACE_CALL(call);
+  if (contexts == 0) return kInvalidContext;
   --contexts;
   return kOk;
 }
+int cuThreadExchangeStreamCaptureMode(int* mode) {
+  TERRACE_CALL(call);
+  std::swap(*mode, capture_mode);
+  return kOk;
+}
 int cuCtxSetCurrent(void* context) {
-  const Call call(__func__);
+  TERRACE_CALL(call);
   contexts = context == nullptr ? std::max(0, contexts - 1) : std::max(1, contexts);
   return kOk;
 }
@@ -357,14 +401,19 @@ int cuMemcpyAsync(CudaAddress to, CudaAddress from, size_t bytes, void* stream) 
 int cuMemcpyBatchAsync_v2(CudaAddress* to, CudaAddress* from, size_t* bytes, size_t count,
                           CudaCopyAttributes* attributes, size_t* firsts, size_t kinds,
                           void* stream) {
-  TERRACE_IN_CONTEXT(call);
+  const Call call(__func__);
+  const int fault = call->fault_of(__func__);
+  if (const int state = call->state_of_thread()) return state;
+  if (call->failure != kOk) return call->failure;
   if (stream == nullptr || count == 0 || kinds != 1 || *firsts != 0 ||
       attributes->source_order == 0)
     return kInvalidValue;
   std::vector<Move> moves;
   for (size_t i = 0; i < count; ++i)
     moves.push_back({pointer_of(to[i]), pointer_of(from[i]), bytes[i]});
-  return call->copy(stream, moves);
+  if (fault != kOk) moves.resize(count / 2);
+  call->copy(stream, moves);
+  return fault;
 }
 int cuMemcpyDtoH_v2(void* to, CudaAddress from, size_t bytes) {
   TERRACE_IN_CONTEXT(call);
@@ -374,7 +423,7 @@ int cuMemcpyDtoH_v2(void* to, CudaAddress from, size_t bytes) {
 int cuMemsetD8Async(CudaAddress at, unsigned char value, size_t bytes, void* stream) {
   TERRACE_IN_CONTEXT(call);
   if (call->memory.find(pointer_of(at), bytes) == nullptr) return kInvalidValue;
-  call->stream(stream).add([=] { std::memset(pointer_of(at), value, bytes); });
+  call->add(stream, [=] { std::memset(pointer_of(at), value, bytes); });
   return kOk;
 }
 
@@ -416,7 +465,7 @@ int cuLaunchKernel(void* function, unsigned blocks, unsigned blocks_y, unsigned 
     call->counts["blocks_max"] = std::max<int64_t>(call->counts["blocks_max"], blocks);
     call->poison(stream, launch.moves());
   }
-  call->stream(stream).add([&name, launch, blocks, threads] {
+  call->add(stream, [&name, launch, blocks, threads] {
     driver().run(name, launch, {blocks, threads});
   });
   return kOk;

@@ -31,6 +31,7 @@ enum Code : int {
   kNotRegistered = 713,
   kLaunchFailed = 719,
   kNotSupported = 801,
+  kCaptureUnsupported = 900,
 };
 
 class Memory {
@@ -70,6 +71,9 @@ class Memory {
   }
   int unpin(void* address) {
     return ranges_.erase(cuda_address(address)) > 0 ? kOk : kNotRegistered;
+  }
+  void unpin_all() {
+    std::erase_if(ranges_, [](const auto& each) { return each.second.kind != Kind::device; });
   }
 
   /// The driver does not clear new memory.

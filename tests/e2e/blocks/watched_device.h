@@ -52,6 +52,7 @@ class WatchedDevice final : public EngineDevice {
   bool passed(DeviceEvent event) override { return device_->passed(event); }
   DeviceResult synchronize(DeviceEvent event) override { return device_->synchronize(event); }
   void destroy_event(DeviceEvent event) override { device_->destroy_event(event); }
+  void drain(DeviceStream stream) override { device_->drain(stream); }
 
  private:
   template <class Table, class Field>
