@@ -5,18 +5,22 @@ import itertools
 import pathlib
 import random
 import sys
+from unittest import mock
 
 import torch
 import transformers
-from terrace.engines.transformers import KvStore
+from terrace.engines.transformers import KvStore, model_client
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 
-sys.path.append(str(pathlib.Path(sys.prefix, "kvpress")))  # see tools/engine-environment
+# See tools/engine-environment.
+sys.path.append(str(pathlib.Path(__file__).parents[2] / "build/engines/kvpress"))
 
 TOKENS = 331  # of the context; no page or chunk ends there
 RANDOM = random.Random(1)
 CONTEXT, QUESTION, ANSWER = (RANDOM.choices(range(256), k=count) for count in (TOKENS, 7, 12))
 PATIENT = dict(find_deadline=60, load_deadline=60, store_deadline=60, node_patience=10)
+# For what differs between the two tested releases of transformers.
+IS_OLDER = transformers.__version__.startswith("5.19.")
 NO_NODE = "127.0.0.1:1"
 _NAMESPACES = (f"importance-{i}" for i in itertools.count())
 
@@ -58,7 +62,10 @@ def stores(model, endpoints):
 
         def connect(model=model, **options):
             options = {"endpoints": endpoints, "namespace": namespace, **PATIENT, **options}
-            return opened.enter_context(KvStore(model, byte_tokenizer(), **options))
+            # A closed store holds its ring until it is collected, and many would fill the memory.
+            ring = min(model_client._SAVE_RING_BYTES, 16 << 20)
+            with mock.patch.object(model_client, "_SAVE_RING_BYTES", ring):
+                return opened.enter_context(KvStore(model, byte_tokenizer(), **options))
 
         yield connect
 

@@ -20,6 +20,7 @@ import transformers
 from transformers.integrations.sdpa_attention import sdpa_attention_forward
 from transformers.masking_utils import sdpa_mask
 
+from terrace.engines.transformers_names import call_with_cache
 from terrace.forms.basis import bytes_of
 from terrace.forms.texts import encode
 from terrace.hot_cold import Scores
@@ -52,7 +53,7 @@ def kvzip_scores(
 
     def run(ids: Sequence[int], **more: Any) -> None:
         inputs = torch.tensor([ids], device=model.device)
-        model.base_model(inputs, past_key_values=cache, use_cache=True, **more)
+        call_with_cache(model.base_model, cache, inputs, use_cache=True, **more)
 
     scores = []
     with torch.inference_mode():

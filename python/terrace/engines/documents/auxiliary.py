@@ -7,6 +7,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 
 import torch
 
+from terrace.engines.transformers_names import cache_name, call_with_cache
+
 
 class AuxiliaryModel:
     """It must have the tokenizer of the engine's model. It runs on a thread of its own."""
@@ -32,9 +34,11 @@ class AuxiliaryModel:
             return torch.zeros(question)
         with torch.inference_mode():
             self._model.set_attn_implementation("sdpa")
-            cache = self._model(tokens[:, :question], use_cache=True).past_key_values
+            cache = self._model(tokens[:, :question], use_cache=True)[cache_name(self._model)]
             self._model.set_attn_implementation("eager")  # only that returns probabilities
-            asked = self._model(tokens[:, question:], past_key_values=cache, output_attentions=True)
+            asked = call_with_cache(
+                self._model, cache, tokens[:, question:], output_attentions=True
+            )
             return asked.attentions[-1].sum((0, 1, 2))
 
     def close(self) -> None:

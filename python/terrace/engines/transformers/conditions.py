@@ -13,6 +13,7 @@ from terrace.engines.transformers.weights import UnsupportedModel, Weights
 
 _PLACEHOLDER = re.compile(r"(image|img|video|audio)\w*_token_(id|index)")
 _MEDIA_ARGUMENT = re.compile(r"pixel_values|image_patches|input_features|input_values")
+_FIXED_ROPES = ("default", "linear", "llama3", "yarn", "proportional", "ntk_alpha", "axial")
 
 
 class Conditions:
@@ -38,9 +39,17 @@ class Conditions:
             for module in model.model.modules()
             if isinstance(getattr(module, "disable_adapters", None), bool)
         ]
+        # PEFT names weights after their adapter. Its configuration may outlast a merge.
+        names = {part for name, _ in model.model.named_parameters() for part in name.split(".")}
+        if not self._adapted and not names.isdisjoint(self._adapters):
+            raise UnsupportedModel(
+                model.model, "no layer shows which adapters are on; merge them into the weights"
+            )
         self._rope_limits = set(_rope_limits(model.config))
+        _check_ropes(model, bool(self._rope_limits))
         # From this place on Llama 4 scales a query by its place in the row, padding included.
-        scales = getattr(model.config, "attn_temperature_tuning", False)
+        is_llama4 = model.config.model_type == "llama4_text"
+        scales = getattr(model.config, "attn_temperature_tuning", is_llama4)
         self.padded_tokens_max = model.config.floor_scale - 1 if scales else math.inf
         self.vary = bool(self._adapted or self._rope_limits)  # whether key() has several results
 
@@ -75,6 +84,19 @@ def _placeholders(settings: Mapping[Any, Any]) -> Iterator[int]:
             yield from _placeholders(value)
         elif isinstance(value, int) and _PLACEHOLDER.fullmatch(str(name)):
             yield value
+
+
+def _check_ropes(model: Weights, has_limits: bool) -> None:
+    """The layers show a RoPE whose settings _rope_limits() does not find or does not know."""
+    for module in model.inner.get_decoder().modules():
+        kinds = getattr(module, "rope_type", {})  # one, or one for each type of layer
+        for kind in kinds.values() if isinstance(kinds, Mapping) else [kinds]:
+            if kind not in _FIXED_ROPES and not (has_limits and kind in ("dynamic", "longrope")):
+                raise UnsupportedModel(
+                    model.model,
+                    f"its RoPE of the type {kind!r} may change at an unknown length; call "
+                    "generate() without this cache",
+                )
 
 
 def _rope_limits(config: Any) -> Iterator[int]:

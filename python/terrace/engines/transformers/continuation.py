@@ -14,6 +14,11 @@ import transformers
 
 from terrace.engines.callers import calls_with
 from terrace.engines.transformers.layout import NO_TOKEN
+from terrace.engines.transformers_names import CACHE_NAMES, releases
+
+
+class NotContinued(ValueError):
+    """A pass does not fit its cache."""
 
 
 class Continuation:
@@ -37,7 +42,7 @@ class Continuation:
         else:  # multimodal RoPE has several axes, and the first counts the tokens
             first = int((positions[0] if positions.dim() == 3 else positions)[..., 0].min())
         if first < past:
-            raise ValueError(
+            raise NotContinued(
                 f"the model computes from token {first} on, but the cache has {past} tokens. Use "
                 "each cache once, directly after cache(), with use_cache=True, and without "
                 "prompt_lookup_num_tokens, assistant_model or prefill_chunk_size"
@@ -47,12 +52,13 @@ class Continuation:
         if past == self.length:
             self._check_positions(positions, mask if padded else None)
         prompts = prompts_of_generate()
-        if prompts is None or prompts.shape[-1] != past + new:  # the caller has only new tokens
+        # Shorter: the caller has only new tokens. Longer: the pass is a chunk of a prefill.
+        if prompts is None or prompts.shape[-1] < past + new:
             return
         cached = self._rows_like(prompts)[:, :count]
         if len(differing := ((prompts[:, :count] != cached) & (cached != NO_TOKEN)).nonzero()):
             row, token = differing[0].tolist()
-            raise ValueError(
+            raise NotContinued(
                 f"row {row} of the prompt differs from the cached tokens at token {token}; call "
                 "cache() for each prompt"
             )
@@ -61,7 +67,7 @@ class Continuation:
         if mask is None or not torch.equal(
             mask[:, :count].bool(), self._rows_like(mask)[:, :count] != NO_TOKEN
         ):
-            raise ValueError(
+            raise NotContinued(
                 f"the pass has other padding than the {count} cached tokens; give cache() and "
                 "generate() the same attention_mask"
             )
@@ -78,7 +84,7 @@ class Continuation:
             before, visible = mask[:, : self.length].sum(1), mask[:, self.length].bool()
             wrong = (positions[..., 0] != before) & visible
         if wrong.any():
-            raise ValueError(
+            raise NotContinued(
                 "the positions of the pass do not continue the cached tokens; call generate() "
                 "directly after cache(), or pass position_ids that do not count the padding"
             )
@@ -88,7 +94,7 @@ class Continuation:
         self._tokens = self._tokens.to(batch.device)
         repeats, rest = divmod(len(batch), len(self._tokens))
         if rest:
-            raise ValueError(
+            raise NotContinued(
                 f"the pass has {len(batch)} rows, but the cache has {len(self._tokens)}; call "
                 "cache() for each batch"
             )
@@ -96,16 +102,18 @@ class Continuation:
 
 
 def prompts_of_generate() -> Any:
-    """The token ids of the generate() that runs on this thread. None: none runs."""
+    """The token ids of the generate() that runs on this thread. None: none runs. The check at the
+    start proves that this finds one."""
     return next(calls_with("input_ids", "generation_config"), (None, None))[0]
 
 
 def _arguments_of_model() -> tuple[Any, Any]:
     """The mask and the positions of the outermost forward pass. Inner ones overwrite theirs."""
-    found = None, None
-    for owner, mask, positions, _ in calls_with(
-        "self", "attention_mask", "position_ids", "past_key_values"
-    ):
-        if isinstance(owner, transformers.PreTrainedModel):
-            found = mask, positions
-    return found
+    for name in reversed(CACHE_NAMES):  # custom code with the older name may wrap a newer model
+        calls = calls_with("self", "attention_mask", "position_ids", name)
+        if found := [each for each in calls if isinstance(each[0], transformers.PreTrainedModel)]:
+            return found[-1][1], found[-1][2]
+    raise ValueError(
+        "the cache cannot check this pass, because it finds no forward() of a model with "
+        f"attention_mask and position_ids; call the model itself ({releases()})"
+    )

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
+import transformers
 
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
@@ -53,6 +54,7 @@ class Decoder(Weights):
             "it has an adapter; merge that into the weights": hasattr(model, "peft_config"),
             "it has a sliding window; use a model with full attention": (
                 getattr(config, "sliding_window", None) is not None
+                or any(transformers.DynamicCache(config=config).is_sliding)
             ),
             f"its rope_type is {rope!r}; use one of {', '.join(_ROPE_TYPES)}": (
                 rope not in _ROPE_TYPES

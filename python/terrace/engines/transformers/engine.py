@@ -85,7 +85,8 @@ class DocumentModel:
         calibrate(): the newest one that the nodes have at its first use, or `basis_version`.
 
         Reads all weights once. Raises UnsupportedModel, ValueError for a wrong option, and
-        terrace.Error if a node refuses the client. A node that does not answer is no error."""
+        terrace.Error if a node refuses the token. Any other trouble of the cache causes misses, and
+        a warning in the log."""
         store_options = read_options(options, also=["document_model", "form", "basis_version"])
         if form not in ("plain", "small"):
             raise ValueError(f'form is {form!r}; it must be "plain" or "small"')

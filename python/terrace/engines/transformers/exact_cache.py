@@ -27,22 +27,29 @@ class ExactCache(transformers.DynamicCache):  # type: ignore[misc]
         self, keys: torch.Tensor, values: torch.Tensor, layer_idx: int, *more: Any, **options: Any
     ) -> Any:
         if layer_idx == self._first_layer:
-            past, new = super().get_seq_length(), keys.shape[2]
+            past, new = super().get_seq_length(layer_idx), keys.shape[2]
             self.continuation.check(past, new)
             self._check_conditions(past, past + new)
             self._repeat_rows(len(keys))
         return super().update(keys, values, layer_idx, *more, **options)
 
+    # A layer with states calls one of these three first, maybe before any update(). Which one
+    # depends on the model and on the release.
     def has_previous_state(self, *arguments: Any, **options: Any) -> Any:
-        """A layer with states calls this before it reads them, maybe before any update()."""
-        (inputs,) = next(calls_with("hidden_states"), (None,))
-        if isinstance(inputs, torch.Tensor):
-            self._repeat_rows(len(inputs))
+        self._repeat_states()
         return super().has_previous_state(*arguments, **options)
+
+    def get_conv_state(self, *arguments: Any, **options: Any) -> Any:
+        self._repeat_states()
+        return super().get_conv_state(*arguments, **options)
+
+    def get_recurrent_state(self, *arguments: Any, **options: Any) -> Any:
+        self._repeat_states()
+        return super().get_recurrent_state(*arguments, **options)
 
     def get_seq_length(self, layer_idx: int = 0) -> int:
         """Phi-3 drops a cache that is too short for a long prompt, so no update() would see it."""
-        past: int = super().get_seq_length(layer_idx)
+        past = int(super().get_seq_length(layer_idx))  # a layer with states counts in a tensor
         if self.fits and not layer_idx and (prompts := prompts_of_generate()) is not None:
             self._check_conditions(past, max(past, prompts.shape[-1]))
         return past
@@ -54,6 +61,12 @@ class ExactCache(transformers.DynamicCache):  # type: ignore[misc]
                 f"than a prompt of {length} tokens; call cache() with the whole prompt, and after "
                 "you switch adapters"
             )
+
+    def _repeat_states(self) -> None:
+        """If this finds no inputs, torch refuses to join them with states of fewer rows."""
+        (inputs,) = next(calls_with("hidden_states"), (None,))
+        if isinstance(inputs, torch.Tensor):
+            self._repeat_rows(len(inputs))
 
     def _repeat_rows(self, rows: int) -> None:
         """generate() repeats the prompt for each beam or sample, but not its cache."""

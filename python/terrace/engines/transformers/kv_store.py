@@ -23,7 +23,7 @@ from terrace.engines.transformers.importance.tables import Tables
 from terrace.engines.transformers.layout import NO_TOKEN
 from terrace.engines.transformers.plan import Tokens
 from terrace.engines.transformers.prefixes import Prefixes
-from terrace.engines.transformers.turns import Named, TurnName, Turns
+from terrace.engines.transformers.turns import Named, TurnName, Turns, unstored
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
 
 CONTEXT_TOKENS_MIN = 128  # a shorter context stays exact: the methods keep up to 68 tokens anyway
@@ -39,15 +39,15 @@ class KvStore:
         such as `endpoints`.
 
         Reads all weights once. UnsupportedModel: a restored cache does not give the model's own
-        logits. ValueError: a wrong option. terrace.Error: a node refuses the client. A node that
-        does not answer is no error."""
+        logits. ValueError: a wrong option. terrace.Error: a node refuses the token. Any other
+        trouble of the cache causes misses, and a warning in the log."""
         store_options = read_options(options)
         self._weights, self._tokenizer = Weights(model), tokenizer
         with self._plain_modes():
             self._checked_decoder = None if Decoder.refusal(model) else checked_decoder(model)
             self.prefixes = Prefixes(self._weights, store_options)
-        self.ranked = self.prefixes.ranked()
-        self._tables = Tables(self.ranked, store_options)
+        ranked = self.prefixes.opened("stored tables for token selection", lambda: self.ranked)
+        self._tables = Tables(ranked, store_options)
         self._switch = AttentionSwitch(model) if self._checked_decoder else None
 
     @property
@@ -59,8 +59,13 @@ class KvStore:
         return self._checked_decoder
 
     @functools.cached_property
-    def _turns(self) -> Turns:
-        return self.prefixes.turns()
+    def ranked(self) -> terrace.RankedStore:
+        """The tables of token selection. terrace.Error: the nodes do not open their namespace."""
+        return self.prefixes.ranked()
+
+    @functools.cached_property
+    def _turns(self) -> Turns | None:
+        return self.prefixes.opened("stored turns", self.prefixes.turns)
 
     def cache(
         self,
@@ -124,7 +129,7 @@ class KvStore:
             raise ValueError("the dialogue has an image, a video or a sound; a turn must be text")
         with self._computing():
             self.prefixes.cache([tokens], len(tokens), whole=True)
-        return self._turns.name(tokens)
+        return self._turns.name(tokens) if self._turns else unstored(tokens)
 
     def resume(self, name: Named | None, following: Any) -> tuple[torch.Tensor, Any] | None:
         """The prompt and `past_key_values` for a generate() that continues a saved dialogue with
@@ -134,7 +139,7 @@ class KvStore:
         None: there is no name, it is of another model, or the nodes have lost the dialogue. Raises
         as cache() does."""
         more = self._tokens("what follows", following)
-        if name is None or (saved := self._turns.tokens(name)) is None:
+        if name is None or not self._turns or (saved := self._turns.tokens(name)) is None:
             return None
         tokens = self._tokens("the dialogue", [*saved, *more])
         with self._computing():

@@ -14,6 +14,7 @@ import transformers
 import terrace
 from terrace.engines.documents.memory import CHUNK_TOKENS, chunks_of
 from terrace.engines.transformers.weights import Weights
+from terrace.engines.transformers_names import call_with_cache
 
 NO_TOKEN = -1  # as padding
 _DTYPES = {torch.float32: "f32", torch.float16: "f16", torch.bfloat16: "bf16"}
@@ -62,7 +63,7 @@ class Layout:
             if getattr(layer, "keys", None) is not None
         }
         if not self.empty_kv:
-            raise ValueError("no layer keeps K and V in past_key_values")
+            raise ValueError("no layer keeps K and V in the cache")
         self.kv_layers = [_layer_of(*pair) for pair in self.empty_kv.values()]
         # Of each state: the number of its layer, "conv" or "recurrent", and its index there.
         self.state_slots = [slot for slot, _ in _states_of(sample)]
@@ -90,6 +91,9 @@ class Layout:
         for i, (number, kind, index) in enumerate(self.state_slots):
             update = getattr(cache.layers[number], f"update_{kind}_state")
             update(torch.cat([row.states.tensors[i] for row in rows]), index)
+            # Newer releases count the tokens. The check at the start finds a counter of any name.
+            if hasattr(cache.layers[number], "cumulative_length_linear"):
+                cache.layers[number].cumulative_length_linear.fill_(width)
 
 
 def run(model: Weights, tokens: Sequence[int], cache: Any) -> None:
@@ -97,9 +101,16 @@ def run(model: Weights, tokens: Sequence[int], cache: Any) -> None:
     from 0 on their own."""
     ids = torch.tensor([tokens], device=model.device)
     positions = torch.arange(len(tokens), device=model.device)[None] + cache.get_seq_length()
-    model.inner.base_model(
-        input_ids=ids, position_ids=positions, past_key_values=cache, use_cache=True
-    )
+    base = model.inner.base_model
+    call_with_cache(base, cache, input_ids=ids, position_ids=positions, use_cache=True)
+
+
+def forget_images(model: Weights) -> None:
+    """A model with multimodal RoPE keeps the offset that its last images gave to the positions, and
+    generate() applies it behind any cache that is not empty. A Continuation refuses an offset that
+    this misses."""
+    if getattr(model.inner.base_model, "rope_deltas", None) is not None:
+        model.inner.base_model.rope_deltas = None
 
 
 class _Recorder(transformers.DynamicCache):  # type: ignore[misc]

@@ -2,20 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+import functools
+import logging
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeVar
 
 import torch
+import transformers
 
 import terrace
 from terrace import Operation
 from terrace.engines.engine_client import EngineClient
+from terrace.engines.features import OptionError
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.options import Options
 from terrace.engines.transformers.weights import Weights
+from terrace.engines.transformers_names import TESTED_RELEASES, releases
+from terrace.engines.warnings import Warnings, with_cure
 
 AT_ONCE = 256  # lookups, and saves in flight; a client has 1,024 operations
 _SAVE_RING_BYTES = 1 << 30
+_LOG = logging.getLogger("terrace")
+_T = TypeVar("_T")
 
 
 class Save(NamedTuple):
@@ -25,27 +33,43 @@ class Save(NamedTuple):
 
 
 class ModelClient:
-    """One thread at a time."""
+    """One thread at a time. The client and the namespaces are properties, which raise terrace.Error
+    if they cannot be opened. Generation uses only those that opened() has given."""
 
     def __init__(self, model: Weights, options: Options, layout: str) -> None:
-        """`layout` describes the stored bytes. terrace.Error: a node refuses the client. A node
-        that does not answer is no error."""
+        """`layout` describes the stored bytes. Raises OptionError, also for a refused token."""
+        release = tuple(map(int, transformers.__version__.split(".")[:2]))
+        if not TESTED_RELEASES[0] <= release <= TESTED_RELEASES[-1]:
+            # No check at the start can tell a renamed setting from one that the model lacks.
+            _LOG.warning(
+                "Terrace: %s. Compare some answers with those without the cache", releases()
+            )
         self._device, self._options = model.device, options
         self._saves: list[Save] = []  # in flight
         weights = model.weights_digest()
         settings = digest_of([layout, model.settings_digest(), options.namespace])
         kind = model.inner.config.model_type
-        self.client = EngineClient(
-            options, device=str(self._device), save_ring_bytes=_SAVE_RING_BYTES
-        )
+        self.warn = Warnings(_LOG).warn
+        self._has_client = _or_warning("the cache", lambda: self.client) is not None
         self._name = f"transformers-{kind}-{digest_of([weights, settings])[:16]}"
         self._model = terrace.Fingerprint(
             model_id=kind, weights_digest=weights, engine_layout=f"{layout}; {settings}"
         )
 
+    @functools.cached_property
+    def client(self) -> EngineClient:
+        return EngineClient(
+            self._options, device=str(self._device), save_ring_bytes=_SAVE_RING_BYTES
+        )
+
+    def opened(self, what: str, open_: Callable[[], _T]) -> _T | None:
+        """None: the log says why the model goes on without `what`."""
+        return _or_warning(what, open_) if self._has_client else None
+
     def flush(self, keep: int = 0) -> None:
         """Waits until at most `keep` saves are in flight, and frees the memory of ended ones."""
-        self.client.poll()
+        if self._has_client:
+            self.client.poll()
         while self._saves and (len(self._saves) > keep or self._saves[0].operation.done):
             self.client.result(self._saves[0].operation)
             del self._saves[0]
@@ -54,7 +78,8 @@ class ModelClient:
         try:
             self.flush()
         finally:
-            self.client.close()
+            if self._has_client:
+                self.client.close()
 
     def __del__(self) -> None:
         if getattr(self, "_saves", None):
@@ -91,3 +116,13 @@ class ModelClient:
     def _stream(self) -> int:
         on_gpu = self._device.type == "cuda"
         return torch.cuda.current_stream(self._device).cuda_stream if on_gpu else 0
+
+
+def _or_warning(what: str, open_: Callable[[], _T]) -> _T | None:
+    try:
+        return open_()
+    except OptionError:
+        raise
+    except terrace.Error as error:
+        _LOG.warning("Terrace: %s. The model goes on without %s", with_cure(str(error)), what)
+        return None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import itertools
 from collections.abc import Sequence
 
@@ -14,7 +15,7 @@ from terrace.engines.options import Options
 from terrace.engines.transformers.conditions import Conditions
 from terrace.engines.transformers.continuation import Continuation
 from terrace.engines.transformers.exact_cache import ExactCache
-from terrace.engines.transformers.layout import NO_TOKEN, Row, States
+from terrace.engines.transformers.layout import NO_TOKEN, Row, States, forget_images
 from terrace.engines.transformers.model_client import ModelClient
 from terrace.engines.transformers.restore_check import check_padding, checked_layout
 from terrace.engines.transformers.turns import Turns
@@ -32,19 +33,26 @@ class Prefixes(ModelClient):
         """Raises UnsupportedModel."""
         self.conditions = Conditions(model)
         # Before the digest of the weights: a short pass resets the buffers of a RoPE that varies.
-        self._layout = layout = checked_layout(model, self.conditions.placeholders)
+        self._layout = checked_layout(model, self.conditions.placeholders)
         self._padding_checked = False
         super().__init__(model, options, _LAYOUT)
-        chunks = dataclasses.replace(
-            self._model, tokens_per_chunk=CHUNK_TOKENS, layers=layout.kv_layers
+        self._stores = bool(
+            self.opened("stored prefixes", lambda: (self.namespace, self.checkpoints))
         )
-        self.namespace = self.client.documents(self._name, chunks)  # with a plane of token ids
-        self.checkpoints: terrace.Namespace | None = None
-        if layout.state_layers:
-            states = dataclasses.replace(
-                self._model, tokens_per_chunk=1, layers=layout.state_layers
-            )
-            self.checkpoints = self.client.namespace(f"{self._name}-states", states)
+
+    @functools.cached_property
+    def namespace(self) -> terrace.Documents:
+        chunks = dataclasses.replace(
+            self._model, tokens_per_chunk=CHUNK_TOKENS, layers=self._layout.kv_layers
+        )
+        return self.client.documents(self._name, chunks)  # with a plane of token ids
+
+    @functools.cached_property
+    def checkpoints(self) -> terrace.Namespace | None:
+        if not (layers := self._layout.state_layers):
+            return None
+        states = dataclasses.replace(self._model, tokens_per_chunk=1, layers=layers)
+        return self.client.namespace(f"{self._name}-states", states)
 
     def ranked(self) -> terrace.RankedStore:
         """For the same model."""
@@ -73,16 +81,16 @@ class Prefixes(ModelClient):
             check_padding(layout, conditions.placeholders)
             self._padding_checked = True
         if (text := min(map(conditions.text_tokens, prompts))) < context:
-            self.client.warn("the exact cache ends before the first image, video or sound")
+            self.warn("the exact cache ends before the first image, video or sound")
             context = text
         ends = [context - (0 if whole else max(context - pad, 0) % CHUNK_TOKENS) for pad in pads]
         # The rows of a cache end together. KV can be cut to that, but states must be continued.
-        if self.checkpoints:
+        if layout.state_layers:
             ends = [max(ends)] * len(ends)
         width, limit = min(ends), conditions.rope_limit(length)
         cache = ExactCache(layout.model.config, min(layout.empty_kv))
         if limit and any(end - pad <= limit for pad, end in zip(pads, ends, strict=True)):
-            self.client.warn(
+            self.warn(
                 f"a prompt gets no KV: the model changes its RoPE beyond {limit} tokens, and the "
                 "prompt is longer, but the full chunks of a row are not"
             )
@@ -95,13 +103,16 @@ class Prefixes(ModelClient):
         cache.continuation = Continuation([each[:width] for each in prompts])
         if width and conditions.vary:
             cache.fits = lambda tokens: conditions.key(tokens) == key
-        _forget_images(layout.model)
+        forget_images(layout.model)
         return cache
 
     def _fill(self, row: Row, extra: bytes, rope_limit: int) -> int:
         """Gives the row all its KV, and returns the number of tokens that came from the nodes."""
         count, chunks = len(row.tokens), chunks_of(len(row.tokens))
         if not count:
+            return 0
+        if not self._stores:
+            self._layout.compute(row, count)
             return 0
         padding = [NO_TOKEN % 2**32] * (-count % CHUNK_TOKENS)
         keys = self.namespace.prefix_keys([*row.tokens, *padding], extra=extra)
@@ -162,13 +173,6 @@ class Prefixes(ModelClient):
         assert self.checkpoints is not None
         key = self.checkpoints.raw_keys([chunk])
         return terrace.Blocks(self.checkpoints, states.pool, key, [0], place=place)
-
-
-def _forget_images(model: Weights) -> None:
-    """A model with multimodal RoPE keeps the offset that its last images gave to the positions, and
-    generate() applies it behind any cache that is not empty."""
-    if getattr(model.inner.base_model, "rope_deltas", None) is not None:
-        model.inner.base_model.rope_deltas = None
 
 
 def _key(keys: bytes, chunks: int) -> bytes:

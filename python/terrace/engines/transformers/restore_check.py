@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import inspect
 import itertools
 from collections.abc import Collection, Iterator, Sequence
@@ -12,8 +13,11 @@ import torch
 import transformers
 
 from terrace.engines.transformers.checks import check_logits
-from terrace.engines.transformers.layout import Layout, Row, States, run
+from terrace.engines.transformers.continuation import Continuation, NotContinued
+from terrace.engines.transformers.exact_cache import ExactCache
+from terrace.engines.transformers.layout import Layout, Row, States, forget_images, run
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
+from terrace.engines.transformers_names import cache_name, call_with_cache
 
 _FIRST, _CACHED, _NEW, _PADDING = 6, 12, 4, 5  # tokens
 _CURE = "call generate() without this cache"
@@ -21,9 +25,8 @@ _CURE = "call generate() without this cache"
 
 def checked_layout(model: Weights, placeholders: Collection[int]) -> Layout:
     """`placeholders`: tokens that are no text. Raises UnsupportedModel."""
-    for name in ("past_key_values", "position_ids"):  # a Continuation reads the positions
-        if name not in inspect.signature(model.inner.forward).parameters:
-            raise UnsupportedModel(model.model, f"its forward() takes no {name}; {_CURE}")
+    if "position_ids" not in inspect.signature(model.inner.forward).parameters:
+        raise UnsupportedModel(model.model, f"its forward() takes no position_ids; {_CURE}")
     tokens = _sample(model, placeholders)
     with _refusing(model):
         computed = transformers.DynamicCache(config=model.config)
@@ -37,6 +40,7 @@ def checked_layout(model: Weights, placeholders: Collection[int]) -> Layout:
         layout.compute(row, _CACHED)  # as behind a stored prefix
         logits = _compare(model, _restored(layout, row), tokens, 0)
         _check_states_are_read(layout, row, logits)
+        _check_refusals(layout, row)
     return layout
 
 
@@ -78,8 +82,8 @@ def _logits(model: Weights, cache: Any, tokens: Sequence[int], pad: int = 0) -> 
     ids = torch.tensor([[*[tokens[0]] * pad, *tokens]], device=model.device)
     positions = torch.arange(-pad, len(tokens), device=model.device)[None]
     first = 0 if cache is None else -_NEW
-    return model.inner(
-        input_ids=ids[:, first:], attention_mask=(positions >= 0).long(), past_key_values=cache,
+    return call_with_cache(
+        model.inner, cache, input_ids=ids[:, first:], attention_mask=(positions >= 0).long(),
         position_ids=positions[:, first:].clamp(min=0), use_cache=cache is not None,
     ).logits[0, -_NEW:]  # fmt: skip
 
@@ -102,6 +106,23 @@ def _check_states_are_read(layout: Layout, row: Row, logits: torch.Tensor) -> No
             raise ValueError(f"a pass of several tokens ignores the {kind} states")
 
 
+def _check_refusals(layout: Layout, row: Row) -> None:
+    """A Continuation finds the arguments of generate() and of the model by their names, which a
+    release or custom code may change. So it has to show that it refuses wrong passes."""
+    model, cached = layout.model, row.tokens[: row.length]
+    plain = copy.copy(model.inner)  # shares the layers, but not the user's settings for generate()
+    plain.generation_config = transformers.GenerationConfig(max_new_tokens=1, use_cache=True)
+    for wrong, tokens in (("a repeated pass", cached), ("another prompt", row.tokens[::-1])):
+        cache = ExactCache(model.config, min(layout.empty_kv))
+        layout.restore(cache, [row], [0], row.length)
+        cache.continuation = Continuation(cached)
+        ids = torch.tensor([tokens], device=model.device)
+        forget_images(model)
+        with contextlib.suppress(NotContinued):
+            plain.generate(ids, attention_mask=torch.ones_like(ids), **{cache_name(plain): cache})
+            raise UnsupportedModel(model.model, f"its cache does not notice {wrong}; {_CURE}")
+
+
 def _contents(cache: Any) -> dict[str, Any]:
     """Also shows what only long prompts need, such as the index of sparse attention."""
     owners = {"the cache": cache} | {f"layer {i}": each for i, each in enumerate(cache.layers)}
@@ -109,12 +130,14 @@ def _contents(cache: Any) -> dict[str, Any]:
         f"{name} of {owner}": _outline(value)
         for owner, each in owners.items()
         for name, value in vars(each).items()
+        if name != "dtype"  # a layer with KV and states notes it only if the states come first
     }
 
 
 def _outline(value: Any) -> Any:
     if isinstance(value, torch.Tensor):
-        return value.shape, value.dtype
+        is_counter = not value.dim() and not value.is_floating_point()
+        return int(value) if is_counter else (value.shape, value.dtype)
     if isinstance(value, dict):
         return {name: _outline(each) for name, each in value.items()}
     if isinstance(value, (list, tuple)):

@@ -7,6 +7,7 @@ a namespace of its own, in which every key covers the digest of the basis.
 from __future__ import annotations
 
 import dataclasses
+import functools
 import itertools
 from array import array
 from collections.abc import Callable, Sequence
@@ -58,16 +59,23 @@ class SmallStore(Store):
         """`number`: the version of the basis; None: the newest."""
         super().__init__(decoder, options)
         self._decoder, self._number = decoder, number
+        self._stores = self._stores and bool(self.opened("stored documents", lambda: self.versions))
+        self.version: Version | None = None  # in use
+
+    @functools.cached_property
+    def namespace(self) -> terrace.Namespace:
         chunks = dataclasses.replace(
             self._model, quantization="small form 1: approximate", tokens_per_chunk=_CHUNK_TOKENS
         )
-        self.namespace = self.client.namespace(f"{self._name}-small", chunks)
+        return self.client.namespace(f"{self._name}-small", chunks)
+
+    @functools.cached_property
+    def versions(self) -> Versions:
         bases = self.client.namespace(f"{self._name}-basis", self._model)
-        self.versions = Versions(self.client, bases, self._shape, options)
-        self.version: Version | None = None  # in use
+        return Versions(self.client, bases, self._shape, self._options)
 
     def load(self, documents: Sequence[Document]) -> None:
-        if documents and self.version is None:
+        if self._stores and documents and self.version is None:
             try:
                 self.version = self.versions.load(self._number)
             except (terrace.Error, Damaged) as error:
@@ -78,7 +86,7 @@ class SmallStore(Store):
     def save(self, document: Document, compute: Callable[[torch.Tensor], object]) -> None:
         document.kv = kv = empty_kv(self._decoder, len(document.tokens))
         compute(kv)
-        if self.version is None:
+        if not self._stores or self.version is None:
             return
         try:
             objects = [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import dataclasses
+import functools
 from collections.abc import Callable, Sequence
 
 import torch
@@ -34,14 +35,19 @@ class Document:
 class Store(ModelClient, abc.ABC):
     """What the stored forms have in common. One thread at a time."""
 
-    namespace: terrace.Namespace
-
     def __init__(self, decoder: Decoder, options: Options) -> None:
         super().__init__(decoder, options, _LAYOUT)
         self._shape = decoder.shape
+        self._stores = self.opened("stored documents", lambda: self.namespace) is not None
+
+    @functools.cached_property
+    @abc.abstractmethod
+    def namespace(self) -> terrace.Namespace: ...
 
     def load(self, documents: Sequence[Document]) -> None:
         """Sets the KV of each document that arrives whole. Blocks until the deadlines at most."""
+        if not self._stores:
+            return
         for first in range(0, len(documents), AT_ONCE):
             if found := self._find(documents[first : first + AT_ONCE]):
                 self._load(found)
@@ -90,20 +96,18 @@ class Store(ModelClient, abc.ABC):
 class PlainStore(Store):
     """Stores the KV as it is."""
 
-    namespace: terrace.Documents
-
-    def __init__(self, decoder: Decoder, options: Options) -> None:
-        super().__init__(decoder, options)
+    @functools.cached_property
+    def namespace(self) -> terrace.Documents:
         fingerprint = dataclasses.replace(self._model, **self._shape.geometry())
-        self.namespace = self.client.documents(self._name, fingerprint)
+        return self.client.documents(self._name, fingerprint)
 
     def save(self, document: Document, compute: Callable[[torch.Tensor], object]) -> None:
         memory = DocumentMemory(self._shape, [len(document.tokens)], self._device)
         document.kv = memory.kv[:, :, memory.rows(0)]
         compute(document.kv)
-        memory.seal(0, document.tokens)
-        blocks = self._blocks(document, memory, 0, TAGS)
-        self._save_blocks(blocks, memory)
+        if self._stores:
+            memory.seal(0, document.tokens)
+            self._save_blocks(self._blocks(document, memory, 0, TAGS), memory)
 
     def _keys(self, document: Document) -> bytes:
         return self.namespace.keys(document.id)

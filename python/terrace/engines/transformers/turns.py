@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from terrace import Namespace, Status
+from terrace._library import KEY_BYTES
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.options import Options
 
@@ -22,6 +23,11 @@ class TurnName(NamedTuple):
     namespace: str
     keys: bytes
     tokens: int
+
+
+def unstored(tokens: Sequence[int]) -> TurnName:
+    """A name that leads to nothing."""
+    return TurnName("unstored", bytes(KEY_BYTES), len(tokens))
 
 
 class Named(Protocol):

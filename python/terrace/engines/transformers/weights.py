@@ -10,11 +10,13 @@ import transformers
 
 from terrace.engines.identity.settings import digest_of, settings_of
 from terrace.engines.identity.weights import WeightSamples
+from terrace.engines.transformers_names import releases
 
 
 class UnsupportedModel(ValueError):
     def __init__(self, model: Any, reason: str) -> None:
-        super().__init__(f"Terrace cannot reuse KV with {type(model).__name__}: {reason}")
+        name = type(model).__name__
+        super().__init__(f"Terrace cannot reuse KV with {name}: {reason} ({releases()})")
 
 
 class Weights:

@@ -23,6 +23,7 @@ from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance import Method
 from terrace.engines.transformers.importance.fetch.kvpr import Kvpr
 from terrace.engines.transformers.kv_store import CONTEXT_TOKENS_MIN
+from terrace.engines.transformers_names import call_with_cache
 from terrace.evaluation.quality import tasks
 from terrace.evaluation.quality.forms import PATIENT
 from terrace.evaluation.quality.memory import heap_bytes
@@ -168,12 +169,12 @@ class _Run:
     def _fed(self, cache: Any) -> Any:
         for first in range(self._stored, len(self.task.context), self._step):
             ids = torch.tensor([self.task.context[first : first + self._step]])
-            self._model.model(ids.to(self._model.device), past_key_values=cache)
+            call_with_cache(self._model.model, cache, ids.to(self._model.device))
         return cache
 
     def _logits(self, tokens: Sequence[int], cache: Any) -> torch.Tensor:
         ids = torch.tensor([tokens], device=self._model.device)
-        return self._model(ids, past_key_values=cache, logits_to_keep=1).logits[0]
+        return call_with_cache(self._model, cache, ids, logits_to_keep=1).logits[0]
 
     def _bytes_read(self) -> int:
         self._store.flush()

@@ -10,6 +10,8 @@ from typing import Any
 import torch
 
 from terrace.engines.transformers.decoder import Decoder
+from terrace.engines.transformers.importance.presses import rename_cache
+from terrace.engines.transformers_names import CACHE_NAMES
 from terrace.evaluation.quality.tasks import Task
 
 
@@ -29,13 +31,14 @@ class Prefill:
         compute = base.forward
 
         def forward(*arguments: Any, **options: Any) -> Any:
-            ids, cache = options.get("input_ids"), options.get("past_key_values")
+            ids = options.get("input_ids")
+            cache = next((options[name] for name in CACHE_NAMES if name in options), None)
             if (
                 ids is None
                 or cache is None
                 or cache.get_seq_length()
                 or ids.tolist() != [self.task.context]
-                or any(x._forward_hooks or x._forward_pre_hooks for x in decoder.attentions)
+                or any(map(_is_observed, decoder.attentions))
             ):
                 return compute(*arguments, **options)
             for layer, (k, v) in enumerate(self.kv.transpose(2, 3)):
@@ -48,3 +51,8 @@ class Prefill:
             yield saved
         finally:
             base.forward = compute
+
+
+def _is_observed(module: Any) -> bool:
+    hooks = (*module._forward_hooks.values(), *module._forward_pre_hooks.values())
+    return any(hook is not rename_cache for hook in hooks)

@@ -10,6 +10,7 @@ from typing import Any
 
 import torch
 
+from terrace.engines.transformers_names import call_with_cache
 from terrace.forms.texts import default_texts, encode, windows
 
 CONTINUATION = 64  # tokens whose prediction is compared
@@ -105,9 +106,9 @@ def predict(model: Any, task: Task, cache: Any) -> list[torch.Tensor]:
     ).T
     mask = torch.zeros(len(tokens), past + len(tokens), dtype=model.dtype, device=device)
     mask[:, past:].masked_fill_(~(numbers[:, None] == numbers).tril(), -torch.inf)
-    logits = model(
-        tokens[None], position_ids=positions[None], attention_mask=mask[None, None],
-        past_key_values=cache, logits_to_keep=outputs.nonzero()[:, 0],
+    logits = call_with_cache(
+        model, cache, tokens[None], position_ids=positions[None], attention_mask=mask[None, None],
+        logits_to_keep=outputs.nonzero()[:, 0],
     ).logits[0]  # fmt: skip
     counts = [len(part.tokens) - part.given for part in task.parts]
     return list(logits.float().log_softmax(-1).split(counts))

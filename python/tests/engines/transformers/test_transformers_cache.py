@@ -100,7 +100,6 @@ OTHER_START = torch.cat([PROMPT[:, :50].flip(1), PROMPT[:, 50:]], 1)
         (PROMPT, {"use_cache": False}, "use_cache=True"),
         (PROMPT, {"prompt_lookup_num_tokens": 4}, "prompt_lookup_num_tokens"),
         (PROMPT, {"assistant_model": tiny("llama", num_hidden_layers=1)}, "assistant_model"),
-        (PROMPT, {"prefill_chunk_size": 64}, "prefill_chunk_size"),
         (torch.cat([PROMPT, OTHER_START]), {}, "row 1 of the prompt differs"),
         (PADDED, {"attention_mask": (torch.arange(PADDED.shape[1]) >= 10)[None]}, "padding"),
     ],

@@ -9,7 +9,7 @@ import pytest
 import terrace
 import torch
 import transformers
-from importance_rig import assert_close, stores, tiny
+from importance_rig import IS_OLDER, assert_close, stores, tiny
 from several_nodes import options_for, running
 from terrace.engines.documents.memory import DocumentMemory, KvShape
 from terrace.engines.transformers import KvStore, UnsupportedModel, model_client
@@ -40,8 +40,9 @@ FAMILIES = {
     "lfm2": dict(layer_types=["conv", "full_attention", "conv"]),
     "mistral": WINDOW,
     "deepseek_v3": LATENT,
+    "falcon_h1": dict(mamba_d_ssm=96, mamba_n_heads=6, mamba_d_state=8, mamba_chunk_size=32),
 }
-WITH_STATES = ("qwen3_5_text", "lfm2")
+WITH_STATES = ("qwen3_5_text", "lfm2", "falcon_h1")
 
 
 def family(kind, **more):
@@ -190,13 +191,22 @@ def test_a_batch_must_be_that_of_the_cache(connect):
         store.cache(ids.flip(1), attention_mask=mask.flip(1))
 
 
-@pytest.mark.parametrize("kind", ["gpt2", "lfm2", "gemma3_text"])
+@pytest.mark.parametrize("kind", ["llama", "gpt2", "lfm2", "gemma3_text"])
 def test_no_family_computes_its_prompt_again_behind_the_cache(kind, connect):
     model, ids = family(kind), torch.tensor([A])
     store = connect(model)
-    for options in ({"use_cache": False}, {"prefill_chunk_size": 64}):
-        with pytest.raises(ValueError, match="each cache once"):
-            model.generate(ids, past_key_values=store.cache(ids), max_new_tokens=2, **options)
+
+    def refused(words, prompt, **options):
+        with pytest.raises(ValueError, match=words):
+            model.generate(prompt, past_key_values=store.cache(ids), max_new_tokens=2, **options)
+        store.flush()
+
+    refused("each cache once", ids, use_cache=False)
+    if IS_OLDER:
+        refused("each cache once.*prefill_chunk_size", ids, prefill_chunk_size=64)
+    else:  # its chunks begin behind the cache
+        refused("differs from the cached tokens", ids.flip(1), prefill_chunk_size=5)
+        check(model, store, [A], 128, prefill_chunk_size=5)
 
 
 def test_the_cache_ends_before_an_image(connect):
@@ -309,10 +319,11 @@ def test_the_check_at_the_start_refuses_what_it_cannot_restore(connect):
     not_causal = family("phi3")
     not_causal.model.embed_tokens.register_forward_hook(look_ahead)
     sparse = dict(index_n_heads=2, index_head_dim=16, **LATENT)
+    index = "indexer_keys" if IS_OLDER else "compressed_states"
     for model, words in (
         (not_causal, "logits differ from those behind a restored cache"),
-        (family("deepseek_v32", **sparse), "does not store indexer_keys of layer 0"),
-        (tiny("mamba"), "takes no past_key_values"),
+        (family("deepseek_v32", **sparse), f"does not store {index} of layer 0"),
+        (tiny("mamba"), "takes no position_ids"),
         (family("phi3").double(), "float32, float16 or bfloat16"),
         (family("phi3").model, "AutoModelForCausalLM"),
     ):

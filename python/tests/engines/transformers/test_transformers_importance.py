@@ -121,6 +121,8 @@ def test_scored_once_for_all_budgets(name, model, connect, in_memory, trained):
 def by_kvpress(model, press):
     """As kvpress's own pipeline runs a press."""
     model, cache = copy.deepcopy(model), transformers.DynamicCache()
+    for layer in model.model.layers:
+        layer.self_attn.register_forward_pre_hook(presses.rename_cache, with_kwargs=True)
     if isinstance(press, kvpress.ObservedAttentionPress):
         model.set_attn_implementation("eager")
     with torch.no_grad():

@@ -27,6 +27,7 @@ from terrace.engines.transformers.importance.speculation import Speculation
 from terrace.engines.transformers.importance.stored import Kept, StoredContext
 from terrace.engines.transformers.importance.table_group import TableGroup
 from terrace.engines.transformers.importance.tables import Contents, Tables
+from terrace.engines.transformers.weights import UnsupportedModel
 
 _ATTENTION = "terrace"
 
@@ -35,6 +36,7 @@ class _Layer(transformers.DynamicLayer):  # type: ignore[misc]
     """The kept rows of the context, what a plug-in adds for each query, and the later tokens."""
 
     is_croppable = False
+    attended = False  # since the last update()
 
     def __init__(
         self,
@@ -61,6 +63,7 @@ class _Layer(transformers.DynamicLayer):  # type: ignore[misc]
         new = torch.stack([keys[0], values[0]], 2)
         self._later = new if self._later is None else torch.cat([self._later, new], 1)
         self._length += new.shape[1]
+        self.attended = False
         keys.terrace_layer = self  # the attention gets no other argument from a cache
         return keys, values
 
@@ -207,7 +210,7 @@ class AttentionSwitch:
         self._restore()
 
     def _before(self, _: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
-        if not isinstance(cache := options.get("past_key_values"), BudgetCache):
+        if (cache := _cache_in(options)) is None:
             return None
         mask, config = options.get("attention_mask"), self._model.config
         if mask is not None and mask.dim() == 2 and not mask.all():
@@ -220,9 +223,11 @@ class AttentionSwitch:
 
     def _after(self, _: Any, __: Any, options: dict[str, Any], output: Any = None) -> Any:
         """`output` is None if the pass has failed."""
-        if not isinstance(cache := options.get("past_key_values"), BudgetCache):
+        if (cache := _cache_in(options)) is None:
             return None
         self._restore()
+        if output is not None and not all(layer.attended for layer in cache.layers):
+            raise UnsupportedModel(self._model, "its attention does not read a cache with a method")
         if cache.speculation is None or output is None:
             return None
         return cache.speculation.shortened(output)
@@ -230,6 +235,11 @@ class AttentionSwitch:
     def _restore(self) -> None:
         if self._model.config._attn_implementation == _ATTENTION:
             self._model.config._attn_implementation = self._own
+
+
+def _cache_in(options: dict[str, Any]) -> BudgetCache | None:
+    """Under any name. A BudgetCache that this misses refuses its update()."""
+    return next((each for each in options.values() if isinstance(each, BudgetCache)), None)
 
 
 def _attention(
@@ -240,4 +250,5 @@ def _attention(
         return sdpa_attention_forward(module, query, key, *more, **options)
     scaled = query[0].unflatten(0, (key.shape[1], -1)).float() * module.scaling
     output = layer.attend(scaled.contiguous(), more[1])
+    layer.attended = True
     return output.flatten(0, 1).transpose(0, 1)[None].to(query.dtype), None

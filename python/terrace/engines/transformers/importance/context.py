@@ -13,6 +13,7 @@ import transformers
 from terrace.engines.transformers.cache import kv_of
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance.attention import causal_bias, logits_of
+from terrace.engines.transformers_names import call_with_cache
 
 # Takes a layer's number, and its attention: [KV heads, query heads of each, queries, tokens].
 Observer = Callable[[int, torch.Tensor], torch.Tensor]
@@ -38,9 +39,8 @@ class Context:
         """Runs the model with its hooks. Returns a DynamicCache."""
         cache, ids = transformers.DynamicCache(), torch.tensor(self.tokens).to(self.decoder.device)
         positions = torch.arange(len(ids), device=ids.device)  # only kvpress reads them
-        self.decoder.model.model(
-            input_ids=ids[None], past_key_values=cache, use_cache=True, cache_position=positions
-        )
+        base = self.decoder.model.model
+        call_with_cache(base, cache, input_ids=ids[None], use_cache=True, cache_position=positions)
         return cache
 
     def keep(self, cache: Any) -> None:

@@ -14,6 +14,7 @@ from terrace.engines.transformers.importance.budgets import Budget, rows_of
 from terrace.engines.transformers.importance.context import Context
 from terrace.engines.transformers.importance.scores import Score
 from terrace.engines.transformers.importance.tables import order_of
+from terrace.engines.transformers_names import CACHE_NAMES
 
 
 def _kvpress() -> Any:
@@ -33,6 +34,11 @@ def _parts_of(press: Any) -> Iterator[Any]:
                 yield from _parts_of(each)
 
 
+def rename_cache(_: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
+    """A hook before a forward(). kvpress knows only the older name, which transformers accepts."""
+    return arguments, {"past_key_values" if k in CACHE_NAMES else k: v for k, v in options.items()}
+
+
 @contextlib.contextmanager
 def _pressing(context: Context, press: Any) -> Iterator[None]:
     """Gives the model the attention that the press needs, and removes what the press leaves."""
@@ -40,11 +46,15 @@ def _pressing(context: Context, press: Any) -> Iterator[None]:
     before = config._attn_implementation
     eager = any(isinstance(each, _kvpress().ObservedAttentionPress) for each in _parts_of(press))
     config._attn_implementation = "eager" if eager else "sdpa"
+    modules = (context.decoder.model.model, *context.decoder.attentions)
+    hooks = [each.register_forward_pre_hook(rename_cache, with_kwargs=True) for each in modules]
     try:
         yield
     except AssertionError as error:
         raise ValueError(f"{type(press).__name__} refuses the context: {error}") from error
     finally:
+        for hook in hooks:
+            hook.remove()
         config._attn_implementation = before
         for module in context.decoder.attentions:
             module.masked_key_indices = None  # kvpress would mask these keys in later requests

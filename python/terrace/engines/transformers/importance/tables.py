@@ -85,7 +85,8 @@ class OnNodes:
 class Tables:
     """The nodes, and the threads that talk to them."""
 
-    def __init__(self, store: terrace.RankedStore, options: Options) -> None:
+    def __init__(self, store: terrace.RankedStore | None, options: Options) -> None:
+        """Without a store, all tables are computed and stay in memory."""
         self._store, self._options = store, options
         self._warn = Warnings(logging.getLogger("terrace")).warn
         self.fetcher = ThreadPoolExecutor(1, "terrace-fetch")
@@ -94,6 +95,8 @@ class Tables:
         self._closed = False
 
     def find(self, name: bytes) -> OnNodes | None:
+        if self._store is None:
+            return None
         deadline = self._options.load_deadline
         try:
             return OnNodes(self._store.find(name, deadline=deadline), self._options)
@@ -120,6 +123,8 @@ class Tables:
         self, name: bytes, table: InMemory, band_ends: torch.Tensor | None, beside: bytes
     ) -> None:
         """Raises terrace.Error."""
+        if self._store is None:
+            return
         deadline = self._options.store_seconds(table.shape.bytes)
         self._store.put(
             name, table.shape, table.bytes, table.scores, band_ends=band_ends, beside=beside,
