@@ -9,23 +9,47 @@ from typing import Any
 import terrace
 from terrace import Operation, Result, Status
 from terrace.client import data_path_of
+from terrace.engines.features import OptionError
 from terrace.engines.options import Options
-from terrace.engines.warnings import Warnings
+from terrace.engines.warnings import Warnings, with_cure
 
 _RDMA_OPEN_SECONDS = 5.0  # a session also connects queue pairs
+# While a client opens, these mean a wrong value, a missing file, or a refused token or certificate.
+_OF_OPTIONS = (
+    Status.INVALID_ARGUMENT, Status.NOT_FOUND, Status.UNAUTHENTICATED, Status.PERMISSION_DENIED,
+)  # fmt: skip
+
+
+class RefusedOption(terrace.Error, OptionError):
+    """The only terrace.Error that stops an engine."""
 
 
 class EngineClient(terrace.Client):
     """With start() and result(), a failure of a node is a miss and a warning in the log."""
 
     def __init__(self, options: Options, *, open_timeout: float = 2.0, **more: Any) -> None:
-        """`more`: further arguments of terrace.Client. terrace.Error: a node refuses the client,
-        for example its token. A node that does not answer within `open_timeout` is no error."""
+        """`more`: further arguments of terrace.Client. OptionError: a wrong option or a refused
+        token. terrace.Error: any other failure. A node that does not answer within `open_timeout`
+        is no error."""
         self.uses_rdma = data_path_of(options.client.get("data_path")) == "rdma"
         self.warn = Warnings(logging.getLogger("terrace")).warn
         if self.uses_rdma:
             open_timeout = max(open_timeout, _RDMA_OPEN_SECONDS)
-        super().__init__(**options.client, open_timeout=open_timeout, **more)
+        try:
+            super().__init__(**options.client, open_timeout=open_timeout, **more)
+        except (TypeError, ValueError) as error:
+            raise OptionError(str(error)) from error
+        except terrace.Error as error:
+            if error.status in _OF_OPTIONS:
+                raise RefusedOption(error.status, str(error)) from error
+            raise
+
+    def _open(self, call: str, name: str, fingerprint: terrace.Fingerprint, *more: object) -> int:
+        try:
+            return super()._open(call, name, fingerprint, *more)
+        except terrace.Error as error:
+            why = f'cannot open the namespace "{name}": {with_cure(str(error))}'
+            raise terrace.Error(error.status, why) from error
 
     def start(
         self, call: Callable[..., Operation], what: object, deadline: float, **options: Any

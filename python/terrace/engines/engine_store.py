@@ -87,14 +87,22 @@ class EngineStore:
     def __init__(
         self, contents: Contents, options: Options, former: Contents | None = None
     ) -> None:
-        """Blocks for at most 4 s, or 10 s with RDMA. terrace.Error: a node refuses the client,
-        for example its token. A node that does not answer is no error. `former`: what an earlier
+        """Blocks for at most 4 s, or 10 s with RDMA. Raises as EngineClient, also for a refused
+        namespace. A node that does not answer is no error. `former`: what an earlier
         Terrace called the same contents. The store only reads those."""
         self._options = options
         self.client = EngineClient(options, deadline=options.store_deadline)
         self.warn, self.uses_rdma = self.client.warn, self.client.uses_rdma
-        self.namespace = self._open(contents)
-        self._former = None if former is None else self._open(former)
+        try:
+            self.namespace = self._open(contents)
+        except BaseException:
+            self.client.close()
+            raise
+        try:
+            self._former = None if former is None else self._open(former)
+        except terrace.Error as error:
+            self._former = None
+            log.warning("Terrace reads no KV of its earlier releases: %s", error)
         self._records: IdentityRecords | None = None
         self._coded: dict[Hashable, terrace.Namespace] = {}  # by part of a prompt; see CodedStore
         nodes = self.client.nodes()

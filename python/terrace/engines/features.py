@@ -6,13 +6,17 @@ them, and probes that list at the start. A missing name costs the feature, and n
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import importlib
 import inspect
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
+
+from terrace.engines.warnings import with_cure
+from terrace.errors import Error
 
 CACHE = "the cache"  # the feature that all others need
 
@@ -23,6 +27,8 @@ class Refusal(Exception):
     @staticmethod
     def text_of(error: Exception) -> str:
         """The reason, also of an error that the adapter does not expect."""
+        if isinstance(error, Error):
+            return with_cure(str(error))
         return str(error) if isinstance(error, Refusal) else f"its set-up has failed with {error!r}"
 
 
@@ -51,6 +57,16 @@ class Features:
                 self.off[feature] = why
                 if chosen:
                     self.chosen.add(feature)
+
+    @contextlib.contextmanager
+    def off_if_it_fails(self, *features: str) -> Iterator[None]:
+        """Around a step of the start. Only OptionError passes, and stops the engine."""
+        try:
+            yield
+        except OptionError:
+            raise
+        except Exception as error:
+            self.turn_off(Refusal.text_of(error) or repr(error), *features)
 
     def merge(self, other: Features) -> None:
         for feature, why in other.off.items():

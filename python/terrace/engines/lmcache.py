@@ -12,13 +12,15 @@ import os
 import re
 import select
 import threading
+from collections.abc import Callable
 from typing import Any, NamedTuple, TypeAlias
 
 import terrace
 from terrace.engines.batch import Batch
 from terrace.engines.callers import find_in_callers
 from terrace.engines.engine_store import Contents, EngineStore, log
-from terrace.engines.options import read_options
+from terrace.engines.features import CACHE, Features, OptionError
+from terrace.engines.options import Options, read_options
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
 
 Completion: TypeAlias = "tuple[int, bool, str, list[bool] | None]"  # id, ok, error, one per key
@@ -43,12 +45,22 @@ class TerraceConnector:
     def __init__(self, chunk_tokens: int = 256, **options: Any) -> None:
         """chunk_tokens: LMCache's --chunk-size."""
         contents = Contents("lmcache", "all-models", {}, chunk_tokens)
-        self._store = EngineStore(contents, read_options(options))
-        self._register_memory()
+        if type(chunk_tokens) is not int or not 0 <= chunk_tokens < 1 << 32:
+            raise OptionError(
+                f"Terrace: chunk_tokens is {chunk_tokens!r}; it must be LMCache's --chunk-size"
+            )
+        checked, features = read_options(options), Features()
+        with features.off_if_it_fails(CACHE):
+            self._store = _open(contents, checked)
+        self._caches = CACHE in features  # else all keys are misses, and all stores fail
+        if not self._caches:
+            features.log(log, ())
         log.warning(
             "Terrace: LMCache's keys name the model, but not its weights, LoRA adapters, data type "
             "or options. Engines that differ in these get wrong KV, unless they have LMCache "
-            'servers with different values of "namespace". Do not use LoRA or update weights here'
+            'servers with different values of "namespace". Do not use LoRA or update weights here. '
+            "The keys also trust vLLM's names of images, audio and video: accept no uuid from "
+            "clients, and keep vLLM's processor cache on"
         )
         self._ids = itertools.count(1)
         self._lock = threading.Lock()
@@ -59,25 +71,18 @@ class TerraceConnector:
         self._refused = os.eventfd(0, os.EFD_NONBLOCK)  # batches that ended at once
         self._ready = select.epoll()
         self._ready.register(self._refused, select.EPOLLIN)
-        self._ready.register(self._store.client.fileno(), select.EPOLLIN)
-
-    def _register_memory(self) -> None:
-        """LMCache passes its memory to the factory of plug-ins, but not on to them."""
-        if not self._store.uses_rdma:
-            return
-        memory = find_in_callers("l1_memory_desc", "ptr", "size")
-        if memory is None:
-            self._store.close()
-            raise ValueError("Terrace: data_path rdma needs the memory of an LMCache server")
-        self._store.register((memory.ptr, memory.size))
+        if self._caches:
+            self._ready.register(self._store.client.fileno(), select.EPOLLIN)
 
     def event_fd(self) -> int:
         return self._ready.fileno()
 
     def submit_batch_set(self, keys: list[str], buffers: list[memoryview]) -> int:
-        with self._lock:
-            batch = self._store.store(_names(keys), buffers, self._lookups_of(keys))
-            return self._add(batch, all_good=True)  # LMCache looks only at `ok` here
+        return self._submit(
+            keys,
+            lambda: self._store.store(_names(keys), buffers, self._lookups_of(keys)),
+            all_good=True,  # LMCache looks only at `ok` here
+        )
 
     def _lookups_of(self, keys: list[str]) -> list[terrace.Operation | None]:
         """A store has the new chunks of one rank, from any requests. Those that no request has
@@ -102,17 +107,14 @@ class TerraceConnector:
         return batch
 
     def submit_batch_get(self, keys: list[str], buffers: list[memoryview]) -> int:
-        with self._lock:
-            return self._add(self._store.load(_names(keys), buffers, exact=True))
+        return self._submit(keys, lambda: self._store.load(_names(keys), buffers, exact=True))
 
     def submit_batch_exists(self, keys: list[str]) -> int:
         """LMCache asks once for each request, with the whole prompt of all its ranks."""
-        with self._lock:
-            return self._add(self._find(keys, counted=True))
+        return self._submit(keys, lambda: self._find(keys, counted=True))
 
     def submit_batch_delete(self, keys: list[str]) -> int:
-        with self._lock:
-            return self._add(self._store.erase(_names(keys)))
+        return self._submit(keys, lambda: self._store.erase(_names(keys)))
 
     def drain_completions(self) -> list[Completion]:
         with self._lock:
@@ -120,32 +122,54 @@ class TerraceConnector:
                 return []
             with contextlib.suppress(BlockingIOError):
                 os.eventfd_read(self._refused)
-            self._store.poll()
+            if self._caches:
+                self._store.poll()
             done = [id_ for id_, (batch, _) in self._batches.items() if batch.advance()]
             return [self._complete(id_, *self._batches.pop(id_)) for id_ in done]
 
     def close(self) -> None:
-        self._store.close()
+        if self._caches:
+            self._store.close()
         with self._lock:
             self._batches.clear()
             if not self._ready.closed:
                 self._ready.close()
                 os.close(self._refused)
 
-    def _add(self, batch: Batch, *, all_good: bool = False) -> int:
-        """Under _lock, which the submission needs too: drain_completions() must not take its result
-        before the batch is known."""
-        id_ = next(self._ids)
-        self._batches[id_] = batch, all_good
-        if batch.advance() and not self._ready.closed:  # no operation could start
-            os.eventfd_write(self._refused, 1)
-        return id_
+    def _submit(
+        self, keys: list[str], start: Callable[[], Batch], *, all_good: bool = False
+    ) -> int:
+        with self._lock:  # drain_completions() must not take a result before its batch is known
+            if self._caches:
+                batch = start()
+            else:
+                batch = Batch(len(keys))
+                batch.lose(range(len(keys)))
+            id_ = next(self._ids)
+            self._batches[id_] = batch, all_good
+            if batch.advance() and not self._ready.closed:  # no operation could start
+                os.eventfd_write(self._refused, 1)
+            return id_
 
     def _complete(self, id_: int, batch: Batch, all_good: bool) -> Completion:
         good = batch.result()
         if batch.error:
             self._store.warn(batch.error)
         return id_, all(good) or not all_good, batch.error, good
+
+
+def _open(contents: Contents, options: Options) -> EngineStore:
+    store = EngineStore(contents, options)
+    try:
+        if store.uses_rdma:
+            # LMCache passes its memory to the factory of plug-ins, but not on to them.
+            if (memory := find_in_callers("l1_memory_desc", "ptr", "size")) is None:
+                raise OptionError("Terrace: data_path rdma needs the memory of an LMCache server")
+            store.register((memory.ptr, memory.size))
+    except BaseException:
+        store.close()
+        raise
+    return store
 
 
 def _parse(key: str) -> _Key:

@@ -8,11 +8,12 @@ python -m sglang.launch_server ... --enable-hierarchical-cache --hicache-storage
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import Any, TypeAlias
 
@@ -89,18 +90,25 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
                 'Terrace: this engine has run with the kv_form "hot", so its cache may be '
                 f'approximate. Restart it for the kv_form "{self._form}"'
             )
-        try:
+        with self._or_without_cache():
             contents = self._describe(mem_pool_host)
-        except Exception as error:
-            self._features.turn_off(Refusal.text_of(error), CACHE)
-        else:
             page_bytes = contents.tokens * contents.identity["token_bytes"]
             self._store = CodedStore(contents, self._options, self._form, page_bytes)
-            self._open_runs(mem_pool_host, contents.tokens, page_bytes)
             self._caches = True
+            self._open_runs(mem_pool_host, contents.tokens, page_bytes)
+            self._add_pool(mem_pool_host, KV)
             self._publish(contents)
-            self.register_mem_host_pool_v2(mem_pool_host, KV)
-        self._features.log(log, needs.OF_ADAPTER)
+            self._features.log(log, needs.OF_ADAPTER)
+
+    @contextlib.contextmanager
+    def _or_without_cache(self) -> Iterator[None]:
+        """Around a step of the start."""
+        with self._features.off_if_it_fails(CACHE):
+            yield
+        if CACHE not in self._features:
+            self.close()
+            self._caches = False
+            self._features.log(log, needs.OF_ADAPTER)
 
     def _open_runs(self, pool: Any, page_tokens: int, page_bytes: int) -> None:
         pages = blocks_per_run(self._run_tokens, page_tokens, max(page_bytes, 1))
@@ -109,7 +117,8 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         elif pages == 1 or storage.has_no_bytes(pool):
             self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
         else:
-            self._runs = PageRuns(self._store, self._options, pages, storage.count_pages(pool))
+            with self._features.off_if_it_fails(needs.RUNS):
+                self._runs = PageRuns(self._store, self._options, pages, storage.count_pages(pool))
 
     def _describe(self, pool: Any) -> Contents:
         """Raises Refusal."""
@@ -139,15 +148,16 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             self._store.publish("sglang", contents.model, values | values.pop("settings"))
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: str) -> None:
-        if not self._caches:
-            return
+        if self._caches:
+            with self._or_without_cache():
+                self._add_pool(host_pool, host_pool_name)
+
+    def _add_pool(self, host_pool: Any, host_pool_name: str) -> None:
         if needs.CODED in self._features and self._pools.get(host_pool_name) is not host_pool:
             try:
                 self._store.code(host_pool_name, layout_of(host_pool))
-            except terrace.Error:
-                raise
             except Exception as error:
-                why = error if isinstance(error, NotCodable) else repr(error)
+                why = error if isinstance(error, (NotCodable, terrace.Error)) else repr(error)
                 log.warning("Terrace: the pool %s stays plain: %s", host_pool_name, why)
         self._pools[host_pool_name] = host_pool
         for tensor in storage.buffers_of(host_pool) if self._store.uses_rdma else ():

@@ -12,19 +12,21 @@ import logging
 import os
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from itertools import compress
 from typing import Any
 
 import terrace
 from terrace.engines.batch import Batch
 from terrace.engines.engine_store import Contents, EngineStore, log, warn_of_unknown_weights
-from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
 from terrace.engines.identity.checkpoint import UnknownCheckpoint, adapter_digest
 from terrace.engines.identity.settings import ignored_options
 from terrace.engines.options import Options, read_options
 from terrace.engines.prompts import Prompt, has_several_nodes
-from terrace.engines.vllm_internals import identity, needs
+from terrace.engines.vllm_hashes import ContentHashes, EngineMedia
+from terrace.engines.vllm_internals import identity, media, needs
 from terrace.engines.vllm_internals import tier as vllm
 from terrace.engines.vllm_internals.scheduler import Request
 from terrace.engines.vllm_retention import Hints, hints_of
@@ -42,6 +44,24 @@ class _Request:
     found: dict[bytes, bool | None] = field(default_factory=dict)  # by name; None: not known yet
     unasked: list[bytes] = field(default_factory=list)  # that vLLM has named in this step
     lookup: terrace.Operation | None = None  # the first one, which has the place
+    hashes: ContentHashes | None = None  # if its engine takes more than tokens
+    _by_theirs: dict[bytes, bytes | None] = field(default_factory=dict)  # of `hashes`
+
+    def content_key(self, key: bytes) -> bytes | None:
+        """For one of vLLM's keys. None: no key names the content of its chunk."""
+        if self.hashes is None or self.theirs is None:
+            return None
+        if (hash_ := vllm.hash_of(key)) not in self._by_theirs:
+            ours, theirs = self.hashes.all(), self.theirs.block_hashes
+            for i in reversed(range(len(theirs))):
+                if theirs[i] in self._by_theirs:
+                    break
+                self._by_theirs[theirs[i]] = ours[i] if i < len(ours) else None
+        own = self._by_theirs.get(hash_)
+        return own and vllm.key_of(own, vllm.group_of(key))
+
+    def may_save(self) -> bool:
+        return self.hints.saves and (self.hashes is None or self.hashes.may_save())
 
 
 class TerraceTier(vllm.Tier):  # type: ignore[misc]
@@ -63,19 +83,19 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self._guard, self._warnings = Guard(log), Warnings(log)
         self._jobs: list[tuple[Any, vllm.Job, Batch, float]] = []  # the last: when it began
         self._failed: list[Any] = []  # results of jobs that have not begun
-        try:
+        self._media: EngineMedia | None = None  # None: vLLM's keys name content
+        with features.off_if_it_fails(CACHE):
             self._engine = engine = vllm.Offloading(self, arguments, features)
-            described = _describe(engine, ignored)
+            if engine.config is not None and not media.takes_only_tokens(engine.config):
+                needs.probe_media(features, engine.config)
+                self._media = EngineMedia(engine.config, engine.hash_tokens, features)
             if not engine.is_equal_for_all_sizes:
                 why = (
                     'vLLM needs "canonical_layout": true, and a model for which it has that layout'
                 )
                 features.turn_off(why, needs.SIZES, chosen=True)
-        except Exception as error:
-            features.turn_off(Refusal.text_of(error), CACHE)
+            self._open(options, *_describe(engine, ignored))
         self._caches = CACHE in features
-        if self._caches:
-            self._open(options, *described)
         # vLLM shows only its own INFO.
         features.log(logging.getLogger(f"vllm.{__name__}"), (needs.SIZES,))
 
@@ -83,12 +103,16 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self, options: Options, own: Contents, former: Contents | None, values: dict[str, Any]
     ) -> None:
         engine = self._engine
-        self._store = EngineStore(own, options, former)
-        self._store.register((engine.address, engine.rows * engine.row_bytes))
-        if values:
-            self._store.publish(own.engine, engine.model, values)
         # vLLM asks first for a group of which it needs every chunk.
         self._full_group = next(iter(engine.hashes_per_chunk))
+        self._store = EngineStore(own, options, former)
+        try:
+            self._store.register((engine.address, engine.rows * engine.row_bytes))
+            if values:
+                self._store.publish(own.engine, engine.model, values)
+        except BaseException:
+            self._store.close()
+            raise
 
     def on_new_request(self, req_context: Any) -> Any:
         if self._caches:
@@ -96,7 +120,11 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
                 theirs = vllm.calling_request()
                 hints = hints_of(vllm.parameters_of(req_context), theirs, self._warnings)
                 adapter = self._adapter(theirs) if self._engine.has_adapters else ""
-                self._requests[vllm.id_of(req_context)] = _Request(adapter, hints, theirs)
+                request = self._requests[vllm.id_of(req_context)] = _Request(adapter, hints, theirs)
+                if self._media is not None and theirs is not None:
+                    request.hashes = ContentHashes(theirs, self._media)
+                elif self._media is not None:
+                    self._warnings.warn("vLLM does not say which images a request has")
         return vllm.request_context()
 
     def _adapter(self, request: Request | None) -> str:
@@ -113,8 +141,13 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         known = self._requests.get(vllm.id_of(context))
         return known or _Request(_unique() if self._engine.has_adapters else "")
 
+    def _name(self, key: bytes, request: _Request) -> bytes:
+        """Empty: the chunk is neither loaded nor stored."""
+        own = key if self._media is None else request.content_key(key)
+        return f"{own.hex()}{request.adapter}{self._weights}".encode() if own else b""
+
     def _names(self, keys: Iterable[bytes], request: _Request) -> list[bytes]:
-        return [f"{key.hex()}{request.adapter}{self._weights}".encode() for key in keys]
+        return [self._name(key, request) for key in keys]
 
     def lookup(self, key: bytes, req_context: Any) -> Any:
         if self._caches:
@@ -126,7 +159,8 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
 
     def _found(self, key: bytes, context: Any) -> bool | None:
         request = self._requests[vllm.id_of(context)] = self._request(context)
-        (name,) = self._names([key], request)
+        if not (name := self._name(key, request)):
+            return False
         if name not in request.found:
             if not request.found:
                 self._full_group = vllm.group_of(key)
@@ -168,6 +202,8 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
 
     def _prompt_keys(self, request: _Request) -> list[bytes]:
         hashes = [] if request.theirs is None else request.theirs.block_hashes
+        if request.hashes is not None:
+            hashes = hashes[: len(request.hashes.all())]
         groups = sorted(
             self._engine.hashes_per_chunk.items(), key=lambda g: g[0] != self._full_group
         )
@@ -186,7 +222,7 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         if self._caches:
             with self._guard:
                 job = vllm.Job.of(theirs)
-                if job.loads or self._request(job.context).hints.saves:
+                if job.loads or (job := self._part_to_store(job)).keys:
                     self._jobs.append((theirs, job, self._start(job), time.monotonic()))
                 else:
                     self._failed.append(vllm.failure(theirs))
@@ -195,6 +231,13 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self._failed.append(vllm.failure(theirs))
 
     submit_load = submit_store
+
+    def _part_to_store(self, job: vllm.Job) -> vllm.Job:
+        request = self._request(job.context)
+        names = self._names(job.keys, request) if request.may_save() else []
+        return replace(
+            job, keys=list(compress(job.keys, names)), rows=list(compress(job.rows, names))
+        )
 
     def _lose_keys_of(self, theirs: Any) -> None:
         """Else the request would ask for the same load for ever."""

@@ -4,6 +4,19 @@ import logging
 import time
 
 _WARNING_PERIOD = 60.0  # seconds
+# A node's advice is for clients that choose their namespaces. An engine's user does not.
+_CURES = {
+    "open one of them again (one per model, not one per run), or raise it": "raise that option "
+    "on all nodes or use another tenant, and restart the engine",
+    "open one that is there": "use other nodes, and restart the engine",
+}
+
+
+def with_cure(message: str) -> str:
+    """A node's message, with advice that the user of an engine can follow."""
+    for theirs, ours in _CURES.items():
+        message = message.replace(theirs, ours)
+    return message
 
 
 class Warnings:
@@ -21,4 +34,4 @@ class Warnings:
 
     def warn(self, error: str) -> None:
         """Says why keys are misses."""
-        self.log(f"{error}: the engine goes on without these keys")
+        self.log(f"{with_cure(error)}: the engine goes on without these keys")

@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-import terrace
-from terrace.engines.features import CACHE, OptionError, Refusal
+from terrace.engines.features import CACHE
+from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.messages import Reports, Work
 from terrace.engines.vllm_connector.metrics import PrometheusCounters, Statistics
 from terrace.engines.vllm_connector.namespaces import reads_former_identity
@@ -54,9 +54,11 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
         """A preference, for groups of heads. It would hide what an earlier Terrace has stored."""
-        if interface.options_of(vllm_config).get("head_groups") == 1 or reads_former_identity():
-            return None
-        return interface.head_major_layout(vllm_config)
+        with Guard(log):
+            has_groups = interface.options_of(vllm_config).get("head_groups") != 1
+            if has_groups and not reads_former_identity():
+                return interface.head_major_layout(vllm_config)
+        return None
 
     # In the scheduler.
 
@@ -64,14 +66,11 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         super().bind_kv_cache_manager(kv_cache_manager, *more, **named)
         if CACHE not in self._features:
             return
-        try:
+        with self._features.off_if_it_fails(CACHE):
             self._scheduler = SchedulerSide(
                 self._options, self._features, *self._engine, kv_cache_manager
             )
-        except (OptionError, terrace.Error):
-            raise
-        except Exception as error:
-            self._features.turn_off(Refusal.text_of(error), CACHE)
+        if self._scheduler is None:
             self._features.log(log, ())
 
     def set_xfer_handshake_metadata_pp_aware(self, *_: Any, **__: Any) -> None:

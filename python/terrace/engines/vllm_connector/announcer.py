@@ -71,7 +71,8 @@ class Announcer:
         """After the end of a request. Until then vLLM announces its blocks itself."""
         ours = [store for store in stores if store.rule == self._rule]
         if ours and known.hashed_tokens() >= self._rule.block_tokens:
-            self._watch.change(functools.partial(self._add, known, subject, ours))
+            stored = known.hashes.for_routers()
+            self._watch.change(functools.partial(self._add, known, stored, subject, ours))
 
     def use_weights(self, update: str) -> None:
         """`update`: EngineIdentity.update."""
@@ -103,12 +104,17 @@ class Announcer:
     # On the watch's thread.
 
     def _add(
-        self, known: Known, subject: Subject, stores: Sequence[Store], blocks: HostBlocks
+        self,
+        known: Known,
+        stored: list[bytes],
+        subject: Subject,
+        stores: Sequence[Store],
+        blocks: HostBlocks,
     ) -> None:
         request, step = known.request, self._rule.block_tokens // known.hash_tokens
-        hashes = stored = list(request.block_hashes)
+        hashes = request.block_hashes[: len(stored)]  # routers know vLLM's own
         if known.hot:
-            stored = approximate_hashes(hashes, known.exact_hashes)
+            stored = approximate_hashes(stored, known.exact_hashes)
         ranks = [(store.namespace, shard) for store in stores for shard in store.shards]
         self._watch.use([namespace for namespace, _ in ranks])
         blocks.run_blocks = stores[0].run_blocks

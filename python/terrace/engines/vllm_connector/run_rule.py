@@ -19,6 +19,8 @@ class RunRule:
     @staticmethod
     def agreed(workers: Sequence[Hello], rules: Sequence[GroupRule], features: Features) -> RunRule:
         """Turns the feature off if no group stores runs."""
+        if RUNS not in features:
+            return RunRule()
         block_tokens = {rule.group: rule.block_tokens for rule in rules if rule.full}
         stored = [each for hello in workers for each in hello.groups if each.group in block_tokens]
         groups = frozenset(each.group for each in stored if each.run_blocks > 1)

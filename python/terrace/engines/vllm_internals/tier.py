@@ -54,6 +54,10 @@ def group_of(key: bytes) -> int:
     return int(offload.get_offload_group_idx(key))
 
 
+def hash_of(key: bytes) -> bytes:
+    return bytes(offload.get_offload_block_hash(key))
+
+
 def key_of(block_hash: bytes, group: int) -> bytes:
     return bytes(offload.make_offload_key(block_hash, group))
 
@@ -116,6 +120,7 @@ class Offloading:
         self.rows, self.row_bytes = int(rows.shape[0]), int(rows.strides[0])
         self.model: str = spec.config.model.name
         self.has_adapters = self.config is not None and self.config.lora_config is not None
+        self.hash_tokens: int = spec.tokens_per_hash
         self.chunk_tokens: int = spec.blocks_per_chunk * max(spec.tokens_per_block)
         self.groups = len(spec.tokens_per_block)
         # For each KV cache group, how many of a request's block hashes cover one chunk.

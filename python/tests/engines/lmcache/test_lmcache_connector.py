@@ -7,6 +7,13 @@ import time
 import pytest
 from deadlines import PATIENT, SHORT, never_blocks, waits_at_most
 from full_node import full
+from refusing_nodes import (
+    FAILURES,
+    names_limit_and_cure,
+    namespaces_fail,
+    node_with_room,
+    node_with_token,
+)
 from several_nodes import holders, homes, options_for, running
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
@@ -246,3 +253,47 @@ def test_close_completes_nothing_and_can_be_repeated(driver):
 def test_the_start_says_what_lmcaches_keys_do_not_cover(node, caplog):
     TerraceConnector(endpoints=node.endpoint).close()
     assert "not its weights, LoRA adapters" in caplog.text
+
+
+def check_without_cache(node):
+    driver = Driver(node.endpoint)
+    assert driver.set(["key"], [b"value"])[:2] == (False, [False])
+    for ended in (
+        driver.exists(["key"]),
+        driver.get(["key"], [bytearray(5)]),
+        driver.delete(["key"]),
+    ):
+        assert ended[:2] == (True, [False])
+    driver.connector.close()
+
+
+def test_a_full_table_of_namespaces_leaves_a_connector_that_misses(caplog):
+    with node_with_room(0) as node:
+        check_without_cache(node)
+    assert names_limit_and_cure(caplog.messages, "Terrace caches nothing", '"lmcache-all-models')
+
+
+@pytest.mark.parametrize("error", FAILURES)
+def test_no_failure_of_a_namespace_stops_the_start(node, error, caplog):
+    with namespaces_fail(error):
+        check_without_cache(node)
+    assert "Terrace caches nothing" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({}, "token"),
+        ({"token": "wrong"}, "token"),
+        ({"token": "right", "tenant": "another"}, "tenant"),
+        ({"token_file": "no-such-file"}, "no-such-file"),
+        ({"tls_ca_file": "no-such-file"}, "no-such-file"),
+        ({"data_path": "pigeon"}, "data_path"),
+        ({"transport_options": "speed=1"}, "speed"),
+        ({"endpoints": "127.0.0.1:port"}, "port"),
+        ({"chunk_tokens": "256"}, "chunk_tokens"),
+    ],
+)
+def test_a_refused_token_or_option_stops_the_start(tmp_path, options, message):
+    with node_with_token(tmp_path) as node, pytest.raises(ValueError, match=message):
+        Driver(node.endpoint, **options)

@@ -13,6 +13,13 @@ import host_platform.sglang_device  # noqa: F401 (before sglang)
 import torch
 from deadlines import PATIENT, SHORT, operations, waits_at_most
 from full_node import full
+from refusing_nodes import (
+    FAILURES,
+    names_limit_and_cure,
+    namespaces_fail,
+    node_with_room,
+    node_with_token,
+)
 from several_nodes import holders, homes, options_for, running
 from sglang.srt.managers.cache_controller import HiCacheController
 from sglang.srt.mem_cache.hicache_storage import (
@@ -380,3 +387,23 @@ def test_a_kv_pool_without_bytes_and_pools_with_other_names(own_node):
         assert ours.batch_set_v2([stored]) == {"window_4096": [True] * 4}
         assert ours.batch_exists_v2(keys, wish).kv_hit_pages == 4
         assert ours.batch_get_v1(keys[:4], indices[: 4 * PAGE]) == [True] * 4
+
+
+@pytest.mark.parametrize(("room", "form"), [(0, "plain"), (1, "plain"), (1, "exact")])
+def test_a_table_of_namespaces_that_is_full_or_fills(room, form, caplog):
+    """One namespace is enough for hits."""
+    with node_with_room(room) as node, Engine(node.endpoint, kv_form=form) as engine:
+        assert engine.store() == engine.hits() == room * len(TOKENS)
+    assert names_limit_and_cure(caplog.messages)
+
+
+@pytest.mark.parametrize("error", FAILURES[-3:])
+def test_no_failure_of_a_namespace_stops_the_start(node, error, caplog):
+    with namespaces_fail(error), Engine(node.endpoint) as engine:
+        assert engine.store() == engine.hits() == 0
+    assert "Terrace caches nothing" in caplog.text
+
+
+def test_a_refused_token_stops_the_start(tmp_path):
+    with node_with_token(tmp_path) as node, pytest.raises(ValueError, match="token"):
+        Engine(node.endpoint, token="wrong")

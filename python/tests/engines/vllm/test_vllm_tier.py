@@ -19,6 +19,13 @@ from deadlines import PATIENT, SHORT, never_blocks, operations, waits_at_most
 from full_node import full
 from hidden_names import chosen, hide, probed_names
 from matrix.processes import in_own_process
+from refusing_nodes import (
+    FAILURES,
+    names_limit_and_cure,
+    namespaces_fail,
+    node_with_room,
+    node_with_token,
+)
 from several_nodes import holders, homes, options_for, running
 from terrace.engines import vllm_plugin
 from terrace.local_node import LocalNode
@@ -299,3 +306,23 @@ def test_each_missing_name_leaves_a_tier_that_misses(own_node):
 def test_an_unknown_option_is_refused(own_node):
     with pytest.raises(ValueError, match='no option "find_timeout"'):
         Scheduler(own_node.endpoint, find_timeout=1)
+
+
+def test_a_full_table_of_namespaces_leaves_a_tier_that_misses():
+    with node_with_room(0) as node, vllm_log() as log, Scheduler(node.endpoint) as engine:
+        engine.compute()
+        engine.empty_pool()
+        assert not any(engine.hits(KEYS))
+    assert names_limit_and_cure(log, "Terrace caches nothing")
+
+
+@pytest.mark.parametrize("error", FAILURES)
+def test_no_failure_of_a_namespace_stops_the_start(node, error):
+    with namespaces_fail(error), vllm_log() as log, Scheduler(node.endpoint) as engine:
+        assert not any(engine.hits(KEYS))
+    assert any("Terrace caches nothing" in line and "as if by" in line for line in log)
+
+
+def test_a_refused_token_stops_the_start(tmp_path):
+    with node_with_token(tmp_path) as node, pytest.raises(ValueError, match="token"):
+        Scheduler(node.endpoint, token="wrong")
