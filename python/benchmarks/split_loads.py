@@ -39,7 +39,7 @@ from vllm_rig import (
 from terrace.engines.features import CACHE
 
 LINKS = (0.02, 0.1, 0.3, 1, 3, 10)  # time to load a prompt, in times to compute it
-KINDS = ("windows", "mla", "fp8", "eagle", "lora")
+KINDS = ("mla", "fp8", "lora")
 ROUNDING = 1e-3  # of log-probabilities in float32
 WATCHED = list(range(100, 200))  # tokens
 
@@ -141,7 +141,12 @@ def bench_of(
         config = pathlib.Path(folder, "node.toml")
         config.write_text("")
         sizes = ("--dram-bytes", "1GiB", "--nvme-bytes", "1GiB", "--shm", "false")
-        defaults = {"always_load": False, "find_deadline": 0.2, "load_deadline": 1}
+        defaults = {
+            "always_load": False,
+            "side_pass": True,
+            "find_deadline": 0.2,
+            "load_deadline": 1,
+        }
         arguments = {"max_model_len": 2 * tokens, "kv_cache_memory_bytes": 512 << 20}
         with (
             LocalNode(*sizes, "--config", str(config), "--data-directory", folder) as node,
@@ -225,11 +230,10 @@ def kind_of(name: str, folder: str, tokens: int) -> tuple[str, dict[str, Any], A
     """A random model with wide feed-forward layers, vLLM's arguments, and an adapter."""
     from families.models import write_family
     from vllm.lora.request import LoRARequest
-    from vllm_models import write_adapter, write_eagle
+    from vllm_models import write_adapter
 
     llama = {"num_hidden_layers": 4, "num_key_value_heads": 2}
     family, sizes = {
-        "windows": ("Gemma 3", {"sliding_window": tokens // 16, "num_key_value_heads": 4}),
         "mla": ("DeepSeek V3", {"first_k_dense_replace": 2}),
         "fp8": ("Llama", llama | {"head_dim": 128}),
     }.get(name, ("Llama", llama))
@@ -239,8 +243,6 @@ def kind_of(name: str, folder: str, tokens: int) -> tuple[str, dict[str, Any], A
     lora = None
     if name == "fp8":
         arguments["kv_cache_dtype"] = "fp8"
-    elif name == "eagle":
-        arguments["speculative_config"] = write_eagle(f"{folder}/draft", positions=2 * tokens)
     elif name == "lora":
         arguments |= {"enable_lora": True, "max_lora_rank": 8}
         lora = LoRARequest("one", 1, write_adapter(pathlib.Path(folder, "adapter"), seed=1))

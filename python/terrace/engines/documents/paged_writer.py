@@ -6,7 +6,7 @@ So a probe lets the backend write, and looks where the elements arrive.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import torch
@@ -28,10 +28,17 @@ class PagedWriter:
 
     @staticmethod
     def probe(
-        cache: torch.Tensor, write: Write, shape: KvShape, block_tokens: int, blocks: int
+        cache: torch.Tensor,
+        write: Write,
+        shape: KvShape,
+        block_tokens: int,
+        blocks: int,
+        *,
+        scratch: Sequence[int] = (),
     ) -> PagedWriter | None:
         """Finds the layout of one layer's cache, which has `blocks` blocks along one dimension.
-        Writes to blocks 1 and 2 and restores them, so nothing else may use them meanwhile.
+        Writes to blocks 1 and 2 and restores them, so nothing else may use them meanwhile. With
+        `scratch`, it overwrites those two blocks instead, and touches no other.
 
         Returns None if strides cannot describe the layout, if the cache has another type than
         `shape` or fewer than 3 blocks, or if the kernel does not run on its device."""
@@ -40,7 +47,8 @@ class PagedWriter:
         if blocks < 3 or not kernels.runs_on(cache.device):
             return None
         with torch.inference_mode():
-            return _Probe(cache, write, (blocks, block_tokens, shape.heads, shape.head_size)).run()
+            size = blocks, block_tokens, shape.heads, shape.head_size
+            return _Probe(cache, write, size, sorted(scratch) or [1, 2]).run(restore=not scratch)
 
     def write(  # noqa: PLR0917
         self,
@@ -58,19 +66,23 @@ class PagedWriter:
 
 
 class _Probe:
-    def __init__(self, cache: torch.Tensor, write: Write, size: tuple[int, int, int, int]) -> None:
-        """`size`: blocks, block_tokens, heads, head_size."""
+    def __init__(
+        self, cache: torch.Tensor, write: Write, size: tuple[int, int, int, int], two: list[int]
+    ) -> None:
+        """`size`: blocks, block_tokens, heads, head_size. `two`: ascending blocks to write to."""
         self._cache, self._write, self._size = cache, write, size
-        self._slots = torch.arange(size[1], 3 * size[1], device=cache.device)
-        # Blocks 1 and 2 along each dimension that may count the blocks, and that block stride.
+        self._two = slice(two[0], two[1] + 1, two[1] - two[0])
+        in_block = torch.arange(size[1], device=cache.device)
+        self._slots = torch.cat([block * size[1] + in_block for block in two])
+        # The two blocks along each dimension that may count the blocks, and that block stride.
         self._regions = [
-            (cache.narrow(dim, step, 2 * step), step * cache.stride(dim))
+            (cache.movedim(dim, 0).unflatten(0, (-1, step))[self._two], step * cache.stride(dim))
             for dim, length in enumerate(cache.shape)
             if (step := length // size[0]) and length % size[0] == 0
         ]
 
-    def run(self) -> PagedWriter | None:
-        saved = [region.clone() for region, _ in self._regions]
+    def run(self, *, restore: bool) -> PagedWriter | None:
+        saved = [(region, region.clone()) for region, _ in self._regions if restore]
         try:
             for region, block_stride in self._regions:
                 writer = self._derive(region, block_stride)
@@ -78,7 +90,7 @@ class _Probe:
                     return writer
             return None
         finally:
-            for (region, _), before in zip(self._regions, saved, strict=True):
+            for region, before in saved:
                 region.copy_(before)
 
     def _store(self, kv: torch.Tensor) -> None:
@@ -109,9 +121,11 @@ class _Probe:
             strides = [1] * 4
             for axis, neighbour in zip(axes, neighbours, strict=True):
                 strides[axis] = neighbour - first
-            if strides[0] != block_stride or not self._inside(first - block_stride, strides):
+            distance, strides[0] = strides[0], block_stride
+            offset = first - self._two.start * block_stride
+            if distance != self._two.step * block_stride or not self._inside(offset, strides):
                 return None
-            views.append(self._cache.as_strided(self._size, strides, first - block_stride))
+            views.append(self._cache.as_strided(self._size, strides, offset))
         return PagedWriter(*views)
 
     def _inside(self, offset: int, strides: list[int]) -> bool:
@@ -129,7 +143,8 @@ class _Probe:
         torch.neg(kv[0], out=kv[1])
 
         def holds(k: torch.Tensor, v: torch.Tensor) -> bool:
-            return bool(torch.equal(writer.k_cache[1:3], k) and torch.equal(writer.v_cache[1:3], v))
+            two = self._two
+            return bool(torch.equal(writer.k_cache[two], k) and torch.equal(writer.v_cache[two], v))
 
         self._store(kv)
         if not holds(kv[0], kv[1]):

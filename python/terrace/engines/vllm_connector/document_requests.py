@@ -142,8 +142,8 @@ class DocumentRequests:
         return documents
 
     def find(self, documents: DocumentRequest, salt: bytes) -> bool:
-        """After open(). Renames the request's blocks and starts its search, unless that has begun
-        for the weights with this salt. False: the request reuses no documents."""
+        """Renames the request's blocks and starts its search, unless that has begun for the
+        weights with this salt. False: the request reuses no documents."""
         plan, request = documents.plan, documents.request
         if plan is None:
             return False
@@ -181,6 +181,7 @@ class DocumentRequests:
         chunks = sum(chunks_of(end - begin) for begin, end in plan.ranges)
         refusals = {
             self.refusal: bool(self.refusal),
+            "the side passes are still on probation; ask again later": not self._groups,
             "it needs the log-probabilities of its prompt": request.skips_cache,
             "its prompt has embeddings": request.has_embeddings,
             "its prompt may grow": request.may_grow,

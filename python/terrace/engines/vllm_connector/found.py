@@ -38,9 +38,6 @@ class SplitPlan:
 
     estimate: terrace.Estimate
     found: terrace.Result  # on all shards
-    # A shorter load gets no side pass, which would soon reach the windows and end their load.
-    tokens_min: int
-    slow: bool  # the link needs a quarter of the time to compute, or more
 
 
 @dataclass(eq=False)
@@ -119,6 +116,4 @@ class Lookup:
         assert self.split is not None
         size = self.stores[0].rule.block_tokens
         blocks = min(self.split.estimate.load, self.tokens_max // size)
-        if not self.may_fill_gaps:
-            return self.restorable(blocks * size)
         return (bytes(map(bool, self.split.found.codes)).rfind(0, 0, blocks) + 1) * size

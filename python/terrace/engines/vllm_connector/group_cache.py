@@ -75,10 +75,10 @@ class Transfer:
     _shapes: list[tuple[int, int]] = field(default_factory=list)  # shards, and blocks of each
 
     @staticmethod
-    def of_load(groups: dict[int, GroupCache], load: Load, some: Iterable[GroupBlocks]) -> Transfer:
-        """`some`: of load.blocks. Those of other pipeline stages are left out."""
+    def of_load(groups: dict[int, GroupCache], load: Load) -> Transfer:
+        """The groups of other pipeline stages are left out."""
         transfer = Transfer()
-        for blocks in some:
+        for blocks in load.blocks:
             if blocks.group in groups:
                 transfer._add(groups[blocks.group].shards, blocks, load)
         return transfer

@@ -41,12 +41,12 @@ class LoadChoice:
             planned = terrace.PlannedLoad.estimate(
                 store.namespace, keys, found, prompt_tokens=tokens, other_bytes=others
             )
-            slow = not _loads_fast(store.namespace, keys, found, planned.load, others)
-            pays = slow or not self.by_layer
+            pays = not (
+                self.by_layer and _loads_fast(store.namespace, keys, found, planned.load, others)
+            )
             # Until the engine has shown its speed, only a gap is a reason to compute.
             if (planned.compute_seconds and pays) or 1 in missing[: planned.load]:
-                window = max(s.rule.trailing * s.rule.block_tokens for s in lookup.stores)
-                lookup.split = SplitPlan(planned, found, 2 * window, slow)
+                lookup.split = SplitPlan(planned, found)
         stored = len(missing) if 1 not in missing else missing.index(1)
         if not estimate.compute_seconds or estimate.load >= stored:
             self._trial_seconds = _TRIAL_SECONDS

@@ -86,7 +86,7 @@ class Loads:
         """False: the load has failed."""
         load, caches = loading.load, self._caches
         groups = caches.former_groups if load.former else caches.groups
-        transfer = loading.transfer = Transfer.of_load(groups, load, load.blocks)
+        transfer = loading.transfer = Transfer.of_load(groups, load)
         # Loads share the link, so each may take as long as all of them.
         deadline = self._options.load_seconds(self._bytes + transfer.bytes)
         if load.compute_seconds:

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 import terrace
 from terrace._library import KEY_BYTES
 from terrace.engines.documents.search import Waits
+from terrace.engines.features import Refusal
 from terrace.engines.prompts import has_several_nodes, split_prompt
 from terrace.engines.vllm_connector import checkpoints
 from terrace.engines.vllm_connector.found import LEASE_SECONDS, Lookup, Store
@@ -52,6 +53,7 @@ class LookupThread:
         self.stores: list[Store] = []
         self.former_stores: list[Store] = []
         self.reads_former = False  # set before the job open()
+        self.refusal = ""  # why the job open() has failed
         self.finds_tails = False
         self.choice = LoadChoice(options.common)
         self.uses_inputs = False
@@ -90,16 +92,24 @@ class LookupThread:
 
     def open(self, workers: Sequence[Hello], rules: Sequence[GroupRule], runs: RunRule) -> None:
         """A job: opens the namespaces of all workers."""
-        self.stores = self._open([hello.groups for hello in workers], rules)
-        for store in self.stores:
-            if (blocks := runs.blocks_of(store.rule)) > 1:
-                store.namespace.open_runs(blocks)
-                store.run_blocks = blocks
-        former = [hello.former_groups for hello in workers]
-        self.former_stores = self._open(former, rules)
-        if (inputs := workers[0].abilities.inputs) is not None:
-            self._inputs = inputs.open(self._client)
-        workers[0].label.open(self._client)
+        try:
+            self.stores = self._open([hello.groups for hello in workers], rules)
+            for store in self.stores:
+                if (blocks := runs.blocks_of(store.rule)) > 1:
+                    store.namespace.open_runs(blocks)
+                    store.run_blocks = blocks
+            self.former_stores = self._open([hello.former_groups for hello in workers], rules)
+        except Exception as error:
+            self.stores, self.refusal = [], Refusal.text_of(error)
+            return
+        try:
+            workers[0].label.open(self._client)
+        except terrace.Error as error:
+            log.warning("Terrace: `terrace locate` will not know this model's name: %s", error)
+
+    def open_inputs(self, inputs: StoredGroup) -> None:
+        """A job: opens the namespace of layer inputs."""
+        self._inputs = inputs.open(self._client)
 
     def _open(
         self, workers: Sequence[list[StoredGroup]], rules: Sequence[GroupRule]
@@ -184,7 +194,7 @@ class LookupThread:
         if lookup.dropped:
             return
         now = time.monotonic()
-        if self._silent and now < self._probe_at:
+        if self.refusal or (self._silent and now < self._probe_at):
             lookup.failed = lookup.done = True
             return
         self._probe_at = now + _PROBE_SECONDS

@@ -15,6 +15,8 @@ from terrace.engines.identity.records import Identity
 from terrace.engines.vllm_connector.scores import TokenScores
 from terrace.engines.vllm_internals.interface import ReportMetadata, WorkMetadata
 
+TRIAL_BLOCKS = 2
+
 
 @dataclass(frozen=True)
 class Adapter:
@@ -32,8 +34,8 @@ class Subject:
     adapter: Adapter | None = None
 
     def names(self, hashes: list[bytes], shard: int) -> list[bytes]:
-        """The names of objects. vLLM's hash of a block covers all tokens before it, images, the
-        cache salt, and the adapter's name."""
+        """The names of objects. The hash of a block covers all tokens before it, the content of
+        images, the cache salt, and the adapter's name: see vllm_hashes.py."""
         suffix = self.salt + shard.to_bytes(2, "little")
         return [hash_ + suffix for hash_ in hashes]
 
@@ -71,28 +73,26 @@ class GroupBlocks:
 
 
 @dataclass(frozen=True)
-class SideTables:
-    """The blocks that the side passes of a load use."""
+class Trial:
+    """A request of the connector itself, which vLLM computes in this step. Afterwards the workers
+    may overwrite its blocks."""
 
-    tables: list[list[int]]  # of each KV cache group
-    windows: frozenset[int]  # these groups have scratch blocks before those that the load fills
-    windows_begin: int  # the first token of which the load fills a window's block
-    pass_tokens: int  # the scratch blocks hold no longer pass
+    tokens: list[int]
+    table: list[int]
+    features: frozenset[str]  # to set up
 
 
 @dataclass(frozen=True)
 class Split:
     """A load that may compute some of its blocks. They begin with the prompt's first block."""
 
-    tokens: Sequence[int]  # of the blocks, and the next one for a draft model
+    tokens: Sequence[int]  # of the blocks
     prompt_tokens: int
     ready: int  # blocks that vLLM's own cache has
     found: terrace.Result
     inputs_found: terrace.Result | None  # of their layer inputs
     rates: bytes  # how fast the engine computes
     seconds: float  # to compute the prompt; 0: unknown
-    slow: bool  # as in SplitPlan
-    side: SideTables
     lora: object  # Request.lora
 
 
@@ -163,6 +163,7 @@ class Work(WorkMetadata):  # type: ignore[misc]
     loads: list[Load] = field(default_factory=list)
     saves: list[Save] = field(default_factory=list)
     documents: list[DocumentWork] = field(default_factory=list)
+    trial: Trial | None = None
     side_tokens: int = 0  # the budget of side passes
     computes: bool = False  # the model runs
     prefills: bool = False  # some request computes a whole block
@@ -206,7 +207,6 @@ class Hello:
     former_groups: list[StoredGroup]  # see namespaces.py
     label: StoredGroup
     identity: Identity
-    abilities: Abilities
 
 
 @dataclass
@@ -217,6 +217,7 @@ class Report:
     step: int
     gathered: int  # the device has read the saves of all steps up to this one
     hello: Hello | None = None  # in its first report, if it can cache
+    abilities: Abilities | None = None  # once, when its side passes have passed their probation
     update: str = ""  # a digest of the weights; empty: they are those of the namespaces
     weights_changed: bool = False  # since Work.identify
     features: Features | None = None  # in its first report, and when it has lost one

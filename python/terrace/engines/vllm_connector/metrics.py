@@ -16,13 +16,14 @@ COUNTERS = {
     "blocks_loaded": "KV blocks loaded from the nodes.",
     "blocks_load_failed": "KV blocks that were found but did not arrive: the engine computed them.",
     "unexpected_errors": "Errors in the connector that became misses. The engine's log has them.",
+    "requests_without_content_keys": "Requests that were cached only in part, because no key could "
+    "name the content of an input such as an image. The engine's log says why.",
     "bytes_loaded": "Bytes of KV loaded from the nodes.",
     "load_seconds": "Time that requests waited for their blocks, added up.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
     "loads_late": "Loads that took longer than computing. The engine then avoids their node.",
-    "splits_without_blocks": "Loads that were not overlapped with prefill, because vLLM had no "
-    "blocks for their sliding windows.",
+    "splits_without_blocks": "Always 0. It remains for existing dashboards.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",

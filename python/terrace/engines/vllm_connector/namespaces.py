@@ -20,6 +20,7 @@ from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.messages import StoredGroup
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.shards import ShardSet
+from terrace.engines.vllm_internals import former_damage
 from terrace.engines.vllm_internals import identity as vllm
 from terrace.engines.vllm_internals.worker import Group, Worker
 
@@ -46,12 +47,14 @@ class Namespaces:
         settings = without(
             vllm.vllm_settings(config, options.ignore_options), ["attention_config.backend"]
         )
+        if former_damage.by_release_3(engine):
+            settings["KV revision"] = 2
         self._current = {**common, "model": vllm.model_type(config), "settings": settings}
         self._current["lookahead"] = self._lookahead
         # The number and the shapes of its shards say all that a block owes to the ranks.
         self._of_shards = {**self._current, "settings": without(settings, vllm.OF_RANKS)}
         self._former = None
-        if reads_former_identity():
+        if reads_former_identity() and not former_damage.by_release_2(engine):
             self._former = {**common, "model": self._name, "settings": vllm.former_settings(config)}
 
     def of_blocks(self, group: Group, shards: ShardSet) -> StoredGroup:

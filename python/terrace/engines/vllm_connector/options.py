@@ -11,7 +11,7 @@ from terrace.engines import options as adapters
 from terrace.engines.documents.methods import DEFAULT_METHOD, METHODS
 from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator
 from terrace.engines.engine_client import EngineClient
-from terrace.engines.features import Features, OptionError
+from terrace.engines.features import Features
 from terrace.engines.identity.settings import ignored_options
 from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 from terrace.engines.vllm_internals import needs
@@ -75,10 +75,10 @@ class Options:
     # "test" or "test:MS": an engine on a CPU runs over the library's test device. "cuda:N": over a
     # stand-in for NVIDIA's driver.
     test_device: str = ""
-    # False: the connector never runs the model, so it loads only whole prefixes.
-    side_pass: bool = True
+    # Whether the connector may run the model itself. None: only for requests with documents.
+    side_pass: bool | None = None
     # Whether to store and load layer inputs where they are smaller than KV. "auto": while the link
-    # is so slow that they pay.
+    # is so slow that they pay. They need side_pass, which this option turns on if it is given.
     layer_inputs: bool | str = "auto"
     # Every prompt with this text reuses the documents between its occurrences, approximately.
     document_separator: str = ""
@@ -120,6 +120,8 @@ class Options:
             valid, wanted = _OWN[name]
             if not valid(value):
                 raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+        if own.get("layer_inputs"):
+            own.setdefault("side_pass", True)
         if own.get("access") == "kv_role":
             own["access"] = _ACCESS_OF_ROLE.get(kv_role, "both")
         if (own.get("role"), own.get("access")) in (("prefill", "load"), ("decode", "store")):
@@ -138,7 +140,8 @@ class Options:
             (self.access == "store", "access is store", needs.OF_LOADS),
             (self.access == "load", "access is load", (needs.SAVES,)),
             (self.head_groups == 1, "head_groups is 1", (needs.SIZES,)),
-            (not self.side_pass, "side_pass is false", needs.OF_SIDE_PASS),
+            (self.side_pass is False, "side_pass is false", needs.OF_SIDE_PASS),
+            (not self.side_pass, "side_pass is not set", (needs.BESIDE, needs.INPUTS)),
             (self.always_load, "always_load is true", (needs.BESIDE,)),
             (not self.layer_inputs, "layer_inputs is false", (needs.INPUTS,)),
             (self.approximate, "hot parts are smaller", (needs.INPUTS,)),
@@ -153,7 +156,4 @@ class Options:
     def connect(self, **device: Any) -> EngineClient:
         """A client. It waits a second for the nodes: the engine starts without them, too. Raises
         OptionError or terrace.Error."""
-        try:
-            return EngineClient(self.common, open_timeout=1.0, **device)
-        except (TypeError, ValueError) as error:
-            raise OptionError(str(error)) from error
+        return EngineClient(self.common, open_timeout=1.0, **device)

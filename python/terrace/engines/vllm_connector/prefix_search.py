@@ -74,7 +74,7 @@ class PrefixSearch:
         request, earlier, awaited = known.request, known.counted, known.awaited
         subject = functools.partial(known.subject, self._identity.update)
         first = earlier is None or not earlier.begun
-        hashes, tokens = list(request.block_hashes), request.num_prompt_tokens
+        hashes, tokens = list(known.hashes.all()), request.num_prompt_tokens
         if awaited is not None and awaited.partial is not None:
             hashes[awaited.partial.index :] = [awaited.partial.hash]
         # The nodes have counted the request when prefill looked it up.
@@ -122,7 +122,7 @@ class PrefixSearch:
     def _worth_loading(self, known: Known, lookup: Lookup, stored: int) -> int:
         """The end of the load, in tokens."""
         computed, end = known.local_tokens, stored
-        if lookup.split is not None and max(0, stored - computed) < lookup.split.tokens_min:
+        if not self._lookups.choice.splits:  # they may have been refused since the lookup
             lookup.split = None
         if lookup.missing and lookup.split is not None:
             end = lookup.split_end()

@@ -17,12 +17,12 @@ from terrace.engines.vllm_connector.handover import Awaited, PartialBlock
 from terrace.engines.vllm_connector.messages import (
     Adapter,
     GroupBlocks,
-    SideTables,
     Split,
     Subject,
     approximate_hashes,
 )
 from terrace.engines.vllm_connector.scores import TokenScores
+from terrace.engines.vllm_hashes import ContentHashes
 from terrace.engines.vllm_internals.groups import GroupRule
 from terrace.engines.vllm_internals.scheduler import Request
 
@@ -35,6 +35,7 @@ class Known:
     """A request that vLLM has not finished."""
 
     request: Request
+    hashes: ContentHashes
     hash_tokens: int
     retention: terrace.Retention | None = None
     adapter: Adapter | None = None  # of a request with one, after find_adapter()
@@ -72,6 +73,11 @@ class Known:
         return self.documents is not None and self.documents.search is not None
 
     @property
+    def has_documents(self) -> bool:
+        """That were not refused."""
+        return self.documents is not None and self.documents.plan is not None
+
+    @property
     def lookups(self) -> list[Lookup]:
         return [each for each in (self.lookup, self.former_lookup) if each is not None]
 
@@ -102,42 +108,36 @@ class Known:
         """Its lookup has planned to compute beside the load."""
         return self.lookup is not None and self.lookup.split is not None and not self.loads_former
 
-    def split(self, end: int, side: SideTables, rates: bytes) -> Split:
+    def split(self, end: int, rates: bytes) -> Split:
         """If it `splits`. For a load that ends after `end` tokens."""
         lookup = self.lookup
         assert lookup is not None
         assert lookup.split is not None
         size = lookup.stores[0].rule.block_tokens
         return Split(
-            array("i", self.request.all_token_ids[: end + 1]),
+            array("i", self.request.all_token_ids[:end]),
             self.request.num_tokens,
             self.local_tokens // size,
             lookup.split.found.first(end // size),
             lookup.inputs and lookup.inputs.first(end // size),
             rates,
             lookup.split.estimate.compute_seconds,
-            lookup.split.slow,
-            side,
             self.request.lora,
         )
 
     def hashed_tokens(self) -> int:
-        return len(self.request.block_hashes) * self.hash_tokens
-
-    def hash_before(self, tokens: int) -> bytes:
-        """The hash that covers the first `tokens` tokens."""
-        return bytes(self.request.block_hashes[tokens // self.hash_tokens - 1])
+        return len(self.hashes.all()) * self.hash_tokens
 
     def stored_hash(self, tokens: int, *, saves: bool = False) -> bytes:
-        """hash_before() as the nodes know it. An engine in `hot` saves nothing as exact."""
-        hash_ = self.hash_before(tokens)
+        """Covers the first `tokens` tokens. An engine in `hot` saves nothing as exact."""
+        hash_ = bytes(self.hashes.all()[tokens // self.hash_tokens - 1])
         if not self.hot or (not saves and tokens <= self.exact_hashes * self.hash_tokens):
             return hash_
         return approximate_hashes([hash_])[0]
 
     def stored_hashes(self) -> list[bytes]:
         """Of the stored tokens, as the nodes know them."""
-        hashes = list(self.request.block_hashes[: self.stored_tokens // self.hash_tokens])
+        hashes = self.hashes.all()[: self.stored_tokens // self.hash_tokens]
         return approximate_hashes(hashes, self.exact_hashes) if self.hot else hashes
 
     def blocks(

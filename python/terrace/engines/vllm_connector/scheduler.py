@@ -29,13 +29,14 @@ from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.prefill_timer import PrefillTimer
 from terrace.engines.vllm_connector.prefix_search import PrefixSearch
+from terrace.engines.vllm_connector.probation import Probation
 from terrace.engines.vllm_connector.queue_watcher import QueueWatcher
 from terrace.engines.vllm_connector.requests import Known
 from terrace.engines.vllm_connector.run_rule import RunRule
 from terrace.engines.vllm_connector.save_rules import SaveRules
 from terrace.engines.vllm_connector.scores import TokenScores
-from terrace.engines.vllm_connector.scratch_windows import ScratchWindows
 from terrace.engines.vllm_connector.unverified import UnverifiedBlocks
+from terrace.engines.vllm_hashes import ContentHashes, EngineMedia
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals import scheduler as vllm
 from terrace.engines.vllm_internals.side_pass import tokenizer_of
@@ -65,7 +66,8 @@ class SchedulerSide:
         resume = dataclasses.replace(
             engine.resume, tails=engine.resume.tails and not options.approximate
         )
-        self._scratch = ScratchWindows(self._rules, engine.blocks)
+        self._probation = Probation(engine, features, at_start=bool(options.side_pass))
+        self._features_logged = -1  # how many were off then
         self._saves = SaveRules(
             self._rules, resume, engine.blocks, speculates=engine.draft_tokens > 0
         )
@@ -75,6 +77,8 @@ class SchedulerSide:
             engine.all_rules, engine.blocks.usable, engine.step_tokens * engine.steps_in_flight,
             engine.draft_tokens,
         )  # fmt: skip
+        unnamed = functools.partial(self.statistics.add, "requests_without_content_keys")
+        self._media = EngineMedia(config, engine.hash_tokens, features, unnamed)
         self._client = options.connect()
         self._lookups = LookupThread(self._client, options, engine.hash_tokens)
         self._lookups.finds_tails = resume.tails
@@ -118,6 +122,8 @@ class SchedulerSide:
         self._identity.close()
 
     def _reset(self, reset: Callable[[], bool]) -> bool:
+        with self._guard:
+            self._probation.cancel()
         emptied = self._held.without_holds(reset)
         self._identity.invalidate(cache_empty=emptied)
         if emptied and self.announcer is not None:
@@ -135,7 +141,7 @@ class SchedulerSide:
         return self._work.step == 1 or bool(self._held) or self._workers_busy or announces
 
     def would_free_blocks(self) -> bool:
-        return bool(self._scratch) or self._held.would_free_blocks()
+        return self._held.would_free_blocks()
 
     @property
     def _by_layer(self) -> bool:
@@ -156,12 +162,15 @@ class SchedulerSide:
     def add(self, theirs: Any) -> None:
         """Asks the nodes as early as possible, so that the answer is there when vLLM wants it. The
         connector leaves a request alone that it does not know."""
+        if vllm.id_of(theirs) == self._probation.request:
+            return
         with self._guard:
             request = vllm.Request(theirs)
             has_adapter = request.has_adapter
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
-            known = Known(request, self._engine.hash_tokens, hot=self._options.approximate)
+            hashes = ContentHashes(request, self._media)
+            known = Known(request, hashes, self._engine.hash_tokens, hot=self._options.approximate)
             hints = hints_of(request.kv_transfer_params, request, self._warnings)
             known.retention, known.saves = (
                 hints.retention,
@@ -177,7 +186,11 @@ class SchedulerSide:
             self._known[request.request_id] = known
             if known.documents is not None:
                 self._watcher.add(known.documents)
-            if self._opened and not self._find_documents(known) and self._may_load(known):
+            if known.has_documents:
+                self._probation.ask()
+            if not self._opened or self._probation.holds(has_documents=known.has_documents):
+                return
+            if not self._find_documents(known) and self._may_load(known):
                 self._search.ask(known)
 
     def _find_documents(self, known: Known) -> bool:
@@ -198,7 +211,8 @@ class SchedulerSide:
             return 0, False
         known.local_tokens, known.has_run = computed, False
         with self._guard:
-            tokens = self._loadable_tokens(known)
+            waits = self._probation.holds(has_documents=known.has_documents)
+            tokens = None if waits else self._loadable_tokens(known)
             if tokens and not self._admits(known, computed + tokens):
                 tokens = None
             self._unanswered |= tokens is None
@@ -215,7 +229,7 @@ class SchedulerSide:
         return known.by_layer or self._admission.admits(request.request_id, end, request.num_tokens)
 
     def _loadable_tokens(self, known: Known) -> int | None:
-        if not (known.approximate or (known.documents and known.documents.plan)):
+        if not (known.approximate or known.has_documents):
             return self._search.loadable(known) if self._may_load(known) else 0
         assert known.documents is not None
         if known.gave_up or not known.documents.plan:
@@ -259,9 +273,7 @@ class SchedulerSide:
         if known.documents is not None and known.approximate:
             self._work.documents.append(self.documents.work(known.documents, tables[0], begin))
             return
-        side = self._scratch.lend(known, tables, end) if known.splits else None
-        split = known.split(end, side, self._client.rates()) if side else None
-        self.statistics.add("splits_without_blocks", int(known.splits and not side))
+        split = known.split(end, self._client.rates()) if known.splits else None
         partial = (
             awaited.partial if awaited and awaited.partial and awaited.partial.end == end else None
         )
@@ -308,6 +320,7 @@ class SchedulerSide:
         work.prefills = max(step.scheduled.values(), default=0) >= self._engine.hash_tokens
         work.computes = bool(step.scheduled)
         self._identity.plan(work, needed=self._unanswered)
+        self._probation.plan(work, step)
         threads_work = self._unanswered or self._held.waits_for_place() or self._workers_busy
         if not step.scheduled and threads_work:
             # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the
@@ -338,7 +351,8 @@ class SchedulerSide:
                 self._plan_save(known, computed[request_id] + scheduled, step)
 
     def _may_save(self, known: Known) -> bool:
-        return known.saves and self._identity.current and not known.approximate
+        is_exact = self._identity.current and not known.approximate
+        return known.saves and is_exact and known.hashes.may_save()
 
     def _plan_save(self, known: Known, computed: int, step: vllm.Step | vllm.Ending) -> None:
         """`computed`: the request's tokens after this step."""
@@ -384,8 +398,6 @@ class SchedulerSide:
         late = {request for report in reports for request in report.late}
         for known in self._unverified.settle(self._reported_step, failed):
             self._search.load_ended(known, late=known.request.request_id in late)
-        for request_id in result.ended_loads:
-            self._scratch.take_back(request_id)
         for request_id in failed | result.ended_loads:
             if (loaded := self._known.get(request_id)) is None:
                 continue
@@ -416,8 +428,9 @@ class SchedulerSide:
                 self._client.add_rates(report.rates)
 
     def _take_features(self, reports: list[Report]) -> None:
-        """Logs the features after the workers' first reports, and whenever one is lost."""
-        lost = len(self.features.off)
+        """Logs the features after the workers' first reports and the probation, and whenever one is
+        lost."""
+        self.features.turn_off(self._lookups.refusal, CACHE)
         for report in reports:
             if report.features is not None:
                 self.features.merge(report.features)
@@ -427,18 +440,27 @@ class SchedulerSide:
         hellos = [r.hello for r in sorted(reports, key=lambda r: r.worker) if r.hello is not None]
         if hellos and CACHE in self.features:
             self._opened = True
-            self._lookups.reads_former = bool(hellos[0].former_groups)
-            self._lookups.choice.splits = needs.BESIDE in self.features
+            self._lookups.reads_former = all(hello.former_groups for hello in hellos)
             runs = self._saves.runs = RunRule.agreed(hellos, self._rules, self.features)
             self._lookups.add(functools.partial(self._lookups.open, hellos, self._rules, runs))
-            self.documents.open(self._client, [hello.abilities for hello in hellos])
-            self._identity.publish(self._client, hellos[0].identity, self._options.role)
-        if hellos or len(self.features.off) > lost:
+            with self._guard:
+                self._identity.publish(self._client, hellos[0].identity, self._options.role)
+        self._take_abilities(reports)
+        if len(self.features.off) > self._features_logged and not self._probation.is_running:
+            self._features_logged = len(self.features.off)
             self.features.log(log, needs.OF_CONNECTOR)
+
+    def _take_abilities(self, reports: list[Report]) -> None:
+        if abilities := self._probation.take(reports):
+            self.documents.open(self._client, abilities)
+            if (inputs := abilities[0].inputs) is not None:
+                self._lookups.add(functools.partial(self._lookups.open_inputs, inputs))
+        self._lookups.choice.splits = self._probation.passed and needs.BESIDE in self.features
 
     def remove(self, theirs: Any, tables: Sequence[list[int]]) -> dict[str, Any] | None:
         """Returns the kv_transfer_params of the response."""
-        if (known := self._known.pop(request_id := vllm.id_of(theirs), None)) is None:
+        self._probation.ended(request_id := vllm.id_of(theirs))
+        if (known := self._known.pop(request_id, None)) is None:
             return None
         self._admission.remove(request_id)
         if known.documents is not None:

@@ -15,12 +15,20 @@ from typing import Any
 
 import terrace
 from terrace import Status
-from terrace.engines.features import CACHE, Features, OptionError, Refusal
+from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
 from terrace.engines.prompts import has_several_nodes
 from terrace.engines.vllm_connector.group_cache import Transfer
 from terrace.engines.vllm_connector.loads import Loading, Loads
-from terrace.engines.vllm_connector.messages import DocumentOutcome, Hello, Load, Report, Work
+from terrace.engines.vllm_connector.messages import (
+    Abilities,
+    DocumentOutcome,
+    Hello,
+    Load,
+    Report,
+    Trial,
+    Work,
+)
 from terrace.engines.vllm_connector.metrics import OF_CLIENT, Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.side.side_work import SideWork
@@ -61,34 +69,25 @@ class WorkerSide:
         self._side = SideWork(options, features, self.statistics)
         self._totals: dict[str, int] = {}  # of the client, at the last report
         self._side_tokens = 0  # of this step
-        self._ended_requests: set[str] = set()  # since the last side work
-        self._drafts = self._side_work_waits = False
+        self._trial: Trial | None = None  # of this step
+        self._abilities: Abilities | None = None  # until the next report
         self._outcomes: dict[str, DocumentOutcome] = {}
 
     def register(self, config: Any, caches: Any, tensors: dict[str, Any]) -> None:
-        """Takes the engine's caches, by layer. Raises OptionError, or terrace.Error if a node
-        refuses the client."""
-        engine = None
-        try:
+        """Takes the engine's caches, by layer. Raises OptionError."""
+        with self._features.off_if_it_fails(CACHE):
             engine = Worker(config, caches, self._features)
             self._place = engine.place
             self._weights, self._adapters = Weights(engine), Adapters(engine)
             late_layers = engine.draft_layers()
-            self._drafts = bool(late_layers)
             self._caches = open_caches(
                 self._options, self._features, engine, tensors, self._weights.at_start
             )
             self.loads.open(self._caches, late_layers)
-        except (OptionError, terrace.Error):
-            raise
-        except Exception as error:
-            self._features.turn_off(Refusal.text_of(error), CACHE)
-        if engine is None:
-            return
-        self._side.set_up(engine, self._caches)
-        if self._caches is not None:
+            self._hello = self._caches.hello()
             log.debug("Terrace: the self-test on %s has passed", self._caches.client.device_name)
-            self._hello = self._caches.hello(self._side.abilities)
+            with self._features.off_if_it_fails(*needs.OF_SIDE_PASS):
+                self._side.open(engine, self._caches)
 
     @property
     def is_open(self) -> bool:
@@ -105,7 +104,7 @@ class WorkerSide:
         self._caches.client.close()
 
     def begin_step(self, work: Work) -> None:
-        self._step, self._side_tokens = work.step, work.side_tokens
+        self._step, self._side_tokens, self._trial = work.step, work.side_tokens, work.trial
         if self._caches is None:
             return
         self._full_graph = any(load.by_layer for load in work.loads) and replays_full_graph()
@@ -123,7 +122,7 @@ class WorkerSide:
                 if work.cache_empty:
                     self._adapters.cache_emptied()
                 self._update = self._weights.identify(work.cache_empty)
-            elif work.loads or work.saves or work.documents:
+            elif work.loads or work.saves or work.documents or work.trial:
                 self._weights.look()
             return True
         return False
@@ -157,8 +156,6 @@ class WorkerSide:
         if is_due and work.saves and self._caches is not None and self._may_save():
             with self._guard:
                 self._save(self._caches, work)
-        if self._side_work_waits:
-            self._do_side_work()
 
     def _save(self, caches: WorkerCaches, work: Work) -> None:
         saves = [save for save in work.saves if self._adapters.may_save(save.subject.adapter)]
@@ -189,24 +186,18 @@ class WorkerSide:
         assert self._caches is not None
         loads = self.loads
         self._poll(self._caches.client)
-        self._ended_requests |= ended_requests
-        # A draft model that has yet to run needs the buffers of the step's batch as they are.
-        self._side_work_waits = self._drafts and self._saved_step < self._step
-        if not self._side_work_waits:
-            self._do_side_work()
+        self._do_side_work(ended_requests)
         ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
         self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
         return ended
 
-    def _do_side_work(self) -> None:
-        loads, ended, self._ended_requests = self.loads, self._ended_requests, set()
-        self._side_work_waits = False
-        for job in self._side.advance(self._side_tokens, ended, outdated=self._weights.changed):
+    def _do_side_work(self, ended: set[str]) -> None:
+        loads, outdated, trial, self._trial = self.loads, self._weights.changed, self._trial, None
+        if trial is not None:
+            self._abilities = self._side.judge(trial, None if outdated else self._update)
+        for job in self._side.advance(self._side_tokens, ended, outdated=outdated):
             loads.finished.add(job.request)
-            if job.keeps_prefix:
-                loads.bad_blocks.update(job.blocks[job.filled :])
-            elif job.filled < len(job.blocks):
-                loads.restart.add(job.request)
+            loads.bad_blocks.update(job.blocks[job.filled :])
             if job.failed:
                 loads.failed.add(job.request)
             elif job.filled < len(job.blocks):
@@ -241,7 +232,7 @@ class WorkerSide:
         while self._gathering and self._gathering[0][1].gathered:
             self._gathering.popleft()
         gathered = self._gathering[0][0] - 1 if self._gathering else self._saved_step
-        report = Report(self._place, self._step, gathered, self._hello, self._update)
+        report = Report(self._place, self._step, gathered, self._hello, update=self._update)
         report.failed, self.loads.failed, self._hello = self.loads.failed, set(), None
         if self._caches is None:
             self._features.turn_off("vLLM has not registered its KV cache", CACHE)
@@ -258,6 +249,7 @@ class WorkerSide:
         for name, its in OF_CLIENT.items():
             unit = shards if name.startswith("blocks") else 1
             self.statistics.add(name, self._totals[its] // unit - before.get(its, 0) // unit)
+        report.abilities, self._abilities = self._abilities, None
         report.late, self.loads.late = self.loads.late, set()
         report.weights_changed = self._weights.changed
         report.cut_short, self._cut_short = self._cut_short, set()

@@ -17,11 +17,7 @@ from terrace.engines.runs import RUN_BYTES_MAX, blocks_per_run
 from terrace.engines.vllm_connector.coded_planes import coded_planes, heads_per_tile
 from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm_connector.layout import GroupLayout
-from terrace.engines.vllm_connector.messages import (
-    Abilities,
-    Hello,
-    StoredGroup,
-)
+from terrace.engines.vllm_connector.messages import Hello, StoredGroup
 from terrace.engines.vllm_connector.namespaces import Namespaces
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.self_test import check_copies
@@ -50,13 +46,13 @@ class WorkerCaches:
         on_gpu = self.device.type == "cuda"
         return int(torch.cuda.current_stream(self.device).cuda_stream) if on_gpu else 0
 
-    def hello(self, abilities: Abilities) -> Hello:
+    def hello(self) -> Hello:
         own, former = (
             [shard.stored for cache in each.values() for shard in cache.shards]
             for each in (self.groups, self.former_groups)
         )
         identity = self.names.identity(self.layouts, [bool(group.planes) for group in own])
-        return Hello(own, former, self.names.label(), identity, abilities)
+        return Hello(own, former, self.names.label(), identity)
 
 
 def open_caches(
@@ -96,8 +92,7 @@ def open_caches(
             sets = shard_sets(views, engine.blocks, group.position, options.head_groups, heads)
             opened.groups[group.number] = GroupCache(layout, [])
             plain.append(max(_open_shards(opened, options, engine, group, each) for each in sets))
-            _open_former(opened, options, engine, group)
-        _open_runs(opened, options, [group for group, _ in layouts if group.may_be_full])
+        _open_optional(opened, options, features, engine, [group for group, _ in layouts])
     except BaseException:
         opened.client.close()
         raise
@@ -107,6 +102,20 @@ def open_caches(
         if name := next((name for name in layout.plane_of if engine.layer(name) is None), ""):
             features.turn_off(f"layer {name} does not wait for its blocks", needs.BY_LAYER)
     return opened
+
+
+def _open_optional(
+    opened: WorkerCaches, options: Options, features: Features, engine: Worker, groups: list[Group]
+) -> None:
+    """The namespaces that the cache can do without. They come last, because a node has a limit."""
+    with features.off_if_it_fails(needs.RUNS):
+        _open_runs(opened, options, [group for group in groups if group.may_be_full])
+    try:
+        for group in groups:
+            _open_former(opened, options, engine, group)
+    except terrace.Error as error:
+        opened.former_groups.clear()  # a hit needs all groups
+        features.turn_off(Refusal.text_of(error), "KV of earlier releases")
 
 
 def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> terrace.Client:

@@ -19,6 +19,7 @@ BY_LAYER = "loading by layer"
 CODED = "hot and cold parts"
 EVENTS = "KV events"
 ADAPTERS = "KV of LoRA adapters"
+MEDIA = "KV of images, audio and video"
 RUNS = "runs of blocks"
 SAVES = "saves"
 SIZES = "sharing between tensor-parallel sizes"
@@ -38,6 +39,15 @@ _IDENTITY = behind(
     "config.",
     """instance_id speculative_config lora_config load_config.load_format model_config.model
     model_config.revision model_config.model_weights""",
+)
+_MEDIA = (
+    behind(_REQUEST, "mm_features resumable update_block_hashes")
+    + behind("vllm.multimodal.inputs:", "MultiModalFieldElem.data")
+    + behind(
+        "vllm.multimodal.inputs:MultiModalFeatureSpec.", "data identifier mm_position modality"
+    )
+    + behind("vllm.multimodal.inputs:PlaceholderRange.", "offset length is_embed")
+    + "config.model_config.multimodal_config.mm_processor_cache_gb"
 )
 _NEEDS = {
     # vLLM must still call each of these hooks, or a request would wait for ever.
@@ -80,7 +90,8 @@ _NEEDS = {
         cache_config.enable_prefix_caching compilation_config.static_forward_context
         model_config.is_prefix_caching_supported model_config.is_encoder_decoder
         parallel_config.distributed_executor_backend parallel_config.world_size
-        parallel_config.decode_context_parallel_size""",
+        parallel_config.decode_context_parallel_size parallel_config.pipeline_parallel_size
+        model_config.is_multimodal_model model_config.dtype""",
     )
     + _IDENTITY
     + behind("caches.", "num_blocks kv_cache_groups prefix_cacheable_group_ids")
@@ -101,11 +112,11 @@ _NEEDS = {
     + behind("vllm.distributed.kv_transfer.kv_transfer_state:", "_KV_CONNECTOR_AGENT")
     + behind(
         "config.",
-        """scheduler_config.max_num_seqs parallel_config.pipeline_parallel_size
-        parallel_config.data_parallel_size model_config.is_multimodal_model model_config.dtype
+        """scheduler_config.max_num_seqs parallel_config.data_parallel_size model_config.runner_type
         model_config.max_model_len model_config.get_hidden_size model_config.get_vocab_size""",
-    ),
-    BESIDE: behind("manager.block_pool.", "get_cached_block get_new_blocks get_num_free_blocks"),
+    )
+    + behind("scheduler.", "add_request finish_requests")
+    + behind("vllm.v1.request:", "RequestStatus"),
     INPUTS: behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(f"{_CONTEXT}ForwardContext.", "slot_mapping skip_compiled"),
     DOCUMENTS: behind(_REQUEST, "cache_salt resumable"),
@@ -114,12 +125,14 @@ _NEEDS = {
     + behind(_UTILS, "generate_block_hash_extra_keys maybe_convert_block_hash")
     + behind(_LORA, "adapter_id name")
     + "config.kv_events_config",
+    MEDIA: _MEDIA,
     ADAPTERS: behind(_LORA, "lora_int_id lora_path")
     + behind("adapters.", "list_adapters _load_adapter"),
 }
 _TIERING = "vllm.v1.kv_offload.tiering.base:"
 _TIER_NEEDS = {
     CACHE: behind("vllm.v1.kv_offload.base:", "get_offload_group_idx make_offload_key")
+    + behind("vllm.v1.kv_offload.base:", "get_offload_block_hash")
     + behind("vllm.v1.kv_offload.base:ReqContext.", "req_id kv_transfer_params")
     + behind("vllm.v1.kv_offload.file_mapper:FileMapper.", "from_offloading_spec get_run_config")
     + behind(f"{_TIERING}TransferJob.", "keys req_context is_promotion chunk_ids|block_ids")
@@ -140,3 +153,8 @@ def probe(features: Features, **roots: Any) -> None:
 
 def probe_tier(features: Features, **roots: Any) -> None:
     features.probe("vLLM", _TIER_NEEDS, **roots)
+
+
+def probe_media(features: Features, config: Any) -> None:
+    """For the tier of a model that takes more than tokens."""
+    features.probe("vLLM", {MEDIA: _MEDIA}, config=config)

@@ -4,6 +4,7 @@ thread may read a Request."""
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
@@ -95,8 +96,22 @@ class Request:
         return self.theirs.prompt_embeds is not None
 
     @property
+    def has_media(self) -> bool:
+        return bool(self.theirs.mm_features)
+
+    @property
     def is_text(self) -> bool:
-        return not self.theirs.mm_features and not self.has_embeddings
+        return not (self.has_media or self.has_embeddings or self.unhashed_input())
+
+    def unhashed_input(self) -> tuple[int, str] | None:
+        """The first token whose KV depends on an input that vLLM's hashes omit, and which."""
+        given = self.kv_transfer_params
+        if isinstance(given, dict) and given.get("mrope_position_delta") and not self.has_media:
+            return 0, "its mrope_position_delta stands for images that the request does not have"
+        for at, is_token in enumerate(getattr(self.theirs, "prompt_is_token_ids", None) or ()):
+            if is_token and self.prompt_token_ids[at] == 0:
+                return at, "vLLM's hashes do not tell its token 0 from an embedding"
+        return None
 
     @property
     def may_grow(self) -> bool:
@@ -204,19 +219,6 @@ class Blocks:
         """`ids`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks([self._pool.blocks[i] for i in reversed(ids)])
 
-    def free_count(self) -> int:
-        """With those that only vLLM's own cache has."""
-        return int(self._pool.get_num_free_blocks())
-
-    def take(self, count: int) -> list[int]:
-        """Free blocks, which are held until free()."""
-        return [block.block_id for block in self._pool.get_new_blocks(count)]
-
-    def cached(self, hash_: bytes, group: int) -> int | None:
-        """The block of vLLM's own cache with this hash."""
-        found = self._pool.get_cached_block(hash_, [group])
-        return int(found[0].block_id) if found else None
-
     def has_one_user(self, block: int) -> bool:
         return bool(self._pool.blocks[block].ref_cnt == 1)
 
@@ -245,13 +247,15 @@ class Scheduler:
         engine cannot have. Raises Refusal if that is the cache."""
         scheduler = find_in_callers("self", "recompute_kv_load_failures")
         needs.probe(
-            features, config=config, caches=caches, manager=manager, block=_first_block(manager)
-        )
+            features, config=config, caches=caches, manager=manager, block=_first_block(manager),
+            scheduler=scheduler,
+        )  # fmt: skip
         if why := features.why_off(CACHE) or _refusal(config):
             raise Refusal(why)
         from vllm.v1.core import kv_cache_utils
 
         self._config, groups = config, caches.kv_cache_groups
+        self._scheduler: Any = scheduler
         self.blocks = Blocks(manager)
         self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
         managers = self.managers = manager.coordinator.single_type_managers
@@ -279,11 +283,31 @@ class Scheduler:
         if not self.keeps_prefix:
             features.turn_off(
                 "the model has sliding windows, state layers or several KV cache groups",
-                *(needs.BY_LAYER, needs.INPUTS, needs.DOCUMENTS),
+                *(needs.BY_LAYER, *needs.OF_SIDE_PASS),
             )
-        features.turn_off(_split_refusal(self.all_rules), needs.BESIDE)
         if needs.BY_LAYER in features:
             features.turn_off(_layer_refusal(config, scheduler), needs.BY_LAYER)
+
+    def vocabulary(self) -> int:
+        return int(self._config.model_config.get_vocab_size())
+
+    def add_own_request(self, request_id: str, tokens: list[int]) -> None:
+        """vLLM computes all its tokens, and sends the answer to no user. No other request finds its
+        blocks. Call it between steps. Raises Refusal."""
+        from vllm.sampling_params import SamplingParams
+        from vllm.v1.request import Request as Theirs
+
+        if len(tokens) >= self._config.model_config.max_model_len:
+            raise Refusal(f"side passes need a --max-model-len above {len(tokens)}")
+        sampling = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=True)
+        request = Theirs(request_id, list(tokens), sampling, None, cache_salt=request_id)
+        request.block_hashes.extend(os.urandom(32) for _ in range(len(tokens) // self.hash_tokens))
+        self._scheduler.add_request(request)
+
+    def abort(self, request_id: str) -> None:
+        from vllm.v1.request import RequestStatus
+
+        self._scheduler.finish_requests(request_id, RequestStatus.FINISHED_ABORTED)
 
     def _resume_rule(self, coordinator: Any) -> ResumeRule:
         alignment = math.lcm(*(rule.block_tokens for rule in self.all_rules))
@@ -325,16 +349,6 @@ def _refusal(config: Any) -> str:
         return "external_launcher runs a scheduler in each rank, and they could disagree"
     if getattr(config.cache_config, "calculate_kv_scales", False):
         return "with calculate_kv_scales each engine scales its KV differently"
-    return ""
-
-
-def _split_refusal(rules: Sequence[GroupRule]) -> str:
-    """Why side passes cannot compute the front of a load. Empty: they can."""
-    if any(rule.state for rule in rules):
-        return "the model has state layers"
-    attention = {(rule.full, rule.block_tokens) for rule in rules if not rule.trailing}
-    if [full for full, _ in attention] != [True]:
-        return "the model needs full attention with one block size, and else only sliding windows"
     return ""
 
 

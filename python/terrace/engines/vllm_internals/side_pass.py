@@ -1,8 +1,8 @@
 """Runs vLLM's own model on chosen positions of one request, outside of vLLM's batch.
 
-The connector's self-check tests it at the start. Token ids, block tables and rows are int64 tensors
-on the CPU. With several KV cache groups, a table has a row for each. A pass only enqueues work on
-the engine's stream, and never waits for the device.
+Token ids, block tables and rows are int64 tensors on the CPU. A pass only enqueues work on the
+engine's stream, and never waits for the device. The model runs uncompiled, so all calls belong
+inside SidePass.guarded().
 """
 
 from __future__ import annotations
@@ -17,13 +17,10 @@ import torch
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.repair import Seen, Watcher
 from terrace.engines.features import Refusal
-from terrace.engines.vllm_internals import drafts, groups
+from terrace.engines.vllm_internals import groups
 from terrace.engines.vllm_internals.attention import attentions_of, before_forward
-from terrace.engines.vllm_internals.identity import model_type
+from terrace.engines.vllm_internals.model_tensors import ModelTensors
 from terrace.engines.vllm_internals.worker import Layer, Worker
-
-# Models for images that compute a text from its token ids alone. Others need further inputs.
-_TEXT_BY_TOKENS = ("gemma3",)
 
 
 class _Enough(Exception):
@@ -37,23 +34,21 @@ def engine_refusal(worker: Worker) -> str:
     layers = [worker.layer(name) for group in worker.groups for name in group.layers]
     experts = getattr(model, "is_moe", True)
     # Else the step still needs its own adapters after the side work.
-    adapts = getattr(config, "use_v2_model_runner", True) and model.runner_type == "generate"
+    adapts = getattr(config, "use_v2_model_runner", True)
+    state = worker.own_model_state()
     context = getattr(parallel, "prefill_context_parallel_size", 1)
     unsupported = {
-        "LoRA with pooling or model runner V1": config.lora_config is not None and not adapts,
-        "this kind of draft model": len(worker.models) > 1 and not drafts.is_known(worker),
+        "pooling": model.runner_type != "generate",
+        "LoRA with model runner V1": config.lora_config is not None and not adapts,
+        "draft models": len(worker.models) > 1,
         "pipeline parallelism": parallel.pipeline_parallel_size > 1,
         "context parallelism": context * parallel.decode_context_parallel_size > 1,
         "data-parallel experts": parallel.data_parallel_size > 1 and experts,
-        "models for images or sound": (
-            model.is_multimodal_model and model_type(config) not in _TEXT_BY_TOKENS
-        ),
-        "caches that no prefix fills": len(worker.groups) < len(worker.caches.kv_cache_groups),
+        "models for images or sound": model.is_multimodal_model,
+        "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
         "layers without K and V": None in layers,
-        # A block's old bytes could be NaN in the other type.
-        "groups of different types": (
-            len(worker.groups) > 1 and len({each.cache.dtype for each in layers if each}) > 1
-        ),
+        "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
+        f"models that get further inputs, as from {state}": bool(state),
     }
     return _first("side passes do not support", unsupported)
 
@@ -65,8 +60,6 @@ def hook_refusal(worker: Worker) -> str:
     unsupported = {
         "LoRA": config.lora_config is not None,
         "speculative decoding": config.speculative_config is not None,
-        "models for images or sound": config.model_config.is_multimodal_model,
-        "several KV cache groups": len(worker.groups) > 1,
         "MLA": any(each is None or each.latent for each in layers),
     }
     return _first("they do not support", unsupported)
@@ -87,26 +80,23 @@ class SidePass:
     def __init__(self, worker: Worker) -> None:
         """After engine_refusal(). Raises Refusal, or anything if vLLM has other internals."""
         config, self._runner = worker.config, worker.runner
-        self._draft = drafts.Draft(worker) if worker.draft_layers() else None
+        self._ranks, self.tensors = worker.ranks, ModelTensors(worker.models[0])
         self._has_hooks = not hook_refusal(worker)
         self._config, self._model = config, worker.models[0]
-        self.names = [name for group in worker.groups for name in group.layers]
+        self.names, self.block_tokens = worker.groups[0].layers, worker.groups[0].block_tokens
         self._layers: list[Layer] = list(filter(None, map(worker.layer, self.names)))
         first, limits = self._layers[0], config.scheduler_config
         if any(layer.cache.shape[0] != worker.blocks for layer in self._layers):
             raise Refusal("the attention kernel divides the blocks; choose a smaller --block-size")
         self.device: torch.device = first.cache.device
-        self.group_tokens = [group.block_tokens for group in worker.groups]  # of a block
-        self.block_tokens = max(worker.groups, key=lambda group: group.may_be_full).block_tokens
         self.tokens_max: int = limits.max_num_batched_tokens
         self.runs_max: int = limits.max_num_seqs
         self.positions_max: int = config.model_config.max_model_len
         self.width: int = config.model_config.get_hidden_size()  # of a layer's input
-        self.vocabulary: int = config.model_config.get_vocab_size()
         dtype = config.model_config.dtype
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
         self._builders = list(_builders_of(worker, self.device))
-        _share_workspace(worker.runner, [builder for _, _, builder in self._builders])
+        _share_workspace(worker.runner, [builder for _, builder in self._builders])
         if self._has_hooks:
             self._around = attentions_of(
                 self._model,
@@ -115,15 +105,25 @@ class SidePass:
                 self.positions_max,
             )
 
+    @contextlib.contextmanager
+    def guarded(self) -> Iterator[None]:
+        """Afterwards the model has its tensors as before, and no rank is inside a pass. Raises
+        Stopped on all ranks if one raises, or has had to put a tensor back."""
+        with self._ranks.together(), torch.inference_mode():
+            try:
+                yield
+            finally:
+                self.tensors.restore()
+
     def on_device(self, values: torch.Tensor) -> torch.Tensor:
         """A copy from memory that is not pinned would wait for the stream."""
         if self.device.type == "cpu":
             return values
         return values.pin_memory().to(self.device, non_blocking=True)
 
-    def slots(self, table: torch.Tensor, rows: torch.Tensor, group: int = 0) -> torch.Tensor:
+    def slots(self, table: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
         """Where the KV of these positions is in the cache, on the device."""
-        size, table = self.group_tokens[group], torch.atleast_2d(table)[group]
+        size = self.block_tokens
         return self.on_device(table[rows // size] * size + rows % size)
 
     def use_adapter(self, lora: Any, tokens: int) -> None:
@@ -143,7 +143,7 @@ class SidePass:
     ) -> None:
         """Computes the KV of the ascending `rows` into the blocks `table`. They must fit tokens_max
         and runs_max. With `last_layer`, the pass ends when `watch` has seen that layer, whose KV it
-        does not write. A draft model needs the token behind the last row."""
+        does not write."""
         if not self._has_hooks:
             self._forward(tokens, table, rows, [], None)
             return
@@ -181,35 +181,30 @@ class SidePass:
         runs the new KV of earlier ones."""
         runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
         runs = sorted(runs, key=len)  # FlashInfer and MLA want those of one token first
-        rows, tables = torch.cat(runs), torch.atleast_2d(table)
-        positions = self.on_device(rows)
-        slots = [self.slots(table, rows, group) for group in range(len(tables))]
+        rows = torch.cat(runs)
+        positions, slots = self.on_device(rows), self.slots(table, rows)
+        self.tensors.keep()
         metadata: dict[str, Any] = {}
-        slots_of: dict[str, torch.Tensor] = {}
-        for group, names, builder in self._builders:
-            built = builder.build(0, self._metadata(runs, tables[group], slots[group]))
-            metadata |= dict.fromkeys(names, built)
-            slots_of |= dict.fromkeys(names, slots[group])
+        for names, builder in self._builders:
+            metadata |= dict.fromkeys(names, builder.build(0, self._metadata(runs, table, slots)))
         ids = self.on_device(tokens[rows].int())
-        with self._context(metadata, slots_of, len(rows)) as hooks:
+        with self._context(metadata, slots) as hooks:
             if call is not None:
-                self._hook(hooks, watched, positions, lambda seen: call(seen, slots[0]))
+                self._hook(hooks, watched, positions, lambda seen: call(seen, slots))
             output = self._model(input_ids=ids, positions=positions)
-        if self._draft is not None:
-            with self._context(metadata, slots_of, len(rows)):
-                self._draft.run(ids, self.on_device(tokens[rows + 1].int()), positions, output)
         return output[0] if isinstance(output, tuple) else output, positions
 
     @contextlib.contextmanager
     def _context(
-        self, metadata: dict[str, Any], slots: dict[str, torch.Tensor], tokens: int
+        self, metadata: dict[str, Any], slots: torch.Tensor
     ) -> Iterator[contextlib.ExitStack]:
-        """Of one pass of one model. Compiled code calls no hooks, and knows only some sizes."""
+        """Of one pass. Compiled code calls no hooks, and knows only some sizes."""
         from vllm.forward_context import set_forward_context
 
         context = set_forward_context(
-            metadata, self._config, num_tokens=tokens, slot_mapping=slots, skip_compiled=True
-        )
+            metadata, self._config, num_tokens=len(slots),
+            slot_mapping=dict.fromkeys(self.names, slots), skip_compiled=True,
+        )  # fmt: skip
         with context, _without_connectors(), contextlib.ExitStack() as hooks:
             yield hooks
 
@@ -262,15 +257,22 @@ class SidePass:
     def cache(self, layer: int) -> torch.Tensor:
         return self._layers[layer].cache
 
+    def read(self, layer: int, blocks: list[int]) -> torch.Tensor:
+        """The values in these blocks, on the CPU. Waits for the device."""
+        own = self._layers[layer]
+        return torch.stack([own.cache[i].cpu() for i in blocks]).view(own.value_type)
+
     def write(self, layer: int, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
         self._layers[layer].write(k, v, slots)
 
     def rotated(self, layer: int, k: torch.Tensor, positions: torch.Tensor) -> torch.Tensor:
         """By the layer's own RoPE. Raises Refusal."""
+        self.tensors.keep()
         return self._around[layer].rotated(k, positions)
 
     def rope_table(self, layer: int) -> tuple[torch.Tensor, bool]:
         """The cosines and sines by position, and whether RoPE pairs neighbouring dimensions."""
+        self.tensors.keep()
         return self._around[layer].rope_table()
 
     # Layer inputs: what the attention module of a layer multiplies to get Q, K and V.
@@ -296,6 +298,7 @@ class SidePass:
             self.write(layer, seen.k, seen.v, slots)
             raise _Enough
 
+        self.tensors.keep()
         with contextlib.suppress(_Enough), contextlib.ExitStack() as hooks:
             self._hook(hooks, [layer], positions, store)
             self._around[layer].project(inputs, positions)
@@ -308,29 +311,29 @@ class SidePass:
         return slots[self.names[0]].cpu() if isinstance(slots, dict) and slots else None
 
     def run_step_uncompiled(self) -> None:
-        """Makes vLLM call hooks in the batch that it is about to run."""
+        """Makes vLLM call hooks in the batch that it is about to run. Call tensors.restore() after
+        that batch."""
         from vllm.forward_context import get_forward_context
 
+        self.tensors.keep()
         get_forward_context().skip_compiled = True
 
 
-def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[int, list[str], Any]]:
-    """For the layers of each kind: their group, their names, and a builder of their metadata. The
-    builders of the model runner keep the buffers of the running batch."""
+def _builders_of(worker: Worker, device: torch.device) -> Iterator[tuple[list[str], Any]]:
+    """For the layers of each kind: their names, and a builder of their metadata. The builders of
+    the model runner keep the buffers of the running batch."""
     from vllm.config import set_current_vllm_config
 
-    kinds: dict[tuple[int, Any, Any, bool], list[str]] = {}
-    of_draft = worker.draft_layers()
-    for group, theirs in enumerate(worker.caches.kv_cache_groups):
-        for name in theirs.layer_names:
-            layer = worker.layer(name)
-            assert layer is not None
-            builder = layer.module.get_attn_backend().get_builder_cls()
-            kind = group, builder, groups.spec_of(theirs, name), name in of_draft
-            kinds.setdefault(kind, []).append(name)
+    kinds: dict[tuple[Any, Any], list[str]] = {}
+    (group,) = worker.caches.kv_cache_groups
+    for name in group.layer_names:
+        layer = worker.layer(name)
+        assert layer is not None
+        builder = layer.module.get_attn_backend().get_builder_cls()
+        kinds.setdefault((builder, groups.spec_of(group, name)), []).append(name)
     with set_current_vllm_config(worker.config):
-        for (group, builder, spec, _), names in kinds.items():
-            yield group, names, builder(spec, names, worker.config, device)
+        for (builder, spec), names in kinds.items():
+            yield names, builder(spec, names, worker.config, device)
 
 
 def _share_workspace(runner: Any, builders: Sequence[Any]) -> None:

@@ -12,6 +12,7 @@ import torch
 from terrace.engines.callers import find_in_callers
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.vllm_internals import groups, heads, needs
+from terrace.engines.vllm_internals.ranks import Ranks
 
 
 @dataclass(frozen=True)
@@ -40,36 +41,18 @@ class Layer:
     def cache(self) -> torch.Tensor:
         return self.module.kv_cache
 
+    @property
+    def value_type(self) -> torch.dtype | None:
+        """Of all bytes of its cache. None: they are packed, or have scales among them."""
+        kind = getattr(self.module, "kv_cache_dtype", "")
+        if self.is_e4m3 or kind == "fp8_e5m2":
+            return torch.float8_e4m3fn if self.is_e4m3 else torch.float8_e5m2
+        plain = self.cache.is_floating_point() and self.cache.itemsize > 1
+        return self.cache.dtype if plain else None
+
     def write(self, k: torch.Tensor, v: torch.Tensor, slots: torch.Tensor) -> None:
         """Through the attention backend, which knows the order of the bytes in a block."""
         self.module.impl.do_kv_cache_update(self.module, k, v, self.cache, slots)
-
-
-class Ranks:
-    """The tensor-parallel ranks. They run each side pass together, so they must decide alike."""
-
-    def __init__(self) -> None:
-        from vllm.distributed import parallel_state
-
-        self._group = parallel_state.get_tp_group()
-        self.count: int = self._group.world_size
-        self.own: int = self._group.rank_in_group
-        self.first = self.own == 0
-
-    def least(self, values: torch.Tensor) -> torch.Tensor:
-        return self._reduce(values, torch.distributed.ReduceOp.MIN)
-
-    def total(self, values: torch.Tensor) -> torch.Tensor:
-        return self._reduce(values, torch.distributed.ReduceOp.SUM)
-
-    def all(self, holds: bool) -> bool:
-        return holds if self.count == 1 else bool(self.least(torch.tensor([int(holds)])))
-
-    def _reduce(self, values: torch.Tensor, operation: Any) -> torch.Tensor:
-        values = values.to("cpu", copy=True)
-        if self.count > 1:
-            torch.distributed.all_reduce(values, operation, group=self._group.cpu_group)
-        return values
 
 
 class Worker:
@@ -157,6 +140,17 @@ class Worker:
             for name, module in self._modules.items()
             if hasattr(module, "get_attn_backend")
         }
+
+    def own_model_state(self) -> str:
+        """The class by which vLLM gives the model further inputs. Empty: it is the default one."""
+        if getattr(self.config, "use_v2_model_runner", True):
+            kind = type(getattr(self.runner, "model_state", None))
+        elif hasattr(self.models[0], "get_model_state_cls"):
+            kind = self.models[0].get_model_state_cls()
+        else:
+            return ""
+        is_default = kind.__name__ == "DefaultModelState" and kind.__module__.startswith("vllm.")
+        return "" if is_default else kind.__name__
 
     def draft_layers(self) -> set[str]:
         """They run after vLLM has taken the results of a step's loads."""

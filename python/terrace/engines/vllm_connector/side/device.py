@@ -42,6 +42,7 @@ class Device:
 
     def _unused_bytes(self) -> int:
         """That torch could still take. vLLM may have set a limit for it."""
+        torch.cuda.empty_cache()  # what vLLM's steps have freed
         free, total = torch.cuda.mem_get_info(self._device)
         limit = total * torch.cuda.get_per_process_memory_fraction(self._device)
         return max(0, int(min(free, limit - torch.cuda.memory_reserved(self._device))))

@@ -12,8 +12,8 @@ from terrace.engines.documents.repair import Steps, Watcher
 from terrace.engines.vllm_connector.messages import DocumentOutcome
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.side.device import Device
+from terrace.engines.vllm_internals.ranks import Ranks, Stopped, Vote
 from terrace.engines.vllm_internals.side_pass import SidePass
-from terrace.engines.vllm_internals.worker import Ranks
 from terrace.engines.warnings import Warnings
 
 log = logging.getLogger(f"vllm.{__name__}")
@@ -36,7 +36,6 @@ class Job:
     filled: int = 0  # of the blocks; vLLM computes the others
     failed: bool = False  # a node has lost blocks, or is lost
     outcome: DocumentOutcome | None = None
-    keeps_prefix: bool = True  # as in Load
 
     def release(self, filled: int) -> None:
         self.released, self.filled = True, filled
@@ -58,6 +57,12 @@ class Budget:
         self.token_seconds = token_seconds  # measured
         # A prompt has about eight steps, but smaller ones than this would not keep the device busy.
         self._step_tokens_min = 64 if side.device.type == "cpu" else 512
+        self._last_pass_tokens = side.tokens_max
+
+    def shrink(self) -> None:
+        """After a lack of memory. vLLM has measured only its own, compiled passes."""
+        side = self._side
+        side.tokens_max = min(side.tokens_max, max(self._last_pass_tokens // 2, side.block_tokens))
 
     def renew(self, tokens: int) -> None:
         self._left = self._whole = tokens
@@ -102,7 +107,7 @@ class Budget:
             ] * share
             while self._left < min(float(costs[-1]), self._whole / 2):  # no small rest of a budget
                 yield
-            count = max(1, int((costs <= self._left).sum()))
+            count = self._last_pass_tokens = max(1, int((costs <= self._left).sum()))
             began = self._device.event()
             side.use_adapter(lora, count)
             side.run(tokens, table, rows[:count], watch, last_layer)
@@ -119,9 +124,10 @@ class Budget:
 class Jobs:
     """Runs jobs in the order of their arrival."""
 
-    def __init__(self, statistics: Statistics) -> None:
+    def __init__(self, side: SidePass, budget: Budget, statistics: Statistics) -> None:
         self._jobs: list[Job] = []
-        self._statistics = statistics
+        self._side, self._budget, self._statistics = side, budget, statistics
+        self.refusal = ""  # why no side pass may run any more. All ranks have one, or none
         self._warnings = Warnings(log)
 
     def __bool__(self) -> bool:
@@ -136,7 +142,10 @@ class Jobs:
         released = []
         for job in list(self._jobs):
             before = job.released
-            if outdated or (job.request in ended_requests and not before):
+            if self.refusal:
+                job.abandon(self.refusal)
+                self._jobs.remove(job)
+            elif outdated or (job.request in ended_requests and not before):
                 job.abandon("the engine's weights have changed" if outdated else "it was cancelled")
                 self._jobs.remove(job)
             elif not self._turn(job):
@@ -147,17 +156,20 @@ class Jobs:
 
     def _turn(self, job: Job) -> bool:
         """False: the job has ended."""
+        before = job.released, job.filled
         try:
-            with torch.inference_mode():
-                next(job.steps)
-        except StopIteration:
-            return False
-        except Exception as error:  # vLLM then computes the request
+            with self._side.guarded():
+                return next(job.steps, job) is not job
+        except Stopped as error:
             self._statistics.add_error()
-            self._warnings.log(f"a side pass has failed, so vLLM computes its request: {error!r}")
+            self._warnings.log(f"a side pass has failed, so vLLM computes its request: {error}")
+            if error.vote is Vote.REFUSED:
+                self.refusal = str(error)
+            elif error.vote is Vote.NO_MEMORY:
+                self._budget.shrink()
+            job.released, job.filled = before
             job.abandon(f"the side pass has failed: {error}")
             return False
-        return True
 
     def close(self) -> None:
         self.advance((), outdated=True)

@@ -9,8 +9,8 @@ import terrace
 from terrace.engines.options import Options
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.side.jobs import Budget
+from terrace.engines.vllm_internals.ranks import Ranks
 from terrace.engines.vllm_internals.side_pass import SidePass
-from terrace.engines.vllm_internals.worker import Ranks
 from terrace.engines.warnings import Warnings
 
 

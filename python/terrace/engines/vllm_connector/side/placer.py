@@ -13,17 +13,20 @@ from terrace.engines.vllm_internals.side_pass import SidePass
 class Placer:
     """With the library's fused kernel, or else with the model's RoPE module and vLLM's backend."""
 
-    def __init__(self, side: SidePass, *, fused: bool) -> None:
+    def __init__(self, side: SidePass, scratch: list[int] | None = None) -> None:
+        """`scratch`: two blocks in which it finds the layout for the fused kernel."""
         self._side = side
         self._writers = [
-            self._probe(layer) if fused else None for layer in range(side.shape.layers)
+            self._probe(layer, scratch) if scratch else None for layer in range(side.shape.layers)
         ]
         self.fused = all(self._writers)
 
-    def _probe(self, layer: int) -> PagedWriter | None:
+    def _probe(self, layer: int, scratch: list[int]) -> PagedWriter | None:
         side = self._side
         cache, write = side.cache(layer), functools.partial(side.write, layer)
-        return PagedWriter.probe(cache, write, side.shape, side.block_tokens, len(cache))
+        return PagedWriter.probe(
+            cache, write, side.shape, side.block_tokens, len(cache), scratch=scratch
+        )
 
     def place(self, kv: torch.Tensor, positions: torch.Tensor, slots: torch.Tensor) -> None:
         """`kv`: [layers, K before RoPE and V, tokens, heads, head size]. All are on the device."""

@@ -1,20 +1,24 @@
-"""All side work of a worker: sets it up as far as the self-check allows, and runs it each step."""
+"""All side work of a worker: sets it up as far as the probation allows, and runs it each step.
+
+Nothing here calls the model before the scheduler sends a trial. The first trial checks the side
+passes against vLLM's runner. The second one checks that they have not changed what it computes.
+"""
 
 from __future__ import annotations
 
 import dataclasses
 import logging
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 
 import terrace
 from terrace.engines.documents.auxiliary import AuxiliaryModel
-from terrace.engines.features import Features, OptionError, Refusal
+from terrace.engines.features import CACHE, Features, OptionError, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.vllm_connector.group_cache import Shard
-from terrace.engines.vllm_connector.messages import Abilities, Load, Save, Work
+from terrace.engines.vllm_connector.messages import Abilities, Load, Save, Trial, Work
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.side.assembly import DocumentJobs
@@ -23,103 +27,116 @@ from terrace.engines.vllm_connector.side.document_store import DocumentStore
 from terrace.engines.vllm_connector.side.jobs import Budget, Job, Jobs
 from terrace.engines.vllm_connector.side.layer_inputs import LayerInputs, input_planes
 from terrace.engines.vllm_connector.side.parts import SideParts
-from terrace.engines.vllm_connector.side.self_check import SelfCheck, borrowed_blocks
-from terrace.engines.vllm_connector.side.split import SplitLoad
+from terrace.engines.vllm_connector.side.reference import ReferenceKv
+from terrace.engines.vllm_connector.side.self_check import SelfCheck
+from terrace.engines.vllm_connector.side.split import SplitLoad, SpotChecks
 from terrace.engines.vllm_connector.wording import Warnings
 from terrace.engines.vllm_connector.worker_setup import WorkerCaches
 from terrace.engines.vllm_internals import needs, side_pass
+from terrace.engines.vllm_internals.ranks import Stopped, Vote
 from terrace.engines.vllm_internals.worker import Worker
 
 log = logging.getLogger(f"vllm.{__name__}")
 
-T = TypeVar("T")
-
 
 class SideWork:
-    """Until set_up() has succeeded, it has no abilities and gets no work."""
+    """It gets no jobs until it has reported its abilities."""
 
     def __init__(self, options: Options, features: Features, statistics: Statistics) -> None:
         self._options, self._features, self._statistics = options, features, statistics
-        self.abilities = Abilities()
         self._guard = Guard(log, statistics.add_error)
-        self.jobs = Jobs(statistics)
+        self._abilities = Abilities()
+        self._references: dict[str, ReferenceKv] = {}  # of the first trial, by its weights
+        self.jobs: Jobs | None = None
         self.inputs: LayerInputs | None = None
         self._documents: DocumentJobs | None = None
+        self._auxiliary: AuxiliaryModel | None = None
+        self._checks = None if options.approximate else SpotChecks()
 
-    def set_up(self, engine: Worker, opened: WorkerCaches | None) -> None:
-        """Every rank calls it, also one that has not opened its caches. Turns off the features that
-        are refused. Raises OptionError."""
-        if not any(feature not in self._features.off for feature in needs.OF_SIDE_PASS):
-            return
-        self._ranks = engine.ranks
-        if not self._ranks.all(opened is not None) or opened is None:
-            return
-        try:
-            if refusal := self._together(side_pass.engine_refusal, engine):
-                raise Refusal(refusal)
-            side = self._together(side_pass.SidePass, engine)
-            device = Device(side.device, late=bool(self._options.test_device))
+    def open(self, engine: Worker, opened: WorkerCaches) -> None:
+        """Turns off the features that this kind of engine cannot have. Raises OptionError."""
+        self._engine, self._ranks, self._opened = engine, engine.ranks, opened
+        if any(feature in self._features for feature in needs.OF_SIDE_PASS):
+            self._features.turn_off(side_pass.engine_refusal(engine), *needs.OF_SIDE_PASS)
             self._features.turn_off(side_pass.hook_refusal(engine), needs.INPUTS, needs.DOCUMENTS)
-            tensors = [cache.layout.tensors for cache in opened.groups.values()]
-            with torch.inference_mode(), borrowed_blocks(tensors) as blocks:
-                check = self._together(SelfCheck, side, blocks)
-                self._together(check.check_passes, device)
-                self._parts = SideParts(
-                    side, self._ranks, Budget(side, self._ranks, device, check.token_seconds),
-                    opened.client, opened.stream, self._options.common, self._statistics,
-                    Warnings(log),
-                )  # fmt: skip
-                self._try(needs.DOCUMENTS, self._set_up_documents, check, engine, opened, device)
-                self._try(needs.INPUTS, self._set_up_inputs, check, opened)
-            self._split = SplitLoad(self._parts, opened.groups, self.inputs)
-        except Refusal as refusal:
-            self._features.turn_off(str(refusal), *needs.OF_SIDE_PASS)
+        if needs.DOCUMENTS in self._features:
+            self._auxiliary = self._auxiliary_model(engine)
+
+    def judge(self, trial: Trial, weights: str | None) -> Abilities | None:
+        """Every rank calls it after vLLM has computed the trial. `weights`: their digest, or None
+        if they have just changed. Returns None if it needs another trial, or has refused."""
+        if not self._ranks.all(weights is not None) or weights is None:
+            return None
+        is_second = self._ranks.all(weights in self._references)
+        try:
+            if not is_second:
+                self._references = {weights: self._set_up(trial)}
+                return None
+            with self._ranks.together():
+                what = 'restart vLLM with "side_pass": false. Since the first side pass'
+                self._references.pop(weights).compare(trial.table, what)
+        except Stopped as error:
+            is_damaged = is_second and error.vote is Vote.REFUSED
+            self._refuse(error, *([CACHE] if is_damaged else needs.OF_SIDE_PASS))
+            return None
+        return self._abilities
+
+    def _refuse(self, error: Stopped, *features: str) -> None:
+        is_verdict = error.vote is Vote.REFUSED or isinstance(error.__cause__, Stopped)
+        why = str(error) if is_verdict else f"the self-check has failed with {error}"
+        if not (self._ranks.first or isinstance(error.__cause__, Stopped)):
+            log.warning("Terrace: %s", why)  # the scheduler logs the reason of one rank
+        self._features.turn_off(why, *features)
+
+    def _set_up(self, trial: Trial) -> ReferenceKv:
+        """Raises Stopped."""
+        with self._ranks.together():
+            side = side_pass.SidePass(self._engine)
+        device, opened = Device(side.device, late=bool(self._options.test_device)), self._opened
+        with side.guarded():
+            side.tensors.keep(contents=True)
+            check = SelfCheck(side, trial)
+            check.check_passes(device, self._ranks)
+        budget = Budget(side, self._ranks, device, check.token_seconds)
+        self._parts = SideParts(
+            side, self._ranks, budget, opened.client, opened.stream, self._options.common,
+            self._statistics, Warnings(log),
+        )  # fmt: skip
+        self.jobs = Jobs(side, budget, self._statistics)
+        if needs.DOCUMENTS in trial.features:
+            self._try(needs.DOCUMENTS, self._set_up_documents, check, opened, device)
+        if needs.INPUTS in trial.features:
+            self._try(needs.INPUTS, self._set_up_inputs, check, opened)
+        return check.reference
 
     def _try(self, feature: str, set_up: Callable[..., None], *arguments: Any) -> None:
         try:
-            if feature in self._features:
-                set_up(*arguments)
-        except Refusal as refusal:
-            self._features.turn_off(str(refusal), feature)
+            with self._parts.side.guarded():
+                try:
+                    set_up(*arguments)
+                except terrace.Error as error:
+                    raise Refusal(Refusal.text_of(error)) from error
+        except Stopped as error:
+            self._refuse(error, feature)
 
-    def _together(self, call: Callable[..., T], *arguments: Any) -> T:
-        """Raises Refusal on all ranks if the call raises anything on one."""
+    def _set_up_documents(self, check: SelfCheck, opened: WorkerCaches, device: Device) -> None:
         try:
-            result = call(*arguments)
-        except Exception as error:
-            self._ranks.all(False)
-            if isinstance(error, Refusal):
-                raise
-            raise Refusal(f"the self-check has failed with {error!r}") from error
-        if not self._ranks.all(True):
-            raise Refusal("the self-check has failed on another rank")
-        return result
-
-    def _set_up_documents(
-        self, check: SelfCheck, engine: Worker, opened: WorkerCaches, device: Device
-    ) -> None:
-        shape = self._parts.side.shape
-        try:
-            self._together(check.observe)
-            placer = self._together(check.checked_placer)
-            self._together(check.check_placed)
-            stored = self._together(lambda: opened.names.of_documents(shape.geometry()))
-            namespace = self._together(
-                opened.client.documents, stored.namespace, stored.fingerprint
-            )
+            placer, shape = check.checked_placer(), self._parts.side.shape
         except Refusal as refusal:
             raise Refusal(f"this model's KV cannot be moved: {refusal}") from refusal
+        stored = opened.names.of_documents(shape.geometry())
+        namespace = opened.client.documents(stored.namespace, stored.fingerprint)
         wanted = self._options.document_mib << 20
-        limit = int(self._ranks.least(torch.tensor([self._together(device.room_for, wanted)])))
+        limit = int(self._ranks.least(torch.tensor([device.room_for(wanted)])))
         if limit < wanted and self._ranks.first:
             log.info(
                 "Terrace: documents get %d MiB of %s, not document_mib; lower "
                 "--gpu-memory-utilization for more", limit >> 20, self._parts.side.device,
             )  # fmt: skip
         store = DocumentStore(self._parts, namespace, stored.shard, limit)
-        self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary_model(engine))
-        self.abilities.documents = stored
-        self.abilities.document_chunks_max = limit // shape.chunk_bytes
+        self._documents = DocumentJobs(self._parts, store, placer, self._auxiliary)
+        self._abilities.documents = stored
+        self._abilities.document_chunks_max = limit // shape.chunk_bytes
 
     def _auxiliary_model(self, engine: Worker) -> AuxiliaryModel | None:
         name = self._options.auxiliary_model
@@ -141,18 +158,20 @@ class SideWork:
             why = "they are no smaller than this model's KV on one rank"
             self._features.turn_off(why, needs.INPUTS, chosen=True)  # as with most models
             return
-        self._together(check.check_projection)
+        check.check_projection()
         layers = [terrace.Layer.opaque(size)] * len(planes)
         stored = opened.names.of_inputs({"tokens_per_chunk": side.block_tokens, "layers": layers})
         stored = dataclasses.replace(stored, block_bytes=sum(each.block_bytes for each in planes))
-        namespace = self._together(stored.open, opened.client)
+        namespace = stored.open(opened.client)
         cache = Shard(stored, kv.layout, namespace, terrace.Pool(planes), self._options.form)
         self.inputs = LayerInputs(self._parts, cache)
-        self.abilities.inputs = stored
+        self._abilities.inputs = stored
 
     @property
     def uses_inputs(self) -> bool:
-        return self.inputs is not None and (self.inputs.pay or self._options.layer_inputs is True)
+        if self.inputs is None or needs.INPUTS not in self._features or self._references:
+            return False
+        return self.inputs.pay or self._options.layer_inputs is True
 
     def keep_inputs(self, saves: list[Save]) -> None:
         """Before vLLM's step. advance() saves them."""
@@ -161,24 +180,35 @@ class SideWork:
 
     def start(self, work: Work, may_load: Callable[[Load], bool], *, saves: bool) -> None:
         """Adds the jobs of a step. saves=False: vLLM's cache may hold KV of other weights."""
+        if self.jobs is None:
+            return
         for load in work.loads:
             if load.split is not None:
-                self.jobs.add(self._split.job(load, may_load))
+                inputs = self.inputs if needs.INPUTS in self._features else None
+                split = SplitLoad(self._parts, self._opened.groups, inputs, self._checks, load)
+                self.jobs.add(split.job(may_load))
         for each in work.documents:
             assert self._documents is not None
             self.jobs.add(self._documents.job(each, saves=saves))
 
     def advance(self, tokens: int, ended: Collection[str], *, outdated: bool) -> list[Job]:
         """Jobs.advance() within a budget of so many tokens."""
-        if self.inputs is not None:
+        if (jobs := self.jobs) is None:
+            return []
+        if self.inputs is not None:  # only on a single rank
             with self._guard:
                 self.inputs.save_kept()
-        if not self.jobs:
-            return []
+            try:
+                self._parts.side.tensors.restore()
+            except Refusal as refusal:
+                jobs.refusal = str(refusal)
         self._parts.budget.renew(tokens)
-        return self.jobs.advance(ended, outdated=not self._ranks.all(not outdated))
+        released = jobs.advance(ended, outdated=not self._ranks.all(not outdated)) if jobs else []
+        self._features.turn_off(jobs.refusal, *needs.OF_SIDE_PASS)
+        return released
 
     def close(self) -> None:
-        self.jobs.close()
-        if self._documents is not None and self._documents.auxiliary is not None:
-            self._documents.auxiliary.close()
+        if self.jobs is not None:
+            self.jobs.close()
+        if self._auxiliary is not None:
+            self._auxiliary.close()
