@@ -1,5 +1,6 @@
 """Tiny models with random weights, one for each kind of KV cache, and LoRA adapters for them."""
 
+import itertools
 import json
 
 from vllm_engine import write_model
@@ -114,4 +115,40 @@ def write_adapter(folder, seed):
     save_file(tensors, folder / "adapter_model.safetensors")
     config = {"peft_type": "LORA", "r": 8, "lora_alpha": 8, "target_modules": ["q_proj", "v_proj"]}
     (folder / "adapter_config.json").write_text(json.dumps(config))
+    return str(folder)
+
+
+def write_longcat(folder):
+    """LongCat-Flash-Lite, which vLLM gives embeddings of n-grams beside the token ids. It needs
+    load_format="dummy". Replaces its CUDA kernels until the process ends."""
+    import torch
+    from transformers import AutoConfig
+    from vllm import _custom_ops
+    from vllm.model_executor.model_loader import dummy_loader
+    from vllm.model_executor.models import longcat_flash
+
+    def hash_ngrams(*given):
+        _, _, weights, sizes, offsets, starts, table, _, columns, out = given
+        for request, (begin, end) in enumerate(itertools.pairwise(starts.tolist())):
+            at = int(columns[request]) + torch.arange(end - begin)
+            for i, own in enumerate(weights.flatten(0, 1)):
+                tokens = table[request, at[:, None] - torch.arange(len(own))].clamp(min=0).long()
+                out[begin:end, i] = (tokens * own).sum(1) % sizes.flatten()[i] + offsets[i]
+
+    def random_weights(_loader, model, *_, **__):
+        torch.manual_seed(1)
+        for name, each in model.named_parameters():
+            each.data.fill_(1) if "norm" in name else each.data.normal_(0, 0.08)
+
+    _custom_ops.ngram_compute_n_gram_ids = hash_ngrams
+    dummy_loader.DummyModelLoader.load_weights = random_weights
+    longcat_flash.LongcatMoe.forward = lambda _, x: torch.zeros_like(x)
+    AutoConfig.for_model(
+        "longcat_flash", vocab_size=320, hidden_size=128, num_layers=1, num_hidden_layers=2,
+        num_attention_heads=4, ffn_hidden_size=256, expert_ffn_hidden_size=64, q_lora_rank=64,
+        n_routed_experts=2, zero_expert_num=1, moe_topk=2, max_position_embeddings=4096,
+        ngram_vocab_size_ratio=4, emb_split_num=2, emb_neighbor_num=3, zero_expert_type="identity",
+        mla_scale_q_lora=False, mla_scale_kv_lora=False, dtype="float32", pad_token_id=0,
+        architectures=["LongcatFlashNgramForCausalLM"],
+    ).save_pretrained(folder)  # fmt: skip
     return str(folder)

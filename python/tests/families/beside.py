@@ -8,7 +8,7 @@ from vllm_reuse import random_tokens
 from families.engines import ROUNDING, SLOW_BYTES_PER_SECOND, check
 
 STORED = 768
-OPTIONS = {"always_load": False, "layer_inputs": False, "run_tokens": 128}
+OPTIONS = {"side_pass": True, "always_load": False, "layer_inputs": False, "run_tokens": 128}
 
 
 class EvenLink:

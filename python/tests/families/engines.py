@@ -36,9 +36,9 @@ class FamilyEngine(MatrixEngine):
         return self
 
     def __exit__(self, *error):
-        errors = self.counters().get("unexpected_errors")
+        errors = self.counters().get("unexpected_errors", 0)
         self.close()
-        assert any(error) or not errors
+        assert any(error) or errors == self.errors_expected
 
     def alone(self, prompt, tokens=2):
         """Without vLLM's own cache. The nodes have all its saves afterwards."""

@@ -54,6 +54,8 @@ def install_for_rope():
     forward = RotaryEmbedding.forward
 
     def checked(rope, *given, **named):
+        if torch.compiler.is_compiling():  # the rules read values
+            return forward(rope, *given, **named)
         if type(rope).forward_cuda is RotaryEmbedding.forward_cuda:  # others have other kernels
             arguments = dict(zip(("positions", "query", "key"), given, strict=False)) | named
             rotary_embedding(rope, **{"key": None} | arguments)

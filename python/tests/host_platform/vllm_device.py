@@ -17,6 +17,7 @@ class HostPlatform(Platform):
     check_runner_kv_caches_multi_layer = _answers(None)
     is_sleep_mode_available = support_hybrid_kv_cache = opaque_attention_op = _answers(True)
     is_pin_memory_available = _answers(False)
+    get_compile_backend = _answers("inductor")
     get_device_name = _answers("host")
     get_device_total_memory = _answers(16 << 30)
     get_current_memory_usage = _answers(0)

@@ -74,8 +74,8 @@ class Setup:
         drafts, side = self.scheduling in DRAFTS, self.mode in SIDE_MODES
         return not any(
             (
-                side and self.model in ("state", "pooling"),
-                side and self.scheduling in ("two-stages", "context"),
+                side and self.model in ("window", "state", "pooling"),
+                side and self.scheduling in ("two-stages", "context", "eagle"),
                 self.mode == "documents" and (self.model != "dense" or drafts),
                 self.scheduling == "context" and (self.model != "mla" or self.form != "plain"),
                 self.scheduling == "resized" and (self.form != "plain" or self.mode == "documents"),
@@ -156,7 +156,7 @@ def sample(seed):
         ("mla", "views", "whole", "context"),
         ("pooling", "host", "whole", "async"),
         ("dense", "ring", "split", "two-ranks"),
-        ("window", "views", "split", "resized"),
+        ("window", "views", "whole", "resized"),
         ("dense", "views", "documents", "async"),
     ]
     server = Setup("dense", "ring", "whole", "data-parallel", cases=_ONE)

@@ -74,6 +74,8 @@ def options_of(setup, nodes):
         "load_deadline": DEADLINE_SECONDS,
         "store_deadline": DEADLINE_SECONDS,
     }
+    if setup.mode == "split":
+        options["side_pass"] = True
     if setup.path != "host" and not current_platform.is_cuda():
         options["test_device"] = device_like_a_gpu()
     return options
@@ -247,9 +249,6 @@ def check_side_work(setup, case, said, gained):
     else:
         loaded, computed = said.reuse["tokens_loaded"], said.reuse["tokens_computed"]
         seen = f"loaded {loaded} tokens of documents, computed {computed}"
-    if setup.model == "window" and harms and case.moment == "before-lookup":
-        assert said.cached < STORED_TOKENS, seen  # no pass continues behind a gap
-        return seen
     # A worker's client asks the frozen node for all blocks first, and a split does not wait for it.
     assert loaded > 0 or (setup.mode, case.fault) == ("split", "stall"), seen
     assert computed > 0 or not harms, seen

@@ -9,14 +9,13 @@ import sys
 import tempfile
 import time
 import urllib.request
-from concurrent.futures import ThreadPoolExecutor
 
-import terrace
+from paced_loads import during_load
 from several_nodes import until
-from terrace.evaluation.vllm_server import _DIRECT, _free_port, metric, metric_at
+from terrace.evaluation.vllm_server import _DIRECT, _free_port, metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
-from vllm_engine import BLOCK_TOKENS
+from vllm_engine import BLOCK_TOKENS, COMPILES
 
 from matrix import run
 from matrix.engine import HANG_SECONDS, TOKENS_MAX, Said, arguments_of
@@ -24,7 +23,6 @@ from matrix.plan import ANSWER_TOKENS
 from matrix.processes import FORK
 
 ATTEMPTS = 5
-WAITING = "terrace_server_paced_waiting"
 SLOW = 'view_bytes_max = "4KiB"\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n'
 
 
@@ -64,7 +62,8 @@ class Server:
             "kv_transfer_config": json.dumps(connector),
         }  # fmt: skip
         flags = [f"--{name.replace('_', '-')}={value}" for name, value in given.items()]
-        flags += ["--enforce-eager", "--skip-tokenizer-init", "--enable-prompt-tokens-details"]
+        flags += ["--skip-tokenizer-init", "--enable-prompt-tokens-details"]
+        flags += [] if COMPILES else ["--enforce-eager"]
         process = FORK.Process(target=serve, args=([folder, *flags],))
         process.start()  # it ends with the process group of its setup
         end = time.monotonic() + 3 * HANG_SECONDS
@@ -127,16 +126,8 @@ def run_case(server, node, setup, case, seed, answers):  # noqa: PLR0917
     def failed_blocks():
         until(lambda: hits(1), "the second rank has the prompt again", run.RECOVERY_SECONDS)
         failed = server.counter("blocks_load_failed")
-        metrics = f"http://127.0.0.1:{node.metrics_port}"
-        with terrace.Client(node.endpoint) as other, ThreadPoolExecutor(1) as thread:
-            # The node would send a short load at once, unless a store has used up the limit.
-            busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
-            busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=HANG_SECONDS)
-            asked = thread.submit(ask, 1, ANSWER_TOKENS)
-            while not (metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
-                pass
-            (node.kill if case.fault == "kill" else node.freeze)()
-            asked.result()
+        fault = node.kill if case.fault == "kill" else node.freeze
+        during_load(node.endpoint, node.metrics_port, lambda: ask(1, ANSWER_TOKENS), fault)
         (node.start if case.fault == "kill" else node.thaw)()
         return server.counter("blocks_load_failed") - failed
 

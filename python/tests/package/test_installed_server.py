@@ -1,24 +1,24 @@
-"""The README's way: vLLM's server finds the connector of an installed wheel by its entry point.
+"""The README's way: a compiled vLLM finds the connector of an installed wheel by its entry point.
 tools/check-wheel runs this outside the tree, without conftest.py, with the wheel on PYTHONPATH."""
 
+import functools
 import json
 import pathlib
 import subprocess
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import openai
 import pytest
 import terrace
 import terrace.rag
 import vllm_engine
-from terrace.evaluation.vllm_server import VllmServer, metric_at
+from paced_loads import during_load
+from terrace.evaluation.vllm_server import VllmServer
 from terrace.local_node import LocalNode
 from vllm_models import write_model_with_tokenizer
 
 SEPARATOR = " w300 w301 "  # the model knows only such words
-WAITING = "terrace_server_paced_waiting"
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +38,11 @@ def server(node, tmp_path_factory):
     assert pathlib.Path(__file__).parents[2] not in pathlib.Path(terrace.__file__).parents
     model = write_model_with_tokenizer(tmp_path_factory.mktemp("model"))
     patient = {"always_load": True, "find_deadline": 10, "load_deadline": 10}
-    with VllmServer(model, 512, node.endpoint, patient) as server:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("VLLM_CACHE_ROOT", str(cache := tmp_path_factory.mktemp("cache")))
+        compiled = VllmServer(model, 512, node.endpoint, patient, arguments=["--no-enforce-eager"])
+    with compiled as server:
+        assert any(cache.glob("torch_compile_cache/*"))
         yield server
 
 
@@ -96,8 +100,6 @@ def test_an_openai_client_reuses_an_ingested_folder(server, node, tmp_path):
 
 
 def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, config):
-    """A load takes milliseconds. So the node gets a limit on its speed, which a store uses up, and
-    the load waits for at most a second."""
     config.write_text('shm = false\n[[tenant]]\nname = "default"\nbytes_per_s_max = "1MiB"\n')
     prompt = vllm_engine.prompt(2, 100)["prompt_token_ids"]
     right = server.complete(prompt, 8)["answer"]
@@ -109,15 +111,8 @@ def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, co
             time.sleep(0.5)
         server.forget()
         failed = server.counter("blocks_load_failed")
-        metrics = f"http://127.0.0.1:{node.metrics_port}"
-        with terrace.Client(node.endpoint) as other, ThreadPoolExecutor(1) as thread:
-            busy = other.namespace("busy", terrace.Fingerprint(model_id="any"))
-            busy.put(busy.raw_keys([b"1"]), [bytes(8 << 20)], deadline=60)
-            asked = thread.submit(server.complete, prompt, 8)
-            while not (metric_at(metrics, WAITING, 'lane="load"') or asked.done()):
-                pass
-            node.kill()
-            assert asked.result()["answer"] == right
+        ask = functools.partial(server.complete, prompt, 8)
+        assert during_load(node.endpoint, node.metrics_port, ask, node.kill)["answer"] == right
         node.start()
         return server.counter("blocks_load_failed") > failed
 

@@ -2,21 +2,26 @@
 uses the feature that it shows. tools/check-long runs this file."""
 
 import contextlib
+import functools
 import importlib.metadata
 import json
 import os
 import re
 import shlex
+import signal
+import subprocess
 
 import pytest
 from manual_examples import ROOT, programs, scripts, words_of
 from manual_reader import MODEL, NODE, Reader
+from paced_loads import during_load
 from several_nodes import until
 
 SERVER, ROUTER = "127.0.0.1:8000", "127.0.0.1:30000"
 BLOCK_TOKENS = 64  # vLLM's default on a GPU
 RUN_BLOCKS = 4
-ON_A_CPU = f"--enforce-eager --kv-cache-memory-bytes {256 << 20}"
+SLOW_NODE = 'shm = false\n[[tenant]]\nname = "default"\nbytes_per_s_max = "2MiB"\n'
+ON_A_CPU = f"${{EAGER---enforce-eager}} --kv-cache-memory-bytes {256 << 20}"
 COMMANDS = {"vllm": f'exec python -m vllm.entrypoints.cli.main "$@" {ON_A_CPU}'}
 
 
@@ -53,6 +58,57 @@ def span(page, begin):
 def json_in(output):
     """curl also prints its progress."""
     return json.JSONDecoder().raw_decode(output[output.rindex("\n{") + 1 :])[0]
+
+
+@pytest.fixture
+def installed(tmp_path):
+    """The variables of a shell that has the wheel in place of the checkout."""
+    wheel = subprocess.check_output(["tools/wheel"], cwd=ROOT, text=True).strip()
+    pip = ["build/wheel-tools/bin/pip", "install", "--quiet", "--no-index", wheel]
+    subprocess.run([*pip, "--target", package := tmp_path / "package"], cwd=ROOT, check=True)
+    return f"unset TERRACE_LIBRARY; PYTHONPATH={package} PATH={package}/bin:$PATH\n"
+
+
+def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reader, tmp_path):
+    node, vllm, server = scripts("README.md")[1].partition("vllm serve")
+    (config := tmp_path / "slow.toml").write_text(SLOW_NODE)
+
+    def start_node(options=""):
+        script = installed + node.replace(" &", f" {options} >/dev/null 2>&1 & echo $!")
+        return functools.partial(os.kill, int(reader.paste(script).finish()), signal.SIGKILL)
+
+    def count(name):
+        return reader.metric(SERVER, f"vllm:terrace_{name}_total")
+
+    def answer():
+        reader.paste(f"curl -sSf -X POST {SERVER}/reset_prefix_cache").finish()
+        return ask(reader, SERVER, prompt=list(range(1, 71)))
+
+    def hits():
+        loaded, said = count("blocks_loaded"), answer()
+        is_hit = count("blocks_loaded") > loaded
+        assert said == (after_own_hit if is_hit else computed)
+        return is_hit
+
+    def kill_meets_a_load():
+        kill = start_node(f"--config {config}")
+        until(hits, "the server finds the new node", 300)
+        failed, said = (
+            count("blocks_load_failed"),
+            during_load("127.0.0.1:7410", 7412, answer, kill),
+        )
+        has_met = count("blocks_load_failed") > failed
+        assert said == computed or (said == after_own_hit and not has_met)
+        return has_met
+
+    kill = start_node()
+    variables = {"EAGER": "", "VLLM_SERVER_DEV_MODE": "1", "VLLM_CACHE_ROOT": str(tmp_path)}
+    terminal = reader.paste(installed + vllm + server, **variables).until_serving(SERVER)
+    assert "torch.compile took" in terminal.output()
+    computed, after_own_hit = answer(), ask(reader, SERVER, prompt=list(range(1, 71)))
+    until(hits, "the prompt hits", 300)
+    kill()
+    assert any(kill_meets_a_load() for _ in range(5))
 
 
 def test_the_quick_start(reader):

@@ -52,6 +52,7 @@ def engine(folder, store):
         store, folder, options,
         skip_tokenizer_init=False, max_logprobs=-1, max_num_batched_tokens=STEP_TOKENS,
     ) as engine:  # fmt: skip
+        ingest(engine, [5], [[6, 7]])  # sets up the side passes
         yield engine
 
 
@@ -192,7 +193,7 @@ def test_a_moved_k_equals_a_fresh_one(engine):
     assert placer.fused
     side, seen = placer._side, []
     tokens, rows = torch.tensor(random_tokens(1, 64)), torch.arange(64)
-    with torch.inference_mode():
+    with side.guarded():
         side.run(tokens[32:], torch.tensor([1]), rows[:32], seen.append)
         side.run(tokens, torch.tensor([2, 3]), rows)
         kv = torch.stack([torch.stack([each.plain_k, each.v]) for each in seen])

@@ -100,7 +100,7 @@ def written(folder, kind="Llama", **sizes):
 def rig_on(node, folder, options=(), **sizes):
     folder, model = written(folder, **sizes)
     with engine_on(
-        node, folder, {"always_load": False, **dict(options)}, max_logprobs=-1
+        node, folder, {"always_load": False, "side_pass": True, **dict(options)}, max_logprobs=-1
     ) as engine:
         yield Rig(engine, model, node)
 
@@ -247,8 +247,8 @@ def test_without_a_side_pass_an_engine_loads_prefixes(own_node, tmp_path, change
         lines = stack.enter_context(vllm_log())
         with pytest.MonkeyPatch.context() as patch:
             change(patch)
-            engine = stack.enter_context(engine_on(own_node, folder, max_logprobs=-1))
-        first = ask(engine, tokens)
+            asked = engine_on(own_node, folder, {"side_pass": True}, max_logprobs=-1)
+            first = ask(engine := stack.enter_context(asked), tokens)
         (line,) = [each for each in lines if "Terrace features" in each]
         assert message in line.partition("documents: ")[2]
         settle(engine)

@@ -1,5 +1,5 @@
-"""Computing beside a load with sliding windows, fp8 KV, draft models and LoRA. The oracle is the
-same engine before anything is stored."""
+"""Computing beside a load with fp8 KV and LoRA, and the plain load of engines that get no side
+passes. The oracle is the same engine before anything is stored."""
 
 import contextlib
 
@@ -11,7 +11,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families import beside
 from families.engines import ROUNDING, FamilyEngine, slow_node
 from families.models import FAMILIES, write_family
-from vllm_checks import before_next_load, worker_side
+from vllm_checks import worker_side
 from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3
 
 
@@ -20,30 +20,15 @@ def even_link(model, request=(), slack=ROUNDING, **arguments):
     with slow_node() as node, FamilyEngine(model, node, beside.OPTIONS, **arguments) as engine:
         engine.request = dict(request)
         link = beside.EvenLink(engine, node, slack)
-        link.slow_down_passes()
+        if "computing beside loads" in engine.side.features:
+            link.slow_down_passes()
         yield link
 
 
-def test_windows_behind_a_local_hit_without_blocks_and_when_they_are_lost(tmp_path, monkeypatch):
-    with even_link(write_model(tmp_path, window=64, kv_heads=4)) as link:
-        engine, pool = link.engine, link.engine.scheduler.kv_cache_manager.block_pool
-        free = pool.get_num_free_blocks()
-        engine.ask([link.prompt[:130]], 1)
-        link.check_split()
-        link.check_stall()
-
-        with monkeypatch.context() as patch:
-            patch.setattr(engine.side._engine.blocks, "free_count", lambda: 4)
-            gained = link.ask(slowness=1000)
-        assert (gained["splits_without_blocks"], gained["blocks_loaded"]) == (1, 24 + 2)
-
-        engine.run_some([{"prompt_token_ids": link.prompt}], steps=20)  # cancels it in its load
-        engine.forget()
-        windows = engine.side._lookups.stores[-1].namespace
-        keys = b"".join(entry.key for entry in windows.list().wait().check().entries)
-        before_next_load(engine, lambda: windows.erase(keys).wait())
-        assert link.ask(slowness=5)["tokens_computed_beside_loads"] == beside.STORED
-        assert pool.get_num_free_blocks() == free
+def check_plain_load(link, why):
+    gained = link.ask(slowness=1000)
+    assert gained["blocks_loaded"] >= beside.STORED // BLOCK_TOKENS
+    assert why in link.engine.side.features.why_off("computing beside loads")
 
 
 def test_text_in_the_gemma_for_images(tmp_path):
@@ -57,7 +42,7 @@ def test_text_in_the_gemma_for_images(tmp_path):
     torch.manual_seed(1)
     AutoModelForImageTextToText.from_config(config).save_pretrained(tmp_path)
     with even_link(str(tmp_path), language_model_only=True) as link:
-        link.check_split()
+        check_plain_load(link, "sliding windows")
 
 
 def test_fp8(tmp_path):
@@ -117,10 +102,11 @@ def write_with_draft(folder, method):
 
 
 @pytest.mark.parametrize("method", ["eagle", "eagle3", "mtp", "draft_model"])
-def test_a_pass_computes_the_kv_that_the_speculator_does(tmp_path, method):
+def test_a_load_brings_the_kv_that_the_speculator_has_computed(tmp_path, method):
     (model, speculation), seen = write_with_draft(tmp_path, method), []
     with even_link(model, speculative_config=speculation) as link:
         link.engine.before_forget = lambda: seen.append(kv_of_draft(link.engine))
-        assert link.ask(slowness=1000)["tokens_computed_beside_loads"] == 0
-        link.check_split()
-    torch.testing.assert_close(*seen, atol=1e-2, rtol=1e-3)
+        check_plain_load(link, "draft models")
+        assert link.engine.alone(link.prompt[::-1]).cached == 0
+        assert link.engine.alone(link.prompt[::-1]).cached == beside.STORED
+    assert torch.equal(*seen[1:])

@@ -1,0 +1,92 @@
+"""Engines as users have them: compiled, warmed up, in bfloat16, with vLLM's own block size. The
+oracle is the same engine without a connector. tools/gpu-check --vllm runs this file on a GPU."""
+
+import os
+
+import pytest
+import vllm_engine  # sets the environment
+
+pytest.importorskip("vllm", reason="run it with tools/check-engines")
+from families.engines import FamilyEngine, check, new_node
+from families.models import write_family
+from matrix.processes import in_own_process
+from vllm_checks import PATIENT
+from vllm_reuse import ask, ingest, joined, random_tokens
+from vllm_watch import watched_model
+
+IS_LONG = bool(os.environ.get("TERRACE_LONG_RUN"))
+OTHERS = ("Llama", "Qwen3", "Qwen3-MoE", "Qwen3-Next", "Gemma 3", "DeepSeek V3")
+DEFAULTS = dict.fromkeys(PATIENT)
+PROMPT, TOKENS = random_tokens(1, 300), 16
+ONE_GROUP = {"disable_hybrid_kv_cache_manager": True}
+
+
+@pytest.fixture(autouse=True)
+def _imported(tmp_path, monkeypatch):
+    monkeypatch.setenv("VLLM_CACHE_ROOT", str(tmp_path / "cache"))
+    vllm_engine.import_engine()
+
+
+def compiled(folder, node=None, options=DEFAULTS, **arguments):
+    from vllm.compilation.counter import compilation_counter as counter
+
+    usual = {"dtype": "bfloat16", "enforce_eager": False, "block_size": None, "max_model_len": 512}
+    engine = FamilyEngine(folder, node, options, **usual | arguments)
+    has_graphs = engine.llm.llm_engine.vllm_config.compilation_config.cudagraph_mode.name != "NONE"
+    assert counter.num_backend_compilations or has_graphs, counter
+    return engine
+
+
+def alone(folder, arguments):
+    """The answer, and that after a hit in vLLM's own cache."""
+    with compiled(folder, **arguments) as engine:
+        return [engine.ask([PROMPT], TOKENS)[0] for _ in range(2)]
+
+
+def with_defaults(folder, computed, hit):
+    with new_node() as node, watched_model() as watch, compiled(folder, node) as engine:
+        check(engine.alone(PROMPT, TOKENS), computed, 0)
+        for _ in range(20):  # on a busy machine, a lookup or a load misses its default deadline
+            said, gained = engine.gained(engine.alone, PROMPT, TOKENS)
+            if said.cached == hit.cached and not gained["blocks_load_failed"]:
+                break
+        assert said.cached == hit.cached > 0
+        check(said, hit, 0)
+        assert (watch.calls_by_connector, watch.changed_tensors()) == (0, [])
+
+
+@pytest.mark.parametrize("family", ["gpt-oss", *(OTHERS if IS_LONG else ())])
+def test_the_default_connector_changes_no_token_and_no_tensor(tmp_path, family):
+    sizes = {"num_hidden_layers": 2} if family == "gpt-oss" else {}
+    folder = in_own_process(lambda: write_family(tmp_path / "model", family, **sizes))
+    in_own_process(with_defaults, folder, *in_own_process(alone, folder, {}))
+
+
+def with_side_passes(folder, computed, arguments):
+    """Returns why overlapped loading is off."""
+    options = {"side_pass": True, "always_load": False}
+    with (
+        new_node() as node,
+        watched_model() as watch,
+        compiled(folder, node, options, **arguments) as engine,
+    ):
+        check(engine.alone(PROMPT, TOKENS), computed, 0)
+        if "documents" in engine.side.features:
+            lead, documents = PROMPT[:20], [PROMPT[20:90], PROMPT[90:160]]
+            ingest(engine, lead, documents)
+            tokens, ranges = joined(lead, documents[::-1], [5])
+            assert ask(engine, tokens, {"documents": ranges}, only=[]).reuse["tokens_loaded"] == 140
+        assert watch.calls_by_connector
+        assert not watch.changed_tensors()
+        return engine.side.features.why_off("computing beside loads")
+
+
+if IS_LONG:
+
+    @pytest.mark.parametrize("family", ["gpt-oss", "Llama", "Qwen3", "DeepSeek V3"])
+    def test_side_passes_leave_a_compiled_model_as_it_was(tmp_path, family):
+        """With one KV cache group, only its RoPE table keeps gpt-oss from side passes."""
+        folder = in_own_process(lambda: write_family(tmp_path / "m", family, num_hidden_layers=2))
+        computed, _ = in_own_process(alone, folder, ONE_GROUP)
+        why = in_own_process(with_side_passes, folder, computed, ONE_GROUP)
+        assert "rotary_emb.cos_sin_cache" in why if family == "gpt-oss" else not why, why

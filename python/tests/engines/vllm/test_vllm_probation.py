@@ -1,0 +1,222 @@
+"""Side passes begin only when they are asked for, and a wrong or failed one costs no token. The
+oracle is vLLM's own prefill. Each engine has a process of its own."""
+
+import functools
+
+import pytest
+import torch
+import vllm_engine  # sets the environment
+
+pytest.importorskip("vllm", reason="run it with tools/check-engines")
+from families import beside
+from families.engines import FamilyEngine, check, new_node, slow_node
+from families.models import write_family
+from matrix.processes import in_own_process
+from terrace.engines.features import Refusal
+from terrace.engines.vllm_internals.model_tensors import ModelTensors
+from vllm_checks import worker_side
+from vllm_models import write_longcat
+from vllm_reuse import random_tokens, sampling
+from vllm_watch import watched_model
+
+BESIDE = "computing beside loads"
+PROMPT = random_tokens(1, 200)
+DOCUMENTS = {"documents": [[10, 100], [100, 190]], "repair": "none"}
+
+
+def forked(test):
+    @functools.wraps(test)
+    def run(**named):
+        vllm_engine.import_engine()
+        in_own_process(functools.partial(test, **named))
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory):
+    vllm_engine.import_engine()
+    folder = tmp_path_factory.mktemp("model")
+    return in_own_process(lambda: write_family(folder, "Qwen3", num_hidden_layers=4))
+
+
+def is_side_pass():
+    from vllm.forward_context import get_forward_context
+
+    return get_forward_context().skip_compiled
+
+
+def in_side_passes(module, call):
+    """call(arguments) may return other arguments."""
+    return module.register_forward_pre_hook(
+        lambda _, given: call(*given) if is_side_pass() else None
+    )
+
+
+@forked
+def test_the_first_documents_set_them_up_beside_a_running_answer(model):
+    with new_node() as node, watched_model() as watch, FamilyEngine(model, node) as engine:
+        right, other = engine.alone(PROMPT), engine.alone(PROMPT[:150], 24)
+        assert (other.cached, watch.calls_by_connector) == (128, 0)
+        front = engine.llm.llm_engine
+        front.add_request("cancelled", {"prompt_token_ids": PROMPT}, sampling(DOCUMENTS))
+        while not engine.side._probation.request:
+            front.step()
+        front.abort_request(["cancelled"])
+        assert engine.llm.reset_prefix_cache()
+        assert not engine.scheduler.requests, "the reset ends the trial"
+        front.add_request("other", {"prompt_token_ids": PROMPT[:150]}, sampling(max_tokens=24))
+        (running,), engine.params = engine.scheduler.requests.values(), DOCUMENTS
+        for loaded in (0, 180):
+            check(said := engine.alone(PROMPT), right)
+            assert (said.reuse["error"], said.reuse["tokens_loaded"]) == ("", loaded)
+        assert list(running.output_token_ids) == other.tokens
+        assert watch.calls_by_connector
+        assert not watch.changed_tensors()
+        assert BESIDE not in engine.side.features
+
+
+@pytest.mark.parametrize("knows_its_state", [True, False])
+@forked
+def test_a_model_with_further_inputs_is_refused(tmp_path, knows_its_state):
+    """Its side passes agree with each other, but not with vLLM's runner."""
+    from terrace.engines.vllm_internals.worker import Worker
+
+    if not knows_its_state:
+        Worker.own_model_state = lambda _: ""
+    folder = write_longcat(tmp_path)
+    with new_node() as node, FamilyEngine(folder, node, beside.OPTIONS, load_format="dummy") as it:
+        it.alone([5])
+        why = "further inputs" if knows_its_state else "differs from that of vLLM's own pass"
+        assert why in it.side.features.why_off(BESIDE)
+        assert "loads" in it.side.features
+
+
+CHANGES = {
+    "buffer": lambda m: setattr(m, "table", m.table.half()),
+    "parameter": lambda m: setattr(m, "weight", torch.nn.Parameter(m.weight.clone())),
+    "data": lambda m: setattr(m.weight, "data", m.weight.data.half()),
+    "attribute": lambda m: setattr(m, "scale", None),
+    "deleted": lambda m: delattr(m, "scale"),
+    "element": lambda m: m.spaces.pop(),
+    "list": lambda m: setattr(m, "spaces", [torch.zeros(9)]),
+    "tuple": lambda m: setattr(m, "pair", (m.scale.half(), 1)),
+    "backend": lambda m: setattr(m.impl, "sinks", m.impl.sinks.half()),
+    "contents": lambda m: m.table.mul_(2),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_each_kind_of_changed_tensor_is_put_back(change):
+    layer = torch.nn.Linear(2, 2)
+    layer.register_buffer("table", torch.tensor([1.0, torch.nan]))
+    layer.scale, layer.spaces, layer.pair = torch.ones(()), [torch.ones(3)], (torch.ones(1), 1)
+    layer.impl = lambda: None
+    layer.impl.sinks = torch.ones(2)
+
+    def state():
+        own = layer.weight, layer.table, layer.scale, *layer.spaces, layer.pair[0], layer.impl.sinks
+        return [(id(each), each.data_ptr(), repr(each)) for each in own]
+
+    before, tensors = state(), ModelTensors(torch.nn.Sequential(layer))
+    tensors.keep(contents=True)
+    tensors.restore()
+    tensors.keep(contents=True)
+    CHANGES[change](layer)
+    with pytest.raises(Refusal, match="has put it back"):
+        tensors.restore()
+    assert state() == before
+
+
+@pytest.mark.parametrize("fault", ["tensor", "values"])
+@forked
+def test_a_fault_that_the_trial_did_not_show_ends_them(model, fault):
+    with (
+        slow_node() as node,
+        watched_model() as watch,
+        FamilyEngine(model, node, beside.OPTIONS) as engine,
+    ):
+        link, layer = beside.EvenLink(engine, node), watch.model.model.layers[1]
+        link.slow_down_passes()
+        rope = layer.self_attn.rotary_emb
+        if fault == "tensor":
+            in_side_passes(layer.mlp, lambda _: setattr(rope, "cos_sin_cache", -rope.cos_sin_cache))
+        else:
+            in_side_passes(layer.mlp, lambda inputs: inputs * 1.1)
+        engine.errors_expected = 1
+        link.ask()
+        why = "cos_sin_cache" if fault == "tensor" else "differs from that of vLLM's own pass"
+        assert why in engine.side.features.why_off(BESIDE)
+        assert not watch.changed_tensors()
+        calls = watch.calls_by_connector
+        assert link.ask(slowness=1000)["blocks_loaded"] == 24
+        assert watch.calls_by_connector == calls
+
+
+@forked
+def test_an_engine_that_they_have_changed_stores_nothing(model):
+    with (
+        new_node() as node,
+        watched_model() as watch,
+        FamilyEngine(model, node, beside.OPTIONS) as engine,
+    ):
+        mlp, passes = watch.model.model.layers[1].mlp, []
+        in_side_passes(mlp, lambda _: passes.append(1))
+        mlp.register_forward_hook(lambda *seen: -seen[2] if passes and not is_side_pass() else None)
+        engine.alone(PROMPT)
+        assert "restart vLLM" in engine.side.features.why_off("the cache")
+        assert not engine.counters().get("bytes_saved")
+
+
+def fail_once(worker, rank, where):
+    """In the next side pass of this rank."""
+    from vllm.distributed import get_tp_group
+
+    model, parts = worker.get_model().model, getattr(worker_side()._side, "_parts", None)
+    owner, name = {
+        "before": (parts and parts.side, "use_adapter"),
+        "inside": (model.layers[1].mlp, "forward"),
+        "collective": (get_tp_group().device_communicator, "all_reduce"),
+        "last layer": (parts and parts.side, "write"),
+        "between": (parts and parts.client, "load_blocks"),
+    }[where]
+    usual = getattr(owner, name)
+
+    def failing(*given, **named):
+        if where in ("inside", "collective") and not is_side_pass():
+            return usual(*given, **named)
+        setattr(owner, name, usual)
+        worker.has_failed = True
+        raise (ValueError if where == "between" else torch.OutOfMemoryError)("injected")
+
+    worker.has_failed = False
+    if worker.rank == rank:
+        setattr(owner, name, failing)
+
+
+def has_failed(worker):
+    return worker.has_failed
+
+
+@pytest.mark.parametrize("moment", ["trial", "later"])
+@forked
+def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
+    with new_node() as node, FamilyEngine(model, node, tensor_parallel_size=2) as engine:
+        right, other, faults = engine.alone(PROMPT), engine.alone([5, 6], 6), ["inside"]
+        engine.params = DOCUMENTS
+        if moment == "later":
+            assert not engine.alone(PROMPT).reuse["error"]
+            faults += ["before", "collective", "last layer", "between"]
+        for number, where in enumerate(faults, 1):
+            engine.llm.collective_rpc(fail_once, args=(number % 2, where))
+            short = {"prompt_token_ids": [5, 6]}
+            engine.llm.llm_engine.add_request(where, short, sampling(max_tokens=6))
+            (running,) = engine.scheduler.requests.values()
+            check(said := engine.alone(PROMPT), right)
+            assert sum(engine.llm.collective_rpc(has_failed)) == 1, where
+            assert ("failed" in said.reuse["error"]) == (where != "collective"), said.reuse
+            assert list(running.output_token_ids) == other.tokens
+        if moment == "later":
+            engine.errors_expected = 2 * 4
+            check(said := engine.alone(PROMPT), right)
+            assert (said.reuse["error"], said.reuse["tokens_loaded"]) == ("", 180)
