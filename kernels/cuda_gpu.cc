@@ -1,9 +1,10 @@
 #include "kernels/cuda_gpu.h"
 
+#include <poll.h>
+
 #include <algorithm>
 #include <array>
 #include <cctype>
-#include <thread>
 #include <utility>
 
 namespace terrace {
@@ -166,7 +167,7 @@ void CudaGpu::drain(DeviceStream stream) const {
     const Time long_ago = Time::clock::now() - kPatience;
     if (given_up_at_.load() < long_ago) return;
     if (began < long_ago) give_up();
-    std::this_thread::sleep_for(std::chrono::milliseconds(1));
+    (void)::poll(nullptr, 0, 1);  // the caller expects to block
   }
 }
 
