@@ -1,10 +1,9 @@
 #include "kernels/cuda_gpu.h"
 
-#include <poll.h>
-
 #include <algorithm>
 #include <array>
 #include <cctype>
+#include <thread>
 #include <utility>
 
 namespace terrace {
@@ -140,7 +139,7 @@ DeviceResult CudaGpu::record(DeviceStream stream, void** event) const {
 
 void CudaGpu::give_up() const {
   Time never = kNever;
-  given_up_at_.compare_exchange_strong(never, Time::clock::now());
+  given_up_at_.compare_exchange_strong(never, std::chrono::steady_clock::now());
 }
 
 /// The two kinds of wait use different functions of the driver, so one that keeps failing is no
@@ -162,12 +161,12 @@ bool CudaGpu::try_to_drain(DeviceStream stream) const {
 /// need an end. Should the GPU be alive, its last launch has had seconds for milliseconds of work.
 void CudaGpu::drain(DeviceStream stream) const {
   constexpr std::chrono::seconds kPatience(5);
-  const Time began = Time::clock::now();
+  const Time began = std::chrono::steady_clock::now();
   while (!try_to_drain(stream)) {
-    const Time long_ago = Time::clock::now() - kPatience;
+    const Time long_ago = std::chrono::steady_clock::now() - kPatience;
     if (given_up_at_.load() < long_ago) return;
     if (began < long_ago) give_up();
-    (void)::poll(nullptr, 0, 1);  // the caller expects to block
+    std::this_thread::sleep_for(std::chrono::milliseconds(1));
   }
 }
 

@@ -68,6 +68,8 @@ EXCEPT = {
     ("base/crc32c/choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("base/loop/backend.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("client/session/grpc_control.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
+    ("kernels/cuda_gpu.cc", "terrace::Clock"): "kernels/ builds without base/",
+    ("kernels/cuda_gpu.cc", "the loop's timer"): "a wait for the device blocks, outside any loop",
     ("tools/evaluation/bench/socket.cc", "the loop's timer"): "a ceiling runs without our loop",
     ("tools/cli/node/node.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
 }
