@@ -2,6 +2,7 @@
 the table in docs/engines/models.md."""
 
 import argparse
+import functools
 import itertools
 import pathlib
 import shutil
@@ -14,12 +15,12 @@ from matrix.__main__ import run_all  # finds the package
 import vllm_engine
 
 # isort: on
-from families.columns import COLUMNS, FP8
+from families.columns import COLUMNS
 from families.engines import FamilyEngine
 from families.models import FAMILIES, write_family
 
 PAGE = pathlib.Path(__file__).parents[3] / "docs/engines/models.md"
-HEAD = f"| Family | {' | '.join(title for title, _ in COLUMNS.values())} |"
+BY_PATTERNS = " †"  # ends the cells that cuda_layouts checks
 NOT_RUN = "could not run"
 SAMPLE = (
     ("Qwen3-Next", "sizes"), ("Qwen3", "tier"), ("Gemma 3", "bytes"), ("gpt-oss", "hits"),
@@ -36,8 +37,7 @@ exit codes: 0 the page is right, 1 a check failed or a cell differs, 2 wrong usa
 def prepare(folder, family):
     """Writes the model, and runs it in vLLM alone."""
     write_family(folder, family)
-    sparse = FP8 | {"block_size": 256} if family in ("DeepSeek V3.2", "DeepSeek V4") else {}
-    with FamilyEngine(folder, **sparse) as engine:
+    with FamilyEngine(folder) as engine:
         engine.alone([5, 6, 7], 1)
 
 
@@ -52,20 +52,59 @@ def results(cells, folder):
     yield from run_all(jobs, 2, folder)
 
 
+def _places(lines):
+    """Yields the cells of all tables: the titles of their row and column, their line's number and
+    fields, and their index in those."""
+    titles = None
+    for number, line in enumerate(lines):
+        fields = line.strip("| ").split(" | ")
+        titles = (titles or fields) if line.startswith("|") else None
+        for field in range(1, len(fields)) if titles else ():
+            yield (fields[0], titles[field]), number, fields, field
+
+
 def read_page():
-    """The text before the table, its cells, and the text behind it."""
-    before, rest = PAGE.read_text().split(HEAD)
-    table, behind = rest.split("\n\n", 1)
-    rows = [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
-    cells = {(row[0], c): text for row in rows for c, text in zip(COLUMNS, row[1:], strict=True)}
-    return before, cells, behind
+    """The text of each cell, by the titles of its row and column."""
+    return {cell: fields[i] for cell, _, fields, i in _places(PAGE.read_text().split("\n"))}
 
 
 def write_page(new):
-    before, cells, behind = read_page()
-    rows = [[f, *((cells | new).get((f, c), "not checked") for c in COLUMNS)] for f in FAMILIES]
-    lines = [HEAD, "|---" * len(rows[0]) + "|", *(f"| {' | '.join(row)} |" for row in rows)]
-    PAGE.write_text(before + "\n".join(lines) + "\n\n" + behind)
+    lines = PAGE.read_text().split("\n")
+    for cell, number, fields, i in _places(lines):
+        if cell in new:
+            fields[i] = new[cell]
+            lines[number] = f"| {' | '.join(fields)} |"
+    PAGE.write_text("\n".join(lines))
+
+
+def compare(name, results_in, titles_of, *, write):
+    """Prints how results_in(folder) differ from the page, and returns the exit code. titles_of()
+    finds a cell in the page; None: the page has no cell for this check."""
+    began, folder = time.monotonic(), pathlib.Path(tempfile.mkdtemp(prefix=f"terrace-{name}-"))
+    written, passed, failed = read_page(), {}, 0
+    for cell, result in results_in(folder):
+        titles = titles_of(*cell)
+        right = written.get(titles, "in the page")
+        if isinstance(result, str) and (
+            result == right or not titles or (write and titles in written)
+        ):
+            passed[cell] = result
+            print(f"ok {'/'.join(cell)} at {time.monotonic() - began:.0f} s: {result}", flush=True)
+        else:
+            failed += 1
+            print(f"FAILED {'/'.join(cell)}, not {right}: {str(result)[-1500:]}", flush=True)
+    if write:
+        write_page({titles_of(*cell): text for cell, text in passed.items()})
+    if failed:
+        print(f"the engines' output is in {folder}")
+    else:
+        shutil.rmtree(folder)
+    print(f"{name}: {len(passed)} passed, {failed} failed")
+    return int(failed > 0)
+
+
+def titles_of(family, column):
+    return family, COLUMNS[column][0]
 
 
 def main():
@@ -83,23 +122,12 @@ def main():
     cells = [each for each in itertools.product(families, columns) if options.all or each in SAMPLE]
     if not cells or set(options.names) - {*FAMILIES, *COLUMNS}:
         parser.error(f"no cell has {', '.join(options.names)}; see --help")
+    written = read_page()
+    cells = [each for each in cells if not written.get(titles_of(*each), "").endswith(BY_PATTERNS)]
+    if not cells:
+        parser.error("these cells need CUDA kernels; tools/check-engines --layouts checks them")
     vllm_engine.import_engine()
-    began, folder = time.monotonic(), pathlib.Path(tempfile.mkdtemp(prefix="terrace-families-"))
-    written, passed = read_page()[1], {}
-    for cell, result in results(cells, folder):
-        if isinstance(result, str) and (options.write or result == written.get(cell)):
-            passed[cell] = result
-            print(f"ok {'/'.join(cell)} at {time.monotonic() - began:.0f} s: {result}", flush=True)
-        else:
-            print(f"FAILED {'/'.join(cell)}, not {written.get(cell)}: {str(result)[-1500:]}")
-    if options.write:
-        write_page(passed)
-    print(f"families: {len(passed)} passed, {len(cells) - len(passed)} failed")
-    if len(passed) < len(cells):
-        print(f"the engines' output is in {folder}")
-        return 1
-    shutil.rmtree(folder)
-    return 0
+    return compare("families", functools.partial(results, cells), titles_of, write=options.write)
 
 
 if __name__ == "__main__":
