@@ -89,7 +89,7 @@ def lookahead_tokens(config: VllmConfig) -> int:
 
 def former_settings(config: VllmConfig) -> dict[str, Any]:
     """Those of the former identity, under which engines still read."""
-    return {**settings_of(config, _IGNORED), "release": _release()}
+    return {**settings_of(config, _IGNORED), **_order_of_bytes(config)}
 
 
 def vllm_settings(config: VllmConfig, ignored: Sequence[str] = ()) -> dict[str, Any]:
@@ -111,7 +111,18 @@ def vllm_settings(config: VllmConfig, ignored: Sequence[str] = ()) -> dict[str, 
         harmless += ["max_model_len", "*_max_model_len"]
     if not any(_values(settings, "auto_map")):  # the model has no code of its own
         harmless.append("trust_remote_code")
-    return {**without(settings, [*harmless, *ignored]), "release": _release()}
+    return {**without(settings, [*harmless, *ignored]), **_order_of_bytes(config)}
+
+
+def _order_of_bytes(config: VllmConfig) -> dict[str, Any]:
+    """One backend orders the scales of NVFP4 differently for each generation of GPUs."""
+    kind = getattr(getattr(config, "cache_config", None), "cache_dtype", "")
+    if "nvfp4" not in str(kind):
+        return {"release": _release()}
+    from vllm.platforms import current_platform
+
+    generation = getattr(current_platform.get_device_capability(), "major", None)
+    return {"release": _release(), "GPU generation": generation}
 
 
 def _values(settings: Any, name: str) -> Iterator[Any]:
