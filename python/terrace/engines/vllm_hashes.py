@@ -12,7 +12,7 @@ import hashlib
 import logging
 import weakref
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -32,7 +32,7 @@ class _Name:
     """What one of vLLM's names last stood for."""
 
     digest: bytes
-    data: weakref.ref[Any]
+    data: weakref.ref[Any] | None  # None: the digest is from a prefill engine
     # It has stood for two contents, so vLLM's own caches may give a request either of them.
     is_ambiguous: bool = False
 
@@ -57,12 +57,18 @@ class EngineMedia:
         """How many hashes do not cover this token."""
         return max(0, token - self._lookahead) // self._hash_tokens
 
-    def read(self, item: media.Item) -> tuple[bytes, _Name]:
-        """Its name for the block hashes, and the record of vLLM's name. Raises Refusal."""
+    def read(self, item: media.Item, handed: bytes = b"") -> tuple[bytes, _Name]:
+        """Its name for the block hashes, and the record of vLLM's name. `handed`: its digest, if it
+        has no content here. Raises Refusal."""
         key = hashlib.sha256(ascii(item.name).encode()).digest()
         name = self._names.get(key)
-        if name is None or item.data is None or name.data() is not item.data:
-            digest, data = item.digest(self.config), weakref.ref(item.data)
+        if name is None or name.data is None or item.data is None or name.data() is not item.data:
+            try:
+                digest, data = item.digest(self.config), weakref.ref(item.data)
+            except Refusal:
+                if not handed:
+                    raise
+                digest, data = handed, None
             name = self._names.setdefault(key, _Name(digest, data))
             name.is_ambiguous |= name.digest != digest
             name.digest, name.data = digest, data
@@ -81,8 +87,12 @@ class EngineMedia:
 class ContentHashes:
     """Of one request."""
 
-    def __init__(self, request: Request, engine: EngineMedia) -> None:
-        self._request, self._engine = request, engine
+    def __init__(self, request: Request, engine: EngineMedia, handed: Sequence[bytes] = ()) -> None:
+        """`handed`: the `digests` of its prefill engine. A client can forge them, so they serve
+        only for loads."""
+        self._request, self._engine, self._handed = request, engine, iter(handed)
+        self.digests: list[bytes] = []  # of each item; empty for one without content
+        self._only_loads = False
         self._limit: int | None = None  # only so many hashes name content
         self._names: list[_Name] = []
         self._renamed: media.Renamed | None = None
@@ -114,7 +124,7 @@ class ContentHashes:
                 "or video; give each content its own uuid"
             )
             return False
-        return True
+        return not self._only_loads
 
     def _read_items(self) -> None:
         request, names = self._request, []
@@ -125,12 +135,14 @@ class ContentHashes:
             try:
                 if request.may_grow:
                     raise Refusal("its prompt is a stream with images, audio or video")
-                own, theirs = self._engine.read(item)
+                own, theirs = self._engine.read(item, next(self._handed, b""))
             except Refusal as refusal:
                 self._end_at(item.begin, str(refusal))
                 own = b""  # in none of the hashes that remain
             else:
                 self._names.append(theirs)
+                self._only_loads |= theirs.data is None
+            self.digests.append(own and theirs.digest)
             names.append(own)
         if any(names):
             self._renamed = media.Renamed(request, names)

@@ -1,6 +1,6 @@
 """Prefill and decode in separate engines: what prefill stores, and how long decode waits for it.
 
-Decode computes whatever does not come, so no failure here fails a request.
+Decode computes whatever does not come, so no failure here fails a request that has its content.
 """
 
 from __future__ import annotations
@@ -86,13 +86,24 @@ class Handover:
         digest = hashlib.sha256(bytes(request.block_hashes[index - 1]) + tokens.tobytes()).digest()
         return PartialBlock(digest + b"~partial", index, end)
 
-    def response(self, request: Request, tokens: int, identity: str) -> dict[str, Any]:
-        """The kv_transfer_params that tell decode of so many stored tokens."""
+    def response(
+        self, request: Request, tokens: int, identity: str, media: Sequence[bytes]
+    ) -> dict[str, Any]:
+        """The kv_transfer_params that tell decode of so many stored tokens. `media`:
+        ContentHashes.digests, because a router may remove the content for decode."""
         if not tokens or not _parameters(request).get("do_remote_decode"):
             return {}
         # vLLM stops if two connectors return the same field.
         common = {} if self.beside_others else {"do_remote_prefill": True}
-        return common | {_PARAMETER: {"tokens": tokens, "identity": identity}}
+        items = {"media": [digest.hex() for digest in media]} if media else {}
+        return common | {_PARAMETER: {"tokens": tokens, "identity": identity, **items}}
+
+    def media(self, request: Request) -> list[bytes]:
+        """What the prefill engine has given to response()."""
+        try:
+            return [bytes.fromhex(each) for each in _parameters(request)[_PARAMETER]["media"]]
+        except (KeyError, TypeError, ValueError):
+            return []
 
     def awaited(self, request: Request, *, by_layer: bool) -> Awaited | None:
         """None: no other engine has prefilled the request, or another connector brings its KV."""

@@ -217,7 +217,7 @@ class Report:
     step: int
     gathered: int  # the device has read the saves of all steps up to this one
     hello: Hello | None = None  # in its first report, if it can cache
-    abilities: Abilities | None = None  # once, when its side passes have passed their probation
+    abilities: Abilities | None = None  # once, at the end of the probation of side passes
     update: str = ""  # a digest of the weights; empty: they are those of the namespaces
     weights_changed: bool = False  # since Work.identify
     features: Features | None = None  # in its first report, and when it has lost one

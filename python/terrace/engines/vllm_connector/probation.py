@@ -11,13 +11,13 @@ import time
 import uuid
 from collections.abc import Sequence
 
-from terrace.engines.features import Features, Refusal
+from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.vllm_connector.messages import TRIAL_BLOCKS, Abilities, Report, Trial, Work
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals import scheduler as vllm
 
 _PATIENCE_SECONDS = 60.0  # of requests. A first pass may compile kernels
-_TRIALS_MAX = 16  # two are needed; a reset, a pause or new weights end one early
+_TRIALS_MAX = 64  # two are needed; a reset, a pause or new weights end one early
 
 
 class Probation:
@@ -25,7 +25,8 @@ class Probation:
         """`at_start`: the options ask for side passes. Otherwise ask() does."""
         self._engine, self._features = engine, features
         self._at_start = self._asked = at_start
-        self.passed = False
+        self.is_over = False  # the features that are still on have passed
+        self.doubts_engine = False  # side passes have run, and may have changed what vLLM computes
         self.request = ""  # the id of the trial that vLLM has
         self._tokens: list[int] = []
         self._trials = self._unreported_step = 0
@@ -39,7 +40,8 @@ class Probation:
 
     @property
     def is_running(self) -> bool:
-        return self._asked and not self.passed and bool(self._wanted())
+        has_use = bool(self._wanted()) or (self.doubts_engine and CACHE in self._features)
+        return self._asked and not self.is_over and has_use
 
     def holds(self, *, has_documents: bool) -> bool:
         """Whether a request waits for the end of the probation."""
@@ -57,21 +59,25 @@ class Probation:
             if step.computed()[self.request] + tokens == len(self._tokens) and self.is_running:
                 table = step.tables(self.request)[0][:TRIAL_BLOCKS]
                 work.trial = Trial(self._tokens, table, self._wanted())
-                self._unreported_step = work.step
+                self._unreported_step, self.doubts_engine = work.step, True
 
     def take(self, reports: Sequence[Report]) -> list[Abilities]:
         """Takes the reports of all workers on one step, after their features. Returns their
-        abilities if the side passes have just passed."""
+        abilities if the probation has just ended."""
         if not self.is_running or reports[0].step < self._unreported_step:
             return []
         abilities = [r.abilities for r in sorted(reports, key=lambda r: r.worker) if r.abilities]
-        self.passed = bool(abilities)
-        if not (self.passed or self.request):
-            with self._features.off_if_it_fails(*needs.OF_SIDE_PASS):
+        if abilities:
+            self.is_over, self.doubts_engine = True, False
+        elif not self.request:
+            lost = [CACHE] if self.doubts_engine else needs.OF_SIDE_PASS
+            with self._features.off_if_it_fails(*lost):
                 self._add_trial()
         return abilities
 
     def _add_trial(self) -> None:
+        if self._engine.is_paused():
+            return
         self._trials += 1
         if self._trials > _TRIALS_MAX:
             raise Refusal(f"{_TRIALS_MAX} trials of the side passes have ended without a result")
@@ -86,5 +92,6 @@ class Probation:
 
     def cancel(self) -> None:
         """Frees the blocks of the trial. A later step repeats it."""
+        self._patient_until = 0.0  # the engine may sleep now
         if self.request:
-            self._engine.abort(self.request)
+            self._engine.abort_if_running(self.request)

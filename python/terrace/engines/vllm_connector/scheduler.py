@@ -169,7 +169,7 @@ class SchedulerSide:
             has_adapter = request.has_adapter
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
-            hashes = ContentHashes(request, self._media)
+            hashes = ContentHashes(request, self._media, self.handover.media(request))
             known = Known(request, hashes, self._engine.hash_tokens, hot=self._options.approximate)
             hints = hints_of(request.kv_transfer_params, request, self._warnings)
             known.retention, known.saves = (
@@ -352,6 +352,7 @@ class SchedulerSide:
 
     def _may_save(self, known: Known) -> bool:
         is_exact = self._identity.current and not known.approximate
+        is_exact &= not self._probation.doubts_engine
         return known.saves and is_exact and known.hashes.may_save()
 
     def _plan_save(self, known: Known, computed: int, step: vllm.Step | vllm.Ending) -> None:
@@ -455,7 +456,7 @@ class SchedulerSide:
             self.documents.open(self._client, abilities)
             if (inputs := abilities[0].inputs) is not None:
                 self._lookups.add(functools.partial(self._lookups.open_inputs, inputs))
-        self._lookups.choice.splits = self._probation.passed and needs.BESIDE in self.features
+        self._lookups.choice.splits = self._probation.is_over and needs.BESIDE in self.features
 
     def remove(self, theirs: Any, tables: Sequence[list[int]]) -> dict[str, Any] | None:
         """Returns the kv_transfer_params of the response."""
@@ -500,7 +501,9 @@ class SchedulerSide:
         response = self.documents.response(known.documents) if known.documents else {}
         if subject is not None and not known.approximate:
             tokens = max(known.stored_tokens, known.partial_end)
-            response |= self.handover.response(request, tokens, self._identity.name)
+            response |= self.handover.response(
+                request, tokens, self._identity.name, known.hashes.digests
+            )
             if self.announcer is not None and self._identity.current:
                 self.announcer.add(known, subject, self._lookups.stores)
         return response

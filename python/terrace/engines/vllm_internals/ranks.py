@@ -61,9 +61,10 @@ class Ranks:
     def total(self, values: torch.Tensor) -> torch.Tensor:
         return self._reduce(values, torch.distributed.ReduceOp.SUM)
 
-    def all(self, holds: bool) -> bool:
-        """Inside together(), raises Stopped if another rank has failed."""
-        if (vote := self._vote(Vote.YES if holds else Vote.NO)) < Vote.NO:
+    def all(self, holds: bool, size: int = 0) -> bool:
+        """Inside together(), raises Stopped if another rank has failed, or has another `size`: that
+        of the next collective."""
+        if (vote := self._vote(Vote.YES if holds else Vote.NO, size)) < Vote.NO:
             raise Stopped(vote, "it has failed on another rank, whose log says why")
         return vote is Vote.YES
 
@@ -77,7 +78,7 @@ class Ranks:
             setattr(self._group, name, functools.partial(self._after_vote, name, usual))
         try:
             yield
-            self.all(True)
+            self.all(True, size=-1)
         except Exception as error:
             why = str(error) if isinstance(error, Refusal | Stopped) else repr(error)
             raise Stopped(self._vote(_vote_for(error)), why) from error
@@ -87,14 +88,15 @@ class Ranks:
                 delattr(self._group, name)
             vars(self._group).update(own)
 
-    def _vote(self, vote: Vote) -> Vote:
+    def _vote(self, vote: Vote, size: int = 0) -> Vote:
         if self._failure is not None:  # the other ranks vote no more
             return self._failure
         if self.count > 1:
-            votes = torch.tensor([int(vote)], device="cpu")
+            votes = torch.tensor([int(vote), size, -size], device="cpu")
             least = torch.distributed.ReduceOp.MIN
             torch.distributed.all_reduce(votes, least, group=self._group.cpu_group)
-            vote = Vote(int(votes))
+            lowest, smallest, minus_largest = votes.tolist()
+            vote = Vote(lowest if smallest == -minus_largest else min(lowest, Vote.FAILED))
         if vote < Vote.NO:
             self._failure = vote
         return vote
@@ -102,7 +104,7 @@ class Ranks:
     def _reduce(self, values: torch.Tensor, operation: Any) -> torch.Tensor:
         values = values.to("cpu", copy=True)
         if self.count > 1:
-            self.all(True)
+            self.all(True, values.numel())
             torch.distributed.all_reduce(values, operation, group=self._group.cpu_group)
         return values
 
@@ -111,7 +113,7 @@ class Ranks:
         # torch keeps this memory for the result, so a lack of it shows before the vote.
         for each in filter(torch.is_tensor, given):
             each.new_empty((1 if reduces else 2 * self.count, *each.shape))
-        self.all(True)
+        self.all(True, sum(each.numel() for each in given) if reduces else 1)
         self.reductions += reduces
         try:
             if reduces:  # it allocates before it sends, so it can be repeated

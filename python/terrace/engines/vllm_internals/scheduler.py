@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
@@ -292,22 +293,31 @@ class Scheduler:
         return int(self._config.model_config.get_vocab_size())
 
     def add_own_request(self, request_id: str, tokens: list[int]) -> None:
-        """vLLM computes all its tokens, and sends the answer to no user. No other request finds its
-        blocks. Call it between steps. Raises Refusal."""
+        """vLLM computes all its tokens next, and sends the answer to no user. No other request
+        finds its blocks. Call it between steps. Raises Refusal."""
         from vllm.sampling_params import SamplingParams
         from vllm.v1.request import Request as Theirs
 
         if len(tokens) >= self._config.model_config.max_model_len:
             raise Refusal(f"side passes need a --max-model-len above {len(tokens)}")
         sampling = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=True)
-        request = Theirs(request_id, list(tokens), sampling, None, cache_salt=request_id)
+        request = Theirs(
+            request_id, list(tokens), sampling, None, cache_salt=request_id, priority=-sys.maxsize
+        )
         request.block_hashes.extend(os.urandom(32) for _ in range(len(tokens) // self.hash_tokens))
         self._scheduler.add_request(request)
+        if request in list(waiting := self._scheduler.waiting):
+            waiting.remove_request(request)
+            waiting.prepend_request(request)
 
-    def abort(self, request_id: str) -> None:
+    def abort_if_running(self, request_id: str) -> None:
         from vllm.v1.request import RequestStatus
 
-        self._scheduler.finish_requests(request_id, RequestStatus.FINISHED_ABORTED)
+        if request_id in map(id_of, self._scheduler.running):
+            self._scheduler.finish_requests(request_id, RequestStatus.FINISHED_ABORTED)
+
+    def is_paused(self) -> bool:
+        return bool(self._scheduler.pause_state.name != "UNPAUSED")
 
     def _resume_rule(self, coordinator: Any) -> ResumeRule:
         alignment = math.lcm(*(rule.block_tokens for rule in self.all_rules))

@@ -15,6 +15,7 @@ from terrace.engines.vllm_internals import media
 from vllm_checks import engine_on, scheduler_of, settle
 from vllm_engine import BLOCK_TOKENS, FULL, prompt
 from vllm_pictures import BEFORE, WHOLE, picture, write_llava
+from vllm_reuse import sampling
 
 ARGUMENTS = {"skip_tokenizer_init": False, "limit_mm_per_prompt": {"image": 1}}
 BY_COUNTER = {"enable_prefix_caching": False, "mm_processor_cache_gb": 0}
@@ -128,6 +129,22 @@ def test_pictures_that_clients_name(replica, kind):
             assert second.hit("blue", **name) == BEFORE
         assert second.hit("red") == second.hit("red", uuid="red") == WHOLE
         assert second.ask(prompt(1)).cached == [FULL]
+
+
+def test_decode_loads_a_picture_whose_content_only_prefill_has(replica):
+    with replica("connector") as prefill:
+        how = sampling({"do_remote_decode": True})
+        (output,) = prefill.engine.llm.generate([picture("red", uuid="it")], how, use_tqdm=False)
+        settle(prefill.engine)
+    handed = {"kv_transfer_params": output.kv_transfer_params}
+    with replica("connector") as decode:
+        with without_content():
+            decode.hit("red", handed, uuid="it")
+        decode.ask(prompt(9, tokens=2))
+        counters = decode.engine.counters()
+        assert (counters["blocks_loaded"], counters["blocks_saved"]) == (WHOLE // BLOCK_TOKENS, 0)
+    with replica("connector") as decode:
+        decode.hit("blue", handed, uuid="it")  # the content wins
 
 
 def test_routers_hear_of_a_picture_by_vllms_own_hashes(replica):

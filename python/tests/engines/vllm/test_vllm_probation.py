@@ -11,6 +11,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families import beside
 from families.engines import FamilyEngine, check, new_node, slow_node
 from families.models import write_family
+from matrix.faults import wrap
 from matrix.processes import in_own_process
 from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.model_tensors import ModelTensors
@@ -64,7 +65,11 @@ def test_the_first_documents_set_them_up_beside_a_running_answer(model):
             front.step()
         front.abort_request(["cancelled"])
         assert engine.llm.reset_prefix_cache()
-        assert not engine.scheduler.requests, "the reset ends the trial"
+        engine.core.pause_scheduler(mode="abort")
+        while engine.scheduler.has_requests() or engine.core.batch_queue:
+            front.step()
+        assert not engine.scheduler.requests, "a paused engine gets no new trial"
+        engine.core.resume_scheduler()
         front.add_request("other", {"prompt_token_ids": PROMPT[:150]}, sampling(max_tokens=24))
         (running,), engine.params = engine.scheduler.requests.values(), DOCUMENTS
         for loaded in (0, 180):
@@ -153,19 +158,31 @@ def test_a_fault_that_the_trial_did_not_show_ends_them(model, fault):
         assert watch.calls_by_connector == calls
 
 
+@pytest.mark.parametrize("are_refused", [False, True])
 @forked
-def test_an_engine_that_they_have_changed_stores_nothing(model):
+def test_an_engine_that_they_have_changed_stores_nothing(model, are_refused):
+    """Documents begin the probation, while other requests wait for a place in the batch."""
     with (
         new_node() as node,
         watched_model() as watch,
-        FamilyEngine(model, node, beside.OPTIONS) as engine,
+        FamilyEngine(model, node, max_num_seqs=2) as engine,
     ):
-        mlp, passes = watch.model.model.layers[1].mlp, []
+        mlp, passes, saved_later = watch.model.model.layers[1].mlp, [], []
         in_side_passes(mlp, lambda _: passes.append(1))
-        mlp.register_forward_hook(lambda *seen: -seen[2] if passes and not is_side_pass() else None)
-        engine.alone(PROMPT)
+        mlp.register_forward_hook(
+            lambda *seen: -seen[2] if passes and (are_refused or not is_side_pass()) else None
+        )
+        wrap(worker_side(), "_save", lambda *_: saved_later.extend(passes))
+        front = engine.llm.llm_engine
+        front.add_request("documents", {"prompt_token_ids": PROMPT}, sampling(DOCUMENTS))
+        for i in range(12):
+            front.add_request(str(i), {"prompt_token_ids": random_tokens(i, 40)}, sampling())
+        while "the cache" in engine.side.features:
+            assert engine.scheduler.get_num_unfinished_requests() > 2, "trials pass the queue"
+            front.step()
+        engine.forget()
         assert "restart vLLM" in engine.side.features.why_off("the cache")
-        assert not engine.counters().get("bytes_saved")
+        assert not saved_later
 
 
 def fail_once(worker, rank, where):
@@ -178,6 +195,7 @@ def fail_once(worker, rank, where):
         "inside": (model.layers[1].mlp, "forward"),
         "collective": (get_tp_group().device_communicator, "all_reduce"),
         "last layer": (parts and parts.side, "write"),
+        "placing": (parts and worker_side()._side._documents.placer, "place"),
         "between": (parts and parts.client, "load_blocks"),
     }[where]
     usual = getattr(owner, name)
@@ -201,12 +219,15 @@ def has_failed(worker):
 @pytest.mark.parametrize("moment", ["trial", "later"])
 @forked
 def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
-    with new_node() as node, FamilyEngine(model, node, tensor_parallel_size=2) as engine:
+    with (
+        new_node() as node,
+        FamilyEngine(model, node, tensor_parallel_size=2, max_num_batched_tokens=128) as engine,
+    ):
         right, other, faults = engine.alone(PROMPT), engine.alone([5, 6], 6), ["inside"]
         engine.params = DOCUMENTS
         if moment == "later":
             assert not engine.alone(PROMPT).reuse["error"]
-            faults += ["before", "collective", "last layer", "between"]
+            faults = ["placing", "last layer", "inside", "before", "collective", "between"]
         for number, where in enumerate(faults, 1):
             engine.llm.collective_rpc(fail_once, args=(number % 2, where))
             short = {"prompt_token_ids": [5, 6]}
@@ -217,6 +238,10 @@ def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
             assert ("failed" in said.reuse["error"]) == (where != "collective"), said.reuse
             assert list(running.output_token_ids) == other.tokens
         if moment == "later":
-            engine.errors_expected = 2 * 4
+            engine.errors_expected = 2 * 6
+            # The other jobs of the same step need equal budgets on both ranks.
+            engine.llm.collective_rpc(fail_once, args=(1, "last layer"))
+            errors = [s.reuse["error"] for s in engine.ask([PROMPT[i:] for i in (1, 2, 3)], 1)]
+            assert sum(map(bool, errors)) == 1, errors
             check(said := engine.alone(PROMPT), right)
             assert (said.reuse["error"], said.reuse["tokens_loaded"]) == ("", 180)

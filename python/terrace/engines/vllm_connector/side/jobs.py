@@ -57,12 +57,18 @@ class Budget:
         self.token_seconds = token_seconds  # measured
         # A prompt has about eight steps, but smaller ones than this would not keep the device busy.
         self._step_tokens_min = 64 if side.device.type == "cpu" else 512
-        self._last_pass_tokens = side.tokens_max
+        self._pass_tokens = 0  # of the pass that is being enqueued
 
-    def shrink(self) -> None:
-        """After a lack of memory. vLLM has measured only its own, compiled passes."""
-        side = self._side
-        side.tokens_max = min(side.tokens_max, max(self._last_pass_tokens // 2, side.block_tokens))
+    def recover(self, *, lacked_memory: bool) -> None:
+        """After a failure, which each rank has met at another line. vLLM has measured the memory
+        only of its own, compiled passes."""
+        side, failed, self._left, self._pass_tokens = self._side, self._pass_tokens, 0.0, 0
+        own = max(failed // 2, side.block_tokens) if failed and lacked_memory else side.tokens_max
+        if (agreed := int(self._ranks.least(torch.tensor([own])))) < side.tokens_max:
+            side.tokens_max = agreed
+            log.warning(
+                "Terrace: for lack of memory, a side pass now has at most %d tokens", agreed
+            )
 
     def renew(self, tokens: int) -> None:
         self._left = self._whole = tokens
@@ -107,11 +113,11 @@ class Budget:
             ] * share
             while self._left < min(float(costs[-1]), self._whole / 2):  # no small rest of a budget
                 yield
-            count = self._last_pass_tokens = max(1, int((costs <= self._left).sum()))
+            count = self._pass_tokens = max(1, int((costs <= self._left).sum()))
             began = self._device.event()
             side.use_adapter(lora, count)
             side.run(tokens, table, rows[:count], watch, last_layer)
-            ended = self._device.event()
+            ended, self._pass_tokens = self._device.event(), 0
             self._left -= float(costs[count - 1])
             yield from self.until(ended.query)
             if last_layer is None and count >= _SAMPLE_TOKENS_MIN:
@@ -165,8 +171,7 @@ class Jobs:
             self._warnings.log(f"a side pass has failed, so vLLM computes its request: {error}")
             if error.vote is Vote.REFUSED:
                 self.refusal = str(error)
-            elif error.vote is Vote.NO_MEMORY:
-                self._budget.shrink()
+            self._budget.recover(lacked_memory=error.vote is Vote.NO_MEMORY)
             job.released, job.filled = before
             job.abandon(f"the side pass has failed: {error}")
             return False

@@ -64,22 +64,22 @@ class SideWork:
 
     def judge(self, trial: Trial, weights: str | None) -> Abilities | None:
         """Every rank calls it after vLLM has computed the trial. `weights`: their digest, or None
-        if they have just changed. Returns None if it needs another trial, or has refused."""
+        if they have just changed. Returns None if it needs another trial."""
         if not self._ranks.all(weights is not None) or weights is None:
             return None
         is_second = self._ranks.all(weights in self._references)
+        references, self._references = self._references, {}
         try:
-            if not is_second:
-                self._references = {weights: self._set_up(trial)}
-                return None
-            with self._ranks.together():
-                what = 'restart vLLM with "side_pass": false. Since the first side pass'
-                self._references.pop(weights).compare(trial.table, what)
+            if is_second:
+                with self._ranks.together():
+                    what = 'restart vLLM with "side_pass": false. Since the first side pass'
+                    references[weights].compare(trial.table, what)
+            elif trial.features:
+                self._set_up(trial, weights)
         except Stopped as error:
             is_damaged = is_second and error.vote is Vote.REFUSED
             self._refuse(error, *([CACHE] if is_damaged else needs.OF_SIDE_PASS))
-            return None
-        return self._abilities
+        return None if self._references else self._abilities
 
     def _refuse(self, error: Stopped, *features: str) -> None:
         is_verdict = error.vote is Vote.REFUSED or isinstance(error.__cause__, Stopped)
@@ -88,14 +88,15 @@ class SideWork:
             log.warning("Terrace: %s", why)  # the scheduler logs the reason of one rank
         self._features.turn_off(why, *features)
 
-    def _set_up(self, trial: Trial) -> ReferenceKv:
+    def _set_up(self, trial: Trial, weights: str) -> None:
         """Raises Stopped."""
         with self._ranks.together():
             side = side_pass.SidePass(self._engine)
+            check = SelfCheck(side, trial)
+        self._references[weights] = check.reference  # also a refused pass may change the model
         device, opened = Device(side.device, late=bool(self._options.test_device)), self._opened
         with side.guarded():
             side.tensors.keep(contents=True)
-            check = SelfCheck(side, trial)
             check.check_passes(device, self._ranks)
         budget = Budget(side, self._ranks, device, check.token_seconds)
         self._parts = SideParts(
@@ -107,7 +108,6 @@ class SideWork:
             self._try(needs.DOCUMENTS, self._set_up_documents, check, opened, device)
         if needs.INPUTS in trial.features:
             self._try(needs.INPUTS, self._set_up_inputs, check, opened)
-        return check.reference
 
     def _try(self, feature: str, set_up: Callable[..., None], *arguments: Any) -> None:
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
 from collections.abc import Callable, Generator
 
 import torch
@@ -30,11 +29,15 @@ class SpotChecks:
     and of new weights, and some later ones. A trial has neither adapters nor far positions."""
 
     def __init__(self) -> None:
-        self._unchecked: Counter[Subject] = Counter()  # splits that may still go without
+        self._unchecked: dict[Subject, int] = {}  # splits that may still go without
 
     def is_due(self, subject: Subject) -> bool:
-        self._unchecked[subject] -= 1
-        return self._unchecked[subject] < 0
+        if left := self._unchecked.get(subject, 0):
+            self._unchecked[subject] -= 1
+        return not left
+
+    def trusts(self, subject: Subject) -> bool:
+        return subject.adapter is None or subject in self._unchecked
 
     def passed(self, subject: Subject) -> None:
         if len(self._unchecked) > _SUBJECTS_MAX:
@@ -77,9 +80,12 @@ class SplitLoad:
         if not self._parts.ranks.all(may_load(self._load)):
             ready = self._split.ready
         checks, subject = self._checks, self._load.subject
-        if checks and self._split.ready < self._computed < ready and checks.is_due(subject):
-            yield from self._check(ready - 1)
-            checks.passed(subject)
+        if checks and self._split.ready < self._computed and checks.is_due(subject):
+            if self._computed < ready:
+                yield from self._check(ready - 1)
+                checks.passed(subject)
+            elif not checks.trusts(subject):  # no loaded block is left to compare with
+                ready = self._split.ready
         job.release(ready - self._split.ready)
 
     def _check(self, block: int) -> Steps:
