@@ -33,7 +33,7 @@ def compiled(folder, node=None, options=DEFAULTS, **arguments):
     usual = {"dtype": "bfloat16", "enforce_eager": False, "block_size": None, "max_model_len": 512}
     engine = FamilyEngine(folder, node, options, **usual | arguments)
     has_graphs = engine.llm.llm_engine.vllm_config.compilation_config.cudagraph_mode.name != "NONE"
-    assert counter.num_backend_compilations or has_graphs, counter
+    assert counter.num_backend_compilations or counter.num_aot_artifacts_loaded or has_graphs
     return engine
 
 
@@ -62,13 +62,13 @@ def test_the_default_connector_changes_no_token_and_no_tensor(tmp_path, family):
     in_own_process(with_defaults, folder, *in_own_process(alone, folder, {}))
 
 
-def with_side_passes(folder, computed, arguments):
-    """Returns why overlapped loading is off."""
-    options = {"side_pass": True, "always_load": False}
+def with_side_passes(folder, computed, feature):
+    """Returns why the feature is off."""
+    options = {"side_pass": True, "always_load": feature == "documents"}
     with (
         new_node() as node,
         watched_model() as watch,
-        compiled(folder, node, options, **arguments) as engine,
+        compiled(folder, node, options, **ONE_GROUP) as engine,
     ):
         check(engine.alone(PROMPT, TOKENS), computed, 0)
         if "documents" in engine.side.features:
@@ -78,7 +78,7 @@ def with_side_passes(folder, computed, arguments):
             assert ask(engine, tokens, {"documents": ranges}, only=[]).reuse["tokens_loaded"] == 140
         assert watch.calls_by_connector
         assert not watch.changed_tensors()
-        return engine.side.features.why_off("computing beside loads")
+        return engine.side.features.why_off(feature)
 
 
 if IS_LONG:
@@ -88,5 +88,6 @@ if IS_LONG:
         """With one KV cache group, only its RoPE table keeps gpt-oss from side passes."""
         folder = in_own_process(lambda: write_family(tmp_path / "m", family, num_hidden_layers=2))
         computed, _ = in_own_process(alone, folder, ONE_GROUP)
-        why = in_own_process(with_side_passes, folder, computed, ONE_GROUP)
+        feature = "computing beside loads" if family == "DeepSeek V3" else "documents"
+        why = in_own_process(with_side_passes, folder, computed, feature)
         assert "rotary_emb.cos_sin_cache" in why if family == "gpt-oss" else not why, why
