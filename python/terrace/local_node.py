@@ -65,7 +65,9 @@ class LocalNode:
     def _read_ports(self) -> None:
         output = self.process.stdout
         assert output is not None
-        if not select.select([output], [], [], READY_SECONDS)[0]:
+        poller = select.poll()  # select() refuses descriptors above 1023, which engines reach
+        poller.register(output, select.POLLIN)
+        if not poller.poll(READY_SECONDS * 1000):
             raise TimeoutError(
                 f"{self._name} was not ready after {READY_SECONDS} s: {self.log_tail()}"
             )
