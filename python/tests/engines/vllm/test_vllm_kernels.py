@@ -19,9 +19,9 @@ from vllm import _custom_ops as ops
 
 DTYPES = [torch.float32, torch.float16, torch.bfloat16]
 BLOCKS, POSITIONS = 7, 500
-# Without AVX-512, vLLM's vector code cuts the bits off where it otherwise rounds. The oracle is
-# then its result in float32, rounded.
-CUTS_BFLOAT16 = torch.backends.cpu.get_cpu_capability() == "AVX2"
+# Without AVX-512's instructions for bfloat16, vLLM's vector code cuts the bits off where it
+# otherwise rounds. The oracle is then its result in float32, rounded.
+CUTS_BFLOAT16 = not torch.cpu._is_avx512_bf16_supported()
 
 
 @pytest.fixture(autouse=True)
