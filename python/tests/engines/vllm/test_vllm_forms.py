@@ -106,7 +106,7 @@ def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
 
 def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_node):
     one = [prompt(4)]
-    options = {"kv_form": "hot", "always_load": False, **RUNS}
+    options = {"kv_form": "hot", "always_load": False, "side_pass": True, **RUNS}
     with engine_on(own_node, model, options, dtype="bfloat16") as engine:
         side = scheduler_of(engine).connector._scheduler
         side._report = lambda *_: None
