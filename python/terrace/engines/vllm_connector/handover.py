@@ -62,7 +62,7 @@ class Awaited:
 
 def _parameters(request: Request) -> Mapping[str, Any]:
     given = request.kv_transfer_params
-    return given if isinstance(given, Mapping) else {}
+    return given if given and isinstance(given, Mapping) else {}
 
 
 class Handover:
@@ -108,6 +108,8 @@ class Handover:
     def awaited(self, request: Request, *, by_layer: bool) -> Awaited | None:
         """None: no other engine has prefilled the request, or another connector brings its KV."""
         parameters = _parameters(request)
+        if not parameters and self._options.role != "decode":
+            return None
         brought = self.beside_others and parameters.get("remote_engine_id")
         if brought or parameters.get("do_remote_decode"):
             return None

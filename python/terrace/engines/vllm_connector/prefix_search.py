@@ -82,7 +82,7 @@ class PrefixSearch:
             hashes, known.hash_tokens, tokens, request.num_tokens - 1, subject, known.retention,
             first and not awaited, loads,
         )  # fmt: skip
-        lookup.may_split = request.is_text
+        lookup.may_split = self._lookups.choice.splits and request.is_text
         lookup.compares = awaited is None  # a prefill would stall the other requests of decode
         if earlier is None:
             self._statistics.add("lookups")

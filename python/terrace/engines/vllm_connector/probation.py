@@ -45,7 +45,7 @@ class Probation:
 
     def holds(self, *, has_documents: bool) -> bool:
         """Whether a request waits for the end of the probation."""
-        if not (self.is_running and (has_documents or self._at_start)):
+        if not ((has_documents or self._at_start) and self.is_running):
             return False
         now = time.monotonic()
         self._patient_until = self._patient_until or now + _PATIENCE_SECONDS

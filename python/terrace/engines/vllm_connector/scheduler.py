@@ -169,7 +169,8 @@ class SchedulerSide:
             has_adapter = request.has_adapter
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
-            hashes = ContentHashes(request, self._media, self.handover.media(request))
+            handed = self.handover.media(request) if request.has_media else ()
+            hashes = ContentHashes(request, self._media, handed)
             known = Known(request, hashes, self._engine.hash_tokens, hot=self._options.approximate)
             hints = hints_of(request.kv_transfer_params, request, self._warnings)
             known.retention, known.saves = (

@@ -24,7 +24,7 @@ class TokenScores:
     def read(params: object, warnings: Warnings) -> TokenScores | None:
         """Reads `"kv_transfer_params": {"kv_scores": {"heads": N, "values": BASE64}}`. A wrong
         value is logged and ignored, because it must not fail the request."""
-        given = params.get("kv_scores") if isinstance(params, Mapping) else None
+        given = params.get("kv_scores") if params and isinstance(params, Mapping) else None
         if given is None:
             return None
         try:

@@ -24,7 +24,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 PROMPTS = [prompt(0), prompt(1)]
 # Seconds that the first requests after a fault may wait for a node, and the later ones.
 FIRST_DELAY, LATER_DELAY = 1.5, 0.3
-LOOKUP_CALLS_MAX = 40  # 19 today. A call for each block would make it 50
+LOOKUP_CALLS_MAX = 40  # 38 today. A call for each block would add 31
 
 
 @pytest.fixture(scope="module")
