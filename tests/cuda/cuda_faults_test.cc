@@ -89,16 +89,18 @@ class CudaFaultsTest : public StandInTest {
     launch_ = launch;
     if (launch == Launch::batch) stand_in_set("no_kernels=1");
     std::vector<std::string> flags = {"--dram-bytes", "32MiB"};
-    if (source == Source::hbm)
+    if (source == Source::hbm) {
       flags.insert(flags.end(),
                    {"--hbm-bytes", "64MiB", "--hbm-device", "cuda:0", "--hbm-tenant", "default"});
+    }
     node_.emplace(flags);
     Prng(1).fill(saved_);
     for (size_t i = 1; i < saved_.size(); i += 2) saved_[i] = std::byte{0x3f};  // so it shrinks
     for (uint16_t layer = 0; layer < kLayers; ++layer) {
-      for (const SectionKind kind : {SectionKind::k_plane, SectionKind::v_plane})
+      for (const SectionKind kind : {SectionKind::k_plane, SectionKind::v_plane}) {
         pool_.push_back({&memory_[pool_.size() * kChunks * kPlaneBytes], kPlaneBytes, kPlaneBytes,
                          kChunks, layer, kind});
+      }
     }
     ASSERT_TRUE(open() && save());
     ASSERT_EQ(client_->statistics().chunks_coded > 0, launch == Launch::decode_kernel);
