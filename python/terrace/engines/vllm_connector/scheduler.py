@@ -124,7 +124,7 @@ class SchedulerSide:
     def _reset(self, reset: Callable[[], bool]) -> bool:
         with self._guard:
             self._probation.cancel()
-        emptied = self._held.without_holds(reset)
+        emptied = self._held.without_holds(lambda: self._engine.without_deferred_frees(reset))
         self._identity.invalidate(cache_empty=emptied)
         if emptied and self.announcer is not None:
             self.announcer.repeat()

@@ -25,6 +25,18 @@ _COLLECTIVES = (
     "broadcast",
 )  # fmt: skip
 
+# vLLM's models whose ranks exchange data only through these calls. Many others have their own
+# kernels for that, which no vote precedes.
+MODELS_WITH_VOTES = frozenset({
+    "commandr", "deepseek_v2", "gemma2", "gemma3", "glm4", "glm4_moe", "gpt_oss", "granite",
+    "granitemoe", "llama", "mistral", "mixtral", "qwen2", "qwen3", "qwen3_moe", "transformers",
+})  # fmt: skip
+
+
+def has_known_collectives(model: type) -> bool:
+    package, _, module = model.__module__.partition(".model_executor.models.")
+    return package == "vllm" and module.partition(".")[0] in MODELS_WITH_VOTES
+
 
 class Vote(enum.IntEnum):
     """The lowest one counts."""

@@ -109,8 +109,11 @@ class Request:
         given = self.kv_transfer_params
         if isinstance(given, dict) and given.get("mrope_position_delta") and not self.has_media:
             return 0, "its mrope_position_delta stands for images that the request does not have"
-        for at, is_token in enumerate(getattr(self.theirs, "prompt_is_token_ids", None) or ()):
-            if is_token and self.prompt_token_ids[at] == 0:
+        if self.theirs.prompt_embeds is None:
+            return None
+        are_tokens = getattr(self.theirs, "prompt_is_token_ids", None)  # None: each may be one
+        for at, token in enumerate(self.prompt_token_ids or ()):
+            if token == 0 and (are_tokens is None or are_tokens[at]):
                 return at, "vLLM's hashes do not tell its token 0 from an embedding"
         return None
 
@@ -274,7 +277,7 @@ class Scheduler:
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
         self.steps_in_flight: int = config.max_concurrent_batches
         self.draft_tokens: int = config.num_speculative_tokens  # in one step of one request
-        self.beside_others = find_in_callers("self", "_connectors") is not None  # MultiConnector
+        self.beside_others = not _is_ours(getattr(scheduler, "connector", None))  # MultiConnector
         if scheduler is None or not scheduler.recompute_kv_load_failures:
             features.turn_off(
                 'vLLM would end a request whose load fails. Set "kv_load_failure_policy": '
@@ -301,9 +304,8 @@ class Scheduler:
         if len(tokens) >= self._config.model_config.max_model_len:
             raise Refusal(f"side passes need a --max-model-len above {len(tokens)}")
         sampling = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=True)
-        request = Theirs(
-            request_id, list(tokens), sampling, None, cache_salt=request_id, priority=-sys.maxsize
-        )
+        first = {"priority": -sys.maxsize, "arrival_time": 0.0}  # of all of vLLM's queues
+        request = Theirs(request_id, list(tokens), sampling, None, cache_salt=request_id, **first)
         request.block_hashes.extend(os.urandom(32) for _ in range(len(tokens) // self.hash_tokens))
         self._scheduler.add_request(request)
         if request in list(waiting := self._scheduler.waiting):
@@ -315,6 +317,19 @@ class Scheduler:
 
         if request_id in map(id_of, self._scheduler.running):
             self._scheduler.finish_requests(request_id, RequestStatus.FINISHED_ABORTED)
+
+    def without_deferred_frees(self, call: Callable[[], bool]) -> bool:
+        """Makes a call that needs all blocks to be free, and that writes to none. Only beside a
+        connector does vLLM keep the blocks of an ended request until the steps in flight end."""
+        deferred = getattr(self._scheduler, "deferred_frees", ())
+        tables = [[block.block_id for block in blocks] for _, blocks in deferred]
+        for table in tables:
+            self.blocks.free(table)
+        try:
+            return call()
+        finally:
+            for table in tables:
+                self.blocks.hold(table)
 
     def is_paused(self) -> bool:
         return bool(self._scheduler.pause_state.name != "UNPAUSED")
@@ -344,6 +359,10 @@ class Scheduler:
                     f"KV cache group {rule.group} has blocks of {rule.block_tokens} tokens, "
                     f"but vLLM's hashes cover {self.hash_tokens}"
                 )
+
+
+def _is_ours(connector: object) -> bool:
+    return any(kind.__module__.startswith("terrace.") for kind in type(connector).__mro__)
 
 
 def _first_block(manager: Any) -> Any:

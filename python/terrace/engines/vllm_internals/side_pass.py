@@ -20,6 +20,7 @@ from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals import groups
 from terrace.engines.vllm_internals.attention import attentions_of, before_forward
 from terrace.engines.vllm_internals.model_tensors import ModelTensors
+from terrace.engines.vllm_internals.ranks import has_known_collectives
 from terrace.engines.vllm_internals.worker import Layer, Worker
 
 
@@ -36,6 +37,8 @@ def engine_refusal(worker: Worker) -> str:
     # Else the step still needs its own adapters after the side work.
     adapts = getattr(config, "use_v2_model_runner", True)
     state = worker.own_model_state()
+    kind = type(worker.models[0])
+    lacks_votes = worker.ranks.count > 1 and not has_known_collectives(kind)
     context = getattr(parallel, "prefill_context_parallel_size", 1)
     unsupported = {
         "pooling": model.runner_type != "generate",
@@ -49,6 +52,7 @@ def engine_refusal(worker: Worker) -> str:
         "layers without K and V": None in layers,
         "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
         f"models that get further inputs, as from {state}": bool(state),
+        f"{kind.__name__} with tensor parallelism": lacks_votes,
     }
     return _first("side passes do not support", unsupported)
 

@@ -2,6 +2,9 @@
 oracle is vLLM's own prefill. Each engine has a process of its own."""
 
 import functools
+import pathlib
+import re
+from unittest import mock
 
 import pytest
 import torch
@@ -15,6 +18,8 @@ from matrix.faults import wrap
 from matrix.processes import in_own_process
 from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.model_tensors import ModelTensors
+from terrace.engines.vllm_internals.ranks import MODELS_WITH_VOTES
+from terrace.engines.vllm_internals.side_pass import engine_refusal
 from vllm_checks import worker_side
 from vllm_models import write_longcat
 from vllm_reuse import random_tokens, sampling
@@ -23,6 +28,7 @@ from vllm_watch import watched_model
 BESIDE = "computing beside loads"
 PROMPT = random_tokens(1, 200)
 DOCUMENTS = {"documents": [[10, 100], [100, 190]], "repair": "none"}
+OWN_EXCHANGE = r"allreduce|symm_mem|device_communicator|minimax_rms_norm|from vllm\.models"
 
 
 def forked(test):
@@ -79,6 +85,38 @@ def test_the_first_documents_set_them_up_beside_a_running_answer(model):
         assert watch.calls_by_connector
         assert not watch.changed_tensors()
         assert BESIDE not in engine.side.features
+
+
+@forked
+def test_a_trial_passes_all_queues_and_fails_no_reset(model):
+    """With this limit, vLLM keeps the requests that may load in a queue of their own."""
+    limits = {"max_num_seqs": 2, "max_num_inflight_kv_loads": 2}
+    with new_node() as node, FamilyEngine(model, node, **limits) as engine:
+        front, probation = engine.llm.llm_engine, engine.side._probation
+        front.add_request("cancelled", {"prompt_token_ids": PROMPT}, sampling(DOCUMENTS))
+        while not engine.scheduler.running:
+            front.step()
+        assert [each.request_id for each in engine.scheduler.running] == [probation.request]
+        front.abort_request(["cancelled"])
+        assert engine.llm.reset_prefix_cache()
+        assert engine.scheduler.deferred_frees, "the trial's step was still in flight"
+        for i in range(12):
+            front.add_request(str(i), {"prompt_token_ids": random_tokens(i, 40)}, sampling())
+        while not probation.is_over:
+            assert engine.scheduler.get_num_unfinished_requests() > 2, "trials pass the queue"
+            front.step()
+        engine.forget()
+        pool = engine.scheduler.kv_cache_manager.block_pool
+        assert pool.get_num_free_blocks() == len(pool.blocks) - 1
+
+
+@forked
+def test_a_layer_whose_kv_is_zero_passes(model):
+    with new_node() as node, watched_model() as watch, FamilyEngine(model, node) as engine:
+        watch.model.model.layers[1].self_attn.qkv_proj.weight.data.zero_()
+        right, engine.params = engine.alone(PROMPT), DOCUMENTS
+        check(said := engine.alone(PROMPT), right)
+        assert (said.reuse["error"], engine.side.features.why_off("the cache")) == ("", "")
 
 
 @pytest.mark.parametrize("knows_its_state", [True, False])
@@ -185,6 +223,33 @@ def test_an_engine_that_they_have_changed_stores_nothing(model, are_refused):
         assert not saved_later
 
 
+@forked
+def test_ranks_get_them_only_for_models_whose_collectives_are_known(model):
+    """The ranks of MiniMax-M2 reduce Q and K in a kernel of their own."""
+    from vllm.model_executor.models.minimax_m2 import MiniMaxM2ForCausalLM
+
+    with new_node() as node, FamilyEngine(model, node):
+        worker = worker_side()._side._engine
+        with mock.patch.object(worker.ranks, "count", 2):
+            assert not engine_refusal(worker)
+            worker.models[0] = object.__new__(MiniMaxM2ForCausalLM)
+            assert "MiniMaxM2ForCausalLM with tensor parallelism" in engine_refusal(worker)
+        assert not engine_refusal(worker)
+
+
+def test_the_known_models_name_no_kernel_that_exchanges_data():
+    import vllm
+
+    def has_own_exchange(name):
+        path = pathlib.Path(vllm.__file__).parent / "model_executor/models" / name
+        files = [*path.rglob("*.py"), *path.parent.glob(f"{name}.py")]
+        code = re.sub("#.*", "", "".join(file.read_text() for file in files))
+        return bool(re.search(OWN_EXCHANGE, code))
+
+    assert has_own_exchange("minimax_m2")
+    assert not list(filter(has_own_exchange, MODELS_WITH_VOTES))
+
+
 def fail_once(worker, rank, where):
     """In the next side pass of this rank."""
     from vllm.distributed import get_tp_group
@@ -245,3 +310,23 @@ def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
             assert sum(map(bool, errors)) == 1, errors
             check(said := engine.alone(PROMPT), right)
             assert (said.reuse["error"], said.reuse["tokens_loaded"]) == ("", 180)
+
+
+@forked
+def test_a_failure_on_one_rank_in_an_overlapped_load_costs_no_token(model):
+    with (
+        slow_node() as node,
+        FamilyEngine(model, node, beside.OPTIONS, tensor_parallel_size=2) as engine,
+    ):
+        link, other = beside.EvenLink(engine, node), engine.alone([5, 6], 12)
+        engine.llm.collective_rpc(fail_once, args=(1, "inside"))
+        for attempt in range(5):  # the measured speed of the link decides whether a load overlaps
+            short = {"prompt_token_ids": [5, 6]}
+            engine.llm.llm_engine.add_request(str(attempt), short, sampling(max_tokens=12))
+            (running,) = engine.scheduler.requests.values()
+            link.ask()
+            assert list(running.output_token_ids) == other.tokens
+            if any(engine.llm.collective_rpc(has_failed)):
+                break
+        assert sum(engine.llm.collective_rpc(has_failed)) == 1
+        engine.errors_expected = 2

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import torch
+
 from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.side_pass import SidePass
 
@@ -20,7 +22,10 @@ class ReferenceKv:
         """Raises Refusal unless these blocks have the same KV in every layer."""
         side = self._side
         for layer, kept in enumerate(self._layers):
-            right, got = kept.float(), side.read(layer, blocks).float()
+            now = side.read(layer, blocks)
+            if torch.equal(*(each.contiguous().view(torch.uint8) for each in (now, kept))):
+                continue  # zeros or an infinity would make the quotient below NaN
+            right, got = kept.float(), now.float()
             error = float((got - right).abs().mean() / right.abs().mean())
             limit = _ERROR_MAX[min(kept.itemsize, side.shape.dtype.itemsize)]
             if not error <= limit:
