@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -25,6 +26,7 @@ from terrace.engines.warnings import Warnings
 log = logging.getLogger(f"vllm.{__name__}")
 
 _NAMES_MAX = 1 << 16
+_DIGEST_BYTES = 32
 
 
 @dataclass(slots=True)
@@ -35,6 +37,10 @@ class _Name:
     data: weakref.ref[Any] | None  # None: the digest is from a prefill engine
     # It has stood for two contents, so vLLM's own caches may give a request either of them.
     is_ambiguous: bool = False
+
+
+def _key_of(item: media.Item) -> bytes:
+    return hashlib.sha256(ascii(item.name).encode()).digest()
 
 
 class EngineMedia:
@@ -57,11 +63,10 @@ class EngineMedia:
         """How many hashes do not cover this token."""
         return max(0, token - self._lookahead) // self._hash_tokens
 
-    def read(self, item: media.Item, handed: bytes = b"") -> tuple[bytes, _Name]:
-        """Its name for the block hashes, and the record of vLLM's name. `handed`: its digest, if it
-        has no content here. Raises Refusal."""
-        key = hashlib.sha256(ascii(item.name).encode()).digest()
-        name = self._names.get(key)
+    def read(self, item: media.Item, handed: bytes = b"") -> _Name:
+        """The record of vLLM's name, with the item's digest. `handed`: that digest, if the item has
+        no content here. Raises Refusal."""
+        name = self._names.get(key := _key_of(item))
         if name is None or name.data is None or item.data is None or name.data() is not item.data:
             try:
                 digest, data = item.digest(self.config), weakref.ref(item.data)
@@ -75,9 +80,12 @@ class EngineMedia:
         self._names.move_to_end(key)
         if len(self._names) > _NAMES_MAX:
             self._names.popitem(last=False)
-        # vLLM's prefix cache may remember a name for longer than this table. With the name in the
-        # key, a client that reuses a uuid cannot spoil the KV that others find by content.
-        return name.digest + (b"" if media.names_by_counter(self.config) else key), name
+        return name
+
+    def name_in_hashes(self, item: media.Item, digest: bytes) -> bytes:
+        """vLLM's prefix cache may remember a name for longer than this object. With that name in
+        the key, a client that reuses a uuid cannot spoil the KV that others find by content."""
+        return digest + (b"" if media.names_by_counter(self.config) else _key_of(item))
 
     def report(self, text: str) -> None:
         self._counted()
@@ -87,13 +95,23 @@ class EngineMedia:
 class ContentHashes:
     """Of one request."""
 
-    def __init__(self, request: Request, engine: EngineMedia, handed: Sequence[bytes] = ()) -> None:
+    def __init__(
+        self,
+        request: Request,
+        engine: EngineMedia,
+        handed: Sequence[bytes] = (),
+        *,
+        hands_over: bool = False,
+    ) -> None:
         """`handed`: the `digests` of its prefill engine. A client can forge them, so they serve
-        only for loads."""
+        only for loads. `hands_over`: this is that engine. An item without content then gets a
+        random digest, so that only this request's decode engine finds its KV."""
         self._request, self._engine, self._handed = request, engine, iter(handed)
+        self._hands_over = hands_over
         self.digests: list[bytes] = []  # of each item; empty for one without content
         self._only_loads = False
         self._limit: int | None = None  # only so many hashes name content
+        self._shared_limit: int | None = None  # only so many hashes can come again
         self._names: list[_Name] = []
         self._renamed: media.Renamed | None = None
         self._has_read_items = self._has_reported = False
@@ -111,20 +129,19 @@ class ContentHashes:
 
     def for_routers(self) -> list[bytes]:
         """A copy of those for which vLLM's own hashes may come again."""
-        if self._renamed is not None and media.names_by_counter(self._engine.config):
-            first = next(media.items_of(self._request))
-            return self.all()[: self._engine.hashes_before(first.begin)]
-        return list(self.all())
+        return self.all()[: self._shared_limit]
 
     def may_save(self) -> bool:
         """A later request can change the answer, because its item may reach the encoder first."""
+        if self._only_loads:
+            return False
         if self._names and any(name.is_ambiguous for name in self._names):
             self._report(
-                "a request's KV is not saved, because one uuid has named different images, audio "
-                "or video; give each content its own uuid"
+                "a request's KV is not saved, because vLLM has one name for different tensors of "
+                "images, audio or video; if clients send a uuid, give each content its own"
             )
             return False
-        return not self._only_loads
+        return True
 
     def _read_items(self) -> None:
         request, names = self._request, []
@@ -132,20 +149,38 @@ class ContentHashes:
             self._end_at(0, why)
             return
         for item in media.items_of(request):
-            try:
-                if request.may_grow:
-                    raise Refusal("its prompt is a stream with images, audio or video")
-                own, theirs = self._engine.read(item, next(self._handed, b""))
-            except Refusal as refusal:
-                self._end_at(item.begin, str(refusal))
-                own = b""  # in none of the hashes that remain
-            else:
-                self._names.append(theirs)
-                self._only_loads |= theirs.data is None
-            self.digests.append(own and theirs.digest)
-            names.append(own)
+            self.digests.append(digest := self._digest_of(item))
+            # An empty name is in none of the hashes that remain.
+            names.append(digest and self._engine.name_in_hashes(item, digest))
         if any(names):
             self._renamed = media.Renamed(request, names)
+
+    def _digest_of(self, item: media.Item) -> bytes:
+        """Empty: the hashes end before it."""
+        if self._request.may_grow:
+            self._end_at(item.begin, "its prompt is a stream with images, audio or video")
+            return b""
+        if media.names_by_counter(self._engine.config):
+            self._end_sharing_at(item.begin)
+        try:
+            name = self._engine.read(item, next(self._handed, b""))
+        except Refusal as refusal:
+            if not self._hands_over:
+                self._end_at(item.begin, str(refusal))
+                return b""
+            self._end_sharing_at(item.begin)
+            self._report(
+                f"only its decode engine finds a request's KV from token {item.begin} on, "
+                f"because {refusal}"
+            )
+            return os.urandom(_DIGEST_BYTES)
+        self._names.append(name)
+        self._only_loads |= name.data is None
+        return name.digest
+
+    def _end_sharing_at(self, token: int) -> None:
+        if self._shared_limit is None:  # the items come in order
+            self._shared_limit = self._engine.hashes_before(token)
 
     def _end_at(self, token: int, why: str) -> None:
         limit = self._engine.hashes_before(token)

@@ -170,7 +170,8 @@ class SchedulerSide:
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
             handed = self.handover.media(request) if request.has_media else ()
-            hashes = ContentHashes(request, self._media, handed)
+            gives = self.handover.gives(request)
+            hashes = ContentHashes(request, self._media, handed, hands_over=gives)
             known = Known(request, hashes, self._engine.hash_tokens, hot=self._options.approximate)
             hints = hints_of(request.kv_transfer_params, request, self._warnings)
             known.retention, known.saves = (
@@ -181,7 +182,7 @@ class SchedulerSide:
             if has_adapter:
                 self._lookups.add(known.find_adapter)
             known.awaited = self.handover.awaited(request, by_layer=self._by_layer)
-            if self.handover.gives(request):
+            if gives:
                 known.unsaved_partial = self.handover.partial_block(request)
             known.documents = self.documents.read(request, known.retention)
             self._known[request.request_id] = known

@@ -14,6 +14,7 @@ from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.scheduler import Request
 
 _LAYOUT_VALUES_MAX = 16  # of an item that has only its grid or its size
+_PATCHES_DIMENSIONS = 4  # patch, channel, row, column
 
 
 def takes_only_tokens(config: Any) -> bool:
@@ -46,6 +47,8 @@ class Item:
         is_layout = values < max(place.length, _LAYOUT_VALUES_MAX + 1)
         if is_layout or getattr(feature, "is_metadata_only", False):
             raise Refusal("an item has a name but no content; send the content with the request")
+        if feature.modality == "image" and "image_sizes" in fields and "pixel_values" in fields:
+            fields["pixel_values"] = _without_padding(fields["pixel_values"])
         hasher = _hasher(config)
         for leaf in _leaves([feature.modality, place.length, place.is_embed, fields]):
             if isinstance(leaf, torch.Tensor):
@@ -60,6 +63,17 @@ class Item:
 def items_of(request: Request) -> Iterator[Item]:
     """In the order of their first tokens."""
     return map(Item, request.theirs.mm_features)
+
+
+def _without_padding(patches: Any) -> Any:
+    """Processors such as LLaVA-NeXT's add patches of zeros, up to the largest image of the request.
+    The image's size says how many patches the model reads, so the digest loses nothing."""
+    if not isinstance(patches, torch.Tensor) or patches.dim() != _PATCHES_DIMENSIONS:
+        return patches
+    count = len(patches)
+    while count and not patches[count - 1].any():
+        count -= 1
+    return patches[:count]
 
 
 def _hasher(config: Any) -> Any:

@@ -73,6 +73,30 @@ def test_all_that_the_model_gets_of_an_item_changes_the_keys_from_there_on(algor
     assert Engine(algorithm).add(item({"values": VALUES.clone()})).all() == keys[0]
 
 
+def test_the_padding_for_a_larger_image_of_the_request_changes_no_key():
+    from PIL import Image
+    from transformers import LlavaNextImageProcessor
+
+    process = LlavaNextImageProcessor(
+        size={"shortest_edge": 32}, crop_size=32, image_grid_pinpoints=[[32, 64], [64, 64]]
+    )
+
+    def first_of(*images):
+        fields = process([Image.new("RGB", *each) for each in images], return_tensors="pt")
+        return {name: values[0] for name, values in fields.items()}
+
+    small, large = ((64, 32), "red"), ((64, 64), "blue")
+    alone, padded, other = first_of(small), first_of(small, large), first_of(((64, 32), "blue"))
+    assert len(alone["pixel_values"]) < len(padded["pixel_values"])
+    engine = Engine()
+    keys = [engine.add(item(each)) for each in (alone, padded)]
+    assert keys[0].all() == keys[1].all() != Engine().add(item(other)).all()
+    assert keys[1].may_save()
+    # Without a size, zeros at the end are content.
+    sizeless = [Engine().add(item({"pixel_values": of["pixel_values"]})) for of in (alone, padded)]
+    assert sizeless[0].all() != sizeless[1].all()
+
+
 def test_the_keys_keep_the_other_inputs_of_vllms_hashes():
     engine, keys = Engine(), set()
     others = [{}, {"cache_salt": "a"}, {"lora_request": LoRARequest("a", 1, "path")}]
@@ -110,6 +134,19 @@ def test_the_keys_end_before_an_item_without_content(absent, ahead):
     assert engine.counted.call_count == 1
 
 
+def test_prefill_gives_an_item_without_content_keys_that_no_other_request_has():
+    engine, absent = Engine(), dataclasses.replace(item(begin=64), data=None)
+    before = engine.add(absent).all()
+    first, second = (
+        ContentHashes(Request(engine.last), engine.media, hands_over=True) for _ in range(2)
+    )
+    assert first.may_save()
+    assert first.for_routers() == before == first.all()[:4]
+    assert len({*first.all()[4:], *second.all()[4:]}) == 2 * (TOKENS // BLOCK - 4)
+    decode = ContentHashes(Request(engine.last), Engine().media, first.digests)
+    assert (decode.all(), decode.may_save()) == (first.all(), False)
+
+
 def test_a_name_for_two_contents_also_stops_the_saves_of_the_earlier_request():
     engine = Engine()
     first, other = engine.add(item()), engine.add(item(name="other"))
@@ -133,6 +170,8 @@ def test_inputs_that_vllms_hashes_omit():
     assert not Request(engine.last).is_text
     mixed = {"prompt_embeds": torch.ones(40, 4), "prompt_is_token_ids": [False] + [True] * 39}
     assert len(engine.add(tokens=[0] + [7] * 19 + [0] * 20, **mixed).all()) == 1
+    del engine.last.prompt_is_token_ids  # as after a rename
+    assert not ContentHashes(Request(engine.last), engine.media).all()
 
 
 def test_a_release_without_the_needed_names_caches_only_text():

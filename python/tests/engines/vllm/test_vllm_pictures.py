@@ -147,6 +147,26 @@ def test_decode_loads_a_picture_whose_content_only_prefill_has(replica):
         decode.hit("blue", handed, uuid="it")  # the content wins
 
 
+def test_a_handover_behind_a_separate_encoder_serves_only_its_own_request(replica):
+    """Neither prefill nor decode has the content. The second prefill hits in vLLM's own cache."""
+    how, handed = sampling({"do_remote_decode": True}), []
+    with without_content():
+        with replica("connector") as prefill:
+            for _ in range(2):
+                one = picture("red", uuid="it")
+                (output,) = prefill.engine.llm.generate([one], how, use_tqdm=False)
+                settle(prefill.engine)
+                handed.append({"kv_transfer_params": output.kv_transfer_params})
+        assert handed[0] != handed[1]
+        with replica("connector") as decode:
+            for each in handed:
+                decode.hit("red", each, uuid="it")
+            assert decode.hit("red", uuid="it") == 0
+            counters = decode.engine.counters()
+            assert counters["blocks_loaded"] * BLOCK_TOKENS == 2 * WHOLE
+            assert (counters["handovers"], counters["handovers_incomplete"]) == (2, 0)
+
+
 def test_routers_hear_of_a_picture_by_vllms_own_hashes(replica):
     from vllm.config import KVEventsConfig
 
