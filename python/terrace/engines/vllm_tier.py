@@ -86,7 +86,7 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self._media: EngineMedia | None = None  # None: vLLM's keys name content
         with features.off_if_it_fails(CACHE):
             self._engine = engine = vllm.Offloading(self, arguments, features)
-            if engine.config is not None and not media.takes_only_tokens(engine.config):
+            if not media.takes_only_tokens(engine.config):
                 needs.probe_media(features, engine.config)
                 self._media = EngineMedia(engine.config, engine.hash_tokens, features)
             if not engine.is_equal_for_all_sizes:
@@ -108,8 +108,7 @@ class TerraceTier(vllm.Tier):  # type: ignore[misc]
         self._store = EngineStore(own, options, former)
         try:
             self._store.register((engine.address, engine.rows * engine.row_bytes))
-            if values:
-                self._store.publish(own.engine, engine.model, values)
+            self._store.publish(own.engine, engine.model, values)
         except BaseException:
             self._store.close()
             raise
@@ -323,9 +322,7 @@ def _describe(
     def contents(model: str, values: dict[str, Any]) -> Contents:
         return Contents("vllm-tier", model, values, engine.chunk_tokens, engine.groups)
 
-    if (config := engine.config) is None:
-        warn_of_unknown_weights("vLLM's configuration is not at hand")
-        return contents(engine.model, {**engine.layout, "weights": None}), None, {}
+    config = engine.config
     if engine.has_adapters:
         log.warning(
             "Terrace: the tier knows a LoRA adapter by its files. Restart vLLM if you replace them"

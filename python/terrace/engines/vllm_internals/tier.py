@@ -108,8 +108,9 @@ class Offloading:
     def __init__(self, tier: Any, arguments: Mapping[str, Any], features: Features) -> None:
         """Call it while vLLM makes the tier. Raises Refusal."""
         spec = arguments["offloading_spec"]
-        # None: vLLM's configuration is not at hand.
         self.config: Any = getattr(find_in_callers("self", "vllm_config"), "vllm_config", None)
+        if self.config is None:  # so it knows neither the weights, nor adapters, nor media
+            raise Refusal("the tier cannot find the configuration in this release of vLLM")
         needs.probe_tier(features, tier=tier, spec=spec, config=self.config)
         if why := features.why_off(CACHE):
             raise Refusal(why)
@@ -119,7 +120,7 @@ class Offloading:
         self.address: int = rows.ctypes.data
         self.rows, self.row_bytes = int(rows.shape[0]), int(rows.strides[0])
         self.model: str = spec.config.model.name
-        self.has_adapters = self.config is not None and self.config.lora_config is not None
+        self.has_adapters = self.config.lora_config is not None
         self.hash_tokens: int = spec.tokens_per_hash
         self.chunk_tokens: int = spec.blocks_per_chunk * max(spec.tokens_per_block)
         self.groups = len(spec.tokens_per_block)

@@ -28,6 +28,8 @@ from refusing_nodes import (
 )
 from several_nodes import holders, homes, options_for, running
 from terrace.engines import vllm_plugin
+from terrace.engines.engine_store import EngineStore
+from terrace.engines.vllm_internals import tier as internals
 from terrace.local_node import LocalNode
 from vllm.v1.kv_offload import base
 from vllm.v1.kv_offload import config as vllm_config
@@ -75,11 +77,29 @@ def offloading_config(tier, dtype):
     )  # fmt: skip
 
 
+class Section:
+    def __init__(self, **values):
+        vars(self).update(values)
+
+
+def engine_config():
+    """What the tier reads of vLLM's configuration, for a text model with dummy weights."""
+    model = Section(
+        model="models/tiny", revision=None, model_weights="", is_multimodal_model=False,
+        enable_prompt_embeds=False,
+    )  # fmt: skip
+    return Section(
+        model_config=model, load_config=Section(load_format="dummy"), instance_id="",
+        speculative_config=None, lora_config=None,
+    )  # fmt: skip
+
+
 class Scheduler:
     """Does with the manager what vLLM's scheduler and worker do. A new one has an empty pool."""
 
     def __init__(self, endpoint, dtype="float32", **options):
         tier = {"type": "terrace", "endpoints": endpoint, **PATIENT, **options}
+        self.vllm_config = engine_config()  # the tier finds it on the stack
         self.manager = TieringOffloadingSpec(offloading_config(tier, dtype)).get_manager()
 
     def __enter__(self):
@@ -162,6 +182,12 @@ def plugin():
     vllm_plugin.register()
     vllm_plugin.register()  # vLLM may load plug-ins twice
     assert "terrace" in SecondaryTierFactory._registry
+
+
+@pytest.fixture(autouse=True)
+def without_identity_records(monkeypatch):
+    """Their thread's operations would count as those of vLLM's scheduler."""
+    monkeypatch.setattr(EngineStore, "publish", lambda *_: None)
 
 
 def test_another_engine_hits(own_node):
@@ -301,6 +327,15 @@ def test_each_missing_name_leaves_a_tier_that_misses(own_node):
         assert len(probed) > 15
     for name in chosen(probed, 4):
         assert in_own_process(without, name) == (False, 1), name
+
+
+def test_a_tier_that_finds_no_configuration_misses(own_node, monkeypatch):
+    monkeypatch.setattr(internals, "find_in_callers", lambda *_: None)
+    with vllm_log() as log, Scheduler(own_node.endpoint) as engine:
+        engine.compute()
+        engine.empty_pool()
+        assert not any(engine.hits(KEYS))
+    assert any("caches nothing" in line and "configuration" in line for line in log)
 
 
 def test_an_unknown_option_is_refused(own_node):
