@@ -122,6 +122,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
 
     def _describe(self, pool: Any) -> Contents:
         """Raises Refusal."""
+        self._features.turn_off(storage.refusal_of(self._config), CACHE)
         needs.probe(self._features, config=self._config, pool=pool)
         if CACHE in self._features:
             self._ranks = storage.Ranks(self._config)

@@ -16,11 +16,16 @@ KV = "kv"  # the first pool; SGLang's names of pools are texts
 
 
 def options_of(config: Any) -> Mapping[str, Any]:
-    """The adapter's own. ValueError: they or the store's kind are not supported."""
+    """The adapter's own."""
+    return config.extra_config or {}
+
+
+def refusal_of(config: Any) -> str:
+    """Why the adapter cannot serve this kind of store. Empty: it can."""
     for name in ("unified_suffixes", "unified_pool_plans", "kv_sharded_store"):  # since 1.0
         if getattr(config, name, None):
-            raise ValueError(f"Terrace stores the pages of each rank; it does not support {name}")
-    return config.extra_config or {}
+            return f"the adapter stores the pages of each rank; it does not support {name}"
+    return ""
 
 
 class Ranks:

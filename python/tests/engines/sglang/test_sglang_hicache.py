@@ -35,6 +35,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from sglang.srt.mem_cache.pool_host.mla import MLATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
+from terrace.engines.sglang import TerraceHiCache
 from terrace.engines.sglang_internals.weights import weights
 from terrace.local_node import LocalNode
 
@@ -402,6 +403,22 @@ def test_no_failure_of_a_namespace_stops_the_start(node, error, caplog):
     with namespaces_fail(error), Engine(node.endpoint) as engine:
         assert engine.store() == engine.hits() == 0
     assert "Terrace caches nothing" in caplog.text
+
+
+@pytest.mark.parametrize("name", ["unified_suffixes", "unified_pool_plans", "kv_sharded_store"])
+def test_a_kind_of_store_that_the_adapter_lacks_costs_only_the_cache(
+    node, name, monkeypatch, caplog
+):
+    usual = TerraceHiCache.__init__
+
+    def start(self, config, *more):
+        setattr(config, name, ["set"])
+        usual(self, config, *more)
+
+    monkeypatch.setattr(TerraceHiCache, "__init__", start)
+    with Engine(node.endpoint) as engine:
+        assert engine.store() == engine.hits() == 0
+    assert any("caches nothing" in line and name in line for line in caplog.messages)
 
 
 def test_a_refused_token_stops_the_start(tmp_path):
