@@ -41,7 +41,8 @@ class Conditions:
         ]
         # PEFT names weights after their adapter. Its configuration may outlast a merge.
         names = {part for name, _ in model.model.named_parameters() for part in name.split(".")}
-        if not self._adapted and not names.isdisjoint(self._adapters):
+        shows_all = all(hasattr(module, "active_adapters") for module in self._adapted)
+        if not (self._adapted and shows_all) and not names.isdisjoint(self._adapters):
             raise UnsupportedModel(
                 model.model, "no layer shows which adapters are on; merge them into the weights"
             )

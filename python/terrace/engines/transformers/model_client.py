@@ -78,7 +78,7 @@ class ModelClient:
         try:
             self.flush()
         finally:
-            if self._has_client:
+            if "client" in vars(self):  # also one that opened after a failed start
                 self.client.close()
 
     def __del__(self) -> None:

@@ -118,8 +118,10 @@ def _check_refusals(layout: Layout, row: Row) -> None:
         cache.continuation = Continuation(cached)
         ids = torch.tensor([tokens], device=model.device)
         forget_images(model)
+        arguments = {"attention_mask": torch.ones_like(ids), cache_name(plain): cache}
         with contextlib.suppress(NotContinued):
-            plain.generate(ids, attention_mask=torch.ones_like(ids), **{cache_name(plain): cache})
+            # A user's own generate() around this one may take other arguments.
+            transformers.GenerationMixin.generate(plain, ids, **arguments)
             raise UnsupportedModel(model.model, f"its cache does not notice {wrong}; {_CURE}")
 
 

@@ -1,6 +1,7 @@
 """A name of transformers that the adapter does not find must never mean that all is well. The
 oracle is generate() without a cache."""
 
+import copy
 import types
 
 import pytest
@@ -75,6 +76,18 @@ def test_the_check_at_the_start_ignores_and_keeps_the_settings_for_generate(conn
     assert model.generation_config.to_dict() == before
 
 
+def test_a_model_with_its_own_generate_is_served(connect):
+    class Chat(transformers.LlamaForCausalLM):
+        def generate(self, ids, past_key_values=None):
+            return super().generate(ids, past_key_values=past_key_values, max_new_tokens=8)
+
+    model = tiny()
+    model.__class__ = Chat
+    want, cache = model.generate(PROMPT), connect(model).cache(PROMPT)
+    assert cache.get_seq_length() > 0
+    assert torch.equal(model.generate(PROMPT, past_key_values=cache), want)
+
+
 def test_a_model_without_a_known_name_for_its_cache_is_not_called():
     with pytest.raises(ValueError, match="takes no cache or past_key_values"):
         cache_name(torch.nn.Linear(1, 1))
@@ -99,7 +112,10 @@ def test_states_and_settings_that_are_not_found_stop_the_start(monkeypatch):
     adapted = tiny()
     adapted.deltas = torch.nn.ModuleDict({"a": torch.nn.Linear(1, 1)})
     adapted.peft_config = {"a": types.SimpleNamespace(is_prompt_learning=False)}
+    half_known = copy.deepcopy(adapted)
+    half_known.deltas.disable_adapters = False
     for model, words in (
+        (half_known, "which adapters are on"),
         (tiny(**HYBRID), "does not store conv_states"),
         (tiny(rope_parameters=dict(rope_type="dynamic", factor=2.0)), "at an unknown length"),
         (adapted, "which adapters are on"),
