@@ -5,6 +5,7 @@
 #include "server/node/cluster/load_reports.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
+#include "server/node/requests/namespace_table.h"
 #include "server/node/views/device_loan_table.h"
 #include "server/node/views/view_table.h"
 #include "transport/rdma/rdma_transport.h"
@@ -108,6 +109,7 @@ void fill_counters(const NodeContext& context, proto::NodeStatusReply* reply) {
   (*out)["late_loads"] = context.reports->metrics().late.get();
   (*out)["damaged_loads"] = context.reports->metrics().damaged.get();
   (*out)["slow_links"] = context.reports->metrics().slow_links.get();
+  (*out)["tenants_at_namespace_limit"] = context.namespaces->tenants_without_room();
   count_transports(context, out);
   if (context.fleet == nullptr) return;
   (*out)["controller_parameters_version"] = context.fleet->version.get();

@@ -195,6 +195,13 @@ std::vector<std::shared_ptr<const Namespace>> NamespaceTable::all() const {
   return out;
 }
 
+size_t NamespaceTable::tenants_without_room() const {
+  const std::lock_guard lock(mutex_);
+  if (by_id_.size() >= kNamespacesMax) return tenants_.size();
+  return static_cast<size_t>(std::ranges::count_if(
+      tenants_, [this](const auto& each) { return each.second.namespaces >= per_tenant_max_; }));
+}
+
 void introduce_namespace(const Namespace& ns, const std::vector<TenantConfig>& tenants,
                          ChunkStore* store) {
   NamespaceOwner owner{ns.tenant, ns.name};

@@ -68,6 +68,8 @@ class NamespaceTable {
   std::shared_ptr<const Namespace> find(NamespaceId id) const;
   std::shared_ptr<const Namespace> find(const std::string& tenant, const std::string& name) const;
   std::vector<std::shared_ptr<const Namespace>> all() const;
+  /// How many of the known tenants cannot create another namespace.
+  size_t tenants_without_room() const;
 
  private:
   void insert(std::shared_ptr<const Namespace> ns);

@@ -41,6 +41,7 @@ TEST(NamespaceTableTest, the_limit_of_a_tenant_does_not_affect_others) {
   raw.model_id = "model";
   bool created = false;
   for (int run = 0; run < 3; ++run) {
+    EXPECT_EQ(table.tenants_without_room(), 0u);
     ASSERT_TRUE(table.open("batch", "run" + std::to_string(run), raw, &created).ok());
   }
   const Status refused = table.open("batch", "run3", raw, &created).status();
@@ -51,6 +52,7 @@ TEST(NamespaceTableTest, the_limit_of_a_tenant_does_not_affect_others) {
   EXPECT_TRUE(table.open("batch", "run1", raw, &created).ok()) << "what it has stays open to it";
   EXPECT_TRUE(table.open("chat", "a", raw, &created).ok());
   EXPECT_EQ(table.all().size(), 4u);
+  EXPECT_EQ(table.tenants_without_room(), 1u);
 }
 
 TEST(NamespaceTableTest, objects_are_chunks_or_their_layer_inputs) {

@@ -282,6 +282,15 @@ class FixedListTest(CliCase):
             said = self.run_terrace(*twice, *command, node=False, code=1).stdout.decode()
             self.assertIn(f"is the same node as {self.node.name}", said)
 
+    def test_a_tenant_that_gets_no_further_namespace_is_a_problem(self):
+        small = Node(self.root / "few-namespaces", "--namespaces-per-tenant-max", "1")
+        self.addCleanup(small.stop)
+        on_small = ("--node", small.name)
+        self.run_terrace(*on_small, "cluster", "status", node=False)
+        self.run_terrace(*on_small, "put", self.write_file("first", 100), node=False)
+        said = self.run_terrace(*on_small, "cluster", "status", node=False, code=1).stdout
+        self.assertIn(b"raise --namespaces-per-tenant-max", said)
+
 
 if __name__ == "__main__":
     unittest.main()
