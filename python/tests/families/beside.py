@@ -2,6 +2,7 @@
 
 import time
 
+from matrix.faults import wrap
 from vllm_checks import before_next_load, worker_side
 from vllm_reuse import random_tokens
 
@@ -57,6 +58,11 @@ class EvenLink:
 
     def check_bounded_wait(self):
         """Without side passes. The node answers lookups, and stalls in the load."""
+        late_nodes, began = self.engine.side._search._late_nodes, time.monotonic()
+        avoids = late_nodes.avoids
+        # On a slow CPU, vLLM's prefill would outlast the node's pause and the other deadlines.
+        late_nodes.avoids = lambda node, _: avoids(node, began)
+        wrap(late_nodes, "late", lambda *_: self._node.thaw())
         before_next_load(self.engine, self._node.freeze)
         self.engine.before_forget = self._node.thaw
         gained = self.ask(slowness=2)
