@@ -104,7 +104,7 @@ def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reade
     kill = start_node()
     variables = {"EAGER": "", "VLLM_SERVER_DEV_MODE": "1", "VLLM_CACHE_ROOT": str(tmp_path)}
     terminal = reader.paste(installed + vllm + server, **variables).until_serving(SERVER)
-    assert "torch.compile took" in terminal.output()
+    assert "Compiling a graph" in terminal.output()
     computed, after_own_hit = answer(), ask(reader, SERVER, prompt=list(range(1, 71)))
     until(hits, "the prompt hits", 300)
     kill()
