@@ -27,7 +27,7 @@ from refusing_nodes import (
     node_with_token,
 )
 from several_nodes import holders, homes, options_for, running
-from terrace.engines import vllm_plugin
+from terrace.engines import vllm_plugin, vllm_tier
 from terrace.engines.engine_store import EngineStore
 from terrace.engines.vllm_internals import tier as internals
 from terrace.local_node import LocalNode
@@ -185,8 +185,10 @@ def plugin():
 
 
 @pytest.fixture(autouse=True)
-def without_identity_records(monkeypatch):
-    """Their thread's operations would count as those of vLLM's scheduler."""
+def only_own_operations(monkeypatch):
+    """Tests count operations. The records of identities would add some, and so would the former
+    identity before vLLM 0.36."""
+    monkeypatch.setattr(vllm_tier, "_LAST_FORMER_RELEASE", (0, 0))
     monkeypatch.setattr(EngineStore, "publish", lambda *_: None)
 
 
