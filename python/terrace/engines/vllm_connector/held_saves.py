@@ -114,10 +114,4 @@ class HeldSaves:
     def without_holds(self, call: Callable[[], bool]) -> bool:
         """Makes a call that needs all blocks to be free, and that writes to none."""
         self.drop_unsent()
-        for held in self._sent:
-            self._pool.free(held.blocks)
-        try:
-            return call()
-        finally:
-            for held in self._sent:
-                self._pool.hold(held.blocks)
+        return self._pool.while_free([held.blocks for held in self._sent], call)

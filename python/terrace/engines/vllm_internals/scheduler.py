@@ -223,6 +223,16 @@ class Blocks:
         """`ids`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks([self._pool.blocks[i] for i in reversed(ids)])
 
+    def while_free(self, tables: Sequence[Sequence[int]], call: Callable[[], bool]) -> bool:
+        """Frees held blocks only during the call, which must write to none."""
+        for table in tables:
+            self.free(table)
+        try:
+            return call()
+        finally:
+            for table in tables:
+                self.hold(table)
+
     def has_one_user(self, block: int) -> bool:
         return bool(self._pool.blocks[block].ref_cnt == 1)
 
@@ -323,13 +333,7 @@ class Scheduler:
         connector does vLLM keep the blocks of an ended request until the steps in flight end."""
         deferred = getattr(self._scheduler, "deferred_frees", ())
         tables = [[block.block_id for block in blocks] for _, blocks in deferred]
-        for table in tables:
-            self.blocks.free(table)
-        try:
-            return call()
-        finally:
-            for table in tables:
-                self.blocks.hold(table)
+        return self.blocks.while_free(tables, call)
 
     def is_paused(self) -> bool:
         return bool(self._scheduler.pause_state.name != "UNPAUSED")
