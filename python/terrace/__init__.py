@@ -10,6 +10,9 @@ A first round trip:
     ns.fetch(keys, [into]).wait().check()
 """
 
+import importlib
+from typing import TYPE_CHECKING, Any
+
 from terrace.blocks import Blocks
 from terrace.buffers import Buffer
 from terrace.client import Client, Node, version
@@ -25,7 +28,9 @@ from terrace.planned_load import PlannedLoad
 from terrace.prompt import Part
 from terrace.ranked import Profile, RankedStore, RankedTable, TableShape, page_bounds
 from terrace.retention import Retention
-from terrace.semantic import SemanticCache
+
+if TYPE_CHECKING:
+    from terrace.semantic import SemanticCache
 
 __version__ = version()
 __all__ = [
@@ -70,3 +75,17 @@ __all__ = [
     "page_bounds",
     "version",
 ]
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
+
+if not TYPE_CHECKING:  # a type checker would then accept every misspelled name
+
+    def __getattr__(name: str) -> Any:
+        """Imports the semantic cache at its first use, because no engine's process needs it."""
+        if name not in ("SemanticCache", "semantic"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        semantic = importlib.import_module("terrace.semantic")
+        return semantic if name == "semantic" else semantic.SemanticCache

@@ -49,7 +49,9 @@ def constant_of(module: str, name: str) -> Any:
 
 def _find(module: str, name: str) -> tuple[str, Definition] | None:
     """The module that defines a class or function, and the definition."""
-    for node in tree_of(module).body:
+    body = tree_of(module).body
+    conditional = [node for each in body if isinstance(each, ast.If) for node in each.body]
+    for node in [*body, *conditional]:
         if isinstance(node, (*_FUNCTIONS, ast.ClassDef)) and node.name == name:
             return module, node
         imports = isinstance(node, ast.ImportFrom) and name in (each.name for each in node.names)

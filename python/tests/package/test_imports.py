@@ -1,8 +1,11 @@
-"""The modules of the package import each other in one direction only."""
+"""The modules of the package import each other in one direction only, and load no extra."""
 
 import ast
 import graphlib
+import os
 import pathlib
+import subprocess
+import sys
 
 PYTHON = pathlib.Path(__file__).parents[2]
 MODULES = {
@@ -28,3 +31,27 @@ def test_the_modules_have_no_cycle():
     order = list(graphlib.TopologicalSorter(graph).static_order())  # CycleError names the cycle
     layers = ["terrace.operation", "terrace.namespace", "terrace.client", "terrace"]
     assert sorted(layers, key=order.index) == layers
+
+
+def modules_after(code):
+    program = f"import sys\n{code}\nprint(*sys.modules)"
+    environment = os.environ | {"PYTHONPATH": str(PYTHON)}
+    return subprocess.check_output([sys.executable, "-c", program], env=environment).split()
+
+
+def test_the_package_loads_no_extra():
+    loaded = {name.decode() for name in modules_after("import terrace")}
+    before = {name.decode().partition(".")[0] for name in modules_after("")}
+    others = {name.partition(".")[0] for name in loaded} - before - sys.stdlib_module_names
+    assert others == {"terrace"}
+    extras = ("semantic", "retrieval", "rag", "forms", "evaluation", "engines")
+    assert not [name for name in loaded if name.startswith(tuple(f"terrace.{e}" for e in extras))]
+
+
+def test_the_names_of_the_semantic_cache_load_it():
+    for code in (
+        "from terrace import *; SemanticCache.check",
+        "import terrace; terrace.SemanticCache.check",
+        "import terrace; terrace.semantic.cache.SemanticCache",
+    ):
+        assert b"terrace.semantic.cache" in modules_after(code)
