@@ -23,6 +23,11 @@ def engine_on(node, model, options=None, **arguments):
         engine.close()
 
 
+def tokens_without_connector(model, prompts):
+    with engine_on(None, model) as engine:
+        return engine.answer(prompts).tokens
+
+
 def scheduler_of(engine):
     return engine.llm.llm_engine.engine_core.engine_core.scheduler
 

@@ -15,6 +15,8 @@ from matrix.__main__ import run_all  # finds the package
 import vllm_engine
 
 # isort: on
+from oracle_cache import remembered
+
 from families.columns import COLUMNS
 from families.engines import FamilyEngine
 from families.models import FAMILIES, write_family
@@ -34,11 +36,15 @@ EXAMPLES = """examples:
 exit codes: 0 the page is right, 1 a check failed or a cell differs, 2 wrong usage"""
 
 
+def run_alone(folder):
+    with FamilyEngine(folder) as engine:
+        engine.alone([5, 6, 7], 1)
+
+
 def prepare(folder, family):
     """Writes the model, and runs it in vLLM alone."""
     write_family(folder, family)
-    with FamilyEngine(folder) as engine:
-        engine.alone([5, 6, 7], 1)
+    remembered(run_alone, folder)
 
 
 def results(cells, folder):

@@ -4,6 +4,7 @@ of its cell."""
 import itertools
 
 from matrix.processes import in_own_process
+from oracle_cache import remembered
 from matrix.server import Server, complete
 from terrace.engines.vllm_internals import needs
 from terrace.evaluation.vllm_server import Router
@@ -39,17 +40,22 @@ def stored(folder):
     return f"{ratio:.2f}"
 
 
-def later_turns(folder, **arguments):
-    """Returns the hits in Terrace and in vLLM's own cache, of: a second turn; the first prompt with
-    another answer; the first prompt again; and the second prompt that branches from it."""
-    first, more = random_tokens(1, 630), random_tokens(2, 20)
+def later_turns_alone(folder, first, arguments):
+    more = random_tokens(2, 20)
     with FamilyEngine(folder, **arguments) as oracle:
         (said,) = oracle.ask([first], 11)  # its last computed token completes a block
         branches = [first[:520] + random_tokens(seed, 100) for seed in (3, 4)]
         prompts = [first + said.tokens + more, first + more, first, *branches]
         own = [oracle.ask([each], 2)[0].cached for each in prompts]
         oracle.forget()
-        answers = [oracle.alone(each) for each in prompts]
+        return said, prompts, own, [oracle.alone(each) for each in prompts]
+
+
+def later_turns(folder, **arguments):
+    """Returns the hits in Terrace and in vLLM's own cache, of: a second turn; the first prompt with
+    another answer; the first prompt again; and the second prompt that branches from it."""
+    first = random_tokens(1, 630)
+    said, prompts, own, answers = remembered(later_turns_alone, folder, first, arguments)
     with new_node() as node, FamilyEngine(folder, node, **arguments) as engine:
         check(engine.alone(first, 11), said)
         got = [engine.alone(each) for each in prompts]

@@ -6,6 +6,7 @@ import argparse
 import dataclasses
 import os
 import pathlib
+import random
 import shutil
 import sys
 import tempfile
@@ -17,6 +18,7 @@ import vllm_engine  # sets the environment, before vllm
 
 os.environ.update(VLLM_WORKER_MULTIPROC_METHOD="fork", TQDM_DISABLE="1")
 
+from oracle_cache import remembered
 from terrace.engines.vllm_internals.identity import release
 from vllm_models import WRITERS, write_eagle
 
@@ -30,6 +32,7 @@ EXAMPLES = """examples:
   tools/check-engines --matrix --all                     everything
   tools/check-engines --matrix --all window async kill   what has all these values
   tools/check-engines --matrix --all --cases 2           every engine, with two of its cases
+  tools/check-engines --matrix --all --engines 9         nine engines, with all their cases
 
 exit codes: 0 every case passed, 1 a case failed, 2 wrong usage"""
 
@@ -46,7 +49,11 @@ def chosen(options):
         )
         for setup in setups
     ]
-    return [setup for setup in narrowed if setup.cases]
+    setups = [setup for setup in narrowed if setup.cases]
+    if options.engines and options.engines < len(setups):
+        print(f"{options.engines} of {len(setups)} engines, drawn with --seed {options.seed}")
+        return random.Random(options.seed).sample(setups, options.engines)
+    return setups
 
 
 def run_all(jobs, at_once, folder):
@@ -75,6 +82,7 @@ def main():
     parser.add_argument("values", nargs="*", help="only cases that have all these values")
     parser.add_argument("--all", action="store_true", help="the whole matrix, not the sample")
     parser.add_argument("--cases", type=int, help="of each engine, at most (default: all)")
+    parser.add_argument("--engines", type=int, help="at most, drawn by the seed (default: all)")
     parser.add_argument("--seed", type=int, default=1, help="of prompts and sample (default 1)")
     parser.add_argument("--jobs", type=int, default=3, help="engines at once (default 3)")
     options = parser.parse_args()
@@ -98,7 +106,8 @@ def main():
             in_own_process(write_eagle, f"{models[model, form]}-eagle", kv_heads)
     for oracle in dict.fromkeys(setup.oracle() for setup in setups):
         its = [setup for setup in setups if setup.oracle() == oracle]
-        oracles[oracle] = ask_oracle, oracle, models[oracle.model, oracle.form], options.seed, its
+        model = models[oracle.model, oracle.form]
+        oracles[oracle] = remembered, ask_oracle, model, oracle, options.seed, its
     answers = dict(run_all(oracles, options.jobs, folder))
     for oracle, result in answers.items():
         if isinstance(result, AssertionError):

@@ -33,7 +33,7 @@ FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
 
 
-def ask_oracle(oracle, folder, seed, setups):
+def ask_oracle(folder, oracle, seed, setups):
     """The answers of an engine without a connector to the prompts of these setups, by prompt."""
     engine = MatrixEngine(folder, oracle.model, oracle.scheduling, oracle.form)
     cases = {case for setup in setups if setup.scheduling != "burst" for case in setup.cases}

@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 import terrace
+from oracle_cache import remembered
 from several_nodes import NODE, blocks_on, each_key, until
 from terrace import programs
 from terrace.local_node import LocalNode
@@ -189,7 +190,7 @@ def members_of(node):
 
 def test_a_lost_node_costs_its_share_and_planned_changes_cost_nothing(tmp_path):
     model = write_model(tmp_path / "model")
-    talks = Conversations(model)
+    talks = remembered(Conversations, model)
     with contextlib.ExitStack() as stack:
         cluster = Cluster(stack, tmp_path)
         seed = cluster.nodes[0]  # the only one that the engine's options name

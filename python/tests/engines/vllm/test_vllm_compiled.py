@@ -10,6 +10,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
 from matrix.processes import in_own_process
+from oracle_cache import remembered
 from vllm_checks import PATIENT
 from vllm_reuse import ask, ingest, joined, random_tokens
 from vllm_watch import watched_model
@@ -59,7 +60,7 @@ def with_defaults(folder, computed, hit):
 def test_the_default_connector_changes_no_token_and_no_tensor(tmp_path, family):
     sizes = {"num_hidden_layers": 2} if family == "gpt-oss" else {}
     folder = in_own_process(lambda: write_family(tmp_path / "model", family, **sizes))
-    in_own_process(with_defaults, folder, *in_own_process(alone, folder, {}))
+    in_own_process(with_defaults, folder, *in_own_process(remembered, alone, folder, {}))
 
 
 def with_side_passes(folder, computed, feature):
@@ -87,7 +88,7 @@ if IS_LONG:
     def test_side_passes_leave_a_compiled_model_as_it_was(tmp_path, family):
         """With one KV cache group, only its RoPE table keeps gpt-oss from side passes."""
         folder = in_own_process(lambda: write_family(tmp_path / "m", family, num_hidden_layers=2))
-        computed, _ = in_own_process(alone, folder, ONE_GROUP)
+        computed, _ = in_own_process(remembered, alone, folder, ONE_GROUP)
         feature = "computing beside loads" if family == "DeepSeek V3" else "documents"
         why = in_own_process(with_side_passes, folder, computed, feature)
         assert "rotary_emb.cos_sin_cache" in why if family == "gpt-oss" else not why, why

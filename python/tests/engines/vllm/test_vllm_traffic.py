@@ -17,6 +17,7 @@ import terrace
 from families.engines import FamilyEngine
 from families.models import write_family
 from matrix.engine import HANG_SECONDS, Said
+from oracle_cache import remembered
 from several_nodes import until
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
@@ -87,6 +88,12 @@ def conversations(oracle, draw):
         # Some clients drop the thinking from an answer.
         tips = [(t, t.prompt + t.right.tokens[draw.choice((0, 0, -3)) :]) for t in turns[first:]]
     return turns
+
+
+def ask_oracle(model, arguments, seed):
+    draw = random.Random(seed)
+    with FamilyEngine(model, **arguments) as oracle:
+        return conversations(oracle, draw), draw
 
 
 def fill(node, mib):
@@ -172,11 +179,11 @@ def replay(engine, turns, trouble, draw, slack):
 @pytest.mark.parametrize("setup", SETUPS)
 def test_no_wrong_answer_no_hang_and_no_leaked_block(tmp_path, setup):
     family, sizes, arguments, blocks, dram = SETUPS[setup]
-    folder, draw = tmp_path / "model", random.Random(f"{SEED} {setup}")
+    folder = tmp_path / "model"
     model = write_family(folder, family, **sizes) if family else write_state_model(folder)
     arguments = {"block_size": 16, "max_model_len": 1792, "max_num_batched_tokens": 512} | arguments
-    with FamilyEngine(model, **arguments, num_gpu_blocks_override=20 * blocks) as oracle:
-        turns = conversations(oracle, draw)
+    roomy = arguments | {"num_gpu_blocks_override": 20 * blocks}
+    turns, draw = remembered(ask_oracle, model, roomy, f"{SEED} {setup}")
     tiers = "--dram-bytes", f"{dram}MiB", "--nvme-bytes", f"{2 * dram}MiB"
     defaults, wanted = dict.fromkeys(PATIENT), {"kill", "freeze", "cancel", "preemption"}
     with (
