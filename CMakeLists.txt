@@ -37,8 +37,20 @@ else()
   # TERRACE_CHECK does not depend on it.
   add_compile_definitions(NDEBUG)
 endif()
-# GCC spends a sixth of its time collecting its garbage. This lets it begin only at 512 MiB.
-add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=524288>)
+# After its first garbage collection GCC is a quarter slower, and has saved only a tenth of its memory.
+# No unit reaches this limit. The largest takes 2 GiB, so the memory limits the compilers too.
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=3145728>)
+cmake_host_system_information(RESULT compilers QUERY NUMBER_OF_LOGICAL_CORES)
+cmake_host_system_information(RESULT memory_mib QUERY TOTAL_PHYSICAL_MEMORY)
+math(EXPR with_memory "(${memory_mib} + 1024) / 2560")
+if(with_memory LESS compilers)
+  set(compilers ${with_memory})
+endif()
+if(compilers LESS 1)
+  set(compilers 1)
+endif()
+set_property(GLOBAL APPEND PROPERTY JOB_POOLS compilers=${compilers})
+set(CMAKE_JOB_POOL_COMPILE compilers)
 
 find_program(TERRACE_CCACHE ccache)
 if(TERRACE_CCACHE)  # a checkout in any folder finds what another one compiled
@@ -58,15 +70,11 @@ foreach(room base cluster proto kernels transport storage server client tools te
   add_subdirectory(${room})
 endforeach()
 if(TERRACE_SANITIZE)  # tests spend less time in these than optimizing them takes
-  foreach(target terrace terrace_cli_program terrace-evaluation terrace_evaluation_parts
-                 terrace_controller terrace_controller_messages terrace_proto_messages
-                 terrace_capi terrace_service terrace_index_service terrace-index)
-    terrace_unoptimized(${target})
-  endforeach()
-else()  # no data path runs in these, and -O1 saves a quarter of their compile time
-  foreach(target terrace terrace_cli_program terrace_controller_messages terrace_sim terrace_e2e)
-    target_compile_options(${target} PRIVATE -O1)
-  endforeach()
+  terrace_unoptimized(terrace_capi)
+  terrace_unoptimized(terrace_evaluation_parts)
+  terrace_unoptimized(terrace_proto_messages)
+else()
+  target_compile_options(terrace_sim PRIVATE -O1)
 endif()
 include(cmake/shared_library.cmake)
 include(cmake/python_package.cmake)

@@ -26,7 +26,8 @@ set(TERRACE_SDK_NEEDS
 
 # One archive of all parts, so that its user has to know neither the parts nor their order.
 add_library(terrace_sdk STATIC)
-foreach(part client transport proto proto_messages kernels codec engine_device cluster base)
+foreach(part client transport proto proto_messages kernels codec engine_device cluster base client_cold
+             control_messages)
   target_sources(terrace_sdk PRIVATE $<TARGET_OBJECTS:terrace_${part}>)
 endforeach()
 set_target_properties(terrace_sdk PROPERTIES OUTPUT_NAME terrace LINKER_LANGUAGE CXX)

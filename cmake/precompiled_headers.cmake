@@ -48,9 +48,9 @@ function(terrace_precompile_headers target)
       list(APPEND headers gtest/gtest.h)
       list(APPEND libraries GTest::gtest)
     endif()
-  elseif(-O1 IN_LIST options AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
-    string(APPEND name _o1)  # this GCC refuses the header of -O2
-    set(level -O1)
+  elseif(options MATCHES "-O[1g]" AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
+    set(level ${CMAKE_MATCH_0})  # this GCC refuses the header of -O2
+    string(APPEND name ${level})
   endif()
   if(NOT TARGET ${name})
     add_library(${name} OBJECT EXCLUDE_FROM_ALL ${PROJECT_BINARY_DIR}/empty.cc)

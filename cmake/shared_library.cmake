@@ -26,8 +26,9 @@ else()  # conda-forge has no static libraries
 endif()
 
 add_library(terrace_shared SHARED)
+# Cold parts come last: of several copies of a template, the linker takes the first.
 foreach(part capi client transport proto proto_messages kernels codec engine_device
-             document_kernels cluster base)
+             document_kernels cluster base client_cold control_messages)
   target_sources(terrace_shared PRIVATE $<TARGET_OBJECTS:terrace_${part}>)
 endforeach()
 set_target_properties(terrace_shared PROPERTIES

@@ -19,12 +19,20 @@
 # time. The cache variable TERRACE_TESTS (CMakePresets.json) says which kinds a build runs; a test of
 # another kind is built on demand only.
 #
+# An entry with the label "timed" runs while no other does. Tests whose names begin with timed_ get such
+# an entry, NAME.timed.
+#
 # Plain tools/test leaves out the label "extended": tests that need more than tools/dev/packages.txt, or
-# much time. It builds the target quick_tests.
+# much time. It builds the target quick_tests, and `tools/test extended` the target extended_tests.
+#
+# CI runs the preset asan in three parts. Each has a target, and the first two have a label of the
+# same name: storage_part needs no gRPC, system_part starts processes, and rest_part is all else.
 set(TERRACE_TEST_KIND unit)
 set(TERRACE_TESTS "unit;system;crash;fuzz;s3;script;unsanitized" CACHE STRING
     "Kinds of tests that are built and run")
-add_custom_target(quick_tests)
+foreach(target quick_tests extended_tests storage_part system_part rest_part)
+  add_custom_target(${target})
+endforeach()
 include(CheckLinkerFlag)
 check_linker_flag(CXX -fuse-ld=lld TERRACE_HAS_LLD)
 set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/dev/count-tests
@@ -47,6 +55,7 @@ function(terrace_test path)
     set(TERRACE_TEST_KIND unsanitized)
   endif()
   set(sources ${path}.cc ${ARG_SOURCES})
+  set(filter *)
   if(ARG_ALONE OR "${ARG_LABELS}" MATCHES "slow|gpu|rdma")
     set(program ${name})
   else()
@@ -59,7 +68,7 @@ function(terrace_test path)
     endif()
     terrace_test_suites(suites ${sources})
     string(REGEX REPLACE "([^;]+)" "\\1.*:*/\\1.*" filter "${suites}")
-    string(REPLACE ";" ":" filter "--gtest_filter=${filter}")
+    string(REPLACE ";" ":" filter "${filter}")
   endif()
   if(ARG_UNSANITIZED OR "${ARG_LABELS}" MATCHES "slow|rdma")
     set(ARG_OPTIMIZED ON)
@@ -73,8 +82,18 @@ function(terrace_test path)
   if(NOT "${ARG_LABELS}" MATCHES "rdma|slow")  # .ci/run and tools/check-long build those by name
     set_target_properties(${program} PROPERTIES EXCLUDE_FROM_ALL OFF)
   endif()
-  if(NOT "${ARG_LABELS}" MATCHES "slow|gpu|rdma|extended")
-    add_dependencies(quick_tests ${program})
+  if(TERRACE_TEST_KIND STREQUAL crash)
+    list(APPEND ARG_LABELS crash)
+  endif()
+  if(NOT "${ARG_LABELS}" MATCHES "slow|gpu|rdma")
+    terrace_part_of_tests(part)
+    list(APPEND ARG_LABELS ${part})
+    add_dependencies(${part} ${program})
+    if(extended IN_LIST ARG_LABELS)
+      add_dependencies(extended_tests ${program})
+    elseif(NOT crash IN_LIST ARG_LABELS)
+      add_dependencies(quick_tests ${program})
+    endif()
   endif()
   if(NOT ARG_TIMEOUT_S)
     set(ARG_TIMEOUT_S 600)
@@ -94,9 +113,6 @@ function(terrace_test path)
     foreach(shard RANGE 1 ${ARG_SHARDS})
       set(entry ${name})
       set(environment "GTEST_TOTAL_SHARDS=${ARG_SHARDS}")
-      if(TERRACE_SANITIZE STREQUAL thread)
-        list(APPEND environment "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/tsan.supp")
-      endif()
       if(loop STREQUAL epoll)
         string(APPEND entry .epoll)
         list(APPEND environment "TERRACE_EVENT_LOOP=epoll")
@@ -106,15 +122,56 @@ function(terrace_test path)
       endif()
       math(EXPR index "${shard} - 1")
       list(APPEND environment "GTEST_SHARD_INDEX=${index}")
-      add_test(NAME ${entry} COMMAND ${program} --gtest_brief=1 ${filter}
-               --gtest_output=xml:${TERRACE_REPORTS}/${entry}.xml)
-      if(NOT "${ARG_LABELS}" MATCHES "slow|gpu|rdma")
-        terrace_list_test(${entry} ${program} ${sources})
-      endif()
-      set_tests_properties(${entry} PROPERTIES TIMEOUT ${ARG_TIMEOUT_S} LABELS "${ARG_LABELS}"
-        COST ${cost}
-        ENVIRONMENT "${environment}")
+      terrace_test_entry(${entry} "${filter}-*.timed_*" "${ARG_LABELS}" "${environment}")
     endforeach()
+  endforeach()
+  terrace_has_timed_tests(has_timed ${sources})
+  if(has_timed)
+    string(REPLACE ".*" ".timed_*" filter "${filter}")
+    string(REGEX REPLACE "^\\*$" "*.timed_*" filter "${filter}")
+    terrace_test_entry(${name}.timed "${filter}" "${ARG_LABELS};timed" "")
+  endif()
+endfunction()
+
+# For terrace_test, whose variables it reads.
+function(terrace_test_entry entry filter labels environment)
+  add_test(NAME ${entry} COMMAND ${program} --gtest_brief=1 --gtest_filter=${filter}
+           --gtest_output=xml:${TERRACE_REPORTS}/${entry}.xml)
+  if(NOT labels MATCHES "slow|gpu|rdma")
+    terrace_list_test(${entry} ${program} ${sources})
+  endif()
+  if(TERRACE_THREAD_SANITIZER)
+    list(APPEND environment "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/tsan.supp")
+  endif()
+  set_tests_properties(${entry} PROPERTIES TIMEOUT ${ARG_TIMEOUT_S} COST ${cost}
+                       ENVIRONMENT "${environment}")
+  terrace_label_test(${entry} ${labels})
+endfunction()
+
+function(terrace_label_test entry)
+  set_tests_properties(${entry} PROPERTIES LABELS "${ARGN}")
+  if(timed IN_LIST ARGN)
+    set_tests_properties(${entry} PROPERTIES RUN_SERIAL TRUE)
+  endif()
+endfunction()
+
+function(terrace_part_of_tests out)
+  file(RELATIVE_PATH folder ${PROJECT_SOURCE_DIR} ${CMAKE_CURRENT_SOURCE_DIR})
+  if(TERRACE_TEST_KIND STREQUAL system OR folder STREQUAL tests/s3)
+    set(${out} system_part PARENT_SCOPE)
+  elseif(folder MATCHES "^(base|cluster|kernels|transport|storage|tests/(sim|store|contract))")
+    set(${out} storage_part PARENT_SCOPE)
+  else()
+    set(${out} rest_part PARENT_SCOPE)
+  endif()
+endfunction()
+
+function(terrace_has_timed_tests out)
+  foreach(source ${ARGN})
+    file(STRINGS ${source} lines REGEX "^(TEST.*,| +) timed_")
+    if(lines)
+      set(${out} TRUE PARENT_SCOPE)
+    endif()
   endforeach()
 endfunction()
 
@@ -132,8 +189,9 @@ function(terrace_python_test path)
   add_test(NAME ${name} COMMAND Python3::Interpreter ${PROJECT_SOURCE_DIR}/tests/run_unittest.py
            ${TERRACE_REPORTS}/${name}.xml ${CMAKE_CURRENT_SOURCE_DIR}/${path}.py
            ${CMAKE_RUNTIME_OUTPUT_DIRECTORY})
-  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10 LABELS "${ARG_LABELS}"
+  set_tests_properties(${name} PROPERTIES TIMEOUT 900 COST 10
     ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lsan.supp:print_suppressions=0")
+  terrace_label_test(${name} ${ARG_LABELS} system_part)
   terrace_list_test(${name} - ${path}.py)
 endfunction()
 
@@ -177,7 +235,7 @@ function(terrace_test_program program optimized)
   # Sources compiled together: a local name in one test may be a constant in another one's source.
   set_target_properties(${program} PROPERTIES TERRACE_MAY_SHADOW ${TERRACE_UNITY})
   if(optimized)
-    target_compile_options(${program} PRIVATE -O1)
+    target_compile_options(${program} PRIVATE -O1 $<$<NOT:$<BOOL:${TERRACE_SANITIZE}>>:-g0>)
   else()
     terrace_unoptimized(${program})
   endif()

@@ -1,4 +1,5 @@
-"""The programs `terraced` (the storage node) and `terrace` (the command line) of this package."""
+"""The programs of this package: `terraced` (the storage node), `terrace` (the command line) and
+`terrace-controller`."""
 
 import os
 import pathlib
@@ -28,3 +29,7 @@ def terrace() -> NoReturn:
 
 def terraced() -> NoReturn:
     _become("terraced")
+
+
+def terrace_controller() -> NoReturn:
+    _become("terrace-controller")

@@ -1,5 +1,5 @@
 terrace_library(service
-  SOURCES command_line.cc environment_options.cc file_watch.cc grpc_caller.cc grpc_client.cc
+  COLD_SOURCES command_line.cc environment_options.cc file_watch.cc grpc_caller.cc grpc_client.cc
           grpc_server.cc grpc_tls.cc listen_port.cc option.cc option_file.cc serve_metrics.cc
           server_certificate.cc server_credentials.cc service_notifier.cc systemd_environment.cc
           tenant_config.cc

@@ -4,6 +4,7 @@ add_library(terrace_e2e STATIC EXCLUDE_FROM_ALL harness.cc raw_client.cc)
 target_link_libraries(terrace_e2e PUBLIC terrace::cli_parts terrace::client terrace::proto $<TARGET_NAME_IF_EXISTS:GTest::gtest>
                       PRIVATE terrace_warnings)
 terrace_compile_together(terrace_e2e)
+terrace_cold(terrace_e2e)
 add_dependencies(terrace_e2e terraced terrace-controller terrace-index)
 # Debian's gRPC and RocksDB are not instrumented, so the tsan preset leaves these out.
 terrace_test(tiers/admin_test DEPS terrace_e2e LABELS uninstrumented)
@@ -45,12 +46,10 @@ terrace_test(faults/survival_test DEPS terrace_e2e LABELS uninstrumented)
 
 # They compare an engine's speed with that of a node. A sanitizer slows the engine by more than ten
 # times, and other tests at the same time would delay both.
-foreach(name input_split_test planned_prefill_test)
-  terrace_test(blocks/${name} ALONE UNSANITIZED DEPS terrace_e2e terrace::reference_engine)
-  if(TEST ${name})
-    set_tests_properties(${name} PROPERTIES RUN_SERIAL TRUE)
-  endif()
-endforeach()
+terrace_test(blocks/input_split_test ALONE UNSANITIZED DEPS terrace_e2e terrace::reference_engine
+             LABELS timed)
+terrace_test(blocks/planned_prefill_test ALONE UNSANITIZED DEPS terrace_e2e terrace::reference_engine
+             LABELS timed)
 terrace_test(blocks/long_hit_test UNSANITIZED DEPS terrace_e2e LABELS extended)  # 2 GiB of blocks
 
 terrace_python_test(programs/cli_cluster_test)
@@ -62,6 +61,8 @@ terrace_python_test(programs/cli_sim_test)
 terrace_python_test(programs/cli_test UNSANITIZED)
 terrace_python_test(programs/cli_trace_test)
 terrace_python_test(programs/cli_writers_test)
+terrace_python_test(programs/demo_test UNSANITIZED LABELS extended timed)
+add_dependencies(extended_tests terrace-demo)
 terrace_python_test(programs/epoll_test)
 terrace_python_test(programs/evaluation_test UNSANITIZED LABELS extended)
 terrace_python_test(programs/manual_test)

@@ -2,7 +2,7 @@
 if(ibverbs_FOUND)
   terrace_test(rdma_transport_test DEPS terrace::transport PkgConfig::ibverbs LABELS rdma)
   terrace_test(rdma_faults_test SOURCES rdma_device_test.cc rdma_paths_test.cc
-               DEPS terrace::transport PkgConfig::ibverbs LABELS rdma)
+               DEPS terrace::transport PkgConfig::ibverbs LABELS rdma timed)
   terrace_test(rdma_blocks_test DEPS terrace_e2e LABELS rdma uninstrumented)
   terrace_test(rdma_io_threads_test DEPS terrace_e2e LABELS rdma uninstrumented)
   if(TERRACE_NVCC)

@@ -14,7 +14,11 @@ set_tests_properties(s3_server_stops PROPERTIES FIXTURES_CLEANUP s3_server)
 add_compile_definitions(TERRACE_S3_SERVER="${where}")
 function(terrace_s3_test name)
   terrace_test(${name} ${ARGN})
-  set_tests_properties(${name} PROPERTIES FIXTURES_REQUIRED s3_server)
+  foreach(entry ${name} ${name}.timed)
+    if(TEST ${entry})
+      set_tests_properties(${entry} PROPERTIES FIXTURES_REQUIRED s3_server)
+    endif()
+  endforeach()
 endfunction()
 
 terrace_s3_test(s3_contract_test SOURCES ../contract/shared_medium_contract.cc

@@ -34,7 +34,7 @@ terrace_test(pressure_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS u
              SHARDS 2 TIMEOUT_S 1200)
 terrace_test(erase/purger_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(read_promotion_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
-terrace_test(recovery_slow_test DEPS terrace::storage terrace::sim LABELS slow)
+terrace_test(recovery_slow_test DEPS terrace::storage terrace::sim LABELS slow timed)
 terrace_test(recovery_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(relocator_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(resize_fit_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented)

@@ -1,25 +1,30 @@
 # The parts that need neither a client nor a running node.
 terrace_library(cli_parts
-  SOURCES child_process.cc clean_up.cc json.cc local_node.cc output.cc stop_signal.cc objects/content.cc
-          cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
+  SOURCES objects/content.cc
+  COLD_SOURCES child_process.cc clean_up.cc json.cc local_node.cc output.cc stop_signal.cc
   DEPS terrace::base
   PRIVATE_DEPS nlohmann_json::nlohmann_json)
-terrace_test(cli_units_test DEPS terrace::cli_parts LABELS one_thread)
+# Those of them that only `terrace` has. A router's requests wait for the two of fleet/.
+terrace_library(admin_parts
+  SOURCES cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
+  DEPS terrace::cli_parts
+  PRIVATE_DEPS nlohmann_json::nlohmann_json)
+terrace_test(cli_units_test DEPS terrace::admin_parts LABELS one_thread)
 
 # What `terrace` and `terrace-evaluation` share: global options, parsing, the connection to nodes.
 terrace_library(cli_program
-  SOURCES command.cc connection.cc global_options.cc node_round.cc options.cc objects/files.cc
+  COLD_SOURCES command.cc connection.cc global_options.cc node_round.cc options.cc objects/files.cc
   DEPS terrace::cli_parts terrace::client terrace::controller_messages terrace::proto
   PRIVATE_DEPS CLI11::CLI11 terrace::library_logs)
 
 # For `terrace doctor`, and for the tests of the CUDA code.
 terrace_library(hardware_checks
-  SOURCES hardware/gpu_rig.cc hardware/hardware.cc hardware/kernel_checks.cc hardware/path_checks.cc
-          hardware/product_check.cc
+  COLD_SOURCES hardware/gpu_rig.cc hardware/hardware.cc hardware/kernel_checks.cc
+          hardware/path_checks.cc hardware/product_check.cc
   DEPS terrace::cli_parts terrace::client terrace::document_kernels terrace::probe)
 
 terrace_binary(terrace
-  SOURCES main.cc
+  COLD_SOURCES main.cc
           cluster/certificates.cc cluster/cluster.cc cluster/cluster_folder.cc
           cluster/controller_calls.cc cluster/drain.cc
           cluster/host_files.cc cluster/hosts.cc cluster/init.cc cluster/status.cc
@@ -32,5 +37,5 @@ terrace_binary(terrace
           objects/purge.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
-  DEPS terrace::cli_program terrace::hardware_checks terrace::storage terrace::trace OpenSSL::Crypto
-       PkgConfig::libmicrohttpd)
+  DEPS terrace::admin_parts terrace::cli_program terrace::hardware_checks terrace::storage
+       terrace::trace OpenSSL::Crypto PkgConfig::libmicrohttpd)

@@ -175,37 +175,18 @@ class DemoTest(unittest.TestCase):
     run_terrace = CliCase.run_terrace
     run_json = CliCase.run_json
 
-    def test_the_demo_of_the_tiers(self):
-        report = self.run_json("demo", "--tiers", node=False, timeout=300)
-        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
-        self.assertEqual(len(report["checks"]), 14)
-
-    def test_the_demo_of_a_cluster(self):
-        report = self.run_json("demo", "--cluster", node=False, timeout=300)
-        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
-        phases = {phase["phase"]: phase for phase in report["phases"]}
-        self.assertEqual(len(phases), 9)
-        dead = phases["a node is dead"]
-        self.assertLess(dead["hit_tokens"], dead["stored_tokens"], "the node held conversations")
-        self.assertGreater(report["frozen"]["requests"], 0)
-        self.assertEqual(report["wrong_bytes"], 0)
-
-    def test_a_small_demo(self):
+    def test_the_options_of_the_demo(self):
+        """One chunk is too short for the checks of time, which demo_test.py has."""
         with tempfile.TemporaryDirectory(prefix="terrace-docs-") as scratch:
             words = "KV caches are kept in chunks; a chunk is an immutable object. " * 40
             (pathlib.Path(scratch) / "page.md").write_text(words)
-            report = self.run_json(
-                "demo",
-                "--docs",
-                scratch,
-                "--no-slow-link",
-                "--document-tokens",
-                "1024",
-                node=False,
-                timeout=600,
-            )
-            self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
-            self.assertEqual(len(report["checks"]), 11)
+            options = ("--docs", scratch, "--no-slow-link", "--document-tokens", 256, "--rounds", 2)
+            report = self.run_json("demo", *options, node=False, code=1, timeout=600)
+        self.assertEqual(report["documents"], scratch)
+        self.assertEqual({each["document"] for each in report["questions"]}, {"page.md"})
+        held = {check["name"] for check in report["checks"] if check["held"]}
+        self.assertLessEqual({"stored", "logits bit-identical from dram", "and heals"}, held)
+        self.assertFalse([each for each in report["checks"] if "fastest" in each["name"]])
 
 
 if __name__ == "__main__":

@@ -77,8 +77,8 @@ void add_demo(Command app, Invocation* invocation) {
       examples("  terrace demo\n"
                "  terrace demo --tiers\n"
                "  terrace demo --cluster\n"
-               "  terrace demo --docs ~/notes --documents 8\n"
-               "  terrace demo --model ~/models/qwen2-0.5b --rounds 1 --json\n"));
+               "  terrace demo --docs ~/notes --documents 8 --rounds 3\n"
+               "  terrace demo --model ~/models/qwen2-0.5b --json\n"));
   command.when_chosen([options, invocation] {
     invocation->run = [options](const Globals& globals) {
       if (options->cluster) return run_cluster_demo(*options, globals);

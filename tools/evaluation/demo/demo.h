@@ -12,9 +12,9 @@ namespace terrace {
 struct DemoOptions {
   std::string docs;   // empty: the checkout's docs
   std::string model;  // empty: the built-in model
-  uint32_t documents = 4;
-  uint32_t document_tokens = 1536;     // most tokens per document
-  uint32_t rounds = 3;                 // per question, cold and warm; the medians are reported
+  uint32_t documents = 2;
+  uint32_t document_tokens = 1024;     // most tokens per document
+  uint32_t rounds = 1;                 // per question, cold and warm; the medians are reported
   std::string directory = "/var/tmp";  // where the node's files go
   bool slow_link = true;               // ask one question over a slow link, too
   bool tiers = false;                  // run the demo of the tiers

@@ -4,7 +4,6 @@
 #include <filesystem>
 
 #include "base/system/text_file.h"
-#include "tools/cli/child_process.h"
 
 namespace terrace {
 namespace {
@@ -36,11 +35,11 @@ std::vector<Found> find_texts(const std::string& directory) {
 }  // namespace
 
 StatusOr<std::string> default_documents_directory() {
-  TERRACE_ASSIGN_OR_RETURN(const std::string self, find_beside("terrace-evaluation"));
+  std::error_code ignored;
+  const std::string self = fs::read_symlink("/proc/self/exe", ignored);
   fs::path at = fs::path(self).parent_path();
   for (int level = 0; level < kLevelsUp; ++level, at = at.parent_path()) {
     const fs::path docs = at / "docs";
-    std::error_code ignored;
     if (fs::exists(docs / "concepts.md", ignored)) return docs.string();
   }
   return error(StatusCode::kNotFound, "no docs directory above " + self + ": name one with --docs");

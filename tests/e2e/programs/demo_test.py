@@ -1,0 +1,40 @@
+#!/usr/bin/env python3
+"""Goal: every check of the demos holds, also those that compare times.
+Method: the README's command, and `terrace demo` for the other two.
+
+Usage: demo_test.py DIRECTORY_OF_PROGRAMS"""
+
+import json
+import pathlib
+import subprocess
+import unittest
+
+from cli_harness import CliCase
+
+ROOT = pathlib.Path(__file__).resolve().parents[3]
+
+
+class DemoTest(CliCase):
+    def test_the_command_of_the_readme(self):
+        done = subprocess.run([ROOT / "tools/demo"], capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        self.assertEqual(done.stdout.splitlines()[-1], "demo: all 12 of 12 checks held")
+
+    def test_the_demo_of_the_tiers(self):
+        report = self.run_json("demo", "--tiers", node=False, timeout=300)
+        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
+        self.assertEqual(len(report["checks"]), 14)
+
+    def test_the_demo_of_a_cluster(self):
+        report = self.run_json("demo", "--cluster", node=False, timeout=300)
+        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
+        phases = {phase["phase"]: phase for phase in report["phases"]}
+        self.assertEqual(len(phases), 9)
+        dead = phases["a node is dead"]
+        self.assertLess(dead["hit_tokens"], dead["stored_tokens"], "the node held conversations")
+        self.assertGreater(report["frozen"]["requests"], 0)
+        self.assertEqual(report["wrong_bytes"], 0)
+
+
+if __name__ == "__main__":
+    unittest.main()
