@@ -6,8 +6,6 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#include <fstream>
-
 #include "base/limits.h"
 #include "client/testing/client_fixture.h"
 
@@ -94,19 +92,10 @@ TEST_F(ClientLifeTest, a_node_that_is_gone_is_skipped_at_once_and_probed) {
     }
   }
   ASSERT_TRUE(skipped);
-  constexpr int kCalls = 1000;
-  // Without the time in which this thread is ready and other processes have the CPUs.
-  const auto own_time = [&clock] {
-    int64_t running_ns = 0, ready_ns = 0;
-    std::ifstream("/proc/thread-self/schedstat") >> running_ns >> ready_ns;
-    return clock.now() - Nanos(ready_ns);
-  };
-  const Nanos begin = own_time();
-  for (int i = 0; i < kCalls; ++i) {
+  for (int i = 0; i < 1000; ++i) {  // tests/benchmarks/refusal_bench.cc measures their cost
     ASSERT_EQ(client_->lookup(ns_, std::vector{key_of(1)}, {}).status().code(),
               StatusCode::kUnavailable);
   }
-  EXPECT_LT((own_time() - begin) / kCalls, std::chrono::microseconds(50));
   {
     const std::lock_guard lock(control_->mutex);
     control_->node = node_.get();
@@ -114,7 +103,7 @@ TEST_F(ClientLifeTest, a_node_that_is_gone_is_skipped_at_once_and_probed) {
   EXPECT_TRUE(until_up().ok());
 }
 
-TEST_F(ClientLifeTest, silence_is_noticed_and_operations_return_by_their_deadline) {
+TEST_F(ClientLifeTest, timed_silence_is_noticed_and_operations_return_by_their_deadline) {
   node_->set(Fault::frozen);
   SystemClock clock;
   const Nanos begin = clock.now();

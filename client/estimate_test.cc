@@ -65,7 +65,7 @@ TEST_F(EstimateTest, describes_ranges_and_plans_to_load_until_the_engine_reports
   EXPECT_EQ(got.others.size(), kPlanKinds - 1);
 }
 
-TEST_F(EstimateTest, chooses_by_what_fetches_and_the_engine_took) {
+TEST_F(EstimateTest, timed_chooses_by_what_fetches_and_the_engine_took) {
   for (uint64_t i = 0; i < kChunks; ++i) store(i, chunk_bytes_);
   std::vector<uint64_t> numbers(kChunks);
   for (uint64_t i = 0; i < kChunks; ++i) numbers[i] = i;
@@ -92,7 +92,7 @@ TEST_F(EstimateTest, chooses_by_what_fetches_and_the_engine_took) {
 /// Eight loads share the link, so each takes about as long as all. A client that counted only a
 /// load's own bytes would expect several times as long. The limits are the times that these loads
 /// took, so they hold on a machine of any speed.
-TEST_F(EstimateTest, loads_at_the_same_time_measure_the_link_that_they_share) {
+TEST_F(EstimateTest, timed_loads_at_the_same_time_measure_the_link_that_they_share) {
   const std::vector<uint64_t> numbers = numbers_on(0, 16);
   keys_ = keys_of(numbers);
   for (const uint64_t number : numbers) store(number, chunk_bytes_);

@@ -14,6 +14,8 @@ namespace {
 class NodesLifeTest : public NodesFixture {
  protected:
   static constexpr uint64_t kBytes = 200'000;
+  /// A test that waited for such a deadline or timeout would fail.
+  static constexpr std::chrono::hours kNever{1};
   /// Stores objects 0 to count - 1 on the nodes that own them, and returns their numbers.
   std::vector<uint64_t> stored(uint64_t count) {
     std::vector<uint64_t> numbers;
@@ -43,10 +45,9 @@ class NodesLifeTest : public NodesFixture {
 TEST_F(NodesLifeTest, a_node_that_dies_in_mid_fetch_costs_its_keys_only) {
   const std::vector<uint64_t> numbers = stored(60);
   nodes_[1]->set(Fault::dies_midway);
-  const SystemClock clock;
-  const Nanos begin = clock.now();
-  const Completion done = finish(fetch(numbers, kBytes));
-  EXPECT_LT(clock.now() - begin, seconds(5)) << "nobody waits for the deadline";
+  FetchOptions options;
+  options.deadline = kNever;
+  const Completion done = finish(fetch(numbers, kBytes, options));
   uint32_t lost = 0;
   for (const uint64_t number : numbers) {
     const StatusCode code = done.key_codes.at(number);
@@ -62,7 +63,7 @@ TEST_F(NodesLifeTest, a_node_that_dies_in_mid_fetch_costs_its_keys_only) {
   EXPECT_EQ(done.status.code(), StatusCode::kUnavailable) << done.status.to_string();
 }
 
-TEST_F(NodesLifeTest, a_frozen_node_costs_its_keys_and_the_time_until_the_deadline) {
+TEST_F(NodesLifeTest, timed_a_frozen_node_costs_its_keys_and_the_time_until_the_deadline) {
   const std::vector<uint64_t> numbers = stored(60);
   nodes_[2]->set(Fault::frozen);
   FetchOptions options;
@@ -86,17 +87,13 @@ TEST_F(NodesLifeTest, keys_of_a_skipped_node_fail_at_once_and_the_others_do_not_
   const std::vector<uint64_t> numbers = stored(60);
   client_.reset();
   unlist(1);
-  const SystemClock clock;
-  Nanos begin = clock.now();
+  config_.open_timeout = config_.default_deadline = kNever;
   open();
-  EXPECT_LT(clock.now() - begin, seconds(4));
   EXPECT_FALSE(client_->nodes().at(1).up);
   EXPECT_TRUE(client_->nodes().at(0).up);
   EXPECT_EQ(client_->nodes().at(2).endpoint, "c:3");
-  begin = clock.now();
   const auto op = fetch(numbers, kBytes);
   const Completion done = finish(op);
-  EXPECT_LT(clock.now() - begin, seconds(3));
   expect_lost(done, 1, StatusCode::kUnavailable);
   EXPECT_EQ(client_->layers_ready(*op), 1u) << "for the keys that could be had";
   const Completion refused = finish(fetch(numbers_on(1, 5), kBytes));
@@ -139,9 +136,14 @@ TEST_F(NodesLifeTest, operations_do_not_wait_for_an_unreachable_node) {
   }
   nodes_[2]->drop_peers();
   ASSERT_TRUE(until(2, false));
-  // A probe needs two seconds to fail.
-  const Completion done = finish(fetch(numbers, kBytes));
-  EXPECT_LT(done.elapsed, seconds(1));
+  {
+    FakeControl::Shared& control = *controls_[2];
+    std::unique_lock lock(control.mutex);
+    ASSERT_TRUE(control.changed.wait_for(lock, seconds(15), [&] { return control.hanging > 0; }));
+  }
+  FetchOptions options;
+  options.deadline = kNever;
+  const Completion done = finish(fetch(numbers, kBytes, options));  // while the probe hangs
   expect_lost(done, 2, StatusCode::kUnavailable);
 }
 
@@ -256,7 +258,7 @@ TEST_F(NodesLifeTest, random_trouble_never_costs_another_nodes_keys) {
   const Fault faults[] = {Fault::none,        Fault::none,          Fault::wrong_crc,
                           Fault::reply_first, Fault::never_replies, Fault::missing_frame,
                           Fault::frozen,      Fault::dies_midway,   Fault::wrong_target};
-  const Nanos give_up = clock.now() + seconds(40);
+  const Nanos give_up = clock.now() + seconds(300);
   // Deadlines run in real time, so fewer keys are complete on a busy machine.
   while ((started < 300 || whole <= 500) && clock.now() < give_up) {
     if (prng.chance(6)) nodes_[prng.below(kNodes)]->set(faults[prng.below(std::size(faults))]);

@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
 """Checks rules that a compiler does not check: includes between folders, files that may include the
-headers of a library, sizes, banned calls, tests that no CMakeLists.txt builds, and names of files
-that do not exist. Run by ctest; needs only python3.
+headers of a library, sizes, banned calls, tests that no CMakeLists.txt builds, limits on measured
+times, and names of files that do not exist. Run by ctest; needs only python3.
 
 Usage: tidy.py ROOT"""
 import pathlib
 import re
 import sys
+
+import time_bounds
 
 # top-level folder -> folders that it may include (docs/design/architecture.md, "Directories")
 ALLOWED = {
@@ -227,6 +229,7 @@ def problems(root):
     yield from text_problems(root, names)
     yield from install_problems(root)
     yield from type_problems(root, names)
+    yield from time_bounds.problems(root, sources, built)
 
 
 def main():

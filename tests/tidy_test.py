@@ -18,6 +18,17 @@ CASES = {
     "base/j.cc": ("// See base/gone.h.\n", "there is no base/gone.h"),
     "docs/design/k.md": ("In `storage/gone_test`.\n", "there is no storage/gone_test"),
     "docs/l.md": ("Run `pip install -U 'terrace[semantic]'`.\n", "installs another project"),
+    "tests/n.cc": ("// n\nTEST(A, b) {\n  SystemClock c;\n  const Nanos took = c.now() - begin;\n"
+                   "  EXPECT_GT(seconds(1),\n    2 * took);\n}\n", "n.cc:5: limits a measured time"),
+    "tests/o.cc": ("// o\nTEST(A, timed_a) {\n}\nvoid check() {\n  ASSERT_TRUE(done.elapsed < limit);\n}\n",
+                   "o.cc:5: limits a measured time"),
+    "tests/p.cc": ("// p\nvoid f(SystemClock clock) {\n  EXPECT_LE(clock.now(), begin + kMost);\n}\n",
+                   "p.cc:3: limits a measured time"),
+    "python/tests/q.py": ("def run():\n    return time.perf_counter() - began\n"
+                          "def test_q():\n    times.append(run())\n    assert 0 < max(times) < 2\n",
+                          "q.py:5: limits a measured time"),
+    "tests/r.py": ("def test_r(self):\n    self.assertGreater(2, monotonic() - began)\n",
+                   "r.py:2: limits a measured time"),
     "python/m.py": ('advice = "pip install terrace, or"\n', "installs another project"),
 }
 # Several files that break a rule together: {name: text}, and the expected report.
@@ -30,9 +41,20 @@ TOGETHER = [
      "base/a.h defines Twin too"),
 ]
 
+# Limits on time that tidy.py accepts.
+ACCEPTED = {
+    "tests/CMakeLists.txt": "terrace_test(a/whole_test DEPS x\n  LABELS slow timed)\n",
+    "tests/a/whole_test.cc": "// a\nvoid f() { EXPECT_LT(done.elapsed, seconds(1)); }\n",
+    "tests/b.cc": "// b\nTEST_F(A,\n       timed_b) {\n  EXPECT_LT(done.elapsed, seconds(1));\n}\n",
+    "tests/c.cc": "// c\nvoid f(SystemClock real, ManualClock clock) {\n  ASSERT_LT(real.now(), give_up);\n"
+                  "  EXPECT_GE(real.now() - begin, least);\n  EXPECT_LT(clock.now() - begin, most);\n}\n",
+    "python/tests/d.py": "@pytest.mark.timed\ndef test_d():\n    assert time.monotonic() - began < 2\n"
+                         "def wait():\n    assert time.monotonic() < end\n",
+}
+
 
 def reported(files, expected):
-    """Whether tidy.py fails on a tree of these files and reports `expected`."""
+    """Whether tidy.py reports `expected` for a tree of these files, and fails unless that is "tidy"."""
     tidy = pathlib.Path(__file__).with_name("tidy.py")
     with tempfile.TemporaryDirectory() as scratch:
         for name, text in files.items():
@@ -40,7 +62,7 @@ def reported(files, expected):
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text)
         run = subprocess.run([sys.executable, tidy, scratch], capture_output=True, text=True)
-    if run.returncode == 1 and expected in run.stdout:
+    if run.returncode == (expected != "tidy") and expected in run.stdout:
         return True
     print(f"{min(files)}: expected \"{expected}\", got {run.returncode}: {run.stdout}")
     return False
@@ -48,6 +70,7 @@ def reported(files, expected):
 
 def main():
     cases = [({name: text}, expected) for name, (text, expected) in CASES.items()] + TOGETHER
+    cases.append((ACCEPTED, "tidy"))
     failures = sum(not reported(files, expected) for files, expected in cases)
     print(f"{len(cases) - failures} passed, {failures} failed")
     return 1 if failures else 0

@@ -167,7 +167,7 @@ TEST_F(PromptRoutingTest, a_fetch_goes_on_at_another_copy) {
   }
 }
 
-TEST_F(PromptRoutingTest, a_frozen_node_delays_one_lookup_of_other_prompts_and_is_then_skipped) {
+TEST_F(PromptRoutingTest, timed_a_frozen_node_delays_one_lookup_and_is_then_skipped) {
   store_on(0, blocks(0, 4));
   config_.node_patience = milliseconds(300);
   open_another();

@@ -10,10 +10,12 @@ std::vector<std::unique_ptr<ControlChannel>> FakeControl::channels(
   return channels;
 }
 
-StatusOr<SessionOffer> FakeControl::open_session(const std::string&, uint64_t, Nanos timeout) {
+StatusOr<SessionOffer> FakeControl::open_session(const std::string&, uint64_t, Nanos) {
   std::unique_lock lock(shared_->mutex);
   if (shared_->hangs) {
-    shared_->changed.wait_for(lock, timeout, [this] { return shared_->shut_down; });
+    ++shared_->hanging;
+    shared_->changed.notify_all();
+    shared_->changed.wait(lock, [this] { return shared_->shut_down; });
     return error(StatusCode::kDeadlineExceeded, "nobody answers");
   }
   if (shared_->node == nullptr) return error(StatusCode::kUnavailable, "nobody listens");

@@ -116,7 +116,8 @@ class FakeControl final : public ControlChannel {
     FakeNode* node = nullptr;                  // null: no node listens
     std::vector<std::string> other_addresses;  // which the client tries first
     Status refuse_namespace;                   // result of open_namespace
-    bool hangs = false;                        // open_session waits for its timeout
+    bool hangs = false;                        // open_session waits until the client closes
+    uint32_t hanging = 0;                      // such calls
     bool shut_down = false;
     std::condition_variable changed;
     uint32_t sessions = 0;

@@ -89,6 +89,12 @@ NodeProcess::NodeProcess(std::vector<std::string> words, const std::vector<std::
                          const std::function<void()>& prepare) {
   words.insert(words.end(),
                {"--dev", "--control-port", "0", "--metrics-port", "0", "--log-level", "warn"});
+  const auto has = [&](const char* flag) { return std::ranges::count(flags, flag) > 0; };
+  if (words.size() > 1 && words[1] == "--data-port" && !has("--dram-bytes") && !has("--config")) {
+    // Populating the default of 1 GiB would take longer than most tests.
+    words.insert(words.end(), {"--dram-bytes", "256MiB"});
+    if (!has("--slab-bytes")) words.insert(words.end(), {"--slab-bytes", "64MiB"});
+  }
   words.insert(words.end(), flags.begin(), flags.end());
   int pipe_fds[2];
   TERRACE_CHECK(::pipe2(pipe_fds, O_CLOEXEC) == 0);

@@ -106,7 +106,7 @@ TEST_F(S3Faults, a_fault_that_passes_is_not_noticed) {
   }
 }
 
-TEST_F(S3Faults, a_fault_that_stays_is_an_error_in_time) {
+TEST_F(S3Faults, timed_a_fault_that_stays_is_an_error_in_time) {
   const Sample sample(3);
   ASSERT_EQ(sample.publish(direct_.get()), ok_status());
   for (int i = 1; i < kFaults; ++i) {
@@ -124,7 +124,7 @@ TEST_F(S3Faults, a_fault_that_stays_is_an_error_in_time) {
   EXPECT_EQ(sample.load(medium_.get()), ok_status());
 }
 
-TEST_F(S3Faults, a_server_that_is_silent_is_late) {
+TEST_F(S3Faults, timed_a_server_that_is_silent_is_late) {
   always(Fault::hang);
   const Nanos begin = clock_.now();
   EXPECT_EQ(medium_->facts("objects/x").status().code(), StatusCode::kDeadlineExceeded);

@@ -142,7 +142,7 @@ TEST_F(S3Nodes, a_right_of_a_node_that_dies_is_anothers) {
   EXPECT_GT(taken->token, first->token);
 }
 
-TEST_F(S3Nodes, a_silent_bucket_is_in_nobodys_way) {
+TEST_F(S3Nodes, timed_a_silent_bucket_is_in_nobodys_way) {
   FaultProxy proxy(server_->host, [](const std::string&) { return Fault::none; });
   const auto far = start();
   const auto near = start({"--shared-timeout-ms", "1000"}, proxy.url());

@@ -2,6 +2,7 @@
 
 import time
 
+from deadlines import operations
 from matrix.faults import wrap
 from vllm_checks import before_next_load, worker_side
 from vllm_reuse import random_tokens
@@ -65,8 +66,10 @@ class EvenLink:
         wrap(late_nodes, "late", lambda *_: self._node.thaw())
         before_next_load(self.engine, self._node.freeze)
         self.engine.before_forget = self._node.thaw
-        gained = self.ask(slowness=2)
+        with operations() as started:
+            gained = self.ask(slowness=2)
         assert gained["loads_late"] == 1, gained
-        assert gained["load_seconds"] < 2 * self.seconds + 2, "load_deadline is 10 s"
+        deadlines = [one.deadline for one in started if one.call == "load_blocks"]
+        assert 0 < sum(deadlines) < 2 * self.seconds + 2, f"{deadlines}; load_deadline is 10 s"
         gained = self.ask(slowness=1000)
         assert (gained["blocks_loaded"], gained["tokens_not_worth_loading"]) == (0, STORED), gained

@@ -109,6 +109,7 @@ def test_searches_leave_no_operations_behind_and_take_none_of_the_caller(node):
 
 
 @pytest.mark.parametrize("fault", ["freeze", "kill"])
+@pytest.mark.timed
 def test_a_node_or_an_index_service_that_is_down_is_a_miss(node, own_node, fault):
     vectors = vectors_of(2)
     with terrace.Client(own_node.endpoint) as failing, terrace.Client(node.endpoint) as healthy:

@@ -32,12 +32,12 @@ def keys(files):
 
 
 def test_round_trip(files, keys):
-    into = bytearray(10)
+    into, began = bytearray(10), time.monotonic()
     result = files.fetch(keys, [into]).wait().check()
     assert into == b"some bytes"
     assert result.bytes == 10
     assert result.tier_bytes["dram"] == 10
-    assert 0 < result.elapsed < 10
+    assert began < began + result.elapsed <= time.monotonic()
 
 
 def test_lookup_match_list_erase(files, keys):

@@ -74,6 +74,7 @@ def test_a_quarter_reads_a_quarter_of_the_device(tmp_path):
             assert store.tier_bytes["dram"] == 0
 
 
+@pytest.mark.timed
 def test_the_first_bands_stay_in_dram_and_the_others_sink(tmp_path):
     """The first reads after the puts: the nodes have learned nothing, so importance decides."""
     tables = [table_of(seed) for seed in range(16)]
@@ -122,6 +123,7 @@ def test_a_table_is_on_one_node_and_a_lost_node_costs_only_its_tables():
                 table.fetch([1, 0, 0, 0], bytearray(64))
 
 
+@pytest.mark.timed
 def test_a_frozen_node_costs_the_deadline(own_node):
     with terrace.Client(own_node.endpoint) as client:
         store = client.ranked("frozen", MODEL)

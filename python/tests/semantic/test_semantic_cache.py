@@ -296,6 +296,7 @@ def test_clear_empties_all_scopes_of_one_name(client, fixed):
 
 
 @pytest.mark.parametrize("fault", ["kill", "freeze"])
+@pytest.mark.timed
 def test_a_node_that_fails_is_a_quick_miss(own_node, fault, caplog):
     with make(own_node.endpoint, deadline=0.25) as cache:
         assert any(cache.store("card lost", "answer") for _ in range(5))

@@ -277,6 +277,7 @@ def test_the_swap_rule_refuses_few_real_paraphrases():
         "und",
     ],
 )
+@pytest.mark.timed
 def test_guards_take_linear_time(unit):
     text = "好 " * (unit == "1") + "".join(map(unit.format, range(30_000)))[:30_000]
     begin = time.process_time()

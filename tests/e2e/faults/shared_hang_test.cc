@@ -158,7 +158,7 @@ class SharedHang : public ::testing::Test {
   int next_put_ = 0;
 };
 
-TEST_F(SharedHang, dram_and_nvme_do_not_notice) {
+TEST_F(SharedHang, timed_dram_and_nvme_do_not_notice) {
   for (int i = 0; i < kNear; ++i) {
     ASSERT_EQ(near_->put(std::to_string(i), kHangObjectBytes, Durability::nvme), StatusCode::kOk);
   }

@@ -100,7 +100,7 @@ TEST_P(Survival, fifty_kills_under_load_lose_nothing_acknowledged) {
   EXPECT_FALSE(durable.empty());
 }
 
-TEST_P(Survival, a_frozen_node_costs_deadlines_not_hangs) {
+TEST_P(Survival, timed_a_frozen_node_costs_deadlines_not_hangs) {
   NodeProcess node({});
   TestClient client(node.endpoint());
   ASSERT_EQ(client.put("a", 8u << 20, Durability::memory), StatusCode::kOk);

@@ -80,7 +80,7 @@ class ThrottledNodeTest : public ::testing::Test {
   std::vector<Fragment> fragments_;
 };
 
-TEST_F(ThrottledNodeTest, the_estimate_holds_and_the_faster_way_is_chosen) {
+TEST_F(ThrottledNodeTest, timed_the_estimate_holds_and_the_faster_way_is_chosen) {
   store();
   for (int i = 0; i < 6; ++i) ASSERT_TRUE(load().status.ok());  // each takes about 0.3 s
   const Estimate before = estimate();

@@ -21,6 +21,7 @@ using std::chrono::seconds;
 
 constexpr uint32_t kSpreadChunks = 240;
 constexpr uint32_t kNodes = 3;
+constexpr std::chrono::minutes kDistant{10};  // a deadline that finish() does not wait for
 
 Fingerprint eight_layer_model() {
   Fingerprint model;
@@ -181,12 +182,18 @@ TEST_P(SeveralNodesTest, a_node_killed_in_mid_stream_costs_its_keys_only) {
   // On a busy machine the node can deliver everything before this thread runs again.
   const auto fetch_until_mid_stream = [&] {
     for (int attempt = 1;; ++attempt) {
-      const uint64_t before = verified();
-      auto fetch = fetch_all(seconds(10));
-      until_verified(before + kSpreadChunks * chunk_bytes_ / 20);
+      // The node holds its part until the others are done, so only its own bytes can be late.
+      EXPECT_TRUE(finish(client_->sdk().lookup(client_->ns(), keys_, {})).status.ok());
       nodes_[1]->signal(SIGSTOP);
-      const auto delivered = [&] { return verified() - before >= kSpreadChunks * chunk_bytes_; };
-      if (attempt == 10 || !holds_within(seconds(1), delivered)) return fetch;
+      const uint64_t of_others = verified() + bytes_on(0) + bytes_on(2);
+      auto fetch = fetch_all(kDistant);
+      until_verified(of_others);
+      if (attempt == 10) return fetch;
+      nodes_[1]->signal(SIGCONT);
+      until_verified(of_others + 1);
+      nodes_[1]->signal(SIGSTOP);
+      const auto delivered = [&] { return verified() >= of_others + bytes_on(1); };
+      if (!holds_within(seconds(1), delivered)) return fetch;
       nodes_[1]->signal(SIGCONT);
       EXPECT_TRUE(finish(fetch).status.ok());
       std::memset(client_->memory().data(), 0xA5, client_->memory().size());
@@ -194,10 +201,7 @@ TEST_P(SeveralNodesTest, a_node_killed_in_mid_stream_costs_its_keys_only) {
   };
   const auto op = fetch_until_mid_stream();
   nodes_[1]->kill();
-  const SystemClock clock;
-  const Nanos killed = clock.now();
   const Completion done = finish(op);
-  EXPECT_LT(clock.now() - killed, seconds(8)) << "nobody waits for the deadline";
   ASSERT_EQ(done.key_codes.size(), kSpreadChunks);
   uint32_t lost = 0;
   for (uint32_t i = 0; i < kSpreadChunks; ++i) {
@@ -212,26 +216,24 @@ TEST_P(SeveralNodesTest, a_node_killed_in_mid_stream_costs_its_keys_only) {
   EXPECT_GT(lost, 0u) << "it was killed too late to matter";
 }
 
-TEST_P(SeveralNodesTest, a_node_that_stops_and_dies_has_all_its_keys_coded_by_the_deadline) {
+TEST_P(SeveralNodesTest, a_node_that_stops_and_dies_has_all_its_keys_coded_before_the_deadline) {
   put_all();
   // After a lookup the fetch needs no search, so its part is in flight on the stopped node.
   ASSERT_TRUE(finish(client_->sdk().lookup(client_->ns(), keys_, {})).status.ok());
   nodes_[2]->signal(SIGSTOP);
   const uint64_t before = client_->sdk().statistics().bytes_verified;
-  const auto op = fetch_all(seconds(6));
+  const auto op = fetch_all(kDistant);
   until_verified(before + bytes_on(0) + bytes_on(1));
   nodes_[2]->kill();
   const Completion done = finish(op);
-  EXPECT_LT(done.elapsed, seconds(8));
   EXPECT_EQ(done.status.code(), StatusCode::kUnavailable) << done.status.to_string();
   for (uint32_t i = 0; i < kSpreadChunks; ++i) {
     const bool lost = owners_->owner(keys_[i]) == 2;
     EXPECT_EQ(done.key_codes.at(i), lost ? StatusCode::kUnavailable : StatusCode::kOk) << i;
     EXPECT_TRUE(lost || is_right(i)) << i;
   }
-  // The next fetch does not wait long for the dead node.
-  const Completion again = finish(fetch_all(seconds(6)));
-  EXPECT_LT(again.elapsed, seconds(8));
+  // The next fetch does not wait for the dead node.
+  const Completion again = finish(fetch_all(kDistant));
   for (uint32_t i = 0; i < kSpreadChunks; ++i) {
     if (owners_->owner(keys_[i]) != 2) {
       EXPECT_EQ(again.key_codes.at(i), StatusCode::kOk) << i;

@@ -8,7 +8,6 @@ import os
 import signal
 import socket
 import subprocess
-import time
 import unittest
 import urllib.request
 
@@ -105,12 +104,11 @@ class AddressesTest(CliCase):
         node = Node(self.root / "frozen", "--log-level", "warn", stderr=None)
         node.freeze()
         try:
-            begun = time.monotonic()
             for command in (("node", "status"), ("tier", "verify", "dram")):
                 done = self.run_terrace("--node", node.name, "--timeout-ms", "2500", *command,
-                                        node=False, code=2)
+                                        node=False, code=2, timeout=30)
                 self.assertIn(f"waiting for node {node.name}".encode(), done.stderr)
-            self.assertLess(time.monotonic() - begun, 30)
+                self.assertIn(b"2500 ms", done.stderr)
         finally:
             node.process.send_signal(signal.SIGCONT)
             node.stop()

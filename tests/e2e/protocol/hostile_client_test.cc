@@ -180,7 +180,7 @@ TEST_F(HostileClientTest, a_put_that_lies_about_its_source_ends_alone) {
   EXPECT_EQ(honest_.fetch("lie", 200'000), StatusCode::kNotFound) << "nothing of it is visible";
 }
 
-TEST_F(HostileClientTest, one_that_stops_reading_holds_up_nobody) {
+TEST_F(HostileClientTest, timed_one_that_stops_reading_holds_up_nobody) {
   ASSERT_EQ(honest_.put("large", 32u << 20, Durability::memory), StatusCode::kOk);
   RawClient deaf = liar();
   for (uint64_t tag = 1; tag <= 8; ++tag) {
@@ -255,7 +255,7 @@ TEST_F(HostileClientTest, one_session_does_not_take_every_put) {
   EXPECT_EQ(honest_.put("beside the greedy one", 1000, Durability::memory), StatusCode::kOk);
 }
 
-TEST(DeafClientTest, holds_up_nobodys_reads_from_nvme) {
+TEST(DeafClientTest, timed_holds_up_nobodys_reads_from_nvme) {
   ScratchDirectory directory;
   const std::vector<std::string> flags = {
       "--data-directory", directory.path(), "--nvme-bytes",   "512MiB",

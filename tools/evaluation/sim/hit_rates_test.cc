@@ -32,7 +32,7 @@ TEST(HitRates, nothing_hits_more_than_belady) {
   }
 }
 
-TEST(HitRates, long_requests_take_no_longer_per_block_than_short_ones) {
+TEST(HitRates, timed_long_requests_take_no_longer_per_block_than_short_ones) {
   // Three prompts take turns. A search through the whole prompt for each of its blocks would make
   // the long ones 100 times as slow.
   const auto trace_of = [](size_t count, uint64_t blocks) {

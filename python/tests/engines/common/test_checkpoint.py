@@ -70,6 +70,7 @@ def test_a_small_adapter_counts_bit_by_bit_and_a_copy_is_equal(tmp_path):
 
 
 @pytest.mark.parametrize(("tensors", "size"), [(720, 195_000_000), (45_000, 3_120_000)])
+@pytest.mark.timed
 def test_140_gb_take_at_most_two_seconds(tmp_path, tensors, size):
     """A dense model, and one with many small experts."""
     for number in range(30):

@@ -206,6 +206,7 @@ def test_a_conversation_stays_on_one_node(servers):
             driver.connector.close()
 
 
+@pytest.mark.timed
 def test_a_node_that_comes_later(own_node):
     own_node.kill()
     begin = time.monotonic()

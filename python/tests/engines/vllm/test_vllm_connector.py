@@ -14,9 +14,10 @@ import pytest
 import terrace
 from deadlines import operations
 from full_node import full
+from oracle_cache import remembered
 from several_nodes import holders, homes, options_for, running
 from terrace.local_node import LocalNode
-from vllm_checks import PATIENT, engine_on, scheduler_of, store, worker_side
+from vllm_checks import PATIENT, engine_on, scheduler_of, store, tokens_without_connector, worker_side
 from vllm_engine import FULL, Engine, prompt, write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
@@ -34,11 +35,7 @@ def model(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def expected(model):
-    """The answers of an engine without a connector."""
-    engine = Engine(model)
-    answer = engine.answer(PROMPTS)
-    engine.close()
-    return answer.tokens
+    return remembered(tokens_without_connector, model, PROMPTS)
 
 
 @pytest.fixture
@@ -302,6 +299,7 @@ def test_a_full_node_drops_old_blocks_and_delays_nothing(model, expected):
         engine.close()
 
 
+@pytest.mark.timed
 def test_a_slow_node_stops_delaying(model, expected, tmp_path):
     """Blocks that take longer to load than to compute are computed after a few requests."""
     config = tmp_path / "node.toml"

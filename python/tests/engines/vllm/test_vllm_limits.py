@@ -178,6 +178,7 @@ def test_a_hit_of_32000_tokens_through_a_ring_for_512(tmp_path):
 
 
 @pytest.mark.skipif(not stand_in.BUILT, reason="the stand-in for a GPU needs nvcc")
+@pytest.mark.timed
 def test_an_idle_engine_frees_a_dead_nodes_memory_and_counts_its_fallback(model, own_node):
     driver = stand_in.load("no_kernels=1")
     with engine_on(own_node, model, {"test_device": "cuda:0"}) as engine:
