@@ -37,20 +37,7 @@ else()
   # TERRACE_CHECK does not depend on it.
   add_compile_definitions(NDEBUG)
 endif()
-# After its first garbage collection GCC is a quarter slower, and has saved only a tenth of its memory.
-# No unit reaches this limit. The largest takes 2 GiB, so the memory limits the compilers too.
-add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:--param=ggc-min-heapsize=3145728>)
-cmake_host_system_information(RESULT compilers QUERY NUMBER_OF_LOGICAL_CORES)
-cmake_host_system_information(RESULT memory_mib QUERY TOTAL_PHYSICAL_MEMORY)
-math(EXPR with_memory "(${memory_mib} + 1024) / 2560")
-if(with_memory LESS compilers)
-  set(compilers ${with_memory})
-endif()
-if(compilers LESS 1)
-  set(compilers 1)
-endif()
-set_property(GLOBAL APPEND PROPERTY JOB_POOLS compilers=${compilers})
-set(CMAKE_JOB_POOL_COMPILE compilers)
+include(cmake/compiler_memory.cmake)
 
 find_program(TERRACE_CCACHE ccache)
 if(TERRACE_CCACHE)  # a checkout in any folder finds what another one compiled

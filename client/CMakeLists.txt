@@ -1,15 +1,15 @@
 terrace_library(client
-  SOURCES documents.cc coded/chunk_codec.cc coded/planes.cc memory/checksum_job.cc
-          memory/device_memory.cc memory/item_fragments.cc memory/memory_registration.cc
-          memory/delivery_check.cc memory/regions.cc memory/view_reply.cc memory/views.cc core/client.cc
-          core/estimate.cc submit/client_loop.cc submit/submitter.cc submit/transfer_items.cc
-          ops/client_op.cc ops/completions.cc ops/describe_op.cc ops/fetch_op.cc ops/lookup_op.cc
-          ops/node_grants.cc ops/operations.cc ops/put_credits.cc ops/put_op.cc ops/request_op.cc
-          ops/single_flight_op.cc ops/view_op.cc routing/chunk_infos.cc routing/prompt_runs.cc
-          routing/routed_chunks.cc routing/cluster_search.cc routing/join.cc routing/key_places.cc
-          routing/routed_erase.cc routing/routed_lookup.cc routing/routed_op.cc routing/routed_put.cc
-          routing/routed_read.cc routing/routed_transfer.cc plan/load_schedule.cc plan/plan_text.cc
-          plan/planner.cc plan/prefill_time.cc plan/rates.cc planned/choose_plan.cc
+  SOURCES copies/background_copier.cc documents.cc coded/chunk_codec.cc coded/planes.cc
+          memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc
+          memory/memory_registration.cc memory/delivery_check.cc memory/regions.cc memory/view_reply.cc
+          memory/views.cc core/client.cc core/estimate.cc submit/client_loop.cc submit/submitter.cc
+          submit/transfer_items.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
+          ops/fetch_op.cc ops/lookup_op.cc ops/node_grants.cc ops/operations.cc ops/put_credits.cc
+          ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc ops/view_op.cc routing/chunk_infos.cc
+          routing/prompt_runs.cc routing/routed_chunks.cc routing/cluster_search.cc routing/join.cc
+          routing/key_places.cc routing/routed_erase.cc routing/routed_lookup.cc routing/routed_op.cc
+          routing/routed_put.cc routing/routed_read.cc routing/routed_transfer.cc plan/load_schedule.cc
+          plan/plan_text.cc plan/planner.cc plan/prefill_time.cc plan/rates.cc planned/choose_plan.cc
           planned/planned_blocks.cc planned/planned_load.cc planned/schedule_driver.cc
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc pool/acquire.cc pool/place.cc
           pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc pool/load_progress.cc
@@ -17,11 +17,11 @@ terrace_library(client
           pool/gpu_direct.cc pool/run_batches.cc pool/slot_ring.cc pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/rank_layout.cc ranked/tables.cc
           session/fork_check.cc session/lease_ids.cc session/node_set.cc session/session.cc
-  COLD_SOURCES config.cc endpoints.cc transport_config.cc copies/background_copier.cc copies/copier.cc
-          copies/hand_over.cc index/index.cc index/index_services.cc core/event_reader.cc
-          core/open_namespace.cc plan/saved_rates.cc ranked/profile_format.cc ranked/profiles.cc
-          session/access.cc session/grpc_channel.cc session/grpc_control.cc session/namespaces.cc
-          session/node_links.cc session/worker.cc
+          session/namespaces.cc session/node_links.cc
+  COLD_SOURCES config.cc endpoints.cc transport_config.cc copies/copier.cc copies/hand_over.cc
+          index/index.cc index/index_services.cc core/event_reader.cc core/open_namespace.cc
+          plan/saved_rates.cc ranked/profile_format.cc ranked/profiles.cc session/access.cc
+          session/grpc_channel.cc session/grpc_control.cc session/worker.cc
   DEPS terrace::base terrace::proto terrace::transport terrace::kernels terrace::engine_device)
 # Tests of engines link these without the Client (tools/evaluation/reference_engine/fake_client.h).
 set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/planned_load.cc

@@ -55,6 +55,35 @@ function(terrace_library name)
   endif()
 endfunction()
 
+# All libraries that the target links, also through ours.
+function(terrace_linked_libraries out target)
+  set(left ${target})
+  set(seen "")
+  while(left)
+    list(POP_FRONT left each)
+    if(each MATCHES "^terrace" OR each STREQUAL target)
+      get_property(libraries TARGET ${each} PROPERTY LINK_LIBRARIES)
+      list(REMOVE_ITEM libraries "" ${seen})
+      list(APPEND left ${libraries})
+      list(APPEND seen ${libraries})
+    endif()
+  endwhile()
+  set(${out} ${seen} PARENT_SCOPE)
+endfunction()
+
+# Of several copies of an inline function or a template, the linker takes the first. That must not be
+# the copy of a cold source. Link options come before a program's own objects.
+function(terrace_link_optimized_first program)
+  terrace_linked_libraries(libraries ${program})
+  list(FILTER libraries INCLUDE REGEX "^terrace(::|_proto_messages)")
+  foreach(library ${libraries})
+    get_property(options TARGET ${library} PROPERTY COMPILE_OPTIONS)
+    if(NOT TERRACE_SANITIZE AND NOT -Og IN_LIST options)
+      target_link_options(${program} PRIVATE $<TARGET_OBJECTS:${library}>)
+    endif()
+  endforeach()
+endfunction()
+
 # terrace_binary(terraced COLD_SOURCES main.cc DEPS terrace::node), or with SOURCES
 function(terrace_binary name)
   cmake_parse_arguments(ARG "" "" "SOURCES;COLD_SOURCES;DEPS" ${ARGN})
@@ -63,6 +92,8 @@ function(terrace_binary name)
   terrace_compile_together(${name})
   if(NOT ARG_SOURCES)
     terrace_cold(${name})
+    cmake_language(EVAL CODE "cmake_language(DEFER DIRECTORY [[${PROJECT_SOURCE_DIR}]]
+                                             CALL terrace_link_optimized_first ${name})")
   endif()
   if(TERRACE_THREAD_SANITIZER)  # no test that it builds starts one
     set_target_properties(${name} PROPERTIES EXCLUDE_FROM_ALL ON)

@@ -10,14 +10,14 @@ else()
 endif()
 # The media: space, formats, the durable index, the device.
 terrace_library(storage_media
-  SOURCES allocator/extent_map.cc device/block_device.cc device/data_file.cc device/data_file_io.cc
-          device/disk_device.cc format/object_format.cc format/object_hints.cc format/object_layout.cc
-          format/retention_record.cc index/metadata_db.cc index/metadata_row.cc index/metadata_store.cc
-          shared/medium/file_calls.cc shared/medium/shared_directory.cc shared/medium/shared_medium.cc
-          shared/medium/shared_names.cc shared/medium/shared_object.cc shared/s3/s3_sign.cc
-          ${s3_sources}
-  COLD_SOURCES allocator/extent_map_resize.cc device/data_directory.cc device/data_file_resize.cc
-          device/device_files.cc device/device_list.cc device/discard_thread.cc index/namespace_file.cc
+  SOURCES allocator/extent_map.cc allocator/extent_map_resize.cc device/block_device.cc
+          device/data_file.cc device/data_file_io.cc device/disk_device.cc format/object_format.cc
+          format/object_hints.cc format/object_layout.cc format/retention_record.cc index/metadata_db.cc
+          index/metadata_row.cc index/metadata_store.cc shared/medium/file_calls.cc
+          shared/medium/shared_directory.cc shared/medium/shared_medium.cc shared/medium/shared_names.cc
+          shared/medium/shared_object.cc shared/s3/s3_sign.cc ${s3_sources}
+  COLD_SOURCES device/data_directory.cc device/data_file_resize.cc device/device_files.cc
+          device/device_list.cc device/discard_thread.cc index/namespace_file.cc
           shared/medium/s3_metrics.cc shared/medium/shared_lease.cc shared/medium/shared_purge.cc
           shared/medium/shared_sweep_pass.cc shared/medium/shared_verify.cc shared/s3/s3_config.cc
           ${s3_cold_sources}
@@ -78,30 +78,32 @@ endforeach()
 
 # The tiers, on top of the media.
 terrace_library(storage
-  SOURCES chunk_store.cc catalog/object_catalog.cc catalog/object_io.cc catalog/object_reachable.cc
-          catalog/purge_guard.cc catalog/tier_prices.cc dram/arena.cc dram/arena_evictable.cc
-          dram/arena_memory.cc dram/arena_recovery.cc dram/arena_slab_ownership.cc dram/arena_space.cc
-          dram/hold_queue.cc dram/slab.cc dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc
-          format/slab_format.cc hbm/hbm_tier.cc hbm/hbm_transfers.cc index/index.cc nvme/device_queue.cc
-          nvme/device_selection.cc nvme/nvme_tier.cc nvme/staging.cc placement/eviction_guard.cc
-          placement/evictor.cc placement/first_use_verifier.cc placement/namespace_quota.cc
-          placement/nvme_write_admission.cc placement/nvme_writer.cc placement/promoter.cc
-          placement/reclaimer.cc placement/relocator.cc placement/whole_read.cc placement/checkpoints.cc
-          placement/retention_table.cc placement/shared_publisher.cc placement/shared_write_back.cc
-          placement/slab_balancer.cc placement/slab_registry.cc placement/write_back.cc
-          recovery/nvme_recovery.cc recovery/dram_recovery.cc requests/kept_objects.cc
-          requests/object_lookup.cc requests/object_reads.cc requests/object_removal.cc
-          requests/prefetcher.cc requests/puts.cc requests/read_promotion.cc requests/reader_group.cc
-          requests/shared_loader.cc requests/staged_read.cc requests/transient_copies.cc
-          shared/shared_copies.cc shared/shared_listing.cc shared/shared_tier.cc shared/single_flight.cc
+  SOURCES chunk_store.cc store.cc catalog/object_catalog.cc catalog/object_io.cc
+          catalog/object_reachable.cc catalog/purge_guard.cc catalog/tier_prices.cc dram/arena.cc
+          dram/arena_evictable.cc dram/arena_memory.cc dram/arena_recovery.cc
+          dram/arena_slab_ownership.cc dram/arena_space.cc dram/hold_queue.cc dram/slab.cc
+          dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc format/slab_format.cc
+          hbm/hbm_tier.cc hbm/hbm_transfers.cc index/index.cc nvme/device_queue.cc
+          nvme/device_selection.cc nvme/nvme_tier.cc nvme/staging.cc nvme/nvme_status.cc
+          nvme/nvme_trim.cc placement/eviction_guard.cc placement/evictor.cc
+          placement/first_use_verifier.cc placement/namespace_quota.cc placement/nvme_write_admission.cc
+          placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
+          placement/whole_read.cc placement/checkpoints.cc placement/retention_table.cc
+          placement/shared_publisher.cc placement/shared_write_back.cc placement/slab_balancer.cc
+          placement/slab_registry.cc placement/write_back.cc recovery/nvme_recovery.cc
+          recovery/dram_recovery.cc requests/kept_objects.cc requests/object_lookup.cc
+          requests/object_reads.cc requests/object_removal.cc requests/prefetcher.cc requests/puts.cc
+          requests/read_promotion.cc requests/reader_group.cc requests/shared_loader.cc
+          requests/staged_read.cc requests/transient_copies.cc shared/shared_copies.cc
+          shared/shared_listing.cc shared/shared_tier.cc shared/single_flight.cc
           shared/medium/shared_calls.cc shared/medium/shared_set.cc types/removal_log.cc
-  COLD_SOURCES store.cc fsck/fsck.cc fsck/fsck_disks.cc maintenance/dram_resizer.cc
-          maintenance/explain.cc maintenance/index_pass.cc maintenance/memory_check.cc
-          maintenance/nvme_resizer.cc maintenance/object_admin.cc maintenance/reuse_stats_file.cc
+  COLD_SOURCES fsck/fsck.cc fsck/fsck_disks.cc maintenance/dram_resizer.cc maintenance/explain.cc
+          maintenance/index_pass.cc maintenance/memory_check.cc maintenance/nvme_resizer.cc
+          maintenance/object_admin.cc maintenance/reuse_stats_file.cc
           maintenance/reuse_stats_recorder.cc maintenance/scrubber.cc maintenance/store_admin.cc
           maintenance/overwriter.cc maintenance/purger.cc maintenance/trimmer.cc nvme/nvme_resize.cc
-          nvme/nvme_status.cc nvme/nvme_trim.cc shared/shared_sweeper.cc shared/shared_verifier.cc
-          types/store_config.cc types/store_metrics.cc
+          shared/shared_sweeper.cc shared/shared_verifier.cc types/store_config.cc
+          types/store_metrics.cc
   DEPS terrace::base terrace::kernels terrace::storage_media terrace::storage_policy)
 terrace_test(dram/arena_fill_test DEPS terrace::storage)
 terrace_test(dram/arena_resize_test DEPS terrace::storage)
