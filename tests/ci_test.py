@@ -42,10 +42,12 @@ class TurnTest(unittest.TestCase):
             command, cwd=self.root, env=variables, capture_output=True, text=True, check=False
         )
 
-    def commit(self):
+    def commit(self, **variables):
         who = ("-c", "user.name=test", "-c", "user.email=test@example.org")
         self.run_in_checkout("git", "add", ".ci")
-        self.run_in_checkout("git", *who, "commit", "--allow-empty", "--message", "A change")
+        self.run_in_checkout(
+            "git", *who, "commit", "--allow-empty", "--message", "A change", **variables
+        )
         return self.run_in_checkout("git", "rev-parse", "--short=12", "HEAD").stdout.strip()
 
     def ci(self, *names, **variables):
@@ -73,7 +75,9 @@ class TurnTest(unittest.TestCase):
             self.assertEqual((code, self.run_in_checkout(".ci/next-lane").returncode), (0, 0))
             seen |= set(calls)
             self.commit()
-        self.assertEqual(*({call for call in of if "--since" not in call} for of in (seen, everything)))
+        self.assertEqual(
+            *({call for call in of if "--since" not in call} for of in (seen, everything))
+        )
         self.assertLessEqual({"test asan-rest", "check-deploy", "check-wheel"}, everything)
 
     def test_all_leaves_out_no_step(self):
@@ -92,6 +96,31 @@ class TurnTest(unittest.TestCase):
         code, calls = self.ci()
         self.assertEqual((code, "test extended" in calls), (0, True))
         self.assertNotIn("test extended", self.ci()[1])
+
+    def test_a_failure_of_any_run_holds_the_turn(self):
+        def is_held():
+            return self.run_in_checkout(".ci/next-lane", self.passed).returncode == 1
+
+        self.assertEqual(self.ci("all", FAILS="test asan-storage")[0], 1)
+        self.assertTrue(is_held())
+        self.run_in_checkout("git", "checkout", "--quiet", "--detach")
+        self.commit(GIT_COMMITTER_DATE="2001-01-01T00:00:00")
+        self.assertEqual((self.ci("asan-storage")[0], is_held()), (0, True), "an older commit")
+        self.commit()
+        self.assertEqual((self.ci("asan-storage")[0], is_held()), (0, False))
+        self.assertEqual(
+            self.ci("rdma", TERRACE_RDMA_VM="/bin/true", FAILS="check-python --client --prepare")[
+                0
+            ],
+            1,
+        )
+        self.assertEqual((self.ci("rdma")[0], is_held()), (0, True), "a skip")
+
+    def test_a_forbidden_skip_holds_the_turn(self):
+        (self.root / "tools/check-python").write_text("#!/bin/sh\nmkdir -p build/reports/python\n")
+        (self.root / "tools/dev/count-tests").write_text("#!/bin/sh\nexit 1\n")
+        self.assertEqual(self.ci("python")[0], 1)
+        self.assertEqual(self.run_in_checkout(".ci/next-lane").stderr.split()[-1], "python")
 
     def test_a_killed_run_owes_the_steps_that_it_did_not_reach(self):
         self.assertEqual(self.ci(KILLS="test")[0], -9)

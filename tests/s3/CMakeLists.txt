@@ -10,6 +10,7 @@ add_test(NAME s3_server_starts COMMAND Python3::Interpreter ${server} start ${wh
 add_test(NAME s3_server_stops COMMAND Python3::Interpreter ${server} stop ${where})
 set_tests_properties(s3_server_starts PROPERTIES FIXTURES_SETUP s3_server SKIP_RETURN_CODE 77 TIMEOUT 240)
 set_tests_properties(s3_server_stops PROPERTIES FIXTURES_CLEANUP s3_server)
+set_tests_properties(s3_server_starts s3_server_stops PROPERTIES LABELS system_part)
 
 add_compile_definitions(TERRACE_S3_SERVER="${where}")
 function(terrace_s3_test name)
