@@ -29,6 +29,15 @@ CASES = {
                           "q.py:5: limits a measured time"),
     "tests/r.py": ("def test_r(self):\n    self.assertGreater(2, monotonic() - began)\n",
                    "r.py:2: limits a measured time"),
+    "tests/s.cc": ("// s\nvoid f(SystemClock clock) {\n  const Nanos end{clock.now()};\n  const auto took =\n"
+                   "      end - begin;\n  EXPECT_LT(took, kMost);\n}\n", "s.cc:6: limits a measured time"),
+    "tests/t.cc": ("// t\nNanos since(Nanos t) {\n  return SystemClock().now() - t;\n}\nvoid f() {\n"
+                   "  EXPECT_LT(since(begin), kMost);\n}\n", "t.cc:6: limits a measured time"),
+    "tests/u.cc": ("// u\nvoid f(SystemClock clock) {\n  ASSERT_LT(clock.now(), limit);\n}\n",
+                   "u.cc:3: limits a measured time"),
+    "tests/v.py": ("def test_v(self):\n    end = time.time()\n    said, took = f(), end - began\n"
+                   "    self.assertTrue(took < 2)\n", "v.py:4: limits a measured time"),
+    "tests/w.py": ("def test_w():\n    assert time.monotonic() < deadline\n", "w.py:2: limits a measured time"),
     "python/m.py": ('advice = "pip install terrace, or"\n', "installs another project"),
 }
 # Several files that break a rule together: {name: text}, and the expected report.
@@ -46,10 +55,12 @@ ACCEPTED = {
     "tests/CMakeLists.txt": "terrace_test(a/whole_test DEPS x\n  LABELS slow timed)\n",
     "tests/a/whole_test.cc": "// a\nvoid f() { EXPECT_LT(done.elapsed, seconds(1)); }\n",
     "tests/b.cc": "// b\nTEST_F(A,\n       timed_b) {\n  EXPECT_LT(done.elapsed, seconds(1));\n}\n",
-    "tests/c.cc": "// c\nvoid f(SystemClock real, ManualClock clock) {\n  ASSERT_LT(real.now(), give_up);\n"
+    "tests/c.cc": "// c\nvoid f(SystemClock real, ManualClock clock) {\n  while (!f()) {\n"
+                  "    ASSERT_LT(real.now(), give_up);\n  }\n"
                   "  EXPECT_GE(real.now() - begin, least);\n  EXPECT_LT(clock.now() - begin, most);\n}\n",
     "python/tests/d.py": "@pytest.mark.timed\ndef test_d():\n    assert time.monotonic() - began < 2\n"
-                         "def wait():\n    assert time.monotonic() < end\n",
+                         "def wait():\n    while not f():\n        assert time.monotonic() - began < 60\n",
+    "python/tests/e.py": "pytestmark = pytest.mark.timed\ndef test_e():\n    assert done.elapsed < 2\n",
 }
 
 

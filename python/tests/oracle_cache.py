@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 Result = TypeVar("Result")
+SWITCHES = ("OMP_NUM_THREADS", "TERRACE_TRITON_ATTENTION", "TERRACE_VLLM_COMPILES")
 TESTS = pathlib.Path(__file__).parent
 CACHE = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache")
 
@@ -37,7 +38,7 @@ def remembered(ask: Callable[..., Result], model: Any, *arguments: Any) -> Resul
     if os.environ.get("TERRACE_VLLM_PYTHON"):  # a build of the user's own, or a GPU
         return ask(model, *arguments)
     files = [file for file in pathlib.Path(model).rglob("*") if file.is_file()]
-    settings = (ask.__qualname__, arguments, os.environ.get("TERRACE_VLLM_COMPILES"))
+    settings = (ask.__qualname__, arguments, [os.environ.get(name) for name in SWITCHES])
     digest = hashlib.sha256(_surroundings() + repr(settings).encode())
     digest.update(_digest_of(files) + _digest_of([pathlib.Path(inspect.getfile(ask))]))
     path = CACHE / "terrace/oracles" / digest.hexdigest()

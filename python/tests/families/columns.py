@@ -4,8 +4,8 @@ of its cell."""
 import itertools
 
 from matrix.processes import in_own_process
-from oracle_cache import remembered
 from matrix.server import Server, complete
+from oracle_cache import remembered
 from terrace.engines.vllm_internals import needs
 from terrace.evaluation.vllm_server import Router
 from vllm_checks import PATIENT

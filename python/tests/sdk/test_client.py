@@ -37,7 +37,8 @@ def test_round_trip(files, keys):
     assert into == b"some bytes"
     assert result.bytes == 10
     assert result.tier_bytes["dram"] == 10
-    assert began < began + result.elapsed <= time.monotonic()
+    assert result.elapsed > 0
+    assert began + result.elapsed <= time.monotonic()
 
 
 def test_lookup_match_list_erase(files, keys):

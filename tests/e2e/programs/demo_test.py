@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Goal: every check of the demos holds, also those that compare times.
-Method: the README's command, and `terrace demo` for the other two.
+Method: the README's command, and `terrace demo` for other options.
 
 Usage: demo_test.py DIRECTORY_OF_PROGRAMS"""
 
@@ -19,6 +19,14 @@ class DemoTest(CliCase):
         done = subprocess.run([ROOT / "tools/demo"], capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertEqual(done.stdout.splitlines()[-1], "demo: all 12 of 12 checks held")
+
+    def test_one_document_of_the_user_without_the_slow_link(self):
+        (folder := self.root / "documents").mkdir()
+        words = "KV caches are kept in chunks; a chunk is an immutable object. " * 40
+        (folder / "page.md").write_text(words)
+        report = self.run_json("demo", "--docs", folder, "--no-slow-link", node=False, timeout=600)
+        self.assertTrue(report["ok"], json.dumps(report["checks"], indent=1))
+        self.assertEqual(len(report["checks"]), 11)
 
     def test_the_demo_of_the_tiers(self):
         report = self.run_json("demo", "--tiers", node=False, timeout=300)

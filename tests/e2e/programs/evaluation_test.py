@@ -1,16 +1,14 @@
 #!/usr/bin/env python3
-"""Goal: `terrace` starts `terrace-evaluation` for benchmarks, demos and replay, and these report
+"""Goal: `terrace` starts `terrace-evaluation` for benchmarks and replay, and these report
 what they measured, and what they could not measure.
 Method: real commands of the smallest sizes, against a real node. No test asserts a speed.
 
 Usage: evaluation_test.py DIRECTORY_OF_PROGRAMS"""
 
 import json
-import pathlib
 import shutil
 import signal
 import subprocess
-import tempfile
 import time
 import unittest
 
@@ -174,19 +172,6 @@ class ReplayTest(CliCase):
 class DemoTest(unittest.TestCase):
     run_terrace = CliCase.run_terrace
     run_json = CliCase.run_json
-
-    def test_the_options_of_the_demo(self):
-        """One chunk is too short for the checks of time, which demo_test.py has."""
-        with tempfile.TemporaryDirectory(prefix="terrace-docs-") as scratch:
-            words = "KV caches are kept in chunks; a chunk is an immutable object. " * 40
-            (pathlib.Path(scratch) / "page.md").write_text(words)
-            options = ("--docs", scratch, "--no-slow-link", "--document-tokens", 256, "--rounds", 2)
-            report = self.run_json("demo", *options, node=False, code=1, timeout=600)
-        self.assertEqual(report["documents"], scratch)
-        self.assertEqual({each["document"] for each in report["questions"]}, {"page.md"})
-        held = {check["name"] for check in report["checks"] if check["held"]}
-        self.assertLessEqual({"stored", "logits bit-identical from dram", "and heals"}, held)
-        self.assertFalse([each for each in report["checks"] if "fastest" in each["name"]])
 
 
 if __name__ == "__main__":

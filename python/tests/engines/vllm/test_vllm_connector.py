@@ -17,7 +17,14 @@ from full_node import full
 from oracle_cache import remembered
 from several_nodes import holders, homes, options_for, running
 from terrace.local_node import LocalNode
-from vllm_checks import PATIENT, engine_on, scheduler_of, store, tokens_without_connector, worker_side
+from vllm_checks import (
+    PATIENT,
+    engine_on,
+    scheduler_of,
+    store,
+    tokens_without_connector,
+    worker_side,
+)
 from vllm_engine import FULL, Engine, prompt, write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
