@@ -55,7 +55,8 @@ class ManualTest(unittest.TestCase):
     def test_the_node_of_the_quick_start(self):
         """As pasted. Only variables differ, which give the node free ports."""
         section = PAGES[ROOT / "docs/quick-start.md"].split("\n## Run a node\n")[1]
-        start, use = re.findall(r"(?s)```sh\n(.*?)```", section)[:2]
+        build, start, use = re.findall(r"(?s)```sh\n(.*?)```", section)[:3]
+        self.assertEqual(build, "tools/build release terrace\n")  # tools/demo has built the node
         with tempfile.TemporaryDirectory(prefix="terrace-manual-") as scratch:
             checkout = pathlib.Path(scratch)
             (checkout / "build/release").mkdir(parents=True)
