@@ -3,6 +3,7 @@
 // counts.
 #include <gtest/gtest.h>
 
+#include <cstdio>
 #include <ctime>
 
 #include "base/limits.h"
@@ -75,7 +76,7 @@ TEST(PlanningTimeTest, planning_512_keys_takes_at_most_50_us) {
     const std::string figures = std::to_string(planning * 1e6) + " us; the loop of 50 us took " +
                                 std::to_string(known * 1e6) + " us";
     EXPECT_NE(value, 0u);
-    RecordProperty(inputs ? "with_inputs" : "token_split", figures);
+    std::printf("%s: %s\n", inputs ? "with inputs" : "token split", figures.c_str());
     EXPECT_LE(planning, known) << figures;
   }
 }

@@ -2,6 +2,7 @@
 // without the time in which this thread was ready and other processes had the CPUs.
 #include <gtest/gtest.h>
 
+#include <cstdio>
 #include <fstream>
 
 #include "client/testing/client_fixture.h"
@@ -34,7 +35,9 @@ TEST_F(RefusalCost, is_at_most_50_us_for_a_node_that_is_gone) {
   constexpr int kCalls = 1000;
   const Nanos begin = own_time();
   for (int i = 0; i < kCalls; ++i) ASSERT_EQ(look_up().status().code(), StatusCode::kUnavailable);
-  EXPECT_LT((own_time() - begin) / kCalls, microseconds(50));
+  const Nanos each = (own_time() - begin) / kCalls;
+  std::printf("%ld ns for a call\n", each.count());
+  EXPECT_LT(each, microseconds(50));
 }
 }  // namespace
 }  // namespace terrace
