@@ -16,9 +16,13 @@ function(terrace_compile_together target)
   set_property(GLOBAL APPEND PROPERTY terrace_compiled_together ${target})
 endfunction()
 
+if(NOT TERRACE_SANITIZE)  # a sanitizer's reports need them
+  set(TERRACE_NO_LINE_NUMBERS -g0)
+endif()
+
 # For code that takes longer to optimize than to run. _FORTIFY_SOURCE needs the optimizer.
 function(terrace_unoptimized target)
-  target_compile_options(${target} PRIVATE -O0 -U_FORTIFY_SOURCE $<$<NOT:$<BOOL:${TERRACE_SANITIZE}>>:-g0>)
+  target_compile_options(${target} PRIVATE -O0 -U_FORTIFY_SOURCE ${TERRACE_NO_LINE_NUMBERS})
 endfunction()
 
 # For cold code: what no load or save runs, such as commands, configuration, control messages,

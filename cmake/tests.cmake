@@ -238,7 +238,7 @@ function(terrace_test_program program optimized)
   # Sources compiled together: a local name in one test may be a constant in another one's source.
   set_target_properties(${program} PROPERTIES TERRACE_MAY_SHADOW ${TERRACE_UNITY})
   if(optimized)
-    target_compile_options(${program} PRIVATE -O1 $<$<NOT:$<BOOL:${TERRACE_SANITIZE}>>:-g0>)
+    target_compile_options(${program} PRIVATE -O1 ${TERRACE_NO_LINE_NUMBERS})
   else()
     terrace_unoptimized(${program})
   endif()
