@@ -28,8 +28,8 @@ size_t edit_distance(std::string_view a, std::string_view b) {
 
 std::string nearest_word(std::string_view text, const std::vector<std::string>& words) {
   std::string nearest;
-  constexpr size_t kTextMax = 100;  // longer texts are no words
-  size_t least = text.size() > kTextMax ? 0 : text.size() / 2 + 1;
+  constexpr size_t kWordMax = 100;  // longer texts are no words
+  size_t least = text.size() > kWordMax ? 0 : text.size() / 2 + 1;
   for (const std::string& word : words) {
     const size_t distance = edit_distance(text, word);
     if (distance >= least) continue;
