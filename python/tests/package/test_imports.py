@@ -36,12 +36,13 @@ def test_the_modules_have_no_cycle():
 def modules_after(code):
     program = f"import sys\n{code}\nprint(*sys.modules)"
     environment = os.environ | {"PYTHONPATH": str(PYTHON)}
-    return subprocess.check_output([sys.executable, "-c", program], env=environment).split()
+    command = [sys.executable, "-c", program]
+    return subprocess.check_output(command, env=environment, text=True).split()
 
 
 def test_the_package_loads_no_extra():
-    loaded = {name.decode() for name in modules_after("import terrace")}
-    before = {name.decode().partition(".")[0] for name in modules_after("")}
+    loaded = modules_after("import terrace")
+    before = {name.partition(".")[0] for name in modules_after("")}
     others = {name.partition(".")[0] for name in loaded} - before - sys.stdlib_module_names
     assert others == {"terrace"}
     extras = ("semantic", "retrieval", "rag", "forms", "evaluation", "engines")
@@ -54,4 +55,4 @@ def test_the_names_of_the_semantic_cache_load_it():
         "import terrace; terrace.SemanticCache.check",
         "import terrace; terrace.semantic.cache.SemanticCache",
     ):
-        assert b"terrace.semantic.cache" in modules_after(code)
+        assert "terrace.semantic.cache" in modules_after(code)
