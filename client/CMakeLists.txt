@@ -3,7 +3,7 @@ terrace_library(client
           memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc
           memory/memory_registration.cc memory/delivery_check.cc memory/regions.cc memory/view_reply.cc
           memory/views.cc core/client.cc core/estimate.cc submit/client_loop.cc submit/submitter.cc
-          submit/transfer_items.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
+          submit/search_parts.cc submit/transfer_items.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
           ops/fetch_op.cc ops/lookup_op.cc ops/node_grants.cc ops/operations.cc ops/put_credits.cc
           ops/put_op.cc ops/request_op.cc ops/single_flight_op.cc ops/view_op.cc routing/chunk_infos.cc
           routing/prompt_runs.cc routing/routed_chunks.cc routing/cluster_search.cc routing/join.cc
@@ -14,7 +14,8 @@ terrace_library(client
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc pool/acquire.cc pool/place.cc
           pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc pool/load_progress.cc
           pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc pool/device_checksums.cc
-          pool/gpu_direct.cc pool/run_batches.cc pool/slot_ring.cc pool/view_mappings.cc
+          pool/gpu_direct.cc pool/named_batches.cc pool/run_batches.cc pool/slot_ring.cc
+          pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/rank_layout.cc ranked/tables.cc
           session/fork_check.cc session/lease_ids.cc session/node_set.cc session/session.cc
           session/namespaces.cc session/node_links.cc
@@ -30,8 +31,8 @@ set_source_files_properties(plan/load_schedule.cc plan/prefill_time.cc planned/p
 # The C interface. cmake/shared_library.cmake makes libterrace.so of it.
 terrace_library(capi
   SOURCES capi/blocks.cc capi/client.cc capi/documents.cc capi/estimate.cc capi/events.cc
-          capi/hot_cold.cc capi/index.cc capi/kernels.cc capi/operations.cc capi/planned.cc
-          capi/ranked.cc capi/results.cc
+          capi/hot_cold.cc capi/index.cc capi/kernels.cc capi/named.cc capi/operations.cc
+          capi/planned.cc capi/ranked.cc capi/results.cc
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)

@@ -38,6 +38,7 @@
 #include "base/identity.h"
 #include "base/region.h"
 #include "base/status.h"
+#include "client/named_types.h"
 #include "client/pool_types.h"
 #include "client/prompt_types.h"
 #include "client/types.h"
@@ -148,6 +149,9 @@ class Client {
   /// after part. The nodes learn from it as one prompt, and Completion::place says where the
   /// prompt's new blocks belong.
   StatusOr<OpId> lookup_prompt(std::span<const PromptPart> parts, const PromptOptions& options);
+  /// The same for named blocks. Each shard counts as a part for the limits. Completion::keys has
+  /// one entry per name: it is found if all shards have it, and has the bytes of the first shard.
+  StatusOr<OpId> lookup_named(std::vector<NamedPart> parts, const PromptOptions& options);
   /// For copies between nodes: Completion::descriptions and key_codes, from `options.node`.
   StatusOr<OpId> describe(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
   StatusOr<OpId> fetch(NamespaceId ns, std::span<const FetchItem> items,
@@ -266,6 +270,12 @@ class Client {
   /// change the blocks before blocks_gathered(). If the ring fills up, the remaining keys get
   /// kResourceExhausted, unless the save is BlockOptions::in_parts.
   StatusOr<OpId> save_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
+  /// As load_blocks() and save_blocks(). The calling thread only records the engine's stream. A
+  /// thread of the client derives the keys and plans the copies, so the completion also reports
+  /// batches that do not match their pools. It has one code per block: the first error of a shard.
+  /// kInvalidArgument: DeviceOrder::event is set.
+  StatusOr<OpId> load_named(std::vector<NamedBlocks> batches, const BlockOptions& options);
+  StatusOr<OpId> save_named(std::vector<NamedBlocks> batches, const BlockOptions& options);
   /// Whether the device has read all blocks of a save. Lock-free. Not valid after the completion
   /// was taken.
   bool blocks_gathered(OpId save) const { return layers_ready(save) > 0; }

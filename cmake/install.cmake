@@ -17,7 +17,7 @@ set(TERRACE_SDK_HEADERS
   proto/index_limits.h client/index.h
   client/documents.h client/events.h client/planned_blocks.h client/ranked.h client/ranked_types.h
   client/estimate_types.h client/hot_cold.h client/planned_load.h client/pool_types.h
-  client/prompt_types.h client/terrace.h client/types.h)
+  client/named_types.h client/prompt_types.h client/terrace.h client/types.h)
 # LIBRARY:PACKAGE, a library that the SDK calls and the Debian package that an engine's author needs
 # to link it.
 set(TERRACE_SDK_NEEDS

@@ -8,14 +8,26 @@
 
 namespace terrace::capi {
 
-std::vector<DeviceSegment> pool_of(const terrace_objects& objects) {
+std::vector<DeviceSegment> pool_of(std::span<const terrace_segment> segments) {
   std::vector<DeviceSegment> pool;
-  for (const terrace_segment& each : std::span(objects.segments, objects.segment_count)) {
+  for (const terrace_segment& each : segments) {
     pool.push_back({static_cast<std::byte*>(each.address), each.block_stride, each.block_bytes,
                     each.block_count, each.layer,
                     each.v_plane != 0 ? SectionKind::v_plane : SectionKind::k_plane});
   }
   return pool;
+}
+
+StatusOr<BlockOptions> block_options_of(const terrace_block_options* given) {
+  TERRACE_ASSIGN_OR_RETURN(const terrace_block_options from, read(given));
+  BlockOptions to;
+  TERRACE_ASSIGN_OR_RETURN(to.durability, durability_of(from.durability));
+  to.deadline = std::chrono::milliseconds(from.deadline_ms);
+  to.user_tag = from.user_tag;
+  to.after = {from.stream, from.event};
+  to.by_layer = from.by_layer != 0;
+  to.in_parts = from.in_parts != 0;
+  return to;
 }
 
 namespace {
@@ -24,13 +36,7 @@ namespace {
 class BlockCall {
  public:
   Status read_all(std::span<const terrace_batch> batches, const terrace_block_options* given) {
-    TERRACE_ASSIGN_OR_RETURN(const terrace_block_options from, read(given));
-    TERRACE_ASSIGN_OR_RETURN(options_.durability, durability_of(from.durability));
-    options_.deadline = std::chrono::milliseconds(from.deadline_ms);
-    options_.user_tag = from.user_tag;
-    options_.after = {from.stream, from.event};
-    options_.by_layer = from.by_layer != 0;
-    options_.in_parts = from.in_parts != 0;
+    TERRACE_ASSIGN_OR_RETURN(options_, block_options_of(given));
     for (const terrace_batch& batch : batches) TERRACE_RETURN_IF_ERROR(add(batch));
     return ok_status();
   }

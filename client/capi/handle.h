@@ -11,6 +11,8 @@
 #include <string>
 
 #include "client/capi/terrace.h"
+#include "client/capi/terrace_blocks.h"
+#include "client/capi/terrace_prompt.h"
 #include "client/terrace.h"
 
 namespace terrace::capi {
@@ -79,7 +81,14 @@ inline PromptPlace place_of(const terrace_objects& objects) {
   return std::bit_cast<PromptPlace>(objects.place);
 }
 
-std::vector<DeviceSegment> pool_of(const terrace_objects& objects);
+std::vector<DeviceSegment> pool_of(std::span<const terrace_segment> segments);
+inline std::vector<DeviceSegment> pool_of(const terrace_objects& objects) {
+  return pool_of(std::span(objects.segments, objects.segment_count));
+}
+/// kInvalidArgument names a field that is out of range.
+StatusOr<BlockOptions> block_options_of(const terrace_block_options* given);
+StatusOr<PromptOptions> prompt_options_of(const terrace_prompt* prompt,
+                                          const terrace_options* options);
 std::vector<KeyInfo> infos_of(const terrace_key_info* from, size_t count);
 /// kInvalidArgument: too many layers.
 StatusOr<Fingerprint> fingerprint_of(const terrace_fingerprint* given);

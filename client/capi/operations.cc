@@ -203,7 +203,8 @@ StatusOr<OpId> put(const terrace_client& client, NamespaceId ns, const terrace_o
 }
 
 StatusOr<OpId> lookup_prompt(const terrace_client& client, const terrace_prompt* given,
-                             const LookupOptions& options) {
+                             const terrace_options* given_options) {
+  TERRACE_ASSIGN_OR_RETURN(const PromptOptions options, prompt_options_of(given, given_options));
   TERRACE_ASSIGN_OR_RETURN(const terrace_prompt from, read(given));
   if (from.part_count > kPromptPartsMax) {
     return bad("a prompt of " + std::to_string(from.part_count) + " parts; at most " +
@@ -214,12 +215,18 @@ StatusOr<OpId> lookup_prompt(const terrace_client& client, const terrace_prompt*
   for (const terrace_part& part : std::span(from.parts, from.part_count)) {
     parts.push_back({NamespaceId{part.ns}, keys_of(part.keys, part.count), part.trailing});
   }
-  TERRACE_ASSIGN_OR_RETURN(const Retention tags, retention_of(from.tags));
-  TERRACE_ASSIGN_OR_RETURN(const KvForm form, form_of(from.form));
-  return client.client->lookup_prompt(
-      parts, {options, from.tokens, from.seed, tags.type, tags.turn, tags.session, form});
+  return client.client->lookup_prompt(parts, options);
 }
 }  // namespace
+
+StatusOr<PromptOptions> prompt_options_of(const terrace_prompt* prompt,
+                                          const terrace_options* options) {
+  TERRACE_ASSIGN_OR_RETURN(const LookupOptions common, lookup_options(options));
+  TERRACE_ASSIGN_OR_RETURN(const terrace_prompt from, read(prompt));
+  TERRACE_ASSIGN_OR_RETURN(const Retention tags, retention_of(from.tags));
+  TERRACE_ASSIGN_OR_RETURN(const KvForm form, form_of(from.form));
+  return PromptOptions{common, from.tokens, from.seed, tags.type, tags.turn, tags.session, form};
+}
 
 int32_t report_op(const StatusOr<OpId>& op, uint64_t* out) {
   if (op.ok()) *out = static_cast<uint64_t>(*op);
@@ -289,9 +296,7 @@ int32_t terrace_match(terrace_client* client, uint32_t ns, const uint8_t* keys, 
 
 int32_t terrace_lookup_prompt(terrace_client* client, const terrace_prompt* prompt,
                               const terrace_options* options, uint64_t* op) {
-  return capi::submit(options, op, [&](const terrace::LookupOptions& to) {
-    return capi::lookup_prompt(*client, prompt, to);
-  });
+  return capi::report_op(capi::lookup_prompt(*client, prompt, options), op);
 }
 
 int32_t terrace_fetch(terrace_client* client, uint32_t ns, const terrace_objects* objects,

@@ -177,17 +177,7 @@ StatusOr<uint32_t> Client::tokens_per_chunk(NamespaceId ns) const {
 
 StatusOr<ChunkKey> Client::raw_key(NamespaceId ns, std::string_view key) const {
   TERRACE_ASSIGN_OR_RETURN(const auto info, core_->tables.namespaces.find(ns));
-  if (key.size() > kRawKeyBytesMax) {
-    return error(StatusCode::kInvalidArgument, "raw key of " + std::to_string(key.size()) +
-                                                   " bytes; at most " +
-                                                   std::to_string(kRawKeyBytesMax));
-  }
-  KeyParts parts;
-  parts.fingerprint = info->digest;
-  parts.salt = core_->tables.config.tenant;
-  parts.kind = KeyKind::raw;
-  parts.extra = key;
-  return key_of(parts);
+  return info->raw_key(core_->tables.config.tenant, key);
 }
 
 StatusOr<OpId> Client::lookup(NamespaceId ns, std::span<const ChunkKey> keys,
@@ -201,6 +191,9 @@ StatusOr<OpId> Client::match_prefix(NamespaceId ns, std::span<const GroupKeys> g
 StatusOr<OpId> Client::lookup_prompt(std::span<const PromptPart> parts,
                                      const PromptOptions& options) {
   return core_->submitter.lookup_prompt(parts, options);
+}
+StatusOr<OpId> Client::lookup_named(std::vector<NamedPart> parts, const PromptOptions& options) {
+  return core_->submitter.lookup_named(std::move(parts), options);
 }
 StatusOr<OpId> Client::describe(NamespaceId ns, std::span<const ChunkKey> keys,
                                 const OpOptions& options) {
@@ -299,6 +292,14 @@ StatusOr<OpId> Client::save_blocks(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
   TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
   return pool->save(batches, options);
+}
+StatusOr<OpId> Client::load_named(std::vector<NamedBlocks> batches, const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  return pool->start_named(RunBatches::Use::load, std::move(batches), options);
+}
+StatusOr<OpId> Client::save_named(std::vector<NamedBlocks> batches, const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  return pool->start_named(RunBatches::Use::save, std::move(batches), options);
 }
 Status Client::copy_blocks(const BlockBatch& from, std::span<const uint32_t> to,
                            const DeviceOrder& after) {

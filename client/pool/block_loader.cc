@@ -50,12 +50,15 @@ StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
                    batch.place};
 }
 
-StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> given, const BlockOptions& options) {
+StatusOr<OpId> BlockLoader::submit(const BlockTransfer& transfer) {
+  const BlockOptions& options = transfer.options;
   TERRACE_ASSIGN_OR_RETURN(
       const RunBatches resolved,
-      RunBatches::resolve(parts_.submitter->namespaces(), given, RunBatches::Use::load));
-  for (const BlockBatch& batch : given)
-    TERRACE_RETURN_IF_ERROR(check_blocks_differ(batch.block_ids));
+      RunBatches::resolve(parts_.submitter->namespaces(), transfer, RunBatches::Use::load));
+  for (size_t b = 0; b < transfer.batches.size(); ++b) {
+    if (transfer.is_further_shard(b)) continue;
+    TERRACE_RETURN_IF_ERROR(check_blocks_differ(transfer.batches[b].block_ids));
+  }
   const std::span<const BlockBatch> batches = resolved.batches();
   std::vector<LoadBatch> own;
   for (const BlockBatch& batch : batches) {
@@ -64,7 +67,8 @@ StatusOr<OpId> BlockLoader::submit(std::span<const BlockBatch> given, const Bloc
     own.push_back(std::move(one));
   }
   TERRACE_RETURN_IF_ERROR(parts_.submitter->check_submit({.deadline = options.deadline}));
-  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.operations->begin(options));
+  TERRACE_ASSIGN_OR_RETURN(const OpId op, transfer.op ? StatusOr<OpId>(*transfer.op)
+                                                      : parts_.operations->begin(options));
   LoadProgress progress(own, options.by_layer, part_bytes(parts_.ring->bytes()));
   const auto load = std::make_shared<Load>(Load{op, options, std::move(progress), std::move(own),
                                                 resolved.keys(), clock_.now(), options.deadline});

@@ -39,7 +39,7 @@ class BlockLoader {
       : parts_(parts), acquirer_(parts.submitter, parts.views, parts.device, parts.ring) {}
 
   /// As Client::load_blocks(), with a deadline above 0. Any thread.
-  StatusOr<OpId> submit(std::span<const BlockBatch> given, const BlockOptions& options);
+  StatusOr<OpId> submit(const BlockTransfer& transfer);
   /// Pool thread. Ignores other operations.
   void cancel(OpId op);
 

@@ -33,11 +33,11 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
   return own;
 }
 
-StatusOr<OpId> BlockSaver::submit(std::span<const BlockBatch> batches,
-                                  const BlockOptions& options) {
+StatusOr<OpId> BlockSaver::submit(const BlockTransfer& transfer) {
+  const BlockOptions& options = transfer.options;
   TERRACE_ASSIGN_OR_RETURN(
       const RunBatches resolved,
-      RunBatches::resolve(parts_.submitter->namespaces(), batches, RunBatches::Use::save));
+      RunBatches::resolve(parts_.submitter->namespaces(), transfer, RunBatches::Use::save));
   const auto save = std::make_shared<Save>();
   save->keys = resolved.keys();
   for (const BlockBatch& batch : resolved.batches()) {
@@ -46,7 +46,8 @@ StatusOr<OpId> BlockSaver::submit(std::span<const BlockBatch> batches,
     save->waiting += batch.keys.size();
   }
   TERRACE_RETURN_IF_ERROR(parts_.submitter->check_submit({.deadline = options.deadline}));
-  TERRACE_ASSIGN_OR_RETURN(const OpId op, parts_.operations->begin(options));
+  TERRACE_ASSIGN_OR_RETURN(const OpId op, transfer.op ? StatusOr<OpId>(*transfer.op)
+                                                      : parts_.operations->begin(options));
   save->options = options;
   save->submitted = clock_.now();
   save->result.op = op;

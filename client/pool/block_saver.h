@@ -31,7 +31,7 @@ class BlockSaver {
   explicit BlockSaver(const Parts& parts) : parts_(parts) {}
 
   /// As Client::save_blocks(), with a deadline above 0. Any thread.
-  StatusOr<OpId> submit(std::span<const BlockBatch> batches, const BlockOptions& options);
+  StatusOr<OpId> submit(const BlockTransfer& transfer);
   /// Pool thread. Ignores other operations.
   void cancel(OpId op);
   /// Pool thread. Continues the saves that wait for room in the ring.

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "client/pool/gpu_direct.h"
+#include "client/pool/named_batches.h"
 
 namespace terrace {
 namespace {
@@ -14,7 +15,7 @@ constexpr uint64_t kTableBytes = 8 * kMiB;
 
 StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submitter,
                                                                ClientTables* tables) {
-  std::unique_ptr<PoolTransfers> self(new PoolTransfers(tables));
+  std::unique_ptr<PoolTransfers> self(new PoolTransfers(submitter, tables));
   const ClientConfig& config = tables->config;
   EngineDevice* const device = config.device.get();
   device->limit_processors(config.copy_processors);
@@ -43,29 +44,75 @@ StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submit
   return self;
 }
 
-StatusOr<BlockOptions> PoolTransfers::checked(std::span<const BlockBatch> batches,
-                                              BlockOptions options) const {
-  if (batches.empty()) return error(StatusCode::kInvalidArgument, "no batch of blocks");
+StatusOr<BlockOptions> PoolTransfers::checked(size_t batches, BlockOptions options) const {
+  if (batches == 0) return error(StatusCode::kInvalidArgument, "no batch of blocks");
   if (options.deadline.count() == 0) options.deadline = tables_.config.default_deadline;
   return options;
 }
 
 StatusOr<OpId> PoolTransfers::load(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(const BlockOptions complete, checked(batches, options));
-  return loader_->submit(batches, complete);
+  TERRACE_ASSIGN_OR_RETURN(const BlockOptions complete, checked(batches.size(), options));
+  return loader_->submit({batches, complete});
 }
 
 StatusOr<OpId> PoolTransfers::save(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(const BlockOptions complete, checked(batches, options));
-  return saver_->submit(batches, complete);
+  TERRACE_ASSIGN_OR_RETURN(const BlockOptions complete, checked(batches.size(), options));
+  return saver_->submit({batches, complete});
+}
+
+StatusOr<OpId> PoolTransfers::start_named(RunBatches::Use use, std::vector<NamedBlocks> batches,
+                                          const BlockOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(BlockOptions complete, checked(batches.size(), options));
+  TERRACE_RETURN_IF_ERROR(NamedBatches::check(batches));
+  if (options.after.event != nullptr) {
+    return error(StatusCode::kInvalidArgument, "named blocks wait for a stream, not for an event");
+  }
+  TERRACE_RETURN_IF_ERROR(submitter_.check_submit({.deadline = complete.deadline}));
+  // The engine goes on meanwhile, and the copies must not wait for its later work.
+  EngineDevice* const device = tables_.config.device.get();
+  DeviceEvent event = nullptr;
+  TERRACE_RETURN_IF_ERROR(status_of(device->record(options.after.stream, &event)));
+  complete.after.event = event;
+  StatusOr<OpId> op = operations_.begin(complete);
+  if (!op.ok()) {
+    device->destroy_event(event);
+    return op;
+  }
+  thread_.post([this, use, named = std::move(batches), complete, device, id = *op] {
+    Completion refused;
+    refused.status = plan_named(use, named, complete, id);
+    device->destroy_event(complete.after.event);
+    if (refused.status.ok()) return;
+    refused.op = id;
+    refused.user_tag = complete.user_tag;
+    for (const NamedBlocks& each : named)
+      refused.key_codes.insert(refused.key_codes.end(), each.block_ids.size(),
+                               refused.status.code());
+    if (use == RunBatches::Use::save) operations_.completions().set_layers(id, 1);  // gathered
+    operations_.publish(std::move(refused));
+  });
+  return op;
+}
+
+Status PoolTransfers::plan_named(RunBatches::Use use, std::span<const NamedBlocks> named,
+                                 const BlockOptions& options, OpId op) {
+  NamedBatches derived;
+  for (const NamedBlocks& each : named)
+    TERRACE_RETURN_IF_ERROR(derived.add(tables_.namespaces, tables_.config.tenant, each));
+  const BlockTransfer transfer{derived.batches(), options, derived.further_shards(), op};
+  return (use == RunBatches::Use::load ? loader_->submit(transfer) : saver_->submit(transfer))
+      .status();
 }
 
 void PoolTransfers::cancel(OpId op) {
+  // The second post comes behind those by which plan_named() registers the operation.
   thread_.post([this, op] {
-    loader_->cancel(op);
-    saver_->cancel(op);
+    thread_.post([this, op] {
+      loader_->cancel(op);
+      saver_->cancel(op);
+    });
   });
 }
 

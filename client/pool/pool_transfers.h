@@ -22,16 +22,21 @@ class PoolTransfers {
   // As in Client.
   StatusOr<OpId> load(std::span<const BlockBatch> batches, const BlockOptions& options);
   StatusOr<OpId> save(std::span<const BlockBatch> batches, const BlockOptions& options);
+  StatusOr<OpId> start_named(RunBatches::Use use, std::vector<NamedBlocks> batches,
+                             const BlockOptions& options);
   Status copy(const BlockBatch& from, std::span<const uint32_t> to, const DeviceOrder& after);
   void cancel(OpId op);
 
  private:
-  explicit PoolTransfers(ClientTables* tables)
-      : tables_(*tables), operations_(&tables->completions) {}
-  StatusOr<BlockOptions> checked(std::span<const BlockBatch> batches, BlockOptions options) const;
+  PoolTransfers(Submitter* submitter, ClientTables* tables)
+      : submitter_(*submitter), tables_(*tables), operations_(&tables->completions) {}
+  StatusOr<BlockOptions> checked(size_t batches, BlockOptions options) const;
+  Status plan_named(RunBatches::Use use, std::span<const NamedBlocks> named,
+                    const BlockOptions& options, OpId op);
   Status encode_and_decode(const ChunkCodec& codec, std::span<std::byte> slot,
                            const BlockMap& target);
 
+  const Submitter& submitter_;
   ClientTables& tables_;
   BlockOperations operations_;
   std::unique_ptr<SlotRing> load_ring_, save_ring_;

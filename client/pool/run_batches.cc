@@ -60,14 +60,19 @@ Scores scores_of_runs(const Scores& given, const NamespaceInfo& ns, std::vector<
 
 std::vector<uint32_t> KeysOfChunks::keys(size_t chunk) const {
   std::vector<uint32_t> keys(count(chunk));
-  std::iota(keys.begin(), keys.end(), starts_[chunk]);
+  std::iota(keys.begin(), keys.end(), ranges_[chunk].first);
   return keys;
 }
 
 std::vector<StatusCode> KeysOfChunks::key_codes(std::span<const StatusCode> codes) const {
-  std::vector<StatusCode> all;
-  for (size_t chunk = 0; chunk < codes.size(); ++chunk)
-    all.resize(starts_[chunk + 1], codes[chunk]);
+  // A save of a key that exists has succeeded too.
+  std::vector<StatusCode> all(end_, StatusCode::kAlreadyExists);
+  for (size_t chunk = 0; chunk < codes.size(); ++chunk) {
+    if (codes[chunk] == StatusCode::kAlreadyExists) continue;
+    for (StatusCode& code : std::span(all).subspan(ranges_[chunk].first, count(chunk))) {
+      if (code == StatusCode::kAlreadyExists || code == StatusCode::kOk) code = codes[chunk];
+    }
+  }
   return all;
 }
 
@@ -91,9 +96,11 @@ BlockBatch part_of(const BlockBatch& batch, size_t first, size_t end) {
 }
 
 StatusOr<RunBatches> RunBatches::resolve(const OpenedNamespaces& namespaces,
-                                         std::span<const BlockBatch> batches, Use use) {
+                                         const BlockTransfer& transfer, Use use) {
   RunBatches out;
-  for (const BlockBatch& batch : batches) {
+  for (size_t b = 0; b < transfer.batches.size(); ++b) {
+    const BlockBatch& batch = transfer.batches[b];
+    if (transfer.is_further_shard(b)) out.keys_.repeat(static_cast<uint32_t>(batch.keys.size()));
     TERRACE_ASSIGN_OR_RETURN(const auto single, namespaces.find(batch.ns));
     TERRACE_RETURN_IF_ERROR(BlockMap::check_ids(batch.pool, batch.block_ids, batch.keys.size()));
     if (use == Use::save) TERRACE_RETURN_IF_ERROR(check_descriptions(batch, *single));

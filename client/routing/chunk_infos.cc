@@ -11,12 +11,17 @@ TierMask slower_tiers(TierMask a, TierMask b) {
   return both != 0 ? both : std::max(a, b);
 }
 
+/// Of a load that needs both objects. The bytes stay those of the first one.
+KeyInfo with_other_object(KeyInfo first, const KeyInfo& other) {
+  if (other.code != StatusCode::kOk) return {.code = other.code};
+  first.tiers = slower_tiers(first.tiers, other.tiers);
+  first.load_us = std::max(first.load_us, other.load_us);
+  return first;
+}
+
 KeyInfo with_cold_part(KeyInfo hot, const KeyInfo& cold) {
-  if (cold.code != StatusCode::kOk) return {.code = cold.code};
-  hot.tiers = slower_tiers(hot.tiers, cold.tiers);
   hot.bytes += cold.bytes;
-  hot.load_us = std::max(hot.load_us, cold.load_us);
-  return hot;
+  return with_other_object(hot, cold);
 }
 
 bool is_found(const KeyInfo& info) {
@@ -40,6 +45,23 @@ std::vector<SearchPart> with_cold_parts(std::vector<SearchPart> parts, KvForm fo
     all.push_back(std::move(cold));
   }
   return all;
+}
+
+std::vector<KeyInfo> merge_shards(std::span<const SearchPart> parts, std::vector<KeyInfo> infos) {
+  if (std::ranges::none_of(parts, &SearchPart::further_shard)) return infos;
+  std::vector<KeyInfo> merged;
+  std::span<const KeyInfo> rest = infos;
+  for (const SearchPart& part : parts) {
+    const std::span<const KeyInfo> own = rest.first(part.keys.size());
+    rest = rest.subspan(own.size());
+    if (!part.further_shard) merged.insert(merged.end(), own.begin(), own.end());
+    for (size_t i = 0; part.further_shard && i < own.size(); ++i) {
+      KeyInfo& block = merged[merged.size() - own.size() + i];
+      if (!is_found(block)) continue;
+      block = with_other_object(block, own[i]);
+    }
+  }
+  return merged;
 }
 
 ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInfo> objects,

@@ -22,4 +22,7 @@ std::vector<SearchPart> with_cold_parts(std::vector<SearchPart> parts, KvForm fo
 /// `objects`: one for each key, part after part.
 ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInfo> objects,
                        KvForm form);
+
+/// Takes an info for each key of the parts, and merges those of the shards of each block.
+std::vector<KeyInfo> merge_shards(std::span<const SearchPart> parts, std::vector<KeyInfo> infos);
 }  // namespace terrace

@@ -28,7 +28,7 @@ size_t SearchPart::keys_for(const SearchPart& lead, size_t blocks) const {
   if (blocks >= lead.keys.size()) return keys.size();
   if (tail) return 0;
   const size_t count = block_tokens == 0 ? blocks : blocks * lead.block_tokens / block_tokens;
-  return std::min(count, keys.size());
+  return std::min(count - std::min<size_t>(count, first), keys.size());
 }
 
 std::shared_ptr<ClusterSearch> ClusterSearch::start(const RoutingContext& context,

@@ -25,6 +25,10 @@ struct SearchPart {
   OpenedNamespaces::Listed runs{};
   /// The prompt's chunk behind `keys`. By it the nodes tell a shared prefix from a conversation.
   std::optional<ChunkKey> next{};
+  uint32_t first = 0;  // the prompt's blocks before `keys`
+  /// For prompt_runs.h. If it is set, `keys` are zero until a search needs them.
+  std::function<ChunkKey(size_t)> derive{};
+  bool further_shard = false;  // it has the same blocks as the part before
 
   /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
   size_t keys_for(const SearchPart& lead, size_t blocks) const;

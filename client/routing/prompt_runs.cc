@@ -7,11 +7,9 @@ namespace terrace {
 namespace {
 
 SearchPart without_keys(const SearchPart& part) {
-  return {part.ns, {}, part.trailing, part.block_tokens, part.whole_bytes};
-}
-
-std::optional<ChunkKey> key_at(const SearchPart& part, size_t index) {
-  return index < part.keys.size() ? std::optional(part.keys[index]) : std::nullopt;
+  SearchPart empty{part.ns, {}, part.trailing, part.block_tokens, part.whole_bytes};
+  empty.first = part.first;
+  return empty;
 }
 }  // namespace
 
@@ -23,6 +21,13 @@ PromptRuns::PromptRuns(std::vector<SearchPart> parts) : parts_(std::move(parts))
   }
   infos_.resize(keys);
   stored_.assign(runs == SIZE_MAX ? 0 : runs, true);
+}
+
+std::optional<ChunkKey> PromptRuns::key_at(size_t part, size_t index) {
+  SearchPart& its = parts_[part];
+  if (index >= its.keys.size()) return std::nullopt;
+  if (its.derive && its.keys[index] == ChunkKey{}) its.keys[index] = its.derive(index);
+  return its.keys[index];
 }
 
 /// 0: the part has no runs.
@@ -54,8 +59,8 @@ std::vector<SearchPart> PromptRuns::ask_for_runs() {
       parts.push_back(
           {part.runs.ns, {}, 0, part.runs.info->tokens_per_chunk, part.whole_bytes * each});
       for (size_t last = each - 1; last < in_runs; last += each)
-        parts.back().keys.push_back(part.keys[last]);
-      parts.back().next = key_at(part, in_runs);
+        parts.back().keys.push_back(*key_at(p, last));
+      parts.back().next = key_at(p, in_runs);
       asked_.push_back({first_keys_[p], stored_.size(), each});
     }
     add_chunks(p, in_runs, part.keys.size() - in_runs, &parts.emplace_back(without_keys(part)));
@@ -77,9 +82,8 @@ std::vector<SearchPart> PromptRuns::ask_for_chunks(size_t first_run, size_t end_
 }
 
 void PromptRuns::add_chunks(size_t part, size_t first, size_t count, SearchPart* to) {
-  const auto keys = std::span(parts_[part].keys).subspan(first, count);
-  to->keys.insert(to->keys.end(), keys.begin(), keys.end());
-  to->next = key_at(parts_[part], first + count);
+  for (size_t i = first; i < first + count; ++i) to->keys.push_back(*key_at(part, i));
+  to->next = key_at(part, first + count);
   asked_.push_back({first_keys_[part] + first, count});
 }
 

@@ -18,6 +18,8 @@ class PromptRuns {
   /// `parts` have chunks, and no cold parts. Run i has the same tokens in all of them.
   explicit PromptRuns(std::vector<SearchPart> parts);
   const std::vector<SearchPart>& parts() const { return parts_; }
+  /// Derives the key if that is still to do. Nullopt: the part has fewer keys.
+  std::optional<ChunkKey> key_at(size_t part, size_t index);
 
   /// The parts of the next search. Empty: the lookup is over.
   std::vector<SearchPart> next_search();
@@ -48,7 +50,7 @@ class PromptRuns {
   bool has_chunk_behind(size_t runs) const;
   bool complete(size_t run) const;
 
-  const std::vector<SearchPart> parts_;
+  std::vector<SearchPart> parts_;
   std::vector<size_t> first_keys_;  // by part
   std::vector<KeyInfo> infos_;
   std::vector<bool> stored_;

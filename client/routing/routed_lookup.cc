@@ -63,7 +63,7 @@ void add_names(std::span<const SearchPart> parts, size_t names, proto::PromptUse
     namespaces->push_back(part.ns);
     its->set_trailing(part.trailing);
     its->set_cold(part.cold);
-    its->set_tail(part.tail);
+    its->set_tail(part.tail || part.first > 0);  // the node places a tail at the end of the prompt
     const size_t count = std::min(part.keys_for(lead, blocks), kNamesPerPromptMax);
     for (const ChunkKey& key : std::span(part.keys).first(count)) {
       its->mutable_names()->append(reinterpret_cast<const char*>(key.digest.data()), kNameBytes);
@@ -153,6 +153,7 @@ class RoutedLookup final : public RoutedOp {
     if (match_) chunks.usable = out.longest;
     // The library's own lookups ask for sizes. Their keys are no prompt.
     if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out.place);
+    out.keys = merge_shards(runs_.parts(), std::move(out.keys));
     finish(std::move(out));
   }
 
@@ -162,10 +163,10 @@ class RoutedLookup final : public RoutedOp {
     return runs == nullptr || runs_.stored().empty() ? 1 : runs->run_chunks;
   }
 
-  /// Client::estimate() asks for the node of each chunk.
+  /// Client::estimate() asks for the node of each chunk. Named chunks have the key of their run.
   void remember_holders_of_runs(const ClusterSearch& search) {
     const size_t each = lead_chunks();
-    if (each == 1 || search.nodes().slots.size() == 1) return;
+    if (each == 1 || search.nodes().slots.size() == 1 || runs_.parts()[0].derive) return;
     for (size_t run = 0; run < runs_.stored().size(); ++run) {
       if (!runs_.stored()[run]) continue;
       context().places->set_holders(std::span(runs_.parts()[0].keys).subspan(run * each, each),
@@ -187,8 +188,8 @@ class RoutedLookup final : public RoutedOp {
       return report(
           search, holder != ClusterSearch::kNoNode ? holder : nodes.owner_of(lead.keys[0]), chunks);
     }
-    const ChunkKey seed =
-        options_.seed != 0 ? key_of_seed(options_.seed) : runs_.parts()[0].keys.back();
+    const ChunkKey seed = options_.seed != 0 ? key_of_seed(options_.seed)
+                                             : *runs_.key_at(0, runs_.parts()[0].keys.size() - 1);
     const PromptPlan plan =
         plan_prompt(nodes.candidates, lead.keys, search.lead(), seed, home_by_chunks(seed));
     if (!plan.home) return;

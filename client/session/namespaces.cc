@@ -56,6 +56,20 @@ ObjectShape shape_of(const Geometry& geometry) {
   return shape;
 }
 
+StatusOr<ChunkKey> NamespaceInfo::raw_key(std::string_view tenant, std::string_view key) const {
+  if (key.size() > kRawKeyBytesMax) {
+    return error(StatusCode::kInvalidArgument, "raw key of " + std::to_string(key.size()) +
+                                                   " bytes; at most " +
+                                                   std::to_string(kRawKeyBytesMax));
+  }
+  KeyParts parts;
+  parts.fingerprint = digest;
+  parts.salt = tenant;
+  parts.kind = KeyKind::raw;
+  parts.extra = key;
+  return key_of(parts);
+}
+
 NamespaceInfo info_of(const std::string& name, const Fingerprint& fingerprint) {
   NamespaceInfo info;
   info.name = name;

@@ -42,6 +42,9 @@ struct NamespaceInfo {
   std::shared_ptr<const ObjectShape> chunk_shape;
   std::shared_ptr<const ChunkCodec> codec;  // null: the namespace is not coded
   uint32_t run_chunks = 1;                  // in a namespace of runs: the chunks of each
+
+  /// As Client::raw_key().
+  StatusOr<ChunkKey> raw_key(std::string_view tenant, std::string_view key) const;
 };
 NamespaceInfo info_of(const std::string& name, const Fingerprint& fingerprint);
 /// As in Client::open_coded_namespace(). The fingerprint is valid.

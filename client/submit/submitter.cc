@@ -8,6 +8,7 @@
 #include "client/ops/request_op.h"
 #include "client/routing/routed_transfer.h"
 #include "client/submit/argument_checks.h"
+#include "client/submit/search_parts.h"
 #include "client/submit/transfer_items.h"
 
 namespace terrace {
@@ -131,24 +132,23 @@ StatusOr<OpId> Submitter::submit_routed(std::shared_ptr<RoutedOp> op, NamespaceI
   return post(head, [this, head, op = std::move(op)] { loop_.routed().submit(head, op); });
 }
 
-StatusOr<OpId> Submitter::submit_search(std::span<const PromptPart> parts,
-                                        const PromptOptions& options, SearchKind kind) {
-  std::vector<SearchPart> own;
+StatusOr<OpId> Submitter::submit_search(std::vector<SearchPart> parts, const PromptOptions& options,
+                                        SearchKind kind) {
+  const NamespaceId first = parts[0].ns;
   size_t coded = 0;
-  for (const PromptPart& part : parts) {
+  for (SearchPart& part : parts) {
     TERRACE_ASSIGN_OR_RETURN(const Info info, tables_.namespaces.find(part.ns));
-    if (part.keys.empty()) continue;  // it adds nothing to the result
-    own.push_back(
-        {part.ns, {part.keys.begin(), part.keys.end()}, part.trailing, info->tokens_per_chunk});
-    if (kind != SearchKind::prompt) continue;
-    if (part.trailing == 0) own.back().runs = tables_.namespaces.runs_of(part.ns);
+    part.block_tokens = info->tokens_per_chunk;
+    if (kind != SearchKind::prompt || part.keys.empty()) continue;
+    if (part.trailing == 0) part.runs = tables_.namespaces.runs_of(part.ns);
     if (info->codec == nullptr) continue;
-    own.back().whole_bytes = info->codec->chunk_bytes();
+    part.whole_bytes = info->codec->chunk_bytes();
     ++coded;
   }
+  std::erase_if(parts, [](const SearchPart& part) { return part.keys.empty(); });
   TERRACE_RETURN_IF_ERROR(check_count("lookup_prompt, parts with coded ones counted twice",
-                                      own.size() + coded, kPromptPartsMax));
-  return submit_routed(make_routed_lookup(std::move(own), options, kind), parts[0].ns, options);
+                                      parts.size() + coded, kPromptPartsMax));
+  return submit_routed(make_routed_lookup(std::move(parts), options, kind), first, options);
 }
 
 StatusOr<OpId> Submitter::lookup(NamespaceId ns, std::span<const ChunkKey> keys,
@@ -159,7 +159,7 @@ StatusOr<OpId> Submitter::lookup(NamespaceId ns, std::span<const ChunkKey> keys,
   TERRACE_RETURN_IF_ERROR(tables_.namespaces.find(ns).status());
   if (slot) return submit(make_lookup(keys, lease, options.uncounted), *slot, ns, options);
   const PromptPart part{ns, keys};
-  return submit_search({&part, 1}, {options}, SearchKind::objects);
+  return submit_search(search_parts({&part, 1}), {options}, SearchKind::objects);
 }
 
 StatusOr<OpId> Submitter::match_prefix(NamespaceId ns, std::span<const GroupKeys> groups,
@@ -182,24 +182,41 @@ StatusOr<OpId> Submitter::match_prefix(NamespaceId ns, std::span<const GroupKeys
   if (slot) return submit(make_match(groups, lease, options.uncounted), *slot, ns, options);
   std::vector<PromptPart> parts;
   for (const GroupKeys& group : groups) parts.push_back({ns, group.keys, group.trailing});
-  return submit_search(parts, {options}, SearchKind::match);
+  return submit_search(search_parts(parts), {options}, SearchKind::match);
 }
 
-StatusOr<OpId> Submitter::lookup_prompt(std::span<const PromptPart> parts,
-                                        const PromptOptions& options) {
+Status Submitter::check_prompt(size_t parts, size_t keys, const PromptOptions& options) const {
   TERRACE_RETURN_IF_ERROR(check_submit(options));
   if (options.node != kAnyNode) return bad_request("lookup_prompt chooses its nodes itself");
-  TERRACE_RETURN_IF_ERROR(check_count("lookup_prompt, parts", parts.size(), kPromptPartsMax));
-  size_t keys = 0;
-  for (const PromptPart& part : parts) keys += part.keys.size();
+  TERRACE_RETURN_IF_ERROR(check_count("lookup_prompt, parts", parts, kPromptPartsMax));
   TERRACE_RETURN_IF_ERROR(
       check_count("lookup_prompt, keys of all parts together", keys, kPromptKeysMax));
   TERRACE_RETURN_IF_ERROR(lease_ms(options).status());
   Retention tags;
   tags.type = options.type;
   tags.session = options.session;
-  TERRACE_RETURN_IF_ERROR(tags.validate());
-  return submit_search(parts, options, SearchKind::prompt);
+  return tags.validate();
+}
+
+StatusOr<OpId> Submitter::lookup_prompt(std::span<const PromptPart> parts,
+                                        const PromptOptions& options) {
+  size_t keys = 0;
+  for (const PromptPart& part : parts) keys += part.keys.size();
+  TERRACE_RETURN_IF_ERROR(check_prompt(parts.size(), keys, options));
+  return submit_search(search_parts(parts), options, SearchKind::prompt);
+}
+
+StatusOr<OpId> Submitter::lookup_named(std::vector<NamedPart> parts, const PromptOptions& options) {
+  size_t shards = 0, keys = 0;
+  for (const NamedPart& part : parts) {
+    shards += part.shards.size();
+    keys += part.shards.size() * part.names.size();
+  }
+  TERRACE_RETURN_IF_ERROR(check_prompt(shards, keys, options));
+  TERRACE_ASSIGN_OR_RETURN(
+      std::vector<SearchPart> own,
+      search_parts(tables_.namespaces, tables_.config.tenant, std::move(parts)));
+  return submit_search(std::move(own), options, SearchKind::prompt);
 }
 
 StatusOr<OpId> Submitter::describe(NamespaceId ns, std::span<const ChunkKey> keys,

@@ -21,6 +21,7 @@ class Submitter {
   StatusOr<RegionId> register_memory(std::span<std::byte> memory);
   Status unregister_memory(RegionId region);
   StatusOr<OpId> lookup_prompt(std::span<const PromptPart> parts, const PromptOptions& options);
+  StatusOr<OpId> lookup_named(std::vector<NamedPart> parts, const PromptOptions& options);
   StatusOr<OpId> describe(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options);
   StatusOr<OpId> lookup(NamespaceId ns, std::span<const ChunkKey> keys,
                         const LookupOptions& options);
@@ -81,7 +82,8 @@ class Submitter {
                         const OpOptions& options, std::vector<uint32_t> put_sections = {});
   StatusOr<OpId> submit_routed(std::shared_ptr<RoutedOp> op, NamespaceId ns,
                                const OpOptions& options, std::vector<uint32_t> put_sections = {});
-  StatusOr<OpId> submit_search(std::span<const PromptPart> parts, const PromptOptions& options,
+  Status check_prompt(size_t parts, size_t keys, const PromptOptions& options) const;
+  StatusOr<OpId> submit_search(std::vector<SearchPart> parts, const PromptOptions& options,
                                SearchKind kind);
 
   ClientTables& tables_;

@@ -12,8 +12,9 @@ class CpuDevice : public EngineDevice {
   DeviceResult open_slab(const DeviceSlabHandle&, uint64_t, std::unique_ptr<OpenedSlab>*) override {
     return {801, "a CPU cannot read the memory of a GPU"};  // cudaErrorNotSupported
   }
-  /// A CPU has to copy the bytes in any case, and a fetch verifies them on the way.
-  bool reads_views() const override { return false; }
+  /// A fetch would copy the bytes twice: into the ring, and out of it.
+  bool reads_views() const override { return true; }
+  bool reads_hbm_views() const override { return false; }
   DeviceResult register_host(std::span<const std::byte>, HostAccess) override { return {}; }
   void unregister_host(std::span<const std::byte>) override {}
 

@@ -22,6 +22,7 @@ from terrace.events import Event, EventBatch, EventCursor, EventReader
 from terrace.hot_cold import CodedPlane, Scores, cold_keys
 from terrace.identity import Fingerprint, Layer
 from terrace.index import Index, IndexEntry, Neighbor, NoteCursor
+from terrace.named import NamedBlocks, NamedPart, Names, Shard, Shards
 from terrace.namespace import Estimate, Namespace, Plane, Pool
 from terrace.operation import Entry, KeyInfo, Operation, Place, Result
 from terrace.planned_load import PlannedLoad
@@ -52,6 +53,9 @@ __all__ = [
     "IndexEntry",
     "KeyInfo",
     "Layer",
+    "NamedBlocks",
+    "NamedPart",
+    "Names",
     "Namespace",
     "Neighbor",
     "Node",
@@ -69,6 +73,8 @@ __all__ = [
     "Retention",
     "Scores",
     "SemanticCache",
+    "Shard",
+    "Shards",
     "Status",
     "TableShape",
     "cold_keys",

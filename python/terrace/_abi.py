@@ -385,6 +385,56 @@ class AttentionMerge(Structure):
     ]
 
 
+class Prompt(Structure):
+    _fields_ = [
+        ("size", c_size_t),
+        ("parts", c_char_p),
+        ("part_count", c_size_t),
+        ("tokens", c_uint64),
+        ("seed", c_uint64),
+        ("tags", POINTER(Retention)),
+        ("form", c_int32),
+    ]
+
+
+class Member(Structure):
+    _fields_ = [("node", Node), ("id", c_uint64), ("state", c_int32)]
+
+
+class Names(Structure):
+    _fields_ = [
+        ("shards", c_char_p),
+        ("shard_count", c_size_t),
+        ("bytes", c_char_p),
+        ("lengths", c_char_p),
+        ("count", c_size_t),
+        ("suffix", c_char_p),
+        ("suffix_bytes", c_size_t),
+    ]
+
+
+class NamedPart(Structure):
+    _fields_ = [("size", c_size_t), ("names", Names), ("trailing", c_uint32), ("first", c_uint32)]
+
+
+class NamedBlocks(Structure):
+    _fields_ = [
+        ("size", c_size_t),
+        ("names", Names),
+        ("run_blocks", c_char_p),
+        ("blocks", c_char_p),
+        ("block_count", c_size_t),
+        ("skipped", c_uint32),
+        ("form", c_int32),
+        ("exact_first", c_uint32),
+        ("exact_last", c_uint32),
+        ("parent", c_char_p),
+        ("parent_bytes", c_size_t),
+        ("retention", POINTER(Retention)),
+        ("place", Place),
+    ]
+
+
 class PlannedRequest(Structure):
     _fields_ = [
         ("size", c_size_t),
@@ -420,22 +470,6 @@ class PlannedReport(Structure):
         ("elapsed_ns", c_uint64),
         ("inputs_pay", c_uint32),
     ]
-
-
-class Prompt(Structure):
-    _fields_ = [
-        ("size", c_size_t),
-        ("parts", c_char_p),
-        ("part_count", c_size_t),
-        ("tokens", c_uint64),
-        ("seed", c_uint64),
-        ("tags", POINTER(Retention)),
-        ("form", c_int32),
-    ]
-
-
-class Member(Structure):
-    _fields_ = [("node", Node), ("id", c_uint64), ("state", c_int32)]
 
 
 class TableShape(Structure):
@@ -492,6 +526,8 @@ EVENT = Struct("32sIBBH")
 CODED_PLANE = Struct("QIIIIIIIiII")
 # keys, count, ns, trailing
 PART = Struct("QNII")
+# ns, suffix, suffix_bytes, segments, segment_count, scores, score_heads, score_tokens
+SHARD = Struct("IQNQNQII")
 
 # The types of the result and of the arguments.
 FUNCTIONS: dict[str, Any] = {
@@ -626,13 +662,33 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_select_highest": (c_int32, [POINTER(Selection), c_int32, c_void_p]),
     "terrace_score_deviation": (c_int32, [POINTER(Deviation), c_int32, c_void_p]),
     "terrace_merge_attention": (c_int32, [POINTER(AttentionMerge), c_int32, c_void_p]),
+    "terrace_lookup_prompt": (c_int32, [c_void_p, POINTER(Prompt), POINTER(Options), c_void_p]),
+    "terrace_members": (c_size_t, [c_void_p, POINTER(POINTER(Member))]),
+    "terrace_members_free": (None, [POINTER(Member)]),
+    "terrace_lookup_named": (
+        c_int32,
+        [
+            c_void_p,
+            POINTER(Prompt),
+            POINTER(POINTER(NamedPart)),
+            c_size_t,
+            POINTER(Place),
+            POINTER(Options),
+            c_void_p,
+        ],
+    ),
+    "terrace_load_named": (
+        c_int32,
+        [c_void_p, POINTER(POINTER(NamedBlocks)), c_size_t, POINTER(BlockOptions), c_void_p],
+    ),
+    "terrace_save_named": (
+        c_int32,
+        [c_void_p, POINTER(POINTER(NamedBlocks)), c_size_t, POINTER(BlockOptions), c_void_p],
+    ),
     "terrace_planned_estimate": (c_int32, [c_void_p, POINTER(PlannedRequest), POINTER(Plan)]),
     "terrace_planned_start": (c_int32, [c_void_p, POINTER(PlannedRequest), POINTER(c_void_p)]),
     "terrace_planned_poll": (None, [c_void_p, POINTER(Step)]),
     "terrace_planned_finish": (c_int32, [c_void_p, POINTER(PlannedReport)]),
-    "terrace_lookup_prompt": (c_int32, [c_void_p, POINTER(Prompt), POINTER(Options), c_void_p]),
-    "terrace_members": (c_size_t, [c_void_p, POINTER(POINTER(Member))]),
-    "terrace_members_free": (None, [POINTER(Member)]),
     "terrace_ranked_open": (c_int32, [c_void_p, c_char_p, POINTER(Fingerprint), POINTER(c_void_p)]),
     "terrace_ranked_free": (None, [c_void_p]),
     "terrace_ranked_put": (

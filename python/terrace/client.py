@@ -18,8 +18,9 @@ from terrace.events import EventCursor, EventReader
 from terrace.hot_cold import FORMS, CodedPlane
 from terrace.identity import Fingerprint
 from terrace.index import Index
+from terrace.named import NamedBlocks, NamedPart, pack_batches, pack_parts, pack_place
 from terrace.namespace import Namespace, _options
-from terrace.operation import Connection, Operation
+from terrace.operation import Connection, Operation, Place
 from terrace.prompt import Part, pack_prompt
 from terrace.ranked import RankedStore
 from terrace.retention import Retention
@@ -229,6 +230,56 @@ class Client(Connection):
         prompt.form = number_of("form", form, FORMS)
         options = _options(deadline, lease_ms=int(lease * 1000), uncounted=not counted)
         return self._submit("lookup_prompt", None, ctypes.byref(prompt), options)
+
+    def lookup_named(
+        self,
+        parts: Sequence[NamedPart],
+        *,
+        prompt_tokens: int = 0,
+        tags: Retention | None = None,
+        lease: float = 0,
+        deadline: float | None = None,
+        counted: bool = True,
+        form: str = "exact",
+        place: Place | None = None,
+    ) -> Operation:
+        """As lookup_prompt(), for blocks that are named once for all shards. The client's thread
+        derives only the keys that it needs. Each shard counts as a part for the limits. The result
+        has a code for each name, which is OK if all shards have the block. `place`: Result.place of
+        an earlier lookup of the prompt, whose nodes are asked first."""
+        prompt = pack_prompt((), prompt_tokens, 0, tags)
+        prompt.form = number_of("form", form, FORMS)
+        options = _options(deadline, lease_ms=int(lease * 1000), uncounted=not counted)
+        return self._submit(
+            "lookup_named", None, prompt, pack_parts(parts), len(parts), pack_place(place), options
+        )
+
+    def load_named(
+        self,
+        batches: Sequence[NamedBlocks],
+        *,
+        stream: int = 0,
+        by_layer: bool = False,
+        deadline: float | None = None,
+    ) -> Operation:
+        """As load_blocks(). A thread of the client derives the keys and plans the copies, so the
+        call costs little for any number of blocks. The result has one code for each block, batch
+        after batch: the first error of a shard."""
+        options = block_options(stream, 0, deadline)
+        options.by_layer = by_layer
+        return self._submit("load_named", None, pack_batches(batches), len(batches), options)
+
+    def save_named(
+        self,
+        batches: Sequence[NamedBlocks],
+        *,
+        stream: int = 0,
+        durability: str = "memory",
+        deadline: float | None = None,
+    ) -> Operation:
+        """As save_blocks(), in the way of load_named()."""
+        options = block_options(stream, 0, deadline, durability)
+        return self._submit("save_named", None, pack_batches(batches), len(batches), options)
 
     def load_blocks(
         self,

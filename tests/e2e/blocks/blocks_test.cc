@@ -231,16 +231,18 @@ TEST(BlockSourcesTest, the_device_reads_the_hbm_tier) {
   EXPECT_EQ(pool.sdk().statistics().bytes_fetched, fetched);
 }
 
-TEST(BlockSourcesTest, a_cpu_verifies_every_byte_and_has_gathered_when_the_call_returns) {
+TEST(BlockSourcesTest, a_cpu_copies_straight_from_views_and_has_gathered_when_the_call_returns) {
   NodeProcess node(kBlocksNode);
   BlockPool pool(blocks_config(node, *open_device("cpu"), DataPath::shm), {});
   ASSERT_TRUE(pool.store(kStoredChunks));
   const OpId save = pool.save(kStoredChunks, 0);
   EXPECT_TRUE(pool.sdk().blocks_gathered(save));
   EXPECT_EQ(count_of(pool.end(save), StatusCode::kAlreadyExists), kStoredChunks.size());
+  pool.load_until_pinned(kStoredChunks);
+  const uint64_t fetched = pool.sdk().statistics().bytes_fetched;
   EXPECT_TRUE(pool.end(pool.load(kStoredChunks, kFree)).status.ok());
   EXPECT_EQ(pool.count_held(kStoredChunks, kFree), kStoredChunks.size());
-  EXPECT_EQ(pool.sdk().statistics().bytes_verified, kStoredChunks.size() * pool.chunk_bytes());
+  EXPECT_EQ(pool.sdk().statistics().bytes_fetched, fetched);
 }
 }  // namespace
 }  // namespace terrace::e2e

@@ -116,8 +116,8 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     TestDevice::Counts read = device_->counts();
     read.bytes_from_views -= read_before_.bytes_from_views;
     read.bytes_unregistered -= read_before_.bytes_unregistered;
-    EXPECT_EQ(read.bytes_from_views > bytes_ * 9 / 10, reads_views() && source_ == Source::view);
-    EXPECT_EQ(read.bytes_unregistered > bytes_ * 9 / 10, reads_views() && source_ == Source::hbm);
+    EXPECT_EQ(read.bytes_from_views > bytes_ * 9 / 10, like_gpu_ && source_ == Source::view);
+    EXPECT_EQ(read.bytes_unregistered > bytes_ * 9 / 10, like_gpu_ && source_ == Source::hbm);
     EXPECT_EQ(layers_in_a_launch_, order_ == Order::by_layer ? 1u : 4u);
     EXPECT_EQ(std::reduce(counted.plans.begin(), counted.plans.end()) -
                   std::reduce(before_.plans.begin(), before_.plans.end()),
@@ -160,8 +160,8 @@ class LoadContractTest : public ::testing::TestWithParam<Way> {
     node_.kill();
     EXPECT_TRUE(holds_within(kPatience, [this] { return !engine_->nodes()[0].up; }));
   }
-  /// A CPU has to copy the bytes in any case, so it verifies them in the ring.
-  bool reads_views() const { return like_gpu_ && source_ != Source::ring; }
+  /// A CPU cannot read the node's HBM, so it gets views of the copy in DRAM.
+  bool reads_views() const { return source_ != Source::ring; }
 
   const Encoding encoding_ = std::get<0>(GetParam());
 

@@ -33,6 +33,7 @@ class WatchedDevice final : public EngineDevice {
     return device_->open_slab(handle, bytes, out);
   }
   bool reads_views() const override { return device_->reads_views(); }
+  bool reads_hbm_views() const override { return device_->reads_hbm_views(); }
   DeviceResult register_host(std::span<const std::byte> memory, HostAccess access) override {
     if (access == HostAccess::read_only && slabs_.valid()) slabs_.wait();
     return device_->register_host(memory, access);

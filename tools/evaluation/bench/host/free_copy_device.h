@@ -12,6 +12,7 @@ class FreeCopyDevice final : public CpuDevice {
   void set_copying(bool copying) { copying_ = copying; }
 
   bool reads_views() const override { return reads_views_; }
+  bool reads_hbm_views() const override { return reads_views_; }
   DeviceResult copy(DeviceStream stream, std::span<const CopyPiece> table) override {
     return copying_ ? CpuDevice::copy(stream, table) : DeviceResult();
   }

@@ -1,0 +1,46 @@
+#include "client/submit/search_parts.h"
+
+#include <algorithm>
+#include <memory>
+#include <utility>
+
+#include "client/submit/argument_checks.h"
+
+namespace terrace {
+
+std::vector<SearchPart> search_parts(std::span<const PromptPart> parts) {
+  std::vector<SearchPart> own;
+  own.reserve(parts.size());
+  for (const PromptPart& part : parts)
+    own.push_back({part.ns, {part.keys.begin(), part.keys.end()}, part.trailing});
+  return own;
+}
+
+StatusOr<std::vector<SearchPart>> search_parts(const OpenedNamespaces& namespaces,
+                                               std::string_view tenant,
+                                               std::vector<NamedPart> parts) {
+  std::vector<SearchPart> own;
+  for (NamedPart& part : parts) {
+    if (part.shards.empty() || (part.first > 0 && part.trailing == 0)) {
+      return bad_request("lookup_named: a part needs a shard, and `first` needs `trailing`");
+    }
+    const auto names = std::make_shared<const Names>(std::move(part.names));
+    size_t longest = 0;
+    for (size_t i = 0; i < names->size(); ++i) longest = std::max(longest, (*names)[i].size());
+    for (const NamedShard& shard : part.shards) {
+      TERRACE_ASSIGN_OR_RETURN(const auto ns, namespaces.find(shard.ns));
+      // So no later derivation can fail.
+      TERRACE_RETURN_IF_ERROR(
+          ns->raw_key(tenant, std::string(longest, ' ') + shard.suffix).status());
+      SearchPart& its = own.emplace_back(
+          SearchPart{shard.ns, std::vector<ChunkKey>(names->size()), part.trailing});
+      its.first = part.first;
+      its.further_shard = &shard != part.shards.data();
+      its.derive = [ns, tenant, names, suffix = shard.suffix](size_t i) {
+        return *ns->raw_key(tenant, std::string((*names)[i]) + suffix);
+      };
+    }
+  }
+  return own;
+}
+}  // namespace terrace
