@@ -15,8 +15,9 @@ import statistics
 import sys
 import tempfile
 import time
+from array import array
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import torch
@@ -29,9 +30,9 @@ from terrace.engines.engine_store import Contents, EngineStore, Memory
 from terrace.engines.options import Options, read_options
 from terrace.engines.page_runs import PageRuns
 from terrace.engines.runs import RUN_TOKENS, blocks_per_run
-from terrace.engines.vllm_connector.group_cache import Shard
+from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm_connector.layout import GroupLayout
-from terrace.engines.vllm_connector.messages import GroupBlocks, StoredGroup, Subject
+from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
 
 KIB, MIB = 1 << 10, 1 << 20
 STEP_BYTES = 256 * MIB  # of one save: what a step of 2,048 tokens of the 8B model computes
@@ -61,6 +62,13 @@ class Group:
         return blocks_per_run(
             tokens, self.block_tokens, self.layers * self.plane_bytes // self.shards
         )
+
+
+@dataclass(frozen=True)
+class Blocks:
+    group: int
+    hashes: list[bytes]
+    ids: list[int]
 
 
 LARGE = "large chunks"
@@ -97,7 +105,7 @@ class LibraryClock:
 
     def __init__(self) -> None:
         self.seconds = 0.0
-        for name in ("terrace_raw_keys", "terrace_load_blocks", "terrace_fetch", "terrace_wait"):
+        for name in ("terrace_raw_keys", "terrace_load_named", "terrace_fetch", "terrace_wait"):
             setattr(LIBRARY, name, functools.partial(self._timed, getattr(LIBRARY, name)))
 
     def _timed(self, call: Callable[..., Any], *arguments: Any) -> Any:
@@ -122,32 +130,43 @@ class PoolCalls:
                 layers = {str(i): layer for i, layer in enumerate(heads)}
                 layout = GroupLayout.of(list(layers), layers, cache.shape[1])
                 model = terrace.Fingerprint(model_id=name, **layout.geometry(512))
-                stored = StoredGroup(number, f"{name}-{number}".replace(" ", "-"), model, shard)
-                shards.append(Shard(stored, layout, stored.open(client), layout.pool(), "exact"))
+                spec = NamespaceSpec(number, f"{name}-{number}".replace(" ", "-"), model, shard)
+                shards.append(Shard(spec, layout, spec.open(client), layout.pool(), "exact"))
                 if group.run_blocks > 1:
                     shards[-1].namespace.open_runs(group.run_blocks)
-            self._groups.append(shards)
+            self._groups.append((GroupCache(shards[0].layout, shards), group.run_blocks))
 
-    def _batches(self, blocks: GroupBlocks) -> list[terrace.Blocks]:
-        return [shard.batch(blocks, Subject(), None) for shard in self._groups[blocks.group]]
+    def _message(self, blocks: Blocks) -> GroupBlocks:
+        """As the scheduler sends it."""
+        run = self._groups[blocks.group][1]
+        runs = len(blocks.ids) // run if run > 1 else 0
+        names = blocks.hashes[run - 1 : runs * run : run] + blocks.hashes[runs * run :]
+        counts = array("I", [run] * runs + [0] * (len(names) - runs))
+        return GroupBlocks(blocks.group, terrace.Names.of(names), counts, array("I", blocks.ids))
 
-    def save(self, blocks: GroupBlocks, durability: str) -> Callable[[], bool]:
-        save = self._client.save_blocks(
-            self._batches(blocks), durability=durability, deadline=DEADLINE
+    def save(self, blocks: Blocks, durability: str) -> Callable[[], bool]:
+        cache, save = (
+            self._groups[blocks.group][0],
+            Save(KeySalt(), self._message(blocks), None, None),
         )
-        return lambda: save.wait().ok
+        operation = self._client.save_named(
+            [cache.batch_to_save(save)], durability=durability, deadline=DEADLINE
+        )
+        return lambda: operation.wait().ok
 
-    def load(self, prompt: list[GroupBlocks], tier: str) -> bool:
-        batches = [batch for each in prompt for batch in self._batches(each)]
-        result = self._client.load_blocks(batches, deadline=DEADLINE).wait()
+    def load(self, prompt: list[Blocks], tier: str) -> bool:
+        load = Load("", KeySalt(), list(map(self._message, prompt)), False, True, None)
+        batches = [self._groups[each.group][0].batch_to_load(load, each) for each in load.blocks]
+        result = self._client.load_named(batches, deadline=DEADLINE).wait()
         return not any(result.codes) and result.tier_bytes[tier] >= 0.99 * result.bytes
 
-    def erase(self, blocks: GroupBlocks) -> None:
-        cache = self._groups[blocks.group][0]
-        keys = b"".join(batch.keys for batch in self._batches(blocks))
-        for first in range(0, len(keys), 512 * 32):
-            for namespace in filter(None, (cache.namespace, cache.namespace.runs)):
-                namespace.erase(keys[first : first + 512 * 32]).wait()
+    def erase(self, blocks: Blocks) -> None:
+        hashes = self._message(blocks).hashes.unpack()
+        for shard in self._groups[blocks.group][0].shards:
+            for first in range(0, len(hashes), 512):
+                names = KeySalt().names(hashes[first : first + 512], shard.spec.shard)
+                for namespace in filter(None, (shard.namespace, shard.namespace.runs)):
+                    namespace.erase(shard.namespace.raw_keys(names)).wait()
 
 
 class HostCalls:
@@ -160,11 +179,11 @@ class HostCalls:
         run = prompt.groups[0].run_blocks
         self._runs = {0: PageRuns(store, options, run, 0)} if run > 1 else {}
 
-    def _memory(self, blocks: GroupBlocks) -> list[list[Memory]]:
+    def _memory(self, blocks: Blocks) -> list[list[Memory]]:
         address, size = self._places[blocks.group]
         return [[(address + block * size, size)] for block in blocks.ids]
 
-    def save(self, blocks: GroupBlocks, _durability: str) -> Callable[[], bool]:
+    def save(self, blocks: Blocks, _durability: str) -> Callable[[], bool]:
         if runs := self._runs.get(blocks.group):
             batch = runs.store([], blocks.hashes, self._memory(blocks), None)
         else:
@@ -172,14 +191,14 @@ class HostCalls:
         stored = all(batch.wait())
         return lambda: stored
 
-    def load(self, prompt: list[GroupBlocks], _tier: str) -> bool:
+    def load(self, prompt: list[Blocks], _tier: str) -> bool:
         batches = [
             (self._runs.get(each.group) or self._store).load(each.hashes, self._memory(each))
             for each in prompt
         ]
         return all(all(batch.wait()) for batch in batches)
 
-    def erase(self, _blocks: GroupBlocks) -> None:
+    def erase(self, _blocks: Blocks) -> None:
         self._store.clear()
 
 
@@ -212,12 +231,12 @@ class Prompt:
         self.rates: dict[str, list[float]] = {"save": [], "load": []}  # GB/s of each round
         self.python_us: list[float] = []  # of a load, for each block
         self.library_us: list[float] = []  # likewise, on the engine's thread
-        self._stored: list[GroupBlocks] = []
+        self._stored: list[Blocks] = []
 
     def save(self, calls: Calls, tier: str) -> None:
         """Under new keys, step after step, with two steps in flight."""
         self._stored = [
-            GroupBlocks(group, [os.urandom(32) for _ in cache[0]], scattered(cache.shape[1]))
+            Blocks(group, [os.urandom(32) for _ in cache[0]], scattered(cache.shape[1]))
             for group, cache in enumerate(self.caches)
         ]
         began, stored = time.monotonic(), True
@@ -227,10 +246,8 @@ class Prompt:
             step = STEP_BYTES // (cache.shape[0] * cache.shape[2]) // run * run
             for first in range(0, len(blocks.ids), step):
                 some = slice(first, first + step)
-                part = GroupBlocks(blocks.group, blocks.hashes[some], blocks.ids[some])
-                waits.append(
-                    calls.save(self._in_runs(part), "nvme" if tier == "nvme" else "memory")
-                )
+                part = Blocks(blocks.group, blocks.hashes[some], blocks.ids[some])
+                waits.append(calls.save(part, "nvme" if tier == "nvme" else "memory"))
                 stored &= len(waits) < 2 or waits.pop(0)()
         if not (stored and waits.pop()()):
             raise Unmeasurable("a save has failed")
@@ -239,7 +256,7 @@ class Prompt:
     def load(self, calls: Calls, tier: str) -> None:
         self.memory.zero_()
         began, thread, library = time.monotonic(), time.thread_time(), IN_LIBRARY.seconds
-        if not calls.load([self._in_runs(each) for each in self._stored], tier):
+        if not calls.load(self._stored, tier):
             raise Unmeasurable(f"a load has missed blocks, or they did not come from {tier}")
         thread, library = time.thread_time() - thread, IN_LIBRARY.seconds - library
         self.rates["load"].append(len(self.memory) / (time.monotonic() - began) / 1e9)
@@ -247,11 +264,6 @@ class Prompt:
         self.python_us.append(1e6 * (thread - library) / blocks)
         self.library_us.append(1e6 * library / blocks)
         number_words(self.memory, compare=True)
-
-    def _in_runs(self, blocks: GroupBlocks) -> GroupBlocks:
-        run = self.groups[blocks.group].run_blocks
-        ends = range(run, len(blocks.ids) + 1, run) if run > 1 else ()
-        return replace(blocks, runs=[(blocks.hashes[end - 1], end - run) for end in ends])
 
     def erase(self, calls: Calls) -> None:
         for blocks in self._stored:

@@ -77,14 +77,14 @@ class Bench:
     def until_up(self) -> None:
         for client in (self._side._client, worker_side()._caches.client):
             namespace = client.namespace(
-                "probe", self._side._lookups.stores[0].namespace.fingerprint
+                "probe", self._side._service.groups[0].namespace.fingerprint
             )
             while True:
                 with contextlib.suppress(Exception):
                     if namespace.lookup(bytes(32)).wait().ok:
                         break
                 time.sleep(0.1)
-        self._side._lookups._silent = False
+        self._side._service._silent = False
 
     def split(self) -> float:
         reply = ask(self.engine, self.tokens, only=WATCHED, lora=self._lora)
@@ -215,7 +215,7 @@ def inputs(options: argparse.Namespace, targets: Targets) -> None:
                 rows = []
                 for _ in range(options.rounds):
                     row = [bench.computed(), bench.loaded()]
-                    with changed(bench._side._lookups, _inputs=None):
+                    with changed(bench._side._service, _inputs=None):
                         row.append(bench.split())
                     before = bench.count("blocks_loaded_as_inputs")
                     rows.append([*row, bench.split()])

@@ -28,6 +28,10 @@ _LOOKUP_SECONDS = 1.0
 _LOOKUPS_PER_ROUND = 16  # then the routers hear what is known so far
 
 
+def is_on_this_host(node: terrace.Node) -> bool:
+    return node.data_path == "shm" or _is_loopback(node.endpoint)
+
+
 def _is_loopback(endpoint: str) -> bool:
     host = endpoint.rpartition(":")[0].strip("[]")
     with contextlib.suppress(ValueError):
@@ -122,7 +126,7 @@ class HostWatch:
         if self._host_node:
             return self._host_node in (node.node_id, node.endpoint)
         followed = (node.id, node.endpoint) in self._readers
-        return followed or node.data_path == "shm" or _is_loopback(node.endpoint)
+        return followed or is_on_this_host(node)
 
     def _follow(self, nodes: Sequence[terrace.Node]) -> None:
         wanted = {(node.id, node.endpoint) for node in nodes}

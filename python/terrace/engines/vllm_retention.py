@@ -53,6 +53,18 @@ def _hints_without_salt(params: object, request: Request | None, warnings: Warni
     return Hints(retention_of(params, warnings, **{k: v for k, v in defaults.items() if v}), saves)
 
 
+def token_limit_of(params: object, name: str, warnings: Warnings) -> int | None:
+    """Reads vLLM's max_load_tokens or max_offload_tokens from kv_transfer_params. None: there is
+    no limit. A wrong value is logged and ignored, as by vLLM's own offloading."""
+    given = params.get(name) if isinstance(params, Mapping) else None
+    if given is None or (type(given) is int and given >= 0):
+        return given
+    warnings.log(
+        f'"{name}" in kv_transfer_params is ignored: {given!r:.80} is not a whole number from 0'
+    )
+    return None
+
+
 def retention_of(params: object, warnings: Warnings, **defaults: str) -> terrace.Retention | None:
     """Reads `"kv_transfer_params": {"terrace": {...}}`. Wrong values are logged and ignored,
     because they must not fail the request."""

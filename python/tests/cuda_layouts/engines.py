@@ -27,7 +27,7 @@ class PatternEngine(FamilyEngine):
         arguments = _ARGUMENTS | copy.deepcopy(model) | {"tensor_parallel_size": ranks}
         super().__init__(node=node, options=dict(self._OPTIONS) | dict(options), **arguments)
         if self.side:
-            self.side._report = nothing
+            self.side._report_prefill = nothing
         self.pages = 0  # that hits have brought back, on all ranks
 
     def ask(self, prompts, tokens=2):

@@ -18,7 +18,7 @@ class EvenLink:
 
     def __init__(self, engine, node, slack=ROUNDING):
         self.engine, self._node, self._slack = engine, node, slack
-        engine.side._report = lambda *_: None  # vLLM's own passes are not slowed
+        engine.side._report_prefill = lambda *_: None  # vLLM's own passes are not slowed
         self.prompt = random_tokens("beside", STORED + 9)
         self._right = engine.alone(self.prompt)
         assert self._right.cached == 0
@@ -26,7 +26,7 @@ class EvenLink:
         self.seconds = self.ask(slowness=1000)["bytes_loaded"] / SLOW_BYTES_PER_SECOND
 
     def slow_down_passes(self):
-        side = worker_side()._side._parts.side
+        side = worker_side()._extra_passes._parts.side
         run = side.run
 
         def slow_run(tokens, table, rows, *more):
@@ -59,7 +59,7 @@ class EvenLink:
 
     def check_bounded_wait(self):
         """Without side passes. The node answers lookups, and stalls in the load."""
-        late_nodes, began = self.engine.side._search._late_nodes, time.monotonic()
+        late_nodes, began = self.engine.side._planner._offers._late_nodes, time.monotonic()
         avoids = late_nodes.avoids
         # On a slow CPU, vLLM's prefill would outlast the node's pause and the other deadlines.
         late_nodes.avoids = lambda node, _: avoids(node, began)
@@ -69,7 +69,7 @@ class EvenLink:
         with operations() as started:
             gained = self.ask(slowness=2)
         assert gained["loads_late"] == 1, gained
-        deadlines = [one.deadline for one in started if one.call == "load_blocks"]
+        deadlines = [one.deadline for one in started if one.call == "load_named"]
         assert 0 < sum(deadlines) < 2 * self.seconds + 2, f"{deadlines}; load_deadline is 10 s"
         gained = self.ask(slowness=1000)
         assert (gained["blocks_loaded"], gained["tokens_not_worth_loading"]) == (0, STORED), gained

@@ -121,7 +121,9 @@ class MatrixEngine(Engine):
         self.preempts = scheduling == "preemption"
         self.core = self.llm.llm_engine.engine_core.engine_core
         self.scheduler = self.core.scheduler
+        self.pool = self.scheduler.kv_cache_manager.block_pool
         self.usage_max = 0.0  # of the KV cache
+        self.first_tokens = []  # of the last ask(): the indices of its prompts, as they got one
         self._numbers = itertools.count()
         self._taken = []
         wrap(self.scheduler, "schedule", self._note_usage)
@@ -153,17 +155,18 @@ class MatrixEngine(Engine):
         outputs, end = {}, time.monotonic() + HANG_SECONDS
         while engine.has_unfinished_requests():
             assert time.monotonic() < end, "a request hangs"
-            outputs |= {output.request_id: output for output in engine.step()}
+            new = {output.request_id: output for output in engine.step()}
+            outputs |= {name: new[name] for name in names if name in new}
             if not self.scheduler.running:
                 time.sleep(0.003)  # vLLM would spin while it waits for the connector
             if self.preempts:
                 self._squeeze()
+        self.first_tokens = list(map(names.index, outputs))
         return [self._said(outputs[name], tokens) for name in names]
 
     def _squeeze(self):
         """While several requests decode, takes every free block until vLLM preempts one."""
-        pool = self.scheduler.kv_cache_manager.block_pool
-        requests = self.scheduler.requests.values()
+        pool, requests = self.pool, self.scheduler.requests.values()
         if len(requests) > 1 and all(
             r.num_output_tokens and not r.num_preemptions for r in requests
         ):

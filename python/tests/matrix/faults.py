@@ -9,7 +9,7 @@ import time
 import terrace
 from several_nodes import alone, each_key
 from terrace.buffers import Held
-from terrace.engines.vllm_connector.messages import DocumentWork
+from terrace.engines.vllm_connector.metadata import DocumentWork
 
 UNDER_WAY_SECONDS = 0.15  # after which the workers have begun what the scheduler has sent
 RING_FULL_SECONDS = 0.3  # far below the deadlines
@@ -83,16 +83,15 @@ class Saboteur:
                 keys = b"".join(namespace.keys(each.in_path, shard) for each in load.sources)
                 yield namespace, [(False, key, None) for key in each_key(keys)]
             return
-        assert any(blocks.runs for blocks in load.blocks), "the load has no run"
-        for store, blocks in itertools.product(self._side._lookups.stores, load.blocks):
-            in_runs = {i for _, at in blocks.runs for i in range(at, at + store.run_blocks)}
-            for shard in reversed(store.shards) if store.rule.group == blocks.group else ():
+        assert any(any(blocks.run_blocks) for blocks in load.blocks), "the load has no run"
+        for group, blocks in itertools.product(self._side._service.groups, load.blocks):
+            for shard in reversed(group.shards) if group.rule.group == blocks.group else ():
+                names = load.salt.names(blocks.hashes.unpack(), shard)
                 objects = [
-                    (i in in_runs, store.namespace.raw_keys([name]), [name])
-                    for i, name in enumerate(load.subject.names(blocks.hashes, shard))
-                    if i not in in_runs or (i + 1) % store.run_blocks == 0
+                    (count > 0, group.namespace.raw_keys([name]), [name])
+                    for name, count in zip(names, blocks.run_blocks, strict=True)
                 ]
-                yield store.namespace, objects
+                yield group.namespace, objects
 
     def end(self):
         """Repairs the node."""
@@ -120,9 +119,11 @@ class Saboteur:
             self._strike()
 
     def _reported(self, _result, output):
-        reports = output.kv_connector_worker_meta.of_workers
+        messages = output.kv_connector_worker_meta
+        reports = [each.loads for each in (messages.of_workers if messages else ()) if each.loads]
         # A worker saves documents when their request may run.
-        if reports[0].outcomes and self._case is not None and self._case.moment == "during-save":
+        has_outcomes = any(report.outcomes for report in reports)
+        if has_outcomes and self._case is not None and self._case.moment == "during-save":
             self._strike()
         if self._first_load_open:
             self.failed |= any(self._request in report.failed for report in reports)

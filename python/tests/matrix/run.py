@@ -4,10 +4,12 @@ faults, and a fresh one that reads what that has stored."""
 import functools
 import itertools
 import time
+from unittest import mock
 
 import repair_reference
 import stand_in
 import torch
+from terrace.engines.vllm_connector.scheduler import loads_in_flight
 from terrace.engines.vllm_internals.identity import release
 from terrace.local_node import LocalNode
 from transformers import AutoModelForCausalLM
@@ -31,6 +33,7 @@ DOCUMENT_TOKENS = sum(end - begin for begin, end in DOCUMENTS)
 PREFILL_SECONDS = 20  # as the engine of a split believes
 FULL_USAGE = 0.7  # of the KV cache: no further prompt of a burst fits
 NEXT_TURN, NEXT_TOKENS = [5, 6], 4
+ADMISSION = "admission"  # among the oracle's answers
 
 
 def ask_oracle(folder, oracle, seed, setups):
@@ -41,6 +44,8 @@ def ask_oracle(folder, oracle, seed, setups):
     for prompt in plan.burst(seed) if any(s.scheduling == "burst" for s in setups) else ():
         engine.forget()
         (answers[tuple(prompt)],) = engine.ask([prompt], plan.BURST_ANSWER_TOKENS)
+    if answers:
+        answers[ADMISSION] = admission_of(engine, seed)
     for case in cases:
         for prompt in case.prompts(seed)[1]:
             engine.forget()
@@ -49,6 +54,31 @@ def ask_oracle(folder, oracle, seed, setups):
             longer = next_turn(prompt, answers)
             (answers[tuple(longer)],) = engine.ask([longer], NEXT_TOKENS)
     return answers
+
+
+def admission_of(engine, seed):
+    """The order of the first tokens if stored and new prompts alternate, and the blocks in use if
+    twelve prompts have one stored prefix."""
+    stored, new = plan.burst(seed), plan.burst(f"{seed} new")
+    engine.forget()
+    engine.ask([prompt for pair in zip(stored, new, strict=True) for prompt in pair], 2)
+    order = engine.first_tokens
+    engine.forget()
+    engine.usage_max = 0
+    engine.ask([[*stored[0], number] for number in range(12)], plan.BURST_ANSWER_TOKENS)
+    return order, round(engine.usage_max * (len(engine.pool.blocks) - 1))
+
+
+def check_admission(engine, seed, answers):
+    for prompt in plan.burst(seed):
+        until_stored(engine, prompt, STORED_TOKENS)
+    # A later request may pass a slow load, and on a busy machine every load is slow.
+    with mock.patch.object(loads_in_flight, "_HOLD_SECONDS", RECOVERY_SECONDS):
+        loaded = engine.counters()["blocks_loaded"]
+        order, blocks = admission_of(engine, seed)
+    assert engine.counters()["blocks_loaded"] > loaded
+    assert order == answers[ADMISSION][0], f"the first tokens came in the order {order}"
+    assert blocks <= answers[ADMISSION][1], f"{blocks} blocks, not {answers[ADMISSION][1]}"
 
 
 def next_turn(prompt, answers):
@@ -99,7 +129,7 @@ def engine_of(setup, folder, nodes, **more):
         engine.params = {"documents": DOCUMENTS, "repair": "none"}
     if setup.mode == "split":
         side = engine.scheduler.connector._scheduler
-        side._report = lambda *_: None
+        side._report_prefill = lambda *_: None
 
         def seem_slow():
             """So that loads pay on a busy machine, too. A report moves the estimate a little."""
@@ -135,8 +165,10 @@ def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
         engine.llm.collective_rpc(draft_from, args=(right,))
     for case in setup.cases if setup.scheduling == "resized" else ():
         assert engine.ask([case.prompts(seed)[0]], 1)[0].cached == STORED_TOKENS
-    reads_views = setup.path == "views" or (setup.path == "host" and current_platform.is_cuda())
-    saboteur = Saboteur(engine, failing, nodes[0], damages=not reads_views)
+    if setup.scheduling == "burst" and setup.mode not in SIDE_MODES:
+        check_admission(engine, seed, answers)
+    # Nothing verifies views, because they do not leave the host's memory.
+    saboteur = Saboteur(engine, failing, nodes[0], damages=setup.path == "ring")
     lines = []
     for case in setup.cases:
         print(f"case {case}", flush=True)

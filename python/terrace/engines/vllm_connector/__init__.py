@@ -3,7 +3,7 @@
 vllm serve MODEL --kv-transfer-config '{"kv_connector": "TerraceConnector", "kv_role": "kv_both"}'
 
 vLLM makes one instance in the scheduler and one in each worker. They speak only through the
-messages of messages.py. vLLM's objects go to terrace.engines.vllm_internals unread.
+messages of metadata.py. vLLM's objects go to terrace.engines.vllm_internals unread.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import Any
 
 from terrace.engines.features import CACHE
 from terrace.engines.guard import Guard
-from terrace.engines.vllm_connector.messages import Reports, Work
+from terrace.engines.vllm_connector.metadata import ConnectorMetadata, WorkerMetadataList
 from terrace.engines.vllm_connector.metrics import PrometheusCounters, Statistics
-from terrace.engines.vllm_connector.namespaces import reads_former_identity
 from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.scheduler import SchedulerSide
-from terrace.engines.vllm_connector.worker import WorkerSide
+from terrace.engines.vllm_connector.scheduler.scheduler import SchedulerSide
+from terrace.engines.vllm_connector.worker.namespaces import reads_legacy_identity
+from terrace.engines.vllm_connector.worker.worker import WorkerSide
 from terrace.engines.vllm_internals import interface, needs
 from terrace.engines.vllm_internals.scheduler import StepResult
 
@@ -39,7 +39,6 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         needs.probe(self._features, config=vllm_config)
         self._scheduler: SchedulerSide | None = None
         self._worker: WorkerSide | None = None
-        self._work = Work(step=0)
         if interface.is_worker(role):
             self._worker = WorkerSide(self._options, self._features)
         elif CACHE not in self._features:
@@ -51,12 +50,16 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         request that it preempts, and those may depend on a load by layer that fails."""
         return self._options.layerwise
 
+    @property
+    def supports_transfer_polling(self) -> bool:
+        return True
+
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
         """A preference, for groups of heads. It would hide what an earlier Terrace has stored."""
         with Guard(log):
             has_groups = interface.options_of(vllm_config).get("head_groups") != 1
-            if has_groups and not reads_former_identity():
+            if has_groups and not reads_legacy_identity():
                 return interface.head_major_layout(vllm_config)
         return None
 
@@ -78,7 +81,7 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
 
     def on_new_request(self, request: Any, *_: Any, **__: Any) -> None:
         if self._scheduler is not None:
-            self._scheduler.add(request)
+            self._scheduler.add_request(request)
 
     def may_load_async(self, request: Any, *_: Any, **__: Any) -> bool:
         """Since vLLM 0.34."""
@@ -89,22 +92,30 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     ) -> tuple[int | None, bool]:
         if self._scheduler is None:
             return 0, False
-        return self._scheduler.loadable(request, num_computed_tokens)
+        return self._scheduler.matched_tokens(request, num_computed_tokens)
 
     def update_state_after_alloc(
         self, request: Any, blocks: Any, num_external_tokens: int, *_: Any, **__: Any
     ) -> None:
         if self._scheduler is not None:
-            self._scheduler.allocated(request, blocks, num_external_tokens)
+            self._scheduler.allocated(request, num_external_tokens)
 
-    def build_connector_meta(self, scheduler_output: Any, *_: Any, **__: Any) -> Work:
-        return Work(step=0) if self._scheduler is None else self._scheduler.work(scheduler_output)
+    def get_external_cache_hit_sources(
+        self, request: Any, num_external_tokens: int, *more: Any, **named: Any
+    ) -> Any:
+        """Since vLLM 0.34."""
+        if self._scheduler and (tokens := self._scheduler.hit_sources(request)):
+            return interface.hit_sources(tokens)
+        return super().get_external_cache_hit_sources(request, num_external_tokens, *more, **named)
+
+    def build_connector_meta(self, scheduler_output: Any, *_: Any, **__: Any) -> ConnectorMetadata:
+        if self._scheduler is None:
+            return ConnectorMetadata(step=0)
+        return self._scheduler.build_metadata(scheduler_output)
 
     def update_connector_output(self, connector_output: Any, *_: Any, **__: Any) -> None:
-        if self._scheduler is not None:
-            result = StepResult.of(connector_output)
-            if result.reports is not None:
-                self._scheduler.update(result, result.reports.of_workers)
+        if self._scheduler is not None and (result := StepResult.of(connector_output)):
+            self._scheduler.update(result)
 
     def request_finished(
         self, request: Any, block_ids: Any, *_: Any, **__: Any
@@ -114,12 +125,12 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     def request_finished_all_groups(
         self, request: Any, block_ids: Any, *_: Any, **__: Any
     ) -> tuple[bool, dict[str, Any] | None]:
-        response = None if self._scheduler is None else self._scheduler.remove(request, block_ids)
+        response = None if self._scheduler is None else self._scheduler.remove(request)
         return False, response  # saves hold their own references to blocks
 
     def take_events(self) -> list[Any]:
-        announcer = self._scheduler and self._scheduler.announcer
-        return announcer.take_events() if announcer else []
+        events = self._scheduler and self._scheduler.events
+        return events.take_events() if events else []
 
     def has_pending_push_work(self) -> bool:
         return self._scheduler is not None and self._scheduler.needs_steps()
@@ -140,15 +151,19 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         if self._worker is not None:
             self._worker.register(*self._engine, kv_caches)
 
-    def bind_connector_metadata(self, connector_metadata: Work) -> None:
+    def unregister_kv_caches(self, *_: Any, **__: Any) -> None:
+        """vLLM is about to give the memory of its KV cache back, as before it sleeps."""
+        if self._worker is not None:
+            self._worker.leave_cache_alone()
+
+    def bind_connector_metadata(self, connector_metadata: ConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
-        self._work = connector_metadata
         if self._worker is not None:
             self._worker.begin_step(connector_metadata)
 
     def start_load_kv(self, *_: Any, **__: Any) -> None:
         if self._worker is not None:
-            self._worker.start_loads(self._work)
+            self._worker.start_loads()
 
     def wait_for_layer_load(self, layer_name: str, *_: Any, **__: Any) -> None:
         if self._worker is not None:
@@ -159,7 +174,7 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
 
     def wait_for_save(self, *_: Any, **__: Any) -> None:
         if self._worker is not None:
-            self._worker.save(self._work)
+            self._worker.save()
 
     def get_transfer_results(self, finished_req_ids: set[str], *more: Any, **named: Any) -> Any:
         if self._worker is None or not self._worker.is_open:
@@ -169,8 +184,9 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     def get_block_ids_with_load_errors(self) -> set[int]:
         return set() if self._worker is None else self._worker.loads.take_bad_blocks()
 
-    def build_connector_worker_meta(self) -> Reports | None:
-        return None if self._worker is None else Reports([self._worker.report()])
+    def build_connector_worker_meta(self) -> WorkerMetadataList | None:
+        message = self._worker and self._worker.build_metadata()
+        return message and WorkerMetadataList([message])
 
     # In both.
 

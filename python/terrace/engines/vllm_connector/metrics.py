@@ -23,10 +23,15 @@ COUNTERS = {
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
     "loads_late": "Loads that took longer than computing. The engine then avoids their node.",
+    "loads_shared": "Times that a request waited for another request's load of its prefix.",
+    "blocks_prefetched": "KV blocks of waiting requests that the nodes were to bring to DRAM.",
     "splits_without_blocks": "Always 0. It remains for existing dashboards.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
-    "blocks_save_dropped": "KV blocks not stored because staging_mib or a node was full.",
+    "blocks_save_dropped": "KV blocks not stored at once because staging_mib or a node was full.",
+    "blocks_save_repeated": "Dropped KV blocks that the engine sent again.",
+    "blocks_save_abandoned": "KV blocks that were dropped three times, or that vLLM evicted while "
+    "they waited for room in staging_mib.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
     "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",
     "device_fallbacks": "Fast paths of the GPU that a worker cannot take. The engine's log and "

@@ -62,7 +62,7 @@ class Options:
 
     common: adapters.Options
     # Pinned memory for blocks on their way to the nodes. 0: as much as three steps of the model
-    # compute and two runs, at most 4 GiB. Blocks that do not fit are not stored.
+    # compute and two runs, at most 4 GiB. Blocks that do not fit are stored later.
     staging_mib: int = 0
     # False: a request starts when its blocks are there. True: it starts at once, and each layer
     # waits for its own blocks. Then a node that stops answering delays the whole batch, by

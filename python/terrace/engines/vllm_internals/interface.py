@@ -4,6 +4,7 @@ needs.py turns the cache off if another class is missing."""
 from __future__ import annotations
 
 import importlib
+from collections.abc import Mapping
 from typing import Any
 
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
@@ -33,6 +34,14 @@ def is_worker(role: Any) -> bool:
 def transfer_results(ended: set[str], failed: set[str]) -> Any:
     """Of the loads for which requests wait. vLLM computes a failed one from the beginning."""
     return base.KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
+
+
+def hit_sources(tokens: Mapping[str, int]) -> dict[Any, int]:
+    """Takes the tokens of a hit by the values of vLLM's CacheHitSource. Only releases that have it
+    ask for them."""
+    from vllm.v1.metrics.cache_hit_source import CacheHitSource
+
+    return {CacheHitSource(source): count for source, count in tokens.items() if count}
 
 
 def options_of(config: Any) -> Any:

@@ -69,19 +69,18 @@ _NEEDS = {
     + behind(
         f"{_STEP}SchedulerOutput.",
         """num_scheduled_tokens has_sync_kv_loads scheduled_new_reqs scheduled_cached_reqs
-        kv_connector_block_state""",
+        kv_connector_block_state preempted_req_ids""",
     )
     + behind(
         _STEP,
         """NewRequestData.req_id NewRequestData.num_computed_tokens CachedRequestData.req_ids
-        CachedRequestData.num_computed_tokens KVConnectorBlockState.get_block_ids
-        KVConnectorBlockState.boundary_state_offloads""",
+        CachedRequestData.num_computed_tokens KVConnectorBlockState.boundary_state_offloads""",
     )
     + behind(
         "vllm.v1.outputs:KVConnectorOutput.",
         "kv_connector_worker_meta finished_recving invalid_block_ids",
     )
-    + behind("vllm.v1.core.kv_cache_manager:", "KVCacheBlocks.get_block_ids")
+    + behind("vllm.v1.core.kv_cache_manager:", "KVCacheBlocks.blocks")
     + behind(_UTILS, "resolve_kv_cache_block_sizes")
     + behind("vllm.distributed.parallel_state:", "get_tp_group get_pp_group get_pcp_group")
     + behind(
@@ -98,9 +97,12 @@ _NEEDS = {
     + behind(
         "manager.",
         """reset_prefix_cache coordinator.single_type_managers block_pool.blocks block_pool.touch
-        block_pool.free_blocks""",
+        block_pool.free_blocks get_blocks allocate_slots""",
     )
-    + behind("block.", "ref_cnt block_hash_num_tokens"),
+    + behind("block.", "block_id block_hash ref_cnt block_hash_num_tokens"),
+    LOADS: behind(_REQUEST, "status is_finished")
+    + behind("scheduler.", "scheduler_config max_num_running_reqs failed_recving_kv_req_ids")
+    + "manager.free",
     BY_LAYER: behind(f"{_BASE}KVConnectorBase_V1.", "wait_for_layer_load requires_kv_delivery")
     + behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(_CONTEXT, "ForwardContext.cudagraph_runtime_mode")
@@ -148,6 +150,7 @@ _TIER_NEEDS = {
 def probe(features: Features, **roots: Any) -> None:
     """For the connector. `roots`: the objects that this process has."""
     features.probe("vLLM", _NEEDS, **roots)
+    features.turn_off(features.off.get(LOADS, ""), *OF_LOADS, chosen=LOADS in features.chosen)
     features.turn_off(features.off.pop(_SIDE_PASS, ""), *OF_SIDE_PASS)
 
 

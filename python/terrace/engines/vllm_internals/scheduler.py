@@ -1,12 +1,12 @@
-"""vLLM's scheduler, its requests, its steps and its blocks. All calls run on its thread, but any
-thread may read a Request."""
+"""vLLM's scheduler, its requests and its steps. All calls run on its thread, but any thread may
+read a Request."""
 
 from __future__ import annotations
 
 import math
 import os
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any
@@ -14,8 +14,10 @@ from typing import Any
 from terrace.engines.callers import find_in_callers
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm_internals.blocks import BlockPool
 from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule, block_tokens_of, rule_of
 from terrace.engines.vllm_internals.identity import lookahead_tokens
+from terrace.engines.vllm_internals.queue import WaitingQueue
 
 
 def _theirs(name: str) -> Any:
@@ -130,16 +132,19 @@ class Request:
         except AttributeError:
             return bool(self.theirs.skip_reading_prefix_cache)
 
+    @property
+    def refuses_loads(self) -> bool:
+        """As skips_cache. Newer releases also refuse after a load that has failed."""
+        return self.skips_cache or bool(getattr(self.theirs, "has_failed_kv_load", False))
+
 
 def id_of(request: Any) -> str:
     request_id: str = request.request_id
     return request_id
 
 
-def tables_of(blocks: Any) -> Sequence[list[int]]:
-    """The block table of each group, from the blocks that vLLM has given a request."""
-    tables: Sequence[list[int]] = blocks.get_block_ids()
-    return tables
+# The states of Mamba layers that vLLM offers, by request: group, block, and the tokens before it.
+States = Mapping[str, Sequence[tuple[int, int, int]]]
 
 
 class Step:
@@ -150,6 +155,8 @@ class Step:
         self.scheduled: dict[str, int] = output.num_scheduled_tokens  # by request
         # Some request runs before its blocks are there, maybe those of another connector.
         self.has_sync_loads: bool = output.has_sync_kv_loads
+        self.preempted: set[str] = output.preempted_req_ids or set()
+        self.states: States = output.kv_connector_block_state.boundary_state_offloads
 
     def computed(self) -> dict[str, int]:
         """The tokens of each scheduled request before this step."""
@@ -157,27 +164,16 @@ class Step:
         new = {each.req_id: each.num_computed_tokens for each in self._output.scheduled_new_reqs}
         return new | dict(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
 
-    def tables(self, request_id: str) -> Sequence[list[int]]:
-        tables: Sequence[list[int]] = self._output.kv_connector_block_state.get_block_ids(
-            request_id
-        )
-        return tables
-
-    def states(self, request_id: str) -> Sequence[tuple[int, int, int]]:
-        """The states of Mamba layers that vLLM offers: group, block, and the tokens before it."""
-        offers = self._output.kv_connector_block_state.boundary_state_offloads
-        return tuple(offers.get(request_id, ()))
-
 
 class Ending:
     """As Step, for a request that has run and now ends. vLLM has not freed its blocks yet."""
 
-    def __init__(self, request: Request, tables: Sequence[list[int]], engine: Scheduler) -> None:
-        theirs, self._tables = request.theirs, tables
+    def __init__(self, request: Request, engine: Scheduler) -> None:
+        theirs, tables = request.theirs, engine.blocks.tables(request.request_id)
         processed = max(0, theirs.num_computed_tokens - theirs.num_in_flight_tokens)
         # The last token of an answer has no KV.
         self.computed: int = min(processed, max(request.num_prompt_tokens, request.num_tokens - 1))
-        self._states = []
+        self.states: list[tuple[int, int, int]] = []
         end = engine.resume.aligned(self.computed)
         for rule in engine.rules if end > request.num_prompt_tokens else ():
             manager = engine.managers[rule.group]
@@ -185,13 +181,7 @@ class Ending:
                 # vLLM would call it next. It gives the answer's last state its hash, if valid.
                 manager.cache_blocks_on_free(theirs)
                 block = tables[rule.group][end // rule.block_tokens - 1]
-                self._states.append((rule.group, block, end))
-
-    def tables(self, _request_id: str) -> Sequence[list[int]]:
-        return self._tables
-
-    def states(self, _request_id: str) -> Sequence[tuple[int, int, int]]:
-        return self._states
+                self.states.append((rule.group, block.block_id, end))
 
 
 @dataclass(frozen=True)
@@ -203,54 +193,12 @@ class StepResult:
     has_bad_blocks: bool
 
     @staticmethod
-    def of(output: Any) -> StepResult:
-        ended = set(output.finished_recving or ())
-        return StepResult(output.kv_connector_worker_meta, ended, bool(output.invalid_block_ids))
-
-
-class Blocks:
-    """The blocks of vLLM's KV cache, by their numbers."""
-
-    def __init__(self, manager: Any) -> None:
-        self._manager, self._pool = manager, manager.block_pool
-        self.usable: int = len(self._pool.blocks) - 1  # the first is a placeholder
-
-    def hold(self, ids: Iterable[int]) -> None:
-        """vLLM gives them to no other request until free()."""
-        self._pool.touch([self._pool.blocks[i] for i in ids])
-
-    def free(self, ids: Sequence[int]) -> None:
-        """`ids`: first to last. vLLM reuses the end of a prefix first."""
-        self._pool.free_blocks([self._pool.blocks[i] for i in reversed(ids)])
-
-    def while_free(self, tables: Sequence[Sequence[int]], call: Callable[[], bool]) -> bool:
-        """Frees held blocks only during the call, which must write to none."""
-        for table in tables:
-            self.free(table)
-        try:
-            return call()
-        finally:
-            for table in tables:
-                self.hold(table)
-
-    def has_one_user(self, block: int) -> bool:
-        return bool(self._pool.blocks[block].ref_cnt == 1)
-
-    def tokens_before(self, block: int) -> int | None:
-        """The length of the prefix under whose hash vLLM's own cache has the block."""
-        tokens: int | None = self._pool.blocks[block].block_hash_num_tokens
-        return tokens
-
-    def evict(self, ids: set[int]) -> None:
-        """vLLM's own cache forgets them."""
-        self._manager.evict_blocks(ids)
-
-    def around_reset(self, around: Callable[[Callable[[], bool]], bool]) -> None:
-        """Each reset of vLLM's own cache calls around(reset). vLLM has no hook for this."""
-        reset = self._manager.reset_prefix_cache
-        self._manager.reset_prefix_cache = lambda *more, **named: around(
-            lambda: bool(reset(*more, **named))
-        )
+    def of(output: Any) -> StepResult | None:
+        """None: they say nothing."""
+        reports, ended = output.kv_connector_worker_meta, output.finished_recving
+        if not (reports or ended or output.invalid_block_ids):
+            return None
+        return StepResult(reports, set(ended or ()), bool(output.invalid_block_ids))
 
 
 class Scheduler:
@@ -270,7 +218,8 @@ class Scheduler:
 
         self._config, groups = config, caches.kv_cache_groups
         self._scheduler: Any = scheduler
-        self.blocks = Blocks(manager)
+        self.queue = WaitingQueue(scheduler, manager)
+        self.blocks = BlockPool(manager)
         self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
         managers = self.managers = manager.coordinator.single_type_managers
         self.rules = [rule_of(i, groups[i], managers[i]) for i in caches.prefix_cacheable_group_ids]
@@ -284,6 +233,7 @@ class Scheduler:
         self.resume = self._resume_rule(manager.coordinator)
         # Whether vLLM can continue from the blocks before one that failed to load.
         self.keeps_prefix = len(groups) == 1 and self.rules[0].full
+        self.caches_prefixes: bool = config.cache_config.enable_prefix_caching
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
         self.steps_in_flight: int = config.max_concurrent_batches
         self.draft_tokens: int = config.num_speculative_tokens  # in one step of one request
@@ -332,8 +282,7 @@ class Scheduler:
         """Makes a call that needs all blocks to be free, and that writes to none. Only beside a
         connector does vLLM keep the blocks of an ended request until the steps in flight end."""
         deferred = getattr(self._scheduler, "deferred_frees", ())
-        tables = [[block.block_id for block in blocks] for _, blocks in deferred]
-        return self.blocks.while_free(tables, call)
+        return self.blocks.while_free([blocks for _, blocks in deferred], call)
 
     def is_paused(self) -> bool:
         return bool(self._scheduler.pause_state.name != "UNPAUSED")

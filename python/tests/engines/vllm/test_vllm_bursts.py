@@ -3,8 +3,10 @@ anything is stored."""
 
 import random
 import time
+from dataclasses import replace
 
 import pytest
+import terrace
 from matrix.engine import fill_with_noise
 from several_nodes import until
 from vllm_checks import engine_on, scheduler_of, store
@@ -43,10 +45,11 @@ def test_a_node_that_restarts_before_a_burst_of_loads(model, own_node, admits_al
         forget(engine)
         engine.answer([{"prompt_token_ids": [5]}], tokens=1, keep_cache=True)  # reads the weights
         if admits_all:
-            side._admission.admits = lambda *_: True
+            side._planner._admission.admits = lambda *_: True
         for number, prompt in enumerate(prompts):
             engine.llm.llm_engine.add_request(str(number), prompt, sampling())
-        until(lambda: all(known.lookup.done for known in side._known.values()), "lookups end")
+        lookups = [side._lookups.current(state) for state in side._states.values()]
+        until(lambda: all(lookup.answer for lookup in lookups), "lookups end")
         own_node.restart()
         answers = answers_of(engine)
         assert engine.counters()["blocks_load_failed"] > 0
@@ -69,13 +72,15 @@ def test_shared_prefixes_with_cancels_and_lost_blocks(tmp_path, own_node, window
         forget(engine)
         engine.llm.collective_rpc(fill_with_noise)
         side, core = scheduler_of(engine).connector._scheduler, engine.llm.llm_engine
-        work, order = side.work, draw.choices(range(len(prompts)), k=40)
+        work, order = side.build_metadata, draw.choices(range(len(prompts)), k=40)
 
         def losing(output):
             planned = work(output)
             for load in (each for each in planned.loads if draw.random() < 1 / 3):
-                hashes = draw.choice(load.blocks).hashes
+                blocks = load.blocks.pop(index := draw.randrange(len(load.blocks)))
+                hashes = blocks.hashes.unpack()
                 hashes[draw.randrange(len(hashes))] = draw.randbytes(32)
+                load.blocks.insert(index, replace(blocks, hashes=terrace.Names.of(hashes)))
             return planned
 
         def cancel_some():
@@ -83,7 +88,7 @@ def test_shared_prefixes_with_cancels_and_lost_blocks(tmp_path, own_node, window
                 cancelled.add(name := draw.choice(running).request_id.split("-")[0])
                 core.abort_request([name])
 
-        side.work, cancelled = losing, set()
+        side.build_metadata, cancelled = losing, set()
         for name, number in enumerate(order):
             core.add_request(str(name), prompts[number], sampling(max_tokens=3))
         answers = answers_of(engine, cancel_some)

@@ -102,7 +102,7 @@ class Run:
         return tokens
 
     def held(self):
-        namespace = self._side._lookups.stores[0].namespace
+        namespace = self._side._service.groups[0].namespace
         running = (node for node in self._cluster.nodes if node.running)
         return {node: blocks_on(node, namespace, self._keys) for node in running}
 

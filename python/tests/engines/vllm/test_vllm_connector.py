@@ -32,7 +32,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 PROMPTS = [prompt(0), prompt(1)]
 # Seconds that the first requests after a fault may wait for a node, and the later ones.
 FIRST_DELAY, LATER_DELAY = 1.5, 0.3
-LOOKUP_CALLS_MAX = 40  # 38 today. A call for each block would add 31
+LOOKUP_CALLS_MAX = 40  # a call for each block would add 31
 
 
 @pytest.fixture(scope="module")
@@ -103,9 +103,9 @@ def replace_a_block(endpoint):
     cache = worker_side()._caches.groups[0].shards[0]
     with terrace.Client(endpoint) as client:
         ns = client.namespace(cache.namespace.name, cache.namespace.fingerprint)
-        ns = ns.open_runs(cache.stored.run_blocks)
+        ns = ns.open_runs(cache.spec.run_blocks)
         key = ns.list().wait().check().entries[1].key
-        layers = [bytes(size * cache.stored.run_blocks) for size in cache.layout.plane_bytes]
+        layers = [bytes(size * cache.spec.run_blocks) for size in cache.layout.plane_bytes]
         ns.erase(key).wait().check()
         pool = terrace.Pool(
             [
@@ -163,12 +163,12 @@ def check_outage(engine, expected, begin, end):
         assert answer.reasons == {"length"}
         # A request waits for one lookup and then for one load, side by side with the others.
         waited = 0
-        for call in ("lookup_prompt", "load_blocks"):
+        for call in ("lookup_named", "load_named"):
             deadlines = [one.deadline for one in started if one.call == call and not served(one)]
             assert len(deadlines) <= len(PROMPTS), started
             waited += max(deadlines, default=0)
         assert waited <= delay, started
-        assert not any(one.blocked for one in started if one.call == "save_blocks")
+        assert not any(one.blocked for one in started if one.call == "save_named")
     end()
     until_hits(engine, expected)
 
@@ -203,29 +203,28 @@ def test_all_groups_of_a_request_go_to_one_node(tmp_path):
     hybrid = write_model(tmp_path, window=64)
     with running(3) as nodes, engine_on(nodes[0], hybrid, options_for(nodes)) as engine:
         side, saved = scheduler_of(engine).connector._scheduler, {}
-        hold = side._held._hold
+        message_of = side._saves.queue._message
 
-        def note(save, known, *more):
-            for blocks in save.blocks:
-                names = save.subject.names(blocks.hashes, 0)
-                saved.setdefault(known, {}).setdefault(blocks.group, []).extend(names)
-            return hold(save, known, *more)
+        def note(entry):
+            save = message_of(entry)
+            names = save.salt.names(save.blocks.hashes.unpack(), 0)
+            saved.setdefault(entry.state, {}).setdefault(save.blocks.group, []).extend(names)
+            return save
 
-        side._held._hold = note
+        side._saves.queue._message = note
         client = side._client
-        with mock.patch.object(client, "lookup_prompt", wraps=client.lookup_prompt) as spy:
+        with mock.patch.object(client, "lookup_named", wraps=client.lookup_named) as spy:
             store(engine, [prompt(number, 94) for number in range(8)], tokens=4)
             store(engine, [prompt(n, 94) for n in range(8, 16)], tokens=4, prompt_logprobs=0)
             store(engine, [prompt(number, 30) for number in range(16, 20)], tokens=36)
         counted = [call for call in spy.call_args_list if call.kwargs["counted"]]
         assert [call.kwargs["prompt_tokens"] for call in counted] == [94] * 16
-        assert {tuple(part.trailing > 0 for part in call.args[0]) for call in counted} == {
-            (False, False, True, True)  # each group has two heads
-        }
+        parts = {tuple(part.trailing > 0 for part in call.args[0]) for call in counted}
+        assert parts == {(False, True)}
         assert len(saved) == 20
         full, window = (
             holders(nodes, each.namespace, [its[each.rule.group] for its in saved.values()])
-            for each in side._lookups.stores
+            for each in side._service.groups
         )
         assert homes(full) == homes(window)
 
@@ -264,7 +263,9 @@ def test_a_lookup_costs_the_scheduler_little(engine):
         setattr(connector, name, counted(getattr(connector, name)))
     engine.run_some([prompt(number, 1000) for number in range(1000)], steps=10)
     assert len(counts) > 1000
-    assert max(counts) <= LOOKUP_CALLS_MAX, functions
+    # Only the calls for the head of the queue ask the nodes, and wait for them.
+    assert sum(count > LOOKUP_CALLS_MAX for count in counts) <= 40, (sorted(counts), functions)
+    assert statistics.mean(counts) <= LOOKUP_CALLS_MAX, (statistics.median(counts), functions)
     assert not functions & {"raw_keys", "_submit", "_wait"}
 
 

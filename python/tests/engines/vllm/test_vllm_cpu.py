@@ -81,8 +81,8 @@ def test_engines_read_what_the_release_has_stored(model, own_node, node, tmp_pat
     with engine_on(own_node, model) as engine:
         answer = store(engine, [prompt(0)])
         assert (answer.cached, answer.tokens) == ([FULL], right)
-        lookups = scheduler_of(engine).connector._scheduler._lookups
-        (own,), (former,) = lookups.stores, lookups.former_stores
+        service = scheduler_of(engine).connector._scheduler._service
+        (own,), (former,) = service.groups, service._legacy_groups
         assert len(keys_on(own_node, former.namespace)) == FULL // BLOCK_TOKENS, "it is only read"
         runs, single = (len(keys_on(own_node, own.namespace, runs)) for runs in (True, False))
         assert (runs, runs * own.run_blocks + single) == (1, FULL // BLOCK_TOKENS)

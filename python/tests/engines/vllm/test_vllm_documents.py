@@ -73,7 +73,7 @@ def test_each_method_equals_its_reference(engine, oracle, documents, method):
     if method == "cachecraft":
         reuse(engine, documents[::-1], repair=method)
         forget(engine)
-        until(lambda: scheduler_of(engine).connector._scheduler._lookups._in_flight == 0, "notes")
+        until(lambda: scheduler_of(engine).connector._scheduler._tasks._in_flight == 0, "notes")
     else:
         ingest(engine, [] if method == "kvlink" else LEAD, documents[::-1])
     reply, tokens, ranges = reuse(engine, documents, repair=method)
@@ -107,7 +107,7 @@ def test_aligned_documents_differ_between_requests_only_in_their_first_block(
         assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (loaded, 3 * 32)
         assert reply.differs_from(expected) < ROUNDING
         assert reply.differs_from(oracle(tokens, ranges, "full")[0]) > 100 * ROUNDING
-        writers = worker_side()._side._documents.placer._writers
+        writers = worker_side()._extra_passes._documents.placer._writers
         return {
             i: torch.stack([w.v_cache[tables[-1][begin // 32 : end // 32]] for w in writers], 1)
             for i, (begin, end) in zip(order, ranges, strict=True)
@@ -189,7 +189,7 @@ def test_scattered_rows_over_exact_kv_are_exact(engine, oracle, documents):
 
 def test_a_moved_k_equals_a_fresh_one(engine):
     ask(engine, [5])
-    placer = worker_side()._side._documents.placer
+    placer = worker_side()._extra_passes._documents.placer
     assert placer.fused
     side, seen = placer._side, []
     tokens, rows = torch.tensor(random_tokens(1, 64)), torch.arange(64)
@@ -270,7 +270,7 @@ def test_a_waiting_request_brings_its_documents_to_dram(engine, store, documents
         name, {"prompt_token_ids": tokens}, sampling({"documents": ranges})
     )
     side = scheduler_of(engine).connector._scheduler
-    ((known,), ((namespace, _),)) = side._known.values(), side.documents._finder._shards
+    ((known,), ((namespace, _),)) = side._states.values(), side.documents._finder._shards
     until(lambda: known.documents.search.done, "the search ends")
     sources = known.documents.search.sources
     assert all(source.on_disk for source in sources)
@@ -355,7 +355,7 @@ def test_a_wrong_request_gets_a_message_and_an_exact_answer(
 
 def test_a_side_pass_that_raises_gives_an_exact_answer(engine, oracle, documents, monkeypatch):
     ingest(engine, LEAD, documents)
-    monkeypatch.setattr(worker_side()._side._parts.side, "run", lambda *_: 1 / 0)
+    monkeypatch.setattr(worker_side()._extra_passes._parts.side, "run", lambda *_: 1 / 0)
     engine.errors_expected += 1
     reply, tokens, ranges = reuse(engine, documents)
     assert "division by zero" in reply.reuse["error"]
@@ -363,7 +363,7 @@ def test_a_side_pass_that_raises_gives_an_exact_answer(engine, oracle, documents
 
 
 def test_an_ingest_that_new_weights_end_does_not_claim_success(engine, documents, monkeypatch):
-    jobs = worker_side()._side.jobs
+    jobs = worker_side()._extra_passes.jobs
     advance = jobs.advance
     monkeypatch.setattr(jobs, "advance", lambda ended, outdated: advance(ended, outdated=True))
     with pytest.raises(AssertionError, match="weights have changed"):
@@ -374,7 +374,7 @@ def test_side_passes_keep_to_the_budget_beside_decoding(engine, oracle, document
     """Three requests compete for document_mib, and one of them is cancelled on its way."""
     ingest(engine, LEAD, documents)
     forget(engine)
-    side, core, rows = worker_side()._side._parts.side, engine.llm.llm_engine, []
+    side, core, rows = worker_side()._extra_passes._parts.side, engine.llm.llm_engine, []
     run = side.run
     monkeypatch.setattr(side, "run", lambda *given: (rows.append(len(given[2])), run(*given)))
     core.add_request("decodes", {"prompt_token_ids": LEAD}, sampling(max_tokens=900))

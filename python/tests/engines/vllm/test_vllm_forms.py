@@ -37,7 +37,7 @@ def cached_kv(engine, tokens):
     chunks = torch.stack([torch.cat([t[i].flatten() for t in tensors]) for i in ids])
     planes = [
         chunks.as_strided((len(ids), *p.shape), (chunks.stride(0), *p.strides), p.offset // 2)
-        for p in cache.shards[0].stored.planes
+        for p in cache.shards[0].spec.planes
     ]
     return torch.stack(planes, 1).unflatten(1, (-1, 2)).double()
 
@@ -70,7 +70,7 @@ def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
         counted = exact.counters()
         assert counted["blocks_saved_as_parts"] == counted["blocks_loaded_from_parts"] == BLOCKS
         assert counted["bytes_loaded"] < right.numel() * 2 / 1.37
-        namespace = scheduler_of(exact).connector._scheduler._lookups.stores[0].namespace
+        namespace = scheduler_of(exact).connector._scheduler._service.groups[0].namespace
     of_exact = {runs: keys_on(own_node, namespace, runs) for runs in (False, True)}
 
     with engine_in("hot", own_node, model) as hot:
@@ -109,13 +109,13 @@ def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_
     options = {"kv_form": "hot", "always_load": False, "side_pass": True, **RUNS}
     with engine_on(own_node, model, options, dtype="bfloat16") as engine:
         side = scheduler_of(engine).connector._scheduler
-        side._report = lambda *_: None
+        side._report_prefill = lambda *_: None
         side._client.report_compute(FULL, 20)  # so that loads pay on a busy machine, too
         store(engine, one, tokens=1)
         right = cached_kv(engine, FULL)
         pool = scheduler_of(engine).kv_cache_manager.block_pool
         (lost,) = (b for b in pool.blocks if b.block_hash_num_tokens == 4 * BLOCK_TOKENS)
-        namespace = side._lookups.stores[0].namespace
+        namespace = side._service.groups[0].namespace
         with alone(own_node, namespace, runs=True) as there:
             entries = there.list().wait().entries
             (key,) = (e.key for e in entries if e.name.startswith(bytes(lost.block_hash)[:16]))
@@ -132,7 +132,7 @@ def test_a_lost_cold_part_is_computed_and_stored_again(model, own_node):
     one = [prompt(2)]
     with engine_in("exact", own_node, model, "float16") as engine:
         store(engine, one, tokens=1)
-        namespace = scheduler_of(engine).connector._scheduler._lookups.stores[0].namespace
+        namespace = scheduler_of(engine).connector._scheduler._service.groups[0].namespace
         with alone(own_node, namespace, runs=True) as there:
             hot = [entry.key for entry in there.list().wait().entries if entry.name]
             wrong, other = terrace.cold_keys(hot[0]), terrace.cold_keys(hot[1])

@@ -43,7 +43,7 @@ def test_documents_of_several_kv_heads_follow_the_rules_of_the_kernels(model, ow
             "reshape_and_cache",
             "attention",
         }
-        side = worker_side()._side._documents.placer._side
+        side = worker_side()._extra_passes._documents.placer._side
         k, positions = torch.ones(4, side.shape.heads, side.shape.head_size), torch.arange(4)
         assert side.shape.heads == 2
         before = cuda_rules.applied["rotary_embedding"]

@@ -73,13 +73,13 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
         assert engine.counters()["handovers_incomplete"] == 1
 
         # The partial block is lost between the lookup and the load.
-        allocated, namespace = side.allocated, side._lookups.stores[0].namespace
+        allocated, namespace = side.allocated, side._service.groups[0].namespace
 
-        def erase_first(request, blocks, tokens):
+        def erase_first(request, tokens):
             if tokens:
                 name = side.handover.partial_block(Request(request)).hash + b"\0\0"
                 namespace.erase(namespace.raw_keys([name])).wait().check()
-            allocated(request, blocks, tokens)
+            allocated(request, tokens)
 
         side.allocated, failed = erase_first, engine.counters()["blocks_load_failed"]
         assert decode(engine, one, said)[0] == right
@@ -168,7 +168,7 @@ def test_roles_need_no_parameters(model, own_node):
 
         # A request that has queued beyond the deadline must not go by the lookup of its arrival.
         client = scheduler_of(engine).connector._scheduler._client
-        with mock.patch.object(client, "lookup_prompt", wraps=client.lookup_prompt) as lookups:
+        with mock.patch.object(client, "lookup_named", wraps=client.lookup_named) as lookups:
             core = engine.llm.llm_engine
             core.add_request("queued", prompt(3), SamplingParams(max_tokens=1, detokenize=False))
             until(lambda: lookups.call_count == 1, "the request is looked up")

@@ -26,7 +26,7 @@ def hints(*actions, version="1.0"):
 
 def namespace_of(engine):
     if engine.side:
-        return engine.side._lookups.stores[0].namespace
+        return engine.side._service.groups[0].namespace
     (tier,) = engine.scheduler.connector.connector_scheduler.manager.secondary_tiers
     return tier._store.namespace
 

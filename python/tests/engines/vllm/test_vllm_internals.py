@@ -43,7 +43,7 @@ def use_all_features(node, model, right, hidden=None):
             for save in worker_side()._saves:
                 save.wait()
         lines = [line for line in log if line.startswith(("Terrace features", "Terrace caches"))]
-        assert bool(engine.counters().get("blocks_loaded")) == ("On: the cache" in lines[0])
+        assert bool(engine.counters().get("blocks_loaded")) == ("the cache, loads" in lines[0])
     return lines, probed
 
 
@@ -88,19 +88,20 @@ def test_an_unexpected_error_is_a_counted_miss(model, own_node, layerwise):
         side, worker = scheduler_of(engine).connector._scheduler, worker_side()
         for number, (owner, method) in enumerate(
             (
-                (side.handover, "awaited"),  # on_new_request
-                (side._search, "loadable"),  # get_num_new_matched_tokens
-                (side, "_plan_load"),  # update_state_after_alloc
-                (side._saves, "new_blocks"),  # build_connector_meta
-                (side, "_take_measurements"),  # update_connector_output
+                (side.handover, "remote_prefill"),  # on_new_request
+                (side._planner, "offer"),  # get_num_new_matched_tokens
+                (side, "_load_of"),  # update_state_after_alloc
+                (side._saves, "plan"),  # build_connector_meta
+                (side._client, "add_rates"),  # update_connector_output
                 (side.handover, "response"),  # request_finished
-                (worker._side, "keep_inputs"),  # bind_connector_metadata
+                (worker._extra_passes, "keep_inputs"),  # bind_connector_metadata
                 (worker.loads, "_start"),  # start_load_kv
-                (worker, "_save"),  # wait_for_save
+                (worker._saves, "_start"),  # wait_for_save
             )
         ):
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(owner, method, fail)
+                worker._rates_at = 0
                 new = {"prompt_token_ids": random_tokens(number, 70)}
                 assert store(engine, [*ONE, new], tokens=TOKENS).tokens[:1] == right, method
             answer = store(engine, ONE, tokens=TOKENS)
@@ -122,7 +123,7 @@ def test_an_unexpected_error_is_a_counted_miss(model, own_node, layerwise):
 def test_documents_take_no_more_than_half_of_what_vllm_has_left(monkeypatch):
     """On a GPU, vLLM leaves a margin of 1 GiB and limits torch before it makes the connector."""
     import torch
-    from terrace.engines.vllm_connector.side.device import Device
+    from terrace.engines.vllm_connector.extra_pass.device import Device
 
     monkeypatch.setattr(torch.cuda, "mem_get_info", lambda _: (3 << 30, 80 << 30))
     monkeypatch.setattr(torch.cuda, "get_per_process_memory_fraction", lambda _: 21 / 80)

@@ -27,13 +27,13 @@ class Rig:
         self.side, self.answers, self.loads = self.scheduler.connector._scheduler, {}, []
         self.right = store(engine, [ONE], tokens=TOKENS).tokens[0]
         self.spoil()
-        work = self.side.work
+        work = self.side.build_metadata
 
         def noting(output):
             self.loads += (planned := work(output)).loads
             return planned
 
-        self.side.work = noting
+        self.side.build_metadata = noting
 
     def spoil(self):
         forget(self.engine)
@@ -58,7 +58,7 @@ class Rig:
         self.core.add_request("victim", ONE, sampling(max_tokens=TOKENS))
         self.step_until(lambda: self.loads)
         assert [load.by_layer for load in self.loads] == [True]
-        assert self.side._reported_step < self.side._last_sync_load
+        assert self.side._reported_step < self.side._saves.last_sync_load
 
 
 @contextlib.contextmanager

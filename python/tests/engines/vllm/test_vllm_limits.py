@@ -83,9 +83,9 @@ def test_inside_a_multi_connector(model, own_node, policy):
 def test_a_lookup_thread_that_fails_or_hangs_is_a_miss(model, own_node, monkeypatch):
     with engine_on(own_node, model, {"find_deadline": 0.5}) as engine:
         right = store(engine, ONE).tokens
-        lookups, release = scheduler_of(engine).connector._scheduler._lookups, threading.Event()
+        service, release = scheduler_of(engine).connector._scheduler._service, threading.Event()
         for fault in (lambda *_: 1 / 0, lambda *_: release.wait(60)):
-            monkeypatch.setattr(lookups, "_submit", fault)
+            monkeypatch.setattr(service, "_find", fault)
             answer = engine.answer(ONE)
             assert (answer.cached, answer.tokens) == ([0], right)
         release.set()
@@ -109,7 +109,7 @@ def test_a_device_that_fails_the_self_test_caches_nothing(model, own_node, monke
 def test_every_layout_of_gpus_passes_the_self_test(node, order):
     import torch
     from terrace.engines.vllm_connector.layout import GroupLayout
-    from terrace.engines.vllm_connector.self_test import check_copies
+    from terrace.engines.vllm_connector.worker.self_test import check_copies
 
     sizes = {"L": 3, "B": 16, "H": 2, "N": 16, "C": 64}  # a block is two of the kernel's
     memory = torch.zeros([sizes[name] for name in order], dtype=torch.bfloat16)
@@ -130,7 +130,7 @@ def test_blocks_are_not_reused_before_their_gather(model, own_node, monkeypatch,
     small = {"kv_cache_memory_bytes": 13 * 65536, "max_model_len": 352}
     with engine_on(own_node, model, {"test_device": "test:400"}, **small) as engine:
         if not holds:
-            held = scheduler_of(engine).connector._scheduler._held
+            held = scheduler_of(engine).connector._scheduler._saves.queue
             monkeypatch.setattr(held._pool, "hold", lambda _blocks: None)
             monkeypatch.setattr(held._pool, "free", lambda _blocks: None)
         computed = store(engine, prompts, tokens=2)
@@ -168,12 +168,15 @@ def test_a_hit_of_32000_tokens_through_a_ring_for_512(tmp_path):
     ):
         right = store(engine, stored).tokens[0]
         client, before = worker_side()._caches.client, engine.counters()
-        steps, gathers = scheduler_of(engine).connector._scheduler._work.step, client.statistics()
+        steps, gathers = (
+            scheduler_of(engine).connector._scheduler._metadata.step,
+            client.statistics(),
+        )
         answer = store(engine, longer)
         assert answer.cached == [32000] + [FULL] * 7
         assert answer.tokens[0] == right
         assert engine.counters()["blocks_load_failed"] == before["blocks_load_failed"]
-        steps = scheduler_of(engine).connector._scheduler._work.step - steps
+        steps = scheduler_of(engine).connector._scheduler._metadata.step - steps
         assert 0 < client.statistics()["gathers"] - gathers["gathers"] <= steps
 
 
@@ -244,6 +247,8 @@ def test_a_request_says_what_it_is_worth(tmp_path, own_node):
 
 def test_a_full_save_ring_names_the_option_of_the_connector(model, own_node):
     with vllm_log() as log, engine_on(own_node, model, {"staging_mib": 1}) as engine:
+        engine.answer([prompt(2, 2)])
+        scheduler_of(engine).connector._scheduler._saves.queue.ring_shares = {}  # no pacing
         engine.answer([prompt(1, 1000)], tokens=1)  # 2 MB of KV in one step
         until(
             lambda: engine.answer([prompt(2, 2)]) and "raise staging_mib" in str(log), "a warning"

@@ -210,7 +210,7 @@ def test_an_engine_that_they_have_changed_stores_nothing(model, are_refused):
         mlp.register_forward_hook(
             lambda *seen: -seen[2] if passes and (are_refused or not is_side_pass()) else None
         )
-        wrap(worker_side(), "_save", lambda *_: saved_later.extend(passes))
+        wrap(worker_side()._saves, "start", lambda *_: saved_later.extend(passes))
         front = engine.llm.llm_engine
         front.add_request("documents", {"prompt_token_ids": PROMPT}, sampling(DOCUMENTS))
         for i in range(12):
@@ -229,7 +229,7 @@ def test_ranks_get_them_only_for_models_whose_collectives_are_known(model):
     from vllm.model_executor.models.minimax_m2 import MiniMaxM2ForCausalLM
 
     with new_node() as node, FamilyEngine(model, node):
-        worker = worker_side()._side._engine
+        worker = worker_side()._extra_passes._engine
         with mock.patch.object(worker.ranks, "count", 2):
             assert not engine_refusal(worker)
             worker.models[0] = object.__new__(MiniMaxM2ForCausalLM)
@@ -254,13 +254,13 @@ def fail_once(worker, rank, where):
     """In the next side pass of this rank."""
     from vllm.distributed import get_tp_group
 
-    model, parts = worker.get_model().model, getattr(worker_side()._side, "_parts", None)
+    model, parts = worker.get_model().model, getattr(worker_side()._extra_passes, "_parts", None)
     owner, name = {
         "before": (parts and parts.side, "use_adapter"),
         "inside": (model.layers[1].mlp, "forward"),
         "collective": (get_tp_group().device_communicator, "all_reduce"),
         "last layer": (parts and parts.side, "write"),
-        "placing": (parts and worker_side()._side._documents.placer, "place"),
+        "placing": (parts and worker_side()._extra_passes._documents.placer, "place"),
         "between": (parts and parts.client, "load_blocks"),
     }[where]
     usual = getattr(owner, name)

@@ -44,7 +44,7 @@ def store(engine, tokens, ranges, method, salt):
     tokens, ranges = joined(lead, documents[::-1], [], gap=tokens[ranges[0][1] : ranges[1][0]])
     ask(engine, [*tokens, 5], {"documents": ranges, "repair": method}, salt=salt, only=[])
     forget(engine)
-    until(lambda: scheduler_of(engine).connector._scheduler._lookups._in_flight == 0, "notes")
+    until(lambda: scheduler_of(engine).connector._scheduler._tasks._in_flight == 0, "notes")
 
 
 @pytest.mark.parametrize("method", METHODS)

@@ -6,9 +6,10 @@ import pytest
 import torch
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_connector.late_nodes import LateNodes
-from terrace.engines.vllm_connector.messages import GroupBlocks
-from terrace.engines.vllm_connector.shards import shard_sets
+from terrace.engines.vllm_connector.scheduler.late_nodes import LateNodes
+from terrace.engines.vllm_connector.scheduler.save_rules import NewSave
+from terrace.engines.vllm_connector.worker.shards import shard_sets
+from terrace.engines.vllm_internals.groups import GroupRule
 from terrace.engines.vllm_internals.heads import HeadView, Position
 
 
@@ -49,10 +50,12 @@ def test_all_sizes_store_the_same_objects_once():
 
 
 def test_the_part_of_a_save_keeps_its_parent_and_its_runs():
-    hashes = [b"a", b"b", b"c", b"d", b"e"]
-    whole = GroupBlocks(1, hashes, [5, 6, 7, 8, 9], None, (1, 2), runs=[(b"b", 0), (b"d", 2)])
-    assert whole.part(0, 2) == GroupBlocks(1, hashes[:2], [5, 6], None, (1, 2), runs=[(b"b", 0)])
-    assert whole.part(2, 6) == GroupBlocks(1, hashes[2:], [7, 8, 9], b"b", runs=[(b"d", 0)])
+    rule = GroupRule(1, 16)
+    whole = NewSave(rule, 8, [5, 6, 7, 8, 9, 10], [b"b", b"d", b"f"], None, 2, b"z")
+    assert whole.parts([True, False, True]) == [
+        NewSave(rule, 8, [5, 6], [b"b"], None, 2, b"z"),
+        NewSave(rule, 12, [9, 10], [b"f"], None, 2, b"d"),
+    ]
 
 
 def test_the_pause_of_a_late_node_doubles_until_a_load_is_in_time():

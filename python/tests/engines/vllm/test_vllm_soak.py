@@ -141,7 +141,7 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
     assert load.cancelled > 0
     assert load.cached > 0
     assert usage == 0, "vLLM holds blocks"
-    assert not scheduler.connector._scheduler._known
+    assert not scheduler.connector._scheduler._states
     assert not worker.loads._waiting
     assert worker.loads._bytes == 0
     assert len(worker._caches.client._operations) <= 1  # the save of the last answer

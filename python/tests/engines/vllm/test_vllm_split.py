@@ -28,9 +28,9 @@ class Rig:
         self.engine, self.model, self.node = engine, model, node
         self.before_pass = lambda: None
         self.scheduler = scheduler_of(engine).connector._scheduler
-        self.scheduler._report = lambda *_: None  # vLLM's own passes are not slowed
+        self.scheduler._report_prefill = lambda *_: None  # vLLM's own passes are not slowed
         ask(engine, [5])
-        side = worker_side()._side._parts.side
+        side = worker_side()._extra_passes._parts.side
         run = side.run
 
         def slow_run(tokens, table, rows, *more):
@@ -60,17 +60,17 @@ class Rig:
     def erase(self, tokens, blocks):
         """With runs, erases those that these blocks end. Returns a function that says
         whether they are stored again."""
-        loads, allocated = [], self.scheduler.allocated
+        hashes, allocated = [], self.scheduler.allocated
 
-        def noting(*arguments):
-            allocated(*arguments)
-            loads.extend(self.scheduler._work.loads)
+        def noting(request, count):
+            allocated(request, count)
+            hashes.extend(request.block_hashes)
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(self.scheduler, "allocated", noting)
             self.ask(tokens, slowness=1000)
-        namespace = self.scheduler._lookups.stores[0].namespace
-        names = loads[0].subject.names([loads[0].blocks[0].hashes[i] for i in blocks], 0)
+        namespace = self.scheduler._service.groups[0].namespace
+        names = [hashes[i] + b"\0\0" for i in blocks]
         keys = namespace.raw_keys(names)
         namespace = namespace.runs or namespace
         namespace.erase(keys)
@@ -148,13 +148,13 @@ def test_the_engine_computes_beside_a_slow_link_and_takes_over(slow_node, tmp_pa
 
 
 def test_layerwise_loads_by_layer_unless_a_split_is_faster(slow_node, tmp_path, monkeypatch):
-    by_layer, load_blocks = [], terrace.Client.load_blocks
+    by_layer, load_named = [], terrace.Client.load_named
 
     def noting(*arguments, **options):
         by_layer.append(options["by_layer"])
-        return load_blocks(*arguments, **options)
+        return load_named(*arguments, **options)
 
-    monkeypatch.setattr(terrace.Client, "load_blocks", noting)
+    monkeypatch.setattr(terrace.Client, "load_named", noting)
     options = {"layerwise": True}
     with rig_on(slow_node, tmp_path, options, num_hidden_layers=4, num_key_value_heads=2) as rig:
         tokens = rig.stored(1)

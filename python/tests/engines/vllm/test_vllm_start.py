@@ -16,9 +16,9 @@ from vllm_engine import FULL, prompt, write_model
 LONG = bool(os.environ.get("TERRACE_LONG_RUN"))
 ONE = [prompt(1)]
 STEPS = [
-    "lookup.LookupThread._open",
-    "scheduler.start_announcer",
-    "worker_setup.WorkerCaches.hello",
+    "scheduler.lookup_service.open_namespaces",
+    "scheduler.scheduler.start_publisher",
+    "worker.setup.WorkerCaches.info",
     "options.Options.connect",
 ]
 

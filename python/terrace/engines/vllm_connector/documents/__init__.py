@@ -1,0 +1,1 @@
+"""Reuse of documents at other positions. It builds on extra forward passes."""

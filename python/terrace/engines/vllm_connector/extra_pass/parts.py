@@ -1,0 +1,30 @@
+"""What both kinds of side work use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import terrace
+from terrace.engines.options import Options
+from terrace.engines.vllm_connector.extra_pass.jobs import Budget
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_internals.ranks import Ranks
+from terrace.engines.vllm_internals.side_pass import SidePass
+from terrace.engines.warnings import Warnings
+
+
+@dataclass(frozen=True)
+class SideParts:
+    side: SidePass
+    ranks: Ranks
+    budget: Budget
+    client: terrace.Client
+    stream: Callable[[], int]  # on which the engine works now
+    options: Options
+    statistics: Statistics
+    warnings: Warnings
+
+    def load_deadline(self, size: int, compute_seconds: float) -> float:
+        """The engine computes meanwhile, so a load may also take as long as computing it."""
+        return self.options.load_seconds(size) + compute_seconds

@@ -1,0 +1,117 @@
+"""A lookup: the scheduler's question, and the lookup thread's answer."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+import terrace
+from terrace.engines.vllm_connector.metadata import KeySalt
+from terrace.engines.vllm_connector.scheduler.restorable import restorable_tokens
+from terrace.engines.vllm_internals.groups import GroupRule
+
+# An answer is renewed after this time. The nodes keep what it has found twice as long.
+FRESH_SECONDS = 5.0
+LEASE_SECONDS = 2 * FRESH_SECONDS
+
+
+@dataclass(frozen=True)
+class Question:
+    hashes: Sequence[bytes]
+    prompt_tokens: int
+    tokens_max: int  # of a hit: vLLM computes at least one token
+    weights_digest: str
+    salt: Callable[[], KeySalt | None]  # called on the lookup thread; None: nothing is stored
+    tags: terrace.Retention | None = None
+    counted: bool = True  # False: the nodes have counted its request already
+    loads: bool = True  # False: it only serves the request's saves
+    may_overlap: bool = False  # extra passes can compute beside its load
+    compares: bool = True  # False: load all, also if computing seems faster
+    asked: float = field(default_factory=time.monotonic)
+
+
+@dataclass(frozen=True)
+class OverlapPlan:
+    """The workers load some of the first `estimate.load` blocks, and compute the others."""
+
+    estimate: terrace.Estimate
+    found: terrace.Result  # on all shards
+    inputs_found: terrace.Result | None  # of the blocks' layer inputs
+
+    def blocks(self, limit: int) -> int:
+        """Up to the last one that it loads among the first `limit`."""
+        return bytes(map(bool, self.found.codes)).rfind(0, 0, min(self.estimate.load, limit)) + 1
+
+
+@dataclass(frozen=True)
+class Choice:
+    """How loading compares with computing."""
+
+    compute_seconds: float = 0  # of the prompt; 0: unknown
+    # Loading more tokens would take longer than computing them. None: load all.
+    worth_tokens: int | None = None
+    overlap: OverlapPlan | None = None  # None: the workers only load
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What the nodes have of a request. With its defaults: nothing."""
+
+    # For each group, those with full attention first: [i] is 0 if all shards have block i, else 1.
+    # Windows and states were asked for only where the prompt can resume.
+    missing: Mapping[GroupRule, bytes] = field(default_factory=dict)
+    runs: bytes = b""  # as terrace.Result.runs
+    tiers: bytes = b""  # of each block of the first group, as terrace.Result.tier_masks
+    place: terrace.Place | None = None
+    is_remote: bool = False  # the node with most of its blocks is on another host
+    failed: bool = False  # for some blocks there was no answer, so they count as missing
+    tail: int = 0  # the tokens up to a checkpoint inside a block; 0: there is none
+    hit_tokens: int = 0  # hit(tokens_max), so that the scheduler does not search
+    attended_tokens: int = 0  # the same for attended()
+    exact_hashes: int = 0  # of an engine in `hot`: so many first hashes are stored as exact
+    choice: Choice = Choice()
+    legacy: Answer | None = None  # the same under the legacy identity, if that has more
+
+    def restorable(self, limit: int) -> int:
+        """The longest prefix of whole blocks, within `limit` tokens, that vLLM can resume from."""
+        return restorable_tokens(self.missing, limit)
+
+    def hit(self, limit: int) -> int:
+        """The same with a partial tail."""
+        return max(self.restorable(limit), self.tail if self.tail <= limit else 0)
+
+    def attended(self, limit: int) -> int:
+        """As restorable(), for the groups with full attention alone."""
+        return restorable_tokens({r: m for r, m in self.missing.items() if r.full}, limit)
+
+    @property
+    def block_tokens(self) -> int:
+        """Of the first group, if `missing` has one."""
+        return next(iter(self.missing)).block_tokens
+
+    @property
+    def holder(self) -> int:
+        """The id of the node with most of its blocks, from a terrace_place."""
+        return int.from_bytes((self.place or b"")[8:16], "little")
+
+
+@dataclass(eq=False)
+class Lookup:
+    """A question, and what has come of it so far. Each field is written once, by one thread."""
+
+    question: Question
+    # By the lookup thread. `tokens_bound` may come early: no hit is longer.
+    tokens_bound: int | None = None
+    answer: Answer | None = None
+    seconds: float | None = None  # until the first of the two came
+    leases: list[int] = field(default_factory=list)  # both threads take them out
+    # By the scheduler:
+    is_released: bool = False  # no load follows, so the leases end
+    is_cancelled: bool = False  # nor does a save
+    is_prefetched: bool = False
+
+    def decides(self, local_tokens: int) -> bool:
+        """Whether the answer is there, or cannot add to the tokens of vLLM's own cache."""
+        is_miss = self.tokens_bound is not None and self.tokens_bound <= local_tokens
+        return is_miss or self.answer is not None

@@ -1,0 +1,103 @@
+"""How many tokens of a request the workers should load, by the answer of its lookup.
+
+All methods run on the scheduler's thread and return at once.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import replace
+
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
+from terrace.engines.vllm_connector.scheduler.late_nodes import LateNodes
+from terrace.engines.vllm_connector.scheduler.lookup import Answer, Question
+from terrace.engines.vllm_connector.scheduler.prefetch import on_disk
+from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
+from terrace.engines.warnings import Warnings
+
+log = logging.getLogger(f"vllm.{__name__}")
+
+
+class Offers:
+    def __init__(self, identity: EngineIdentity, statistics: Statistics, *, tails: bool) -> None:
+        """`tails`: a request can resume inside a block."""
+        self._identity, self._statistics, self._tails = identity, statistics, tails
+        self._late_nodes, self._warnings = LateNodes(), Warnings(log)
+
+    def make(
+        self, state: RequestState, question: Question, answer: Answer, local: int, *, overlaps: bool
+    ) -> Offer | None:
+        """`local`: the tokens of vLLM's own cache. `overlaps`: extra passes are still on. None: the
+        request waits for further blocks of its prefill engine."""
+        if (shared := answer.attended_tokens) > answer.hit_tokens and state.remote_prefill is None:
+            # vLLM has freed the windows before the end of its own hit.
+            state.request.branch = max(state.request.branch, shared, local)
+        # The request saves the blocks of the legacy identity under the current one.
+        is_legacy, best = answer.legacy is not None, answer.legacy or answer
+        state.hashes.exact = best.exact_hashes
+        if state.remote_prefill is not None:
+            end = self._handed_over(state, question, best, local)
+            return None if end is None else Offer(best, local, end, is_legacy=is_legacy)
+        stored = end = best.hit_tokens
+        worth, overlap = best.choice.worth_tokens, best.choice.overlap if overlaps else None
+        if overlap is not None:
+            end = overlap.blocks(question.tokens_max // best.block_tokens) * best.block_tokens
+        elif self._late_nodes.avoids(best.holder, time.monotonic()):
+            end = 0
+        elif worth is not None and max(worth, local) < stored:
+            end = best.hit(max(worth, local))
+        end = max(end, local)
+        seconds = (end - local) / state.request.num_tokens * best.choice.compute_seconds
+        return Offer(best, local, end, max(0, stored - end), seconds, is_legacy, bool(overlap))
+
+    def load_ended(self, offer: Offer, *, late: bool) -> None:
+        now, node = time.monotonic(), offer.answer.holder
+        if not (late and offer.compute_seconds):
+            self._late_nodes.in_time(node, now)
+            return
+        pause = self._late_nodes.late(node, offer.compute_seconds, now)
+        self._statistics.add("loads_late")
+        self._warnings.log(
+            f"a load from node {node:016x} was late, so for {pause:.1f} s the engine computes what "
+            "that node has"
+        )
+
+    def _handed_over(
+        self, state: RequestState, question: Question, answer: Answer, local: int
+    ) -> int | None:
+        """The end of the load. None: the request waits."""
+        prefill, missing, unit = state.remote_prefill, answer.missing, state.hashes.unit
+        assert prefill is not None
+        complete = replace(answer, missing={rule: bytes(len(its)) for rule, its in missing.items()})
+        stored, wanted = answer.hit_tokens, complete.restorable(prefill.tokens)
+        if self._tails and missing:
+            wanted = min(prefill.tokens // unit * unit, state.hashes.tokens())
+        if (partial := prefill.partial) is not None and missing:
+            wanted = partial.end if prefill.tokens == partial.end else wanted
+            if partial.end <= question.tokens_max and not any(1 in its for its in missing.values()):
+                stored = partial.end
+        if wanted > question.tokens_max:  # its max_load_tokens
+            wanted = complete.restorable(question.tokens_max)
+        found = max(stored, local)
+        if not prefill.over:
+            lacks = found < wanted and not answer.failed
+            in_vain = lacks and self._identity.differs_from_prefill(prefill.identity)
+            progress = max(found, answer.attended(prefill.tokens))  # checkpoints come last
+            if lacks and not in_vain and prefill.goes_on(progress, question.asked):
+                return None
+            prefill.over = True
+            self._statistics.add("handovers")
+            self._statistics.add("handovers_incomplete", int(found < wanted or answer.failed))
+            self._statistics.add("handovers_of_other_identity", int(in_vain))
+            self._statistics.add("handover_seconds", time.monotonic() - prefill.begun)
+        return found
+
+
+def hit_sources(offer: Offer) -> dict[str, int]:
+    """The tokens of the load by vLLM's names of tiers. The first group speaks for all."""
+    answer, tokens = offer.answer, offer.end - offer.begin
+    size = answer.block_tokens
+    disk = min(tokens, on_disk(answer)[offer.begin // size : -(-offer.end // size)].count(1) * size)
+    return {"disk": disk, "p2p" if answer.is_remote else "host": tokens - disk}

@@ -1,0 +1,261 @@
+"""Decides for vLLM's waiting queue as a whole which request loads, which computes and which waits.
+
+The order of admission stays vLLM's. A request that must wait keeps its turn: later ones wait too.
+A request that loads keeps its place in the batch. All methods run on the scheduler's thread.
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+import math
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from terrace.engines.features import Features
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.scheduler.admission import Admission
+from terrace.engines.vllm_connector.scheduler.loads_in_flight import LoadsInFlight
+from terrace.engines.vllm_connector.scheduler.lookup import Answer, Lookup
+from terrace.engines.vllm_connector.scheduler.offers import Offers
+from terrace.engines.vllm_connector.scheduler.prefetch import on_disk
+from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
+from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
+from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm_internals import scheduler as vllm
+
+# The head of a queue: its first requests, and further ones until they fill two steps.
+_HEAD_REQUESTS_MIN, _HEAD_REQUESTS_MAX, _HEAD_STEPS = 8, 64, 2
+_ANSWER_TOKENS = 16  # that each running request can still add while a load begins
+
+
+class Wait(enum.Enum):
+    """Why the connector has no answer for vLLM yet."""
+
+    IN_LINE = enum.auto()  # the request keeps its turn
+    ASIDE = enum.auto()  # it waits for another request or engine, so later ones may pass
+
+
+class Planner:
+    def __init__(  # noqa: PLR0917
+        self,
+        engine: vllm.Scheduler,
+        options: Options,
+        features: Features,
+        lookups: RequestLookups,
+        offers: Offers,
+        statistics: Statistics,
+    ) -> None:
+        self._engine, self._queue, self._options = engine, engine.queue, options
+        self._features, self._statistics = features, statistics
+        self._lookups, self._offers = lookups, offers
+        self._loads = LoadsInFlight(engine.hash_tokens, resumes_anywhere=engine.keeps_prefix)
+        self._admission = Admission(
+            engine.all_rules, engine.blocks.usable, engine.step_tokens * engine.steps_in_flight,
+            engine.draft_tokens,
+        )  # fmt: skip
+        self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.all_rules)
+        self._abandoned: set[str] = set()  # requests that have ended before their loads
+        self._followers = 0  # in this step: requests that wait for another one's load
+
+    @property
+    def has_loads(self) -> bool:
+        return bool(self._loads or self._abandoned)
+
+    def may_load(self, state: RequestState) -> bool:
+        refuses = state.load.gave_up or state.options.max_load_tokens == 0
+        return needs.LOADS in self._features and not (refuses or state.request.refuses_loads)
+
+    # Before vLLM asks.
+
+    def arrive(self, state: RequestState) -> None:
+        """Asks the nodes at once, unless the request is far from the head of the queue."""
+        if self._queue.length() < _HEAD_REQUESTS_MIN and self._is_looked_up_early(state):
+            self._lookups.current(state)
+
+    def look_ahead(self, states: Mapping[str, RequestState], *, prefetches: bool) -> None:
+        """Keeps the answers for the head of the queue fresh."""
+        for queue in self._queue.queues():
+            tokens_left = _HEAD_STEPS * self._engine.step_tokens
+            for number, vllm_request in enumerate(itertools.islice(queue, _HEAD_REQUESTS_MAX)):
+                if number >= _HEAD_REQUESTS_MIN and tokens_left <= 0:
+                    break
+                tokens_left -= vllm_request.num_tokens
+                state = states.get(vllm.id_of(vllm_request))
+                if (
+                    state
+                    and not vllm_request.num_computed_tokens
+                    and self._is_looked_up_early(state)
+                ):
+                    lookup = self._lookups.current(state)
+                    if prefetches and not lookup.is_prefetched and lookup.answer is not None:
+                        self._prefetch(state, lookup, lookup.answer)
+
+    def _is_looked_up_early(self, state: RequestState) -> bool:
+        """The others ask when vLLM does: their question depends on its own hit, or on the time."""
+        if state.options.max_load_tokens is not None or state.has_documents:
+            return False
+        prefill = state.remote_prefill
+        is_due = prefill is None or time.monotonic() >= prefill.ask_at
+        return is_due and self.may_load(state) and not state.reuses_documents
+
+    def _prefetch(self, state: RequestState, lookup: Lookup, answer: Answer) -> None:
+        """The request waits anyway, so its load need not wait for a disk too."""
+        lookup.is_prefetched = True
+        if not answer.hit_tokens:
+            return
+        size = answer.block_tokens
+        if 1 in (slow := on_disk(answer)[: answer.hit_tokens // size]):
+            begin = self._queue.cached_tokens(state.request.theirs)
+            if blocks := slow[begin // size :].count(1):
+                self._statistics.add("blocks_prefetched", blocks)
+                self._lookups.service.prefetch(lookup.question, answer, begin)
+
+    # When vLLM asks.
+
+    def begin_turn(self, state: RequestState) -> None:
+        """The request has no blocks. It may have had some, before a failed load or a reset."""
+        self._loads.remove(state.request.request_id)
+        state.load.offer = None
+
+    def has_loaded_requests(self) -> bool:
+        """Whether some request waits only for vLLM to reach it in the queue."""
+        return any(not state.load.is_in_flight for state in self._loads)
+
+    def offer(self, state: RequestState, local: int) -> Offer | Wait:
+        """The load of a prefix behind the `local` tokens of vLLM's own cache."""
+        nothing, prefill = Offer.nothing(local), state.remote_prefill
+        rest = state.request.num_tokens - 1 - local
+        if not self.may_load(state) or (prefill is None and rest < self._engine.hash_tokens):
+            return nothing
+        if prefill is not None and time.monotonic() < prefill.ask_at:
+            return Wait.ASIDE
+        lookup = self._lookups.current(state, local)
+        if not lookup.decides(local):
+            self._lookups.wait(lookup, local, is_idle=not self._queue.running())
+        if (answer := self._lookups.answer_of(state, lookup)) is None:
+            if prefill is not None:
+                return Wait.ASIDE
+            # A step's delay costs more than computing less than a run.
+            is_short = rest < self._options.run_tokens and not self._options.always_load
+            is_short &= self._queue.running() > 0
+            return nothing if is_short or lookup.decides(local) else self._wait_for_answer(state)
+        state.load.gave_up = lookup.answer is None
+        overlaps = self._lookups.overlaps  # they may have been refused since the lookup
+        offer = self._offers.make(state, lookup.question, answer, local, overlaps=overlaps)
+        if offer is None:
+            self._lookups.release(state)
+        return offer or Wait.ASIDE
+
+    def _wait_for_answer(self, state: RequestState) -> Wait:
+        now = time.monotonic()
+        if state.load.waits_since is None:
+            state.load.waits_since = now
+        is_late = now - state.load.waits_since > self._options.common.find_deadline
+        return Wait.ASIDE if is_late else Wait.IN_LINE
+
+    def admit(self, state: RequestState, offer: Offer) -> Offer | Wait:
+        """Whether the request may begin now. Also chooses how it loads."""
+        request, tokens = state.request, offer.end - offer.begin
+        # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
+        has_prefill = request.num_tokens - offer.end > 1 + self._engine.draft_tokens
+        by_layer = needs.BY_LAYER in self._features and tokens > 0 and has_prefill
+        if by_layer and not (state.reuses_documents or offer.overlaps):
+            offer = replace(offer, by_layer=True)
+        waits_for_load = tokens > 0 and not offer.by_layer
+        # After a failed load, vLLM's queue has the request before the loads that it would wait for.
+        if self._loads and not (state.load.had_turn and tokens == 0):
+            places = self._queue.free_places() - len(self._loads) - self._followers
+            if places + (self._queue.loads_beyond_places() if waits_for_load else 0) <= 0:
+                return Wait.IN_LINE
+            if tokens and self._follows(state, offer):
+                self._followers += 1
+                return Wait.ASIDE
+            if not waits_for_load and self._loads.holds_queue(time.monotonic()):
+                return Wait.IN_LINE
+        if waits_for_load:
+            if not self._admission.admits(request.request_id, offer.end, request.num_tokens):
+                return Wait.IN_LINE
+            # vLLM cannot preempt a load, so it would interrupt an answer that needs a block.
+            blocks = self._queue.running() * _ANSWER_TOKENS * self._blocks_per_token
+            self._queue.spare_blocks(request.request_id, math.ceil(blocks))
+        state.load.offer = offer
+        return offer
+
+    def _follows(self, state: RequestState, offer: Offer) -> bool:
+        """Whether it waits for another request's load, and then hits in vLLM's own cache. After a
+        wait that has brought it nothing, it loads by itself."""
+        earlier = state.load.followed
+        if earlier is not None and earlier[0] == offer.begin:
+            return earlier[1] in self._loads
+        if state.reuses_documents:
+            return False
+        if (leader := self._loads.leader_of(state, offer.begin, offer.end)) is not None:
+            state.load.followed = offer.begin, leader
+            self._statistics.add("loads_shared")
+        return leader is not None
+
+    # After vLLM has given the request blocks.
+
+    def begin_load(self, state: RequestState, tokens: int) -> Offer:
+        """vLLM may take fewer tokens than the offer has."""
+        request, offer = state.request, state.load.offer
+        assert offer is not None
+        offer = state.load.offer = replace(offer, end=offer.begin + tokens)
+        self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
+        state.load.waits_since = state.load.followed = None
+        state.load.had_turn = True
+        if not offer.by_layer:
+            state.load.is_in_flight = True
+            self._admission.add(request.request_id, offer.end, request.num_tokens)
+            is_shared = self._engine.caches_prefixes and not state.reuses_documents
+            self._loads.add(state, offer.begin, offer.end, is_shared=is_shared)
+        return offer
+
+    def begin_run(self, state: RequestState) -> None:
+        """Without a load of this connector, or after it."""
+        offer, state.load.offer = state.load.offer, None
+        if self._loads.remove(state.request.request_id) is None and offer is not None:
+            self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
+        state.load.waits_since = state.load.followed = None
+        self._lookups.release(state)
+
+    def end_load(self, state: RequestState, *, late: bool, gives_up: bool) -> None:
+        offer, state.load.offer = state.load.offer, None
+        if offer is not None and not state.reuses_documents:
+            self._offers.load_ended(offer, late=late)
+        state.load.gave_up |= gives_up
+        self._lookups.release(state)
+
+    def end_transfers(self, request_ids: set[str], states: Mapping[str, RequestState]) -> None:
+        """No worker writes to the blocks of these requests any more."""
+        self._abandoned -= request_ids
+        for state in filter(None, map(states.get, request_ids)):
+            state.load.is_in_flight = False
+
+    def end_step(self, step: vllm.Step) -> None:
+        self._queue.end_step()
+        self._lookups.end_step()
+        self._admission.end_step(step.scheduled)
+        self._followers = 0
+        if self._loads:
+            self._loads.end_step(time.monotonic())
+
+    def remove(self, state: RequestState) -> None:
+        self._admission.remove(state.request.request_id)
+        if self._loads.remove(state.request.request_id) and state.load.is_in_flight:
+            self._abandoned.add(state.request.request_id)
+        self._lookups.remove(state)
+
+    def without_loads(self, reset: Callable[[], bool]) -> bool:
+        """Empties vLLM's own cache although requests wait with loaded blocks. They begin again."""
+        waiting = list(self._loads)
+        holders = [*(state.request.request_id for state in waiting), *self._abandoned]
+        tables = [table for each in holders for table in self._engine.blocks.tables(each)]
+        if not self._engine.blocks.while_free(tables, reset):
+            return False
+        for state in waiting:
+            self._queue.restart(state.request.theirs)
+        return True

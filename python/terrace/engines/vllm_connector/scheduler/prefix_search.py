@@ -1,0 +1,187 @@
+"""Finds the longest prefix of a prompt that the nodes can restore. It runs on the lookup thread.
+
+Full attention needs every block, and has one key for each run. Windows and states have a key for
+each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
+states. So a long prompt is searched in stages. One shard shows where full attention ends. Then all
+shards are asked, and the windows only there. If they are missing, a scan finds earlier ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import terrace
+from terrace.engines.vllm_connector.scheduler.group_namespace import GroupNamespace
+from terrace.engines.vllm_connector.scheduler.lookup import Answer
+from terrace.engines.vllm_connector.scheduler.prompt_probe import (
+    Asks,
+    PromptProbe,
+    Sample,
+    either,
+    merged,
+    missing_of,
+)
+from terrace.engines.vllm_connector.scheduler.restorable import restorable_tokens
+from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule
+
+_KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
+_SCANNED_WINDOWS = 8  # the last ones that a scan has met
+_CHECKPOINTS_TRIED = 3
+
+
+class PrefixSearch:
+    """Of one list of hashes in the namespaces of one identity. Sizes are in tokens."""
+
+    def __init__(
+        self,
+        probe: PromptProbe,
+        groups: Sequence[GroupNamespace],
+        hashes: Sequence[bytes],
+        hash_tokens: int,
+        resume: ResumeRule,
+    ) -> None:
+        self.probe, self.groups, self._resume = probe, groups, resume
+        self.hashes, self.hash_tokens = hashes, hash_tokens
+        self._windows = [group for group in groups if group.rule.trailing]
+        self._missing = {
+            group.rule: bytearray(b"\1") * (len(hashes) * hash_tokens // group.rule.block_tokens)
+            for group in groups
+        }
+        self._has_asked_all = False
+        self._tail = 0
+        self.lead: terrace.Result | None = None  # of the first namespace's blocks
+
+    def hashes_of(self, rule: GroupRule, blocks: range | None = None) -> Sequence[bytes]:
+        """Of these blocks of a group; by default of all."""
+        step = rule.block_tokens // self.hash_tokens
+        blocks = range(len(self._missing[rule])) if blocks is None else blocks
+        return self.hashes[(blocks.start + 1) * step - 1 : blocks.stop * step : blocks.step * step]
+
+    def answer(self, limit: int) -> Answer:
+        """What the search has found so far, for a hit of at most `limit` tokens."""
+        missing = {rule: bytes(its) for rule, its in self._missing.items()}
+        attended = restorable_tokens({r: m for r, m in missing.items() if r.full}, limit)
+        return Answer(
+            missing, self.lead.runs if self.lead else b"",
+            self.lead.tier_masks if self.lead else b"", self.probe.place,
+            failed=self.probe.failure is not None, tail=self._tail,
+            hit_tokens=max(restorable_tokens(missing, limit), self._tail), attended_tokens=attended,
+        )  # fmt: skip
+
+    def find(
+        self,
+        limit: int,
+        prompt_tokens: int,
+        *,
+        counted: bool,
+        lease: float,
+        tell_bound: Callable[[int], None] = lambda _: None,
+    ) -> Asks[None]:
+        """The first two stages. Calls tell_bound() if the first one shows how long a hit of whole
+        blocks can be."""
+        whole = [
+            (group, range(len(self._missing[group.rule])))
+            for group in self.groups
+            if not group.rule.trailing
+        ]
+        lead = self.groups[0]
+        keys = sum(len(g.shards) * len(self._missing[g.rule]) // g.run_blocks for g in self.groups)
+        if keys <= _KEYS_AT_ONCE or lead.rule.trailing:
+            self._has_asked_all = True
+            windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
+        else:
+            sample = Sample(lead, self.hashes_of(lead.rule), has_all_shards=False)
+            (found,) = yield from self.probe.ask([sample])
+            tell_bound(end := restorable_tokens({lead.rule: missing_of(found)}, limit))
+            if self.probe.failure is not None:
+                return
+            # The nodes also learn of the checkpoint that the request is about to store.
+            windows = self._windows_at([end, *self._resume.of_prompt(prompt_tokens)])
+        yield from self._ask(whole + windows, counted=counted, lease=lease)
+
+    def find_checkpoint(self, limit: int, lease: float) -> Asks[None]:
+        """After find(): searches for the last checkpoint within `limit`, unless that is known."""
+        if self._has_asked_all or not self._windows or self.probe.failure is not None:
+            return
+        whole = {rule: missing for rule, missing in self._missing.items() if not rule.trailing}
+        end = self._resume.aligned(restorable_tokens(whole, limit))
+        if (known := restorable_tokens(self._missing, limit)) >= end:
+            return
+        rule, missing = yield from self.scan(known, end)
+        boundaries = GroupRule(-1, self._resume.alignment)
+        for _ in range(_CHECKPOINTS_TRIED):
+            all_there = bytes(end // boundaries.block_tokens)
+            if (end := restorable_tokens({rule: missing, boundaries: all_there}, end)) <= known:
+                return
+            yield from self._ask(self._windows_at([end]), counted=False, lease=lease)
+            if restorable_tokens(self._missing, limit) >= end:
+                return
+            end -= 1
+
+    def scan(
+        self, begin: int, end: int, windows: int = _SCANNED_WINDOWS
+    ) -> Asks[tuple[GroupRule, bytearray]]:
+        """Looks for the last windows that end between these tokens, in one shard of the group with
+        the shortest window. Returns that group, and for each of its blocks 0 if it was found."""
+        group = min(self._windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
+        rule, width = group.rule, group.rule.trailing
+        missing = bytearray(b"\1") * min(end // rule.block_tokens, len(self._missing[rule]))
+        # Each window has one block whose number its width divides.
+        first = max(0, begin // rule.block_tokens // width - 1) * width
+        if not (strided := range(first, len(missing), width)):
+            return rule, missing
+        (found,) = yield from self._ask_one_shard(group, [strided])
+        met = [block for block, code in zip(strided, found.codes, strict=False) if not code]
+        around = merged(
+            range(max(0, block - width + 1), min(block + width, len(missing)))
+            for block in met[-windows:]
+        )
+        results = yield from self._ask_one_shard(group, around)
+        for blocks, result in zip(around, results, strict=True):
+            missing[blocks.start : blocks.stop] = missing_of(result).ljust(len(blocks), b"\1")
+        return rule, missing
+
+    def find_tail(self, limit: int, lease: float) -> Asks[None]:
+        """Searches for a checkpoint inside the block behind those that full attention has."""
+        unit = self.hash_tokens
+        begin = restorable_tokens({r: m for r, m in self._missing.items() if r.full}, limit)
+        end = min(begin + self.groups[0].rule.block_tokens - 1, limit)
+        if self.probe.failure or not (hashes := self.hashes[begin // unit : end // unit]):
+            return
+        samples = [Sample(group, hashes, is_prefix=False) for group in self.groups]
+        missing = bytes(len(hashes))
+        for found in (yield from self.probe.ask(samples, lease=lease)):
+            missing = either(missing, missing_of(found).ljust(len(hashes), b"\1"))
+        if 0 in missing:
+            self._tail = begin + (missing.rfind(0) + 1) * unit
+
+    def _windows_at(self, points: Iterable[int]) -> list[tuple[GroupNamespace, range]]:
+        aligned, wanted = set(map(self._resume.aligned, points)), []
+        for group in self._windows:
+            rule = group.rule
+            ends = (min(point // rule.block_tokens, len(self._missing[rule])) for point in aligned)
+            ranges = merged(range(max(0, end - rule.trailing), end) for end in ends)
+            wanted += [(group, blocks) for blocks in ranges]
+        return wanted
+
+    def _ask_one_shard(
+        self, group: GroupNamespace, ranges: Sequence[range]
+    ) -> Asks[list[terrace.Result]]:
+        hashes = (self.hashes_of(group.rule, blocks) for blocks in ranges)
+        samples = [Sample(group, each, is_prefix=False, has_all_shards=False) for each in hashes]
+        return (yield from self.probe.ask(samples))
+
+    def _ask(
+        self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float
+    ) -> Asks[None]:
+        """All namespaces of a group must be asked for the same blocks."""
+        wanted = [(group, blocks) for group, blocks in wanted if blocks]
+        samples = [Sample(g, self.hashes_of(g.rule, blocks), blocks.start) for g, blocks in wanted]
+        results = yield from self.probe.ask(samples, counted=counted, lease=lease)
+        for group, blocks in wanted:
+            self._missing[group.rule][blocks.start : blocks.stop] = bytes(len(blocks))
+        for (group, blocks), found in zip(wanted, results, strict=True):
+            missing, part = self._missing[group.rule], slice(blocks.start, blocks.stop)
+            missing[part] = either(missing[part], missing_of(found).ljust(len(blocks), b"\1"))
+            if group is self.groups[0] and len(found.codes) == len(missing):
+                self.lead = found

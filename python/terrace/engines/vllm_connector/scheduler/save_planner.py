@@ -1,0 +1,126 @@
+"""Plans the saves of the requests that vLLM runs. A step looks only at those that are due.
+
+All methods run on the scheduler's thread.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+
+from terrace.engines.vllm_connector.metadata import KeySalt
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
+from terrace.engines.vllm_connector.scheduler.request_state import RequestState
+from terrace.engines.vllm_connector.scheduler.save_queue import SaveQueue
+from terrace.engines.vllm_connector.scheduler.save_rules import NewSave, SaveRules
+from terrace.engines.vllm_internals import scheduler as vllm
+from terrace.engines.vllm_internals.blocks import Block
+from terrace.engines.vllm_internals.groups import ResumeRule
+
+
+class SavePlanner:
+    def __init__(
+        self,
+        engine: vllm.Scheduler,
+        resume: ResumeRule,
+        lookups: RequestLookups,
+        statistics: Statistics,
+    ) -> None:
+        self._engine, self._pool, self._lookups = engine, engine.blocks, lookups
+        self.rules = SaveRules(engine.rules, resume, engine.blocks)
+        self.queue = SaveQueue(engine.blocks, lookups.answer_for_saves, statistics)
+        self._with_edges: set[RequestState] = set()
+        self.step = 1  # that is being planned
+        self.last_sync_load = 0  # the step in which a request ran before its blocks were there
+
+    def plan(
+        self,
+        state: RequestState,
+        salt: KeySalt,
+        computed: int,
+        states: Sequence[tuple[int, int, int]],
+    ) -> None:
+        """`computed`: the request's tokens after this step. They may include speculated ones, but
+        those have no hash before vLLM has accepted them. `states`: as in Step.states."""
+        own, prompt = state.saves, state.request.num_prompt_tokens
+        end, tables = self._end_of(state, computed), self._pool.tables(state.request.request_id)
+        # With drafts, a step computes beyond the accepted tokens.
+        last_state = min(end, prompt) if self._engine.draft_tokens else end
+        saves = self._new_saves(state, computed, end, self.rules.end_of_runs(state, end))
+        saves += self.rules.of_states(state, tables, [s for s in states if s[2] <= last_state])
+        is_answer = end > prompt and self.rules.waits_for_runs
+        self._add(saves, state, salt, self.queue.lazy_step(self.step) if is_answer else self.step)
+        self._hold_edge(state, self.rules.window_edge(state, tables, end))
+        limit = state.options.max_offload_tokens
+        if limit is not None and end + state.hashes.unit > limit:
+            own.due = sys.maxsize
+        else:  # the last hashes of a prompt may come with its first tokens
+            is_settled = computed > prompt and end + state.hashes.unit > prompt
+            own.due = self.rules.next_due(state, end) if is_settled else 0
+
+    def plan_end(self, state: RequestState, salt: KeySalt) -> None:
+        """The hashes of the last step were not known when vLLM planned it."""
+        ending = vllm.Ending(state.request, self._engine)
+        end = self._end_of(state, ending.computed)
+        tables = self._pool.tables(state.request.request_id)
+        saves = self._new_saves(state, ending.computed, end, end)
+        saves += self.rules.of_answer_windows(state, tables, end)
+        saves += self.rules.of_states(state, tables, [s for s in ending.states if s[2] <= end])
+        self._add(saves, state, salt, self.step)
+
+    def _end_of(self, state: RequestState, computed: int) -> int:
+        limit = state.options.max_offload_tokens
+        end = min(computed, state.hashes.tokens(), sys.maxsize if limit is None else limit)
+        return end - end % state.hashes.unit
+
+    def _new_saves(
+        self, state: RequestState, computed: int, end: int, end_of_runs: int
+    ) -> list[NewSave]:
+        own, tables = state.saves, self._pool.tables(state.request.request_id)
+        saves = []
+        if end > own.planned or end_of_runs > own.planned_runs:
+            saves = self.rules.of_attention(state, tables, end, end_of_runs)
+            own.planned, own.planned_runs = (
+                max(own.planned, end),
+                max(own.planned_runs, end_of_runs),
+            )
+        if (partial := own.unsaved_partial) is not None and computed >= partial.end:
+            saves.append(self.rules.of_partial_block(state, tables))
+            own.unsaved_partial, own.partial_end = None, partial.end
+        return saves
+
+    def _add(self, saves: list[NewSave], state: RequestState, salt: KeySalt, due_step: int) -> None:
+        if saves:
+            state.saves.has_saves = True
+            self._lookups.ask_for_saves(state)
+            self.queue.add(saves, state, salt, (self.last_sync_load, due_step))
+
+    def _hold_edge(self, state: RequestState, edge: dict[tuple[int, int], Block]) -> None:
+        earlier, state.saves.window_edge = state.saves.window_edge, edge
+        if edge:
+            self._pool.hold(list(edge.values()))
+            self._with_edges.add(state)
+        if earlier:
+            self._pool.free(list(earlier.values()))
+
+    def stop(self, state: RequestState) -> None:
+        """The request has ended or is preempted, so vLLM takes its blocks."""
+        self._hold_edge(state, {})
+        self._with_edges.discard(state)
+        state.saves.start, state.saves.due = None, 0
+        self.queue.hurry()
+
+    def load_failed(self, state: RequestState) -> None:
+        """Its node may be dead, and what the lookup has found may be damaged."""
+        state.saves.rewind(0)
+        state.saves.trusts_lookup = False
+        if not state.reuses_documents:
+            self._lookups.ask_for_saves(state, anew=True)
+
+    def without_holds(self, call: Callable[[], bool]) -> bool:
+        """Makes a call that needs all blocks to be free, and that writes to none."""
+        for state in self._with_edges:
+            self._hold_edge(state, {})
+        self._with_edges.clear()
+        return self.queue.without_holds(call)

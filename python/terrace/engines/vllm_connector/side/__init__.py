@@ -1,1 +1,0 @@
-"""The work of a worker beside the steps of vLLM: passes of the model over chosen positions."""

@@ -1,0 +1,217 @@
+"""A worker's loads of whole prefixes, from their start to the report of their end.
+
+All methods run on the worker's thread. Only a load by layer waits for the nodes.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from array import array
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+import terrace
+from terrace.engines.guard import Guard
+from terrace.engines.options import Options
+from terrace.engines.vllm_connector.extra_pass.jobs import Job
+from terrace.engines.vllm_connector.metadata import Load, LoadResults
+from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.wording import Warnings
+from terrace.engines.vllm_connector.worker.setup import WorkerCaches
+
+log = logging.getLogger(f"vllm.{__name__}")
+
+_LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
+_WAIT_SECONDS_MIN = 0.05  # a healthy node may need so long for any load
+
+
+@dataclass(eq=False)
+class Loading:
+    """The tag of a load's operation."""
+
+    load: Load
+    ids: Sequence[int]  # the blocks of this worker
+    bytes: int = 0
+    begun: float = field(default_factory=time.monotonic)
+    operation: terrace.Operation | None = None
+    spoiled: bool = False  # the model has run a layer that was not there
+
+
+class Loads:
+    def __init__(self, options: Options, statistics: Statistics) -> None:
+        """Gets no load before open()."""
+        self._options, self._statistics = options, statistics
+        self._guard, self._warnings = Guard(log, statistics.add_error), Warnings(log)
+        self._waiting: deque[Loading] = deque()  # for an operation of the client
+        self._in_flight: set[Loading] = set()
+        self._running: list[Loading] = []  # by layer, in this step
+        self._layers_awaited: set[str] = set()  # in this step
+        self._bytes = 0  # in flight
+        self._compute_seconds = 0.0  # of the loads in flight
+        self.unawaited_layer = ""  # one that has run without waiting for its blocks
+        # Of the loads that have ended since the last report:
+        self.finished: set[str] = set()  # requests that wait for that
+        self._results: LoadResults | None = None
+        self.restart: set[str] = set()  # vLLM must compute them from the beginning
+        self.bad_blocks: set[int] = set()
+
+    def open(self, caches: WorkerCaches, late_layers: set[str]) -> None:
+        """`late_layers` run only after end_step()."""
+        self._caches, self._late_layers = caches, late_layers
+
+    def add(self, load: Load) -> None:
+        own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
+        self._waiting.append(Loading(load, sum(own, array("I"))))
+
+    def fail(self, load: Load) -> None:
+        """Ends a load that has not begun."""
+        ids = load.blocks[0].ids
+        self._end(Loading(load, ids), ids)
+
+    def submit(self, may_load: Callable[[Load], bool]) -> None:
+        """Starts the loads that wait. If the client has too many operations, a later step does."""
+        if not self._waiting:
+            return
+        waiting, self._waiting = self._waiting, deque()
+        for loading in waiting:
+            if self._waiting and not loading.load.by_layer:
+                self._waiting.append(loading)
+                continue
+            with self._guard:
+                if loading.ids and may_load(loading.load) and self._start(loading):
+                    continue
+            self._end(loading, loading.ids)
+
+    def _start(self, loading: Loading) -> bool:
+        """False: the load has failed."""
+        load, caches = loading.load, self._caches
+        groups = caches.legacy_groups if load.legacy else caches.groups
+        # The groups of other pipeline stages are left out.
+        own = [(groups[blocks.group], blocks) for blocks in load.blocks if blocks.group in groups]
+        batches = [cache.batch_to_load(load, blocks) for cache, blocks in own]
+        loading.bytes = sum(cache.block_bytes * len(blocks.ids) for cache, blocks in own)
+        # Loads share the link, so each may take as long as all of them.
+        deadline = self._options.load_seconds(self._bytes + loading.bytes)
+        if load.compute_seconds:
+            computing = self._compute_seconds + load.compute_seconds
+            deadline = min(deadline, max(computing, _WAIT_SECONDS_MIN))
+        try:
+            loading.operation = caches.client.load_named(
+                batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
+            )
+        except terrace.Error as error:
+            if error.status is terrace.Status.RESOURCE_EXHAUSTED and not load.by_layer:
+                self._waiting.append(loading)
+                return True
+            self._warnings.warn(str(error))
+            return False
+        loading.operation.tag = loading
+        self._in_flight.add(loading)
+        self._bytes += loading.bytes
+        self._compute_seconds += load.compute_seconds
+        if load.by_layer:
+            self._running.append(loading)
+        return True
+
+    def wait_for_layer(self, name: str) -> None:
+        """Returns when the layer's blocks are there for all requests that run, or will not be."""
+        if not self._running:
+            return
+        (cache,) = self._caches.groups.values()
+        self._layers_awaited.add(name)
+        if name not in cache.layout.plane_of:
+            return
+        for loading in self._running:
+            if not loading.spoiled and loading.operation is not None:
+                layouts = (
+                    [cache.layout] if loading.load.legacy else [s.layout for s in cache.shards]
+                )
+                plane = max(layout.plane_of.get(name, 0) for layout in layouts)
+                try:
+                    loading.operation.wait_layer(
+                        plane, self._options.load_deadline + _LAYER_SECONDS
+                    )
+                except terrace.Error:
+                    loading.spoiled = True
+
+    def wait_for_all_layers(self) -> None:
+        for cache in self._caches.groups.values() if self._running else ():
+            for name in cache.layout.plane_of:
+                self.wait_for_layer(name)
+
+    def end_step(self) -> None:
+        """After the model has run: ends the loads by layer."""
+        if not self._running:
+            return
+        running, self._running = self._running, []
+        awaited, self._layers_awaited = self._layers_awaited, set()
+        for loading in running:
+            (cache,) = self._caches.groups.values()
+            if skipped := cache.layout.plane_of.keys() - awaited - self._late_layers:
+                self.unawaited_layer, loading.spoiled = min(skipped), True
+            assert loading.operation is not None
+            self.loaded(loading, loading.operation.wait())
+
+    def cancel(self) -> None:
+        """Returns when the loads in flight have ended."""
+        operations = {each: each.operation for each in self._in_flight if each.operation}
+        for operation in operations.values():
+            operation.cancel()
+        for loading, operation in operations.items():
+            self.loaded(loading, operation.wait())
+
+    def loaded(self, loading: Loading, result: terrace.Result) -> None:
+        self._in_flight.remove(loading)
+        self._bytes -= loading.bytes
+        self._compute_seconds -= loading.load.compute_seconds
+        self._statistics.add("bytes_loaded", result.bytes)
+        bad = []
+        if result.codes.tobytes() != bytes(result.codes.itemsize * len(loading.ids)):
+            bad = [block for block, code in zip(loading.ids, result.codes, strict=True) if code]
+            self._warnings.warn(result.message)
+            if terrace.Status.DEADLINE_EXCEEDED in (result.status, *result.codes):
+                self._noted().late.add(loading.load.request)
+        # vLLM discards a request's step only if one of its blocks is bad.
+        self._end(loading, bad or (loading.ids[:1] if loading.spoiled else []))
+
+    def _end(self, loading: Loading, bad: Sequence[int]) -> None:
+        load = loading.load
+        self._statistics.add("load_seconds", time.monotonic() - loading.begun)
+        self._statistics.add("blocks_loaded", len(loading.ids) - len(bad))
+        self._statistics.add("blocks_load_failed", len(bad))
+        if not load.by_layer:
+            self.finished.add(load.request)
+        if not bad:
+            return
+        self._noted().failed.add(load.request)
+        if load.keeps_prefix:
+            self.bad_blocks.update(bad)
+        else:
+            self.restart.add(load.request)
+
+    def end_job(self, job: Job) -> None:
+        """Extra passes have filled the blocks of a request, or some of them."""
+        self.finished.add(job.request)
+        self.bad_blocks.update(unfilled := job.blocks[job.filled :])
+        if job.failed:
+            self._noted().failed.add(job.request)
+        elif unfilled:
+            self._noted().cut_short.add(job.request)
+        if job.outcome is not None:
+            self._noted().outcomes[job.request] = job.outcome
+
+    def _noted(self) -> LoadResults:
+        self._results = self._results or LoadResults()
+        return self._results
+
+    def take_results(self) -> LoadResults | None:
+        """None: all loads that have ended have succeeded."""
+        results, self._results = self._results, None
+        return results
+
+    def take_bad_blocks(self) -> set[int]:
+        """Blocks that did not arrive. vLLM computes their requests from the first of them on."""
+        bad, self.bad_blocks = self.bad_blocks, set()
+        return bad

@@ -1,0 +1,112 @@
+"""Which weights and LoRA adapters a worker has now.
+
+vLLM tells a connector neither. So the worker compares samples of the weights before each load and
+save, and all their bytes after each reset of the prefix cache.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
+from terrace.engines.identity.settings import digest_of
+from terrace.engines.identity.weights import WeightSamples, checksum, checksums
+from terrace.engines.vllm_connector.metadata import Adapter
+from terrace.engines.vllm_internals.worker import Worker
+
+log = logging.getLogger(f"vllm.{__name__}")
+
+
+class Weights:
+    """The parameters of a worker's model and draft model."""
+
+    def __init__(self, engine: Worker) -> None:
+        self._models, self._moving = engine.models, engine.moving
+        # What the models were given since the start. Some kernels keep weights in a packed form
+        # that is no parameter.
+        self._given: dict[str, str] = {}
+        self.at_start = self._current = self._digest()
+        self.changed = False  # since the last identify()
+        self.mixed = False  # the engine's cache may hold KV of earlier weights
+        engine.watch_given_weights(self._note)
+
+    def look(self) -> None:
+        """Updates `changed`. The engine must not sleep."""
+        self.changed = self.changed or self._samples.changed()
+
+    def identify(self, cache_empty: bool) -> str:
+        """A digest of the weights. Empty: they are those of the start."""
+        before, self._current = self._current, self._digest()
+        self.changed = False
+        if cache_empty:
+            self.mixed = False
+        elif self._current != before and not self.mixed:
+            self.mixed = True
+            log.warning(
+                "Terrace: the weights have changed while vLLM's cache holds KV of the old ones. "
+                "The connector stores nothing until the prefix cache is reset"
+            )
+        return "" if self._current == self.at_start else self._current
+
+    def _digest(self) -> str:
+        self._samples = WeightSamples(self._models, self._moving)
+        return digest_of([list(map(checksums, self._models)), self._given])
+
+    def _note(self, name: str, tensor: torch.Tensor) -> None:
+        self._given[name], self.changed = checksum(tensor), True
+
+
+class Adapters:
+    """The LoRA adapters that a worker has read. Their files may have changed since."""
+
+    def __init__(self, engine: Worker) -> None:
+        self._held = engine.adapters
+        self._read: dict[int, tuple[str, str]] = {}  # by number: path and digest
+        # By path: the digests of all adapters whose KV may be in the engine's cache.
+        self._versions: dict[str, set[str]] = {}
+        engine.watch_adapters(self._load_adapter)
+
+    def may_load(self, adapter: Adapter | None) -> bool:
+        """Whether the worker has this version of the adapter, or has yet to read it."""
+        if adapter is None or adapter.number not in self._held():
+            return True
+        return self._read.get(adapter.number, ("", ""))[1] == adapter.digest
+
+    def may_save(self, adapter: Adapter | None) -> bool:
+        """Whether all KV under the adapter's hashes is of this version."""
+        if adapter is None:
+            return True
+        path, _ = self._read.get(adapter.number, ("", ""))
+        return self._versions.get(path) == {adapter.digest}
+
+    def cache_emptied(self) -> None:
+        held = self._held()
+        self._read = {number: read for number, read in self._read.items() if number in held}
+        self._versions = {}
+        for path, digest in self._read.values():
+            self._versions.setdefault(path, set()).add(digest)
+
+    def _load_adapter(self, number: int, path: str, read: Callable[[], Any]) -> Any:
+        before = _checkpoint(path)
+        loaded = read()
+        digest = ""
+        try:
+            after = Checkpoint.find(path)
+            if after.from_hub or after == before:
+                digest = after.digest()
+        except UnknownCheckpoint as error:
+            log.warning("Terrace: the KV of adapter %r is not cached: %s", path, error)
+        self._read[number] = path, digest
+        self._versions.setdefault(path, set()).add(digest)
+        return loaded
+
+
+def _checkpoint(path: str) -> Checkpoint | None:
+    try:
+        return Checkpoint.find(path)
+    except UnknownCheckpoint:
+        return None

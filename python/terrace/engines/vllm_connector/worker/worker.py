@@ -1,0 +1,223 @@
+"""The connector's part in a worker: passes loads and saves to the library, and reports their ends.
+
+All methods run on the worker's thread. None waits for the engine's stream. Only a load by layer
+waits for the nodes.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import time
+from typing import Any
+
+from terrace.engines.features import CACHE, Features
+from terrace.engines.guard import Guard
+from terrace.engines.vllm_connector.metadata import (
+    Abilities,
+    ConnectorMetadata,
+    Load,
+    Save,
+    WorkerInfo,
+    WorkerMetadata,
+)
+from terrace.engines.vllm_connector.metrics import OF_CLIENT, Statistics
+from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.worker.extra_passes import ExtraPassRunner
+from terrace.engines.vllm_connector.worker.loads import Loading, Loads
+from terrace.engines.vllm_connector.worker.saves import Saves
+from terrace.engines.vllm_connector.worker.setup import WorkerCaches, open_caches
+from terrace.engines.vllm_connector.worker.weights import Adapters, Weights
+from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm_internals.worker import Worker, replays_full_graph
+
+log = logging.getLogger(f"vllm.{__name__}")
+
+_RATES_SECONDS = 1.0
+_CLOSE_SECONDS = 1.0  # for the last saves
+
+
+class WorkerSide:
+    """Until register() has succeeded it only tells the scheduler why it cannot cache.
+
+    vLLM also polls for ended loads between steps, on each rank at its own times. A poll therefore
+    runs no extra pass, whose collectives need all ranks."""
+
+    def __init__(self, options: Options, features: Features) -> None:
+        self._options, self._features = options, features
+        self._features_told = -1  # how many were off at the last message
+        self._place = 0, 0
+        self._caches: WorkerCaches | None = None
+        self._metadata = ConnectorMetadata(step=0)  # of the last step
+        self._is_step_open = False  # its loads have begun, and its message is not built yet
+        self._saved_step = 0
+        self._rates_at = 0.0
+        self._loaded_some = False
+        self._info: WorkerInfo | None = None  # until the first message
+        self._abilities: Abilities | None = None  # until the next message
+        self._weights_digest = ""
+        self._full_graph = False  # in this step
+        self._totals: dict[str, int] = {}  # of the client, when they were last counted
+        self.statistics = Statistics()
+        self._guard = Guard(log, self.statistics.add_error)
+        self.loads = Loads(options.common, self.statistics)
+        self._saves = Saves(options.common, self.statistics)
+        self._extra_passes = ExtraPassRunner(options, features, self.statistics)
+
+    def register(self, config: Any, caches: Any, tensors: dict[str, Any]) -> None:
+        """Takes the engine's caches, by layer. Raises OptionError."""
+        with self._features.off_if_it_fails(CACHE):
+            engine = Worker(config, caches, self._features)
+            self._place = engine.place
+            self._weights, self._adapters = Weights(engine), Adapters(engine)
+            late_layers = engine.draft_layers()
+            self._caches = open_caches(
+                self._options, self._features, engine, tensors, self._weights.at_start
+            )
+            self.loads.open(self._caches, late_layers)
+            self._saves.open(self._caches)
+            self._info = self._caches.info()
+            log.debug("Terrace: the self-test on %s has passed", self._caches.client.device_name)
+            with self._features.off_if_it_fails(*needs.OF_SIDE_PASS):
+                self._extra_passes.open(engine, self._caches)
+
+    @property
+    def is_open(self) -> bool:
+        return self._caches is not None
+
+    def leave_cache_alone(self) -> None:
+        """Returns when the device uses no block for the connector. The loads in flight fail."""
+        if self._caches is not None:
+            self.loads.cancel()
+            self._saves.wait_until_gathered()
+
+    def close(self) -> None:
+        if self._caches is not None:
+            self._extra_passes.close()
+            self._saves.wait(_CLOSE_SECONDS)
+            self._caches.client.close()
+
+    def begin_step(self, metadata: ConnectorMetadata) -> None:
+        self._metadata = metadata
+        if self._caches is None or metadata.is_quiet:
+            return
+        self._full_graph = any(load.by_layer for load in metadata.loads) and replays_full_graph()
+        if not self._check_weights(metadata):
+            self._weights.changed = True
+            self._features.turn_off("the connector cannot read the model's weights", CACHE)
+        if metadata.prefills and self._may_save():
+            with self._guard:
+                self._extra_passes.keep_inputs(metadata.saves)
+
+    def _check_weights(self, metadata: ConnectorMetadata) -> bool:
+        """False: that has failed."""
+        with self._guard:
+            if metadata.identify:
+                if metadata.cache_empty:
+                    self._adapters.cache_emptied()
+                self._weights_digest = self._weights.identify(metadata.cache_empty)
+            elif metadata.has_work:
+                self._weights.look()
+            return True
+        return False
+
+    def start_loads(self) -> None:
+        metadata = self._metadata
+        self._is_step_open = not metadata.is_quiet
+        if self._caches is None or metadata.is_quiet:
+            return
+        self._extra_passes.start(metadata, self._may_load, saves=self._may_save())
+        for load in metadata.loads:
+            if load.is_lost:
+                self.loads.fail(load)
+            elif load.overlapped is None:
+                self.loads.add(load)
+        self.loads.submit(self._may_load)
+        if self._full_graph:
+            self.loads.wait_for_all_layers()
+        if not metadata.computes:  # vLLM 0.30 does not ask for the saves of such a step
+            self.save()
+
+    def _may_load(self, load: Load) -> bool:
+        return not self._weights.changed and self._adapters.may_load(load.salt.adapter)
+
+    def _may_save(self, save: Save | None = None) -> bool:
+        if needs.SAVES not in self._features or self._weights.changed or self._weights.mixed:
+            return False
+        return save is None or self._adapters.may_save(save.salt.adapter)
+
+    def save(self) -> None:
+        """Called after the model's work is enqueued."""
+        step, saves = self._metadata.step, self._metadata.saves
+        is_due, self._saved_step = step > self._saved_step, step
+        if is_due and saves and self._caches is not None:
+            self._saves.start(step, saves, self._may_save)
+
+    def take_ended_loads(self, ended_requests: set[str]) -> tuple[set[str], set[str]]:
+        """After the model has run or in a poll, if is_open. Returns the waiting requests whose
+        loads have ended, also by a failure, and those of them that vLLM must compute from the
+        beginning."""
+        assert self._caches is not None
+        loads = self.loads
+        if self._metadata.is_quiet:
+            return set(), set()
+        if self._is_step_open:
+            loads.end_step()
+            if layer := loads.unawaited_layer:
+                why = f"layer {layer} does not wait for its blocks"
+                self._features.turn_off(why, needs.BY_LAYER)
+        for operation in self._caches.client.poll():
+            if isinstance(operation.tag, Loading):  # the others look at their own operations
+                loads.loaded(operation.tag, operation.wait())
+        if self._is_step_open:
+            self._run_extra_passes(ended_requests)
+        ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
+        self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
+        return ended
+
+    def _run_extra_passes(self, ended_requests: set[str]) -> None:
+        metadata, outdated = self._metadata, self._weights.changed
+        if metadata.trial is not None:
+            weights = None if outdated else self._weights_digest
+            self._abilities = self._extra_passes.judge(metadata.trial, weights)
+        released = self._extra_passes.advance(
+            metadata.side_tokens, ended_requests, outdated=outdated
+        )
+        for job in released:
+            self.loads.end_job(job)
+
+    def build_metadata(self) -> WorkerMetadata | None:
+        if self._caches is not None and (self.statistics.data or not self._totals):
+            self._count_totals(self._caches)  # they change with transfers
+        if not self._is_step_open:
+            results = self.loads.take_results()
+            return results and WorkerMetadata(self._place, 0, results)
+        self._is_step_open, ungathered = False, self._saves.first_ungathered_step()
+        message = WorkerMetadata(
+            self._place, self._metadata.step, self.loads.take_results(),
+            self._saved_step if ungathered is None else ungathered - 1, self._saves.take_results(),
+            self._info, self._abilities, self._weights_digest,
+        )  # fmt: skip
+        self._info = self._abilities = None
+        if self._caches is None:
+            self._features.turn_off("vLLM has not registered its KV cache", CACHE)
+        if self._features_told < len(self._features.off):
+            self._features_told = len(self._features.off)
+            message.features = copy.deepcopy(self._features)
+        if self._caches is None:
+            return message
+        message.weights_changed = self._weights.changed
+        message.busy = bool(self._extra_passes.jobs)
+        message.uses_inputs = self._extra_passes.uses_inputs
+        if self._loaded_some and time.monotonic() >= self._rates_at:
+            self._loaded_some, self._rates_at = False, time.monotonic() + _RATES_SECONDS
+            message.rates = self._caches.client.rates()
+        return message
+
+    def _count_totals(self, caches: WorkerCaches) -> None:
+        before, self._totals = self._totals, caches.client.statistics()
+        coded = (sum(bool(s.spec.planes) for s in cache.shards) for cache in caches.groups.values())
+        shards = max(1, *coded)  # the client counts each shard of a block
+        for name, its in OF_CLIENT.items():
+            unit = shards if name.startswith("blocks") else 1
+            self.statistics.add(name, self._totals[its] // unit - before.get(its, 0) // unit)

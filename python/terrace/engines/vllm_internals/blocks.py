@@ -1,0 +1,89 @@
+"""The blocks of vLLM's KV cache. All calls run on the scheduler's thread."""
+
+from __future__ import annotations
+
+import bisect
+import operator
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeAlias
+
+Block: TypeAlias = Any  # vLLM's KVCacheBlock
+Table: TypeAlias = Sequence[Block]  # a request's blocks in one KV cache group
+NULL_BLOCK = 0  # the id of vLLM's placeholder for a block that a request does not need
+
+_id_of = operator.attrgetter("block_id")
+_hash_of = operator.attrgetter("block_hash")
+
+
+def ids_of(blocks: Iterable[Block]) -> list[int]:
+    return list(map(_id_of, blocks))
+
+
+def first_needed(table: Table, begin: int, end: int) -> int:
+    """The first place in [begin, end) without a placeholder, or `end`. Placeholders come first."""
+    return bisect.bisect(table, False, begin, end, key=lambda block: block.block_id != NULL_BLOCK)
+
+
+def marks_of(blocks: Iterable[Block]) -> list[object] | None:
+    """The entries of vLLM's own cache for these blocks. None: it lacks one of them."""
+    marks = list(map(_hash_of, blocks))
+    return None if None in marks else marks
+
+
+def are_unchanged(blocks: Iterable[Block], marks: Iterable[object]) -> bool:
+    """Whether vLLM has evicted none of them since marks_of(). It never writes to a cached block."""
+    return all(map(operator.is_, map(_hash_of, blocks), marks))
+
+
+class BlockPool:
+    def __init__(self, manager: Any) -> None:
+        self._manager, self._pool = manager, manager.block_pool
+        self.usable: int = len(self._pool.blocks) - 1  # the first is a placeholder
+
+    def tables(self, request_id: str) -> Sequence[Table]:
+        """Of each group. They are vLLM's own lists, so reading a slice costs only that slice."""
+        tables: Sequence[Table] = self._manager.get_blocks(request_id).blocks
+        return tables
+
+    def block(self, block_id: int) -> Block:
+        return self._pool.blocks[block_id]
+
+    def hold(self, blocks: Sequence[Block]) -> None:
+        """vLLM gives them to no other request until free()."""
+        self._pool.touch(blocks)
+
+    def free(self, blocks: Sequence[Block]) -> None:
+        """`blocks`: first to last. vLLM reuses the end of a prefix first."""
+        self._pool.free_blocks(blocks[::-1])
+
+    def while_free(self, tables: Iterable[Table], call: Callable[[], bool]) -> bool:
+        """Frees held blocks only during the call, which must write to none."""
+        held = [[block for block in table if block.block_id != NULL_BLOCK] for table in tables]
+        for blocks in held:
+            self.free(blocks)
+        try:
+            return call()
+        finally:
+            for blocks in held:
+                self.hold(blocks)
+
+    @staticmethod
+    def has_one_user(block: Block) -> bool:
+        return bool(block.ref_cnt == 1)
+
+    @staticmethod
+    def tokens_before(block: Block) -> int | None:
+        """The length of the prefix under whose hash vLLM's own cache has the block."""
+        tokens: int | None = block.block_hash_num_tokens
+        return tokens
+
+    def evict(self, ids: set[int]) -> None:
+        """vLLM's own cache forgets them."""
+        self._manager.evict_blocks(ids)
+
+    def around_reset(self, around: Callable[[Callable[[], bool]], bool]) -> None:
+        """Each reset of vLLM's own cache calls around(reset). vLLM has no hook for this."""
+        reset = self._manager.reset_prefix_cache
+        self._manager.reset_prefix_cache = lambda *more, **named: around(
+            lambda: bool(reset(*more, **named))
+        )

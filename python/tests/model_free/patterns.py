@@ -1,0 +1,56 @@
+"""Stands in for the model. The KV of a block is a number that its tokens, all earlier ones, its
+layer and its head decide. A request that begins to run must find the right ones in its blocks."""
+
+import zlib
+
+import numpy as np
+import torch
+
+from model_free.engine import HEADS, SAMPLED_TOKEN
+
+
+class Patterns:
+    def __init__(self, engine):
+        """The requests must have lists of tokens."""
+        self._engine, self.blocks_checked = engine, 0
+        engine.forward = self._forward
+        self._running = {}  # by worker: the requests, with their numbers of preemptions
+
+    def _forward(self, step, worker):
+        scheduler, size = self._engine.scheduler, self._engine.block_tokens
+        seen = self._running.setdefault(worker, {})
+        for name, new in step.num_scheduled_tokens.items():
+            request = scheduler.requests[name]
+            begin, end = request.num_computed_tokens - new, request.num_computed_tokens
+            is_new = seen.get(name) != request.num_preemptions
+            seen[name] = request.num_preemptions
+            first = 0 if is_new else begin // size
+            numbers = _numbers(request, size, -(-end // size))
+            tables = scheduler.kv_cache_manager.get_block_ids(name)
+            for group, table in zip(self._engine.caches.kv_cache_groups, tables, strict=True):
+                places = [place for place in range(first, len(numbers)) if table[place]]
+                old = sum(place < begin // size for place in places)
+                ids, own = torch.tensor([table[p] for p in places]), numbers[places]
+                for layer in group.kv_cache_specs:
+                    self._visit(worker, layer, ids, own, old)
+
+    def _visit(self, worker, layer, ids, numbers, old):
+        """Compares the first `old` blocks, and writes the others."""
+        cache = worker.tensors[layer].view(torch.uint8)  # block, head, token, K and V
+        heads = torch.arange(HEADS).view(self._engine.ranks, -1)[self._engine.workers.index(worker)]
+        mixed = numbers[:, None, None] + zlib.crc32(layer.encode()) + 977 * heads[:, None]
+        right = (mixed >> torch.arange(cache.shape[2]) % 24).to(torch.uint8)[..., None]
+        wrong = (cache[ids[:old]] != right[:old]).flatten(1).any(1)
+        assert not wrong.any(), f"WRONG KV in {layer}, blocks {ids[:old][wrong].tolist()}"
+        self.blocks_checked += old
+        cache[ids[old:]] = right[old:].expand(-1, *cache.shape[1:])
+
+
+def _numbers(request, size, blocks):
+    tokens = np.full(blocks * size, SAMPLED_TOKEN, np.int32)
+    known = request.prompt_token_ids[: len(tokens)]
+    tokens[: len(known)] = known
+    numbers, number = [], 0
+    for block in tokens.reshape(blocks, size):
+        numbers.append(number := zlib.crc32(block.tobytes(), number))
+    return torch.tensor(numbers)
