@@ -30,8 +30,8 @@ COUNTERS = {
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored at once because staging_mib or a node was full.",
     "blocks_save_repeated": "Dropped KV blocks that the engine sent again.",
-    "blocks_save_abandoned": "KV blocks that were dropped three times, or that vLLM evicted while "
-    "they waited for room in staging_mib.",
+    "blocks_save_abandoned": "KV blocks that were dropped three times, or that vLLM evicted or "
+    "reset while they waited for room in staging_mib.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
     "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",
     "device_fallbacks": "Fast paths of the GPU that a worker cannot take. The engine's log and "

@@ -91,15 +91,21 @@ class Run:
     def hits(self, phase):
         """Asks the second turns. They store what they miss."""
         client = self._side._client
-        with mock.patch.object(client, "lookup_prompt", wraps=client.lookup_prompt) as spy:
+        with mock.patch.object(client, "lookup_named", wraps=client.lookup_named) as spy:
             answer = store(self._engine, as_prompts(self._talks.second), tokens=2, keep_cache=True)
         assert answer.tokens == self._talks.last_answers
         counted = [call.args[0] for call in spy.call_args_list if call.kwargs["counted"]]
         assert len(counted) == CONVERSATIONS
-        self._keys = [each_key(parts[0].keys) for parts in counted]
+        self._keys = [each_key(self._keys_of(parts[0])) for parts in counted]
         tokens = sum(answer.cached)
         print(f"{phase}: {tokens} of {ALL_TOKENS} tokens hit, {tokens / ALL_TOKENS:.1%}")
         return tokens
+
+    @staticmethod
+    def _keys_of(part):
+        shard = part.shards.shards[0]
+        names = [name + part.suffix + shard.suffix for name in part.names.unpack()]
+        return shard.namespace.raw_keys(names)
 
     def held(self):
         namespace = self._side._service.groups[0].namespace

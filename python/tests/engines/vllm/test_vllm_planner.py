@@ -17,7 +17,7 @@ if release() < (0, 36):
 from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
 from model_free.stepper import Stepper
-from terrace.engines.vllm_connector.scheduler import loads_in_flight, request_lookups
+from terrace.engines.vllm_connector.scheduler import loads_in_flight, request_lookups, save_queue
 from terrace.local_node import LocalNode
 from vllm.v1.core.sched.interface import PauseState
 from vllm_checks import PATIENT
@@ -209,7 +209,58 @@ def test_a_reset_in_a_pause_succeeds_as_without_a_connector(own_node, model, ste
         engine.scheduler.set_pause_state(PauseState.UNPAUSED)
         engine.drain()
         assert [each.num_output_tokens for each in requests] == [8] * 4
-        assert (engine.blocks_in_use(), patterns.blocks_checked > 0) == (0, True)
+        assert engine.blocks_in_use() == 0
+        engine.forget()
+        assert [computed(engine, prompt) for prompt in prompts] == [8] * 4
+        assert patterns.blocks_checked > 0
+
+
+@pytest.mark.parametrize("policy", ["fcfs", "priority"])
+def test_a_reset_during_a_load_that_fills_most_of_the_cache(own_node, policy):
+    with engine_on(own_node, blocks=200, max_model_len=2560, scheduling_policy=policy) as engine:
+        prompts = [tokens(0, 1700) + tokens(1, 9), tokens(0, 1700) + tokens(2, 400)]
+        store(engine, *prompts)
+        running = engine.add(engine.request(prompts[0], 30))
+        engine.until(lambda: running.num_output_tokens)
+        loading = engine.add(engine.request(prompts[1], 2, priority=1))
+        engine.until(lambda: loading.status.name == "WAITING_FOR_REMOTE_KVS")
+        engine.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+        engine.drain()
+        assert engine.scheduler.reset_prefix_cache(reset_running_requests=True)
+        engine.scheduler.set_pause_state(PauseState.UNPAUSED)
+        for _ in range(100):
+            engine.step()
+        assert running.is_finished()
+        assert loading.is_finished()
+
+
+def test_an_idle_engine_sends_its_backlog_after_a_slow_save(own_node, monkeypatch):
+    monkeypatch.setattr(save_queue, "_RESULT_SECONDS", 0)
+    wide, prompts = Model((None,) * 2, head_bytes=32), [tokens(number, 1029) for number in range(6)]
+    with engine_on(own_node, wide, {"staging_mib": 2}) as engine:
+        requests = [engine.add(engine.request(prompt, 1)) for prompt in prompts]
+        engine.until(lambda: requests[-1].request_id in engine.first_step)
+        own_node.freeze()
+        for _ in range(20):
+            engine.step()
+        assert engine.scheduler.has_requests()
+        own_node.thaw()
+        engine.drain()
+        engine.forget()
+        assert [computed(engine, prompt) for prompt in prompts] == [5] * 6
+
+
+@pytest.mark.parametrize(("length", "answer"), [(600, 100), (760, 600)])
+def test_the_next_turn_hits_the_answer_of_a_decode_engine(own_node, length, answer):
+    prompt = tokens(0, length)
+    with engine_on(own_node, options={"role": "prefill"}) as engine:
+        store(engine, prompt)
+    with engine_on(own_node, options={"role": "decode"}) as engine:
+        engine.add(engine.request(prompt, answer))
+        engine.drain()
+        assert (engine.counters["handovers"], engine.prefill_tokens) == (1, 0)
+    with engine_on(own_node) as engine:
+        assert computed(engine, prompt + [7] * answer + [9] * 10) < 10 + BLOCK + 1
 
 
 def test_a_request_limits_its_load_and_its_saves(own_node):

@@ -36,7 +36,7 @@ class Admission:
         self._waiting[request] = self._blocks_of(loaded_tokens, tokens)
 
     def remove(self, request: str) -> None:
-        """It has ended."""
+        """It has no blocks of a load any more."""
         self._waiting.pop(request, None)
 
     def end_step(self, running: Container[str]) -> None:

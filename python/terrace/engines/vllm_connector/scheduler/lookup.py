@@ -28,6 +28,7 @@ class Question:
     loads: bool = True  # False: it only serves the request's saves
     may_overlap: bool = False  # extra passes can compute beside its load
     compares: bool = True  # False: load all, also if computing seems faster
+    partial_index: int | None = None  # this hash is that of a partial block of a prefill engine
     asked: float = field(default_factory=time.monotonic)
 
 

@@ -118,6 +118,7 @@ class Planner:
     def begin_turn(self, state: RequestState) -> None:
         """The request has no blocks. It may have had some, before a failed load or a reset."""
         self._loads.remove(state.request.request_id)
+        self._admission.remove(state.request.request_id)
         state.load.offer = None
 
     def has_loaded_requests(self) -> bool:
@@ -250,7 +251,8 @@ class Planner:
         self._lookups.remove(state)
 
     def without_loads(self, reset: Callable[[], bool]) -> bool:
-        """Empties vLLM's own cache although requests wait with loaded blocks. They begin again."""
+        """Empties vLLM's own cache although requests wait with loaded blocks. vLLM computes them
+        then, because it keeps their blocks reserved, so a second load might never fit."""
         waiting = list(self._loads)
         holders = [*(state.request.request_id for state in waiting), *self._abandoned]
         tables = [table for each in holders for table in self._engine.blocks.tables(each)]
@@ -258,4 +260,6 @@ class Planner:
             return False
         for state in waiting:
             self._queue.restart(state.request.theirs)
+            self._admission.remove(state.request.request_id)
+            state.load.gave_up = True
         return True

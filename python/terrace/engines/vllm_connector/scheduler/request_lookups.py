@@ -69,8 +69,8 @@ class RequestLookups:
     def _ask(self, state: RequestState, tokens_max: int, *, loads: bool) -> Lookup:
         request, own, prefill = state.request, state.lookups, state.remote_prefill
         hashes, digest = list(state.hashes.content.all()), self._identity.weights_digest
-        if prefill is not None and prefill.partial is not None:
-            hashes[prefill.partial.index :] = [prefill.partial.hash]
+        if partial := prefill and prefill.partial:
+            hashes[partial.index :] = [partial.hash]
         question = Question(
             hashes, request.num_prompt_tokens, tokens_max, digest,
             functools.partial(state.salt, digest), state.options.retention,
@@ -78,6 +78,7 @@ class RequestLookups:
             loads=loads,
             may_overlap=loads and self.overlaps and request.is_text,
             compares=prefill is None,  # a prefill would stall the other requests of decode
+            partial_index=partial.index if partial and not partial.whole else None,
         )  # fmt: skip
         lookup = self.service.ask(question)
         if own.first is None:
@@ -120,12 +121,12 @@ class RequestLookups:
             self._replace(state, self._ask(state, state.request.num_tokens - 1, loads=False))
             self.release(state)
 
-    def answer_for_saves(self, state: RequestState) -> tuple[Answer, float] | None:
-        """After ask_for_saves(): the answer, and when it was asked for. None: not there yet."""
+    def answer_for_saves(self, state: RequestState) -> tuple[Answer, Question] | None:
+        """After ask_for_saves(): the answer with its question. None: not there yet."""
         lookup = state.lookups.current
         assert lookup is not None
         answer = self.answer_of(state, lookup)
-        return None if answer is None else (answer, lookup.question.asked)
+        return None if answer is None else (answer, lookup.question)
 
     def release(self, state: RequestState) -> None:
         """No load follows from the request's lookups. The answer still serves its saves."""

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 import terrace
 from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Save, SaveResult
 from terrace.engines.vllm_connector.metrics import Statistics
-from terrace.engines.vllm_connector.scheduler.lookup import LEASE_SECONDS, Answer
+from terrace.engines.vllm_connector.scheduler.lookup import LEASE_SECONDS, Answer, Question
 from terrace.engines.vllm_connector.scheduler.request_state import RequestState
 from terrace.engines.vllm_connector.scheduler.save_rules import NewSave
 from terrace.engines.vllm_internals.blocks import BlockPool, are_unchanged, ids_of, marks_of
@@ -75,7 +75,7 @@ class SaveQueue:
     def __init__(
         self,
         pool: BlockPool,
-        answer_of: Callable[[RequestState], tuple[Answer, float] | None],
+        answer_of: Callable[[RequestState], tuple[Answer, Question] | None],
         statistics: Statistics,
     ) -> None:
         """`answer_of`: as RequestLookups.answer_for_saves()."""
@@ -94,13 +94,17 @@ class SaveQueue:
     def has_saves_in_flight(self) -> bool:
         return bool(self._in_flight)
 
+    @property
+    def has_backlog(self) -> bool:
+        return bool(self._backlog)
+
     def needs_steps(self, is_paused: Callable[[], bool]) -> bool:
         """A pause waits only for the blocks that saves hold."""
         if self._held or any(batch.is_held for batch in self._in_flight.values()):
             return True
         if not (self._in_flight or self._backlog) or is_paused():
             return False
-        if not self._in_flight:
+        if self._backlog:
             return True
         return time.monotonic() - next(reversed(self._in_flight.values())).sent < _RESULT_SECONDS
 
@@ -188,8 +192,8 @@ class SaveQueue:
         if (answered := self._answer_of(entry.state)) is None:
             self.waits_for_answer = True
             return None
-        (answer, asked), save = answered, entry.save
-        wanted = [True] * len(save.hashes) if entry.is_checked else _lacking(entry, answer)
+        asked, save = answered[1].asked, entry.save
+        wanted = [True] * len(save.hashes) if entry.is_checked else _lacking(entry, *answered)
         if True not in wanted:
             return []
         for index, key in itertools.compress(enumerate(entry.keys()), wanted):
@@ -234,7 +238,7 @@ class SaveQueue:
         each: Sequence[bytes] = ()
         if self.names_each_block and is_attention and entry.marks is None:
             each = state.hashes.between(places.start * size, places.stop * size, size, saves=True)
-        answer, _ = self._answer_of(state) or (Answer(), 0)
+        answer, _ = self._answer_of(state) or (Answer(), None)
         return Save(entry.salt, blocks, save.retention, answer.place or state.lookups.place, each)
 
     def gathered(self, step: int) -> None:
@@ -290,6 +294,8 @@ class SaveQueue:
         """Requests that still run plan these saves again. No save that was sent is repeated."""
         for entry in (*self._held, *self._backlog):
             entry.state.saves.rewind(entry.save.first * entry.save.rule.block_tokens)
+            if entry.state.saves.start is None:  # it has ended
+                self._abandon(entry)
         for entry in reversed(self._held):
             self._pool.free(entry.save.blocks)
         self._held, self._backlog = [], deque()
@@ -313,13 +319,13 @@ class SaveQueue:
         return self._pool.while_free([entry.save.blocks for entry in self._holding()], call)
 
 
-def _lacking(entry: _Entry, answer: Answer) -> list[bool]:
+def _lacking(entry: _Entry, answer: Answer, question: Question) -> list[bool]:
     """For each object, whether the lookup has missed one of its blocks."""
     save, count = entry.save, len(entry.save.hashes)
     if save.is_partial or not entry.state.saves.trusts_lookup:
         return [True] * count
     size = save.run_blocks
-    missing = answer.missing.get(save.rule, b"")[save.first :][: count * size]
+    missing = answer.missing.get(save.rule, b"")[save.first : question.partial_index][: count * size]
     if 1 not in (missing := missing.ljust(count * size, b"\1")):
         return [False] * count
     return [1 in missing[at : at + size] for at in range(0, count * size, size)]

@@ -238,7 +238,8 @@ class SchedulerSide:
             return Wait.ASIDE  # the trial must pass
         has_documents = state.reuses_documents or state.has_documents
         loads = not state.load.gave_up and (has_documents or self._planner.may_load(state))
-        needs_weights = loads or state.options.max_offload_tokens != 0
+        # A request that has had a load must not wait again: vLLM keeps its blocks reserved.
+        needs_weights = loads or not (state.options.max_offload_tokens == 0 or state.load.had_turn)
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
         if not loads:
@@ -334,7 +335,7 @@ class SchedulerSide:
         self._identity.plan(metadata, needed=self._unanswered)
         self._probation.plan(metadata, step)
         threads_work = self._unanswered or saves.queue.waits_for_answer or self._workers_busy
-        if not step.scheduled and threads_work:
+        if not step.scheduled and (threads_work or saves.queue.has_backlog):
             # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the
             # lookup thread or an auxiliary model, which would then need seconds for an answer.
             time.sleep(_IDLE_SECONDS)
