@@ -36,8 +36,8 @@ def test_a_conversation_grows_from_single_blocks_into_runs(tmp_path, own_node, w
         # Only the tails of the prompt and of the answer become single blocks.
         assert store(engine, [first], tokens=100).tokens == [said]
         assert objects() == (2, 18 + 6 + 1)
-        answer = engine.answer([second, fork], 4)
-        assert (answer.cached, answer.tokens) == ([544, 0], right[:2])
+        answer = engine.answer([fork, second], 4)
+        assert (answer.cached, answer.tokens) == ([0, 544], right[1::-1])
 
         # vLLM has the first three blocks of a run itself.
         engine.answer([prompt(1, 100)], 1)

@@ -173,6 +173,7 @@ class WorkerSide:
             self._run_extra_passes(ended_requests)
         ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
         self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
+        self._count_totals(self._caches)
         return ended
 
     def _run_extra_passes(self, ended_requests: set[str]) -> None:
@@ -187,8 +188,6 @@ class WorkerSide:
             self.loads.end_job(job)
 
     def build_metadata(self) -> WorkerMetadata | None:
-        if self._caches is not None and (self.statistics.data or not self._totals):
-            self._count_totals(self._caches)  # they change with transfers
         if not self._is_step_open:
             results = self.loads.take_results()
             return results and WorkerMetadata(self._place, 0, results)
@@ -209,12 +208,15 @@ class WorkerSide:
         message.weights_changed = self._weights.changed
         message.busy = bool(self._extra_passes.jobs)
         message.uses_inputs = self._extra_passes.uses_inputs
+        self._count_totals(self._caches)
         if self._loaded_some and time.monotonic() >= self._rates_at:
             self._loaded_some, self._rates_at = False, time.monotonic() + _RATES_SECONDS
             message.rates = self._caches.client.rates()
         return message
 
     def _count_totals(self, caches: WorkerCaches) -> None:
+        if self._totals and not self.statistics.data:  # they change with transfers
+            return
         before, self._totals = self._totals, caches.client.statistics()
         coded = (sum(bool(s.spec.planes) for s in cache.shards) for cache in caches.groups.values())
         shards = max(1, *coded)  # the client counts each shard of a block
