@@ -10,12 +10,14 @@ from __future__ import annotations
 import collections
 import contextlib
 import hashlib
+import operator
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
 
 _ROW_WORDS = 4096
+_ADDRESS = operator.methodcaller("data_ptr")
 _SAMPLE_BYTES = 256  # of one tensor
 
 
@@ -61,7 +63,7 @@ class WeightSamples:
         # An engine that offloads layers copies them to the same memory in turn.
         owners = collections.Counter({id(p): p.data_ptr() for _, _, p in found}.values())
         found = [each for each in found if owners[each[2].data_ptr()] == 1]
-        self._slots = [(parameters, name) for parameters, name, _ in found]
+        self._owners, self._names = [each[0] for each in found], [each[1] for each in found]
         self._views: dict[torch.device, list[torch.Tensor]] = {}
         for _, _, parameter in found:
             self._views.setdefault(parameter.device, []).append(_spread_bytes(parameter))
@@ -82,8 +84,11 @@ class WeightSamples:
         return not all(map(torch.equal, self._read_bytes(), self._bytes))
 
     def _read_addresses(self) -> list[int]:
-        parameters = (owner.get(name) for owner, name in self._slots)
-        return [0 if each is None else each.data_ptr() for each in parameters]
+        """Empty: a parameter is gone. Each step with a load or a save calls it."""
+        try:
+            return list(map(_ADDRESS, map(operator.getitem, self._owners, self._names)))
+        except (KeyError, AttributeError):
+            return []
 
     def _read_bytes(self) -> Iterator[torch.Tensor]:
         for device, views in self._views.items():

@@ -25,6 +25,7 @@ from terrace.engines.vllm_connector.scheduler.restorable import restorable_token
 from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule
 
 _KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
+_BEGINNING_TOKENS = 16 << 10
 _SCANNED_WINDOWS = 8  # the last ones that a scan has met
 _CHECKPOINTS_TRIED = 3
 
@@ -90,14 +91,26 @@ class PrefixSearch:
             self._has_asked_all = True
             windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
         else:
-            sample = Sample(lead, self.hashes_of(lead.rule), has_all_shards=False)
-            (found,) = yield from self.probe.ask([sample])
-            tell_bound(end := restorable_tokens({lead.rule: missing_of(found)}, limit))
+            tell_bound(end := (yield from self._end_in_one_shard(limit)))
             if self.probe.failure is not None:
                 return
             # The nodes also learn of the checkpoint that the request is about to store.
             windows = self._windows_at([end, *self._resume.of_prompt(prompt_tokens)])
         yield from self._ask(whole + windows, counted=counted, lease=lease)
+
+    def _end_in_one_shard(self, limit: int) -> Asks[int]:
+        """The scheduler waits for this, so a long prompt asks for its beginning first."""
+        lead, place = self.groups[0], self.probe.place
+        size, hashes = lead.rule.block_tokens * lead.run_blocks, self.hashes_of(lead.rule)
+        first = -(-_BEGINNING_TOKENS // size) * lead.run_blocks
+        for blocks in (first, len(hashes)) if len(hashes) > 2 * first else (len(hashes),):
+            self.probe.place = place  # the node of the beginning may not have the rest
+            (found,) = yield from self.probe.ask(
+                [Sample(lead, hashes[:blocks], has_all_shards=False)]
+            )
+            if 1 in (missing := missing_of(found)):
+                break
+        return restorable_tokens({lead.rule: missing}, limit)
 
     def find_checkpoint(self, limit: int, lease: float) -> Asks[None]:
         """After find(): searches for the last checkpoint within `limit`, unless that is known."""

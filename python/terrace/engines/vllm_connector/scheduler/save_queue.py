@@ -325,7 +325,9 @@ def _lacking(entry: _Entry, answer: Answer, question: Question) -> list[bool]:
     if save.is_partial or not entry.state.saves.trusts_lookup:
         return [True] * count
     size = save.run_blocks
-    missing = answer.missing.get(save.rule, b"")[save.first : question.partial_index][: count * size]
+    missing = answer.missing.get(save.rule, b"")[save.first : question.partial_index][
+        : count * size
+    ]
     if 1 not in (missing := missing.ljust(count * size, b"\1")):
         return [False] * count
     return [1 in missing[at : at + size] for at in range(0, count * size, size)]
