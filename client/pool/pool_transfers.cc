@@ -4,8 +4,8 @@
 #include <string>
 #include <utility>
 
+#include "client/named/named_batches.h"
 #include "client/pool/gpu_direct.h"
-#include "client/pool/named_batches.h"
 
 namespace terrace {
 namespace {
@@ -87,9 +87,10 @@ StatusOr<OpId> PoolTransfers::start_named(RunBatches::Use use, std::vector<Named
     if (refused.status.ok()) return;
     refused.op = id;
     refused.user_tag = complete.user_tag;
-    for (const NamedBlocks& each : named)
+    for (const NamedBlocks& each : named) {
       refused.key_codes.insert(refused.key_codes.end(), each.block_ids.size(),
                                refused.status.code());
+    }
     if (use == RunBatches::Use::save) operations_.completions().set_layers(id, 1);  // gathered
     operations_.publish(std::move(refused));
   });

@@ -1,4 +1,4 @@
-#include "client/pool/named_batches.h"
+#include "client/named/named_batches.h"
 
 #include <algorithm>
 
