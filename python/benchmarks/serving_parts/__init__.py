@@ -1,0 +1,1 @@
+"""The parts of serving.py. connector_cost.py shares its processes."""
