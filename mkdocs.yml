@@ -61,6 +61,7 @@ nav:
       - design/placement.md
       - design/eviction.md
       - design/loading.md
+      - design/connector.md
       - design/semantic-cache.md
   - results.md
   - limits.md
