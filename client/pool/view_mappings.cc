@@ -13,7 +13,8 @@ constexpr Nanos kMappingsPeriod = milliseconds(200);
 
 ViewMappings::ViewMappings(const Views* views, EngineDevice* device, Fallbacks* fallbacks)
     : views_(views), device_(device), fallbacks_(fallbacks) {
-  if (device->reads_views()) thread_ = std::thread([this] { run(); });
+  if (device->reads_views() && device->needs_pinned_views())
+    thread_ = std::thread([this] { run(); });
 }
 
 ViewMappings::~ViewMappings() {
@@ -87,7 +88,7 @@ void ViewMappings::remove(const ViewMemory& mapping) {
 }
 
 bool ViewMappings::readable(const ObjectView& view) const {
-  if (view.on_device) return true;
+  if (view.on_device || !device_->needs_pinned_views()) return true;
   const MutexLock lock(&mutex_);
   const std::byte *begin = nullptr, *end = nullptr;  // of the last piece's mapping
   for (const ViewedSection& section : view.sections) {

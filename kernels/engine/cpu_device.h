@@ -15,6 +15,7 @@ class CpuDevice : public EngineDevice {
   /// A fetch would copy the bytes twice: into the ring, and out of it.
   bool reads_views() const override { return true; }
   bool reads_hbm_views() const override { return false; }
+  bool needs_pinned_views() const override { return false; }
   DeviceResult register_host(std::span<const std::byte>, HostAccess) override { return {}; }
   void unregister_host(std::span<const std::byte>) override {}
 

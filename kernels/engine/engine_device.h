@@ -40,6 +40,8 @@ class EngineDevice : public SlabOpener {
   virtual bool reads_views() const = 0;
   /// The same for a node's HBM tier, which needs no pinning.
   virtual bool reads_hbm_views() const { return reads_views(); }
+  /// Whether it can read a node's DRAM only after register_host().
+  virtual bool needs_pinned_views() const { return true; }
   /// One sentence for each fast path that this device lacks, with the cost and the cure.
   virtual std::vector<std::string> fallbacks() const { return {}; }
   /// Each later launch uses at most so many of the device's processors; at least 1.

@@ -53,7 +53,7 @@ def test_more_keys_than_a_request_takes_go_through_a_small_ring(own_node, device
             assert memory[:half] == memory[half:]
             return client.statistics()["bytes_from_views"] - before
 
-        until(lambda: viewed() == (0 if device == "cpu" else half), "the slabs are pinned")
+        until(lambda: viewed() == half, "the slabs are pinned")
 
 
 def test_a_device_that_is_missing_is_named(node, client):

@@ -5,7 +5,8 @@ import pathlib
 import sys
 
 # Its package imports vLLM, which this test does not need.
-PATH = pathlib.Path(__file__).parents[3] / "terrace/engines/vllm_connector/prefill_timer.py"
+CONNECTOR = pathlib.Path(__file__).parents[3] / "terrace/engines/vllm_connector"
+PATH = CONNECTOR / "scheduler/prefill_timer.py"
 spec = importlib.util.spec_from_file_location("prefill_timer", PATH)
 module = importlib.util.module_from_spec(spec)
 sys.modules[spec.name] = module  # dataclasses look for it there
