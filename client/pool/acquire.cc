@@ -48,7 +48,7 @@ void Acquirer::begin(LoadPart* part, uint64_t ring_bytes) {
   ++(is_view(part->step) ? view_parts_ : ring_parts_);
   if (part->step == LoadStep::nvme_view) ++nvme_parts_;
   part->released_before = released_;
-  if (part->step == LoadStep::hbm_view && reads_dram_ && hbm_is_paused())
+  if (part->step == LoadStep::hbm_view && reads_dram_ && (!reads_hbm_ || hbm_is_paused()))
     part->step = LoadStep::dram_view;
   if (ring_bytes == 0) return;
   // One slot for the whole part: parts do not shrink to the gaps that others leave.

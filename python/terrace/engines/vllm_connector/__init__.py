@@ -185,8 +185,8 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         return set() if self._worker is None else self._worker.loads.take_bad_blocks()
 
     def build_connector_worker_meta(self) -> WorkerMetadataList | None:
-        message = self._worker and self._worker.build_metadata()
-        return message and WorkerMetadataList([message])
+        message = None if self._worker is None else self._worker.build_metadata()
+        return None if message is None else WorkerMetadataList([message])
 
     # In both.
 

@@ -190,7 +190,7 @@ class WorkerSide:
     def build_metadata(self) -> WorkerMetadata | None:
         if not self._is_step_open:
             results = self.loads.take_results()
-            return results and WorkerMetadata(self._place, 0, results)
+            return None if results is None else WorkerMetadata(self._place, 0, results)
         self._is_step_open, ungathered = False, self._saves.first_ungathered_step()
         message = WorkerMetadata(
             self._place, self._metadata.step, self.loads.take_results(),
