@@ -116,7 +116,12 @@ class RequestLookups:
     def ask_for_saves(self, state: RequestState, *, anew: bool = False) -> None:
         """Saves need the prompt's place, and leave out what is stored."""
         lookup, digest = state.lookups.current, self._identity.weights_digest
-        if anew or lookup is None or lookup.question.weights_digest != digest:
+        is_useless = lookup is None or lookup.question.weights_digest != digest
+        if lookup is not None and not is_useless:  # a prompt without a whole block gets no place
+            answer = lookup.answer
+            lacks_place = answer is not None and not (answer.place or answer.failed)
+            is_useless = (lacks_place or not lookup.question.hashes) and state.lookups.place is None
+        if anew or is_useless:
             self.release(state)
             self._replace(state, self._ask(state, state.request.num_tokens - 1, loads=False))
             self.release(state)
