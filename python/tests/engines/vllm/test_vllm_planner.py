@@ -326,6 +326,7 @@ def test_each_request_finds_its_own_kv_in_a_full_cache(own_node, model, ranks):
     histories = [tokens(number % 3, 100) + tokens(number, 240) for number in range(12)]
     with engine_on(own_node, model, tensor_parallel_size=ranks, **sizes) as engine:
         patterns, requests = Patterns(engine), []
+        store(engine, *map(list, histories))  # hits after the restart depend on the reconnection
         for step in range(120):
             for _ in range(draw.choice((0, 0, 0, 0, 1, 3))):
                 history = draw.choice([each for each in histories if len(each) < 900])
