@@ -219,9 +219,9 @@ class SchedulerSide:
             return 0, False
         with self._guard:
             offer = self._offer(state, local)
-            if isinstance(offer, Wait) or isinstance(
-                offer := self._planner.admit(state, offer), Wait
-            ):
+            if isinstance(offer, Offer):
+                offer = self._planner.admit(state, offer)
+            if isinstance(offer, Wait):
                 return self._let_wait(offer)
             return offer.end - local, offer.end > local and not offer.by_layer
         state.load.gave_up = True
