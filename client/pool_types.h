@@ -83,5 +83,8 @@ struct BlockOptions {
   /// slow node delays Client::blocks_gathered(). Each part has the whole deadline. After a part has
   /// failed, the later keys get its error.
   bool in_parts = false;
+  /// A load: it asks the nodes only when this earlier load has all its answers, or has failed or
+  /// was cancelled. So a chain of loads arrives in its order. The wait is no part of the deadline.
+  std::optional<OpId> behind{};
 };
 }  // namespace terrace

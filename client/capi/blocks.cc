@@ -27,6 +27,7 @@ StatusOr<BlockOptions> block_options_of(const terrace_block_options* given) {
   to.after = {from.stream, from.event};
   to.by_layer = from.by_layer != 0;
   to.in_parts = from.in_parts != 0;
+  if (from.behind != 0) to.behind = OpId{from.behind};
   return to;
 }
 

@@ -31,6 +31,15 @@ uint64_t compute_time(const Estimate& estimate) {
                    [](const LoadPlan& plan) { return plan.kind == PlanKind::compute_all; });
   return found == estimate.others.end() ? 0 : known_time(found->time);
 }
+
+uint64_t load_time(const Estimate& estimate) {
+  constexpr uint64_t kLongest = INT64_MAX;  // of a range, so the sum of two fits
+  uint64_t sum = 0;
+  for (const RangeEstimate& range : estimate.ranges) {
+    sum = std::min(sum + static_cast<uint64_t>(range.load_time.count()), kLongest);
+  }
+  return sum;
+}
 }  // namespace
 }  // namespace terrace::capi
 
@@ -56,7 +65,7 @@ int32_t terrace_estimate_groups(terrace_client* client, uint32_t ns, const uint8
       terrace::NamespaceId{ns}, capi::keys_of(keys, count), capi::infos_of(infos, count), options);
   if (!estimate.ok()) return capi::report(estimate.status());
   capi::write(terrace_plan{0, estimate->plan.end, capi::known_time(estimate->plan.time),
-                           capi::compute_time(*estimate)},
+                           capi::compute_time(*estimate), capi::load_time(*estimate)},
               plan);
   return capi::report(terrace::ok_status());
 }

@@ -78,7 +78,7 @@ int32_t terrace_planned_estimate(terrace_client* client, const terrace_planned_r
   const auto expected = terrace::PlannedBlockLoad::plan(client->client.get(), *read);
   if (!expected.ok()) return capi::report(expected.status());
   capi::write(terrace_plan{0, expected->end, static_cast<uint64_t>(expected->time.count()),
-                           static_cast<uint64_t>(expected->compute_all.count())},
+                           static_cast<uint64_t>(expected->compute_all.count()), 0},
               plan);
   return capi::report(terrace::ok_status());
 }

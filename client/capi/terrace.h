@@ -309,6 +309,7 @@ typedef struct {
   uint32_t load;
   uint64_t time_ns;    /* expected; 0: unknown */
   uint64_t compute_ns; /* expected without any load; 0: unknown */
+  uint64_t load_ns;    /* terrace_estimate(): to load all stored chunks, also those behind a gap */
 } terrace_plan;
 #define TERRACE_PLAN_INIT \
   { .size = sizeof(terrace_plan) }

@@ -26,6 +26,7 @@ typedef struct {
   uint32_t by_layer;    /* load: 1: first layers first, for terrace_wait_layer() */
   int32_t durability;   /* save */
   uint64_t in_parts;    /* save: 1: waits for room in the ring, so it may have any size */
+  uint64_t behind;      /* load: it asks the nodes when this earlier load has its answers; or 0 */
 } terrace_block_options;
 #define TERRACE_BLOCK_OPTIONS_INIT \
   { .size = sizeof(terrace_block_options) }

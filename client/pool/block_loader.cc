@@ -11,6 +11,11 @@
 namespace terrace {
 namespace {
 
+// No layer is ready before all chunks are resolved, so that comes first.
+constexpr std::array kSteps = {LoadStep::read_heads, LoadStep::find_cold, LoadStep::find_chunk,
+                               LoadStep::nvme_view,  LoadStep::dram_view, LoadStep::hbm_view,
+                               LoadStep::ring};
+
 /// A later chunk would overwrite an earlier one. Batches may use equal ids in different pools.
 Status check_blocks_differ(std::span<const uint32_t> block_ids) {
   std::vector<uint32_t> ids(block_ids.begin(), block_ids.end());
@@ -83,6 +88,9 @@ StatusOr<OpId> BlockLoader::submit(const BlockTransfer& transfer) {
     for (uint32_t i = 0; i < chunks; ++i) load->progress.start(b, i, resolver.first_step(i));
   }
   parts_.thread->post([this, load] {
+    for (const std::shared_ptr<Load>& other : loads_) {
+      if (other->op == load->options.behind) load->ahead = other;
+    }
     loads_.push_back(load);
     advance();
   });
@@ -154,13 +162,18 @@ void BlockLoader::report(Load* load) {
   parts_.operations->publish(std::move(done));
 }
 
+/// Otherwise the device may still read its last parts, and the link is free meanwhile.
+bool BlockLoader::needs_nodes(const Load& load) {
+  const auto waits = [&](LoadStep step) { return load.progress.next(step).has_value(); };
+  if (!load.stopped.ok()) return false;
+  return !load.gate_open || !load.asking.empty() || std::ranges::any_of(kSteps, waits);
+}
+
 bool BlockLoader::begin_part(Load* load) {
   // Behind the gate a load holds its memory for as long as the engine's step takes.
   if (!load->stopped.ok() || (!load->gate_open && load->parts > 0)) return false;
-  // No layer is ready before all chunks are resolved, so that comes first.
-  constexpr std::array kSteps = {LoadStep::read_heads, LoadStep::find_cold, LoadStep::find_chunk,
-                                 LoadStep::nvme_view,  LoadStep::dram_view, LoadStep::hbm_view,
-                                 LoadStep::ring};
+  if (const auto ahead = load->ahead.lock(); ahead != nullptr && needs_nodes(*ahead)) return false;
+  load->ahead.reset();
   return std::ranges::any_of(kSteps, [&](LoadStep step) { return begin_part(load, step); });
 }
 

@@ -63,6 +63,7 @@ class BlockLoader {
     Nanos opened{0};                               // the gate
     std::vector<std::function<void()>> at_gate{};  // launches that wait for the engine's work
     Status stopped{};                              // why no more parts begin
+    std::weak_ptr<const Load> ahead{};             // BlockOptions::behind, until this load begins
   };
   struct Part : LoadPart {
     Load* load = nullptr;
@@ -79,6 +80,7 @@ class BlockLoader {
   void stop(Load* load, const Status& why);
   void advance();
   void report(Load* load);
+  static bool needs_nodes(const Load& load);
   bool begin_part(Load* load);
   bool begin_part(Load* load, LoadStep step);
   void ask(const PartPointer& part);

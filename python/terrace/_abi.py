@@ -150,6 +150,7 @@ class Plan(Structure):
         ("load", c_uint32),
         ("time_ns", c_uint64),
         ("compute_ns", c_uint64),
+        ("load_ns", c_uint64),
     ]
 
 
@@ -246,6 +247,7 @@ class BlockOptions(Structure):
         ("by_layer", c_uint32),
         ("durability", c_int32),
         ("in_parts", c_uint64),
+        ("behind", c_uint64),
     ]
 
 

@@ -261,12 +261,14 @@ class Client(Connection):
         stream: int = 0,
         by_layer: bool = False,
         deadline: float | None = None,
+        behind: Operation | None = None,
     ) -> Operation:
         """As load_blocks(). A thread of the client derives the keys and plans the copies, so the
         call costs little for any number of blocks. The result has one code for each block, batch
-        after batch: the first error of a shard."""
+        after batch: the first error of a shard. The load asks the nodes only when the earlier load
+        `behind` has its answers, or has ended; that wait is no part of the deadline."""
         options = block_options(stream, 0, deadline)
-        options.by_layer = by_layer
+        options.by_layer, options.behind = by_layer, behind.id if behind else 0
         return self._submit("load_named", None, pack_batches(batches), len(batches), options)
 
     def save_named(

@@ -52,6 +52,7 @@ class Estimate:
     load: int
     seconds: float
     compute_seconds: float  # without any load
+    load_seconds: float = 0  # Namespace.estimate(): of all stored chunks, also those behind a gap
 
 
 class Namespace:
@@ -168,7 +169,7 @@ class Namespace:
                 _milliseconds(deadline), other_bytes, ctypes.byref(plan),
             )
         )  # fmt: skip
-        return Estimate(plan.load, plan.time_ns / 1e9, plan.compute_ns / 1e9)
+        return Estimate(plan.load, plan.time_ns / 1e9, plan.compute_ns / 1e9, plan.load_ns / 1e9)
 
     def fetch(
         self,

@@ -6,6 +6,8 @@
 namespace terrace::e2e::named {
 namespace {
 
+using std::chrono::milliseconds;
+
 constexpr uint32_t kRun = 4, kBlocks = 2 * kRun + 2, kFree = 100;
 constexpr std::array<std::string_view, 2> kSuffixes = {"/0", "/1"};
 
@@ -141,6 +143,26 @@ TEST_F(NamedTest, a_cancellation_right_after_the_call_ends_a_load_from_a_frozen_
     EXPECT_EQ(pool_.end(op).status.code(), StatusCode::kCancelled);
   }
   node_.signal(SIGCONT);
+}
+
+TEST_F(NamedTest, a_load_behind_another_one_spends_no_deadline_until_that_has_its_answers) {
+  save_all();
+  const auto load = [this](uint32_t first_id, milliseconds deadline, std::optional<OpId> behind) {
+    return *pool_.sdk().load_named(blocks(0, kBlocks, first_id),
+                                   {.deadline = deadline, .behind = behind});
+  };
+  node_.signal(SIGSTOP);
+  const OpId first = load(kFree, std::chrono::minutes(10), std::nullopt);
+  const OpId second = load(kFree + kBlocks, milliseconds(1), first);
+  const OpId third = load(kFree + 2 * kBlocks, std::chrono::minutes(10), second);
+  const OpId beside = load(kFree + 3 * kBlocks, milliseconds(200), std::nullopt);
+  EXPECT_EQ(pool_.end(beside).status.code(), StatusCode::kDeadlineExceeded);
+  pool_.sdk().cancel(second);
+  EXPECT_EQ(pool_.end(second).status.code(), StatusCode::kCancelled);
+  node_.signal(SIGCONT);
+  EXPECT_TRUE(pool_.end(first).status.ok());
+  EXPECT_TRUE(pool_.end(third).status.ok());
+  EXPECT_EQ(pool_.count_held(ids_from(0, kBlocks), kFree + 2 * kBlocks), kBlocks);
 }
 }  // namespace
 }  // namespace terrace::e2e::named
