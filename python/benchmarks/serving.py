@@ -25,11 +25,16 @@ from typing import Any
 import bench_report
 from serving_parts import traffic
 from serving_parts.chart import chart
-from serving_parts.gpu import BLOCK_TOKENS, GPUS
+from serving_parts.gpu import BLOCK_TOKENS, GPUS, Gpu
 from serving_parts.processes import apart, import_engine, use_package_of
 from serving_parts.service import LATENCIES, THREADS, Figures, Service
 
 NONE, OFFLOADING, TERRACE, UNLIMITED = "no connector", "offloading", "Terrace", "unlimited"
+ALWAYS = "always load"
+VARIANTS: dict[str, dict[str, Any]] = {  # of Terrace, with their options
+    TERRACE: {}, ALWAYS: {"always_load": True}, "not by layer": {"layerwise": False},
+    "by layer": {"layerwise": True},
+}  # fmt: skip
 TIER_CACHES = 4
 HEAD = f"""{"":16}{"first token, ms":>17}{"between, ms":>16}{"prefill":>9}{"pre-":>8}  CPU seconds
 {"":16}{"mean":>9}{"p99":>8}{"mean":>8}{"p99":>8}{"tokens":>9}{"empted":>8}  {" ".join(THREADS)}"""
@@ -40,6 +45,13 @@ class Case:
     trace: str
     model: str
     replicas: int
+    slow_tier: float  # the time to load, in times that to compute; 0: the link is PCIe
+
+    @property
+    def gpu(self) -> Gpu:
+        return (
+            GPUS[self.model].with_slow_tier(self.slow_tier) if self.slow_tier else GPUS[self.model]
+        )
 
     def __str__(self) -> str:
         return f"{self.trace}, {self.model}, {self.replicas} replica{'s' * (self.replicas > 1)}"
@@ -54,7 +66,7 @@ def serve(cache: str, case: Case, arrivals: list[traffic.Arrival], ranks: int) -
     from serving_parts.replicas import Clock, Replica, serve_in_turn
 
     clock = time.monotonic = Clock()
-    gpu, service, nodes, transfer = GPUS[case.model], Service(), [], None
+    gpu, service, nodes, transfer = case.gpu, Service(), [], None
     # Pages must not be so tiny that the headers of a node's objects fill its memory.
     model = rig.DENSE if case.model == "dense" else dataclasses.replace(rig.HYBRID, head_bytes=4)
     blocks = int(gpu.blocks * traffic.cache_share(case.trace))
@@ -70,9 +82,9 @@ def serve(cache: str, case: Case, arrivals: list[traffic.Arrival], ranks: int) -
                 nodes.append(
                     stack.enter_context(bench_report.LocalNode("--dram-bytes", str(memory)))
                 )
-            old = {} if cache == TERRACE else use_package_of(cache)
+            own = VARIANTS[cache] if cache in VARIANTS else use_package_of(cache)
             # A CPU copies the tiny pages more slowly than the simulated link moves the real ones.
-            transfer = rig.terrace(nodes, load_deadline=10, **old)
+            transfer = rig.terrace(nodes, load_deadline=10, **own)
         arguments = {
             "blocks": blocks, "block_size": BLOCK_TOKENS, "tensor_parallel_size": ranks,
             "max_model_len": traffic.tokens_max(case.trace) + 1024,
@@ -90,7 +102,12 @@ def serve(cache: str, case: Case, arrivals: list[traffic.Arrival], ranks: int) -
         threads.refresh()
         gc.freeze()  # as vLLM does
         before = threads.seconds()
-        serve_in_turn([Replica(each, gpu, threads, service) for each in engines], arrivals, clock)
+        replicas = [Replica(each, gpu, threads, service) for each in engines]
+        for replica in replicas if cache in VARIANTS else ():
+            replica.link.tell_rate(
+                nodes, model.token_bytes() / ranks * gpu.link_rate / gpu.token_bytes
+            )
+        serve_in_turn(replicas, arrivals, clock)
         service.cpu += threads.seconds() - before
     return service
 
@@ -131,6 +148,10 @@ def judge(report: bench_report.Report, case: Case, caches: dict[str, Figures]) -
             ratio, name = max((caches[TERRACE][n] / caches[other][n], n) for n in names)
             report.at_most(f"{case}: {name} / with {other}", ratio, limit)
 
+    if case.slow_tier:
+        for other in (NONE, ALWAYS):
+            at_most(LATENCIES[:1], other, 1)
+        return
     at_most(LATENCIES, NONE, 1.03)
     if case.replicas == 1:
         at_most(LATENCIES[::2], OFFLOADING, 1.03)
@@ -144,7 +165,7 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
     output = sys.stderr if options.json else sys.stdout
     print(f"The GPU's time is simulated.\n{HEAD}", file=output)
     for replicas, trace, model in itertools.product(options.replicas, options.only, options.models):
-        caches = measure_case(case := Case(trace, model, replicas), options)
+        caches = measure_case(case := Case(trace, model, replicas, options.slow_tier), options)
         print(case, *itertools.starmap(line_of, caches.items()), sep="\n", file=output, flush=True)
         judge(report, case, caches)
         means[str(case)] = {cache: figures[LATENCIES[0]] for cache, figures in caches.items()}
@@ -165,9 +186,11 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--replicas", nargs="+", type=positive, default=[1, 4], help="they get requests in turn")
     add("--ranks", type=int, default=1, choices=[1, 2, 4, 8], help="whose connectors run")
     add("--caches", nargs="+", default=[NONE, OFFLOADING, TERRACE, UNLIMITED], metavar="NAME",
-        help="of %(default)s; any other name is a commit, whose connector runs")  # fmt: skip
+        help=f"of %(default)s and {list(VARIANTS)[1:]}; any other name is a commit")  # fmt: skip
     add("--requests", type=positive, default=120, help="for each replica")
     add("--load", type=float, default=0.6, help="the GPU's share of time for prompts, without hits")
+    add("--slow-tier", type=float, default=0, metavar="RATIO",
+        help="a load takes so many times as long as computing its tokens")  # fmt: skip
     add("--seed", type=int, default=1)
     add("--counters", action="store_true", help="print the connectors' own counters")
     add("--chart", type=pathlib.Path, metavar="FILE", help="write it as SVG")

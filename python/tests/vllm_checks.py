@@ -23,6 +23,13 @@ def engine_on(node, model, options=None, **arguments):
         engine.close()
 
 
+def without_jumps():
+    """A context in which engines start as under vLLM 0.35 or earlier."""
+    from terrace.engines.vllm_internals.running import RunningPrefills
+
+    return mock.patch.object(RunningPrefills, "refusal", return_value="a test has turned it off")
+
+
 def tokens_without_connector(model, prompts):
     with engine_on(None, model) as engine:
         return engine.answer(prompts).tokens

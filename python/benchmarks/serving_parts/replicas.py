@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from vllm.v1.outputs import KVConnectorOutput
+from simulated_link import Link
 
 from serving_parts.gpu import Gpu
 from serving_parts.service import Service
@@ -38,34 +38,13 @@ class Replica:
 
     def __init__(self, engine: Any, gpu: Gpu, threads: Any, service: Service) -> None:
         self._engine, self._gpu, self._threads, self._service = engine, gpu, threads, service
-        self._now = self._gpu_free = self._link_free = 0.0
+        self._now = self._gpu_free = 0.0
         self._ends: collections.deque[float] = collections.deque()  # of the steps in flight
         self._last_token: dict[str, tuple[float, list[float]]] = {}  # and where the next one counts
-        self._new_loads: list[tuple[str, int]] = []  # with their tokens
-        self._loaded_at: dict[str, float] = {}
-        self._reported: set[str] = set()  # loads that are still on the simulated link
         self._message_bytes = self._empty_steps = 0
-        if engine.connector is not None:
-            self._watch_loads(engine.connector)
-
-    def _watch_loads(self, connector: Any) -> None:
-        allocated = connector.update_state_after_alloc
-
-        def note(request: Any, blocks: Any, tokens: int) -> None:
-            if tokens:
-                self._new_loads.append((request.request_id, tokens))
-            allocated(request, blocks, tokens)
-
-        connector.update_state_after_alloc, self._engine.before_output = note, self._delay_loads
-
-    def _delay_loads(self, output: Any) -> None:
-        """Pages are tiny here, so a load also waits for the time of its real bytes."""
-        result = output.kv_connector_output
-        self._reported |= (result and result.finished_recving) or set()
-        if self._reported:
-            result = output.kv_connector_output = result or KVConnectorOutput()
-            result.finished_recving = {n for n in self._reported if self._loaded_at[n] <= self._now}
-            self._reported -= result.finished_recving
+        self.link = link = engine.connector and Link(engine.connector, gpu.load_seconds)
+        if link is not None:
+            engine.before_output = lambda output: link.end_step(output, self._now)
 
     def serve(self, arrivals: Sequence[Arrival]) -> Iterator[float]:
         """Yields the time at which it goes on."""
@@ -98,14 +77,14 @@ class Replica:
         costs = engine.take_costs()
         work = [(new, requests[name].num_computed_tokens) for name, new in scheduled.items()]
         seconds = self._gpu.seconds(work) + costs["scheduler"] + costs["worker"] + costs["blocked"]
-        self._gpu_free = max(self._now, self._gpu_free) + seconds
+        begins = max(self._now, self._gpu_free)
+        seconds, has_loads = (
+            self.link.begin_step(begins, seconds) if self.link else (seconds, False)
+        )
+        self._gpu_free = begins + seconds
         self._ends.append(self._gpu_free)
-        for name, tokens in self._new_loads:
-            self._link_free = max(self._link_free, self._gpu_free) + self._gpu.load_seconds(tokens)
-            self._loaded_at[name] = self._link_free
-        if self._new_loads:
+        if has_loads:
             self._threads.settle()  # a CPU copies here in place of the simulated link
-            self._new_loads.clear()
         prefill = sum(new for new in scheduled.values() if new > 1)
         self._service.prefill_tokens += prefill
         self._service.cpu.update({name: costs[name] for name in ("scheduler", "worker")})

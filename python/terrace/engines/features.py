@@ -81,7 +81,7 @@ class Features:
         - `package.module:a.b`: an attribute of a module.
         - `x|y`: either will do."""
         for feature, names in needs.items():
-            for name in names.split():
+            for name in () if feature in self.off else names.split():
                 if not any(_resolves(each, roots) for each in name.split("|")):
                     self.turn_off(f"this release of {engine} has no {name.split('|')[0]}", feature)
 

@@ -3,6 +3,7 @@ of every hit themselves."""
 
 import pathlib
 
+from families import jump
 from families.columns import ANSWER_TOKENS, PROMPT_TOKENS
 from families.engines import stored_bytes
 from matrix.processes import in_own_process
@@ -198,7 +199,13 @@ def _turned_off(model, options, feature, reason):
 
 
 def beside(model):
-    return _turned_off(model, {"side_pass": True}, needs.BESIDE, "layers without K and V")
+    """Of 2,048 tokens of DeepSeek V4, the windows alone have over half of the bytes."""
+    sizes = jump.ARGUMENTS | {"max_model_len": 8448}
+    with new_node() as node, PatternEngine(model | sizes, node) as engine:
+        even = jump.EvenLink(engine, node, stored=8192)
+        even.check_jump()
+        even.check_stall()
+    return "yes"
 
 
 def by_layer(model):

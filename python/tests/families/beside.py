@@ -1,10 +1,10 @@
-"""An engine whose side passes take as long as its link."""
+"""An engine that cannot jump, and believes that it computes as fast as its link delivers."""
 
 import time
 
 from deadlines import operations
 from matrix.faults import wrap
-from vllm_checks import before_next_load, worker_side
+from vllm_checks import before_next_load
 from vllm_reuse import random_tokens
 
 from families.engines import ROUNDING, SLOW_BYTES_PER_SECOND, check
@@ -22,19 +22,8 @@ class EvenLink:
         self.prompt = random_tokens("beside", STORED + 9)
         self._right = engine.alone(self.prompt)
         assert self._right.cached == 0
-        self.seconds, self.before_pass = 1, lambda: None
+        self.seconds = 1
         self.seconds = self.ask(slowness=1000)["bytes_loaded"] / SLOW_BYTES_PER_SECOND
-
-    def slow_down_passes(self):
-        side = worker_side()._extra_passes._parts.side
-        run = side.run
-
-        def slow_run(tokens, table, rows, *more):
-            self.before_pass()
-            time.sleep(len(rows) / STORED * self.seconds)
-            run(tokens, table, rows, *more)
-
-        side.run = slow_run
 
     def ask(self, slowness=1):
         """Checks the answer, and returns what the counters have gained."""
@@ -43,19 +32,6 @@ class EvenLink:
         said, gained = self.engine.gained(self.engine.alone, self.prompt)
         check(said, self._right, self._slack)
         return gained
-
-    def check_split(self):
-        gained = self.ask()
-        assert gained["blocks_loaded"] > 0, gained
-        assert 0 < gained["tokens_computed_beside_loads"] < STORED, gained
-
-    def check_stall(self):
-        self.before_pass = self._node.freeze
-        gained = self.ask()
-        self.before_pass = lambda: None
-        self._node.thaw()
-        assert gained["blocks_load_failed"] > 0, gained
-        assert gained["tokens_computed_beside_loads"] > 0, gained
 
     def check_bounded_wait(self):
         """Without side passes. The node answers lookups, and stalls in the load."""

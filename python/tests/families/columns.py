@@ -11,13 +11,12 @@ from terrace.evaluation.vllm_server import Router
 from vllm_checks import PATIENT
 from vllm_reuse import random_tokens
 
-from families import beside
+from families import jump
 from families.engines import (
     FamilyEngine,
     OffloadingEngine,
     check,
     new_node,
-    slow_node,
     stored_bytes,
 )
 
@@ -150,14 +149,10 @@ def context(folder):
 
 
 def computes_beside(folder):
-    with slow_node() as node, FamilyEngine(folder, node, beside.OPTIONS) as engine:
-        link = beside.EvenLink(engine, node)
-        if needs.BESIDE not in engine.side.features:
-            link.check_bounded_wait()
-            return "no"
-        link.slow_down_passes()
-        link.check_split()
-        link.check_stall()
+    with new_node() as node, FamilyEngine(folder, node, jump.OPTIONS, **jump.ARGUMENTS) as engine:
+        even = jump.EvenLink(engine, node)
+        even.check_jump()
+        even.check_stall()
     return "yes"
 
 

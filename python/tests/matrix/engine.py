@@ -151,7 +151,8 @@ class MatrixEngine(Engine):
             how.extra_args = self.params and {"kv_transfer_params": self.params}
             self.before_request()
             how = PoolingParams(task="embed") if self.pools else how
-            engine.add_request(name, {"prompt_token_ids": prompt}, how, **self.request)
+            given = prompt if isinstance(prompt, dict) else {"prompt_token_ids": prompt}
+            engine.add_request(name, given, how, **self.request)
         outputs, end = {}, time.monotonic() + HANG_SECONDS
         while engine.has_unfinished_requests():
             assert time.monotonic() < end, "a request hangs"

@@ -9,8 +9,8 @@ MODELS = ("dense", "window", "state", "mla", "pooling")
 # The stand-in GPU reads views over shared memory, and the ring over TCP. Without nvcc the test
 # device does. On a GPU all three run on that GPU.
 PATHS = ("host", "views", "ring")
-MODES = ("whole", "by-layer", "split", "documents")
-SIDE_MODES = MODES[2:]  # they need the side pass
+MODES = ("whole", "by-layer", "jump", "split", "documents")
+SIDE_MODES = MODES[3:]  # they need the side pass
 # All but "sync" have async scheduling, which is vLLM's default. The first two have chunked prefill.
 # resized: four ranks store, two meet the faults, one reads. context: decode context parallelism.
 SCHEDULING = (
@@ -74,9 +74,8 @@ class Setup:
         drafts, side = self.scheduling in DRAFTS, self.mode in SIDE_MODES
         return not any(
             (
-                side and self.model in ("window", "state", "pooling"),
-                side and self.scheduling in ("two-stages", "context", "eagle"),
-                self.mode == "documents" and (self.model != "dense" or drafts),
+                side and (self.model != "dense" or drafts),
+                side and self.scheduling in ("two-stages", "context"),
                 self.scheduling == "context" and (self.model != "mla" or self.form != "plain"),
                 self.scheduling == "resized" and (self.form != "plain" or self.mode == "documents"),
                 self.mode == "documents" and (self.form != "plain" or self.scheduling == "burst"),
@@ -100,6 +99,8 @@ class Setup:
         """Why this release of vLLM cannot run it."""
         if self.scheduling == "ngram" and release < (0, 32):
             return "model runner V2 has no n-gram drafts"
+        if self.mode == "jump" and release < (0, 36):
+            return "jumps need vLLM 0.36"
         if self.scheduling in ("resized", "context") and release < (0, 36):
             return "the test platform has these ranks only for vLLM 0.36"
         return ""
@@ -158,6 +159,8 @@ def sample(seed):
         ("dense", "ring", "split", "two-ranks"),
         ("window", "views", "whole", "resized"),
         ("dense", "views", "documents", "async"),
+        ("state", "ring", "jump", "async"),
+        ("window", "views", "jump", "burst"),
     ]
     server = Setup("dense", "ring", "whole", "data-parallel", cases=_ONE)
     setups = [Setup(*engine) for engine in engines]

@@ -1,6 +1,8 @@
 """The three engines of a setup, each in a process of its own: the oracle, the engine that meets the
 faults, and a fresh one that reads what that has stored."""
 
+import contextlib
+import dataclasses
 import functools
 import itertools
 import time
@@ -9,11 +11,12 @@ from unittest import mock
 import repair_reference
 import stand_in
 import torch
-from terrace.engines.vllm_connector.scheduler import loads_in_flight
+from terrace.engines.vllm_connector.scheduler import loads_in_flight, ways
 from terrace.engines.vllm_internals.identity import release
 from terrace.local_node import LocalNode
 from transformers import AutoModelForCausalLM
 from vllm.platforms import current_platform
+from vllm_checks import without_jumps
 from vllm_reuse import joined, random_tokens
 
 from matrix import plan, witness
@@ -92,7 +95,7 @@ def options_of(setup, nodes):
         "data_path": "tcp" if setup.path == "ring" else "automatic",
         "kv_form": "exact" if setup.form == "exact" else "plain",
         "layerwise": setup.mode == "by-layer",
-        "always_load": setup.mode != "split",
+        "always_load": setup.mode not in ("jump", "split"),
         "load_ring_mib": 1,
         "staging_mib": 2,
         # A case loads two runs and a tail, and saves a third run. A split needs runs behind its
@@ -120,6 +123,8 @@ def device_like_a_gpu():
 
 
 def engine_of(setup, folder, nodes, **more):
+    if setup.mode == "split":
+        without_jumps().start()  # until the process ends
     engine = MatrixEngine(
         folder, setup.model, setup.scheduling, setup.form, options_of(setup, nodes), **more
     )
@@ -127,7 +132,7 @@ def engine_of(setup, folder, nodes, **more):
         engine.llm.collective_rpc(witness.watch, args=(folder,))
     if setup.mode == "documents":
         engine.params = {"documents": DOCUMENTS, "repair": "none"}
-    if setup.mode == "split":
+    if setup.mode in ("jump", "split"):
         side = engine.scheduler.connector._scheduler
         side._report_prefill = lambda *_: None
 
@@ -186,6 +191,15 @@ def meet_faults(setup, folder, seed, answers, nodes, failing):  # noqa: PLR0917
     return lines
 
 
+def in_mode(setup):
+    """Around a case. Requests then jump although the link is fast."""
+    if setup.mode != "jump":
+        return contextlib.nullcontext()
+    return mock.patch.object(
+        ways, "before_jump", lambda offer, *_: dataclasses.replace(offer, end=offer.begin)
+    )
+
+
 def run_burst(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     """The fault meets the first load. The other prompts are on either node."""
     prompts = plan.burst(seed)
@@ -194,7 +208,8 @@ def run_burst(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     engine.forget()
     before, engine.usage_max = engine.counters(), 0
     saboteur.arm(case, prompts[0])
-    ask_burst(engine, setup, prompts, answers)
+    with in_mode(setup):
+        ask_burst(engine, setup, prompts, answers)
     saboteur.end()
     gained = {name: count - before[name] for name, count in engine.counters().items()}
     failed, beside = gained["blocks_load_failed"], gained["tokens_computed_beside_loads"]
@@ -203,7 +218,7 @@ def run_burst(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     )
     assert saboteur.struck, seen
     assert engine.usage_max > FULL_USAGE, seen
-    assert beside if setup.mode == "split" else saboteur.failed, seen
+    assert beside if setup.mode in ("jump", "split") else saboteur.failed, seen
     assert saboteur.by_layer == setup.loads_by_layer(release()), seen
     return seen
 
@@ -231,7 +246,8 @@ def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     engine.forget()
     before = engine.counters()
     saboteur.arm(case, prompts[0])
-    said = engine.ask(prompts)
+    with in_mode(setup):
+        said = engine.ask(prompts)
     saboteur.end()
     for prompt, one in zip(prompts, said, strict=True):
         check(one, answers[tuple(prompt)], setup)
@@ -240,6 +256,9 @@ def run_case(engine, saboteur, setup, case, seed, answers):  # noqa: PLR0917
     if setup.mode in SIDE_MODES:
         assert saboteur.struck
         return check_side_work(setup, case, said[0], gained)
+    if setup.mode == "jump":
+        assert saboteur.struck
+        return check_jump(case, said[0], gained)
     seen = f"offered {saboteur.offered} tokens, failed {saboteur.failed}, loaded {loaded} blocks"
     harms = case.fault != "full-ring"
     assert saboteur.struck, seen
@@ -269,6 +288,18 @@ def check_repair(engine, folder, seed):
     expected, repaired = repair_reference.next_token(model, tokens, ranges, "query")
     assert said.reuse["tokens_repaired"] == len(repaired)
     assert abs(said.numbers[0] - expected[said.tokens[0]]) < 2e-3
+
+
+def check_jump(case, said, gained):
+    """The failing node has the checkpoint or the last run, and every second object before."""
+    jumps, computed = gained["loads_with_jump"], gained["tokens_computed_beside_loads"]
+    seen = f"{jumps} jumps, computed {computed} tokens beside them, {said.cached} cached"
+    if case.fault == "full-ring" or case.moment == "during-save":
+        assert jumps, seen  # on a busy machine, the front may overtake the load
+    else:
+        assert said.cached < STORED_TOKENS - 32, seen
+        assert case.moment == "before-lookup" or (jumps and computed > 32), seen
+    return seen
 
 
 def check_side_work(setup, case, said, gained):

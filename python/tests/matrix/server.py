@@ -54,11 +54,12 @@ class Server:
             "kv_role": "kv_both",
             "kv_connector_extra_config": options,
         }
+        self.seconds = 0.0  # of the last ask()
         self._port = _free_port("127.0.0.1")
         self.url = f"http://127.0.0.1:{self._port}"
-        given = arguments | {
+        given = {"max_model_len": TOKENS_MAX} | arguments | {
             "host": "127.0.0.1", "port": self._port, "block_size": BLOCK_TOKENS, "max_num_seqs": 4,
-            "max_model_len": TOKENS_MAX, "api_server_count": 1,
+            "api_server_count": 1,
             "kv_transfer_config": json.dumps(connector),
         }  # fmt: skip
         flags = [f"--{name.replace('_', '-')}={value}" for name, value in given.items()]
@@ -85,7 +86,10 @@ class Server:
     def ask(self, prompt, rank, tokens):
         """With vLLM's own caches empty."""
         self._call("/reset_prefix_cache", {})
-        return complete(lambda path, body: self._call(path, body, rank), prompt, tokens)
+        began = time.monotonic()
+        said = complete(lambda path, body: self._call(path, body, rank), prompt, tokens)
+        self.seconds = time.monotonic() - began
+        return said
 
     def loaded_tokens(self):
         return metric(self._port, "vllm:external_prefix_cache_hits_total")

@@ -127,6 +127,9 @@ class Engine:
         self.pool = self.scheduler.kv_cache_manager.block_pool
         for name in _SCHEDULER_HOOKS.split() if transfer else ():
             self._time_hook(self.connector, name, "scheduler")
+        jumps = getattr(getattr(self.connector, "_scheduler", None), "_jumps", None)
+        for name in ("before_step", "limit", "after_step", "end_loads") if jumps else ():
+            self._time_hook(jumps, name, "scheduler")
         for worker, name in itertools.product(self.workers, _WORKER_HOOKS.split()):
             self._time_hook(worker.connector, name, "worker")
         self._aggregator = KVOutputAggregator(self.ranks)

@@ -14,17 +14,14 @@ class Patterns:
         """The requests must have lists of tokens."""
         self._engine, self.blocks_checked = engine, 0
         engine.forward = self._forward
-        self._running = {}  # by worker: the requests, with their numbers of preemptions
 
     def _forward(self, step, worker):
         scheduler, size = self._engine.scheduler, self._engine.block_tokens
-        seen = self._running.setdefault(worker, {})
+        admitted = {each.req_id for each in step.scheduled_new_reqs}  # also those that resume
         for name, new in step.num_scheduled_tokens.items():
             request = scheduler.requests[name]
             begin, end = request.num_computed_tokens - new, request.num_computed_tokens
-            is_new = seen.get(name) != request.num_preemptions
-            seen[name] = request.num_preemptions
-            first = 0 if is_new else begin // size
+            first = 0 if name in admitted else begin // size
             numbers = _numbers(request, size, -(-end // size))
             tables = scheduler.kv_cache_manager.get_block_ids(name)
             for group, table in zip(self._engine.caches.kv_cache_groups, tables, strict=True):

@@ -28,7 +28,7 @@ class Worker:
 
     def __init__(self, config, rank, caches, layers):
         """`layers`: by name, vLLM's description of each."""
-        self.model_runner = types.SimpleNamespace()
+        self.model_runner, self._has_run = types.SimpleNamespace(), False
         own = copy.copy(config)
         own.parallel_config = copy.copy(config.parallel_config)
         own.parallel_config.rank = rank
@@ -62,6 +62,13 @@ class Worker:
     def get_model(self):
         return self._model
 
+    def wait_for_layers(self, step):
+        """Nothing waits in the other steps, and the first one stands for them."""
+        if step.has_sync_kv_loads or not self._has_run:
+            self._has_run = True
+            for name in self.tensors:
+                self.connector.wait_for_layer_load(name)
+
     def execute(self, step, forward):
         """Calls forward() in place of the model. Returns the output, and None or what vLLM calls
         with it when the device has ended the step."""
@@ -69,6 +76,7 @@ class Worker:
         if not step.total_num_scheduled_tokens:
             return copy.copy(self._driver.no_forward(step)), None
         self._driver.pre_forward(step)
+        self.wait_for_layers(step)
         forward()
         output, taker = ModelRunnerOutput([]), self._driver.transfer_results_taker()
         output.kv_connector_output = self._driver.post_forward(step.finished_req_ids)

@@ -37,6 +37,9 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         )
         self._features = self._options.features()
         needs.probe(self._features, config=vllm_config)
+        may_choose = needs.BY_LAYER in self._features and not self._options.layerwise
+        if may_choose and not interface.suits_loads_by_layer(*self._engine):
+            self._features.turn_off("layerwise is not set", needs.BY_LAYER, chosen=True)
         self._scheduler: SchedulerSide | None = None
         self._worker: WorkerSide | None = None
         if interface.is_worker(role):
@@ -48,7 +51,7 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     def requires_kv_delivery(self) -> bool:
         """A lost save is a later miss. But True also makes vLLM drop the outputs in flight of a
         request that it preempts, and those may depend on a load by layer that fails."""
-        return self._options.layerwise
+        return bool(self._options.layerwise) or needs.BY_LAYER in self._features
 
     @property
     def supports_transfer_polling(self) -> bool:

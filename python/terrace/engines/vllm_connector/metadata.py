@@ -17,6 +17,7 @@ from terrace.engines.vllm_connector.scores import TokenScores
 from terrace.engines.vllm_internals import interface
 
 TRIAL_BLOCKS = 2
+WAIT_SECONDS_MIN = 0.05  # a healthy node may need so long for any load
 
 
 @dataclass(frozen=True)
@@ -87,7 +88,6 @@ class OverlappedLoad:
     inputs_found: terrace.Result | None  # of their layer inputs
     rates: bytes  # how fast the engine computes
     seconds: float  # to compute the prompt; 0: unknown
-    lora: object  # Request.lora
 
 
 @dataclass(frozen=True)
@@ -101,7 +101,10 @@ class Load:
     place: terrace.Place | None
     overlapped: OverlappedLoad | None = None
     legacy: bool = False  # its blocks are stored under the legacy identity
-    compute_seconds: float = 0  # of its tokens. It waits no longer; 0: for load_deadline
+    patience: float = 0  # its request waits so many seconds; 0: for load_deadline
+    # Not empty: it is a piece of this request's jump, and `request` is only its name. No request
+    # waits for it, and it begins when the piece before it has arrived.
+    jump: str = ""
 
     @staticmethod
     def lost(request: str, ids: list[int], by_layer: bool, keeps_prefix: bool) -> Load:
@@ -157,6 +160,7 @@ class ConnectorMetadata(interface.WorkMetadata):  # type: ignore[misc]
 
     step: int  # from 1
     loads: list[Load] = field(default_factory=list)
+    cancelled: Sequence[str] = ()  # pieces of jumps. The workers still report their ends
     saves: list[Save] = field(default_factory=list)
     documents: list[DocumentWork] = field(default_factory=list)
     trial: Trial | None = None
@@ -250,6 +254,7 @@ class WorkerMetadata:
     rates: bytes = b""  # how fast the nodes deliver
     busy: bool = False  # it needs more steps for its extra passes
     uses_inputs: bool = False  # layer inputs pay
+    layers_wait: bool = False  # each of its layers has been seen to wait for a load by layer
 
 
 @dataclass

@@ -22,10 +22,13 @@ COUNTERS = {
     "load_seconds": "Time that requests waited for their blocks, added up.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
-    "loads_late": "Loads that took longer than computing. The engine then avoids their node.",
+    "loads_plain": "Loads for whose end a request waited.",
+    "loads_by_layer": "Loads for which each layer of the request's first step waited.",
+    "loads_with_jump": "Loads of a prompt's back while the engine computed its front.",
+    "loads_late": "Loads that missed their deadline, or that the computed front overtook.",
     "loads_shared": "Times that a request waited for another request's load of its prefix.",
     "blocks_prefetched": "KV blocks of waiting requests that the nodes were to bring to DRAM.",
-    "splits_without_blocks": "Always 0. It remains for existing dashboards.",
+    "splits_without_blocks": "Loads with a jump that lacked free blocks for some of their tokens.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",
     "blocks_save_dropped": "KV blocks not stored at once because staging_mib or a node was full.",
@@ -47,8 +50,8 @@ COUNTERS = {
     "blocks_loaded_hot": "Loaded blocks that the engine decoded from their hot part alone.",
     "cold_parts_missing": "Cold parts that were evicted before their load.",
     "cold_parts_foreign": "Cold parts that were truncated or did not match their hot part.",
-    "tokens_computed_beside_loads": "Tokens that extra forward passes computed while the rest of "
-    "their prompt was loaded, or to fill a gap.",
+    "tokens_computed_beside_loads": "Tokens that the engine computed while the rest of their "
+    "prompt was loaded.",
     "blocks_loaded_as_inputs": "Loaded blocks whose K and V the engine computed from layer inputs.",
     "blocks_saved_as_inputs": "Blocks whose layer inputs were sent to the nodes beside their KV.",
     "document_tokens_loaded": "Tokens of documents loaded from the nodes.",

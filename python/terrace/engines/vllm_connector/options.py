@@ -66,8 +66,8 @@ class Options:
     staging_mib: int = 0
     # False: a request starts when its blocks are there. True: it starts at once, and each layer
     # waits for its own blocks. Then a node that stops answering delays the whole batch, by
-    # load_deadline at most.
-    layerwise: bool = False
+    # load_deadline at most. None: by layer where the measured rates promise a gain.
+    layerwise: bool | None = None
     # Pinned memory for blocks on their way to the engine. Loads of any length stream through it.
     load_ring_mib: int = 256
     # True: load what is stored, also if computing it seems faster.
@@ -142,10 +142,11 @@ class Options:
             (self.head_groups == 1, "head_groups is 1", (needs.SIZES,)),
             (self.side_pass is False, "side_pass is false", needs.OF_SIDE_PASS),
             (not self.side_pass, "side_pass is not set", (needs.BESIDE, needs.INPUTS)),
-            (self.always_load, "always_load is true", (needs.BESIDE,)),
+            (self.always_load, "always_load is true", (needs.JUMPS, needs.BESIDE)),
             (not self.layer_inputs, "layer_inputs is false", (needs.INPUTS,)),
             (self.approximate, "hot parts are smaller", (needs.INPUTS,)),
-            (not self.layerwise, "layerwise is false", (needs.BY_LAYER,)),
+            (self.layerwise is False, "layerwise is false", (needs.BY_LAYER,)),
+            (self.always_load and not self.layerwise, "always_load is true", (needs.BY_LAYER,)),
             (self.kv_form == "plain", "kv_form is plain", (needs.CODED,)),
             (not self.run_tokens, "run_tokens is 0", (needs.RUNS,)),
             (not self.announced_blocks, "announced_blocks is 0", (needs.EVENTS,)),

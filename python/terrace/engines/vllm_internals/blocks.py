@@ -7,6 +7,8 @@ import operator
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
+from terrace.engines.vllm_internals.groups import GroupRule
+
 Block: TypeAlias = Any  # vLLM's KVCacheBlock
 Table: TypeAlias = Sequence[Block]  # a request's blocks in one KV cache group
 NULL_BLOCK = 0  # the id of vLLM's placeholder for a block that a request does not need
@@ -35,6 +37,10 @@ def are_unchanged(blocks: Iterable[Block], marks: Iterable[object]) -> bool:
     return all(map(operator.is_, map(_hash_of, blocks), marks))
 
 
+def _without_placeholders(tables: Iterable[Table]) -> list[Table]:
+    return [[block for block in table if block.block_id != NULL_BLOCK] for table in tables]
+
+
 class BlockPool:
     def __init__(self, manager: Any) -> None:
         self._manager, self._pool = manager, manager.block_pool
@@ -56,16 +62,35 @@ class BlockPool:
         """`blocks`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks(blocks[::-1])
 
+    def hold_tables(self, tables: Iterable[Table]) -> list[Table]:
+        """Returns the arguments for free()."""
+        held = _without_placeholders(tables)
+        for blocks in held:
+            self.hold(blocks)
+        return held
+
+    def free_count(self) -> int:
+        return int(self._pool.get_num_free_blocks())
+
+    def borrow(self, count: int) -> list[Block]:
+        """Free blocks, until free(). The steps in flight may still use them."""
+        return list(self._pool.get_new_blocks(count))
+
+    def register(self, vllm_request: Any, rule: GroupRule, table: Table, first: int) -> None:
+        """vLLM's own cache gets these blocks of a request, from the place `first` on."""
+        self._pool.cache_full_blocks(
+            vllm_request, table, first, len(table), rule.block_tokens, rule.group, materialized=True
+        )
+
     def while_free(self, tables: Iterable[Table], call: Callable[[], bool]) -> bool:
         """Frees held blocks only during the call, which must write to none."""
-        held = [[block for block in table if block.block_id != NULL_BLOCK] for table in tables]
+        held = _without_placeholders(tables)
         for blocks in held:
             self.free(blocks)
         try:
             return call()
         finally:
-            for blocks in held:
-                self.hold(blocks)
+            self.hold_tables(held)
 
     @staticmethod
     def has_one_user(block: Block) -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
 
 from terrace.engines.callers import find_in_callers
+from terrace.engines.vllm_internals.identity import release
 
 
 def _class(module: str, name: str) -> Any:
@@ -36,6 +37,12 @@ def transfer_results(ended: set[str], failed: set[str]) -> Any:
     return base.KVConnectorTransferResults(finished_recving=ended, failed_recving=failed)
 
 
+def ended_loads(output: Any) -> set[str] | None:
+    """vLLM's own set, in the workers' output of a step."""
+    ended: set[str] | None = getattr(output.kv_connector_output, "finished_recving", None)
+    return ended
+
+
 def hit_sources(tokens: Mapping[str, int]) -> dict[Any, int]:
     """Takes the tokens of a hit by the values of vLLM's CacheHitSource. Only releases that have it
     ask for them."""
@@ -54,6 +61,12 @@ def options_of(config: Any) -> Any:
 
 def kv_role_of(config: Any) -> str:
     return str(config.kv_transfer_config.kv_role)
+
+
+def suits_loads_by_layer(config: Any, caches: Any) -> bool:
+    """Whether the connector may choose them by itself. With drafts, each step would then wait."""
+    has_one_group = len(getattr(caches, "kv_cache_groups", ())) == 1
+    return has_one_group and release() >= (0, 36) and config.speculative_config is None
 
 
 def head_major_layout(config: Any) -> str | None:

@@ -10,9 +10,11 @@ from __future__ import annotations
 from typing import Any
 
 from terrace.engines.features import CACHE, Features, behind
+from terrace.engines.vllm_internals.identity import release
 
 LOADS = "loads"
-BESIDE = "computing beside loads"
+JUMPS = "computing beside loads"
+BESIDE = "extra passes beside loads"
 INPUTS = "layer inputs"
 DOCUMENTS = "documents"
 BY_LAYER = "loading by layer"
@@ -25,8 +27,8 @@ SAVES = "saves"
 SIZES = "sharing between tensor-parallel sizes"
 _SIDE_PASS = "side passes"  # stands for the next three
 OF_SIDE_PASS = (BESIDE, INPUTS, DOCUMENTS)
-OF_CONNECTOR = (LOADS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS, SIZES)
-OF_LOADS = (LOADS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS)
+OF_CONNECTOR = (LOADS, JUMPS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS, SIZES)
+OF_LOADS = (LOADS, JUMPS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS)
 
 
 _BASE = "vllm.distributed.kv_transfer.kv_connector.v1.base:"
@@ -103,6 +105,19 @@ _NEEDS = {
     LOADS: behind(_REQUEST, "status is_finished")
     + behind("scheduler.", "scheduler_config max_num_running_reqs failed_recving_kv_req_ids")
     + "manager.free",
+    JUMPS: behind(
+        "vllm.v1.core.sched.scheduler:Scheduler.",
+        """_clip_prefill_chunk_end _preempt_request schedule update_from_output collect_stats
+        connector_prefix_cache_stats kv_holding_waiting prefill_chunk_alignment kv_checksum
+        aux_output_connector""",
+    )
+    + behind(_REQUEST, "is_prefill_chunk num_preemptions prefill_stats resumable")
+    + behind(f"{_BASE}KVConnectorBase_V1.", "has_pending_block_frees")
+    + behind(f"{_STEP}SchedulerOutput.", "has_pending_kv_transfers")
+    + behind("vllm.v1.metrics.stats:", "PrefillStats.set PrefixCacheStats.hits_by_source")
+    + behind("manager.", "enable_caching get_num_cached_tokens")
+    + behind("manager.block_pool.", "get_new_blocks get_num_free_blocks cache_full_blocks")
+    + behind("config.", "scheduler_config.disable_chunked_mm_input model_config.is_mm_prefix_lm"),
     BY_LAYER: behind(f"{_BASE}KVConnectorBase_V1.", "wait_for_layer_load requires_kv_delivery")
     + behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(_CONTEXT, "ForwardContext.cudagraph_runtime_mode")
@@ -149,6 +164,8 @@ _TIER_NEEDS = {
 
 def probe(features: Features, **roots: Any) -> None:
     """For the connector. `roots`: the objects that this process has."""
+    if release() < (0, 36):  # earlier ones have some of the names, with other meanings
+        features.turn_off("it needs vLLM 0.36 or later", JUMPS)
     features.probe("vLLM", _NEEDS, **roots)
     features.turn_off(features.off.get(LOADS, ""), *OF_LOADS, chosen=LOADS in features.chosen)
     features.turn_off(features.off.pop(_SIDE_PASS, ""), *OF_SIDE_PASS)

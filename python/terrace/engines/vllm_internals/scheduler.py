@@ -18,6 +18,7 @@ from terrace.engines.vllm_internals.blocks import BlockPool
 from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule, block_tokens_of, rule_of
 from terrace.engines.vllm_internals.identity import lookahead_tokens
 from terrace.engines.vllm_internals.queue import WaitingQueue
+from terrace.engines.vllm_internals.running import RunningPrefills
 
 
 def _theirs(name: str) -> Any:
@@ -38,7 +39,12 @@ class Request:
     num_prompt_tokens: int = _theirs("num_prompt_tokens")
     num_output_tokens: int = _theirs("num_output_tokens")
     kv_transfer_params: object = _theirs("kv_transfer_params")
-    lora: object = _theirs("lora_request")  # for a side pass; None: it has no adapter
+    num_computed_tokens: int = _theirs("num_computed_tokens")  # with those of steps in flight
+    num_in_flight_tokens: int = _theirs("num_in_flight_tokens")
+
+    @property
+    def is_running(self) -> bool:
+        return bool(self.theirs.status.name == "RUNNING")
 
     @property
     def session_id(self) -> str:
@@ -219,6 +225,7 @@ class Scheduler:
         self._config, groups = config, caches.kv_cache_groups
         self._scheduler: Any = scheduler
         self.queue = WaitingQueue(scheduler, manager)
+        self.prefills = RunningPrefills(scheduler, manager)
         self.blocks = BlockPool(manager)
         self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
         managers = self.managers = manager.coordinator.single_type_managers
@@ -236,6 +243,8 @@ class Scheduler:
         self.caches_prefixes: bool = config.cache_config.enable_prefix_caching
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
         self.steps_in_flight: int = config.max_concurrent_batches
+        # In steps. Without polling, a worker reports when it enqueues a step, not when that ends.
+        self.report_lag = self.steps_in_flight * (config.parallel_config.pipeline_parallel_size > 1)
         self.draft_tokens: int = config.num_speculative_tokens  # in one step of one request
         self.beside_others = not _is_ours(getattr(scheduler, "connector", None))  # MultiConnector
         if scheduler is None or not scheduler.recompute_kv_load_failures:
@@ -251,6 +260,17 @@ class Scheduler:
             )
         if needs.BY_LAYER in features:
             features.turn_off(_layer_refusal(config, scheduler), needs.BY_LAYER)
+
+    def chunk_end(self, request: Request, tokens: float) -> int:
+        """The first token from this one on at which the blocks of all groups and a chunk of prefill
+        can end. Some models attend in both directions within an image."""
+        size, config = self.resume.alignment, self._config
+        end = math.ceil(tokens / size) * size
+        if config.scheduler_config.disable_chunked_mm_input or config.model_config.is_mm_prefix_lm:
+            for item in (each.mm_position for each in request.theirs.mm_features or ()):
+                if item.offset < end < item.offset + item.length:
+                    end = math.ceil((item.offset + item.length) / size) * size
+        return end
 
     def vocabulary(self) -> int:
         return int(self._config.model_config.get_vocab_size())

@@ -34,43 +34,28 @@ def engine_refusal(worker: Worker) -> str:
     parallel, model = config.parallel_config, config.model_config
     layers = [worker.layer(name) for group in worker.groups for name in group.layers]
     experts = getattr(model, "is_moe", True)
-    # Else the step still needs its own adapters after the side work.
-    adapts = getattr(config, "use_v2_model_runner", True)
     state = worker.own_model_state()
     kind = type(worker.models[0])
     lacks_votes = worker.ranks.count > 1 and not has_known_collectives(kind)
     context = getattr(parallel, "prefill_context_parallel_size", 1)
     unsupported = {
         "pooling": model.runner_type != "generate",
-        "LoRA with model runner V1": config.lora_config is not None and not adapts,
-        "draft models": len(worker.models) > 1,
+        "LoRA": config.lora_config is not None,
+        "speculative decoding": config.speculative_config is not None,
         "pipeline parallelism": parallel.pipeline_parallel_size > 1,
         "context parallelism": context * parallel.decode_context_parallel_size > 1,
         "data-parallel experts": parallel.data_parallel_size > 1 and experts,
         "models for images or sound": model.is_multimodal_model,
         "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
         "layers without K and V": None in layers,
+        "MLA": any(each and each.latent for each in layers),
         "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
         f"models that get further inputs, as from {state}": bool(state),
         f"{kind.__name__} with tensor parallelism": lacks_votes,
     }
-    return _first("side passes do not support", unsupported)
-
-
-def hook_refusal(worker: Worker) -> str:
-    """Why a side pass of this engine shows and takes no K and V, as documents and layer inputs
-    need. Empty: it does."""
-    config, layers = worker.config, map(worker.layer, worker.groups[0].layers)
-    unsupported = {
-        "LoRA": config.lora_config is not None,
-        "speculative decoding": config.speculative_config is not None,
-        "MLA": any(each is None or each.latent for each in layers),
-    }
-    return _first("they do not support", unsupported)
-
-
-def _first(words: str, unsupported: dict[str, bool]) -> str:
-    return next((f"{words} {what}" for what, has in unsupported.items() if has), "")
+    return next(
+        (f"side passes do not support {what}" for what, has in unsupported.items() if has), ""
+    )
 
 
 def tokenizer_of(config: Any) -> Any:
@@ -85,7 +70,6 @@ class SidePass:
         """After engine_refusal(). Raises Refusal, or anything if vLLM has other internals."""
         config, self._runner = worker.config, worker.runner
         self._ranks, self.tensors = worker.ranks, ModelTensors(worker.models[0])
-        self._has_hooks = not hook_refusal(worker)
         self._config, self._model = config, worker.models[0]
         self.names, self.block_tokens = worker.groups[0].layers, worker.groups[0].block_tokens
         self._layers: list[Layer] = list(filter(None, map(worker.layer, self.names)))
@@ -101,13 +85,11 @@ class SidePass:
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
         self._builders = list(_builders_of(worker, self.device))
         _share_workspace(worker.runner, [builder for _, builder in self._builders])
-        if self._has_hooks:
-            self._around = attentions_of(
-                self._model,
-                [layer.module for layer in self._layers],
-                torch.empty(0, dtype=dtype, device=self.device),
-                self.positions_max,
-            )
+        modules, empty = (
+            [each.module for each in self._layers],
+            torch.empty(0, dtype=dtype, device=self.device),
+        )
+        self._around = attentions_of(self._model, modules, empty, self.positions_max)
 
     @contextlib.contextmanager
     def guarded(self) -> Iterator[None]:
@@ -130,13 +112,6 @@ class SidePass:
         size = self.block_tokens
         return self.on_device(table[rows // size] * size + rows % size)
 
-    def use_adapter(self, lora: Any, tokens: int) -> None:
-        """For the next pass, of so many tokens. `lora`: Request.lora. vLLM chooses the adapters of
-        its batch anew in each step."""
-        if self._config.lora_config is not None:
-            number, wanted = (lora.lora_int_id, {lora}) if lora else (0, set())
-            self._runner._set_active_loras((number,), (number,) * tokens, wanted)
-
     def run(
         self,
         tokens: torch.Tensor,
@@ -148,9 +123,6 @@ class SidePass:
         """Computes the KV of the ascending `rows` into the blocks `table`. They must fit tokens_max
         and runs_max. With `last_layer`, the pass ends when `watch` has seen that layer, whose KV it
         does not write."""
-        if not self._has_hooks:
-            self._forward(tokens, table, rows, [], None)
-            return
         last = len(self._layers) - 1 if last_layer is None else last_layer
 
         def before_attention(seen: Seen, slots: torch.Tensor) -> None:
@@ -184,7 +156,7 @@ class SidePass:
         the table. A layer writes all KV before it attends, so the stock causal kernel gives later
         runs the new KV of earlier ones."""
         runs = rows.tensor_split((rows.diff() > 1).nonzero()[:, 0] + 1)
-        runs = sorted(runs, key=len)  # FlashInfer and MLA want those of one token first
+        runs = sorted(runs, key=len)  # FlashInfer wants those of one token first
         rows = torch.cat(runs)
         positions, slots = self.on_device(rows), self.slots(table, rows)
         self.tensors.keep()

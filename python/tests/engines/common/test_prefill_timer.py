@@ -30,8 +30,19 @@ def test_prompts_that_run_together_share_the_time():
     assert timer.answered("b", now=4) == (3000, 3)
 
 
-def test_only_prompts_without_loaded_kv_count():
+def test_a_jump_and_a_short_hit_count_with_the_tokens_that_they_compute():
     timer = module.PrefillTimer()
+    timer.schedule("jump", 0, 1000, 5010, now=0)
+    timer.schedule("jump", 5000, 10, 5010, now=1)
+    assert timer.answered("jump", now=2) == (1010, 2)
+    timer.schedule("behind a system prompt", 100, 900, 1000, now=2)
+    assert timer.answered("behind a system prompt", now=3) == (900, 1)
+
+
+def test_a_long_hit_and_a_prompt_of_a_few_tokens_do_not_count():
+    timer = module.PrefillTimer()
+    timer.schedule("hello", 0, 5, 5, now=0)
+    assert timer.answered("hello", now=0.01) is None
     timer.schedule("loaded", 512, 488, 1000, now=0)
     assert timer.answered("loaded", now=1) is None
     timer.schedule("preempted", 0, 1000, 1000, now=1)

@@ -7,6 +7,7 @@ import pytest
 import vllm_engine  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
+from families import jump
 from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
 from matrix.processes import in_own_process
@@ -63,9 +64,24 @@ def test_the_default_connector_changes_no_token_and_no_tensor(tmp_path, family):
     in_own_process(with_defaults, folder, *in_own_process(remembered, alone, folder, {}))
 
 
-def with_side_passes(folder, computed, feature):
-    """Returns why the feature is off."""
-    options = {"side_pass": True, "always_load": feature == "documents"}
+def with_a_slow_link(folder):
+    sizes = jump.ARGUMENTS | {"max_model_len": jump.STORED + 64}
+    with new_node() as node, watched_model() as watch:
+        with compiled(folder, node, jump.OPTIONS, **sizes) as engine:
+            jump.EvenLink(engine, node, slack=0.3).check_jump()  # its steps end at other tokens
+        assert watch.calls_by_connector == 0
+
+
+@pytest.mark.parametrize("family", ["gpt-oss", *(OTHERS if IS_LONG else ())])
+def test_a_compiled_engine_jumps(tmp_path, family):
+    sizes = {"num_hidden_layers": 2} if family == "gpt-oss" else {}
+    folder = in_own_process(lambda: write_family(tmp_path / "model", family, **sizes))
+    in_own_process(with_a_slow_link, folder)
+
+
+def with_side_passes(folder, computed):
+    """Returns why documents are off."""
+    options = {"side_pass": True}
     with (
         new_node() as node,
         watched_model() as watch,
@@ -79,16 +95,15 @@ def with_side_passes(folder, computed, feature):
             assert ask(engine, tokens, {"documents": ranges}, only=[]).reuse["tokens_loaded"] == 140
         assert watch.calls_by_connector
         assert not watch.changed_tensors()
-        return engine.side.features.why_off(feature)
+        return engine.side.features.why_off("documents")
 
 
 if IS_LONG:
 
-    @pytest.mark.parametrize("family", ["gpt-oss", "Llama", "Qwen3", "DeepSeek V3"])
+    @pytest.mark.parametrize("family", ["gpt-oss", "Llama", "Qwen3"])
     def test_side_passes_leave_a_compiled_model_as_it_was(tmp_path, family):
         """With one KV cache group, only its RoPE table keeps gpt-oss from side passes."""
         folder = in_own_process(lambda: write_family(tmp_path / "m", family, num_hidden_layers=2))
         computed, _ = in_own_process(remembered, alone, folder, ONE_GROUP)
-        feature = "computing beside loads" if family == "DeepSeek V3" else "documents"
-        why = in_own_process(with_side_passes, folder, computed, feature)
+        why = in_own_process(with_side_passes, folder, computed)
         assert "rotary_emb.cos_sin_cache" in why if family == "gpt-oss" else not why, why

@@ -1,5 +1,6 @@
 """The connector's option kv_form in real vLLM. The matrix has `exact` under faults."""
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
@@ -7,7 +8,7 @@ import terrace
 import torch
 from several_nodes import alone, keys_on
 from terrace.forms.kvzip import for_request
-from vllm_checks import engine_on, scheduler_of, settle, store, vllm_log, worker_side
+from vllm_checks import engine_on, scheduler_of, settle, store, vllm_log, without_jumps, worker_side
 from vllm_engine import BLOCK_TOKENS, FULL, prompt, write_model
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
@@ -104,10 +105,14 @@ def test_hot_reads_exact_writers_and_never_writes_for_them(model, own_node):
         assert auto.answer([longer], tokens=1).cached == [576]
 
 
-def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_node):
+@pytest.mark.parametrize("jumps", [False, True])
+def test_an_overlapped_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_node, jumps):
     one = [prompt(4)]
-    options = {"kv_form": "hot", "always_load": False, "side_pass": True, **RUNS}
-    with engine_on(own_node, model, options, dtype="bfloat16") as engine:
+    options = {"kv_form": "hot", "always_load": False, "side_pass": not jumps, **RUNS}
+    with (
+        contextlib.nullcontext() if jumps else without_jumps(),
+        engine_on(own_node, model, options, dtype="bfloat16") as engine,
+    ):
         side = scheduler_of(engine).connector._scheduler
         side._report_prefill = lambda *_: None
         side._client.report_compute(FULL, 20)  # so that loads pay on a busy machine, too
@@ -120,8 +125,9 @@ def test_a_split_load_in_hot_keeps_its_exact_ends_and_computes_a_gap(model, own_
             entries = there.list().wait().entries
             (key,) = (e.key for e in entries if e.name.startswith(bytes(lost.block_hash)[:16]))
             there.erase(key).wait().check()
-        assert engine.answer(one, tokens=2).cached == [FULL]
+        (cached,) = engine.answer(one, tokens=2).cached
         error, counted = errors(cached_kv(engine, FULL), right), engine.counters()
+        assert cached == FULL - jumps * counted["tokens_computed_beside_loads"]
         assert counted["tokens_computed_beside_loads"] >= BLOCK_TOKENS
         assert counted["blocks_loaded_hot"] > 0
         assert not error[-2:].any()

@@ -20,7 +20,7 @@ from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.model_tensors import ModelTensors
 from terrace.engines.vllm_internals.ranks import MODELS_WITH_VOTES
 from terrace.engines.vllm_internals.side_pass import engine_refusal
-from vllm_checks import worker_side
+from vllm_checks import without_jumps, worker_side
 from vllm_models import write_longcat
 from vllm_reuse import random_tokens, sampling
 from vllm_watch import watched_model
@@ -256,7 +256,7 @@ def fail_once(worker, rank, where):
 
     model, parts = worker.get_model().model, getattr(worker_side()._extra_passes, "_parts", None)
     owner, name = {
-        "before": (parts and parts.side, "use_adapter"),
+        "before": (parts and parts.side, "run"),
         "inside": (model.layers[1].mlp, "forward"),
         "collective": (get_tp_group().device_communicator, "all_reduce"),
         "last layer": (parts and parts.side, "write"),
@@ -315,6 +315,7 @@ def test_a_failure_on_one_rank_pairs_no_collectives(model, moment):
 @forked
 def test_a_failure_on_one_rank_in_an_overlapped_load_costs_no_token(model):
     with (
+        without_jumps(),
         slow_node() as node,
         FamilyEngine(model, node, beside.OPTIONS, tensor_parallel_size=2) as engine,
     ):

@@ -1,5 +1,5 @@
-"""A real vLLM computes while it loads from a real node, and the self-check guards the side pass.
-The oracle is the same model in transformers, in float32."""
+"""A real vLLM that cannot jump computes in side passes while it loads from a real node, and the
+self-check guards them. The oracle is the same model in transformers, in float32."""
 
 import contextlib
 import time
@@ -9,8 +9,10 @@ import repair_reference
 import terrace
 import torch
 import transformers
+from families import beside
+from families.engines import FamilyEngine
 from terrace.local_node import LocalNode
-from vllm_checks import engine_on, scheduler_of, settle, vllm_log, worker_side
+from vllm_checks import engine_on, scheduler_of, settle, vllm_log, without_jumps, worker_side
 from vllm_engine import BLOCK_TOKENS, import_engine, write_model
 from vllm_models import SIZES
 from vllm_reuse import ask, ingest, joined, random_tokens
@@ -19,6 +21,12 @@ ROUNDING = 1e-3
 BLOCKS = 24
 STORED = BLOCKS * BLOCK_TOKENS
 BLOCK_SECONDS = 0.06  # to load one block of 64 KiB over the slow link
+
+
+@pytest.fixture(autouse=True)
+def _without_jumps():
+    with without_jumps():
+        yield
 
 
 class Rig:
@@ -145,6 +153,12 @@ def test_the_engine_computes_beside_a_slow_link_and_takes_over(slow_node, tmp_pa
         assert counts["blocks_load_failed"] > 0
         assert not [line for line in lines if "DEADLINE_EXCEEDED" in line]
         slow_node.thaw()
+
+
+def test_without_side_passes_a_request_waits_as_long_as_its_prefill(slow_node, tmp_path):
+    options = beside.OPTIONS | {"side_pass": None}
+    with FamilyEngine(write_model(tmp_path, window=64), slow_node, options) as engine:
+        beside.EvenLink(engine, slow_node).check_bounded_wait()
 
 
 def test_layerwise_loads_by_layer_unless_a_split_is_faster(slow_node, tmp_path, monkeypatch):

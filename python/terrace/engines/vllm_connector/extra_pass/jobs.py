@@ -99,8 +99,6 @@ class Budget:
         rows: torch.Tensor,
         watch: Watcher | None = None,
         last_layer: int | None = None,
-        *,
-        lora: object = None,
     ) -> Steps:
         """SidePass.run() for any number of rows. Ends when the device is done."""
         side = self._side
@@ -115,7 +113,6 @@ class Budget:
                 yield
             count = self._pass_tokens = max(1, int((costs <= self._left).sum()))
             began = self._device.event()
-            side.use_adapter(lora, count)
             side.run(tokens, table, rows[:count], watch, last_layer)
             ended, self._pass_tokens = self._device.event(), 0
             self._left -= float(costs[count - 1])

@@ -1,9 +1,10 @@
-"""Loads the stored blocks of a prompt while side passes compute its front and its gaps."""
+"""Loads the stored blocks or layer inputs of a prompt while side passes compute its front and its
+gaps. Only engines with layer inputs, and those that cannot jump, load like this."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 
 import torch
 
@@ -15,35 +16,12 @@ from terrace.engines.vllm_connector.extra_pass.layer_inputs import LayerInputs
 from terrace.engines.vllm_connector.extra_pass.parts import SideParts
 from terrace.engines.vllm_connector.extra_pass.reference import ReferenceKv
 from terrace.engines.vllm_connector.group_cache import GroupCache
-from terrace.engines.vllm_connector.metadata import KeySalt, Load
+from terrace.engines.vllm_connector.metadata import Load
 from terrace.planned_load import LoadReport, StoredInputs
 
 # Of computing a token: Q, K and V have a quarter of a multi-head layer's weights. A measurement
 # would mostly show the fixed costs of its few tokens.
 _PROJECTION_COST = 0.25
-_CHECK_PERIOD = 16  # splits of one adapter
-_SALTS_MAX = 1024
-
-
-class SpotChecks:
-    """Chooses the splits whose passes are compared with stored KV: the first one of each adapter
-    and of new weights, and some later ones. A trial has neither adapters nor far positions."""
-
-    def __init__(self) -> None:
-        self._unchecked: dict[KeySalt, int] = {}  # splits that may still go without
-
-    def is_due(self, salt: KeySalt) -> bool:
-        if left := self._unchecked.get(salt, 0):
-            self._unchecked[salt] -= 1
-        return not left
-
-    def trusts(self, salt: KeySalt) -> bool:
-        return salt.adapter is None or salt in self._unchecked
-
-    def passed(self, salt: KeySalt) -> None:
-        if len(self._unchecked) > _SALTS_MAX:
-            self._unchecked.clear()
-        self._unchecked[salt] = _CHECK_PERIOD - 1
 
 
 class OverlappedLoadJob:
@@ -54,10 +32,10 @@ class OverlappedLoadJob:
         parts: SideParts,
         cache: GroupCache,
         inputs: LayerInputs | None,
-        checks: SpotChecks | None,
+        checks: Iterator[bool],
         load: Load,
     ) -> None:
-        """`checks`: None if loaded KV is approximate."""
+        """`checks` says for each load whether its passes are compared with the loaded KV."""
         assert load.overlapped is not None
         self._parts, self._cache, self._inputs, self._checks = parts, cache, inputs, checks
         self._load, self._overlapped, self._size = load, load.overlapped, parts.side.block_tokens
@@ -79,16 +57,10 @@ class OverlappedLoadJob:
             ready = yield from self._follow(planned)
         finally:
             self._count(job, planned.finish())
-        # Only now, because a side pass may have read the files of the adapter.
         if not self._parts.ranks.all(may_load(self._load)):
             ready = self._overlapped.ready
-        checks, salt = self._checks, self._load.salt
-        if checks and self._overlapped.ready < self._computed and checks.is_due(salt):
-            if self._computed < ready:
-                yield from self._check(ready - 1)
-                checks.passed(salt)
-            elif not checks.trusts(salt):  # no loaded block is left to compare with
-                ready = self._overlapped.ready
+        if self._overlapped.ready < self._computed < ready and next(self._checks):
+            yield from self._check(ready - 1)
         if not job.failed:
             spared = (len(self._ids) - ready) * self._size
             self._parts.statistics.add("tokens_not_worth_loading", spared * self._parts.ranks.first)
@@ -153,8 +125,8 @@ class OverlappedLoadJob:
                 step = planned.poll()
 
     def _run(self, first: int, end: int) -> Steps:
-        rows, lora = torch.arange(first * self._size, end * self._size), self._overlapped.lora
-        yield from self._parts.budget.compute(self._tokens, self._table, rows, lora=lora)
+        rows = torch.arange(first * self._size, end * self._size)
+        yield from self._parts.budget.compute(self._tokens, self._table, rows)
 
     def _compute(self, first: int, end: int) -> Steps:
         yield from self._run(first, end)

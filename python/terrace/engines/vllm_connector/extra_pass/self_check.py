@@ -47,7 +47,6 @@ class SelfCheck:
                 self._side.cache(layer)[block].zero_()
 
     def _error(self) -> float:
-        self._side.use_adapter(None, len(self._scattered))
         got = self._side.outputs(self._tokens, self._table, self._scattered)
         expected = self._expected[self._scattered]
         return float(((got - expected).norm(dim=1) / expected.norm(dim=1)).mean())
@@ -65,7 +64,6 @@ class SelfCheck:
         """Before the other checks."""
         side = self._side
         self._erase()
-        side.use_adapter(None, len(self._rows))
         self._expected = side.outputs(self._tokens, self._table, self._rows)
         self._erase()
         before, self._error_without_context = ranks.reductions, self._error()
@@ -75,7 +73,6 @@ class SelfCheck:
         self._erase()
         began = device.event()
         for rows in torch.arange(len(self._tokens)).split(len(self._rows)):
-            side.use_adapter(None, len(rows))
             side.run(self._tokens, self._table, rows)
         ended = device.event()
         self.reference.compare(self._blocks, "in a side pass")  # waits for the device

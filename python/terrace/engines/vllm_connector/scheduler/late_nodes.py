@@ -7,8 +7,8 @@ _PAUSE_SECONDS_MAX = 120.0
 
 
 class LateNodes:
-    """A request without side passes does nothing while it waits. So after a late load, the engine
-    loads nothing from that node for a pause, which doubles until a load is in time."""
+    """A request does nothing while it waits. So after a late load, no request waits for that node
+    for a pause, which doubles until a load is in time."""
 
     def __init__(self) -> None:
         self._paused: dict[int, tuple[float, float]] = {}  # by node: until when, and how long

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 import terrace
 from terrace._library import KEY_BYTES
@@ -11,6 +12,7 @@ from terrace.engines.options import Options
 from terrace.engines.vllm_connector.scheduler.group_namespace import GroupNamespace
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Choice, OverlapPlan, Question
 from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
+from terrace.engines.vllm_connector.scheduler.prompt_probe import either
 
 _TRIAL_BLOCKS = 4
 _TRIAL_SECONDS, _TRIAL_SECONDS_MAX = 1.0, 60.0
@@ -31,40 +33,50 @@ class LoadChoice:
         search: PrefixSearch,
         answer: Answer,
         inputs_found: terrace.Result | None,
+        stretches: Sequence[range],
     ) -> Choice:
         lead, found = search.groups[0], search.lead
         if found is None:
             return Choice()
-        stored = answer.hit_tokens // lead.rule.block_tokens
-        tokens = max(question.prompt_tokens, len(found.codes) * lead.rule.block_tokens)
+        size, missing = lead.rule.block_tokens, answer.missing[lead.rule]
+        stored, tokens = answer.hit_tokens // size, max(question.prompt_tokens, len(missing) * size)
         # Extra passes can continue behind any loaded block, so they also fill gaps.
         fills_gaps = question.may_overlap and len(answer.missing) == 1
-        missing = answer.missing[lead.rule] if fills_gaps else bytes(stored)
-        if 0 not in missing:
+        end = stretches[-1].stop // size if stretches else 0
+        missing = missing if fills_gaps else bytes(stored) + missing[stored:end]
+        if not (blocks := missing.count(0)):
             return Choice()
-        found = found.without(missing) if fills_gaps else found.first(stored)
+        found = found.first(len(missing)).without(missing)
         keys = _keys_of_holders(search, answer.runs, len(missing))
-        others = _other_bytes(search.groups, missing.count(0))
-        deadline = self._options.load_seconds(int(len(missing) * lead.shard_bytes * (1 + others)))
+        others, checkpoint = _other_bytes(search.groups, blocks)
+        deadline = self._options.load_seconds(int(blocks * lead.shard_bytes * (1 + others)))
         estimate = lead.namespace.estimate(
             keys, [found], prompt_tokens=tokens, deadline=deadline, other_bytes=others
         )
-        overlap = None
+        # The blocks in memory and those on a disk each have a mean time.
+        not_fast = either(missing, answer.on_disk[: len(missing)])
+        fast, total = not_fast.count(0), estimate.load_seconds
+        seconds = total if fast else 0
+        if 0 < fast < blocks:
+            some = found.without(not_fast)
+            seconds = lead.namespace.estimate(keys, [some], other_bytes=others).load_seconds
+        memory, disk = seconds / (fast or 1), (total - seconds) / (blocks - fast or 1)
+        choice = Choice(
+            estimate.compute_seconds / tokens, None, None,
+            (memory * (1 - checkpoint), disk * (1 - checkpoint)), total * checkpoint, stretches,
+        )  # fmt: skip
         if fills_gaps:
             planned = terrace.PlannedLoad.estimate(
                 lead.namespace, keys, found, prompt_tokens=tokens, other_bytes=others
             )
-            pays = not (
-                self.by_layer and _loads_fast(lead.namespace, keys, found, planned.load, others)
-            )
             # Until the engine has shown its speed, only a gap is a reason to compute.
-            if (planned.compute_seconds and pays) or 1 in missing[: planned.load]:
-                overlap = OverlapPlan(planned, found, inputs_found)
+            is_fast = self.by_layer and total < estimate.compute_seconds / 4
+            if (planned.compute_seconds and not is_fast) or 1 in missing[: planned.load]:
+                choice = replace(choice, overlap=OverlapPlan(planned, found, inputs_found))
         if not estimate.compute_seconds or estimate.load >= stored:
             self._trial_seconds = _TRIAL_SECONDS
-            return Choice(estimate.compute_seconds, None, overlap)
-        worth_tokens = max(estimate.load, self._trial()) * lead.rule.block_tokens
-        return Choice(estimate.compute_seconds, worth_tokens, overlap)
+            return choice
+        return replace(choice, worth_tokens=max(estimate.load, self._trial()) * size)
 
     def _trial(self) -> int:
         """The blocks to load although it seems slow: a few now and then, less and less often. So
@@ -93,27 +105,12 @@ def _keys_of_holders(search: PrefixSearch, runs: bytes, blocks: int) -> bytes:
     return b"".join(repeated)[: blocks * KEY_BYTES]
 
 
-def _loads_fast(
-    namespace: terrace.Namespace,
-    keys: bytes,
-    found: terrace.Result,
-    blocks: int,
-    other_bytes: float,
-) -> bool:
-    """Whether the first blocks load four times as fast as they are computed. An overlap then saves
-    less than a fifth of the time."""
-    if not blocks:
-        return False
-    estimate = namespace.estimate(
-        keys[: blocks * KEY_BYTES], [found.first(blocks)], other_bytes=other_bytes
-    )
-    return estimate.seconds < estimate.compute_seconds / 4
-
-
-def _other_bytes(groups: Sequence[GroupNamespace], blocks: int) -> float:
-    """What a worker loads beside so many blocks of the first shard, in times their bytes."""
-    first, total = groups[0], 0.0
+def _other_bytes(groups: Sequence[GroupNamespace], blocks: int) -> tuple[float, float]:
+    """What a worker loads beside so many blocks of the first shard, in times their bytes; and the
+    share of windows and states in all that it loads."""
+    first, sizes = groups[0], [0.0, 0.0]
     for group in groups:
         own = blocks * first.rule.block_tokens / group.rule.block_tokens
-        total += min(own, group.rule.trailing or own) * group.worker_shards * group.shard_bytes
-    return max(0.0, total / (blocks * first.shard_bytes) - 1)
+        size = min(own, group.rule.trailing or own) * group.worker_shards * group.shard_bytes
+        sizes[group.rule.trailing > 0] += size
+    return max(0.0, sum(sizes) / (blocks * first.shard_bytes) - 1), sizes[1] / sum(sizes)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import math
 from array import array
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import terrace
-from terrace.engines.vllm_connector.metadata import GroupBlocks, OverlappedLoad
+from terrace.engines.vllm_connector.metadata import GroupBlocks, Load, OverlappedLoad
 from terrace.engines.vllm_connector.scheduler.block_hashes import BlockHashes
 from terrace.engines.vllm_connector.scheduler.handover import PartialBlock
+from terrace.engines.vllm_connector.scheduler.lookup import Lookup
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
+from terrace.engines.vllm_connector.scheduler.run_rule import RunRule
 from terrace.engines.vllm_internals.blocks import NULL_BLOCK, Table, first_needed, ids_of
 from terrace.engines.vllm_internals.groups import GroupRule
 
@@ -43,6 +46,36 @@ def blocks_to_load(
             block = tables[rule.group][end // rule.block_tokens]
             wanted.append(GroupBlocks.singles(rule.group, [hashes.at(end)], [block.block_id]))
     return wanted
+
+
+def places_of(
+    rules: Sequence[GroupRule], tokens: range, *, has_checkpoint: bool
+) -> dict[GroupRule, range]:
+    """The blocks of each group that have these tokens, and maybe the checkpoint at their end."""
+    places = {}
+    for rule in rules:
+        first, stop = tokens.start // rule.block_tokens, tokens.stop // rule.block_tokens
+        if has_checkpoint or not rule.trailing:
+            places[rule] = range(max(0, stop - rule.trailing) if rule.trailing else first, stop)
+    return places
+
+
+def piece_to_load(  # noqa: PLR0917
+    name: str,
+    state: RequestState,
+    lookup: Lookup,
+    places: Mapping[GroupRule, range],
+    tables: Mapping[GroupRule, Table],
+    runs: RunRule,
+) -> Load:
+    """Of a jump. The tables end with its last piece."""
+    answer, salt, blocks = lookup.answer, lookup.question.salt(), []
+    assert answer is not None and salt is not None  # noqa: PT018
+    for rule, its in places.items():
+        size = runs.blocks_of(rule)
+        some = _of_group(state.hashes, rule, tables[rule], its, (size, answer.runs * (size > 1)))
+        blocks.append(some if its.stop == len(tables[rule]) else replace(some, exact_ends=(0, 0)))
+    return Load(name, salt, blocks, False, False, answer.place, jump=state.request.request_id)
 
 
 def _of_group(
@@ -88,5 +121,4 @@ def overlapped_load(state: RequestState, offer: Offer, rates: bytes) -> Overlapp
         plan.inputs_found and plan.inputs_found.first(offer.end // size),
         rates,
         plan.estimate.compute_seconds,
-        request.lora,
     )

@@ -56,15 +56,19 @@ class LoadsInFlight:
 
     def leader_of(self, state: RequestState, begin: int, end: int) -> str | None:
         """A request whose load brings a good part of these tokens to vLLM's own cache."""
-        if (first := self._hash_after(state, begin)) is None:
-            return None
-        for request_id, load in self._by_first_hash.get(first, {}).items():
-            # With windows or states, vLLM can resume only at the end of the load.
-            last = begin + (end - begin) // _SHARED_PART if self._resumes_anywhere else load.end - 1
-            own = self._hash_after(state, last)
-            if last < min(load.end, end) and own == self._hash_after(load.state, last):
+        first = self._hash_after(state, begin)
+        for request_id, load in self._by_first_hash.get(first, {}).items() if first else ():
+            if self.brings((load.state, load.end), state, range(begin, end)):
                 return request_id
         return None
+
+    def brings(self, load: tuple[RequestState, int], state: RequestState, tokens: range) -> bool:
+        """The same for one load, by its request and its end."""
+        leader, end = load
+        # With windows or states, vLLM can resume only at the end of the load.
+        last = tokens.start + len(tokens) // _SHARED_PART if self._resumes_anywhere else end - 1
+        is_within = tokens.start <= last < min(end, tokens.stop)
+        return is_within and self._hash_after(state, last) == self._hash_after(leader, last)
 
     def holds_queue(self, now: float) -> bool:
         """Whether requests that would compute wait for an earlier one's load."""

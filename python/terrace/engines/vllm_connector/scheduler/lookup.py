@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,10 +11,12 @@ import terrace
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.scheduler.restorable import restorable_tokens
 from terrace.engines.vllm_internals.groups import GroupRule
+from terrace.operation import TIERS_OF_MASK
 
 # An answer is renewed after this time. The nodes keep what it has found twice as long.
 FRESH_SECONDS = 5.0
 LEASE_SECONDS = 2 * FRESH_SECONDS
+_IS_ON_DISK = bytes(bool(tiers) and tiers[0] not in ("hbm", "dram") for tiers in TIERS_OF_MASK)
 
 
 @dataclass(frozen=True)
@@ -26,6 +29,7 @@ class Question:
     tags: terrace.Retention | None = None
     counted: bool = True  # False: the nodes have counted its request already
     loads: bool = True  # False: it only serves the request's saves
+    may_jump: bool = False  # vLLM can compute beside its load
     may_overlap: bool = False  # extra passes can compute beside its load
     compares: bool = True  # False: load all, also if computing seems faster
     partial_index: int | None = None  # this hash is that of a partial block of a prefill engine
@@ -49,10 +53,13 @@ class OverlapPlan:
 class Choice:
     """How loading compares with computing."""
 
-    compute_seconds: float = 0  # of the prompt; 0: unknown
+    token_seconds: float = 0  # to compute a token of the prompt, on average; 0: unknown
     # Loading more tokens would take longer than computing them. None: load all.
     worth_tokens: int | None = None
     overlap: OverlapPlan | None = None  # None: the workers only load
+    block_seconds: tuple[float, float] = (0, 0)  # of the first group's, from memory and from disk
+    checkpoint_seconds: float = 0  # to load the windows and states
+    stretches: Sequence[range] = ()  # of stored tokens at whose ends vLLM can resume, for jumps
 
 
 @dataclass(frozen=True)
@@ -85,6 +92,28 @@ class Answer:
     def attended(self, limit: int) -> int:
         """As restorable(), for the groups with full attention alone."""
         return restorable_tokens({r: m for r, m in self.missing.items() if r.full}, limit)
+
+    @functools.cached_property
+    def on_disk(self) -> bytes:
+        """For each block of the first group: 1 if a load reads it from NVMe or the shared tier."""
+        return self.tiers.translate(_IS_ON_DISK)
+
+    def in_memory(self, begin: int) -> int:
+        """The longest hit that has no block on a disk behind the first `begin` tokens."""
+        size = self.block_tokens
+        return self.restorable((self.on_disk + b"\1").find(1, begin // size) * size)
+
+    def sources(self, begin: int, end: int) -> dict[str, int]:
+        """These tokens by vLLM's names of tiers. The first group speaks for all."""
+        size = self.block_tokens
+        disk = min(end - begin, self.on_disk.count(1, begin // size, -(-end // size)) * size)
+        return {"disk": disk, "p2p" if self.is_remote else "host": end - begin - disk}
+
+    def load_seconds(self, begin: int, end: int) -> float:
+        """Of these tokens and a checkpoint, if nothing else loads."""
+        (memory, disk), slow = self.choice.block_seconds, self.sources(begin, end)["disk"]
+        seconds = (memory * (end - begin - slow) + disk * slow) / self.block_tokens
+        return seconds + self.choice.checkpoint_seconds
 
     @property
     def block_tokens(self) -> int:

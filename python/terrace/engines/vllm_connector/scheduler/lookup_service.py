@@ -195,7 +195,7 @@ class LookupService:
             sample = Sample(lead, both, is_prefix=False, has_all_shards=False)
             if 0 not in (yield from legacy_probe.ask([sample]))[0].codes:
                 return answer
-        question = replace(question, counted=False, may_overlap=False)
+        question = replace(question, counted=False, may_jump=False, may_overlap=False)
         legacy = yield from self._find(question, legacy_probe, self._legacy_groups, tell_bound)
         return replace(answer, legacy=legacy) if legacy.hit_tokens > answer.hit_tokens else answer
 
@@ -232,7 +232,9 @@ class LookupService:
         answer = search.answer(limit)
         if question.loads and question.compares and not self._options.always_load:
             answer = yield from self._with_choice(question, search, answer)
-        is_remote = answer.hit_tokens > 0 and self._is_on_another_host(answer.holder)
+        is_remote = bool(answer.hit_tokens or answer.choice.stretches) and self._is_on_another_host(
+            answer.holder
+        )
         return replace(answer, exact_hashes=exact_hashes, is_remote=is_remote)
 
     def _with_choice(
@@ -245,7 +247,10 @@ class LookupService:
             sample = Sample(self._inputs, search.hashes_of(self._inputs.rule))
             (found,) = yield from probe.ask([sample])
             inputs_found = found if found.packed_infos else None
-        choice = self.choice.choose(question, search, answer, inputs_found)
+        stretches = []
+        if question.may_jump:
+            stretches = yield from search.find_stretches(question.tokens_max, LEASE_SECONDS)
+        choice = self.choice.choose(question, search, answer, inputs_found, stretches)
         if choice.worth_tokens is not None and choice.worth_tokens < answer.hit_tokens:
             yield from search.find_checkpoint(choice.worth_tokens, LEASE_SECONDS)
             answer = search.answer(question.tokens_max)

@@ -13,7 +13,6 @@ from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.scheduler.late_nodes import LateNodes
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Question
-from terrace.engines.vllm_connector.scheduler.prefetch import on_disk
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
 from terrace.engines.warnings import Warnings
 
@@ -25,6 +24,7 @@ class Offers:
         """`tails`: a request can resume inside a block."""
         self._identity, self._statistics, self._tails = identity, statistics, tails
         self._late_nodes, self._warnings = LateNodes(), Warnings(log)
+        self.punctual: set[int] = set()  # the nodes whose last loads were in time
 
     def make(
         self, state: RequestState, question: Question, answer: Answer, local: int, *, overlaps: bool
@@ -49,19 +49,20 @@ class Offers:
         elif worth is not None and max(worth, local) < stored:
             end = best.hit(max(worth, local))
         end = max(end, local)
-        seconds = (end - local) / state.request.num_tokens * best.choice.compute_seconds
+        seconds = (end - local) * best.choice.token_seconds
         return Offer(best, local, end, max(0, stored - end), seconds, is_legacy, bool(overlap))
 
     def load_ended(self, offer: Offer, *, late: bool) -> None:
         now, node = time.monotonic(), offer.answer.holder
-        if not (late and offer.compute_seconds):
+        (self.punctual.discard if late else self.punctual.add)(node)
+        if not (late and offer.patience):
             self._late_nodes.in_time(node, now)
             return
-        pause = self._late_nodes.late(node, offer.compute_seconds, now)
+        pause = self._late_nodes.late(node, offer.patience, now)
         self._statistics.add("loads_late")
         self._warnings.log(
-            f"a load from node {node:016x} was late, so for {pause:.1f} s the engine computes what "
-            "that node has"
+            f"a load from node {node:016x} was late, so for {pause:.1f} s no request waits for "
+            "that node"
         )
 
     def _handed_over(
@@ -93,11 +94,3 @@ class Offers:
             self._statistics.add("handovers_of_other_identity", int(in_vain))
             self._statistics.add("handover_seconds", time.monotonic() - prefill.begun)
         return found
-
-
-def hit_sources(offer: Offer) -> dict[str, int]:
-    """The tokens of the load by vLLM's names of tiers. The first group speaks for all."""
-    answer, tokens = offer.answer, offer.end - offer.begin
-    size = answer.block_tokens
-    disk = min(tokens, on_disk(answer)[offer.begin // size : -(-offer.end // size)].count(1) * size)
-    return {"disk": disk, "p2p" if answer.is_remote else "host": tokens - disk}

@@ -16,11 +16,12 @@ from dataclasses import replace
 from terrace.engines.features import Features
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.scheduler import ways
 from terrace.engines.vllm_connector.scheduler.admission import Admission
+from terrace.engines.vllm_connector.scheduler.jumps import Jumps
 from terrace.engines.vllm_connector.scheduler.loads_in_flight import LoadsInFlight
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Lookup
 from terrace.engines.vllm_connector.scheduler.offers import Offers
-from terrace.engines.vllm_connector.scheduler.prefetch import on_disk
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
 from terrace.engines.vllm_internals import needs
@@ -46,11 +47,12 @@ class Planner:
         features: Features,
         lookups: RequestLookups,
         offers: Offers,
+        jumps: Jumps,
         statistics: Statistics,
     ) -> None:
         self._engine, self._queue, self._options = engine, engine.queue, options
         self._features, self._statistics = features, statistics
-        self._lookups, self._offers = lookups, offers
+        self._lookups, self._offers, self._jumps = lookups, offers, jumps
         self._loads = LoadsInFlight(engine.hash_tokens, resumes_anywhere=engine.keeps_prefix)
         self._admission = Admission(
             engine.all_rules, engine.blocks.usable, engine.step_tokens * engine.steps_in_flight,
@@ -59,13 +61,14 @@ class Planner:
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.all_rules)
         self._abandoned: set[str] = set()  # requests that have ended before their loads
         self._followers = 0  # in this step: requests that wait for another one's load
+        self.layers_wait = False  # as WorkerMetadata.layers_wait, on all workers
 
     @property
     def has_loads(self) -> bool:
-        return bool(self._loads or self._abandoned)
+        return bool(self._loads or self._abandoned or self._jumps.loads)
 
     def may_load(self, state: RequestState) -> bool:
-        refuses = state.load.gave_up or state.options.max_load_tokens == 0
+        refuses = state.load.gave_up or state.load.resumes or state.options.max_load_tokens == 0
         return needs.LOADS in self._features and not (refuses or state.request.refuses_loads)
 
     # Before vLLM asks.
@@ -107,7 +110,7 @@ class Planner:
         if not answer.hit_tokens:
             return
         size = answer.block_tokens
-        if 1 in (slow := on_disk(answer)[: answer.hit_tokens // size]):
+        if 1 in (slow := answer.on_disk[: answer.hit_tokens // size]):
             begin = self._queue.cached_tokens(state.request.theirs)
             if blocks := slow[begin // size :].count(1):
                 self._statistics.add("blocks_prefetched", blocks)
@@ -134,6 +137,7 @@ class Planner:
         if prefill is not None and time.monotonic() < prefill.ask_at:
             return Wait.ASIDE
         lookup = self._lookups.current(state, local)
+        self._jumps.watch(state, lookup)
         if not lookup.decides(local):
             self._lookups.wait(lookup, local, is_idle=not self._queue.running())
         if (answer := self._lookups.answer_of(state, lookup)) is None:
@@ -157,17 +161,54 @@ class Planner:
         is_late = now - state.load.waits_since > self._options.common.find_deadline
         return Wait.ASIDE if is_late else Wait.IN_LINE
 
-    def admit(self, state: RequestState, offer: Offer) -> Offer | Wait:
-        """Whether the request may begin now. Also chooses how it loads."""
-        request, tokens = state.request, offer.end - offer.begin
+    def _with_way(
+        self, state: RequestState, offer: Offer, states: Mapping[str, RequestState]
+    ) -> Offer:
+        prompt, engine, stored = state.request.num_tokens, self._engine, offer.answer.hit_tokens
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
-        has_prefill = request.num_tokens - offer.end > 1 + self._engine.draft_tokens
-        by_layer = needs.BY_LAYER in self._features and tokens > 0 and has_prefill
-        if by_layer and not (state.reuses_documents or offer.overlaps):
-            offer = replace(offer, by_layer=True)
+        by_layer = needs.BY_LAYER in self._features and prompt - offer.end > 1 + engine.draft_tokens
+        by_layer &= offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
+        back = ways.next_back(offer.answer, offer.begin, prompt, engine.resume.alignment)
+        is_forced = by_layer and self._options.layerwise
+        if back and back.start < stored and not (is_forced and offer.end >= stored):
+            offer = ways.before_jump(offer, prompt, lambda: self._others(state, states))
+        if is_forced:
+            return replace(offer, by_layer=offer.end > offer.begin)
+        is_known = self.layers_wait and offer.answer.holder in self._offers.punctual
+        if by_layer and is_known and offer.end >= stored and not state.remote_prefill:
+            return ways.by_layer_if_it_pays(offer, prompt, engine.step_tokens)
+        return offer
+
+    def _others(
+        self, own: RequestState, states: Mapping[str, RequestState]
+    ) -> tuple[float, int, int]:
+        """For ways.before_jump()."""
+        offers = filter(None, (state.load.offer for state in self._loads))
+        busy = sum(o.answer.load_seconds(o.begin, o.end) for o in offers if o.answer.missing)
+        loads = []  # of each waiting request: whether it does
+        for theirs in itertools.islice(itertools.chain(*self._queue.queues()), _HEAD_REQUESTS_MAX):
+            state = states.get(vllm.id_of(theirs))
+            answer = state and state.lookups.current and state.lookups.current.answer
+            if state is not own and not theirs.num_computed_tokens:
+                loads.append(2 * (answer or Answer()).hit_tokens >= theirs.num_tokens)
+        return busy, loads.count(True), loads.count(False)
+
+    def admit(
+        self, state: RequestState, offer: Offer, states: Mapping[str, RequestState]
+    ) -> Offer | Wait:
+        """Whether the request may begin now. Also chooses how it loads."""
+        request, backs = state.request, self._jumps.backs() if self.may_load(state) else ()
+        rest = range(offer.begin, request.num_tokens - 1)
+        # Without a connector it would wait for the whole prefill of that request.
+        if any(self._loads.brings(back, state, rest) for back in backs):
+            self._statistics.add("loads_shared", state.load.followed is None)
+            state.load.followed = -1, ""
+            return Wait.IN_LINE
+        offer = self._with_way(state, offer, states)
+        tokens = offer.end - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
         # After a failed load, vLLM's queue has the request before the loads that it would wait for.
-        if self._loads and not (state.load.had_turn and tokens == 0):
+        if self._loads and not ((state.load.had_turn or state.load.resumes) and tokens == 0):
             places = self._queue.free_places() - len(self._loads) - self._followers
             if places + (self._queue.loads_beyond_places() if waits_for_load else 0) <= 0:
                 return Wait.IN_LINE
@@ -208,6 +249,7 @@ class Planner:
         self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
         state.load.waits_since = state.load.followed = None
         state.load.had_turn = True
+        self._statistics.add("loads_by_layer" if offer.by_layer else "loads_plain")
         if not offer.by_layer:
             state.load.is_in_flight = True
             self._admission.add(request.request_id, offer.end, request.num_tokens)
@@ -221,7 +263,9 @@ class Planner:
         if self._loads.remove(state.request.request_id) is None and offer is not None:
             self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
         state.load.waits_since = state.load.followed = None
-        self._lookups.release(state)
+        state.load.resumes = False
+        if state.request.request_id not in self._jumps.watched:
+            self._lookups.release(state)
 
     def end_load(self, state: RequestState, *, late: bool, gives_up: bool) -> None:
         offer, state.load.offer = state.load.offer, None
@@ -248,6 +292,7 @@ class Planner:
         self._admission.remove(state.request.request_id)
         if self._loads.remove(state.request.request_id) and state.load.is_in_flight:
             self._abandoned.add(state.request.request_id)
+        self._jumps.remove(state.request.request_id)
         self._lookups.remove(state)
 
     def without_loads(self, reset: Callable[[], bool]) -> bool:

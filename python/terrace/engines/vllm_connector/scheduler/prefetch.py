@@ -5,15 +5,8 @@ from __future__ import annotations
 from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.scheduler.prompt_probe import Asks
-from terrace.operation import TIERS_OF_MASK
 
 _DEADLINE_SECONDS = 5.0
-_IS_ON_DISK = bytes(bool(tiers) and tiers[0] not in ("hbm", "dram") for tiers in TIERS_OF_MASK)
-
-
-def on_disk(answer: Answer) -> bytes:
-    """For each block of the first group: 1 if a load reads it from NVMe or the shared tier."""
-    return answer.tiers.translate(_IS_ON_DISK)
 
 
 def prefetch(search: PrefixSearch, answer: Answer, begin: int, form: str) -> Asks[None]:

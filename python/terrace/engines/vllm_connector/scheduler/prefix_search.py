@@ -8,6 +8,8 @@ shards are asked, and the windows only there. If they are missing, a scan finds 
 
 from __future__ import annotations
 
+import heapq
+import re
 from collections.abc import Callable, Iterable, Sequence
 
 import terrace
@@ -28,6 +30,7 @@ _KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
 _BEGINNING_TOKENS = 16 << 10
 _SCANNED_WINDOWS = 8  # the last ones that a scan has met
 _CHECKPOINTS_TRIED = 3
+_STRETCHES_MAX = 4
 
 
 class PrefixSearch:
@@ -112,13 +115,34 @@ class PrefixSearch:
                 break
         return restorable_tokens({lead.rule: missing}, limit)
 
-    def find_checkpoint(self, limit: int, lease: float) -> Asks[None]:
-        """After find(): searches for the last checkpoint within `limit`, unless that is known."""
+    def find_stretches(self, limit: int, lease: float) -> Asks[list[range]]:
+        """After find_checkpoint(): the longest stretches of stored tokens, also behind gaps."""
+        lead, stretches, resume = self.groups[0].rule, [], self._resume
+        stored = [range(*each.span()) for each in re.finditer(b"\0+", self._missing[lead])]
+        if lead.trailing:  # the model has no other KV than its checkpoints
+            stored = [range(len(self._missing[lead]))]
+        for blocks in heapq.nlargest(_STRETCHES_MAX, stored, key=len):
+            begin = resume.aligned(blocks.start * lead.block_tokens + resume.alignment - 1)
+            end = min(limit, blocks.stop * lead.block_tokens)
+            if 0 < begin < end:
+                yield from self.find_checkpoint(end, lease, begin)
+            boundaries = {GroupRule(-1, resume.alignment): bytes(end // resume.alignment)}
+            stretches.append(range(begin, restorable_tokens(self._behind(begin) | boundaries, end)))
+        return sorted(filter(None, stretches), key=lambda each: each.start)
+
+    def _behind(self, begin: int) -> dict[GroupRule, bytes | bytearray]:
+        """What is missing once vLLM has computed the first tokens."""
+        has = {rule: 0 if rule.trailing else begin // rule.block_tokens for rule in self._missing}
+        return {rule: bytes(count) + self._missing[rule][count:] for rule, count in has.items()}
+
+    def find_checkpoint(self, limit: int, lease: float, begin: int = 0) -> Asks[None]:
+        """After find(): searches for the last checkpoint within `limit`, unless that is known. vLLM
+        computes the first `begin` tokens."""
         if self._has_asked_all or not self._windows or self.probe.failure is not None:
             return
-        whole = {rule: missing for rule, missing in self._missing.items() if not rule.trailing}
+        whole = {rule: its for rule, its in self._behind(begin).items() if not rule.trailing}
         end = self._resume.aligned(restorable_tokens(whole, limit))
-        if (known := restorable_tokens(self._missing, limit)) >= end:
+        if (known := max(begin, restorable_tokens(self._behind(begin), limit))) >= end:
             return
         rule, missing = yield from self.scan(known, end)
         boundaries = GroupRule(-1, self._resume.alignment)
@@ -127,7 +151,7 @@ class PrefixSearch:
             if (end := restorable_tokens({rule: missing, boundaries: all_there}, end)) <= known:
                 return
             yield from self._ask(self._windows_at([end]), counted=False, lease=lease)
-            if restorable_tokens(self._missing, limit) >= end:
+            if restorable_tokens(self._behind(begin), limit) >= end:
                 return
             end -= 1
 

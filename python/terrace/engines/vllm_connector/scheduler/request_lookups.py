@@ -30,7 +30,7 @@ class RequestLookups:
     ) -> None:
         self.service, self._identity, self._statistics = service, identity, statistics
         self._patience = find_deadline + _PATIENCE_SECONDS
-        self.overlaps = False  # the workers can compute while they load
+        self.jumps = self.overlaps = False  # vLLM, or extra passes, can compute beside a load
         self._waited_seconds = 0.0  # in this step
         self._waits_in_vain = 0
         self._last_waited_for: Lookup | None = None
@@ -71,11 +71,13 @@ class RequestLookups:
         hashes, digest = list(state.hashes.content.all()), self._identity.weights_digest
         if partial := prefill and prefill.partial:
             hashes[partial.index :] = [partial.hash]
+        may_jump = self.jumps and not (request.num_output_tokens or request.may_grow or prefill)
         question = Question(
             hashes, request.num_prompt_tokens, tokens_max, digest,
             functools.partial(state.salt, digest), state.options.retention,
             counted=own.first is None and prefill is None,  # else its prefill engine has asked
             loads=loads,
+            may_jump=loads and may_jump and state.load.may_jump,
             may_overlap=loads and self.overlaps and request.is_text,
             compares=prefill is None,  # a prefill would stall the other requests of decode
             partial_index=partial.index if partial and not partial.whole else None,

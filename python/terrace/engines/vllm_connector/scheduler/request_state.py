@@ -54,7 +54,7 @@ class Offer:
     begin: int
     end: int
     spared_tokens: int = 0  # stored ones that are not worth loading
-    compute_seconds: float = 0  # of its tokens; 0: unknown
+    patience: float = 0  # as Load.patience: at most the time to compute its tokens
     is_legacy: bool = False  # they are stored under the legacy identity
     overlaps: bool = False  # by the plan in answer.choice
     by_layer: bool = False  # the request runs while they arrive
@@ -77,14 +77,17 @@ class LookupState:
 
 @dataclass
 class LoadState:
-    """Of Planner. Its offer stays until the load has ended."""
+    """Of Planner and its Jumps. Its offer stays until the load has ended."""
 
     offer: Offer | None = None
     is_in_flight: bool = False  # some worker may still write to its blocks
     had_turn: bool = False  # vLLM has admitted it for a load before
     gave_up: bool = False  # a load or lookup failed: vLLM computes, else it would ask for ever
     waits_since: float | None = None  # for its answer, since vLLM first asked
-    followed: tuple[int, str] | None = None  # its local tokens then, and whose load it waited for
+    # Its local tokens then, and whose load it waited for. -1 and "": it waited for a jump.
+    followed: tuple[int, str] | None = None
+    may_jump: bool = True  # False: vLLM has preempted it during a jump
+    resumes: bool = False  # after a jump: vLLM's own cache has its hit
 
 
 @dataclass

@@ -30,11 +30,12 @@ from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.scheduler.handover import Handover
+from terrace.engines.vllm_connector.scheduler.jumps import Jumps
 from terrace.engines.vllm_connector.scheduler.kv_events import start_publisher
 from terrace.engines.vllm_connector.scheduler.load_plans import blocks_to_load, overlapped_load
 from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.lookup_service import LookupService
-from terrace.engines.vllm_connector.scheduler.offers import Offers, hit_sources
+from terrace.engines.vllm_connector.scheduler.offers import Offers
 from terrace.engines.vllm_connector.scheduler.planner import Planner, Wait
 from terrace.engines.vllm_connector.scheduler.prefill_timer import PrefillTimer
 from terrace.engines.vllm_connector.scheduler.request_ends import RequestEnds
@@ -85,7 +86,10 @@ class SchedulerSide:
             self._service, self._identity, statistics, options.common.find_deadline
         )
         offers = Offers(self._identity, statistics, tails=resume.tails)
-        self._planner = Planner(engine, options, features, self._lookups, offers, statistics)
+        self._jumps = Jumps(engine, self._identity, statistics, self._guard, self._end_jump)
+        self._planner = Planner(
+            engine, options, features, self._lookups, offers, self._jumps, statistics
+        )
         self._saves = SavePlanner(engine, resume, self._lookups, statistics)
         self._unverified = UnverifiedBlocks(
             engine.blocks, self._rules[0].block_tokens, engine.hash_tokens
@@ -135,7 +139,8 @@ class SchedulerSide:
     def _reset(self, reset: Callable[[], bool]) -> bool:
         with self._guard:
             self._probation.cancel()
-        for without in (self._planner.without_loads, self._engine.without_deferred_frees):
+        holders = self._planner.without_loads, self._jumps.without_loans
+        for without in (*holders, self._engine.without_deferred_frees):
             reset = functools.partial(without, reset)
         emptied = self._saves.without_holds(reset)
         self._identity.invalidate(cache_empty=emptied)
@@ -150,13 +155,18 @@ class SchedulerSide:
 
     def needs_steps(self) -> bool:
         """The first step brings the workers' features, which the log should have at the start."""
-        if self._metadata.step == 1 or self._workers_busy:
+        if self._metadata.step == 1 or self._workers_busy or self._jumps.loads:
             return True
         publishes = self.events is not None and self.events.has_events()
         return publishes or self._saves.queue.needs_steps(self._engine.is_paused)
 
     def would_free_blocks(self) -> bool:
-        return self._saves.queue.would_free_blocks()
+        """vLLM asks before it preempts a request."""
+        return self._saves.queue.would_free_blocks() or self._jumps.give_back_blocks()
+
+    @property
+    def _is_layerwise(self) -> bool:
+        return bool(self._options.layerwise) and needs.BY_LAYER in self.features
 
     # A request arrives, waits, and gets its blocks.
 
@@ -167,7 +177,7 @@ class SchedulerSide:
         if state is not None and state.documents in self._watcher:
             return False  # else it would leave the queue, and compute its documents in a full batch
         loads = needs.LOADS in self.features and not vllm.Request(vllm_request).skips_cache
-        return loads and (has_documents or needs.BY_LAYER not in self.features)
+        return loads and (has_documents or not self._is_layerwise)
 
     def add_request(self, vllm_request: Any) -> None:
         """The connector leaves a request alone that it does not know."""
@@ -178,8 +188,8 @@ class SchedulerSide:
             has_adapter = request.has_adapter
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
-            by_layer = needs.BY_LAYER in self.features
-            state = self._states[request.request_id] = self._reader.read(request, by_layer=by_layer)
+            state = self._reader.read(request, by_layer=self._is_layerwise)
+            self._states[request.request_id] = state
             if has_adapter:
                 self._tasks.add(state.find_adapter)
             if state.documents is not None:
@@ -220,7 +230,7 @@ class SchedulerSide:
         with self._guard:
             offer = self._offer(state, local)
             if isinstance(offer, Offer):
-                offer = self._planner.admit(state, offer)
+                offer = self._planner.admit(state, offer, self._states)
             if isinstance(offer, Wait):
                 return self._let_wait(offer)
             return offer.end - local, offer.end > local and not offer.by_layer
@@ -303,14 +313,18 @@ class SchedulerSide:
         overlapped = overlapped_load(state, offer, self._client.rates()) if offer.overlaps else None
         return Load(
             state.request.request_id, salt, blocks, offer.by_layer, self._engine.keeps_prefix,
-            offer.answer.place, overlapped, offer.is_legacy, offer.compute_seconds,
+            offer.answer.place, overlapped, offer.is_legacy, offer.patience,
         )  # fmt: skip
 
     def hit_sources(self, vllm_request: Any) -> dict[str, int]:
         """After allocated(). Empty: they are unknown, as for documents."""
         with self._guard:
             offer = self._states[vllm.id_of(vllm_request)].load.offer
-            return hit_sources(offer) if offer is not None and offer.answer.missing else {}
+            return (
+                offer.answer.sources(offer.begin, offer.end)
+                if offer and offer.answer.missing
+                else {}
+            )
         return {}
 
     # A step is planned, and the workers report it.
@@ -325,6 +339,7 @@ class SchedulerSide:
             saves.stop(state)
         if step.has_sync_loads:
             saves.last_sync_load = self._last_work_step = metadata.step
+        self._jumps.send(metadata, step)
         if CACHE not in self.features:
             return metadata
         # A full batch leaves extra passes a quarter, so that they make progress.
@@ -335,7 +350,7 @@ class SchedulerSide:
         self._identity.plan(metadata, needed=self._unanswered)
         self._probation.plan(metadata, step)
         threads_work = self._unanswered or saves.queue.waits_for_answer or self._workers_busy
-        if not step.scheduled and (threads_work or saves.queue.has_backlog):
+        if not step.scheduled and (threads_work or saves.queue.has_backlog or self._jumps.loads):
             # vLLM may repeat empty steps without a pause. Each frees the GIL too briefly for the
             # lookup thread or an auxiliary model, which would then need seconds for an answer.
             time.sleep(_IDLE_SECONDS)
@@ -416,6 +431,7 @@ class SchedulerSide:
         cut_short = {request for _, each in loads for request in each.cut_short}
         settled = self._unverified.settle(self._reported_step, failed)
         self._planner.end_transfers(ended, self._states)
+        self._jumps.fail(failed)
         for request_id in {*settled, *failed, *cut_short, *ended}:
             if (state := self._states.get(request_id)) is not None:
                 gives_up = request_id in failed or request_id in cut_short
@@ -428,6 +444,12 @@ class SchedulerSide:
                     if (state := self._states.get(request_id)) and state.documents is not None:
                         self.documents.ended(state.documents, outcome)
 
+    def _end_jump(self, state: RequestState, has_failed: bool) -> None:
+        if not has_failed:
+            self._lookups.release(state)
+        elif state.saves.trusts_lookup:
+            self._saves.load_failed(state)
+
     def _take_step(self, messages: list[WorkerMetadata]) -> None:
         """Of all workers."""
         queue = self._saves.queue
@@ -436,6 +458,7 @@ class SchedulerSide:
             for result in message.saves:
                 queue.take_result(result, self._worker_steps.workers)
         self._workers_busy = any(message.busy for message in messages)
+        self._planner.layers_wait = all(message.layers_wait for message in messages)
         self._identity.take(messages)
         self._take_features(messages)
         if not self._identity.current or CACHE not in self.features:
@@ -456,8 +479,8 @@ class SchedulerSide:
         for message in messages:
             if message.features is not None:
                 self.features.merge(message.features)
-        by_layer = self._service.choice.by_layer = needs.BY_LAYER in self.features
-        if by_layer:
+        self._service.choice.by_layer = self._is_layerwise
+        if self._is_layerwise:
             self.features.turn_off("layerwise is true", needs.INPUTS, chosen=True)
         infos = [message.info for message in messages if message.info is not None]
         if infos and CACHE in self.features:
@@ -466,7 +489,10 @@ class SchedulerSide:
             self.documents.open(self._client, abilities)
             if (inputs := abilities[0].inputs) is not None:
                 self._service.open_inputs(inputs)
+        if needs.JUMPS in self.features and needs.INPUTS not in self.features:
+            self.features.turn_off("vLLM's own prefill serves", needs.BESIDE, chosen=True)
         self._lookups.overlaps = self._probation.is_over and needs.BESIDE in self.features
+        self._lookups.jumps = needs.JUMPS in self.features and not self._lookups.overlaps
         if len(self.features.off) > self._features_logged and not self._probation.is_running:
             self._features_logged = len(self.features.off)
             self.features.log(log, needs.OF_CONNECTOR)
@@ -474,6 +500,11 @@ class SchedulerSide:
     def _open(self, workers: list[WorkerInfo]) -> None:
         self._opened = True
         runs = self._saves.rules.runs = RunRule.agreed(workers, self._rules, self.features)
+        if needs.JUMPS in self.features:
+            self.features.turn_off(self._engine.prefills.refusal(), needs.JUMPS)
+        if needs.JUMPS in self.features:
+            self._jumps.runs = runs
+            self._engine.prefills.steer(self._jumps)
         self._saves.queue.ring_shares = {
             rule.group: max(each.ring_shares.get(rule.group, 0) for each in workers)
             for rule in self._rules

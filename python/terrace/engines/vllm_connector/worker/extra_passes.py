@@ -7,6 +7,7 @@ passes against vLLM's runner. The second one checks that they have not changed w
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import logging
 from collections.abc import Callable, Collection
 from typing import Any
@@ -22,7 +23,7 @@ from terrace.engines.vllm_connector.documents.document_store import DocumentStor
 from terrace.engines.vllm_connector.extra_pass.device import Device
 from terrace.engines.vllm_connector.extra_pass.jobs import Budget, Job, Jobs
 from terrace.engines.vllm_connector.extra_pass.layer_inputs import LayerInputs, input_planes
-from terrace.engines.vllm_connector.extra_pass.overlapped_load import OverlappedLoadJob, SpotChecks
+from terrace.engines.vllm_connector.extra_pass.overlapped_load import OverlappedLoadJob
 from terrace.engines.vllm_connector.extra_pass.parts import SideParts
 from terrace.engines.vllm_connector.extra_pass.reference import ReferenceKv
 from terrace.engines.vllm_connector.extra_pass.self_check import SelfCheck
@@ -51,14 +52,14 @@ class ExtraPassRunner:
         self.inputs: LayerInputs | None = None
         self._documents: DocumentJobs | None = None
         self._auxiliary: AuxiliaryModel | None = None
-        self._checks = None if options.approximate else SpotChecks()
+        # A trial has no far positions, so the first and every 16th overlapped load are checked.
+        self._checks = itertools.cycle([not options.approximate] + [False] * 15)
 
     def open(self, engine: Worker, opened: WorkerCaches) -> None:
         """Turns off the features that this kind of engine cannot have. Raises OptionError."""
         self._engine, self._ranks, self._opened = engine, engine.ranks, opened
         if any(feature in self._features for feature in needs.OF_SIDE_PASS):
             self._features.turn_off(side_pass.engine_refusal(engine), *needs.OF_SIDE_PASS)
-            self._features.turn_off(side_pass.hook_refusal(engine), needs.INPUTS, needs.DOCUMENTS)
         if needs.DOCUMENTS in self._features:
             self._auxiliary = self._auxiliary_model(engine)
 

@@ -9,14 +9,14 @@ import logging
 import time
 from array import array
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 import terrace
 from terrace.engines.guard import Guard
 from terrace.engines.options import Options
 from terrace.engines.vllm_connector.extra_pass.jobs import Job
-from terrace.engines.vllm_connector.metadata import Load, LoadResults
+from terrace.engines.vllm_connector.metadata import WAIT_SECONDS_MIN, Load, LoadResults
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.wording import Warnings
 from terrace.engines.vllm_connector.worker.setup import WorkerCaches
@@ -24,7 +24,7 @@ from terrace.engines.vllm_connector.worker.setup import WorkerCaches
 log = logging.getLogger(f"vllm.{__name__}")
 
 _LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
-_WAIT_SECONDS_MIN = 0.05  # a healthy node may need so long for any load
+_PIECE_SECONDS = 60.0  # beyond the deadline; the scheduler cancels a piece that comes too late
 
 
 @dataclass(eq=False)
@@ -37,6 +37,7 @@ class Loading:
     begun: float = field(default_factory=time.monotonic)
     operation: terrace.Operation | None = None
     spoiled: bool = False  # the model has run a layer that was not there
+    is_cancelled: bool = False  # by the scheduler
 
 
 class Loads:
@@ -49,10 +50,13 @@ class Loads:
         self._running: list[Loading] = []  # by layer, in this step
         self._layers_awaited: set[str] = set()  # in this step
         self._bytes = 0  # in flight
-        self._compute_seconds = 0.0  # of the loads in flight
+        self._patience = 0.0  # of the loads in flight
+        self._last: Loading | None = None  # that has begun
+        self.seem_slow = False  # the last one that has ended was a piece, or has failed
         self.unawaited_layer = ""  # one that has run without waiting for its blocks
+        self.unseen_layers: set[str] = set()  # that have never called wait_for_layer()
         # Of the loads that have ended since the last report:
-        self.finished: set[str] = set()  # requests that wait for that
+        self.finished: set[str] = set()  # requests that wait for that, and pieces of jumps
         self._results: LoadResults | None = None
         self.restart: set[str] = set()  # vLLM must compute them from the beginning
         self.bad_blocks: set[int] = set()
@@ -60,6 +64,7 @@ class Loads:
     def open(self, caches: WorkerCaches, late_layers: set[str]) -> None:
         """`late_layers` run only after end_step()."""
         self._caches, self._late_layers = caches, late_layers
+        self.unseen_layers = {name for c in caches.groups.values() for name in c.layout.plane_of}
 
     def add(self, load: Load) -> None:
         own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
@@ -80,7 +85,8 @@ class Loads:
                 self._waiting.append(loading)
                 continue
             with self._guard:
-                if loading.ids and may_load(loading.load) and self._start(loading):
+                is_due = loading.ids and not loading.is_cancelled
+                if is_due and may_load(loading.load) and self._start(loading):
                     continue
             self._end(loading, loading.ids)
 
@@ -94,29 +100,32 @@ class Loads:
         loading.bytes = sum(cache.block_bytes * len(blocks.ids) for cache, blocks in own)
         # Loads share the link, so each may take as long as all of them.
         deadline = self._options.load_seconds(self._bytes + loading.bytes)
-        if load.compute_seconds:
-            computing = self._compute_seconds + load.compute_seconds
-            deadline = min(deadline, max(computing, _WAIT_SECONDS_MIN))
+        if load.patience:
+            deadline = min(deadline, max(self._patience + load.patience, WAIT_SECONDS_MIN))
+        last = self._last
+        behind = last.operation if last and load.jump and last.load.jump == load.jump else None
         try:
             loading.operation = caches.client.load_named(
-                batches, stream=caches.stream(), by_layer=load.by_layer, deadline=deadline
-            )
+                batches, stream=caches.stream(), by_layer=load.by_layer,
+                deadline=deadline + _PIECE_SECONDS * bool(load.jump), behind=behind,
+            )  # fmt: skip
         except terrace.Error as error:
             if error.status is terrace.Status.RESOURCE_EXHAUSTED and not load.by_layer:
                 self._waiting.append(loading)
                 return True
             self._warnings.warn(str(error))
             return False
-        loading.operation.tag = loading
+        loading.operation.tag = self._last = loading
         self._in_flight.add(loading)
         self._bytes += loading.bytes
-        self._compute_seconds += load.compute_seconds
+        self._patience += load.patience
         if load.by_layer:
             self._running.append(loading)
         return True
 
     def wait_for_layer(self, name: str) -> None:
         """Returns when the layer's blocks are there for all requests that run, or will not be."""
+        self.unseen_layers.discard(name)
         if not self._running:
             return
         (cache,) = self._caches.groups.values()
@@ -154,6 +163,13 @@ class Loads:
             assert loading.operation is not None
             self.loaded(loading, loading.operation.wait())
 
+    def cancel_pieces(self, names: Collection[str]) -> None:
+        """They end like other loads."""
+        for loading in (*self._waiting, *self._in_flight) if names else ():
+            loading.is_cancelled |= loading.load.request in names
+            if loading.is_cancelled and loading.operation is not None:
+                loading.operation.cancel()
+
     def cancel(self) -> None:
         """Returns when the loads in flight have ended."""
         operations = {each: each.operation for each in self._in_flight if each.operation}
@@ -165,12 +181,13 @@ class Loads:
     def loaded(self, loading: Loading, result: terrace.Result) -> None:
         self._in_flight.remove(loading)
         self._bytes -= loading.bytes
-        self._compute_seconds -= loading.load.compute_seconds
+        self._patience -= loading.load.patience
         self._statistics.add("bytes_loaded", result.bytes)
         bad = []
         if result.codes.tobytes() != bytes(result.codes.itemsize * len(loading.ids)):
             bad = [block for block, code in zip(loading.ids, result.codes, strict=True) if code]
-            self._warnings.warn(result.message)
+            if not loading.is_cancelled:
+                self._warnings.warn(result.message)
             if terrace.Status.DEADLINE_EXCEEDED in (result.status, *result.codes):
                 self._noted().late.add(loading.load.request)
         # vLLM discards a request's step only if one of its blocks is bad.
@@ -178,14 +195,17 @@ class Loads:
 
     def _end(self, loading: Loading, bad: Sequence[int]) -> None:
         load = loading.load
-        self._statistics.add("load_seconds", time.monotonic() - loading.begun)
+        self.seem_slow = bool(load.jump or bad)
+        self._statistics.add("load_seconds", 0 if load.jump else time.monotonic() - loading.begun)
         self._statistics.add("blocks_loaded", len(loading.ids) - len(bad))
-        self._statistics.add("blocks_load_failed", len(bad))
         if not load.by_layer:
             self.finished.add(load.request)
-        if not bad:
+        if not bad or loading.is_cancelled:
             return
+        self._statistics.add("blocks_load_failed", len(bad))
         self._noted().failed.add(load.request)
+        if load.jump:  # vLLM knows neither its name nor its blocks
+            return
         if load.keeps_prefix:
             self.bad_blocks.update(bad)
         else:

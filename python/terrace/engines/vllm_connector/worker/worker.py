@@ -33,7 +33,7 @@ from terrace.engines.vllm_internals.worker import Worker, replays_full_graph
 
 log = logging.getLogger(f"vllm.{__name__}")
 
-_RATES_SECONDS = 1.0
+_RATES_SECONDS, _SLOW_RATES_SECONDS = 1.0, 0.1  # between reports; the second on a slow link
 _CLOSE_SECONDS = 1.0  # for the last saves
 
 
@@ -105,6 +105,12 @@ class WorkerSide:
         if not self._check_weights(metadata):
             self._weights.changed = True
             self._features.turn_off("the connector cannot read the model's weights", CACHE)
+        # Before the model runs, so that the pieces wait only for the earlier steps.
+        self.loads.cancel_pieces(metadata.cancelled)
+        if pieces := [load for load in metadata.loads if load.jump]:
+            for load in pieces:
+                self.loads.add(load)
+            self.loads.submit(self._may_load)
         if metadata.prefills and self._may_save():
             with self._guard:
                 self._extra_passes.keep_inputs(metadata.saves)
@@ -130,7 +136,7 @@ class WorkerSide:
         for load in metadata.loads:
             if load.is_lost:
                 self.loads.fail(load)
-            elif load.overlapped is None:
+            elif load.overlapped is None and not load.jump:
                 self.loads.add(load)
         self.loads.submit(self._may_load)
         if self._full_graph:
@@ -207,10 +213,12 @@ class WorkerSide:
             return message
         message.weights_changed = self._weights.changed
         message.busy = bool(self._extra_passes.jobs)
+        message.layers_wait = not self.loads.unseen_layers
         message.uses_inputs = self._extra_passes.uses_inputs
         self._count_totals(self._caches)
-        if self._loaded_some and time.monotonic() >= self._rates_at:
-            self._loaded_some, self._rates_at = False, time.monotonic() + _RATES_SECONDS
+        period = _SLOW_RATES_SECONDS if self.loads.seem_slow else _RATES_SECONDS
+        if self._loaded_some and time.monotonic() >= self._rates_at + period:
+            self._loaded_some, self._rates_at = False, time.monotonic()
             message.rates = self._caches.client.rates()
         return message
 
