@@ -107,9 +107,9 @@ _NEEDS = {
     + "manager.free",
     JUMPS: behind(
         "vllm.v1.core.sched.scheduler:Scheduler.",
-        """_clip_prefill_chunk_end _preempt_request schedule update_from_output collect_stats
-        connector_prefix_cache_stats kv_holding_waiting prefill_chunk_alignment kv_checksum
-        aux_output_connector""",
+        """_clip_prefill_chunk_end _plan_encoder_inputs _preempt_request schedule update_from_output
+        collect_stats connector_prefix_cache_stats kv_holding_waiting prefill_chunk_alignment
+        kv_checksum aux_output_connector""",
     )
     + behind(_REQUEST, "is_prefill_chunk num_preemptions prefill_stats resumable")
     + behind(f"{_BASE}KVConnectorBase_V1.", "has_pending_block_frees")

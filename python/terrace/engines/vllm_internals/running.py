@@ -1,10 +1,11 @@
-"""Steers vLLM's running prefills. vLLM has no hooks for this, so RunningPrefills wraps three
+"""Steers vLLM's running prefills. vLLM has no hooks for this, so RunningPrefills wraps four
 methods of its scheduler. All calls run on the scheduler's thread."""
 
 from __future__ import annotations
 
+import itertools
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Protocol
 
 from terrace.engines.vllm_internals import interface
@@ -43,22 +44,31 @@ class RunningPrefills:
         """From the next step on."""
         theirs = self._scheduler
         schedule, update = theirs.schedule, theirs.update_from_output
-        clip = theirs._clip_prefill_chunk_end
+        clip, plan_media = theirs._clip_prefill_chunk_end, theirs._plan_encoder_inputs
 
         def our_schedule(*given: Any, **named: Any) -> Any:
             steering.before_step()
+            # vLLM serves this queue first, also before higher priorities and during a pause.
+            for request in reversed(self._resuming):
+                theirs.waiting.remove_request(request)
+                theirs.kv_holding_waiting.prepend_request(request)
             output = schedule(*given, **named)
             self._restore_places()
             steering.after_step()
             output.has_pending_kv_transfers |= bool(steering.loads)  # so that the workers poll
             return output
 
-        def our_clip(request: Any, computed: int, new: int) -> Any:
+        def limited(request: Any, computed: int, new: int) -> int:
             if self._resuming and request.is_prefill_chunk and self._is_behind(request):
                 return 0  # it would take the budget of the request that resumes
-            if request.request_id in steering.watched:
-                new = max(0, min(new, steering.limit(request.request_id, computed) - computed))
-            return clip(request, computed, new)
+            if request.request_id not in steering.watched:
+                return new
+            return max(0, min(new, steering.limit(request.request_id, computed) - computed))
+
+        def with_limit(call: Any) -> Any:
+            return lambda request, computed, new, *more, **named: call(
+                request, computed, limited(request, computed, new), *more, **named
+            )
 
         def our_update(step: Any, output: Any, *more: Any, **named: Any) -> Any:
             if steering.loads and (ended := interface.ended_loads(output)):
@@ -67,10 +77,19 @@ class RunningPrefills:
             return update(step, output, *more, **named)
 
         theirs.schedule, theirs.update_from_output = our_schedule, our_update
-        theirs._clip_prefill_chunk_end = our_clip
+        theirs._clip_prefill_chunk_end = with_limit(clip)
+        theirs._plan_encoder_inputs = with_limit(plan_media)  # or it would encode the back's media
 
     def _is_behind(self, request: Any) -> bool:
-        return any(request in behind for behind in self._resuming.values())
+        return request not in self._resuming and any(request in b for b in self._resuming.values())
+
+    def has_rivals(self, request: Any) -> bool:
+        """Whether other running prefills would take the tokens that this one leaves."""
+        return any(each.is_prefill_chunk for each in self._scheduler.running if each is not request)
+
+    def ahead_of(self, request: Any) -> Iterator[Any]:
+        """The running requests that get their tokens before this one."""
+        return itertools.takewhile(lambda other: other is not request, self._scheduler.running)
 
     def resume_from_cache(self, request: Any, front: int, tokens: Mapping[str, int]) -> None:
         """In before_step(): preempts the request, which then resumes behind its hit in the same
@@ -82,9 +101,6 @@ class RunningPrefills:
         counts, scheduler.collect_stats = scheduler.collect_stats, False
         scheduler._preempt_request(request, time.monotonic(), drop_stale_output=True)
         scheduler.collect_stats = counts
-        # vLLM serves this queue first, whatever the priorities, and also while it admits no other.
-        scheduler.waiting.remove_request(request)
-        scheduler.kv_holding_waiting.add_request(request)
         if (own := request.prefill_stats) is not None:
             local = min(own.num_local_cached_tokens, front)
             loaded = min(own.num_external_cached_tokens, front - local)  # a load may have failed

@@ -242,6 +242,10 @@ class Scheduler:
         self.keeps_prefix = len(groups) == 1 and self.rules[0].full
         self.caches_prefixes: bool = config.cache_config.enable_prefix_caching
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
+        # Whether a long prefill leaves a part of each step to later requests.
+        self.shares_steps = bool(
+            getattr(config.scheduler_config, "long_prefill_token_threshold", 0)
+        )
         self.steps_in_flight: int = config.max_concurrent_batches
         # In steps. Without polling, a worker reports when it enqueues a step, not when that ends.
         self.report_lag = self.steps_in_flight * (config.parallel_config.pipeline_parallel_size > 1)
@@ -306,6 +310,10 @@ class Scheduler:
 
     def is_paused(self) -> bool:
         return bool(self._scheduler.pause_state.name != "UNPAUSED")
+
+    def is_frozen(self) -> bool:
+        """It is paused, and its running requests do not go on either."""
+        return bool(self._scheduler.pause_state.name == "PAUSED_ALL")
 
     def _resume_rule(self, coordinator: Any) -> ResumeRule:
         alignment = math.lcm(*(rule.block_tokens for rule in self.all_rules))

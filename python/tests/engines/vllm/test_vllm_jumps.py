@@ -354,6 +354,53 @@ def test_an_unexpected_error_costs_only_the_hit(own_node, name):
         assert (rig.counters.pop("unexpected_errors"), rig.prefill_tokens) == (1, len(PROMPT))
 
 
+@pytest.mark.parametrize("rest", [9, 1500])
+def test_two_jumps_that_meet_in_one_step_both_keep_their_places(own_node, rest):
+    other = tokens(2, STORED + 9)
+    with stored_on(own_node, max_num_seqs=2) as rig:
+        rig.store(other)
+        for prompt in (PROMPT, other):
+            rig.erase_runs(prompt, [0])
+        hits = [prompt[:STORED] + tokens(3, rest) for prompt in (PROMPT, other)]
+        first, second, later = rig.ask(*hits, tokens(4, 20))
+        assert rig.counters["loads_with_jump"] == 2
+        assert first <= second < min(PREFILL / 2, later + prefill_seconds(2 * rest))
+
+
+def test_a_stalled_jump_does_not_lose_its_steps_to_a_later_miss(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(1)
+        for seed, share in enumerate((0.25, 0.47)):
+            began, hit = rig.time.now, rig.add(rig.request(PROMPT, 1))
+            rig.link.stalls_at = began + share * PREFILL
+            rig.step()
+            rig.add(rig.request(tokens(seed + 2, 2 * STORED - 100), 1))
+            rig.drain()
+            rig.forget()
+            assert rig.time.first_tokens[hit.request_id] - began < 1.1 * PREFILL
+
+
+def test_with_a_threshold_a_short_request_passes_one_that_waits_for_a_jump(own_node):
+    with stored_on(own_node, long_prefill_token_threshold=256) as rig:
+        rig.set_link(1)
+        *_, seconds = rig.ask(PROMPT, [*PROMPT, 5], tokens(2, 20))
+        assert (rig.counters["loads_with_jump"], rig.counters["loads_shared"]) == (1, 1)
+        assert seconds < prefill_seconds(STEP)
+
+
+def test_a_pause_of_all_requests_does_not_wait_for_a_stalled_node(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(1)
+        request, rig.link.stalls_at = rig.add(rig.request(PROMPT, 1)), 0
+        rig.until(lambda: rig.side._jumps.loads)
+        rig.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+        assert len(rig.until(lambda: not rig.scheduler.has_requests())) < 10
+        rig.scheduler.set_pause_state(PauseState.UNPAUSED)
+        rig.link.stalls_at = math.inf
+        rig.drain()
+        assert (request.is_finished(), rig.counters["loads_with_jump"]) == (True, 2)
+
+
 def test_a_pause_lets_a_jump_end(own_node):
     with stored_on(own_node) as rig:
         rig.set_link(1)

@@ -81,7 +81,9 @@ class Jumps:
         self.watched: dict[str, _Jump] = {}  # by request
         self.loads: dict[str, _Loan] = {}  # in flight, by name
         self._cancelled: list[str] = []  # since the last step
-        self._held: list[Table] = []  # while vLLM plans the step in which their requests resume
+        # While vLLM plans the step in which these jumps resume:
+        self._resuming: list[tuple[RequestState, int]] = []  # each with the tokens that it needs
+        self._held: list[Table] = []
 
     def watch(self, state: RequestState, lookup: Lookup) -> None:
         """Once the request runs and the lookup has its answer, it jumps over what is stored."""
@@ -117,8 +119,10 @@ class Jumps:
         front = jump.fronts[0]
         stands_still = scheduled <= front.stop
         jump.waits += stands_still
-        limit = front.start + front_length(jump.pieces, arrived, front, jump.waits * stands_still)
-        limit = self._engine.chunk_end(jump.state.request, max(limit, front.start + 1))
+        request, waits = jump.state.request, jump.waits * stands_still
+        has_rivals = bool(jump.loans) and self._engine.prefills.has_rivals(request.theirs)
+        length = front_length(jump.pieces, arrived, front, waits, has_rivals=has_rivals)
+        limit = self._engine.chunk_end(request, front.start + max(1, length))
         jump.limit = limit if limit < jump.end else sys.maxsize
 
     def send(self, metadata: ConnectorMetadata, step: vllm.Step) -> None:
@@ -162,33 +166,48 @@ class Jumps:
                 loan.has_failed |= loan.name in names
 
     def before_step(self) -> None:
-        for request_id, jump in [each for each in self.watched.items() if each[1].loans]:
+        for jump in [each for each in self.watched.values() if each.loans]:
             # A second jump could take the blocks for which vLLM has preempted the request.
             jump.state.load.may_jump = jump.state.request.is_running
             with self._guard:
                 if jump.state.load.may_jump:
                     self._advance(jump)
                     continue
-            self.remove(request_id)
+            self.remove(jump.state.request.request_id)
 
     def _advance(self, jump: _Jump) -> None:
         request, begin = jump.state.request, jump.fronts[0].start
         front = request.num_computed_tokens
+        if self._engine.is_frozen():  # the pause would wait for the pieces
+            self._keep(jump, 0)
+            jump.tried = 0
+            return
         good = _leading(not loan.has_failed for loan in jump.loans)
         if good < len(jump.loans):
             self._ended(jump.state, True)
         arrived = _leading(loan.name not in self.loads for loan in jump.loans[:good])
         count = min(good, sum(piece.tokens.stop > front for piece in jump.pieces))
         has_met = count > 0 and arrived > 0 and front >= jump.pieces[arrived - 1].tokens.start
+        has_met = has_met and self._has_budget(request)  # else it would lose its place
         if has_met or not count:
             self._statistics.add("tokens_computed_beside_loads", min(front, jump.end) - begin)
             self._statistics.add("loads_late", not has_met and good > 0)
         if has_met:
             self._jump(jump, front)
         self._keep(jump, 0 if has_met else count)
+        arrived = min(arrived, count)
         if jump.pieces:
             jump.fronts.append(range(begin, front - request.num_in_flight_tokens))
             self._set_limit(jump, arrived, front)
+
+    def _has_budget(self, request: vllm.Request) -> bool:
+        """Whether the requests before it leave it some tokens of the next step."""
+        taken = sum(tokens for _, tokens in self._resuming)
+        for other in map(vllm.Request, self._engine.prefills.ahead_of(request.theirs)):
+            jump = self.watched.get(other.request_id)
+            end = min(other.num_tokens, jump.limit if jump else sys.maxsize)
+            taken += max(1, end - other.num_computed_tokens)
+        return taken < self._engine.step_tokens
 
     def _jump(self, jump: _Jump, front: int) -> None:
         """Registers the blocks only now, so that each of vLLM's KV events names a known parent."""
@@ -202,10 +221,13 @@ class Jumps:
         # The running requests get their blocks first, and must not evict these.
         self._held += self._pool.hold_tables([*self._pool.tables(request.request_id), *borrowed])
         jump.state.load.resumes = True
+        self._resuming.append((jump.state, request.num_tokens - jump.end))
         tokens = jump.answer.sources(front, jump.end)
         self._engine.prefills.resume_from_cache(request.theirs, jump.fronts[0].start, tokens)
 
     def after_step(self) -> None:
+        while self._resuming:  # one that has not resumed may have to load again
+            self._resuming.pop()[0].load.resumes = False
         while self._held:
             self._pool.free(self._held.pop())
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from terrace.engines.vllm_connector.scheduler.lookup import Answer
 
 _PIECES_MAX = 32  # each costs a round trip
-_GROWTH = 1 / 128  # of a front that waits for a piece. It doubles with each wait
+_WAITS_MAX = 7  # then a front doubles. Each earlier wait lets it grow by half as much
 _UNTIMED_RATIO = 16  # of computing to loading, so that an engine without a time has a short front
 
 
@@ -35,9 +35,12 @@ def pieces_of(answer: Answer, back: range, front: int, unit: int) -> list[Piece]
     return [Piece(range(first, stop), due / token_seconds) for first, stop, due in pieces]
 
 
-def front_length(pieces: Sequence[Piece], arrived: int, front: range, waits: int) -> float:
+def front_length(
+    pieces: Sequence[Piece], arrived: int, front: range, waits: int, *, has_rivals: bool
+) -> float:
     """How many tokens the front should have in all. `front`: its tokens when the workers had the
     first `arrived` pieces. `waits`: how often it has stood still, if it does now; else 0.
+    `has_rivals`: other prefills would take whole steps while it waits.
 
     The pieces that have arrived, and the next one that has not, correct the expected speed. The
     front then goes on, so a node that fails costs no waiting."""
@@ -45,7 +48,9 @@ def front_length(pieces: Sequence[Piece], arrived: int, front: range, waits: int
     most = pieces[arrived].due if arrived < len(pieces) else math.inf
     speed = min(max(1, least / len(front)), most / len(front)) if front else 1
     length = min(max(each.tokens.start - front.start, each.due / speed) for each in pieces)
-    if waits:
-        growth = max(len(front) * _GROWTH * 2 ** min(waits, 7), len(front) - most, 1)
+    if has_rivals and (waits or len(front) > most):
+        length = pieces[0].tokens.stop
+    elif waits:
+        growth = max(len(front) * 2 ** min(waits - _WAITS_MAX, 0), len(front) - most, 1)
         length = max(length, len(front) + growth)
     return min(length, pieces[arrived - 1].tokens.start - front.start) if arrived else length

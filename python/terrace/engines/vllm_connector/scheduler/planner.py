@@ -170,7 +170,8 @@ class Planner:
         by_layer &= offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
         back = ways.next_back(offer.answer, offer.begin, prompt, engine.resume.alignment)
         is_forced = by_layer and self._options.layerwise
-        if back and back.start < stored and not (is_forced and offer.end >= stored):
+        has_all = back.start < stored < back.stop + engine.resume.alignment  # but a partial block
+        if back and has_all and not (is_forced and offer.end >= stored):
             offer = ways.before_jump(offer, prompt, lambda: self._others(state, states))
         if is_forced:
             return replace(offer, by_layer=offer.end > offer.begin)
@@ -199,11 +200,11 @@ class Planner:
         """Whether the request may begin now. Also chooses how it loads."""
         request, backs = state.request, self._jumps.backs() if self.may_load(state) else ()
         rest = range(offer.begin, request.num_tokens - 1)
-        # Without a connector it would wait for the whole prefill of that request.
+        # Without a connector, the queue would wait for the whole prefill of that request.
         if any(self._loads.brings(back, state, rest) for back in backs):
             self._statistics.add("loads_shared", state.load.followed is None)
             state.load.followed = -1, ""
-            return Wait.IN_LINE
+            return Wait.ASIDE if self._engine.shares_steps else Wait.IN_LINE
         offer = self._with_way(state, offer, states)
         tokens = offer.end - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
@@ -263,7 +264,6 @@ class Planner:
         if self._loads.remove(state.request.request_id) is None and offer is not None:
             self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)
         state.load.waits_since = state.load.followed = None
-        state.load.resumes = False
         if state.request.request_id not in self._jumps.watched:
             self._lookups.release(state)
 

@@ -39,7 +39,7 @@ def before_jump(offer: Offer, prompt: int, others: Callable[[], tuple[float, int
     busy, loads, prefills = others()
     load, compute = busy + answer.load_seconds(begin, stored), (stored - begin) * token_seconds
     if offer.end >= stored and load <= compute and load * (1 + loads) <= compute * prefills:
-        return offer
+        return replace(offer, patience=min(offer.patience, max(patience, 2 * load)))
     return replace(offer, end=begin, spared_tokens=0)
 
 
