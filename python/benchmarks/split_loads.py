@@ -56,7 +56,8 @@ class RdmaLink:
         self.endpoint = self.node.endpoint
 
     def set_rate(self, rate: float) -> None:
-        self._config.write_text(f'[[tenant]]\nname = "default"\nbytes_per_s_max = {int(rate)}\n')
+        limit = max(int(rate), 1 << 20)  # the lowest that a node takes
+        self._config.write_text(f'[[tenant]]\nname = "default"\nbytes_per_s_max = {limit}\n')
         self.node.stop()
         self.node.start()
 

@@ -4,7 +4,7 @@ import time
 
 from deadlines import operations
 from matrix.faults import wrap
-from vllm_checks import before_next_load
+from vllm_checks import before_next_load, worker_side
 from vllm_reuse import random_tokens
 
 from families.engines import ROUNDING, SLOW_BYTES_PER_SECOND, check
@@ -24,6 +24,16 @@ class EvenLink:
         assert self._right.cached == 0
         self.seconds = 1
         self.seconds = self.ask(slowness=1000)["bytes_loaded"] / SLOW_BYTES_PER_SECOND
+
+    def slow_down_passes(self):
+        side = worker_side()._extra_passes._parts.side
+        run = side.run
+
+        def slow_run(tokens, table, rows, *more):
+            time.sleep(len(rows) / STORED * self.seconds)
+            run(tokens, table, rows, *more)
+
+        side.run = slow_run
 
     def ask(self, slowness=1):
         """Checks the answer, and returns what the counters have gained."""

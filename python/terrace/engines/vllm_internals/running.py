@@ -5,15 +5,15 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Protocol
 
 from terrace.engines.vllm_internals import interface
 
 
 class Steering(Protocol):
-    watched: Collection[str]  # the requests for which limit() is called
-    loads: Collection[str]  # that the workers report like requests, but that vLLM must not see
+    watched: dict[str, Any]  # by the requests for which limit() is called
+    loads: dict[str, Any]  # by name. The workers report them like requests; vLLM must not see that
 
     def before_step(self) -> None: ...
     def after_step(self) -> None: ...

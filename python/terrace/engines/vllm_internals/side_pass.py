@@ -48,9 +48,9 @@ def engine_refusal(worker: Worker) -> str:
         "models for images or sound": model.is_multimodal_model,
         "several KV cache groups": len(worker.caches.kv_cache_groups) > 1,
         "layers without K and V": None in layers,
-        "MLA": any(each and each.latent for each in layers),
         "this --kv-cache-dtype": any(each and each.value_type is None for each in layers),
         f"models that get further inputs, as from {state}": bool(state),
+        "MLA": any(each and each.latent for each in layers),
         f"{kind.__name__} with tensor parallelism": lacks_votes,
     }
     return next(

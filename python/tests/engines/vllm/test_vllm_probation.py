@@ -25,7 +25,7 @@ from vllm_models import write_longcat
 from vllm_reuse import random_tokens, sampling
 from vllm_watch import watched_model
 
-BESIDE = "computing beside loads"
+BESIDE = "extra passes beside loads"
 PROMPT = random_tokens(1, 200)
 DOCUMENTS = {"documents": [[10, 100], [100, 190]], "repair": "none"}
 OWN_EXCHANGE = r"allreduce|symm_mem|device_communicator|minimax_rms_norm|from vllm\.models"
@@ -119,20 +119,28 @@ def test_a_layer_whose_kv_is_zero_passes(model):
         assert (said.reuse["error"], engine.side.features.why_off("the cache")) == ("", "")
 
 
-@pytest.mark.parametrize("knows_its_state", [True, False])
 @forked
-def test_a_model_with_further_inputs_is_refused(tmp_path, knows_its_state):
-    """Its side passes agree with each other, but not with vLLM's runner."""
-    from terrace.engines.vllm_internals.worker import Worker
-
-    if not knows_its_state:
-        Worker.own_model_state = lambda _: ""
+def test_a_model_with_further_inputs_is_refused(tmp_path):
     folder = write_longcat(tmp_path)
     with new_node() as node, FamilyEngine(folder, node, beside.OPTIONS, load_format="dummy") as it:
         it.alone([5])
-        why = "further inputs" if knows_its_state else "differs from that of vLLM's own pass"
-        assert why in it.side.features.why_off(BESIDE)
+        assert "further inputs" in it.side.features.why_off("documents")
         assert "loads" in it.side.features
+
+
+@forked
+def test_a_model_whose_further_inputs_are_unknown_fails_the_trial(model):
+    """Its side passes agree with each other, but not with vLLM's runner."""
+    with (
+        new_node() as node,
+        watched_model() as watch,
+        FamilyEngine(model, node, beside.OPTIONS) as engine,
+    ):
+        embedding = watch.model.model.embed_tokens
+        embedding.register_forward_hook(lambda *seen: None if is_side_pass() else seen[2] + 0.1)
+        engine.alone([5])
+        assert "differs from that of vLLM's own pass" in engine.side.features.why_off("documents")
+        assert "loads" in engine.side.features
 
 
 CHANGES = {
@@ -175,6 +183,7 @@ def test_each_kind_of_changed_tensor_is_put_back(change):
 @forked
 def test_a_fault_that_the_trial_did_not_show_ends_them(model, fault):
     with (
+        without_jumps(),
         slow_node() as node,
         watched_model() as watch,
         FamilyEngine(model, node, beside.OPTIONS) as engine,

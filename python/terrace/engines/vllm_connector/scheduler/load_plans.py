@@ -74,7 +74,8 @@ def piece_to_load(  # noqa: PLR0917
     for rule, its in places.items():
         size = runs.blocks_of(rule)
         some = _of_group(state.hashes, rule, tables[rule], its, (size, answer.runs * (size > 1)))
-        blocks.append(some if its.stop == len(tables[rule]) else replace(some, exact_ends=(0, 0)))
+        exact = max(0, some.exact_ends[1] - (len(tables[rule]) - its.stop))
+        blocks.append(replace(some, exact_ends=(some.exact_ends[0], exact)))
     return Load(name, salt, blocks, False, False, answer.place, jump=state.request.request_id)
 
 

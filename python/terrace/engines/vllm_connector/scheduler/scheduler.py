@@ -103,6 +103,7 @@ class SchedulerSide:
         self._features_logged = -1  # how many were off then
         self._unanswered = False  # in this step, a request was left out for the connector's sake
         self._opened = self._workers_busy = False
+        self._is_layerwise = bool(options.layerwise) and needs.BY_LAYER in features  # all loads
         # A draft model's KV depends on the next token, and coding on all slots of a block.
         inside_blocks = engine.keeps_prefix and not engine.draft_tokens
         inside_blocks &= options.kv_form == "plain"
@@ -163,10 +164,6 @@ class SchedulerSide:
     def would_free_blocks(self) -> bool:
         """vLLM asks before it preempts a request."""
         return self._saves.queue.would_free_blocks() or self._jumps.give_back_blocks()
-
-    @property
-    def _is_layerwise(self) -> bool:
-        return bool(self._options.layerwise) and needs.BY_LAYER in self.features
 
     # A request arrives, waits, and gets its blocks.
 
@@ -479,6 +476,7 @@ class SchedulerSide:
         for message in messages:
             if message.features is not None:
                 self.features.merge(message.features)
+        self._is_layerwise &= needs.BY_LAYER in self.features
         self._service.choice.by_layer = self._is_layerwise
         if self._is_layerwise:
             self.features.turn_off("layerwise is true", needs.INPUTS, chosen=True)
