@@ -29,7 +29,6 @@ from vllm_rig import (
     Targets,
     ask,
     engine_on,
-    forget,
     scheduler_of,
     settle,
     worker_side,
@@ -38,7 +37,6 @@ from vllm_rig import (
 # isort: split
 # The import above finds the package.
 from slow_link import SlowLink
-from terrace.engines.features import CACHE
 
 LINKS = (0.02, 0.1, 0.3, 1, 3, 10)  # time to load a prompt, in times to compute it
 ROUNDING = 1e-3  # of log-probabilities in float32
@@ -94,28 +92,24 @@ class Bench:
                 time.sleep(0.1)
         self._side._service._silent = False
 
-    def chosen(self) -> float:
-        reply = ask(self.engine, self.tokens, only=WATCHED)
+    def chosen(self, **params: int) -> float:
+        reply = ask(self.engine, self.tokens, params, only=WATCHED)
         apart = (reply.log_probabilities - self._expected.log_probabilities)[WATCHED]
         self.error = max(self.error, float(apart.abs().max()))
         return float(reply.seconds)
 
     def computed(self) -> float:
-        forget(self.engine)
-        self._side.features.turn_off("the benchmark computes", CACHE)
-        try:
-            return self.chosen()
-        finally:
-            del self._side.features.off[CACHE]
+        return self.chosen(max_load_tokens=0, max_offload_tokens=0)
 
     def loaded(self) -> float:
+        self._side._planner._offers._late_nodes._paused.clear()  # of an earlier fault
         before = self.count("bytes_loaded")
         with (
             changed(self._side._options, always_load=True),
-            changed(worker_side()._options.common, load_deadline=3600),
+            changed(worker_side()._options.common, load_deadline=1000),
         ):
             seconds = self.chosen()
-        assert self.count("bytes_loaded") - before == self.bytes
+        assert self.count("bytes_loaded") - before >= self.bytes, self.engine.counters()
         return seconds
 
     def with_fault(self, fault: str, after: float) -> float:

@@ -12,7 +12,7 @@ IMAGES = ROOT / "docs/images"
 # The benchmarks and studies that the page quotes.
 SOURCES = (
     "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
-    "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host", "split-loads",
+    "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host",
     "eviction-chats", "eviction-agents", "cluster-hits", "node-loss",
     "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
     "semantic-cache",
