@@ -18,9 +18,9 @@ from slow_link import SlowLink
 from terrace.engines.vllm_internals import needs
 from vllm_checks import PATIENT, worker_side
 from vllm_engine import BLOCK_TOKENS, write_model
-from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3
+from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3, write_state_model
 from vllm_pictures import write_llava
-from vllm_reuse import random_tokens
+from vllm_reuse import random_tokens, sampling
 
 
 def forked(test):
@@ -48,6 +48,37 @@ def test_two_ranks(tmp_path, ranks):
     with even_link(write_model(tmp_path, window=64), **{ranks: 2}) as link:
         link.check_jump()
         link.check_stall()
+
+
+@pytest.mark.parametrize("event", ["cancel", "reset", "priority"])
+@forked
+def test_a_state_model_meets_an_event_during_a_jump(tmp_path, event):
+    with even_link(write_state_model(tmp_path), scheduling_policy="priority") as link:
+        engine, scheduler, seen = link.engine, link.engine.scheduler, []
+        core, prompt = engine.llm.llm_engine, {"prompt_token_ids": link.prompt}
+        step = core.step
+
+        def disturbing():
+            if engine.side._jumps.loads and len(seen) < 3:
+                seen.append(event)
+            if len(seen) == 3:  # some pieces have arrived
+                seen.append("done")
+                if event == "cancel":
+                    core.abort_request(["first"])
+                elif event == "reset":
+                    assert scheduler.reset_prefix_cache(reset_running_requests=True)
+                else:
+                    urgent = {"prompt_token_ids": link.prompt[::-1]}
+                    core.add_request("urgent", urgent, sampling(), priority=-1)
+            return step()
+
+        core.step = disturbing
+        if event == "cancel":  # the checked request waits for this one's jump
+            core.add_request("first", prompt, sampling())
+        _, gained, _ = link.ask()
+        assert seen[-1] == "done"
+        assert gained["loads_with_jump"] == 1 + (event == "cancel")
+        assert engine.pool.get_num_free_blocks() == len(engine.pool.blocks) - 1
 
 
 @forked
@@ -119,7 +150,6 @@ def test_fp8(tmp_path):
 
 @forked
 def test_a_request_with_an_adapter_beside_a_batch_with_another(tmp_path):
-    from vllm import SamplingParams
     from vllm.lora.request import LoRARequest
 
     own, other = (LoRARequest(f"{n}", n, write_adapter(tmp_path / f"{n}", seed=n)) for n in (1, 2))
@@ -128,8 +158,7 @@ def test_a_request_with_an_adapter_beside_a_batch_with_another(tmp_path):
         link.check_jump()
         engine, short = link.engine.llm.llm_engine, {"prompt_token_ids": [5, 6, 7]}
         (right,) = link.engine.answer([short], 12, lora=other).tokens
-        sampling = SamplingParams(temperature=0, max_tokens=12, ignore_eos=True, detokenize=False)
-        engine.add_request("other", short, sampling, lora_request=other)
+        engine.add_request("other", short, sampling(max_tokens=12), lora_request=other)
         (request,) = link.engine.scheduler.requests.values()
         said, gained, _ = link.ask()
         assert (gained["loads_with_jump"], said.cached > 0) == (1, True)

@@ -159,9 +159,10 @@ def test_failed_loads_do_not_wait_for_each_other(own_node, model):
         requests = [engine.add(engine.request(prompt, 1)) for prompt in prompts]
         engine.threads.settle()
         own_node.kill()
+        # The client takes 0.1 s to give up the node, which is any number of empty steps.
+        engine.until(lambda: engine.counters["blocks_load_failed"] >= 4 * 592 // BLOCK)
         steps = engine.until(lambda: all(each.is_finished() for each in requests))
-    assert engine.counters["blocks_load_failed"] >= 4 * 592 // BLOCK
-    assert len(steps) < 50
+    assert len(steps) < 10
 
 
 @both_models
