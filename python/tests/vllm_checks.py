@@ -1,11 +1,13 @@
 """Shared by the tests of the connector's identity and limits."""
 
 import contextlib
+import functools
 import logging
 import time
 from unittest import mock
 
-from vllm_engine import Engine
+from matrix.processes import in_own_process
+from vllm_engine import Engine, import_engine
 
 # A busy machine must not hide a hit.
 PATIENT = {"always_load": True, "find_deadline": 10, "load_deadline": 10}
@@ -21,6 +23,17 @@ def engine_on(node, model, options=None, **arguments):
         assert engine.counters().get("unexpected_errors", 0) == engine.errors_expected
     finally:
         engine.close()
+
+
+def forked(test):
+    """Runs a test in a process of its own. This process must not have run an engine."""
+
+    @functools.wraps(test)
+    def run(**named):
+        import_engine()
+        in_own_process(functools.partial(test, **named))
+
+    return run
 
 
 def without_jumps():

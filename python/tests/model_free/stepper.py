@@ -10,6 +10,15 @@ from model_free.threads import Threads
 _HANG_SECONDS = 300
 
 
+def fix_timers(monkeypatch, *, hold_seconds):
+    """A busy machine must not change the numbers of steps."""
+    from terrace.engines.vllm_connector.scheduler import loads_in_flight, request_lookups
+
+    monkeypatch.setattr(loads_in_flight, "_HOLD_SECONDS", hold_seconds)
+    for name in ("_WAIT_SECONDS", "_IDLE_WAIT_SECONDS"):
+        monkeypatch.setattr(request_lookups, name, 5)
+
+
 class Stepper(Engine):
     def __init__(self, model, transfer=None, nodes=(), **arguments):
         super().__init__(model, transfer, **arguments)

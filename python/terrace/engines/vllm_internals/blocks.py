@@ -90,7 +90,8 @@ class BlockPool:
         try:
             return call()
         finally:
-            self.hold_tables(held)
+            for blocks in held:
+                self.hold(blocks)
 
     @staticmethod
     def has_one_user(block: Block) -> bool:

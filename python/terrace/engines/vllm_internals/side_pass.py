@@ -68,7 +68,7 @@ def tokenizer_of(config: Any) -> Any:
 class SidePass:
     def __init__(self, worker: Worker) -> None:
         """After engine_refusal(). Raises Refusal, or anything if vLLM has other internals."""
-        config, self._runner = worker.config, worker.runner
+        config = worker.config
         self._ranks, self.tensors = worker.ranks, ModelTensors(worker.models[0])
         self._config, self._model = config, worker.models[0]
         self.names, self.block_tokens = worker.groups[0].layers, worker.groups[0].block_tokens
@@ -85,10 +85,8 @@ class SidePass:
         self.shape = KvShape(len(self._layers), first.heads, first.head_size, dtype)
         self._builders = list(_builders_of(worker, self.device))
         _share_workspace(worker.runner, [builder for _, builder in self._builders])
-        modules, empty = (
-            [each.module for each in self._layers],
-            torch.empty(0, dtype=dtype, device=self.device),
-        )
+        modules = [each.module for each in self._layers]
+        empty = torch.empty(0, dtype=dtype, device=self.device)
         self._around = attentions_of(self._model, modules, empty, self.positions_max)
 
     @contextlib.contextmanager

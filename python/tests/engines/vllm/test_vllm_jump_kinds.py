@@ -1,35 +1,24 @@
 """Real engines of each kind jump. The oracle is the same engine before anything is stored."""
 
 import contextlib
-import functools
 from unittest import mock
 
 import pytest
 import torch
-import vllm_engine  # sets the environment
+import vllm_engine  # noqa: F401 - sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from families import jump
 from families.engines import ROUNDING, FamilyEngine, check, new_node
 from families.models import FAMILIES, write_family
-from matrix.processes import in_own_process
 from matrix.server import Server
 from slow_link import SlowLink
 from terrace.engines.vllm_internals import needs
-from vllm_checks import PATIENT, worker_side
+from vllm_checks import PATIENT, forked, worker_side
 from vllm_engine import BLOCK_TOKENS, write_model
 from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3, write_state_model
 from vllm_pictures import write_llava
 from vllm_reuse import random_tokens, sampling
-
-
-def forked(test):
-    @functools.wraps(test)
-    def run(**named):
-        vllm_engine.import_engine()
-        in_own_process(functools.partial(test, **named))
-
-    return run
 
 
 @contextlib.contextmanager

@@ -21,11 +21,11 @@ if release() < (0, 36):
 import torch
 from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
-from model_free.stepper import Stepper
+from model_free.stepper import Stepper, fix_timers
 from several_nodes import alone
 from simulated_link import Link, Timeline
 from terrace.engines import features
-from terrace.engines.vllm_connector.scheduler import jumps, loads_in_flight, request_lookups
+from terrace.engines.vllm_connector.scheduler import jumps
 from terrace.engines.vllm_internals import needs
 from terrace.local_node import LocalNode
 from vllm.config import KVEventsConfig
@@ -39,10 +39,7 @@ both_models = pytest.mark.parametrize("model", MODELS)
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch):
-    """A busy machine must not change the numbers of steps."""
-    monkeypatch.setattr(loads_in_flight, "_HOLD_SECONDS", 0)
-    for name in ("_WAIT_SECONDS", "_IDLE_WAIT_SECONDS"):
-        monkeypatch.setattr(request_lookups, name, 5)
+    fix_timers(monkeypatch, hold_seconds=0)
 
 
 class Rig(Stepper):
@@ -423,11 +420,18 @@ def test_a_jump_in_a_cache_that_just_fits_preempts_nothing(own_node, model):
             assert seconds < PREFILL * (1.2 * ratio / (1 + ratio))
 
 
+def has_met_enough_jumps(seen, counters):
+    has_events = seen.total() >= 10 and all(seen[k] >= 2 for k in ("cancels", "resets", "faults"))
+    return (
+        has_events and counters["loads_with_jump"] > 5 and counters["tokens_computed_beside_loads"]
+    )
+
+
 def in_turmoil(rig, draw):
     """Requests on three prefixes meet cancellations, resets, faults and a lack of blocks."""
     prefixes, requests, seen = [tokens(n, 3072) for n in range(3)], [], collections.Counter()
     rig.store(*([*prefix, 5] for prefix in prefixes))
-    while min(seen[kind] for kind in ("cancels", "resets", "faults")) < 2 or seen.total() < 10:
+    while not has_met_enough_jumps(seen, rig.counters):
         assert rig.steps < 50_000, f"too few steps have a jump: {seen}"
         event, waiting = draw.random(), [each for each in requests if not each.is_finished()]
         jumping = [state.request.theirs for state, _ in rig.side._jumps.backs()]
@@ -460,7 +464,8 @@ def test_faults_cancels_and_resets_give_right_kv_and_leak_no_block(model, seed):
     arguments |= {"scheduling_policy": "priority", "tensor_parallel_size": 2} if seed % 2 else {}
     with LocalNode("--dram-bytes", "256MiB") as node, Rig(node, model, **arguments) as rig:
         in_turmoil(rig, random.Random(seed))
-    assert rig.counters["loads_with_jump"] >= 4
+    assert rig.counters["loads_with_jump"] > 5
+    assert rig.counters["tokens_computed_beside_loads"] > 0
 
 
 @pytest.mark.parametrize("safeguard", ["fail", "_keep"])

@@ -4,6 +4,7 @@ same scheduler without a connector. The tests count steps, blocks and tokens."""
 import contextlib
 import itertools
 import random
+import time
 from unittest import mock
 
 import pytest
@@ -16,8 +17,8 @@ if release() < (0, 36):
 
 from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
-from model_free.stepper import Stepper
-from terrace.engines.vllm_connector.scheduler import loads_in_flight, request_lookups, save_queue
+from model_free.stepper import Stepper, fix_timers
+from terrace.engines.vllm_connector.scheduler import request_lookups, save_queue
 from terrace.local_node import LocalNode
 from vllm.v1.core.sched.interface import PauseState
 from vllm_checks import PATIENT
@@ -29,10 +30,7 @@ both_models = pytest.mark.parametrize("model", MODELS)
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch):
-    """A busy machine must not change the numbers of steps."""
-    monkeypatch.setattr(loads_in_flight, "_HOLD_SECONDS", 60)
-    for name in ("_WAIT_SECONDS", "_IDLE_WAIT_SECONDS"):
-        monkeypatch.setattr(request_lookups, name, 5)
+    fix_timers(monkeypatch, hold_seconds=60)
 
 
 @contextlib.contextmanager
@@ -159,10 +157,10 @@ def test_failed_loads_do_not_wait_for_each_other(own_node, model):
         requests = [engine.add(engine.request(prompt, 1)) for prompt in prompts]
         engine.threads.settle()
         own_node.kill()
-        # The client takes 0.1 s to give up the node, which is any number of empty steps.
-        engine.until(lambda: engine.counters["blocks_load_failed"] >= 4 * 592 // BLOCK)
-        steps = engine.until(lambda: all(each.is_finished() for each in requests))
-    assert len(steps) < 10
+        # The client gives up the node after 0.1 s, which unpaced empty steps could outnumber.
+        steps = engine.until(lambda: time.sleep(0.01) or all(r.is_finished() for r in requests))
+    assert engine.counters["blocks_load_failed"] >= 4 * 592 // BLOCK
+    assert len(steps) < 50
 
 
 @both_models

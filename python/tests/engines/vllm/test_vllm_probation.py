@@ -1,7 +1,6 @@
 """Side passes begin only when they are asked for, and a wrong or failed one costs no token. The
 oracle is vLLM's own prefill. Each engine has a process of its own."""
 
-import functools
 import pathlib
 import re
 from unittest import mock
@@ -20,7 +19,7 @@ from terrace.engines.features import Refusal
 from terrace.engines.vllm_internals.model_tensors import ModelTensors
 from terrace.engines.vllm_internals.ranks import MODELS_WITH_VOTES
 from terrace.engines.vllm_internals.side_pass import engine_refusal
-from vllm_checks import without_jumps, worker_side
+from vllm_checks import forked, without_jumps, worker_side
 from vllm_models import write_longcat
 from vllm_reuse import random_tokens, sampling
 from vllm_watch import watched_model
@@ -29,15 +28,6 @@ BESIDE = "extra passes beside loads"
 PROMPT = random_tokens(1, 200)
 DOCUMENTS = {"documents": [[10, 100], [100, 190]], "repair": "none"}
 OWN_EXCHANGE = r"allreduce|symm_mem|device_communicator|minimax_rms_norm|from vllm\.models"
-
-
-def forked(test):
-    @functools.wraps(test)
-    def run(**named):
-        vllm_engine.import_engine()
-        in_own_process(functools.partial(test, **named))
-
-    return run
 
 
 @pytest.fixture(scope="module")
