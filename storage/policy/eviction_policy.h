@@ -56,6 +56,22 @@ class PolicyLearning {
   /// A request asked for these blocks, whether the store has them or not. Call it once for each
   /// request, before or after its blocks are used.
   virtual void requested(const PromptUse& prompt) = 0;
+  /// The store had no room for the object with this name.
+  virtual void refused(uint64_t name, Nanos now) = 0;
+  /// Eviction takes the last copy of `id`. Call it before forgotten().
+  virtual void lost(uint32_t id) = 0;
+  /// `id` is new, and eviction has taken the object with the name `parent`, which it follows.
+  virtual void follows_lost(uint32_t id, uint64_t parent) = 0;
+  /// The store has begun to write `id` to NVMe. All that a prefix needs with it is then worth a
+  /// write too.
+  virtual void admitted(uint32_t id) = 0;
+  /// Whether no prefix reaches the object, because one before it or another shard is missing.
+  virtual bool unreachable(uint32_t id) const = 0;
+  /// Whether the objects are shards or groups of one run. A walk visits them one after the other.
+  virtual bool same_unit(uint32_t id, uint32_t other) const = 0;
+  /// Calls `listener` whenever unreachable() changes, also inside forgotten(). It must not call the
+  /// policy.
+  virtual void on_reach(std::function<void(uint32_t id, bool unreachable)> listener) = 0;
   /// False: the policy evicts in LRU order from now on, and learns on.
   virtual void trust(bool learned) = 0;
   virtual ReuseLearner& learner() = 0;
@@ -100,8 +116,8 @@ class EvictionPolicy {
   virtual void used(uint32_t id, Nanos now) = 0;
   /// Multiplies the weight that known() gave `id`. This is not a use. LRU ignores it.
   virtual void reweigh(uint32_t /*id*/, float /*factor*/) {}
-  /// A replaced object has no value, and leaves before the objects that follow it. Only the learned
-  /// policy does that.
+  /// A replaced object has a lower value, and may leave before the objects that follow it. Only the
+  /// learned policy does that.
   virtual void set_replaced(uint32_t /*id*/, bool /*replaced*/) {}
   /// Each user of `id` uses `parent` before it, so `id` is useless in a tier without `parent`. The
   /// last call counts. A call that would create a cycle is ignored. kNoEntry: `id` follows none.

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <queue>
+#include <unordered_set>
 #include <utility>
 
 #include "storage/policy/lru_policy.h"
@@ -19,7 +20,10 @@ constexpr size_t kRefreshStep = 4;     // ... and always, in turn
 constexpr size_t kChangedMax = 1024;   // objects that wait for their places
 /// A copy on NVMe costs a write, and wears the device. So an object must be worth that much more
 /// than the one that leaves for it.
-constexpr double kWriteWorth = 2;
+constexpr double kWriteWorth = 1.4;
+/// Of a replaced checkpoint. Only a conversation that branches asks for it again.
+constexpr double kReplacedWorth = 1.0 / 16;
+constexpr uint32_t kRefusedObject = KnownBlock::kNoObject - 1;
 constexpr uint32_t kObjectsPerBlock = 2;          // that the learner remembers
 constexpr double kRounding = 1e-6;                // of a score in a heap
 constexpr double kDepthDiscount = 4 * kRounding;  // of the value, for each block before an object
@@ -53,9 +57,10 @@ double LearnedPolicy::rate(uint32_t id, Nanos now) const {
 }
 
 double LearnedPolicy::value(uint32_t id, Nanos now) const {
-  if (replaced(id)) return 0;
-  if (!trusted_) return lru_value(records_[id].last_use, now);
-  return rate(id, now) * density_of(id) * (1 - kDepthDiscount * in_prompt(id).depth);
+  if (unreachable(id)) return 0;
+  const double share = replaced(id) ? kReplacedWorth : 1;
+  if (!trusted_) return share * lru_value(records_[id].last_use, now);
+  return share * rate(id, now) * density_of(id) * (1 - kDepthDiscount * in_prompt(id).depth);
 }
 
 /// Later walks find new places for the objects, some at a time.
@@ -68,8 +73,11 @@ void LearnedPolicy::trust(bool learned) {
 /// The end with the lowest score leaves first. In LRU order scores are below 0 and do not change
 /// with time. So after trust(true) the ends that have no new place yet leave first, the oldest
 /// first.
-double LearnedPolicy::score_of(uint32_t id) const {
-  return trusted_ ? value(id, now_) : -1 / (1 + seconds_of(records_[id].last_use));
+double LearnedPolicy::score_of(Tier tier, uint32_t id) const {
+  if (unreachable(id) || stranded(tier, id)) return kStrandedScore;
+  if (growing_.held(id) && !replaced(id)) return kHeldScore;
+  if (trusted_) return value(id, now_);
+  return replaced(id) ? -1 : -1 / (1 + seconds_of(records_[id].last_use));
 }
 
 void LearnedPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
@@ -80,6 +88,8 @@ void LearnedPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
   remember_more();
   const ReuseLearner::Facts its = learned_facts(id, now);
   expect(id, its, false);
+  growing_.stored(worth.name, id, now_);
+  if (is_admitted(units_.next(id))) admitted(id);
   link(id, its.before);
   const Orphan& child = orphans_[worth.name % kOrphans];
   if (child.parent == worth.name && records_.is(child.id, child.name)) follows(child.id, id);
@@ -91,6 +101,7 @@ void LearnedPolicy::requested(const PromptUse& prompt) {
   if (!prompt.whole && seconds_of(now_) <= prompt.time_s) return;  // nothing has overtaken it
   const auto asked = std::chrono::round<Nanos>(std::chrono::duration<double>(prompt.time_s));
   now_ = std::max(now_, asked);
+  if (prompt.whole) add_to_prompt(prompt, asked);
   for (const uint64_t name : prompt.names) {
     const ReuseLearner::Facts its = learner_->facts(name, prompt.time_s);
     const uint32_t id = its.object;
@@ -103,6 +114,94 @@ void LearnedPolicy::requested(const PromptUse& prompt) {
     link(id, its.before);
     if (prompt.cold) set_needed(id, !prompt.optional);
     change(id);
+  }
+}
+
+void LearnedPolicy::add_to_prompt(const PromptUse& part, Nanos asked) {
+  if (part.names.empty()) return;
+  growing_.pass_time(now_);
+  bool has_documents = false;  // that have stood in another order
+  ids_.clear();
+  for (const uint64_t name : part.names) {
+    const ReuseLearner::Facts facts = learner_->facts(name, 0);
+    // A busy node learns of a request after its puts, and may have evicted some of them.
+    const uint32_t absent = records_.removed_since(name, asked) ? GrowingPrompts::kLost : kNoEntry;
+    ids_.push_back(records_.is(facts.object, name) ? facts.object : absent);
+    has_documents |= facts.moved;
+  }
+  growing_.requested(part, ids_, has_documents, now_);
+}
+
+void LearnedPolicy::refused(uint64_t name, Nanos now) {
+  if (!records_.is(learner_->facts(name, 0).object, name))
+    learner_->stored(name, kRefusedObject, seconds_of(now));
+  growing_.refused(name);
+}
+
+/// Only clients that report whole prompts are known to put a parent before its children.
+void LearnedPolicy::follows_lost(uint32_t id, uint64_t parent) {
+  if (learner_->facts(parent, 0).depth > 0) units_.follows_lost(id);
+}
+
+void LearnedPolicy::admitted(uint32_t id) {
+  std::vector<uint32_t> needed{id};
+  while (!needed.empty()) {
+    const uint32_t next = needed.back();
+    needed.pop_back();
+    if (next == kNoEntry || is_admitted(next)) continue;
+    units_.each_member(next, [&](uint32_t member) {
+      admitted_.grow_to(member + 1);
+      admitted_[member] = true;
+      if (units_.role(member) == PromptUnits::Role::checkpoint)
+        needed.push_back(units_.partner(member));
+      for (const uint32_t parent : tree_.parents_of(member)) {
+        if (parent != kNoEntry && !is_admitted(parent) && !replaced(parent))
+          needed.push_back(parent);
+      }
+    });
+  }
+}
+
+/// The runs of a hybrid model are of no use without their checkpoint, and the tail before it.
+bool LearnedPolicy::completes_admitted(uint32_t id) const {
+  if (units_.role(id) == PromptUnits::Role::hybrid_tail) return is_admitted(tree_.parent_of(id));
+  if (units_.role(id) != PromptUnits::Role::checkpoint || replaced(id)) return false;
+  bool completes = false;
+  units_.each_member(
+      id, [&](uint32_t member) { completes |= is_admitted(tree_.second_parent_of(member)); });
+  return completes;
+}
+
+bool LearnedPolicy::same_unit(uint32_t id, uint32_t other) const {
+  bool same = false;
+  units_.each_member(other, [&](uint32_t member) { same |= member == id; });
+  return same;
+}
+
+void LearnedPolicy::reach_changed(uint32_t id) {
+  change(id);
+  if (on_reach_) on_reach_(id, unreachable(id));
+}
+
+void LearnedPolicy::tie_to_run(uint32_t checkpoint, uint32_t run) {
+  const uint32_t before = tree_.second_parent_of(checkpoint);
+  if (before == run || part(checkpoint).cold) return;
+  tree_.follow_too(checkpoint, run);
+  if (before != kNoEntry) change(before);
+  change(run);
+  if (is_admitted(checkpoint)) admitted(run);
+}
+
+/// No request names the objects of an answer before the next turn. They return when their prompt
+/// does. Their puts may have ended in any order.
+void LearnedPolicy::inherit_outlook(uint32_t id, uint32_t parent) {
+  while (id != kNoEntry && units_.role(parent) != PromptUnits::Role::none &&
+         records_[parent].outlook.known() && !records_[id].outlook.known()) {
+    units_.follows(id, parent);
+    const auto depth = std::min<uint32_t>(in_prompt(parent).depth + 1U, KnownBlock::kDepthMax);
+    expect(id, {.outlook = records_[parent].outlook, .depth = static_cast<uint16_t>(depth)}, false);
+    change(id);
+    parent = std::exchange(id, units_.child(id));
   }
 }
 
@@ -132,6 +231,9 @@ void LearnedPolicy::remember_more() {
 
 void LearnedPolicy::forgotten(uint32_t id) {
   if (replaced(id)) replaced_[id] = false;
+  if (is_admitted(id)) admitted_[id] = false;
+  growing_.forgotten(id);
+  units_.remove(id);
   unpair(id);
   records_.forgotten(id);
   tree_.remove(id);
@@ -150,6 +252,7 @@ void LearnedPolicy::used(uint32_t id, Nanos now) {
     records_.used(id, now);
   }
   expect(id, learned_facts(id, now), false);
+  if (!units_.named(id)) units_.make_reachable(id);
   change(id);
 }
 
@@ -170,7 +273,12 @@ void LearnedPolicy::follows(uint32_t id, uint32_t parent) {
   if (PopularityModel::rates(records_[id].outlook) && learner_->facts(records_[id].name, 0).moved)
     return relink(id, kNoEntry);
   if (records_[parent].name == other_part_name(records_[id].name)) return pair(id, parent);
-  if (!part(id).cold && !part(parent).cold) relink(id, parent);
+  if (part(id).cold || part(parent).cold) return;
+  relink(id, parent);
+  if (tree_.parent_of(id) != parent) return;  // it would have closed a cycle
+  units_.follows(id, parent);
+  inherit_outlook(id, parent);
+  if (is_admitted(id) && !replaced(parent)) admitted(parent);
 }
 
 void LearnedPolicy::relink(uint32_t id, uint32_t parent) {
@@ -183,6 +291,7 @@ void LearnedPolicy::relink(uint32_t id, uint32_t parent) {
 void LearnedPolicy::entered(Tier tier, uint32_t list, uint32_t id) {
   tree_.enter(tier, list, id);
   lists_[static_cast<size_t>(tier)].enter(list, id);
+  if (tier == Tier::nvme) admitted(id);
   change_with_relatives(id);
 }
 
@@ -213,21 +322,30 @@ void LearnedPolicy::place_changed() const {
   changed_.clear();
 }
 
+bool LearnedPolicy::loose(Tier tier, uint32_t id) const {
+  if (replaced(id) || unreachable(id) || stranded(tier, id)) return true;
+  if (tier != kQuotaLists || units_.role(id) == PromptUnits::Role::none) return false;
+  // Tails and checkpoints have namespaces of their own, so the quota of the runs cannot take them.
+  const uint32_t child = units_.child(id);
+  return child == kNoEntry || !tree_.has(tier, child) ||
+         tree_.list_of(tier, child) != tree_.list_of(tier, id);
+}
+
 /// Puts each copy of the object where it belongs now.
 void LearnedPolicy::place(uint32_t id) const {
-  float score = -1;
+  float highest = -1;
   for (size_t i = 0; i < kTierCount; ++i) {
     const Tier tier{static_cast<uint8_t>(i)};
     if (!tree_.has(tier, id)) continue;
-    if (tree_.children(tier, id) > 0 && !stranded(tier, id)) {
+    if (tree_.children(tier, id) > 0 && !loose(tier, id)) {
       lists_[i].put_inner(tree_.list_of(tier, id), id);
       continue;
     }
-    if (score < 0) score = static_cast<float>(score_of(id));
-    const float here = stranded(tier, id) ? kStrandedScore : score;
-    lists_[i].put_end(tree_.list_of(tier, id), {here, id, records_[id].last_use});
+    const auto score = static_cast<float>(score_of(tier, id));
+    highest = std::max(highest, score);
+    lists_[i].put_end(tree_.list_of(tier, id), {score, id, records_[id].last_use});
   }
-  look_again_later(id, score);
+  look_again_later(id, highest);
 }
 
 /// `score`: of an end; below 0: its place does not change with time, or the object is none.
@@ -276,6 +394,7 @@ void LearnedPolicy::walk(Tier tier, uint32_t list, Nanos now,
                          const std::function<Visit(uint32_t id)>& visit) const {
   if (walks_ == 0) {
     now_ = std::max(now_, now);
+    growing_.pass_time(now_);
     place_changed();
     look_again();
   }
@@ -290,6 +409,7 @@ void LearnedPolicy::walk(Tier tier, uint32_t list, Nanos now,
 }
 
 /// Visits the ends by score, and each object that becomes an end because those after it were taken.
+/// The rest of a unit comes directly after its first object that was taken.
 /// False: the visitor ended the walk. `risen`: ends that are worth more than the heap says, because
 /// the learner has learned since; at most kRisenMax. `shown`: the other visited objects.
 bool LearnedPolicy::walk_ends(Tier tier, uint32_t list,
@@ -313,26 +433,39 @@ bool LearnedPolicy::walk_ends(Tier tier, uint32_t list,
   };
   push(0);
   PlannedLeaves planned(tree_, tier, list);
+  std::unordered_set<uint32_t> in_units;  // visited objects that have other shards
+  const auto offer = [&](uint32_t id) {
+    const Visit answer = visit(id);
+    if (answer != Visit::taken) return answer;
+    for (const uint32_t parent : {planned.take(id), planned.take_too(id)}) {
+      if (parent == kNoEntry || lists(tier).is_end(parent)) continue;
+      shown->push_back(parent);
+      next.push({score_of(tier, parent), records_[parent].last_use, parent, kExact});
+    }
+    return answer;
+  };
   while (!next.empty()) {
     const Next its = next.top();
     next.pop();
     if (its.at != kExact) {
       push(2 * its.at + 1);
       push(2 * its.at + 2);
-      const double exact = stranded(tier, its.id) ? kStrandedScore : score_of(its.id);
+      const double exact = score_of(tier, its.id);
       if (exact > its.score + std::abs(its.score) * kRounding && risen->size() < kRisenMax) {
         risen->push_back(its.id);
         next.push({exact, its.last_use, its.id, kExact});
         continue;
       }
     }
-    const Visit answer = visit(its.id);
+    if (units_.next(its.id) != its.id && !in_units.insert(its.id).second) continue;
+    const Visit answer = offer(its.id);
     if (answer == Visit::stop) return false;
     if (answer == Visit::passed) continue;
-    for (const uint32_t parent : {planned.take(its.id), planned.take_too(its.id)}) {
-      if (parent == kNoEntry || stranded(tier, parent)) continue;  // that one is an end already
-      shown->push_back(parent);
-      next.push({score_of(parent), records_[parent].last_use, parent, kExact});
+    for (uint32_t id = units_.next(its.id); id != its.id; id = units_.next(id)) {
+      if (!tree_.has(tier, id) || tree_.list_of(tier, id) != list || !in_units.insert(id).second)
+        continue;
+      shown->push_back(id);
+      if (offer(id) == Visit::stop) return false;
     }
   }
   return true;
@@ -363,7 +496,12 @@ bool LearnedPolicy::worth(uint32_t id, Tier tier, double price, Nanos now) const
     const std::optional<uint32_t> hot = hot_part_of(id);
     if (!hot || !worth(*hot, tier, price, now)) return false;
   }
-  if (!trusted_ || price == 0 || tree_.children(tier, id) > 0) return true;
+  if (price == 0) return true;
+  if (unreachable(id)) return false;
+  // On NVMe a child that is only in DRAM does not count, because it may not be worth a write.
+  const bool needed =
+      tier == Tier::nvme ? is_admitted(id) || completes_admitted(id) : tree_.children(tier, id) > 0;
+  if (!trusted_ || needed) return true;
   return value(id, now) > price * (tier == Tier::nvme ? kWriteWorth : 1);
 }
 
@@ -386,6 +524,7 @@ uint64_t LearnedPolicy::memory_bytes() const {
   uint64_t bytes = records_.memory_bytes() + tree_.memory_bytes() + due_.memory_bytes() +
                    due_places_.memory_bytes() + is_changed_.memory_bytes() +
                    in_prompt_.memory_bytes() + parts_.memory_bytes() + replaced_.memory_bytes() +
+                   admitted_.memory_bytes() + units_.memory_bytes() + growing_.memory_bytes() +
                    kOrphans * sizeof(Orphan);
   for (const EndLists& each : lists_) bytes += each.memory_bytes();
   return bytes + (own_learner_ != nullptr ? own_learner_->memory_bytes() : 0);
@@ -483,9 +622,7 @@ void LearnedPolicy::set_needed(uint32_t cold, bool needed) {
 
 /// Whether `id` is a cold part whose hot part is neither in `tier` nor in a faster one. The hot
 /// part can leave before the cold part is put. The cold part is then the first to leave the tier.
-/// So is a replaced object.
 bool LearnedPolicy::stranded(Tier tier, uint32_t id) const {
-  if (replaced(id)) return true;
   if (!part(id).cold) return false;
   const std::optional<uint32_t> hot = hot_part_of(id);
   return !hot || !tree_.within(tier, *hot);

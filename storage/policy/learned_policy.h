@@ -7,7 +7,9 @@
 // object that no request asked for follows from its own uses (reuse_model.h), as with ValuePolicy.
 //
 // A request and the puts of its blocks may arrive in any order. The objects of one block on all
-// ranks have the same value, a little below that of the block before, so they leave together.
+// ranks have the same value, a little below that of the block before. They are admitted to NVMe
+// together, and leave together (prompt_units.h). Objects that no prefix reaches leave
+// first, and those of a prompt that still grows leave last (growing_prompts.h).
 //
 // Only the end of a prefix may leave (prefix_tree.h). The ends of each list are in a heap by value.
 // The value of an object changes with its age, in steps. The policy looks at it again after each.
@@ -19,6 +21,7 @@
 
 #include "storage/policy/end_lists.h"
 #include "storage/policy/eviction_policy.h"
+#include "storage/policy/growing_prompts.h"
 #include "storage/policy/learned/reuse_learner.h"
 #include "storage/policy/prefix_tree.h"
 #include "storage/policy/use_records.h"
@@ -34,6 +37,15 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
 
   PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }
   void requested(const PromptUse& prompt) override;
+  void refused(uint64_t name, Nanos now) override;
+  void lost(uint32_t id) override { units_.lose(id); }
+  void follows_lost(uint32_t id, uint64_t parent) override;
+  void admitted(uint32_t id) override;
+  bool unreachable(uint32_t id) const override { return units_.unreachable(id); }
+  bool same_unit(uint32_t id, uint32_t other) const override;
+  void on_reach(std::function<void(uint32_t, bool)> listener) override {
+    on_reach_ = std::move(listener);
+  }
   void trust(bool learned) override;
   ReuseLearner& learner() override { return *own_learner_; }
 
@@ -86,9 +98,16 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   };
   static constexpr size_t kOrphans = 4096;
   static constexpr float kStrandedScore = -2;  // below all others
+  static constexpr float kHeldScore = 1e30F;   // above all others
   const EndLists& lists(Tier tier) const { return lists_[static_cast<size_t>(tier)]; }
   double rate(uint32_t id, Nanos now) const;
-  double score_of(uint32_t id) const;
+  double score_of(Tier tier, uint32_t id) const;
+  void add_to_prompt(const PromptUse& part, Nanos asked);
+  void inherit_outlook(uint32_t id, uint32_t parent);
+  bool is_admitted(uint32_t id) const { return id < admitted_.size() && admitted_[id]; }
+  bool completes_admitted(uint32_t id) const;
+  void reach_changed(uint32_t id);
+  void tie_to_run(uint32_t checkpoint, uint32_t run);
   ReuseLearner::Facts learned_facts(uint32_t id, Nanos now);
   void remember_more();
   InPrompt in_prompt(uint32_t id) const {
@@ -105,6 +124,8 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   void set_needed(uint32_t cold, bool needed);
   bool replaced(uint32_t id) const { return id < replaced_.size() && replaced_[id]; }
   bool stranded(Tier tier, uint32_t id) const;
+  /// Whether the object is an end although others follow it.
+  bool loose(Tier tier, uint32_t id) const;
   float density_of(uint32_t id) const;
   void change(uint32_t id);
   void change_with_relatives(uint32_t id);
@@ -124,6 +145,15 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
   ChunkedArray<bool> replaced_;       // by id; empty until the first such object
+  ChunkedArray<bool> admitted_;       // by id: NVMe has it or needs it; empty without NVMe
+  std::function<void(uint32_t, bool)> on_reach_;
+  PromptUnits units_{tree_, [this](uint32_t id) { reach_changed(id); }};
+  /// A walk releases the prompts that have stopped growing.
+  mutable GrowingPrompts growing_{
+      &units_,
+      {[this](uint32_t id) { change(id); },
+       [this](uint32_t checkpoint, uint32_t run) { tie_to_run(checkpoint, run); }}};
+  std::vector<uint32_t> ids_;  // of the current request's names
   /// Clients that report whole prompts also copy prefixes, which arrive after their children. For
   /// other clients no orphan waits, because a block with a child is always worth a write to NVMe.
   bool gets_copies_ = false;

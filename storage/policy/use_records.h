@@ -31,6 +31,11 @@ class UseRecords {
   bool is(uint32_t id, uint64_t name) const {
     return id < objects_.size() && objects_[id].history.uses > 0 && objects_[id].name == name;
   }
+  /// Whether an object of this name was used at `time` or later, and has been removed since.
+  bool removed_since(uint64_t name, Nanos time) const {
+    const Ghost& ghost = ghosts_[name & (ghosts_.size() - 1)];
+    return ghost.name == name && ghost.last_use >= time;
+  }
   /// All ids are below this.
   uint32_t ids_end() const { return objects_.size(); }
   /// Expected uses per second of holding the object, as its own uses suggest.

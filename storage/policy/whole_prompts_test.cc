@@ -1,5 +1,6 @@
 // Goal: the learned policy evicts a prompt from its end, all ranks of a block together, in whatever
-// order the request and the puts of its objects arrive.
+// order the request and the puts of its objects arrive. It holds a prompt that grows, and knows
+// which objects no prefix reaches.
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -48,6 +49,37 @@ class WholePromptTest : public ::testing::Test {
     EXPECT_EQ(blocks.size(), ranks * kBlocks);
     EXPECT_TRUE(std::is_sorted(blocks.rbegin(), blocks.rend())) << ::testing::PrintToString(blocks);
   }
+  void put_one(uint32_t id) {
+    policy_.known(id, {.name = name_of(id), .bytes = 1'000'000}, now_);
+    policy_.entered(Tier::dram, 0, id);
+  }
+  void evict(uint32_t id) {
+    policy_.left(Tier::dram, id);
+    policy_.lost(id);
+    policy_.forgotten(id);
+  }
+  /// A state at the end of each of these blocks. That of block b has the id kStates + b.
+  void request_states(const std::vector<uint32_t>& blocks) {
+    for (const uint32_t& block : blocks) {
+      const uint64_t name = name_of(kStates + block);
+      PromptUse use{.time_s = std::chrono::duration<double>(now_).count(), .names = {&name, 1}};
+      use.whole = true;
+      use.places = {&block, 1};
+      use.kind = PartKind::checkpoints;
+      use.first_token = uint64_t{block} * use.block_tokens;
+      policy_.requested(use);
+    }
+  }
+  /// The blocks from `first` up to `end` are unreachable on all ranks, and no others.
+  void expect_unreachable(uint32_t first, uint32_t end = kBlocks) {
+    policy_.walk(Tier::dram, 0, now_, [&](uint32_t id) {
+      const bool expected = id % kBlocks >= first && id % kBlocks < end;
+      EXPECT_TRUE(id >= kStates || policy_.unreachable(id) == expected) << id;
+      return EvictionPolicy::Visit::taken;
+    });
+  }
+  uint32_t first_victim() { return first_victims(policy_, Tier::dram, 0, now_, 1)[0]; }
+  static constexpr uint32_t kStates = kRanks * kBlocks;
 
   LearnedPolicy policy_;
   Nanos now_ = seconds(1000);
@@ -90,6 +122,139 @@ TEST_F(WholePromptTest, a_request_and_its_fetch_are_one_use) {
   EXPECT_EQ(policy_.facts(kBlocks, now_).uses, 2U);
   policy_.used(kBlocks, now_ += seconds(2));
   EXPECT_EQ(policy_.facts(kBlocks, now_).uses, 3U);
+}
+
+TEST_F(WholePromptTest, the_ranks_of_a_block_leave_together_whatever_their_values) {
+  request(now_);
+  put(0, kBlocks);
+  for (uint32_t id = 0; id < kBlocks; ++id) policy_.reweigh(id, 0.01F);
+  expect_ends_first();
+}
+
+TEST_F(WholePromptTest, a_prompt_leaves_last_while_it_grows) {
+  put_one(kStates);
+  policy_.reweigh(kStates, 1000);
+  request(now_);
+  put(0, 20);
+  EXPECT_EQ(first_victim(), kStates);
+  put(20, kBlocks);
+  EXPECT_EQ(first_victim() % kBlocks, kBlocks - 1);
+}
+
+TEST_F(WholePromptTest, a_lost_shard_makes_its_block_and_all_later_ones_unreachable) {
+  request(now_);
+  put(0, 20);
+  evict(kBlocks + 10);
+  put(20, kBlocks);
+  expect_unreachable(10);
+  EXPECT_FALSE(policy_.worth(30, Tier::nvme, 1e-30, now_));
+  request(now_ += seconds(1));
+  put_one(kBlocks + 10);
+  expect_unreachable(kBlocks);
+}
+
+TEST_F(WholePromptTest, so_does_a_shard_that_was_refused_or_never_arrives) {
+  request(now_);
+  put(0, 10);
+  put(11, 20);
+  policy_.refused(name_of(20), now_);
+  put(21, kBlocks);
+  expect_unreachable(21);
+  now_ += 2 * GrowingPrompts::kSilence;
+  expect_unreachable(11);
+}
+
+TEST_F(WholePromptTest, a_late_block_makes_those_behind_it_reachable_again) {
+  request(now_);
+  put(0, 10);
+  put(11, kBlocks);
+  now_ += 2 * GrowingPrompts::kSilence;
+  expect_unreachable(11);
+  put(10, 11);
+  expect_unreachable(kBlocks);
+}
+
+TEST_F(WholePromptTest, blocks_on_another_node_or_in_the_shared_tier_are_no_gap) {
+  request(now_);
+  put(10, 20);
+  for (uint32_t id = 15; id < kStates; id += kBlocks) {
+    policy_.left(Tier::dram, id);
+    policy_.forgotten(id);
+  }
+  put(20, kBlocks);
+  now_ += 2 * GrowingPrompts::kSilence;
+  expect_unreachable(kBlocks);
+}
+
+TEST_F(WholePromptTest, the_quota_of_the_runs_takes_their_end_though_a_tail_follows_it) {
+  request(now_);
+  put(0, kBlocks);
+  for (uint32_t id = 0; id < kStates; ++id) policy_.entered(kQuotaLists, 1, id);
+  for (uint32_t rank = 0; rank < kRanks; ++rank) {
+    put_one(kStates + rank);
+    policy_.entered(kQuotaLists, 2, kStates + rank);
+    policy_.follows(kStates + rank, rank * kBlocks + kBlocks - 1);
+  }
+  EXPECT_EQ(first_victims(policy_, kQuotaLists, 1, now_, 1)[0] % kBlocks, kBlocks - 1);
+}
+
+TEST_F(WholePromptTest, a_shard_that_was_lost_before_the_node_learned_of_its_request_is_a_gap) {
+  const Nanos asked = now_;
+  put(0, kBlocks);
+  evict(2 * kBlocks + 40);
+  request(asked);
+  expect_unreachable(40);
+}
+
+TEST_F(WholePromptTest, a_hybrid_prompt_ends_at_its_last_checkpoint) {
+  request(now_);
+  request_states({19, kBlocks - 1});
+  put(0, kBlocks);
+  for (const uint32_t block : {19U, kBlocks - 1}) put_one(kStates + block);
+  expect_unreachable(kBlocks);
+  evict(kStates + kBlocks - 1);
+  expect_unreachable(20);
+  EXPECT_FALSE(policy_.unreachable(kStates + 19));
+  evict(kBlocks + 19);
+  EXPECT_TRUE(policy_.unreachable(kStates + 19));
+}
+
+TEST_F(WholePromptTest, so_does_one_that_lost_its_checkpoint_before_the_node_learned_of_it) {
+  put(0, kBlocks);
+  for (const uint32_t block : {19U, kBlocks - 1}) put_one(kStates + block);
+  evict(kStates + kBlocks - 1);
+  request(now_);
+  request_states({19, kBlocks - 1});
+  expect_unreachable(20);
+}
+
+TEST_F(WholePromptTest, nvme_admits_a_block_with_all_ranks_and_all_before_it) {
+  request(now_);
+  put(0, kBlocks);
+  policy_.admitted(kBlocks + 30);
+  for (uint32_t id = 0; id < kStates; ++id)
+    EXPECT_EQ(policy_.worth(id, Tier::nvme, 1, now_), id % kBlocks <= 30) << id;
+}
+
+TEST_F(WholePromptTest, nvme_admits_the_checkpoint_of_a_block_that_it_has_admitted) {
+  request(now_);
+  request_states({19, 39});
+  put(0, kBlocks);
+  for (const uint32_t block : {19U, 39U}) put_one(kStates + block);
+  policy_.admitted(30);
+  EXPECT_TRUE(policy_.worth(kStates + 19, Tier::nvme, 1, now_));
+  EXPECT_FALSE(policy_.worth(kStates + 39, Tier::nvme, 1, now_));
+}
+
+TEST_F(WholePromptTest, an_answer_has_the_value_of_its_prompt) {
+  request(now_);
+  put(0, kBlocks);
+  for (const uint32_t id : {kStates + 1, kStates}) put_one(id);
+  policy_.follows(kStates + 1, kStates);
+  policy_.follows(kStates, kBlocks - 1);
+  EXPECT_NEAR(policy_.value(kStates + 1, now_) / policy_.value(kBlocks - 1, now_), 1, 1e-3);
+  evict(2 * kBlocks - 1);
+  EXPECT_TRUE(policy_.unreachable(kStates + 1));
 }
 }  // namespace
 }  // namespace terrace

@@ -11,14 +11,15 @@ void ShadowCaches::resize(uint64_t bytes) {
   lru_.resize(bytes);
 }
 
-SampledHits ShadowCaches::used(std::span<const uint64_t> names, size_t found, size_t usable) {
+SampledHits ShadowCaches::used(std::span<const uint64_t> names, size_t found, size_t usable,
+                               bool own_gap) {
   SampledHits hits;
   names_.clear();
   no_hits_.clear();
   for (size_t i = names.size(); i-- > 0;) {  // so that a prompt loses its end first
     if (!lru_.follows(names[i])) continue;
     ++hits.asked;
-    const bool counts = i < found || (i >= usable && !lru_.held(names[i]));
+    const bool counts = i < found || (i >= usable && (own_gap || !lru_.held(names[i])));
     (counts ? names_ : no_hits_).push_back(names[i]);
     const ShadowLru::Hit hit = lru_.used(names[i]);
     if (!counts) continue;

@@ -27,11 +27,12 @@ class ShadowCaches {
   /// Sets the size of the real cache.
   void resize(uint64_t bytes);
   /// A request uses these blocks, in the order of its prompt, and the learner knows of it. The real
-  /// cache had the first `found`, and other nodes the rest of the first `usable`. Another order of
-  /// eviction would have gained neither those, nor what the real cache held behind a gap. So they
-  /// are hits of no cache.
-  SampledHits used(std::span<const uint64_t> names, size_t found, size_t usable = 0);
-  /// The real cache got this object.
+  /// cache had the first `found`, and other nodes the rest of the first `usable`. Those are hits of
+  /// no cache. Nor is what the real cache held behind a gap, unless `own_gap`: the real cache has
+  /// evicted or refused the first missing block, so another order could have hit the later ones.
+  SampledHits used(std::span<const uint64_t> names, size_t found, size_t usable = 0,
+                   bool own_gap = false);
+  /// A client has put this object, whether the real cache took it or not.
   void stored(uint64_t name, uint64_t bytes);
   /// Whether the real cache has the object now. Call it after stored().
   void set_held(uint64_t name, bool held) { lru_.set_held(name, held); }

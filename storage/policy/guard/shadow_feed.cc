@@ -13,13 +13,13 @@ void ShadowFeed::pass_oldest() {
   waiting_.pop_front();
   passed_s_ = change.time_s;
   if (change.kind == Change::Kind::removed) return shadows_.removed(change.name);
-  if (change.kind == Change::Kind::stored) shadows_.stored(change.name, change.bytes);
+  if (change.kind != Change::Kind::evicted) shadows_.stored(change.name, change.bytes);
   shadows_.set_held(change.name, change.kind == Change::Kind::stored);
 }
 
-SampledHits ShadowFeed::requested(const PromptUse& prompt, size_t found) {
+SampledHits ShadowFeed::requested(const PromptUse& prompt, size_t found, bool own_gap) {
   while (!waiting_.empty() && waiting_.front().time_s <= prompt.time_s) pass_oldest();
-  const SampledHits hits = shadows_.used(prompt.names, found, prompt.usable);
+  const SampledHits hits = shadows_.used(prompt.names, found, prompt.usable, own_gap);
   return prompt.places.empty() && passed_s_ <= prompt.time_s ? hits : SampledHits();
 }
 }  // namespace terrace

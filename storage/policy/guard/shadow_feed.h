@@ -22,17 +22,21 @@ class ShadowFeed {
   void stored(uint64_t name, uint64_t bytes, double time_s) {
     add({time_s, name, bytes, Change::Kind::stored});
   }
+  /// The real cache had no room for the object. A shadow cache always has.
+  void refused(uint64_t name, uint64_t bytes, double time_s) {
+    add({time_s, name, bytes, Change::Kind::refused});
+  }
   /// The real cache removed the object to make room.
   void evicted(uint64_t name, double time_s) { add({time_s, name, 0, Change::Kind::evicted}); }
   /// It removed the object for another reason.
   void removed(uint64_t name, double time_s) { add({time_s, name, 0, Change::Kind::removed}); }
   /// As ShadowCaches::used(), at the time of the request. Counts nothing for its further parts, or
   /// if more than kWaitingMax changes came after it.
-  SampledHits requested(const PromptUse& prompt, size_t found);
+  SampledHits requested(const PromptUse& prompt, size_t found, bool own_gap = false);
 
  private:
   struct Change {
-    enum class Kind : uint8_t { stored, evicted, removed };
+    enum class Kind : uint8_t { stored, refused, evicted, removed };
     double time_s = 0;
     uint64_t name = 0;
     uint64_t bytes = 0;

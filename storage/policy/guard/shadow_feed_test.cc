@@ -54,5 +54,13 @@ TEST_F(ShadowFeedTest, does_not_judge_a_request_that_too_many_changes_have_overt
   for (uint64_t i = 0; i < ShadowFeed::kWaitingMax; ++i) feed_.removed(i << 20, 3);
   EXPECT_EQ(ask(0.5, 0).asked, 0U);
 }
+
+TEST_F(ShadowFeedTest, counts_a_refused_block_and_those_behind_it_as_losses_of_the_real_cache) {
+  feed_.removed(names_[1], 2);
+  feed_.refused(names_[1], 100, 2);
+  const SampledHits hits = feed_.requested({.time_s = 3, .names = names_}, 1, true);
+  EXPECT_EQ(hits.real, 1U);
+  EXPECT_EQ(hits.lru, 4U);
+}
 }  // namespace
 }  // namespace terrace

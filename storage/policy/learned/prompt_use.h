@@ -8,6 +8,14 @@
 
 namespace terrace {
 
+/// What the objects of one rank and KV cache group are to their prompt.
+enum class PartKind : uint8_t {
+  runs,         // they cover the same tokens as the prompt's first part
+  tail,         // single blocks behind those tokens
+  checkpoints,  // windows or states, of which a prefix needs only the last
+  other,        // their position is unknown
+};
+
 /// A request and its blocks. Fields that are unknown are -1 or 0.
 struct PromptUse {
   double time_s = 0;
@@ -33,6 +41,8 @@ struct PromptUse {
   uint64_t before = 0;    // with `places`: the name of the object before names[0]; 0: none
   bool cold = false;      // with `places`: they are cold parts, and each follows its hot part
   bool optional = false;  // with `cold`: the request loads few of them, or none
+  PartKind kind = PartKind::runs;
+  uint64_t first_token = 0;  // of names[0], in a tail or among the checkpoints
 };
 
 /// The name of an object in PromptUse::names and ObjectWorth::name. Saved statistics contain it, so

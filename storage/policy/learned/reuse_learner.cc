@@ -7,7 +7,9 @@
 
 namespace terrace {
 namespace {
-constexpr double kFirstChargeSeconds = 7.5;  // each later charge comes at twice the age
+/// Each later charge comes at twice the age. Before its first charge a block teaches only by its
+/// return, so that must come before most returns do.
+constexpr double kFirstChargeSeconds = 7.5 / 16;
 constexpr uint64_t kRebuildEveryRequests = 8;
 constexpr size_t kBlocksPerRun = 4;
 constexpr size_t kChargesMax = 1024;  // per request
@@ -171,7 +173,8 @@ void ReuseLearner::add_part(const PromptUse& part) {
     block.before = i == 0 ? part.before : part.names[i - 1];
     if (part.cold) block.before = other_part_name(part.names[i]);
     block.outlook = outlooks_[part.places[i]];
-    set_depth(&block, part.places[i]);
+    const bool behind = part.kind == PartKind::tail || part.kind == PartKind::checkpoints;
+    set_depth(&block, part.places[i] + (behind ? 1 : 0));
   }
 }
 
@@ -246,8 +249,12 @@ void ReuseLearner::use_blocks(const PromptUse& prompt, const RequestFacts& facts
 ReuseLearner::Facts ReuseLearner::facts_of(const KnownBlock* block, double time_s) const {
   if (block == nullptr) return {};
   const bool recent = own_time(time_s) - block->time_s() <= kSameRequestSeconds;
-  return {recent ? block->outlook : Outlook(), block->depth, block->object, block->before,
-          block->moved == 1};
+  return {recent ? block->outlook : Outlook(),
+          block->depth,
+          block->object,
+          block->before,
+          block->moved == 1,
+          block->uses};
 }
 
 Outlook ReuseLearner::outlook(uint64_t name, double time_s) {

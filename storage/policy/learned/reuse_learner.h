@@ -51,6 +51,7 @@ class ReuseLearner {
     uint32_t object = KnownBlock::kNoObject;  // the last one with its name, which may be gone
     uint64_t before = 0;                      // the name of the block before it; 0: none
     bool moved = false;                       // as in KnownBlock
+    uint16_t uses = 0;                        // as in KnownBlock
   };
   Facts facts(uint64_t name, double time_s) { return facts_of(known_.find(name), time_s); }
   /// The store has the block as `object`. Its request may come later.
@@ -74,7 +75,7 @@ class ReuseLearner {
   uint64_t memory_bytes() const;
 
  private:
-  static constexpr size_t kCheckpoints = 14;  // to 17 hours
+  static constexpr size_t kCheckpoints = 18;  // to 17 hours
   static constexpr size_t kSessions = 1 << 14;
 
   /// Consecutive blocks of one request with the same features.

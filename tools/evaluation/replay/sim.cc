@@ -21,7 +21,7 @@ struct SimArguments {
   std::vector<std::string> forms;
   SimCapacities capacities;
   SimNodes cluster;
-  TierSimOptions options;
+  TierSimOptions options = {.shards = 1, .saving = {}};
 };
 
 struct SimResult {
@@ -161,6 +161,13 @@ void add_options(Command command, SimArguments* arguments) {
       .excludes(nodes);
   arguments->capacities.add_to(command);
   TierSimOptions* const options = &arguments->options;
+  command
+      .add_option("--shards", &options->shards,
+                  "Objects of each block, which are put in the order of a node. 0: the order of "
+                  "published simulations")
+      .range(0u, 64u)
+      .show_default()
+      .excludes(nodes);
   command
       .add_option("--promote-hits", &options->promote_hits,
                   "Hits on NVMe after which a block is promoted to DRAM")

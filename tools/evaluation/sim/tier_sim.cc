@@ -1,6 +1,7 @@
 #include "tools/evaluation/sim/tier_sim.h"
 
 #include <algorithm>
+#include <numeric>
 #include <unordered_map>
 #include <unordered_set>
 
@@ -29,12 +30,14 @@ class TierSim::Core {
   TierSimCounts counts;
 
  private:
+  /// One shard of a block. The shards of a block have consecutive ids.
   struct Block {
     bool dram = false;
     bool nvme = false;
     uint32_t nvme_hits = 0;
     uint64_t pinned_by = 0;  // the number of the request that uses the block
     bool in(Tier tier) const { return tier == Tier::dram ? dram : nvme; }
+    bool stored() const { return dram || nvme; }
   };
   /// The next victims of a tier in the policy's order. A request evicts from it, so it asks the
   /// policy once and not for each of its blocks.
@@ -44,13 +47,18 @@ class TierSim::Core {
   };
   static constexpr size_t kVictims = 16;
   static constexpr uint32_t kList = 0;
-  void look_up(const TraceRequest& request, const std::vector<uint32_t>& ids);
+  uint32_t shards() const { return std::max(options_.shards, 1U); }
+  /// Returns the blocks of the prefix hit.
+  size_t look_up(const TraceRequest& request, const std::vector<uint32_t>& ids);
+  void serve_last_to_first(const TraceRequest& request, std::vector<uint32_t> ids);
+  void serve_as_node(const TraceRequest& request, const std::vector<uint32_t>& ids, size_t hit);
   static uint64_t name_of(uint32_t id) { return uint64_t{id} * 0x9E3779B97F4A7C15; }
-  void tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids);
+  void tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids, size_t hit);
   double tokens_of(const TraceRequest& request, size_t place) const;
   double position_of(size_t place) const;
   uint64_t block_bytes() const {
-    return static_cast<uint64_t>(options_.block_tokens * options_.saving.kv_bytes_per_token);
+    return static_cast<uint64_t>(options_.block_tokens * options_.saving.kv_bytes_per_token) /
+           shards();
   }
   uint32_t id_of(uint64_t block);
   void store(uint32_t id, const TraceRequest& request, size_t place);
@@ -76,7 +84,7 @@ class TierSim::Core {
 
 uint32_t TierSim::Core::id_of(uint64_t block) {
   const auto [it, is_new] = ids_.try_emplace(block, static_cast<uint32_t>(blocks_.size()));
-  if (is_new) blocks_.emplace_back();
+  if (is_new) blocks_.resize(blocks_.size() + shards());
   return it->second;
 }
 
@@ -91,21 +99,21 @@ double TierSim::Core::position_of(size_t place) const {
   return static_cast<double>(place * options_.block_tokens);
 }
 
-void TierSim::Core::look_up(const TraceRequest& request, const std::vector<uint32_t>& ids) {
+size_t TierSim::Core::look_up(const TraceRequest& request, const std::vector<uint32_t>& ids) {
   SimulatedLookup found;
   double saved_s = 0;
-  bool prefix = true;
+  size_t hit = 0;
   for (size_t i = 0; i < ids.size(); ++i) {
-    const Block& block = blocks_[ids[i]];
+    const auto block = std::span(blocks_).subspan(ids[i], shards());
     const double tokens = tokens_of(request, i);
     const double recompute_s = options_.saving.recompute_s(position_of(i), tokens);
     counts.recompute_s += recompute_s;
     found.prefill_s += recompute_s;
-    const bool there = block.dram || block.nvme;
+    const bool there = std::ranges::all_of(block, &Block::stored);
     if (there) ++counts.block_hits;
-    prefix = prefix && there;
-    if (!prefix) continue;
-    const Tier tier = block.dram ? Tier::dram : Tier::nvme;
+    if (!there || hit < i) continue;
+    ++hit;
+    const Tier tier = std::ranges::all_of(block, &Block::dram) ? Tier::dram : Tier::nvme;
     ++counts.prefix_hits[static_cast<size_t>(tier)];
     saved_s += options_.saving.saved_s(position_of(i), tokens, tier);
     found.hit_tokens += tokens;
@@ -113,9 +121,13 @@ void TierSim::Core::look_up(const TraceRequest& request, const std::vector<uint3
   counts.saved_s += saved_s;
   found.prefill_s -= saved_s;
   if (options_.on_lookup) options_.on_lookup(found);
+  return hit;
 }
 
-void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids) {
+void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids,
+                                size_t hit) {
+  PolicyLearning* const learning = policy_->learning();
+  if (learning == nullptr) return;
   std::vector<uint64_t> names;
   names.reserve(ids.size());
   for (const uint32_t id : ids) names.push_back(name_of(id));
@@ -128,7 +140,17 @@ void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<u
   prompt.output_tokens = request.output_tokens;
   prompt.block_tokens = options_.block_tokens;
   prompt.names = names;
-  if (PolicyLearning* const learning = policy_->learning()) learning->requested(prompt);
+  prompt.whole = options_.shards > 0;
+  prompt.usable = prompt.whole ? static_cast<uint32_t>(hit) : 0;
+  prompt.has_more_parts = shards() > 1;
+  learning->requested(prompt);
+  std::vector<uint32_t> places(prompt.has_more_parts ? ids.size() : 0);
+  std::iota(places.begin(), places.end(), 0);
+  prompt.places = places;
+  for (uint32_t shard = 1; shard < shards() && !ids.empty(); ++shard) {
+    for (size_t i = 0; i < ids.size(); ++i) names[i] = name_of(ids[i] + shard);
+    learning->requested(prompt);
+  }
 }
 
 void TierSim::Core::request(const TraceRequest& request) {
@@ -140,9 +162,38 @@ void TierSim::Core::request(const TraceRequest& request) {
   counts.references += request.block_ids.size();
   std::vector<uint32_t> ids;
   for (const uint64_t block : request.block_ids) ids.push_back(id_of(block));
-  counts.unique = blocks_.size();
-  look_up(request, ids);
-  tell_policy(request, ids);
+  counts.unique = ids_.size();
+  const size_t hit = look_up(request, ids);
+  tell_policy(request, ids, hit);
+  options_.shards > 0 ? serve_as_node(request, ids, hit) : serve_last_to_first(request, ids);
+  counts.policy_bytes = policy_->memory_bytes();
+}
+
+void TierSim::Core::serve_as_node(const TraceRequest& request, const std::vector<uint32_t>& ids,
+                                  size_t hit) {
+  for (size_t i = hit; i > 0; --i) {
+    for (uint32_t id = ids[i - 1]; id < ids[i - 1] + shards(); ++id)
+      blocks_[id].pinned_by = counts.requests;
+  }
+  for (size_t i = hit; i > 0; --i) {
+    for (uint32_t id = ids[i - 1]; id < ids[i - 1] + shards(); ++id) use(id);
+  }
+  for (const uint32_t first : std::span(ids).first(hit)) {
+    for (uint32_t id = first; id < first + shards(); ++id) blocks_[id].pinned_by = 0;
+  }
+  for (size_t i = hit; i < ids.size(); ++i) {
+    for (uint32_t shard = 0; shard < shards(); ++shard) {
+      const uint32_t id = ids[i] + shard;
+      if (blocks_[id].stored()) continue;
+      store(id, request, i);
+      if (i > 0 && ids[i - 1] != ids[i] && blocks_[id].stored() &&
+          blocks_[ids[i - 1] + shard].stored())
+        policy_->follows(id, ids[i - 1] + shard);
+    }
+  }
+}
+
+void TierSim::Core::serve_last_to_first(const TraceRequest& request, std::vector<uint32_t> ids) {
   ids.resize(std::min<size_t>(ids.size(), options_.dram_blocks));
   for (const uint32_t id : ids) blocks_[id].pinned_by = counts.requests;
   victims_ = {};
@@ -156,7 +207,6 @@ void TierSim::Core::request(const TraceRequest& request) {
     const auto there = [this](uint32_t each) { return blocks_[each].dram || blocks_[each].nvme; };
     if (i < ids.size() && ids[i] != id && there(ids[i]) && there(id)) policy_->follows(ids[i], id);
   }
-  counts.policy_bytes = policy_->memory_bytes();
 }
 
 void TierSim::Core::store(uint32_t id, const TraceRequest& request, size_t place) {
@@ -164,6 +214,10 @@ void TierSim::Core::store(uint32_t id, const TraceRequest& request, size_t place
   worth.name = name_of(id);
   worth.bytes = block_bytes();
   worth.recompute_s = options_.saving.recompute_s(position_of(place), tokens_of(request, place));
+  if (options_.shards > 0) {
+    worth.recompute_s = 0;  // the engine adapters state none
+    if (full(Tier::dram) && !make_room(Tier::dram)) return;
+  }
   policy_->known(id, worth, now_);
   if (full(Tier::dram) && !make_room(Tier::dram)) return policy_->forgotten(id);
   enter(Tier::dram, id);
@@ -176,12 +230,12 @@ void TierSim::Core::use(uint32_t id) {
   if (block.dram || ++block.nvme_hits < options_.promote_hits) return;
   if (!worth_it(id, Tier::dram)) return;
   enter(Tier::dram, id);
-  if (block.dram) ++counts.promotions;
+  if (block.dram && id % shards() == 0) ++counts.promotions;
 }
 
 bool TierSim::Core::full(Tier tier) const {
   const uint64_t capacity = tier == Tier::dram ? options_.dram_blocks : options_.nvme_blocks;
-  return policy_->size(tier, kList) >= capacity;
+  return policy_->size(tier, kList) >= capacity * shards();
 }
 
 bool TierSim::Core::worth_it(uint32_t id, Tier tier) {
@@ -192,12 +246,15 @@ bool TierSim::Core::worth_it(uint32_t id, Tier tier) {
     price = policy_->value(other, now_);
     if (!policy_->worth(id, tier, price, now_)) return false;
   }
-  if (tier != Tier::nvme || !budget_.limited()) return true;
-  return budget_.admits(policy_->value(id, now_), price, now_);
+  if (tier != Tier::nvme) return true;
+  if (budget_.limited() && !budget_.admits(policy_->value(id, now_), price, now_)) return false;
+  if (PolicyLearning* const prompts = policy_->learning()) prompts->admitted(id);
+  return true;
 }
 
 uint32_t TierSim::Core::victim(Tier tier) {
   Victims& victims = victims_[static_cast<size_t>(tier)];
+  if (options_.shards > 0) victims = {};  // each put may change the order
   const auto skip_gone = [&] {
     while (victims.next < victims.ids.size() && !blocks_[victims.ids[victims.next]].in(tier)) {
       ++victims.next;
@@ -212,18 +269,27 @@ uint32_t TierSim::Core::victim(Tier tier) {
 void TierSim::Core::plan_victims(Tier tier) {
   Victims& victims = victims_[static_cast<size_t>(tier)];
   victims = {};
+  const PolicyLearning* const prompts = policy_->learning();
   policy_->walk(tier, kList, now_, [&](uint32_t id) {
     if (blocks_[id].pinned_by == counts.requests) return EvictionPolicy::Visit::passed;
+    const bool enough = options_.shards == 0
+                            ? victims.ids.size() == kVictims
+                            : !victims.ids.empty() && (prompts == nullptr ||
+                                                       !prompts->same_unit(id, victims.ids.back()));
+    if (enough) return EvictionPolicy::Visit::stop;
     victims.ids.push_back(id);
-    return victims.ids.size() < kVictims ? EvictionPolicy::Visit::taken
-                                         : EvictionPolicy::Visit::stop;
+    return EvictionPolicy::Visit::taken;
   });
 }
 
 bool TierSim::Core::make_room(Tier tier) {
   const uint32_t id = victim(tier);
   if (id == kNoEntry) return false;
-  drop(tier, id);
+  // A demotion may evict from NVMe, and thereby from DRAM.
+  for (const uint32_t each :
+       options_.shards > 0 ? victims_[static_cast<size_t>(tier)].ids : std::vector{id}) {
+    if (blocks_[each].in(tier)) drop(tier, each);
+  }
   return true;
 }
 
@@ -233,7 +299,7 @@ void TierSim::Core::enter(Tier tier, uint32_t id) {
   (tier == Tier::dram ? blocks_[id].dram : blocks_[id].nvme) = true;
   if (tier == Tier::dram) blocks_[id].nvme_hits = 0;
   if (tier == Tier::nvme && budget_.limited()) budget_.spend(block_bytes(), now_);
-  ++counts.writes[static_cast<size_t>(tier)];
+  if (id % shards() == 0) ++counts.writes[static_cast<size_t>(tier)];
 }
 
 void TierSim::Core::drop(Tier tier, uint32_t id) {
@@ -249,6 +315,7 @@ void TierSim::Core::drop(Tier tier, uint32_t id) {
     policy_->left(Tier::nvme, id);
     block = {};
   }
+  if (PolicyLearning* const prompts = policy_->learning()) prompts->lost(id);
   policy_->forgotten(id);
 }
 

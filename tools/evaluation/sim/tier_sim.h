@@ -6,6 +6,11 @@
 // ones; none of them is evicted meanwhile. If a request is longer than DRAM, only its first blocks
 // that fit are used and stored.
 //
+// With `shards` it works in the order of a node instead. Each block is an object for each shard.
+// The client reports the whole prompt, loads the hit, and puts the rest from first to last. Only
+// the policy protects the prompt meanwhile. Whole units leave together, as in
+// storage/placement/evictor.h.
+//
 // A stored block is written to DRAM and, if its value reaches the price of NVMe (the value of the
 // block that would be evicted for it), also to NVMe. Eviction from DRAM tries that again for a
 // block without an NVMe copy. Eviction from NVMe removes the block from DRAM too.
@@ -35,6 +40,7 @@ struct TierSimOptions {
   uint64_t dram_blocks = 0;
   uint64_t nvme_blocks = 0;  // 0: no NVMe tier
   uint32_t block_tokens = 512;
+  uint32_t shards = 0;        // 0: the order of the published simulations
   uint32_t promote_hits = 1;  // hits on NVMe before a block is promoted to DRAM
   SavingModel saving;
   std::function<void(const SimulatedLookup&)> on_lookup{};  // optional; of each request, in order

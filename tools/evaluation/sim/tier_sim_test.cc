@@ -80,5 +80,19 @@ TEST(TierSimTest, an_endless_cache_saves_the_same_whatever_the_policy) {
   EXPECT_EQ(lru.writes[static_cast<size_t>(Tier::dram)], options.dram_blocks);
 }
 
+TEST(TierSimTest, in_the_order_of_a_node_shards_cost_no_hits) {
+  const std::vector<TraceRequest> requests = generated(1000);
+  for (const uint64_t nvme_blocks : {0U, 1000U}) {
+    TierSimOptions options{
+        .dram_blocks = 300, .nvme_blocks = nvme_blocks, .shards = 1, .saving = {}};
+    const auto one = static_cast<double>(simulate("learned", requests, options).hits());
+    options.shards = 4;
+    const uint64_t four = simulate("learned", requests, options).hits();
+    EXPECT_NEAR(static_cast<double>(four), one, 0.03 * one) << nvme_blocks;
+    const auto dull =
+        static_cast<double>(dull_lru_hits(requests, std::max<size_t>(300, nvme_blocks)));
+    EXPECT_NEAR(static_cast<double>(simulate("lru", requests, options).hits()), dull, 0.05 * dull);
+  }
+}
 }  // namespace
 }  // namespace terrace
