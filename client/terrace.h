@@ -252,8 +252,8 @@ class Client {
   /// the request's last full chunk. A hint for the eviction policy: it reports no errors.
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
   /// Tells the nodes that their conversation has a later checkpoint than these objects. Those of
-  /// the type kCheckpointType then leave first and are not written to NVMe, unless a client uses
-  /// them again. A hint: it reports no errors.
+  /// the type kCheckpointType then have a lower value, unless a client uses them again.
+  /// A hint: it reports no errors.
   void report_replaced(NamespaceId ns, std::span<const ChunkKey> keys);
 
   // Blocks of a paged KV cache in the memory of ClientConfig::device, which may be a GPU. These are

@@ -220,6 +220,9 @@ struct PutOptions : OpOptions {
   bool sources_ready = true;
   uint32_t layer_input_bytes = 0;  // as in FetchOptions
   bool copy = false;               // another node has the objects too, so these are evicted first
+  /// An object with the same key is replaced, and the new one keeps its pin and durability. A node
+  /// of an earlier release answers kAlreadyExists instead.
+  bool replace = false;
 };
 
 struct GenerateOptions : OpOptions {

@@ -61,6 +61,7 @@ terrace_library(storage_policy
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
           policy/learned_policy.cc policy/lru_lists.cc policy/lru_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
+          policy/growing_prompts.cc policy/prompt_units.cc
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/value_policy.cc
           policy/write_budget.cc
   DEPS terrace::base)
@@ -94,6 +95,7 @@ terrace_library(storage
           recovery/dram_recovery.cc requests/kept_objects.cc requests/object_lookup.cc
           requests/object_reads.cc requests/object_removal.cc requests/prefetcher.cc requests/puts.cc
           requests/read_promotion.cc requests/reader_group.cc requests/shared_loader.cc
+          requests/space_queue.cc
           requests/staged_read.cc requests/transient_copies.cc shared/shared_copies.cc
           shared/shared_listing.cc shared/shared_tier.cc shared/single_flight.cc
           shared/medium/shared_calls.cc shared/medium/shared_set.cc types/removal_log.cc

@@ -6,6 +6,7 @@
 #include "base/cold_key.h"
 #include "base/system/prefetch.h"
 #include "storage/catalog/object_catalog.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
@@ -14,6 +15,7 @@
 #include "storage/nvme/staging.h"
 #include "storage/placement/checkpoints.h"
 #include "storage/placement/eviction_guard.h"
+#include "storage/placement/evictor.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
@@ -91,6 +93,11 @@ Purger& ChunkStore::purger() {
 
 void ChunkStore::assign_domain(NamespaceId ns, DomainId domain) {
   store_.domains.assign(ns, domain);
+  store_.usage.assign(ns, domain);
+}
+
+void ChunkStore::assign_runs(NamespaceId blocks, NamespaceId runs) {
+  store_.puts->set_runs(blocks, runs);
 }
 
 void ChunkStore::name_namespace(NamespaceId ns, const NamespaceDigest& digest) {
@@ -240,6 +247,35 @@ bool ChunkStore::list_step(ListScan* scan) const {
 
 NamespaceUsage ChunkStore::usage(NamespaceId ns) const {
   return store_.usage.of(ns);
+}
+
+NamespaceUsage ChunkStore::usage(DomainId domain) const {
+  return store_.usage.of(domain).usage;
+}
+
+bool ChunkStore::may_be_shared(NamespaceId ns) const {
+  return store_.shared->may_have(ns);
+}
+
+bool ChunkStore::evict_step(EvictScan* scan) {
+  constexpr uint32_t kEntriesPerStep = 16384, kLeavingMax = 512;
+  const uint32_t end = std::min(store_.index.ids_end(), scan->next + kEntriesPerStep);
+  for (; scan->next < end && *scan->leaving < kLeavingMax && !store_.closing(); ++scan->next) {
+    const IndexEntry& entry = store_.index[scan->next];
+    const bool visible = entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked);
+    if (!visible || entry.retained || !scan->namespaces.contains(entry.ns)) continue;
+    ++*scan->leaving;
+    store_.evictor->evict_for_quota(scan->next, [left = scan->leaving](const Status&) { --*left; });
+  }
+  return scan->next >= store_.index.ids_end() && *scan->leaving == 0;
+}
+
+void ChunkStore::forget_namespace(NamespaceId ns) {
+  store_.usage.forget(ns);
+  store_.domains.forget(ns);
+  store_.puts->forget_namespace(ns);
+  store_.purges->forget_owner(ns);
+  store_.shared->forget(ns);
 }
 
 uint32_t ChunkStore::highest_namespace() const {

@@ -13,6 +13,7 @@
 #include <memory>
 #include <optional>
 #include <span>
+#include <unordered_set>
 #include <vector>
 
 #include "base/chunk_key.h"
@@ -38,6 +39,7 @@
 #include "storage/types/shadow_gains.h"
 #include "storage/types/store_config.h"
 #include "storage/types/store_metrics.h"
+#include "storage/types/usage_table.h"
 
 namespace terrace {
 
@@ -107,6 +109,8 @@ class ChunkStore {
   /// (shared_namespace_digest). Objects of a namespace without a digest are not shared. Does
   /// nothing without a shared tier.
   void name_namespace(NamespaceId ns, const NamespaceDigest& digest);
+  /// The parent of a block in `blocks` may be a run in `runs`.
+  void assign_runs(NamespaceId blocks, NamespaceId runs);
   /// Returns the slab that contains an address of resident bytes (ReadBuffer::pieces, memory()).
   /// O(1). The result is valid while the bytes are pinned, because slab, epoch and domain do not
   /// change before. nullopt: the address is outside the arena (a staging buffer), or the slab has
@@ -152,7 +156,7 @@ class ChunkStore {
   /// so that the beginning of a prefix outlives its end. The policy learns that each key follows
   /// the one before it.
   void touch(NamespaceId ns, std::span<const ChunkKey> keys);
-  /// Those of these objects that are checkpoints leave first, and are not written to NVMe.
+  /// Those of these objects that are checkpoints get a lower value.
   void replaced(NamespaceId ns, std::span<const ChunkKey> keys);
   /// Counts a request for an object that does not exist, by the reason of its removal if the
   /// removal log still has it (config.departures_bytes).
@@ -187,6 +191,21 @@ class ChunkStore {
   bool list_step(ListScan* scan) const;
   /// Number and size of the namespace's visible objects.
   NamespaceUsage usage(NamespaceId ns) const;
+  /// The same of all namespaces that were assigned to the domain.
+  NamespaceUsage usage(DomainId domain) const;
+  /// Whether the shared tier has objects of the namespace, or was not yet listed for it.
+  bool may_be_shared(NamespaceId ns) const;
+  /// Evicts all objects of `namespaces` that are not pinned.
+  struct EvictScan {
+    std::unordered_set<NamespaceId> namespaces;
+    uint32_t next = 0;  // index id at which the next step begins
+    /// Objects that a restart could still find.
+    std::shared_ptr<uint64_t> leaving = std::make_shared<uint64_t>(0);
+  };
+  /// Runs a bounded step. True when the scan has ended and no object is leaving.
+  bool evict_step(EvictScan* scan);
+  /// Removes all records of a namespace that has no objects and gets none.
+  void forget_namespace(NamespaceId ns);
   /// The highest namespace number among the objects that open() found; 0 if it found none.
   uint32_t highest_namespace() const;
 
@@ -281,10 +300,11 @@ class ChunkStore {
   /// errors: the existing copy could not be made durable as requested.
   ///
   /// A put of a key that another put is writing waits for that put. If that one fails, the waiting
-  /// put writes the object instead, or completes with kResourceExhausted if there is no space.
+  /// put writes the object instead. A put with PutSpec::patience also waits for space in DRAM. A
+  /// put that has waited completes with kResourceExhausted if there is no space.
   Status open_writer(PutSpec spec, ChunkWriter* writer, Op* op);
-  /// Ends the wait of an open_writer() for another put of its key: its Op completes with
-  /// kCancelled. Does nothing if the writer does not wait for one.
+  /// Ends the wait of an open_writer() for space or for another put of its key: its Op completes
+  /// with kCancelled. Does nothing if the writer does not wait.
   void cancel_open(ChunkWriter* writer);
   /// The memory for the bytes [offset, offset + bytes) of `section`, in order. The caller writes
   /// them there. They may continue in the sections that join this one. Valid until commit().

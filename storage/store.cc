@@ -164,6 +164,14 @@ Store::Store(std::unique_ptr<Owned> owned) : owned_(std::move(owned)) {
   StoreParts& parts = owned_->parts;
   parts.update_gauges = [this] { update_gauges(); };
   parts.space_changed = [reclaimer = parts.reclaimer] { reclaimer->kick(); };
+  if (PolicyLearning* const prompts = parts.policy->learning()) {
+    prompts->on_reach([&parts](uint32_t id, bool unreachable) {
+      Counter& bytes = parts.metrics.unreachable_bytes;
+      if (!unreachable) return bytes.sub(parts.index[id].stored_bytes());
+      bytes.add(parts.index[id].stored_bytes());
+      parts.space_changed();
+    });
+  }
   subscribe();
 }
 
@@ -179,7 +187,7 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->evictor);
   catalog.subscribe(&owned_->reclaimer);
   catalog.subscribe(&owned_->guard);
-  if (owned_->parts.config.namespace_bytes_max > 0) catalog.subscribe(&owned_->quota);
+  if (owned_->parts.config.has_quota()) catalog.subscribe(&owned_->quota);
 }
 
 /// The store may not have been closed. The destructor starts nothing and waits for nothing; it
@@ -193,6 +201,7 @@ Store::~Store() {
   parts.purger.stop();
   parts.retention.stop();
   parts.checkpoints.stop();
+  parts.puts.stop();
   parts.balancer.stop();
   parts.registry.stop();
   parts.parts.update_gauges = [] {};

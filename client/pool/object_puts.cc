@@ -12,9 +12,10 @@ namespace {
 
 /// What the loss of a cold part costs an engine in KvForm::hot, of the chunk's time to compute.
 constexpr float kColdWorth = 1.0F / 32;
+using Repair = ObjectPuts::Group::Repair;
 
 ObjectPuts::Group none_of(const ObjectPuts::Group& group) {
-  return {group.ns, group.home, {}, group.replaces};
+  return {group.ns, group.home, {}, group.repair};
 }
 
 /// Both keys of each chunk.
@@ -105,6 +106,7 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
   PutOptions options;
   static_cast<OpOptions&>(options) = given;
   options.durability = durability_;
+  options.replace = group.repair == Repair::replace;
   return parts_.submitter->put(group.ns, items, options);
 }
 
@@ -112,13 +114,16 @@ void ObjectPuts::start(const Group& group) {
   const auto submit = [&](const OpOptions& options) { return put(group, false, options); };
   request(group, submit, [this, group](const Completion& done) {
     take_status(done);
-    Group with_cold = none_of(group), unsure = none_of(group);
+    Group with_cold = none_of(group), unsure = none_of(group), kept = none_of(group);
     for (size_t i = 0; i < group.chunks.size(); ++i) {
       const SavedChunk* const chunk = group.chunks[i];
       const StatusCode code = result_->key_codes[chunk->index] = key_code(done, i);
-      if (is_stored(code) && chunk->cold_bytes > 0) {
+      if (code == StatusCode::kAlreadyExists && group.repair == Repair::replace) {
+        kept.chunks.push_back(chunk);
+      } else if (is_stored(code) && chunk->cold_bytes > 0) {
         with_cold.chunks.push_back(chunk);
-      } else if (code == StatusCode::kAlreadyExists && chunk->coded != nullptr && !group.replaces) {
+      } else if (code == StatusCode::kAlreadyExists && chunk->coded != nullptr &&
+                 group.repair == Repair::none) {
         unsure.chunks.push_back(chunk);
       } else {
         end(*chunk, code);
@@ -126,6 +131,7 @@ void ObjectPuts::start(const Group& group) {
     }
     put_cold(with_cold);
     check_whole(unsure);
+    erase_and_put(std::move(kept));
   });
 }
 
@@ -137,12 +143,44 @@ void ObjectPuts::put_cold(const Group& group) {
     for (size_t i = 0; i < group.chunks.size(); ++i) {
       const SavedChunk* const chunk = group.chunks[i];
       const StatusCode code = key_code(done, i);
-      if (is_stored(code) && code != result_->key_codes[chunk->index] && !group.replaces) {
+      if (is_stored(code) && code != result_->key_codes[chunk->index] &&
+          group.repair == Repair::none) {
         mixed.chunks.push_back(chunk);
       } else {
         end(*chunk, code);
       }
     }
+    check_mixed(mixed);
+  });
+}
+
+void ObjectPuts::look_up(const Group& group, std::function<void(const Completion&)> done) {
+  const auto submit = [&](const OpOptions& given) {
+    LookupOptions options{given};
+    options.uncounted = true;
+    return parts_.submitter->lookup(group.ns, pairs_of(group), options);
+  };
+  request(group, submit, std::move(done));
+}
+
+/// Only one part of each chunk was new. If the node had the whole chunk, it keeps that.
+void ObjectPuts::check_mixed(const Group& group) {
+  look_up(group, [this, group](const Completion& done) {
+    Group mixed = none_of(group), whole = none_of(group);
+    std::vector<ChunkKey> needless;
+    for (size_t i = 0; i < group.chunks.size(); ++i) {
+      const SavedChunk* const chunk = group.chunks[i];
+      const bool is_whole =
+          i * 2 < done.keys.size() && done.keys[2 * i].bytes == chunk->slot.size();
+      (is_whole ? whole : mixed).chunks.push_back(chunk);
+      if (is_whole) needless.push_back(cold_key(chunk->key));
+    }
+    const auto erase = [&](const OpOptions& options) {
+      return parts_.submitter->erase(group.ns, needless, options);
+    };
+    request(whole, erase, [this, whole](const Completion&) {
+      for (const SavedChunk* chunk : whole.chunks) end(*chunk, StatusCode::kAlreadyExists);
+    });
     replace(std::move(mixed));
   });
 }
@@ -150,12 +188,7 @@ void ObjectPuts::put_cold(const Group& group) {
 /// The keys of these whole chunks exist, but may be those of hot parts that have lost their cold
 /// ones.
 void ObjectPuts::check_whole(const Group& group) {
-  const auto submit = [&](const OpOptions& given) {
-    LookupOptions options{given};
-    options.uncounted = true;
-    return parts_.submitter->lookup(group.ns, pairs_of(group), options);
-  };
-  request(group, submit, [this, group](const Completion& done) {
+  look_up(group, [this, group](const Completion& done) {
     Group alone = none_of(group);
     for (size_t i = 0; i < group.chunks.size(); ++i) {
       const SavedChunk* const chunk = group.chunks[i];
@@ -172,7 +205,13 @@ void ObjectPuts::check_whole(const Group& group) {
 
 /// Only once. If another writer interferes, the next load finds a foreign cold part and erases it.
 void ObjectPuts::replace(Group group) {
-  group.replaces = true;
+  group.repair = Repair::replace;
+  start(group);
+}
+
+/// For a node of an earlier release, which cannot replace an object.
+void ObjectPuts::erase_and_put(Group group) {
+  group.repair = Repair::erased;
   const auto submit = [&](const OpOptions& options) {
     return parts_.submitter->erase(group.ns, pairs_of(group), options);
   };

@@ -44,7 +44,8 @@ class ObjectPuts {
     NamespaceId ns{};
     NodeId home = kAnyNode;
     std::vector<const SavedChunk*> chunks{};
-    bool replaces = false;  // their keys were erased before
+    /// A chunk's parts come from two writers, so the puts replace them.
+    enum class Repair : uint8_t { none, replace, erased } repair = Repair::none;
   };
   /// The deadline of `options` begins now. `result` gets the codes and the bytes. `idle` runs
   /// whenever no request is left, and may destroy this object.
@@ -62,7 +63,10 @@ class ObjectPuts {
   StatusOr<OpId> put(const Group& group, bool cold, const OpOptions& given) const;
   void put_cold(const Group& group);
   void check_whole(const Group& group);
+  void check_mixed(const Group& group);
+  void look_up(const Group& group, std::function<void(const Completion&)> done);
   void replace(Group group);
+  void erase_and_put(Group group);
   void take_status(const Completion& put);
   void end(const SavedChunk& chunk, StatusCode code);
 

@@ -64,6 +64,7 @@ void add_names(std::span<const SearchPart> parts, size_t names, proto::PromptUse
     its->set_trailing(part.trailing);
     its->set_cold(part.cold);
     its->set_tail(part.tail || part.first > 0);  // the node places a tail at the end of the prompt
+    its->set_first(part.first);
     const size_t count = std::min(part.keys_for(lead, blocks), kNamesPerPromptMax);
     for (const ChunkKey& key : std::span(part.keys).first(count)) {
       its->mutable_names()->append(reinterpret_cast<const char*>(key.digest.data()), kNameBytes);

@@ -114,6 +114,7 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
   }
   if (from.parent) item.request->set_parent(pack_keys({&*from.parent, 1}));
   item.request->set_copy(options.copy);
+  item.request->set_replace(options.replace);
   if (from.purge_stamp) item.request->set_purge_stamp(*from.purge_stamp);
   item.readable = ClientPut::readable_spans(item.map);
   TERRACE_RETURN_IF_ERROR(check_body("put", item.request->ByteSizeLong()));

@@ -16,11 +16,12 @@ FAILURES += [ValueError("as if by a fault"), OSError("as if by the system")]
 
 @contextlib.contextmanager
 def node_with_room(namespaces):
-    """Its tenant can create only so many more."""
+    """Its tenant can create only so many more. The others hold files, so they cannot retire."""
     with LocalNode("--dram-bytes", "64MiB", "--namespaces-per-tenant-max", str(_LIMIT)) as node:
         with terrace.Client(node.endpoint) as client:
             for number in range(_LIMIT - namespaces):
-                client.namespace(f"retired-{number}", terrace.Fingerprint("retired"))
+                files = client.namespace(f"files-{number}", terrace.Fingerprint("any"))
+                files.put(bytes(32), [bytearray(1)]).wait().check()
         yield node
 
 

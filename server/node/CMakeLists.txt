@@ -16,6 +16,7 @@ terrace_library(node
           config/open_shared_medium.cc control/call_service.cc control/control_service.cc
           control/purge_service.cc control/record_service.cc control/status_counters.cc
           control/tier_service.cc control/tier_status_report.cc control/event_service.cc
+          control/namespace_retirer.cc namespaces/retirement_plan.cc
           control/status_activity.cc learning/controller_link.cc learning/local_controller.cc
           learning/open_controller_link.cc learning/remote_controller.cc metrics/accounting_metrics.cc
           metrics/learning_metrics.cc metrics/metrics.cc metrics/nvme_metrics.cc
@@ -29,7 +30,8 @@ terrace_test(accounting/accounting_test DEPS terrace::node)
 terrace_test(events/event_logs_test DEPS terrace::node)
 terrace_test(events/node_events_test DEPS terrace::node terrace::sim LABELS uninstrumented)
 terrace_test(warm_restart/keeper_test DEPS terrace::node)
-terrace_test(requests/namespace_table_test DEPS terrace::node)
+terrace_test(requests/namespace_table_test DEPS terrace::node LABELS uninstrumented)
+terrace_test(namespaces/retirement_plan_test DEPS terrace::node)
 terrace_test(learning/access_log_test DEPS terrace::node)
 terrace_test(learning/hit_history_test OPTIMIZED DEPS terrace::node)
 terrace_test(learning/controller_link_test DEPS terrace::node LABELS uninstrumented)

@@ -216,7 +216,8 @@ Status Node::Core::open_store() {
   store->use_io_threads(io_threads.get());
   if (!config.hbm_tenant.empty()) store->keep_hbm_for(namespaces->domain_of(config.hbm_tenant));
   namespaces->never_reuse(store->highest_namespace());
-  for (const auto& ns : namespaces->all()) introduce_namespace(*ns, config.tenants, store.get());
+  for (const auto& ns : namespaces->all())
+    introduce_namespace(*ns, *namespaces, config.tenants, store.get());
   return ok_status();
 }
 

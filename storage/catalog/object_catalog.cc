@@ -58,7 +58,10 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
   entry.header_blocks = static_cast<uint16_t>(facts.header_bytes / kSectorBytes);
   entry.sections = static_cast<uint16_t>(facts.sections);
   entry.worth = facts.worth;
-  store_.usage.add(facts.ns, facts.stored_bytes);
+  store_.usage.add(facts.ns, &NamespaceUsage::bytes, facts.stored_bytes);
+  store_.usage.add(facts.ns, &NamespaceUsage::objects, 1);
+  store_.usage.stored(facts.ns, facts.generation);
+  if (!facts.found_again) store_.usage.used(facts.ns, store_.loop->now());
   if (PolicyHistory* const history = facts.found_again ? store_.policy->history() : nullptr) {
     history->known_again(id, worth_of(facts), store_.loop->now());
   } else {
@@ -100,6 +103,7 @@ uint32_t ObjectCatalog::publish_in_dram(const ObjectHeader& header, uint64_t hea
 
 void ObjectCatalog::touch(uint32_t id) {
   store_.policy->used(id, store_.loop->now());
+  store_.usage.used(index_[id].ns, store_.loop->now());
   for (CatalogObserver* const observer : observers_) observer->object_used(id);
 }
 
@@ -143,7 +147,8 @@ void ObjectCatalog::unlink(uint32_t id, bool withhold, Then gone) {
   IndexEntry& entry = index_[id];
   // Done first, even if pins keep the bytes for long: a restarted node must not find the object.
   if (entry.resident != kNoEntry) store_.dram_copies.of(entry)->uncommit();
-  store_.usage.remove(entry.ns, entry.stored_bytes());
+  store_.usage.remove(entry.ns, &NamespaceUsage::bytes, entry.stored_bytes());
+  store_.usage.remove(entry.ns, &NamespaceUsage::objects, 1);
   for (CatalogObserver* const observer : observers_) observer->object_unlinked(id);
   if (store_.on_tier_change && entry.tiers() != 0) {
     store_.on_tier_change({entry.key, entry.ns, entry.tiers(), 0});
@@ -368,7 +373,7 @@ void ObjectCatalog::free_replaced_copy(uint32_t id) {
 }
 
 void ObjectCatalog::count_stay(uint32_t id) {
-  if (store_.config.namespace_bytes_max == 0) return;
+  if (!store_.config.has_quota()) return;
   using Stay = IndexEntry::Stay;
   IndexEntry& entry = index_[id];
   Stay now = entry.pins > 0 ? Stay::in_use : Stay::none;
@@ -376,12 +381,11 @@ void ObjectCatalog::count_stay(uint32_t id) {
   if (entry.has(IndexEntry::unlinked)) now = Stay::none;
   const Stay before = std::exchange(entry.stay, now);
   if (now == before) return;
-  NamespaceUsage& usage = store_.usage.at(entry.ns);
-  const auto bytes_of = [&usage](Stay why) -> uint64_t& {
-    return why == Stay::pinned ? usage.pinned_bytes : usage.in_use_bytes;
+  const auto field_of = [](Stay why) {
+    return why == Stay::pinned ? &NamespaceUsage::pinned_bytes : &NamespaceUsage::in_use_bytes;
   };
-  if (before != Stay::none) bytes_of(before) -= entry.stored_bytes();
-  if (now != Stay::none) bytes_of(now) += entry.stored_bytes();
+  if (before != Stay::none) store_.usage.remove(entry.ns, field_of(before), entry.stored_bytes());
+  if (now != Stay::none) store_.usage.add(entry.ns, field_of(now), entry.stored_bytes());
 }
 
 void ObjectCatalog::update_hold(uint32_t id) {

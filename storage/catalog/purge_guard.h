@@ -35,6 +35,7 @@ class PurgeGuard {
  public:
   /// No purge selects the objects of a namespace without an owner.
   void set_owner(NamespaceId ns, const NamespaceOwner& owner) { owners_.try_emplace(ns, owner); }
+  void forget_owner(NamespaceId ns) { owners_.erase(ns); }
   /// Null: it has none.
   const NamespaceOwner* owner_of(NamespaceId ns) const;
   const std::unordered_map<NamespaceId, NamespaceOwner>& owners() const { return owners_; }

@@ -18,6 +18,7 @@
 #include "storage/types/store_config.h"
 #include "storage/types/store_metrics.h"
 #include "storage/types/tenant_domain.h"
+#include "storage/types/usage_table.h"
 
 namespace terrace {
 

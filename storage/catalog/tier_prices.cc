@@ -15,8 +15,10 @@ double TierPrices::least_value(Tier tier, uint32_t list) const {
   store_.policy->walk(tier, list, now, [&](uint32_t id) {
     least = store_.policy->value(id, now);
     // After many pinned objects, the value of the next one is a good estimate.
-    const bool pinned = store_.index[id].pins > 0 && ++looked < kLooksMax;
-    return pinned ? EvictionPolicy::Visit::passed : EvictionPolicy::Visit::stop;
+    const bool pinned = store_.index[id].pins > 0;
+    // A few objects without a value do not make room for a whole prompt.
+    if ((!pinned && least > 0) || ++looked == kLooksMax) return EvictionPolicy::Visit::stop;
+    return pinned ? EvictionPolicy::Visit::passed : EvictionPolicy::Visit::taken;
   });
   return least;
 }

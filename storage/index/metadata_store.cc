@@ -307,10 +307,19 @@ Status MetadataStore::erase(NamespaceId ns, const ChunkKey& key, uint64_t genera
 }
 
 Status MetadataStore::put_namespace(const NamespaceRow& row) {
-  const std::string key = namespace_key(row.id);
-  const std::string bytes = encode_namespace(row);
-  const MetadataDb::Change change{MetadataDb::Family::meta, key, bytes, false};
-  return core_->db().write({&change, 1}, core_->sync());
+  return replace_namespaces({}, row);
+}
+
+Status MetadataStore::replace_namespaces(std::span<const NamespaceId> erased,
+                                         const NamespaceRow& row) {
+  std::vector<std::string> keys;
+  for (const NamespaceId id : erased) keys.push_back(namespace_key(id));
+  std::vector<MetadataDb::Change> changes;
+  changes.reserve(keys.size() + 1);
+  for (const std::string& key : keys) changes.push_back({MetadataDb::Family::meta, key, {}, true});
+  const std::string key = namespace_key(row.id), bytes = encode_namespace(row);
+  changes.push_back({MetadataDb::Family::meta, key, bytes, false});
+  return core_->db().write(changes, core_->sync());
 }
 
 Status MetadataStore::failure() const {

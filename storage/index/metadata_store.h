@@ -108,6 +108,8 @@ class MetadataStore {
   Status erase(NamespaceId ns, const ChunkKey& key, uint64_t generation, Op* op);
   /// Blocks, so only control threads may call it. Durable on return.
   Status put_namespace(const NamespaceRow& row);
+  /// The same, and erases the rows of `erased` in the same write.
+  Status replace_namespaces(std::span<const NamespaceId> erased, const NamespaceRow& row);
   /// OK, or why the store takes no changes now, for example that its file system is full. It tries
   /// again by itself. Any thread; never blocks for long.
   Status failure() const;

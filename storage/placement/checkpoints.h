@@ -1,6 +1,7 @@
 // Objects of the type kCheckpointType, which a later turn of their conversation will probably
-// replace. Their write to NVMe waits, so most of them never wear a device. A replaced one leaves
-// each tier first. After a restart they are ordinary objects. Thread-confined.
+// replace. Their write to NVMe waits, so most of them never wear a device. A replaced one has a
+// lower value, and is written only when it leaves DRAM. After a restart they are ordinary objects.
+// Thread-confined.
 #pragma once
 #include <cstdint>
 #include <deque>
@@ -22,9 +23,6 @@ class Checkpoints final : public CatalogObserver {
   void replace(uint32_t id);
   /// The object is an ordinary one from now on, because several conversations need it.
   void keep(uint32_t id);
-  bool delayed(uint32_t id) const {
-    return store_.config.write_through && state(id) == State::current;
-  }
   bool replaced(uint32_t id) const { return state(id) == State::replaced; }
 
   void object_used(uint32_t id) override;

@@ -12,7 +12,7 @@ ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
   // The larger tier has the copies of the other one, too.
   shadows_.resize(
       std::max(metrics.capacity_bytes[kDram].get(), metrics.capacity_bytes[kNvme].get()));
-  const SampledHits hits = shadows_.requested(prompt, found);
+  const SampledHits hits = shadows_.requested(prompt, found, caused_gap(prompt, found));
   metrics.sampled_blocks.add(hits.asked);
   metrics.sampled_hits.add(hits.real);
   metrics.sampled_lru_hits.add(hits.lru);
@@ -23,6 +23,21 @@ ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
   };
   return {.lru = blocks(hits.lru) - blocks(hits.real),
           .twice = blocks(hits.twice) - blocks(hits.lru)};
+}
+
+/// Whether an earlier request has put the first block here that this one cannot use.
+bool EvictionGuard::caused_gap(const PromptUse& prompt, size_t found) const {
+  PolicyLearning* const learning = store_.policy->learning();
+  const size_t gap = std::max<size_t>(found, prompt.usable);
+  if (learning == nullptr || gap >= prompt.names.size()) return false;
+  const ReuseLearner::Facts block = learning->learner().facts(prompt.names[gap], 0);
+  return block.uses > 1 && block.object != KnownBlock::kNoObject;
+}
+
+void EvictionGuard::refused(uint64_t name, uint64_t bytes) {
+  if (PolicyLearning* const learning = store_.policy->learning())
+    learning->refused(name, store_.loop->now());
+  shadows_.refused(name, bytes, now_s());
 }
 
 void EvictionGuard::judge(const SampledHits& hits) {

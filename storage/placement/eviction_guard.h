@@ -18,12 +18,15 @@ class EvictionGuard final : public CatalogObserver {
                                                      : nullptr) {}
   /// As ChunkStore::requested(). The policy already knows of the request.
   ShadowGains requested(const PromptUse& prompt, size_t found);
+  /// The store had no room for a put.
+  void refused(uint64_t name, uint64_t bytes);
 
   void object_added(uint32_t id, const ObjectFacts& facts) override;
   void object_evicted(uint32_t id) override { evicted_ = id; }
   void object_unlinked(uint32_t id) override;
 
  private:
+  bool caused_gap(const PromptUse& prompt, size_t found) const;
   void judge(const SampledHits& hits);
   double now_s() const { return std::chrono::duration<double>(store_.loop->now()).count(); }
 

@@ -8,7 +8,6 @@
 #include "storage/dram/arena.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/checkpoints.h"
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/write_back.h"
 #include "storage/shared/shared_tier.h"
@@ -32,9 +31,9 @@ EvictCandidate Evictor::dram_candidate(uint32_t id, double nvme_price) const {
   const bool slower =
       entry.has(IndexEntry::on_nvme) && store_.nvme->serves({&entry.first_extent, 1});
   candidate.has_slower_copy = slower || shared;
-  candidate.may_demote = nvme_price >= 0 && !entry.has(IndexEntry::on_nvme) &&
-                         !entry.has(IndexEntry::write_failed) &&
-                         store_.admission->admits(id, nvme_price);
+  candidate.may_demote = nvme_price >= 0 && !candidate.pinned && !candidate.has_slower_copy &&
+                         !entry.has(IndexEntry::on_nvme) && !entry.has(IndexEntry::write_failed) &&
+                         (entry.queued || store_.admission->admits(id, nvme_price));
   if (entry.retained && !entry.has(IndexEntry::on_nvme)) {
     // A pinned object stays on this node. It is demoted to NVMe whatever its value. If that is
     // impossible, it stays in DRAM.
@@ -65,38 +64,47 @@ EvictCandidate Evictor::quota_candidate(uint32_t id) const {
 }
 
 EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
-                        bool may_demote) const {
-  const double nvme_price = tier == Tier::dram ? demotion_price(may_demote) : -1;
+                        Unwritten unwritten) const {
+  if (victims_max == 0) return {};
+  const double nvme_price = demotion_price(unwritten != Unwritten::drop);
+  const PolicyLearning* const prompts = store_.policy->learning();
   std::vector<EvictCandidate> candidates;
-  // Checkpoints whose writes were delayed. A put cannot wait for those, so the walk goes on.
-  std::vector<uint32_t> unwritten;
   uint64_t found = 0;
   uint64_t free = 0;  // unpinned candidates
-  if (need > 0 && victims_max > 0) {
-    store_.policy->walk(tier, list, store_.loop->now(), [&](uint32_t id) {
-      using Visit = EvictionPolicy::Visit;
-      candidates.push_back(tier == Tier::dram   ? dram_candidate(id, nvme_price)
-                           : tier == Tier::nvme ? nvme_candidate(id)
-                                                : quota_candidate(id));
-      EvictCandidate& its = candidates.back();
-      if (!its.pinned && its.may_demote && !its.has_slower_copy &&
-          store_.checkpoints->delayed(id)) {
-        unwritten.push_back(id);
-        its.pinned = true;
-      }
-      const bool pinned = its.pinned;
-      if (!pinned) {
-        found += candidates.back().bytes;
-        ++free;
-      }
-      const bool enough = found >= need || free >= std::min<uint64_t>(victims_max, kScanMax);
-      if (enough || candidates.size() - free >= kPinnedMax) return Visit::stop;
-      return pinned ? Visit::passed : Visit::taken;
-    });
+  store_.policy->walk(tier, list, store_.loop->now(), [&](uint32_t id) {
+    using Visit = EvictionPolicy::Visit;
+    const bool useless = prompts != nullptr &&
+                         (prompts->unreachable(id) ||
+                          (!candidates.empty() && prompts->same_unit(id, candidates.back().id)));
+    if (found >= need && !useless) return Visit::stop;
+    const EvictCandidate& its =
+        candidates.emplace_back(tier == Tier::dram   ? dram_candidate(id, nvme_price)
+                                : tier == Tier::nvme ? nvme_candidate(id)
+                                                     : quota_candidate(id));
+    if (!its.pinned) {
+      const bool later =
+          unwritten == Unwritten::pass_over && its.may_demote && !its.has_slower_copy;
+      found += later ? 0 : its.bytes;
+      ++free;
+    }
+    if (free >= std::min<uint64_t>(victims_max, kScanMax) || candidates.size() - free >= kPinnedMax)
+      return Visit::stop;
+    return its.pinned ? Visit::passed : Visit::taken;
+  });
+  return plan_eviction(candidates, ~uint64_t{0});
+}
+
+/// Removes the last copy on this node.
+void Evictor::evict(uint32_t id, std::function<void(Status)> gone) {
+  const IndexEntry& entry = store_.index[id];
+  PolicyLearning* const prompts = store_.policy->learning();
+  if (prompts != nullptr && !store_.shared->has(entry.ns, entry.key)) {
+    store_.policy->left(Tier::dram, id);
+    store_.policy->left(Tier::nvme, id);
+    prompts->lost(id);
+    full_until_ = store_.loop->now() + seconds(60);
   }
-  EvictPlan victims = plan_eviction(candidates, need);
-  victims.demote.insert(victims.demote.end(), unwritten.begin(), unwritten.end());
-  return victims;
+  store_.catalog->evict(id, std::move(gone));
 }
 
 /// The price of the space that evicting these objects frees: the highest of their values.
@@ -113,10 +121,9 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
   store_.metrics.evicted_bytes[kDram].add(store_.dram_copy(id)->allocated_bytes());
 }
 
-void Evictor::carry_out_in_dram(const EvictPlan& victims, uint64_t victims_max) {
+void Evictor::carry_out_in_dram(const EvictPlan& victims) {
   const double price = price_of(victims.drop);
   for (uint32_t id : victims.drop) {
-    if (victims_max-- == 0) break;
     count_from_dram(id, RemovalReason::evicted, price);
     if (store_.index[id].has(IndexEntry::on_nvme)) {
       store_.catalog->drop_dram(id);
@@ -125,19 +132,38 @@ void Evictor::carry_out_in_dram(const EvictPlan& victims, uint64_t victims_max) 
       if (store_.nvme->present() && !store_.shared->has(entry.ns, entry.key)) {
         store_.metrics.evictions_undemoted.add();
       }
-      store_.catalog->evict(id, nullptr);
+      evict(id, nullptr);
     }
   }
   for (uint32_t id : victims.demote) store_.write_back->write_back(id, true);
 }
 
-uint64_t Evictor::evict_dram(DomainId domain, uint64_t need, bool may_demote,
+uint64_t Evictor::evict_dram(DomainId domain, uint64_t need, Unwritten unwritten,
                              uint64_t victims_max) {
-  if (victims_max == 0) return 0;
   const EvictPlan victims =
-      plan(Tier::dram, static_cast<uint32_t>(domain), need, victims_max, may_demote);
-  carry_out_in_dram(victims, victims_max);
+      plan(Tier::dram, static_cast<uint32_t>(domain), need, victims_max, unwritten);
+  carry_out_in_dram(victims);
   return victims.dropped_bytes;
+}
+
+bool Evictor::evict_unreachable() {
+  constexpr uint32_t kAtOnce = 512;
+  const Counter& bytes = store_.metrics.unreachable_bytes;
+  if (bytes.get() == 0 || store_.loop->now() >= full_until_) return false;
+  const Nanos until = full_until_;
+  const uint64_t evictions =
+      store_.metrics.evictions[kDram].get() + store_.metrics.evictions[kNvme].get();
+  if (store_.rows->failure().ok() && leaving_nvme_.rows < kScanMax) {
+    for (const auto& [value, list] : store_.prices->nvme_lists()) {
+      for (const uint32_t id : plan(Tier::nvme, list, 0, kAtOnce).drop)
+        drop_from_nvme(id, RemovalReason::evicted, 0, nullptr);
+    }
+  }
+  std::vector<uint32_t> domains;
+  for (const auto& [domain, holding] : store_.arena->holdings()) domains.push_back(domain);
+  for (const uint32_t domain : domains) carry_out_in_dram(plan(Tier::dram, domain, 0, kAtOnce));
+  full_until_ = until;  // these objects did not leave for lack of space
+  return store_.metrics.evictions[kDram].get() + store_.metrics.evictions[kNvme].get() > evictions;
 }
 
 void Evictor::evict_from_dram(std::span<const uint32_t> ids) {
@@ -149,7 +175,7 @@ void Evictor::evict_from_dram(std::span<const uint32_t> ids) {
       candidates.push_back(dram_candidate(id, nvme_price));
     }
   }
-  carry_out_in_dram(plan_eviction(candidates, ~uint64_t{0}), ~uint64_t{0});
+  carry_out_in_dram(plan_eviction(candidates, ~uint64_t{0}));
 }
 
 void Evictor::evict_surplus_from_dram(uint64_t objects) {
@@ -161,7 +187,7 @@ void Evictor::evict_surplus_from_dram(uint64_t objects) {
   std::sort(domains.rbegin(), domains.rend());
   for (const auto& [size, domain] : domains) {
     const uint64_t before = store_.index.count();
-    evict_dram(DomainId{domain}, ~uint64_t{0}, false, objects);
+    evict_dram(DomainId{domain}, ~uint64_t{0}, Unwritten::drop, objects);
     objects -= std::min(objects, before - store_.index.count());
     if (objects == 0) return;
   }
@@ -172,31 +198,34 @@ uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max
   if (!store_.rows->failure().ok()) return 0;
   EvictPlan victims;
   for (const auto& [value, list] : store_.prices->nvme_lists(whole)) {
-    victims = plan(Tier::nvme, list, need, victims_max, false);
+    victims = plan(Tier::nvme, list, need, victims_max);
     if (!victims.drop.empty()) break;
   }
   const double price = price_of(victims.drop);
   uint64_t won = 0;
-  for (uint32_t id : victims.drop) {
-    if (victims_max-- == 0) break;
+  for (uint32_t id : victims.drop)
     won += drop_from_nvme(id, RemovalReason::evicted, price, nullptr);
-  }
   return won;
 }
 
 uint64_t Evictor::evict_from_namespace(NamespaceId ns, uint64_t need) {
-  const EvictPlan victims = plan(kQuotaLists, static_cast<uint32_t>(ns), need, kScanMax, false);
+  const EvictPlan victims = plan(kQuotaLists, static_cast<uint32_t>(ns), need, kScanMax);
   const double price = price_of(victims.drop);
   for (const uint32_t id : victims.drop) drop_from_node(id, RemovalReason::quota, price);
   return victims.dropped_bytes;
 }
 
-void Evictor::drop_from_node(uint32_t id, RemovalReason reason, double price) {
+void Evictor::evict_for_quota(uint32_t id, std::function<void(Status)> gone) {
+  drop_from_node(id, RemovalReason::quota, 0, std::move(gone));
+}
+
+void Evictor::drop_from_node(uint32_t id, RemovalReason reason, double price,
+                             std::function<void(Status)> gone) {
   if (store_.index[id].has(IndexEntry::on_nvme)) {
-    drop_from_nvme(id, reason, price, nullptr);
+    drop_from_nvme(id, reason, price, std::move(gone));
   } else {
     count_from_dram(id, reason, price);
-    store_.catalog->evict(id, nullptr);
+    evict(id, std::move(gone));
   }
 }
 
@@ -221,7 +250,7 @@ uint64_t Evictor::drop_from_nvme(uint32_t id, RemovalReason reason, double price
   store_.metrics.evicted_bytes[kNvme].add(bytes);
   leaving_nvme_.bytes += bytes;
   ++leaving_nvme_.rows;
-  store_.catalog->evict(id, [this, bytes, gone = std::move(gone)](const Status& result) {
+  evict(id, [this, bytes, gone = std::move(gone)](const Status& result) {
     leaving_nvme_.bytes -= bytes;
     --leaving_nvme_.rows;
     store_.space_changed();

@@ -17,10 +17,18 @@ class Evictor final : public CatalogObserver {
  public:
   explicit Evictor(StoreParts& store) : store_(store) {}
 
-  /// Evicts objects of the domain and returns the bytes that are free at once. Without
-  /// `may_demote`, objects without a copy on NVMe are dropped instead of being written there.
-  uint64_t evict_dram(DomainId domain, uint64_t need, bool may_demote,
+  /// What becomes of a victim that only DRAM has, and that is worth a write to NVMe.
+  enum class Unwritten : uint8_t {
+    demote,     // its write begins, and its space counts as found
+    pass_over,  // its write begins, and other victims give the space
+    drop,
+  };
+  /// Evicts whole units of the domain and returns the bytes that are free at once.
+  uint64_t evict_dram(DomainId domain, uint64_t need, Unwritten unwritten,
                       uint64_t victims_max = ~uint64_t{0});
+  /// Evicts the objects that no prefix reaches, if the node has been full lately. Otherwise they
+  /// stay, because an engine can compute the gap before them. True: more may follow.
+  bool evict_unreachable();
   /// Evicts so many objects, from the domains with the most objects first.
   void evict_surplus_from_dram(uint64_t objects);
   /// Returns the bytes that are free when the rows of the evicted objects are deleted. `whole`: the
@@ -38,6 +46,9 @@ class Evictor final : public CatalogObserver {
   /// in, until `need` bytes of its quota are free. One call removes at most kScanMax objects.
   /// Returns the bytes.
   uint64_t evict_from_namespace(NamespaceId ns, uint64_t need);
+  /// As evict_from_namespace(), for an object that may leave. `gone` runs when a restart cannot
+  /// find it any more.
+  void evict_for_quota(uint32_t id, std::function<void(Status)> gone);
   /// Evicts the cold part of a hot part too, on a later turn.
   void object_evicted(uint32_t id) override;
 
@@ -58,19 +69,23 @@ class Evictor final : public CatalogObserver {
   EvictCandidate quota_candidate(uint32_t id) const;
   /// The price for dram_candidate(). Below 0 if objects may not be demoted, or cannot be now.
   double demotion_price(bool may_demote) const;
-  /// Plans the eviction from one list, in the policy's order. Ends when `need` bytes are found, or
-  /// `victims_max` objects, or at the limits kScanMax and kPinnedMax.
+  /// Plans the eviction from one list, in the policy's order. Ends with the unit that completes
+  /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax. With a
+  /// `need` of 0 it takes only unreachable objects.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
-                 bool may_demote) const;
+                 Unwritten unwritten = Unwritten::drop) const;
+  void evict(uint32_t id, std::function<void(Status)> gone);
   double price_of(const std::vector<uint32_t>& ids) const;
-  void carry_out_in_dram(const EvictPlan& victims, uint64_t victims_max);
+  void carry_out_in_dram(const EvictPlan& victims);
   /// Counts and logs that an object leaves DRAM.
   void count_from_dram(uint32_t id, RemovalReason reason, double price);
-  void drop_from_node(uint32_t id, RemovalReason reason, double price);
+  void drop_from_node(uint32_t id, RemovalReason reason, double price,
+                      std::function<void(Status)> gone = nullptr);
   /// Returns the bytes that are free when `gone` runs.
   uint64_t drop_from_nvme(uint32_t id, RemovalReason reason, double price,
                           std::function<void(Status)> gone);
   StoreParts& store_;
   Leaving leaving_nvme_;
+  Nanos full_until_{0};
 };
 }  // namespace terrace

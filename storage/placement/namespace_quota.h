@@ -1,5 +1,5 @@
-// Keeps the objects of each namespace within namespace_bytes_max, over all tiers of this node. A
-// new object evicts the least valuable objects of its own namespace, never those of another one.
+// Keeps each namespace within namespace_bytes_max and each tenant within tenant_bytes_max, over all
+// tiers of this node. A new object evicts the least valuable objects under the same limit.
 // Thread-confined.
 #pragma once
 #include <cstdint>
@@ -25,7 +25,7 @@ class NamespaceQuota final : public CatalogObserver {
   /// Counts the bytes of a running put or load until the result is destroyed. Destroy it before the
   /// object becomes visible, which then counts itself.
   std::shared_ptr<void> reserve(NamespaceId ns, uint64_t bytes);
-  /// The namespaces that reserved space since the last call and have less than an eighth of their
+  /// The namespaces that reserved space since the last call and have less than an eighth of a
   /// quota free: their next objects evict others.
   std::vector<NamespaceId> take_scarce();
 
@@ -33,11 +33,19 @@ class NamespaceQuota final : public CatalogObserver {
   void object_unlinked(uint32_t id) override;
 
  private:
-  QuotaUse use_beside(const ObjectName& name) const;
-  Status refusal(NamespaceId ns, uint64_t bytes) const;
+  /// Of a namespace or of its tenant.
+  struct Limit {
+    bool of_tenant = false;
+    uint64_t max = 0;  // 0: none
+    NamespaceUsage usage;
+  };
+  Limit limit_of(NamespaceId ns, bool of_tenant) const;
+  Status make_room(const ObjectName& name, uint64_t bytes, const Limit& limit);
+  QuotaUse use_beside(const ObjectName& name, const NamespaceUsage& usage) const;
+  uint64_t evict_from_tenant(DomainId domain, uint64_t need);
+  static Status refusal(NamespaceId ns, uint64_t bytes, const Limit& limit);
 
   StoreParts& store_;
-  std::unordered_map<uint32_t, uint64_t> reserved_;  // bytes by namespace
-  std::unordered_set<uint32_t> scarce_;              // namespaces for take_scarce()
+  std::unordered_set<uint32_t> scarce_;  // namespaces for take_scarce()
 };
 }  // namespace terrace

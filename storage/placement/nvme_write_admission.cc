@@ -3,7 +3,6 @@
 #include <algorithm>
 
 #include "storage/catalog/tier_prices.h"
-#include "storage/placement/checkpoints.h"
 
 namespace terrace {
 
@@ -22,13 +21,14 @@ void NvmeWriteAdmission::update() {
 }
 
 bool NvmeWriteAdmission::admits(uint32_t id, double price) {
-  if (store_.checkpoints->replaced(id) || !store_.prices->worth(id, Tier::nvme, price))
-    return false;
-  if (!budget_.limited()) return true;
+  if (!store_.prices->worth(id, Tier::nvme, price)) return false;
   update();
   const Nanos now = store_.loop->now();
-  if (budget_.admits(store_.policy->value(id, now), price, now)) return true;
-  store_.metrics.budget_refused.add();
-  return false;
+  if (budget_.limited() && !budget_.admits(store_.policy->value(id, now), price, now)) {
+    store_.metrics.budget_refused.add();
+    return false;
+  }
+  if (PolicyLearning* const learning = store_.policy->learning()) learning->admitted(id);
+  return true;
 }
 }  // namespace terrace

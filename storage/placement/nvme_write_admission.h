@@ -10,9 +10,9 @@ namespace terrace {
 class NvmeWriteAdmission {
  public:
   explicit NvmeWriteAdmission(StoreParts& store);
-  /// Whether an object may be copied to NVMe at this price. Counts the objects that only the budget
-  /// rejects. Durable puts do not need admission: they are always written, and use up the budget
-  /// too.
+  /// Whether an object may be copied to NVMe at this price. True admits all that a
+  /// prefix needs with it. Counts the objects that only the budget rejects. Durable puts do not
+  /// need admission: they are always written, and use up the budget too.
   bool admits(uint32_t id, double price);
   /// Charges the bytes written since the last call to the budget.
   void update();

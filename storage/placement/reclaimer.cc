@@ -1,6 +1,7 @@
 #include "storage/placement/reclaimer.h"
 
 #include <algorithm>
+#include <array>
 #include <vector>
 
 #include "base/system/machine_memory.h"
@@ -8,12 +9,15 @@
 #include "storage/hbm/hbm_tier.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/evictor.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/write_back.h"
 
 namespace terrace {
+namespace {
+constexpr uint64_t kBurstShare = 8;  // bursts keep at most an eighth of DRAM free
+constexpr Nanos kBurstMemory = seconds(10);
+}  // namespace
 
 void Reclaimer::slab_replaced(uint32_t slab) {
   store_.balancer->replaced(slab);
@@ -28,11 +32,12 @@ void Reclaimer::kick() {
 
 void Reclaimer::step() {
   kicked_ = false;
+  const bool more_unreachable = store_.evictor->evict_unreachable();
   const bool more_dram = step_dram();
   const bool more_nvme = step_nvme();
   store_.update_gauges();
   tell_prices();
-  if (more_dram || more_nvme) kick();
+  if (more_unreachable || more_dram || more_nvme) kick();
 }
 
 void Reclaimer::tell_prices() {
@@ -61,24 +66,47 @@ uint64_t Reclaimer::surplus_objects() const {
 uint64_t Reclaimer::lacking(DomainId domain) const {
   const Arena::Holding& held = store_.arena->holding(domain);
   const uint64_t free = held.free + store_.arena->unowned_bytes();
-  const uint64_t mark = store_.config.watermark(held.capacity);
+  // Without NVMe a put evicts at once, and free space would only cost hits.
+  const uint64_t for_bursts =
+      store_.nvme->works() ? std::min(burst_bytes(), held.capacity / kBurstShare) : 0;
+  const uint64_t mark = std::max(store_.config.watermark(held.capacity), for_bursts);
   return free < mark ? mark - free : 0;
 }
 
+uint64_t Reclaimer::burst_bytes() const {
+  return store_.loop->now() - burst_at_ < kBurstMemory ? burst_bytes_ : 0;
+}
+
+void Reclaimer::puts_have(uint64_t bytes) {
+  if (bytes < burst_bytes()) return;
+  burst_bytes_ = bytes;
+  burst_at_ = store_.loop->now();
+}
+
 std::shared_ptr<ArenaSpace> Reclaimer::dram_space(DomainId domain, uint64_t bytes, bool put) {
+  if (put) return put_space(domain, bytes, store_.write_back->behind());
+  return allocate(domain, bytes, std::array{Evictor::Unwritten::demote});
+}
+
+std::shared_ptr<ArenaSpace> Reclaimer::put_space(DomainId domain, uint64_t bytes, bool may_drop) {
+  constexpr std::array kTries{Evictor::Unwritten::pass_over, Evictor::Unwritten::drop};
+  return allocate(domain, bytes, std::span(kTries).first(may_drop ? 2 : 1));
+}
+
+std::shared_ptr<ArenaSpace> Reclaimer::allocate(DomainId domain, uint64_t bytes,
+                                                std::span<const Evictor::Unwritten> tries) {
   store_.balancer->used(domain);
   std::shared_ptr<ArenaSpace> space = store_.arena->allocate(domain, bytes);
   if (space == nullptr) store_.balancer->want(domain);
   // Otherwise the node would evict all that it may, and still have no space for the object.
   const bool can_win = space == nullptr && store_.arena->fits_after_eviction(domain, bytes);
-  for (const bool may_demote : {true, false}) {
+  for (const Evictor::Unwritten unwritten : tries) {
     if (!can_win) break;
-    if (!may_demote && !(put && store_.write_back->behind())) break;
     // Each region of a slab serves one size class, so the freed space may not fit the object. In
     // that case, free more.
     uint64_t goal = bytes;
     for (uint64_t won = 0; space == nullptr && won < store_.arena->capacity_bytes(); goal *= 2) {
-      const uint64_t now = store_.evictor->evict_dram(domain, goal, may_demote);
+      const uint64_t now = store_.evictor->evict_dram(domain, goal, unwritten);
       if (now == 0) break;
       won += now;
       space = store_.arena->allocate(domain, bytes);
@@ -132,7 +160,8 @@ bool Reclaimer::step_domain(DomainId domain) {
   if (coming && wanted == 0) return false;  // the new slab is enough
   const bool can_win = wanted > 0 && store_.arena->fits_after_eviction(domain, wanted);
   if (can_win) need = std::max(need, wanted);
-  const uint64_t won = need > 0 ? store_.evictor->evict_dram(domain, need, true) : 0;
+  const uint64_t won =
+      need > 0 ? store_.evictor->evict_dram(domain, need, Evictor::Unwritten::demote) : 0;
   // Now only a write-back or a new slab can help. The reclaimer runs again after either.
   if (won == 0 && wanted > 0 && !coming) dram_wanted_.erase(it);
   return won > 0 && wanted > 0;

@@ -4,12 +4,14 @@
 #pragma once
 #include <cstdint>
 #include <memory>
+#include <span>
 #include <string>
 #include <unordered_map>
 
 #include "storage/catalog/catalog_observer.h"
 #include "storage/catalog/store_parts.h"
 #include "storage/dram/arena.h"
+#include "storage/placement/evictor.h"
 
 namespace terrace {
 
@@ -22,10 +24,14 @@ class Reclaimer final : public CatalogObserver {
   /// does not fit beside the space that eviction may not free. Then nothing is evicted, and the
   /// domain gets another slab if it may have one.
   ///
-  /// `put`: the space is for a new object. If write-back is behind, objects that are only in DRAM
-  /// are dropped without being written to NVMe, so that the node does not reject new objects to
-  /// keep old ones.
+  /// `put`: the space is for a new object. Eviction then passes over victims that NVMe does not
+  /// have yet. If there are no others and write-back is behind, it drops them, so that the node
+  /// does not reject new objects to keep old ones.
   std::shared_ptr<ArenaSpace> dram_space(DomainId domain, uint64_t bytes, bool put);
+  /// The same for a put that can wait for the writes. `may_drop`: it waits no longer.
+  std::shared_ptr<ArenaSpace> put_space(DomainId domain, uint64_t bytes, bool may_drop);
+  /// The running puts have so many bytes. DRAM stays free for the next burst of that size.
+  void puts_have(uint64_t bytes);
   /// Explains why `bytes` do not fit, with figures and a remedy. For the end of a message.
   std::string why_full(DomainId domain, uint64_t bytes) const;
   /// For the present size of the tiers.
@@ -44,6 +50,9 @@ class Reclaimer final : public CatalogObserver {
  private:
   static constexpr uint32_t kRowsMax = 2048;  // row deletions at which NVMe eviction pauses
 
+  std::shared_ptr<ArenaSpace> allocate(DomainId domain, uint64_t bytes,
+                                       std::span<const Evictor::Unwritten> tries);
+  uint64_t burst_bytes() const;
   void step();
   void tell_prices();
   bool step_dram();
@@ -61,6 +70,8 @@ class Reclaimer final : public CatalogObserver {
     Nanos since{0};
   };
   std::unordered_map<uint32_t, Wanted> dram_wanted_;
+  uint64_t burst_bytes_ = 0;  // the most that puts had at once, lately
+  Nanos burst_at_{0};
   uint64_t nvme_goal_ = 0;  // bytes to free; grows while the waiting object does not fit
 };
 }  // namespace terrace

@@ -65,24 +65,33 @@ const RetentionRecord* RetentionTable::find(uint32_t id) const {
   return it == kept_.end() ? nullptr : &it->second;
 }
 
-uint64_t RetentionTable::pinned_bytes(NamespaceId ns) const {
-  const auto it = pinned_.find(static_cast<uint32_t>(ns));
-  return it == pinned_.end() ? 0 : it->second;
+Status RetentionTable::check_quota(NamespaceId ns, uint64_t bytes, uint64_t quota) const {
+  const StoreConfig::PinLimits limits = store_.config.pin_limits(quota);
+  const auto check = [bytes](const std::string& whose, uint64_t pinned, uint64_t limit,
+                             const char* option) {
+    if (pinned + bytes <= limit) return ok_status();
+    return error(StatusCode::kResourceExhausted,
+                 "pin: quota of " + whose + ": " + std::to_string(pinned + bytes) +
+                     " pinned bytes with this object, the limit is " + std::to_string(limit) +
+                     " (" + option + "): unpin some, or purge a retired model");
+  };
+  TERRACE_RETURN_IF_ERROR(check("namespace " + std::to_string(static_cast<uint32_t>(ns)),
+                                pinned_bytes(ns), quota, "namespace_pinned_bytes_max"));
+  TERRACE_RETURN_IF_ERROR(check("the tenant",
+                                store_.usage.of(store_.domains.of(ns)).usage.pins_bytes,
+                                limits.of_tenant, "tenant_pinned_bytes_max"));
+  return check("the node", store_.metrics.pinned_bytes.get(), limits.of_node, "pinned_bytes_max");
 }
 
-Status RetentionTable::check_quota(NamespaceId ns, uint64_t bytes, uint64_t quota) const {
-  const uint64_t after = pinned_bytes(ns) + bytes;
-  if (after <= quota) return ok_status();
-  return error(StatusCode::kResourceExhausted,
-               "pin: quota of namespace " + std::to_string(static_cast<uint32_t>(ns)) + ": " +
-                   std::to_string(after) + " pinned bytes with this object, the limit is " +
-                   std::to_string(quota) + " (namespace_pinned_bytes_max): unpin some");
+void RetentionTable::reserve(NamespaceId ns, uint64_t bytes) {
+  store_.usage.add(ns, &NamespaceUsage::pins_bytes, bytes);
+  store_.metrics.pinned_bytes.add(bytes);
 }
 
 void RetentionTable::release(NamespaceId ns, uint64_t bytes) {
-  const auto it = pinned_.find(static_cast<uint32_t>(ns));
-  TERRACE_CHECK(it != pinned_.end() && it->second >= bytes);
-  if ((it->second -= bytes) == 0) pinned_.erase(it);
+  TERRACE_CHECK(pinned_bytes(ns) >= bytes);
+  store_.usage.remove(ns, &NamespaceUsage::pins_bytes, bytes);
+  store_.metrics.pinned_bytes.sub(bytes);
 }
 
 void RetentionTable::set_pin(uint32_t id, bool pin, uint64_t quota,

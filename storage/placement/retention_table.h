@@ -1,6 +1,6 @@
 // Objects with retention other than the default. They are few, so their records are in tables
-// beside the index. Removes objects whose TTL has passed, and counts pinned bytes against the quota
-// of their namespace. Thread-confined.
+// beside the index. Removes objects whose TTL has passed, and counts pinned bytes against the
+// limits of their namespace, their tenant and the node. Thread-confined.
 #pragma once
 #include <cstdint>
 #include <deque>
@@ -31,12 +31,12 @@ class RetentionTable final : public CatalogObserver {
   const RetentionRecord* find(uint32_t id) const;
 
   /// Logical bytes that are pinned in the namespace, or will be by running puts.
-  uint64_t pinned_bytes(NamespaceId ns) const;
-  /// kResourceExhausted: `bytes` more would exceed the quota. The message names the total and the
-  /// quota.
+  uint64_t pinned_bytes(NamespaceId ns) const { return store_.usage.of(ns).pins_bytes; }
+  /// kResourceExhausted: `bytes` more would exceed one of StoreConfig::pin_limits(quota). The
+  /// message names the total and the limit.
   Status check_quota(NamespaceId ns, uint64_t bytes, uint64_t quota) const;
   /// Counts the bytes of a running put as pinned, until release().
-  void reserve(NamespaceId ns, uint64_t bytes) { pinned_[static_cast<uint32_t>(ns)] += bytes; }
+  void reserve(NamespaceId ns, uint64_t bytes);
   void release(NamespaceId ns, uint64_t bytes);
 
   /// Pins or unpins a visible object. The change is durable if the object has a durable copy or may
@@ -67,7 +67,6 @@ class RetentionTable final : public CatalogObserver {
   std::unordered_map<uint32_t, RetentionRecord> kept_;  // by index id
   std::set<std::pair<Nanos, uint32_t>> deadlines_;      // by the loop's clock
   std::unordered_map<uint32_t, Nanos> deadline_of_;
-  std::unordered_map<uint32_t, uint64_t> pinned_;             // by namespace
   std::unordered_map<uint32_t, std::deque<Change>> changes_;  // by index id; the first one runs
   Timer timer_;
   bool stopped_ = true;

@@ -45,15 +45,16 @@ void WriteBack::write_through(uint32_t id) {
   }
 }
 
-bool WriteBack::behind() const {
-  return !queue_.empty() && store_.loop->now() - caught_up_ >= kBehindAfter;
+bool WriteBack::behind(Nanos since) const {
+  return !queue_.empty() && store_.loop->now() - caught_up_ >= since;
 }
 
 void WriteBack::write_back_all() {
+  const bool has_room = store_.prices->nvme() == 0;
   for (uint32_t id = 0; id < store_.index.ids_end(); ++id) {
     const IndexEntry& entry = store_.index[id];
-    if (store_.checkpoints->replaced(id) && !entry.retained) continue;
-    if (entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked)) write_back(id, false);
+    if (!entry.has(IndexEntry::used) || entry.has(IndexEntry::unlinked)) continue;
+    if (!store_.checkpoints->replaced(id) || entry.retained || has_room) write_back(id, false);
   }
 }
 

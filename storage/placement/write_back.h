@@ -35,8 +35,8 @@ class WriteBack final : public CatalogObserver {
   void resume(uint32_t id);
   /// Queues every object that is only in DRAM, once. For closing the store.
   void write_back_all();
-  /// True if the queue has not been empty for a while: the device is slower than the puts.
-  bool behind() const;
+  /// True if the queue has not been empty for so long: the device is slower than the puts.
+  bool behind(Nanos since = milliseconds(200)) const;
   bool idle() const { return writing_ == 0 && queue_.empty(); }
 
   void nvme_copy_lost(uint32_t id) override { write_back(id, true); }
@@ -46,7 +46,6 @@ class WriteBack final : public CatalogObserver {
   static constexpr uint32_t kJobsPerDevice = 8;  // a job is an object or a batch of small ones
   static constexpr uint64_t kSmallBytes = 256 * kKiB;
   static constexpr uint64_t kBatchBytes = kMiB;
-  static constexpr Nanos kBehindAfter = milliseconds(200);
   struct Item {
     uint32_t id = 0;
     uint64_t generation = 0;

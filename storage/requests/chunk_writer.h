@@ -31,6 +31,10 @@ struct PutSpec {
   bool copy = false;
   /// Of a copy: ObjectTraits::purge_stamp of its source. A purge that has come since refuses it.
   std::optional<uint64_t> purge_stamp;
+  /// The put is no duplicate: it replaces the object with its key. The new object has the pin and
+  /// the durability of that one and of its other part (base/cold_key.h), if they are stronger.
+  bool replace = false;
+  Nanos patience{0};  // how long the put may wait for space in DRAM
   uint64_t pinned_bytes_max =
       ~uint64_t{0};  // quota of the namespace's pinned bytes, for retention.pin
 };

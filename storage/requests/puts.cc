@@ -5,6 +5,7 @@
 #include <string>
 #include <utility>
 
+#include "base/cold_key.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/object_reachable.h"
@@ -14,6 +15,7 @@
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/checkpoints.h"
+#include "storage/placement/eviction_guard.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/namespace_quota.h"
 #include "storage/placement/nvme_writer.h"
@@ -26,15 +28,26 @@
 
 namespace terrace {
 
-/// The durability that the put needs. If it replaces a durable or pinned object on a device that
-/// does not answer, the new copy must be durable, too.
-Durability Puts::durability_of(const PutSpec& spec) const {
+/// The objects whose guarantees the put takes over. It also replaces an object on a device that
+/// does not answer.
+std::vector<uint32_t> Puts::replaced_by(const PutSpec& spec) const {
+  std::vector<uint32_t> ids;
   const uint32_t old = store_.index.find(spec.ns, spec.key);
-  if (spec.durability != Durability::memory || old == kNoEntry || is_reachable(store_, old)) {
-    return spec.durability;
-  }
-  const IndexEntry& entry = store_.index[old];
-  return entry.has(IndexEntry::durable) || entry.retained ? Durability::nvme : Durability::memory;
+  if (old != kNoEntry && (spec.replace || !is_reachable(store_, old))) ids.push_back(old);
+  const uint32_t other = spec.replace ? store_.index.find(spec.ns, cold_key(spec.key)) : kNoEntry;
+  if (other != kNoEntry) ids.push_back(other);
+  return ids;
+}
+
+Durability Puts::durability_of(const PutSpec& spec) const {
+  if (spec.replace && store_.shared->has(spec.ns, spec.key)) return Durability::shared;
+  const auto durable = [this](uint32_t id) {
+    const IndexEntry& entry = store_.index[id];
+    return entry.has(IndexEntry::durable) || (entry.retained && entry.has(IndexEntry::on_nvme));
+  };
+  return spec.durability == Durability::memory && std::ranges::any_of(replaced_by(spec), durable)
+             ? Durability::nvme
+             : spec.durability;
 }
 
 /// The retention that the put's object has if it is committed at `now_s`.
@@ -107,16 +120,12 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
   const ObjectName name{put->spec.ns, put->spec.key};
   if (const auto it = lines_.find(name); it != lines_.end()) {
     metrics.puts_waited.add();
-    put->counted = true;
-    ++in_flight_;
+    count(*put);
     it->second.waiting.push_back(put);
     return put;
   }
-  TERRACE_RETURN_IF_ERROR(take_space(*put));
-  put->counted = true;
-  ++in_flight_;
-  lines_[name].first = put;
-  store_.defer(std::exchange(put->op, nullptr), ok_status());
+  TERRACE_RETURN_IF_ERROR(take_space(put));
+  count(*put);
   return put;
 }
 
@@ -124,34 +133,50 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
 /// not answer does not count: the new object replaces it, but only once the new one is stored.
 uint32_t Puts::readable(const PutSpec& spec) const {
   const uint32_t id = store_.index.find(spec.ns, spec.key);
-  return is_reachable(store_, id) ? id : kNoEntry;
+  return !spec.replace && is_reachable(store_, id) ? id : kNoEntry;
 }
 
-Status Puts::take_space(Put& put) {
+Status Puts::take_space(const std::shared_ptr<Put>& put) {
+  const PutSpec& spec = put->spec;
   if (store_.index.count() + in_flight_ >= store_.reclaimer->objects_max()) {
-    store_.metrics.puts_refused_space.add();
+    count_refusal(*put);
     store_.reclaimer->kick();
     return error(
         StatusCode::kResourceExhausted,
         "put: objects_max=" + std::to_string(store_.reclaimer->objects_max()) + " reached");
   }
   // The last check, because it may evict objects for this one.
-  if (Status quota = check_quotas(put); !quota.ok()) {
+  if (Status quota = check_quotas(*put); !quota.ok()) {
     store_.metrics.puts_refused_quota.add();
     return quota;
   }
-  const uint64_t capacity = store_.arena->capacity_bytes();
-  if (put.stored_bytes <= capacity) {
-    put.space =
-        store_.reclaimer->dram_space(store_.domains.of(put.spec.ns), put.stored_bytes, true);
-  }
-  if (put.space == nullptr) {
-    store_.metrics.puts_refused_space.add();
-    return no_room(put);
-  }
-  clear_padding(*put.space, ObjectLayout(put.header_bytes, put.header));
-  put.reserved = reserve(put);
+  const DomainId domain = store_.domains.of(spec.ns);
+  auto space = spaces_.take(domain, put->stored_bytes, spec.patience > Nanos(0));
+  const auto later = [this, put](std::shared_ptr<ArenaSpace> its) {
+    space_came(put, std::move(its));
+  };
+  if (space == nullptr && !spaces_.wait(put.get(), domain, put->stored_bytes, spec.patience, later))
+    return no_room(*put);
+  put->reserved = reserve(*put);
+  lines_[{spec.ns, spec.key}].first = put;
+  if (space != nullptr) space_came(put, std::move(space));
   return ok_status();
+}
+
+void Puts::space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpace> space) {
+  Op* const op = std::exchange(put->op, nullptr);
+  if (space == nullptr) {
+    if (op != nullptr) store_.defer(op, store_.closing() ? closing() : no_room(*put));
+    return over(put);
+  }
+  put->space = std::move(space);
+  clear_padding(*put->space, ObjectLayout(put->header_bytes, put->header));
+  if (op != nullptr) store_.defer(op, ok_status());
+}
+
+void Puts::count_refusal(const Put& put) {
+  store_.metrics.puts_refused_space.add();
+  store_.guard->refused(block_name(put.spec.ns, put.spec.key), put.stored_bytes);
 }
 
 void Puts::over(const std::shared_ptr<Put>& put) {
@@ -167,14 +192,11 @@ void Puts::over(const std::shared_ptr<Put>& put) {
       answer_duplicate(next, id);
       continue;
     }
-    if (const Status space = take_space(*next); !space.ok()) {
+    if (const Status space = take_space(next); !space.ok()) {
       store_.later([this, next, space] { finish(next, space); });
       continue;
     }
-    Line& line = lines_[{next->spec.ns, next->spec.key}];
-    line.first = next;
-    line.waiting = std::move(waiting);
-    if (next->op != nullptr) store_.defer(std::exchange(next->op, nullptr), ok_status());
+    lines_[{next->spec.ns, next->spec.key}].waiting = std::move(waiting);
     return;
   }
 }
@@ -185,8 +207,19 @@ void Puts::finish(const std::shared_ptr<Put>& put, Status result) {
   if (Op* const op = std::exchange(put->op, nullptr); op != nullptr) op->done(std::move(result));
 }
 
+void Puts::count(Put& put) {
+  put.counted = true;
+  ++in_flight_;
+  // One put alone is no burst: it evicts for itself.
+  store_.reclaimer->puts_have(bytes_in_flight_);
+  bytes_in_flight_ += put.stored_bytes;
+}
+
 void Puts::forget(Put& put) {
-  if (put.counted) --in_flight_;
+  if (put.counted) {
+    --in_flight_;
+    bytes_in_flight_ -= put.stored_bytes;
+  }
   put.counted = false;
   put.reserved.reset();
   put.space.reset();
@@ -197,8 +230,12 @@ void Puts::cancel_open(ChunkWriter* writer) {
   const std::shared_ptr<Put> put = writer->put_;
   if (put == nullptr) return;
   const auto it = lines_.find({put->spec.ns, put->spec.key});
-  if (it == lines_.end() || std::erase(it->second.waiting, put) == 0) return;
-  forget(*put);
+  if (it == lines_.end()) return;
+  const bool waited = it->second.first == put
+                          ? spaces_.leave(put.get(), store_.domains.of(put->spec.ns))
+                          : std::erase(it->second.waiting, put) > 0;
+  if (!waited) return;
+  over(put);
   store_.defer(std::exchange(put->op, nullptr), StatusCode::kCancelled);
 }
 
@@ -208,6 +245,7 @@ void Puts::abandon(const std::shared_ptr<Put>& put) {
   const auto it = lines_.find({put->spec.ns, put->spec.key});
   if (it != lines_.end() && it->second.first == put) {
     store_.metrics.puts_abandoned.add();
+    spaces_.leave(put.get(), store_.domains.of(put->spec.ns));
     over(put);
     return;
   }
@@ -292,7 +330,8 @@ std::shared_ptr<void> Puts::reserve(const Put& put) {
       });
 }
 
-Status Puts::no_room(const Put& put) const {
+Status Puts::no_room(const Put& put) {
+  count_refusal(put);
   const Arena& arena = *store_.arena;
   const DomainId domain = store_.domains.of(put.spec.ns);
   const size_t held = store_.balancer->held(domain);
@@ -416,8 +455,7 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
   put->committing = true;
   put->header.generation = store_.catalog->next_generation();
   RetentionRecord kept = retention_of(put->spec, unix_seconds());
-  const uint32_t old = store_.index.find(put->spec.ns, put->spec.key);
-  kept.pinned |= old != kNoEntry && store_.index[old].retained;
+  for (const uint32_t old : replaced_by(put->spec)) kept.pinned |= store_.index[old].retained;
   set_hints(&put->header, kept, pack_worth(put->spec.worth));
   if (put->spec.durability == Durability::memory) {
     publish(put, nullptr);
@@ -509,18 +547,31 @@ uint32_t Puts::make_visible(const std::shared_ptr<Put>& put) {
 void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
   constexpr size_t kEarlyChildrenMax = 64;
   if (const auto own = lines_.find({spec.ns, spec.key}); own != lines_.end()) {
-    for (const ChunkKey& key : std::exchange(own->second.children, {})) {
-      const uint32_t child = store_.index.find(spec.ns, key);
+    for (const ObjectName& name : std::exchange(own->second.children, {})) {
+      const uint32_t child = store_.index.find(name.ns, name.key);
       if (child != kNoEntry) store_.catalog->link(child, id);
     }
   }
   if (!spec.parent || *spec.parent == spec.key) return;
-  const uint32_t parent = store_.index.find(spec.ns, *spec.parent);
-  if (parent != kNoEntry) return store_.catalog->link(id, parent);
-  const auto line = lines_.find({spec.ns, *spec.parent});
-  if (line != lines_.end() && line->second.children.size() < kEarlyChildrenMax) {
-    line->second.children.push_back(spec.key);
+  const auto runs = runs_of_.find(spec.ns);
+  std::optional<uint64_t> evicted;  // its name
+  for (const NamespaceId ns : {spec.ns, runs == runs_of_.end() ? spec.ns : runs->second}) {
+    const uint32_t parent = store_.index.find(ns, *spec.parent);
+    if (parent != kNoEntry) return store_.catalog->link(id, parent);
+    if (const auto line = lines_.find({ns, *spec.parent}); line != lines_.end()) {
+      std::vector<ObjectName>& children = line->second.children;
+      if (children.size() < kEarlyChildrenMax) children.push_back({spec.ns, spec.key});
+      return;
+    }
+    if (store_.shared->has(ns, *spec.parent)) return;
+    const Removal* const gone = store_.removals.newest(ns, *spec.parent);
+    if (gone != nullptr && gone->reason == RemovalReason::evicted)
+      evicted = block_name(ns, *spec.parent);
   }
+  // A checkpoint does not need the block before it, and a copy's parent may be on its way.
+  PolicyLearning* const prompts = store_.policy->learning();
+  if (evicted && prompts != nullptr && !spec.copy && spec.retention.type != kCheckpointType)
+    prompts->follows_lost(id, *evicted);
 }
 
 /// A purge may come while a commit waits for a disk. The put then counts as the earlier of the two.

@@ -9,6 +9,7 @@
 #include "storage/catalog/store_parts.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/requests/chunk_writer.h"
+#include "storage/requests/space_queue.h"
 #include "storage/types/object_name.h"
 
 namespace terrace {
@@ -21,7 +22,7 @@ struct Put {
   uint64_t header_bytes = 0;
   uint64_t stored_bytes = 0;
   uint64_t logical_bytes = 0;
-  std::shared_ptr<ArenaSpace> space;  // null while it waits for another put of its key
+  std::shared_ptr<ArenaSpace> space;  // null while it waits for it, or for another put of its key
   std::shared_ptr<void> reserved;     // its bytes in the quotas, until the object counts itself
   std::shared_ptr<EarlyWrite> early;  // for durability nvme, if the device had space
   std::vector<bool> landed;           // by unit of the object
@@ -33,7 +34,11 @@ struct Put {
 
 class Puts {
  public:
-  explicit Puts(StoreParts& store) : store_(store) {}
+  explicit Puts(StoreParts& store) : store_(store), spaces_(store) {}
+  void stop() { spaces_.stop(); }
+  /// The parent of a block in `blocks` may be a run in `runs`.
+  void set_runs(NamespaceId blocks, NamespaceId runs) { runs_of_[blocks] = runs; }
+  void forget_namespace(NamespaceId ns) { runs_of_.erase(ns); }
   // As the functions of ChunkStore with the same names.
   Status open_writer(PutSpec spec, ChunkWriter* writer, Op* op);
   void cancel_open(ChunkWriter* writer);
@@ -53,10 +58,11 @@ class Puts {
   struct Line {  // the puts of one key
     std::shared_ptr<Put> first;
     std::list<std::shared_ptr<Put>> waiting;
-    std::vector<ChunkKey> children;  // became visible before this object, their parent
+    std::vector<ObjectName> children;  // became visible before this object, their parent
   };
   Status validate(const PutSpec& spec) const;
   uint32_t readable(const PutSpec& spec) const;
+  std::vector<uint32_t> replaced_by(const PutSpec& spec) const;
   Durability durability_of(const PutSpec& spec) const;
   Status check_durability(const PutSpec& spec) const;
   RetentionRecord retention_of(const PutSpec& spec, int64_t now_s) const;
@@ -64,8 +70,12 @@ class Puts {
   bool undo_if_purged(const PutSpec& spec, uint32_t id);
   Status check_quotas(const Put& put) const;
   std::shared_ptr<void> reserve(const Put& put);
-  Status take_space(Put& put);
-  Status no_room(const Put& put) const;
+  /// OK: the put is the first of its line. Its Op completes when it has its space, or gets none.
+  Status take_space(const std::shared_ptr<Put>& put);
+  void space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpace> space);
+  /// Counts the refusal.
+  Status no_room(const Put& put);
+  void count_refusal(const Put& put);
   /// Writes units that have landed, [offset, offset + bytes) of the object, to the device.
   void write_landed(const Put& put, const ObjectLayout& layout, uint64_t offset, uint64_t bytes);
   /// The object exists already. Completes the put once the object is as durable as requested.
@@ -80,10 +90,14 @@ class Puts {
   /// The first put of a line has ended. Answers the waiting puts, or continues with the next one.
   void over(const std::shared_ptr<Put>& put);
   void finish(const std::shared_ptr<Put>& put, Status result);
+  void count(Put& put);
   void forget(Put& put);
 
   StoreParts& store_;
   std::unordered_map<ObjectName, Line, ObjectNameHash> lines_;
+  SpaceQueue spaces_;
+  std::unordered_map<NamespaceId, NamespaceId> runs_of_;
   uint32_t in_flight_ = 0;
+  uint64_t bytes_in_flight_ = 0;
 };
 }  // namespace terrace

@@ -7,8 +7,16 @@
 
 namespace terrace {
 
+void SharedTier::forget(NamespaceId ns) {
+  if (knows(ns)) forgotten_.emplace_back(store_.loop->now(), ns);
+}
+
 void SharedTier::begin_pass() {
   if (stopped_ || listing_ != nullptr) return;
+  constexpr int kTimeoutsOfAnyCall = 12;
+  const Nanos over = store_.loop->now() - kTimeoutsOfAnyCall * store_.config.shared_timeout;
+  for (; !forgotten_.empty() && forgotten_.front().first < over; forgotten_.pop_front())
+    set_.forget(forgotten_.front().second);
   listing_ = std::make_unique<Listing>();
   listing_->namespaces = set_.namespaces();
   listing_->waiting = std::exchange(await_listing_, {});
@@ -66,6 +74,7 @@ void SharedTier::list_namespace() {
 void SharedTier::list_folders() {
   std::vector<uint32_t>& left = listing_->folders;
   if (left.empty() || stopped_) {
+    if (left.empty()) set_.set_listed(listing_->namespaces.back());
     listing_->namespaces.pop_back();
     store_.metrics.shared.listings.add();
     update_gauges();

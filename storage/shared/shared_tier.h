@@ -61,6 +61,9 @@ class SharedTier {
   std::vector<ChunkKey> keys_of(NamespaceId ns, size_t limit) const {
     return set_.keys_of(ns, limit);
   }
+  bool may_have(NamespaceId ns) const { return set_.may_have(ns); }
+  /// The namespace has no users. The tier forgets it later, because running calls need its digest.
+  void forget(NamespaceId ns);
   /// True if the namespace has a digest and the medium answers.
   bool works(NamespaceId ns) const { return !calls_.fenced() && knows(ns); }
 
@@ -168,6 +171,7 @@ class SharedTier {
 
   StoreParts& store_;
   const std::shared_ptr<SharedMedium> medium_;
+  std::deque<std::pair<Nanos, NamespaceId>> forgotten_;  // when forget() was called
   SharedSet set_;
   SharedCalls calls_;
   double load_us_ = 2000;

@@ -20,7 +20,7 @@ enum class RemovalReason : uint8_t {
   moved,        // an administrator moved it to another tier
   lost,         // recovery found it unusable
   swept,        // from the shared tier, by the sweeper or by another node's erase
-  quota,        // its namespace was at namespace_bytes_max and got a new object
+  quota,        // its namespace or tenant was at a limit, and got a new object or namespace
 };
 inline constexpr size_t kRemovalReasons = 9;
 const char* name_of(RemovalReason reason);

@@ -1,5 +1,6 @@
 // The configuration of a store. docs/reference/options.md describes the options.
 #pragma once
+#include <algorithm>
 #include <chrono>
 #include <cstdint>
 #include <optional>
@@ -58,6 +59,9 @@ struct StoreConfig {
   bool flush_before_acknowledge = true;     // false only in a test that must detect lost data
   uint64_t objects_max = 0;                 // index entries; 0: objects_limit() decides
   uint64_t namespace_bytes_max = 0;       // of the objects of a namespace on this node; 0: no limit
+  uint64_t tenant_bytes_max = 0;          // the same of a sharing domain
+  uint64_t tenant_pinned_bytes_max = 0;   // 0: twice the limit of a namespace
+  uint64_t pinned_bytes_max = 0;          // of the node; 0: twice the limit of a tenant
   std::chrono::seconds uses_period{600};  // between saves of the reuse statistics; 0: never
   Nanos uses_patience = seconds(2);       // time for the last save in close()
   uint64_t departures_bytes = uint64_t{4} << 20;  // size of the removal log; 0: none
@@ -72,6 +76,16 @@ struct StoreConfig {
   uint64_t staging_size() const;
   /// The most objects in tiers of `capacity` bytes, on a machine with so much memory.
   uint64_t objects_limit(uint64_t capacity, uint64_t memory_bytes) const;
+  bool has_quota() const { return namespace_bytes_max > 0 || tenant_bytes_max > 0; }
+  struct PinLimits {
+    uint64_t of_namespace, of_tenant, of_node;
+  };
+  PinLimits pin_limits(uint64_t of_namespace) const {
+    const auto twice = [](uint64_t bytes) { return std::max(bytes, 2 * bytes); };
+    const uint64_t tenant =
+        tenant_pinned_bytes_max > 0 ? tenant_pinned_bytes_max : twice(of_namespace);
+    return {of_namespace, tenant, pinned_bytes_max > 0 ? pinned_bytes_max : twice(tenant)};
+  }
   /// Bytes that eviction keeps free in a tier of `capacity` bytes.
   uint64_t watermark(uint64_t capacity) const { return capacity / 1000 * watermark_permille; }
   /// The paths of the NVMe devices: those of data_file, or the default file.

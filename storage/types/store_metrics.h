@@ -77,6 +77,9 @@ struct StoreMetrics {
   Counter write_batches, write_batched_objects;  // several small objects in one write to NVMe
   Counter promotions, promotions_abandoned, demotions, erases, evictions_undemoted;
   Counter checkpoints_replaced;
+  Counter puts_delayed;                             // that had to wait for space in DRAM
+  Counter unreachable_bytes;                        // current, of objects that no prefix reaches
+  Counter pinned_bytes;                             // current, as the limits of pins count them
   Counter promotions_unworthy, demotions_unworthy;  // not made: value below the price
   /// By tier: the value of the object that eviction would remove next
   /// (storage/policy/eviction_policy.h), times 1e18; 0 while the tier has free space. For DRAM the

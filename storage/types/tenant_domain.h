@@ -30,6 +30,7 @@ class TenantDomains {
     TERRACE_CHECK(domain != kNoDomain && static_cast<uint32_t>(domain) < kOwnDomainBit);
     assigned_[static_cast<uint32_t>(ns)] = domain;
   }
+  void forget(NamespaceId ns) { assigned_.erase(static_cast<uint32_t>(ns)); }
 
  private:
   std::unordered_map<uint32_t, DomainId> assigned_;  // by namespace

@@ -189,5 +189,20 @@ TEST_F(SharedQuotaTest, loads_count_and_evicted_objects_are_in_the_shared_tier) 
   }
   EXPECT_TRUE(knows(writer, mib(10)));
 }
+
+TEST_F(NamespaceQuotaTest, a_tenant_evicts_the_oldest_objects_of_all_its_namespaces) {
+  config_.tenant_bytes_max = 8 * kMiB;
+  open_with_quota(64);
+  const NamespaceId first = driver_->ns;
+  for (const NamespaceId ns : {first, kOther}) store_->assign_domain(ns, DomainId{1});
+  put(0, 6);
+  driver_->ns = kOther;
+  put(0, 5);
+  EXPECT_EQ(present(6, first), (std::vector<uint64_t>{3, 4, 5}));
+  EXPECT_EQ(present(6, kOther).size(), 5U);
+  EXPECT_EQ(store_->usage(DomainId{1}).bytes, config_.tenant_bytes_max);
+  const Status refused = driver_->put(TestObject(99, {8 * kMiB}), Durability::memory);
+  EXPECT_NE(refused.message().find("tenant_bytes_max=8388608"), std::string::npos);
+}
 }  // namespace
 }  // namespace terrace

@@ -153,5 +153,21 @@ TEST_F(RetainerTest, the_lower_priority_leaves_first) {
   EXPECT_TRUE(here(1));
   EXPECT_TRUE(here(2)) << "low went first, although it came last";
 }
+
+TEST_F(RetainerTest, the_pins_of_all_namespaces_count_against_the_tenant_and_the_node) {
+  open(256 * kMiB);
+  const auto pin_in = [this](uint32_t ns, uint32_t tenant) {
+    driver_->ns = NamespaceId{ns};
+    store_->assign_domain(driver_->ns, DomainId{tenant});
+    return put(0, pinned(), kMiB);
+  };
+  for (uint32_t ns = 1; ns <= 2; ++ns) ASSERT_TRUE(pin_in(ns, 1).ok());
+  EXPECT_NE(pin_in(3, 1).message().find("(tenant_pinned_bytes_max)"), std::string::npos);
+  for (uint32_t ns = 4; ns <= 5; ++ns) ASSERT_TRUE(pin_in(ns, 2).ok());
+  EXPECT_NE(pin_in(6, 3).message().find("(pinned_bytes_max)"), std::string::npos);
+  driver_->ns = NamespaceId{1};
+  ASSERT_TRUE(pin(0, false, kMiB).ok());
+  EXPECT_TRUE(pin_in(6, 3).ok());
+}
 }  // namespace
 }  // namespace terrace

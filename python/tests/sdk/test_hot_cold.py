@@ -309,6 +309,27 @@ def test_durable_parts_survive_a_kill(tmp_path):
                 assert (from_nvme > 0) == (form == "hot")
 
 
+@pytest.mark.parametrize("stored", ["whole", "hot part"])
+def test_a_save_keeps_the_pin_and_the_durability_of_what_it_meets(tmp_path, stored):
+    disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "64MiB", "--write-through", "false")
+    with LocalNode("--dram-bytes", "16MiB", "--policy", "lru", *disk) as node:
+        bits, pin = computed(1, BLOCKS), terrace.Retention(pin=True)
+        with pool_on(node.endpoint, "pins") as pool:
+            keys, form = pool.keys(BLOCKS), "auto" if stored == "whole" else "exact"
+            pool.save(keys, bits, "nvme", form=form, retention=pin).check()
+            assert counted(pool, "chunks_coded") == (0 if stored == "whole" else BLOCKS,)
+            pool.namespace.erase(terrace.hot_cold.cold_keys(keys)).wait()
+            pool.save(keys, bits).check()
+        node.kill()
+        node.start()
+        with pool_on(node.endpoint, "pins") as pool:
+            other = pool.client.namespace("other", terrace.Fingerprint("other"))
+            for key in each_key(other.raw_keys([b"%d" % number for number in range(100)])):
+                other.put(key, [bytearray(1 << 20)], durability="nvme").wait().check()
+            result, loaded = pool.load(keys)
+            assert (result.status, loaded.tobytes()) == (Status.OK, bits.tobytes())
+
+
 def test_wrong_arguments_are_named(pool):
     client, model = pool.client, pool.namespace.fingerprint
     half = terrace.CodedPlane(0, (TOKENS * LAYERS, HEADS, HEAD_SIZE), (128, 64, 1), keys=True)

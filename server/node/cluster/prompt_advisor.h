@@ -30,6 +30,7 @@ class PromptAdvisor {
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   /// Notes how many objects a block of the namespace has on all ranks and in all groups.
   void note_parts(NamespaceId ns, const proto::PromptUsed& prompt);
+  void forget(NamespaceId ns) { objects_per_block_.erase(ns); }
   /// The view says how many copies a prefix is worth.
   void follow(std::shared_ptr<const ClusterView> view) { view_ = std::move(view); }
 

@@ -61,7 +61,8 @@ struct NodeConfig {
   uint64_t wire_window_bytes = 0;            // of all operations, in flight at once
   uint64_t view_bytes_max = 0;               // in views over shared memory; 0: a quarter of DRAM
   uint32_t namespaces_per_tenant_max = 1024;
-  uint64_t namespace_pinned_bytes_max = 0;  // of pinned objects; 0: 1/8 of max(DRAM, NVMe)
+  std::chrono::seconds namespace_idle{600};  // after which the node drops an empty namespace
+  uint64_t namespace_pinned_bytes_max = 0;   // of pinned objects; 0: 1/8 of max(DRAM, NVMe)
   /// A view that is older than this may be revoked to make room for another one.
   std::chrono::milliseconds view_hold_max{60'000};
   std::chrono::milliseconds view_grace{1'000};  // how long revoked bytes are not reused

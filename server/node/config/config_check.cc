@@ -82,6 +82,9 @@ Status NodeConfig::validate() const {
     return bad("namespaces-per-tenant-max=" + std::to_string(namespaces_per_tenant_max) +
                ": 1 to " + std::to_string(kNamespacesMax));
   }
+  if (namespace_idle < seconds(1) || namespace_idle > std::chrono::days(366)) {
+    return bad("namespace-idle-s=" + std::to_string(namespace_idle.count()) + ": 1 to 31622400");
+  }
   if ((fetch_window_bytes != 0 && fetch_window_bytes < kMiB) || fetch_window_bytes > kGiB) {
     return bad("fetch-window-bytes=" + std::to_string(fetch_window_bytes) + ": 1MiB to 1GiB");
   }

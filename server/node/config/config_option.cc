@@ -135,8 +135,13 @@ std::vector<Option> shared_options(StoreConfig* s) {
 std::vector<Option> namespace_and_history_options(NodeConfig* c) {
   StoreConfig* const s = &c->store;
   return {
-      number("namespaces-per-tenant-max", "Namespaces that one tenant may create, up to 65536",
-             &c->namespaces_per_tenant_max),
+      number(
+          "namespaces-per-tenant-max",
+          "Namespaces of one tenant, up to 65536. A further one retires the tenant's idle models",
+          &c->namespaces_per_tenant_max),
+      duration("namespace-idle-s",
+               "Time after which the node drops an empty namespace that no client has open",
+               &c->namespace_idle),
       bytes("namespace-bytes-max",
             "Quota of each namespace, with headers and padding to 4 KiB. New objects evict older "
             "ones. 0: none",
@@ -144,6 +149,13 @@ std::vector<Option> namespace_and_history_options(NodeConfig* c) {
       bytes("namespace-pinned-bytes-max",
             "Quota of each namespace's pinned objects. 0: 1/8 of the larger of DRAM and NVMe",
             &c->namespace_pinned_bytes_max),
+      bytes("tenant-bytes-max", "Quota of each tenant, counted as namespace_bytes_max. 0: none",
+            &s->tenant_bytes_max),
+      bytes("tenant-pinned-bytes-max",
+            "Quota of each tenant's pinned objects. 0: twice that of a namespace",
+            &s->tenant_pinned_bytes_max),
+      bytes("pinned-bytes-max", "Quota of all pinned objects. 0: twice that of a tenant",
+            &s->pinned_bytes_max),
       duration("uses-period-s", "Interval for saving reuse statistics, up to 86400. 0 disables it",
                &s->uses_period),
       bytes("departures-bytes",

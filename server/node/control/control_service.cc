@@ -12,6 +12,7 @@
 #include "server/node/config/node_identity.h"
 #include "server/node/control/call_service.h"
 #include "server/node/control/event_service.h"
+#include "server/node/control/namespace_retirer.h"
 #include "server/node/control/record_service.h"
 #include "server/node/control/status_activity.h"
 #include "server/node/control/status_counters.h"
@@ -27,7 +28,7 @@ namespace {
 class ControlService final : public proto::Control::Service {
  public:
   ControlService(NodeContext* context, Router* router, const ControlServer::Facts& facts)
-      : context_(context), router_(router), facts_(facts) {}
+      : context_(context), router_(router), facts_(facts), retirer_(context) {}
 
   grpc::Status OpenSession(grpc::ServerContext* call, const proto::OpenSessionRequest* request,
                            proto::OpenSessionReply* reply) override {
@@ -164,9 +165,17 @@ class ControlService final : public proto::Control::Service {
     TERRACE_ASSIGN_OR_RETURN(const Fingerprint fingerprint,
                              parse_fingerprint(request.fingerprint()));
     bool created = false;
-    TERRACE_ASSIGN_OR_RETURN(
-        const std::shared_ptr<const Namespace> ns,
-        context_->namespaces->open(tenant, request.name(), fingerprint, &created));
+    const auto open = [&] {
+      return context_->namespaces->open(tenant, request.name(), fingerprint, &created);
+    };
+    auto opened = open();
+    // Other clients may take the room first.
+    for (int tries = 0; tries < 3 && opened.status().code() == StatusCode::kResourceExhausted;
+         ++tries) {
+      TERRACE_RETURN_IF_ERROR(retirer_.make_room(tenant));
+      opened = open();
+    }
+    TERRACE_ASSIGN_OR_RETURN(const std::shared_ptr<const Namespace> ns, std::move(opened));
     if (created) {
       log_info("event=namespace_created tenant=\"{}\" name=\"{}\" id={}", ns->tenant, ns->name,
                static_cast<uint32_t>(ns->id));
@@ -174,8 +183,7 @@ class ControlService final : public proto::Control::Service {
     auto known = on_loop(context_->loop, [this, ns, secret = request.secret()] {
       Session* session =
           router_->find_session(std::as_bytes(std::span(secret.data(), secret.size())));
-      context_->store->assign_domain(ns->id, ns->domain);  // before a client can put into it
-      introduce_namespace(*ns, context_->config->tenants, context_->store);
+      introduce_namespace(*ns, *context_->namespaces, context_->config->tenants, context_->store);
       if (session != nullptr) session->add_namespace(ns);
       return session != nullptr;
     });
@@ -189,6 +197,7 @@ class ControlService final : public proto::Control::Service {
   NodeContext* const context_;
   Router* const router_;
   const ControlServer::Facts facts_;
+  NamespaceRetirer retirer_;
 };
 
 class AdminService final : public proto::Admin::Service {
@@ -270,6 +279,11 @@ class AdminService final : public proto::Admin::Service {
       n->set_objects(usage.objects);
       n->set_bytes(usage.bytes);
       n->set_bytes_max(context_->config->store.namespace_bytes_max);
+      n->set_pinned_bytes(usage.pins_bytes);
+      if (usage.last_use) {
+        n->set_idle_ms(
+            static_cast<uint64_t>((context_->loop->now() - *usage.last_use) / milliseconds(1)));
+      }
       n->set_fingerprint(canonical_bytes(ns->fingerprint));
     }
     return out;

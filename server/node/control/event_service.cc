@@ -23,7 +23,9 @@ void pack_events(const EventLogs::Part& part, const NamespaceTable& namespaces,
   auto& names = *reply->mutable_namespaces();
   for (const TierChange& change : part.changes) {
     const auto id = static_cast<uint32_t>(change.ns);
-    if (names.count(id) == 0) names[id] = namespaces.find(change.ns)->name;
+    if (names.count(id) > 0) continue;
+    const std::shared_ptr<const Namespace> ns = namespaces.find(change.ns);
+    names[id] = ns == nullptr ? std::string() : ns->name;  // it may have been dropped since
   }
 }
 }  // namespace

@@ -3,6 +3,7 @@
 #include <string>
 
 #include "server/node/cluster/load_reports.h"
+#include "server/node/control/namespace_retirer.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/requests/namespace_table.h"
@@ -109,7 +110,7 @@ void fill_counters(const NodeContext& context, proto::NodeStatusReply* reply) {
   (*out)["late_loads"] = context.reports->metrics().late.get();
   (*out)["damaged_loads"] = context.reports->metrics().damaged.get();
   (*out)["slow_links"] = context.reports->metrics().slow_links.get();
-  (*out)["tenants_at_namespace_limit"] = context.namespaces->tenants_without_room();
+  (*out)["tenants_at_namespace_limit"] = tenants_without_room(context);
   count_transports(context, out);
   if (context.fleet == nullptr) return;
   (*out)["controller_parameters_version"] = context.fleet->version.get();

@@ -380,8 +380,9 @@ class TierService final : public proto::TierAdmin::Service {
   Status status(const grpc::ServerContext& call, proto::TierStatusReply* reply) const {
     std::string tenant;
     TERRACE_RETURN_IF_ERROR(authenticate(*context_, call, "", &tenant));
-    auto result =
-        on_loop(context_->loop, [context = context_] { return tier_status_reply(*context); });
+    const auto only = is_administrator(*context_, call) ? std::nullopt : std::optional(tenant);
+    auto result = on_loop(context_->loop,
+                          [context = context_, only] { return tier_status_reply(*context, only); });
     if (!result.ok()) return result.status();
     *reply = *std::move(result);
     reply->set_node_id(node_id_);

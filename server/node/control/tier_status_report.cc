@@ -133,9 +133,34 @@ proto::TrimDevicesProgress trim_progress(const TrimPass& pass) {
   return out;
 }
 
-proto::TierStatusReply tier_status_reply(const NodeContext& context) {
+namespace {
+void add_limits(const NodeContext& context, const std::optional<std::string>& only_tenant,
+                proto::TierStatusReply* out) {
+  const StoreConfig::PinLimits limits = context.config->store.pin_limits(context.pinned_quota());
+  out->set_pinned_bytes(context.store->metrics().pinned_bytes.get());
+  out->set_pinned_bytes_max(limits.of_node);
+  std::map<std::string, proto::TierStatusReply::Tenant> tenants;
+  for (const auto& ns : context.namespaces->all()) {
+    if (only_tenant && ns->tenant != *only_tenant) continue;
+    const NamespaceUsage usage = context.store->usage(ns->domain);
+    proto::TierStatusReply::Tenant& tenant = tenants[ns->tenant];
+    tenant.set_name(ns->tenant);
+    tenant.set_bytes(usage.bytes);
+    tenant.set_bytes_max(context.config->store.tenant_bytes_max);
+    tenant.set_pinned_bytes(usage.pins_bytes);
+    tenant.set_pinned_bytes_max(limits.of_tenant);
+    tenant.set_namespaces(tenant.namespaces() + 1);
+  }
+  for (const auto& [name, tenant] : tenants) *out->add_tenants() = tenant;
+}
+}  // namespace
+
+proto::TierStatusReply tier_status_reply(const NodeContext& context,
+                                         const std::optional<std::string>& only_tenant) {
   proto::TierStatusReply out;
+  add_limits(context, only_tenant, &out);
   const StoreMetrics& m = context.store->metrics();
+  out.set_unreachable_bytes(m.unreachable_bytes.get());
   const AccountTable::Totals totals = context.counters->accounts.totals();
   out.set_objects_found(totals.found_objects);
   out.set_objects_missed(totals.missed_objects);

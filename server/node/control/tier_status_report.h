@@ -10,5 +10,7 @@ proto::ExplainReply explain_reply(const NodeContext& context, NamespaceId ns, co
 proto::VerifyProgress verify_progress(const VerifyPass& pass);
 proto::ResizeProgress resize_progress(const ResizePass& pass);
 proto::TrimDevicesProgress trim_progress(const TrimPass& pass);
-proto::TierStatusReply tier_status_reply(const NodeContext& context);
+/// `only_tenant`: the reply has no other tenant.
+proto::TierStatusReply tier_status_reply(const NodeContext& context,
+                                         const std::optional<std::string>& only_tenant);
 }  // namespace terrace

@@ -12,6 +12,8 @@ EventLogs::EventLogs(TenantOf tenant_of, const Clock* clock)
     : tenant_of_(std::move(tenant_of)), clock_(clock) {}
 
 EventLogs::Log* EventLogs::log_of(NamespaceId ns) {
+  constexpr size_t kRememberedMax = 4096;  // most of them may have been dropped
+  if (by_namespace_.size() > kRememberedMax) by_namespace_.clear();
   const auto [entry, is_new] = by_namespace_.try_emplace(static_cast<uint32_t>(ns), nullptr);
   if (is_new) {
     const auto log = logs_.find(tenant_of_(ns));

@@ -25,6 +25,9 @@ struct AskedPart {
   bool trailing = false;  // a prefix needs only its last objects, so the others may not exist
   bool cold = false;      // they are the cold parts of other objects of the prompt
   bool tail = false;      // they come behind the first part
+  PartKind kind = PartKind::other;
+  uint32_t tokens = 0;  // of each object
+  uint32_t first = 0;   // objects of its group before them; of checkpoints only
 };
 
 struct AskedPrompt {

@@ -130,6 +130,7 @@ void PromptObserver::learn_first_part(const AskedPrompt& whole) {
   for (const AskedPart& part : whole.others) blocks -= part.objects;
   done_.blocks = done_.names = blocks;
   prompt.use.names = whole.use.names.first(blocks);
+  if (whole.use.kind == PartKind::runs && blocks > 0) done_.last_run = prompt.use.names.back();
   prompt.use.has_more_parts = !whole.others.empty();
   tags_.describe(prompt.found.usable, &prompt.use);
   // Its answer is expected to be as long as the previous one.
@@ -157,6 +158,11 @@ void PromptObserver::learn_other_part(const AskedPrompt& whole) {
   for (size_t i = 0; i < count; ++i) {  // the block in which the object ends
     const size_t end = part.tail ? part.objects : first + i + 1;
     places[i] = static_cast<uint32_t>((end * done_.blocks - 1) / part.objects);
+    if (part.kind != PartKind::checkpoints) continue;
+    // The last block that ends with it or before it.
+    const uint64_t tokens = (uint64_t{part.first} + first + i + 1) * part.tokens;
+    places[i] = static_cast<uint32_t>(
+        std::clamp<uint64_t>(tokens / whole.use.block_tokens, 1, done_.blocks) - 1);
   }
   PromptUse slice;
   slice.time_s = whole.use.time_s;
@@ -164,6 +170,11 @@ void PromptObserver::learn_other_part(const AskedPrompt& whole) {
   slice.whole = true;
   slice.places = std::span(places).first(count);
   slice.before = first == 0 ? 0 : whole.use.names[done_.names - 1];
+  if (first == 0 && part.kind == PartKind::tail) slice.before = done_.last_run;
+  if (part.kind == PartKind::runs) done_.last_run = slice.names.back();
+  slice.kind = part.kind;
+  slice.block_tokens = part.tokens;
+  slice.first_token = (uint64_t{part.first} + first) * part.tokens;
   slice.cold = part.cold;
   slice.optional = part.cold && part.trailing;
   const size_t here = part.trailing || part.tail

@@ -76,6 +76,7 @@ class PromptObserver {
     size_t names = 0;   // of all parts
     size_t part = 0;    // in AskedPrompt::others
     size_t in_part = 0;
+    uint64_t last_run = 0;  // the name that the last part with runs ended with
   } done_;
   struct RecentPut {
     double time_s = 0;

@@ -40,6 +40,7 @@ AskedPrompt first_part_of(const proto::PromptUsed& message, uint32_t tokens, uin
   }
   PromptUse& use = prompt.use;
   use.whole = true;
+  if (message.parts(0).trailing() > 0) use.kind = PartKind::checkpoints;
   use.usable = prompt.found.usable;
   if (tokens > 0) {
     use.block_tokens = tokens;
@@ -50,6 +51,27 @@ AskedPrompt first_part_of(const proto::PromptUsed& message, uint32_t tokens, uin
   use.session = TagTable::session_of(message.tags().session());
   if (message.tags().turn() > 0) use.turn = message.tags().turn();
   return prompt;
+}
+
+/// `lead_tokens`, `blocks`: of the first part. An object of 0 tokens has no known position.
+AskedPart other_part_of(const proto::PromptUsed::Part& part, uint32_t tokens, uint32_t lead_tokens,
+                        uint32_t blocks) {
+  AskedPart out{static_cast<uint32_t>(part.names().size() / kNameBytes), part.trailing() > 0,
+                part.cold(), part.tail()};
+  out.tokens = tokens;
+  out.first = part.first();
+  const auto own = static_cast<int64_t>(uint64_t{out.objects} * tokens);
+  const auto lead = static_cast<int64_t>(uint64_t{blocks} * lead_tokens);
+  if (out.cold || tokens == 0 || lead_tokens == 0) return out;
+  if (out.trailing) {
+    // Earlier clients do not say where a window begins.
+    if (!out.tail || out.first > 0) out.kind = PartKind::checkpoints;
+  } else if (out.tail) {
+    if (out.first == 0) out.kind = PartKind::tail;
+  } else if (own == lead) {  // otherwise they are single blocks in place of some runs
+    out.kind = PartKind::runs;
+  }
+  return out;
 }
 
 void count_prompt(const proto::PromptUsed& message, uint32_t tokens, size_t names,
@@ -98,7 +120,7 @@ Status prompt_used(const proto::PromptUsed& message, const ChunkTokens& tokens_o
     if (!tokens_of(part.namespace_id()) || objects == 0) continue;
     if (!names.empty()) {
       prompt.others.push_back(
-          {static_cast<uint32_t>(objects), part.trailing() > 0, part.cold(), part.tail()});
+          other_part_of(part, *tokens_of(part.namespace_id()), *tokens, blocks));
     }
     // One more, because the last object of a part may end before the last block does.
     const size_t usable =

@@ -228,6 +228,11 @@ void add_all(const NodeContext& context, const TransportMetrics& transports, Nan
   add_learning(context.prompts->metrics(), context.store->metrics(), out);
   add_pacing(context.pacer->metrics(), out);
   add_storage(context.store->metrics(), out);
+  out->add_gauge("terrace_server_namespaces", "Namespaces of all tenants.",
+                 static_cast<double>(context.namespaces->size()), {});
+  out->counter("terrace_server_namespaces_dropped_total",
+               "Namespaces of retired models that the node has dropped.",
+               context.counters->namespaces_dropped);
   add_tcp(*transports.tcp, out);
   if (transports.shm != nullptr) add_shm(*transports.shm, out);
   if (transports.rdma != nullptr) add_rdma(*transports.rdma, out);

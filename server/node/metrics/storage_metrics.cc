@@ -107,6 +107,7 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
   const std::vector<std::tuple<const char*, const char*, const Counter*>> counters = {
       {"puts_committed", "Objects stored.", &m.puts_committed},
       {"puts_deduplicated", "Puts of objects that the node already had.", &m.puts_deduplicated},
+      {"puts_delayed", "Puts that had to wait for space in DRAM.", &m.puts_delayed},
       {"header_failures", "Damaged object headers.", &m.header_failures},
       {"quarantined_objects", "Objects removed because of damage.", &m.quarantined_objects},
       {"device_errors", "Requests that failed, on all devices.", &m.device_errors},
@@ -144,6 +145,11 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
   for (const auto& [name, help, count] : counters) {
     out->counter(std::string("terrace_storage_") + name + "_total", help, *count);
   }
+  out->gauge(
+      "terrace_storage_unreachable_bytes",
+      "Bytes of objects behind a gap in their prompt, or without all shards. They leave first.",
+      m.unreachable_bytes);
+  out->gauge("terrace_storage_pinned_bytes", "Bytes of pinned objects.", m.pinned_bytes);
   for (size_t kind = 0; kind < m.device_waiting.size(); ++kind) {
     const char* const name = kind == 0 ? "read" : "write";
     out->gauge("terrace_storage_device_requests", "Queue depth of all devices.",

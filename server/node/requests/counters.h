@@ -33,6 +33,7 @@ struct NodeCounters {
     LatencyHistogram latency;
   };
   std::array<PerOp, kOpKinds> ops;
+  Counter namespaces_dropped;
   Counter keys_looked_up, keys_found;
   std::array<Counter, kCodes> fetch_keys_by_code;  // misses by reason; kOk are hits
   std::array<Counter, 4> fetch_bytes_by_tier;

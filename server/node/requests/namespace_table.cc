@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/limits.h"
+#include "base/system/log.h"
 #include "server/service/tenant_config.h"
 #include "storage/chunk_store.h"
 #include "storage/index/namespace_file.h"
@@ -12,6 +13,8 @@ namespace terrace {
 namespace {
 
 constexpr size_t kNameMax = 128;
+/// Of the empty namespace that has the user's name of a model. `terrace ls --models` reads it.
+constexpr std::string_view kLabelLayout = "vllm, label";
 
 std::string path_of(const std::string& tenant, const std::string& name) {
   return tenant + '\0' + name;
@@ -76,7 +79,9 @@ Status NamespaceTable::check_room_locked(const std::string& tenant) {
         StatusCode::kResourceExhausted,
         "tenant \"" + tenant + "\" has " + std::to_string(has) +
             " namespaces; at most namespaces-per-tenant-max = " + std::to_string(per_tenant_max_) +
-            ": open one of them again (one per model, not one per run), or raise it");
+            ": none can retire, because they are open or hold files, pins or shared copies; open "
+            "one "
+            "of them again, purge retired models, or raise it");
   }
   if (by_id_.size() >= kNamespacesMax) {
     return error(StatusCode::kResourceExhausted,
@@ -86,11 +91,12 @@ Status NamespaceTable::check_room_locked(const std::string& tenant) {
   return ok_status();
 }
 
-void NamespaceTable::insert(std::shared_ptr<const Namespace> ns) {
+void NamespaceTable::insert(std::shared_ptr<const Namespace> ns, Nanos now) {
   next_ = std::max(next_, static_cast<uint32_t>(ns->id) + 1);
   ++tenant_locked(ns->tenant).namespaces;
-  by_name_[path_of(ns->tenant, ns->name)] = ns;
-  by_id_[static_cast<uint32_t>(ns->id)] = std::move(ns);
+  const auto id = static_cast<uint32_t>(ns->id);
+  by_name_[path_of(ns->tenant, ns->name)] = id;
+  by_id_[id] = {std::move(ns), now};
 }
 
 Status NamespaceTable::recover() {
@@ -111,14 +117,21 @@ Status NamespaceTable::recover() {
     TERRACE_RETURN_IF_ERROR(write_namespaces(directory_, rows));
   }
   const std::lock_guard lock(mutex_);
+  const Nanos now = clock_.now();
   for (const NamespaceRow& row : rows) {
+    if (row.tenant.empty()) {
+      marker_ = row.id;
+      next_ = std::max(next_, static_cast<uint32_t>(row.id) + 1);
+      continue;
+    }
     StatusOr<Fingerprint> fingerprint = parse_fingerprint(row.fingerprint);
     if (!fingerprint.ok()) {
       return error(fingerprint.status().code(), "namespace " + row.tenant + "/" + row.name + ": " +
                                                     fingerprint.status().message());
     }
     insert(make(row.id, tenant_locked(row.tenant).domain, row.tenant, row.name,
-                *std::move(fingerprint)));
+                *std::move(fingerprint)),
+           now);
   }
   return ok_status();
 }
@@ -135,7 +148,7 @@ StatusOr<std::shared_ptr<const Namespace>> NamespaceTable::open(const std::strin
   TERRACE_RETURN_IF_ERROR(fingerprint.validate());
   const std::lock_guard making(create_mutex_);
   *created = false;
-  if (const auto found = find(tenant, name); found != nullptr) {
+  if (const auto found = open_existing(tenant, name); found != nullptr) {
     const std::string difference = first_difference(found->fingerprint, fingerprint);
     if (difference.empty()) return found;
     return error(StatusCode::kFailedPrecondition,
@@ -155,8 +168,80 @@ StatusOr<std::shared_ptr<const Namespace>> NamespaceTable::open(const std::strin
   const std::lock_guard lock(mutex_);
   std::shared_ptr<const Namespace> ns =
       make(id, tenant_locked(tenant).domain, tenant, name, fingerprint);
-  insert(ns);
+  insert(ns, clock_.now());
   return ns;
+}
+
+std::shared_ptr<const Namespace> NamespaceTable::open_existing(const std::string& tenant,
+                                                               const std::string& name) {
+  const std::lock_guard lock(mutex_);
+  const auto found = by_name_.find(path_of(tenant, name));
+  if (found == by_name_.end()) return nullptr;
+  Entry& entry = by_id_.at(found->second);
+  entry.last_open = clock_.now();
+  ++entry.opens;
+  return entry.ns;
+}
+
+std::vector<NamespaceTable::Use> NamespaceTable::uses() {
+  const std::lock_guard lock(mutex_);
+  const Nanos now = clock_.now();
+  std::vector<Use> out;
+  for (auto& [id, entry] : by_id_) {
+    const Namespace& ns = *entry.ns;
+    const bool open = entry.ns.use_count() > 1;
+    if (open) entry.last_open = now;
+    // Some engines put their weights into the name instead.
+    const bool by_name = ns.fingerprint.weights_digest.empty() && ns.asked.tokens > 0;
+    out.push_back({ns.id, ns.tenant, by_name ? ns.name : ns.fingerprint.weights_digest,
+                   ns.fingerprint.engine_layout == kLabelLayout, open, now - entry.last_open,
+                   entry.opens});
+  }
+  std::ranges::sort(out, {}, &Use::id);
+  return out;
+}
+
+/// Writes the index first. If the copy is not written then, the next start restores the empty
+/// namespaces from it.
+StatusOr<std::vector<std::shared_ptr<const Namespace>>> NamespaceTable::drop(
+    std::span<const Use> unused) {
+  const std::lock_guard dropping(create_mutex_);
+  std::vector<std::shared_ptr<const Namespace>> dropped;
+  std::vector<NamespaceId> erased;
+  {
+    const std::lock_guard lock(mutex_);
+    for (const Use& use : unused) {
+      const auto found = by_id_.find(static_cast<uint32_t>(use.id));
+      if (use.open || found == by_id_.end() || found->second.opens != use.opens) continue;
+      dropped.push_back(found->second.ns);
+      erased.push_back(use.id);
+    }
+  }
+  if (dropped.empty()) return dropped;
+  if (metadata_ != nullptr) {
+    if (marker_) erased.push_back(*marker_);
+    std::ranges::sort(erased);
+    Fingerprint any;  // so that earlier releases can read the row
+    any.model_id = "dropped";
+    const NamespaceRow marker{erased.back(), "", "", canonical_bytes(any)};
+    TERRACE_RETURN_IF_ERROR(metadata_->replace_namespaces(erased, marker));
+    marker_ = marker.id;
+    std::vector<NamespaceRow> rows{marker};
+    for (const auto& ns : all()) {
+      if (!std::ranges::binary_search(erased, ns->id)) rows.push_back(row_of(*ns));
+    }
+    std::ranges::sort(rows, {}, &NamespaceRow::id);
+    // The index has decided. The next creation writes the copy again.
+    if (const Status copied = write_namespaces(directory_, rows); !copied.ok())
+      log_warning("event=namespace_file_not_written reason=\"{}\"", copied.message());
+  }
+  const std::lock_guard lock(mutex_);
+  for (const auto& ns : dropped) {
+    --tenant_locked(ns->tenant).namespaces;
+    by_name_.erase(path_of(ns->tenant, ns->name));
+    by_id_.erase(static_cast<uint32_t>(ns->id));
+  }
+  return dropped;
 }
 
 /// Writes the copy first. If the index is not written then, the copy has a namespace too many. That
@@ -178,21 +263,31 @@ std::shared_ptr<const Namespace> NamespaceTable::find(const std::string& tenant,
                                                       const std::string& name) const {
   const std::lock_guard lock(mutex_);
   const auto found = by_name_.find(path_of(tenant, name));
-  return found == by_name_.end() ? nullptr : found->second;
+  return found == by_name_.end() ? nullptr : by_id_.at(found->second).ns;
 }
 
 std::shared_ptr<const Namespace> NamespaceTable::find(NamespaceId id) const {
   const std::lock_guard lock(mutex_);
   const auto found = by_id_.find(static_cast<uint32_t>(id));
-  return found == by_id_.end() ? nullptr : found->second;
+  return found == by_id_.end() ? nullptr : found->second.ns;
 }
 
 std::vector<std::shared_ptr<const Namespace>> NamespaceTable::all() const {
   const std::lock_guard lock(mutex_);
   std::vector<std::shared_ptr<const Namespace>> out;
-  for (const auto& [id, ns] : by_id_) out.push_back(ns);
+  for (const auto& [id, entry] : by_id_) out.push_back(entry.ns);
   std::sort(out.begin(), out.end(), [](const auto& a, const auto& b) { return a->id < b->id; });
   return out;
+}
+
+size_t NamespaceTable::size() const {
+  const std::lock_guard lock(mutex_);
+  return by_id_.size();
+}
+
+bool NamespaceTable::has_room(const std::string& tenant) {
+  const std::lock_guard lock(mutex_);
+  return check_room_locked(tenant).ok();
 }
 
 size_t NamespaceTable::tenants_without_room() const {
@@ -202,13 +297,16 @@ size_t NamespaceTable::tenants_without_room() const {
       tenants_, [this](const auto& each) { return each.second.namespaces >= per_tenant_max_; }));
 }
 
-void introduce_namespace(const Namespace& ns, const std::vector<TenantConfig>& tenants,
-                         ChunkStore* store) {
+void introduce_namespace(const Namespace& ns, const NamespaceTable& table,
+                         const std::vector<TenantConfig>& tenants, ChunkStore* store) {
+  store->assign_domain(ns.id, ns.domain);
   NamespaceOwner owner{ns.tenant, ns.name};
   // As info_of_runs() of the client names them.
   const size_t suffix = ns.name.rfind("-runs-");
   if (suffix != std::string::npos && ns.fingerprint.engine_layout.starts_with("runs of ")) {
     owner.blocks_name = ns.name.substr(0, suffix);
+    if (const auto blocks = table.find(ns.tenant, owner.blocks_name))
+      store->assign_runs(blocks->id, ns.id);
   }
   for (const TenantConfig& tenant : tenants) {
     if (tenant.name == ns.tenant) owner.max_age = tenant.max_age;

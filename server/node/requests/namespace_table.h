@@ -4,11 +4,14 @@
 #include <cstdint>
 #include <memory>
 #include <mutex>
+#include <optional>
+#include <span>
 #include <string>
 #include <unordered_map>
 #include <vector>
 
 #include "base/chunk_key.h"
+#include "base/clock.h"
 #include "base/identity.h"
 #include "base/status.h"
 #include "server/node/accounting/client_account.h"
@@ -38,9 +41,10 @@ struct Namespace {
   Status check_sections(const std::vector<SectionSpec>& offered) const;
 };
 
+class NamespaceTable;
 /// Makes the namespace known to the store, before a client can use it. Loop thread.
-void introduce_namespace(const Namespace& ns, const std::vector<TenantConfig>& tenants,
-                         ChunkStore* store);
+void introduce_namespace(const Namespace& ns, const NamespaceTable& table,
+                         const std::vector<TenantConfig>& tenants, ChunkStore* store);
 
 class NamespaceTable {
  public:
@@ -68,27 +72,54 @@ class NamespaceTable {
   std::shared_ptr<const Namespace> find(NamespaceId id) const;
   std::shared_ptr<const Namespace> find(const std::string& tenant, const std::string& name) const;
   std::vector<std::shared_ptr<const Namespace>> all() const;
+  size_t size() const;
+  bool has_room(const std::string& tenant);
   /// How many of the known tenants cannot create another namespace.
   size_t tenants_without_room() const;
 
+  /// A namespace is open while a pointer to it exists outside this table.
+  struct Use {
+    NamespaceId id{};
+    std::string tenant;
+    std::string weights;  // as in NamespaceState
+    bool label = false;
+    bool open = false;
+    Nanos idle{0};       // since it was opened, or since a call of uses() found it open
+    uint64_t opens = 0;  // calls of open() so far
+  };
+  std::vector<Use> uses();
+  /// Drops those of these empty namespaces that nobody has opened since uses(), and returns them.
+  /// That is durable on return. Their ids are never used again. After an error all remain.
+  StatusOr<std::vector<std::shared_ptr<const Namespace>>> drop(std::span<const Use> unused);
+
  private:
-  void insert(std::shared_ptr<const Namespace> ns);
+  void insert(std::shared_ptr<const Namespace> ns, Nanos now);
   /// State that all namespaces of a tenant share.
   struct Tenant {
     DomainId domain{};
     uint32_t namespaces = 0;
   };
+  struct Entry {
+    std::shared_ptr<const Namespace> ns;
+    Nanos last_open{0};
+    uint64_t opens = 0;
+  };
+  std::shared_ptr<const Namespace> open_existing(const std::string& tenant,
+                                                 const std::string& name);
   Tenant& tenant_locked(const std::string& tenant);
   Status check_room_locked(const std::string& tenant);
   Status make_durable(const NamespaceRow& row);
   MetadataStore* const metadata_;
   const std::string directory_;
   const uint32_t per_tenant_max_;
-  std::mutex create_mutex_;   // held during a creation, including its writes
+  std::mutex create_mutex_;   // held during open() and drop(), including their writes
   mutable std::mutex mutex_;  // never held during a write, because the loop locks it too
-  std::unordered_map<uint32_t, std::shared_ptr<const Namespace>> by_id_;       // guarded by mutex_
-  std::unordered_map<std::string, std::shared_ptr<const Namespace>> by_name_;  // guarded by mutex_
-  std::unordered_map<std::string, Tenant> tenants_;                            // guarded by mutex_
-  uint32_t next_ = 1;                                                          // guarded by mutex_
+  const SystemClock clock_;
+  /// The id of a row without a tenant, which keeps dropped ids from being used again.
+  std::optional<NamespaceId> marker_;                  // guarded by create_mutex_
+  std::unordered_map<uint32_t, Entry> by_id_;          // guarded by mutex_
+  std::unordered_map<std::string, uint32_t> by_name_;  // guarded by mutex_
+  std::unordered_map<std::string, Tenant> tenants_;    // guarded by mutex_
+  uint32_t next_ = 1;                                  // guarded by mutex_
 };
 }  // namespace terrace

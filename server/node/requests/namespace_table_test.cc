@@ -6,6 +6,8 @@
 
 #include <gtest/gtest.h>
 
+#include <cstdlib>
+#include <filesystem>
 #include <string>
 
 namespace terrace {
@@ -98,6 +100,36 @@ TEST(NamespaceTableTest, raw_objects_can_have_tokens) {
   const auto pages = table.open("chat", "pages", raw, &created);
   ASSERT_TRUE(pages.ok());
   EXPECT_EQ((*pages)->asked.tokens, 128) << "of each rank's object";
+}
+
+TEST(NamespaceTableTest, a_dropped_id_never_returns_even_if_the_index_is_lost) {
+  std::string folder = ::testing::TempDir() + "namespaces-XXXXXX";
+  ASSERT_NE(mkdtemp(folder.data()), nullptr);
+  const ManualClock clock;
+  const std::unique_ptr<Loop> loop = *Loop::create({.ring_entries = 64}, &clock);
+  Fingerprint raw;
+  raw.model_id = "model";
+  bool created = false;
+  uint32_t highest = 0;
+  for (const char* const index : {"/first", "/first", "/second"}) {
+    MetadataStore::Options options;
+    options.path = folder + index;
+    const std::unique_ptr<MetadataStore> metadata = *MetadataStore::open(options, loop.get());
+    NamespaceTable table(metadata.get(), folder, 16);
+    ASSERT_TRUE(table.recover().ok());
+    EXPECT_EQ(table.size(), highest == 0 ? 0U : 2U);
+    const auto held = table.open("chat", "held", raw, &created);
+    ASSERT_TRUE(table.open("chat", "opened again", raw, &created).ok());
+    const auto id = static_cast<uint32_t>((*table.open("chat", "retired", raw, &created))->id);
+    EXPECT_GT(id, highest);
+    highest = id;
+    const std::vector<NamespaceTable::Use> uses = table.uses();
+    ASSERT_TRUE(table.open("chat", "opened again", raw, &created).ok());
+    const auto dropped = table.drop(uses);
+    ASSERT_EQ(dropped->size(), 1U);
+    EXPECT_EQ(dropped->front()->name, "retired");
+  }
+  std::filesystem::remove_all(folder);
 }
 }  // namespace
 }  // namespace terrace

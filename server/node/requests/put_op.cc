@@ -17,6 +17,8 @@ constexpr size_t kReadsInFlight = 8;  // groups of one put that are read at once
 // once, and some more that have ended for the client but not yet for the node.
 constexpr uint32_t kSessionShare = 8;
 constexpr uint32_t kSessionPutsMin = kOperationsPerSessionMax / 2 + 64;
+/// For space in DRAM. The put holds a part of its client's save ring meanwhile.
+constexpr Nanos kSpaceWaitMax = seconds(2);
 constexpr Nanos kSpaceRetryPeriod = milliseconds(1);
 
 Status bad(const std::string& message) {
@@ -69,6 +71,11 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
   TERRACE_ASSIGN_OR_RETURN(const auto parent, view_keys(request.parent(), 1));
   if (!parent.empty()) op->spec_.parent = parent[0];
   op->spec_.copy = request.copy();
+  op->spec_.replace = request.replace();
+  op->spec_.patience =
+      request.deadline_ms() == 0
+          ? kSpaceWaitMax
+          : std::min(kSpaceWaitMax, Nanos(milliseconds(request.deadline_ms())) / 2);
   if (request.has_purge_stamp()) {
     if (!context->purges->informed()) {
       return error(StatusCode::kAborted,

@@ -27,6 +27,22 @@ void SharedSet::know(NamespaceId ns, const NamespaceDigest& digest) {
   namespaces_[static_cast<uint32_t>(ns)].digest = digest;
 }
 
+void SharedSet::forget(NamespaceId ns) {
+  const auto names = namespaces_.extract(static_cast<uint32_t>(ns));
+  if (names.empty()) return;
+  for (const auto& [number, folder] : names.mapped().folders) count(folder, false);
+}
+
+void SharedSet::set_listed(NamespaceId ns) {
+  const auto it = namespaces_.find(static_cast<uint32_t>(ns));
+  if (it != namespaces_.end()) it->second.listed = true;
+}
+
+bool SharedSet::may_have(NamespaceId ns) const {
+  const auto it = namespaces_.find(static_cast<uint32_t>(ns));
+  return it != namespaces_.end() && (!it->second.listed || !keys_of(ns, 1).empty());
+}
+
 const NamespaceDigest* SharedSet::digest_of(NamespaceId ns) const {
   const auto it = namespaces_.find(static_cast<uint32_t>(ns));
   return it == namespaces_.end() ? nullptr : &it->second.digest;

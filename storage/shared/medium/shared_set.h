@@ -31,6 +31,11 @@ class SharedSet {
 
   /// Adds a namespace. The set has no copies of unknown namespaces.
   void know(NamespaceId ns, const NamespaceDigest& digest);
+  void forget(NamespaceId ns);
+  /// A listing of all its folders has ended.
+  void set_listed(NamespaceId ns);
+  /// Whether the namespace is known, and has copies or was never listed.
+  bool may_have(NamespaceId ns) const;
   /// Null if the namespace is unknown.
   const NamespaceDigest* digest_of(NamespaceId ns) const;
   /// The namespaces with this digest. Searches all namespaces, so do not call it for every read.
@@ -63,6 +68,7 @@ class SharedSet {
   struct Names {
     NamespaceDigest digest;
     std::unordered_map<uint32_t, Folder> folders;
+    bool listed = false;
   };
   struct Change {
     NamespaceId ns{};

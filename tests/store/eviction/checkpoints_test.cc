@@ -1,4 +1,4 @@
-// Goal: a replaced checkpoint leaves first and never reaches NVMe, and all other checkpoints do.
+// Goal: a replaced checkpoint leaves first, and is written to NVMe only if it would be lost.
 // Method: a store on the simulated device, with a simulated clock.
 #include <gtest/gtest.h>
 
@@ -51,21 +51,22 @@ TEST_F(CheckpointsTest, only_those_that_stay_are_written_after_the_delay) {
   put(7);
   world_.stop();
   ASSERT_TRUE(world_.start().ok());
-  for (uint64_t n = 1; n <= 7; ++n) EXPECT_EQ(has(n), n != 2) << n;
+  for (uint64_t n = 1; n <= 7; ++n) EXPECT_TRUE(has(n)) << n;
 }
 
-TEST_F(CheckpointsTest, a_full_tier_drops_the_replaced_ones_first_and_writes_the_others) {
+TEST_F(CheckpointsTest, the_replaced_ones_stay_while_nvme_has_room_and_then_leave_first) {
   for (uint64_t n = 1; n <= 20; ++n) put(n);
   for (uint64_t n = 6; n <= 18; ++n) replace(n);
-  const Counter& evictions = world_.store->metrics().evictions[kDram];
-  for (uint64_t n = 21; n <= 90; ++n) {
-    put(n);
+  const Counter& evictions = world_.store->metrics().evictions[kNvme];
+  uint64_t last = 20;
+  while (evictions.get() < 13) {
+    put(++last);
     world_.wait(milliseconds(200));
     uint64_t gone = 0;
     for (uint64_t old = 6; old <= 18; ++old) gone += has(old) ? 0u : 1u;
     ASSERT_EQ(gone, std::min<uint64_t>(evictions.get(), 13));
   }
-  for (uint64_t n = 1; n <= 90; ++n) EXPECT_EQ(has(n), n < 6 || n > 18) << n;
+  EXPECT_GT(last, 150U);
 }
 }  // namespace
 }  // namespace terrace
