@@ -33,7 +33,7 @@ terrace_binary(terrace
           fleet/top.cc
           node/controller.cc node/doctor.cc node/fsck.cc node/machine_checks.cc node/node.cc node/tier.cc
           node/rdma_checks.cc node/tier_actions.cc node/tier_resize.cc node/tier_trim.cc
-          objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/pin_move.cc
+          objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/models.cc objects/pin_move.cc
           objects/purge.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc

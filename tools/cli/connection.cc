@@ -258,6 +258,10 @@ std::vector<proto::ListNamespacesReply::Namespace> list_namespaces(const Globals
       if (is_new) continue;
       entry->second.set_objects(entry->second.objects() + each.objects());
       entry->second.set_bytes(entry->second.bytes() + each.bytes());
+      entry->second.set_pinned_bytes(entry->second.pinned_bytes() + each.pinned_bytes());
+      if (each.has_idle_ms() &&
+          (!entry->second.has_idle_ms() || each.idle_ms() < entry->second.idle_ms()))
+        entry->second.set_idle_ms(each.idle_ms());
     }
   }
   std::vector<proto::ListNamespacesReply::Namespace> all;

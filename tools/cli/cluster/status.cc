@@ -194,10 +194,10 @@ class ClusterSurvey {
                           human_count(links) + " hosts avoid it: its log names them");
     }
     if (const uint64_t tenants = counter_of(status, "tenants_at_namespace_limit"); tenants > 0) {
-      problems_.push_back("node " + row->name + " has no namespace left for " +
-                          human_count(tenants) +
-                          " of its tenants, so their new models get no cache: raise "
-                          "--namespaces-per-tenant-max on all nodes");
+      problems_.push_back(
+          "node " + row->name + " has no namespace left for " + human_count(tenants) +
+          " of its tenants, so their new models get no cache: purge retired models, or raise "
+          "--namespaces-per-tenant-max on all nodes");
     }
     row->used_bytes = row->capacity_bytes = 0;
     for (const auto& tier : status.tiers()) {

@@ -105,6 +105,31 @@ void print_devices(const proto::TierStatusReply& status) {
   std::printf("%s", devices.text().c_str());
 }
 
+using TenantOfNode = proto::TierStatusReply::Tenant;
+
+Json to_json(const TenantOfNode& tenant) {
+  return {{"tenant", tenant.name()},
+          {"namespaces", tenant.namespaces()},
+          {"bytes", tenant.bytes()},
+          {"bytes_max", tenant.bytes_max()},
+          {"pinned_bytes", tenant.pinned_bytes()},
+          {"pinned_bytes_max", tenant.pinned_bytes_max()}};
+}
+
+void print_limits(const proto::TierStatusReply& status) {
+  if (status.pinned_bytes_max() == 0) return;  // a node of an earlier release
+  std::printf(
+      "unreachable %s, pinned %s of at most %s\n", human_bytes(status.unreachable_bytes()).c_str(),
+      human_bytes(status.pinned_bytes()).c_str(), human_bytes(status.pinned_bytes_max()).c_str());
+  Table tenants({"tenant", "namespaces", "stored", "quota", "pinned", "quota of pins"});
+  for (const TenantOfNode& tenant : status.tenants()) {
+    tenants.add({tenant.name(), human_count(tenant.namespaces()), human_bytes(tenant.bytes()),
+                 tenant.bytes_max() == 0 ? "none" : human_bytes(tenant.bytes_max()),
+                 human_bytes(tenant.pinned_bytes()), human_bytes(tenant.pinned_bytes_max())});
+  }
+  if (!status.tenants().empty()) std::printf("%s", tenants.text().c_str());
+}
+
 int run_tier_status(const Globals& globals) {
   Json nodes = Json::array();
   NodeRound round(globals, Scope::cluster);
@@ -116,7 +141,10 @@ int run_tier_status(const Globals& globals) {
     if (!globals.json) {
       print_text(status, node);
       print_devices(status);
+      print_limits(status);
     }
+    Json tenants = Json::array();
+    for (const TenantOfNode& tenant : status.tenants()) tenants.push_back(to_json(tenant));
     Json devices = Json::array();
     for (const DeviceOfTier& device : status.devices()) devices.push_back(to_json(device));
     Json tiers = Json::array();
@@ -125,6 +153,10 @@ int run_tier_status(const Globals& globals) {
                      {"node_id", status.node_id()},
                      {"tiers", tiers},
                      {"devices", devices},
+                     {"tenants", tenants},
+                     {"unreachable_bytes", status.unreachable_bytes()},
+                     {"pinned_bytes", status.pinned_bytes()},
+                     {"pinned_bytes_max", status.pinned_bytes_max()},
                      {"keys_looked_up", status.keys_looked_up()},
                      {"keys_found", status.keys_found()},
                      {"objects_found", status.objects_found()},

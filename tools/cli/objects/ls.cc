@@ -1,10 +1,11 @@
-// `terrace ls`: lists the objects of a namespace, or the namespaces.
+// `terrace ls`: lists the objects of a namespace, the namespaces, or the models.
 #include <cstdio>
 #include <memory>
 
 #include "base/text/printable.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/objects/models.h"
 #include "tools/cli/objects/tier_objects.h"
 #include "tools/cli/output.h"
 
@@ -13,6 +14,7 @@ namespace {
 struct LsArguments {
   std::string ns = kFilesNamespace;
   bool namespaces = false;
+  bool models = false;
   uint64_t limit = 1000;
 };
 
@@ -64,27 +66,58 @@ int ls_namespaces(const Globals& globals) {
                        {"model", entry.model_id()},
                        {"objects", entry.objects()},
                        {"bytes", entry.bytes()},
+                       {"pinned_bytes", entry.pinned_bytes()},
                        {"bytes_max", entry.bytes_max()}});
   }
   if (!globals.json && !round.all_failed()) std::printf("%s", table.text().c_str());
   return round.finish("ls", {{"namespaces", entries}});
 }
+
+int ls_models(const Globals& globals) {
+  NodeRound round(globals, Scope::cluster);
+  Table table({"model", "checkpoint", "namespaces", "bytes", "pinned", "last use"});
+  Json entries = Json::array();
+  for (const StoredModel& model : models_of(list_namespaces(globals, &round))) {
+    std::string names;
+    for (const std::string& name : model.names) names += (names.empty() ? "" : ", ") + name;
+    table.add({names, model.checkpoint.empty() ? "-" : model.short_checkpoint(),
+               human_count(model.namespaces.size()), human_bytes(model.bytes),
+               human_bytes(model.pinned_bytes),
+               model.idle_ms ? human_duration(milliseconds(*model.idle_ms)) + " ago" : "-"});
+    entries.push_back({{"names", model.names},
+                       {"checkpoint", model.checkpoint},
+                       {"namespaces", model.namespaces},
+                       {"objects", model.objects},
+                       {"bytes", model.bytes},
+                       {"pinned_bytes", model.pinned_bytes},
+                       {"idle_ms", model.idle_ms ? Json(*model.idle_ms) : Json()}});
+  }
+  if (!globals.json && !round.all_failed()) std::printf("%s", table.text().c_str());
+  return round.finish("ls", {{"models", entries}});
+}
 }  // namespace
 
 void add_ls(Command app, Invocation* invocation) {
-  const Command command = app.add_command("ls", "List the objects of a namespace");
+  const Command command = app.add_command("ls", "List the objects of a namespace, or the models");
   auto arguments = std::make_shared<LsArguments>();
   command.add_option("--namespace", &arguments->ns, "The namespace to list").show_default();
-  command.add_flag("--namespaces", &arguments->namespaces, "List the namespaces instead");
+  const Option namespaces =
+      command.add_flag("--namespaces", &arguments->namespaces, "List the namespaces instead");
+  command
+      .add_flag("--models", &arguments->models,
+                "List the models with their checkpoint, bytes and last use")
+      .excludes(namespaces);
   command.add_option("--limit", &arguments->limit, "The most objects to list")
       .range(uint64_t{1}, uint64_t{1'000'000})
       .show_default();
   command.footer(
       examples("  terrace ls\n"
+               "  terrace ls --models\n"
                "  terrace ls --namespaces\n"
                "  terrace ls --namespace llama-8b --limit 20 --json\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {
+      if (arguments->models) return ls_models(globals);
       return arguments->namespaces ? ls_namespaces(globals) : ls_objects(*arguments, globals);
     };
   });

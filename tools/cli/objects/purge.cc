@@ -1,4 +1,4 @@
-// `terrace purge`: erases a tenant, namespace, session or cache_salt in the whole cluster.
+// `terrace purge`: erases a tenant, model, namespace, session or cache_salt in the whole cluster.
 #include <algorithm>
 #include <cstdio>
 #include <memory>
@@ -11,13 +11,14 @@
 #include "tools/cli/admin_call.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/objects/models.h"
 #include "tools/cli/objects/purge_run.h"
 #include "tools/cli/output.h"
 
 namespace terrace {
 namespace {
 struct PurgeArguments {
-  std::string ns, session, cache_salt;
+  std::string ns, model, session, cache_salt;
   bool overwrite = false;
   bool yes = false;
 };
@@ -35,6 +36,7 @@ std::string purge_question(const Globals& globals, const PurgeArguments& argumen
   if (!arguments.session.empty()) what = "session \"" + printable(arguments.session) + "\"";
   if (!arguments.cache_salt.empty()) what = "the objects of this cache_salt";
   if (!arguments.ns.empty()) what += " in namespace \"" + printable(arguments.ns) + "\"";
+  if (!arguments.model.empty()) what += " of model \"" + printable(arguments.model) + "\"";
   return "Erase " + what + " of tenant \"" + printable(globals.tenant) +
          "\" on all nodes, pinned ones too?";
 }
@@ -97,7 +99,37 @@ void print_purged(const PurgeOutcome& outcome, const proto::IndexPurgeReply& ind
       human_count(index.unowned_scopes()).c_str());
 }
 
-int run_purge_command(const PurgeArguments& arguments, const Globals& globals) {
+/// Without those of runs, which a purge of their blocks includes. `wanted` becomes the full name.
+StatusOr<std::vector<std::string>> namespaces_of_model(const Globals& globals, std::string* wanted,
+                                                       NodeRound round) {
+  const auto listed = list_namespaces(globals, &round);
+  if (round.all_failed()) return round.failures().begin()->second;
+  TERRACE_ASSIGN_OR_RETURN(const StoredModel model, find_model(models_of(listed), *wanted));
+  *wanted = model.full_name();
+  std::vector<std::string> names = model.namespaces;
+  std::erase_if(names, [&](const std::string& name) {
+    const auto fingerprint =
+        parse_fingerprint(std::ranges::find(listed, name, [](const auto& each) {
+                            return each.name();
+                          })->fingerprint());
+    return fingerprint.ok() && fingerprint->engine_layout.starts_with("runs of ") &&
+           std::ranges::count(model.namespaces, name.substr(0, name.rfind("-runs-"))) > 0 &&
+           name.find("-runs-") != std::string::npos;
+  });
+  return names;
+}
+
+void add_outcome(const PurgeOutcome& more, PurgeOutcome* total) {
+  total->objects += more.objects;
+  total->bytes += more.bytes;
+  total->shared_objects += more.shared_objects;
+  total->overwritten_bytes += more.overwritten_bytes;
+  total->confirmed.insert(more.confirmed.begin(), more.confirmed.end());
+  total->unconfirmed.insert(more.unconfirmed.begin(), more.unconfirmed.end());
+  for (const auto& [server, why] : total->unconfirmed) total->confirmed.erase(server);
+}
+
+int run_purge_command(PurgeArguments arguments, const Globals& globals) {
   const auto refuse = [&](StatusCode code, const std::string& why) {
     return report_failure(globals, "purge", error(code, why));
   };
@@ -110,43 +142,60 @@ int run_purge_command(const PurgeArguments& arguments, const Globals& globals) {
     return report_failure(globals, "purge", usable);
   }
   const NodeRound round(globals, Scope::cluster);
-  const bool known = knows_selection(globals, arguments.ns, round);
+  StatusOr<std::vector<std::string>> namespaces = std::vector{arguments.ns};
+  if (!arguments.model.empty()) namespaces = namespaces_of_model(globals, &arguments.model, round);
+  if (!namespaces.ok()) return report_failure(globals, "purge", namespaces.status());
+  const bool known = !arguments.model.empty() || knows_selection(globals, arguments.ns, round);
   if (!arguments.yes && !user_agrees(globals, purge_question(globals, arguments))) {
     return refuse(StatusCode::kAborted, "nothing was erased: answer y, or --yes");
   }
-  const Purge purge{.tenant = globals.tenant,
-                    .ns = arguments.ns,
-                    .session = session_tag_of(arguments.session),
-                    .salt_tag = salt_tag_of(arguments.cache_salt),
-                    .overwrite = arguments.overwrite};
-  StatusOr<PurgeOutcome> outcome = run_purge(globals, purge, round);
-  if (!outcome.ok()) return report_failure(globals, "purge", outcome.status());
+  Purge purge{.tenant = globals.tenant,
+              .ns = arguments.ns,
+              .session = session_tag_of(arguments.session),
+              .salt_tag = salt_tag_of(arguments.cache_salt),
+              .overwrite = arguments.overwrite};
+  PurgeOutcome outcome;
   proto::IndexPurgeReply index;
-  // Index entries have neither a session nor a salt.
-  if (purge.session.empty() && purge.salt_tag == 0)
-    index = purge_indexes(globals, purge, &*outcome);
-  if (!globals.json && !outcome->confirmed.empty()) print_purged(*outcome, index, purge.overwrite);
+  for (const std::string& ns : *namespaces) {
+    purge.ns = ns;
+    StatusOr<PurgeOutcome> one = run_purge(globals, purge, round);
+    if (!one.ok()) return report_failure(globals, "purge", one.status());
+    // Index entries have neither a session nor a salt.
+    if (purge.session.empty() && purge.salt_tag == 0) {
+      const proto::IndexPurgeReply its = purge_indexes(globals, purge, &*one);
+      index.set_removed(index.removed() + its.removed());
+      index.set_unowned_scopes(its.unowned_scopes());
+    }
+    add_outcome(*one, &outcome);
+  }
+  if (!globals.json && !outcome.confirmed.empty()) print_purged(outcome, index, purge.overwrite);
   return finish_purge(
-      globals, "purge", *outcome,
+      globals, "purge", outcome,
       {{"tenant", purge.tenant},
-       {"namespace", purge.ns},
+       {"namespace", arguments.ns},
+       {"model", arguments.model},
        {"known", known},
-       {"objects", outcome->objects},
-       {"bytes", outcome->bytes},
-       {"shared_objects", outcome->shared_objects},
-       {"overwritten_bytes", outcome->overwritten_bytes},
+       {"objects", outcome.objects},
+       {"bytes", outcome.bytes},
+       {"shared_objects", outcome.shared_objects},
+       {"overwritten_bytes", outcome.overwritten_bytes},
        {"index_entries", index.removed()},
        {"unowned_scopes", index.unowned_scopes()},
-       {"confirmed", std::vector(outcome->confirmed.begin(), outcome->confirmed.end())}});
+       {"confirmed", std::vector(outcome.confirmed.begin(), outcome.confirmed.end())}});
 }
 }  // namespace
 
 void add_purge(Command app, Invocation* invocation) {
-  const Command command =
-      app.add_command("purge", "Erase a tenant, namespace, session or cache_salt everywhere");
+  const Command command = app.add_command(
+      "purge", "Erase a tenant, model, namespace, session or cache_salt everywhere");
   auto arguments = std::make_shared<PurgeArguments>();
   const Option ns =
       command.add_option("--namespace", &arguments->ns, "Erase only this namespace of --tenant");
+  const Option model =
+      command
+          .add_option("--model", &arguments->model,
+                      "Erase only this model, by its name or checkpoint in terrace ls --models")
+          .excludes(ns);
   const Option session = command.add_option("--session", &arguments->session,
                                             "Erase only the objects that this session has stored");
   const Option salt = command
@@ -157,14 +206,16 @@ void add_purge(Command app, Invocation* invocation) {
                    "Also write zeros over the erased bytes, and over all free space on NVMe");
   command.add_flag("--yes", &arguments->yes, "Do not ask for confirmation");
   command.footer(
-      examples("  terrace purge --tenant acme --overwrite\n  terrace purge --namespace llama-8b\n  "
+      examples("  terrace purge --tenant acme --overwrite\n  terrace purge --model step-1200\n  "
+               "terrace purge --namespace llama-8b\n  "
                "terrace purge --session 7d0c9a52 --yes --json\nExit code 0: no node serves any of "
                "it again. Otherwise the command names the servers that have not confirmed.\n"));
   command.when_chosen([=] {
     // An unset variable of a script must not select the whole tenant.
     if ((ns.given() && arguments->ns.empty()) || (session.given() && arguments->session.empty()) ||
-        (salt.given() && arguments->cache_salt.empty())) {
-      command.refuse("--namespace, --session and --cache-salt must not be empty");
+        (salt.given() && arguments->cache_salt.empty()) ||
+        (model.given() && arguments->model.empty())) {
+      command.refuse("--model, --namespace, --session and --cache-salt must not be empty");
     }
     invocation->run = [arguments](const Globals& globals) {
       return run_purge_command(*arguments, globals);
