@@ -301,7 +301,7 @@ class Namespace:
 
     def report_replaced(self, keys: bytes) -> None:
         """Their conversation has a later checkpoint than these objects. Those with the retention
-        type "checkpoint" then leave first, and are not written to NVMe. A hint."""
+        type "checkpoint" then have a lower value. A hint."""
         self.client._call("report_replaced", self.id, keys, count_keys(keys))
 
     def _submit(self, name: str, held: Held | None, *arguments: object) -> Operation:

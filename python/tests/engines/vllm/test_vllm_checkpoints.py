@@ -1,14 +1,20 @@
 """Windows and states are stored where a request can resume. The oracle is vLLM without a connector,
 for the answers and for the hits."""
 
+import math
+import os
+import random
+
 import pytest
 from vllm_engine import write_model  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
+import terrace
 from families.columns import later_turns
 from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
 from several_nodes import until
+from terrace.engines.vllm_connector.scheduler.checkpoints import staying
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, before_next_load, worker_side
@@ -54,7 +60,7 @@ def test_a_branch_inside_a_run_hits_as_in_the_cache_of_vllm(gemma, own_node):
     assert said.cached == right.cached == 352
 
 
-def test_a_long_conversation_leaves_its_last_checkpoint_on_nvme(gemma, tmp_path):
+def test_a_long_conversation_leaves_its_checkpoints_on_nvme(gemma, tmp_path):
     disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
     with new_node(*disk) as node:
         with FamilyEngine(gemma, node) as engine:
@@ -71,9 +77,59 @@ def test_a_long_conversation_leaves_its_last_checkpoint_on_nvme(gemma, tmp_path)
         node.stop()
         node.start()
         with FamilyEngine(gemma, node) as fresh:
-            assert objects() == 2
+            assert objects() == 10, "NVMe has room for the replaced ones too"
             check(again := fresh.alone(longer), said)
             assert again.cached == 608
+
+
+def turn_dram_over(node, mib):
+    with terrace.Client(node.endpoint) as client:
+        other, data = client.namespace("other", terrace.Fingerprint("other")), bytearray(1 << 20)
+        for _ in range(mib):
+            other.put(os.urandom(32), [data], durability="nvme").wait().check()
+
+
+def test_a_reasoning_agent_hits_as_in_the_cache_of_vllm(gemma, tmp_path):
+    """Its template drops the thinking when the user writes again, so each such turn branches."""
+
+    def hits(ask, pause=lambda: None):
+        history, said = random_tokens(0, 200), []
+        for turn in range(1, 4):
+            prompt = history = history + random_tokens(turn, 40)
+            for call in range(3):
+                said.append(ask(prompt))
+                result = random_tokens(10 * turn + call, 70)
+                prompt, history = (
+                    prompt + random_tokens(100 * turn + call, 50) + result,
+                    history + result,
+                )
+            pause()
+        return said
+
+    with FamilyEngine(gemma) as oracle:
+        right = hits(lambda prompt: oracle.ask([prompt], 2)[0])
+    disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
+    with LocalNode("--dram-bytes", "16MiB", *disk) as node, FamilyEngine(gemma, node) as engine:
+        ours = hits(engine.alone, lambda: turn_dram_over(node, 40))
+        assert of_node(node, "checkpoints_replaced") > 0
+    assert right[3].cached > 0
+    assert [each.cached for each in ours] == [each.cached for each in right]
+    for one, its in zip(ours, right, strict=True):
+        check(one, its)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_branch_loses_at_most_its_distance_from_the_end(seed):
+    chance, spacing, points, end = random.Random(seed), 1024, [], 0
+    for _ in range(300):
+        earlier = staying(points, end, spacing)
+        points.append(end := end + chance.randint(1, 500))
+        assert set(staying(points, end, spacing)) - {end} <= set(earlier)
+    kept = staying(points, end, spacing)
+    assert len(kept) <= 4 * math.log2(end / spacing)
+    for branch in points:
+        lost = branch - max((each for each in kept if each <= branch), default=0)
+        assert lost <= max(spacing, end - branch)
 
 
 def test_default_options_with_fp8_over_a_full_node_that_dies(tmp_path):

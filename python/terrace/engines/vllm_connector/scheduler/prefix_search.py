@@ -156,10 +156,15 @@ class PrefixSearch:
             end -= 1
 
     def scan(
-        self, begin: int, end: int, windows: int = _SCANNED_WINDOWS
+        self,
+        begin: int,
+        end: int,
+        choose: Callable[[list[int]], Iterable[int]] = lambda met: met[-_SCANNED_WINDOWS:],
     ) -> Asks[tuple[GroupRule, bytearray]]:
-        """Looks for the last windows that end between these tokens, in one shard of the group with
-        the shortest window. Returns that group, and for each of its blocks 0 if it was found."""
+        """Looks for windows that end between these tokens, in one shard of the group with the
+        shortest window. It meets a block of each. `choose` gets the tokens before those blocks, and
+        returns the ones whose windows it completes. Returns that group, and for each of its blocks
+        0 if it was found."""
         group = min(self._windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
         rule, width = group.rule, group.rule.trailing
         missing = bytearray(b"\1") * min(end // rule.block_tokens, len(self._missing[rule]))
@@ -168,10 +173,11 @@ class PrefixSearch:
         if not (strided := range(first, len(missing), width)):
             return rule, missing
         (found,) = yield from self._ask_one_shard(group, [strided])
-        met = [block for block, code in zip(strided, found.codes, strict=False) if not code]
+        size = rule.block_tokens
+        met = [block * size for block, code in zip(strided, found.codes, strict=False) if not code]
         around = merged(
-            range(max(0, block - width + 1), min(block + width, len(missing)))
-            for block in met[-windows:]
+            range(max(0, at // size - width + 1), min(at // size + width, len(missing)))
+            for at in choose(met)
         )
         results = yield from self._ask_one_shard(group, around)
         for blocks, result in zip(around, results, strict=True):

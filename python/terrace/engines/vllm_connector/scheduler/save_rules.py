@@ -191,11 +191,16 @@ class SaveRules:
             if any(block.block_id == NULL_BLOCK for block in blocks):
                 return []
             hashes = state.hashes.between(places.start * size, places.stop * size, size, saves=True)
-            parent = state.hashes.at(places.start * size) if places.start else None
+            parent = self._prompt_checkpoint(state)
             saves.append(
                 NewSave(rule, places.start, blocks, hashes, _of_checkpoint(state), 1, parent)
             )
         return saves
+
+    def _prompt_checkpoint(self, state: RequestState) -> bytes | None:
+        """The parent of an answer's checkpoint. The nodes then give both the same value."""
+        tokens = self._resume.aligned(min(state.request.num_prompt_tokens, state.hashes.tokens()))
+        return state.hashes.at(tokens) if tokens else None
 
     def of_states(
         self, state: RequestState, tables: Sequence[Table], offers: Iterable[tuple[int, int, int]]
@@ -221,8 +226,10 @@ class SaveRules:
                     (tokens - 1) // rule.block_tokens,
                     tokens % rule.block_tokens > 0,
                 )
+                of_answer = rule.state and tokens > state.request.num_prompt_tokens
+                parent = self._prompt_checkpoint(state) if of_answer else None
                 saves.append(
-                    NewSave(rule, place, [block], hashes, retention, is_partial=is_partial)
+                    NewSave(rule, place, [block], hashes, retention, 1, parent, is_partial)
                 )
         return saves
 
