@@ -150,8 +150,8 @@ void LearnedPolicy::admitted(uint32_t id) {
     needed.pop_back();
     if (next == kNoEntry || is_admitted(next)) continue;
     units_.each_member(next, [&](uint32_t member) {
-      admitted_.grow_to(member + 1);
-      admitted_[member] = true;
+      flags_.grow_to(member + 1);
+      flags_[member].admitted = true;
       if (units_.role(member) == PromptUnits::Role::checkpoint)
         needed.push_back(units_.partner(member));
       for (const uint32_t parent : tree_.parents_of(member)) {
@@ -230,8 +230,8 @@ void LearnedPolicy::remember_more() {
 }
 
 void LearnedPolicy::forgotten(uint32_t id) {
-  if (replaced(id)) replaced_[id] = false;
-  if (is_admitted(id)) admitted_[id] = false;
+  if (replaced(id)) flags_[id].replaced = false;
+  if (is_admitted(id)) flags_[id].admitted = false;
   growing_.forgotten(id);
   units_.remove(id);
   unpair(id);
@@ -262,8 +262,8 @@ void LearnedPolicy::reweigh(uint32_t id, float factor) {
 }
 
 void LearnedPolicy::set_replaced(uint32_t id, bool replaced) {
-  replaced_.grow_to(id + 1);
-  replaced_[id] = replaced;
+  flags_.grow_to(id + 1);
+  flags_[id].replaced = replaced;
   change(id);
 }
 
@@ -308,15 +308,16 @@ void LearnedPolicy::left(Tier tier, uint32_t id) {
 /// changes each of its objects several times.
 void LearnedPolicy::change(uint32_t id) {
   if (own_learner_ == nullptr) return;
-  is_changed_.grow_to(id + 1);
-  if (std::exchange(is_changed_[id], true)) return;
+  flags_.grow_to(id + 1);
+  if (flags_[id].changed) return;
+  flags_[id].changed = true;
   changed_.push_back(id);
   if (changed_.size() >= kChangedMax && walks_ == 0) place_changed();
 }
 
 void LearnedPolicy::place_changed() const {
   for (const uint32_t id : changed_) {
-    is_changed_[id] = false;
+    flags_[id].changed = false;
     place(id);
   }
   changed_.clear();
@@ -522,9 +523,8 @@ uint64_t LearnedPolicy::size(Tier tier, uint32_t list) const {
 
 uint64_t LearnedPolicy::memory_bytes() const {
   uint64_t bytes = records_.memory_bytes() + tree_.memory_bytes() + due_.memory_bytes() +
-                   due_places_.memory_bytes() + is_changed_.memory_bytes() +
-                   in_prompt_.memory_bytes() + parts_.memory_bytes() + replaced_.memory_bytes() +
-                   admitted_.memory_bytes() + units_.memory_bytes() + growing_.memory_bytes() +
+                   due_places_.memory_bytes() + flags_.memory_bytes() + in_prompt_.memory_bytes() +
+                   parts_.memory_bytes() + units_.memory_bytes() + growing_.memory_bytes() +
                    kOrphans * sizeof(Orphan);
   for (const EndLists& each : lists_) bytes += each.memory_bytes();
   return bytes + (own_learner_ != nullptr ? own_learner_->memory_bytes() : 0);

@@ -96,6 +96,11 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
     bool cold = false;
     bool needed = false;  // of a cold part: the users of its hot part load it too
   };
+  struct Flags {
+    bool changed : 1 = false;  // the object is in changed_
+    bool replaced : 1 = false;
+    bool admitted : 1 = false;  // NVMe has it or needs it
+  };
   static constexpr size_t kOrphans = 4096;
   static constexpr float kStrandedScore = -2;  // below all others
   static constexpr float kHeldScore = 1e30F;   // above all others
@@ -104,7 +109,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   double score_of(Tier tier, uint32_t id) const;
   void add_to_prompt(const PromptUse& part, Nanos asked);
   void inherit_outlook(uint32_t id, uint32_t parent);
-  bool is_admitted(uint32_t id) const { return id < admitted_.size() && admitted_[id]; }
+  bool is_admitted(uint32_t id) const { return id < flags_.size() && flags_[id].admitted; }
   bool completes_admitted(uint32_t id) const;
   void reach_changed(uint32_t id);
   void tie_to_run(uint32_t checkpoint, uint32_t run);
@@ -122,7 +127,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   void pair(uint32_t cold, uint32_t hot);
   void unpair(uint32_t id);
   void set_needed(uint32_t cold, bool needed);
-  bool replaced(uint32_t id) const { return id < replaced_.size() && replaced_[id]; }
+  bool replaced(uint32_t id) const { return id < flags_.size() && flags_[id].replaced; }
   bool stranded(Tier tier, uint32_t id) const;
   /// Whether the object is an end although others follow it.
   bool loose(Tier tier, uint32_t id) const;
@@ -144,8 +149,6 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   ReuseLearner* learner_;             // that one, or another policy's
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
-  ChunkedArray<bool> replaced_;       // by id; empty until the first such object
-  ChunkedArray<bool> admitted_;       // by id: NVMe has it or needs it; empty without NVMe
   std::function<void(uint32_t, bool)> on_reach_;
   PromptUnits units_{tree_, [this](uint32_t id) { reach_changed(id); }};
   /// A walk releases the prompts that have stopped growing.
@@ -163,7 +166,7 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   // The order of the objects. A walk brings it up to date.
   mutable std::array<EndLists, kTierCount> lists_;
   mutable std::vector<uint32_t> changed_;  // objects whose places may be wrong
-  mutable ChunkedArray<bool> is_changed_;  // whether an object is in changed_
+  mutable ChunkedArray<Flags> flags_;      // by id
   mutable ScoreHeap<Due> due_;             // ends, by the time of the next look at their value
   mutable HeapPlaces due_places_;
   mutable Nanos now_{0};
