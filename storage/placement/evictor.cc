@@ -73,10 +73,10 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
   uint64_t free = 0;  // unpinned candidates
   store_.policy->walk(tier, list, store_.loop->now(), [&](uint32_t id) {
     using Visit = EvictionPolicy::Visit;
-    const bool useless = prompts != nullptr &&
-                         (prompts->unreachable(id) ||
-                          (!candidates.empty() && prompts->same_unit(id, candidates.back().id)));
-    if (found >= need && !useless) return Visit::stop;
+    const bool goes_too = prompts != nullptr &&
+                          (prompts->unreachable(id) ||
+                           (!candidates.empty() && prompts->same_unit(id, candidates.back().id)));
+    if (found >= need && !goes_too) return Visit::stop;
     const EvictCandidate& its =
         candidates.emplace_back(tier == Tier::dram   ? dram_candidate(id, nvme_price)
                                 : tier == Tier::nvme ? nvme_candidate(id)

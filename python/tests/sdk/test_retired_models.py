@@ -20,7 +20,7 @@ KEY, VALUE = bytes(32), b"kv" * 2000
 def serve(node, number, name=None, **retention):
     """Opens the namespaces of one start of vLLM, and stores an object in the first."""
     weights = f"{number:012x}" + "f" * 52
-    with terrace.Client(node.endpoint, device="cpu") as client:
+    with terrace.Client(node.endpoint) as client:
         model = terrace.Fingerprint("llama", weights_digest=weights, tokens_per_chunk=16)
         blocks = client.namespace(f"blocks-{number}", model)
         label = terrace.Fingerprint(

@@ -52,7 +52,7 @@ def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy):
     lengths = [random.Random(prompt).randint(4, 20) for prompt in range(60)]
     with (
         LocalNode("--dram-bytes", "8MiB", "--policy", policy, *disk) as node,
-        terrace.Client(node.endpoint, device="cpu", deadline=30) as client,
+        terrace.Client(node.endpoint, deadline=30) as client,
     ):
         namespace = client.namespace("kv", terrace.Fingerprint("model", tokens_per_chunk=256))
         for first in range(0, len(lengths), 2):
