@@ -13,7 +13,7 @@ IMAGES = ROOT / "docs/images"
 SOURCES = (
     "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
     "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host",
-    "eviction-chats", "eviction-agents", "cluster-hits", "node-loss",
+    "cluster-hits", "node-loss",
     "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
     "semantic-cache",
 )  # fmt: skip
@@ -40,15 +40,6 @@ _CONNECTOR = (  # the rows of engine-shapes, and of host
     ("Load from NVMe on the same host", "cpu-shm-nvme: load", "load from NVMe"),
     ("Save on the same host", "cpu-shm: save", "save with full tiers"),
 )
-_POLICIES = {
-    "learned": "**Terrace's learned policy**",
-    "lru": "LRU",
-    "s3-fifo": "S3-FIFO (Yang et al. 2023)",
-    "arc": "ARC (Megiddo and Modha 2003)",
-    "w-tinylfu": "W-TinyLFU (Einziger et al. 2017)",
-    "workload-aware": "Workload-aware (KVCache Cache in the Wild, ATC 2025)",
-    "belady": "Belady's upper bound, which knows the future",
-}
 
 
 class Pair(NamedTuple):
@@ -140,23 +131,12 @@ def _connector() -> str:
     return table(head, rows)
 
 
-def _eviction() -> str:
-    hits: dict[str, dict[str, str]] = {}  # by the column's heading, and by policy
-    for trace, study in (("Conversations", "eviction-chats"), ("Agents", "eviction-agents")):
-        output = OUTPUT.read_text().partition(f"<!-- {study} -->")[2].partition("<!-- end -->")[0]
-        for policy, capacity, rate in re.findall(r"(?m)^(\S+) +(\d+)\.00 +\S+ +\S+ +(\S+)", output):
-            hits.setdefault(f"{trace}, capacity {capacity} %", {})[policy] = f"{float(rate):.1f}"
-    rows = [(name, *(each[policy] for each in hits.values())) for policy, name in _POLICIES.items()]
-    return table(("Prefix hit rate (%)", *hits), rows)
-
-
 PARTS = {
     "origin": _origin,
     "peers": lambda: _pairs("Peer", _mooncake() + _lmcache()),
     "vllm": _vllm,
     "ceilings": lambda: _pairs("Ceiling", _ceilings()),
     "connector": _connector,
-    "eviction": _eviction,
 }
 
 
