@@ -79,9 +79,9 @@ Status NamespaceTable::check_room_locked(const std::string& tenant) {
         StatusCode::kResourceExhausted,
         "tenant \"" + tenant + "\" has " + std::to_string(has) +
             " namespaces; at most namespaces-per-tenant-max = " + std::to_string(per_tenant_max_) +
-            ": none can retire, because they are open or hold files, pins or shared copies; open "
-            "one "
-            "of them again, purge retired models, or raise it");
+            ", and those are open or hold files, pins or shared copies: purge retired models, "
+            // The engine adapters of all releases replace this text.
+            "open one of them again (one per model, not one per run), or raise it");
   }
   if (by_id_.size() >= kNamespacesMax) {
     return error(StatusCode::kResourceExhausted,
