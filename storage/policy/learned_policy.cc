@@ -144,6 +144,7 @@ void LearnedPolicy::follows_lost(uint32_t id, uint64_t parent) {
 }
 
 void LearnedPolicy::admitted(uint32_t id) {
+  if (is_admitted(id)) return;
   std::vector<uint32_t> needed{id};
   while (!needed.empty()) {
     const uint32_t next = needed.back();

@@ -567,6 +567,7 @@ void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
     const Removal* const gone = store_.removals.newest(ns, *spec.parent);
     if (gone != nullptr && gone->reason == RemovalReason::evicted)
       evicted = block_name(ns, *spec.parent);
+    if (runs == runs_of_.end()) break;
   }
   // A checkpoint does not need the block before it, and a copy's parent may be on its way.
   PolicyLearning* const prompts = store_.policy->learning();

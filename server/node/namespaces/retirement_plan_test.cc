@@ -1,4 +1,5 @@
-// Goal: a node drops only what nobody can miss, and at its limit the model that was idle longest.
+// Goal: a node drops empty models that no session has open, and at its limit the model that was
+// idle longest.
 #include "server/node/namespaces/retirement_plan.h"
 
 #include <gtest/gtest.h>

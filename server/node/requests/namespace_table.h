@@ -88,8 +88,8 @@ class NamespaceTable {
     uint64_t opens = 0;  // calls of open() so far
   };
   std::vector<Use> uses();
-  /// Drops those of these empty namespaces that nobody has opened since uses(), and returns them.
-  /// That is durable on return. Their ids are never used again. After an error all remain.
+  /// Drops those of these empty namespaces that no client has opened since uses(), and returns
+  /// them. That is durable on return. Their ids are never used again. After an error all remain.
   StatusOr<std::vector<std::shared_ptr<const Namespace>>> drop(std::span<const Use> unused);
 
  private:
