@@ -100,6 +100,8 @@ class HotColdTest : public testing::HbmFixture {
     std::ranges::transform(loaded, keys.begin(), &testing::TestObject::key);
     world_->store->touch(ns(), keys);
     for (const testing::TestObject& part : loaded) {
+      // No lease holds the part, so the promotion of an earlier one may have evicted it.
+      if (tiers_of(part) == 0) continue;
       EXPECT_TRUE(world_->driver->get(part).ok());
       settle();
     }

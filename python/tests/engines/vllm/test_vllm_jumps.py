@@ -84,6 +84,10 @@ class Rig(Stepper):
         ]
         if new:
             self.threads.settle()
+            # All threads also sleep while a load waits for a timer, or between two looks at them.
+            for loads in (worker.connector._worker.loads for worker in self.workers):
+                for loading in list(loads._in_flight):
+                    loads.loaded(loading, loading.operation.wait())
         for transfer in new:
             ids = [block for each in transfer.load.blocks for block in each.ids]
             self._loaded[transfer.name] = ids, [each[ids] for each in self._pages()]
