@@ -28,6 +28,10 @@ struct ClusterView {
   std::vector<ClusterMember> members;  // by name
   /// [i]: a prefix with at least so many lookups per second is worth i + 2 copies. Ascends.
   std::vector<double> copy_rates;
+  /// Nodes that are gone by silence, also those that have left `members`. Their disks may have
+  /// objects.
+  std::vector<ClusterMember> lost{};
+  bool lists_lost = false;  // false: a controller of release 0.3 has made the view
   bool operator==(const ClusterView&) const = default;
 
   /// Null: there is no such member.

@@ -1,5 +1,6 @@
 // A sum in which older amounts count less. No clock. Value.
 #pragma once
+#include <algorithm>
 #include <chrono>
 #include <cmath>
 
@@ -15,6 +16,10 @@ class DecayingSum {
   void add(double amount, Nanos now) {
     sum_ = at(now) + amount;
     added_at_ = now;
+  }
+  /// A sum with a limit falls below a threshold in a bounded time.
+  void add_up_to(double limit, double amount, Nanos now) {
+    add(std::min(amount, limit - at(now)), now);
   }
   double at(Nanos now) const {
     if (now <= added_at_) return sum_;

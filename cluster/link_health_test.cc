@@ -26,5 +26,28 @@ TEST(LinkHealthTest, a_slow_node_is_tried_again_after_pauses_that_grow) {
   link.recovered();
   EXPECT_EQ(link.health(now), LinkHealth::good);
 }
+
+TEST(LinkHealthTest, late_saves_pause_a_node_for_times_that_grow) {
+  SaveRecord saves;
+  Nanos now = seconds(100);
+  for (const int pause_s : {10, 20, 40, 60, 60}) {
+    saves.failed(true, now);
+    saves.failed(true, now + seconds(1));  // it began before the pause
+    now += seconds(pause_s);
+    EXPECT_TRUE(saves.pauses(now - milliseconds(1))) << pause_s;
+    EXPECT_FALSE(saves.pauses(now)) << pause_s;
+    EXPECT_TRUE(saves.fails(now)) << pause_s;
+  }
+  EXPECT_TRUE(saves.forgotten(now + seconds(31)));
+}
+
+TEST(LinkHealthTest, a_few_failed_saves_among_many_pause_nothing) {
+  SaveRecord saves;
+  for (int i = 1; i <= 1000; ++i) {
+    const Nanos now = seconds(100) + milliseconds(10 * i);
+    i % 50 == 0 ? saves.failed(i % 100 == 0, now) : saves.stored(now);
+    ASSERT_FALSE(saves.fails(now)) << i;
+  }
+}
 }  // namespace
 }  // namespace terrace

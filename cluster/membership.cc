@@ -62,7 +62,9 @@ Membership::Membership(const MembershipOptions& options, MembershipRecord stored
       entry.quiet_since = now - std::max(options_.gone_after, options_.suspect_after);
     }
   }
-  for (const ClusterMember& member : published_.missing) missing_[member.name] = member;
+  for (const ClusterMember& member : published_.missing) missing_[member.name] = {member, now};
+  published_.view.lost = lost_members();
+  published_.view.lists_lost = true;
   excuse_live_members(now);
 }
 
@@ -75,6 +77,10 @@ StatusOr<bool> Membership::heartbeat(const NodeHeartbeat& beat, Nanos now) {
   note_pause(now);
   const auto known = entries_.find(beat.member.name);
   const bool is_away = known == entries_.end() || known->second.state() == NodeState::gone;
+  if (beat.cluster_epoch > highest_epoch_) {
+    wanted_epoch_ = beat.cluster_epoch;
+    note_epoch(beat.cluster_epoch, true, now);
+  }
   if (beat.lacks_purges && is_away) return false;
   if (known == entries_.end()) TERRACE_RETURN_IF_ERROR(admit(beat, now));
   Entry& entry = entries_.at(beat.member.name);
@@ -86,6 +92,21 @@ StatusOr<bool> Membership::heartbeat(const NodeHeartbeat& beat, Nanos now) {
   note_epoch(beat.cluster_epoch, !entry.report, now);
   hear(beat, now, &entry);
   return view().epoch > beat.cluster_epoch && now >= gather_until_;
+}
+
+void Membership::learn_holders(const ClusterView& lost_view, Nanos now) {
+  if (wanted_epoch_ == 0 || lost_view.epoch != wanted_epoch_) return;
+  wanted_epoch_ = 0;
+  std::erase_if(missing_, [](const auto& each) { return each.second.learned; });  // an older view's
+  const auto add = [&](const ClusterMember& member) {
+    if (entries_.contains(member.name)) return;
+    missing_.try_emplace(member.name, Missing{member_in_state(member, NodeState::gone), now, true});
+  };
+  for (const ClusterMember& member : lost_view.members) {
+    if (member.state != NodeState::gone || !lost_view.lists_lost) add(member);
+  }
+  for (const ClusterMember& member : lost_view.lost) add(member);
+  changed_ = true;
 }
 
 Status Membership::admit(const NodeHeartbeat& beat, Nanos now) {
@@ -243,7 +264,7 @@ void Membership::judge_silences(Nanos now, Nanos elapsed) {
       entry.quiet_since = std::min(entry.quiet_since + elapsed, now - options_.suspect_after);
     } else if (silence >= options_.gone_after + options_.forget_after) {
       if (entry.process.ordered != NodeState::gone) {
-        missing_[at->first] = member_in_state(entry.shown, NodeState::gone);
+        missing_[at->first] = {member_in_state(entry.shown, NodeState::gone), entry.quiet_since};
       }
       at = entries_.erase(at);
       changed_ = true;
@@ -254,6 +275,23 @@ void Membership::judge_silences(Nanos now, Nanos elapsed) {
     changed_ = changed_ || entry.health != before;
     ++at;
   }
+}
+
+void Membership::remove_silent_members(Nanos now) {
+  if (options_.remove_after == Nanos(0) || now - heard_at_ >= options_.suspect_after) return;
+  const Nanos before = now - options_.remove_after;
+  const size_t removed =
+      std::erase_if(missing_, [&](const auto& each) { return each.second.quiet_since <= before; }) +
+      std::erase_if(entries_, [&](const auto& each) {
+        return each.second.health != Health::live && each.second.quiet_since <= before;
+      });
+  changed_ = changed_ || removed > 0;
+}
+
+std::vector<ClusterMember> Membership::lost_members() const {
+  std::vector<ClusterMember> lost = holders();
+  std::erase_if(lost, [](const ClusterMember& member) { return member.state != NodeState::gone; });
+  return lost;
 }
 
 std::set<std::string_view> Membership::served_endpoints() const {
@@ -272,14 +310,15 @@ std::vector<ClusterMember> Membership::holders() const {
     if (replaced || entry.process.ordered == NodeState::gone) continue;
     all.push_back(member_in_state(entry.shown, entry.state()));
   }
-  for (const auto& [name, member] : missing_) all.push_back(member);
+  for (const auto& [name, missing] : missing_) all.push_back(missing.member);
   return all;
 }
 
 /// A node that starts under a new name leaves its old name behind, with the same endpoint.
 void Membership::retire_replaced_members() {
   const std::set<std::string_view> served = served_endpoints();
-  std::erase_if(missing_, [&](const auto& each) { return served.contains(each.second.endpoint); });
+  std::erase_if(missing_,
+                [&](const auto& each) { return served.contains(each.second.member.endpoint); });
   // The record must fit into the store.
   while (entries_.size() + missing_.size() > kClusterNodesMax) missing_.erase(missing_.begin());
   for (auto& [name, entry] : entries_) {
@@ -310,6 +349,7 @@ std::optional<MembershipRecord> Membership::tick(Nanos now) {
   note_pause(now);
   note_cut_off(now);
   judge_silences(now, now - std::exchange(ticked_at_, now));
+  remove_silent_members(now);
   outdated_ = outdated_ || in_doubt_;
   const bool wanted = changed_ || outdated_ || now >= next_prices_at_;
   if (!wanted || now < gather_until_ || (now < next_view_at_ && !urgent_)) return std::nullopt;
@@ -324,7 +364,9 @@ std::optional<MembershipRecord> Membership::tick(Nanos now) {
     next.view.members.push_back(member_in_state(entry.shown, entry.state()));
     next.processes.push_back(entry.process);
   }
-  for (const auto& [name, member] : missing_) next.missing.push_back(member);
+  for (const auto& [name, missing] : missing_) next.missing.push_back(missing.member);
+  next.view.lost = lost_members();
+  next.view.lists_lost = true;
   if (next == published_ && !outdated_) return std::nullopt;
   // A restart of a node that stayed up in the view changes only the record.
   if (next.view != view() || outdated_) next.view.epoch = ++highest_epoch_;

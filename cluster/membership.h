@@ -23,6 +23,8 @@ struct MembershipOptions {
   Nanos suspect_after = seconds(3);    // of silence; three periods of the heartbeat
   Nanos gone_after = seconds(600);     // of silence
   Nanos forget_after = seconds(3600);  // of further silence, until a gone member leaves the view
+  /// Of silence, until a node counts as removed and holds no objects. 0: never.
+  Nanos remove_after{0};
   /// A controller without a stored view waits so long for the nodes of a cluster that may exist.
   Nanos first_view_after = seconds(2);
   double copy_share = 0.05;  // of the fleet's capacity
@@ -34,7 +36,7 @@ struct NodeHeartbeat {
   uint64_t cluster_epoch = 0;  // of the view that the node has
   StoredLoad load;
   std::string version;
-  bool lacks_purges = false;  // it has not carried out all that the controller has stored
+  bool lacks_purges = false;  // or rules of tenants, of those that the controller has stored
 };
 
 /// What outlives the controller.
@@ -60,6 +62,14 @@ class Membership {
   /// joins nor returns. kAlreadyExists: another live node
   /// has the name. kResourceExhausted: kClusterNodesMax. kInvalidArgument: an impossible epoch.
   StatusOr<bool> heartbeat(const NodeHeartbeat& beat, Nanos now);
+  /// Whether the node that has sent `beat` has the newest view that the store has lost.
+  bool wants_view(const NodeHeartbeat& beat) const {
+    return wanted_epoch_ != 0 && beat.cluster_epoch == wanted_epoch_;
+  }
+  /// Takes that view. Its holders are missing until they report, or a command removes them.
+  void learn_holders(const ClusterView& lost_view, Nanos now);
+  /// Whether holders() may still lack nodes, because the store has had no view.
+  bool gathers(Nanos now) const { return now < gather_until_ || view().epoch == 0; }
   /// Orders up, draining or gone; the next tick() returns a record with it. A missing member can
   /// only be gone. kNotFound, kInvalidArgument: suspect. kUnavailable: the members are still being
   /// gathered.
@@ -106,6 +116,12 @@ class Membership {
     NodeState state() const;
   };
 
+  struct Missing {
+    ClusterMember member;
+    Nanos quiet_since{0};
+    bool learned = false;  // from a node's view
+  };
+
   Status admit(const NodeHeartbeat& beat, Nanos now);
   Status check_name(const Entry& holder, const NodeHeartbeat& beat, Nanos now) const;
   void note_epoch(uint64_t reported, bool first_report, Nanos now);
@@ -114,20 +130,23 @@ class Membership {
   void excuse_live_members(Nanos now);
   void note_cut_off(Nanos now);
   void judge_silences(Nanos now, Nanos elapsed);
+  void remove_silent_members(Nanos now);
+  std::vector<ClusterMember> lost_members() const;
   void retire_replaced_members();
   std::set<std::string_view> served_endpoints() const;
   std::vector<double> copy_rates() const;
 
   MembershipOptions options_;
   MembershipRecord published_;
-  std::map<std::string, Entry> entries_;          // by name
-  std::map<std::string, ClusterMember> missing_;  // by name
+  std::map<std::string, Entry> entries_;    // by name
+  std::map<std::string, Missing> missing_;  // by name
   uint64_t loaded_epoch_;
   uint64_t highest_epoch_;  // that was proposed or reported
-  bool changed_ = false;    // the entries may differ from `published_`
-  bool urgent_ = false;     // a command waits
-  bool outdated_ = false;   // a new epoch is needed even for the same content
-  bool in_doubt_ = false;   // the latest record was not published, but the store may have it
+  uint64_t wanted_epoch_ = 0;
+  bool changed_ = false;   // the entries may differ from `published_`
+  bool urgent_ = false;    // a command waits
+  bool outdated_ = false;  // a new epoch is needed even for the same content
+  bool in_doubt_ = false;  // the latest record was not published, but the store may have it
   Nanos called_at_;
   Nanos ticked_at_;
   Nanos heard_at_;  // of any member

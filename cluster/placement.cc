@@ -5,6 +5,8 @@
 #include <set>
 #include <tuple>
 
+#include "base/rendezvous.h"
+
 namespace terrace {
 namespace {
 
@@ -18,9 +20,9 @@ constexpr double kFillOfEvicting = 0.5;
 /// the price. Hosts with equal load seldom differ so much, and keep their conversations.
 constexpr double kTurnoverMargin = 1.3;
 constexpr double kPriceMargin = 16;
-/// Among full nodes, a conversation chooses from so many. All clients would rush to the cheapest
-/// one of a larger number.
-constexpr size_t kFullChoices = 3;
+/// Nodes that are better homes than the others take at most this multiple of their share of all new
+/// conversations. It is below 2, so that chance seldom gives them more than twice their share.
+constexpr double kFavouredShareMax = 1.75;
 /// Nodes whose times to the first byte are below this count as equally busy.
 constexpr uint32_t kIdleLoadUs = 1000;
 
@@ -101,36 +103,65 @@ bool displaces_less(const Pressure& one, const Pressure& other) {
   return one.turnover < other.turnover;
 }
 
-/// The emptier of two choices while they have room. If both are full: any node that has room, or
-/// else the one of a few choices on which the conversation displaces least.
+/// The nodes that are better homes than the others, among those that have answered.
+struct Favoured {
+  std::set<NodeId> nodes, others;
+  double share = 0;  // of the weights
+};
+
+template <class IsBetter>
+Favoured favoured_of(Candidates nodes, const PromptSearch& search, const Eligible& possible,
+                     const IsBetter& is_better) {
+  Favoured favoured;
+  double weights = 0;
+  for (const NodeAnswer& answer : search.answers()) {
+    const Candidate& node = nodes[answer.node];
+    if (!possible(node)) continue;
+    const bool better = is_better(answer);
+    (better ? favoured.nodes : favoured.others).insert(node.id);
+    favoured.share += better ? node.weight : 0;
+    weights += node.weight;
+  }
+  if (weights > 0) favoured.share /= weights;
+  return favoured;
+}
+
+/// Whether the favoured nodes get this conversation. `leaves_host`: they have their own hosts'
+/// conversations already. `draw` makes the decisions for one conversation independent.
+bool takes(const Favoured& favoured, bool leaves_host, const ChunkKey& seed, uint64_t draw) {
+  const double share = favoured.share;
+  if (2 * share >= 1) return true;  // their bound is all conversations
+  const double chance =
+      leaves_host ? (kFavouredShareMax - 1) * share / (1 - share) : kFavouredShareMax * share;
+  return static_cast<double>(rendezvous_score(seed, draw) >> 11) * 0x1p-53 < chance;
+}
+
+uint32_t one_of(Candidates nodes, const std::set<NodeId>& ids, const ChunkKey& seed) {
+  return rank_nodes(nodes, seed, 1, [&ids](const Candidate& node) { return ids.contains(node.id); })
+      .front();
+}
+
+/// Nodes with room get their bounded share. Among equals: the emptier of two choices, or the one on
+/// which the conversation displaces less.
 std::optional<uint32_t> calm_node(Candidates nodes, const PromptSearch& search,
                                   const ChunkKey& seed, const Eligible& possible) {
-  const std::vector<uint32_t> choices = rank_nodes(nodes, seed, kFullChoices, possible);
+  const std::vector<uint32_t> choices = rank_nodes(nodes, seed, 2, possible);
   if (choices.empty()) return std::nullopt;
   const NodeAnswer* const first = answer_of(search, choices[0]);
   const NodeAnswer* const second = choices.size() > 1 ? answer_of(search, choices[1]) : nullptr;
   if (first == nullptr || second == nullptr) return choices[0];
-  if (is_full(first) != is_full(second)) return is_full(first) ? second->node : first->node;
-  if (!is_full(first)) return first->fill > second->fill * kFillMargin ? second->node : first->node;
-  std::set<NodeId> with_room;
-  for (const NodeAnswer& answer : search.answers()) {
-    if (answer.pressure && answer.pressure->has_room) with_room.insert(nodes[answer.node].id);
+  const Favoured roomy =
+      favoured_of(nodes, search, possible, [](const NodeAnswer& its) { return !is_full(&its); });
+  if (!roomy.nodes.empty() && !roomy.others.empty()) {
+    return one_of(nodes, takes(roomy, false, seed, 1) ? roomy.nodes : roomy.others, seed);
   }
-  const std::vector<uint32_t> roomy = rank_nodes(nodes, seed, 1, [&](const Candidate& node) {
-    return with_room.contains(node.id) && possible(node);
-  });
-  if (!roomy.empty()) return roomy.front();
-  const NodeAnswer* best = first;
-  for (const uint32_t choice : choices) {
-    const NodeAnswer* const its = answer_of(search, choice);
-    if (is_full(its) && displaces_less(*its->pressure, *best->pressure)) best = its;
-  }
-  return best->node;
+  const bool second_is_calmer = is_full(first) ? displaces_less(*second->pressure, *first->pressure)
+                                               : first->fill > second->fill * kFillMargin;
+  return second_is_calmer ? second->node : first->node;
 }
 
-/// Whether a new conversation should leave the full node `own` for `other`.
+/// Whether a new conversation should leave the full node `own` for the full node `other`.
 bool is_cheaper(const Pressure& other, const Pressure& own) {
-  if (other.has_room) return true;
   if (own.price && other.price) {
     if (*own.price > *other.price * kPriceMargin) return true;
     if (*other.price > *own.price * kPriceMargin) return false;
@@ -141,15 +172,14 @@ bool is_cheaper(const Pressure& other, const Pressure& own) {
 /// A node of another host that is a better home for a new conversation than the full node `own`.
 std::optional<uint32_t> cheaper_home(Candidates nodes, const PromptSearch& search,
                                      const ChunkKey& seed, const Pressure& own) {
-  std::set<NodeId> known;
-  for (const NodeAnswer& answer : search.answers()) {
-    if (answer.pressure) known.insert(nodes[answer.node].id);
+  for (const bool has_room : {true, false}) {
+    const Favoured better = favoured_of(nodes, search, usable, [&](const NodeAnswer& its) {
+      return !nodes[its.node].local && its.link < LinkHealth::slow && its.pressure &&
+             its.pressure->has_room == has_room && (has_room || is_cheaper(*its.pressure, own));
+    });
+    if (takes(better, true, seed, has_room ? 2 : 3)) return one_of(nodes, better.nodes, seed);
   }
-  const auto other = calm_node(nodes, search, seed, [&known](const Candidate& node) {
-    return usable(node) && !node.local && known.contains(node.id);
-  });
-  if (!other || !is_cheaper(*answer_of(search, *other)->pressure, own)) return std::nullopt;
-  return other;
+  return std::nullopt;
 }
 
 std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,

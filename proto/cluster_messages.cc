@@ -46,21 +46,29 @@ StatusOr<ClusterMember> unpack_member(const proto::ClusterMember& message) {
 void pack_cluster_view(const ClusterView& view, proto::ClusterView* out) {
   out->Clear();
   out->set_epoch(view.epoch);
+  out->set_lists_lost(view.lists_lost);
   for (const ClusterMember& member : view.members) pack_member(member, out->add_members());
   for (const double rate : view.copy_rates) out->add_copy_rates(rate);
+  for (const ClusterMember& member : view.lost) pack_member(member, out->add_lost());
 }
 
 StatusOr<ClusterView> unpack_cluster_view(const proto::ClusterView& message) {
-  if (message.members_size() > static_cast<int>(kClusterNodesMax)) {
-    return error(StatusCode::kInvalidArgument,
-                 "a cluster of " + std::to_string(message.members_size()) + " nodes; at most " +
-                     std::to_string(kClusterNodesMax));
+  const int count = std::max(message.members_size(), message.lost_size());
+  if (count > static_cast<int>(kClusterNodesMax)) {
+    return error(StatusCode::kInvalidArgument, "a cluster of " + std::to_string(count) +
+                                                   " nodes; at most " +
+                                                   std::to_string(kClusterNodesMax));
   }
   ClusterView view;
   view.epoch = message.epoch();
   for (const proto::ClusterMember& member : message.members()) {
     TERRACE_ASSIGN_OR_RETURN(ClusterMember unpacked, unpack_member(member));
     view.members.push_back(std::move(unpacked));
+  }
+  view.lists_lost = message.lists_lost();
+  for (const proto::ClusterMember& member : message.lost()) {
+    TERRACE_ASSIGN_OR_RETURN(ClusterMember unpacked, unpack_member(member));
+    view.lost.push_back(std::move(unpacked));
   }
   for (const double rate : message.copy_rates()) {
     if (rate > 0) view.copy_rates.push_back(rate);

@@ -18,7 +18,8 @@ terrace_library(storage_media
           shared/medium/shared_object.cc shared/s3/s3_sign.cc ${s3_sources}
   COLD_SOURCES device/data_directory.cc device/data_file_resize.cc device/device_files.cc
           device/device_list.cc device/discard_thread.cc index/namespace_file.cc
-          shared/medium/s3_metrics.cc shared/medium/shared_lease.cc shared/medium/shared_purge.cc
+          shared/medium/s3_metrics.cc shared/medium/shared_lease.cc shared/medium/shared_owners.cc
+          shared/medium/shared_purge.cc
           shared/medium/shared_sweep_pass.cc shared/medium/shared_verify.cc shared/s3/s3_config.cc
           ${s3_cold_sources}
   DEPS terrace::base
@@ -81,7 +82,8 @@ endforeach()
 terrace_library(storage
   SOURCES chunk_store.cc store.cc catalog/object_catalog.cc catalog/object_io.cc
           catalog/object_reachable.cc catalog/purge_guard.cc catalog/tier_prices.cc dram/arena.cc
-          dram/arena_evictable.cc dram/arena_memory.cc dram/arena_recovery.cc
+          dram/arena_evictable.cc dram/arena_memory.cc dram/arena_overwriting.cc
+          dram/arena_recovery.cc
           dram/arena_slab_ownership.cc dram/arena_space.cc dram/hold_queue.cc dram/slab.cc
           dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc format/slab_format.cc
           hbm/hbm_tier.cc hbm/hbm_transfers.cc index/index.cc nvme/device_queue.cc

@@ -10,6 +10,7 @@
 #include "storage/catalog/tier_prices.h"
 #include "storage/dram/arena.h"
 #include "storage/hbm/hbm_tier.h"
+#include "storage/index/row_queue.h"
 #include "storage/maintenance/store_admin.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/nvme/staging.h"
@@ -17,6 +18,7 @@
 #include "storage/placement/eviction_guard.h"
 #include "storage/placement/evictor.h"
 #include "storage/placement/first_use_verifier.h"
+#include "storage/placement/namespace_quota.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
 #include "storage/policy/learned/reuse_learner.h"
@@ -114,6 +116,18 @@ StatusOr<SlabDescriptor> ChunkStore::export_slab(uint32_t slab) {
 
 void ChunkStore::renew_slabs(DomainId domain) {
   store_.balancer->renew(domain);
+}
+
+size_t ChunkStore::stale_slabs() const {
+  return store_.balancer->stale();
+}
+
+void ChunkStore::limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max) {
+  store_.quota->limit_tenants(std::move(bytes_max));
+}
+
+Status ChunkStore::index_failure() const {
+  return store_.nvme->present() ? store_.rows->failure() : ok_status();
 }
 
 void ChunkStore::on_slab_memory(SlabListener listener) {

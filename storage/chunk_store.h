@@ -13,6 +13,7 @@
 #include <memory>
 #include <optional>
 #include <span>
+#include <unordered_map>
 #include <unordered_set>
 #include <vector>
 
@@ -109,6 +110,9 @@ class ChunkStore {
   /// (shared_namespace_digest). Objects of a namespace without a digest are not shared. Does
   /// nothing without a shared tier.
   void name_namespace(NamespaceId ns, const NamespaceDigest& digest);
+  /// Limits the stored bytes of these domains, beside config.tenant_bytes_max, and of no others.
+  /// A domain that has more loses objects in the background.
+  void limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max);
   /// The parent of a block in `blocks` may be a run in `runs`.
   void assign_runs(NamespaceId blocks, NamespaceId runs);
   /// Returns the slab that contains an address of resident bytes (ReadBuffer::pieces, memory()).
@@ -126,6 +130,8 @@ class ChunkStore {
   /// Gives the domain's slabs new memory, one after the other, so that the mappings of former
   /// readers show zeros. Their objects move to other slabs.
   void renew_slabs(DomainId domain);
+  /// The slabs that still wait for that.
+  size_t stale_slabs() const;
   using SlabListener =
       std::function<void(uint32_t slab, std::span<std::byte> memory, bool present)>;
   /// `listener` is told about the memory of slabs, so that it can register it with a transport. It
@@ -368,6 +374,9 @@ class ChunkStore {
   /// By its configuration, or while the learned policy is not trusted. Values are then not those
   /// of other nodes.
   bool evicts_in_lru_order() const;
+  /// Why the NVMe tier takes no objects, although its devices may work: its index cannot be
+  /// written.
+  Status index_failure() const;
   /// True: the node has an HBM tier, and its device works.
   bool hbm_works() const;
   /// Expected microseconds until the first byte of an object arrives from the fastest of `tiers`,

@@ -187,7 +187,7 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->evictor);
   catalog.subscribe(&owned_->reclaimer);
   catalog.subscribe(&owned_->guard);
-  if (owned_->parts.config.has_quota()) catalog.subscribe(&owned_->quota);
+  catalog.subscribe(&owned_->quota);
 }
 
 /// The store may not have been closed. The destructor starts nothing and waits for nothing; it

@@ -62,17 +62,19 @@ uint64_t next_purge_number(uint64_t highest, int64_t unix_s) {
   return std::max(highest, static_cast<uint64_t>(std::max<int64_t>(unix_s, 0)) * 1'000'000) + 1;
 }
 
-bool PurgeLog::merge(const PurgeLog& other) {
+bool PurgeLog::merge(const PurgeLog& other, Changes* changes) {
   bool changed = false;
   for (const auto& [tenant, floor] : other.floors_) {
     if (floor <= floor_of(tenant)) continue;
-    drop_up_to(tenant, floor);
+    drop_up_to(tenant, floor, changes);
     changed = true;
   }
   for (const Purge& purge : other.purges_) {
-    if (purge.number > floor_of(purge.tenant)) changed |= purges_.insert(purge).second;
+    if (!add(purge)) continue;
+    changed = true;
+    if (changes != nullptr) changes->added.push_back(purge);
   }
-  if (changed) fit();
+  fit(changes);
   return changed;
 }
 
@@ -81,29 +83,31 @@ uint64_t PurgeLog::floor_of(const std::string& tenant) const {
   return found == floors_.end() ? 0 : found->second;
 }
 
-void PurgeLog::drop_up_to(const std::string& tenant, uint64_t number) {
-  floors_[tenant] = number;
-  purges_.erase(purges_.lower_bound({tenant, 0}), purges_.lower_bound({tenant, number + 1}));
+bool PurgeLog::add(const Purge& purge) {
+  if (purge.number <= floor_of(purge.tenant) || !purges_.insert(purge).second) return false;
+  bytes_by_tenant_[purge.tenant] += encoded_bytes(purge);
+  bytes_ += encoded_bytes(purge);
+  return true;
 }
 
-void PurgeLog::fit() {
-  std::map<std::string, size_t> by_tenant;
+void PurgeLog::drop_up_to(const std::string& tenant, uint64_t number, Changes* changes) {
+  floors_[tenant] = number;
+  const auto end = purges_.lower_bound({tenant, number + 1});
   size_t bytes = 0;
-  for (const Purge& purge : purges_) {
-    by_tenant[purge.tenant] += encoded_bytes(purge);
-    bytes += encoded_bytes(purge);
+  for (auto at = purges_.lower_bound({tenant, 0}); at != end; at = purges_.erase(at)) {
+    bytes += encoded_bytes(*at);
+    if (changes != nullptr) changes->dropped.push_back(*at);
   }
-  while (bytes > kBytesMax) {
-    auto& [tenant, its] =
-        *std::ranges::max_element(by_tenant, {}, &decltype(by_tenant)::value_type::second);
-    auto oldest = purges_.lower_bound({tenant, 0});
-    const uint64_t number = oldest->number;
-    for (; oldest != purges_.end() && oldest->tenant == tenant && oldest->number == number;
-         ++oldest) {
-      its -= encoded_bytes(*oldest);
-      bytes -= encoded_bytes(*oldest);
-    }
-    drop_up_to(tenant, number);
+  bytes_ -= bytes;
+  if ((bytes_by_tenant_[tenant] -= bytes) == 0) bytes_by_tenant_.erase(tenant);
+}
+
+void PurgeLog::fit(Changes* changes) {
+  while (bytes_ > kBytesMax) {
+    const auto most = std::ranges::max_element(bytes_by_tenant_, {},
+                                               &decltype(bytes_by_tenant_)::value_type::second);
+    const Purge oldest = *purges_.lower_bound({most->first, 0});
+    drop_up_to(oldest.tenant, oldest.number, changes);
   }
 }
 
@@ -113,15 +117,34 @@ uint64_t PurgeLog::newest(const std::string& tenant) const {
   return has_one ? std::prev(end)->number : floor_of(tenant);
 }
 
+PurgeLog::Numbers PurgeLog::newest() const {
+  Numbers numbers = floors_;
+  for (const auto& [tenant, bytes] : bytes_by_tenant_) numbers[tenant] = newest(tenant);
+  return numbers;
+}
+
 PurgeLog PurgeLog::of_tenant(const std::string& tenant) const {
   PurgeLog its;
-  its.purges_.insert(purges_.lower_bound({tenant, 0}), purges_.lower_bound({tenant, ~uint64_t{0}}));
+  const auto end = purges_.lower_bound({tenant, ~uint64_t{0}});
+  for (auto at = purges_.lower_bound({tenant, 0}); at != end; ++at) its.add(*at);
   if (floor_of(tenant) > 0) its.floors_[tenant] = floor_of(tenant);
   return its;
 }
 
+PurgeLog PurgeLog::after(const Numbers& numbers) const {
+  PurgeLog later;
+  later.floors_ = floors_;
+  for (const auto& [tenant, bytes] : bytes_by_tenant_) {
+    const auto given = numbers.find(tenant);
+    const uint64_t last = given == numbers.end() ? 0 : std::min(given->second, kPurgeNumberMax);
+    const auto end = purges_.lower_bound({tenant, ~uint64_t{0}});
+    for (auto at = purges_.lower_bound({tenant, last + 1}); at != end; ++at) later.add(*at);
+  }
+  return later;
+}
+
 std::string PurgeLog::encode() const {
-  if (purges_.empty() && floors_.empty()) return {};
+  if (empty()) return {};
   ByteWriter out;
   out.u8(kPurgeLogVersion);
   out.u32(static_cast<uint32_t>(floors_.size()));
@@ -133,29 +156,35 @@ std::string PurgeLog::encode() const {
   return out.take();
 }
 
-StatusOr<PurgeLog> PurgeLog::decode(std::string_view bytes) {
+StatusOr<PurgeLog> PurgeLog::decode(std::string_view bytes,
+                                    std::initializer_list<const PurgeLog*> known) {
   PurgeLog read;
   if (bytes.empty()) return read;
   ByteReader in(bytes);
-  const bool known = in.u8() == kPurgeLogVersion;
-  for (uint32_t floors = in.u32(); known && in.ok() && floors > 0; --floors) {
+  const bool readable = in.u8() == kPurgeLogVersion;
+  for (uint32_t floors = in.u32(); readable && in.ok() && floors > 0; --floors) {
     Purge floor;
     floor.tenant = in.text(kPurgedNameBytesMax);
     floor.number = in.u64();
     TERRACE_RETURN_IF_ERROR(floor.validate());
-    read.floors_[floor.tenant] = floor.number;
+    const auto has = [&](const PurgeLog* log) {
+      return floor.number <= log->floor_of(floor.tenant);
+    };
+    if (std::ranges::none_of(known, has)) read.floors_[floor.tenant] = floor.number;
   }
-  while (known && in.ok() && in.left() > 0) {
+  while (readable && in.ok() && in.left() > 0) {
     const Purge purge = Purge::read(&in);
     if (in.ok()) TERRACE_RETURN_IF_ERROR(purge.validate());
-    read.purges_.insert(purge);
+    const auto has = [&](const PurgeLog* log) {
+      return purge.number <= log->floor_of(purge.tenant) || log->purges_.contains(purge);
+    };
+    if (std::ranges::none_of(known, has)) read.add(purge);
   }
-  if (!known || !in.ok()) {
+  if (!readable || !in.ok()) {
     return error(StatusCode::kInvalidArgument, "the purges are damaged, or of a newer version");
   }
-  PurgeLog log;
-  log.merge(read);
-  return log;
+  read.fit(nullptr);
+  return read;
 }
 
 uint64_t PurgeLog::digest() const {

@@ -5,9 +5,10 @@
 // copy on its way to another node, or in the shared tier, has a stamp: the number of the tenant's
 // newest purge that its source had carried out. It is older than the purges with higher numbers.
 #pragma once
+#include <array>
 #include <cstdint>
 #include <map>
-#include <memory>
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -31,7 +32,8 @@ enum class PurgeStage : uint8_t { erasing = 0, shared_tier = 1, overwriting = 2,
 
 struct PurgeProgress {
   PurgeStage stage = PurgeStage::erasing;
-  uint64_t generation = 0;  // the last one that the purge selects
+  uint64_t generation = 0;   // the last one that the purge selects
+  uint64_t log_version = 0;  // the first one that had the purge
   /// The node may have given out a stamp of this number before it knew the purge. So the command
   /// must repeat the purge with a higher number.
   bool overtaken = false;
@@ -44,18 +46,25 @@ struct PurgeProgress {
   uint64_t pinned = 0;  // objects that stay
   uint64_t shared_objects = 0;
   uint64_t overwritten_bytes = 0;
+  /// A folder of the shared tier that has no record of its tenant, and may have selected copies.
+  std::string unowned_folder{};
   Status failure{};  // of the latest attempt at its stage
 };
 
 /// Finds the purges that select an object, in a time that hardly depends on their number.
-/// Immutable, so any thread may use it.
 class PurgeIndex {
  public:
-  explicit PurgeIndex(const std::map<Purge, PurgeProgress>& purges);
-  /// A purge that erases this object of the node. Null: none does. Valid as long as the index.
+  /// `generation`: as in PurgeProgress. A purge that `stands_in` forbids no copies.
+  void add(const Purge& purge, uint64_t generation = 0, bool stands_in = false);
+  /// For a purge that the log has dropped, after all purges of its tenant with lower numbers.
+  void remove(const Purge& purge);
+  /// A purge that erases this object of the node. Null: none does. Valid until the next change.
   const Purge* erases(const PurgeTags& object, uint64_t generation) const;
-  /// Whether a purge forbids this copy.
-  bool forbids(const PurgeTags& object, uint64_t stamp) const;
+  /// The same for a purge that forbids this copy.
+  const Purge* forbidding(const PurgeTags& object, uint64_t stamp) const;
+  bool forbids(const PurgeTags& object, uint64_t stamp) const {
+    return forbidding(object, stamp) != nullptr;
+  }
 
  private:
   /// Of all purges with one selection.
@@ -81,18 +90,22 @@ class PurgeRules {
  public:
   /// Adds the new purges in the stage erasing, and returns whether there were any.
   /// `last_generation`: of the node's objects. `stamp_given`: the highest stamp that the node has
-  /// given out beyond those of stamp().
+  /// given out beyond those of stamp(). The time grows with the size of `news` alone.
   bool learn(const PurgeLog& news, uint64_t last_generation, uint64_t stamp_given = 0);
 
   const PurgeLog& log() const { return log_; }
-  /// A new one after each change of the log.
-  const std::shared_ptr<const PurgeIndex>& index() const { return index_; }
+  /// How often learn() has changed the log.
+  uint64_t log_version() const { return log_version_; }
+  const PurgeIndex* index() const { return &index_; }
   /// For the copies of a tenant's objects that leave the node now.
   uint64_t stamp(const std::string& tenant) const;
   /// Whether the node still has objects to erase.
-  bool erasing() const { return erasing_ > 0; }
+  bool erasing() const { return !waiting_[0].empty(); }
 
+  /// Sorted. `stage` is not done.
   std::vector<Purge> in_stage(PurgeStage stage) const;
+  /// The purges that are not done.
+  size_t pending() const { return waiting_[0].size() + waiting_[1].size() + waiting_[2].size(); }
   /// Moves those of these purges that the node still knows to their next stage.
   void advance(const std::vector<Purge>& purges);
   /// Null: the node does not know the purge. Only advance() changes the stage.
@@ -106,12 +119,14 @@ class PurgeRules {
 
  private:
   void stand_in_for_missed(uint64_t last_generation);
-  void rebuild();
+  void begin(const Purge& purge, const PurgeProgress& progress);
+  void forget(const Purge& purge);
 
   PurgeLog log_;
+  uint64_t log_version_ = 0;
   std::map<Purge, PurgeProgress> progress_;
-  std::map<std::string, uint64_t> stamps_;  // by tenant
-  size_t erasing_ = 0;
-  std::shared_ptr<const PurgeIndex> index_ = std::make_shared<PurgeIndex>(progress_);
+  std::array<std::set<Purge>, 3> waiting_;  // by stage
+  PurgeLog::Numbers stamps_;
+  PurgeIndex index_;
 };
 }  // namespace terrace

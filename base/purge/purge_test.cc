@@ -90,5 +90,22 @@ TEST(PurgeRulesTest, a_full_log_costs_only_its_busiest_tenant_and_only_on_nodes_
   EXPECT_EQ(away.index()->erases(other, 11), nullptr);
   EXPECT_EQ(away.index()->erases({.tenant = "quiet", .ns = "other"}, 5), nullptr);
 }
+
+TEST(PurgeLogTest, the_tail_of_a_log_levels_a_log_that_has_its_head) {
+  for (uint64_t seed = 0; seed < 50; ++seed) {
+    Prng random(seed);
+    PurgeLog head, all;
+    for (int i = 0; i < 30; ++i) {
+      const Purge purge = random_purge(&random);
+      all.merge(PurgeLog(purge));
+      if (purge.number < 40) head.merge(PurgeLog(purge));
+    }
+    const PurgeLog tail = all.after(head.newest());
+    EXPECT_EQ(tail.purges().size() + head.purges().size(), all.purges().size()) << seed;
+    EXPECT_TRUE(*PurgeLog::decode(all.encode(), {&head}) == tail) << seed;
+    head.merge(tail);
+    EXPECT_TRUE(head == all) << seed;
+  }
+}
 }  // namespace
 }  // namespace terrace

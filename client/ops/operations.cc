@@ -262,15 +262,18 @@ void Operations::judge_delivery(const ClientOp& op, const Completion& completion
   NodeSession& session = links_.session(op.head.node);
   proto::LoadReport message;
   if (completion.status.ok()) {
-    if (completion.bytes == 0 || !session.end_slow()) return;
+    if (!session.end_slow(completion.bytes)) return;
     message.set_recovered(true);
     return report(op.head, std::move(message));
   }
   const bool expired = completion.status.code() == StatusCode::kDeadlineExceeded;
   if ((!expired && !given_up) || completion.elapsed < kLateLoadMin) return;
+  // The node has answered in time that one of its tiers is late.
+  if (expired && op.head.deadline - loop()->now() > completion.elapsed / 4) return;
   const auto bytes = static_cast<double>(delivered_[op.head.node].bytes - op.head.node_bytes);
   if (bytes >= kSlowBytesPerS * std::chrono::duration<double>(completion.elapsed).count()) return;
-  session.set_slow();
+  session.set_slow(completion.bytes);
+  message.set_late_bytes(completion.bytes);
   message.set_late_ms(static_cast<uint32_t>(completion.elapsed / milliseconds(1)));
   report(op.head, std::move(message));
 }

@@ -160,8 +160,13 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
   asked.overdue = false;
   if (reply.lease != kNoLease) asked.leases.push_back(reply.lease);
   if (piece.part == 0) asked.answer.link = link_to(node, facts);
+  if (piece.part == 0 && piece.first == 0 && query_.request) {
+    const bool avoided = asked.answer.link == LinkHealth::avoided;
+    context_.operations->links().session(nodes_.slots[node]).set_avoided(avoided);
+    asked.hidden = avoided && hides(reply.keys, facts);
+  }
   // The engine then computes the blocks, and stores them on a node that delivers.
-  if (query_.request && asked.answer.link == LinkHealth::avoided) {
+  if (asked.hidden) {
     for (KeyInfo& info : reply.keys) (info = {}).code = StatusCode::kNotFound;
   }
   const size_t first = first_keys_[piece.part] + piece.first;
@@ -192,6 +197,21 @@ LinkHealth ClusterSearch::link_to(uint32_t node, const proto::PromptFacts& facts
   return static_cast<LinkHealth>(std::clamp(
       facts.link(), static_cast<uint32_t>(slow ? LinkHealth::doubtful : LinkHealth::good),
       static_cast<uint32_t>(LinkHealth::avoided)));
+}
+
+/// For an avoided node, from its answer for the first keys. A delay that most nodes have is not
+/// their own, and no other node would do better.
+bool ClusterSearch::hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const {
+  uint64_t bytes = 0;
+  for (const KeyInfo& info : keys) bytes += info.code == StatusCode::kOk ? info.bytes : 0;
+  if (bytes > 0 && bytes * pieces_.size() <= facts.timely_bytes()) return false;
+  size_t reachable = 0, avoided = 0;
+  for (uint32_t node = 0; node < nodes_.slots.size(); ++node) {
+    if (!nodes_.candidates[node].reachable) continue;
+    ++reachable;
+    avoided += context_.operations->links().session(nodes_.slots[node]).avoided() ? 1U : 0U;
+  }
+  return 2 * avoided <= reachable;
 }
 
 /// A node answers the pieces in their order.

@@ -92,6 +92,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     Nanos since{0};
     Nanos patience{0};
     bool overdue = false;  // it holds up no round any more, only the end of the search
+    bool hidden = false;   // its keys count as missing
     Status failure;
     bool waits() const { return failure.ok() && answered < wanted; }
   };
@@ -101,6 +102,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   void send_more(uint32_t node);
   void take(uint32_t node, const Piece& piece, Completion reply, const proto::PromptFacts& facts);
   LinkHealth link_to(uint32_t node, const proto::PromptFacts& facts) const;
+  bool hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const;
   void add_facts(const Piece& piece, const proto::PromptFacts& facts, Asked* asked) const;
   void advance();
   bool ask_for_other_parts();

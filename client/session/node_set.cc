@@ -28,7 +28,8 @@ void NodeList::spare_from_puts(std::span<const uint32_t> slow) {
   std::vector<Candidate> spared = candidates;
   for (const uint32_t node : slow) spared[node].takes_puts = false;
   const auto takes_puts = [](const Candidate& node) { return node.reachable && node.takes_puts; };
-  if (std::ranges::none_of(spared, takes_puts)) return;
+  const auto left = std::ranges::count_if(spared, takes_puts);
+  if (left == 0 || 2 * left < std::ranges::count_if(spared, &Candidate::reachable)) return;
   for (const uint32_t node : slow) candidates[node].takes_puts = false;
 }
 

@@ -38,7 +38,7 @@ struct NodeList {
   std::optional<uint32_t> index_of_slot(uint32_t slot) const;
   /// The node on which an object that belongs to no prompt is expected.
   uint32_t owner_of(const ChunkKey& key) const;
-  /// These candidates take no puts, unless no other one does.
+  /// These candidates take no puts, unless most nodes would then take none.
   void spare_from_puts(std::span<const uint32_t> slow);
 };
 

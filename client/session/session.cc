@@ -324,15 +324,25 @@ void NodeSession::record_message() {
   if (answer_timer_.armed()) parts_.loop->disarm(&answer_timer_);
 }
 
-void NodeSession::set_slow() {
-  was_slow_ = true;
+void NodeSession::set_slow(uint64_t bytes) {
+  late_bytes_ = bytes;
   slow_.store(true, std::memory_order_relaxed);
   parts_.loop->arm(&slow_timer_, parts_.loop->now() + kSlowTime);
 }
 
-bool NodeSession::end_slow() {
+bool NodeSession::end_slow(uint64_t bytes) {
+  if (!late_bytes_ || bytes <= *late_bytes_) return false;
   slow_.store(false, std::memory_order_relaxed);
-  return std::exchange(was_slow_, false);
+  late_bytes_.reset();
+  return true;
+}
+
+void NodeSession::set_avoided(bool avoided) {
+  avoided_until_ = avoided ? parts_.loop->now() + kSlowTime : Nanos::min();
+}
+
+bool NodeSession::avoided() const {
+  return parts_.loop->now() < avoided_until_;
 }
 
 void NodeSession::expect_answer() {

@@ -91,10 +91,13 @@ class NodeSession {
   bool awaits_answer() const { return answer_timer_.armed(); }
   /// Lookups go on without the node until it sends a message.
   void set_late() { late_.store(up(), std::memory_order_relaxed); }
-  /// A load was late, because the node delivered too little.
-  void set_slow();
-  /// A load was in time. Returns true if it is the first one since set_slow().
-  bool end_slow();
+  /// A load was late, because the node delivered only these bytes of it.
+  void set_slow(uint64_t bytes);
+  /// A load was in time. Returns true if it is the first one since set_slow() with more bytes.
+  bool end_slow(uint64_t bytes);
+  /// What the node has said in a lookup: whether its link is LinkHealth::avoided.
+  void set_avoided(bool avoided);
+  bool avoided() const;
   /// An operation on this node begins, or ends.
   void begin_use();
   void end_use() { --uses_; }
@@ -160,7 +163,8 @@ class NodeSession {
   bool active_ = false;  // an attempt, a peer or a retry is under way, also for a while when idle
   bool takes_prompts_ = false, takes_prefetch_ = false, takes_packed_fetch_ = false, joins_ = false;
   bool maps_save_ring_ = false, takes_reports_ = false;
-  bool was_slow_ = false;  // until a load is in time
+  std::optional<uint64_t> late_bytes_;  // until a larger load is in time
+  Nanos avoided_until_ = Nanos::min();
   uint32_t timeouts_ = 0;  // attempts in a row that ran out of time
   uint32_t uses_ = 0;
   Nanos last_used_{0};

@@ -43,9 +43,13 @@ class Controller::Core {
     exchange_ = std::make_unique<ParameterExchange>(store_.get(), &clock_, config_.merge_period,
                                                     kStoreCheckPeriod);
     members_ = std::make_unique<MemberRegistry>(store_.get(), &clock_, membership_options());
-    service_ =
-        make_controller_service(exchange_.get(), members_.get(), &calls_, store_.get(), &clock_,
-                                [this](const std::string& token) { return tokens_.check(token); });
+    service_ = make_controller_service(
+        exchange_.get(), members_.get(), &calls_, store_.get(), &clock_,
+        [this](const std::string& token) { return tokens_.check(token); },
+        [this] {
+          const TlsCredentials::Shared tls = certificate_->now();
+          return tls == nullptr ? 0 : tls->expires();
+        });
     TERRACE_ASSIGN_OR_RETURN(
         server_, GrpcServer::start({"control-port", config_.control_port}, config_.listen_host,
                                    [this] { return certificate_->now(); },
@@ -84,6 +88,7 @@ class Controller::Core {
   MembershipOptions membership_options() const {
     MembershipOptions options;
     options.gone_after = config_.node_gone_after;
+    options.remove_after = config_.node_remove_after;
     options.copy_share = config_.copy_share;
     if (config_.dev) options.first_view_after = Nanos(0);
     return options;

@@ -84,6 +84,11 @@ std::vector<Option> options_of(ControllerConfig* c) {
                &c->merge_period),
       duration("node-gone-after-s", "Silence after which a suspect node is gone, at least 3",
                &c->node_gone_after),
+      duration(
+          "node-remove-after-s",
+          "Silence after which a node counts as removed, so that purges no longer wait for it. "
+          "For hosts whose disks end with them. At least 3; 0: never",
+          &c->node_remove_after),
       copy_share_option(&c->copy_share),
       text(kTokenOption, "SHA-256 of the tokens of nodes and administrators, comma-separated",
            &c->token_sha256),
@@ -162,6 +167,10 @@ Status ControllerConfig::validate() const {
   if (node_gone_after < std::chrono::seconds(3)) {
     return bad_value("node-gone-after-s", std::to_string(node_gone_after.count()),
                      "at least 3, the silence after which a node is suspect");
+  }
+  if (node_remove_after.count() != 0 && node_remove_after < std::chrono::seconds(3)) {
+    return bad_value("node-remove-after-s", std::to_string(node_remove_after.count()),
+                     "0, or at least 3, the silence after which a node is suspect");
   }
   if (!advertise.empty() && !split_host_port(advertise, 0).ok()) {
     return bad_value("advertise", advertise, "want HOST or HOST:PORT");

@@ -19,6 +19,7 @@ struct ControllerConfig {
   EtcdConfig etcd;
   std::chrono::milliseconds merge_period{10'000};
   std::chrono::seconds node_gone_after{600};
+  std::chrono::seconds node_remove_after{0};
   double copy_share = 0.05;
   std::string token_sha256;  // of the tokens of nodes, separated by commas
   bool dev = false;          // needs no token, and no place for the parameters

@@ -74,6 +74,7 @@ void add_call_metrics(const ControllerCallCounts& calls, MetricSink* out) {
   count("cluster_status", calls.cluster_status);
   count("set_node_state", calls.set_node_state);
   count("sync_purges", calls.sync_purges);
+  count("sync_tenants", calls.sync_tenants);
 }
 
 void add_credential_metrics(const NodeTokens& tokens, const ServerCertificate& certificate,

@@ -1,6 +1,6 @@
 terrace_library(node
   SOURCES slab_exporter.cc accounting/account_table.cc accounting/client_account.cc
-          accounting/looked_up_keys.cc cluster/prompt_advisor.cc cluster/load_reports.cc
+          accounting/looked_up_keys.cc cluster/prompt_advisor.cc cluster/link_reports.cc
           events/event_logs.cc events/node_events.cc learning/hit_history.cc
           learning/new_block_counter.cc learning/prompt_observer.cc learning/prompt_queue.cc
           learning/prompt_used.cc learning/request_log.cc learning/access_log.cc learning/tag_table.cc
@@ -11,6 +11,7 @@ terrace_library(node
           requests/session.cc requests/single_flight_op.cc requests/view_op.cc
           views/device_loan_table.cc views/view_board.cc views/view_table.cc
   COLD_SOURCES node.cc cluster/checked_file.cc cluster/heartbeat_link.cc cluster/node_purges.cc
+          access/revocations.cc cluster/node_tenants.cc control/node_problems.cc
           config/config.cc config/config_check.cc config/config_option.cc config/node_devices.cc
           config/node_identity.cc config/open_accelerator.cc config/open_index_service.cc
           config/open_shared_medium.cc control/call_service.cc control/control_service.cc

@@ -4,14 +4,16 @@
 #include "base/system/log.h"
 #include "base/system/prng.h"
 #include "server/node/cluster/heartbeat_link.h"
-#include "server/node/cluster/load_reports.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/node_purges.h"
+#include "server/node/cluster/node_tenants.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/config/node_devices.h"
 #include "server/node/config/open_accelerator.h"
 #include "server/node/config/open_index_service.h"
 #include "server/node/config/open_shared_medium.h"
 #include "server/node/control/control_service.h"
+#include "server/node/control/node_problems.h"
 #include "server/node/events/node_events.h"
 #include "server/node/learning/open_controller_link.h"
 #include "server/node/learning/prompt_observer.h"
@@ -39,7 +41,6 @@ namespace terrace {
 namespace {
 
 constexpr Nanos kTurn = milliseconds(10);
-constexpr Nanos kLogPeriod = seconds(1);
 }  // namespace
 
 /// Never destroyed, because a hanging call of the shared tier may use it after the node has ended.
@@ -71,8 +72,10 @@ class Node::Core {
   std::unique_ptr<NodeEvents> events;
   std::unique_ptr<PromptObserver> prompts;
   std::unique_ptr<PromptAdvisor> advisor;
-  std::unique_ptr<LoadReports> reports;
+  std::unique_ptr<LinkReports> reports;
+  std::unique_ptr<NodeTenants> tenants;
   std::unique_ptr<NodePurges> purges;
+  NodeProblems problems{&context};
   std::unique_ptr<Pacer> pacer;
   std::unique_ptr<ScanQueue> scans;
   std::unique_ptr<Router> router;
@@ -90,7 +93,7 @@ class Node::Core {
   std::unique_ptr<ControlServer> control;
   std::unique_ptr<MetricsServer> metrics;
   uint16_t data_port = 0;
-  Timer log_timer{[this] { write_log_lines(); }};
+  Timer second_timer{[this] { each_second(); }};
 
  private:
   Status start_io_threads(Loop::Options options);
@@ -111,7 +114,8 @@ class Node::Core {
   /// Returns the name of its socket.
   StatusOr<std::string> open_shm(uint64_t boot_id,
                                  std::function<bool(std::span<const std::byte, 16>)> expected);
-  void write_log_lines();
+  void recover_rules();
+  void each_second();
   void drain();
 };
 
@@ -148,11 +152,10 @@ Status Node::Core::start() {
   context.prompts = prompts.get();
   advisor = std::make_unique<PromptAdvisor>(store.get(), loop.get(), config.store.data_directory);
   context.advisor = advisor.get();
-  reports = std::make_unique<LoadReports>(loop.get());
+  reports = std::make_unique<LinkReports>(loop.get());
   context.reports = reports.get();
-  purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
-  context.purges = purges.get();
-  purges->recover();
+  context.problems = &problems;
+  recover_rules();
   PacerOptions pacing;
   pacing.window_bytes = config.wire_window_bytes;
   for (const TenantConfig& tenant : config.tenants) {
@@ -162,8 +165,19 @@ Status Node::Core::start() {
   context.pacer = pacer.get();
   scans = std::make_unique<ScanQueue>(loop.get());
   context.scans = scans.get();
-  write_log_lines();
+  each_second();
   return open_ports();
+}
+
+/// The maximum ages come first, because the recovery of the purges erases by them too.
+void Node::Core::recover_rules() {
+  tenants = std::make_unique<NodeTenants>(NodeTenants::Parts{
+      &config, loop.get(), credentials.get(), store.get(),
+      [this](const std::string& tenant) { return namespaces->domain_of(tenant); }});
+  tenants->recover();
+  purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
+  context.purges = purges.get();
+  purges->recover();
 }
 
 Status Node::Core::start_io_threads(Loop::Options options) {
@@ -174,9 +188,10 @@ Status Node::Core::start_io_threads(Loop::Options options) {
   return ok_status();
 }
 
-void Node::Core::write_log_lines() {
+void Node::Core::each_second() {
   FaultLog::write_due();
-  loop->arm(&log_timer, loop->now() + kLogPeriod);
+  if (!context.draining) (void)problems.update();
+  loop->arm(&second_timer, loop->now() + seconds(1));
 }
 
 Status Node::Core::open_data_directory() {
@@ -216,8 +231,7 @@ Status Node::Core::open_store() {
   store->use_io_threads(io_threads.get());
   if (!config.hbm_tenant.empty()) store->keep_hbm_for(namespaces->domain_of(config.hbm_tenant));
   namespaces->never_reuse(store->highest_namespace());
-  for (const auto& ns : namespaces->all())
-    introduce_namespace(*ns, *namespaces, config.tenants, store.get());
+  for (const auto& ns : namespaces->all()) introduce_namespace(*ns, *namespaces, store.get());
   return ok_status();
 }
 
@@ -255,7 +269,8 @@ Status Node::Core::open_ports() {
   if (fleet != nullptr) facts.controller = fleet->service();
   context.fleet = fleet == nullptr ? nullptr : &fleet->metrics();
   if (!config.join.empty()) {
-    cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get(), purges.get());
+    cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get(), purges.get(),
+                                              tenants.get());
   }
   context.cluster = cluster.get();
   index = open_index_service(config, credentials.get(), machine_clock());
@@ -357,6 +372,7 @@ void Node::Core::shut_down() {
   index.reset();
   cluster.reset();
   purges.reset();
+  tenants.reset();
   fleet.reset();
   close_part(transports.get(), loop.get(), "transports");
   close_part(router.get(), loop.get(), "sessions");
@@ -384,7 +400,7 @@ void Node::Core::shut_down() {
   events.reset();
   store.reset();
   metadata.reset();
-  loop->disarm(&log_timer);
+  loop->disarm(&second_timer);
   loop->turn(Nanos(0));
 }
 

@@ -373,7 +373,7 @@ void ObjectCatalog::free_replaced_copy(uint32_t id) {
 }
 
 void ObjectCatalog::count_stay(uint32_t id) {
-  if (!store_.config.has_quota()) return;
+  if (!store_.has_quota) return;
   using Stay = IndexEntry::Stay;
   IndexEntry& entry = index_[id];
   Stay now = entry.pins > 0 ? Stay::in_use : Stay::none;

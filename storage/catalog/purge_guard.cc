@@ -14,10 +14,6 @@ uint64_t lagging_stamp() {
 }
 }  // namespace
 
-uint64_t purge_stamp_at(int64_t unix_s) {
-  return next_purge_number(0, unix_s) - 1;
-}
-
 const NamespaceOwner* PurgeGuard::owner_of(NamespaceId ns) const {
   const auto found = owners_.find(ns);
   return found == owners_.end() ? nullptr : &found->second;
@@ -46,12 +42,9 @@ bool PurgeGuard::forbids(NamespaceId ns, const RetentionRecord& kept, uint64_t s
   return owner != nullptr && rules.index()->forbids(owner->tags(kept), stamp);
 }
 
-void PurgeGuard::limit_age(NamespaceId ns, int64_t stored_s, RetentionRecord* kept) const {
-  const NamespaceOwner* const owner = owner_of(ns);
-  if (owner == nullptr || owner->max_age.count() == 0) return;
-  Retention oldest;
-  oldest.ttl = owner->max_age;
-  const uint32_t end_s = retention_record_of(oldest, stored_s).expires_s;
-  if (kept->expires_s == 0 || kept->expires_s > end_s) kept->expires_s = end_s;
+std::chrono::seconds PurgeGuard::max_age(NamespaceId ns) const {
+  const NamespaceOwner* const owner = max_ages.empty() ? nullptr : owner_of(ns);
+  const auto found = owner == nullptr ? max_ages.end() : max_ages.find(owner->tenant);
+  return found == max_ages.end() ? seconds(0) : found->second;
 }
 }  // namespace terrace

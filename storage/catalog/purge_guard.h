@@ -3,36 +3,20 @@
 #pragma once
 #include <chrono>
 #include <cstdint>
-#include <optional>
+#include <map>
 #include <string>
 #include <unordered_map>
 
 #include "base/chunk_key.h"
 #include "base/purge/purge_rules.h"
-#include "storage/format/retention_record.h"
+#include "storage/format/namespace_owner.h"
 
 namespace terrace {
 
-/// Whose objects a namespace has.
-struct NamespaceOwner {
-  std::string tenant;
-  std::string name;
-  std::string blocks_name{};        // as PurgeTags::blocks_ns
-  std::chrono::seconds max_age{0};  // 0: no limit
-
-  /// The result points into the owner and into `kept`.
-  PurgeTags tags(const RetentionRecord& kept, bool pinned = false) const {
-    return {tenant, name, blocks_name, kept.session, kept.salt_tag, pinned};
-  }
-  /// Whether the purge may select objects of the namespace.
-  bool concerns(const Purge& purge) const {
-    return purge.tenant == tenant &&
-           (purge.ns.empty() || purge.ns == name || purge.ns == blocks_name);
-  }
-};
-
 class PurgeGuard {
  public:
+  using MaxAges = std::map<std::string, std::chrono::seconds>;  // by tenant
+
   /// No purge selects the objects of a namespace without an owner.
   void set_owner(NamespaceId ns, const NamespaceOwner& owner) { owners_.try_emplace(ns, owner); }
   void forget_owner(NamespaceId ns) { owners_.erase(ns); }
@@ -51,16 +35,14 @@ class PurgeGuard {
   uint64_t stamp_of_put(NamespaceId ns, bool copy) const;
   /// Whether a purge that is newer than `stamp` selects the object.
   bool forbids(NamespaceId ns, const RetentionRecord& kept, uint64_t stamp) const;
-  /// Shortens the life of an object that was stored at `stored_s` to its tenant's maximum age.
-  void limit_age(NamespaceId ns, int64_t stored_s, RetentionRecord* kept) const;
+  /// Of the namespace's tenant. 0: no limit.
+  std::chrono::seconds max_age(NamespaceId ns) const;
 
   PurgeRules rules;
+  MaxAges max_ages;
 
  private:
   std::unordered_map<NamespaceId, NamespaceOwner> owners_;
   bool hears_all_ = false;
 };
-
-/// The stamp of what was stored at this time by a release without stamps.
-uint64_t purge_stamp_at(int64_t unix_s);
 }  // namespace terrace

@@ -81,7 +81,8 @@ struct StoreParts {
 
   const StoreConfig config;
   Loop* const loop;
-  IoThreads* io_threads = nullptr;  // null: the loop computes all checksums
+  bool has_quota = config.has_quota();  // or has had one in this run
+  IoThreads* io_threads = nullptr;      // null: the loop computes all checksums
   StoreMetrics metrics;
   Gate gate;                 // counts running operations; close() waits for them
   CallbackOps callback_ops;  // close() waits for them

@@ -111,6 +111,7 @@ std::vector<uint32_t> Arena::emptiest(DomainId domain, uint64_t bytes) const {
 bool Arena::take_part(ArenaSpace* space, uint32_t index, uint64_t bytes) {
   StatusOr<std::vector<Extent>> extents = slabs_[index]->space.allocate(bytes);
   if (!extents.ok()) return false;
+  space->filling_since_ = sweeps_;
   add_part(space, index, bytes, *std::move(extents));
   return true;
 }
@@ -174,6 +175,7 @@ void Arena::free(ArenaSpace* space) {
   space->mark_hold();
   if (!leaving_) {
     space->uncommit();
+    if (overwriting_) space->zero_from(space->filling_since_ ? 0 : space->bytes_);
     for (const Extent& extent : space->extents_) {
       directory(extent.block).blocks = 0;
       directory(extent.block).next = 0;

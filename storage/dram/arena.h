@@ -138,6 +138,13 @@ class Arena {
   /// Slabs that the keeper did not take: a restart finds them empty.
   uint64_t keep_failures() const { return retention_.offer_failures(); }
 
+  // Zeros over all memory that holds no object (arena_overwriting.cc).
+
+  void begin_overwriting() { overwriting_ = Position(); }
+  enum class Overwriting : uint8_t { goes_on, waits, over };
+  /// Does a bounded step. waits: for an object that is being written.
+  Overwriting overwrite_some();
+
   /// As ChunkStore::export_slab.
   StatusOr<SlabDescriptor> export_slab(uint32_t slab);
   /// A client got a descriptor of the slab's present memory.
@@ -159,6 +166,9 @@ class Arena {
   uint32_t slab_of(uint32_t block) const {
     return static_cast<uint32_t>(uint64_t{block} * ExtentMap::kBlockBytes / slab_bytes_);
   }
+  // Overwriting.
+  void zero_free_run();
+  Overwriting zero_ends();
   // Memory.
   bool reserve(uint64_t bytes);
   void append_slab(uint64_t bytes);
@@ -188,6 +198,13 @@ class Arena {
   uint64_t epoch_ = 0;  // the last one assigned
   bool abandoned_ = false;
   bool leaving_ = false;
+  struct Position {
+    bool swept = false;  // the free space has zeros, and the ends of the spaces are next
+    uint32_t slab = 0;
+    std::optional<uint64_t> next{};  // a block of the slab, or the number of its spaces to visit
+  };
+  std::optional<Position> overwriting_;
+  uint16_t sweeps_ = 0;  // of the free space, that have ended
   SlabRetention retention_;
   HoldQueue holds_;
   std::vector<std::unique_ptr<ArenaSlab>> slabs_;  // includes slabs without memory

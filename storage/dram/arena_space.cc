@@ -1,6 +1,7 @@
 #include "storage/dram/arena_space.h"
 
 #include <algorithm>
+#include <cstring>
 #include <utility>
 
 #include "base/check.h"
@@ -38,7 +39,16 @@ std::span<const std::byte> ArenaSpace::first_run() const {
   return {arena_->at(extents_[0].block), std::min(extents_[0].bytes(), bytes_)};
 }
 
+void ArenaSpace::zero_from(uint64_t offset) {
+  for (const Extent& extent : extents_) {
+    const uint64_t kept = std::min(offset, extent.bytes());
+    std::memset(arena_->at(extent.block) + kept, 0, extent.bytes() - kept);
+    offset -= kept;
+  }
+}
+
 void ArenaSpace::commit(uint64_t generation) {
+  filling_since_.reset();
   for (size_t i = 0; i < extents_.size(); ++i) {
     SlabDirectoryEntry& entry = arena_->directory(extents_[i].block);
     entry.blocks = extents_[i].blocks;

@@ -4,6 +4,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
@@ -66,6 +67,8 @@ class ArenaSpace {
   friend class ArenaRecovery;
   friend class HoldQueue;
   void mark_hold();
+  /// Writes zeros from this byte of the object to the end of its extents.
+  void zero_from(uint64_t offset);
   struct Part {  // the allocation in one slab; an object has at most one per slab
     uint32_t slab = 0;
     uint64_t bytes = 0;
@@ -82,6 +85,9 @@ class ArenaSpace {
   Nanos since_{0};
   bool withheld_ = false;
   bool verified_ = true;
+  /// Until commit(): Arena::sweeps_ at its allocation. It may still have the bytes of other
+  /// objects.
+  std::optional<uint16_t> filling_since_;
   Hold hold_ = Hold::in_use;
   Hold marked_ = Hold::in_use;          // as the slabs' maps have it
   uint32_t waits_at_ = HoldQueue::kNo;  // its place in the arena's queue

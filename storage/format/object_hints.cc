@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <bit>
 #include <cmath>
+#include <utility>
 
 #include "base/bytes.h"
 
@@ -67,6 +68,7 @@ ObjectHints hints_of(const ObjectHeader& header) {
     if (unpack_worth(worth)) out.worth = worth;
   }
   if ((header.optional_features & kFeaturePurgeStamp) != 0) out.purge_stamp = in.u64();
+  if ((header.optional_features & kFeatureSaveTime) != 0 && out.kept) out.kept->saved_s = in.u32();
   return out;
 }
 
@@ -87,6 +89,18 @@ void add_purge_stamp(ObjectHeader* header, uint64_t stamp) {
   header->optional_features |= kFeaturePurgeStamp;
   ByteWriter record;
   record.u64(stamp);
+  header->optional_fields += record.take();
+}
+
+void add_shared_hints(ObjectHeader* header, const ObjectHints& hints) {
+  RetentionRecord kept = hints.kept.value_or(RetentionRecord());
+  const uint32_t saved_s = std::exchange(kept.saved_s, 0);
+  add_hints(header, kept, hints.worth);
+  if (hints.purge_stamp) add_purge_stamp(header, *hints.purge_stamp);
+  if (saved_s == 0) return;
+  header->optional_features |= kFeatureSaveTime;
+  ByteWriter record;
+  record.u32(saved_s);
   header->optional_fields += record.take();
 }
 

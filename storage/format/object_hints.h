@@ -19,6 +19,8 @@ inline constexpr uint32_t kFeatureRetention = 2;
 inline constexpr uint32_t kFeatureWorth = 4;
 /// In the shared tier: the stamp of base/purge/purge_rules.h.
 inline constexpr uint32_t kFeaturePurgeStamp = 8;
+/// In the shared tier: RetentionRecord::saved_s. Earlier releases read no record that contains it.
+inline constexpr uint32_t kFeatureSaveTime = 16;
 inline constexpr size_t kWorthRecordBytes = 4;
 
 /// What a client says about an object's worth.
@@ -48,6 +50,8 @@ ObjectHints hints_of(const ObjectHeader& header);
 void add_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth);
 /// Appends the stamp, after add_hints().
 void add_purge_stamp(ObjectHeader* header, uint64_t stamp);
+/// Appends all hints in their form for the shared tier.
+void add_shared_hints(ObjectHeader* header, const ObjectHints& hints);
 /// Replaces all optional fields of a local header by the hints.
 void set_hints(ObjectHeader* header, const RetentionRecord& kept, uint32_t worth);
 }  // namespace terrace

@@ -94,7 +94,7 @@ TEST(ObjectHintsTest, a_build_that_knows_retention_only_finds_it) {
 TEST(ObjectHintsTest, what_a_later_build_adds_behind_them_is_ignored) {
   ObjectHeader header;
   set_hints(&header, some_retention(), 5);
-  header.optional_features |= 16;
+  header.optional_features |= 32;
   header.optional_fields += "more";
   EXPECT_EQ(hints_of(header), (ObjectHints{some_retention(), 5}));
 }

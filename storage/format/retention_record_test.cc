@@ -65,5 +65,17 @@ TEST(RetentionRecordTest, random_bytes_are_refused_or_valid) {
     ASSERT_EQ(encode_retention(*kept), bytes.substr(0, used));
   }
 }
+
+TEST(RetentionRecordTest, a_lower_age_counts_from_the_save_and_a_higher_one_adds_nothing) {
+  using std::chrono::seconds;
+  RetentionRecord kept;
+  kept.limit_age(seconds(60), 1000);
+  kept.limit_age(seconds(25), 1041);
+  EXPECT_EQ(kept.expires_s, 1025u);
+  kept.limit_age(seconds(90), 1041);
+  EXPECT_EQ(kept.expires_s, 1025u);
+  size_t used = 0;
+  EXPECT_EQ(decode_retention(encode_retention(kept), &used), kept);
+}
 }  // namespace
 }  // namespace terrace

@@ -27,8 +27,8 @@ static_assert(kWorthRecordBytes + kRetentionRecordMax + 2 * kRowExtentBytes <= k
               "a header lies in the first extents");
 
 /// They come on top of kRowBytesMax.
-size_t salt_bytes(const MetadataRow& row) {
-  return row.kept && row.kept->salt_tag != 0 ? kSaltTagBytes : 0;
+size_t further_bytes(const MetadataRow& row) {
+  return row.kept ? row.kept->further_bytes() : 0;
 }
 
 uint32_t row_crc(std::string_view key, std::string_view value) {
@@ -86,7 +86,7 @@ std::string row_key(NamespaceId ns, const ChunkKey& key) {
 
 std::string encode_row(const MetadataRow& row) {
   const std::string hints = encode_hints(row);
-  const size_t room = (kVariableMax + salt_bytes(row) - hints.size()) / kRowExtentBytes;
+  const size_t room = (kVariableMax + further_bytes(row) - hints.size()) / kRowExtentBytes;
   const size_t count = std::min({row.extents.size(), kRowExtentsMax, room});
   const bool complete = row.extents_complete && count == row.extents.size();
   ByteWriter out;
@@ -159,7 +159,7 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
     TERRACE_RETURN_IF_ERROR(decode_hints(value.substr(plain_bytes, body - plain_bytes),
                                          version == kVersionWorth, &row));
   }
-  if (key.size() + value.size() > kRowBytesMax + salt_bytes(row)) {
+  if (key.size() + value.size() > kRowBytesMax + further_bytes(row)) {
     return damaged_row(std::to_string(value.size()) + " bytes");
   }
   return row;

@@ -25,31 +25,45 @@ void Purger::stop() {
 Status Purger::restore(std::string_view saved) {
   TERRACE_ASSIGN_OR_RETURN(guard_.rules,
                            PurgeRules::decode(saved, store_.catalog->last_generation()));
-  if (guard_.rules.encode() != saved) ++changes_;
   step_soon();
   return ok_status();
 }
 
 void Purger::learn(const PurgeLog& news) {
-  if (!guard_.rules.learn(news, store_.catalog->last_generation(), guard_.clock_stamp())) return;
-  ++changes_;
+  const uint64_t generation = store_.catalog->last_generation(), stamp = guard_.clock_stamp();
+  if (!guard_.rules.learn(news, generation, stamp)) return;
+  if (on_change_) on_change_([=](PurgeRules* rules) { rules->learn(news, generation, stamp); });
+  step_soon();
+}
+
+void Purger::advance(std::vector<Purge> purges) {
+  guard_.rules.advance(purges);
+  if (!on_change_ || purges.empty()) return;
+  on_change_([purges = std::move(purges)](PurgeRules* rules) { rules->advance(purges); });
+}
+
+void Purger::limit_ages(PurgeGuard::MaxAges ages) {
+  if (ages == guard_.max_ages) return;
+  guard_.max_ages = std::move(ages);
+  ages_changed_ = true;
+  step_soon();
+}
+
+void Purger::postpone_overwriting(Nanos time) {
+  overwrite_at_ = store_.loop->now() + time;
   step_soon();
 }
 
 void Purger::erase_now() {
-  const bool by_age = std::ranges::any_of(
-      guard_.owners(), [](const auto& each) { return each.second.max_age.count() > 0; });
-  erasing_ = guard_.rules.in_stage(PurgeStage::erasing);
-  if (erasing_.empty() && !by_age) return;
-  for (next_id_ = 0; !erase_some(by_age);) {
+  begin_erasing();
+  while (next_id_ && !erase_some()) {
   }
-  guard_.rules.advance(std::exchange(erasing_, {}));
 }
 
 std::optional<PurgeProgress> Purger::progress(const Purge& purge) {
   PurgeProgress* const its = guard_.rules.progress(purge);
   if (its == nullptr) return std::nullopt;
-  if (std::ranges::count(overwriting_, purge) > 0) {
+  if (std::ranges::binary_search(overwriting_, purge)) {
     its->overwritten_bytes = overwriter_.written_bytes();
   }
   return *its;
@@ -60,19 +74,26 @@ void Purger::step_soon(Nanos pause) {
 }
 
 void Purger::step() {
-  if (erasing_.empty() && guard_.rules.erasing()) {
-    erasing_ = guard_.rules.in_stage(PurgeStage::erasing);
-    next_id_ = 0;
+  if (!next_id_) begin_erasing();
+  if (next_id_) {
+    erase_some();
+    return step_soon();
   }
-  if (!erasing_.empty()) {
-    if (!erase_some(false)) return step_soon();
-    end_stage(&erasing_, ok_status());
-  }
-  if (const Nanos pause = retry_at_ - store_.loop->now(); pause > Nanos(0)) {
-    return step_soon(guard_.rules.erasing() ? Nanos(0) : pause);
-  }
+  if (guard_.rules.pending() == 0) failure_ = ok_status();
+  if (const Nanos pause = retry_at_ - store_.loop->now(); pause > Nanos(0)) return step_soon(pause);
+  if (overwriting_.empty()) begin_overwriting();
   if (in_shared_.empty()) begin_shared();
-  if (!overwriting_.empty()) return;
+}
+
+void Purger::begin_overwriting() {
+  if (const Nanos pause = overwrite_at_ - store_.loop->now(); pause > Nanos(0)) {
+    return step_soon(pause);
+  }
+  // Purges that are about to need a pass share this one.
+  if (std::ranges::any_of(guard_.rules.in_stage(PurgeStage::shared_tier), &Purge::overwrite) &&
+      failure_.ok()) {
+    return;
+  }
   overwriting_ = guard_.rules.in_stage(PurgeStage::overwriting);
   if (overwriting_.empty()) return;
   overwriter_.run([this](const Status& result) {
@@ -82,32 +103,41 @@ void Purger::step() {
 }
 
 void Purger::end_stage(std::vector<Purge>* purges, const Status& result) {
-  const std::vector<Purge> ended = std::exchange(*purges, {});
+  std::vector<Purge> ended = std::exchange(*purges, {});
   step_soon();
-  if (result.ok()) {
-    ++changes_;
-    return guard_.rules.advance(ended);
+  if (result.ok()) return advance(std::move(ended));
+  if (std::exchange(failure_, result).ok()) {
+    log_warning("event=purge_delayed tenant=\"{}\" number={} error=\"{}\"", ended.front().tenant,
+                ended.front().number, result);
   }
   retry_at_ = store_.loop->now() + kPurgeRetry;
   for (const Purge& purge : ended) {
     PurgeProgress* const its = guard_.rules.progress(purge);
-    if (its == nullptr || !std::exchange(its->failure, result).ok()) continue;
-    log_warning("event=purge_delayed tenant=\"{}\" number={} error=\"{}\"", purge.tenant,
-                purge.number, result);
+    if (its != nullptr) its->failure = result;
   }
 }
 
 // The node's own tiers. The saved purges erase an object again that a crash brings back, so no
 // stage waits for the deletion of rows.
 
-/// True: it has looked at all objects.
-bool Purger::erase_some(bool by_age) {
-  const uint32_t end = std::min(store_.index.ids_end(), next_id_ + kPurgerLooksMax);
-  for (; next_id_ < end; ++next_id_) look_at(next_id_, by_age);
-  return next_id_ == store_.index.ids_end();
+void Purger::begin_erasing() {
+  erasing_ = guard_.rules.in_stage(PurgeStage::erasing);
+  if (std::exchange(ages_changed_, false) || !erasing_.empty()) next_id_ = 0;
 }
 
-void Purger::look_at(uint32_t id, bool by_age) {
+/// True: it has looked at all objects, and the pass has ended.
+bool Purger::erase_some() {
+  uint32_t id = next_id_.value_or(0);
+  const uint32_t end = std::min(store_.index.ids_end(), id + kPurgerLooksMax);
+  for (; id < end; ++id) look_at(id);
+  next_id_ = id;
+  if (id < store_.index.ids_end()) return false;
+  next_id_.reset();
+  advance(std::exchange(erasing_, {}));
+  return true;
+}
+
+void Purger::look_at(uint32_t id) {
   const IndexEntry& entry = store_.index[id];
   if (!entry.has(IndexEntry::used) || entry.has(IndexEntry::unlinked)) return;
   const NamespaceOwner* const owner = guard_.owner_of(entry.ns);
@@ -117,18 +147,17 @@ void Purger::look_at(uint32_t id, bool by_age) {
   const PurgeIndex& purges = *guard_.rules.index();
   const Purge* const purge = purges.erases(owner->tags(kept, entry.retained), entry.generation);
   if (purge != nullptr) {
-    PurgeProgress* const counts = guard_.rules.progress(*purge);
-    ++counts->objects;
-    counts->bytes += entry.logical_bytes;
+    if (PurgeProgress* const counts = guard_.rules.progress(*purge); counts != nullptr) {
+      ++counts->objects;
+      counts->bytes += entry.logical_bytes;
+    }
   } else if (entry.retained) {
     const Purge* const sparing = purges.erases(owner->tags(kept), entry.generation);
-    if (sparing != nullptr && std::ranges::binary_search(erasing_, *sparing)) {
-      ++guard_.rules.progress(*sparing)->pinned;
-    }
+    const bool counts = sparing != nullptr && std::ranges::binary_search(erasing_, *sparing);
+    if (PurgeProgress* const its = counts ? guard_.rules.progress(*sparing) : nullptr)
+      ++its->pinned;
   }
-  const bool too_old =
-      by_age && owner->max_age.count() > 0 &&
-      (kept.expires_s == 0 || kept.expires_s > unix_seconds() + owner->max_age.count());
+  const bool too_old = purge == nullptr && store_.retention->limit_age(id);
   if (purge == nullptr && !too_old) return;
   if (entry.pins > 0 && store_.on_quarantine) store_.on_quarantine(entry.key);  // ends its views
   store_.catalog->log_removal(id, entry.resident != kNoEntry ? Tier::dram : Tier::nvme,
@@ -141,28 +170,20 @@ void Purger::look_at(uint32_t id, bool by_age) {
 void Purger::begin_shared() {
   std::vector<Purge> waiting = guard_.rules.in_stage(PurgeStage::shared_tier);
   if (waiting.empty()) return;
-  std::vector<SharedPurge::Target> targets;
+  if (!store_.shared->present()) return end_stage(&waiting, ok_status());
+  const PurgeLog::Numbers newest = guard_.rules.log().newest();
+  SharedPurge::Owners opened;
   for (const auto& [ns, owner] : guard_.owners()) {
     if (!store_.shared->knows(ns)) continue;
-    uint64_t newest = 0;
-    bool overwrite = false;
-    for (const Purge& purge : waiting) {
-      if (!owner.concerns(purge)) continue;
-      newest = std::max(newest, purge.number);
-      overwrite |= purge.overwrite;
+    const auto number = newest.find(owner.tenant);
+    if (number != newest.end() && store_.shared->publishes_before(ns, number->second)) {
+      return step_soon(kPublishPoll);
     }
-    if (newest == 0) continue;
-    if (store_.shared->publishes_before(ns, newest)) return step_soon(kPublishPoll);
-    const auto selects = [its = owner, purges = guard_.rules.index()](const ObjectHints& hints,
-                                                                      SharedGeneration copy) {
-      return purges->forbids(its.tags(hints.kept.value_or(RetentionRecord())),
-                             hints.purge_stamp.value_or(purge_stamp_at(copy.published_s())));
-    };
-    targets.push_back({*store_.shared->digest_of(ns), overwrite, selects});
+    opened.emplace(*store_.shared->digest_of(ns), owner);
   }
   in_shared_ = std::move(waiting);
-  if (targets.empty()) return end_stage(&in_shared_, ok_status());
-  shared_pass_ = std::make_shared<SharedPurge>(store_.shared->medium(), std::move(targets));
+  shared_pass_ =
+      std::make_shared<SharedPurge>(store_.shared->medium(), in_shared_, std::move(opened));
   step_shared();
 }
 
@@ -179,7 +200,9 @@ void Purger::step_shared() {
     if (!result.ok()) return end_stage(&in_shared_, result);
     for (const Purge& purge : in_shared_) {
       PurgeProgress* const its = guard_.rules.progress(purge);
-      if (its != nullptr) its->shared_objects = shared_pass_->removed();
+      if (its == nullptr) continue;
+      its->shared_objects = shared_pass_->removed(purge);
+      its->unowned_folder = shared_pass_->unowned_folder();
     }
     if (!shared_pass_->over()) return step_shared();
     // Other nodes remove copies too, which lookups must not report any more.

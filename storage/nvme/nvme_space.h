@@ -3,6 +3,8 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
+#include <set>
 #include <span>
 #include <utility>
 #include <vector>
@@ -19,8 +21,7 @@ class NvmeMap;
 /// transfer holds a reference, so a late write of a hanging device never overwrites another object.
 class NvmeSpace {
  public:
-  NvmeSpace(NvmeMap* map, std::vector<Extent> extents, uint64_t bytes)
-      : map_(map), extents_(std::move(extents)), bytes_(bytes) {}
+  inline NvmeSpace(NvmeMap* map, std::vector<Extent> extents, uint64_t bytes);
   NvmeSpace(const NvmeSpace&) = delete;
   NvmeSpace& operator=(const NvmeSpace&) = delete;
   inline ~NvmeSpace();
@@ -29,12 +30,15 @@ class NvmeSpace {
   /// The index of the device that has the space.
   uint16_t device_index() const { return extents_[0].device; }
   /// From now on the index owns the extents, and the destructor does not free them.
-  void keep() { map_ = nullptr; }
+  inline void keep();
+  /// Whether the writer must also write zeros behind the object, to the end of the extents.
+  inline bool wants_zeros() const;
 
  private:
   NvmeMap* map_;
   std::vector<Extent> extents_;
   const uint64_t bytes_;
+  const uint64_t number_;
 };
 
 using NvmeSpaces = std::vector<std::shared_ptr<NvmeSpace>>;
@@ -138,6 +142,19 @@ class NvmeMap {
     end_trim(extent, false);
   }
 
+  // Overwriting. New objects take free space meanwhile, and do not cover all of its old bytes.
+
+  /// Between these two calls, each new space wants zeros, and the map notes abandoned ones.
+  void begin_overwriting() { abandoned_.emplace(); }
+  void end_overwriting() { abandoned_.reset(); }
+  /// Spaces have numbers in the order of their allocation.
+  uint64_t next_space() const { return next_space_; }
+  /// Whether each space with a lower number belongs to an object or is free again.
+  bool settled_before(uint64_t space) const { return open_.empty() || *open_.begin() >= space; }
+  /// The extents that were reserved, and freed without an object in them, since the last call.
+  std::vector<Extent> take_abandoned() {
+    return abandoned_ ? std::exchange(*abandoned_, {}) : std::vector<Extent>();
+  }
   /// Reserves the first free run from block *next on, of at most `bytes_max` and a quarter of the
   /// free space, and moves *next behind it. It searches one region, so *out may have no blocks.
   /// True: the end of the map was reached.
@@ -167,7 +184,11 @@ class NvmeMap {
   }
 
  private:
+  friend class NvmeSpace;
   void touch(std::span<const Extent> extents);
+  void note_abandoned(std::span<const Extent> extents) {
+    if (abandoned_) abandoned_->insert(abandoned_->end(), extents.begin(), extents.end());
+  }
 
   ExtentMap map_;
   ExtentMap held_;  // the same map as if everything that may be evicted were free
@@ -176,9 +197,28 @@ class NvmeMap {
   uint64_t used_ = 0;
   uint64_t withheld_ = 0;
   std::function<void()> freed_;
+  uint64_t next_space_ = 0;
+  std::set<uint64_t> open_;                       // spaces that are neither kept nor freed
+  std::optional<std::vector<Extent>> abandoned_;  // nullopt: nothing overwrites the device
 };
 
+NvmeSpace::NvmeSpace(NvmeMap* map, std::vector<Extent> extents, uint64_t bytes)
+    : map_(map), extents_(std::move(extents)), bytes_(bytes), number_(map->next_space_++) {
+  map_->open_.insert(map_->open_.end(), number_);
+}
+
 NvmeSpace::~NvmeSpace() {
-  if (map_ != nullptr) map_->free(extents_, bytes_);
+  if (map_ == nullptr) return;
+  map_->open_.erase(number_);
+  map_->note_abandoned(extents_);
+  map_->free(extents_, bytes_);
+}
+
+void NvmeSpace::keep() {
+  if (map_ != nullptr) std::exchange(map_, nullptr)->open_.erase(number_);
+}
+
+bool NvmeSpace::wants_zeros() const {
+  return map_ != nullptr && map_->abandoned_ && NvmeMap::bytes_of(extents_) > bytes_;
 }
 }  // namespace terrace

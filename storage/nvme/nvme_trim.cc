@@ -42,6 +42,7 @@ bool NvmeMap::take_untrimmed(uint64_t* next, Extent* out) {
 }
 
 void NvmeMap::end_trim(const Extent& extent, bool trimmed) {
+  note_abandoned({&extent, 1});
   map_.free({&extent, 1}, extent.bytes());
   for (uint64_t mib = 0; trimmed && mib < extent.blocks / kBlocksPerMib; ++mib) {
     untouched_[extent.block / kBlocksPerMib + mib] = true;

@@ -122,14 +122,16 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
 }
 
 void Evictor::carry_out_in_dram(const EvictPlan& victims) {
-  const double price = price_of(victims.drop);
+  const double price = price_of(victims.drop), nvme_price = demotion_price(true);
   for (uint32_t id : victims.drop) {
     count_from_dram(id, RemovalReason::evicted, price);
     if (store_.index[id].has(IndexEntry::on_nvme)) {
       store_.catalog->drop_dram(id);
     } else {
       const IndexEntry& entry = store_.index[id];
-      if (store_.nvme->present() && !store_.shared->has(entry.ns, entry.key)) {
+      if (store_.nvme->present() && !store_.shared->has(entry.ns, entry.key) &&
+          (entry.queued || entry.has(IndexEntry::write_failed) || nvme_price < 0 ||
+           store_.admission->admits(id, nvme_price))) {
         store_.metrics.evictions_undemoted.add();
       }
       evict(id, nullptr);

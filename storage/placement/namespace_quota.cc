@@ -4,6 +4,7 @@
 #include <string>
 #include <utility>
 
+#include "base/limits.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/dram/arena.h"
 #include "storage/placement/evictor.h"
@@ -11,16 +12,52 @@
 namespace terrace {
 
 void NamespaceQuota::object_added(uint32_t id, const ObjectFacts& facts) {
-  store_.policy->entered(kQuotaLists, static_cast<uint32_t>(facts.ns), id);
+  if (id < listed_end_) store_.policy->entered(kQuotaLists, static_cast<uint32_t>(facts.ns), id);
 }
 
 void NamespaceQuota::object_unlinked(uint32_t id) {
-  store_.policy->left(kQuotaLists, id);
+  if (id < listed_end_) store_.policy->left(kQuotaLists, id);
+}
+
+void NamespaceQuota::limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max) {
+  if (bytes_max == own_limits_) return;
+  own_limits_ = std::move(bytes_max);
+  store_.has_quota = true;
+  store_.loop->arm(&timer_, store_.loop->now());
+}
+
+/// A store without quotas keeps no lists for them, so they are filled first. Then the tenants that
+/// are over their limits lose objects, also if they store nothing more.
+void NamespaceQuota::step() {
+  constexpr uint32_t kListedMax = 1024;  // in one step
+  constexpr uint64_t kEvictedBytesMax = 16 * kMiB;
+  if (store_.closing()) return;
+  bool goes_on = listed_end_ != kNoEntry;
+  if (goes_on) {
+    const uint32_t end = std::min(store_.index.ids_end(), listed_end_ + kListedMax);
+    for (; listed_end_ < end; ++listed_end_) {
+      const IndexEntry& entry = store_.index[listed_end_];
+      if (!entry.has(IndexEntry::used) || entry.has(IndexEntry::unlinked)) continue;
+      store_.policy->entered(kQuotaLists, static_cast<uint32_t>(entry.ns), listed_end_);
+      store_.catalog->update_hold(listed_end_);
+    }
+    if (listed_end_ == store_.index.ids_end()) listed_end_ = kNoEntry;
+  } else {
+    for (const auto& [domain, max] : own_limits_) {
+      const uint64_t bytes = store_.usage.of(domain).usage.bytes;
+      goes_on |= bytes > max && evict_from_tenant(domain, std::min(bytes - max, kEvictedBytesMax));
+    }
+  }
+  if (goes_on) store_.loop->arm(&timer_, store_.loop->now());
 }
 
 NamespaceQuota::Limit NamespaceQuota::limit_of(NamespaceId ns, bool of_tenant) const {
   if (!of_tenant) return {false, store_.config.namespace_bytes_max, store_.usage.of(ns)};
-  return {true, store_.config.tenant_bytes_max, store_.usage.of(store_.domains.of(ns)).usage};
+  const DomainId domain = store_.domains.of(ns);
+  const uint64_t max = store_.config.tenant_bytes_max;
+  const auto own = own_limits_.find(domain);
+  const bool is_own = own != own_limits_.end() && (max == 0 || own->second < max);
+  return {true, is_own ? own->second : max, store_.usage.of(domain).usage, is_own};
 }
 
 /// Without the present object of this name, which the new one replaces.
@@ -36,7 +73,9 @@ QuotaUse NamespaceQuota::use_beside(const ObjectName& name, const NamespaceUsage
 }
 
 Status NamespaceQuota::refusal(NamespaceId ns, uint64_t bytes, const Limit& limit) {
-  const std::string whose = limit.of_tenant ? "tenant" : "namespace", option = whose + "_bytes_max";
+  const std::string whose = limit.of_tenant ? "tenant" : "namespace";
+  const std::string option =
+      limit.is_own ? "the node's share of the tenant's bytes_max" : whose + "_bytes_max";
   const std::string what =
       (limit.of_tenant ? "quota of the tenant"
                        : "quota of namespace " + std::to_string(static_cast<uint32_t>(ns))) +
@@ -74,7 +113,7 @@ uint64_t NamespaceQuota::evict_from_tenant(DomainId domain, uint64_t need) {
 }
 
 Status NamespaceQuota::make_room(const ObjectName& name, uint64_t bytes) {
-  if (!store_.config.has_quota()) return ok_status();
+  if (listed_end_ != kNoEntry) return ok_status();
   for (const bool of_tenant : {false, true}) {
     const Limit limit = limit_of(name.ns, of_tenant);
     if (limit.max > 0 && !plan_quota(use_beside(name, limit.usage), bytes, limit.max))
@@ -108,12 +147,13 @@ Status NamespaceQuota::make_room(const ObjectName& name, uint64_t bytes, const L
 }
 
 std::shared_ptr<void> NamespaceQuota::reserve(NamespaceId ns, uint64_t bytes) {
-  if (!store_.config.has_quota()) return nullptr;
+  if (!store_.has_quota) return nullptr;
   store_.usage.add(ns, &NamespaceUsage::reserved_bytes, bytes);
   for (const bool of_tenant : {false, true}) {
     constexpr uint64_t kScarce = 8;
-    const auto [_, max, usage] = limit_of(ns, of_tenant);
-    if (max > 0 && usage.bytes + usage.reserved_bytes > max - max / kScarce)
+    const Limit limit = limit_of(ns, of_tenant);
+    const uint64_t used = limit.usage.bytes + limit.usage.reserved_bytes;
+    if (limit.max > 0 && used > limit.max - limit.max / kScarce)
       scarce_.insert(static_cast<uint32_t>(ns));
   }
   return std::shared_ptr<void>(nullptr, [this, ns, bytes](void*) {

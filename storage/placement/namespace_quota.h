@@ -1,9 +1,10 @@
-// Keeps each namespace within namespace_bytes_max and each tenant within tenant_bytes_max, over all
-// tiers of this node. A new object evicts the least valuable objects under the same limit.
-// Thread-confined.
+// Keeps each namespace within namespace_bytes_max, and each tenant within tenant_bytes_max and its
+// own limit, over all tiers of this node. A new object evicts the least valuable objects under the
+// same limit. Thread-confined.
 #pragma once
 #include <cstdint>
 #include <memory>
+#include <unordered_map>
 #include <unordered_set>
 #include <vector>
 
@@ -16,7 +17,12 @@ namespace terrace {
 
 class NamespaceQuota final : public CatalogObserver {
  public:
-  explicit NamespaceQuota(StoreParts& store) : store_(store) {}
+  explicit NamespaceQuota(StoreParts& store)
+      : store_(store), listed_end_(store.has_quota ? kNoEntry : 0) {}
+  ~NamespaceQuota() override { store_.loop->disarm(&timer_); }
+
+  /// As ChunkStore::limit_tenants.
+  void limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max);
 
   /// Evicts objects until a new object of this name and size fits. kResourceExhausted: it does not
   /// fit beside the objects that must stay, and nothing was evicted. Evicts nothing either if DRAM
@@ -38,7 +44,9 @@ class NamespaceQuota final : public CatalogObserver {
     bool of_tenant = false;
     uint64_t max = 0;  // 0: none
     NamespaceUsage usage;
+    bool is_own = false;  // of limit_tenants()
   };
+  void step();
   Limit limit_of(NamespaceId ns, bool of_tenant) const;
   Status make_room(const ObjectName& name, uint64_t bytes, const Limit& limit);
   QuotaUse use_beside(const ObjectName& name, const NamespaceUsage& usage) const;
@@ -46,6 +54,10 @@ class NamespaceQuota final : public CatalogObserver {
   static Status refusal(NamespaceId ns, uint64_t bytes, const Limit& limit);
 
   StoreParts& store_;
+  /// Objects with lower index ids are in the lists of the quotas. kNoEntry: all are.
+  uint32_t listed_end_;
+  std::unordered_map<DomainId, uint64_t> own_limits_;
+  Timer timer_{[this] { step(); }};
   std::unordered_set<uint32_t> scarce_;  // namespaces for take_scarce()
 };
 }  // namespace terrace

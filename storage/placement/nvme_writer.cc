@@ -154,6 +154,14 @@ void NvmeWriter::write(const std::shared_ptr<Job>& job) {
   if (spec.early == nullptr) {
     spec.source->memory(spec.header_bytes, spec.source->bytes() - spec.header_bytes, &memory);
   }
+  if (job->space->wants_zeros()) {
+    const auto zeros = std::make_shared<SectorMemory>(NvmeMap::bytes_of(spec.header.extents) -
+                                                      spec.source->bytes());
+    std::ranges::fill(zeros->span(), std::byte{0});
+    const iovec end{zeros->span().data(), zeros->span().size()};
+    add_pieces(spec.header.extents, spec.source->bytes(), {&end, 1}, &transfer.pieces);
+    transfer.holds.push_back(zeros);
+  }
   add_pieces(spec.header.extents, 0, memory, &transfer.pieces, kHandOverBytesMax);
   transfer.done = [this, job](const Status& result) { written(job, result); };
   parts_.nvme->transfer(std::move(transfer));

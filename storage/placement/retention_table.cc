@@ -6,6 +6,7 @@
 #include "base/check.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
+#include "storage/catalog/purge_guard.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/write_back.h"
@@ -38,9 +39,28 @@ void RetentionTable::add(uint32_t id, const RetentionRecord& kept) {
     entry.retained = true;
     reserve(entry.ns, entry.logical_bytes);
   }
-  if (kept.expires_s == 0) return;
+  if (kept.expires_s != 0) set_deadline(id, kept.expires_s);
+}
+
+bool RetentionTable::limit_age(uint32_t id) {
+  IndexEntry& entry = store_.index[id];
+  const std::chrono::seconds max_age = store_.purges->max_age(entry.ns);
+  if (max_age.count() == 0) return false;
+  entry.has_retention = true;
+  RetentionRecord& kept = kept_[id];
+  const uint32_t before_s = kept.expires_s;
+  const int64_t now_s = unix_seconds();
+  // Release 0.3 stored only the expiry. One within the limit shows that the object is not too old.
+  const bool is_dated = kept.saved_s != 0 || (before_s != 0 && before_s <= now_s + max_age.count());
+  kept.limit_age(max_age, is_dated ? now_s : 0);
+  if (kept.expires_s != before_s) set_deadline(id, kept.expires_s);
+  return kept.expires_s <= now_s;
+}
+
+void RetentionTable::set_deadline(uint32_t id, uint32_t expires_s) {
+  clear_deadline(id);
   // The wall clock gives the remaining time once. From here on the loop's clock counts.
-  const int64_t left_s = std::max<int64_t>(0, int64_t{kept.expires_s} - unix_seconds());
+  const int64_t left_s = std::max<int64_t>(0, int64_t{expires_s} - unix_seconds());
   const Nanos deadline = store_.loop->now() + seconds(left_s);
   deadlines_.emplace(deadline, id);
   deadline_of_[id] = deadline;
@@ -54,6 +74,10 @@ void RetentionTable::object_unlinked(uint32_t id) {
   entry.retained = false;
   entry.has_retention = false;
   kept_.erase(id);
+  clear_deadline(id);
+}
+
+void RetentionTable::clear_deadline(uint32_t id) {
   if (const auto it = deadline_of_.find(id); it != deadline_of_.end()) {
     deadlines_.erase({it->second, id});
     deadline_of_.erase(it);

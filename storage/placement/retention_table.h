@@ -25,8 +25,12 @@ class RetentionTable final : public CatalogObserver {
 
   void object_added(uint32_t id, const ObjectFacts& facts) override {
     if (facts.kept && !facts.kept->plain()) add(id, *facts.kept);
+    limit_age(id);
   }
   void object_unlinked(uint32_t id) override;
+  /// Applies the maximum age that the object's tenant has now. True: the object has expired. An
+  /// object whose age is unknown counts as too old.
+  bool limit_age(uint32_t id);
   /// Null if the object has the default retention.
   const RetentionRecord* find(uint32_t id) const;
 
@@ -48,6 +52,8 @@ class RetentionTable final : public CatalogObserver {
 
  private:
   void add(uint32_t id, const RetentionRecord& kept);
+  void set_deadline(uint32_t id, uint32_t expires_s);
+  void clear_deadline(uint32_t id);
   static constexpr size_t kBatch = 256;  // objects that expire per turn
   void arm();
   void tick();

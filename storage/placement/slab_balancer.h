@@ -43,6 +43,7 @@ class SlabBalancer {
 
   /// As ChunkStore::renew_slabs.
   void renew(DomainId domain);
+  size_t stale() const { return stale_.size(); }
 
   // For making DRAM smaller. All slabs must be populated.
 

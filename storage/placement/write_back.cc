@@ -285,6 +285,8 @@ void WriteBack::gather(Batch* batch) {
       std::memcpy(at, run.iov_base, run.iov_len);
       at += run.iov_len;
     }
+    // The buffer still has the bytes of an earlier batch.
+    std::memset(at, 0, one.space->extents()[0].bytes() - source.bytes());
   }
 }
 

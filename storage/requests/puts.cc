@@ -51,9 +51,13 @@ Durability Puts::durability_of(const PutSpec& spec) const {
 }
 
 /// The retention that the put's object has if it is committed at `now_s`.
-RetentionRecord Puts::retention_of(const PutSpec& spec, int64_t now_s) const {
-  RetentionRecord kept = retention_record_of(spec.retention, now_s);
-  store_.purges->limit_age(spec.ns, now_s, &kept);
+RetentionRecord Puts::retention_of(const Put& put, int64_t now_s) {
+  RetentionRecord kept = retention_record_of(put.spec.retention, now_s);
+  // A copy is as old as its source, whose remaining life it has as its TTL.
+  // An expiry alone would pass for the result of a maximum age.
+  const bool expires = put.max_age.count() > 0 || kept.expires_s != 0;
+  if (expires && !put.has_source) kept.saved_s = static_cast<uint32_t>(now_s);
+  kept.limit_age(put.max_age, now_s);
   return kept;
 }
 
@@ -86,6 +90,7 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
     metrics.puts_refused_device.add();
     return possible;
   }
+  const bool has_source = spec.copy || spec.purge_stamp;
   if (!spec.purge_stamp) spec.purge_stamp = store_.purges->stamp_of_put(spec.ns, spec.copy);
   TERRACE_RETURN_IF_ERROR(check_not_purged(spec));
   if (in_flight_ >= store_.config.puts_in_flight_max) {
@@ -96,12 +101,14 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
   auto put = std::make_shared<Put>();
   put->spec = std::move(spec);
   put->op = op;
+  put->has_source = has_source;
+  put->max_age = store_.purges->max_age(put->spec.ns);
   put->header.key = put->spec.key;
   put->header.ns = put->spec.ns;
   put->header.raw_key = put->spec.raw_key;
   put->header.user_meta = put->spec.user_meta;
   put->header.sections = put->spec.sections;
-  set_hints(&put->header, retention_of(put->spec, 0),  // only the size of the record matters here
+  set_hints(&put->header, retention_of(*put, 0),  // only the size of the record matters here
             pack_worth(put->spec.worth));
   put->logical_bytes = total_bytes(put->spec.sections);
   uint32_t units = 0;
@@ -454,7 +461,7 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
   put->op = op;
   put->committing = true;
   put->header.generation = store_.catalog->next_generation();
-  RetentionRecord kept = retention_of(put->spec, unix_seconds());
+  RetentionRecord kept = retention_of(*put, unix_seconds());
   for (const uint32_t old : replaced_by(put->spec)) kept.pinned |= store_.index[old].retained;
   set_hints(&put->header, kept, pack_worth(put->spec.worth));
   if (put->spec.durability == Durability::memory) {

@@ -18,6 +18,9 @@ namespace terrace {
 /// the writer can be destroyed at any time.
 struct Put {
   PutSpec spec;
+  bool has_source = false;  // it is a copy from another node
+  /// Of its tenant when it began, because that decides the size of the header.
+  std::chrono::seconds max_age{0};
   ObjectHeader header;
   uint64_t header_bytes = 0;
   uint64_t stored_bytes = 0;
@@ -65,7 +68,7 @@ class Puts {
   std::vector<uint32_t> replaced_by(const PutSpec& spec) const;
   Durability durability_of(const PutSpec& spec) const;
   Status check_durability(const PutSpec& spec) const;
-  RetentionRecord retention_of(const PutSpec& spec, int64_t now_s) const;
+  static RetentionRecord retention_of(const Put& put, int64_t now_s);
   Status check_not_purged(const PutSpec& spec) const;
   bool undo_if_purged(const PutSpec& spec, uint32_t id);
   Status check_quotas(const Put& put) const;

@@ -88,7 +88,7 @@ void SharedLoader::header_read(const std::shared_ptr<Load>& load) {
   const ObjectHints hints = hints_of(local);
   RetentionRecord kept = hints.kept.value_or(RetentionRecord());
   const int64_t published_s = load->copy.generation.published_s();
-  store_.purges->limit_age(local.ns, published_s, &kept);
+  kept.limit_age(store_.purges->max_age(local.ns), published_s);
   if (kept.expires_s != 0 && int64_t{kept.expires_s} <= unix_seconds()) {
     return discard(load, RemovalReason::expired);
   }

@@ -8,6 +8,7 @@
 namespace terrace {
 
 void SharedTier::forget(NamespaceId ns) {
+  owners_.erase(ns);
   if (knows(ns)) forgotten_.emplace_back(store_.loop->now(), ns);
 }
 
@@ -46,7 +47,8 @@ void SharedTier::list_namespace() {
   set_.listing_begins();
   SharedCall call;
   call.priority = SharedPriority::background;
-  call.work = [medium = medium_, digest = *set_.digest_of(ns), found]() -> Status {
+  call.work = [medium = medium_, digest = *set_.digest_of(ns), found,
+               write_owner = owner_writer(ns)]() -> Status {
     TERRACE_ASSIGN_OR_RETURN(
         const std::vector<std::string> names,
         medium->list(std::string(kSharedObjects) + "/" + digest.hex(), 2 * kSharedFolders));
@@ -54,6 +56,8 @@ void SharedTier::list_namespace() {
       if (const auto folder = parse_shared_folder(name)) found->push_back(*folder);
     }
     std::sort(found->begin(), found->end());
+    // For the copies of earlier releases. After a failure, the next listing tries again.
+    if (!found->empty()) (void)write_owner();
     return ok_status();
   };
   call.then = [this, ns, found](const Status& result) {

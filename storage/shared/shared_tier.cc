@@ -143,8 +143,9 @@ Status SharedTier::publish(SharedSource source, SharedPriority priority, Then th
   const uint64_t stamp = store_.purges->stamp(source.ns);
   add_purge_stamp(&source.header, stamp);
   call.work = [medium = medium_, target, erased, shortage, bytes, header = std::move(source.header),
-               data = std::move(source.data)] {
-    Status done = publish_shared(medium.get(), target, header, data);
+               data = std::move(source.data), write_owner = owner_writer(source.ns)] {
+    Status done = write_owner();  // first, because no purge would find a copy without the record
+    if (done.ok()) done = publish_shared(medium.get(), target, header, data);
     if (done.code() == StatusCode::kResourceExhausted) *shortage = medium->shortage(bytes);
     if (!*erased) return done;
     // This thread removes the copy, because after a call that hung only this thread knows that it
@@ -227,6 +228,16 @@ bool SharedTier::publishes_before(NamespaceId ns, uint64_t purge_number) const {
   return std::ranges::any_of(publishing_, [&](const auto& each) {
     return each.first.ns == ns && each.second.purge_stamp < purge_number;
   });
+}
+
+std::function<Status()> SharedTier::owner_writer(NamespaceId ns) {
+  const NamespaceOwner* const owner = store_.purges->owner_of(ns);
+  if (owner == nullptr) return [] { return ok_status(); };
+  std::shared_ptr<OwnerRecord>& record = owners_[ns];
+  if (record == nullptr) record = std::make_shared<OwnerRecord>(*set_.digest_of(ns), *owner);
+  return [record, medium = medium_, now = store_.loop->now()] {
+    return record->write(medium.get(), now);
+  };
 }
 
 void SharedTier::set_shortage(SharedShortage now) {

@@ -17,6 +17,7 @@
 #include "storage/catalog/store_parts.h"
 #include "storage/shared/medium/shared_calls.h"
 #include "storage/shared/medium/shared_object.h"
+#include "storage/shared/medium/shared_owners.h"
 #include "storage/shared/medium/shared_set.h"
 #include "storage/types/object_name.h"
 
@@ -163,6 +164,8 @@ class SharedTier {
   void published(const ObjectName& name, SharedGeneration generation, uint64_t bytes,
                  const Status& said);
   void move_away(const SharedName& copy, SharedCall call, Then then);
+  /// The work that writes the record of the namespace's owner, if that is due. For any thread.
+  std::function<Status()> owner_writer(NamespaceId ns);
   void set_shortage(SharedShortage now);
   bool add_to_set(const ObjectName& name, SharedGeneration generation);
   void trash_all(const ObjectName& name, SharedPriority priority, Then then);
@@ -173,6 +176,7 @@ class SharedTier {
   const std::shared_ptr<SharedMedium> medium_;
   std::deque<std::pair<Nanos, NamespaceId>> forgotten_;  // when forget() was called
   SharedSet set_;
+  std::unordered_map<NamespaceId, std::shared_ptr<OwnerRecord>> owners_;
   SharedCalls calls_;
   double load_us_ = 2000;
   using Erased = std::atomic<bool>;

@@ -1,5 +1,5 @@
-// Goal: no bytes crash the parsers of purge logs and of the file PURGES. Method: what they accept
-// must survive its own encoding, and a node then learns it.
+// Goal: no bytes crash the parsers of purge logs, the file PURGES and tenants' rules. Method: what
+// they accept must survive its own encoding, and a node then learns it.
 #include <algorithm>
 #include <cstddef>
 #include <cstdint>
@@ -7,6 +7,7 @@
 
 #include "base/check.h"
 #include "base/purge/purge_rules.h"
+#include "cluster/tenant_rules.h"
 
 namespace terrace {
 namespace {
@@ -38,12 +39,18 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   }
   if (const StatusOr<PurgeRules> rules = PurgeRules::decode(bytes, 10); rules.ok())
     carry_out(*rules);
+  if (const StatusOr<TenantRules> rules = TenantRules::decode(bytes); rules.ok()) {
+    TERRACE_CHECK(*TenantRules::decode(rules->encode()) == *rules);
+  }
   return 0;
 }
 
 extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
-  if (i >= 2) return 0;
-  const std::string bytes = i == 0 ? sample_rules().log().encode() : sample_rules().encode();
+  const std::string seeds[] = {
+      sample_rules().log().encode(), sample_rules().encode(),
+      TenantRules{{{"a", {1, 60}}}, {{"b", {2, 4096}}}, {{"digest", "a"}}}.encode()};
+  if (i >= std::size(seeds)) return 0;
+  const std::string& bytes = seeds[i];
   TERRACE_CHECK(bytes.size() <= out_max);
   std::copy(bytes.begin(), bytes.end(), out);
   return bytes.size();

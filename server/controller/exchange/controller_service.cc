@@ -50,14 +50,16 @@ class ControllerService final : public proto::Controller::Service {
  public:
   using Members = std::function<MemberRegistry*()>;
   ControllerService(ParameterExchange* exchange, Members members, ControllerCallCounts* calls,
-                    const StateStore* store, const Clock* clock, Authorize authorize)
+                    const StateStore* store, const Clock* clock, Authorize authorize,
+                    CertificateEnd certificate_end = {})
       : exchange_(exchange),
         members_(std::move(members)),
         calls_(calls),
         store_(store),
         clock_(clock),
         started_(clock->now()),
-        authorize_(std::move(authorize)) {}
+        authorize_(std::move(authorize)),
+        certificate_end_(std::move(certificate_end)) {}
 
   grpc::Status Exchange(grpc::ServerContext* call, const proto::ExchangeRequest* request,
                         proto::ExchangeReply* reply) override {
@@ -81,6 +83,7 @@ class ControllerService final : public proto::Controller::Service {
   grpc::Status ClusterStatus(grpc::ServerContext* call, const proto::ClusterStatusRequest*,
                              proto::ClusterStatusReply* reply) override {
     const Status allowed = admit(*call, &calls_->cluster_status);
+    if (certificate_end_) reply->set_certificate_end_s(certificate_end_());
     return to_grpc(allowed.ok() ? members_()->status(reply) : allowed);
   }
 
@@ -94,6 +97,12 @@ class ControllerService final : public proto::Controller::Service {
                           proto::SyncPurgesReply* reply) override {
     const Status allowed = admit(*call, &calls_->sync_purges);
     return to_grpc(allowed.ok() ? members_()->sync_purges(*request, reply) : allowed);
+  }
+
+  grpc::Status SyncTenants(grpc::ServerContext* call, const proto::SyncTenantsRequest* request,
+                           proto::SyncTenantsReply* reply) override {
+    const Status allowed = admit(*call, &calls_->sync_tenants);
+    return to_grpc(allowed.ok() ? members_()->sync_tenants(*request, reply) : allowed);
   }
 
  private:
@@ -139,6 +148,7 @@ class ControllerService final : public proto::Controller::Service {
   const Clock* const clock_;
   const Nanos started_;
   const Authorize authorize_;
+  const CertificateEnd certificate_end_;  // empty inside a node, which reports its own
 };
 }  // namespace
 
@@ -169,9 +179,11 @@ std::unique_ptr<grpc::Service> make_controller_service(ParameterExchange* exchan
                                                        MemberRegistry* members,
                                                        ControllerCallCounts* calls,
                                                        const StateStore* store, const Clock* clock,
-                                                       Authorize authorize) {
+                                                       Authorize authorize,
+                                                       CertificateEnd certificate_end) {
   return std::make_unique<ControllerService>(
-      exchange, [members] { return members; }, calls, store, clock, std::move(authorize));
+      exchange, [members] { return members; }, calls, store, clock, std::move(authorize),
+      std::move(certificate_end));
 }
 
 std::unique_ptr<grpc::Service> make_controller_service(ParameterExchange* exchange,

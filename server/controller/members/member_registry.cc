@@ -6,6 +6,7 @@
 
 #include "base/system/thread_name.h"
 #include "base/text/printable.h"
+#include "proto/cluster_messages.h"
 #include "proto/controller.pb.h"
 #include "server/controller/members/heartbeat_message.h"
 #include "server/controller/members/stored_members.h"
@@ -94,10 +95,17 @@ Status MemberRegistry::heartbeat(const proto::HeartbeatRequest& request,
   Lock lock(mutex_);
   TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
   if (!reply->leader().empty()) return ok_status();
-  beat->lacks_purges = request.has_purges() && request.purges() != purges_digest_;
-  reply->set_purges_differ(beat->lacks_purges);
+  reply->set_purges_differ(request.has_purges() && request.purges() != purges_.digest);
+  reply->set_tenants_differ(request.has_tenants() && request.tenants() != tenants_.digest);
+  beat->lacks_purges = reply->purges_differ() || reply->tenants_differ();
   const StatusOr<bool> outdated = membership_->heartbeat(*beat, clock_->now());
   if (!outdated.ok()) return refuse(outdated.status());
+  proto::ClusterView packed;
+  if (membership_->wants_view(*beat) && packed.ParseFromString(request.last_view())) {
+    const StatusOr<ClusterView> view = unpack_cluster_view(packed);
+    if (view.ok()) membership_->learn_holders(*view, clock_->now());
+  }
+  reply->set_wants_view(membership_->wants_view(*beat));
   if (*outdated) reply->set_view(encoded_view_);
   return ok_status();
 }
@@ -133,27 +141,61 @@ Status MemberRegistry::set_state(const proto::SetNodeStateRequest& request,
   return ok_status();
 }
 
+Status MemberRegistry::await_store(const char* what, Lock* lock) {
+  const uint64_t term = term_, merge = ++merges_;
+  const auto replaced = [&] { return membership_ == nullptr || term_ != term; };
+  const auto stored = [&] { return stored_merges_ >= merge; };
+  work_.notify_all();
+  progress_.wait_for(*lock, kOrderWait, [&] { return stopping_ || replaced() || stored(); });
+  if (!replaced() && stored()) return ok_status();
+  return error(StatusCode::kUnavailable,
+               store_->name() + " has not confirmed the " + what + ". " + store_status_.message());
+}
+
 Status MemberRegistry::sync_purges(const proto::SyncPurgesRequest& request,
                                    proto::SyncPurgesReply* reply) {
-  TERRACE_ASSIGN_OR_RETURN(const PurgeLog theirs, PurgeLog::decode(request.purges()));
+  const PurgeLog::Numbers after(request.after().begin(), request.after().end());
   Lock lock(mutex_);
   TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
   if (!reply->leader().empty()) return ok_status();
-  const uint64_t term = term_;
-  const auto replaced = [&] { return membership_ == nullptr || term_ != term; };
-  const auto stored = [&] { return purges_ == theirs || !PurgeLog(purges_).merge(theirs); };
-  if (!stored()) {
-    unstored_purges_.merge(theirs);
-    work_.notify_all();
-    progress_.wait_for(lock, kOrderWait, [&] { return stopping_ || replaced() || stored(); });
-    if (replaced() || !stored()) {
-      return error(StatusCode::kUnavailable,
-                   store_->name() + " has not confirmed the purges. " + store_status_.message());
+  const PurgeLog& all = purges_.stored;
+  // A stamp stands for all earlier purges, so the log must get no gap.
+  reply->set_lacks_earlier(std::ranges::any_of(
+      after, [&all](const auto& each) { return all.newest(each.first) < each.second; }));
+  if (!reply->lacks_earlier()) {
+    // Under the lock, so that many nodes at once do not each take the memory of a whole log.
+    TERRACE_ASSIGN_OR_RETURN(PurgeLog news, PurgeLog::decode(request.purges(), {&all}));
+    if (!news.empty()) {
+      purges_.unstored.merge(std::exchange(news, {}));
+      TERRACE_RETURN_IF_ERROR(await_store("purges", &lock));
     }
+    reply->set_purges(after.empty() ? all.encode() : all.after(after).encode());
   }
-  if (purges_ != theirs) reply->set_purges(purges_.encode());
+  reply->set_digest(purges_.digest);
   // From now on no other node joins without these purges.
   reply->set_holders(encoded_cluster_view({membership_->view().epoch, membership_->holders(), {}}));
+  reply->set_gathers(membership_->gathers(clock_->now()));
+  return ok_status();
+}
+
+Status MemberRegistry::sync_tenants(const proto::SyncTenantsRequest& request,
+                                    proto::SyncTenantsReply* reply) {
+  TERRACE_ASSIGN_OR_RETURN(const TenantRules theirs, TenantRules::decode(request.rules()));
+  Lock lock(mutex_);
+  TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
+  if (!reply->leader().empty()) return ok_status();
+  if (TenantRules all = tenants_.stored; all.merge(theirs)) {
+    all.merge(tenants_.unstored);
+    if (const size_t bytes = all.encode().size(); bytes > TenantRules::kBytesMax) {
+      return error(StatusCode::kResourceExhausted,
+                   "the limits and tokens of all tenants would have " + std::to_string(bytes) +
+                       " bytes; at most " + std::to_string(TenantRules::kBytesMax) +
+                       ": keep further ones in the files of the nodes");
+    }
+    tenants_.unstored.merge(theirs);
+    TERRACE_RETURN_IF_ERROR(await_store("rules of the tenants", &lock));
+  }
+  reply->set_rules(tenants_.stored.encode());
   return ok_status();
 }
 
@@ -194,14 +236,14 @@ void MemberRegistry::run() {
   Lock lock(mutex_);
   while (!stopping_) {
     if (has_members()) {
-      store_purges(&lock);
+      store_news(&lock);
       advance(&lock);
     } else {
       take_over(store_->term(), &lock);
     }
     progress_.notify_all();
     if (stopping_) break;
-    if (has_members() && store_status_.ok() && unstored_purges_ != PurgeLog()) continue;
+    if (has_members() && store_status_.ok() && stored_merges_ != merges_) continue;
     work_.wait_for(lock, store_status_.ok() ? kMemberTickPeriod : kMemberStoreRetry);
   }
 }
@@ -214,9 +256,9 @@ StatusOr<Record> MemberRegistry::load(StoredPart part,
   StatusOr<Record> record = bytes.ok() ? parse(*bytes) : bytes.status();
   if (record.status().code() == StatusCode::kDataLoss) {
     TERRACE_ASSIGN_OR_RETURN(const std::string aside, store_->set_aside(part));
+    constexpr const char* kNames[] = {"parameters", "members", "purges", "tenants"};
     log_error("event={}_damaged store=\"{}\" moved_to=\"{}\" error=\"{}\"",
-              part == StoredPart::purges ? "purges" : "members", store_->name(), aside,
-              record.status());
+              kNames[static_cast<size_t>(part)], store_->name(), aside, record.status());
     return Record();
   }
   if (record.status().code() == StatusCode::kNotFound) return Record();
@@ -233,34 +275,49 @@ void MemberRegistry::take_over(uint64_t term, Lock* lock) {
   StatusOr<MembershipRecord> loaded = load(StoredPart::members, membership_record_of);
   StatusOr<PurgeLog> purges =
       loaded.ok() ? load(StoredPart::purges, stored_purges_of) : loaded.status();
+  StatusOr<TenantRules> tenants =
+      purges.ok() ? load(StoredPart::tenants, stored_tenants_of) : purges.status();
   lock->lock();
-  note_store(purges.status());
-  if (!purges.ok()) return;
-  purges_ = *std::move(purges);
-  purges_digest_ = purges_.digest();
+  note_store(tenants.status());
+  if (!tenants.ok()) return;
+  purges_.stored = *std::move(purges);
+  purges_.digest = purges_.stored.digest();
+  tenants_.stored = *std::move(tenants);
+  tenants_.digest = tenants_.stored.digest();
   log_info("event=members_loaded store=\"{}\" members={} epoch={}", store_->name(),
            loaded->view.members.size(), loaded->view.epoch);
-  encoded_view_ = encoded_cluster_view(loaded->view);
   membership_ = std::make_unique<Membership>(options_, *std::move(loaded), clock_->now());
+  encoded_view_ = encoded_cluster_view(membership_->view());
   term_ = term;
 }
 
-void MemberRegistry::store_purges(Lock* lock) {
-  if (unstored_purges_ == PurgeLog()) return;
-  PurgeLog next = purges_;
-  if (!next.merge(std::exchange(unstored_purges_, {}))) return;
+template <class Record>
+Status MemberRegistry::store_news(StoredPart part, Merged<Record>* merged, Lock* lock) {
+  if (merged->unstored == Record()) return ok_status();
+  const Record news = std::exchange(merged->unstored, {});
   lock->unlock();
+  Record next = merged->stored;
+  const bool changed = next.merge(news);
   const uint64_t digest = next.digest();
-  const Status stored = store_->save(StoredPart::purges, to_bytes(next));
+  Status stored = changed ? store_->save(part, to_bytes(next)) : ok_status();
   lock->lock();
-  note_store(stored);
+  if (changed) note_store(stored);
   if (!stored.ok()) {
-    unstored_purges_.merge(next);
-    return;
+    merged->unstored.merge(news);
+    return stored;
   }
-  log_info("event=purges_stored purges={}", next.purges().size());
-  purges_ = std::move(next);
-  purges_digest_ = digest;
+  if (changed) log_info("event={}_stored", part == StoredPart::purges ? "purges" : "tenants");
+  merged->stored = std::move(next);
+  merged->digest = digest;
+  return stored;
+}
+
+void MemberRegistry::store_news(Lock* lock) {
+  const uint64_t merges = merges_;
+  if (store_news(StoredPart::purges, &purges_, lock).ok() &&
+      store_news(StoredPart::tenants, &tenants_, lock).ok()) {
+    stored_merges_ = merges;
+  }
 }
 
 void MemberRegistry::advance(Lock* lock) {

@@ -1,6 +1,6 @@
-// Runs the Membership while this controller leads, and answers the calls about members and the
-// purges that they must carry out. One thread stores each view and each purge before any caller
-// sees it; heartbeats do not wait for the store. Thread-safe.
+// Runs the Membership while this controller leads, and answers the calls about members and about
+// the purges and rules of tenants that they must obey. One thread stores each of these before any
+// caller sees it; heartbeats do not wait for the store. Thread-safe.
 #pragma once
 #include <condition_variable>
 #include <memory>
@@ -11,6 +11,7 @@
 #include "base/purge/purge_log.h"
 #include "base/system/log.h"
 #include "cluster/membership.h"
+#include "cluster/tenant_rules.h"
 #include "server/controller/stores/state_store.h"
 
 namespace terrace {
@@ -21,6 +22,8 @@ class HeartbeatRequest;
 class SetNodeStateRequest;
 class SyncPurgesReply;
 class SyncPurgesRequest;
+class SyncTenantsReply;
+class SyncTenantsRequest;
 }  // namespace proto
 
 class MemberRegistry {
@@ -46,6 +49,8 @@ class MemberRegistry {
   Status set_state(const proto::SetNodeStateRequest& request, proto::ClusterStatusReply* reply);
   /// Blocks likewise until the purges are stored. kInvalidArgument: they are no log.
   Status sync_purges(const proto::SyncPurgesRequest& request, proto::SyncPurgesReply* reply);
+  /// The same for the rules of tenants. kResourceExhausted: they would exceed their size.
+  Status sync_tenants(const proto::SyncTenantsRequest& request, proto::SyncTenantsReply* reply);
 
   Overview overview() const;
   /// Of the latest load or save of this leader.
@@ -55,10 +60,19 @@ class MemberRegistry {
 
  private:
   using Lock = std::unique_lock<std::mutex>;
+  /// A part into which callers merge their copies.
+  template <class Record>
+  struct Merged {
+    Record stored;  // only the storing thread changes it
+    uint64_t digest = 0;
+    Record unstored;
+  };
 
   /// Empty: this controller leads, and has the members. Otherwise the address of the leader.
   StatusOr<std::string> other_leader(Lock* lock);
   bool has_members() const;
+  /// Waits until the store has what the parts have as `unstored` now.
+  Status await_store(const char* what, Lock* lock);
   void fill_status(proto::ClusterStatusReply* reply) const;
 
   // Of the storing thread. They release the lock while they call the store.
@@ -66,7 +80,9 @@ class MemberRegistry {
   void take_over(uint64_t term, Lock* lock);
   template <class Record>
   StatusOr<Record> load(StoredPart part, StatusOr<Record> (*parse)(std::string_view));
-  void store_purges(Lock* lock);
+  void store_news(Lock* lock);
+  template <class Record>
+  Status store_news(StoredPart part, Merged<Record>* merged, Lock* lock);
   void advance(Lock* lock);
   void note_store(const Status& status);
 
@@ -83,9 +99,10 @@ class MemberRegistry {
   std::unique_ptr<Membership> membership_;  // null: it does not lead, or has not loaded them
   uint64_t term_ = 0;                       // for which they were loaded
   std::string encoded_view_;                // made once for all replies
-  PurgeLog purges_;                         // that are stored
-  uint64_t purges_digest_ = 0;
-  PurgeLog unstored_purges_;
+  Merged<PurgeLog> purges_;
+  Merged<TenantRules> tenants_;
+  uint64_t merges_ = 0;  // into `unstored` of either
+  uint64_t stored_merges_ = 0;
   Status store_status_;
   uint64_t store_failures_ = 0;
   std::thread thread_;

@@ -16,7 +16,9 @@ std::string encoded_cluster_view(const ClusterView& view) {
 
 std::string to_bytes(const MembershipRecord& record) {
   proto::StoredMembers message;
-  message.set_view(encoded_cluster_view(record.view));
+  // Membership derives the lost members again.
+  message.set_view(
+      encoded_cluster_view({record.view.epoch, record.view.members, record.view.copy_rates}));
   for (const MembershipRecord::Process& process : record.processes) {
     message.add_boot_ids(process.boot_id);
     message.add_ordered(static_cast<uint32_t>(process.ordered));
@@ -59,5 +61,20 @@ StatusOr<PurgeLog> stored_purges_of(std::string_view bytes) {
   StatusOr<PurgeLog> purges = PurgeLog::decode(message.purges());
   if (!purges.ok()) return damaged;
   return purges;
+}
+
+std::string to_bytes(const TenantRules& rules) {
+  proto::StoredTenants message;
+  message.set_rules(rules.encode());
+  return with_checksum(message);
+}
+
+StatusOr<TenantRules> stored_tenants_of(std::string_view bytes) {
+  const Status damaged = error(StatusCode::kDataLoss, "stored rules of tenants are damaged");
+  proto::StoredTenants message;
+  if (!parse_checked(bytes, &message)) return damaged;
+  StatusOr<TenantRules> rules = TenantRules::decode(message.rules());
+  if (!rules.ok()) return damaged;
+  return rules;
 }
 }  // namespace terrace

@@ -1,4 +1,4 @@
-// The bytes in which the store keeps the members and their purges. Pure functions.
+// The bytes in which the store keeps the members, their purges and the rules of tenants. Pure.
 #pragma once
 #include <string>
 #include <string_view>
@@ -6,6 +6,7 @@
 #include "base/purge/purge_log.h"
 #include "base/status.h"
 #include "cluster/membership.h"
+#include "cluster/tenant_rules.h"
 
 namespace terrace {
 
@@ -18,4 +19,7 @@ StatusOr<MembershipRecord> membership_record_of(std::string_view bytes);
 /// The same with StoredPurges.
 std::string to_bytes(const PurgeLog& purges);
 StatusOr<PurgeLog> stored_purges_of(std::string_view bytes);
+/// The same with StoredTenants.
+std::string to_bytes(const TenantRules& rules);
+StatusOr<TenantRules> stored_tenants_of(std::string_view bytes);
 }  // namespace terrace

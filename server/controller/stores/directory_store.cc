@@ -16,6 +16,7 @@ constexpr off_t kCheckedBytes = 64 << 10;  // a little more than one version
 
 const char* file_of_part(StoredPart part) {
   if (part == StoredPart::purges) return "PURGES";
+  if (part == StoredPart::tenants) return "TENANTS";
   return part == StoredPart::parameters ? "PARAMETERS" : "MEMBERS";
 }
 }  // namespace

@@ -27,6 +27,7 @@ EtcdStore::EtcdStore(const EtcdConfig& config, const std::vector<std::string>& s
       parameters_{config.prefix + "parameters", client_for_keys(config, servers)},
       members_{config.prefix + "members", client_for_keys(config, servers)},
       purges_{config.prefix + "purges", client_for_keys(config, servers)},
+      tenants_{config.prefix + "tenants", client_for_keys(config, servers)},
       votes_(config, servers, Election::call_timeout(config.lease, servers.size())),
       election_(config.lease) {}
 
@@ -100,10 +101,10 @@ void EtcdStore::limit_history(EtcdClient* client) {
 
 /// A compaction removes the history of all keys, which the watches of other users may need.
 StatusOr<bool> EtcdStore::compact_if_alone(EtcdClient* client) {
-  const std::set<std::string> ours = {
-      leader_key_,          parameters_.key,        parameters_.damaged_key(),
-      members_.key,         members_.damaged_key(), purges_.key,
-      purges_.damaged_key()};
+  std::set<std::string> ours = {leader_key_};
+  for (const Part* part : {&parameters_, &members_, &purges_, &tenants_}) {
+    ours.insert({part->key, part->damaged_key()});
+  }
   const StatusOr<EtcdClient::Keys> keys = client->first_keys(std::ssize(ours) + 1);
   if (keys.status().code() == StatusCode::kPermissionDenied) return false;
   TERRACE_RETURN_IF_ERROR(keys.status());

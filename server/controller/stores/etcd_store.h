@@ -1,4 +1,4 @@
-// Keeps the parameters, members and purges in etcd, which several controllers share. One of them
+// Keeps all that a controller stores in etcd, which several controllers share. One of them
 // leads: its key exists as long as it extends its lease. Every write depends on that key, so a
 // controller that was replaced cannot change anything.
 #pragma once
@@ -42,6 +42,7 @@ class EtcdStore final : public StateStore {
   };
   Part& part_of(StoredPart part) {
     if (part == StoredPart::purges) return purges_;
+    if (part == StoredPart::tenants) return tenants_;
     return part == StoredPart::parameters ? parameters_ : members_;
   }
   void limit_history(EtcdClient* client);
@@ -61,6 +62,7 @@ class EtcdStore final : public StateStore {
   Part parameters_;
   Part members_;
   Part purges_;
+  Part tenants_;
   std::atomic<int64_t> saves_{0};
   std::atomic<bool> shared_{false};  // the log says that etcd may have other users
   EtcdClient votes_;                 // of the election's thread

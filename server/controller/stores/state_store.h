@@ -1,5 +1,5 @@
-// Where the fleet's parameters, members and purges outlive the controller, and which controller may
-// change them.
+// Where the fleet's parameters, members, purges and rules of tenants outlive the controller, and
+// which controller may change them.
 #pragma once
 #include <cstdint>
 #include <string>
@@ -8,7 +8,7 @@
 
 namespace terrace {
 
-enum class StoredPart : uint8_t { parameters, members, purges };
+enum class StoredPart : uint8_t { parameters, members, purges, tenants };
 
 /// load(), save() and set_aside() block, and belong to one thread for the parameters and one for
 /// the other parts. check() belongs to that of the parameters. term(), leader() and name() are

@@ -1,10 +1,12 @@
 #include "server/node/cluster/checked_file.h"
 
 #include "base/bytes.h"
+#include "base/clock.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
 #include "base/system/durable_file.h"
 #include "base/system/log.h"
+#include "base/system/thread_name.h"
 
 namespace terrace {
 namespace {
@@ -42,5 +44,19 @@ std::optional<std::string> load_checked_file(const std::string& directory,
   log_warning("event=file_ignored file={} error=\"{}\"", path,
               bytes.ok() ? "it is damaged, or of a newer version" : bytes.status().message());
   return std::nullopt;
+}
+
+void CheckedFileSaver::save(std::string content) {
+  if (directory_.empty()) return;
+  saving_ = std::async(std::launch::async, [this, content = std::move(content),
+                                            earlier = std::move(saving_)]() mutable {
+    name_this_thread("save-file");
+    if (earlier.valid()) earlier.get();
+    (void)save_checked_file(directory_, name_, content);
+  });
+}
+
+bool CheckedFileSaver::busy() const {
+  return saving_.valid() && saving_.wait_for(Nanos(0)) != std::future_status::ready;
 }
 }  // namespace terrace

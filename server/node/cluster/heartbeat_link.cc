@@ -11,8 +11,8 @@
 #include "base/version.h"
 #include "proto/cluster_messages.h"
 #include "proto/controller.pb.h"
-#include "server/node/cluster/checked_file.h"
 #include "server/node/cluster/node_purges.h"
+#include "server/node/cluster/node_tenants.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/learning/remote_controller.h"
@@ -23,13 +23,15 @@ constexpr char kClusterFile[] = "CLUSTER";
 }  // namespace
 
 HeartbeatLink::HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor,
-                             NodePurges* purges)
+                             NodePurges* purges, NodeTenants* tenants)
     : config_(config),
       loop_(loop),
       advisor_(advisor),
       purges_(purges),
-      controller_(std::make_unique<RemoteController>(config, joined_controllers(config))) {
-  const auto saved = load_checked_file(config.store.data_directory, kClusterFile);
+      tenants_(tenants),
+      controller_(std::make_unique<RemoteController>(config, joined_controllers(config))),
+      file_(config.store.data_directory, kClusterFile) {
+  const auto saved = file_.load();
   if (!saved) return;
   ByteReader in(*saved);
   // After a change of the option, the view may be that of another cluster.
@@ -72,6 +74,7 @@ void HeartbeatLink::beat() {
   loop_->arm(&timer_, loop_->now() + milliseconds(900 + random_.below(200)));
   const std::shared_ptr<const ClusterView> newest = view();
   advisor_->follow(newest);
+  tenants_->follow(newest);
   advisor_->note_evictions();
   // A controller that has lost its data learns from this that the node is draining.
   const ClusterMember* const shown = newest == nullptr ? nullptr : newest->find(member_.name);
@@ -89,6 +92,7 @@ void HeartbeatLink::beat() {
   heartbeat->set_boot_id(boot_id_);
   heartbeat->set_version(kVersion);
   heartbeat->set_purges(purges_->carried_out());
+  heartbeat->set_tenants(tenants_->digest());
   for (const uint64_t bytes : advisor_->bytes_by_rate()) heartbeat->add_bytes_by_rate(bytes);
   {
     const MutexLock lock(&mutex_);
@@ -107,9 +111,8 @@ void HeartbeatLink::run() {
   name_this_thread("heartbeat");
   while (const auto heartbeat = next_heartbeat()) {
     note(send(heartbeat.get()));
-    if (!saving_.valid() || saving_.wait_for(Nanos(0)) == std::future_status::ready) save_view();
+    if (!file_.busy()) save_view();
   }
-  if (saving_.valid()) saving_.wait();
   save_view();
 }
 
@@ -117,7 +120,16 @@ Status HeartbeatLink::send(proto::HeartbeatRequest* heartbeat) {
   heartbeat->set_cluster_epoch(metrics_.epoch.get());
   proto::HeartbeatReply reply;
   TERRACE_RETURN_IF_ERROR(controller_->heartbeat(*heartbeat, &reply));
+  if (const auto own = view(); reply.wants_view() && own != nullptr) {
+    proto::ClusterView packed;
+    pack_cluster_view(*own, &packed);
+    heartbeat->set_last_view(packed.SerializeAsString());
+    TERRACE_RETURN_IF_ERROR(controller_->heartbeat(*heartbeat, &reply));
+  }
   purges_->note_heartbeat(reply.purges_differ());
+  const Status synced = reply.tenants_differ() ? tenants_->sync(controller_.get()) : ok_status();
+  synced.ok() ? tenant_faults_.over()
+              : tenant_faults_.warning("event=tenants_not_synced error=\"{}\"", synced);
   if (reply.view().empty()) return ok_status();
   TERRACE_RETURN_IF_ERROR(adopt(reply.view()));
   if (metrics_.epoch.get() > heartbeat->cluster_epoch()) unsaved_view_ = reply.view();
@@ -149,15 +161,11 @@ void HeartbeatLink::note(const Status& status) {
               status);
 }
 
-/// On a further thread, because a busy disk must not make the node suspect.
 void HeartbeatLink::save_view() {
-  if (unsaved_view_.empty() || config_.store.data_directory.empty()) return;
+  if (unsaved_view_.empty()) return;
   ByteWriter out;
   out.text(config_.join);
   out.raw(std::exchange(unsaved_view_, {}));
-  saving_ = std::async(std::launch::async, [this, content = out.take()] {
-    name_this_thread("save-view");
-    (void)save_checked_file(config_.store.data_directory, kClusterFile, content);
-  });
+  file_.save(out.take());
 }
 }  // namespace terrace

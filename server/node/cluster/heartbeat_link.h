@@ -3,7 +3,6 @@
 // link keeps the last cluster view, also over a restart.
 #pragma once
 #include <condition_variable>
-#include <future>
 #include <memory>
 #include <optional>
 #include <string>
@@ -11,14 +10,17 @@
 
 #include "base/loop/counter.h"
 #include "base/loop/loop.h"
+#include "base/system/log.h"
 #include "base/system/prng.h"
 #include "cluster/cluster_view.h"
 #include "kernels/mutex.h"
+#include "server/node/cluster/checked_file.h"
 #include "server/node/config/config.h"
 
 namespace terrace {
 
 class NodePurges;
+class NodeTenants;
 class PromptAdvisor;
 class RemoteController;
 namespace proto {
@@ -36,7 +38,8 @@ class HeartbeatLink {
  public:
   /// Reads the view of the previous run. All arguments outlive the link. Loop thread only, like all
   /// functions that do not say otherwise.
-  HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor, NodePurges* purges);
+  HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor, NodePurges* purges,
+                NodeTenants* tenants);
   ~HeartbeatLink();
   /// Sends heartbeats from the next turn of the loop on.
   /// `has_index`: the index service answers on the control port.
@@ -60,6 +63,7 @@ class HeartbeatLink {
   Loop* const loop_;
   PromptAdvisor* const advisor_;
   NodePurges* const purges_;
+  NodeTenants* const tenants_;
   const std::unique_ptr<RemoteController> controller_;
   HeartbeatMetrics metrics_;
 
@@ -72,7 +76,8 @@ class HeartbeatLink {
   // Of the link's thread.
   std::optional<StatusCode> reported_;  // by the latest line of the log
   std::string unsaved_view_;            // encoded; empty: none
-  std::future<void> saving_;
+  CheckedFileSaver file_;
+  FaultLog tenant_faults_{"tenants_synced"};
 
   mutable Mutex mutex_;
   std::shared_ptr<const ClusterView> view_ TERRACE_GUARDED_BY(mutex_);

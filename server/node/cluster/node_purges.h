@@ -1,16 +1,19 @@
 // Brings purges to the node's store: those of commands, of the controller and of the earlier run.
-// A thread of its own saves them in the data directory and exchanges them with the controller.
+// A thread of its own repeats each change on a copy of the store's rules. It saves that copy in the
+// data directory and exchanges it with the controller, so the loop never visits all purges.
 // Loop thread only, except where a comment says otherwise.
 #pragma once
 #include <atomic>
 #include <condition_variable>
+#include <functional>
 #include <memory>
 #include <optional>
 #include <string>
 #include <thread>
+#include <vector>
 
 #include "base/loop/loop.h"
-#include "base/purge/purge_log.h"
+#include "base/purge/purge_rules.h"
 #include "base/system/log.h"
 #include "kernels/mutex.h"
 #include "server/node/config/config.h"
@@ -21,7 +24,8 @@ class Purger;
 class RemoteController;
 namespace proto {
 class PurgeReply;
-}
+class SyncPurgesReply;
+}  // namespace proto
 
 class NodePurges {
  public:
@@ -33,12 +37,17 @@ class NodePurges {
   /// Before the node serves: erases what the saved purges and those of the controller select.
   /// Blocks, also for a second for each controller that does not answer.
   void recover();
+  /// As PurgeLog::decode(), without the purges that the node has. Any thread.
+  StatusOr<PurgeLog> news_in(std::string_view bytes) const;
   void learn(const PurgeLog& news);
-  /// Fills in the purges of the tenant, or the progress of `watched` if there is one.
-  void report(const std::string& tenant, const std::optional<Purge>& watched,
-              proto::PurgeReply* reply);
+  /// Fills in the tenant's stamp, and the progress of `watched`.
+  void report(const std::string& tenant, const PurgeLog& watched, proto::PurgeReply* reply);
+  /// Fills in the tenant's purges or, if `brief`, the digest of all. Any thread.
+  void list(const std::string& tenant, bool brief, proto::PurgeReply* reply) const;
   /// For heartbeats: the digest of the purges whose objects the node has erased.
   uint64_t carried_out();
+  /// Why purges do not end, or are not saved.
+  Status failure() const;
   /// The controller has answered a heartbeat. `differ`: it has other purges. Any thread.
   void note_heartbeat(bool differ);
   /// False after a start without saved purges, until the controller answers. The node then cannot
@@ -46,25 +55,18 @@ class NodePurges {
   bool informed() const { return informed_.load(std::memory_order_relaxed); }
 
  private:
-  /// The purges of the store at one moment.
-  struct Snapshot {
-    PurgeLog log;
-    std::string rules;  // encoded
-  };
-  using SharedSnapshot = std::shared_ptr<const Snapshot>;
-  /// What the controller said last.
-  struct Synced {
-    PurgeLog log;
-    std::string holders;  // an encoded view
-  };
-
-  void publish();
-  void poll();
-  // Of the thread.
+  using Change = std::function<void(PurgeRules*)>;
+  void start_thread();
+  // Of the thread, and of recover().
   void run();
-  void save(const SharedSnapshot& snapshot);
-  void pass_on(const PurgeLog& own);
-  StatusOr<Synced> sync(const PurgeLog& own, Nanos timeout);
+  /// Returns whether the log has changed.
+  bool catch_up();
+  void save();
+  void pass_on();
+  /// Returns the purges that only the controller has.
+  StatusOr<PurgeLog> sync(Nanos timeout);
+  StatusOr<PurgeLog> exchange(const PurgeLog::Numbers& after, Nanos timeout,
+                              proto::SyncPurgesReply* reply);
 
   const std::string directory_;
   Loop* const loop_;
@@ -73,19 +75,28 @@ class NodePurges {
   /// Expires with this object, for the work that the thread has posted.
   const std::shared_ptr<bool> alive_ = std::make_shared<bool>();
   std::atomic<bool> informed_{false};
-  FaultLog sync_faults_{"purges_synced"};
-  uint64_t published_changes_ = 0;
-  uint64_t digest_ = 0;  // of the published log
   uint64_t carried_out_ = 0;
-  Timer timer_{[this] { poll(); }};
 
-  Mutex mutex_;
-  SharedSnapshot newest_ TERRACE_GUARDED_BY(mutex_) = std::make_shared<Snapshot>();
-  SharedSnapshot saved_ TERRACE_GUARDED_BY(mutex_) = newest_;
+  // Of the thread.
+  FaultLog sync_faults_{"purges_synced"};
+  bool unsaved_ = false;
+  /// Up to these numbers the controller has had the node's purges. Nullopt: not in this run.
+  std::optional<PurgeLog::Numbers> agreed_;
+
+  mutable Mutex copy_mutex_;  // never taken on the loop after recover()
+  PurgeRules copy_ TERRACE_GUARDED_BY(copy_mutex_);
+
+  mutable Mutex mutex_;
+  std::vector<Change> changes_ TERRACE_GUARDED_BY(mutex_);  // that the copy lacks
+  // Versions of the log: that of the digest, the saved one, and the one that the controller has.
+  uint64_t digest_version_ TERRACE_GUARDED_BY(mutex_) = 0;
+  uint64_t saved_version_ TERRACE_GUARDED_BY(mutex_) = 0;
+  uint64_t synced_version_ TERRACE_GUARDED_BY(mutex_) = 0;
+  uint64_t digest_ TERRACE_GUARDED_BY(mutex_) = 0;
+  std::string holders_ TERRACE_GUARDED_BY(mutex_);  // an encoded view; empty: unknown
   Status save_failure_ TERRACE_GUARDED_BY(mutex_);
-  bool wants_sync_ TERRACE_GUARDED_BY(mutex_) = false;
-  Synced synced_ TERRACE_GUARDED_BY(mutex_);
   Status sync_failure_ TERRACE_GUARDED_BY(mutex_);
+  bool wants_sync_ TERRACE_GUARDED_BY(mutex_) = false;
   bool stopping_ TERRACE_GUARDED_BY(mutex_) = false;
   std::condition_variable_any woken_;
   std::thread thread_;  // from the first work on

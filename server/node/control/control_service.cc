@@ -13,6 +13,7 @@
 #include "server/node/control/call_service.h"
 #include "server/node/control/event_service.h"
 #include "server/node/control/namespace_retirer.h"
+#include "server/node/control/node_problems.h"
 #include "server/node/control/record_service.h"
 #include "server/node/control/status_activity.h"
 #include "server/node/control/status_counters.h"
@@ -183,7 +184,7 @@ class ControlService final : public proto::Control::Service {
     auto known = on_loop(context_->loop, [this, ns, secret = request.secret()] {
       Session* session =
           router_->find_session(std::as_bytes(std::span(secret.data(), secret.size())));
-      introduce_namespace(*ns, *context_->namespaces, context_->config->tenants, context_->store);
+      introduce_namespace(*ns, *context_->namespaces, context_->store);
       if (session != nullptr) session->add_namespace(ns);
       return session != nullptr;
     });
@@ -263,6 +264,11 @@ class AdminService final : public proto::Admin::Service {
     out.set_recovery_us(m.recovery_us.get());
     out.set_effective_config(to_toml(*context_->config));
     fill_counters(*context_, &out);
+    for (const std::string& problem : context_->problems->update()) out.add_problems(problem);
+    for (size_t i = 0; i < kSettingNames.size(); ++i) {
+      const uint64_t digest = context_->counters->health.settings[i].get();
+      if (digest != 0) (*out.mutable_settings())[kSettingNames[i]] = digest;
+    }
     return out;
   }
 

@@ -1,36 +1,42 @@
 #include "server/node/control/purge_service.h"
 
-#include <optional>
 #include <utility>
 
 #include "server/node/cluster/node_purges.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/control/call_service.h"
+#include "storage/maintenance/purger.h"
 
 namespace terrace {
+namespace {
+constexpr Nanos kNextPurgesWait = seconds(60);  // the command may have died
+}  // namespace
 
 Status answer_purge(const NodeContext& context, const grpc::ServerContext& call,
                     const proto::PurgeRequest& request, proto::PurgeReply* reply) {
   std::string tenant;
   TERRACE_RETURN_IF_ERROR(authenticate(context, call, request.tenant(), &tenant));
-  TERRACE_ASSIGN_OR_RETURN(PurgeLog news, PurgeLog::decode(request.purges()));
-  TERRACE_ASSIGN_OR_RETURN(const PurgeLog named, PurgeLog::decode(request.watched()));
-  news.merge(named);
+  TERRACE_ASSIGN_OR_RETURN(PurgeLog news, context.purges->news_in(request.purges()));
+  TERRACE_ASSIGN_OR_RETURN(const PurgeLog watched, PurgeLog::decode(request.watched()));
+  news.merge(watched);
   if (news.of_tenant(tenant) != news) {
     return error(StatusCode::kPermissionDenied,
                  "the call is for tenant \"" + tenant + "\", but has purges of another tenant");
   }
-  std::optional<Purge> watched;
-  if (!named.purges().empty()) watched = *named.purges().begin();
-  const auto answer = [node = &context, tenant, news, watched]() -> StatusOr<proto::PurgeReply> {
+  const auto answer = [node = &context, tenant, news, watched,
+                       more_follow = request.more_follow()]() -> StatusOr<proto::PurgeReply> {
     if (node->draining) return error(StatusCode::kUnavailable, "it is shutting down");
     proto::PurgeReply out;
+    if (!watched.empty()) {
+      node->store->purger().postpone_overwriting(more_follow ? kNextPurgesWait : Nanos(0));
+    }
     node->purges->learn(news);
     node->purges->report(tenant, watched, &out);
     return out;
   };
   TERRACE_ASSIGN_OR_RETURN(auto answered, on_loop(context.loop, answer));
   TERRACE_ASSIGN_OR_RETURN(*reply, std::move(answered));
+  if (watched.empty()) context.purges->list(tenant, request.brief(), reply);
   reply->set_has_index(context.index != nullptr);
   reply->set_index_endpoint(named_index_endpoint(*context.config));
   return ok_status();

@@ -2,11 +2,9 @@
 
 #include <string>
 
-#include "server/node/cluster/load_reports.h"
-#include "server/node/control/namespace_retirer.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
-#include "server/node/requests/namespace_table.h"
 #include "server/node/views/device_loan_table.h"
 #include "server/node/views/view_table.h"
 #include "transport/rdma/rdma_transport.h"
@@ -110,7 +108,10 @@ void fill_counters(const NodeContext& context, proto::NodeStatusReply* reply) {
   (*out)["late_loads"] = context.reports->metrics().late.get();
   (*out)["damaged_loads"] = context.reports->metrics().damaged.get();
   (*out)["slow_links"] = context.reports->metrics().slow_links.get();
-  (*out)["tenants_at_namespace_limit"] = tenants_without_room(context);
+  for (const Counter& saves : context.reports->metrics().late_saves) {
+    (*out)["late_saves"] += saves.get();
+  }
+  (*out)["refused_saves"] = context.reports->metrics().refused_saves.get();
   count_transports(context, out);
   if (context.fleet == nullptr) return;
   (*out)["controller_parameters_version"] = context.fleet->version.get();

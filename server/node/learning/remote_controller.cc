@@ -119,6 +119,11 @@ Status RemoteController::heartbeat(const proto::HeartbeatRequest& request,
   return ask_leader(&proto::Controller::Stub::Heartbeat, kHeartbeatTimeout, request, reply);
 }
 
+Status RemoteController::sync_tenants(const proto::SyncTenantsRequest& request,
+                                      proto::SyncTenantsReply* reply) {
+  return ask_leader(&proto::Controller::Stub::SyncTenants, kHeartbeatTimeout, request, reply);
+}
+
 Status RemoteController::sync_purges(const proto::SyncPurgesRequest& request, Nanos timeout,
                                      proto::SyncPurgesReply* reply) {
   return ask_leader(&proto::Controller::Stub::SyncPurges, timeout, request, reply);

@@ -22,6 +22,8 @@ class HeartbeatReply;
 class HeartbeatRequest;
 class SyncPurgesReply;
 class SyncPurgesRequest;
+class SyncTenantsReply;
+class SyncTenantsRequest;
 }  // namespace proto
 
 class RemoteController final : public FleetController {
@@ -31,6 +33,7 @@ class RemoteController final : public FleetController {
   Status exchange(const proto::ExchangeRequest& request, proto::ExchangeReply* reply) override;
   /// Thread and errors as exchange(). It waits for each controller at most 1 s.
   Status heartbeat(const proto::HeartbeatRequest& request, proto::HeartbeatReply* reply);
+  Status sync_tenants(const proto::SyncTenantsRequest& request, proto::SyncTenantsReply* reply);
   /// The same, with a wait of `timeout`.
   Status sync_purges(const proto::SyncPurgesRequest& request, Nanos timeout,
                      proto::SyncPurgesReply* reply);

@@ -3,7 +3,7 @@
 #include "base/version.h"
 #include "server/index/index_service.h"
 #include "server/node/cluster/heartbeat_link.h"
-#include "server/node/cluster/load_reports.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/learning/controller_link.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/metrics/accounting_metrics.h"
@@ -88,7 +88,7 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
                "Sessions that were closed because their token was removed.", c.sessions_revoked);
 }
 
-void add_load_reports(const LoadReportMetrics& m, MetricSink* out) {
+void add_link_reports(const LinkReportMetrics& m, MetricSink* out) {
   out->counter("terrace_server_late_loads_total",
                "Loads from this node that clients have given up.", m.late);
   out->counter("terrace_server_damaged_loads_total",
@@ -96,6 +96,31 @@ void add_load_reports(const LoadReportMetrics& m, MetricSink* out) {
   out->gauge("terrace_server_slow_links",
              "Pairs of a tenant and a host whose clients avoid this node because of late loads.",
              m.slow_links);
+  for (size_t i = 0; i < kDelayCauses; ++i) {
+    const Labels cause = {{"cause", name_of(static_cast<DelayCause>(i))}};
+    out->counter("terrace_server_load_delays_total", "Late loads, by what they waited for.",
+                 m.load_delays[i], cause);
+    out->counter("terrace_server_late_saves_total",
+                 "Objects whose saves have missed their deadlines, by what they waited for.",
+                 m.late_saves[i], cause);
+  }
+}
+
+void add_health(const HealthGauges& health, MetricSink* out) {
+  for (size_t i = 0; i < kProblemNames.size(); ++i) {
+    out->gauge("terrace_server_problem", "1 while `terrace cluster status` names this problem.",
+               health.problems[i], {{"kind", kProblemNames[i]}});
+  }
+  for (size_t i = 0; i < kSettingNames.size(); ++i) {
+    out->gauge("terrace_server_setting_digest",
+               "A number that is equal on nodes with the same setting; 0: the node has none.",
+               health.settings[i], {{"setting", kSettingNames[i]}});
+  }
+  out->gauge("terrace_server_pending_purges", "Purges that the node has not finished.",
+             health.pending_purges);
+  out->gauge("terrace_server_stale_slabs",
+             "Slabs that a revoked token has mapped, and that still wait for new memory.",
+             health.stale_slabs);
 }
 
 using CounterList = std::vector<std::tuple<const char*, const char*, const Counter*>>;
@@ -242,7 +267,8 @@ void add_all(const NodeContext& context, const TransportMetrics& transports, Nan
                *transports.device_borrowers);
   }
   add_credentials(*context.credentials, out);
-  add_load_reports(context.reports->metrics(), out);
+  add_link_reports(context.reports->metrics(), out);
+  add_health(context.counters->health, out);
   if (context.fleet != nullptr) add_fleet(*context.fleet, out);
   if (context.cluster != nullptr) add_cluster(context.cluster->metrics(), out);
   if (context.index != nullptr) context.index->add_metrics(out);

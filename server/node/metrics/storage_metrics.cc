@@ -117,7 +117,7 @@ void add_store(const StoreMetrics& m, MetricSink* out) {
       {"promotions", "Objects copied from NVMe to DRAM.", &m.promotions},
       {"promotions_abandoned", "Objects not promoted to DRAM, because the client read only a part.",
        &m.promotions_abandoned},
-      {"evictions_undemoted", "Objects evicted from DRAM before NVMe had them.",
+      {"evictions_undemoted", "Objects worth a write that left DRAM before NVMe had them.",
        &m.evictions_undemoted},
       {"demotions", "Objects written from DRAM to NVMe.", &m.demotions},
       {"promotions_unworthy",

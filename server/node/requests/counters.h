@@ -8,6 +8,7 @@
 #include "base/loop/counter.h"
 #include "base/status.h"
 #include "server/node/accounting/account_table.h"
+#include "server/node/accounting/health_gauges.h"
 
 namespace terrace {
 
@@ -46,6 +47,7 @@ struct NodeCounters {
   Counter protocol_errors;
   Counter sessions_revoked;
   AccountTable accounts;
+  HealthGauges health;
 
   void finished(OpKind kind, StatusCode code, uint64_t us) {
     PerOp& op = ops[static_cast<size_t>(kind)];

@@ -100,6 +100,9 @@ void FetchOp::cancel(StatusCode why) {
   // The client waits for every frame that the reply has counted, until its own deadline.
   if (answered_ && why == StatusCode::kDeadlineExceeded) return;
   cancelled_ = why;
+  // The cause that takes most of the time is the likeliest one at any moment.
+  const auto cause = send_->waits_for() ? send_->waits_for() : opener_.delay();
+  if (cause && !answered_) note_stop(*cause, deadline_ms_);
   opener_.cancel(why);
   send_->cancel();
 }
@@ -117,6 +120,9 @@ void FetchOp::sent() {
 
 void FetchOp::answer() {
   answered_ = true;
+  if (const auto tier = opener_.delay(); tier && cancelled_ == StatusCode::kOk) {
+    note_stop(*tier, deadline_ms_);
+  }
   opener_.touch();
   proto::FetchReply reply_body;
   std::string codes;

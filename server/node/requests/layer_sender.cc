@@ -128,6 +128,14 @@ void LayerSender::cancel() {
   pump();
 }
 
+std::optional<DelayCause> LayerSender::waits_for() const {
+  const bool has_next = !in_order_.empty() && in_order_.front()->state == Slot::State::ready;
+  if (has_next && flow_.at_tenant_limit()) return DelayCause::tenant_limit;
+  const auto is_writing = [](const auto& slot) { return slot->state == Slot::State::writing; };
+  if (has_next || std::ranges::any_of(slots_, is_writing)) return DelayCause::link;
+  return in_order_.empty() ? std::nullopt : std::optional(DelayCause::nvme);
+}
+
 void LayerSender::pump() {
   do {
     while (!cancelled_ && !exhausted_ && window_open()) {

@@ -52,6 +52,8 @@ class LayerSender {
   void resume() { pump(); }
   /// Starts no more reads or writes, and cancels queued writes.
   void cancel();
+  /// What it waits for at this moment. Nullopt: for objects to be opened.
+  std::optional<DelayCause> waits_for() const;
   uint64_t frames() const { return frames_; }
   const std::array<uint64_t, kTierCount>& tier_bytes() const { return tier_bytes_; }
 

@@ -6,7 +6,7 @@
 #include "base/limits.h"
 #include "base/prefix_rule.h"
 #include "proto/outcome.h"
-#include "server/node/cluster/load_reports.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/learning/prompt_observer.h"
 
@@ -103,8 +103,9 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
   if (request.prompt()) {
     TERRACE_RETURN_IF_ERROR(
         context->advisor->advise(ns->id, keys, held, request, reply->mutable_prompt()));
-    reply->mutable_prompt()->set_link(
-        static_cast<uint32_t>(context->reports->health(session->link())));
+    const LinkReports::Verdict link = context->reports->verdict(session->link());
+    reply->mutable_prompt()->set_link(static_cast<uint32_t>(link.health));
+    reply->mutable_prompt()->set_timely_bytes(link.timely_bytes);
   }
   if (!request.uncounted()) {
     found.usable = static_cast<uint32_t>(leading(present));

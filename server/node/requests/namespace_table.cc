@@ -4,7 +4,6 @@
 
 #include "base/limits.h"
 #include "base/system/log.h"
-#include "server/service/tenant_config.h"
 #include "storage/chunk_store.h"
 #include "storage/index/namespace_file.h"
 #include "storage/maintenance/purger.h"
@@ -297,8 +296,7 @@ size_t NamespaceTable::tenants_without_room() const {
       tenants_, [this](const auto& each) { return each.second.namespaces >= per_tenant_max_; }));
 }
 
-void introduce_namespace(const Namespace& ns, const NamespaceTable& table,
-                         const std::vector<TenantConfig>& tenants, ChunkStore* store) {
+void introduce_namespace(const Namespace& ns, const NamespaceTable& table, ChunkStore* store) {
   store->assign_domain(ns.id, ns.domain);
   NamespaceOwner owner{ns.tenant, ns.name};
   // As info_of_runs() of the client names them.
@@ -307,9 +305,6 @@ void introduce_namespace(const Namespace& ns, const NamespaceTable& table,
     owner.blocks_name = ns.name.substr(0, suffix);
     if (const auto blocks = table.find(ns.tenant, owner.blocks_name))
       store->assign_runs(blocks->id, ns.id);
-  }
-  for (const TenantConfig& tenant : tenants) {
-    if (tenant.name == ns.tenant) owner.max_age = tenant.max_age;
   }
   store->purger().guard().set_owner(ns.id, owner);
   store->name_namespace(ns.id, ns.shared_digest);

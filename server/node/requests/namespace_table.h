@@ -22,7 +22,6 @@
 namespace terrace {
 
 class ChunkStore;
-struct TenantConfig;
 
 /// Immutable.
 struct Namespace {
@@ -43,8 +42,7 @@ struct Namespace {
 
 class NamespaceTable;
 /// Makes the namespace known to the store, before a client can use it. Loop thread.
-void introduce_namespace(const Namespace& ns, const NamespaceTable& table,
-                         const std::vector<TenantConfig>& tenants, ChunkStore* store);
+void introduce_namespace(const Namespace& ns, const NamespaceTable& table, ChunkStore* store);
 
 class NamespaceTable {
  public:

@@ -46,8 +46,20 @@ void ObjectOpener::start(NamespaceId ns, std::vector<Item> items, uint32_t deadl
 void ObjectOpener::cancel(StatusCode why) {
   if (cancelled_ != StatusCode::kOk) return;
   cancelled_ = why;
+  late_tier_ = delay();
   cancel_running(why);
   finish_when_done();
+}
+
+DelayCause ObjectOpener::tier_of(size_t index) const {
+  const std::optional<ObjectInfo> found = context_->store->find(ns_, items_[index].key);
+  const bool is_local = found && (found->tiers & mask_of(Tier::nvme)) != 0;
+  return is_local ? DelayCause::nvme : DelayCause::shared_tier;
+}
+
+std::optional<DelayCause> ObjectOpener::delay() const {
+  const auto op = std::ranges::find_if(open_ops_, &OpenOp::running);
+  return late_tier_ || op == open_ops_.end() ? late_tier_ : tier_of(op->index);
 }
 
 void ObjectOpener::cancel_running(StatusCode why) {
@@ -77,6 +89,7 @@ void ObjectOpener::open_more() {
     const Status started = context_->store->open_reader(ns_, item.key, owner_, item.reader, op);
     if (started.ok()) {
       ++running_;
+      op->running = true;
       if (past_half_deadline_)
         context_->store->cancel_open(item.reader, StatusCode::kDeadlineExceeded);
     } else {
@@ -101,6 +114,7 @@ void ObjectOpener::touch() {
 
 void ObjectOpener::opened(size_t index, StatusCode code) {
   --running_;
+  if (code == StatusCode::kDeadlineExceeded && !late_tier_) late_tier_ = tier_of(index);
   set_code(index, code);
   open_more();
   finish_when_done();

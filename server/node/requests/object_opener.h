@@ -4,6 +4,7 @@
 #pragma once
 #include <deque>
 #include <functional>
+#include <optional>
 #include <vector>
 
 #include "server/node/requests/session.h"
@@ -35,6 +36,8 @@ class ObjectOpener {
   /// outside DRAM, because promotion depends on the uses, and if there are few objects. Otherwise
   /// the caller chooses a moment when this delays no bytes.
   void touch();
+  /// The tier of an object that was late, or that is being opened now. Nullopt: there is none.
+  std::optional<DelayCause> delay() const;
 
  private:
   static constexpr uint32_t kRunningMax = 32;
@@ -42,11 +45,16 @@ class ObjectOpener {
   static constexpr size_t kPrefetched = 32;
   struct OpenOp final : Op {
     OpenOp(ObjectOpener* o, size_t i) : owner(o), index(i) {}
-    void done(Status result) override { owner->opened(index, result.code()); }
+    void done(Status result) override {
+      running = false;
+      owner->opened(index, result.code());
+    }
     ObjectOpener* const owner;
     const size_t index;
+    bool running = false;
   };
   std::vector<ChunkKey> keys(size_t first, size_t count_max) const;
+  DelayCause tier_of(size_t index) const;
   void open_more();
   void opened(size_t index, StatusCode code);
   void cancel_running(StatusCode why);
@@ -67,6 +75,7 @@ class ObjectOpener {
   bool first_turn_ = true;
   bool past_half_deadline_ = false;
   StatusCode cancelled_ = StatusCode::kOk;
+  std::optional<DelayCause> late_tier_;
   Timer half_deadline_;
   Timer next_turn_;
 };

@@ -144,6 +144,8 @@ class PacedFlow {
   void completed(uint64_t bytes);
   /// Returns acquired bytes that did not move, because the transport refused them.
   void refund(uint64_t bytes);
+  /// Whether its tenant has used up what bytes_per_s_max allows for now.
+  bool at_tenant_limit() const { return tenant_->bytes_per_s_max > 0 && tenant_->tokens < 0; }
   /// Leaves the queue. Bytes that were acquired stay acquired.
   void stop();
 

@@ -1,10 +1,12 @@
 #include "server/node/requests/put_op.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "base/limits.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/node_purges.h"
 #include "server/node/learning/prompt_observer.h"
 #include "transport/shm/shm_transport.h"
@@ -302,8 +304,35 @@ void PutOp::group_arrived(Slot* slot) {
 }
 
 void PutOp::cancel(StatusCode why) {
+  if (!std::exchange(cancelled_, true) && failure_.ok() && why != StatusCode::kUnavailable)
+    note_late();
   if (committing_) return;  // too late to cancel: the store reports the result
   fail(why);
+}
+
+void PutOp::note_late() {
+  const bool waits_for_source = admitted_ && busy_ == 0 && waiting_.empty() && sections_left_ > 0 &&
+                                std::ranges::none_of(slots_, &Slot::taken);
+  // A client also cancels a save for reasons of its own.
+  const bool expired = age() >= 0.9 * milliseconds(deadline_ms_);
+  if (age() < LinkReports::kLateMin || !expired || waits_for_source) return;
+  DelayCause cause = flow_.at_tenant_limit() ? DelayCause::tenant_limit : DelayCause::link;
+  if (!admitted_ || committing_) {
+    const bool is_shared = committing_ && spec_.durability == Durability::shared;
+    cause = is_shared ? DelayCause::shared_tier : DelayCause::nvme;
+  }
+  context_->reports->save_late(session_->link(), cause);
+}
+
+void PutOp::note_result(const Status& result) {
+  if (cancelled_ || context_->draining) return;
+  if (result.ok()) return context_->reports->saved(session_->link());
+  const StatusCode code = result.code();
+  // Errors on the way are the connection's, and end the session.
+  const bool refused = code == StatusCode::kResourceExhausted ||
+                       (failure_.ok() && (code == StatusCode::kUnavailable ||
+                                          code == StatusCode::kDeadlineExceeded));
+  if (refused) context_->reports->save_refused(session_->link(), result);
 }
 
 /// The first failure ends the put, once nothing is in flight any more.
@@ -328,6 +357,7 @@ void PutOp::committed(Status result) {
 }
 
 void PutOp::end(const Status& result) {
+  note_result(result);
   context_->loop->disarm(&retry_);
   if (AccessLog& accesses = context_->prompts->accesses(); accesses.recording()) {
     ObjectAccess access{"put", name_of(result.code())};

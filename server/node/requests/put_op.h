@@ -70,6 +70,8 @@ class PutOp final : public Operation {
   void slot_done(Slot* slot, Status result);
   void compute(Slot* slot, const std::byte* source, Task then);
   void group_arrived(Slot* slot);
+  void note_late();
+  void note_result(const Status& result);
   void fail(Status why);
   void committed(Status result);
   void end(const Status& result);
@@ -88,6 +90,7 @@ class PutOp final : public Operation {
   uint32_t busy_ = 0;  // reads, checks, the open or the commit in flight
   bool admitted_ = false;
   bool committing_ = false;
+  bool cancelled_ = false;
   PacedFlow flow_;
   Timer retry_;  // armed while the client has its maximum of reads in flight
   Status failure_;

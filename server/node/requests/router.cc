@@ -6,7 +6,7 @@
 #include "proto/data.pb.h"
 #include "proto/field_count.h"
 #include "proto/outcome.h"
-#include "server/node/cluster/load_reports.h"
+#include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/learning/prompt_observer.h"
 #include "server/node/learning/prompt_used.h"
@@ -88,7 +88,9 @@ Status take_load_report(NodeContext* context, const Session* session, const Mess
   proto::LoadReport report;
   TERRACE_RETURN_IF_ERROR(parse(message, &report));
   TERRACE_ASSIGN_OR_RETURN(const auto damaged, view_keys(report.damaged(), kKeysPerRequestMax));
-  if (report.late_ms() > 0) context->reports->late(session->link(), milliseconds(report.late_ms()));
+  if (report.late_ms() > 0) {
+    context->reports->late(session->link(), milliseconds(report.late_ms()), report.late_bytes());
+  }
   if (report.recovered()) context->reports->recovered(session->link());
   const Namespace* ns = session->find_namespace(report.namespace_id());
   if (ns == nullptr || damaged.empty()) return ok_status();
@@ -96,11 +98,6 @@ Status take_load_report(NodeContext* context, const Session* session, const Mess
   // The fault may be the client's or the network's, so the node checks before it drops.
   for (const ChunkKey& key : damaged) context->store->verify_soon(ns->id, key);
   return ok_status();
-}
-
-bool may_have_mappings(const Session& session) {
-  return session.was_connected() && kind_of(session.peer()) == TransportKind::shm &&
-         session.domain() != kNoDomain;
 }
 
 std::string text_of_bytes(std::span<const std::byte> bytes) {
@@ -115,7 +112,10 @@ struct Router::Entry {
   Timer timer;  // until the client connects
 };
 
-Router::Router(NodeContext* context) : context_(context) {
+Router::Router(NodeContext* context)
+    : context_(context),
+      revocations_(context->config->warm_restart == "off" ? ""
+                                                          : context->config->store.data_directory) {
   if (!context->config->dev) end_revoked_sessions();
 }
 
@@ -148,6 +148,7 @@ StatusOr<Secret> Router::open_session(const SessionCaller& caller) {
 
 void Router::end_revoked_sessions() {
   context_->loop->arm(&token_timer_, context_->loop->now() + kTokenCheckPeriod);
+  if (context_->store->stale_slabs() == 0) revocations_.renewed();
   if (!revocations_.follow(context_->credentials->tokens())) return;
   std::vector<Key> revoked;
   for (const auto& [key, entry] : sessions_) {
@@ -158,7 +159,6 @@ void Router::end_revoked_sessions() {
     context_->counters->sessions_revoked.add();
     log_info("event=session_revoked client=\"{}\" tenant=\"{}\"", session.client(),
              session.tenant());
-    if (may_have_mappings(session)) revocations_.note_mapping(session.token(), session.domain());
     if (!session.was_connected()) {
       remove(key);
     } else if (session.connected()) {
@@ -166,7 +166,9 @@ void Router::end_revoked_sessions() {
                                       error(StatusCode::kUnauthenticated, "the token was removed"));
     }
   }
-  for (const DomainId domain : revocations_.take_exposed()) context_->store->renew_slabs(domain);
+  for (const std::string& tenant : revocations_.take_exposed()) {
+    context_->store->renew_slabs(context_->namespaces->domain_of(tenant));
+  }
 }
 
 Session* Router::find_session(std::span<const std::byte> secret) {
@@ -202,10 +204,6 @@ void Router::remove(const Key& key) {
   // This may run inside the entry's own timer, so the entry is destroyed on a later turn.
   const std::shared_ptr<Entry> gone = std::move(found->second);
   sessions_.erase(found);
-  const Session& session = *gone->session;
-  if (may_have_mappings(session) && !revocations_.revoked(session.token())) {
-    revocations_.note_mapping(session.token(), session.domain());
-  }
   context_->loop->disarm(&gone->timer);
   context_->loop->defer([gone] {});
   if (sessions_.empty() && closed_ != nullptr) {
@@ -222,7 +220,10 @@ void Router::on_peer(PeerId peer, std::span<const std::byte, 16> secret) {
         peer, error(StatusCode::kUnauthenticated, "unknown or used session secret"));
   }
   context_->loop->disarm(&found->second->timer);
-  found->second->session->connected_as(peer);
+  Session& session = *found->second->session;
+  session.connected_as(peer);
+  if (kind_of(peer) == TransportKind::shm)
+    revocations_.note_mapping(session.token(), session.tenant());
   by_peer_[static_cast<uint64_t>(peer)] = key;
 }
 

@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "base/system/log.h"
+#include "server/node/cluster/link_reports.h"
 
 namespace terrace {
 namespace {
@@ -79,7 +80,16 @@ void Operation::finished(StatusCode code) {
 }
 
 Nanos Operation::waited() const {
-  return priority_ == OpPriority::load ? context_->loop->now() - started_ : Nanos(0);
+  return priority_ == OpPriority::load ? age() : Nanos(0);
+}
+
+void Operation::note_stop(DelayCause cause, uint32_t deadline_ms) {
+  if (waited() < LinkReports::kLateMin) return;
+  // The client's timer may end the load a moment before the node's. The shared tier gets half.
+  const double share = cause == DelayCause::shared_tier ? 0.45 : 0.9;
+  // A view carries no deadline, so every long wait counts.
+  const bool expired = waited() >= share * milliseconds(deadline_ms);
+  context_->reports->load_stopped(session_->link(), cause, expired);
 }
 
 uint64_t NodeContext::pinned_quota() const {

@@ -12,6 +12,7 @@
 #include "base/loop/loop.h"
 #include "proto/message_kind.h"
 #include "server/node/accounting/client_account.h"
+#include "server/node/cluster/delay_cause.h"
 #include "server/node/config/config.h"
 #include "server/node/requests/counters.h"
 #include "server/node/requests/lease_table.h"
@@ -29,9 +30,10 @@ namespace terrace {
 class DeviceLoanTable;
 class HeartbeatLink;
 class IndexService;
-class LoadReports;
+class LinkReports;
 class ServerCredentials;
 class NodeEvents;
+class NodeProblems;
 class NodePurges;
 class PromptAdvisor;
 class PromptObserver;
@@ -57,8 +59,9 @@ struct NodeContext {
   NodeEvents* events = nullptr;
   PromptObserver* prompts = nullptr;
   PromptAdvisor* advisor = nullptr;
-  LoadReports* reports = nullptr;
+  LinkReports* reports = nullptr;
   NodePurges* purges = nullptr;
+  NodeProblems* problems = nullptr;
   Pacer* pacer = nullptr;
   ScanQueue* scans = nullptr;
   ShmTransport* shm = nullptr;  // null without shared memory, like the next two
@@ -112,6 +115,9 @@ class Operation {
   void finished(StatusCode code);
   /// How long an engine has waited for this operation; 0 if none does.
   Nanos waited() const;
+  Nanos age() const { return context_->loop->now() - started_; }
+  /// A load ends early while it waits for `cause`.
+  void note_stop(DelayCause cause, uint32_t deadline_ms);
 
   NodeContext* const context_;
   Session* const session_;
@@ -132,7 +138,7 @@ class Session {
   const std::string& tenant() const { return caller_.tenant; }
   const std::string& client() const { return caller_.client; }
   const TokenConfig& token() const { return caller_.token; }
-  /// As LoadReports::Link.
+  /// As LinkReports::Link.
   const std::pair<std::string, std::string>& link() const { return link_; }
   const Secret& secret() const { return secret_; }
   PeerId peer() const { return peer_; }

@@ -177,6 +177,7 @@ void ViewOp::record_accesses() const {
 
 void ViewOp::answer() {
   answered_ = true;
+  if (const auto tier = opener_.delay()) note_stop(*tier, deadline_ms_);
   proto::ViewReply body;
   std::string codes;
   for (Item& item : items_) {

@@ -40,6 +40,7 @@ struct SharedName {
 inline constexpr uint32_t kSharedFolders = 4096;  // of a namespace: the first 12 bits of the key
 inline constexpr const char* kSharedObjects = "objects";
 inline constexpr const char* kSharedLeases = "leases";
+inline constexpr const char* kSharedOwners = "owners";
 inline constexpr const char* kSharedTemporaries = "tmp";
 inline constexpr const char* kSharedTrash = "trash";
 inline constexpr const char* kSharedQuarantine = "quarantine";

@@ -7,6 +7,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/bytes.h"
 #include "base/check.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
@@ -122,11 +123,9 @@ Status publish_shared(SharedMedium* medium, const SharedName& name, const Object
   shared.ns = NamespaceId{0};
   shared.generation = name.generation.number;
   shared.extents.clear();
-  const ObjectHints hints = hints_of(header);
   shared.optional_features = kFeatureNamespaceDigest;
   shared.optional_fields = text_of_digest(name.ns);
-  add_hints(&shared, hints.kept.value_or(RetentionRecord()), hints.worth);
-  if (hints.purge_stamp) add_purge_stamp(&shared, *hints.purge_stamp);
+  add_shared_hints(&shared, hints_of(header));
   std::vector<std::byte> head(header_bytes(shared, 0));
   encode(shared, head);
   std::vector<iovec> pieces{{head.data(), head.size()}};
@@ -136,7 +135,7 @@ Status publish_shared(SharedMedium* medium, const SharedName& name, const Object
 
 namespace {
 
-StatusOr<SharedHeader> read_header(SharedBytes* file, const SharedName& name) {
+StatusOr<SharedHeader> decode_header(SharedBytes* file, const SharedName& name) {
   const uint64_t size = file->size();
   if (size < kSectorBytes) return damaged_copy(name, std::to_string(size) + " bytes are no object");
   std::vector<std::byte> head(kSectorBytes);
@@ -150,6 +149,12 @@ StatusOr<SharedHeader> read_header(SharedBytes* file, const SharedName& name) {
   TERRACE_ASSIGN_OR_RETURN(out.header, decode_object_header(head));
   out.bytes = bytes;
   out.age = file->age();
+  return out;
+}
+
+StatusOr<SharedHeader> read_header(SharedBytes* file, const SharedName& name) {
+  TERRACE_ASSIGN_OR_RETURN(SharedHeader out, decode_header(file, name));
+  const uint64_t size = file->size(), bytes = out.bytes;
   const ObjectHeader& header = out.header;
   const bool named = (header.optional_features & kFeatureNamespaceDigest) != 0 &&
                      std::string_view(header.optional_fields).starts_with(text_of_digest(name.ns));
@@ -194,6 +199,14 @@ StatusOr<SharedHeader> read_shared_header(SharedMedium* medium, const SharedName
     return ok_status();
   }));
   return out;
+}
+
+StatusOr<ObjectHeader> read_unpublished_header(SharedMedium* medium, const std::string& path,
+                                               NamespaceDigest* ns) {
+  TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<SharedBytes> file, medium->open(path));
+  TERRACE_ASSIGN_OR_RETURN(SharedHeader read, decode_header(file.get(), {}));
+  ByteReader(read.header.optional_fields).raw(ns->digest.data(), ns->digest.size());
+  return std::move(read.header);
 }
 
 Status load_shared(SharedMedium* medium, const SharedName& name, const SharedHeader& header,

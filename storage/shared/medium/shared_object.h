@@ -42,6 +42,9 @@ struct SharedHeader {
 /// damaged, or another object than its name says. kFailedPrecondition: a later version wrote it.
 /// kNotFound, kUnavailable: from the medium.
 StatusOr<SharedHeader> read_shared_header(SharedMedium* medium, const SharedName& name);
+/// The header and the namespace of a temporary file. kDataLoss: it begins with no header.
+StatusOr<ObjectHeader> read_unpublished_header(SharedMedium* medium, const std::string& path,
+                                               NamespaceDigest* ns);
 /// Reads all sections into `data`, laid out as for publish_shared, and verifies every unit.
 /// kDataLoss: a unit differs, or the copy ends early. kNotFound, kUnavailable, kDeadlineExceeded:
 /// from the medium.

@@ -1,0 +1,40 @@
+// Finds what keeps clients from getting what they should of this node, now or soon.
+// `terrace cluster status` prints the texts, and the alerts read the gauges. Loop thread only.
+#pragma once
+#include <string>
+#include <utility>
+#include <vector>
+
+#include "cluster/decaying_sum.h"
+#include "server/node/requests/session.h"
+#include "server/service/server_credentials.h"
+
+namespace terrace {
+
+class NodeProblems {
+ public:
+  /// `context` outlives the object.
+  explicit NodeProblems(const NodeContext* context) : context_(*context) {}
+
+  /// Sets the node's HealthGauges, and returns the texts of NodeStatusReply.problems. Call it about
+  /// once a second.
+  std::vector<std::string> update();
+
+ private:
+  void add(Problem kind, std::string text);
+  void check_loads();
+  void check_saves();
+  void check_tiers();
+  void check_access();
+  void check_limits();
+  void check_pins();
+  void digest_settings();
+
+  const NodeContext& context_;
+  std::vector<std::pair<Problem, std::string>> found_;
+  /// Objects that have left DRAM lately, and those of them that NVMe did not get in time.
+  DecayingSum evicted_{seconds(15)}, unwritten_{seconds(15)};
+  uint64_t evictions_ = 0, unwritten_evictions_ = 0;  // that the sums have
+  ServerCredentials::Tokens digested_tokens_;
+};
+}  // namespace terrace
