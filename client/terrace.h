@@ -263,12 +263,14 @@ class Client {
 
   /// Loads chunks into their blocks. The device reads the memory of a node on this host itself.
   /// Other bytes are verified in the load ring first. After the completion, and for the layers that
-  /// layers_ready() counts, work on any stream sees the bytes. The deadline counts only the time in
-  /// which the load waits for a node, not that in which it waits for the ring or the device.
+  /// layers_ready() counts, work on any stream sees the bytes. The deadline counts the time in
+  /// which the load waits for a node or for room in the ring, not that in which it waits for the
+  /// device. One of several nodes holds at most five eighths of the ring.
   StatusOr<OpId> load_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
   /// Gathers the blocks into the save ring with one launch, then stores them. The engine must not
   /// change the blocks before blocks_gathered(). If the ring fills up, the remaining keys get
-  /// kResourceExhausted, unless the save is BlockOptions::in_parts.
+  /// kResourceExhausted, unless the save is BlockOptions::in_parts. Several saves to one node of
+  /// another host take at most three quarters of the ring, if the client has further nodes.
   StatusOr<OpId> save_blocks(std::span<const BlockBatch> batches, const BlockOptions& options);
   /// As load_blocks() and save_blocks(). The calling thread only records the engine's stream. A
   /// thread of the client derives the keys and plans the copies, so the completion also reports

@@ -52,7 +52,8 @@ StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
                    ns->codec,
                    std::move(blocks),
                    {batch.keys.begin(), batch.keys.end()},
-                   batch.place};
+                   batch.place,
+                   parts_.submitter->sources_of(batch)};
 }
 
 StatusOr<OpId> BlockLoader::submit(const BlockTransfer& transfer) {
@@ -123,19 +124,60 @@ void BlockLoader::stop(Load* load, const Status& why) {
   for (const OpId request : load->asking) parts_.submitter->cancel(request);
 }
 
-/// The loads take turns, one part each, so that a short load does not wait for a long one. Loads by
-/// layer go first, because the engine waits for them.
+/// Loads by layer go first, because the engine waits for them.
 void BlockLoader::advance() {
-  for (const bool by_layer : {true, false}) {
-    for (auto it = loads_.begin(); it != loads_.end();) {
-      const auto load = it++;
-      if ((*load)->options.by_layer != by_layer || !begin_part(load->get())) continue;
-      loads_.splice(loads_.end(), loads_, load);
-      if (it == loads_.end()) it = load;
+  const Nanos now = clock_.now();
+  take_turns(true);
+  serve_urgent_loads(now);
+  take_turns(false);
+  for (const std::shared_ptr<Load>& load : loads_) {
+    count_wait(load.get(), now);
+    report(load.get());
+  }
+  loads_.remove_if([](const auto& load) { return load->gate_open && load->progress.ended(); });
+}
+
+/// One part each, so that a short load does not wait for a long one.
+void BlockLoader::take_turns(bool by_layer) {
+  for (auto it = loads_.begin(); it != loads_.end();) {
+    const auto load = it++;
+    if ((*load)->options.by_layer != by_layer || !begin_part(load->get())) continue;
+    loads_.splice(loads_.end(), loads_, load);
+    if (it == loads_.end()) it = load;
+  }
+}
+
+/// Loads that take turns all end late. So one that has used a quarter of its deadline goes first.
+void BlockLoader::serve_urgent_loads(Nanos now) {
+  std::vector<Load*> urgent;
+  for (const std::shared_ptr<Load>& load : loads_) {
+    if (4 * load->left(now) < 3 * Nanos(load->options.deadline)) urgent.push_back(load.get());
+  }
+  std::ranges::sort(urgent, {}, [now](const Load* load) { return load->left(now); });
+  for (Load* const load : urgent) {
+    while (begin_part(load)) {
     }
   }
-  for (const std::shared_ptr<Load>& load : loads_) report(load.get());
-  loads_.remove_if([](const auto& load) { return load->gate_open && load->progress.ended(); });
+}
+
+/// No request carries the deadline of a load that waits for room, so a timer does.
+void BlockLoader::count_wait(Load* load, Nanos now) {
+  const bool lacks_room =
+      load->parts == 0 && load->gate_open && load->ahead.expired() && needs_nodes(*load);
+  load->time_left = load->left(now);
+  load->waiting_since = lacks_room || !load->asking.empty() ? std::optional(now) : std::nullopt;
+  if (!lacks_room) return;
+  if (load->time_left <= Nanos(0)) {
+    return stop(load, error(StatusCode::kDeadlineExceeded,
+                            "the deadline passed while other loads held the load ring of " +
+                                std::to_string(parts_.ring->bytes()) + " bytes (load_ring_bytes)"));
+  }
+  const Nanos wake = now + std::min(load->time_left, RingShares::kQuick / 4);
+  if (wake >= wakes_at_) return;
+  parts_.thread->post_at(wakes_at_ = wake, [this, wake] {
+    if (wakes_at_ == wake) wakes_at_ = Nanos::max();
+    advance();
+  });
 }
 
 void BlockLoader::report(Load* load) {
@@ -186,23 +228,36 @@ bool BlockLoader::begin_part(Load* load, LoadStep step) {
   const uint64_t ring = parts_.ring->bytes();
   if (batch.codec != nullptr && load->asking.size() >= kCodedRequestsMax) return false;
   if (step == LoadStep::ring && load->bytes_fetching >= fetched_bytes_max(ring)) return false;
-  const auto part = std::make_shared<Part>(
-      Part{{&batch, *next, step, pass.range}, load, &load->resolvers[pass.batch]});
   const std::deque<uint32_t>& waiting = pass.waiting[static_cast<size_t>(step)];
   const size_t most = std::min(waiting.size(), chunks_in_part(batch, step, pass.range.bytes));
+  uint64_t bytes_max = part_bytes(ring);
+  std::optional<RingShares::Grant> grant;
+  if (step == LoadStep::ring && !batch.sources.empty()) {
+    grant = shares_.offer(batch.sources[waiting[0]], std::min(bytes_max, most * pass.range.bytes),
+                          pass.range.bytes, load->parts == 0, clock_.now());
+    if (!grant) return false;
+    bytes_max = std::min(bytes_max, grant->bytes);
+  }
+  const auto part = std::make_shared<Part>(
+      Part{{&batch, *next, step, pass.range}, load, &load->resolvers[pass.batch]});
   part->reads.reserve(most);
   room = 0;
   for (size_t i = 0; i < most; ++i) {
+    if (grant && batch.sources[waiting[i]] != grant->node) break;
     ChunkRead read = part->resolver->resolve(waiting[i], step, pass.range);
     const uint64_t more = ring_bytes_of(read, step);
     const bool counted = load->viewed_in_vain.contains({*next, read.chunk});
-    if (i > 0 && (room + more > part_bytes(ring) || counted != part->counted)) break;
+    if (i > 0 && (room + more > bytes_max || counted != part->counted)) break;
     part->counted = counted;
     room += more;
     part->reads.push_back(std::move(read));
   }
   if (!acquirer_.has_room(step, room)) return false;
   load->progress.take(*part);
+  if (grant) {
+    grant->bytes = room;
+    shares_.take(part->grant.emplace(*grant), clock_.now());
+  }
   acquirer_.begin(part.get(), std::exchange(room, 0));
   ask(part);
   return true;
@@ -213,8 +268,7 @@ void BlockLoader::ask(const PartPointer& part) {
   part->began = clock_.now();
   part->metered = load.options.meter != nullptr && part->step == LoadStep::ring &&
                   std::ranges::none_of(part->reads, &ChunkRead::coded);
-  if (load.asking.empty()) load.asking_since = part->began;
-  const Nanos left = load.time_left - (part->began - load.asking_since);
+  const Nanos left = load.left(part->began);
   ++load.parts;
   load.bytes_fetching += part->slot.size();
   part->request = parts_.thread->request(
@@ -235,7 +289,9 @@ void BlockLoader::ask(const PartPointer& part) {
 void BlockLoader::answered(const PartPointer& part, Completion answer) {
   Load& load = *part->load;
   load.asking.erase(load.asking.find(part->request));
-  if (load.asking.empty()) load.time_left -= clock_.now() - load.asking_since;
+  const Nanos now = clock_.now();
+  count_wait(&load, now);
+  if (part->grant) shares_.give_back(*part->grant, answer.status.ok(), now - part->began, now);
   load.bytes_fetching -= part->slot.size();
   part->answer = std::move(answer);
   acquirer_.answered(part.get());

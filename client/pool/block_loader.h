@@ -7,6 +7,7 @@
 #include <set>
 #include <vector>
 
+#include "client/plan/ring_shares.h"
 #include "client/pool/acquire.h"
 #include "client/pool/block_operations.h"
 #include "client/pool/copy_queue.h"
@@ -36,7 +37,9 @@ class BlockLoader {
     CopyQueue* gate;
   };
   explicit BlockLoader(const Parts& parts)
-      : parts_(parts), acquirer_(parts.submitter, parts.views, parts.device, parts.ring) {}
+      : parts_(parts),
+        acquirer_(parts.submitter, parts.views, parts.device, parts.ring),
+        shares_(parts.ring->bytes()) {}
 
   /// As Client::load_blocks(), with a deadline above 0. Any thread.
   StatusOr<OpId> submit(const BlockTransfer& transfer);
@@ -51,9 +54,9 @@ class BlockLoader {
     std::vector<LoadBatch> batches;
     KeysOfChunks keys;
     Nanos submitted{0};
-    Nanos time_left{0};                 // of the deadline, at `asking_since`
-    std::vector<Resolver> resolvers{};  // by batch
-    Nanos asking_since{0};
+    Nanos time_left{0};                                      // of the deadline, at `waiting_since`
+    std::vector<Resolver> resolvers{};                       // by batch
+    std::optional<Nanos> waiting_since{};                    // for a node or for room
     std::multiset<OpId> asking{};                            // its requests in flight
     uint64_t bytes_fetching = 0;                             // of their slots
     std::array<uint64_t, kLoadSteps> room_wanted{};          // by a part that did not fit the ring
@@ -64,6 +67,8 @@ class BlockLoader {
     std::vector<std::function<void()>> at_gate{};  // launches that wait for the engine's work
     Status stopped{};                              // why no more parts begin
     std::weak_ptr<const Load> ahead{};             // BlockOptions::behind, until this load begins
+
+    Nanos left(Nanos now) const { return time_left - (now - waiting_since.value_or(now)); }
   };
   struct Part : LoadPart {
     Load* load = nullptr;
@@ -72,6 +77,7 @@ class BlockLoader {
     Nanos began{0};
     OpId request{};
     Placement placement{};
+    std::optional<RingShares::Grant> grant{};
   };
   using PartPointer = std::shared_ptr<Part>;
 
@@ -79,6 +85,9 @@ class BlockLoader {
   void open_gate(Load* load, const Status& status);
   void stop(Load* load, const Status& why);
   void advance();
+  void take_turns(bool by_layer);
+  void serve_urgent_loads(Nanos now);
+  void count_wait(Load* load, Nanos now);
   void report(Load* load);
   static bool needs_nodes(const Load& load);
   bool begin_part(Load* load);
@@ -96,6 +105,8 @@ class BlockLoader {
   const SystemClock clock_;
   // Pool thread.
   Acquirer acquirer_;
+  RingShares shares_;
+  Nanos wakes_at_ = Nanos::max();
   std::list<std::shared_ptr<Load>> loads_;  // the next to get a part is first
   Nanos decoded_at_{0};                     // the end of the last launch that decoded
 };

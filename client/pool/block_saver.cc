@@ -13,6 +13,7 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
   TERRACE_ASSIGN_OR_RETURN(BlockMap blocks,
                            BlockMap::create(*ns, batch.pool, batch.block_ids, batch.keys.size()));
   Batch own{batch.ns, batch.place.home, std::move(blocks)};
+  own.is_remote = parts_.submitter->is_remote(own.home);
   if (ns->codec != nullptr) {
     own.encodes = batch.form != KvForm::automatic ||
                   parts_.measurements->coding().parts_pay(ns->codec->usual_share());
@@ -77,7 +78,11 @@ std::vector<CopyPiece> BlockSaver::take_slots(Save* save) const {
     const uint64_t bytes = batch.blocks.object_bytes();
     while (batch.end < batch.chunks.size() &&
            !(in_parts && taken > 0 && taken + bytes > ring.bytes() / 4)) {
-      std::span<std::byte>& slot = batch.chunks[batch.end].slot = ring.take(bytes);
+      // A slow node must leave room for the saves to other nodes.
+      const NodeId holder = batch.is_remote ? batch.home : kAnyNode;
+      const uint64_t held = batch.is_remote ? ring.held_by(holder) : 0;
+      if (held > taken && held + bytes > ring.bytes() / 4 * 3) break;
+      std::span<std::byte>& slot = batch.chunks[batch.end].slot = ring.take(bytes, holder);
       if (slot.empty()) break;
       if (!batch.encodes) slot = ring.mirrored(slot);  // only a CPU encodes
       batch.blocks.add_pieces(batch.end++, 0, slot, PagedDirection::gather, &pieces);
@@ -162,7 +167,8 @@ void BlockSaver::next_part(Save* save) {
   if (save->waiting > 0) result.status.update(save->stopped);
   if (save->waiting > 0 && result.status.ok()) {
     const std::vector<CopyPiece> pieces = take_slots(save);
-    if (pieces.empty() && result.status.ok()) return between_parts_.push_back(save);
+    if (pieces.empty() && result.status.ok() && waits_for_room(save)) return;
+    save->waiting_since.reset();
     // The first gather has waited for the engine's work.
     parts_.gathers->start(pieces, std::nullopt, [this, save](const Status& status) {
       parts_.thread->post([this, save, status] { gathered(save, status); });
@@ -179,6 +185,21 @@ void BlockSaver::next_part(Save* save) {
   result.elapsed = clock_.now() - save->submitted;
   parts_.operations->completions().set_layers(result.op, 1);
   parts_.operations->publish(std::move(result));
+}
+
+/// False: the save has waited for its whole deadline, and fails.
+bool BlockSaver::waits_for_room(Save* save) {
+  const Nanos now = clock_.now(), end = save->waiting_since.value_or(now) + save->options.deadline;
+  if (now >= end) {
+    save->result.status = error(StatusCode::kDeadlineExceeded,
+                                "the deadline passed while other saves held the save ring of " +
+                                    std::to_string(parts_.ring->bytes()) + " bytes");
+    return false;
+  }
+  if (!save->waiting_since) parts_.thread->post_at(end, [this] { resume(); });
+  save->waiting_since = save->waiting_since.value_or(now);
+  between_parts_.push_back(save);
+  return true;
 }
 
 void BlockSaver::cancel(OpId op) {

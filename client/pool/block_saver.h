@@ -43,6 +43,7 @@ class BlockSaver {
     NodeId home = kAnyNode;
     BlockMap blocks;
     bool encodes = false;
+    bool is_remote = false;  // as Submitter::is_remote() of its home
     std::vector<float> scores{};
     uint32_t score_heads = 1, score_tokens = 1;
     std::vector<SavedChunk> chunks{};
@@ -53,8 +54,9 @@ class BlockSaver {
     Nanos submitted{0};
     std::vector<Batch> batches;
     KeysOfChunks keys;
-    size_t in_ring = 0, waiting = 0;  // chunks
-    std::optional<ObjectPuts> puts;   // from the end of a gather
+    size_t in_ring = 0, waiting = 0;     // chunks
+    std::optional<ObjectPuts> puts;      // from the end of a gather
+    std::optional<Nanos> waiting_since;  // for room
     Status stopped;
     Completion result;
   };
@@ -65,6 +67,7 @@ class BlockSaver {
   void put(Save* save);
   void end_part(Save* save);
   void next_part(Save* save);
+  bool waits_for_room(Save* save);
 
   const Parts parts_;
   const SystemClock clock_;

@@ -41,6 +41,7 @@ struct LoadBatch {
   BlockMap blocks;
   std::vector<ChunkKey> keys;
   PromptPlace place{};
+  std::vector<uint32_t> sources{};  // as Submitter::sources_of()
 };
 
 /// Bytes of one object.

@@ -23,11 +23,18 @@ void PoolThread::post(std::function<void()> task) {
 
 void PoolThread::run() {
   name_this_thread("terrace-pool");
+  const SystemClock clock;
+  const auto until_timed = [&] { return timed_.begin()->first - clock.now(); };
   while (true) {
     std::function<void()> task;
     {
       const MutexLock lock(&mutex_);
-      while (tasks_.empty() && !stopping_) changed_.wait(mutex_);
+      while (tasks_.empty() && !stopping_ && (timed_.empty() || until_timed() > Nanos(0))) {
+        timed_.empty() ? changed_.wait(mutex_) : (void)changed_.wait_for(mutex_, until_timed());
+      }
+      if (!stopping_ && !timed_.empty() && until_timed() <= Nanos(0)) {
+        tasks_.push_back(std::move(timed_.extract(timed_.begin()).mapped()));
+      }
       if (tasks_.empty()) return;
       task = std::move(tasks_.front());
       tasks_.pop_front();

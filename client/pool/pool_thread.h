@@ -4,9 +4,11 @@
 #include <condition_variable>
 #include <deque>
 #include <functional>
+#include <map>
 #include <thread>
 #include <unordered_map>
 
+#include "base/clock.h"
 #include "client/ops/op_observer.h"
 #include "kernels/mutex.h"
 
@@ -21,6 +23,8 @@ class PoolThread final : private OpObserver {
 
   /// Thread-safe. Tasks run in order.
   void post(std::function<void()> task);
+  /// Runs `task` at this time of SystemClock, unless the thread has ended. Only on this thread.
+  void post_at(Nanos time, std::function<void()> task) { timed_.emplace(time, std::move(task)); }
   /// Submits an operation of the client that the engine does not see. `submit` must put the given
   /// options into its own. `done` runs once, in a later task; if the client refuses the operation,
   /// with that status and no key codes. Returns the operation, or 0. Only on this thread.
@@ -35,6 +39,7 @@ class PoolThread final : private OpObserver {
   std::deque<std::function<void()>> tasks_ TERRACE_GUARDED_BY(mutex_);
   bool stopping_ TERRACE_GUARDED_BY(mutex_) = false;
   std::unordered_map<uint64_t, Done> requests_;  // by user tag
+  std::multimap<Nanos, std::function<void()>> timed_;
   uint64_t next_tag_ = 1;
   std::thread thread_;
 };

@@ -49,16 +49,24 @@ bool SlotRing::could_hold(uint64_t bytes) const {
   return FreeRanges::rounded(bytes) <= this->bytes();
 }
 
-std::span<std::byte> SlotRing::take(uint64_t bytes) {
+std::span<std::byte> SlotRing::take(uint64_t bytes, NodeId holder) {
   const MutexLock lock(&mutex_);
   const std::optional<uint64_t> offset = free_.take(bytes);
-  return offset ? memory_->span().subspan(*offset, bytes) : std::span<std::byte>();
+  if (!offset) return {};
+  if (holder != kAnyNode) held_[holders_[*offset] = holder] += bytes;
+  return memory_->span().subspan(*offset, bytes);
+}
+
+uint64_t SlotRing::held_by(NodeId holder) {
+  const MutexLock lock(&mutex_);
+  return held_[holder];
 }
 
 void SlotRing::give_back(std::span<std::byte> slot) {
   if (!in_mirror(slot)) device_->discard(slot);
   const MutexLock lock(&mutex_);
   free_.give_back(offset_of(slot), slot.size());
+  if (const auto taken = holders_.extract(offset_of(slot))) held_[taken.mapped()] -= slot.size();
 }
 
 uint64_t SlotRing::offset_of(std::span<const std::byte> bytes) const {

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <memory>
 #include <span>
+#include <unordered_map>
 
 #include "client/pool/free_ranges.h"
 #include "client/pool/pinned_memory.h"
@@ -31,7 +32,9 @@ class SlotRing {
   bool has_room(uint64_t bytes);
   bool could_hold(uint64_t bytes) const;
   /// A contiguous slot. Empty: there is no room now.
-  std::span<std::byte> take(uint64_t bytes);
+  std::span<std::byte> take(uint64_t bytes, NodeId holder = kAnyNode);
+  /// The bytes of the slots that were taken for this node.
+  uint64_t held_by(NodeId holder);
   /// `slot` is from take() or mirrored(). Neither the device nor a transport may use it any more.
   void give_back(std::span<std::byte> slot);
   /// `bytes` of the ring or its mirror, as the bytes of an object from `object_offset` on.
@@ -48,5 +51,7 @@ class SlotRing {
   RegionId mirror_region_{};
   Mutex mutex_;
   FreeRanges free_ TERRACE_GUARDED_BY(mutex_);
+  std::unordered_map<uint64_t, NodeId> holders_ TERRACE_GUARDED_BY(mutex_);  // by offset
+  std::unordered_map<NodeId, uint64_t> held_ TERRACE_GUARDED_BY(mutex_);
 };
 }  // namespace terrace

@@ -528,6 +528,20 @@ std::vector<bool> Submitter::on_this_host(const BlockBatch& batch) const {
   return local;
 }
 
+std::vector<uint32_t> Submitter::sources_of(const BlockBatch& batch) const {
+  if (tables_.nodes.only_slot()) return {};
+  const NodeList nodes = tables_.nodes.list();
+  if (nodes.slots.size() == 1) return {};
+  return tables_.places.sources(nodes, batch.keys, batch.place, true);
+}
+
+bool Submitter::is_remote(NodeId node) const {
+  if (node == kAnyNode || tables_.nodes.only_slot()) return false;
+  const NodeList nodes = tables_.nodes.list();
+  const std::optional<uint32_t> index = index_of(nodes.candidates, node);
+  return index && nodes.slots.size() > 1 && !nodes.candidates[*index].local;
+}
+
 uint32_t Submitter::holder_of(const ChunkKey& key) const {
   return tables_.nodes.only_slot().value_or(tables_.places.find({&key, 1})[0].holder);
 }

@@ -65,6 +65,11 @@ class Submitter {
   const OpenedNamespaces& namespaces() const { return tables_.namespaces; }
   /// For each key, whether a node that the client reaches over shared memory may have it.
   std::vector<bool> on_this_host(const BlockBatch& batch) const;
+  /// For each key, the slot from which a load will probably read it, or kNoSlot. Empty: the client
+  /// has only one node.
+  std::vector<uint32_t> sources_of(const BlockBatch& batch) const;
+  /// Whether it is one of several nodes, and on another host.
+  bool is_remote(NodeId node) const;
   /// The slot of the node that had the key last, or kNoSlot.
   uint32_t holder_of(const ChunkKey& key) const;
 
