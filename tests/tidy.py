@@ -50,7 +50,8 @@ ONLY_IN = {
     "zstd.h": r"tools/trace/.*",
     "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/evaluation/reference_engine/.*)",
     "CLI/": r"tools/cli/options\.cc",
-    "nlohmann/": r"tools/(cli/(json|local_node|fleet/locate_query)\.cc|trace/json_format\.cc|"
+    "nlohmann/": r"tools/(cli/(json|local_node|fleet/locate_query|objects/purge_names)\.cc|"
+                 r"trace/json_format\.cc|"
                  r"evaluation/(bench/math\.cc|reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
     "absl/": r"proto/library_logs\.cc",
 }

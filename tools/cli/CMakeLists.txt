@@ -7,6 +7,7 @@ terrace_library(cli_parts
 # Those of them that only `terrace` has. A router's requests wait for the two of fleet/.
 terrace_library(admin_parts
   SOURCES cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
+          objects/purge_names.cc
   DEPS terrace::cli_parts
   PRIVATE_DEPS nlohmann_json::nlohmann_json)
 terrace_test(cli_units_test DEPS terrace::admin_parts LABELS one_thread)
@@ -28,13 +29,13 @@ terrace_binary(terrace
           cluster/certificates.cc cluster/cluster.cc cluster/cluster_folder.cc
           cluster/controller_calls.cc cluster/drain.cc
           cluster/host_files.cc cluster/hosts.cc cluster/init.cc cluster/status.cc
-          cluster/token.cc
+          cluster/tenant.cc cluster/token.cc
           fleet/activity.cc fleet/events.cc fleet/http_server.cc fleet/locate.cc fleet/locator.cc
           fleet/top.cc
           node/controller.cc node/doctor.cc node/fsck.cc node/machine_checks.cc node/node.cc node/tier.cc
           node/rdma_checks.cc node/tier_actions.cc node/tier_resize.cc node/tier_trim.cc
           objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/models.cc objects/pin_move.cc
-          objects/purge.cc objects/purge_run.cc
+          objects/purge.cc objects/purge_list.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
   DEPS terrace::admin_parts terrace::cli_program terrace::hardware_checks terrace::storage

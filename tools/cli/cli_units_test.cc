@@ -8,10 +8,27 @@
 #include "base/limits.h"
 #include "tools/cli/cluster/token_tables.h"
 #include "tools/cli/objects/content.h"
+#include "tools/cli/objects/purge_names.h"
 #include "tools/cli/output.h"
 
 namespace terrace {
 namespace {
+
+TEST(PurgeNames, a_list_has_its_names_however_it_was_saved) {
+  for (const char* text : {"zo\u00EB\na/b", " zo\u00EB\u00A0\r\ra/b\t\r", "zo\u00EB,,\n,\na/b;\n",
+                           "'zo\u00EB'\n\"a/b\",", R"(["zo\u00eb", "a\/b"])",
+                           "[\n \"zo\\u00eb\",\n \"\",\n \"a/b\"\n]", "\"zo\\u00eb\"\n\"a/b\""}) {
+    const auto names = parse_name_list(text, "file");
+    ASSERT_TRUE(names.ok() && names->size() == 2) << text;
+    EXPECT_EQ(std::ranges::count(names->front().readings, "zo\u00EB"), 1) << text;
+    EXPECT_EQ(std::ranges::count(names->back().readings, "a/b"), 1) << text;
+  }
+  EXPECT_EQ(std::ranges::count(parse_name_list(R"("a,""b ")", "")->at(0).readings, "a,\"b "), 1);
+  EXPECT_EQ(std::ranges::count(parse_name_list(R"("")", "")->at(0).readings, ""), 0);
+  for (const char* text : {"", " \n,\n", "a\tb", "a,b", "a;b", R"("a","b")"}) {
+    EXPECT_FALSE(parse_name_list(text, "file").ok()) << text;
+  }
+}
 
 TEST(Content, is_the_same_in_pieces_and_finds_every_wrong_byte) {
   const uint64_t seed = content_seed("block 7", 1);

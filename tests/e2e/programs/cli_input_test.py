@@ -270,6 +270,9 @@ class FirstStepsTest(unittest.TestCase):
     UNTIL_CTRL_C = {"top", "events", "locate"}
     SAY_WHY_NOT = {("tier", "drain"): "no nvme tier", ("tier", "trim"): "no nvme tier",
                    ("cluster", "drain"): "joined no cluster",
+                   ("cluster", "tenant"): "joined no cluster",
+                   ("cluster", "tenant", "set"): "joined no cluster",
+                   ("cluster", "tenant", "ls"): "joined no cluster",
                    ("cluster", "remove"): "joined no cluster"}
 
     def first_examples(self, *command):

@@ -105,6 +105,27 @@ class ClusterPurgeTest(RunningCase):
         self.wait_until(lambda: not works(first))
         self.assertFalse(works(first, b))
 
+    def test_the_cluster_keeps_a_token_that_no_file_has_until_it_is_revoked(self):
+        (a,) = free_addresses(1)
+        written = self.init(a, *SMALL)
+        node, host = (next(h for h in written["hosts"] if h[k]) for k in ("node", "controller"))
+        controller = self.start(written)[host["controller"]]
+        self.wait_for_states({a: "up"})
+        config = self.folder / node["folder"] / "etc/terrace/node.toml"
+        without = config.read_text()
+        self.assertTrue(self.ask("cluster", "token", "add", "acme")["in_cluster"])
+        config.write_text(without)
+        shutil.copy(self.folder / "engines/acme.token", self.root / "token")
+        status = ("--tenant", "acme", "--token-file", "token", "node", "status")
+        self.wait_until(lambda: self.admin(*status, code=None).returncode == 0)
+        end(controller)
+        revoke = ("cluster", "token", "revoke", "acme")
+        self.assertIn("stays valid", self.admin(*revoke, code=2).stderr)
+        self.admin(*status)
+        self.start({"hosts": [host | {"node": ""}]})
+        self.admin(*revoke)
+        self.wait_until(lambda: self.admin(*status, code=None).returncode != 0)
+
 
 class OneNodePurgeTest(CliCase):
     def test_clear_says_that_pinned_objects_stay_and_purge_erases_them(self):

@@ -41,6 +41,7 @@ StatusOr<LeaderAnswer> unpack_answer(const proto::ClusterStatusReply& reply,
   answer.leader = leader;
   TERRACE_ASSIGN_OR_RETURN(answer.view, unpack_cluster_view(message));
   TERRACE_ASSIGN_OR_RETURN(ClusterView lost, unpack_cluster_view(missing));
+  answer.certificate_end_s = reply.certificate_end_s();
   answer.missing = std::move(lost.members);
   for (const auto& node : reply.nodes()) answer.nodes[node.name()] = node;
   return answer;
@@ -83,6 +84,21 @@ StatusOr<ControllerCalls> ControllerCalls::open(const Globals& globals,
   return ControllerCalls(std::move(own));
 }
 
+StatusOr<ControllerCalls> ControllerCalls::of_nodes(const Globals& globals,
+                                                    const ControllerArguments& arguments) {
+  if (!arguments.list.empty()) return open(globals, arguments, {});
+  NodeRound named(globals, node_names(globals));
+  for (const auto& answer : named.ask<proto::NodeStatusReply>(
+           [&](const std::string& node) { return node_status_at(globals, node); })) {
+    const std::string join = join_option_of(answer.second);
+    if (!join.empty()) return open(globals, arguments, join);
+  }
+  if (named.all_failed()) return named.first_failure();
+  return error(StatusCode::kFailedPrecondition,
+               "the nodes of --node have joined no cluster (option join); for a fixed list, change "
+               "the list in all clients, or the files of all nodes");
+}
+
 StatusOr<LeaderAnswer> ControllerCalls::find_leader() {
   answers_.clear();
   std::optional<LeaderAnswer> found;
@@ -121,5 +137,17 @@ StatusOr<LeaderAnswer> ControllerCalls::set_state(const std::string& leader,
   if (!reply.ok()) return about_controller(reply.status());
   if (is_from_leader(*reply, leader)) return unpack_answer(*reply, leader);
   return error(StatusCode::kUnavailable, "controller " + leader + " leads no more: try again");
+}
+
+StatusOr<TenantRules> ControllerCalls::sync_tenants(const TenantRules& news) {
+  TERRACE_ASSIGN_OR_RETURN(const LeaderAnswer found, find_leader());
+  proto::SyncTenantsRequest request;
+  request.set_rules(news.encode());
+  const auto reply = admin_call<proto::Controller>(globals_, found.leader, request,
+                                                   &proto::Controller::Stub::SyncTenants);
+  if (!reply.ok()) return about_controller(reply.status());
+  if (reply->leader().empty()) return TenantRules::decode(reply->rules());
+  return error(StatusCode::kUnavailable,
+               "controller " + found.leader + " leads no more: try again");
 }
 }  // namespace terrace

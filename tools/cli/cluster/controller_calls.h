@@ -6,6 +6,7 @@
 
 #include "base/status.h"
 #include "cluster/cluster_view.h"
+#include "cluster/tenant_rules.h"
 #include "proto/control.pb.h"
 #include "proto/controller.pb.h"
 #include "tools/cli/command.h"
@@ -29,6 +30,7 @@ struct LeaderAnswer {
   ClusterView view;
   std::map<std::string, proto::ClusterStatusReply::Node> nodes;  // by name
   std::vector<ClusterMember> missing;  // lost members that have left the view
+  int64_t certificate_end_s = 0;       // as in ClusterStatusReply
 };
 
 class ControllerCalls {
@@ -38,6 +40,9 @@ class ControllerCalls {
   static StatusOr<ControllerCalls> open(const Globals& globals,
                                         const ControllerArguments& arguments,
                                         const std::string& join);
+  /// The same, but asks the nodes of --node for `join`. kFailedPrecondition: they have none.
+  static StatusOr<ControllerCalls> of_nodes(const Globals& globals,
+                                            const ControllerArguments& arguments);
 
   /// Asks all controllers. Returns the error of one if none leads.
   StatusOr<LeaderAnswer> find_leader();
@@ -46,6 +51,8 @@ class ControllerCalls {
   /// kUnavailable: `leader` leads no more.
   StatusOr<LeaderAnswer> set_state(const std::string& leader, const std::string& name,
                                    NodeState state) const;
+  /// Merges `news` into the cluster's rules, and returns those. Errors as find_leader().
+  StatusOr<TenantRules> sync_tenants(const TenantRules& news);
 
  private:
   explicit ControllerCalls(Globals globals) : globals_(std::move(globals)) {}

@@ -69,26 +69,9 @@ StatusOr<ClusterMember> member_called(const ClusterView& view, const std::string
   return error(StatusCode::kInvalidArgument, text + " has several members; name one: " + names);
 }
 
-StatusOr<std::string> controllers_of_nodes(const Globals& globals) {
-  NodeRound named(globals, node_names(globals));
-  for (const auto& answer : named.ask<proto::NodeStatusReply>(
-           [&](const std::string& node) { return node_status_at(globals, node); })) {
-    std::string join = join_option_of(answer.second);
-    if (!join.empty()) return join;
-  }
-  if (named.all_failed()) return named.first_failure();
-  return error(StatusCode::kFailedPrecondition,
-               "the nodes of --node have joined no cluster (option join); to take a node out of a "
-               "fixed list, change the list in all clients");
-}
-
 StatusOr<ChosenMember> choose_member(const Globals& globals, const MemberArguments& arguments) {
-  std::string join;
-  if (arguments.controller.list.empty()) {
-    TERRACE_ASSIGN_OR_RETURN(join, controllers_of_nodes(globals));
-  }
   TERRACE_ASSIGN_OR_RETURN(ControllerCalls calls,
-                           ControllerCalls::open(globals, arguments.controller, join));
+                           ControllerCalls::of_nodes(globals, arguments.controller));
   TERRACE_ASSIGN_OR_RETURN(LeaderAnswer known, calls.find_leader());
   ClusterView all = known.view;
   all.members.insert(all.members.end(), known.missing.begin(), known.missing.end());

@@ -8,6 +8,7 @@
 #include <set>
 
 #include "base/text/printable.h"
+#include "cluster/certificate_warning.h"
 #include "tools/cli/cluster/cluster_commands.h"
 #include "tools/cli/cluster/controller_calls.h"
 #include "tools/cli/connection.h"
@@ -31,6 +32,9 @@ struct MemberRow {
   // What clients have reported to the node since it started.
   uint64_t late_loads = 0;
   uint64_t damaged_loads = 0;
+  // What the node has counted since it started.
+  uint64_t late_saves = 0;
+  uint64_t refused_saves = 0;
 };
 
 /// Collects what the nodes and controllers say.
@@ -66,6 +70,7 @@ class ClusterSurvey {
     for (const std::string& node : node_names(globals_)) {
       if (!is_listed(node)) add_row({node});
     }
+    if (is_cluster_) compare_settings();
     return ok_status();
   }
 
@@ -131,6 +136,10 @@ class ClusterSurvey {
       leader_ = *answer;
       view_ = answer->view;
       view_from_ = answer->leader;
+      const StatusOr<TenantRules> rules = calls.sync_tenants({});
+      has_rules_ = rules.ok() && *rules != TenantRules();
+      const std::string end = certificate_warning(answer->certificate_end_s, unix_seconds());
+      if (!end.empty()) problems_.push_back("controller " + answer->leader + " " + end);
     } else if (problems_.empty()) {
       problems_.push_back(answer.status().message());
     }
@@ -189,16 +198,15 @@ class ClusterSurvey {
     row->version = status.version();
     row->late_loads = counter_of(status, "late_loads");
     row->damaged_loads = counter_of(status, "damaged_loads");
-    if (const uint64_t links = counter_of(status, "slow_links"); links > 0) {
-      problems_.push_back("node " + row->name + " delivers too slowly, so clients on " +
-                          human_count(links) + " hosts avoid it: its log names them");
+    row->late_saves = counter_of(status, "late_saves");
+    row->refused_saves = counter_of(status, "refused_saves");
+    for (const std::string& problem : status.problems()) {
+      problems_.push_back("node " + row->name + " " + problem);
     }
-    if (const uint64_t tenants = counter_of(status, "tenants_at_namespace_limit"); tenants > 0) {
-      problems_.push_back(
-          "node " + row->name + " has no namespace left for " + human_count(tenants) +
-          " of its tenants, so their new models get no cache: purge retired models, or raise "
-          "--namespaces-per-tenant-max on all nodes");
+    for (const auto& [setting, digest] : status.settings()) {
+      settings_[setting][digest].push_back(row->name);
     }
+    if (status.settings().empty()) take_counters_of_earlier_release(status, row->name);
     row->used_bytes = row->capacity_bytes = 0;
     for (const auto& tier : status.tiers()) {
       if (tier.tier() == "shared") continue;
@@ -207,6 +215,35 @@ class ClusterSurvey {
     }
     const auto [first, is_new] = by_boot_.emplace(status.boot_id(), row->endpoint);
     if (!is_new) problems_.push_back(row->endpoint + " is the same node as " + first->second);
+  }
+
+  void take_counters_of_earlier_release(const proto::NodeStatusReply& status,
+                                        const std::string& name) {
+    if (has_rules_) {
+      problems_.push_back("node " + name + " ignores the cluster's rules for tenants: upgrade it");
+    }
+    if (counter_of(status, "slow_links") > 0) {
+      problems_.push_back("node " + name + " delivers too slowly: its log names the hosts");
+    }
+    if (counter_of(status, "tenants_at_namespace_limit") > 0) {
+      problems_.push_back("node " + name + " has no namespace left for a tenant: see its log");
+    }
+  }
+
+  /// Names the nodes that differ from the largest group.
+  void compare_settings() {
+    for (const auto& [setting, groups] : settings_) {
+      const auto most = std::ranges::max_element(
+          groups, {}, [](const auto& group) { return group.second.size(); });
+      for (const auto& [digest, names] : groups) {
+        if (digest == most->first) continue;
+        const std::string more =
+            names.size() > 1 ? " and " + human_count(names.size() - 1) + " more" : "";
+        problems_.push_back("the configuration of node " + names[0] + more +
+                            " differs from that of " + most->second[0] + " in " + setting +
+                            ": make them equal");
+      }
+    }
   }
 
   std::string state_of(const MemberRow& row) const {
@@ -232,7 +269,8 @@ class ClusterSurvey {
                     {"state", state_of(row)},       {"reachable", row.reachable},
                     {"used_bytes", row.used_bytes}, {"capacity_bytes", row.capacity_bytes},
                     {"version", row.version},       {"lost", row.lost},
-                    {"late_loads", row.late_loads}, {"damaged_loads", row.damaged_loads}};
+                    {"late_loads", row.late_loads}, {"damaged_loads", row.damaged_loads},
+                    {"late_saves", row.late_saves}, {"refused_saves", row.refused_saves}};
       if (row.member) {
         entry["weight"] = row.member->weight;
         entry["failure_domain"] = row.member->failure_domain;
@@ -300,6 +338,7 @@ class ClusterSurvey {
 
   const Globals globals_;
   bool is_cluster_ = false;
+  bool has_rules_ = false;  // for tenants
   ClusterView view_;
   std::string view_from_;
   std::optional<LeaderAnswer> leader_;
@@ -307,6 +346,8 @@ class ClusterSurvey {
   std::map<std::string, StatusOr<proto::NodeStatusReply>> statuses_;  // by endpoint
   std::map<std::string, Status> session_failures_;                    // by endpoint
   std::map<uint64_t, std::string> by_boot_;
+  /// The names of the nodes, by setting and by its digest.
+  std::map<std::string, std::map<uint64_t, std::vector<std::string>>> settings_;
   std::vector<MemberRow> rows_;
   std::vector<std::string> problems_;
 };

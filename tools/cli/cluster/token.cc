@@ -1,11 +1,12 @@
 // `terrace cluster token`: adds a tenant, and rotates or revokes a token, in the folder of a
-// cluster.
+// cluster and in the running cluster.
 #include <algorithm>
 #include <cerrno>
 #include <cstdio>
 #include <filesystem>
 #include <map>
 #include <memory>
+#include <optional>
 
 #include "base/system/text_file.h"
 #include "base/text/nearest.h"
@@ -13,6 +14,7 @@
 #include "client/session/access.h"
 #include "tools/cli/cluster/cluster_commands.h"
 #include "tools/cli/cluster/cluster_folder.h"
+#include "tools/cli/cluster/controller_calls.h"
 #include "tools/cli/cluster/hosts.h"
 #include "tools/cli/cluster/token_tables.h"
 #include "tools/cli/output.h"
@@ -20,6 +22,9 @@
 namespace terrace {
 namespace {
 constexpr char kNodesTokenFile[] = "controller.token";
+/// After the name of a token's file: the controller may have tokens of this tenant.
+constexpr char kPublishedMark[] = ".published";
+constexpr int64_t kPublishTimeoutMs = 3000;
 
 struct TokenArguments {
   std::string tenant;
@@ -32,7 +37,8 @@ struct TokenArguments {
 /// One change of the tokens in a cluster's folder. Paths are those in the folder.
 class TokenChange {
  public:
-  explicit TokenChange(TokenArguments arguments) : arguments_(std::move(arguments)) {}
+  TokenChange(Globals globals, TokenArguments arguments)
+      : globals_(std::move(globals)), arguments_(std::move(arguments)) {}
 
   Status read() {
     std::error_code problem;
@@ -78,7 +84,7 @@ class TokenChange {
       written_.push_back({kSettingsFile, settings + "tenants " + arguments_.tenant + "\n"});
     }
     said_ = "Tenant " + arguments_.tenant + " has the token " + path(file_) + ".";
-    return replace_files(plan_.folder, written_);
+    return write_and_publish(digest_of_token(token));
   }
 
   Status rotate() {
@@ -102,7 +108,7 @@ class TokenChange {
     written_.push_back({file_, token + "\n"});
     said_ = "The new token is " + path(file_) +
             ". When all have it, end the old one: " + revoke_old_command();
-    return replace_files(plan_.folder, written_);
+    return write_and_publish(new_digest);
   }
 
   Status revoke() {
@@ -122,6 +128,13 @@ class TokenChange {
       }
       digests_.push_back(digest);
     }
+    // No file ends a token that the cluster has. Without a change, the command can be repeated.
+    publish(digests_, "");
+    if (published_ && !published_->ok() && exists(file_ + kPublishedMark)) {
+      return error(StatusCode::kUnavailable,
+                   "the token stays valid, so run this again when a controller leads: " +
+                       published_->message());
+    }
     for (const auto& [name, text] : changed) {
       if (text != configs_.at(name)) change(name, text);
     }
@@ -132,20 +145,27 @@ class TokenChange {
       }
     }
     said_ =
-        "Sessions of the token end within 10 s after a server has its new file. Its objects stay "
+        "Sessions of the token end within 10 s after a server has the change. Its objects stay "
         "until `terrace purge`.";
     return ok_status();
   }
 
-  void print(const Globals& globals, const std::string& command) const {
-    if (globals.json) {
+  void print(const std::string& command) const {
+    if (globals_.json) {
       return print_json({{"command", command},
                          {"ok", true},
                          {"token_file", path(file_)},
                          {"revoked_sha256", digests_},
+                         {"in_cluster", published_ && published_->ok()},
                          {"next", next_}});
     }
     std::printf("%s\n", printable(said_).c_str());
+    if (published_ && published_->ok()) {
+      std::printf("The controller has the change, and gives it to all nodes.\n");
+    } else if (published_) {
+      std::printf("The controller does not have the change, so the nodes need their files: %s\n",
+                  printable(published_->message()).c_str());
+    }
     for (const std::string& digest : digests_) {
       std::printf("Remove it from files outside the folder too: sha256 = \"%s\"\n", digest.c_str());
     }
@@ -173,6 +193,37 @@ class TokenChange {
                               : arguments_.nodes ? "--nodes"
                                                  : arguments_.tenant;
     return "terrace cluster token revoke " + whose + " --old";
+  }
+
+  Status write_and_publish(const std::string& digest) {
+    TERRACE_RETURN_IF_ERROR(replace_files(plan_.folder, written_));
+    const bool sent = publish({digest}, arguments_.tenant);
+    return sent ? replace_files(plan_.folder, {{file_ + kPublishedMark, ""}}) : ok_status();
+  }
+
+  /// Gives a tenant's change to the controller, and returns whether it may have it. A cluster that
+  /// does not run yet gets the change by its files. `tenant`: as in TenantRules::tokens.
+  bool publish(const std::vector<std::string>& digests, const std::string& tenant) {
+    if (arguments_.tenant.empty()) return false;
+    TenantRules news;
+    for (const std::string& digest : digests) news.tokens[digest] = tenant;
+    globals_.tls_ca = path("ca.pem");
+    globals_.timeout_ms = std::min(globals_.timeout_ms, kPublishTimeoutMs);
+    std::string controllers;
+    for (const HostPort& each : plan_.controllers) {
+      controllers += join_host_port(each.host, each.port) + ",";
+    }
+    // During a rotation, the controller may know only one of these.
+    for (const std::string& token : {plan_.admin_token, plan_.controller_token}) {
+      globals_.token = token;
+      StatusOr<ControllerCalls> calls = ControllerCalls::open(globals_, {}, controllers);
+      published_ = calls.ok() ? calls->find_leader().status() : calls.status();
+      if (published_->code() == StatusCode::kUnauthenticated) continue;
+      if (!published_->ok()) return false;
+      published_ = calls->sync_tenants(news).status();
+      return published_->code() != StatusCode::kUnimplemented;
+    }
+    return false;
   }
 
   StatusOr<std::string> token_in(const std::string& file) const {
@@ -214,6 +265,7 @@ class TokenChange {
         shell_word("root@" + host_of(config.empty() ? name : config) + ":/etc/terrace/"));
   }
 
+  Globals globals_;
   const TokenArguments arguments_;
   ClusterPlan plan_;
   std::string file_;                            // of the token
@@ -222,6 +274,7 @@ class TokenChange {
   std::vector<std::string> digests_;  // that were revoked
   std::vector<std::string> next_;     // commands
   std::string said_;
+  std::optional<Status> published_;  // none: the change is only in the files
 };
 
 using TokenAction = Status (TokenChange::*)();
@@ -250,11 +303,11 @@ void add_token_action(const Command& token, Invocation* invocation, const std::s
     if (!tenant.given() && !arguments->admin && !arguments->nodes)
       command.refuse("name a TENANT, --admin or --nodes");
     invocation->run = [=](const Globals& globals) {
-      TokenChange change(*arguments);
+      TokenChange change(globals, *arguments);
       Status done = change.read();
       if (done.ok()) done = (change.*action)();
       if (!done.ok()) return report_failure(globals, "cluster token " + name, done);
-      change.print(globals, "cluster token " + name);
+      change.print("cluster token " + name);
       return kExitOk;
     };
   });

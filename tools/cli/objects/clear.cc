@@ -152,8 +152,8 @@ Json report_cleared(const Globals& globals, const ClearArguments& arguments, con
 /// Nullopt: a node is of a release without purges. `cleared` then has what the others have done.
 std::optional<int> clear_by_purge(const Globals& globals, const ClearArguments& arguments,
                                   const NodeRound& round, Cleared* cleared) {
-  const StatusOr<PurgeOutcome> outcome = run_purge(
-      globals, {.tenant = globals.tenant, .ns = arguments.ns, .keeps_pinned = true}, round);
+  const StatusOr<PurgeOutcome> outcome = run_purges(
+      globals, {{.tenant = globals.tenant, .ns = arguments.ns, .keeps_pinned = true}}, round);
   if (!outcome.ok()) return report_failure(globals, "clear", outcome.status());
   *cleared = {outcome->objects, outcome->bytes};
   for (const auto& [node, failure] : outcome->unconfirmed) {

@@ -4,6 +4,7 @@
 #include <cstdio>
 #include <iostream>
 #include <optional>
+#include <span>
 
 #include "base/purge/purge_rules.h"
 #include "base/text/printable.h"
@@ -19,31 +20,62 @@ constexpr milliseconds kPurgePollFirst{10};
 constexpr milliseconds kPurgePollMax{500};
 /// A purge gets a new number if another one of its tenant has overtaken it on a node.
 constexpr int kPurgeNumbersMax = 20;
+/// So many purges share a number. They must be few beside a full log, which drops whole numbers.
+constexpr size_t kPurgesAtOnceMax = 500;
 constexpr char kControllerName[] = "controller";
 
 class PurgeRun {
  public:
-  PurgeRun(const Globals& globals, Purge selection, const NodeRound& round)
-      : globals_(globals), purge_(std::move(selection)), nodes_(round.nodes()) {
+  PurgeRun(const Globals& globals, const NodeRound& round)
+      : globals_(globals), nodes_(round.nodes()) {
     outcome_.unconfirmed = round.failures();
   }
 
-  PurgeOutcome run() {
-    bool overtaken = true;
-    for (int attempt = 0; overtaken && attempt < kPurgeNumbersMax; ++attempt) {
-      choose_number();
-      overtaken = !await_nodes();
-      for (const auto& [node, reply] : latest_) add_counts(reply, overtaken);
+  PurgeOutcome run(std::span<const Purge> selections) {
+    Progress bar("purge", selections.size(), !globals_.json);
+    for (size_t first = 0; first < selections.size(); first += kPurgesAtOnceMax) {
+      const size_t count = std::min(kPurgesAtOnceMax, selections.size() - first);
+      batch_ = selections.subspan(first, count);
+      more_follow_ = first + count < selections.size();
+      run_batch([&](const std::string& node) { bar.show(first, "waits for " + node); });
     }
     for (const auto& [node, reply] : latest_) {
-      if (!overtaken) outcome_.confirmed.insert(node);
-      if (overtaken) give_up(node, "other purges of the tenant keep overtaking this one");
+      if (!outcome_.unconfirmed.contains(node)) outcome_.confirmed.insert(node);
     }
+    if (!unowned_folder_.empty()) report_unowned_folder();
     return outcome_;
   }
 
  private:
   using Replies = std::vector<std::pair<std::string, proto::PurgeReply>>;
+  using ShowWait = std::function<void(const std::string& node)>;
+
+  void run_batch(const ShowWait& show) {
+    bool overtaken = true;
+    for (int attempt = 0; overtaken && attempt < kPurgeNumbersMax; ++attempt) {
+      choose_number();
+      overtaken = !await_nodes(show);
+      for (const auto& [node, reply] : latest_) add_counts(reply, overtaken);
+    }
+    if (!overtaken) return;
+    for (const auto& [node, reply] : latest_) {
+      give_up(node, "other purges of the tenant keep overtaking this one");
+    }
+  }
+
+  /// No node can serve such copies, so only their bytes matter.
+  void report_unowned_folder() {
+    const std::string why =
+        "the folder " + unowned_folder_ +
+        " of the shared tier may have selected objects, but an earlier release wrote it without a "
+        "record of its tenant: start an engine with its model once, or delete the folder, which "
+        "may be another tenant's cache";
+    if (batch_.front().overwrite) {
+      outcome_.unconfirmed.emplace("shared tier", error(StatusCode::kFailedPrecondition, why));
+    } else {
+      std::fprintf(stderr, "terrace: %s\n", printable(why).c_str());
+    }
+  }
 
   Replies ask(std::vector<std::string> nodes, const proto::PurgeRequest& request) {
     std::erase_if(nodes, [this](const auto& node) { return outcome_.unconfirmed.contains(node); });
@@ -63,39 +95,64 @@ class PurgeRun {
     outcome_.unconfirmed.emplace(who, error(StatusCode::kUnavailable, name + why));
   }
 
-  /// A node gets the tenant's earlier purges with this one, because its stamp stands for them all.
+  /// A node gets the tenant's earlier purges with new ones, because its stamp stands for them all.
+  /// If all nodes have the same purges, none needs them.
   void choose_number() {
     proto::PurgeRequest request;
-    request.set_tenant(purge_.tenant);
-    uint64_t highest = purge_.number;
+    request.set_tenant(batch_.front().tenant);
+    request.set_brief(true);
+    std::set<uint64_t> digests;
+    bool unknown = false;  // a node of an earlier release gives no digest
+    levelled_.clear();
     for (const auto& [node, reply] : ask(nodes_, request)) {
-      const StatusOr<PurgeLog> its = PurgeLog::decode(reply.purges());
-      if (its.ok()) earlier_.merge(*its);
-      if (!its.ok()) give_up(node, its.status().message());
-      highest = std::max(highest, reply.stamp());
+      number_ = std::max(number_, reply.stamp());
+      digests.insert(reply.digest());
+      unknown |= !reply.has_digest();
+      levelled_.insert(node);
     }
-    purge_.number = next_purge_number(highest, unix_seconds());
+    if (digests.size() > 1 || unknown) levelled_.clear();
+    number_ = next_purge_number(number_, unix_seconds());
+    watched_ = {};
+    for (Purge purge : batch_) {
+      purge.number = number_;
+      watched_.merge(PurgeLog(purge));
+    }
+    earlier_.reset();
     latest_.clear();
     failing_since_.clear();
     holders_.reset();
   }
 
-  /// False: the purge needs a higher number.
-  bool await_nodes() {
-    Progress bar("purge", nodes_.size(), !globals_.json);
+  const std::string& earlier_purges() {
+    if (earlier_) return *earlier_;
+    proto::PurgeRequest request;
+    request.set_tenant(batch_.front().tenant);
+    PurgeLog all;
+    for (const auto& [node, reply] : ask(nodes_, request)) {
+      const StatusOr<PurgeLog> its = PurgeLog::decode(reply.purges(), {&all});
+      if (its.ok()) all.merge(*its);
+      if (!its.ok()) give_up(node, its.status().message());
+    }
+    return earlier_.emplace(all.encode());
+  }
+
+  /// False: the purges need a higher number.
+  bool await_nodes(const ShowWait& show) {
     for (milliseconds pause = kPurgePollFirst;; pause = std::min(2 * pause, kPurgePollMax)) {
       proto::PurgeRequest request;
-      request.set_tenant(purge_.tenant);
-      request.set_watched(PurgeLog(purge_).encode());
+      request.set_tenant(batch_.front().tenant);
+      request.set_watched(watched_.encode());
+      request.set_more_follow(more_follow_);
       const std::vector<std::string> open = open_nodes();
       if (open.empty()) break;
-      const auto is_new = [this](const std::string& node) { return !latest_.contains(node); };
-      if (std::ranges::any_of(open, is_new)) request.set_purges(earlier_.encode());
+      bool needs_earlier = false;
+      for (const std::string& node : open) needs_earlier |= levelled_.insert(node).second;
+      if (needs_earlier) request.set_purges(earlier_purges());
       for (const auto& [node, reply] : ask(open, request)) take(node, reply);
       if (std::ranges::any_of(latest_, [](const auto& each) { return each.second.overtaken(); })) {
         return false;
       }
-      bar.show(nodes_.size() - open.size(), "waits for " + open.front());
+      show(open.front());
       if (!open_nodes().empty()) pause_for(pause);
     }
     check_holders();
@@ -107,12 +164,13 @@ class PurgeRun {
   }
 
   std::vector<std::string> open_nodes() const {
+    const PurgeStage enough = more_follow_ ? PurgeStage::overwriting : PurgeStage::done;
     std::vector<std::string> open;
     for (const std::string& node : nodes_) {
       if (outcome_.unconfirmed.contains(node)) continue;
       const auto found = latest_.find(node);
       if (found == latest_.end() || awaits_controller(found->second) ||
-          found->second.stage() != static_cast<uint32_t>(PurgeStage::done)) {
+          found->second.stage() < static_cast<uint32_t>(enough)) {
         open.push_back(node);
       }
     }
@@ -175,14 +233,31 @@ class PurgeRun {
     outcome_.shared_objects += reply.shared_objects();
     outcome_.overwritten_bytes += reply.overwritten_bytes();
     if (!repeats) outcome_.pinned += reply.pinned();
+    if (!reply.unowned_folder().empty()) unowned_folder_ = reply.unowned_folder();
+    int index = 0;
+    for (Purge purge : watched_.purges()) {
+      // A node of an earlier release counts only for the first purge.
+      const bool unknown = index > 0 && reply.matches().empty();
+      const uint64_t matches = index < reply.matches_size()
+                                   ? reply.matches(index)
+                                   : reply.objects() + reply.shared_objects();
+      ++index;
+      purge.number = 0;
+      if (unknown || matches > 0) outcome_.matched.insert(purge);
+    }
   }
 
   const Globals& globals_;
   const SystemClock clock_;
-  Purge purge_;
-  PurgeLog earlier_;
   std::vector<std::string> nodes_;
+  std::span<const Purge> batch_;
+  bool more_follow_ = false;
+  uint64_t number_ = 0;
+  std::string unowned_folder_;
   // Of the present number.
+  PurgeLog watched_;
+  std::optional<std::string> earlier_;               // an encoded log
+  std::set<std::string> levelled_;                   // the nodes that have the earlier purges
   std::map<std::string, proto::PurgeReply> latest_;  // of the nodes that have not failed
   std::map<std::string, Nanos> failing_since_;
   std::optional<std::vector<ClusterMember>> holders_;
@@ -190,10 +265,13 @@ class PurgeRun {
 };
 }  // namespace
 
-StatusOr<PurgeOutcome> run_purge(const Globals& globals, Purge selection, const NodeRound& round) {
-  selection.number = 1;
-  TERRACE_RETURN_IF_ERROR(selection.validate());
-  return PurgeRun(globals, std::move(selection), round).run();
+StatusOr<PurgeOutcome> run_purges(const Globals& globals, const std::vector<Purge>& selections,
+                                  const NodeRound& round) {
+  for (Purge selection : selections) {
+    selection.number = 1;
+    TERRACE_RETURN_IF_ERROR(selection.validate());
+  }
+  return PurgeRun(globals, round).run(selections);
 }
 
 int finish_purge(const Globals& globals, const std::string& command, const PurgeOutcome& outcome,
