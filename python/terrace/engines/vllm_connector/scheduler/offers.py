@@ -24,6 +24,7 @@ class Offers:
         """`tails`: a request can resume inside a block."""
         self._identity, self._statistics, self._tails = identity, statistics, tails
         self._late_nodes, self._warnings = LateNodes(), Warnings(log)
+        self._late_disks = LateNodes()  # their memory may still be fast
         self.punctual: set[int] = set()  # the nodes whose last loads were in time
 
     def make(
@@ -41,13 +42,16 @@ class Offers:
             end = self._handed_over(state, question, best, local)
             return None if end is None else Offer(best, local, end, is_legacy=is_legacy)
         stored = end = best.hit_tokens
+        now = time.monotonic()
         worth, overlap = best.choice.worth_tokens, best.choice.overlap if overlaps else None
         if overlap is not None:
             end = overlap.blocks(question.tokens_max // best.block_tokens) * best.block_tokens
-        elif self._late_nodes.avoids(best.holder, time.monotonic()):
+        elif self._late_nodes.avoids(best.holder, now):
             end = 0
         elif worth is not None and max(worth, local) < stored:
             end = best.hit(max(worth, local))
+        if overlap is None and end > local and self._late_disks.avoids(best.holder, now):
+            end = min(end, best.in_memory(local)) if 1 in best.on_disk else end
         end = max(end, local)
         seconds = (end - local) * best.choice.token_seconds
         return Offer(best, local, end, max(0, stored - end), seconds, is_legacy, bool(overlap))
@@ -55,14 +59,18 @@ class Offers:
     def load_ended(self, offer: Offer, *, late: bool) -> None:
         now, node = time.monotonic(), offer.answer.holder
         (self.punctual.discard if late else self.punctual.add)(node)
+        answer = offer.answer
+        reads_disk = 1 in answer.on_disk and answer.sources(offer.begin, offer.end)["disk"] > 0
+        pauses = self._late_disks if reads_disk else self._late_nodes
         if not (late and offer.patience):
+            pauses.in_time(node, now)
             self._late_nodes.in_time(node, now)
             return
-        pause = self._late_nodes.late(node, offer.patience, now)
+        pause = pauses.late(node, offer.patience, now)
         self._statistics.add("loads_late")
         self._warnings.log(
             f"a load from node {node:016x} was late, so for {pause:.1f} s no request waits for "
-            "that node"
+            + ("the disks of that node" if reads_disk else "that node")
         )
 
     def _handed_over(
