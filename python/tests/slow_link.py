@@ -8,7 +8,7 @@ import time
 from terrace.local_node import LocalNode
 
 _SLICE_SECONDS = 0.002
-_RELAY = "127.0.0.2"
+RELAY = "127.0.0.2"
 
 
 class SlowLink:
@@ -20,11 +20,11 @@ class SlowLink:
         with socket.create_server(("127.0.0.1", 0)) as free:
             data_port = free.getsockname()[1]
         self.node = LocalNode(*options, "--shm", "false", "--data-port", str(data_port))
-        self.endpoint = f"{_RELAY}:{self.node.control_port}"
-        self._rate = 1e12
+        self.endpoint = f"{RELAY}:{self.node.control_port}"
+        self.set_rate(1e12)
         self._lock, self._free_at, self._sockets = threading.Lock(), 0.0, []
         for port in (self.node.control_port, data_port):
-            self._sockets.append(listener := socket.create_server((_RELAY, port)))
+            self._sockets.append(listener := socket.create_server((RELAY, port)))
             threading.Thread(target=self._accept, args=(listener, port), daemon=True).start()
 
     def __enter__(self):
@@ -34,8 +34,9 @@ class SlowLink:
         _close(*self._sockets)
         self.node.kill()
 
-    def set_rate(self, bytes_per_second):
-        self._rate = bytes_per_second
+    def set_rate(self, bytes_per_second, inbound=False):
+        """`inbound`: the rate holds for the connections to the node instead."""
+        self._rate, self._inbound = bytes_per_second, inbound
 
     def _accept(self, listener, port):
         with contextlib.suppress(OSError):
@@ -46,14 +47,14 @@ class SlowLink:
                     _close(client, node)
                     continue
                 self._sockets += client, node
-                for ends in (client, node, False), (node, client, True):
+                for ends in (client, node, True), (node, client, False):
                     ends[1].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     threading.Thread(target=self._relay, args=ends, daemon=True).start()
 
-    def _relay(self, source, sink, is_limited):
+    def _relay(self, source, sink, inbound):
         with contextlib.suppress(OSError):
-            while data := source.recv(self._slice_bytes() if is_limited else 1 << 20):
-                if is_limited:
+            while data := source.recv(self._slice_bytes() if inbound == self._inbound else 1 << 20):
+                if inbound == self._inbound:
                     self._wait_for(len(data))
                 sink.sendall(data)
         _close(source, sink)

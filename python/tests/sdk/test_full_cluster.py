@@ -1,8 +1,6 @@
 """Real nodes and a controller whose caches are full, or of which one is slow. An engine looks up
 with one client and loads with another, as vLLM's scheduler and worker do."""
 
-import contextlib
-import hashlib
 import json
 import subprocess
 import threading
@@ -10,71 +8,10 @@ import time
 
 import pytest
 import terrace
-from several_nodes import each_key, until
+from cluster_rig import Cluster, Engine
+from several_nodes import until
 from terrace import programs
 from terrace.local_node import LocalNode
-
-BLOCKS = 8  # of a conversation
-
-
-class Cluster(contextlib.ExitStack):
-    def __init__(self):
-        super().__init__()
-        self.controller = self.enter_context(LocalNode(program="terrace-controller"))
-        self.nodes = []
-
-    def add(self, *options, dram="8MiB", own_host=False):
-        joins = ("--join", self.controller.endpoint, "--node-id", f"n{len(self.nodes)}")
-        node = LocalNode("--dram-bytes", dram, f"--shm={str(own_host).lower()}", *joins, *options)
-        self.callback(node.kill)
-        self.nodes.append(node)
-        return node
-
-    def client(self):
-        first = next(node for node in self.nodes if node.running)
-        client = self.enter_context(terrace.Client(first.endpoint, node_patience=10))
-        running = sum(node.running for node in self.nodes)
-        until(lambda: sum(node.up for node in client.nodes()) == running, "all nodes are up")
-        return client
-
-    def terrace(self, *arguments):
-        command = [programs.path_of("terrace"), "--node", self.nodes[0].endpoint, "--json"]
-        done = subprocess.run([*command, *arguments], capture_output=True, check=False)
-        return json.loads(done.stdout)
-
-
-class Engine:
-    def __init__(self, cluster, block_bytes=12288, deadline=30):
-        self.size, self.deadline = block_bytes, deadline
-        self.scheduler, self.worker = (
-            cluster.client().namespace("chat", terrace.Fingerprint("any", tokens_per_chunk=16))
-            for _ in range(2)
-        )
-
-    def block(self, key):
-        return hashlib.sha256(key).digest() * (self.size // 32)
-
-    def request(self, chat, store=True, retention=None):
-        """Returns the blocks of the hit."""
-        packed = self.worker.raw_keys([b"%d.%d" % (chat, i) for i in range(BLOCKS)])
-        keys, parts = each_key(packed), [terrace.Part(self.scheduler, packed)]
-        found = self.scheduler.client.lookup_prompt(parts, deadline=30).wait()
-        hit = [*map(bool, found.codes), True].index(True)
-        if hit:
-            buffers = [bytearray(self.size) for _ in range(hit)]
-            options = {"place": found.place, "deadline": self.deadline}
-            loaded = self.worker.fetch(packed[: 32 * hit], buffers, **options).wait()
-            hit = [*map(bool, loaded.codes), True].index(True)
-            assert buffers[:hit] == [self.block(key) for key in keys[:hit]]
-        if store and hit < BLOCKS:
-            blocks = [self.block(key) for key in keys[hit:]]
-            parent = keys[hit - 1] if hit else None
-            options = {"place": found.place, "parent": parent, "retention": retention}
-            self.worker.put(packed[32 * hit :], blocks, deadline=30, **options).wait()
-        return hit
-
-    def turn(self, chats, **options):
-        return sum(self.request(chat, **options) for chat in chats) / (BLOCKS * len(chats))
 
 
 @pytest.fixture
@@ -93,6 +30,25 @@ def test_a_busy_host_uses_the_memory_of_idle_ones(cluster):
     assert used[0] > 0 == sum(used[1:])
     engine.turn(range(40, 200))
     assert engine.turn(range(200)) >= 0.95
+
+
+@pytest.mark.parametrize("has_engine", [False, True])
+def test_a_node_that_joins_six_full_ones_takes_two_sevenths_at_most(cluster, has_engine):
+    """With an engine on its host, a node keeps those conversations too: one of seven."""
+    for i in range(6):
+        cluster.add(own_host=has_engine and i == 0)
+    engine = Engine(cluster, block_bytes=3072)
+    engine.turn(range(2200))
+    assert engine.turn(range(2200), store=False) < 0.9
+    cluster.add()
+    engine, chats = Engine(cluster, block_bytes=3072), range(3000, 3700)
+    engine.turn(chats)
+    share = sum(engine.home_of(chat) == "n6" for chat in chats) / len(chats)
+    print(f"the new node has {share:.3f} of the new conversations")
+    assert 0.08 < share <= (1 if has_engine else 2) / 7
+    engine.turn(range(4000, 6500))
+    new = cluster.terrace("cluster", "status")["nodes"][6]
+    assert new["used_bytes"] > 0.8 * new["capacity_bytes"]
 
 
 def test_a_drain_fills_the_new_node_of_a_full_cluster(cluster):
@@ -121,9 +77,8 @@ def test_conversations_leave_a_slow_node(cluster, tmp_path):
     assert status["nodes"][2]["late_loads"] >= 2
     time.sleep(3)  # users type, while the blocks that did arrive are copied
     assert engine.turn(chats) >= 0.95
-    until(
-        lambda: "n2 delivers too slowly" in str(cluster.terrace("cluster", "status")), "a problem"
-    )
+    cause = "n2 has late loads, because a tenant is at its bytes_per_s_max"
+    until(lambda: cause in str(cluster.terrace("cluster", "status")), "a problem")
 
 
 def test_copies_of_readers_bring_nothing_back(cluster):

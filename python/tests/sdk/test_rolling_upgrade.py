@@ -1,0 +1,66 @@
+"""A full cluster of an earlier release is upgraded node by node, while an engine uses it.
+`tools/check-long upgrade` builds that release, and names its folder in TERRACE_EARLIER_BUILD."""
+
+import os
+import random
+import threading
+import time
+from unittest import mock
+
+import pytest
+import terrace
+from cluster_rig import BLOCKS, Cluster, Engine
+from several_nodes import until
+
+EARLIER = os.environ.get("TERRACE_EARLIER_BUILD")
+READY_SECONDS = 10  # minReadySeconds of the chart
+
+
+@pytest.mark.skipif(not EARLIER, reason="run it with tools/check-long upgrade")
+@pytest.mark.parametrize("controller_first", [True, False])
+def test_it_keeps_the_hits_and_the_purges(tmp_path, controller_first):
+    earlier = mock.patch.dict(os.environ, TERRACE_LIBRARY=f"{EARLIER}/libterrace.so")
+    with earlier:
+        cluster = Cluster("--data-directory", str(tmp_path / "controller"))
+    with cluster:
+        with earlier:
+            for i in range(6):
+                cluster.add("--data-directory", str(tmp_path / f"n{i}"), "--nvme-bytes", "16MiB")
+        engine, purged = Engine(cluster, node_patience=0.04), range(5000, 5060)
+        chats = range(2000, 2300)
+        engine.turn([*chats, *chats, *range(1500)])
+        until(lambda: engine.turn(chats) > 0.95, "the policy keeps what returns")
+        engine.turn(purged, retention=terrace.Retention(cache_salt="gone"), durability="nvme")
+        before = engine.turn(chats, store=False)
+        away = cluster.nodes[-1]  # it learns of the purge only after its upgrade
+        away.stop()
+        with earlier:
+            cluster.terrace("--timeout-ms", "2000", "purge", "--cache-salt", "gone", "--yes")
+        away.start()
+        engine = Engine(cluster, node_patience=0.04)
+        stop, hits, revived, draw = threading.Event(), [], [], random.Random(1)
+
+        def serve():
+            while not stop.wait(0.005):
+                hits.append(engine.request(draw.choice(chats)) / BLOCKS)
+                revived.append(engine.request(draw.choice(purged), store=False))
+
+        load = threading.Thread(target=serve)
+        load.start()
+        try:
+            order = [cluster.controller, *cluster.nodes[:-1]]
+            for server in order if controller_first else reversed(order):
+                server.stop()
+                server.start()
+                time.sleep(READY_SECONDS)
+                assert cluster.terrace("purge", "--cache-salt", "meanwhile", "--yes")["ok"]
+            assert load.is_alive()
+        finally:
+            stop.set()
+            load.join()
+        during, after = sum(hits) / len(hits), engine.turn(chats, store=False)
+        print(f"hits before {before:.3f}, during {during:.3f} of {len(hits)}, after {after:.3f}")
+        assert min(during, after) >= 0.95 * before > 0.8
+        assert not any(revived)
+        assert engine.turn(purged, store=False) == 0
+        until(lambda: cluster.terrace("cluster", "status")["ok"], "all is well")

@@ -1,0 +1,83 @@
+"""The promises to a tenant hold on all nodes of a real cluster, also on new and returning ones."""
+
+import time
+
+import pytest
+from cluster_rig import Cluster, Engine
+from several_nodes import until
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as started:
+        yield started
+
+
+def promise(cluster, *limits):
+    assert cluster.terrace("cluster", "tenant", "set", "default", *limits)["ok"]
+    time.sleep(2.5)  # two heartbeats
+    until(lambda: cluster.terrace("cluster", "status")["ok"], "all nodes agree")
+
+
+def test_a_lower_age_counts_from_the_save_also_on_a_node_that_was_away(cluster, tmp_path):
+    cluster.add()
+    away = cluster.add("--data-directory", str(tmp_path), "--nvme-bytes", "16MiB")
+    engine, old, young = Engine(cluster), range(20), range(20, 40)
+    promise(cluster, "--max-age", "1h")
+    engine.turn(old)
+    assert {engine.home_of(chat) for chat in old} == {"n0", "n1"}
+    saved = time.monotonic()
+    away.stop()
+    time.sleep(9)
+    engine.turn(young)
+    assert cluster.terrace("cluster", "tenant", "set", "default", "--max-age", "8s")["ok"]
+    away.start()
+    engine = Engine(cluster)
+    until(lambda: engine.turn(old, store=False) == 0, "the old ones have ended")
+    assert engine.turn(young, store=False) == 1 or time.monotonic() - saved > 16
+    until(lambda: engine.turn(young, store=False) == 0, "the young ones have ended")
+
+
+def test_a_new_node_and_a_new_controller_keep_the_rules(cluster):
+    cluster.add()
+    cluster.client()
+    promise(cluster, "--max-age", "4s", "--bytes-max", "1GiB")
+    cluster.controller.restart()
+    rules = [{"tenant": "default", "max_age_s": 4, "bytes_max": 1 << 30, "tokens": 0}]
+    until(lambda: cluster.terrace("cluster", "tenant", "ls").get("tenants") == rules, "it knows")
+    cluster.add()
+    engine, chats = Engine(cluster), range(20)
+    engine.turn(chats)
+    assert "n1" in {engine.home_of(chat) for chat in chats}
+    time.sleep(5)
+    assert engine.turn(chats, store=False) == 0
+    promise(cluster, "--bytes-max", "0")
+    assert cluster.terrace("cluster", "tenant", "ls")["tenants"][0]["max_age_s"] == 4
+
+
+def test_a_quota_holds_over_all_nodes(cluster):
+    def used():
+        return sum(node["used_bytes"] for node in cluster.terrace("cluster", "status")["nodes"])
+
+    for _ in range(2):
+        cluster.add()
+    engine, quota = Engine(cluster), 6 << 20
+    engine.turn(range(120))
+    assert used() > 2 * quota
+    promise(cluster, "--bytes-max", str(quota))
+    until(lambda: used() <= quota, "the nodes have evicted")
+    cluster.add()
+    Engine(cluster).turn(range(200, 400))
+    until(lambda: quota * 0.7 < used() <= quota, "three nodes share the quota")
+
+
+def test_status_names_the_node_whose_file_differs(cluster, tmp_path):
+    config = tmp_path / "aged.toml"
+    config.write_text('[[tenant]]\nname = "default"\nmax_age = "1h"\n')
+    for options in ((), ("--config", str(config)), ()):
+        cluster.add(*options)
+    cluster.client()
+    assert cluster.terrace("cluster", "status")["problems"] == [
+        "the configuration of node n1 differs from that of n0 in max_age: make them equal"
+    ]
+    promise(cluster, "--max-age", "30min")
