@@ -2,10 +2,10 @@
 
 from grafana_foundation_sdk.builders import dashboard, timeseries
 from panels import NEUTRAL, NONE_IS_GOOD, bars, lines, number
-from queries import RATE, nodes_up, of_controllers, of_index_services, of_leader, series
+from queries import RATE, nodes_up, of_controllers, of_index_services, of_leader, rate, series
 
 DAY_S = 86400
-TIME_LEFT = [(0, "red"), (3 * DAY_S, "orange"), (14 * DAY_S, "green")]
+TIME_LEFT = [(0, "red"), (3 * DAY_S, "orange"), (30 * DAY_S, "green")]
 NONE_OR_RED = [(0, "green"), (1, "red")]
 
 
@@ -113,6 +113,47 @@ def missing_nodes() -> timeseries.Panel:
         ],
         stacked=True,
     )
+
+
+def add_problems(board: dashboard.Dashboard) -> None:
+    digests = f"({series('terrace_server_setting_digest')} > 0)"
+    board.with_row(dashboard.Row("Do clients get what they should?"))
+    for title, description, unit, queries in (
+        (
+            "Problems",
+            "What `terrace cluster status` names, such as refused saves or a limit that is near.",
+            "short",
+            [(series("terrace_server_problem"), "{{instance}} {{kind}}")],
+        ),
+        (
+            "Late loads and saves",
+            "Loads and saved objects per second that miss their deadlines, by the cause.",
+            "cps",
+            [
+                (rate(f"terrace_server_{metric}_total", by="instance, cause"), what)
+                for metric, what in (
+                    ("load_delays", "{{instance}} loads: {{cause}}"),
+                    ("late_saves", "{{instance}} saves: {{cause}}"),
+                )
+            ],
+        ),
+        (
+            "Settings that differ",
+            "1 while the nodes differ in a setting that should be equal.",
+            "short",
+            [(f"max by (setting) {digests} != bool min by (setting) {digests}", "{{setting}}")],
+        ),
+        (
+            "Unfinished erasing",
+            "Purges that a node has not finished, and slabs that a revoked token still maps.",
+            "short",
+            [
+                (series("terrace_server_pending_purges"), "{{instance}} purges"),
+                (series("terrace_server_stale_slabs"), "{{instance}} slabs"),
+            ],
+        ),
+    ):
+        board.with_panel(lines(title, description, unit, queries, NONE_IS_GOOD))
 
 
 def add_members(board: dashboard.Dashboard) -> None:
@@ -245,6 +286,7 @@ def add_index_services(board: dashboard.Dashboard) -> None:
 
 def add_panels(board: dashboard.Dashboard) -> None:
     add_state(board)
+    add_problems(board)
     add_members(board)
     add_controllers(board)
     add_index_services(board)

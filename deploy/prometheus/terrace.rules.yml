@@ -79,6 +79,40 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Clients avoid {{ $labels.instance }}, because its loads are late."
+      - alert: TerraceLoadsDelayed
+        expr: >-
+          max_over_time(terrace_server_problem{kind=~"tenant_limit|slow_nvme|slow_shared_tier"}[5m]) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is late for a cause other than its link: {{ $labels.kind }}."
+      - alert: TerraceSavesFail
+        expr: >-
+          max_over_time(terrace_server_problem{kind=~"late_saves|refused_saves|nvme_fails|shared_tier_fails"}[5m]) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not keep what engines save: {{ $labels.kind }}."
+      - alert: TerraceNearLimit
+        expr: terrace_server_problem{kind="near_limit"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near its limit of sessions, namespaces or pinned bytes."
+      - alert: TerraceErasingDelayed
+        expr: terrace_server_problem{kind=~"purges_delayed|old_mappings"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not finished a purge or a revocation: {{ $labels.kind }}."
+      - alert: TerraceConfigurationsDiffer
+        expr: >-
+          max by (job, setting) (terrace_server_setting_digest > 0)
+          != min by (job, setting) (terrace_server_setting_digest > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} differ in {{ $labels.setting }}."
       - alert: TerraceDamagedLoads
         expr: increase(terrace_server_damaged_loads_total[1h]) > 0
         labels: {severity: warning}
@@ -187,7 +221,7 @@ groups:
         expr: >-
           (terrace_server_tls_certificate_expiry_timestamp_seconds
           or terrace_controller_tls_certificate_expiry_timestamp_seconds
-          or terrace_vectors_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+          or terrace_vectors_tls_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."

@@ -191,7 +191,7 @@ tests:
       - {series: 'terrace_controller_cut_off{job="terrace-controller", instance="b"}', values: "0x240"}
       - {series: 'terrace_controller_store_failures_total{job="terrace-controller", instance="a"}', values: "0x60 3x180"}
       - {series: 'terrace_cluster_controller_silent{job="terrace", instance="well"}', values: "0x240"}
-      - {series: 'terrace_server_tls_certificate_expiry_timestamp_seconds{job="terrace", instance="well"}', values: "2592000x240"}
+      - {series: 'terrace_server_tls_certificate_expiry_timestamp_seconds{job="terrace", instance="well"}', values: "5184000x240"}
       - {series: 'terrace_server_credentials_refused{job="terrace", instance="well", file="certificate"}', values: "0x240"}
     alert_rule_test:
       - {alertname: TerraceNodeDown, eval_time: 4h}
@@ -287,6 +287,48 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace-controller, instance: a, file: certificate}
             exp_annotations: {summary: "a cannot use its new certificate file, and keeps the old one."}
+
+  - name: one node is half dead and has other tokens, and another has a short trouble
+    interval: 1m
+    input_series:
+      - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="slow_shared_tier"}', values: "1x60"}
+      - {series: 'terrace_server_problem{job="terrace", instance="well", kind="slow_shared_tier"}', values: "0x48 1 0x10"}
+      - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="late_saves"}', values: "1x60"}
+      - {series: 'terrace_server_problem{job="terrace", instance="well", kind="late_saves"}', values: "0x48 1 0x10"}
+      - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="near_limit"}', values: "1x60"}
+      - {series: 'terrace_server_problem{job="terrace", instance="well", kind="near_limit"}', values: "0x48 1 0x10"}
+      - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="purges_delayed"}', values: "1x60"}
+      - {series: 'terrace_server_problem{job="terrace", instance="well", kind="purges_delayed"}', values: "0x48 1 0x10"}
+      - {series: 'terrace_server_setting_digest{job="terrace", instance="ill", setting="tokens"}', values: "5x60"}
+      - {series: 'terrace_server_setting_digest{job="terrace", instance="well", setting="tokens"}', values: "7x60"}
+      - {series: 'terrace_server_setting_digest{job="terrace", instance="ill", setting="shared_bytes_max"}', values: "0x60"}
+      - {series: 'terrace_server_setting_digest{job="terrace", instance="well", setting="shared_bytes_max"}', values: "9x60"}
+    alert_rule_test:
+      - alertname: TerraceLoadsDelayed
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill, kind: slow_shared_tier}
+            exp_annotations: {summary: "ill is late for a cause other than its link: slow_shared_tier."}
+      - alertname: TerraceSavesFail
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill, kind: late_saves}
+            exp_annotations: {summary: "ill does not keep what engines save: late_saves."}
+      - alertname: TerraceNearLimit
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill, kind: near_limit}
+            exp_annotations: {summary: "ill is near its limit of sessions, namespaces or pinned bytes."}
+      - alertname: TerraceErasingDelayed
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill, kind: purges_delayed}
+            exp_annotations: {summary: "ill has not finished a purge or a revocation: purges_delayed."}
+      - alertname: TerraceConfigurationsDiffer
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, setting: tokens}
+            exp_annotations: {summary: "The nodes of terrace differ in tokens."}
 
   - name: the disk of an index service fills, and then the service dies
     interval: 1m

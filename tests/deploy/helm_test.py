@@ -7,6 +7,7 @@ Usage: helm_test.py DIRECTORY_OF_PROGRAMS; tools/check-deploy installs what it n
 
 import base64
 import contextlib
+import hashlib
 import json
 import re
 import subprocess
@@ -35,6 +36,8 @@ CHART = DEPLOY / "helm/terrace"
 EXAMPLE = DEPLOY / "helm/examples/vllm-and-router.yaml"
 ALL = "locate.enabled=true,monitoring.serviceMonitor=true,monitoring.alerts=true"
 ALL += ",monitoring.dashboards=true,tenants={default,chat},index.enabled=true"
+CONTROLLER = "controller.volume=1Gi,controller.resources.limits.memory=1Gi"
+CONTROLLER += ",controller.nodeSelector.pool=system,controller.removeNodesAfter=30min"
 OPERATOR = "monitoring.coreos.com"
 RELEASED = "d893976"
 HARDWARE = {
@@ -141,11 +144,38 @@ class Chart(unittest.TestCase):
                     pods.append({**pod, "apiVersion": "v1", "kind": "Pod"})
                     pod["metadata"]["name"] = name
                 kubectl(*there, "create", "-f", "-", give=pods)
+            self.check_rotation(config, kubectl)
             self.check_hardware(kubectl)
             self.check_data_path(config, kubectl)
             kubectl("-n", "gpuhosts", "apply", "-f", EXAMPLE)
             for overlay in ("controller", "gpu-hosts"):
                 kubectl("apply", "--dry-run=server", "-k", DEPLOY / "kubernetes/overlays" / overlay)
+
+    def check_rotation(self, config, kubectl):
+        def upgrade(values):
+            """Returns the token that engines get, and the digests that the nodes accept."""
+            helm = ("helm", "--kubeconfig", config, "upgrade", "--install", "turn", CHART)
+            run(*helm, "--set", f"tenants={{chat}},{CONTROLLER},{values}")
+            secrets = json.loads(kubectl("get", "secrets", "-o", "json"))["items"]
+            made = {("Secret", each["metadata"]["name"]): each for each in secrets}
+            tables = tomllib.loads(data_of(made, "Secret", "turn-tokens")["tokens.toml"])["token"]
+            token = data_of(made, "Secret", "turn-tenant-chat")["token"].encode()
+            valid = {each["sha256"] for each in tables if "admin" not in each}
+            return hashlib.sha256(token).hexdigest(), valid
+
+        first, valid = upgrade("")
+        self.assertEqual(valid, {first})
+        second, valid = upgrade("tokens.tenant-chat={1,2}")
+        self.assertEqual((valid, len(valid)), ({first, second}, 2))
+        self.assertEqual(upgrade("tokens.tenant-chat={1,2}"), (second, valid))
+        self.assertEqual(upgrade("tokens.tenant-chat={2}"), (second, {second}))
+        self.assertEqual(upgrade(""), (second, {second}))
+        made = json.loads(kubectl("get", "deployment", "turn-controller", "-o", "json"))
+        pod = made["spec"]["template"]["spec"]
+        claim = pod["volumes"][0]["persistentVolumeClaim"]["claimName"]
+        self.assertIn('"1Gi"', kubectl("get", "pvc", claim, "-o", "json"))
+        self.assertEqual(pod["containers"][0]["resources"]["limits"], {"memory": "1Gi"})
+        self.assertEqual(pod["nodeSelector"], {"pool": "system"})
 
     def check_hardware(self, kubectl):
         runtime = {"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "handler": "nvidia"}
@@ -234,13 +264,15 @@ class Chart(unittest.TestCase):
 
     def test_resources_follow_the_oldest_schemas(self):
         plain = "mode=pool,tls.enabled=false,node.nvme=0,image.pullSecrets={mine}"
-        for values in (f"{ALL},node.seccompProfile=terrace.json", plain):
+        more = f"{CONTROLLER},node.seccompProfile=terrace.json,node.updateStrategy.type=OnDelete"
+        for values in (f"{ALL},{more}", plain):
             for resource in render(values, node=HARDWARE if values == plain else None).values():
                 if not resource["apiVersion"].startswith(OPERATOR):
                     kubernetes_validate.validate(resource, KUBERNETES[0], strict=True)
 
     def test_the_programs_run_with_the_options_of_the_pods(self):
-        for values in (ALL, f"{ALL},mode=pool,tls.enabled=false,node.options.promote-hits=3"):
+        pool = f"{ALL},mode=pool,tls.enabled=false,node.options.promote-hits=3"
+        for values in (ALL, f"{pool},{CONTROLLER},tokens.admin={{1,2}}"):
             resources = render(values)
             if "pool" not in values:
                 example = yaml.safe_load_all(EXAMPLE.read_text())
@@ -333,6 +365,7 @@ class Chart(unittest.TestCase):
             ("node.dram=16", "node.dram is 16; give a size in Mi, Gi or Ti"),
             ("node.dram=100Mi", "multiple of 64Mi"),
             ("node.drum=1Gi", "drum"),
+            ("tokens.chat={1,2}", "want one of: admin, tenant-default"),
             ("mode=daemonset", "gpuHosts"),
             ("node.options.dram_bytes=1GiB", "the chart sets"),
             ("node.options.data-port=0", "data_port must be a fixed port"),

@@ -18,6 +18,7 @@ node:
   runtimeClassName: ""  # such as nvidia, for the HBM tier
   hostNetwork: false  # RDMA cards that pods share belong to the machine's network
   devices: {}  # of device plugins, such as {rdma/hca_shared_devices_a: 1, nvidia.com/gpu: 1}
+  updateStrategy: {}  # of the DaemonSet or StatefulSet, such as {type: OnDelete}
   podAnnotations: {}  # such as the networks of Multus
   # As in a pod. For the files, folders and secrets that options name.
   env: []
@@ -39,8 +40,25 @@ pool:
   nodeSelector: {}
   tolerations: []
 
+controller:
+  # Such as 1Gi, of a class that any machine can mount. 0: a new pod learns from the nodes, so the
+  # cluster forgets its purges and tenants' rules only if all nodes lose their data with it.
+  volume: 0
+  storageClassName: ""  # empty: the default class
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+  # For autoscaled machines, whose disks end with them: after this silence, such as 30min, a node
+  # counts as removed, and purges no longer wait for it. 0: only by `terrace cluster remove`.
+  removeNodesAfter: 0
+
 # The token of each is in the Secret NAME-tenant-TENANT. NAME-admin has one for all tenants.
 tenants: [default]
+# For a rotation: the numbers of a Secret's valid tokens, such as {tenant-chat: [1, 2], admin: [3]}.
+# The first token has number 1. The key `token` of the Secret has the last one of the list.
+tokens: {}
 
 # false: you make the Secrets. Needed with `helm template` and Argo CD, which cannot read the
 # existing ones, and would make new tokens each time.

@@ -1,6 +1,25 @@
 {{- $name := printf "%s-controller" .Release.Name }}
 {{- $labels := include "terrace.labels" (list . "terrace-controller") }}
-# One controller without a volume: after a restart it learns from the nodes what they know.
+{{- /* An upgrade with --reuse-values may lack these values. */}}
+{{- $own := .Values.controller | default dict }}
+{{- $usual := dict "requests" (dict "cpu" "50m" "memory" "128Mi") "limits" (dict "memory" "256Mi") }}
+{{- $volume := include "terrace.mib" (list "controller.volume" ($own.volume | default 0)) | int64 }}
+{{- if $volume }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $own.storageClassName }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ $volume }}Mi}
+---
+{{- end }}
+# One controller. Without its data, it learns from the nodes what they know.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -16,6 +35,8 @@ spec:
       labels: {{- $labels | nindent 8 }}
     spec:
       {{- include "terrace.pod" (list . "") | nindent 6 }}
+      nodeSelector: {{ $own.nodeSelector | default dict | toJson }}
+      tolerations: {{ $own.tolerations | default list | toJson }}
       containers:
       - name: terrace-controller
         {{- include "terrace.container" . | nindent 8 }}
@@ -24,6 +45,9 @@ spec:
         - {name: TERRACE_CONTROLLER_LISTEN_HOST, value: 0.0.0.0}
         - {name: TERRACE_CONTROLLER_ADVERTISE, value: {{ $name }}}
         - {name: TERRACE_CONTROLLER_DATA_DIRECTORY, value: /var/lib/terrace-controller}
+        {{- with $own.removeNodesAfter }}
+        - {name: TERRACE_CONTROLLER_NODE_REMOVE_AFTER_S, value: {{ quote . }}}
+        {{- end }}
         - name: TERRACE_CONTROLLER_TOKEN_SHA256
           valueFrom: {secretKeyRef: {name: {{ $name }}, key: sha256}}
         {{- if .Values.tls.enabled }}
@@ -33,9 +57,7 @@ spec:
         ports:
         - {name: control, containerPort: 7413}
         - {name: metrics, containerPort: 7414}
-        resources:
-          requests: {cpu: 50m, memory: 128Mi}
-          limits: {memory: 256Mi}
+        resources: {{ $own.resources | default $usual | toJson }}
         livenessProbe:
           tcpSocket: {port: control}
         readinessProbe:
@@ -46,7 +68,11 @@ spec:
         - {name: tls, mountPath: /run/secrets/terrace-tls, readOnly: true}
         {{- end }}
       volumes:
+      {{- if $volume }}
+      - {name: data, persistentVolumeClaim: {claimName: {{ $name }}}}
+      {{- else }}
       - {name: data, emptyDir: {}}
+      {{- end }}
       {{- if .Values.tls.enabled }}
       - {name: tls, secret: {secretName: {{ include "terrace.tlsSecret" . }}}}
       {{- end }}

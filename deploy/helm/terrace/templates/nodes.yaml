@@ -13,6 +13,9 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   minReadySeconds: 10  # clients find a restarted node before the next one stops
+  {{- with .Values.node.updateStrategy }}
+  updateStrategy: {{ toJson . }}
+  {{- end }}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   {{- if not $onHosts }}

@@ -4,26 +4,47 @@
 {{- $tokens := dict }}
 {{- $holders := list "controller" "admin" }}
 {{- range .Values.tenants }}{{ $holders = append $holders (printf "tenant-%s" .) }}{{ end }}
-{{- range $holders }}
-{{- $old := lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $name .) }}
-{{- $token := dig "data" "token" "" $old | b64dec | default (randAlphaNum 43) }}
-{{- $_ := set $tokens . $token }}
+{{- $numbers := .Values.tokens | default dict }}
+{{- range keys $numbers }}
+{{- if not (has . (rest $holders)) }}
+{{- fail (printf "tokens has %s; want one of: %s" . (join ", " (rest $holders))) }}
+{{- end }}
+{{- end }}
+{{- range $holder := $holders }}
+{{- $old := dig "data" dict (lookup "v1" "Secret" $.Release.Namespace (printf "%s-%s" $name .)) }}
+{{- $new := dict }}
+{{- $token := get $old "token" | b64dec | default (randAlphaNum 43) }}
+{{- if le (len $old) 1 }}{{ $old = dict "token-1" (b64enc $token) }}{{ end }}
+{{- range get $numbers $holder | default list }}
+{{- $key := printf "token-%d" (int .) }}
+{{- $token = get $old $key | b64dec | default (randAlphaNum 43) }}
+{{- $_ := set $new $key $token }}
+{{- end }}
+{{- $_ := set $new "token" $token }}
+{{- $_ = set $tokens $holder (values $new | uniq | sortAlpha) }}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ $name }}-{{ . }}
+  name: {{ $name }}-{{ $holder }}
 data:
-  token: {{ b64enc $token }}
-  {{- if eq . "controller" }}
+  {{- range $key, $each := $new }}
+  {{ $key }}: {{ b64enc $each }}
+  {{- end }}
+  {{- if eq $holder "controller" }}
   sha256: {{ sha256sum $token | b64enc }}
   {{- end }}
 ---
 {{- end }}
 {{- $table := "[[token]]\ntenant = %q\nsha256 = %q\n" }}
-{{- $toml := printf $table (first .Values.tenants) (sha256sum $tokens.admin) }}
+{{- $toml := "" }}
+{{- range $tokens.admin }}
+{{- $toml = print $toml (printf $table (first $.Values.tenants) (sha256sum .)) }}
 {{- $toml = print $toml "admin = true\nany_tenant = true\n" }}
-{{- range .Values.tenants }}
-{{- $toml = print $toml (printf $table . (get $tokens (printf "tenant-%s" .) | sha256sum)) }}
+{{- end }}
+{{- range $tenant := .Values.tenants }}
+{{- range get $tokens (printf "tenant-%s" $tenant) }}
+{{- $toml = print $toml (printf $table $tenant (sha256sum .)) }}
+{{- end }}
 {{- end }}
 apiVersion: v1
 kind: Secret
