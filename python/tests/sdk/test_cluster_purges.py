@@ -209,12 +209,13 @@ def loop_ms(node):
 
 
 @pytest.mark.timed
-def test_a_purge_costs_the_same_after_100000_others(tmp_path):
+def test_a_purge_costs_the_same_after_many_others(tmp_path):
+    earlier = 100_000 if os.environ.get("TERRACE_LONG_RUN") else 32_000  # both fill the log
     with Cluster("--data-directory", str(tmp_path)) as cluster:
         nodes = [cluster.add() for _ in range(8)]
         engine = Engine(cluster)
         salts = tmp_path / "salts"
-        salts.write_text("".join(f"salt {i}\n" for i in range(100_000)))
+        salts.write_text("".join(f"salt {i}\n" for i in range(earlier)))
         assert cluster.terrace("purge", "--cache-salt-file", str(salts), "--yes")["ok"]
         engine.turn(range(40), retention=SECRET)
         time.sleep(3)

@@ -12,11 +12,10 @@ import terrace
 from cluster_rig import BLOCKS, Cluster, Engine
 from several_nodes import until
 
-EARLIER = os.environ.get("TERRACE_EARLIER_BUILD")
+EARLIER = os.environ["TERRACE_EARLIER_BUILD"]
 READY_SECONDS = 10  # minReadySeconds of the chart
 
 
-@pytest.mark.skipif(not EARLIER, reason="run it with tools/check-long upgrade")
 @pytest.mark.parametrize("controller_first", [True, False])
 def test_it_keeps_the_hits_and_the_purges(tmp_path, controller_first):
     earlier = mock.patch.dict(os.environ, TERRACE_LIBRARY=f"{EARLIER}/libterrace.so")
