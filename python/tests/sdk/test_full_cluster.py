@@ -34,7 +34,7 @@ def test_a_busy_host_uses_the_memory_of_idle_ones(cluster):
 
 @pytest.mark.parametrize("has_engine", [False, True])
 def test_a_node_that_joins_six_full_ones_takes_two_sevenths_at_most(cluster, has_engine):
-    """With an engine on its host, a node keeps those conversations too: one of seven."""
+    """An engine on a full host may send it a seventh, because its own host adds another one."""
     for i in range(6):
         cluster.add(own_host=has_engine and i == 0)
     engine = Engine(cluster, block_bytes=3072)
