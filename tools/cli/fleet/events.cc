@@ -117,7 +117,9 @@ Status follow_node(EventReader* reader, const std::string& node, EventCursor cur
     const StatusCode code = batch.status().code();
     if (code == StatusCode::kCancelled && stop_asked()) break;
     if (!batch.ok()) {
-      const bool passes = code == StatusCode::kUnavailable || code == StatusCode::kDeadlineExceeded;
+      // A node that stops cancels the calls that still arrive.
+      const bool passes = code == StatusCode::kUnavailable ||
+                          code == StatusCode::kDeadlineExceeded || code == StatusCode::kCancelled;
       if (!begun || !passes) return batch.status();
       if (!std::exchange(silent, true))
         printer->note(node, "down", cursor, batch.status().message());
