@@ -4,6 +4,7 @@
 #include <map>
 #include <span>
 
+#include "base/clock.h"
 #include "client/copies/copier.h"
 
 namespace terrace {
