@@ -139,15 +139,14 @@ StatusOr<LeaderAnswer> ControllerCalls::set_state(const std::string& leader,
   return error(StatusCode::kUnavailable, "controller " + leader + " leads no more: try again");
 }
 
-StatusOr<TenantRules> ControllerCalls::sync_tenants(const TenantRules& news) {
-  TERRACE_ASSIGN_OR_RETURN(const LeaderAnswer found, find_leader());
+StatusOr<TenantRules> ControllerCalls::sync_tenants(const std::string& leader,
+                                                    const TenantRules& news) const {
   proto::SyncTenantsRequest request;
   request.set_rules(news.encode());
-  const auto reply = admin_call<proto::Controller>(globals_, found.leader, request,
+  const auto reply = admin_call<proto::Controller>(globals_, leader, request,
                                                    &proto::Controller::Stub::SyncTenants);
   if (!reply.ok()) return about_controller(reply.status());
   if (reply->leader().empty()) return TenantRules::decode(reply->rules());
-  return error(StatusCode::kUnavailable,
-               "controller " + found.leader + " leads no more: try again");
+  return error(StatusCode::kUnavailable, "controller " + leader + " leads no more: try again");
 }
 }  // namespace terrace

@@ -51,8 +51,8 @@ class ControllerCalls {
   /// kUnavailable: `leader` leads no more.
   StatusOr<LeaderAnswer> set_state(const std::string& leader, const std::string& name,
                                    NodeState state) const;
-  /// Merges `news` into the cluster's rules, and returns those. Errors as find_leader().
-  StatusOr<TenantRules> sync_tenants(const TenantRules& news);
+  /// Merges `news` into the cluster's rules, and returns those. Errors as set_state().
+  StatusOr<TenantRules> sync_tenants(const std::string& leader, const TenantRules& news) const;
 
  private:
   explicit ControllerCalls(Globals globals) : globals_(std::move(globals)) {}

@@ -136,7 +136,7 @@ class ClusterSurvey {
       leader_ = *answer;
       view_ = answer->view;
       view_from_ = answer->leader;
-      const StatusOr<TenantRules> rules = calls.sync_tenants({});
+      const StatusOr<TenantRules> rules = calls.sync_tenants(answer->leader, {});
       has_rules_ = rules.ok() && *rules != TenantRules();
       const std::string end = certificate_warning(answer->certificate_end_s, unix_seconds());
       if (!end.empty()) problems_.push_back("controller " + answer->leader + " " + end);
@@ -224,9 +224,6 @@ class ClusterSurvey {
     }
     if (counter_of(status, "slow_links") > 0) {
       problems_.push_back("node " + name + " delivers too slowly: its log names the hosts");
-    }
-    if (counter_of(status, "tenants_at_namespace_limit") > 0) {
-      problems_.push_back("node " + name + " has no namespace left for a tenant: see its log");
     }
   }
 

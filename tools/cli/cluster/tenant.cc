@@ -33,7 +33,8 @@ TenantRules::Limit next_limit(const TenantRules::Limits& limits, const std::stri
 StatusOr<TenantRules> change_rules(const Globals& globals, const TenantArguments& arguments) {
   TERRACE_ASSIGN_OR_RETURN(ControllerCalls calls,
                            ControllerCalls::of_nodes(globals, arguments.controller));
-  TERRACE_ASSIGN_OR_RETURN(const TenantRules old, calls.sync_tenants({}));
+  TERRACE_ASSIGN_OR_RETURN(const LeaderAnswer found, calls.find_leader());
+  TERRACE_ASSIGN_OR_RETURN(const TenantRules old, calls.sync_tenants(found.leader, {}));
   const std::string& tenant = arguments.tenant;
   TenantRules news;
   if (arguments.sets_age) {
@@ -43,7 +44,7 @@ StatusOr<TenantRules> change_rules(const Globals& globals, const TenantArguments
   if (arguments.sets_bytes) {
     news.bytes_max[tenant] = next_limit(old.bytes_max, tenant, arguments.bytes_max);
   }
-  return news == TenantRules() ? old : calls.sync_tenants(news);
+  return news == TenantRules() ? old : calls.sync_tenants(found.leader, news);
 }
 
 std::string age_text(uint64_t seconds) {

@@ -209,18 +209,16 @@ class TokenChange {
     for (const std::string& digest : digests) news.tokens[digest] = tenant;
     globals_.tls_ca = path("ca.pem");
     globals_.timeout_ms = std::min(globals_.timeout_ms, kPublishTimeoutMs);
-    std::string controllers;
-    for (const HostPort& each : plan_.controllers) {
-      controllers += join_host_port(each.host, each.port) + ",";
-    }
     // During a rotation, the controller may know only one of these.
     for (const std::string& token : {plan_.admin_token, plan_.controller_token}) {
       globals_.token = token;
-      StatusOr<ControllerCalls> calls = ControllerCalls::open(globals_, {}, controllers);
-      published_ = calls.ok() ? calls->find_leader().status() : calls.status();
+      StatusOr<ControllerCalls> calls =
+          ControllerCalls::open(globals_, {}, endpoint_list(plan_.controllers));
+      const StatusOr<LeaderAnswer> found = calls.ok() ? calls->find_leader() : calls.status();
+      published_ = found.status();
       if (published_->code() == StatusCode::kUnauthenticated) continue;
       if (!published_->ok()) return false;
-      published_ = calls->sync_tenants(news).status();
+      published_ = calls->sync_tenants(found->leader, news).status();
       return published_->code() != StatusCode::kUnimplemented;
     }
     return false;
