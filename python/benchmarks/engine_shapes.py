@@ -27,11 +27,11 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 import terrace
 from terrace._library import LIBRARY
 from terrace.engines.engine_store import Contents, EngineStore, Memory
+from terrace.engines.layout import GroupLayout
 from terrace.engines.options import Options, read_options
 from terrace.engines.page_runs import PageRuns
 from terrace.engines.runs import RUN_TOKENS, blocks_per_run
 from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
-from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
 
 KIB, MIB = 1 << 10, 1 << 20

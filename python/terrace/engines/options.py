@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +22,12 @@ _SECONDS = (
 )
 _TEXT = (lambda value: isinstance(value, str), "a text")
 FLAG = (lambda value: type(value) is bool, "true or false")
+MIB_MAX = 1 << 20
+_TEST_DEVICES = r"(test(:\d{1,4})?|cuda:\d{1,3})?"
+TEST_DEVICE = (
+    lambda value: isinstance(value, str) and bool(re.fullmatch(_TEST_DEVICES, value)),
+    '"test", "test:MS" or "cuda:N"',
+)
 
 
 def whole(least: int, most: int) -> tuple[Callable[[Any], bool], str]:
@@ -86,7 +93,7 @@ def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
         if name == "kv_form":  # an adapter that has it takes it out
             raise ValueError(
                 'Terrace has no option "kv_form" here, because this adapter gets KV as opaque '
-                "bytes. Remove it, or use the vLLM connector or SGLang"
+                "bytes. Remove it, or use the vLLM connector or SGLang's HiCache backend"
             )
         if name not in OPTION_NAMES:
             names = ", ".join((*OPTION_NAMES, *also))

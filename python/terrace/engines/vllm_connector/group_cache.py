@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 import terrace
-from terrace.engines.vllm_connector.layout import GroupLayout
+from terrace.engines.layout import GroupLayout
 from terrace.engines.vllm_connector.metadata import (
     GroupBlocks,
     Load,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -17,17 +16,15 @@ from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
 
-_MIB_MAX = 1 << 20
-_TEST_DEVICES = r"(test(:\d{1,4})?|cuda:\d{1,3})?"
 _ACCESS = ("both", "store", "load", "kv_role")
 _ACCESS_OF_ROLE = {"kv_producer": "store", "kv_consumer": "load"}
 _SECONDS = (lambda value: type(value) in (int, float) and 0 <= value <= 3600, "0 to 3600 seconds")
 
 # For each option: its check, and what that wants.
 _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
-    "staging_mib": adapters.whole(0, _MIB_MAX),
-    "load_ring_mib": adapters.whole(1, _MIB_MAX),
-    "document_mib": adapters.whole(1, _MIB_MAX),
+    "staging_mib": adapters.whole(0, adapters.MIB_MAX),
+    "load_ring_mib": adapters.whole(1, adapters.MIB_MAX),
+    "document_mib": adapters.whole(1, adapters.MIB_MAX),
     "kv_form": (lambda value: value in KV_FORMS, f"one of {', '.join(KV_FORMS)}"),
     "role": (lambda value: value in ("", "prefill", "decode"), '"prefill" or "decode"'),
     "prefill_deadline": _SECONDS,
@@ -49,10 +46,7 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     ),
     "document_wait": _SECONDS,
     "auxiliary_model": (lambda value: isinstance(value, str), "a model's name or folder"),
-    "test_device": (
-        lambda value: isinstance(value, str) and bool(re.fullmatch(_TEST_DEVICES, value)),
-        '"test", "test:MS" or "cuda:N"',
-    ),
+    "test_device": adapters.TEST_DEVICE,
 }
 
 

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_connector.scheduler.late_nodes import LateNodes
+from terrace.engines.late_nodes import LateNodes
 from terrace.engines.vllm_connector.scheduler.save_rules import NewSave
 from terrace.engines.vllm_connector.worker.shards import shard_sets
 from terrace.engines.vllm_internals.groups import GroupRule

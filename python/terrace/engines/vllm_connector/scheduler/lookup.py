@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import terrace
+from terrace.engines.late_nodes import holder_of
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.scheduler.restorable import restorable_tokens
 from terrace.engines.vllm_internals.groups import GroupRule
@@ -122,8 +123,7 @@ class Answer:
 
     @property
     def holder(self) -> int:
-        """The id of the node with most of its blocks, from a terrace_place."""
-        return int.from_bytes((self.place or b"")[8:16], "little")
+        return holder_of(self.place)
 
 
 @dataclass(eq=False)

@@ -16,7 +16,7 @@ import terrace
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.documents.paged_writer import PagedWriter
 from terrace.engines.features import Refusal
-from terrace.engines.vllm_connector.layout import GroupLayout
+from terrace.engines.layout import GroupLayout
 from terrace.engines.vllm_internals.worker import Layer
 from terrace.hot_cold import CODED_DTYPES
 

@@ -15,8 +15,8 @@ import terrace
 from terrace.engines.identity.checkpoint import UnknownCheckpoint
 from terrace.engines.identity.records import Identity
 from terrace.engines.identity.settings import digest_of, without
+from terrace.engines.layout import GroupLayout
 from terrace.engines.runs import RUN_TOKENS
-from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.metadata import NamespaceSpec
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.worker.shards import ShardSet

@@ -11,16 +11,16 @@ from typing import Any
 import torch
 
 import terrace
-from terrace.engines.features import Features, OptionError, Refusal
+from terrace.engines.features import Features, Refusal
 from terrace.engines.identity.settings import digest_of
+from terrace.engines.layout import GroupLayout, device_name
 from terrace.engines.runs import RUN_BYTES_MAX, blocks_per_run
+from terrace.engines.self_test import check_copies
 from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
-from terrace.engines.vllm_connector.layout import GroupLayout
 from terrace.engines.vllm_connector.metadata import NamespaceSpec, WorkerInfo
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.worker.coded_planes import coded_planes, heads_per_tile
 from terrace.engines.vllm_connector.worker.namespaces import Namespaces
-from terrace.engines.vllm_connector.worker.self_test import check_copies
 from terrace.engines.vllm_connector.worker.shards import ShardSet, shard_sets
 from terrace.engines.vllm_internals import needs
 from terrace.engines.vllm_internals.worker import Group, Worker
@@ -123,13 +123,9 @@ def _open_optional(
 
 
 def _connect(options: Options, device: torch.device, save_ring_bytes: int) -> terrace.Client:
-    if device.type not in ("cpu", "cuda") or (device.type == "cuda" and torch.version.hip):
-        raise Refusal(f"the KV cache is on {device}; Terrace knows CPUs and NVIDIA GPUs")
-    if options.test_device and device.type != "cpu":
-        raise OptionError(f"Terrace: test_device needs a KV cache in host memory, not on {device}")
     try:
         return options.connect(
-            device=options.test_device or ("cpu" if device.type == "cpu" else str(device)),
+            device=device_name(device, options.test_device),
             load_ring_bytes=options.load_ring_mib << 20,
             save_ring_bytes=save_ring_bytes,
         )

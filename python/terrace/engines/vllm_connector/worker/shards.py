@@ -14,7 +14,7 @@ from typing import Any
 
 import torch
 
-from terrace.engines.vllm_connector.layout import GroupLayout
+from terrace.engines.layout import GroupLayout
 from terrace.engines.vllm_internals.heads import HeadView, Position
 
 

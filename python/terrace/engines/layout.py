@@ -1,4 +1,4 @@
-"""The blocks of vLLM's KV caches as chunks of Terrace.
+"""The blocks of an engine's KV caches as chunks of Terrace.
 
 A KV cache group has one block table for all its layers. Block i of a group is one object for each
 shard, with a plane for each layer. A plane has the bytes in the order of the engine's memory, and
@@ -15,7 +15,7 @@ from typing import Any
 import torch
 
 import terrace
-from terrace.engines.features import Refusal
+from terrace.engines.features import OptionError, Refusal
 
 _RUNS_MAX = 256  # contiguous runs of bytes in one block of one layer
 
@@ -67,6 +67,15 @@ class GroupLayout:
         except ValueError as error:
             raise Refusal(str(error)) from error
         return {"tokens_per_chunk": tokens, "layers": layers}
+
+
+def device_name(device: torch.device, test_device: str) -> str:
+    """The client's option `device` for a KV cache on this one. Raises Refusal and OptionError."""
+    if device.type not in ("cpu", "cuda") or (device.type == "cuda" and torch.version.hip):
+        raise Refusal(f"the KV cache is on {device}; Terrace knows CPUs and NVIDIA GPUs")
+    if test_device and device.type != "cpu":
+        raise OptionError(f"Terrace: test_device needs a KV cache in host memory, not on {device}")
+    return test_device or ("cpu" if device.type == "cpu" else str(device))
 
 
 def _outermost_first(tensor: torch.Tensor) -> list[int]:

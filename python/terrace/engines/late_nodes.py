@@ -6,6 +6,11 @@ _PAUSE_PER_WAIT = 16  # so a node that stays slow costs at most 6 % of the time
 _PAUSE_SECONDS_MAX = 120.0
 
 
+def holder_of(place: bytes | None) -> int:
+    """The id of the node with most of a prompt's blocks, from a terrace_place."""
+    return int.from_bytes((place or b"")[8:16], "little")
+
+
 class LateNodes:
     """A request does nothing while it waits. So after a late load, no request waits for that node
     for a pause, which doubles until a load is in time."""
