@@ -242,12 +242,13 @@ class Client(Connection):
         counted: bool = True,
         form: str = "exact",
         place: Place | None = None,
+        seed: int = 0,
     ) -> Operation:
         """As lookup_prompt(), for blocks that are named once for all shards. The client's thread
         derives only the keys that it needs. Each shard counts as a part for the limits. The result
         has a code for each name, which is OK if all shards have the block. `place`: Result.place of
         an earlier lookup of the prompt, whose nodes are asked first."""
-        prompt = pack_prompt((), prompt_tokens, 0, tags)
+        prompt = pack_prompt((), prompt_tokens, seed, tags)
         prompt.form = number_of("form", form, FORMS)
         options = _options(deadline, lease_ms=int(lease * 1000), uncounted=not counted)
         return self._submit(
@@ -278,9 +279,11 @@ class Client(Connection):
         stream: int = 0,
         durability: str = "memory",
         deadline: float | None = None,
+        in_parts: bool = False,
     ) -> Operation:
         """As save_blocks(), in the way of load_named()."""
         options = block_options(stream, 0, deadline, durability)
+        options.in_parts = in_parts
         return self._submit("save_named", None, pack_batches(batches), len(batches), options)
 
     def load_blocks(
