@@ -24,7 +24,11 @@ TERRACE_SPLIT_INLINE uint32_t least(uint32_t a, uint32_t b) {
   return a < b ? a : b;
 }
 
-/// The number of ones in 16 bits.
+TERRACE_SPLIT_INLINE uint32_t less_or_zero(uint32_t a, uint32_t b) {
+  return a - least(a, b);
+}
+
+/// The number of ones in a word.
 TERRACE_SPLIT_INLINE uint32_t ones_in(uint32_t bits) {
   return static_cast<uint32_t>(__builtin_popcount(bits));
 }
@@ -73,6 +77,22 @@ TERRACE_SPLIT_INLINE Tile tile_at(const SplitPlane& plane, uint32_t token, uint3
           has_marks ? mark & ((1U << tokens) - 1) : 0,
           plane.f16 ? kLowBits : 0,
           plane.keys};
+}
+
+/// A kernel cannot call the functions of SplitPlane.
+TERRACE_SPLIT_INLINE uint32_t tiles_down(const SplitPlane& plane) {
+  return (plane.tokens + kTileTokens - 1) / kTileTokens;
+}
+TERRACE_SPLIT_INLINE uint32_t tiles_across(const SplitPlane& plane) {
+  return (plane.heads * plane.head_size + kTileChannels - 1) / kTileChannels;
+}
+
+/// The size of the hot part of a plane without marks.
+TERRACE_SPLIT_INLINE uint64_t unmarked_hot_bytes(const SplitPlane& plane) {
+  const uint64_t tokens = plane.tokens;
+  const uint64_t exponents =
+      plane.keys ? uint64_t{tiles_down(plane)} * kTileChannels : tokens * kGroupsAcross;
+  return (exponents + tokens * plane.bits * kBitPlaneBytes) * tiles_across(plane);
 }
 
 /// The number of a value. `channel` counts over all heads.

@@ -15,10 +15,6 @@ TERRACE_SPLIT_INLINE uint32_t bit_width(uint32_t number) {
 #endif
 }
 
-TERRACE_SPLIT_INLINE uint32_t less_or_zero(uint32_t a, uint32_t b) {
-  return a - least(a, b);
-}
-
 /// Of a value without its sign.
 TERRACE_SPLIT_INLINE uint32_t magnitude_of(uint32_t value) {
   return value < 8 ? value : (8 | (value & 7)) << ((value >> 3) - 1);

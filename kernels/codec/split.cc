@@ -40,12 +40,7 @@ uint64_t hot_bytes_of(const SplitPlane& plane, SplitMarks marks) {
     const split::fp8::Squares squares(plane);
     return uint64_t{squares.count} * squares.hot_bytes;
   }
-  if (marks == nullptr) {
-    const uint64_t tokens = plane.tokens, tiles_down = (tokens + kTileTokens - 1) / kTileTokens;
-    const uint64_t exponents =
-        plane.keys ? tiles_down * kTileChannels : tokens * split::kGroupsAcross;
-    return (exponents + tokens * plane.bits * split::kBitPlaneBytes) * plane.tiles_across();
-  }
+  if (marks == nullptr) return split::unmarked_hot_bytes(plane);
   uint64_t bytes = 0;
   for (split::TileWalk walk(plane, marks); walk.next();) bytes += walk.tile().hot_bytes();
   return bytes;

@@ -13,8 +13,8 @@
 namespace terrace {
 
 inline constexpr uint32_t kTileTokens = 16, kTileChannels = 64;
-inline constexpr uint32_t kSplitThreads = 64;  // that decode one plane in the CUDA kernel
-inline constexpr uint32_t kSplitTeams = 4;     // of so many threads, in one thread block
+inline constexpr uint32_t kSplitThreads = 32;  // that decode one plane in the CUDA kernel
+inline constexpr uint32_t kSplitTeams = 8;     // of so many threads, in one thread block
 
 /// K or V of some heads and tokens. Channel c of head h of token t is the value number
 /// t * token_stride + h * head_stride + c * channel_stride. No two of them may be the same.

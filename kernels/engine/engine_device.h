@@ -77,7 +77,7 @@ class EngineDevice : public SlabOpener {
   /// Starts to decode the planes with one launch, under the rules of copy(). The table and the
   /// parts are in registered memory, and the values in the device's. The launch writes each job's
   /// `damaged`, so the table's memory is writable. A device that cannot decode returns an error,
-  /// also for an empty table.
+  /// also for an empty table. A GPU reads up to 15 bytes beside a part, within the same page.
   virtual DeviceResult decode(DeviceStream stream, std::span<DecodeJob> table) = 0;
 
   /// A new event, which passes when the stream's work so far has ended.

@@ -108,7 +108,8 @@ TEST_F(CudaKernelsTest, canary_a_missing_barrier_fails) {
   const auto ends_badly = [](int status) { return status != 0; };
   for (const auto check :
        {check_copy_kernel, check_checksum_kernel, check_decode_kernel, check_document_kernels}) {
-    for (const std::string barrier : {"1", "2"}) {
+    // The decoder's second barrier only keeps its loads together.
+    for (const std::string barrier : {"1", check == check_decode_kernel ? "3" : "2"}) {
       EXPECT_EXIT(
           {
             stand_in_set(("skip_barrier=" + barrier).c_str());

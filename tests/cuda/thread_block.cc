@@ -39,7 +39,7 @@ constexpr size_t kThreadsMax = 1024,
                  kStackBytes = 65536 + 320;  // the rest spreads them in the cache
 alignas(64) std::array<std::array<std::byte, kStackBytes>, kThreadsMax> stacks;
 std::array<Fiber, kThreadsMax> fibers;
-std::array<Barrier, 16> barriers;
+std::array<Barrier, 1 + kThreadsMax / 32> barriers;  // the block's, and one for each warp
 Place scheduler;
 ucontext_t first_entry;
 const std::function<void()>* body = nullptr;

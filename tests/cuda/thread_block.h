@@ -29,6 +29,7 @@ struct alignas(16) uint4 {
 };
 #define __device__
 #define __global__
+#define __host__
 #endif
 #undef __launch_bounds__
 #undef __shared__
@@ -37,5 +38,5 @@ struct alignas(16) uint4 {
 #define __ldcs(at) (*(at))
 #define __ldcv(at) (*(at))
 #define __syncthreads() ::terrace::stand_in::barrier(0, blockDim.x)
-#define __barrier_sync_count ::terrace::stand_in::barrier
+#define __syncwarp() ::terrace::stand_in::barrier(1 + threadIdx.x / 32, 32)
 // NOLINTEND(readability-identifier-naming,bugprone-reserved-identifier)
