@@ -9,15 +9,15 @@ constexpr uint32_t kTeam = kChecksumTeamThreads, kTeams = kPieceThreads / kTeam;
 constexpr uint32_t kPolynomial = 0x82F63B78, kOne = 0x80000000, kVectorBits = 128;
 static_assert(kPieceThreads == 4 * 256 && sizeof(ChecksumPiece) == sizeof(uint4));
 
-__device__ inline uint32_t times_x(uint32_t a) {
+__host__ __device__ constexpr uint32_t times_x(uint32_t a) {
   return a >> 1 ^ ((a & 1) != 0 ? kPolynomial : 0);
 }
-__device__ inline uint32_t product(uint32_t a, uint32_t b) {
+__host__ __device__ constexpr uint32_t product(uint32_t a, uint32_t b) {
   uint32_t sum = 0;
   for (; a != 0; a <<= 1, b = times_x(b)) sum ^= (a & kOne) != 0 ? b : 0;
   return sum;
 }
-__device__ inline uint32_t x_to_the(uint32_t exponent) {
+__host__ __device__ constexpr uint32_t x_to_the(uint32_t exponent) {
   uint32_t power = kOne;
   for (uint32_t square = times_x(kOne); exponent != 0; exponent >>= 1) {
     if ((exponent & 1) != 0) power = product(power, square);
@@ -25,6 +25,23 @@ __device__ inline uint32_t x_to_the(uint32_t exponent) {
   }
   return power;
 }
+
+struct Constants {
+  uint32_t steps[kPieceThreads];  // as share_of() takes them
+  uint32_t to_the_end[kTeam];     // x to the bits behind a thread's last vector, and 32 more
+};
+__host__ __device__ constexpr Constants make_constants() {
+  Constants made{};
+  const uint32_t row = x_to_the(kTeam * kVectorBits);
+  for (uint32_t i = 0; i < kPieceThreads; ++i)
+    made.steps[i] = product((i % 256) << (i / 256 * 8), row);
+  for (uint32_t thread = 0; thread < kTeam; ++thread)
+    made.to_the_end[thread] = x_to_the((kTeam - 1 - thread) * kVectorBits + 32);
+  return made;
+}
+/// In global memory, because constant memory serves the threads of a warp one address at a time.
+__device__ constexpr Constants kConstants = make_constants();
+
 __device__ inline uint32_t add_bytes(uint32_t state, uintptr_t from, uintptr_t end) {
   for (; from < end; ++from) {
     state ^= __ldcv(reinterpret_cast<const unsigned char*>(from));
@@ -70,9 +87,8 @@ extern "C" __global__ void __launch_bounds__(kPieceThreads)
   __shared__ uint32_t steps[kPieceThreads];
   __shared__ uint32_t shares[kPieceThreads];
   const uint32_t thread = threadIdx.x % kTeam;
-  steps[threadIdx.x] =
-      product((threadIdx.x % 256) << (threadIdx.x / 256 * 8), x_to_the(kTeam * kVectorBits));
-  const uint32_t to_the_end = x_to_the((kTeam - 1 - thread) * kVectorBits + 32);
+  steps[threadIdx.x] = kConstants.steps[threadIdx.x];
+  const uint32_t to_the_end = kConstants.to_the_end[thread];
   for (uint64_t first = blockIdx.x; first < count; first += uint64_t{kTeams} * gridDim.x) {
     const uint64_t index = first + uint64_t{threadIdx.x / kTeam} * gridDim.x;
     const Layout piece(index < count ? __ldcv(reinterpret_cast<const uint4*>(pieces) + index)
