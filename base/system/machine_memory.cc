@@ -1,11 +1,13 @@
 #include "base/system/machine_memory.h"
 
 #include <sys/sysinfo.h>
+#include <unistd.h>
 
 #include <algorithm>
 #include <string>
 
 #include "base/kernel/control_groups.h"
+#include "base/limits.h"
 
 namespace terrace {
 namespace {
@@ -66,10 +68,9 @@ uint64_t zfs_reclaimable(std::string_view arcstats) {
   return size - std::min(size, value("c_min"));
 }
 
-uint64_t meminfo_free_huge_pages(std::string_view meminfo) {
-  const uint64_t free = number_after(meminfo, "HugePages_Free:").value_or(0);
-  const uint64_t promised = number_after(meminfo, "HugePages_Rsvd:").value_or(0);
-  return (free - std::min(free, promised)) * meminfo_bytes(meminfo, "Hugepagesize:").value_or(0);
+uint64_t huge_page_bytes_left(std::string_view free, std::string_view promised) {
+  const uint64_t pages = leading_number(free).value_or(0);
+  return (pages - std::min(pages, leading_number(promised).value_or(0))) * kHugePageBytes;
 }
 
 std::optional<uint64_t> group_memory_left(std::string_view max, std::string_view current,
@@ -107,6 +108,14 @@ std::optional<MemoryLeft> memory_left() {
 }
 
 uint64_t free_huge_page_bytes() {
-  return meminfo_free_huge_pages(read_kernel_file("/proc/meminfo"));
+  const std::string folder = kHugePagesFolder;
+  return huge_page_bytes_left(read_kernel_file(folder + "free_hugepages"),
+                              read_kernel_file(folder + "resv_hugepages"));
+}
+
+uint64_t transparent_huge_page_bytes() {
+  // It replaces one page table, which is a page with an entry of 8 bytes for each page.
+  const auto page = static_cast<uint64_t>(::sysconf(_SC_PAGESIZE));
+  return page / 8 * page;
 }
 }  // namespace terrace

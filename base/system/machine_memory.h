@@ -20,17 +20,22 @@ struct MemoryLeft {
 /// group of this process has a lower limit. A process that uses more may be killed. nullopt if the
 /// kernel reports neither.
 std::optional<MemoryLeft> memory_left();
-/// Reserved huge pages that are free. They count neither in memory_left() nor in the limits of
-/// control groups.
+/// The kernel's files for reserved huge pages of 2 MiB. Slabs use no other size. /proc/meminfo and
+/// vm.nr_hugepages are about the default size, which may be another.
+inline constexpr char kHugePagesFolder[] = "/sys/kernel/mm/hugepages/hugepages-2048kB/";
+/// Reserved huge pages of 2 MiB that are free. They count neither in memory_left() nor in the
+/// limits of control groups.
 uint64_t free_huge_page_bytes();
+/// The size of a transparent huge page: 2 MiB with pages of 4 KiB, and 512 MiB with 64 KiB.
+uint64_t transparent_huge_page_bytes();
 
 /// MemAvailable from the text of /proc/meminfo, in bytes. nullopt if it has no such line.
 std::optional<uint64_t> meminfo_available(std::string_view meminfo);
 /// What ZFS gives up of its cache when memory is scarce, from the text of its arcstats file, in
 /// bytes. MemAvailable lacks it. 0 without ZFS.
 uint64_t zfs_reclaimable(std::string_view arcstats);
-/// The free huge pages of the default size, from the same text. 0 if there are none.
-uint64_t meminfo_free_huge_pages(std::string_view meminfo);
+/// free_huge_page_bytes() from the texts of free_hugepages and resv_hugepages.
+uint64_t huge_page_bytes_left(std::string_view free, std::string_view promised);
 /// What is left of a control group's limit, from the texts of its memory.max, memory.current and
 /// memory.stat. The page cache of files counts as free, because the kernel reclaims it before it
 /// enforces the limit. nullopt if there is no limit.

@@ -12,10 +12,8 @@ TEST(MachineMemory, is_what_the_texts_say) {
   EXPECT_EQ(meminfo_available("MemTotal: 100 kB\nMemAvailable:     77 kB\nX: 1 kB\n"), 77u * 1024);
   EXPECT_EQ(meminfo_available("MemTotal: 100 kB\n"), std::nullopt);
   EXPECT_EQ(meminfo_available("MemAvailable: kB\n"), std::nullopt);
-  EXPECT_EQ(meminfo_free_huge_pages("HugePages_Total: 9\nHugePages_Free: 7\nHugePages_Rsvd: 2\n"
-                                    "HugePages_Surp: 0\nHugepagesize: 2048 kB\n"),
-            5u * 2048 * 1024);
-  EXPECT_EQ(meminfo_free_huge_pages("MemTotal: 100 kB\n"), 0u);
+  EXPECT_EQ(huge_page_bytes_left("7\n", "2\n"), 5u * 2048 * 1024);
+  EXPECT_EQ(huge_page_bytes_left("", ""), 0u);
   EXPECT_EQ(meminfo_available("MemAvailable: 18446744073709551615 kB\n"), std::nullopt);
   const std::string arcstats =
       "13 1 0x01 147 39984 44 99\nname                            type data\n"

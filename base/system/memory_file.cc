@@ -2,6 +2,7 @@
 
 #include <fcntl.h>
 #include <linux/magic.h>
+#include <linux/memfd.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/vfs.h>
@@ -12,6 +13,7 @@
 #include <string>
 
 #include "base/limits.h"
+#include "base/system/machine_memory.h"
 
 #ifndef F_SEAL_FUTURE_WRITE
 #define F_SEAL_FUTURE_WRITE 0x10
@@ -34,7 +36,10 @@ size_t bytes_to_huge_page(const void* address) {
 }  // namespace
 
 StatusOr<Fd> make_memory_file(const char* name, uint64_t bytes, bool huge_pages) {
-  const unsigned flags = MFD_CLOEXEC | MFD_ALLOW_SEALING | (huge_pages ? MFD_HUGETLB : 0u);
+  // The default size may be another: 512 MiB on arm64 with pages of 64 KiB.
+  static_assert(kHugePageBytes == 2 * kMiB);
+  constexpr unsigned kReservedPages = MFD_HUGETLB | MFD_HUGE_2MB;
+  const unsigned flags = MFD_CLOEXEC | MFD_ALLOW_SEALING | (huge_pages ? kReservedPages : 0u);
   Fd file(::memfd_create(name, flags));
   // The mode matters because a process that receives a read-only descriptor could otherwise reopen
   // the file for writing.
@@ -92,6 +97,10 @@ StatusOr<Fd> reopen_read_only(const Fd& file) {
 Status make_huge_pages(std::span<std::byte> memory) {
   const size_t before = bytes_to_huge_page(memory.data());
   if (memory.size() < before + kHugePageBytes) return ok_status();
+  if (const uint64_t bytes = transparent_huge_page_bytes(); bytes != kHugePageBytes) {
+    return error(StatusCode::kUnavailable, "this kernel's transparent huge pages have " +
+                                               std::to_string(bytes / kMiB) + " MiB, not 2 MiB");
+  }
   memory = memory.subspan(before, (memory.size() - before) / kHugePageBytes * kHugePageBytes);
   for (size_t at = 0; at < memory.size(); at += kHugePageBytes) {
     (void)::madvise(memory.data() + at, 1, MADV_POPULATE_WRITE);  // the kernel needs a first page

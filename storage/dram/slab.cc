@@ -15,6 +15,7 @@
 #include "base/limits.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"
+#include "base/system/machine_memory.h"
 #include "base/system/memory_file.h"
 #include "base/system/prng.h"
 
@@ -122,7 +123,10 @@ Status SlabMemory::map(const std::array<std::byte, 16>& owner, uint64_t epoch) {
     TERRACE_ASSIGN_OR_RETURN(Fd fd, make_memfd(file_bytes, false));
     TERRACE_RETURN_IF_ERROR(map_from(fd));
     fd_ = std::move(fd);
-    if (huge_pages_.transparent) ::madvise(data_, bytes_, MADV_HUGEPAGE);  // a hint
+    // The kernel would round the file up to whole huge pages, also to those of 512 MiB.
+    if (huge_pages_.transparent && transparent_huge_page_bytes() == kHugePageBytes) {
+      ::madvise(data_, bytes_, MADV_HUGEPAGE);  // a hint
+    }
   }
   prefer_node();
   SlabHeader header;

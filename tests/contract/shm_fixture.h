@@ -15,7 +15,7 @@
 namespace terrace {
 
 inline constexpr uint64_t kFileBytes = 4 * kMiB;
-inline constexpr uint64_t kFileOffset = 8192;  // as in a slab, whose data follows its header
+inline constexpr uint64_t kFileOffset = 64 * kKiB;  // whole pages, as a slab's header
 inline constexpr uint64_t kFileNumber = 5;
 
 class LentFile final : public ShmExporter {

@@ -24,6 +24,7 @@
 #include "base/loop/loop.h"
 #include "base/system/buffer.h"
 #include "base/system/handle.h"
+#include "base/system/machine_memory.h"
 #include "base/system/memory_file.h"
 #include "base/version.h"
 #include "tools/cli/output.h"
@@ -43,15 +44,10 @@ std::string first_line(const std::string& path) {
   return line;
 }
 
-/// The number after `name:` in /proc/meminfo; 0 if there is none.
-uint64_t meminfo(const std::string& name) {
-  std::ifstream file("/proc/meminfo");
-  for (std::string line; std::getline(file, line);) {
-    if (line.starts_with(name + ":")) {
-      return std::strtoull(line.c_str() + name.size() + 1, nullptr, 10);
-    }
-  }
-  return 0;
+uint64_t huge_page_count(const std::string& file) {
+  uint64_t count = 0;
+  std::ifstream(kHugePagesFolder + file) >> count;
+  return count;
 }
 
 /// Root in a container usually lacks this right to exceed RLIMIT_MEMLOCK.
@@ -135,17 +131,22 @@ Check check_memlock() {
 }
 
 Check check_huge_pages() {
-  const uint64_t pages = meminfo("HugePages_Total");
-  const uint64_t free_pages = meminfo("HugePages_Free");
+  const uint64_t pages = huge_page_count("nr_hugepages");
+  const uint64_t free_pages = huge_page_count("free_hugepages");
   const Status transparent = try_huge_page();
   const std::string found =
       std::to_string(free_pages) + " of " + std::to_string(pages) +
       " reserved pages free; transparent ones " +
       (transparent.ok() ? "work" : "are refused (" + transparent.message() + ")");
   if (free_pages > 0 || transparent.ok()) return {"huge pages", Verdict::ok, found, ""};
-  return {"huge pages", Verdict::warn, found,
-          "copies from dram cost more: sysctl vm.nr_hugepages=N, or Linux 6.1 and anything but "
-          "deny in /sys/kernel/mm/transparent_hugepage/shmem_enabled"};
+  std::string cure = std::string("copies from dram cost more: reserve pages in ") +
+                     kHugePagesFolder + "nr_hugepages";
+  if (transparent_huge_page_bytes() == kHugePageBytes) {
+    cure +=
+        ", or use Linux 6.1 and anything but deny in "
+        "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
+  }
+  return {"huge pages", Verdict::warn, found, cure};
 }
 
 Check check_open_files() {

@@ -1,4 +1,4 @@
-# DRAM in pages of 2 MiB. The machines must have them: vm.nr_hugepages, before kubelet starts.
+# DRAM in pages of 2 MiB. The machines must reserve them at boot: hugepagesz=2M hugepages=N.
 resources:
 - ../../base
 patches:
