@@ -18,6 +18,8 @@ class LoadMeter;  // client/pool/load_meter.h
 /// `block_bytes` bytes at `address + b * block_stride`. A pool has a segment for each K and V plane
 /// of the namespace's geometry. If the blocks of a plane are not contiguous, for example because
 /// heads lie apart, the plane has several segments, in the order of the object's bytes.
+/// In a namespace without layers, an object is its blocks one after the other, and a block is all
+/// segments in their order. A load of a longer object takes its first bytes.
 struct DeviceSegment {
   std::byte* address = nullptr;
   uint64_t block_stride = 0;  // bytes, at least block_bytes

@@ -47,8 +47,9 @@ StatusOr<LoadBatch> BlockLoader::checked(const BlockBatch& batch) const {
                  "load: a chunk of a coded namespace has " + std::to_string(blocks.object_bytes()) +
                      " bytes; load_ring_bytes must be at least twice that");
   }
+  auto shape = blocks.shape();
   return LoadBatch{batch.ns,
-                   ns->chunk_shape,
+                   std::move(shape),
                    ns->codec,
                    std::move(blocks),
                    {batch.keys.begin(), batch.keys.end()},

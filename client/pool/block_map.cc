@@ -5,12 +5,34 @@
 #include <string>
 #include <utility>
 
+#include "base/limits.h"
 #include "client/coded/planes.h"
 
 namespace terrace {
 namespace {
 Status bad_pool(const std::string& what) {
   return error(StatusCode::kInvalidArgument, "pool: " + what);
+}
+
+/// A raw object is its blocks, one after the other, in one section.
+StatusOr<std::shared_ptr<const ObjectShape>> shape_of_blocks(std::span<const DeviceSegment> pool,
+                                                             uint64_t blocks) {
+  uint64_t bytes = 0;
+  for (const DeviceSegment& segment : pool) {
+    if (segment.block_bytes > (kObjectBytesMax - bytes) / blocks)
+      return bad_pool(std::to_string(blocks) + " blocks make an object of more than 1 GiB");
+    bytes += blocks * segment.block_bytes;
+  }
+  return std::make_shared<const ObjectShape>(ObjectShape{{{.bytes = bytes}}, {0, bytes}, {0}, {0}});
+}
+
+/// Blocks of one token are tiny, and often adjacent. The limit leaves a GPU enough pieces to share.
+bool extend_piece(const CopyPiece& next, CopyPiece* piece) {
+  constexpr uint64_t kJoinedBytesMax = 8 * kKiB;
+  const bool joins = piece->bytes + next.bytes <= kJoinedBytesMax &&
+                     piece->to + piece->bytes == next.to && piece->from + piece->bytes == next.from;
+  if (joins) piece->bytes += next.bytes;
+  return joins;
 }
 }  // namespace
 
@@ -32,7 +54,7 @@ Status BlockMap::check_ids(std::span<const DeviceSegment> pool, std::span<const 
 
 StatusOr<BlockMap> BlockMap::create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
                                     std::span<const uint32_t> block_ids, size_t objects) {
-  if (shape.raw()) return bad_pool("a raw namespace has no planes");
+  if (pool.empty()) return bad_pool("it has no segment");
   std::map<std::pair<uint16_t, SectionKind>, std::vector<const DeviceSegment*>> of_plane;
   for (const DeviceSegment& segment : pool) {
     if (segment.address == nullptr || segment.block_bytes == 0 ||
@@ -41,7 +63,10 @@ StatusOr<BlockMap> BlockMap::create(const ObjectShape& shape, std::span<const De
                       std::to_string(segment.block_bytes) + " bytes every " +
                       std::to_string(segment.block_stride));
     }
-    of_plane[{segment.layer, segment.kind}].push_back(&segment);
+    const SectionSpec& first = shape.sections[0];
+    const bool is_raw = first.kind == SectionKind::raw;
+    of_plane[is_raw ? std::pair(first.layer, first.kind) : std::pair(segment.layer, segment.kind)]
+        .push_back(&segment);
   }
   BlockMap map;
   map.block_ids_.assign(block_ids.begin(), block_ids.end());
@@ -54,7 +79,12 @@ StatusOr<BlockMap> BlockMap::create(const ObjectShape& shape, std::span<const De
 
 StatusOr<BlockMap> BlockMap::create(const NamespaceInfo& ns, std::span<const DeviceSegment> pool,
                                     std::span<const uint32_t> block_ids, size_t objects) {
-  TERRACE_ASSIGN_OR_RETURN(BlockMap map, create(*ns.chunk_shape, pool, block_ids, objects));
+  std::shared_ptr<const ObjectShape> shape = ns.chunk_shape;
+  if (shape->raw()) {
+    TERRACE_ASSIGN_OR_RETURN(shape, shape_of_blocks(pool, block_ids.size() / objects));
+  }
+  TERRACE_ASSIGN_OR_RETURN(BlockMap map, create(*shape, pool, block_ids, objects));
+  map.shape_ = std::move(shape);
   if (ns.codec == nullptr) return map;
   for (const CodedPlane& plane : ns.codec->planes()) {
     const Stretch& stretch = *map.stretch_at(plane.offset);
@@ -107,15 +137,18 @@ Status BlockMap::add_section(const SectionSpec& section,
 
 void BlockMap::add_pieces(size_t object, uint64_t object_offset, std::span<const std::byte> outside,
                           PagedDirection direction, std::vector<CopyPiece>* out) const {
+  const std::byte* last_segment = nullptr;  // of the last piece
   for (auto stretch = stretch_at(object_offset); !outside.empty(); ++stretch) {
     TERRACE_CHECK(stretch != stretches_.end());
     const uint64_t skipped = object_offset - stretch->object_offset;
     const uint64_t bytes = std::min<uint64_t>(outside.size(), stretch->bytes - skipped);
     if (std::byte* const paged = address(object, *stretch)) {
-      out->push_back(
+      const CopyPiece piece =
           direction == PagedDirection::scatter
               ? CopyPiece{paged + skipped, outside.data(), bytes}
-              : CopyPiece{const_cast<std::byte*>(outside.data()), paged + skipped, bytes});
+              : CopyPiece{const_cast<std::byte*>(outside.data()), paged + skipped, bytes};
+      const bool same_segment = std::exchange(last_segment, stretch->address) == stretch->address;
+      if (!same_segment || !extend_piece(piece, &out->back())) out->push_back(piece);
     }
     outside = outside.subspan(bytes);
     object_offset += bytes;

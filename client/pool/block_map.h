@@ -1,6 +1,7 @@
 // Where the bytes of a batch's objects are in the engine's pool. Pure.
 #pragma once
 #include <cstdint>
+#include <memory>
 #include <span>
 #include <vector>
 
@@ -18,14 +19,16 @@ class BlockMap {
   /// kInvalidArgument: an engine's block ids do not match `objects` or the pool.
   static Status check_ids(std::span<const DeviceSegment> pool, std::span<const uint32_t> block_ids,
                           size_t objects);
-  /// After check_ids(). Copies the description. kInvalidArgument: a raw namespace, or segments that
-  /// do not add up to its planes; the message says which.
+  /// After check_ids(). Copies the description. `shape` has sections. kInvalidArgument: segments
+  /// that do not add up to them; the message says which.
   static StatusOr<BlockMap> create(const ObjectShape& shape, std::span<const DeviceSegment> pool,
                                    std::span<const uint32_t> block_ids, size_t objects);
   /// The same for the chunks of a namespace. Each plane of a coded one must be contiguous in the
   /// pool.
   static StatusOr<BlockMap> create(const NamespaceInfo& ns, std::span<const DeviceSegment> pool,
                                    std::span<const uint32_t> block_ids, size_t objects);
+  /// Of the chunks of a namespace. In a raw one it follows from the pool.
+  const std::shared_ptr<const ObjectShape>& shape() const { return shape_; }
   /// Where this byte of an object is in the pool. Null: its block is skipped.
   std::byte* address(size_t object, uint64_t object_offset) const;
   uint64_t object_bytes() const {
@@ -49,6 +52,7 @@ class BlockMap {
   std::byte* address(size_t object, const Stretch& stretch) const;
   Status add_section(const SectionSpec& section, std::span<const DeviceSegment* const> segments);
 
+  std::shared_ptr<const ObjectShape> shape_;
   std::vector<Stretch> stretches_;  // in the order of the object's bytes
   std::vector<uint32_t> block_ids_;
   uint32_t blocks_per_object_ = 0;

@@ -30,6 +30,7 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
                           batch.parent && i > 0 ? batch.keys[i - 1] : batch.parent,
                           ns->codec != nullptr ? ns : nullptr,
                           i < batch.exact_first ? KvForm::exact : batch.form});
+    if (ns->shape->raw()) own.chunks.back().sections = own.blocks.shape()->sections;
   }
   return own;
 }

@@ -98,8 +98,8 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
       bytes = describe_part(chunk, cold, &item);
       sections[i].bytes = bytes.size();
       item.sections = {&sections[i], 1};
-    } else if (chunk.coded != nullptr) {
-      item.sections = chunk.coded->chunk_shape->sections;
+    } else {
+      item.sections = chunk.sections;
     }
     fragments[i] = parts_.ring->fragment(0, bytes);
   }

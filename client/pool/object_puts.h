@@ -29,6 +29,8 @@ struct SavedChunk {
   KvForm form = KvForm::exact;
   /// 0: the slot has the whole chunk. Otherwise it has the hot part, then so many of the cold one.
   uint64_t cold_bytes = 0;
+  /// Of the whole chunk, if the nodes do not know them. The save owns them.
+  std::span<const SectionSpec> sections{};
 };
 
 class ObjectPuts {

@@ -79,6 +79,19 @@ TEST_F(PoolTest, any_range_of_an_object_maps_to_its_blocks) {
   }
 }
 
+TEST_F(PoolTest, adjacent_small_blocks_are_one_piece) {
+  constexpr uint64_t kBlock = kPoolPlane / 8;
+  const std::vector<uint32_t> ids = {4, 5, 6, 9, BlockMap::kSkipped, 10, 3, 2};
+  const auto map = BlockMap::create(shape_, pool_in(memory_.data(), kBlock), ids, 1);
+  const std::vector<std::byte> outside(kPoolPlane);
+  for (const PagedDirection direction : {PagedDirection::scatter, PagedDirection::gather}) {
+    std::vector<CopyPiece> pieces;
+    map->add_pieces(0, 0, outside, direction, &pieces);
+    ASSERT_EQ(pieces.size(), 5);
+    EXPECT_EQ(pieces[0].bytes, 3 * kBlock);
+  }
+}
+
 TEST_F(PoolTest, a_wrong_description_is_refused_with_its_cause) {
   const std::vector<ChunkKey> keys = {key_of(1), key_of(2)};
   const auto refusal = [&](std::span<const DeviceSegment> pool, std::vector<uint32_t> ids) {

@@ -56,6 +56,24 @@ def test_more_keys_than_a_request_takes_go_through_a_small_ring(own_node, device
         until(lambda: viewed() == half, "the slabs are pinned")
 
 
+@pytest.mark.parametrize("path", ["shm", "tcp"])
+def test_a_raw_object_is_its_blocks_one_after_the_other(own_node, path):
+    size, memory = LAYERS * BLOCK, bytearray(random.Random(2).randbytes(BLOCKS * LAYERS * BLOCK))
+    pool, fetched = pool_over(memory), bytearray(2 * size)
+    with terrace.Client(own_node.endpoint, device="cpu", data_path=path) as client:
+        ns = client.namespace("raw", terrace.Fingerprint(model_id="raw"))
+        saved, put = ns.raw_keys([b"saved"]), ns.raw_keys([b"put"])
+        client.save_blocks([terrace.Blocks(ns, pool, saved, [1, 0])]).wait().check()
+        ns.fetch(saved, [fetched]).wait().check()
+        assert fetched == memory[size : 2 * size] + memory[:size]
+        ns.put(put, [fetched], sections=4).wait().check()
+        for key, first in ((saved, 2), (put, 4)):
+            client.load_blocks([terrace.Blocks(ns, pool, key, [first, first + 1])]).wait().check()
+            assert memory[first * size : (first + 2) * size] == fetched
+        too_many = client.load_blocks([terrace.Blocks(ns, pool, saved, [7, 8, 9])])
+        assert too_many.wait().status is Status.OUT_OF_RANGE
+
+
 def test_a_device_that_is_missing_is_named(node, client):
     with pytest.raises(terrace.Error, match="one of cpu, cuda:N"):
         terrace.Client(node.endpoint, device="tpu")
