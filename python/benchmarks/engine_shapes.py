@@ -26,11 +26,11 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 # isort: split
 import terrace
 from terrace._library import LIBRARY
-from terrace.engines.engine_store import Contents, EngineStore, Memory
+from terrace.engines.coded_store import CodedStore
+from terrace.engines.engine_store import Contents, Memory
 from terrace.engines.layout import GroupLayout
-from terrace.engines.options import Options, read_options
-from terrace.engines.page_runs import PageRuns
-from terrace.engines.runs import RUN_TOKENS, blocks_per_run
+from terrace.engines.options import read_options
+from terrace.engines.runs import RUN_TOKENS, PageNames, blocks_per_run
 from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
 from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
 
@@ -170,22 +170,31 @@ class PoolCalls:
 
 
 class HostCalls:
-    """What the SGLang backend does. Its pages are contiguous, in host memory, and it saves one
+    """What the HiCache backend does. Its pages are contiguous, in host memory, and it saves one
     batch at a time. Only its first pool has runs."""
 
-    def __init__(self, store: EngineStore, options: Options, prompt: Prompt) -> None:
-        self._store = store
+    def __init__(self, store: CodedStore, prompt: Prompt) -> None:
+        self._store, self._run = store, prompt.groups[0].run_blocks
         self._places = [(c.data_ptr(), c.shape[0] * c.shape[2]) for c in prompt.caches]
-        run = prompt.groups[0].run_blocks
-        self._runs = {0: PageRuns(store, options, run, 0)} if run > 1 else {}
+        (address, size), blocks = self._places[0], prompt.caches[0].shape[1]
+        pool = terrace.Pool([terrace.Plane(address, size, size, blocks, 0)])
+        self._shards = terrace.Shards([terrace.Shard(store.namespace, pool=pool)])
+        if self._run > 1:
+            store.namespace.open_runs(self._run)
 
     def _memory(self, blocks: Blocks) -> list[list[Memory]]:
         address, size = self._places[blocks.group]
         return [[(address + block * size, size)] for block in blocks.ids]
 
+    def _in_runs(self, blocks: Blocks) -> terrace.NamedBlocks | None:
+        if blocks.group or self._run == 1:
+            return None
+        names, runs = PageNames(b"".join(blocks.hashes), 32, b""), len(blocks.ids) // self._run
+        return names.blocks(self._shards, 0, blocks.ids, self._run, b"\1" * runs)
+
     def save(self, blocks: Blocks, _durability: str) -> Callable[[], bool]:
-        if runs := self._runs.get(blocks.group):
-            batch = runs.store([], blocks.hashes, self._memory(blocks), None)
+        if named := self._in_runs(blocks):
+            batch = self._store.save_named(named, None)
         else:
             batch = self._store.store(blocks.hashes, self._memory(blocks), [None] * len(blocks.ids))
         stored = all(batch.wait())
@@ -193,7 +202,9 @@ class HostCalls:
 
     def load(self, prompt: list[Blocks], _tier: str) -> bool:
         batches = [
-            (self._runs.get(each.group) or self._store).load(each.hashes, self._memory(each))
+            self._store.load_named(named)
+            if (named := self._in_runs(each))
+            else self._store.load(each.hashes, self._memory(each))
             for each in prompt
         ]
         return all(all(batch.wait()) for batch in batches)
@@ -297,9 +308,9 @@ def measure(path: str, endpoint: str, memory: torch.Tensor, options: Any) -> dic
             if device:
                 calls[prompt] = PoolCalls(client, name, prompt)
             else:
-                store = EngineStore(Contents("bench", name, {}, 16), given)
+                store = CodedStore(Contents("bench", name, {}, 16), given, "plain", 0)
                 clients.enter_context(store.client)
-                calls[prompt] = HostCalls(store, given, prompt)
+                calls[prompt] = HostCalls(store, prompt)
         for prompt in list(prompts.values()) * options.rounds:
             prompt.save(calls[prompt], tier)
             if tier == "nvme":  # pushes the prompt out of DRAM

@@ -37,7 +37,7 @@ class PageLayout:
 
 class CodedStore(EngineStore):
     """An EngineStore in which parts of a prompt (Prompt.parts) can have a coded namespace. In the
-    form "plain" it is only an EngineStore.
+    form "plain" it is an EngineStore whose client also moves blocks.
 
     What a hot engine has computed may depend on approximate KV. So it stores all objects, plain
     ones too, under names that only hot engines read. It reads an object under its exact name if
@@ -49,9 +49,9 @@ class CodedStore(EngineStore):
         self.form = form
         self._ring_bytes = max(_RING_BYTES_MIN, _RING_PAGES * page_bytes)
         self._layouts: dict[Hashable, PageLayout] = {}
+        rings = dict.fromkeys(("load_ring_bytes", "save_ring_bytes"), self._ring_bytes)
+        options = replace(options, client={**options.client, "device": "cpu", **rings})
         if form != "plain":
-            rings = dict.fromkeys(("load_ring_bytes", "save_ring_bytes"), self._ring_bytes)
-            options = replace(options, client={**options.client, "device": "cpu", **rings})
             self._lookup_form = form
         super().__init__(contents, options)
 
@@ -133,6 +133,27 @@ class CodedStore(EngineStore):
             batch.wait()
         return batch
 
+    def load_named(self, blocks: terrace.NamedBlocks) -> Batch:
+        """Loads pages of the plain namespace and of its runs."""
+        batch, deadline = Batch(len(blocks.ids)), self._options.load_seconds(_bytes_of(blocks))
+        batch.add(
+            range(len(blocks.ids)),
+            lambda _: [(self.client.load_named([blocks], deadline=deadline), _is_ok)],
+        )
+        return batch
+
+    def save_named(self, blocks: terrace.NamedBlocks, lookup: Operation | None) -> Batch:
+        """Saves them. The pages must not change before Batch.wait() returns."""
+        batch = Batch(len(blocks.ids))
+        deadline = self._options.store_seconds(min(_bytes_of(blocks), self._ring_bytes))
+
+        def start(place: Place | None) -> Started:
+            placed = [replace(blocks, place=place)]
+            return [(self.client.save_named(placed, deadline=deadline, in_parts=True), _is_stored)]
+
+        batch.add(range(len(blocks.ids)), start, lookup)
+        return batch
+
     def _blocks(
         self, part: Hashable, names: Sequence[bytes], pages: Sequence[int]
     ) -> terrace.Blocks:
@@ -153,6 +174,11 @@ class CodedStore(EngineStore):
             return [(namespace.lookup(keys, deadline=deadline, counted=False), _is_ok)]
 
         return _found_or_approximate(names, self._start(names, start, namespace=namespace))
+
+
+def _bytes_of(blocks: terrace.NamedBlocks) -> int:
+    pools = filter(None, (shard.pool for shard in blocks.shards.shards))
+    return len(blocks.ids) * sum(plane.block_bytes for pool in pools for plane in pool.planes)
 
 
 def _found_or_approximate(names: Sequence[bytes], exact: Batch) -> list[bytes]:

@@ -13,6 +13,8 @@ from terrace.engines.features import OptionError
 from terrace.engines.options import Options
 from terrace.engines.warnings import Warnings, with_cure
 
+log = logging.getLogger("terrace")
+
 _RDMA_OPEN_SECONDS = 5.0  # a session also connects queue pairs
 # While a client opens, these mean a wrong value, a missing file, or a refused token or certificate.
 _OF_OPTIONS = (
@@ -32,7 +34,7 @@ class EngineClient(terrace.Client):
         token. terrace.Error: any other failure. A node that does not answer within `open_timeout`
         is no error."""
         self.uses_rdma = data_path_of(options.client.get("data_path")) == "rdma"
-        self.warn = Warnings(logging.getLogger("terrace")).warn
+        self.warn = Warnings(log).warn
         if self.uses_rdma:
             open_timeout = max(open_timeout, _RDMA_OPEN_SECONDS)
         try:
@@ -50,6 +52,12 @@ class EngineClient(terrace.Client):
         except terrace.Error as error:
             why = f'cannot open the namespace "{name}": {with_cure(str(error))}'
             raise terrace.Error(error.status, why) from error
+
+    def warn_if_no_node_answers(self) -> None:
+        nodes = self.nodes()
+        if not any(node.up for node in nodes):
+            names = ", ".join(node.endpoint for node in nodes)
+            log.warning("Terrace: no node of %s answers: no hits until one does", names)
 
     def start(
         self, call: Callable[..., Operation], what: object, deadline: float, **options: Any

@@ -105,10 +105,7 @@ class EngineStore:
             log.warning("Terrace reads no KV of its earlier releases: %s", error)
         self._records: IdentityRecords | None = None
         self._coded: dict[Hashable, terrace.Namespace] = {}  # by part of a prompt; see CodedStore
-        nodes = self.client.nodes()
-        if not any(node.up for node in nodes):
-            names = ", ".join(node.endpoint for node in nodes)
-            log.warning("Terrace: no node of %s answers: no hits until one does", names)
+        self.client.warn_if_no_node_answers()
 
     def _open(self, contents: Contents) -> terrace.Namespace:
         about = {**asdict(contents), "namespace": self._options.namespace}

@@ -9,29 +9,31 @@ python -m sglang.launch_server ... --enable-hierarchical-cache --hicache-storage
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import math
+import mmap
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Any, TypeAlias
 
 import terrace
+from terrace.buffers import Held
 from terrace.engines.batch import Batch
 from terrace.engines.coded_store import CodedStore, NotCodable
-from terrace.engines.engine_store import Contents, Memory, warn_of_unknown_weights
+from terrace.engines.engine_store import Contents, Memory
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
-from terrace.engines.identity.checkpoint import UnknownCheckpoint
 from terrace.engines.identity.settings import ignored_options, without
 from terrace.engines.options import OPTION_NAMES, read_options
-from terrace.engines.page_runs import PageRuns
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
-from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, blocks_per_run
+from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, PageNames, RecentRuns, blocks_per_run
 from terrace.engines.sglang_internals import needs, storage
 from terrace.engines.sglang_internals.identity import sglang_settings, sglang_weights
-from terrace.engines.sglang_internals.pages import layout_of
+from terrace.engines.sglang_internals.pages import blocks_of, layout_of
 from terrace.engines.sglang_internals.storage import KV, Operation, Transfer
 from terrace.engines.sglang_internals.weights import weights
 from terrace.hot_cold import KV_FORMS
@@ -42,6 +44,17 @@ Move: TypeAlias = "Callable[[str, list[str], Any], Batch]"  # pool, keys, host i
 _EXACT_TOKENS = 64  # at the end of a prompt, in the form "hot"
 # SGLang keeps its cache when it detaches a backend and attaches another.
 _HOT_POOLS: weakref.WeakSet[Any] = weakref.WeakSet()
+
+
+@dataclass
+class _Request:
+    """What the calls for one prefetch or backup share. SGLang passes 128 pages at a time."""
+
+    salt: str  # reading it waits for the device
+    pages: list[str] = field(default_factory=list)  # of its lookup, from the prompt's first one
+    runs: bytes = b""  # Result.runs
+    place: terrace.Place | None = None
+    loaded: int = 0  # the next load begins at this page or behind it
 
 
 class TerraceHiCache(storage.Backend):  # type: ignore[misc]
@@ -68,7 +81,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         self._run_tokens, (valid, wanted) = given.get("run_tokens", RUN_TOKENS), RUN_TOKENS_CHECK
         if not valid(self._run_tokens):
             raise ValueError(f"Terrace: run_tokens is {self._run_tokens!r}; it must be {wanted}")
-        self._runs: PageRuns | None = None  # of the first pool
+        self._run_pages = 1  # of the first pool. 1: it has no runs
         self._ignored = ignored_options(given.get("ignore_options", ()))
         self._features, self._guard = Features(), Guard(log)
         if self._form == "plain":
@@ -78,6 +91,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         self._registered: set[int] = set()  # addresses
         self._lock = threading.Lock()
         self._recent = RecentLookups()  # guarded by _lock
+        self._requests: weakref.WeakKeyDictionary[object, _Request] = weakref.WeakKeyDictionary()
         # The pages of the last lookup, how many of them SGLang has asked for, and the stored run.
         self._asked: tuple[list[str], int, int] = [], 0, 0
 
@@ -118,7 +132,9 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
         else:
             with self._features.off_if_it_fails(needs.RUNS):
-                self._runs = PageRuns(self._store, self._options, pages, storage.count_pages(pool))
+                self._store.namespace.open_runs(pages)
+                self._recent_runs = RecentRuns(pages, 2 * storage.count_pages(pool))
+                self._run_pages = pages
 
     def _describe(self, pool: Any) -> Contents:
         """Raises Refusal."""
@@ -126,16 +142,11 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         needs.probe(self._features, config=self._config, pool=pool)
         if CACHE in self._features:
             self._ranks = storage.Ranks(self._config)
-            weights().watch(pool, self._features, several_ranks=self._ranks.several)
+            weights().watch(self._features, several_ranks=self._ranks.several, pool=pool)
         if CACHE not in self._features:
             raise Refusal(self._features.why_off(CACHE))
-        try:
-            files = sglang_weights()
-        except UnknownCheckpoint as unknown:
-            files = []
-            warn_of_unknown_weights(unknown)
         # The settings tell the fp8 types apart, which the pool's type does not.
-        identity = {"weights": files, "settings": sglang_settings(self._ignored)}
+        identity = {"weights": sglang_weights(), "settings": sglang_settings(self._ignored)}
         identity |= self._ranks.places | storage.describe(pool)
         parts = math.prod(count for _, count in self._ranks.places.values())
         model = without({"model_name": self._ranks.model}, self._ignored).get("model_name", "model")
@@ -154,6 +165,8 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
                 self._add_pool(host_pool, host_pool_name)
 
     def _add_pool(self, host_pool: Any, host_pool_name: str) -> None:
+        if not (host_pool_name == KV and storage.has_no_bytes(host_pool)):
+            storage.check_addresses(host_pool_name, host_pool)
         if needs.CODED in self._features and self._pools.get(host_pool_name) is not host_pool:
             try:
                 self._store.code(host_pool_name, layout_of(host_pool))
@@ -187,13 +200,26 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         self._asked = pages, first + len(keys), stored
         return max(0, min(len(keys), stored - first))
 
-    def _find(self, before: list[str], pages: list[str], pools: dict[str, int]) -> list[list[bool]]:
+    def _request(self) -> _Request:
+        """The one that this thread works on."""
+        theirs = Operation.current().theirs
+        request = None if theirs is None else self._requests.get(theirs)
+        if request is None:
+            request = _Request(weights().salt())
+            if theirs is not None:
+                self._requests[theirs] = request
+        return request
+
+    def _find(
+        self, before: list[str], pages: list[str], pools: dict[str, int],
+        request: _Request | None = None,
+    ) -> list[list[bool]]:  # fmt: skip
         """Which of the pages each pool has. `before`: the pages before them, as far as SGLang
         says. `pools`: how many trailing pages each needs."""
         if not pages:
             return [[] for _ in pools]
         whole = [*before, *pages]
-        if self._runs is not None:  # a part with trailing pages has no runs
+        if self._run_pages > 1:  # a part with trailing pages has no runs
             pools = {p: last or (0 if p == KV else len(whole)) for p, last in pools.items()}
         prompt = Prompt(
             [pool for pool in pools for _ in whole],
@@ -206,8 +232,11 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         with self._lock:
             self._recent.add(pages, batch.lookup)
         found = self._end(batch)
-        if self._runs is not None and batch.lookup is not None and batch.lookup.result is not None:
-            self._runs.found(names[: len(whole)], found, batch.lookup.result.runs)
+        request = request or self._request()
+        request.pages, request.loaded, request.runs = whole, len(before), b""
+        if self._run_pages > 1 and batch.lookup is not None and batch.lookup.result is not None:
+            request.runs, request.place = batch.lookup.result.runs, batch.lookup.result.place
+            self._recent_runs.add(whole, request.runs)
         ends = range(len(whole), len(found) + 1, len(whole))
         return [found[end - len(pages) : end] for end in ends]
 
@@ -250,7 +279,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     ) -> list[bool]:
         if self._caches:
             with self._guard:
-                return self._move(self._load, KV, keys, host_indices)
+                return self._move(functools.partial(self._load, extra_info), KV, keys, host_indices)
         return [False] * len(keys)
 
     def batch_set_v1(
@@ -258,8 +287,8 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     ) -> list[bool]:
         if self._caches:
             with self._guard:
-                if self._runs is not None and keys and self._has_positions(extra_info):
-                    return self._store_runs(self._runs, keys, host_indices, extra_info)
+                if self._run_pages > 1 and keys and self._has_positions(extra_info):
+                    return self._store_runs(keys, host_indices, extra_info)
                 return self._move(self._saver(keys, extra_info), KV, keys, host_indices)
         return [False] * len(keys)
 
@@ -270,26 +299,63 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             self._features.log(log, needs.OF_ADAPTER)
         return known
 
-    def _store_runs(
-        self, runs: PageRuns, keys: list[str], host_indices: Any, extra_info: Any
-    ) -> list[bool]:
-        """SGLang passes 128 pages at a time, and stops after a failure. The call that has the first
-        page of a run stores all of it."""
+    def _load_runs(self, keys: list[str], host_indices: Any, extra_info: Any) -> Batch:
+        request, size = self._request(), self._run_pages
+        if not request.pages:  # SGLang may skip the lookup of pages that it has seen before
+            operation = Operation.current(extra_info)
+            self._find(operation.before, operation.wanted or keys, {KV: 0}, request)
+        first = request.pages.index(keys[0], request.loaded)
+        request.loaded = end = first + len(keys)
+        if request.pages[first:end] != keys:
+            raise ValueError("SGLang loads other pages than it has looked up")
+        run, skipped = divmod(first, size)
+        pages = request.pages[first - skipped : end + size]
+        memory = blocks_of(self._pools[KV], host_indices, len(keys))
+        blocks = self._blocks(pages, skipped, *memory, request.runs[run:])
+        return self._store.load_named(replace(blocks, place=request.place))
+
+    def _store_runs(self, keys: list[str], host_indices: Any, extra_info: Any) -> list[bool]:
+        """A run is stored if one edge has all its pages. SGLang passes 128 pages at a time, and
+        stops after a failure. The call that has the first page of a run stores all of it."""
         before, edge, indices, first = storage.edge_of(keys, host_indices, extra_info)
+        size, tokens = self._run_pages, len(host_indices) // len(keys)
 
         def behind_run(page: int) -> int:
-            end = page + -(len(before) + page) % runs.pages
-            return end if runs.pages <= end <= len(edge) else page
+            end = page + -(len(before) + page) % size
+            return end if size <= end <= len(edge) else page
 
         begin, end = behind_run(first), behind_run(first + len(keys))
         good = [True] * (begin - first)
         if own := edge[begin:end]:
-            tokens, earlier = len(host_indices) // len(keys), [*before, *edge[:begin]]
-            head = self._names(KV, earlier[len(earlier) - len(earlier) % runs.pages :])
-            pages = self._memory(KV, own, indices[begin * tokens : end * tokens])
-            lookup = self._lookup_of(keys, extra_info)
-            good += self._end(runs.store(head, self._names(KV, own), pages, lookup))
+            earlier, lookup = [*before, *edge[:begin]], self._lookup_of(keys, extra_info)
+            head = earlier[len(earlier) - len(earlier) % size :]
+            pool, ids = blocks_of(self._pools[KV], indices[begin * tokens : end * tokens], len(own))
+            if head:
+                self._copy_out(head, sum(plane.block_bytes for plane in pool.planes), lookup)
+            runs = bytes(run > 0 or not head for run in range((len(head) + len(own)) // size))
+            blocks = self._blocks(head + own, len(head), pool, ids, runs)
+            good += self._end(self._store.save_named(blocks, lookup))
+            self._recent_runs.add(head + own, runs)
         return good[: len(keys)]
+
+    def _copy_out(self, head: list[str], page_bytes: int, lookup: terrace.Operation | None) -> None:
+        """SGLang never offers a page again. So if an edge leaves a stored run behind these first
+        pages, they are copied out of that run. Otherwise the new prompt would have a gap."""
+        if (run := self._recent_runs.take(head[-1])) is None:
+            return
+        scratch, ids = mmap.mmap(-1, len(head) * page_bytes), range(len(head))
+        address, _ = Held().address_of(memoryview(scratch), writable=True)
+        pool = terrace.Pool([terrace.Plane(address, page_bytes, page_bytes, len(head), 0)])
+        if all(self._end(self._store.load_named(self._blocks(run, 0, pool, ids, b"\1")))):
+            self._end(self._store.save_named(self._blocks(head, 0, pool, ids, b""), lookup))
+
+    def _blocks(
+        self, pages: list[str], first: int, pool: terrace.Pool, ids: Sequence[int], runs: bytes
+    ) -> terrace.NamedBlocks:
+        """Of the first pool, as PageNames.blocks(). `pages` begin where a run would."""
+        shards = terrace.Shards([terrace.Shard(self._store.namespace, pool=pool)])
+        names = PageNames.of(pages, self._suffix(KV).encode())
+        return names.blocks(shards, first, ids, self._run_pages, runs)
 
     def batch_exists_v2(
         self, keys: list[str], pool_transfers: list[Any] | None = None, extra_info: Any = None
@@ -320,7 +386,9 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     def batch_get_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
         if self._caches:
             with self._guard:
-                return self._move_all(self._load, list(map(Transfer.of, transfers)))
+                return self._move_all(
+                    functools.partial(self._load, extra_info), list(map(Transfer.of, transfers))
+                )
         return storage.nothing_moved(transfers)
 
     def batch_set_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
@@ -366,18 +434,21 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     def exists(self, key: str) -> bool:
         return self.batch_exists([key]) == 1
 
-    def _names(self, pool: str, keys: list[str]) -> list[bytes]:
-        suffix = self._ranks.suffix(pool, self._pools.get(pool)) + weights().salt()
-        return [f"{key}.{pool!s}{suffix}".encode() for key in keys]
+    def _suffix(self, pool: str) -> str:
+        return f".{pool!s}{self._ranks.suffix(pool, self._pools.get(pool))}{self._request().salt}"
 
-    def _load(self, pool: str, keys: list[str], host_indices: Any) -> Batch:
+    def _names(self, pool: str, keys: list[str]) -> list[bytes]:
+        suffix = self._suffix(pool)
+        return [f"{key}{suffix}".encode() for key in keys]
+
+    def _load(self, extra_info: Any, pool: str, keys: list[str], host_indices: Any) -> Batch:
+        if pool == KV and self._run_pages > 1:
+            return self._load_runs(keys, host_indices, extra_info)
         names = self._names(pool, keys)
         if self._store.is_coded(pool):
             ends = _exact_ends(keys, len(host_indices) // len(keys))
             return self._store.load_pages(pool, names, _numbers(keys, host_indices), ends)
         pages = self._memory(pool, keys, host_indices)
-        if self._runs is not None and pool == KV:
-            return self._runs.load(names, pages)
         return self._store.load(names, pages, exact=True)  # the identity describes only the KV pool
 
     def _move_all(self, move: Move, transfers: list[Transfer]) -> dict[str, list[bool]]:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import sglang
+
+from terrace.engines.engine_store import warn_of_unknown_weights
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
 from terrace.engines.identity.settings import settings_of, without
 
@@ -20,20 +23,32 @@ _IGNORED = """
 _FILE_LOADERS = ("auto", "pt", "safetensors", "fastsafetensors", "mistral")
 
 
-def _options() -> dict[str, Any]:
-    """Those in effect that may change the KV. Empty: no server runs in this process."""
-    from sglang.srt.arg_groups.arg_utils import namespace_of
+def all_options() -> dict[str, Any]:
+    """Those in effect. Empty: no server runs in this process."""
     from sglang.srt.runtime_context import get_context
 
     context = get_context()
-    if not context.is_config_namespace_published("model"):
-        return {}
-    groups = namespace_of(type(context.server_args))
+    is_known = context.is_config_namespace_published("model")
+    return dict(context.resolved_server_args_dict()) if is_known else {}
+
+
+def _options() -> dict[str, Any]:
+    """Those of all_options() that may change the KV."""
+    from sglang.srt.arg_groups.arg_utils import namespace_of
+    from sglang.srt.runtime_context import get_context
+
+    options = all_options()
+    groups = namespace_of(type(get_context().server_args)) if options else {}
     return {
         name: value
-        for name, value in context.resolved_server_args_dict().items()
+        for name, value in options.items()
         if name in groups and groups[name] not in _IGNORED_GROUPS
     }
+
+
+def minor_release() -> str:
+    """The order of the bytes may change with each one."""
+    return ".".join(sglang.__version__.split(".")[:2])
 
 
 def sglang_settings(ignored: Sequence[str]) -> Any:
@@ -51,8 +66,15 @@ def moving_weights() -> str:
 
 def sglang_weights() -> list[str]:
     """The digests of the model, its draft model, and the adapters of --lora-paths. An adapter that
-    is loaded later has a random id in SGLang's own hashes. Raises UnknownCheckpoint."""
-    options = _options()
+    is loaded later has a random id in SGLang's own hashes. Empty, with a warning: unknown."""
+    try:
+        return _digests(_options())
+    except UnknownCheckpoint as unknown:
+        warn_of_unknown_weights(unknown)
+        return []
+
+
+def _digests(options: dict[str, Any]) -> list[str]:
     if options.get("load_format") not in _FILE_LOADERS:
         raise UnknownCheckpoint(f"the load format is {options.get('load_format')}")
     draft = "speculative_draft_model"

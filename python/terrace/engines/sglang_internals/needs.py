@@ -10,7 +10,9 @@ CODED = "hot and cold parts"
 SAMPLES = "the check of the weights' contents"
 OTHER_RANKS = "the notice of updates on other ranks"
 RUNS = "runs of pages"
+BY_LAYER = "loads by layer"
 OF_ADAPTER = (CODED, SAMPLES, OTHER_RANKS, RUNS)
+OF_LINKER = (BY_LAYER, SAMPLES, OTHER_RANKS, RUNS)
 
 _STORAGE = "sglang.srt.mem_cache.hicache_storage:"
 _NEEDS = {
@@ -33,7 +35,51 @@ _NEEDS = {
     CODED: behind("pool.", "kv_buffer layer_num page_num"),
     SAMPLES: "pool.clear",
 }
+_OF_LINKER = (
+    behind(_STORAGE, "PoolTransfer.name PoolTransfer.keys PoolTransfer.device_indices")
+    + behind(
+        "sglang.srt.mem_cache.",
+        """radix_cache:RadixKey.from_req utils:get_storage_hash_str
+        base_prefix_cache:MatchResult.last_device_node
+        base_prefix_cache:MatchResult.device_prefix_len""",
+    )
+    + behind("sglang.srt.managers.req:Req.", "rid origin_input_ids output_ids")
+    + behind(
+        "tree.",
+        """path_device_indices _all_reduce_attn_groups tree_core.is_eagle
+        tree_core.get_hash_values tree_core.get_prefix_hash_values""",
+    )
+    + behind("params.", "page_size attn_tp_cache_group tp_cache_group attn_cp_rank attn_cp_size")
+)
+_OF_RETRACTION = (
+    "tree.mark_failed_linker_loads scheduler.is_generation scheduler.still_in_batch"
+    + behind(
+        "sglang.srt.managers.",
+        """scheduler_components.request_list:move req_types:FINISH_ABORT
+        scheduler_components.request_retirer:RequestRetirer.retract""",
+    )
+    + behind(
+        "sglang.srt.managers.req:Req.",
+        """session beam_group grammar input_embeds kv owner_list finished_reason finished_output
+        retracted_stain cached_tokens""",
+    )
+)
 
 
 def probe(features: Features, **roots: Any) -> None:
     features.probe("SGLang", _NEEDS, **roots)
+
+
+def missing_for_linker(**roots: Any) -> str:
+    """Which name SGLang lacks, as a reason. Empty: none."""
+    return _missing(_OF_LINKER, roots)
+
+
+def missing_for_retraction(**roots: Any) -> str:
+    return _missing(_OF_RETRACTION, roots)
+
+
+def _missing(names: str, roots: dict[str, Any]) -> str:
+    features = Features()
+    features.probe("SGLang", {CACHE: names}, **roots)
+    return features.why_off(CACHE)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import numpy as np
 import torch
 
 import terrace
@@ -19,6 +20,23 @@ _AXES = {
     "page_head": "phtlc",
 }
 _VALUE_BYTES = 2
+
+
+def blocks_of(pool: Any, host_indices: Any, pages: int) -> tuple[terrace.Pool, list[int]]:
+    """These pages as blocks, in any layout. Some pools move their pages, so the result is valid
+    only for the current call of SGLang. ValueError: the pieces of the pages follow no strides."""
+    meta = pool.get_page_buffer_meta(host_indices)
+    addresses, lengths = (np.array(each, np.int64).reshape(pages, -1) for each in meta)
+    addresses, lengths = addresses[:, lengths[0] > 0], lengths[:, lengths[0] > 0]
+    lowest = addresses.min(axis=0)
+    offsets = addresses - lowest
+    strides = np.maximum(np.gcd.reduce(offsets), lengths[0])
+    ids = offsets[:, 0] // strides[0]
+    if (np.outer(ids, strides) != offsets).any() or (lengths != lengths[0]).any():
+        raise ValueError(f"the pages of a {type(pool).__name__} are irregular: set run_tokens to 0")
+    blocks, planes = int(ids.max()) + 1, np.stack([lowest, strides, lengths[0]], 1).tolist()
+    described = [terrace.Plane(at, stride, size, blocks, 0) for at, stride, size in planes]
+    return terrace.Pool(described), ids.tolist()
 
 
 def layout_of(pool: Any) -> PageLayout:

@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import sglang
+import torch
 from sglang.srt.mem_cache import hicache_storage
 
 from terrace.engines.callers import find_in_callers
+from terrace.engines.features import Refusal
+from terrace.engines.sglang_internals.identity import minor_release
 
 Backend: Any = hicache_storage.HiCacheStorage
 KV = "kv"  # the first pool; SGLang's names of pools are texts
@@ -63,8 +65,7 @@ def describe(pool: Any) -> dict[str, Any]:
         "layout": pool.layout,
         "page_tokens": pool.page_size,
         "token_bytes": pool.size_per_token,
-        # The order of the bytes may change with each minor release.
-        "sglang": ".".join(sglang.__version__.split(".")[:2]),
+        "sglang": minor_release(),
     }
 
 
@@ -80,6 +81,19 @@ def has_no_bytes(pool: Any) -> bool:
 def pieces_of(pool: Any, host_indices: Any) -> list[tuple[int, int]]:
     """The address and the length of each contiguous piece of these pages, page after page."""
     return list(zip(*pool.get_page_buffer_meta(host_indices), strict=True))
+
+
+def check_addresses(name: str, pool: Any) -> None:
+    """Some pools say only in use that they have no addresses for their pages. Raises Refusal."""
+    # A pool that shares its memory with others has addresses only for allocated pages.
+    taken = pool.alloc(pool.page_size) if hasattr(pool, "_shared_backing") else None
+    try:
+        pieces_of(pool, torch.arange(pool.page_size, device="cpu") if taken is None else taken)
+    except Exception as error:
+        raise Refusal(f"SGLang gives no addresses for its pool {name!s}: {error!r}") from error
+    finally:
+        if taken is not None:
+            pool.free(taken)
 
 
 def buffers_of(pool: Any) -> list[Any]:
@@ -135,6 +149,7 @@ class Operation:
     continues: bool  # there are pages before those
     has_prefix: bool  # `before` has all of them
     host_indices: Any  # of `stored`, or None
+    theirs: object | None  # the same object in all calls for it
 
     @staticmethod
     def current(extra_info: Any = None, *, stores: bool = False) -> Operation:
@@ -149,6 +164,7 @@ class Operation:
             bool(last),
             before is not None,
             getattr(theirs, "host_indices", None),
+            theirs,
         )
 
 

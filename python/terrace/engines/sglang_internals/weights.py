@@ -11,6 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+import torch
+
 from terrace.engines.callers import find_in_callers
 from terrace.engines.features import CACHE, Features
 from terrace.engines.identity.weights import WeightSamples, checksums
@@ -33,19 +35,23 @@ class Weights:
         self._lock = threading.Lock()
         self._salt = ""
         self._models: list[Any] = []
+        self._device: torch.device | None = None
         self._flushed = False  # since the last salt()
         self._mixed = False  # the engine's cache may hold KV of earlier weights
         self._told = False
 
-    def watch(self, pool: Any, features: Features, *, several_ranks: bool) -> None:
-        """Call it while SGLang's scheduler attaches the backend. Turns off what it cannot do."""
+    def watch(self, features: Features, *, several_ranks: bool, pool: Any = None) -> None:
+        """Call it while SGLang's scheduler attaches the adapter. Turns off what it cannot do.
+        Without a host `pool` that SGLang clears, the adapter must call note_flush()."""
         if needs.SAMPLES in features and not self._models:
             self._models = _models()
+            devices = {each.device for model in self._models for each in model.parameters()}
+            self._device = min(devices, key=lambda each: each.type != "cuda", default=None)
             self._checksums = self._read()
         if not self._models:
             features.turn_off("the adapter cannot find SGLang's model", needs.SAMPLES)
-        elif needs.SAMPLES in features:
-            pool.clear = _after(pool.clear, self._note_flush)
+        elif needs.SAMPLES in features and pool is not None:
+            pool.clear = _after(pool.clear, self.note_flush)
         # An update may leave this rank's weights as they are, and still change its KV.
         if several_ranks or needs.SAMPLES not in features:
             self._told = self._told or self._watch_updaters()
@@ -59,6 +65,9 @@ class Weights:
     def salt(self) -> str:
         """For the names of a lookup, a load or a store. Empty for the weights of the start.
         Otherwise random, because the KV also depends on the weights of other ranks."""
+        if self._device is not None and self._device.type != "meta":
+            # SGLang's storage threads choose no device, so torch would open a context on GPU 0.
+            torch.get_device_module(self._device).set_device(self._device)
         with self._lock:
             flushed, self._flushed = self._flushed, False
             if self._models and (flushed or self._samples.changed()):
@@ -95,7 +104,7 @@ class Weights:
                     setattr(updater, name, _after(method, self._note_update))
         return bool(updaters)
 
-    def _note_flush(self) -> None:
+    def note_flush(self) -> None:
         self._flushed = True  # SGLang may have released the weights, so salt() reads them later
 
     def _note_update(self) -> None:

@@ -1,0 +1,181 @@
+"""SGLang's external linker: KV moves between the device and Terrace, without a cache in between.
+
+python -m sglang.launch_server ... --enable-unified-cache-external-linker
+    --unified-cache-external-linker-backend dynamic --unified-cache-external-linker-config '{
+        "linker_module_path": "terrace.engines.sglang_linker", "linker": "TerraceLinker",
+        "linker_extra_config": {"endpoints": "10.0.0.1:7410"}}'
+"""
+
+from __future__ import annotations
+
+import collections
+import logging
+import secrets
+from collections.abc import Mapping
+from typing import Any
+
+from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.guard import Guard
+from terrace.engines.late_nodes import LateNodes
+from terrace.engines.sglang_internals import needs
+from terrace.engines.sglang_internals.device_pools import groups_of
+from terrace.engines.sglang_internals.linker import Linker, Tree, hashes_of, slots_of
+from terrace.engines.sglang_internals.retraction import Retraction
+from terrace.engines.sglang_internals.weights import weights
+from terrace.engines.sglang_linker.loads import Load, Loads
+from terrace.engines.sglang_linker.lookups import Lookups
+from terrace.engines.sglang_linker.options import LinkerOptions
+from terrace.engines.sglang_linker.saves import Save, Saves
+from terrace.engines.sglang_linker.setup import Caches
+
+log = logging.getLogger("terrace")
+
+
+class TerraceLinker(Linker):  # type: ignore[misc]
+    """The scheduler of each rank has one, and calls it from its own thread.
+
+    The ranks keep equal trees, so load() and offload() return the same on all of them, and all
+    enter the same collectives. That holds after an error too.
+    """
+
+    # The mode "prefetch" takes device memory when a request arrives. A full engine has none then.
+    supported_load_modes = ("layer_wise",)
+
+    def __init__(
+        self,
+        server_args: Any,
+        params: Any,
+        *,
+        components: set[Any],
+        extra_config: Mapping[str, Any] | None = None,
+        forward_stream: Any = None,
+    ) -> None:
+        """ValueError: a wrong option or a refused token. Other failures only turn features off."""
+        options = LinkerOptions.read(extra_config or {})
+        self.forward_stream = forward_stream
+        self.pools: dict[str, object] = {}
+        self.layer_done_counter: Loads | None = None
+        self._features, self._guard = Features(), Guard(log)
+        self._retraction: Retraction | None = None
+        self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
+        self._started = False  # all loads of the current batch
+        self._offloads: collections.deque[Save | None] = collections.deque()
+        self._salt = self._own_salt = ""
+        with self._features.off_if_it_fails(CACHE):
+            self._open(options, params, components)
+        if not options.layerwise:
+            self._features.turn_off("layerwise is false", needs.BY_LAYER, chosen=True)
+        if needs.BY_LAYER in self._features:
+            with self._features.off_if_it_fails(needs.BY_LAYER):
+                self._retraction = Retraction(self._tree.cache)
+        self._features.log(log, needs.OF_LINKER)
+
+    def _open(self, options: LinkerOptions, params: Any, components: set[Any]) -> None:
+        self._tree = tree = Tree(params)
+        caches = None
+        try:
+            weights().watch(self._features, several_ranks=tree.ranks > 1)
+            if CACHE in self._features:
+                caches = Caches(groups_of(params, components), tree, options, self._features)
+        finally:
+            all_have_opened = tree.on_all_ranks(caches is not None)
+        if caches is None or not all_have_opened:
+            if caches is not None:
+                caches.close()
+            raise Refusal("another rank has failed to start its linker; see its log")
+        self._caches = caches
+        parts, late = (caches.client, caches.groups, options.common), LateNodes()
+        self._lookups = Lookups(*parts, late, rank=tree.rank, ranks=tree.ranks)
+        self._saves = Saves(*parts, self.forward_stream, several_ranks=tree.ranks > 1)
+        self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
+        self.pools = {group.name: group for group in caches.groups}
+
+    def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
+        """The numbers of pages that can be loaded. Blocks for at most find_deadline."""
+        if CACHE in self._features:
+            salt = self._agree_on_salt()
+            with self._guard:
+                return self._lookups.find(rid, self._tree.question(transfers), salt)
+        return []
+
+    def _agree_on_salt(self) -> bytes:
+        """A collective, because new weights on one rank change the KV of all."""
+        changed = True  # also if the weights cannot be read
+        with self._guard:
+            before, self._own_salt = self._own_salt, weights().salt()
+            changed = self._own_salt != before
+        if number := self._tree.greatest(changed and 1 + secrets.randbits(62)):
+            self._salt = f".{number:x}"
+        return self._salt.encode()
+
+    def load(self, rid: str, transfers: list[Any]) -> bool:
+        """A request that cannot be retracted waits here for all its KV. False: SGLang computes."""
+        load = None
+        with self._guard:
+            load = Load.of(self._lookups.by_id[rid], hashes_of(transfers), slots_of(transfers))
+        if self._retraction is not None and self._retraction.covers_current_request():
+            self._queued[rid] = load
+            return True
+        started = self._start([load], by_layer=False)
+        return self._tree.on_all_ranks(self._loads.finish() and started)
+
+    def cancel_queued_load(self, rid: str) -> bool:
+        is_queued = rid in self._queued
+        self._queued.pop(rid, None)
+        return is_queued
+
+    def start_layer_wise_loading(self) -> int:
+        """SGLang finishes a batch before it starts the next, so each has the number 0."""
+        queued, self._queued = self._queued, {}
+        if not queued:
+            return -1
+        self._started = self._start(list(queued.values()), by_layer=True)
+        return 0
+
+    def finish_layer_wise_loading(self, counter_index: int) -> bool:
+        return self._loads.finish() and self._started
+
+    def _start(self, loads: list[Load | None], *, by_layer: bool) -> bool:
+        with self._guard:
+            self._loads.start(list(filter(None, loads)), by_layer=by_layer)
+            return all(loads)
+        return False
+
+    def offload(self, transfers: list[Any], session_id: str | None = None) -> bool:
+        """SGLang keeps the pages until pop_completed_offload(). Waits for no node."""
+        if CACHE not in self._features:
+            return False
+        save, salt = None, self._agree_on_salt()
+        with self._guard:
+            edge = self._tree.edge(transfers)
+            save = self._saves.add(edge, self._lookups.state_of(edge.request), salt)
+        self._offloads.append(save)
+        return True
+
+    def num_completed_offloads(self) -> int:
+        """Those whose pages the device has read. SGLang asks in every step while it waits."""
+        with self._guard:
+            self._saves.advance()
+        held = (i for i, save in enumerate(self._offloads) if save and save.needs_pages)
+        return next(held, len(self._offloads))
+
+    def pop_completed_offload(self) -> bool:
+        """SGLang need not repeat a failed save, because each later one fills its prompt's gaps."""
+        self._offloads.popleft()
+        return True
+
+    def reset(self) -> None:
+        """SGLang empties its cache. Blocks until the saves in flight have ended."""
+        self._queued.clear()
+        self._offloads.clear()
+        if CACHE in self._features:
+            self._loads.finish()
+            self._saves.finish()
+            weights().note_flush()
+
+    def close(self) -> None:
+        if self._retraction is not None:
+            self._retraction.close()
+        if CACHE in self._features:
+            self._saves.finish()
+            self._caches.close()

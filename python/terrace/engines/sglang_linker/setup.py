@@ -1,0 +1,119 @@
+"""A rank's start: it connects, opens a namespace for each group, and tests the device."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import torch
+
+import terrace
+from terrace.engines.engine_client import EngineClient
+from terrace.engines.features import Features
+from terrace.engines.identity.records import Identity, IdentityRecords
+from terrace.engines.identity.settings import digest_of, without
+from terrace.engines.layout import GroupLayout, device_name
+from terrace.engines.runs import RUN_BYTES_MAX, blocks_per_run
+from terrace.engines.self_test import check_copies
+from terrace.engines.sglang_internals import identity, needs
+from terrace.engines.sglang_internals.device_pools import DeviceGroup
+from terrace.engines.sglang_internals.linker import Tree
+from terrace.engines.sglang_linker.groups import Group, handle_of
+from terrace.engines.sglang_linker.options import LinkerOptions
+
+log = logging.getLogger("terrace")
+
+_SAVE_RING_BYTES_MAX = 1 << 30  # by default
+
+
+class Caches:
+    """The client of one rank, and its groups."""
+
+    def __init__(
+        self, groups: Sequence[DeviceGroup], tree: Tree, options: LinkerOptions, features: Features
+    ) -> None:
+        """Blocks. Raises Refusal, OptionError and terrace.Error."""
+        self._tree, self._options, self._features = tree, options, features
+        values = _identity(groups, tree, options)
+        cached = sum(tensor.nbytes for group in groups for tensor in group.tensors)
+        default = min(max(cached, 2 * RUN_BYTES_MAX), _SAVE_RING_BYTES_MAX)
+        self._save_ring_bytes = options.staging_mib << 20 or default
+        self.client = EngineClient(
+            options.common,
+            device=device_name(groups[0].tensors[0].device, options.test_device),
+            load_ring_bytes=options.load_ring_mib << 20,
+            save_ring_bytes=self._save_ring_bytes,
+        )
+        self._records: IdentityRecords | None = None
+        try:
+            self.groups = [self._open(each, values, is_first=each is groups[0]) for each in groups]
+            self.client.warn_if_no_node_answers()
+            if tree.rank == 0:
+                own = Identity.of("sglang", values.get("model_name", "model"), values)
+                self._records = IdentityRecords(self.client, own, log)
+        except BaseException:
+            self.client.close()
+            raise
+
+    def close(self) -> None:
+        self.client.close()
+        if self._records is not None:
+            self._records.close()
+
+    def _open(self, group: DeviceGroup, values: Mapping[str, Any], *, is_first: bool) -> Group:
+        tree, layout = self._tree, GroupLayout(group.tensors, {})
+        shards = _shards(group, tree)
+        model, digest = values.get("model_name", "model"), digest_of([values, group.name])
+        namespace = self.client.namespace(
+            f"sglang-{model.rstrip('/').rsplit('/', 1)[-1][:64]}-{group.name}-{digest[:16]}",
+            terrace.Fingerprint(
+                model,
+                engine_layout=f"sglang linker, {group.name}, shards {shards}, identity {digest}",
+                **layout.geometry(tree.page_tokens),
+            ),
+        )
+        pool, device, page_bytes = layout.pool(), group.tensors[0].device, sum(layout.plane_bytes)
+        stream = handle_of(torch.get_device_module(device).current_stream(device))
+        check_copies(self.client, namespace, pool, group.tensors, stream)
+        own = terrace.Shards([terrace.Shard(namespace, b"/%d" % (tree.rank % shards), pool)])
+        of_all = terrace.Shards([terrace.Shard(namespace, b"/%d" % each) for each in range(shards)])
+        return Group(
+            group.name, device, group.layers, group.page_slots, page_bytes,
+            self._open_runs(namespace, page_bytes) if is_first else 1,
+            own, looked_up=own if tree.rank else of_all, saves=tree.rank < shards,
+        )  # fmt: skip
+
+    def _open_runs(self, namespace: terrace.Namespace, page_bytes: int) -> int:
+        """Returns the pages of a run."""
+        size = min(RUN_BYTES_MAX, self._save_ring_bytes // 2)
+        pages = blocks_per_run(self._options.run_tokens, self._tree.page_tokens, page_bytes, size)
+        if pages == 1:
+            self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
+        else:
+            with self._features.off_if_it_fails(needs.RUNS):
+                namespace.open_runs(pages)
+        return pages if needs.RUNS in self._features else 1
+
+
+def _shards(group: DeviceGroup, tree: Tree) -> int:
+    return 1 if group.replicated and tree.context_ranks == 1 else tree.ranks
+
+
+def _identity(groups: Sequence[DeviceGroup], tree: Tree, options: LinkerOptions) -> dict[str, Any]:
+    """All that decides the bytes of the objects. It is equal on all ranks."""
+    model = identity.all_options().get("model_path") or "unnamed"
+    layouts = [
+        [each.name, each.layers, _shards(each, tree), GroupLayout(each.tensors, {}).description()]
+        for each in groups
+    ]
+    return {
+        **identity.sglang_settings(options.ignore_options),
+        **without({"model_name": model}, options.ignore_options),
+        "weights": identity.sglang_weights() or model,
+        "namespace": options.common.namespace,
+        "sglang": identity.minor_release(),
+        "page_tokens": tree.page_tokens,
+        "context": tree.context_ranks,
+        "layout of the KV cache": layouts,
+    }
