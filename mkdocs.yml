@@ -22,6 +22,7 @@ nav:
   - concepts.md
   - Engines:
       - engines/vllm.md
+      - engines/sglang.md
       - engines/others.md
       - engines/models.md
       - engines/sharing.md

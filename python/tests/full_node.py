@@ -1,4 +1,4 @@
-"""A node without room: clients hold leases on all that it has."""
+"""Nodes without room."""
 
 import contextlib
 import itertools
@@ -8,9 +8,19 @@ import terrace
 from terrace import Status
 
 
+def fill(node):
+    """Stores twice as much as a node of 64 MiB holds, so that it must evict."""
+    with terrace.Client(node.endpoint, deadline=30) as client:
+        files = client.namespace("earlier", terrace.Fingerprint(model_id="files"))
+        for number in range(128):
+            files.put(files.raw_keys([b"%d" % number]), [bytes(1 << 20)]).wait()
+        assert len(files.list().wait().entries) in range(32, 65)
+
+
 @contextlib.contextmanager
 def full(node):
-    """Refuses objects of 16 KiB and more until the end of the with-statement."""
+    """Clients hold leases on all that the node has. So it refuses objects of 16 KiB and more until
+    the end of the with-statement."""
     with terrace.Client(node.endpoint, deadline=30) as client:
         files = client.namespace("filler", terrace.Fingerprint(model_id="files"))
         names = itertools.count()

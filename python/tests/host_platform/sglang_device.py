@@ -12,6 +12,8 @@ import torch
 
 from host_platform import nothing
 
+_MODELS = ("llama", "gemma3_causal", "deepseek_v2", "lfm2", "qwen3_next")
+
 
 class _Absent(types.ModuleType):
     """Any name can be imported from it. A call raises."""
@@ -79,16 +81,24 @@ def _back_up(pool, device_pool, host_indices, device_indices, *_, **__):
 sys.meta_path.append(_KernelFinder())
 sys.modules["vllm"] = None  # SGLang would borrow its kernels
 torch.cpu.Event = torch.cpu.Stream = torch.cpu.current_stream = torch.cpu.stream = _Done
+torch.ops.sgl_kernel = _Absent("torch.ops.sgl_kernel")
 torch.Tensor.record_stream = nothing
+torch.Tensor.pin_memory = torch.Tensor.clone
 multiprocessing.set_start_method("fork", force=True)  # so that the scheduler inherits all this
 multiprocessing.set_start_method = nothing
 
 from sglang.srt import models  # noqa: E402
+from sglang.srt.distributed import bootstrap, parallel_state  # noqa: E402
+from sglang.srt.distributed.device_communicators import pynccl  # noqa: E402
+from sglang.srt.layers.rotary_embedding import factory  # noqa: E402
 from sglang.srt.mem_cache.pool_host import base, common, mha  # noqa: E402
 
+bootstrap._bind_threads_if_cpu = nothing  # else each rank needs a NUMA node
+pynccl.PyNcclCommunicator = parallel_state.is_shm_available = nothing  # the ranks use Gloo
+factory.get_rope_cpu = lambda *given: factory.get_rope(*given[:8])  # as on a GPU
 base.HICACHE_HOST_MEMORY_RESERVE_BYTES = 0  # else it starts only with 10 GiB of free memory
 mha.MHATokenToKVPoolHost.load_to_device_per_layer = _load
 mha.MHATokenToKVPoolHost.backup_from_device_all_layer = _back_up
 common.ALLOC_MEMORY_FUNCS["cpu"] = lambda dims, dtype, *_, **__: torch.zeros(dims, dtype=dtype)
-_others = (each.name for each in pkgutil.iter_modules(models.__path__) if each.name != "llama")
+_others = (each.name for each in pkgutil.iter_modules(models.__path__) if each.name not in _MODELS)
 os.environ.setdefault("SGLANG_DISABLED_MODEL_ARCHS", ",".join(_others))  # saves 7 s at each start

@@ -21,5 +21,5 @@ LMCACHE = (
 def test_lmcache_stores_on_the_node(tmp_path):
     with contextlib.ExitStack() as stack:
         reader = Reader(stack, tmp_path, {"vllm": VLLM, "lmcache": LMCACHE})
-        reader.paste(scripts("docs/engines/others.md")[1]).until_serving(SERVER)
+        reader.paste(scripts("docs/engines/others.md")[0]).until_serving(SERVER)
         reader.ask_until_stored(SERVER)

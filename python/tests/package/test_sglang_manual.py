@@ -1,11 +1,13 @@
-"""The manual's example for SGLang runs as pasted. tools/check-long runs this file."""
+"""The manual's examples for SGLang run as pasted. tools/check-long runs this file."""
 
 import contextlib
+import re
 import subprocess
 import sys
 
+import pytest
 from manual_examples import scripts
-from manual_reader import Reader
+from manual_reader import NODE, Reader
 
 SERVER = "127.0.0.1:30000"
 SERVER_NEEDS = ("soundfile==0.14.0",)  # beyond the engine that the other tests run
@@ -14,13 +16,15 @@ LAUNCH = (
     " runpy.run_module('sglang.launch_server', run_name='__main__')"
 )
 ON_A_CPU = (
-    "--device cpu --attention-backend torch_native --grammar-backend none --page-size 16"
+    "--device cpu --attention-backend torch_native --grammar-backend none"
     " --max-total-tokens 4096 --context-length 4096 --sleep-on-idle"
 )
 
 
-def test_sglang_stores_on_the_node(tmp_path):
-    start = scripts("docs/engines/others.md")[0]
+@pytest.mark.parametrize("adapter", ["TerraceLinker", "TerraceHiCache"])
+def test_sglang_hits_after_its_own_cache_is_emptied(tmp_path, adapter):
+    examples = scripts("docs/engines/sglang.md")
+    (start,), (ask,) = ([each for each in examples if word in each] for word in (adapter, "curl"))
     assert "\npython -m sglang.launch_server " in start
     python = f'shift 2; exec {sys.executable} -c "{LAUNCH}" "$@" {ON_A_CPU}'
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", tmp_path]
@@ -29,4 +33,7 @@ def test_sglang_stores_on_the_node(tmp_path):
         reader = Reader(stack, tmp_path, {"python": python})
         terminal = reader.paste(start).until_serving(SERVER)
         assert "Terrace features" in terminal.output()
-        reader.ask_until_stored(SERVER)
+        cached = re.findall(r'"cached_tokens":(\d+)', reader.paste(ask).finish())
+        assert int(cached[0]) == 0
+        assert int(cached[1]) >= 640
+        reader.until_metric(NODE, "terrace_server_served_tokens_total", 640)

@@ -366,12 +366,24 @@ def test_an_unexpected_error_is_a_counted_miss(own_node, monkeypatch):
     with Engine(own_node.endpoint) as engine:
         backend = engine.controller.storage_backend
         engine.store()
-        for method in ("_find", "_memory"):
+        for method in ("_find", "_blocks"):
             with monkeypatch.context() as patch:
                 patch.setattr(backend, method, lambda *_: 1 / 0)
                 assert engine.hits() == 0
         assert backend._guard.errors == 2
         assert engine.hits() == len(TOKENS)
+
+
+def test_a_pool_without_addresses_is_refused_at_the_start(node, monkeypatch, caplog):
+    def refuse(_indices):
+        raise NotImplementedError("side states")
+
+    with Engine(node.endpoint) as engine, host_memory_budget_scope(1 << 30):
+        _, states = engine.pools("page_first", torch.float16)
+        monkeypatch.setattr(states, "get_page_buffer_meta", refuse)
+        engine.controller.storage_backend.register_mem_host_pool_v2(states, PoolName.MAMBA)
+        assert "caches nothing: SGLang gives no addresses for its pool mamba" in caplog.text
+        assert engine.store() == engine.hits() == 0
 
 
 def test_a_kv_pool_without_bytes_and_pools_with_other_names(own_node):

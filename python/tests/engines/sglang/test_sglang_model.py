@@ -1,28 +1,27 @@
 """SGLang's whole engine with a model, on host_platform. The oracle is transformers. Each engine
 runs in a process of its own, whose changes its scheduler inherits."""
 
-import host_platform.sglang_device  # noqa: F401 (before sglang)
+from sglang_engine import Engine, hicache  # before sglang
 
 # isort: split
 import json
 import logging
+import threading
 import time
 
 import pytest
 import torch
 import transformers
 from hidden_names import chosen, hide, probed_names
-from manual_examples import configurations
-from matrix.processes import in_own_process
-from sglang.srt.entrypoints.engine import Engine
+from matrix.processes import FORK, in_own_process
 from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
+from terrace.engines.identity.weights import WeightSamples
 from terrace.engines.sglang import TerraceHiCache
 from vllm_engine import write_model
 from vllm_reuse import random_tokens
 
 PROMPT, STORED, TOKENS = random_tokens(1, 403), 400, 4
-(EXAMPLE,) = configurations("docs/engines/others.md", "--hicache-storage-backend-extra-config")
 
 
 @pytest.fixture(scope="module")
@@ -31,20 +30,11 @@ def folder(tmp_path_factory):
 
 
 class Rig:
-    def __init__(self, folder, node, options=(), dtype="float32"):
+    def __init__(self, folder, node, options=(), dtype="float32", **more):
         self.model = transformers.AutoModelForCausalLM.from_pretrained(folder).requires_grad_(False)
         self.slack = 1e-3 if dtype == "float32" else 0.3
-        extra = EXAMPLE | {
-            "endpoints": node.endpoint, "find_deadline": 5, "load_deadline": 5, **dict(options),
-        }  # fmt: skip
-        self.engine = Engine(
-            model_path=folder, device="cpu", dtype=dtype, attention_backend="torch_native",
-            skip_tokenizer_init=True, grammar_backend="none", page_size=16, max_total_tokens=4096,
-            context_length=1024, max_running_requests=4, sleep_on_idle=True, log_level="info",
-            enable_hierarchical_cache=True, hicache_ratio=2, hicache_storage_backend="dynamic",
-            hicache_storage_prefetch_policy="wait_complete",
-            hicache_storage_backend_extra_config=json.dumps(extra),
-        )  # fmt: skip
+        more = {"page_size": 16, **hicache(node.endpoint, **dict(options)), **more}
+        self.engine = Engine(folder, dtype=dtype, **more).sglang
 
     def ask(self, prompt=PROMPT):
         """Checks the answer, and returns its cached tokens. Then SGLang's own caches are empty."""
@@ -87,6 +77,33 @@ def test_another_engine_hits_and_its_node_dies_during_a_load(folder, own_node, f
     in_own_process(store, folder, own_node, {"kv_form": form}, dtype)
     assert in_own_process(load_and_lose, serves=own_node) == [STORED, 0, 0]
     assert not own_node.running
+
+
+@pytest.mark.parametrize("mode", ["cache", "buffer_only"])
+def test_the_default_page_size_samples_the_weights_once_on_the_ranks_device(folder, own_node, mode):
+    """SGLang passes the 903 pages in eight batches."""
+    first = random_tokens(4, 903)
+    options = {"page_size": None, "hicache_host_memory_mode": mode}
+
+    def save():
+        rig = Rig(folder, own_node, **options)
+        assert rig.ask(first) == 0
+        assert any(rig.ask(first) == len(first) - 1 for _ in range(20))
+
+    def load():
+        chosen, samples, changed = threading.local(), FORK.Value("i"), WeightSamples.changed
+
+        def count(weights):
+            assert chosen.device == torch.device("cpu")
+            samples.value += "backup" not in threading.current_thread().name
+            return changed(weights)
+
+        torch.cpu.set_device = lambda device: setattr(chosen, "device", device)
+        WeightSamples.changed = count
+        return Rig(folder, own_node, **options).ask(first), samples.value
+
+    in_own_process(save)
+    assert in_own_process(load) == (len(first) - 1, 1)
 
 
 def train(model, everywhere):

@@ -70,3 +70,24 @@ def test_single_pages_hit_and_a_lost_run_ends_the_hit(own_node):
         assert hit(engine, pages) == 4 * RUN
         runs.erase(third.key).wait().check()
         assert hit(engine, pages) == 2 * RUN
+
+
+@pytest.mark.parametrize("layout", ["page_first", "layer_first", "page_first_direct"])
+def test_a_run_is_its_pages_one_after_the_other(own_node, layout):
+    """Terrace 0.3.0 stores and loads runs with these calls."""
+    theirs, ours = list(range(RUN)), list(range(10, 10 + RUN))
+    with Engine(own_node.endpoint, layout) as engine:
+        single, indices = (
+            engine.controller.storage_backend._store.namespace,
+            engine.memory.alloc(RUN * PAGE),
+        )
+        pieces = list(zip(*engine.memory.get_page_buffer_meta(indices), strict=True))
+        keys = [single.raw_keys([f"{hashes_of(its)[-1]}.kv".encode()]) for its in (theirs, ours)]
+        for page in theirs:
+            engine.compute(indices, page)
+        single.runs.put(keys[0], [pieces]).wait().check()
+        assert hit(engine, theirs) == RUN
+        back_up(engine, ours, 0)
+        single.runs.fetch(keys[1], [pieces]).wait().check()
+        for index, page in zip(indices[::PAGE], ours, strict=True):
+            assert engine.memory.get_data_page(int(index)).flatten().equal(engine.kv(page))
