@@ -40,30 +40,44 @@ void ViewMappings::run() {
   for (uint64_t followed = 0;;) {
     const uint64_t version = views_->memory_version();
     if (std::exchange(followed, version) != version) follow(views_->memory());
-    auto next = known_.upper_bound(last_tried_);
-    if (const Nanos began = clock.now(); next != known_.end() && began >= pause_end) {
-      last_tried_ = next->first;
-      add((next++)->second);
-      // Pinning holds locks of the driver that all engines of the host need. They get half the
-      // time.
+    if (const Nanos began = clock.now(); has_work() && began >= pause_end) {
+      step();
+      // Pinning and unpinning hold locks of the driver that all engines of the host need. They get
+      // half the time.
       pause_end = 2 * clock.now() - began;
     }
     const MutexLock lock(&mutex_);
     if (ends_) break;
     version_ = version;
     if (version != views_->memory_version()) continue;
-    changed_.wait_for(mutex_, next == known_.end()
-                                  ? kMappingsPeriod
-                                  : std::min(kMappingsPeriod, pause_end - clock.now()));
+    changed_.wait_for(
+        mutex_, has_work() ? std::min(kMappingsPeriod, pause_end - clock.now()) : kMappingsPeriod);
   }
   follow({});
+  while (has_work()) step();  // without pauses, because the engine waits for the close
+}
+
+bool ViewMappings::has_work() const {
+  return !gone_.empty() || known_.upper_bound(last_tried_) != known_.end();
+}
+
+/// Unpinning goes first, because a restarted node needs that memory.
+void ViewMappings::step() {
+  if (!gone_.empty()) {
+    device_->unregister_host(gone_.back().memory);
+    return gone_.pop_back();
+  }
+  const auto next = known_.upper_bound(last_tried_);
+  last_tried_ = next->first;
+  add(next->second);
 }
 
 void ViewMappings::follow(const std::vector<ViewMemory>& listed) {
   std::erase_if(known_, [&](const auto& each) {
-    const bool gone = !std::ranges::binary_search(listed, each.first, {}, &ViewMemory::id);
-    if (gone) remove(each.second);
-    return gone;
+    if (std::ranges::binary_search(listed, each.first, {}, &ViewMemory::id)) return false;
+    const MutexLock lock(&mutex_);
+    if (registered_.erase(each.second.memory.data()) > 0) gone_.push_back(each.second);
+    return true;
   });
   for (const ViewMemory& each : listed) known_.emplace(each.id, each);
 }
@@ -77,14 +91,6 @@ void ViewMappings::add(const ViewMemory& mapping) {
   }
   const MutexLock lock(&mutex_);
   registered_[mapping.memory.data()] = mapping.memory.size();
-}
-
-void ViewMappings::remove(const ViewMemory& mapping) {
-  {
-    const MutexLock lock(&mutex_);
-    if (registered_.erase(mapping.memory.data()) == 0) return;
-  }
-  device_->unregister_host(mapping.memory);
 }
 
 bool ViewMappings::readable(const ObjectView& view) const {

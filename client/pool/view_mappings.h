@@ -5,6 +5,7 @@
 #include <condition_variable>
 #include <map>
 #include <thread>
+#include <vector>
 
 #include "client/memory/views.h"
 #include "client/session/fallbacks.h"
@@ -25,17 +26,20 @@ class ViewMappings {
 
  private:
   void run();
-  /// Drops the mappings that the client no longer lists, and queues the new ones. A mapping stays
+  /// Queues the new mappings, and the pinned ones that the client no longer lists. A mapping stays
   /// listed while a view uses it.
   void follow(const std::vector<ViewMemory>& listed);
   void add(const ViewMemory& mapping);
-  void remove(const ViewMemory& mapping);
+  bool has_work() const;
+  /// Unpins or pins one slab.
+  void step();
 
   const Views* const views_;
   EngineDevice* const device_;
   Fallbacks* const fallbacks_;
   std::map<uint64_t, ViewMemory> known_;  // by id; of thread_
   uint64_t last_tried_ = 0;               // the id up to which it has tried to pin; of thread_
+  std::vector<ViewMemory> gone_;          // still pinned; of thread_
   mutable Mutex mutex_;
   std::condition_variable_any changed_;
   uint64_t version_ TERRACE_GUARDED_BY(mutex_) = 0;  // of the list that thread_ knows

@@ -91,6 +91,20 @@ TEST_F(CudaClientTest, a_dead_nodes_memory_does_not_wait_for_the_pinning_of_its_
   EXPECT_TRUE(holds_within(std::chrono::seconds(2), [] { return !maps_a_slab(); }));
 }
 
+TEST_F(CudaClientTest, unpinning_a_dead_nodes_slabs_leaves_the_driver_half_of_the_time) {
+  NodeProcess node({"--dram-bytes", "128MiB", "--slab-bytes", "4MiB"});
+  BlockPool pool(cuda_config(node, DataPath::automatic), {.plane_kib = 256, .blocks = 32});
+  for (uint32_t first = 0; first < 32; first += 8) ASSERT_TRUE(pool.store(ids_from(first, 8)));
+  pool.load_until_pinned(chunks_);
+  stand_in_set("unpin_ms=832");  // each slab takes as long as one of 256 MiB
+  const int64_t unpins = stand_in_count("cuMemHostUnregister"),
+                hurried = stand_in_count("hurried_unpins");
+  node.kill();
+  EXPECT_TRUE(holds_within(std::chrono::seconds(60), [] { return !maps_a_slab(); }));
+  EXPECT_GE(stand_in_count("cuMemHostUnregister") - unpins, 8);
+  EXPECT_EQ(stand_in_count("hurried_unpins"), hurried);
+}
+
 TEST_F(CudaClientTest, no_load_or_save_waits_for_pinning) {
   const NodeProcess node({"--dram-bytes", "64MiB"});
   BlockPool pool(cuda_config(node, DataPath::automatic), {});

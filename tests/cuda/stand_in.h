@@ -19,6 +19,7 @@ extern "C" {
 ///   free_mib      the GPU's free memory
 ///   lag_ms        a wait for an event takes up to so much longer
 ///   pin_ms        the time to pin 256 MiB; 13 as measured on an H200
+///   unpin_ms      the time to unpin them; 13 too, which is an assumption
 ///   hold_pins     1: pinning waits until this is 0 again
 ///   refuse_pins   1: read-only memory cannot be pinned now
 ///   no_kernels    1: the driver refuses the PTX
@@ -35,6 +36,7 @@ void stand_in_set(const char* settings);
 /// How often a function of the driver was called or a kernel has run, by its name. Or one of:
 /// pinned_bytes, pinned_read_only_bytes, held_pins, events, blocks_max (of a launch that has a
 /// table), kernels_never_run (of the loaded modules), failed_calls (by `fail` or `capture`),
-/// pending (copies and launches that will still run). Thread-safe.
+/// pending (copies and launches that will still run), hurried_unpins (of read-only memory, after a
+/// pause shorter than the unpinning before). Thread-safe.
 int64_t stand_in_count(const char* name);
 }

@@ -25,10 +25,10 @@ const std::map<std::string, Model> kModels = {
     {"A100", {108, 1, 0, 1, 0}},   {"H100", {132, 1, 0, 1, 100}},  {"B200", {148, 1, 0, 1, 100}},
     {"B300", {160, 0, 0, 1, 100}}, {"GH200", {132, 0, 1, 1, 100}}, {"RTX5090", {170, 1, 0, 0, 0}}};
 const std::map<std::string, int64_t> kDefaults = {
-    {"free_mib", 8192},         {"lag_ms", 1},     {"pin_ms", 13},    {"hold_pins", 0},
-    {"refuse_pins", 0},         {"no_kernels", 0}, {"guard", 0},      {"flips", 0},
-    {"skip_barrier", 0},        {"capture", 0},    {"fail_after", 0}, {"fail_calls", 1},
-    {"fail_code", kOutOfMemory}};
+    {"free_mib", 8192},          {"lag_ms", 1},     {"pin_ms", 13},    {"hold_pins", 0},
+    {"refuse_pins", 0},          {"no_kernels", 0}, {"guard", 0},      {"flips", 0},
+    {"skip_barrier", 0},         {"capture", 0},    {"fail_after", 0}, {"fail_calls", 1},
+    {"fail_code", kOutOfMemory}, {"unpin_ms", 13}};
 constexpr int kGpus = 8;
 
 thread_local int contexts = 0;  // on the thread's stack
@@ -147,7 +147,8 @@ struct Driver {
   std::minstd_rand random;  // NOLINT(cert-msc32-c,cert-msc51-cpp): runs should repeat
   Memory memory;
   std::map<void*, std::shared_ptr<LateStream>> streams;
-  std::set<std::string> loaded;  // kernels
+  std::set<std::string> loaded;                  // kernels
+  std::chrono::steady_clock::time_point rested;  // after the last unpinning of a slab
 };
 
 /// Never destroyed, because threads of the library may outlive main().
@@ -200,6 +201,20 @@ int pin(Call* held, void* address, size_t bytes, unsigned flags) {
   held->pause(call->settings["pin_ms"] * 1000 * static_cast<int64_t>(bytes) >> 28);
   return call->memory.pin(
       address, bytes, flagged || !writable ? Memory::Kind::pinned_read_only : Memory::Kind::pinned);
+}
+
+int unpin(Call* held, void* address) {
+  const Call& call = *held;
+  const Memory::Range* const range = call->memory.find(address, 1);
+  if (range == nullptr) return kNotRegistered;
+  const bool is_slab = range->kind == Memory::Kind::pinned_read_only;
+  const std::chrono::microseconds time(
+      call->settings["unpin_ms"] * 1000 * static_cast<int64_t>(range->bytes) >> 28);
+  if (is_slab && std::chrono::steady_clock::now() < call->rested) ++call->counts["hurried_unpins"];
+  const int result = call->memory.unpin(address);
+  held->pause(time.count());
+  if (is_slab) call->rested = std::chrono::steady_clock::now() + time;
+  return result;
 }
 
 LateStream::Moment& moment_of(void* event) {
@@ -301,7 +316,7 @@ int cuMemHostRegister_v2(void* address, size_t bytes, unsigned flags) {
 }
 int cuMemHostUnregister(void* address) {
   TERRACE_IN_ANY_CONTEXT(call);
-  return call->memory.unpin(address);
+  return unpin(&call, address);
 }
 int cuMemGetInfo_v2(size_t* free, size_t* total) {
   TERRACE_IN_CONTEXT(call);
