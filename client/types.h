@@ -37,9 +37,9 @@ enum class ViewId : uint64_t {};  // 0 if there is none
 enum class Priority : uint8_t { load = 0, prefetch = 1, store = 2 };
 
 /// The transport for data. `automatic`: shared memory if the node is on this host and offers it,
-/// else TCP; if shared memory fails, the client continues with TCP. The other values use only the
-/// named transport. `automatic` never selects RDMA, because RDMA registers the engine's memory with
-/// the network card, which needs RLIMIT_MEMLOCK.
+/// else TCP, also if shared memory fails. `rdma`: the same with RDMA in place of TCP; see the
+/// transport option rdma_on_own_host. `tcp` and `shm` use only that transport. `automatic` never
+/// selects RDMA, because RDMA registers the engine's memory, which needs RLIMIT_MEMLOCK.
 enum class DataPath : uint8_t { automatic, tcp, shm, rdma };
 inline constexpr size_t kDataPaths = 4;
 

@@ -3,7 +3,7 @@ if(ibverbs_FOUND)
   set(rdma_sources rdma/rdma_address.cc rdma/rdma_device.cc rdma/rdma_grants.cc rdma/rdma_peer.cc
       rdma/rdma_peer_failover.cc rdma/rdma_peer_paths.cc rdma/rdma_queue_pair.cc rdma/rdma_router.cc
       rdma/rdma_transfers.cc rdma/rdma_transfers_post.cc
-      rdma/rdma_transport.cc rdma/verbs.cc)
+      rdma/rdma_drain.cc rdma/rdma_transport.cc rdma/verbs.cc)
 else()
   set(rdma_sources rdma/rdma_unavailable.cc)
 endif()

@@ -71,6 +71,9 @@ class TransportHandler {
   virtual Status accept_read(PeerId peer, uint64_t tag, std::span<const RemoteSpan> spans) = 0;
   /// The last callback about this peer. All its operations have completed with kUnavailable before.
   virtual void on_peer_closed(PeerId peer, const Status& why) = 0;
+  /// An accepted write or read will not end, because none of the peer's remaining paths may access
+  /// its memory. Only for the memory of a device. The handler must not call the transport.
+  virtual void on_out_of_reach(PeerId /*peer*/, uint64_t /*tag*/) {}
 
  protected:
   ~TransportHandler() = default;

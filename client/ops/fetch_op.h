@@ -28,6 +28,7 @@ class ClientFetch final : public ClientOp {
   bool accept_write(const IncomingWrite& write, std::vector<uint32_t>* crc_runs) override;
   void on_write(const IncomingWrite& write) override;
   bool fetches() const override { return true; }
+  bool uses_device_memory() const override { return parts_.memory->device() != nullptr; }
 
  private:
   Status on_start(uint32_t ns) override;

@@ -15,6 +15,10 @@ constexpr size_t kUnsentMax = 256;  // messages that wait for one node's session
 // Otherwise its deadline was too short for its size.
 constexpr Nanos kLateLoadMin = milliseconds(200);
 constexpr double kSlowBytesPerS = 250e6;
+
+Status out_of_reach() {
+  return error(StatusCode::kFailedPrecondition, "its session does not reach the device's memory");
+}
 }  // namespace
 
 Operations::Operations(Parts parts)
@@ -72,6 +76,9 @@ void Operations::submit(std::unique_ptr<ClientOp> owned) {
 void Operations::start(ClientOp* op) {
   const StatusOr<uint32_t> ns = parts_.namespaces->remote_id(op->head.ns, op->head.node);
   if (!ns.ok()) return op->end(ns.status());
+  NodeSession& session = links_.session(op->head.node);
+  session.update_reach();
+  if (op->uses_device_memory() && !session.reaches_device()) return op->end(out_of_reach());
   op->head.node_bytes = delivered_[op->head.node].bytes;
   op->start(*ns);
 }
@@ -333,6 +340,12 @@ void Operations::on_peer_closed(PeerId peer, const Status& why) {
   const Status lost =
       error(StatusCode::kUnavailable, "connection to the node lost: " + why.to_string());
   for (ClientOp* op : all(true, node)) op->end(lost, true);
+}
+
+void Operations::on_out_of_reach(PeerId peer, uint64_t tag) {
+  const std::optional<uint32_t> node = links_.node_of(peer);
+  if (!node) return;
+  if (const TagOwner* owner = find_tag(*node, tag)) end_later(owner->op->head.id, out_of_reach());
 }
 
 void Operations::session_up(uint32_t node) {

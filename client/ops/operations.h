@@ -98,6 +98,7 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   void on_write(PeerId peer, const IncomingWrite& write) override;
   Status accept_read(PeerId peer, uint64_t tag, std::span<const RemoteSpan> spans) override;
   void on_peer_closed(PeerId peer, const Status& why) override;
+  void on_out_of_reach(PeerId peer, uint64_t tag) override;
 
   // NodeSet::Listener.
   void slot_added(NodeSession* session) override;

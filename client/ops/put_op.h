@@ -41,6 +41,7 @@ class ClientPut final : public ClientOp {
   bool slice() override;
   void source_ready(uint32_t item, uint32_t first, uint32_t count) override;
   void on_credit() override { request_next(); }
+  bool uses_device_memory() const override { return parts_.memory->device() != nullptr; }
 
  private:
   struct SectionRange {

@@ -54,7 +54,9 @@ void Acquirer::begin(LoadPart* part, uint64_t ring_bytes) {
   // One slot for the whole part: parts do not shrink to the gaps that others leave.
   std::span<std::byte> rest = part->slot = ring_->take(ring_bytes);
   // One request uses one kind of memory. A CPU reads what LoadStep::read_heads fetches.
-  const bool mirrored = part->step == LoadStep::ring && ring_->in_mirror(ring_->mirrored(rest));
+  const bool mirrored =
+      part->step == LoadStep::ring && ring_->in_mirror(ring_->mirrored(rest)) &&
+      submitter_->source_reaches_device(part->reads[0].first.key, part->batch->place);
   for_objects(part, [&](const ChunkRead& read, ObjectRead& object) {
     object.slot = rest.first(room_for(read, object, part->step));
     object.fetched = mirrored ? ring_->mirrored(object.slot) : object.slot;
@@ -91,6 +93,13 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
   options.by_object = true;
   options.bytes_arrived = arrived;
   return submitter_->fetch(ns, items, options);
+}
+
+bool Acquirer::leave_mirror(LoadPart* part, const Completion& answer) const {
+  if (!ring_->in_mirror(part->reads[0].first.fetched)) return false;
+  if (std::ranges::count(answer.key_codes, StatusCode::kFailedPrecondition) == 0) return false;
+  for_objects(part, [](const ChunkRead&, ObjectRead& object) { object.fetched = object.slot; });
+  return true;
 }
 
 void Acquirer::answered(LoadPart* part) {

@@ -30,6 +30,9 @@ class Acquirer {
   /// `arrived`: as FetchOptions::bytes_arrived.
   StatusOr<OpId> request(LoadPart* part, const OpOptions& given,
                          std::atomic<uint64_t>* arrived) const;
+  /// True if the answer says that a node does not reach the ring's mirror. The part then has the
+  /// host's ring, and needs a new request().
+  bool leave_mirror(LoadPart* part, const Completion& answer) const;
   /// Takes LoadPart::answer. The code of an object is then kOk only if the device can read it.
   void answered(LoadPart* part);
   /// Call it after the device has read the chunk. Nullopt: the chunk's code is final.

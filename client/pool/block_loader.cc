@@ -260,6 +260,8 @@ bool BlockLoader::begin_part(Load* load, LoadStep step) {
     shares_.take(part->grant.emplace(*grant), clock_.now());
   }
   acquirer_.begin(part.get(), std::exchange(room, 0));
+  ++load->parts;
+  load->bytes_fetching += part->slot.size();
   ask(part);
   return true;
 }
@@ -270,8 +272,6 @@ void BlockLoader::ask(const PartPointer& part) {
   part->metered = load.options.meter != nullptr && part->step == LoadStep::ring &&
                   std::ranges::none_of(part->reads, &ChunkRead::coded);
   const Nanos left = load.left(part->began);
-  ++load.parts;
-  load.bytes_fetching += part->slot.size();
   part->request = parts_.thread->request(
       [&](OpOptions options) -> StatusOr<OpId> {
         if (left <= Nanos(0)) return error(StatusCode::kDeadlineExceeded, "the deadline passed");
@@ -290,6 +290,7 @@ void BlockLoader::ask(const PartPointer& part) {
 void BlockLoader::answered(const PartPointer& part, Completion answer) {
   Load& load = *part->load;
   load.asking.erase(load.asking.find(part->request));
+  if (load.stopped.ok() && acquirer_.leave_mirror(part.get(), answer)) return ask(part);
   const Nanos now = clock_.now();
   count_wait(&load, now);
   if (part->grant) shares_.give_back(*part->grant, answer.status.ok(), now - part->began, now);

@@ -21,6 +21,9 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
     own.score_heads = batch.scores.heads;
     own.score_tokens = batch.scores.tokens;
   }
+  // Only a CPU encodes.
+  own.mirrored = parts_.ring->has_mirror() && !own.encodes && !batch.keys.empty() &&
+                 parts_.submitter->home_reaches_device(batch.keys[0], own.home);
   const auto retention = std::make_shared<const Retention>(batch.retention);
   own.chunks.reserve(batch.keys.size());
   for (size_t i = 0; i < batch.keys.size(); ++i) {
@@ -85,7 +88,7 @@ std::vector<CopyPiece> BlockSaver::take_slots(Save* save) const {
       if (held > taken && held + bytes > ring.bytes() / 4 * 3) break;
       std::span<std::byte>& slot = batch.chunks[batch.end].slot = ring.take(bytes, holder);
       if (slot.empty()) break;
-      if (!batch.encodes) slot = ring.mirrored(slot);  // only a CPU encodes
+      if (batch.mirrored) slot = ring.mirrored(slot);
       batch.blocks.add_pieces(batch.end++, 0, slot, PagedDirection::gather, &pieces);
       taken += bytes;
       ++save->in_ring;
@@ -109,8 +112,9 @@ void BlockSaver::gathered(Save* save, const Status& status) {
   if (save->waiting == 0) parts_.operations->completions().set_layers(save->result.op, 1);
   save->stopped.update(status);
   if (save->in_ring == 0) return end_part(save);
-  save->puts.emplace(ObjectPuts::Parts{parts_.submitter, parts_.thread, parts_.ring}, save->options,
-                     &save->result, [this, save] { end_part(save); });
+  save->puts.emplace(
+      ObjectPuts::Parts{parts_.submitter, parts_.thread, parts_.ring, parts_.gathers},
+      save->options, &save->result, [this, save] { end_part(save); });
   if (!save->stopped.ok()) save->puts->stop(save->stopped);
   if (!save->stopped.ok() || std::ranges::none_of(save->batches, &Batch::encodes)) return put(save);
   parts_.encoder->post([this, save] {

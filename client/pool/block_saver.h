@@ -43,6 +43,7 @@ class BlockSaver {
     NodeId home = kAnyNode;
     BlockMap blocks;
     bool encodes = false;
+    bool mirrored = false;   // its slots are in the ring's mirror, as far as that goes
     bool is_remote = false;  // as Submitter::is_remote() of its home
     std::vector<float> scores{};
     uint32_t score_heads = 1, score_tokens = 1;

@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <cstring>
 #include <string>
+#include <utility>
+#include <vector>
 
 #include "base/limits.h"
 #include "base/system/crc32c.h"
@@ -24,8 +26,8 @@ Status wrong_bytes(const char* what) {
 }
 
 /// The device writes what the cards read, and then reads what they write. `host` is pinned.
-Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory,
-                 std::span<std::byte> host) {
+Status self_test(const GpuDirectParts& parts, const RdmaOptions& options,
+                 RdmaTransport::DeviceMemory memory, std::span<std::byte> host) {
   const uint64_t bytes = std::min(kSelfTestBytes, memory.addresses.size());
   memory.addresses = memory.addresses.first(bytes);
   std::vector<std::byte> read(bytes), written(bytes);
@@ -35,9 +37,7 @@ Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory
   TERRACE_RETURN_IF_ERROR(CopyQueue::wait_until_ended([&](const auto& ended) {
     parts.queue->start({&piece, 1}, std::nullopt, ended);
   }));
-  TERRACE_ASSIGN_OR_RETURN(const TransportOptions options,
-                           transport_options_for(parts.tables->config));
-  TERRACE_RETURN_IF_ERROR(rdma_loopback(options.rdma, memory, read, written));
+  TERRACE_RETURN_IF_ERROR(rdma_loopback(options, memory, read, written));
   if (std::memcmp(read.data(), host.data(), bytes) != 0) return wrong_bytes("from the GPU");
   std::vector<ChecksumPiece> sums;
   for (uint64_t at = 0; at < bytes; at += kCrcUnitBytes) {
@@ -53,26 +53,76 @@ Status self_test(const GpuDirectParts& parts, RdmaTransport::DeviceMemory memory
   return ok_status();
 }
 
-/// `by_dmabuf` is nullopt before the first self-test has passed.
-Status mirror(const GpuDirectParts& parts, SlotRing* ring, uint64_t bytes,
-              std::optional<bool>* by_dmabuf) {
+/// The ports that access the device's memory.
+struct DirectPorts {
+  std::vector<std::string> names{};
+  bool by_address = false;
+  std::string others{};  // why they do not
+};
+
+void leave_out(const std::string& port, const std::string& why, DirectPorts* ports) {
+  ports->others += (ports->others.empty() ? "port " : "; port ") + port + " " + why;
+}
+
+/// Beyond a PCIe switch, many CPUs forward a card's accesses to a GPU slowly.
+StatusOr<DirectPorts> near_ports(const RdmaOptions& options) {
+  TERRACE_ASSIGN_OR_RETURN(const std::vector<RdmaPortReport> all, RdmaTransport::survey(options));
+  DirectPorts near;
+  for (const RdmaPortReport& port : all) {
+    if (!port.used) continue;
+    if (port.gpu_distance <= options.gpu_distance_max) {
+      near.names.push_back(port.name);
+    } else if (!port.spare) {  // most spares are distant, and their use has its own warning
+      leave_out(port.name,
+                "is too far from it; rdma_gpu_distance_max=" + std::to_string(port.gpu_distance) +
+                    " allows that",
+                &near);
+    }
+  }
+  return near;
+}
+
+/// Tests each port alone, because a spare carries no byte beside another one.
+StatusOr<DirectPorts> test_ports(const GpuDirectParts& parts, const DeviceAllocation& memory,
+                                 std::span<std::byte> host) {
+  TERRACE_ASSIGN_OR_RETURN(TransportOptions options, transport_options_for(parts.tables->config));
+  TERRACE_ASSIGN_OR_RETURN(const DirectPorts near, near_ports(options.rdma));
+  DirectPorts best{.others = near.others};
+  for (const bool by_address : {false, true}) {
+    if (best.names == near.names || (!by_address && memory.dmabuf() < 0)) continue;
+    DirectPorts passed{.by_address = by_address, .others = best.others};
+    for (const std::string& port : near.names) {
+      options.rdma.devices = {port};
+      const Status tested = self_test(
+          parts, options.rdma, {memory.dmabuf(), 0, memory.addresses(), {}, by_address}, host);
+      if (tested.ok()) {
+        passed.names.push_back(port);
+      } else {
+        leave_out(port,
+                  (by_address ? "through nvidia-peermem: " : "with a dmabuf: ") + tested.message(),
+                  &passed);
+      }
+    }
+    if (best.names.empty() || passed.names.size() > best.names.size()) best = std::move(passed);
+  }
+  if (best.names == near.names) best.others = near.others;
+  if (best.names.empty()) return error(StatusCode::kUnavailable, best.others);
+  return best;
+}
+
+/// `ports` has no names before the first call.
+Status mirror(const GpuDirectParts& parts, SlotRing* ring, uint64_t bytes, DirectPorts* ports) {
   std::unique_ptr<DeviceAllocation> made;
   TERRACE_RETURN_IF_ERROR(status_of(parts.tables->config.device->allocate_for_rdma(bytes, &made)));
-  RdmaTransport::DeviceMemory memory{by_dmabuf->value_or(true) ? made->dmabuf() : -1, 0,
-                                     made->addresses()};
-  if (!*by_dmabuf) {
+  if (ports->names.empty()) {
     const std::span<std::byte> host = ring->take(std::min(kSelfTestBytes, bytes));
-    Status tested = self_test(parts, memory, host);
-    if (!tested.ok() && std::exchange(memory.dmabuf, -1) >= 0) {
-      const Status plain = self_test(parts, memory, host);
-      tested = plain.ok() ? plain
-                          : error(plain.code(), "as a dmabuf: " + tested.message() +
-                                                    "; through nvidia-peermem: " + plain.message());
-    }
+    const StatusOr<DirectPorts> tested = test_ports(parts, *made, host);
     ring->give_back(host);
-    TERRACE_RETURN_IF_ERROR(tested);
-    *by_dmabuf = memory.dmabuf >= 0;
+    if (!tested.ok()) return tested.status();
+    *ports = *tested;
   }
+  const RdmaTransport::DeviceMemory memory{made->dmabuf(), 0, made->addresses(), ports->names,
+                                           ports->by_address};
   TERRACE_ASSIGN_OR_RETURN(const RegionId region,
                            parts.submitter->register_device_memory(memory, parts.checksums));
   ring->set_mirror(memory.addresses, region);
@@ -92,15 +142,19 @@ void mirror_rings(const GpuDirectParts& parts, SlotRing* loads, SlotRing* saves)
   // The launch that verifies a card's writes also makes them visible.
   if (!config.verify) mirrored = error(StatusCode::kFailedPrecondition, "verify is off");
   if (bytes_max == 0) mirrored = error(StatusCode::kResourceExhausted, "its memory is full");
-  std::optional<bool> by_dmabuf;
+  DirectPorts ports;
   for (const auto& [ring, name] : {std::pair(loads, "load"), std::pair(saves, "save")}) {
-    if (mirrored.ok())
-      mirrored = mirror(parts, ring, std::min(ring->bytes(), bytes_max), &by_dmabuf);
+    if (mirrored.ok()) mirrored = mirror(parts, ring, std::min(ring->bytes(), bytes_max), &ports);
     if (!mirrored.ok() || ring->bytes() <= bytes_max) continue;
     fallbacks.add("the GPU has room for " + std::to_string(bytes_max / kMiB) + " of the " +
                   std::to_string(ring->bytes() / kMiB) + " MiB of the " + name +
                   " ring, so larger bursts pass the host's memory; leave more of the GPU's memory "
                   "free, or make the ring smaller");
+  }
+  if (mirrored.ok() && !ports.others.empty()) {
+    fallbacks.add("not all RDMA ports reach the memory of the GPU (" + ports.others +
+                  "), so their blocks take another port or pass the host's memory; repair them, or "
+                  "leave them out with rdma_devices");
   }
   if (mirrored.ok()) return;
   fallbacks.add("RDMA does not reach the memory of the GPU (" + mirrored.message() +

@@ -15,9 +15,10 @@ struct GpuDirectParts {
   ChecksumDevice* checksums;
 };
 
-/// Gives both rings a mirror, after a self-test has moved bytes between the cards and the device in
-/// both directions. Otherwise the host's rings serve, and a fallback says why. Does nothing without
-/// RDMA, without ClientConfig::gpu_direct, or for a device without memory of its own. Blocks. Call
-/// it before the first load or save.
+/// Gives both rings a mirror for the ports that are near the device and pass a self-test, which
+/// moves bytes between one port and the device in both directions. For the other ports the host's
+/// rings serve, and a fallback says why. Does nothing without RDMA, without
+/// ClientConfig::gpu_direct, or for a device without memory of its own. Blocks. Call it before the
+/// first load or save.
 void mirror_rings(const GpuDirectParts& parts, SlotRing* loads, SlotRing* saves);
 }  // namespace terrace

@@ -75,8 +75,12 @@ void ObjectPuts::request(const Group& group, const Submit& submit,
       },
       [this, done = std::move(done)](const Completion& completion) {
         done(completion);
-        if (--open_ == 0) std::function<void()>{idle_}();  // a copy, which outlives this object
+        end_request();
       }));
+}
+
+void ObjectPuts::end_request() {
+  if (--open_ == 0) std::function<void()>{idle_}();  // a copy, which outlives this object
 }
 
 StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& given) const {
@@ -113,12 +117,22 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
 void ObjectPuts::start(const Group& group) {
   const auto submit = [&](const OpOptions& options) { return put(group, false, options); };
   request(group, submit, [this, group](const Completion& done) {
-    take_status(done);
+    const bool out_of_reach =
+        parts_.ring->in_mirror(group.chunks[0]->slot) &&
+        std::ranges::count(done.key_codes, StatusCode::kFailedPrecondition) > 0;
+    if (out_of_reach) {
+      result_->bytes += done.bytes;
+    } else {
+      take_status(done);
+    }
+    Group again = none_of(group);
     Group with_cold = none_of(group), unsure = none_of(group), kept = none_of(group);
     for (size_t i = 0; i < group.chunks.size(); ++i) {
-      const SavedChunk* const chunk = group.chunks[i];
+      SavedChunk* const chunk = group.chunks[i];
       const StatusCode code = result_->key_codes[chunk->index] = key_code(done, i);
-      if (code == StatusCode::kAlreadyExists && group.repair == Repair::replace) {
+      if (out_of_reach && !is_stored(code)) {
+        again.chunks.push_back(chunk);
+      } else if (code == StatusCode::kAlreadyExists && group.repair == Repair::replace) {
         kept.chunks.push_back(chunk);
       } else if (is_stored(code) && chunk->cold_bytes > 0) {
         with_cold.chunks.push_back(chunk);
@@ -129,9 +143,29 @@ void ObjectPuts::start(const Group& group) {
         end(*chunk, code);
       }
     }
+    put_from_host(again);
     put_cold(with_cold);
     check_whole(unsure);
     erase_and_put(std::move(kept));
+  });
+}
+
+/// For chunks in the ring's mirror whose node does not reach it, as after the failure of their
+/// home.
+void ObjectPuts::put_from_host(const Group& group) {
+  if (group.chunks.empty()) return;
+  std::vector<CopyPiece> pieces;
+  for (SavedChunk* const chunk : group.chunks) {
+    const std::span<std::byte> from = std::exchange(chunk->slot, parts_.ring->on_host(chunk->slot));
+    pieces.push_back({chunk->slot.data(), from.data(), from.size()});
+  }
+  ++open_;
+  parts_.copies->start(pieces, std::nullopt, [this, group](const Status& copied) {
+    parts_.thread->post([this, group, copied] {
+      stopped_.update(copied);
+      start(group);
+      end_request();
+    });
   });
 }
 
@@ -141,7 +175,7 @@ void ObjectPuts::put_cold(const Group& group) {
     take_status(done);
     Group mixed = none_of(group);
     for (size_t i = 0; i < group.chunks.size(); ++i) {
-      const SavedChunk* const chunk = group.chunks[i];
+      SavedChunk* const chunk = group.chunks[i];
       const StatusCode code = key_code(done, i);
       if (is_stored(code) && code != result_->key_codes[chunk->index] &&
           group.repair == Repair::none) {
@@ -169,7 +203,7 @@ void ObjectPuts::check_mixed(const Group& group) {
     Group mixed = none_of(group), whole = none_of(group);
     std::vector<ChunkKey> needless;
     for (size_t i = 0; i < group.chunks.size(); ++i) {
-      const SavedChunk* const chunk = group.chunks[i];
+      SavedChunk* const chunk = group.chunks[i];
       const bool is_whole =
           i * 2 < done.keys.size() && done.keys[2 * i].bytes == chunk->slot.size();
       (is_whole ? whole : mixed).chunks.push_back(chunk);
@@ -191,7 +225,7 @@ void ObjectPuts::check_whole(const Group& group) {
   look_up(group, [this, group](const Completion& done) {
     Group alone = none_of(group);
     for (size_t i = 0; i < group.chunks.size(); ++i) {
-      const SavedChunk* const chunk = group.chunks[i];
+      SavedChunk* const chunk = group.chunks[i];
       if (done.status.ok() && done.keys[2 * i].bytes != chunk->slot.size() &&
           done.keys[2 * i + 1].code == StatusCode::kNotFound) {
         alone.chunks.push_back(chunk);

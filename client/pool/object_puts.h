@@ -10,6 +10,7 @@
 #include <string>
 #include <vector>
 
+#include "client/pool/copy_queue.h"
 #include "client/pool/pool_thread.h"
 #include "client/pool/slot_ring.h"
 
@@ -40,12 +41,13 @@ class ObjectPuts {
     Submitter* submitter;
     PoolThread* thread;
     SlotRing* ring;
+    CopyQueue* copies;
   };
   /// Chunks of one namespace and one prompt's home, at most kKeysPerRequestMax / 2.
   struct Group {
     NamespaceId ns{};
     NodeId home = kAnyNode;
-    std::vector<const SavedChunk*> chunks{};
+    std::vector<SavedChunk*> chunks{};
     /// A chunk's parts come from two writers, so the puts replace them.
     enum class Repair : uint8_t { none, replace, erased } repair = Repair::none;
   };
@@ -63,6 +65,8 @@ class ObjectPuts {
   void request(const Group& group, const Submit& submit,
                std::function<void(const Completion&)> done);
   StatusOr<OpId> put(const Group& group, bool cold, const OpOptions& given) const;
+  void end_request();
+  void put_from_host(const Group& group);
   void put_cold(const Group& group);
   void check_whole(const Group& group);
   void check_mixed(const Group& group);

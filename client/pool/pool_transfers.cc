@@ -26,8 +26,7 @@ StatusOr<std::unique_ptr<PoolTransfers>> PoolTransfers::create(Submitter* submit
   TERRACE_ASSIGN_OR_RETURN(self->gathers_, CopyQueue::create(device, kTableBytes));
   TERRACE_ASSIGN_OR_RETURN(self->load_ring_,
                            SlotRing::create(submitter, device, config.load_ring_bytes, false));
-  const bool uses_shm =
-      config.data_path == DataPath::automatic || config.data_path == DataPath::shm;
+  const bool uses_shm = config.data_path != DataPath::tcp;
   TERRACE_ASSIGN_OR_RETURN(self->save_ring_,
                            SlotRing::create(submitter, device, config.save_ring_bytes, uses_shm));
   // The stream of the scatters never waits for the engine's work.

@@ -26,6 +26,11 @@ class SlotRing {
   void set_mirror(std::span<std::byte> addresses, RegionId region);
   /// The slot's place in the mirror, or the slot itself if it has none.
   std::span<std::byte> mirrored(std::span<std::byte> slot) const;
+  /// The inverse of mirrored().
+  std::span<std::byte> on_host(std::span<std::byte> slot) const {
+    return memory_->span().subspan(offset_of(slot), slot.size());
+  }
+  bool has_mirror() const { return !mirror_.empty(); }
   bool in_mirror(std::span<const std::byte> bytes) const;
   uint64_t bytes() const { return memory_->span().size(); }
   /// Whether take() would succeed now, and whether it would in an empty ring.

@@ -2,6 +2,7 @@
 // thread.
 #pragma once
 #include <memory>
+#include <optional>
 
 #include "client/session/shared_region.h"
 #include "client/terrace.h"
@@ -21,6 +22,7 @@ struct ClientTransports {
     all.add(TransportKind::tcp, &tcp);
     all.add(TransportKind::shm, &shm);
     if (path != DataPath::rdma) return;
+    rdma_on_own_host = options.rdma.on_own_host;
     StatusOr<std::unique_ptr<RdmaTransport>> made =
         RdmaTransport::create(loop, handler, options.rdma);
     rdma_status = made.status();
@@ -33,6 +35,8 @@ struct ClientTransports {
   ShmTransport shm;
   std::unique_ptr<RdmaTransport> rdma;  // null: not requested, or unavailable
   Status rdma_status;
+  bool rdma_on_own_host = false;
+  std::optional<RegionId> device_region;  // one of the rings' mirrors; they have the same ports
   TransportSet all;
 };
 }  // namespace terrace

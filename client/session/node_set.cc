@@ -329,6 +329,14 @@ std::vector<NodeInfo> NodeSet::infos() const {
   return infos;
 }
 
+bool NodeSet::reaches_device(NodeId node) const {
+  const Roster members = roster();
+  return std::ranges::all_of(*members, [&](const Member& member) {
+    const bool meant = node == kAnyNode || node == member.id || members->size() == 1;
+    return !meant || member.slot->session->reaches_device();
+  });
+}
+
 Status NodeSet::check_any_reachable() const {
   const Roster members = roster();
   for (const Member& member : *members) {

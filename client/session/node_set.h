@@ -88,6 +88,8 @@ class NodeSet final : public NodeSession::Listener {
   std::optional<uint32_t> only_slot() const;
   NodeList list() const;
   std::vector<NodeInfo> infos() const;
+  /// Whether NodeSession::reaches_device() is true for this node, or for all with kAnyNode.
+  bool reaches_device(NodeId node) const;
   /// kUnavailable: all nodes are skipped.
   Status check_any_reachable() const;
   std::vector<NodeSlot*> slots() const;

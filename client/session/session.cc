@@ -135,10 +135,12 @@ void NodeSession::session_opened(StatusOr<SessionOffer> offer) {
   offer_ = *std::move(offer);
   connect_by_ = parts_.loop->now() + attempt_timeout();
   address_ = 0;
-  if (config_.data_path == DataPath::rdma) return exchange_queue_pairs();
-  const Status shm = config_.data_path == DataPath::tcp
+  // Also for the host's node, so that a client without a card fails where it starts.
+  if (!parts_.transports->rdma_status.ok()) return failed(parts_.transports->rdma_status);
+  const Status shm = config_.data_path == DataPath::tcp || parts_.transports->rdma_on_own_host
                          ? error(StatusCode::kUnavailable, "not asked")
                          : shm_possible();
+  if (config_.data_path == DataPath::rdma && !shm.ok()) return exchange_queue_pairs();
   if (config_.data_path == DataPath::shm && !shm.ok()) return failed(shm);
   trying_ = shm.ok() ? DataPath::shm : DataPath::tcp;
   const StatusOr<PeerId> peer = trying_ == DataPath::shm ? connect_shm() : connect_tcp();
@@ -155,9 +157,8 @@ Status NodeSession::shm_possible() const {
   if (here.empty() || here != offer_.shm_host) {
     return no(" is on another host, or its socket in another network namespace");
   }
-  const bool avoid =
-      config_.data_path == DataPath::automatic && parts_.loop->now() < avoid_shm_until_;
-  return avoid ? no(" is reached over TCP for a while: shared memory failed") : ok_status();
+  const bool avoid = config_.data_path != DataPath::shm && parts_.loop->now() < avoid_shm_until_;
+  return avoid ? no(" is reached over the network for a while: shared memory failed") : ok_status();
 }
 
 StatusOr<PeerId> NodeSession::connect_tcp() {
@@ -184,7 +185,7 @@ bool NodeSession::try_next_address(const Status& why) {
 }
 
 StatusOr<PeerId> NodeSession::connect_shm() {
-  // Shared memory gets half of the time, so that some is left for TCP.
+  // Shared memory gets half of the time, so that some is left for TCP or RDMA.
   const Nanos left = connect_by_ - parts_.loop->now();
   const bool last = config_.data_path == DataPath::shm;
   return parts_.transports->shm.connect(offer_.shm_socket, offer_.shm_user, offer_.secret,
@@ -196,7 +197,6 @@ StatusOr<PeerId> NodeSession::connect_shm() {
 void NodeSession::exchange_queue_pairs() {
   trying_ = DataPath::rdma;
   RdmaTransport* const rdma = parts_.transports->rdma.get();
-  if (rdma == nullptr) return failed(parts_.transports->rdma_status);
   const auto local = rdma->open(offer_.secret, offer_.rdma_paths_max);
   if (!local.ok()) return failed(local.status());
   peer_ = local->peer;
@@ -229,7 +229,7 @@ void NodeSession::queue_pairs_received(PeerId peer, const std::string& endpoint,
   if (!begun.ok()) failed(begun);
 }
 
-/// Tries TCP with a new session, because the node may have used up the secret of this one.
+/// Tries again with a new session, because the node may have used up the secret of this one.
 void NodeSession::connect_failed(const Status& why) {
   if (trying_ == DataPath::tcp) return try_next_address(why) ? void() : failed(address_failure_);
   // The node pairs the ports of a new session differently, so open() must not give up yet.
@@ -238,7 +238,7 @@ void NodeSession::connect_failed(const Status& why) {
     ++failures_;
     return begin_attempt();
   }
-  if (trying_ != DataPath::shm || config_.data_path != DataPath::automatic) return failed(why);
+  if (trying_ != DataPath::shm || config_.data_path == DataPath::shm) return failed(why);
   avoid_shm_until_ = parts_.loop->now() + kAvoidShm;
   begin_attempt();
 }
@@ -263,6 +263,7 @@ void NodeSession::connected(Status result) {
   maps_save_ring_ = offer_.maps_save_ring;
   joins_ = offer_.joins;
   local_.store(trying_ == DataPath::shm, std::memory_order_relaxed);
+  update_reach();
   was_up_.store(true, std::memory_order_relaxed);
   up_since_ = parts_.loop->now();
   if (epoch_ > 0) parts_.counters->reconnects.add();
@@ -287,6 +288,14 @@ void NodeSession::connected(Status result) {
   // First, so that Client::open() knows of the other members when it sees this answer.
   parts_.listener->session_up(parts_.node, std::exchange(offer_.cluster, std::nullopt));
   if (std::exchange(first_, false)) parts_.listener->first_attempt(parts_.node, ok_status());
+}
+
+void NodeSession::update_reach() {
+  if (!has_peer_) return;
+  const std::optional<RegionId>& region = parts_.transports->device_region;
+  reaches_device_.store(
+      region && trying_ == DataPath::rdma && parts_.transports->rdma->reaches(peer_, *region),
+      std::memory_order_relaxed);
 }
 
 void NodeSession::failed(const Status& why) {

@@ -114,6 +114,8 @@ class NodeSession {
   void record_expiry(Nanos begun);
   /// Returns true if `peer` was this session's peer.
   bool peer_closed(PeerId peer);
+  /// Sets reaches_device() from the paths that work now.
+  void update_reach();
 
   // Any thread.
   State state() const { return state_.load(std::memory_order_acquire); }
@@ -123,6 +125,8 @@ class NodeSession {
   bool slow() const { return slow_.load(std::memory_order_relaxed); }
   /// The newest session is, or was, over shared memory.
   bool local() const { return local_.load(std::memory_order_relaxed); }
+  /// The session is over RDMA, on a port that may access the device's memory.
+  bool reaches_device() const { return reaches_device_.load(std::memory_order_relaxed); }
   const std::string& endpoint() const { return endpoint_; }
   /// The secret of the newest session. Worker thread.
   const SessionSecret& secret() const { return secret_; }
@@ -160,6 +164,7 @@ class NodeSession {
   const std::string endpoint_;
   std::atomic<State> state_{State::idle};
   std::atomic<bool> was_up_{false}, late_{false}, slow_{false}, local_{false};
+  std::atomic<bool> reaches_device_{true};  // of a node that never had a session, it is a guess
   bool active_ = false;  // an attempt, a peer or a retry is under way, also for a while when idle
   bool takes_prompts_ = false, takes_prefetch_ = false, takes_packed_fetch_ = false, joins_ = false;
   bool maps_save_ring_ = false, takes_reports_ = false;
@@ -188,7 +193,7 @@ class NodeSession {
   DataPath trying_ = DataPath::tcp;
   size_t address_ = 0;      // of offer_.data_addresses: the one being tried
   Status address_failure_;  // of the first address
-  // After a failure of shared memory, the client uses TCP until this time.
+  // After a failure of shared memory, the client uses TCP or RDMA until this time.
   Nanos avoid_shm_until_{0};
   Nanos up_since_{0};
   uint32_t short_sessions_ = 0;  // in a row, over shared memory

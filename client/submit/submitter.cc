@@ -70,6 +70,11 @@ std::shared_ptr<RoutedOp> make_routed_prefetch(std::span<const ChunkKey> keys,
       });
   return make_routed_read(std::move(work), ReadKind::prefetch, false);
 }
+
+NodeId id_of_slot(const NodeList& nodes, uint32_t slot) {
+  const std::optional<uint32_t> node = nodes.index_of_slot(slot);
+  return node ? nodes.candidates[*node].id : kAnyNode;
+}
 }  // namespace
 
 Status Submitter::check_submit(const OpOptions& options) const {
@@ -395,12 +400,14 @@ StatusOr<RegionId> Submitter::register_device_memory(const RdmaTransport::Device
                                                      ChecksumDevice* checksums) {
   const auto add = [this, memory] {
     ClientTransports& transports = loop_.transports();
-    // The other transports only keep the ids equal. A client of RDMA has no peer in them.
-    return transports.all.register_with([&](Transport* transport) {
-      return transport == transports.rdma.get() && memory.dmabuf >= 0
-                 ? transports.rdma->register_device_memory(memory)
-                 : transport->register_region(memory.addresses);
+    // The other transports only keep the ids equal. Operations::start() keeps their peers away.
+    StatusOr<RegionId> region = transports.all.register_with([&](Transport* transport) {
+      return transport == transports.rdma.get() ? transports.rdma->register_device_memory(memory)
+                                                : transport->register_region(memory.addresses);
     });
+    if (region.ok() && !transports.device_region) transports.device_region = *region;
+    for (NodeSlot* const slot : tables_.nodes.slots()) slot->session->update_reach();
+    return region;
   };
   return run_registration(std::make_shared<MemoryRegistration>(memory.addresses, checksums, add));
 }
@@ -540,6 +547,18 @@ bool Submitter::is_remote(NodeId node) const {
   const NodeList nodes = tables_.nodes.list();
   const std::optional<uint32_t> index = index_of(nodes.candidates, node);
   return index && nodes.slots.size() > 1 && !nodes.candidates[*index].local;
+}
+
+bool Submitter::home_reaches_device(const ChunkKey& key, NodeId home) const {
+  if (home == kAnyNode)
+    home = id_of_slot(tables_.nodes.list(), tables_.places.find({&key, 1})[0].home);
+  return tables_.nodes.reaches_device(home);
+}
+
+bool Submitter::source_reaches_device(const ChunkKey& key, const PromptPlace& place) const {
+  const NodeList nodes = tables_.nodes.list();
+  return tables_.nodes.reaches_device(
+      id_of_slot(nodes, tables_.places.sources(nodes, {&key, 1}, place, true)[0]));
 }
 
 uint32_t Submitter::holder_of(const ChunkKey& key) const {

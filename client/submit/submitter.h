@@ -51,8 +51,8 @@ class Submitter {
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   void release_views(std::span<const ViewId> views);
 
-  /// As register_memory(), for memory of a device that only RDMA uses. A negative dmabuf registers
-  /// it by its addresses. `checksums` outlives the operations on the region.
+  /// As register_memory(), for memory of a device that only RDMA uses. `checksums` outlives the
+  /// operations on the region.
   StatusOr<RegionId> register_device_memory(const RdmaTransport::DeviceMemory& memory,
                                             ChecksumDevice* checksums);
   /// Runs the task on the loop. Only while an operation keeps the loop open.
@@ -70,6 +70,11 @@ class Submitter {
   std::vector<uint32_t> sources_of(const BlockBatch& batch) const;
   /// Whether it is one of several nodes, and on another host.
   bool is_remote(NodeId node) const;
+  /// Whether the node to which a put of this block will probably go, or from which a fetch will
+  /// probably read it, reaches the device's memory. If not, that operation ends with
+  /// kFailedPrecondition.
+  bool home_reaches_device(const ChunkKey& key, NodeId home) const;
+  bool source_reaches_device(const ChunkKey& key, const PromptPlace& place) const;
   /// The slot of the node that had the key last, or kNoSlot.
   uint32_t holder_of(const ChunkKey& key) const;
 

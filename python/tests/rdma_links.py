@@ -64,7 +64,7 @@ def links_with(fault):
             # A card sends 128 packets ahead. At 4 KiB each they queue for 1 s on the slowed cable,
             # and for 2 s after a retransmission, so the healthy path would count as dead.
             options += ("--rdma-mtu-bytes", "1024")
-        node = stack.enter_context(LocalNode(*options, "--slab-bytes", "32MiB"))
+        node = stack.enter_context(LocalNode(*options, "--shm", "false", "--slab-bytes", "32MiB"))
         _fill(node)
         yield Links(node, fault, stack)
 

@@ -6,7 +6,7 @@ namespace terrace::e2e {
 namespace {
 
 TEST(RdmaBlocks, go_through_the_registered_rings) {
-  NodeProcess node({"--rdma", "true", "--dram-bytes", "64MiB"});
+  NodeProcess node({"--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB"});
   BlockPool pool(blocks_config(node, late_device(), DataPath::rdma), {});
   const std::vector<uint32_t> chunks = ids_from(0, 32);
   ASSERT_TRUE(pool.store(chunks));

@@ -16,11 +16,12 @@ class RdmaGpuTest : public StandInTest {
     for (uint32_t i = 0; i < chunks_.size(); ++i) pool->compute(999, 100 + i);
     EXPECT_EQ(pool->end(pool->load(chunks_, 100, options)).status.message(), "");
     EXPECT_EQ(pool->count_held(chunks_, 100), chunks_.size());
+    EXPECT_EQ(pool->sdk().nodes()[0].data_path, DataPath::rdma);
     return pool->sdk().statistics().bytes_gpu_direct - before;
   }
   ClientConfig config() const { return cuda_config(node_, DataPath::rdma); }
 
-  NodeProcess node_{{"--rdma", "true", "--dram-bytes", "64MiB"}};
+  NodeProcess node_{{"--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB"}};
   const std::vector<uint32_t> chunks_ = ids_from(0, 80);  // more than the load ring holds
 };
 
@@ -101,7 +102,7 @@ TEST_F(RdmaGpuTest, a_gpu_with_little_free_memory_holds_a_part_of_a_ring) {
 TEST_F(RdmaGpuTest, without_a_passed_self_test_the_hosts_rings_serve) {
   for (const auto& [settings, why] : {std::pair("gpu=RTX5090", "no GPUDirect RDMA"),
                                       std::pair("guard=1", "through nvidia-peermem: registering"),
-                                      std::pair("flips=1", "the self-test found wrong bytes")}) {
+                                      std::pair("flips=8", "the self-test found wrong bytes")}) {
     stand_in_set("reset");
     stand_in_set(settings);
     BlockPool pool(config(), {});

@@ -11,11 +11,12 @@ namespace {
 
 TEST(RdmaIoThreads, fetches_are_verified_and_can_be_cancelled) {
   constexpr uint64_t kObject = 4u << 20;
-  NodeProcess node({"--rdma", "true", "--dram-bytes", "64MiB"});
+  NodeProcess node({"--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB"});
   ClientConfig config = TestClient::config(node.endpoint());
   config.io_threads = 2;
   config.data_path = DataPath::rdma;
   TestClient client(config, 16u << 20);
+  ASSERT_EQ(client.sdk().nodes()[0].data_path, DataPath::rdma);
   ASSERT_EQ(put_surely(&client, "o", kObject), StatusCode::kOk);
   const std::vector<Fragment> whole{{0, client.region(), 0, kObject}};
   const FetchItem item{client.key("o"), whole};

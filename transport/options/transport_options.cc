@@ -152,6 +152,11 @@ std::vector<TransportOption> rdma_network_options(RdmaOptions* o) {
              "Index of the partition key, as NCCL_IB_PKEY"),
       on_or_off("rdma_relaxed_ordering", &o->relaxed_ordering,
                 "Let the card reorder its PCIe accesses to data"),
+      on_or_off("rdma_on_own_host", &o->on_own_host,
+                "Let a client use RDMA in place of shared memory, to test the cards on one host"),
+      ranged({"rdma_gpu_distance_max", 0, 3}, &o->gpu_distance_max,
+             "What a client's port must share with the GPU to access its memory, like "
+             "NCCL_NET_GDR_LEVEL. 0: a PCIe switch, 1: a host bridge, 2: a NUMA node, 3: nothing"),
       ranged({"rdma_path_retry_interval_ms", 100, kHourMs}, &o->path_retry_interval,
              "Time until a client tries a failed pair of ports again"),
       ranged({"rdma_dead_peer_timeout_ms", 10, 120'000}, &o->dead_peer_timeout,

@@ -6,6 +6,7 @@
 #include <algorithm>
 #include <cerrno>
 #include <cmath>
+#include <cstdlib>
 #include <cstring>
 #include <utility>
 
@@ -55,10 +56,12 @@ StatusOr<std::vector<RdmaPortChoice>> choose_ports_here(const RdmaOptions& optio
                                                         std::span<const std::string> devices) {
   const std::vector<uint32_t> cpus =
       options.near_cpus.empty() ? cpus_of_this_thread() : options.near_cpus;
-  return choose_rdma_ports(read_rdma_ports(kSysfs, devices),
+  const char* const moved = ::secure_getenv("SYSFS_PATH");  // libibverbs obeys it too
+  const std::string sysfs = moved != nullptr ? moved : kSysfs;
+  return choose_rdma_ports(read_rdma_ports(sysfs, devices),
                            {.names = options.devices,
                             .ports_max = std::clamp<size_t>(options.paths_max, 1, kRdmaPathsMax),
-                            .gpu = read_pci_place(kSysfs, options.near_gpu),
+                            .gpu = read_pci_place(sysfs, options.near_gpu),
                             .numa_nodes = numa_nodes_of(cpus)});
 }
 
@@ -67,6 +70,11 @@ RdmaPortReport report_of(const RdmaPortChoice& choice) {
                           : choice.use == RdmaPortUse::spare ? "spare: "
                                                              : "not used: ";
   RdmaPortReport report{.name = choice.port.name(), .text = use + choice.why};
+  report.spare = choice.use == RdmaPortUse::spare;
+  report.gpu_distance = choice.gpu_distance;
+  if (const RdmaRail rail = choice.rail; rail.count > 1) {
+    report.text += "; rail " + std::to_string(rail.index + 1) + " of " + std::to_string(rail.count);
+  }
   if (choice.port.gbit_per_s > 0) {
     report.text += "; " + std::to_string(std::lround(choice.port.gbit_per_s)) + " Gb/s";
   }
@@ -143,6 +151,7 @@ Status RdmaDevice::open(ibv_device* device, const RdmaPortChoice& choice) {
   name_ = choice.port.name();
   port_number_ = choice.port.number;
   spare_ = choice.use == RdmaPortUse::spare;
+  rail_ = choice.rail;
   context_.reset(verbs().open_device(device));
   if (!context_) return verbs_error(errno, "opening RDMA device " + name_);
   ibv_port_attr attributes{};
@@ -238,6 +247,7 @@ PairingPort RdmaDevice::pairing_port() const {
   const Link now = link();
   PairingPort out{.ethernet = ethernet_,
                   .spare = spare_,
+                  .rail = rail_,
                   .active = now.status.ok(),
                   .subnet_bits = now.address.subnet_bits};
   std::memcpy(out.gid.data(), now.address.gid.raw, out.gid.size());
@@ -272,6 +282,7 @@ RdmaPathEndpoint RdmaDevice::endpoint() const {
   out.lid = now.address.lid;
   out.ethernet = ethernet_;
   out.spare = spare_;
+  out.rail = rail_;
   out.mtu = now.mtu;
   out.reads_max = static_cast<uint8_t>(std::clamp(limits_.max_qp_rd_atom, 1, 16));
   return out;
@@ -319,7 +330,8 @@ StatusOr<VerbsMemory> RdmaDevice::register_with_flags(std::span<std::byte> memor
 
 Status RdmaDevice::reserve(uint32_t completions, uint32_t frames) {
   const uint32_t target = std::min(frames_wanted_ + frames, frames_max_);
-  const uint32_t wanted = cq_reserved_ + completions + std::max(target, frames_posted_);
+  const uint32_t wanted =
+      cq_reserved_ + drain_.completions() + completions + std::max(target, frames_posted_);
   const auto have = static_cast<uint32_t>(cq_.get()->cqe);
   if (wanted > have) {
     const uint32_t next =
@@ -345,6 +357,17 @@ Status RdmaDevice::reserve(uint32_t completions, uint32_t frames) {
 void RdmaDevice::release(uint32_t completions, uint32_t frames) {
   cq_reserved_ -= completions;
   frames_wanted_ -= frames;
+}
+
+void RdmaDevice::retire(VerbsQueuePair queue_pair, uint32_t requests) {
+  if (closing_) return;  // the buffers end with the device
+  drain_.add(std::move(queue_pair), requests, loop_->now());
+  if (drain_.wants_poll()) schedule_poll();
+}
+
+void RdmaDevice::tick() {
+  drain_.tick(loop_->now());
+  if (drain_.wants_poll() && !closing_) schedule_poll();
 }
 
 size_t RdmaDevice::buffers() const {
@@ -409,6 +432,10 @@ void RdmaDevice::async_ready() {
   while (verbs().get_async_event(context_.get(), &event) == 0) {
     const ibv_event_type type = event.event_type;
     const bool this_port = event.element.port_num == port_number_;
+    if (type == IBV_EVENT_QP_LAST_WQE_REACHED) {
+      drain_.last_receive_reported(event.element.qp);
+      schedule_poll();
+    }
     verbs().ack_async_event(&event);
     if (type == IBV_EVENT_DEVICE_FATAL || (type == IBV_EVENT_PORT_ERR && this_port)) {
       const Status why = error(StatusCode::kUnavailable,
@@ -462,8 +489,9 @@ size_t RdmaDevice::poll_some() {
   size_t bytes = 0;
   while (found < options_.turn_completions_max) {
     const int n = ibv_poll_cq(cq_.get(), kPollBatch, completions);
-    if (n <= 0) break;
     for (int i = 0; i < n; ++i) bytes += dispatch(completions[i]);
+    drain_.polled(static_cast<size_t>(std::max(n, 0)), static_cast<size_t>(cq_.get()->cqe));
+    if (n <= 0) break;
     found += static_cast<size_t>(n);
     if (bytes >= options_.turn_bytes_max) {
       found = std::max<size_t>(found, options_.turn_completions_max);

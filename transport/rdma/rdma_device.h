@@ -14,6 +14,7 @@
 #include "transport/rdma/ports/port_choice.h"
 #include "transport/rdma/ports/port_pairing.h"
 #include "transport/rdma/rdma_address.h"
+#include "transport/rdma/rdma_drain.h"
 #include "transport/rdma/rdma_nic.h"
 #include "transport/rdma/rdma_options.h"
 #include "transport/rdma/rdma_wire.h"
@@ -92,6 +93,11 @@ class RdmaDevice final : public RdmaNic {
   /// was reserved.
   Status reserve(uint32_t completions, uint32_t frames);
   void release(uint32_t completions, uint32_t frames);
+  /// Stops a queue pair of receives() at once, and destroys it when its buffers are back. It has
+  /// `requests` unfinished sends.
+  void retire(VerbsQueuePair queue_pair, uint32_t requests);
+  /// Call at least every second.
+  void tick();
 
   /// Starts to wait for completions and device events.
   void start();
@@ -136,6 +142,7 @@ class RdmaDevice final : public RdmaNic {
   uint8_t port_number_ = 1;
   bool ethernet_ = false;
   bool spare_ = false;
+  RdmaRail rail_;
   int data_access_ = 0;  // IBV_ACCESS_RELAXED_ORDERING or 0
   mutable std::mutex link_mutex_;
   Link link_;  // guarded by link_mutex_
@@ -151,6 +158,7 @@ class RdmaDevice final : public RdmaNic {
   uint32_t frames_posted_ = 0;
   std::vector<Chunk> chunks_;
   std::vector<uint32_t> free_buffers_;
+  RdmaDrain drain_;
   std::unique_ptr<Watch> channel_watch_;
   std::unique_ptr<Watch> async_watch_;
   Nanos last_work_{0};

@@ -89,14 +89,20 @@ Status RdmaGrants::check_request(Slot* slot, bool* wanted, StatusCode* code) {
 /// Uses the path with the fewest granted bytes. The request waits while no data queue pair is
 /// connected, or while the NICs register the memory.
 void RdmaGrants::try_grant(Slot* slot) {
+  RdmaPorts nics = kAllRdmaPorts;
   for (const RemoteSpan& span : slot->spans) {
     const RdmaMemory::State state = shared_->memory->state(span.region);
     if (state == RdmaMemory::State::registering) return;
     if (state == RdmaMemory::State::failed) return refuse(slot, StatusCode::kResourceExhausted);
+    nics &= shared_->memory->nics_of(span.region);
+  }
+  if (!nics.all() && !session_->uses_any(nics)) {
+    shared_->handler->on_out_of_reach(session_->id(), slot->tag);
+    return refuse(slot, StatusCode::kFailedPrecondition);
   }
   size_t best = session_->paths();
   for (size_t path = 0; path < session_->paths(); ++path) {
-    if (!session_->may_grant(path)) continue;
+    if (!session_->may_grant(path) || !nics[session_->nic_of(path)]) continue;
     if (best == session_->paths() || granted_bytes_[path] < granted_bytes_[best]) best = path;
   }
   if (best == session_->paths()) return;
@@ -245,7 +251,6 @@ void RdmaGrants::queue_pair_lost(size_t path) {
     } else if (slot.state == State::granted && slot.is_write && slot.id < unfinished_) {
       // The peer has finished the write, so it landed. Only its immediate was lost with the queue
       // pair.
-      granted_bytes_[path] -= slot.bytes;
       if (!write_landed(&slot).ok()) return;
     } else if (slot.state == State::granted) {
       granted_bytes_[path] -= slot.bytes;

@@ -37,8 +37,7 @@ class Loopback final : TransportHandler {
   }
 
   Status lend(const RdmaTransport::DeviceMemory& memory) {
-    TERRACE_ASSIGN_OR_RETURN(region_, memory.dmabuf < 0 ? owner_->register_region(memory.addresses)
-                                                        : owner_->register_device_memory(memory));
+    TERRACE_ASSIGN_OR_RETURN(region_, owner_->register_device_memory(memory));
     owner_->when_prepared(region_, begin());
     return wait();
   }

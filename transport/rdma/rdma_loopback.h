@@ -9,9 +9,8 @@
 namespace terrace {
 
 /// Connects the ports of `options` to themselves. Reads all of `memory` into `read`, and then
-/// overwrites it with `written`. All three have the same size, at most 16 MiB. A negative dmabuf
-/// registers the memory by its addresses. No CPU accesses `memory`. Blocks for at most about 20 s.
-/// Errors: those of the transport.
+/// overwrites it with `written`. All three have the same size, at most 16 MiB. No CPU accesses
+/// `memory`. Blocks for at most about 20 s. Errors: those of the transport.
 Status rdma_loopback(const RdmaOptions& options, const RdmaTransport::DeviceMemory& memory,
                      std::span<std::byte> read, std::span<const std::byte> written);
 }  // namespace terrace

@@ -67,6 +67,7 @@ Status RdmaMemory::register_bounce(std::span<std::byte> memory) {
 
 /// Runs on a worker thread, except for the bounce buffers.
 void RdmaMemory::register_slice(Registration* registration, size_t nic, size_t slice) const {
+  if (!registration->nics[nic]) return;
   Slice& into = registration->slices[nic][slice];
   if (registration->abandoned.load(std::memory_order_relaxed)) {
     into.result = error(StatusCode::kUnavailable, "given up before a NIC registered the memory");
@@ -122,6 +123,10 @@ void RdmaMemory::registration_finished(const SharedRegistration& registration) {
     count(*registration, true);
   } else {
     if (wanted) metrics_->registration_failures.add();
+    if (wanted && registration->access == RdmaAccess::own) {
+      refusal_log_.warning("event=rdma_not_registered bytes={} why=\"{}\"",
+                           registration->memory.size(), registration->failure.message());
+    }
     deregister_in_background(registration);
   }
   const Status result = registration->failure;
@@ -143,8 +148,10 @@ void RdmaMemory::deregister_in_background(const SharedRegistration& registration
 }
 
 void RdmaMemory::count(const Registration& registration, bool added) const {
-  const size_t registrations = nics_.size() * registration.slices.front().size();
-  const size_t bytes = nics_.size() * registration.memory.size();
+  size_t nics = 0;
+  for (size_t nic = 0; nic < nics_.size(); ++nic) nics += registration.nics[nic] ? 1U : 0U;
+  const size_t registrations = nics * registration.slices.front().size();
+  const size_t bytes = nics * registration.memory.size();
   if (added) {
     metrics_->registrations.add(registrations);
     metrics_->registered_bytes.add(bytes);
@@ -164,15 +171,15 @@ RdmaMemory::SharedRegistration RdmaMemory::find_shared(std::span<const std::byte
       break;
     }
     const bool given_up_perhaps = access == RdmaAccess::peers && found.state == State::registering;
-    if (!found.dmabuf && !given_up_perhaps) return it->second;
+    if (!found.dmabuf && found.nics.all() && !given_up_perhaps) return it->second;
   }
   return nullptr;
 }
 
 /// Starts a failed registration again.
 RdmaMemory::SharedRegistration RdmaMemory::acquire(std::span<std::byte> memory, RdmaAccess access,
-                                                   Fd dmabuf, uint64_t offset) {
-  SharedRegistration registration = dmabuf ? nullptr : find_shared(memory, access);
+                                                   Fd dmabuf, uint64_t offset, RdmaPorts nics) {
+  SharedRegistration registration = dmabuf || !nics.all() ? nullptr : find_shared(memory, access);
   const bool fresh = registration == nullptr;
   if (fresh) {
     registration = std::make_shared<Registration>();
@@ -180,6 +187,7 @@ RdmaMemory::SharedRegistration RdmaMemory::acquire(std::span<std::byte> memory, 
     registration->access = access;
     registration->dmabuf = std::move(dmabuf);
     registration->dmabuf_offset = offset;
+    registration->nics = nics;
     registration->serial = next_serial_++;
     registrations_.emplace(key_of(memory, access, registration->serial), registration);
   }
@@ -201,8 +209,13 @@ void RdmaMemory::release(const SharedRegistration& registration) {
 }
 
 void RdmaMemory::add_region(RegionId region, std::span<std::byte> memory, Fd dmabuf,
-                            uint64_t offset) {
-  regions_.emplace(region, acquire(memory, RdmaAccess::peers, std::move(dmabuf), offset));
+                            uint64_t offset, RdmaPorts nics) {
+  regions_.emplace(region, acquire(memory, RdmaAccess::peers, std::move(dmabuf), offset, nics));
+}
+
+RdmaPorts RdmaMemory::nics_of(RegionId region) const {
+  const auto it = regions_.find(region);
+  return it == regions_.end() ? RdmaPorts() : it->second->nics;
 }
 
 void RdmaMemory::remove_region(RegionId region) {
@@ -236,19 +249,12 @@ void RdmaMemory::when_registered(RegionId region, Op* op) {
 
 void RdmaMemory::expect(std::span<std::byte> memory) {
   if (memory.empty() || closing_) return;
-  if (expected_ >= kExpectedMax) {
-    limit_log_.warning("event=rdma_not_registered bytes={} limit={} advice=\"larger slabs\"",
-                       memory.size(), kExpectedMax);
-    return metrics_->registration_failures.add();
-  }
-  ++expected_;
-  (void)acquire(memory, RdmaAccess::own, Fd(), 0);
+  (void)acquire(memory, RdmaAccess::own, Fd(), 0, kAllRdmaPorts);
 }
 
 void RdmaMemory::forget(std::span<std::byte> memory) {
   const SharedRegistration registration = find_shared(memory, RdmaAccess::own);
   if (registration == nullptr) return;
-  --expected_;
   release(registration);
 }
 
@@ -265,7 +271,7 @@ RdmaMemory::Local RdmaMemory::find_local(size_t nic, std::span<const std::byte> 
   for (int looked = 0; looked < kCandidatesMax && it != registrations_.begin();) {
     const Registration& candidate = *(--it)->second;
     const size_t offset = at - std::get<0>(it->first);
-    if (candidate.state != State::registered) continue;
+    if (candidate.state != State::registered || !candidate.nics[nic]) continue;
     ++looked;
     if (offset >= candidate.memory.size()) continue;
     const size_t slice = offset / kSliceBytes;

@@ -30,8 +30,6 @@ class RdmaMemory {
  public:
   static constexpr size_t kSliceBytes = kGiB;
   static constexpr size_t kThreadsMax = 8;
-  /// Limit of expect(); memory over it is bounced. RegionTable limits the regions.
-  static constexpr size_t kExpectedMax = 4096;
 
   /// Registers the bounce buffers before it returns. `nics` and `metrics` outlive the object.
   /// `finished` is called whenever a registration or a deregistration has ended, never from inside
@@ -47,9 +45,11 @@ class RdmaMemory {
   /// of equal memory share a finished registration. They never share an unfinished one, because its
   /// owner may have given it up and unmapped the memory. The registration of a dmabuf is not
   /// shared, because its address does not identify the memory. The region holds `dmabuf`; see
-  /// RdmaNic::register_dmabuf().
+  /// RdmaNic::register_dmabuf(). Only `nics` register the memory.
   void add_region(RegionId region, std::span<std::byte> memory, Fd dmabuf = Fd(),
-                  uint64_t offset = 0);
+                  uint64_t offset = 0, RdmaPorts nics = kAllRdmaPorts);
+  /// As given to add_region(). None: no such region.
+  RdmaPorts nics_of(RegionId region) const;
   /// Not while it is being registered. Deregisters the memory before it returns, unless another
   /// region shares the registration.
   void remove_region(RegionId region);
@@ -59,9 +59,10 @@ class RdmaMemory {
   /// Completes `op` when the registration has ended: with OK, or with the reason why it failed.
   /// kNotFound: no such region.
   void when_registered(RegionId region, Op* op);
-  /// Registers memory for this side's operations only. Memory that cannot be registered is bounced.
-  /// Each expect() needs its forget(). After the last one the memory is deregistered in the
-  /// background. It may be unmapped meanwhile, because no operation uses it.
+  /// Registers memory for this side's operations only. Only the NICs limit it, so that a tier of
+  /// any size fits. Memory that they refuse is bounced. Each expect() needs its forget(). After the
+  /// last one the memory is deregistered in the background. It may be unmapped meanwhile, because
+  /// no operation uses it.
   void expect(std::span<std::byte> memory);
   void forget(std::span<std::byte> memory);
 
@@ -76,7 +77,7 @@ class RdmaMemory {
   };
   Local find_local(size_t nic, std::span<const std::byte> memory) const;
   /// Appends the grant entries with which a peer reaches `memory` through `nic`. `memory` is a part
-  /// of `region`, which is registered.
+  /// of `region`, which that NIC has registered.
   void find_remote(size_t nic, RegionId region, std::span<const std::byte> memory,
                    std::vector<RdmaGrantEntry>* entries) const;
 
@@ -96,6 +97,7 @@ class RdmaMemory {
     RdmaAccess access = RdmaAccess::own;
     Fd dmabuf;  // null: `memory` is host memory
     uint64_t dmabuf_offset = 0;
+    RdmaPorts nics = kAllRdmaPorts;  // the slices of the others have no keys
     State state = State::registering;
     std::vector<std::vector<Slice>> slices;  // [NIC][slice]
     std::atomic<bool> abandoned{
@@ -118,7 +120,7 @@ class RdmaMemory {
   SharedRegistration find_shared(std::span<const std::byte> memory, RdmaAccess access) const;
   Status register_bounce(std::span<std::byte> memory);
   SharedRegistration acquire(std::span<std::byte> memory, RdmaAccess access, Fd dmabuf,
-                             uint64_t offset);
+                             uint64_t offset, RdmaPorts nics);
   void release(const SharedRegistration& registration);
   void start_registration(const SharedRegistration& registration);
   void register_slice(Registration* registration, size_t nic, size_t slice) const;
@@ -135,9 +137,8 @@ class RdmaMemory {
   std::map<Key, SharedRegistration> registrations_;  // ordered by address, then by size
   std::map<RegionId, SharedRegistration> regions_;
   uint64_t next_serial_ = 0;
-  size_t expected_ = 0;
   bool closing_ = false;
-  FaultLog limit_log_;
+  FaultLog refusal_log_;
   Workers workers_;  // last member, because its threads use the others
 };
 }  // namespace terrace

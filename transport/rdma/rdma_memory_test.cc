@@ -371,17 +371,14 @@ TEST_F(RdmaMemoryTest, close_cancels_queued_registrations) {
   EXPECT_TRUE(memory->idle());
 }
 
-TEST_F(RdmaMemoryTest, expected_memory_is_bounded) {
-  block(true);
-  const Addresses large((RdmaMemory::kExpectedMax + 1) * 4096);
-  for (size_t i = 0; i <= RdmaMemory::kExpectedMax; ++i) {
-    memory->expect(large.span().subspan(i * 4096, 4096));
-  }
-  EXPECT_EQ(metrics.registrations_flying.get(), RdmaMemory::kExpectedMax);
-  EXPECT_EQ(metrics.registration_failures.get(), 1u);
-  block(false);
+TEST_F(RdmaMemoryTest, all_slabs_of_a_large_tier_are_registered) {
+  constexpr size_t kSlabs = 16384;  // 4 TiB in slabs of the default size
+  const Addresses large(kSlabs * 4096);
+  for (size_t i = 0; i < kSlabs; ++i) memory->expect(large.span().subspan(i * 4096, 4096));
   ASSERT_TRUE(turn_until([&] { return memory->idle(); }));
-  EXPECT_EQ(nics[0].registered(), kBounce + static_cast<int>(RdmaMemory::kExpectedMax));
+  EXPECT_EQ(metrics.registration_failures.get(), 0u);
+  EXPECT_EQ(nics[0].registered(), kBounce + static_cast<int>(kSlabs));
+  EXPECT_EQ(memory->find_local(0, large.span().last(4096)).bytes, 4096u);
 }
 }  // namespace
 }  // namespace terrace

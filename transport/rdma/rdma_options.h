@@ -52,6 +52,8 @@ struct RdmaOptions {
   /// Bounce buffers of 1 MiB and of 16 KiB, for transfers of unregistered memory.
   uint32_t bounce_buffers = 4;
   uint32_t small_bounce_buffers = 64;
+  bool on_own_host = false;       // a client uses RDMA also where it could use shared memory
+  uint32_t gpu_distance_max = 0;  // of the ports that access a GPU's memory; see RdmaPortChoice
   /// The PCI address of the GPU to which the ports should be near. Empty: near to `near_cpus`.
   std::string near_gpu{};
   std::vector<uint32_t> near_cpus{};  // empty: those of the thread that creates the transport
@@ -100,5 +102,7 @@ struct RdmaPortReport {
   std::string text;        // its use and the reason, its link layer, rate and subnet
   bool strict = false;     // it refuses the relaxed ordering that the options ask for
   uint32_t peers_max = 0;  // for which its queues have room, at most that of the options
+  bool spare = false;
+  uint32_t gpu_distance = 0;  // as in RdmaPortChoice
 };
 }  // namespace terrace

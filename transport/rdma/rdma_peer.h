@@ -89,6 +89,7 @@ class RdmaPeer final : public RdmaSession, public RdmaInStream::Sink {
   size_t paths() const override { return paths_.size(); }
   size_t nic_of(size_t path) const override { return paths_[path].port; }
   bool may_grant(size_t path) const override;
+  bool uses_any(RdmaPorts ports) const override;
   RdmaQueuePair* data_queue_pair(size_t path) override;
   uint32_t queue_pair_version(size_t path) const override {
     return paths_[path].queue_pair_version;
@@ -120,6 +121,7 @@ class RdmaPeer final : public RdmaSession, public RdmaInStream::Sink {
   RdmaDevice* device_of(const Path& path) const { return shared_->devices[path.port].get(); }
   bool is_spare(const Path& path) const { return path.remote.spare || device_of(path)->spare(); }
   bool has_path() const;
+  bool carries_data(const Path& path) const;
 
   // rdma_peer_paths.cc: connects paths, at the start and after a failure
   RdmaPathEndpoint answer_path(size_t path, const RdmaPathEndpoint& remote, RdmaRoute* route);

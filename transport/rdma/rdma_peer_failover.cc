@@ -165,12 +165,12 @@ void RdmaPeer::replace_data_queue_pair(size_t index) {
   shared_->metrics.lane_resets.add();
   StatusOr<std::unique_ptr<RdmaQueuePair>> queue_pair =
       make_queue_pair(index, RdmaQueuePair::Kind::data);
+  if (queue_pair.ok()) path.data = std::move(*queue_pair);
   if (!queue_pair.ok() || ++resets_without_progress_ > kResetsMax) {
     return path_lost(index, queue_pair.ok() ? error(StatusCode::kUnavailable,
                                                     "its data queue pair fails repeatedly")
                                             : queue_pair.status());
   }
-  path.data = *std::move(queue_pair);
   send_control({.type = RdmaRecordType::lane,
                 .path = static_cast<uint8_t>(index),
                 .id = path.queue_pair_version,

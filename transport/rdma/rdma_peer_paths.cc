@@ -148,11 +148,20 @@ void RdmaPeer::prove(size_t index) {
 }
 
 /// A spare path rests while a regular one works.
+bool RdmaPeer::carries_data(const Path& path) const {
+  const auto is_better = [this](const Path& other) {
+    return other.proven && other.data_connected && !is_spare(other);
+  };
+  return path.proven && !(is_spare(path) && std::ranges::any_of(paths_, is_better));
+}
+
 bool RdmaPeer::may_grant(size_t index) const {
-  const auto works = [](const Path& path) { return path.proven && path.data_connected; };
-  const auto is_better = [&](const Path& path) { return works(path) && !is_spare(path); };
-  return works(paths_[index]) &&
-         !(is_spare(paths_[index]) && std::ranges::any_of(paths_, is_better));
+  return paths_[index].data_connected && carries_data(paths_[index]);
+}
+
+bool RdmaPeer::uses_any(RdmaPorts ports) const {
+  return std::ranges::any_of(
+      paths_, [&](const Path& path) { return ports[path.port] && carries_data(path); });
 }
 
 void RdmaPeer::skip_path(size_t index, const Status& why) {

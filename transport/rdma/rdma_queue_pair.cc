@@ -6,6 +6,7 @@
 #include <cerrno>
 #include <cstring>
 #include <string>
+#include <utility>
 
 #include "base/check.h"
 #include "base/system/prng.h"
@@ -32,6 +33,10 @@ StatusOr<std::unique_ptr<RdmaQueuePair>> RdmaQueuePair::create(RdmaDevice* devic
   auto queue_pair = std::unique_ptr<RdmaQueuePair>(new RdmaQueuePair(device, kind, serial));
   TERRACE_RETURN_IF_ERROR(queue_pair->initialize());
   return queue_pair;
+}
+
+RdmaQueuePair::~RdmaQueuePair() {
+  if (takes_buffers_) device_->retire(std::move(qp_), depth_ - free_slots());
 }
 
 Status RdmaQueuePair::initialize() {
@@ -86,6 +91,7 @@ Status RdmaQueuePair::initialize() {
 Status RdmaQueuePair::connect(const RdmaPathEndpoint& to, uint32_t qpn, uint32_t psn,
                               Nanos dead_peer_timeout) {
   const RdmaPathEndpoint here = device_->endpoint();
+  takes_buffers_ = kind_ == Kind::message;
   ibv_qp_attr receive{};
   receive.qp_state = IBV_QPS_RTR;
   receive.path_mtu = static_cast<ibv_mtu>(std::min(here.mtu, to.mtu));

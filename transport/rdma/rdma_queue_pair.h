@@ -24,6 +24,8 @@ class RdmaQueuePair {
   /// `serial` is unique within the transport. kResourceExhausted.
   static StatusOr<std::unique_ptr<RdmaQueuePair>> create(RdmaDevice* device, Kind kind,
                                                          uint32_t serial);
+  /// The device drains a queue pair that may have taken some of its buffers.
+  ~RdmaQueuePair();
 
   uint32_t serial() const { return serial_; }
   uint32_t qpn() const { return qp_.get()->qp_num; }
@@ -58,6 +60,7 @@ class RdmaQueuePair {
   RdmaDevice* const device_;
   const Kind kind_;
   const uint32_t serial_;
+  bool takes_buffers_ = false;
   uint32_t psn_ = 0;
   uint32_t depth_ = 0;
   uint32_t inline_max_ = 0;

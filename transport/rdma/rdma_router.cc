@@ -7,10 +7,11 @@ namespace terrace {
 namespace {
 
 constexpr Nanos kSilenceCounts = seconds(60);
+constexpr Nanos kDoubtLasts = seconds(600);
 constexpr size_t kPairsMax = 65536;
 
 PairingPort pairing_port_of(const RdmaPathEndpoint& path) {
-  return {.gid = path.gid, .ethernet = path.ethernet, .spare = path.spare};
+  return {.gid = path.gid, .ethernet = path.ethernet, .spare = path.spare, .rail = path.rail};
 }
 
 bool route_works(const RdmaRoute& route) {
@@ -38,7 +39,8 @@ RdmaRoutes RdmaRouter::choose(const RdmaEndpoint& offer, Ports excluded, const F
       const Pair pair{offer.paths[i].gid, offer.paths[i].lid, port};
       history.worked = successes_.contains(pair);
       const auto silence = silences_.find(pair);
-      if (silence != silences_.end()) {
+      history.doubted = silence != silences_.end();
+      if (history.doubted && now_ - silence->second <= kSilenceCounts) {
         history.last_silence = static_cast<uint64_t>(silence->second.count()) + 1;
       }
     }
@@ -162,6 +164,6 @@ void RdmaRouter::record_success(const RdmaPathEndpoint& remote, size_t port) {
 void RdmaRouter::tick(Nanos now) {
   const std::lock_guard lock(mutex_);
   now_ = now;
-  std::erase_if(silences_, [now](const auto& pair) { return now - pair.second > kSilenceCounts; });
+  std::erase_if(silences_, [now](const auto& pair) { return now - pair.second > kDoubtLasts; });
 }
 }  // namespace terrace

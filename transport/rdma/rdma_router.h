@@ -2,7 +2,6 @@
 // crossed. Thread-safe. The kernel takes a second to give up on a port that does not answer, so the
 // functions that resolve routes do not belong on the loop.
 #pragma once
-#include <bitset>
 #include <map>
 #include <memory>
 #include <mutex>
@@ -18,7 +17,7 @@ namespace terrace {
 
 class RdmaRouter {
  public:
-  using Ports = std::bitset<kRdmaPathsMax>;
+  using Ports = RdmaPorts;
   /// `devices` outlives the router, and does not change after the first call.
   explicit RdmaRouter(const std::vector<std::unique_ptr<RdmaDevice>>* devices)
       : devices_(*devices) {}
@@ -30,7 +29,8 @@ class RdmaRouter {
   /// kUnavailable, with the ports of both sides and the first failure. OK if a route works.
   Status check_any(const RdmaEndpoint& remote, const RdmaRoutes& routes) const;
 
-  /// No packet crossed the pair. pair() prefers others for a minute.
+  /// No packet crossed the pair. pair() prefers others for a minute, and those that have worked for
+  /// ten.
   void record_silence(const RdmaPathEndpoint& remote, size_t port);
   void record_success(const RdmaPathEndpoint& remote, size_t port);
   /// Tells the time of the loop, at the start and then about every second.

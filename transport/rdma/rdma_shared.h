@@ -63,6 +63,8 @@ class RdmaSession {
   virtual size_t nic_of(size_t path) const = 0;
   /// Whether the path has a data queue pair, packets are known to cross it, and it is needed.
   virtual bool may_grant(size_t path) const = 0;
+  /// Whether a path over one of these ports may grant, now or when it has a new data queue pair.
+  virtual bool uses_any(RdmaPorts ports) const = 0;
   /// The connected data queue pair of a path, or null, and its version, which counts the
   /// replacements.
   virtual RdmaQueuePair* data_queue_pair(size_t path) = 0;

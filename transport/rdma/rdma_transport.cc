@@ -66,7 +66,7 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
     return it == peers_.end() ? nullptr : it->second.get();
   }
   StatusOr<RegionId> register_region(std::span<std::byte> memory, Fd dmabuf = Fd(),
-                                     uint64_t offset = 0);
+                                     uint64_t offset = 0, RdmaPorts ports = kAllRdmaPorts);
   Status unregister_region(RegionId region);
   bool borrows(RegionId region) const;
   void cancel(Op* op);
@@ -208,10 +208,10 @@ void RdmaTransport::Core::find_route(RdmaPeer* peer, std::function<RdmaRoute()> 
 }
 
 StatusOr<RegionId> RdmaTransport::Core::register_region(std::span<std::byte> memory, Fd dmabuf,
-                                                        uint64_t offset) {
+                                                        uint64_t offset, RdmaPorts ports) {
   if (closing_) return error(StatusCode::kUnavailable, "the transport is closing");
   TERRACE_ASSIGN_OR_RETURN(const RegionId region, shared_.regions.add(memory));
-  shared_.memory->add_region(region, memory, std::move(dmabuf), offset);
+  shared_.memory->add_region(region, memory, std::move(dmabuf), offset, ports);
   return region;
 }
 
@@ -334,6 +334,7 @@ void RdmaTransport::Core::reap() {
 void RdmaTransport::Core::tick() {
   shared_.loop->arm(&tick_, shared_.loop->now() + interval_);
   for (const auto& [id, peer] : peers_) peer->tick(interval_);
+  for (const auto& device : shared_.devices) device->tick();
   shared_.router.tick(shared_.loop->now());
 }
 
@@ -424,9 +425,19 @@ StatusOr<RegionId> RdmaTransport::register_region(std::span<std::byte> memory) {
   return core_->register_region(memory);
 }
 StatusOr<RegionId> RdmaTransport::register_device_memory(const DeviceMemory& memory) {
+  RdmaPorts ports = kAllRdmaPorts;
+  const auto& devices = core_->shared().devices;
+  for (size_t i = 0; i < devices.size() && !memory.ports.empty(); ++i) {
+    ports[i] = std::ranges::count(memory.ports, devices[i]->name()) > 0;
+  }
+  if (memory.by_address) return core_->register_region(memory.addresses, Fd(), 0, ports);
   Fd dmabuf(::fcntl(memory.dmabuf, F_DUPFD_CLOEXEC, 0));
   if (!dmabuf) return error(StatusCode::kInvalidArgument, "the dmabuf is not a descriptor");
-  return core_->register_region(memory.addresses, std::move(dmabuf), memory.offset);
+  return core_->register_region(memory.addresses, std::move(dmabuf), memory.offset, ports);
+}
+bool RdmaTransport::reaches(PeerId peer_id, RegionId region) const {
+  const RdmaPeer* peer = core_->find(peer_id);
+  return peer != nullptr && peer->uses_any(core_->shared().memory->nics_of(region));
 }
 void RdmaTransport::when_prepared(RegionId region, Op* op) {
   core_->shared().memory->when_registered(region, op);

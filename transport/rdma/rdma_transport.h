@@ -85,6 +85,9 @@ class RdmaTransport final : public Transport {
     int dmabuf = -1;  // duplicated, and open as long as the region exists
     uint64_t offset = 0;
     std::span<std::byte> addresses;
+    /// The names of the ports that may access it. Empty: all. See on_out_of_reach().
+    std::vector<std::string> ports{};
+    bool by_address = false;  // the NICs need no dmabuf, as with nvidia-peermem
   };
   /// As register_region(). Operations of this side may use the memory only once it is prepared,
   /// because the CPU copies memory that a NIC has not registered. To verify bytes that arrived
@@ -93,6 +96,8 @@ class RdmaTransport final : public Transport {
   /// TransportSet, call it through register_with(). kInvalidArgument: no descriptor, or no
   /// addresses.
   StatusOr<RegionId> register_device_memory(const DeviceMemory& memory);
+  /// Whether the peer has a path now over which it can access the region.
+  bool reaches(PeerId peer, RegionId region) const;
   /// kResourceExhausted: over RLIMIT_MEMLOCK (the message says what to do), or the device is full.
   void when_prepared(RegionId region, Op* op) override;
   /// Blocks until all ports have deregistered the memory.

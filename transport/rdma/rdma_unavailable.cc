@@ -51,6 +51,9 @@ StatusOr<RegionId> RdmaTransport::register_region(std::span<std::byte>) {
 StatusOr<RegionId> RdmaTransport::register_device_memory(const DeviceMemory&) {
   return StatusCode::kUnavailable;
 }
+bool RdmaTransport::reaches(PeerId, RegionId) const {
+  return false;
+}
 void RdmaTransport::when_prepared(RegionId, Op*) {
   TERRACE_CHECK(false);  // create() makes no transport to call this on
 }

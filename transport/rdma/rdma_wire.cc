@@ -11,7 +11,7 @@ namespace {
 constexpr uint32_t kEndpointMagic = 0x45445254;  // "TRDE" in memory order
 constexpr uint32_t kNumberMax = 0xFFFFFF;        // queue pair numbers and PSNs have 24 bits
 constexpr uint16_t kSkipsPaths = 1;
-constexpr uint16_t kSparePort = 1;
+constexpr uint8_t kSparePort = 1;
 constexpr uint8_t kGoodbye = 1;
 
 Status malformed(const char* what) {
@@ -97,7 +97,8 @@ std::string encode(const RdmaPathEndpoint& path) {
   out.u8(path.mtu);
   out.u8(path.reads_max);
   out.u8(static_cast<uint8_t>(path.state));
-  out.u16(path.spare ? kSparePort : 0);
+  out.u8(static_cast<uint8_t>(path.rail.index << 1 | (path.spare ? kSparePort : 0)));
+  out.u8(path.rail.count);
   out.u32(path.message_qpn);
   out.u32(path.message_psn);
   out.u32(path.data_qpn);
@@ -115,7 +116,9 @@ StatusOr<RdmaPathEndpoint> decode_rdma_path(std::span<const std::byte> bytes) {
   path.mtu = in.u8();
   path.reads_max = in.u8();
   path.state = static_cast<RdmaPathState>(in.u8());
-  path.spare = (in.u16() & kSparePort) != 0;
+  const uint8_t flags = in.u8();
+  path.spare = (flags & kSparePort) != 0;
+  path.rail = {static_cast<uint8_t>(flags >> 1), in.u8()};
   path.message_qpn = in.u32();
   path.message_psn = in.u32();
   path.data_qpn = in.u32();

@@ -3,6 +3,7 @@
 // every byte. Pure functions; includes no verbs. All input is untrusted.
 #pragma once
 #include <array>
+#include <bitset>
 #include <cstddef>
 #include <cstdint>
 #include <span>
@@ -13,11 +14,15 @@
 #include "base/limits.h"
 #include "base/region.h"
 #include "base/status.h"
+#include "transport/rdma/ports/rail.h"
 
 namespace terrace {
 
 inline constexpr uint8_t kRdmaVersion = 1;
 inline constexpr size_t kRdmaPathsMax = 8;
+/// Some ports of a transport, by their numbers in it.
+using RdmaPorts = std::bitset<kRdmaPathsMax>;
+inline constexpr RdmaPorts kAllRdmaPorts{(1U << kRdmaPathsMax) - 1};
 inline constexpr uint32_t kRdmaFrameBytes = 8192;
 /// The most unacknowledged frames of a side. The other side has as many receive buffers.
 inline constexpr uint32_t kRdmaFrameWindow = 32;
@@ -45,6 +50,7 @@ struct RdmaPathEndpoint {
   uint32_t data_psn = 0;
   RdmaPathState state = RdmaPathState::offered;
   bool spare = false;  // slow or distant: for use only if no other pair works
+  RdmaRail rail{};
   bool operator==(const RdmaPathEndpoint&) const = default;
 };
 struct RdmaEndpoint {

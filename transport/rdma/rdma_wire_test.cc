@@ -36,6 +36,14 @@ TEST(RdmaEndpoint, round_trips_and_has_its_golden_bytes) {
   EXPECT_EQ(bytes.substr(32, 8), std::string("\x01\0\x01\x05\x10\0\0\0", 8));
 }
 
+TEST(RdmaEndpoint, the_rail_is_in_the_flags_that_earlier_versions_ignore) {
+  RdmaPathEndpoint with_rail = path(1);
+  with_rail.rail = {5, 8};
+  const std::string bytes = encode(with_rail);
+  EXPECT_EQ(bytes, encode(path(1)).replace(22, 2, "\x0A\x08"));
+  EXPECT_EQ(*decode_rdma_path(std::as_bytes(std::span(bytes))), with_rail);
+}
+
 TEST(RdmaEndpoint, flags_and_states_are_in_the_bytes_that_earlier_versions_ignore) {
   RdmaEndpoint endpoint{.paths = {path(1), {.state = RdmaPathState::failed}}, .skips_paths = true};
   endpoint.paths[0].spare = true;

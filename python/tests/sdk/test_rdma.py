@@ -36,18 +36,19 @@ def test_an_adapter_moves_the_engines_memory_and_no_other():
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
     stored, loaded = memoryview(memory)[:BYTES], memoryview(memory)[BYTES:]
     stored[:] = os.urandom(BYTES)
-    with LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node:
+    with LocalNode("--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB") as node:
         driver = make_plugin(node, types.SimpleNamespace(ptr=address, size=len(memory)))
         assert driver.set(["key"], [stored])[:2] == (True, [True])
         assert driver.get(["key"], [loaded])[:2] == (True, [True])
         assert loaded == stored
+        assert rdma_links.metric(node, "transport_sent_bytes_total") >= BYTES
         assert driver.get(["key"], [bytearray(BYTES)])[1] == [False], "only RDMA would refuse it"
         driver.connector.close()
 
 
 def test_without_the_engines_memory_the_start_fails():
     with (
-        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
+        LocalNode("--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB") as node,
         pytest.raises(ValueError, match="needs the memory"),
     ):
         TerraceConnector(endpoints=node.endpoint, data_path="rdma")
@@ -114,7 +115,7 @@ def test_the_doctor_wants_unlimited_locked_memory_for_cards(tmp_path):
 def test_registration_may_take_longer_than_the_wait_for_a_node():
     memory = mmap.mmap(-1, 64 << 20)
     with (
-        LocalNode("--rdma", "true", "--dram-bytes", "64MiB") as node,
+        LocalNode("--rdma", "true", "--shm", "false", "--dram-bytes", "64MiB") as node,
         terrace.Client(node.endpoint, data_path="rdma", open_timeout=0.002) as client,
     ):
         began = time.monotonic()
@@ -127,7 +128,7 @@ def test_registration_may_take_longer_than_the_wait_for_a_node():
 )
 def test_an_adapter_skips_a_card_that_drops_packets_and_takes_it_back() -> None:
     rule = ["pref", "5", "to", "192.168.77.1", "unreachable"]  # the address of rxe0
-    with LocalNode("--rdma", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "64MiB") as node:
+    with LocalNode("--rdma", "--shm", "false", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "64MiB") as node:
         options = read_options(
             {
                 "endpoints": node.endpoint,

@@ -24,7 +24,7 @@ std::vector<Check> check_gpus() {
   return checks;
 }
 
-HardwareReport check_hardware(int ordinal, uint64_t bytes) {
+HardwareReport check_hardware(int ordinal, uint64_t bytes, const std::string& transport_options) {
   HardwareReport report;
   const StatusOr<std::unique_ptr<GpuRig>> opened = GpuRig::open(ordinal, 2 * bytes);
   if (!opened.ok()) {
@@ -49,7 +49,7 @@ HardwareReport check_hardware(int ordinal, uint64_t bytes) {
   }
   for (const GpuPath& path : gpu_paths()) {
     begin(path.name);
-    check_path(rig, path, bytes, &report);
+    check_path(rig, path, bytes, transport_options, &report);
   }
   begin("matrix product");
   check_product(rig, bytes, &report);

@@ -23,7 +23,7 @@ std::vector<Check> check_gpus();
 
 /// Each measurement moves `bytes` of KV, 1 to kKeysPerRequestMax times kHardwareChunkBytes. It
 /// needs about ten times that of the GPU's memory. Blocks for about a minute, and names each step
-/// on stderr.
-HardwareReport check_hardware(int ordinal, uint64_t bytes);
+/// on stderr. Its clients get `transport_options`.
+HardwareReport check_hardware(int ordinal, uint64_t bytes, const std::string& transport_options);
 inline constexpr uint64_t kHardwareChunkBytes = uint64_t{1} << 20;
 }  // namespace terrace

@@ -37,7 +37,7 @@ class PathRun {
   }
 
   /// An error means that the machine lacks the path.
-  Status open();
+  Status open(const std::string& transport_options);
   std::vector<std::string> fallbacks() const { return client_->device_fallbacks(); }
   /// Nullopt: the bytes are right, but took another path.
   StatusOr<std::optional<PathRates>> measure();
@@ -82,7 +82,7 @@ class PathRun {
   Completion last_;
 };
 
-Status PathRun::open() {
+Status PathRun::open(const std::string& transport_options) {
   const uint64_t tier_bytes = (4 * bytes_ / (64 * kMiB) + 1) * 64 * kMiB;
   const Fd log(::memfd_create("node-log", MFD_CLOEXEC));  // an error quotes it
   LocalNodeOptions options;
@@ -98,7 +98,7 @@ Status PathRun::open() {
     std::error_code none;
     if (std::filesystem::is_empty("/sys/class/infiniband", none) || none)
       return error(StatusCode::kUnavailable, "this host has no RDMA card");
-    options.flags = {"--rdma", "true"};
+    options.flags = {"--rdma", "true", "--shm", "false"};
   }
   TERRACE_ASSIGN_OR_RETURN(node_, LocalNode::start(options));
   ClientConfig config{.endpoints = {node_.endpoint()}, .data_path = path_.data_path};
@@ -106,7 +106,9 @@ Status PathRun::open() {
   config.default_deadline = std::chrono::minutes(1);
   config.load_ring_bytes = config.save_ring_bytes = std::clamp(2 * bytes_, 4 * kMiB, 256 * kMiB);
   config.gpu_direct = path_.kind == Kind::device_ring;
+  config.transport_options = transport_options;
   TERRACE_ASSIGN_OR_RETURN(client_, Client::open(config));
+  TERRACE_CHECK(client_->nodes()[0].data_path == path_.data_path);
   Fingerprint model;
   model.model_id = "hardware";
   model.geometry.tokens_per_chunk = kPathTokens;
@@ -223,9 +225,10 @@ std::span<const GpuPath> gpu_paths() {
   return kPaths;
 }
 
-void check_path(const GpuRig& rig, const GpuPath& path, uint64_t bytes, HardwareReport* report) {
+void check_path(const GpuRig& rig, const GpuPath& path, uint64_t bytes,
+                const std::string& transport_options, HardwareReport* report) {
   PathRun run(rig, path, bytes);
-  if (const Status opened = run.open(); !opened.ok()) {
+  if (const Status opened = run.open(transport_options); !opened.ok()) {
     return report->checks.push_back(
         {path.name, Verdict::warn, "not checked: " + opened.message(), ""});
   }

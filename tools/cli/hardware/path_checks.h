@@ -19,5 +19,6 @@ std::span<const GpuPath> gpu_paths();
 
 /// Compares every byte, and makes sure that the bytes took this path. A path that the machine lacks
 /// is a warning, and one that gives an error or wrong bytes a failure. The rig has twice `bytes`.
-void check_path(const GpuRig& rig, const GpuPath& path, uint64_t bytes, HardwareReport* report);
+void check_path(const GpuRig& rig, const GpuPath& path, uint64_t bytes,
+                const std::string& transport_options, HardwareReport* report);
 }  // namespace terrace

@@ -121,6 +121,7 @@ std::vector<Check> check_node(Globals globals) {
   globals.timeout_ms =
       std::min(globals.timeout_ms,
                globals.data_path == DataPath::rdma ? kRdmaNodeTimeoutMs : kNodeTimeoutMs);
+  globals.transport_options += " rdma_on_own_host=true";
   const std::string name = "node " + globals.node;
   StatusOr<std::unique_ptr<Client>> client = connect(globals);
   if (!client.ok()) {
@@ -197,7 +198,8 @@ int run_doctor(const DoctorArguments& arguments, const Globals& globals) {
   HardwareReport hardware;
   if (arguments.hardware) {
     hardware = check_hardware(static_cast<int>(arguments.gpu),
-                              arguments.bytes / kHardwareChunkBytes * kHardwareChunkBytes);
+                              arguments.bytes / kHardwareChunkBytes * kHardwareChunkBytes,
+                              globals.transport_options);
     std::ranges::copy(hardware.checks, std::back_inserter(checks));
   }
   Verdict worst = Verdict::ok;

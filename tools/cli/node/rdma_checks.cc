@@ -34,7 +34,9 @@ Check check_ports_of_gpu(const ClientConfig& config, const std::string& gpu) {
   if (!ports.ok()) return {name, Verdict::warn, ports.status().message(), "change rdma_devices"};
   std::string used;
   for (const RdmaPortReport& port : *ports) {
-    if (port.used) used += (used.empty() ? "" : ", ") + port.name;
+    if (!port.used) continue;
+    used += (used.empty() ? "" : ", ") + port.name + " at distance " +
+            std::to_string(port.gpu_distance);
   }
   return {name, Verdict::ok, "its client uses " + used, ""};
 }
@@ -75,7 +77,8 @@ std::vector<Check> check_rdma_ports(const Globals& globals) {
 
 Check check_rdma_paths(const Client& client) {
   const ClientStatistics counts = client.statistics();
-  const bool fine = counts.rdma_paths_down == 0 && counts.rdma_spare_paths == 0;
+  const bool fine =
+      counts.rdma_paths_up > 0 && counts.rdma_paths_down == 0 && counts.rdma_spare_paths == 0;
   return {"rdma paths", fine ? Verdict::ok : Verdict::warn,
           std::to_string(counts.rdma_paths_up) + " pairs of ports work, " +
               std::to_string(counts.rdma_paths_down) + " are skipped, " +

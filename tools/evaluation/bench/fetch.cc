@@ -70,6 +70,9 @@ class FetchBench final : public Bench {
     TERRACE_RETURN_IF_ERROR(fill_node());
     TERRACE_RETURN_IF_ERROR(connect(&verified_, &chunks_.destination));
     TERRACE_RETURN_IF_ERROR(connect(&unverified_, &chunks_.destination, false));
+    if (rdma() && verified_.client().statistics().rdma_paths_up == 0) {
+      return error(StatusCode::kUnavailable, "the session with the node has no RDMA path");
+    }
     TERRACE_ASSIGN_OR_RETURN(cache_,
                              paged_cache(chunks_, options_.block_tokens, verified_.region()));
     if (nvme()) {

@@ -34,6 +34,7 @@ Bench::Bench(BenchOptions options, const Globals& globals)
       talk_(!globals.json),
       access_{.globals = globals, .connections = options_.connections} {
   access_.globals.data_path = path_of(options_.transport);
+  access_.globals.transport_options += " rdma_on_own_host=true";
   access_.globals.client_cpus = options_.client_cpus;
   access_.globals.client_poll_for = microseconds(options_.poll_us);
   access_.globals.client_io_threads = options_.io_threads;

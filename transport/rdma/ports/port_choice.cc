@@ -191,6 +191,54 @@ void rank_ports(std::vector<RdmaPortChoice*> left, const RdmaPortWishes& wishes)
     }
   }
 }
+
+StatusOr<std::vector<RdmaPortChoice>> choose_uses(std::span<const RdmaPort> ports,
+                                                  const RdmaPortWishes& wishes) {
+  TERRACE_ASSIGN_OR_RETURN(const PortFilter filter, parse_port_filter(wishes.names));
+  if (!filter.inverted && !filter.exact && !filter.patterns.empty()) {
+    bool all_named = true;
+    for (const PortPattern& pattern : filter.patterns) {
+      // A typing error must not leave a port out without a word.
+      const auto match = [&](const RdmaPort& port) { return filter.matches(pattern, port); };
+      if (std::ranges::none_of(ports, match)) {
+        const std::string number = pattern.number == 0 ? "" : ":" + std::to_string(pattern.number);
+        return no_such_port("no RDMA device " + pattern.device + number, ports);
+      }
+      all_named &= std::ranges::count(ports, pattern.device, &RdmaPort::device) > 0;
+    }
+    if (all_named) return choose_named(ports, filter, wishes.ports_max);
+  }
+  std::vector<RdmaPortChoice> out;
+  std::vector<RdmaPortChoice*> left;
+  out.reserve(ports.size());  // `left` points into it
+  for (const RdmaPort& port : ports) {
+    const bool passes = filter.passes(port);
+    out.push_back({.port = port, .why = passes ? "not active" : "left out by rdma_devices"});
+    if (passes && port.active) left.push_back(&out.back());
+  }
+  if (left.empty()) return no_such_port("no active RDMA port to use", ports);
+  rank_ports(std::move(left), wishes);
+  return out;
+}
+
+RdmaRail rail_of(const RdmaPort& port, std::span<const RdmaPort> ports) {
+  std::vector<RdmaPort> rails(ports.begin(), ports.end());
+  std::erase_if(rails, [&](const RdmaPort& each) { return each.ethernet != port.ethernet; });
+  double fastest = 0;
+  for (const RdmaPort& each : rails) fastest = std::max(fastest, each.active ? each.gbit_per_s : 0);
+  const double rate = port.active ? port.gbit_per_s : fastest;  // without a link it reports none
+  std::erase_if(rails,
+                [&](const RdmaPort& each) { return each.active && each.gbit_per_s != rate; });
+  // A few ports that are down have failed, and must not shift the others. Many have no cable.
+  const auto is_down = [](const RdmaPort& each) { return !each.active; };
+  if (3 * std::ranges::count_if(rails, is_down) > std::ssize(rails)) std::erase_if(rails, is_down);
+  std::ranges::sort(rails, {}, [](const RdmaPort& each) {
+    return std::tuple(each.place.path, each.device.size(), each.device, each.number);
+  });
+  const auto found = std::ranges::find(rails, port.name(), &RdmaPort::name);
+  if (found == rails.end() || rails.size() > RdmaRail::kCountMax) return {};
+  return {static_cast<uint8_t>(found - rails.begin()), static_cast<uint8_t>(rails.size())};
+}
 }  // namespace
 
 std::string RdmaPort::name() const {
@@ -238,30 +286,14 @@ Status check_rdma_port_names(std::span<const std::string> names) {
 
 StatusOr<std::vector<RdmaPortChoice>> choose_rdma_ports(std::span<const RdmaPort> ports,
                                                         const RdmaPortWishes& wishes) {
-  TERRACE_ASSIGN_OR_RETURN(const PortFilter filter, parse_port_filter(wishes.names));
-  if (!filter.inverted && !filter.exact && !filter.patterns.empty()) {
-    bool all_named = true;
-    for (const PortPattern& pattern : filter.patterns) {
-      // A typing error must not leave a port out without a word.
-      const auto match = [&](const RdmaPort& port) { return filter.matches(pattern, port); };
-      if (std::ranges::none_of(ports, match)) {
-        const std::string number = pattern.number == 0 ? "" : ":" + std::to_string(pattern.number);
-        return no_such_port("no RDMA device " + pattern.device + number, ports);
-      }
-      all_named &= std::ranges::count(ports, pattern.device, &RdmaPort::device) > 0;
-    }
-    if (all_named) return choose_named(ports, filter, wishes.ports_max);
+  TERRACE_ASSIGN_OR_RETURN(std::vector<RdmaPortChoice> choices, choose_uses(ports, wishes));
+  for (RdmaPortChoice& each : choices) {
+    each.rail = rail_of(each.port, ports);
+    if (wishes.gpu.path.empty() || each.port.place.path.empty()) continue;
+    constexpr size_t kOneSwitch = 3;  // only a switch puts two devices below one root port
+    each.gpu_distance =
+        static_cast<uint32_t>(kOneSwitch - std::min(kOneSwitch, nearness(each.port.place, wishes)));
   }
-  std::vector<RdmaPortChoice> out;
-  std::vector<RdmaPortChoice*> left;
-  out.reserve(ports.size());  // `left` points into it
-  for (const RdmaPort& port : ports) {
-    const bool passes = filter.passes(port);
-    out.push_back({.port = port, .why = passes ? "not active" : "left out by rdma_devices"});
-    if (passes && port.active) left.push_back(&out.back());
-  }
-  if (left.empty()) return no_such_port("no active RDMA port to use", ports);
-  rank_ports(std::move(left), wishes);
-  return out;
+  return choices;
 }
 }  // namespace terrace

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "base/status.h"
+#include "transport/rdma/ports/rail.h"
 
 namespace terrace {
 
@@ -54,6 +55,12 @@ struct RdmaPortChoice {
   RdmaPortUse use = RdmaPortUse::none;
   bool named = false;  // it is used also while it is down
   std::string why;     // for people
+  /// Among the host's ports of its link layer and rate, in the order of the PCI bus. It does
+  /// not depend on the wishes, so all processes of a host agree.
+  RdmaRail rail{};
+  /// What it shares with the GPU. 0: a PCIe switch, or a place is unknown. 1: a host bridge. 2: a
+  /// NUMA node. 3: nothing.
+  uint32_t gpu_distance = 0;
 };
 
 /// kInvalidArgument: the message says what is wanted.

@@ -165,6 +165,19 @@ TEST_P(EightGpuHost, errors_say_what_is_there) {
   says({"mlx5_0", "^mlx5_1"}, "only before the first name");
 }
 
+TEST_P(EightGpuHost, rails_follow_the_bus_and_survive_a_failed_port) {
+  take_down("mlx5_0");
+  std::ranges::reverse(devices_);
+  for (uint8_t rank = 1; rank < 8; ++rank) {
+    const auto choices = *choose_rdma_ports(read_rdma_ports(root_, devices_), {.gpu = gpu(rank)});
+    const auto near = std::ranges::find(choices, RdmaPortUse::regular, &RdmaPortChoice::use);
+    EXPECT_EQ(near->rail, (RdmaRail{rank, 8}));
+    EXPECT_EQ(near->gpu_distance, 0u);
+    const auto spare = std::ranges::find(choices, RdmaPortUse::spare, &RdmaPortChoice::use);
+    EXPECT_EQ(spare->gpu_distance, rank == 1 ? 2u : 1u);
+  }
+}
+
 TEST(RdmaPortsOfAHost, without_sysfs_all_devices_are_equal) {
   const std::vector<std::string> devices = {"rxe0", "rxe1"};
   const auto choices = choose_rdma_ports(read_rdma_ports("/absent", devices), {.numa_nodes = {0}});

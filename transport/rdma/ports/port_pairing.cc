@@ -30,17 +30,42 @@ bool can_pair(const PairingPort& client, const PairingPort& node) {
                        : share_bits(client.gid, node.gid, kInfinibandSubnetBits);
 }
 
+/// Divides the node's ports evenly among the rails of the client's host, and returns the share of
+/// this port. Each rank of the host gets its part of the same division, whenever it connects.
+std::vector<size_t> ports_of_rail(const PairingPort& client, std::span<const PairingPort> node) {
+  const RdmaRail rail = client.rail;
+  if (rail.index >= rail.count) return {};
+  std::vector<std::vector<size_t>> shares(rail.count);
+  std::vector<size_t> others, matched;
+  for (size_t n = 0; n < node.size(); ++n) {
+    if (node[n].spare || !can_pair(client, node[n])) continue;
+    const RdmaRail its = node[n].rail;
+    const bool has_rail = its.count > 0 && its.index < rail.count && shares[its.index].empty();
+    if (has_rail) shares[its.index].push_back(n);
+    (has_rail ? matched : others).push_back(n);
+  }
+  const auto size = [](const std::vector<size_t>& share) { return share.size(); };
+  for (const size_t n : others) std::ranges::min_element(shares, {}, size)->push_back(n);
+  matched.insert(matched.end(), others.begin(), others.end());
+  size_t next = 0;
+  for (std::vector<size_t>& share : shares) {
+    if (share.empty() && !matched.empty()) share.push_back(matched[next++ % matched.size()]);
+  }
+  return shares[rail.index];
+}
+
 struct PairCandidate {
   size_t client = 0;
   size_t node = 0;
   PairHistory history;
   bool spare = false;
   bool routed = false;
+  bool on_rail = false;
   uint64_t last_paired = 0;
 
   auto rank(bool in_order) const {
     return std::tuple(in_order ? client : 0, history.broken, history.last_silence, spare, routed,
-                      !history.worked, last_paired, client != node, client, node);
+                      !on_rail, !history.worked, last_paired, client != node, client, node);
   }
 };
 
@@ -52,6 +77,7 @@ std::vector<PairCandidate> ranked_pairs(std::span<const PairingPort> client,
       !in_order && std::ranges::count_if(client, regular) < std::ranges::count_if(node, regular);
   std::vector<PairCandidate> pairs;
   for (size_t c = 0; c < client.size(); ++c) {
+    const std::vector<size_t> share = ports_of_rail(client[c], node);
     for (size_t n = 0; n < node.size(); ++n) {
       if (!can_pair(client[c], node[n])) continue;
       PairHistory history = histories(c, n);
@@ -62,6 +88,7 @@ std::vector<PairCandidate> ranked_pairs(std::span<const PairingPort> client,
                        .spare = client[c].spare || node[n].spare,
                        .routed = node[n].ethernet &&
                                  !share_bits(client[c].gid, node[n].gid, node[n].subnet_bits),
+                       .on_rail = spread && !history.doubted && std::ranges::count(share, n) > 0,
                        .last_paired = spread ? node[n].last_paired : 0});
     }
   }

@@ -83,6 +83,49 @@ TEST(RdmaPairing, clients_with_one_port_spread_over_the_ports_of_the_node) {
   EXPECT_EQ(partners({infiniband()}, node, {{{0, 0}, {.worked = true}}}), "0");
 }
 
+PairingPort on_rail(size_t index, size_t count) {
+  PairingPort port = infiniband();
+  port.rail = {static_cast<uint8_t>(index), static_cast<uint8_t>(count)};
+  return port;
+}
+
+TEST(RdmaPairing, the_ranks_of_a_host_divide_any_ports_of_a_node_evenly) {
+  for (unsigned used = 1; used < 256; ++used) {
+    PortList node;
+    for (size_t rail = 0; rail < 8; ++rail) {
+      if ((used >> rail & 1) != 0) node.push_back(on_rail(rail, 8));
+    }
+    for (const size_t ranks : {2u, 4u, 8u, 16u}) {
+      std::map<std::string, size_t> sharing;
+      for (size_t rank = 0; rank < ranks; ++rank) {
+        ASSERT_LE(++sharing[partners({on_rail(rank, ranks)}, node)],
+                  (ranks + node.size() - 1) / node.size())
+            << used << " " << ranks;
+      }
+    }
+  }
+}
+
+TEST(RdmaPairing, hosts_with_few_rails_use_all_ports_of_the_node) {
+  for (const auto& [rails, wanted] : {std::pair(1u, "0123"), {2u, "0202"}}) {
+    PortList node = {on_rail(0, 4), on_rail(1, 4), on_rail(2, 4), on_rail(3, 4)};
+    std::string all;
+    for (uint64_t host = 1; host <= 4; ++host) {
+      all += partners({on_rail(0, rails)}, node);
+      node[static_cast<size_t>(all.back() - '0')].last_paired = host;
+    }
+    EXPECT_EQ(all, wanted);
+  }
+}
+
+TEST(RdmaPairing, a_rank_leaves_its_rail_only_for_a_failure) {
+  const PortList rank = {on_rail(1, 2)}, node = {on_rail(0, 2), on_rail(1, 2)};
+  EXPECT_EQ(partners(rank, node, {{{0, 1}, {.broken = true}}}), "0");
+  EXPECT_EQ(partners(rank, node, {{{0, 0}, {.worked = true}}, {{0, 1}, {.doubted = true}}}), "0");
+  EXPECT_EQ(partners(rank, node, {{{0, 0}, {.worked = true}}}), "1");
+  EXPECT_EQ(partners({on_rail(9, 2)}, node), "0") << "an invalid rail is none";
+}
+
 TEST(RdmaPairing, the_first_port_of_an_earlier_client_chooses_first) {
   EXPECT_EQ(partners({roce(9), roce(2)}, {roce(2)}, {}, true), "0-");
   EXPECT_EQ(partners({roce(1), roce(2)}, {roce(2), roce(1)}, {}, true), "10");
