@@ -59,6 +59,7 @@ nav:
       - design/architecture.md
       - design/storage.md
       - design/transports.md
+      - design/ordering.md
       - design/placement.md
       - design/eviction.md
       - design/loading.md
