@@ -12,9 +12,17 @@ target_compile_definitions(cuda_stand_in INTERFACE TERRACE_STAND_IN_FOLDER="$<TA
 set(TERRACE_TEST_KIND system)
 terrace_test(cuda_kernels_test OPTIMIZED SOURCES ../../kernels/accelerator_contract.cc
              DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
+terrace_test(cuda_decoder_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_client_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_faults_test DEPS cuda_stand_in terrace_e2e)
 terrace_python_test(doctor_hardware_test)
+
+if(NOT TERRACE_SANITIZE)
+  terrace_binary(decoder_sample SOURCES decoder_sample.cc DEPS terrace::codec)
+  add_dependencies(decoder_sample terrace_engine_device)  # which has the PTX
+  add_dependencies(extended_tests decoder_sample)
+  terrace_python_test(decoder_ptx_test UNSANITIZED LABELS extended)
+endif()
 
 if(TERRACE_HAS_CUDA)
   foreach(source paged_copy recompute/layer_kv_on_device)
