@@ -57,6 +57,12 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
     def supports_transfer_polling(self) -> bool:
         return True
 
+    @property
+    def supports_divergent_local_hybrid_hits(self) -> bool:
+        """Terrace has states only at checkpoints, but NIXL always brings one. A MultiConnector
+        asks all its connectors, so with False NIXL would transfer blocks that vLLM already has."""
+        return self._scheduler is not None and self._scheduler.leaves_request_to_others()
+
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: Any) -> str | None:
         """A preference, for groups of heads. It would hide what an earlier Terrace has stored."""

@@ -3,6 +3,7 @@ read a Request."""
 
 from __future__ import annotations
 
+import hashlib
 import math
 import os
 import sys
@@ -86,6 +87,15 @@ class Request:
     def cache_salt(self, salt: str) -> None:
         self.theirs.cache_salt = salt
 
+    def rename_blocks(self, tag: bytes, first: int = 0) -> None:
+        """In vLLM's own cache, only requests with this tag then share its blocks from hash `first`
+        on. vLLM chains later hashes to the last one, so that one is always renamed."""
+        tag, hashes = hashlib.sha256(tag).digest(), self.block_hashes
+        if not hashes:  # the hash of the first block covers the salt
+            self.cache_salt = tag.hex() + (self.cache_salt or "")
+        for i in range(max(0, min(first, len(hashes) - 1)), len(hashes)):
+            hashes[i] = hashlib.sha256(tag + bytes(hashes[i])).digest()
+
     @property
     def num_tokens_max(self) -> int:
         """With the longest answer that it allows."""
@@ -147,6 +157,13 @@ class Request:
 def id_of(request: Any) -> str:
     request_id: str = request.request_id
     return request_id
+
+
+def request_in_turn() -> str:
+    """The request that the calling scheduler is admitting, for hooks that do not get it. Empty:
+    there is none."""
+    request = find_in_callers("request", "block_hashes")
+    return "" if request is None else id_of(request)
 
 
 # The states of Mamba layers that vLLM offers, by request: group, block, and the tokens before it.
@@ -250,7 +267,10 @@ class Scheduler:
         # In steps. Without polling, a worker reports when it enqueues a step, not when that ends.
         self.report_lag = self.steps_in_flight * (config.parallel_config.pipeline_parallel_size > 1)
         self.draft_tokens: int = config.num_speculative_tokens  # in one step of one request
-        self.beside_others = not _is_ours(getattr(scheduler, "connector", None))  # MultiConnector
+        outermost = getattr(scheduler, "connector", None)
+        self.beside_others = not _is_ours(outermost)  # MultiConnector
+        others = getattr(outermost, "_connectors", ())
+        self.beside_nixl = any("Nixl" in type(each).__name__ for each in others)
         if scheduler is None or not scheduler.recompute_kv_load_failures:
             features.turn_off(
                 'vLLM would end a request whose load fails. Set "kv_load_failure_policy": '
@@ -275,6 +295,16 @@ class Scheduler:
                 if item.offset < end < item.offset + item.length:
                     end = math.ceil((item.offset + item.length) / size) * size
         return end
+
+    def cuts_last_window(self, tokens: int) -> bool:
+        """After a load of a whole prompt of so many tokens, vLLM computes the last one again. True:
+        that token attends to a block that vLLM has left out, because the next one does not."""
+        skipped = [
+            {each.get_num_skipped_tokens(end) // each.block_size for end in (tokens - 1, tokens)}
+            for each in self.managers
+        ]
+        # With state layers, no connector loads the last token.
+        return any(len(its) > 1 for its in skipped) and not any(rule.state for rule in self.rules)
 
     def vocabulary(self) -> int:
         return int(self._config.model_config.get_vocab_size())

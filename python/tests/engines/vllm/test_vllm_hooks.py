@@ -13,7 +13,8 @@ IMPLEMENTED = """requires_kv_delivery supports_transfer_polling get_required_kvc
     take_events has_pending_push_work has_pending_block_frees reset_cache register_kv_caches
     unregister_kv_caches bind_connector_metadata start_load_kv wait_for_layer_load save_kv_layer
     wait_for_save get_transfer_results get_block_ids_with_load_errors build_connector_worker_meta
-    get_kv_connector_stats build_kv_connector_stats build_prom_metrics shutdown"""
+    get_kv_connector_stats build_kv_connector_stats build_prom_metrics shutdown
+    supports_divergent_local_hybrid_hits"""
 DECLINED = {
     "the default is right": """role kv_cache_access has_unordered_loads supports_sleep_mode
         supports_lookahead_block_hashes get_loaded_kv_cache_group_ids get_finished_count
@@ -31,7 +32,7 @@ DECLINED = {
     "handovers load partial blocks, and extra passes write KV": "only_restores_canonical_kv",
     "a hit has all groups, and begins at the end of vLLM's own hit": """supports_load_range
         load_range_alignment update_state_after_alloc_for_range get_loadable_window_group_ids
-        supports_divergent_local_hybrid_hits requests_sliding_window_replay""",
+        requests_sliding_window_replay""",
     "connections and shared memory do not survive a process checkpoint": """supports_checkpoint
         checkpoint_prepare checkpoint_restore""",
 }

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 import logging
 import time
 from array import array
@@ -200,16 +199,12 @@ class DocumentRequests:
 
     def _rename(self, request: Request, plan: DocumentPlan) -> None:
         """vLLM caches the request's blocks under their hashes, where an exact request must not find
-        them. It chains later hashes to the last one, so that one is always renamed."""
+        them."""
         question = request.prompt_token_ids[plan.ranges[-1][1] : plan.question_end]
         # An ingest must reach the nodes, also if vLLM still has the same blocks.
         tag = repr((plan, question, plan.ingest and request.request_id)).encode()
-        tag, hashes = hashlib.sha256(tag).digest(), request.block_hashes
-        if not hashes:  # the hash of the first block covers the salt
-            request.cache_salt = tag.hex() + (request.cache_salt or "")
         first = (plan.prefix if plan.store else plan.ranges[0][0]) // self._hash_tokens
-        for i in range(max(0, min(first, len(hashes) - 1)), len(hashes)):
-            hashes[i] = hashlib.sha256(tag + bytes(hashes[i])).digest()
+        request.rename_blocks(tag, first)
 
     def _search(self, documents: DocumentRequest, plan: DocumentPlan, search: Search) -> Waits:
         """On the lookup thread."""

@@ -55,6 +55,16 @@ class RemotePrefill:
         return idle < self.patience
 
 
+@dataclass
+class ForeignHandover:
+    """In decode: another connector, such as NIXL's, transfers the KV of one request's prompt."""
+
+    identity: str  # of the prefill engine; empty: it has not said
+    is_lossy: bool  # that engine's KV is approximate, and this one's is exact
+    is_checked: bool = False  # against this engine's identity
+    allocations: int = 0  # by vLLM: the first for the transfer, the second to run
+
+
 def _parameters(request: Request) -> Mapping[str, Any]:
     given = request.kv_transfer_params
     return given if given and isinstance(given, Mapping) else {}
@@ -86,12 +96,14 @@ class Handover:
     ) -> dict[str, Any]:
         """The kv_transfer_params that tell decode of so many stored tokens. `media`:
         ContentHashes.digests, because a router may remove the content for decode."""
-        if not tokens or not _parameters(request).get("do_remote_decode"):
+        # After another connector's transfer, decode needs the identity also if nothing is stored.
+        if not (tokens or self.beside_others) or not _parameters(request).get("do_remote_decode"):
             return {}
         # vLLM stops if two connectors return the same field.
         common = {} if self.beside_others else {"do_remote_prefill": True}
         items = {"media": [digest.hex() for digest in media]} if media else {}
-        return common | {_PARAMETER: {"tokens": tokens, "identity": identity, **items}}
+        form = {"approximate": True} if self._options.approximate else {}
+        return common | {_PARAMETER: {"tokens": tokens, "identity": identity, **items, **form}}
 
     def media(self, request: Request) -> list[bytes]:
         """What the prefill engine has given to response()."""
@@ -99,6 +111,16 @@ class Handover:
             return [bytes.fromhex(each) for each in _parameters(request)[_PARAMETER]["media"]]
         except (KeyError, TypeError, ValueError):
             return []
+
+    def foreign(self, request: Request) -> ForeignHandover | None:
+        """None: no other connector brings the request's KV from a prefill engine."""
+        given = _parameters(request) if self.beside_others else {}
+        if not (given.get("remote_engine_id") and given.get("do_remote_prefill")):
+            return None
+        said = given.get(_PARAMETER)
+        said = said if isinstance(said, Mapping) else {}
+        is_lossy = bool(said.get("approximate")) and not self._options.approximate
+        return ForeignHandover(str(said.get("identity") or ""), is_lossy)
 
     def remote_prefill(self, request: Request, *, by_layer: bool) -> RemotePrefill | None:
         """None: no other engine has prefilled the request, or another connector brings its KV."""

@@ -9,9 +9,10 @@ import logging
 import time
 from dataclasses import replace
 
+from terrace.engines.late_nodes import LateNodes
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
-from terrace.engines.vllm_connector.scheduler.late_nodes import LateNodes
+from terrace.engines.vllm_connector.scheduler.handover import ForeignHandover
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Question
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
 from terrace.engines.warnings import Warnings
@@ -72,6 +73,19 @@ class Offers:
             f"a load from node {node:016x} was late, so for {pause:.1f} s no request waits for "
             + ("the disks of that node" if reads_disk else "that node")
         )
+
+    def shares_kv(self, handover: ForeignHandover) -> bool:
+        """Whether this engine may store the KV of that prefill engine as its own. It trusts one
+        that has not said its identity."""
+        if handover.is_lossy:
+            why = 'has the kv_form "hot"; give both engines the same kv_form'
+        elif handover.identity and self._identity.differs_from_prefill(handover.identity):
+            why = "has another identity; give both engines the same weights and options"
+        else:
+            return True
+        self._warnings.log(f"a request's KV is not saved, because its prefill engine {why}")
+        self._statistics.add("handovers_of_other_identity")
+        return False
 
     def _handed_over(
         self, state: RequestState, question: Question, answer: Answer, local: int

@@ -68,8 +68,14 @@ class Planner:
         return bool(self._loads or self._abandoned or self._jumps.loads)
 
     def may_load(self, state: RequestState) -> bool:
+        """A MultiConnector waits for the answers of all its connectors, so a lookup would delay
+        the transfer of another one."""
+        refuses = state.request.refuses_loads or state.awaits_foreign_transfer
+        return not refuses and self._wants_stored_kv(state)
+
+    def _wants_stored_kv(self, state: RequestState) -> bool:
         refuses = state.load.gave_up or state.load.resumes or state.options.max_load_tokens == 0
-        return needs.LOADS in self._features and not (refuses or state.request.refuses_loads)
+        return needs.LOADS in self._features and not (refuses or state.request.skips_cache)
 
     # Before vLLM asks.
 
@@ -153,6 +159,35 @@ class Planner:
         if offer is None:
             self._lookups.release(state)
         return offer or Wait.ASIDE
+
+    def offer_nothing(self, state: RequestState, local: int) -> Offer | Wait:
+        """For a request that may not load. The workers' identity must be known."""
+        if (foreign := state.foreign) is None:
+            return Offer.nothing(local)
+        if not foreign.is_checked:
+            foreign.is_checked = True
+            if not self._offers.shares_kv(foreign):
+                state.options = replace(state.options, max_load_tokens=0)
+                return self._isolate(state, (foreign.identity, foreign.is_lossy), 0, local)
+            if self._engine.cuts_last_window(tokens := state.request.num_prompt_tokens):
+                last = max(0, len(state.request.block_hashes) - 1)
+                return self._isolate(state, tokens, last, local)
+        elif foreign.allocations == 1 and self._lookups.jumps and self._wants_stored_kv(state):
+            # The transfer has failed. vLLM allows no second load, but a jump needs none.
+            lookup = self._lookups.current(state, local)
+            self._lookups.wait(lookup, local, is_idle=not self._queue.running())
+            self._jumps.watch(state, lookup)
+        return Offer.nothing(local)
+
+    def _isolate(self, state: RequestState, cause: object, first: int, local: int) -> Offer | Wait:
+        """The request saves nothing from hash `first` on. Those blocks get other names in vLLM's
+        own cache, or a later request would find them there and save them."""
+        state.request.rename_blocks(ascii(cause).encode(), first)
+        tokens, limit = first * self._engine.hash_tokens, state.options.max_offload_tokens
+        if limit is None or limit > tokens:
+            state.options = replace(state.options, max_offload_tokens=tokens)
+        # vLLM must ask its own cache again if its hit has such a block, or if all names are new.
+        return Wait.IN_LINE if local > tokens or not first else Offer.nothing(local)
 
     def _wait_for_answer(self, state: RequestState) -> Wait:
         now = time.monotonic()
@@ -260,6 +295,9 @@ class Planner:
 
     def begin_run(self, state: RequestState) -> None:
         """Without a load of this connector, or after it."""
+        if state.foreign is not None:
+            state.foreign.allocations += 1
+            state.load.had_turn = True
         offer, state.load.offer = state.load.offer, None
         if self._loads.remove(state.request.request_id) is None and offer is not None:
             self._statistics.add("tokens_not_worth_loading", offer.spared_tokens)

@@ -75,7 +75,7 @@ class RequestLookups:
         question = Question(
             hashes, request.num_prompt_tokens, tokens_max, digest,
             functools.partial(state.salt, digest), state.options.retention,
-            counted=own.first is None and prefill is None,  # else its prefill engine has asked
+            counted=not (own.first or prefill or state.foreign),  # a prefill engine has asked
             loads=loads,
             may_jump=loads and may_jump and state.load.may_jump,
             may_overlap=loads and self.overlaps and request.is_text,

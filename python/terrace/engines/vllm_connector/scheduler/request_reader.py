@@ -39,7 +39,7 @@ class RequestReader:
             options = dataclasses.replace(options, max_offload_tokens=0)
         state = RequestState(
             request, BlockHashes(content, self._hash_tokens, hot=self._options.approximate),
-            options, documents=documents,
+            options, documents=documents, foreign=self._handover.foreign(request),
             remote_prefill=self._handover.remote_prefill(request, by_layer=by_layer),
         )  # fmt: skip
         saved = options.max_offload_tokens

@@ -10,7 +10,11 @@ from terrace.engines.identity.checkpoint import adapter_digest
 from terrace.engines.vllm_connector.documents.requests import DocumentRequest
 from terrace.engines.vllm_connector.metadata import Adapter, KeySalt
 from terrace.engines.vllm_connector.scheduler.block_hashes import BlockHashes
-from terrace.engines.vllm_connector.scheduler.handover import PartialBlock, RemotePrefill
+from terrace.engines.vllm_connector.scheduler.handover import (
+    ForeignHandover,
+    PartialBlock,
+    RemotePrefill,
+)
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Lookup
 from terrace.engines.vllm_connector.scores import TokenScores
 from terrace.engines.vllm_internals.blocks import Block
@@ -121,9 +125,15 @@ class RequestState:
     adapter: Adapter | None = None  # of a request with one, after find_adapter()
     documents: DocumentRequest | None = None  # of DocumentRequests, if it names any
     remote_prefill: RemotePrefill | None = None  # in decode, until vLLM gives it blocks
+    foreign: ForeignHandover | None = None  # of Planner
     lookups: LookupState = field(default_factory=LookupState)
     load: LoadState = field(default_factory=LoadState)
     saves: SaveState = field(default_factory=SaveState)
+
+    @property
+    def awaits_foreign_transfer(self) -> bool:
+        """Another connector will load its prompt, as soon as vLLM gives it blocks."""
+        return self.foreign is not None and not self.foreign.allocations
 
     @property
     def reuses_documents(self) -> bool:

@@ -108,6 +108,7 @@ class SchedulerSide:
         inside_blocks = engine.keeps_prefix and not engine.draft_tokens
         inside_blocks &= options.kv_form == "plain"
         inside_blocks &= self._rules[0].block_tokens == engine.hash_tokens
+        inside_blocks &= not engine.beside_nixl  # no engine would load the partial block
         self.handover = Handover(options, engine.hash_tokens if inside_blocks else 0)
         self.handover.beside_others = engine.beside_others
         if engine.beside_others:
@@ -209,6 +210,11 @@ class SchedulerSide:
         salt = state.salt(self._identity.weights_digest) or KeySalt()
         return self.documents.find(state.documents, salt.digest)
 
+    def leaves_request_to_others(self) -> bool:
+        """Whether another connector loads the request that vLLM is admitting."""
+        state = self._states.get(vllm.request_in_turn()) if self._engine.beside_others else None
+        return state is not None and state.awaits_foreign_transfer
+
     def matched_tokens(self, vllm_request: Any, local: int) -> tuple[int | None, bool]:
         """The tokens after the first `local` ones that the workers can load, and whether the
         request waits for them. None: the request must wait."""
@@ -247,10 +253,12 @@ class SchedulerSide:
         loads = not state.load.gave_up and (has_documents or self._planner.may_load(state))
         # A request that has had a load must not wait again: vLLM keeps its blocks reserved.
         needs_weights = loads or not (state.options.max_offload_tokens == 0 or state.load.had_turn)
+        needs_weights |= state.awaits_foreign_transfer
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
         if not loads:
-            return Offer.nothing(local)
+            knows = self._identity.current
+            return self._planner.offer_nothing(state, local) if knows else Offer.nothing(local)
         if has_documents:
             return self._offer_documents(state, local)
         if state.lookups.current is None:  # the head of the queue has moved on in this step
