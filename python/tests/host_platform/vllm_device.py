@@ -21,6 +21,7 @@ class HostPlatform(Platform):
     get_device_name = _answers("host")
     get_device_total_memory = _answers(16 << 30)
     get_current_memory_usage = _answers(0)
+    discover_numa_topology = _answers(())  # NIXL's connector would pin the process to one core
     num_compute_units = _answers(1)
     get_punica_wrapper = _answers("vllm.lora.punica_wrapper.punica_cpu.PunicaWrapperCPU")
 

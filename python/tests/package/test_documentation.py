@@ -60,7 +60,9 @@ def test_a_pool_of_tensors(programs):
     ],
 )
 def test_the_examples_of_the_vllm_connector(page):
-    (example,) = manual_examples.configurations(f"{page}.md", "--kv-transfer-config")
+    found = manual_examples.configurations(f"{page}.md", "--kv-transfer-config")
+    # test_vllm_nixl.py runs the others.
+    (example,) = (each for each in found if each["kv_connector"] != "MultiConnector")
     options = example.pop("kv_connector_extra_config", {})
     assert example == json.loads(CONNECTOR)
     assert options.pop("kv_form", "plain") in KV_FORMS

@@ -14,6 +14,7 @@ import subprocess
 import pytest
 from manual_examples import ROOT, programs, scripts, words_of
 from manual_reader import MODEL, NODE, Reader
+from nixl_packages import ON_LOOPBACK, PACKAGES
 from paced_loads import during_load
 from several_nodes import until
 
@@ -196,7 +197,7 @@ def test_compression(reader):
 
 
 def test_routing(reader):
-    server, by_cache, locate, handover, _ = scripts("docs/engines/routing.md")
+    server, by_cache, locate, _, _, handover, _ = scripts("docs/engines/routing.md")
     controller = reader.address("reader")
     reader.paste(f"terrace-controller --dev --listen-host {controller}")
     hosts = {host: reader.address(host) for host in ("gpu-1", "gpu-2")}
@@ -223,10 +224,38 @@ def test_routing(reader):
     until_counted(reader, second, "blocks_loaded", 16)
 
 
+def test_nixl_beside_terrace(monkeypatch, request):
+    monkeypatch.syspath_prepend(PACKAGES)  # for the reader's pip
+    reader = request.getfixturevalue("reader")
+    *servers, router = (
+        script.replace("gpu-", "127.0.0.") for script in scripts("docs/engines/routing.md")[3:6]
+    )
+    reader.paste("terraced --dev")
+    prefill, decode = "127.0.0.1:8000", "127.0.0.2:8000"
+    with_nixl = f"export PYTHONPATH=$PYTHONPATH:{PACKAGES} VLLM_SERVER_DEV_MODE=1\n"
+    for script, address in zip(servers, (prefill, decode), strict=True):
+        reader.paste(with_nixl + script, **ON_LOOPBACK).until_serving(address)
+    reader.paste(router).until_serving(ROUTER)
+
+    first = ask(reader, ROUTER)
+    until_counted(reader, prefill, "blocks_saved", RUN_BLOCKS)
+
+    def hits():
+        reader.paste(f"curl -sS -X POST {prefill}/reset_prefix_cache").finish()
+        assert ask(reader, ROUTER) == pytest.approx(first, abs=0.1)
+        return reader.metric(prefill, "vllm:terrace_bytes_loaded_total") > 0
+
+    until(hits, "the prefill engine loads the prompt", 300)
+    saved = reader.metric(prefill, "vllm:terrace_bytes_saved_total")
+    assert reader.metric(decode, "vllm:nixl_bytes_transferred_sum") > saved > 0
+    for name in ("bytes_loaded", "handovers_of_other_identity", "unexpected_errors"):
+        assert reader.metric(decode, f"vllm:terrace_{name}_total") == 0
+
+
 def test_the_offloading_tier(reader):
     # vLLM's own copies to host memory need a GPU.
     stand_in = '"CpuTieringSpec", "spec_module_path": "cpu_tiering"'
-    start = scripts("docs/engines/others.md")[2].replace('"TieringOffloadingSpec"', stand_in)
+    start = scripts("docs/engines/others.md")[1].replace('"TieringOffloadingSpec"', stand_in)
     server = reader.paste(start)
     try:
         server.until_serving(SERVER)
