@@ -7,6 +7,7 @@
 
 #include "base/limits.h"
 #include "base/system/crc32c.h"
+#include "base/system/view_counter.h"
 
 namespace terrace {
 
@@ -78,12 +79,9 @@ std::shared_ptr<const Views::Held> Views::find(ViewId view) const {
 }
 
 bool Views::valid(const Held& held) {
-  // Reads of the view's bytes must stay before the read of the counter, because the node changes
-  // the counter before it reuses the bytes.
-  std::atomic_thread_fence(std::memory_order_acquire);
-  if (held.session_gone->load(std::memory_order_acquire)) return false;
-  return __atomic_load_n(reinterpret_cast<const uint64_t*>(held.counter), __ATOMIC_ACQUIRE) ==
-         held.valid_counter;
+  const auto& counter = *reinterpret_cast<const std::atomic<uint64_t>*>(held.counter);
+  return read_view_counter(counter) == held.valid_counter &&
+         !held.session_gone->load(std::memory_order_acquire);
 }
 
 bool Views::valid(ViewId view) const {

@@ -4,7 +4,15 @@
 #include <atomic>
 #include <utility>
 
+#include "base/system/view_counter.h"
+
 namespace terrace {
+namespace {
+void raise_counter(uint64_t* word, uint64_t least) {
+  auto* const counter = reinterpret_cast<std::atomic<uint64_t>*>(word);
+  set_view_counter(counter, std::max(counter->load(std::memory_order_relaxed) + 1, least));
+}
+}  // namespace
 
 StatusOr<ViewBoard> ViewBoard::create(uint64_t first_value) {
   ViewBoard board;
@@ -18,10 +26,7 @@ StatusOr<ViewBoard> ViewBoard::recover(Fd file, uint64_t first_value) {
   ViewBoard board;
   board.file_ = std::move(file);
   TERRACE_RETURN_IF_ERROR(board.map());
-  for (uint64_t& word : board.words()) {
-    std::atomic_ref<uint64_t> shared(word);
-    shared.store(std::max(shared.load() + 1, first_value), std::memory_order_seq_cst);
-  }
+  for (uint64_t& word : board.words()) raise_counter(&word, first_value);
   return board;
 }
 
@@ -43,7 +48,7 @@ uint32_t ViewBoard::allocate() {
 }
 
 void ViewBoard::advance(uint32_t word) {
-  std::atomic_ref<uint64_t>(words()[word]).fetch_add(1, std::memory_order_seq_cst);
+  raise_counter(&words()[word], 0);
 }
 
 const std::byte* ViewBoard::address(uint32_t word) const {
