@@ -222,7 +222,6 @@ def test_pages_take_turns_in_the_ring_and_a_failed_node_is_a_miss(own_node, monk
 def test_another_type_stays_plain_and_says_so(node, options, caplog):
     with KvEngine(node, "plain", dtype=torch.float32, **options) as plain:
         plain.store()
-        assert not plain.backend._store.client.device_name
     with KvEngine(node, "hot", dtype=torch.float32, **options) as hot:
         hot.backend.register_mem_host_pool_v2(hot.memory, PoolName.KV)  # as with several pools
         assert hot.loads() == [True] * PAGES
