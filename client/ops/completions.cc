@@ -205,7 +205,10 @@ StatusOr<Completion> Completions::wait(OpId op, std::chrono::milliseconds timeou
 void Completions::set_layers(OpId op, uint32_t layers) {
   Slot& slot = slots_[index_of(op)];
   // Only one thread at a time writes the layers of an operation in flight.
-  slot.layers.store(version_of(op) << kSlotBits | (slot.layers.load() & kLostBit) | layers);
+  const uint64_t before = slot.layers.load();
+  const uint64_t word = version_of(op) << kSlotBits | (before & kLostBit) | layers;
+  if (word == before) return;  // a load reports after each part, which must not wake the engine
+  slot.layers.store(word);
   // Sequentially consistent with wait_layer(): either that thread sees the new number, or this one
   // sees it wait.
   if (layer_waiters_.load() == 0) return;

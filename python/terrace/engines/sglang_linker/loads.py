@@ -102,11 +102,11 @@ class Loads:
             planes, operation = bisect.bisect(transfer.group.layers, layer), transfer.operation
             if planes <= transfer.planes_ready or operation is None or operation.done:
                 continue
-            transfer.planes_ready = planes
             try:
                 operation.wait_layer(planes - 1, _WAIT_SECONDS_MAX)
+                transfer.planes_ready = operation.layers_ready  # several layers arrive together
             except terrace.Error:
-                self._skipped_a_wait = True
+                transfer.planes_ready, self._skipped_a_wait = len(transfer.group.layers), True
 
     def finish(self) -> bool:
         """Waits until the device has stopped writing. False: some request lacked KV. Those whose
