@@ -132,6 +132,7 @@ StatusOr<SessionOffer> NodeSession::open_all(Nanos timeout) {
 void NodeSession::session_opened(StatusOr<SessionOffer> offer) {
   if (state() == State::closed) return;
   if (!offer.ok()) return failed(offer.status());
+  if (offer->node.boot_id != offer_.node.boot_id) leaves_rail_ = false;
   offer_ = *std::move(offer);
   connect_by_ = parts_.loop->now() + attempt_timeout();
   address_ = 0;
@@ -197,7 +198,8 @@ StatusOr<PeerId> NodeSession::connect_shm() {
 void NodeSession::exchange_queue_pairs() {
   trying_ = DataPath::rdma;
   RdmaTransport* const rdma = parts_.transports->rdma.get();
-  const auto local = rdma->open(offer_.secret, offer_.rdma_paths_max);
+  const auto local =
+      rdma->open(offer_.secret, offer_.rdma_paths_max, !std::exchange(leaves_rail_, false));
   if (!local.ok()) return failed(local.status());
   peer_ = local->peer;
   const Nanos timeout = connect_by_ - parts_.loop->now();
@@ -232,6 +234,7 @@ void NodeSession::queue_pairs_received(PeerId peer, const std::string& endpoint,
 /// Tries again with a new session, because the node may have used up the secret of this one.
 void NodeSession::connect_failed(const Status& why) {
   if (trying_ == DataPath::tcp) return try_next_address(why) ? void() : failed(address_failure_);
+  leaves_rail_ = trying_ == DataPath::rdma;
   // The node pairs the ports of a new session differently, so open() must not give up yet.
   const bool silent = trying_ == DataPath::rdma && why.code() == StatusCode::kUnavailable;
   if (silent && first_ && failures_ == 0) {

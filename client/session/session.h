@@ -191,6 +191,9 @@ class NodeSession {
   SessionOffer offer_;      // of this attempt
   Nanos connect_by_{0};     // when this attempt ends
   DataPath trying_ = DataPath::tcp;
+  // No packet crossed the ports of the last attempt. The node learns that only seconds later, and
+  // would choose the same rail again.
+  bool leaves_rail_ = false;
   size_t address_ = 0;      // of offer_.data_addresses: the one being tried
   Status address_failure_;  // of the first address
   // After a failure of shared memory, the client uses TCP or RDMA until this time.

@@ -156,6 +156,7 @@ std::optional<ibv_wc_status> execute(Qp* qp, const Request& request) {
   Card &here = card_of(qp->context), &there = card_of(to->context);
   if (to->state == IBV_QPS_ERR || here.faults.down || there.faults.down)
     return IBV_WC_RETRY_EXC_ERR;
+  if (here.faults.drops_packets || there.faults.drops_packets) return IBV_WC_RETRY_EXC_ERR;
   if (to->peer != qp->qp_num) return std::nullopt;
   const ibv_send_wr& wr = request.wr;
   ibv_wc received = completion(to, 0, IBV_WC_SUCCESS);

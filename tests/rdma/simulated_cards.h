@@ -25,6 +25,7 @@ struct Faults {
   /// Arriving messages take buffers, but their completions and the report of the last receive wait.
   bool holds_receives = false;
   bool reports_no_last_receive = false;
+  bool drops_packets = false;   // although its port is active
   bool misses_dmabufs = false;  // it accesses other pages, as behind a wrong IOMMU
 };
 void set(size_t card, const Faults& faults);

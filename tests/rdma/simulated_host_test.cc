@@ -164,6 +164,15 @@ TEST_F(SimulatedHostTest, an_option_keeps_rdma_for_the_hosts_node) {
   EXPECT_EQ(pool_->sdk().nodes()[0].data_path, DataPath::rdma);
 }
 
+TEST_F(SimulatedHostTest, a_rank_opens_although_its_rail_drops_packets) {
+  config_.rdma_devices = "card0";
+  cards::set(2, {.drops_packets = true});
+  open();
+  EXPECT_EQ(statistics().rdma_paths_skipped, 1u);
+  EXPECT_EQ(save(), bytes());
+  EXPECT_EQ(cards::counts(3).bytes, bytes());
+}
+
 TEST_F(SimulatedHostTest, a_transfer_that_moves_to_the_hosts_node_leaves_the_devices_ring) {
   config_.endpoints.push_back(own_.endpoint());
   config_.rdma_devices = "card0";

@@ -56,7 +56,7 @@ class RdmaTransport::Core final : public RdmaDevice::Sink, public RdmaPeer::Host
   ~Core() { TERRACE_CHECK(closed_ || !started_); }
 
   Status start();
-  StatusOr<Offer> open(const Secret& secret, size_t paths_max);
+  StatusOr<Offer> open(const Secret& secret, size_t paths_max, bool on_rail);
   Status establish(PeerId id, const std::string& endpoint, Nanos deadline, Op* op,
                    RdmaRoutes routes);
   StatusOr<Offer> accept(const Secret& secret, const std::string& endpoint, RdmaRoutes routes);
@@ -153,10 +153,14 @@ void RdmaTransport::Core::forget(RdmaPeer* peer) {
   peers_.erase(static_cast<uint64_t>(peer->id()));
 }
 
-StatusOr<RdmaTransport::Offer> RdmaTransport::Core::open(const Secret& secret, size_t paths_max) {
+StatusOr<RdmaTransport::Offer> RdmaTransport::Core::open(const Secret& secret, size_t paths_max,
+                                                         bool on_rail) {
   TERRACE_ASSIGN_OR_RETURN(RdmaPeer* const peer, add_peer(secret, false));
   std::vector<size_t> ports;
-  const StatusOr<RdmaEndpoint> endpoint = peer->offer(paths_max, &ports);
+  StatusOr<RdmaEndpoint> endpoint = peer->offer(paths_max, &ports);
+  if (endpoint.ok() && !on_rail) {
+    for (RdmaPathEndpoint& path : endpoint->paths) path.rail = {};
+  }
   if (endpoint.ok()) return Offer{peer->id(), encode(*endpoint), std::move(ports)};
   forget(peer);
   return endpoint.status();
@@ -375,8 +379,8 @@ StatusOr<std::unique_ptr<RdmaTransport>> RdmaTransport::create(Loop* loop,
 }
 
 StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16> secret,
-                                                   size_t paths_max) {
-  return core_->open(secret, paths_max);
+                                                   size_t paths_max, bool on_rail) {
+  return core_->open(secret, paths_max, on_rail);
 }
 Status RdmaTransport::establish(PeerId peer, const std::string& endpoint, Nanos deadline, Op* op,
                                 RdmaRoutes routes) {

@@ -42,8 +42,9 @@ class RdmaTransport final : public Transport {
   /// together with `secret`. Until establish() the peer does not time out, and only close_peer()
   /// may be called for it, which then causes no callback. kResourceExhausted: too many peers, or
   /// out of queues. kUnavailable: the transport is closing, or all ports are down.
-  /// `paths_max`: what the node accepts.
-  StatusOr<Offer> open(std::array<std::byte, 16> secret, size_t paths_max = SIZE_MAX);
+  /// `paths_max`: what the node accepts. Without `on_rail` the node deals its ports in turn.
+  StatusOr<Offer> open(std::array<std::byte, 16> secret, size_t paths_max = SIZE_MAX,
+                       bool on_rail = true);
   /// Node: pairs the ports in a client's `endpoint` with its own, for accept(). Blocks until the
   /// kernel has resolved the routes, so that the loop does not wait for that: a second if ports do
   /// not answer, and at most two. Thread-safe while the transport lives. kUnavailable: no pair

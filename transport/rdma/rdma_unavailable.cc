@@ -21,7 +21,7 @@ StatusOr<std::vector<RdmaPortReport>> RdmaTransport::survey(const RdmaOptions& o
 RdmaTransport::RdmaTransport(std::unique_ptr<Core> core) : core_(std::move(core)) {}
 RdmaTransport::~RdmaTransport() = default;
 
-StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16>, size_t) {
+StatusOr<RdmaTransport::Offer> RdmaTransport::open(std::array<std::byte, 16>, size_t, bool) {
   return StatusCode::kUnavailable;
 }
 Status RdmaTransport::establish(PeerId, const std::string&, Nanos, Op*, RdmaRoutes) {
