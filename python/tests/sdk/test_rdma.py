@@ -128,7 +128,9 @@ def test_registration_may_take_longer_than_the_wait_for_a_node():
 )
 def test_an_adapter_skips_a_card_that_drops_packets_and_takes_it_back() -> None:
     rule = ["pref", "5", "to", "192.168.77.1", "unreachable"]  # the address of rxe0
-    with LocalNode("--rdma", "--shm", "false", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "64MiB") as node:
+    with LocalNode(
+        "--rdma", "--shm", "false", "--rdma-devices", "rxe1,rxe3", "--dram-bytes", "64MiB"
+    ) as node:
         options = read_options(
             {
                 "endpoints": node.endpoint,
