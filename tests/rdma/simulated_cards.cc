@@ -37,8 +37,8 @@ struct Srq : ibv_srq {
   std::deque<std::pair<uint64_t, ibv_sge>> buffers;
 };
 struct Mr : ibv_mr {
-  int access = 0;
-  void* mapping = nullptr;  // of a dmabuf
+  int access;
+  void* mapping;  // of a dmabuf
 };
 struct Request {
   ibv_send_wr wr;
