@@ -87,7 +87,7 @@ class Tree:
         return Question(request, hashes, wanted, trailing)
 
     def edge(self, transfers: list[Any]) -> Edge:
-        node, _ = next(calls_with("node_id", "transfers"))
+        (node,) = next(calls_with("node_id"))
         hashes, own = self._path(node), hashes_of(transfers)
         slots = slots_of(transfers) | {KV: self.cache.path_device_indices(node)}
         if hashes[-1] != own[-1] or len(slots[KV]) != len(hashes) * self.page_tokens:

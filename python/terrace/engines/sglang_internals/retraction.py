@@ -13,8 +13,7 @@ from terrace.engines.callers import find_in_callers
 from terrace.engines.features import Refusal
 from terrace.engines.sglang_internals import identity, needs
 
-# With these options or fields, a request has state that a retraction may not take back.
-_OPTIONS = ("speculative_algorithm", "dllm_algorithm", "enable_hisparse")
+# With these fields, a request has state that a retraction may not take back.
 _FIELDS = ("session", "beam_group", "grammar", "input_embeds")
 
 
@@ -29,7 +28,7 @@ class Retraction:
         if missing := needs.missing_for_retraction(tree=cache, scheduler=self._scheduler):
             raise Refusal(missing)
         options = identity.all_options()
-        others = [name for name in _OPTIONS if options.get(name)]
+        others = ["speculative_algorithm"] * bool(options.get("speculative_algorithm"))
         others += ["disaggregation_mode"] * (options.get("disaggregation_mode") != "null")
         others += ["is_embedding"] * (not self._scheduler.is_generation)
         if others:

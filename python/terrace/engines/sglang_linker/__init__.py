@@ -11,13 +11,14 @@ from __future__ import annotations
 import collections
 import logging
 import secrets
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.late_nodes import LateNodes
-from terrace.engines.sglang_internals import needs
+from terrace.engines.sglang_internals import hidden_state, needs
 from terrace.engines.sglang_internals.device_pools import groups_of
 from terrace.engines.sglang_internals.linker import Linker, Tree, hashes_of, slots_of
 from terrace.engines.sglang_internals.retraction import Retraction
@@ -29,6 +30,19 @@ from terrace.engines.sglang_linker.saves import Save, Saves
 from terrace.engines.sglang_linker.setup import Caches
 
 log = logging.getLogger("terrace")
+
+
+@dataclass(frozen=True)
+class _Publication:
+    """SGLang polls it as a future, and keeps the pages until it is done."""
+
+    save: Save
+    advance: Callable[[], None]
+
+    def done(self) -> bool:
+        if self.save.needs_pages:
+            self.advance()
+        return not self.save.needs_pages
 
 
 class TerraceLinker(Linker):  # type: ignore[misc]
@@ -60,8 +74,10 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
         self._offloads: collections.deque[Save | None] = collections.deque()
-        self._salt = self._own_salt = ""
+        self._salt, self._own_salt = b"", ""  # of all ranks, and this rank's when they agreed
+        self._last_offload = ""  # its last page, until the end of its insert
         with self._features.off_if_it_fails(CACHE):
+            hidden_state.check_engine(server_args)
             self._open(options, params, components)
         if not options.layerwise:
             self._features.turn_off("layerwise is false", needs.BY_LAYER, chosen=True)
@@ -89,24 +105,26 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._saves = Saves(*parts, self.forward_stream, several_ranks=tree.ranks > 1)
         self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
         self.pools = {group.name: group for group in caches.groups}
+        # Not True: SGLang would then admit requests as if other engines could pin its states.
+        self.publishes_inserted_kv = len(caches.groups) - 1
 
     def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
-        """The numbers of pages that can be loaded. Blocks for at most find_deadline."""
-        if CACHE in self._features:
-            salt = self._agree_on_salt()
-            with self._guard:
-                return self._lookups.find(rid, self._tree.question(transfers), salt)
+        """The numbers of pages that can be loaded. Blocks for at most find_deadline. SGLang
+        repeats a lookup on only some ranks, so it must enter no collective."""
+        with self._guard:
+            # After new weights, nothing is stored for them until the ranks have a new salt.
+            if CACHE in self._features and weights().salt() == self._own_salt:
+                return self._lookups.find(rid, self._tree.question(transfers), self._salt)
         return []
 
-    def _agree_on_salt(self) -> bytes:
+    def _agree_on_salt(self) -> None:
         """A collective, because new weights on one rank change the KV of all."""
         changed = True  # also if the weights cannot be read
         with self._guard:
             before, self._own_salt = self._own_salt, weights().salt()
             changed = self._own_salt != before
         if number := self._tree.greatest(changed and 1 + secrets.randbits(62)):
-            self._salt = f".{number:x}"
-        return self._salt.encode()
+            self._salt = b".%x" % number
 
     def load(self, rid: str, transfers: list[Any]) -> bool:
         """A request that cannot be retracted waits here for all its KV. False: SGLang computes."""
@@ -145,17 +163,33 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         """SGLang keeps the pages until pop_completed_offload(). Waits for no node."""
         if CACHE not in self._features:
             return False
-        save, salt = None, self._agree_on_salt()
+        self._offloads.append(self._save(transfers))
+        self._last_offload = hashes_of(transfers)[-1]
+        return True
+
+    def publish_inserted_kv(self, transfers: list[Any]) -> _Publication | None:
+        """Ends each insert into the tree. SGLang adds a window or a state where prompts branch,
+        such as behind a system prompt. It does not offload those pages again."""
+        offloaded, self._last_offload = self._last_offload, ""
+        if len(transfers) == 1 or hashes_of(transfers)[-1] == offloaded:
+            return None
+        save = self._save(transfers)
+        return None if save is None else _Publication(save, self._advance_saves)
+
+    def _save(self, transfers: list[Any]) -> Save | None:
+        self._agree_on_salt()
         with self._guard:
             edge = self._tree.edge(transfers)
-            save = self._saves.add(edge, self._lookups.state_of(edge.request), salt)
-        self._offloads.append(save)
-        return True
+            return self._saves.add(edge, self._lookups.state_of(edge.request), self._salt)
+        return None
+
+    def _advance_saves(self) -> None:
+        with self._guard:
+            self._saves.advance()
 
     def num_completed_offloads(self) -> int:
         """Those whose pages the device has read. SGLang asks in every step while it waits."""
-        with self._guard:
-            self._saves.advance()
+        self._advance_saves()
         held = (i for i, save in enumerate(self._offloads) if save and save.needs_pages)
         return next(held, len(self._offloads))
 

@@ -249,7 +249,41 @@ def test_whole_loads_fail_on_all_ranks_together_and_need_no_retraction(model, ow
     assert not own_node.running
 
 
+def test_ranks_with_hits_of_different_lengths_take_the_shorter(model, own_node):
+    (second,), (right,) = two_turns(model("dense"), {"tp_size": 2})
+
+    def serve():
+        add = Saves.add
+        Saves.add = lambda saves, edge, *more: (
+            add(saves, edge, *more)
+            if torch.distributed.get_rank() or len(edge.hashes) < 410
+            else None
+        )
+        engine = Engine(model("dense"), tp_size=2, **linker(own_node.endpoint, **PATIENT))
+        return [engine.ask(prompt) for prompt in (FIRST, second, second)][-1]
+
+    answer = in_own_process(serve)
+    assert answer.equals(right)
+    assert answer.cached == 406
+
+
+@pytest.mark.parametrize("kind", ["window", "gdn"])
+def test_a_system_prompt_hits_as_in_sglangs_own_cache(model, own_node, kind):
+    prompts = [FIRST[:320] + random_tokens(20 + i, 300) for i in range(4)]
+
+    def serve(options):
+        engine = Engine(model(kind), page_size=64, **options)
+        return [engine.ask(its, flush=bool(options) and i == 2) for i, its in enumerate(prompts)]
+
+    right = in_own_process(serve, {})[-1]
+    answer = in_own_process(serve, linker(own_node.endpoint, **PATIENT))[-1]
+    assert answer.equals(right)
+    assert answer.cached == right.cached == 320
+
+
 def test_weights_that_a_trainer_writes_on_one_rank_end_the_hits(model, own_node):
+    folder = model("mla")
+
     def serve(options):
         def train(scheduler, _request):
             for name, weight in scheduler.tp_worker.model_runner.model.named_parameters():
@@ -258,7 +292,7 @@ def test_weights_that_a_trainer_writes_on_one_rank_end_the_hits(model, own_node)
             return RpcReqOutput(success=True, message="")
 
         Scheduler.handle_rpc_request = train
-        engine = Engine(model("mla"), tp_size=2, **options)
+        engine = Engine(folder, tp_size=2, **options)
         answers = [engine.ask(FIRST), engine.ask(FIRST)]
         engine.sglang.collective_rpc("train")
         return [*answers, engine.ask(FIRST), engine.ask(FIRST + MORE)]
@@ -266,9 +300,9 @@ def test_weights_that_a_trainer_writes_on_one_rank_end_the_hits(model, own_node)
     right, options = in_own_process(serve, {}), linker(own_node.endpoint, **PATIENT)
     answers = in_own_process(serve, options)
     assert all(each.equals(its) for each, its in zip(answers, right, strict=True))
-    assert [each.cached for each in answers[:3]] == [0, 402, 0]
+    assert [each.cached for each in answers] == [0, 402, 0, 403]
     # The first rank has its old weights, but its KV depends on the new ones.
-    untrained = in_own_process(lambda: Engine(model("mla"), tp_size=2, **options).ask(FIRST + MORE))
+    untrained = in_own_process(lambda: Engine(folder, tp_size=2, **options).ask(FIRST + MORE))
     assert untrained.cached == len(FIRST)
 
 

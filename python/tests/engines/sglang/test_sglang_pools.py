@@ -6,6 +6,7 @@ from sglang_tree import Tree, be_the_only_rank  # before sglang
 # isort: split
 import ctypes
 import random
+import types
 
 import pytest
 import torch
@@ -18,6 +19,8 @@ from sglang.srt.mem_cache.minimax_m3_nvfp4_pool import MiniMaxM3Nvfp4KVPool
 from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_context
 from slow_link import SlowLink
+from terrace.engines.features import Refusal
+from terrace.engines.sglang_internals import hidden_state
 from terrace.engines.sglang_linker import saves
 from terrace.local_node import LocalNode
 
@@ -235,6 +238,17 @@ def test_an_unknown_pool_costs_only_the_cache(node, caplog):
         engine.flush()
         assert engine.checked_hit(PROMPT) == 0
     assert "caches nothing: the linker does not support a NewPool" in caplog.text
+
+
+def test_an_engine_with_state_outside_its_pools_is_refused():
+    config = types.SimpleNamespace(architectures=["Step5ForCausalLM"])
+    with pytest.raises(Refusal, match="Step5"):
+        hidden_state.check_model(get_context().server_args, config)
+    with (
+        get_context().override_server_args(speculative_algorithm="DFLASH"),
+        pytest.raises(Refusal, match="DFLASH"),
+    ):
+        hidden_state.check_engine(get_context().server_args)
 
 
 @pytest.mark.parametrize("wrong", [{"endpoint": "x"}, {"run_tokens": -1}, {"kv_form": "exact"}])
