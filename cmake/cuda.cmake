@@ -7,7 +7,7 @@ set(TERRACE_HAS_CUDA OFF)
 set(TERRACE_NVCC "")
 if(TERRACE_CUDA AND NOT TERRACE_SANITIZE)  # sanitizers and nvcc do not mix
   find_program(TERRACE_TOOLKIT_NVCC nvcc HINTS ENV CUDA_PATH PATHS /usr/local/cuda PATH_SUFFIXES bin)
-  if(TERRACE_TOOLKIT_NVCC)
+  if(TERRACE_TOOLKIT_NVCC AND NOT CMAKE_CROSSCOMPILING)  # its libraries are for this CPU
     if(NOT DEFINED CMAKE_CUDA_ARCHITECTURES)
       set(CMAKE_CUDA_ARCHITECTURES 80 90)
     endif()
@@ -31,6 +31,8 @@ if(TERRACE_CUDA AND NOT TERRACE_SANITIZE)  # sanitizers and nvcc do not mix
     set(TERRACE_NVCC ${from_pypi})
   elseif(TERRACE_HAS_CUDA)
     set(TERRACE_NVCC ${CMAKE_CUDA_COMPILER})
+  elseif(TERRACE_TOOLKIT_NVCC AND CMAKE_CROSSCOMPILING)  # PTX serves any CPU
+    set(TERRACE_NVCC ${TERRACE_TOOLKIT_NVCC})
   elseif(SKBUILD)
     message(FATAL_ERROR "nvcc is missing, which compiles the GPU kernels. Install the build "
             "requirements of pyproject.toml, or give pip the option -Ccmake.define.TERRACE_CUDA=OFF.")

@@ -70,6 +70,10 @@ if(missing_packages)
                       "  tools/setup && . tools/environment")
 endif()
 
+if(CMAKE_CROSSCOMPILING)  # gRPC's own plugin is for the other CPU
+  set_property(TARGET gRPC::grpc_cpp_plugin PROPERTY IMPORTED_LOCATION_NONE ${TERRACE_GRPC_PLUGIN})
+endif()
+
 # Its _FILE_OFFSET_BITS changes nothing on 64 bits, but would not fit the precompiled headers.
 set_property(TARGET PkgConfig::hiredis PROPERTY INTERFACE_COMPILE_OPTIONS "")
 

@@ -10,7 +10,9 @@ install(DIRECTORY ${units}/ DESTINATION share/doc/terrace/examples COMPONENT nod
         FILES_MATCHING PATTERN "*.conf")
 install(FILES ${packaging}/node.toml ${packaging}/controller.toml ${packaging}/index.toml
         DESTINATION /etc/terrace COMPONENT node EXCLUDE_FROM_ALL)
+list(JOIN CMAKE_CROSSCOMPILING_EMULATOR , emulator)
 install(CODE "
+  set(ENV{QEMU} \"${emulator}\")
   execute_process(COMMAND ${Python3_EXECUTABLE} ${packaging}/manual_pages.py
                           $<TARGET_FILE:terrace> $<TARGET_FILE:terraced>
                           $<TARGET_FILE:terrace-controller> $<TARGET_FILE:terrace-index>
@@ -28,6 +30,13 @@ set(CPACK_COMPONENTS_ALL node sdk)
 set(CPACK_COMPONENTS_GROUPING IGNORE)
 set(CPACK_DEB_COMPONENT_INSTALL ON)
 set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
+if(CMAKE_CROSSCOMPILING AND CMAKE_SYSTEM_PROCESSOR STREQUAL aarch64)
+  set(CPACK_DEBIAN_PACKAGE_ARCHITECTURE arm64)
+  set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS_PRIVATE_DIRS ${CMAKE_SYSROOT}/usr/lib
+      ${CMAKE_SYSROOT}/usr/lib/aarch64-linux-gnu ${CMAKE_SYSROOT}/lib/aarch64-linux-gnu)
+  set(CPACK_PROJECT_CONFIG_FILE ${PROJECT_BINARY_DIR}/for_dpkg.cmake)
+  file(WRITE ${CPACK_PROJECT_CONFIG_FILE} "set(ENV{DEB_HOST_ARCH} arm64)\n")
+endif()
 
 set(CPACK_DEBIAN_NODE_PACKAGE_NAME terrace)
 set(CPACK_DEBIAN_NODE_PACKAGE_SECTION database)

@@ -2,8 +2,10 @@
 """Makes the manual pages of programs from what they print with --help.
 
 Usage: manual_pages.py COMMAND_LINE SERVER... FOLDER; writes FOLDER/man1/terrace.1.gz for the first,
-FOLDER/man8/terraced.8.gz and so on for the others."""
+FOLDER/man8/terraced.8.gz and so on for the others. For programs of another CPU, the variable QEMU has
+the emulator's command, with commas between its words."""
 import gzip
+import os
 import pathlib
 import re
 import subprocess
@@ -12,7 +14,11 @@ import sys
 
 def run(program, *arguments):
     """What the program prints when it is called by its name, without a folder."""
-    return subprocess.run([pathlib.Path(program).name, *arguments], executable=program, check=True,
+    words = [pathlib.Path(program).name]
+    if emulator := os.environ.get("QEMU"):
+        words = [*emulator.split(","), "-0", *words, program]
+        program = words[0]
+    return subprocess.run([*words, *arguments], executable=program, check=True,
                           capture_output=True, text=True).stdout
 
 

@@ -29,6 +29,9 @@ foreach(part sim store contract crash fuzz rdma e2e monitoring s3 fleet cluster 
              benchmarks)
   add_subdirectory(${part})
 endforeach()
+if(NOT TERRACE_SANITIZE)
+  add_subdirectory(arm64)
+endif()
 add_custom_target(test_drivers)  # that tests in Python load
 if(TERRACE_NVCC)  # without it the library has no kernels
   add_subdirectory(cuda)

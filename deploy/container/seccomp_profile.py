@@ -5,7 +5,7 @@ Usage: seccomp_profile.py [PROFILE] >seccomp.json
 
 PROFILE is the default profile of Docker or podman (/usr/share/containers/seccomp.json of Debian's
 golang-github-containers-common). The result has no conditions any more, because containerd, which
-Kubernetes uses, does not evaluate them: it holds for x86-64 and for a container without added
+Kubernetes uses, does not evaluate them: it holds for x86-64 and arm64, in a container without added
 capabilities."""
 import json
 import sys
@@ -16,10 +16,11 @@ IO_URING = ["io_uring_enter", "io_uring_register", "io_uring_setup"]
 
 
 def applies(rule):
-    """Whether a rule holds on x86-64 without added capabilities."""
+    """Whether a rule holds on x86-64 or arm64 without added capabilities."""
     includes, excludes = rule.get("includes") or {}, rule.get("excludes") or {}
-    return ("amd64" in includes.get("arches", ["amd64"]) and not includes.get("caps")
-            and "amd64" not in excludes.get("arches", []))
+    return not includes.get("caps") and any(
+        cpu in includes.get("arches", [cpu]) and cpu not in excludes.get("arches", [])
+        for cpu in ("amd64", "arm64"))
 
 
 def derive(profile):
@@ -30,7 +31,8 @@ def derive(profile):
         rules.append(kept)
     return {"defaultAction": profile["defaultAction"],
             "defaultErrnoRet": profile.get("defaultErrnoRet", 1),
-            "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
+            "architectures": ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32",
+                              "SCMP_ARCH_AARCH64"],
             "syscalls": rules}
 
 
