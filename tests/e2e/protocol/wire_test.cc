@@ -123,7 +123,8 @@ TEST(WireTest, small_sections_of_a_put_are_read_at_once) {
 
 TEST(WireTest, a_fetch_that_is_cut_short_counts_the_frames_that_left) {
   constexpr uint64_t kBytes = 64 * kMiB;  // more than the socket buffers hold
-  NodeProcess node({});
+  // By default, the node closes a peer that needs over 20 ms to read what a cancel has left.
+  NodeProcess node({"--tcp-zero-copy-release-timeout-ms", "600000"});
   TestClient honest(node.endpoint(), kBytes);
   ASSERT_EQ(honest.put("long", kBytes, Durability::memory), StatusCode::kOk);
   ASSERT_EQ(honest.put("short", 1000, Durability::memory), StatusCode::kOk);
