@@ -2,6 +2,7 @@
 
 #include <sys/stat.h>
 
+#include <cerrno>
 #include <fstream>
 
 namespace terrace {
@@ -11,7 +12,9 @@ std::string host_identity(bool network) {
   std::string identity;
   if (!std::getline(file, identity) || !network) return identity;
   struct stat space {};
-  if (::stat("/proc/self/ns/net", &space) != 0) return {};
-  return identity + "/" + std::to_string(space.st_ino);
+  if (::stat("/proc/self/ns/net", &space) == 0)
+    return identity + "/" + std::to_string(space.st_ino);
+  // A kernel without network namespaces has one network.
+  return errno == ENOENT && ::stat("/proc/self/ns/mnt", &space) == 0 ? identity + "/0" : "";
 }
 }  // namespace terrace
