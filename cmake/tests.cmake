@@ -138,6 +138,12 @@ endfunction()
 
 # For terrace_test, whose variables it reads.
 function(terrace_test_entry entry filter labels environment)
+  # CTest would give entries of one name each other's labels, also in different folders.
+  get_property(taken GLOBAL PROPERTY terrace_test_entries)
+  if(entry IN_LIST taken)
+    string(APPEND entry .${program})
+  endif()
+  set_property(GLOBAL APPEND PROPERTY terrace_test_entries ${entry})
   add_test(NAME ${entry} COMMAND ${program} --gtest_brief=1 --gtest_filter=${filter}
            --gtest_output=xml:${TERRACE_REPORTS}/${entry}.xml)
   if(NOT labels MATCHES "slow|gpu|rdma")

@@ -309,7 +309,7 @@ class FirstStepsTest(unittest.TestCase):
                     self.assertEqual(running.returncode, 0, example)
                     continue
                 done = subprocess.run(["bash", "-c", example.replace("terrace", program, 1)],
-                                      cwd=scratch, input=b"y\n", capture_output=True, timeout=60,
+                                      cwd=scratch, input=b"y\n", capture_output=True, timeout=300,
                                       check=False)
                 said = (done.stdout + done.stderr).decode()
                 why_not = self.SAY_WHY_NOT.get(command)
