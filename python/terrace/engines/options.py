@@ -86,6 +86,13 @@ class Options:
 OPTION_NAMES = (*CLIENT_OPTIONS, "namespace", "find_deadline", "load_deadline", "store_deadline")
 
 
+def check_option(name: str, value: Any, check: tuple[Callable[[Any], bool], str]) -> None:
+    """ValueError: the value fails the check."""
+    valid, wanted = check
+    if not valid(value):
+        raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+
+
 def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
     """ValueError: an option that does not exist, or a wrong value. `also`: the adapter's own
     options, for the message."""
@@ -98,9 +105,7 @@ def read_options(given: Mapping[str, Any], also: Sequence[str] = ()) -> Options:
         if name not in OPTION_NAMES:
             names = ", ".join((*OPTION_NAMES, *also))
             raise ValueError(f'Terrace has no option "{name}", only {names}')
-        valid, wanted = _CHECKS.get(name, _TEXT)
-        if not valid(value):
-            raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+        check_option(name, value, _CHECKS.get(name, _TEXT))
     return Options(
         client={name: given[name] for name in CLIENT_OPTIONS if name in given},
         **{name: value for name, value in given.items() if name not in CLIENT_OPTIONS},

@@ -28,7 +28,7 @@ from terrace.engines.engine_store import Contents, Memory
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.identity.settings import ignored_options, without
-from terrace.engines.options import OPTION_NAMES, read_options
+from terrace.engines.options import OPTION_NAMES, check_option, read_options
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
 from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, PageNames, RecentRuns, blocks_per_run
 from terrace.engines.sglang_internals import needs, storage
@@ -78,9 +78,8 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         if self._form not in KV_FORMS:
             forms = ", ".join(KV_FORMS)
             raise ValueError(f"Terrace: kv_form is {self._form!r}; it must be one of {forms}")
-        self._run_tokens, (valid, wanted) = given.get("run_tokens", RUN_TOKENS), RUN_TOKENS_CHECK
-        if not valid(self._run_tokens):
-            raise ValueError(f"Terrace: run_tokens is {self._run_tokens!r}; it must be {wanted}")
+        self._run_tokens = given.get("run_tokens", RUN_TOKENS)
+        check_option("run_tokens", self._run_tokens, RUN_TOKENS_CHECK)
         self._run_pages = 1  # of the first pool. 1: it has no runs
         self._ignored = ignored_options(given.get("ignore_options", ()))
         self._features, self._guard = Features(), Guard(log)

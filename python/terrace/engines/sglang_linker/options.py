@@ -35,8 +35,6 @@ class LinkerOptions:
         """ValueError: an option that does not exist, or a wrong value."""
         own = {name: given[name] for name in _CHECKS if name in given}
         for name, value in own.items():
-            valid, wanted = _CHECKS[name]
-            if not valid(value):
-                raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+            adapters.check_option(name, value, _CHECKS[name])
         common = adapters.read_options({k: v for k, v in given.items() if k not in _OWN}, _OWN)
         return LinkerOptions(common, ignored_options(given.get("ignore_options", ())), **own)

@@ -111,9 +111,7 @@ class Options:
         """ValueError names an option that does not exist, or a wrong value."""
         own = {name: given[name] for name in _OWN if name in given}
         for name, value in own.items():
-            valid, wanted = _OWN[name]
-            if not valid(value):
-                raise ValueError(f"Terrace: {name} is {value!r}; it must be {wanted}")
+            adapters.check_option(name, value, _OWN[name])
         if own.get("layer_inputs"):
             own.setdefault("side_pass", True)
         if own.get("access") == "kv_role":
