@@ -3,7 +3,7 @@ terrace_library(base
           purge/purge_log.cc purge/purge_rules.cc
           retention.cc status.cc version.cc
           crc32c/choice.cc crc32c/fold128.cc crc32c/fold256.cc crc32c/fold512.cc crc32c/fold_arm.cc
-          crc32c/isal.cc crc32c/variants.cc
+          crc32c/isal.cc crc32c/store_choice.cc crc32c/variants.cc
           loop/backend.cc loop/epoll.cc loop/file_threads.cc loop/io_threads.cc loop/loop.cc
           loop/mailbox.cc loop/ring.cc
           loop/workers.cc

@@ -6,7 +6,7 @@ namespace terrace {
 
 struct Crc32cChoice {
   Crc32cVariant sum{};      // for bytes that stay where they are
-  Crc32cVariant copy{};     // for copies that bypass the caches
+  Crc32cVariant copy{};     // for copies
   double sum_gb_per_s = 0;  // as measured, in a cache
 };
 

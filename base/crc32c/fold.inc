@@ -93,6 +93,8 @@ TERRACE_TARGET uint32_t add_steps(std::byte* to, const std::byte* from, size_t c
   begin<kStore>(&lanes, to, from, state);
   for (size_t at = kStep; at + kStep <= count; at += kStep) {
     prefetch_step(at + ahead < count ? from + at + ahead : next + (at + ahead - count));
+    // An ordinary store has to read its line first.
+    if constexpr (kStore == Store::cached) prefetch_step(to + at + kPrefetchAhead);
     add_step<kStore>(&lanes, by, to, from, at);
   }
   return end(lanes);
@@ -118,13 +120,18 @@ struct Block {
   TERRACE_INLINE uint32_t add(const std::byte* from, uint32_t state) {
     const Vector::Type by = Vector::broadcast(crc32c_math::fold_by(kStep));
     const std::byte* beside = from + kFolded;
+    const std::byte* ahead = from + kBytes;
     uint64_t states[3] = {};
     Lanes lanes;
     begin<Store::none>(&lanes, nullptr, from, state);
     add_beside(states, beside);
     for (size_t at = kStep; at < kFolded; at += kStep) {
       beside += kWords * 8;
-      prefetch_step(from + at + kPrefetchAhead);
+      // The next block, in the order of its addresses, into the second cache.
+#pragma GCC unroll 8
+      for (size_t line = 0; line < kBytes / kSteps; line += kLineBytes)
+        __builtin_prefetch(ahead + line, 0, 2);
+      ahead += kBytes / kSteps;
       add_step<Store::none>(&lanes, by, nullptr, from, at);
       add_beside(states, beside);
     }

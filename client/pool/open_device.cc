@@ -3,6 +3,7 @@
 #include <optional>
 #include <string>
 
+#include "base/crc32c/store_choice.h"
 #include "client/terrace.h"
 #include "kernels/engine/cpu_device.h"
 #include "kernels/engine/cuda_device.h"
@@ -26,7 +27,7 @@ std::optional<uint16_t> number_after(std::string_view kind, std::string_view nam
 StatusOr<std::shared_ptr<EngineDevice>> open_device(std::string_view name) {
   std::unique_ptr<EngineDevice> device;
   if (name == "cpu") {
-    device = std::make_unique<CpuDevice>();
+    device = std::make_unique<CpuDevice>(uses_streaming_stores());
   } else if (const auto lag_ms = number_after("test", name, 10)) {
     device = std::make_unique<TestDevice>(1, std::chrono::milliseconds(*lag_ms));
   } else if (const auto ordinal = number_after("cuda", name, 0)) {

@@ -1,6 +1,6 @@
 terrace_library(engine_device SOURCES cuda_device.cc test_device.cc
                 DEPS terrace::codec terrace::kernels)
-terrace_test(streaming_copy_test DEPS terrace::base terrace::engine_device)
+terrace_test(host_copy_test DEPS terrace::base terrace::engine_device)
 terrace_test(test_device_test DEPS terrace::engine_device)
 
 if(TERRACE_NVCC)

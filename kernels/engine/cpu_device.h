@@ -2,17 +2,19 @@
 // every event has passed.
 #pragma once
 #include "kernels/engine/engine_device.h"
-#include "kernels/engine/streaming_copy.h"
+#include "kernels/engine/host_copy.h"
 
 namespace terrace {
 
 class CpuDevice : public EngineDevice {
  public:
+  /// `streaming`: as in copy_on_host().
+  explicit CpuDevice(bool streaming = true) : streaming_(streaming) {}
   std::string name() const override { return "cpu"; }
   DeviceResult open_slab(const DeviceSlabHandle&, uint64_t, std::unique_ptr<OpenedSlab>*) override {
     return {801, "a CPU cannot read the memory of a GPU"};  // cudaErrorNotSupported
   }
-  /// A fetch would copy the bytes twice: into the ring, and out of it.
+  bool is_host() const override { return true; }
   bool reads_views() const override { return true; }
   bool reads_hbm_views() const override { return false; }
   bool needs_pinned_views() const override { return false; }
@@ -22,7 +24,7 @@ class CpuDevice : public EngineDevice {
   DeviceResult make_stream(DeviceStream*) override { return {}; }
   void destroy_stream(DeviceStream) override {}
   DeviceResult copy(DeviceStream, std::span<const CopyPiece> table) override {
-    copy_past_caches(table);
+    copy_on_host(table, streaming_);
     return {};
   }
   DeviceResult decode(DeviceStream, std::span<DecodeJob> table) override {
@@ -35,5 +37,8 @@ class CpuDevice : public EngineDevice {
   bool passed(DeviceEvent) override { return true; }
   DeviceResult synchronize(DeviceEvent) override { return {}; }
   void destroy_event(DeviceEvent) override {}
+
+ private:
+  const bool streaming_;
 };
 }  // namespace terrace

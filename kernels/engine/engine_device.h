@@ -36,6 +36,9 @@ class EngineDevice : public SlabOpener {
  public:
   /// The device's PCI address, such as "0000:1b:00.0". Empty if it has none.
   virtual std::string pci_address() const { return {}; }
+  /// Whether the engine's blocks are in host memory, and its work has ended when it starts a load.
+  /// Any thread may then write the blocks of the load at once, without copy().
+  virtual bool is_host() const { return false; }
   /// Whether the device can read a node's DRAM, so that no CPU has to copy it.
   virtual bool reads_views() const = 0;
   /// The same for a node's HBM tier, which needs no pinning.

@@ -20,6 +20,7 @@
 
 #include "base/clock.h"
 #include "base/crc32c/choice.h"
+#include "base/crc32c/store_choice.h"
 #include "base/limits.h"
 #include "base/loop/loop.h"
 #include "base/system/buffer.h"
@@ -265,7 +266,7 @@ Check check_cpu() {
   return {"cpu", Verdict::ok,
           std::string("CRC32C by ") + choice.sum.name + ", " +
               std::to_string(std::lround(choice.sum_gb_per_s)) + " GB/s; copies by " +
-              choice.copy.name,
+              choice.copy.name + " with " + name_of_stores() + " stores",
           ""};
 }
 }  // namespace terrace

@@ -11,6 +11,7 @@ class FreeCopyDevice final : public CpuDevice {
   explicit FreeCopyDevice(bool reads_views) : reads_views_(reads_views) {}
   void set_copying(bool copying) { copying_ = copying; }
 
+  bool is_host() const override { return false; }
   bool reads_views() const override { return reads_views_; }
   bool reads_hbm_views() const override { return reads_views_; }
   DeviceResult copy(DeviceStream stream, std::span<const CopyPiece> table) override {

@@ -1,6 +1,6 @@
 // Goal: a table is copied exactly at any alignment, also if it is large enough to go past the
 // caches. Method: random pieces with gaps between them, beside memcpy.
-#include "kernels/engine/streaming_copy.h"
+#include "kernels/engine/host_copy.h"
 
 #include <gtest/gtest.h>
 
@@ -11,7 +11,7 @@
 namespace terrace {
 namespace {
 
-TEST(StreamingCopy, copies_the_pieces_and_nothing_else) {
+TEST(HostCopy, copies_the_pieces_and_nothing_else) {
   for (const size_t size : {size_t{100'000}, size_t{6} << 20}) {
     Prng prng(size);
     std::vector<std::byte> from(size), to(size), right(size);
@@ -22,8 +22,11 @@ TEST(StreamingCopy, copies_the_pieces_and_nothing_else) {
       table.push_back({&to[at], &from[prng.below(size - bytes)], bytes});
       std::memcpy(&right[at], table.back().from, bytes);
     }
-    copy_past_caches(table);
-    EXPECT_EQ(std::memcmp(to.data(), right.data(), size), 0) << size;
+    for (const bool streaming : {false, true}) {
+      std::memset(to.data(), 0, size);
+      copy_on_host(table, streaming);
+      EXPECT_EQ(std::memcmp(to.data(), right.data(), size), 0) << size << " " << streaming;
+    }
   }
 }
 }  // namespace
