@@ -70,8 +70,8 @@ class Client {
   /// Calls close().
   ~Client();
   /// Ends all operations in flight as kCancelled, and returns when the engine's memory is not
-  /// accessed any more. The engine can still take completions until the client is destroyed.
-  /// Idempotent.
+  /// accessed any more. Frees the rings, also those in a GPU. The engine can still take
+  /// completions until the client is destroyed. Idempotent.
   void close();
 
   // Control calls. They block for at most open_timeout.

@@ -22,10 +22,7 @@ class Client::Core {
       : tables(config, std::move(controls)),
         copier_(&submitter, config.copy_buffer_bytes, &tables.counters) {}
   /// The loop's last tasks may still use the submitter and the copier.
-  ~Core() {
-    pool_.reset();
-    loop.join();
-  }
+  ~Core() { loop.join(); }
 
   Status open() {
     std::function<void(CopyJob)> copy;
@@ -33,19 +30,25 @@ class Client::Core {
       copy = [this](CopyJob job) { copier_.add(std::move(job)); };
     TERRACE_RETURN_IF_ERROR(loop.open(std::move(copy)));
     if (tables.config.device == nullptr) return ok_status();
+    const MutexLock lock(&pool_mutex_);
     TERRACE_ASSIGN_OR_RETURN(pool_, PoolTransfers::create(&submitter, &tables));
     return ok_status();
   }
   /// The loop closes last, because the others need it to end their requests.
   void close() {
     const std::lock_guard lock(close_mutex_);
-    if (pool_ != nullptr) pool_->close();
+    const std::shared_ptr<PoolTransfers> pool = open_pool();
+    if (pool != nullptr) pool->close();
     copier_.close();
     loop.close();
+    const MutexLock swap(&pool_mutex_);
+    pool_.reset();
   }
-  StatusOr<PoolTransfers*> pool() const {
+  /// A call that races with close() keeps the rings until it returns.
+  StatusOr<std::shared_ptr<PoolTransfers>> pool() const {
     TERRACE_RETURN_IF_ERROR(loop.check_process());
-    if (pool_ != nullptr) return pool_.get();
+    if (std::shared_ptr<PoolTransfers> pool = open_pool()) return pool;
+    TERRACE_RETURN_IF_ERROR(loop.check_usable());
     return error(StatusCode::kFailedPrecondition,
                  "the client has no device: name the one that holds the blocks in its config");
   }
@@ -55,8 +58,15 @@ class Client::Core {
   Submitter submitter{&tables, &loop};
 
  private:
+  std::shared_ptr<PoolTransfers> open_pool() const {
+    const MutexLock lock(&pool_mutex_);
+    return pool_;
+  }
+
   BackgroundCopier copier_;
-  std::unique_ptr<PoolTransfers> pool_;  // null without a device
+  mutable Mutex pool_mutex_;
+  /// Null without a device, and after close().
+  std::shared_ptr<PoolTransfers> pool_ TERRACE_GUARDED_BY(pool_mutex_);
   std::mutex close_mutex_;
 };
 
@@ -266,7 +276,7 @@ void Client::release_view(ViewId view) {
   core_->submitter.release_views({&view, 1});
 }
 void Client::cancel(OpId op) {
-  if (const StatusOr<PoolTransfers*> pool = core_->pool(); pool.ok()) (*pool)->cancel(op);
+  if (const auto pool = core_->pool(); pool.ok()) (*pool)->cancel(op);
   core_->submitter.cancel(op);
 }
 void Client::release(LeaseId lease) {
@@ -285,25 +295,25 @@ void Client::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens
 
 StatusOr<OpId> Client::load_blocks(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  TERRACE_ASSIGN_OR_RETURN(const auto pool, core_->pool());
   return pool->load(batches, options);
 }
 StatusOr<OpId> Client::save_blocks(std::span<const BlockBatch> batches,
                                    const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  TERRACE_ASSIGN_OR_RETURN(const auto pool, core_->pool());
   return pool->save(batches, options);
 }
 StatusOr<OpId> Client::load_named(std::vector<NamedBlocks> batches, const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  TERRACE_ASSIGN_OR_RETURN(const auto pool, core_->pool());
   return pool->start_named(RunBatches::Use::load, std::move(batches), options);
 }
 StatusOr<OpId> Client::save_named(std::vector<NamedBlocks> batches, const BlockOptions& options) {
-  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  TERRACE_ASSIGN_OR_RETURN(const auto pool, core_->pool());
   return pool->start_named(RunBatches::Use::save, std::move(batches), options);
 }
 Status Client::copy_blocks(const BlockBatch& from, std::span<const uint32_t> to,
                            const DeviceOrder& after) {
-  TERRACE_ASSIGN_OR_RETURN(PoolTransfers* const pool, core_->pool());
+  TERRACE_ASSIGN_OR_RETURN(const auto pool, core_->pool());
   return pool->copy(from, to, after);
 }
 

@@ -48,6 +48,14 @@ size_t MemoryTable::size() const {
   return regions_.size();
 }
 
+std::vector<RegionId> MemoryTable::ids() const {
+  const std::lock_guard lock(mutex_);
+  std::vector<RegionId> all;
+  all.reserve(regions_.size());
+  for (const auto& [region, entry] : regions_) all.push_back(region);
+  return all;
+}
+
 StatusOr<MemoryTable::Entry> MemoryTable::begin_use(RegionId region) {
   const std::lock_guard lock(mutex_);
   const auto found = regions_.find(region);

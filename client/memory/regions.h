@@ -27,6 +27,7 @@ class MemoryTable {
   void keep(RegionId region);
   void remove(RegionId region);
   size_t size() const;
+  std::vector<RegionId> ids() const;
 
  private:
   friend class RegionUses;

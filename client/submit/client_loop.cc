@@ -151,6 +151,19 @@ void ClientLoop::close() {
   std::future<void> done = closed.get_future();
   post_with_retry([this, &closed] { close_on_loop(&closed); });
   done.wait();
+  bool unregistered = false;
+  on_loop([&] { unregistered = unregister_regions(); });
+  if (unregistered) tables_.device_rings.clear();
+}
+
+/// A card's registration and the save ring's file would keep pages that the process has unmapped.
+/// False: a card still has some region.
+bool ClientLoop::unregister_regions() {
+  transports_->shared.set({}, {}, Fd());
+  bool all = true;
+  for (const RegionId region : tables_.regions.ids())
+    all &= transports_->all.unregister_region(region).code() != StatusCode::kFailedPrecondition;
+  return all;
 }
 
 void ClientLoop::close_on_loop(std::promise<void>* closed) {

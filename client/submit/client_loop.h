@@ -45,6 +45,7 @@ class ClientLoop {
 
  private:
   void run(std::function<void(CopyJob)> copy, std::promise<Status>* started);
+  bool unregister_regions();
   void close_on_loop(std::promise<void>* closed);
   /// Saves the measured rates on a worker thread, and again after kSavePeriod.
   void keep_rates(Timer* again);
