@@ -11,6 +11,7 @@ endif()
 # The media: space, formats, the durable index, the device.
 terrace_library(storage_media
   SOURCES allocator/extent_map.cc allocator/extent_map_resize.cc device/block_device.cc
+          device/batched_io.cc
           device/data_file.cc device/data_file_io.cc device/disk_device.cc format/object_format.cc
           format/object_hints.cc format/object_layout.cc format/retention_record.cc index/metadata_db.cc
           index/metadata_row.cc index/metadata_store.cc shared/medium/file_calls.cc

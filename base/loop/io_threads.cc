@@ -1,6 +1,8 @@
 #include "base/loop/io_threads.h"
 
 #include <algorithm>
+#include <atomic>
+#include <list>
 #include <string>
 #include <system_error>
 #include <utility>
@@ -46,30 +48,61 @@ StatusOr<std::unique_ptr<IoThreads>> IoThreads::start(size_t count, const Loop::
   return started;
 }
 
-/// Owns itself from run() until it has ended.
-struct IoThreads::Job {
-  void work_there() {
-    work();
-    home->hand(&back);
-  }
-  void end_at_home() {
-    const std::unique_ptr<Job> self(this);
-    --*jobs_of_thread;
-    ended();
-  }
-  Loop* home;
-  uint32_t* jobs_of_thread;
+struct IoThreads::Job final : HandedTask {
+  void run() override;
+  Batch* batch = nullptr;
+  size_t thread = 0;
   Task work;
   Task ended;
-  HandedMethod<Job, &Job::work_there> there{this};
-  HandedMethod<Job, &Job::end_at_home> back{this};
 };
 
-void IoThreads::run(Loop* home, Task work, Task ended) {
+/// Owns itself until its jobs have ended.
+struct IoThreads::Batch final : HandedTask {
+  Batch(IoThreads* its_owner, Loop* its_home) : owner(its_owner), home(its_home) {}
+  void run() override {
+    const std::unique_ptr<Batch> self(this);
+    for (const Job& job : jobs) --owner->jobs_[job.thread];
+    for (; !jobs.empty(); jobs.pop_front()) jobs.front().ended();
+  }
+  IoThreads* const owner;
+  Loop* const home;
+  std::list<Job> jobs;
+  std::atomic<size_t> working{0};
+};
+
+void IoThreads::Job::run() {
+  work();
+  if (Batch* const its = batch; --its->working == 0) its->home->hand(its);
+}
+
+void IoThreads::add_job(Batch* batch, Task work, Task ended) {
   const auto fewest = std::min_element(jobs_.begin(), jobs_.end());
   ++*fewest;
-  Job* const job = new Job{home, &*fewest, std::move(work), std::move(ended)};
-  loops_[static_cast<size_t>(fewest - jobs_.begin())]->hand(&job->there);
+  Job& job = batch->jobs.emplace_back();
+  job.batch = batch;
+  job.thread = static_cast<size_t>(fewest - jobs_.begin());
+  job.work = std::move(work);
+  job.ended = std::move(ended);
+}
+
+void IoThreads::start_batch(Batch* batch) {
+  if (open_ == batch) open_ = nullptr;
+  batch->working = batch->jobs.size();
+  for (Job& job : batch->jobs) loops_[job.thread]->hand(&job);
+}
+
+void IoThreads::run(Loop* home, Task work, Task ended) {
+  auto* const batch = new Batch(this, home);
+  add_job(batch, std::move(work), std::move(ended));
+  start_batch(batch);
+}
+
+void IoThreads::run_batched(Loop* home, Task work, Task ended) {
+  if (open_ == nullptr || open_->jobs.size() == kBatchJobsMax) {
+    open_ = new Batch(this, home);
+    home->defer([this, batch = open_] { start_batch(batch); });
+  }
+  add_job(open_, std::move(work), std::move(ended));
 }
 
 bool IoThreads::has_room() const {

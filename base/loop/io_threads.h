@@ -43,6 +43,9 @@ class IoThreads {
   /// loop. Both are destroyed on `home`. `work` must not block. A job cannot be cancelled, so the
   /// caller keeps its memory until `ended`, and limits the number of jobs. Takes no lock.
   void run(Loop* home, Task work, Task ended);
+  /// As run(). But the jobs of one turn begin at its end, and several of them end together, so
+  /// that `home` wakes once for them.
+  void run_batched(Loop* home, Task work, Task ended);
   /// So many jobs keep all threads busy while the loop wakes up.
   size_t jobs_wanted() const { return kJobsPerThread * count(); }
   /// False if every thread has many jobs. The loop is then faster with one more itself.
@@ -50,12 +53,17 @@ class IoThreads {
 
  private:
   static constexpr size_t kJobsPerThread = 4;
+  static constexpr size_t kBatchJobsMax = 8;
   struct Job;
+  struct Batch;
   IoThreads() = default;
+  void add_job(Batch* batch, Task work, Task ended);
+  void start_batch(Batch* batch);
   std::vector<Loop*> loops_;  // each thread owns its loop
   std::vector<std::thread> threads_;
   std::promise<void> released_;  // the threads may destroy their loops
   size_t next_ = 0;
   std::vector<uint32_t> jobs_;  // of run() that have not ended, by thread
+  Batch* open_ = nullptr;       // takes the jobs of this turn
 };
 }  // namespace terrace

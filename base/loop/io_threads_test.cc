@@ -103,5 +103,25 @@ TEST(IoThreadsTest, jobs_are_spread_over_the_threads_and_end_on_the_loop) {
   EXPECT_FALSE(jobs.contains(here));
   for (const auto& [thread, count] : jobs) EXPECT_EQ(count, 10);
 }
+
+TEST(IoThreadsTest, the_jobs_of_a_batch_end_in_one_turn) {
+  const SystemClock clock;
+  const auto home = *Loop::create({}, &clock);
+  const auto threads = *IoThreads::start(2, {}, &clock);
+  std::promise<void> quick_worked, go;
+  int ended = 0;
+  threads->run_batched(
+      home.get(), [&] { quick_worked.set_value(); }, [&] { ++ended; });
+  threads->run_batched(
+      home.get(), [slow = go.get_future().share()] { slow.wait(); }, [&] { ++ended; });
+  const std::future<void> worked = quick_worked.get_future();
+  home->turn(Nanos(0));
+  worked.wait();
+  for (int i = 0; i < 3; ++i) home->turn(milliseconds(1));
+  EXPECT_EQ(ended, 0);
+  go.set_value();
+  while (ended == 0) home->turn(milliseconds(10));
+  EXPECT_EQ(ended, 2);
+}
 }  // namespace
 }  // namespace terrace

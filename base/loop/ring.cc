@@ -114,11 +114,7 @@ Ring::~Ring() {
 
 void Ring::start(IoOp* op) {
   io_uring_sqe* const sqe = next();
-  const IoRequest& request = request_of(op);
-  prepare(request, sqe);
-  // The time to submit grows with the bytes, so a worker of the kernel submits a long request.
-  constexpr uint32_t kInlineBytesMax = 2 << 20;
-  if (request.bytes > kInlineBytesMax) sqe->flags |= IOSQE_ASYNC;
+  prepare(request_of(op), sqe);
   io_uring_sqe_set_data(sqe, op);
   ++in_flight_;
 }

@@ -85,7 +85,7 @@ void ClientOp::compute(ChecksumJob job, std::function<void(std::span<const uint3
     quiesce_done();
   };
   if (device != nullptr) return device->compute(shared.get(), done);
-  threads->run(
+  threads->run_batched(
       operations_->loop(), [shared] { shared->compute(); }, [done] { done(ok_status()); });
 }
 

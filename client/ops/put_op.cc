@@ -171,7 +171,14 @@ bool ClientPut::may_hash() {
          slices_.size() < threads->jobs_wanted();
 }
 
+/// The jobs for the save ring begin in one turn, so that the node gets their checksums together.
 bool ClientPut::slice() {
+  bool more = start_slice();
+  while (more && step_bytes_ == kHandOverBytesMax && !slices_.empty()) more = start_slice();
+  return more;
+}
+
+bool ClientPut::start_slice() {
   if (!may_hash()) return false;
   uint64_t bytes_max = operations()->io_threads() == nullptr ? kSliceBytes : step_bytes_;
   if (parts_.memory->device() != nullptr) bytes_max = kBytesInFlightMax;  // a launch takes long

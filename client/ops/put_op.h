@@ -83,6 +83,7 @@ class ClientPut final : public ClientOp {
   void settle(uint32_t index, const Status& outcome);
   void finish_when_settled();
   bool may_hash();
+  bool start_slice();
   UnitRun add_units(uint32_t index, uint64_t bytes_max, ChecksumJob* job);
   void send_checksums();
   Status send_source(uint32_t index, SectionRange sections);

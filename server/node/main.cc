@@ -15,6 +15,7 @@ void keep_freed_memory() {
   constexpr int kMapBytes = 4 << 20;  // else setting the other option lowers it
   (void)::mallopt(M_TRIM_THRESHOLD, kTrimBytes);
   (void)::mallopt(M_MMAP_THRESHOLD, kMapBytes);
+  (void)::mallopt(M_MXFAST, 0);  // else each large allocation first merges all small free blocks
 }
 
 Status serve_as_node(NodeConfig config, char** environment) {

@@ -32,6 +32,7 @@ uint8_t level_of(const uint64_t* used) {
   const bool high = (used[2] | used[3]) == 0;
   if (low && high) return 9;
   if (low || high) return 8;
+  if (~(used[0] & used[1] & used[2] & used[3]) == 0) return 0;
   uint32_t best = 0;
   for (uint32_t w = 0; w < kSlotWords; ++w) {
     if (used[w] == 0) return 7;
@@ -338,20 +339,19 @@ bool ExtentMap::mark(const Extent& extent, bool used) {
       const uint64_t bits = std::min<uint64_t>(64 - at % 64, end - at);
       const uint64_t mask = (bits == 64 ? ~uint64_t{0} : (uint64_t{1} << bits) - 1) << (at % 64);
       Region& region = regions_[static_cast<size_t>(at / kRegionBlocks)];
-      if (!visit(region, static_cast<size_t>(at % kRegionBlocks / 64), mask)) return false;
+      if (!visit(region, static_cast<size_t>(at % kRegionBlocks / 64), mask, bits)) return false;
       at += bits;
     }
     return true;
   };
-  const bool can = each_word([&](Region& region, size_t word, uint64_t mask) {
+  const bool can = each_word([&](Region& region, size_t word, uint64_t mask, uint64_t) {
     const uint64_t now = region.used ? region.used[word] : 0;
     return used ? (now & mask) == 0 : (now & mask) == mask;
   });
   if (!can) return false;
-  each_word([&](Region& region, size_t word, uint64_t mask) {
+  each_word([&](Region& region, size_t word, uint64_t mask, uint64_t blocks) {
     if (!region.used) region.used = std::make_unique<uint64_t[]>(kRegionSlots * kSlotWords);
     region.used[word] = used ? region.used[word] | mask : region.used[word] & ~mask;
-    const auto blocks = static_cast<uint64_t>(std::popcount(mask));
     if (static_cast<size_t>(&region - regions_.data()) >= bar_) {
       barred_used_ = used ? barred_used_ + blocks : barred_used_ - blocks;
     } else {

@@ -29,6 +29,14 @@ class Device {
   /// device is gone or hangs; it does not access the memory), kDeadlineExceeded (the device hangs).
   virtual void read(uint64_t offset, std::span<std::byte> into, Op* op) = 0;
   virtual void write(uint64_t offset, std::span<const std::byte> from, Op* op) = 0;
+  /// The same for the parts of a long transfer. Such a request may end only with all others that
+  /// were started in the same turn, which costs the loop less.
+  virtual void read_batched(uint64_t offset, std::span<std::byte> into, Op* op) {
+    read(offset, into, op);
+  }
+  virtual void write_batched(uint64_t offset, std::span<const std::byte> from, Op* op) {
+    write(offset, from, op);
+  }
   /// When done OK, every write that was done before this call survives a power cut. Errors as
   /// above.
   virtual void sync(Op* op) = 0;

@@ -45,6 +45,7 @@ struct DiskDevice::Io final : IoOp {
   std::span<std::byte> memory;  // of a write: never written to
   uint64_t moved = 0;           // bytes transferred so far
   uint32_t retries = 0;
+  bool batched = false;
   Op* op = nullptr;  // null: timed out
   Nanos since{0};    // time of the call; after submission, time of the submission
   IoList::iterator self;
@@ -124,6 +125,12 @@ void DiskDevice::write(uint64_t offset, std::span<const std::byte> from, Op* op)
   // Both kinds share one request type. The memory of a write is never written to.
   start(Kind::write, offset, {const_cast<std::byte*>(from.data()), from.size()}, op);
 }
+void DiskDevice::read_batched(uint64_t offset, std::span<std::byte> into, Op* op) {
+  start(Kind::read, offset, into, op, true);
+}
+void DiskDevice::write_batched(uint64_t offset, std::span<const std::byte> from, Op* op) {
+  start(Kind::write, offset, {const_cast<std::byte*>(from.data()), from.size()}, op, true);
+}
 void DiskDevice::sync(Op* op) {
   start(Kind::sync, 0, {}, op);
 }
@@ -169,7 +176,8 @@ void DiskDevice::cancel_resize() {
   if (resizing_ != nullptr) resizing_->cancelled = true;
 }
 
-void DiskDevice::start(Kind kind, uint64_t offset, std::span<std::byte> memory, Op* op) {
+void DiskDevice::start(Kind kind, uint64_t offset, std::span<std::byte> memory, Op* op,
+                       bool batched) {
   const auto refuse = [&](StatusCode code, const std::string& why) {
     metrics_.refused.add();
     loop_->defer(op, error(code, why));
@@ -199,6 +207,7 @@ void DiskDevice::start(Kind kind, uint64_t offset, std::span<std::byte> memory, 
   io->offset = offset;
   io->memory = memory;
   io->op = op;
+  io->batched = batched;
   io->since = loop_->now();
   lane.waiting.push_back(std::move(io));
   pump(&lane);
@@ -238,6 +247,10 @@ void DiskDevice::submit(Io* io) {
   const uint64_t left = io->memory.size() - io->moved;
   const std::span<std::byte> rest = io->memory.subspan(
       static_cast<size_t>(io->moved), static_cast<size_t>(std::min(left, kRequestBytesMax)));
+  if (std::exchange(io->batched, false)) {  // a retry needs no thread
+    return io->kind == Kind::read ? batched_reads_.start(RequestKind::read, rest, io->offset, io)
+                                  : batched_writes_.start(RequestKind::write, rest, io->offset, io);
+  }
   if (!loop_->registered(rest)) metrics_.unregistered.add();
   if (io->kind == Kind::read) {
     loop_->read(fd_, rest, io->offset + io->moved, io);

@@ -19,6 +19,7 @@
 #include "base/loop/counter.h"
 #include "base/loop/loop.h"
 #include "base/loop/workers.h"
+#include "storage/device/batched_io.h"
 #include "storage/device/data_file.h"
 #include "storage/device/device.h"
 #include "storage/device/discard_thread.h"
@@ -55,6 +56,8 @@ class DiskDevice final : public Device {
 
   void read(uint64_t offset, std::span<std::byte> into, Op* op) override;
   void write(uint64_t offset, std::span<const std::byte> from, Op* op) override;
+  void read_batched(uint64_t offset, std::span<std::byte> into, Op* op) override;
+  void write_batched(uint64_t offset, std::span<const std::byte> from, Op* op) override;
   void sync(Op* op) override;
   void discard(uint64_t offset, uint64_t bytes, Op* op) override;
   /// Only for a data file. Runs on a separate thread.
@@ -84,7 +87,7 @@ class DiskDevice final : public Device {
   struct Resizing;
   Lane& lane_of(Kind kind) { return lanes_[kind == Kind::read ? 0 : 1]; }
   using IoList = std::list<std::unique_ptr<Io>>;
-  void start(Kind kind, uint64_t offset, std::span<std::byte> memory, Op* op);
+  void start(Kind kind, uint64_t offset, std::span<std::byte> memory, Op* op, bool batched = false);
   void pump(Lane* lane);
   void launch(Io* io);
   void submit(Io* io);
@@ -104,6 +107,8 @@ class DiskDevice final : public Device {
   DataFile* file_ = nullptr;
   FillGuard* guard_ = nullptr;
   std::array<Lane, 2> lanes_;
+  BatchedIo batched_reads_{loop_, fd_, Nanos(0)};
+  BatchedIo batched_writes_{loop_, fd_, options_.io_timeout / 32};
   IoList running_;                              // in the kernel or blocked, oldest first
   IoList late_;                                 // timed out, still in the kernel
   std::vector<Io*> blocked_;                    // writes to a MiB that the filler is writing

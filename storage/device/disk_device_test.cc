@@ -106,6 +106,42 @@ TEST_F(DiskDeviceTest, a_hang_ends_within_the_deadline_and_keeps_the_memory) {
   EXPECT_TRUE(again.status.ok()) << again.status.to_string();
 }
 
+TEST_F(DiskDeviceTest, a_batch_that_hangs_ends_within_the_deadline_and_keeps_its_memory) {
+  DiskDevice device(reads_.get(), 1 << 20, loop_.get(), options_);
+  size_t released = 0;
+  device.on_released([&released](std::span<const std::byte>) { ++released; });
+  std::array<Waiting, 2> ops;
+  answer();  // only one of them
+  for (size_t i = 0; i < ops.size(); ++i) device.read_batched(0, page(i), &ops[i]);
+  turn();
+  clock_.advance(options_.io_timeout);
+  turn();
+  for (const Waiting& op : ops) EXPECT_EQ(op.status.code(), StatusCode::kDeadlineExceeded);
+  EXPECT_EQ(released, 0u);
+  answer();
+  while (released == 0) loop_->turn(milliseconds(5));
+  EXPECT_EQ(released, 2u);
+  for (size_t i = 0; i < ops.size(); ++i) EXPECT_EQ(page(i)[0], std::byte{'a'});
+  EXPECT_FALSE(device.hung());
+}
+
+TEST_F(DiskDeviceTest, each_request_of_a_batch_has_its_own_result) {
+  const Fd file(::memfd_create("batch", MFD_CLOEXEC));
+  DiskDevice device(file.get(), 1 << 20, loop_.get(), options_);
+  Prng(1).fill(memory_.span());
+  Waiting first, second, inside, beyond;
+  device.write_batched(0, page(0), &first);
+  loop_->turn(Nanos(0));
+  device.write_batched(4096, page(1), &second);  // the clock stands, so only the first starts it
+  while (second.calls == 0) loop_->turn(milliseconds(5));
+  device.read_batched(8192, page(2), &beyond);
+  device.read_batched(4096, page(3), &inside);
+  while (inside.calls == 0) loop_->turn(milliseconds(5));
+  EXPECT_TRUE(first.status.ok() && second.status.ok() && inside.status.ok());
+  EXPECT_EQ(beyond.status.code(), StatusCode::kDataLoss);
+  EXPECT_EQ(std::memcmp(page(1).data(), page(3).data(), 4096), 0);
+}
+
 TEST_F(DiskDeviceTest, waiting_requests_of_a_hung_device_end_too) {
   DiskDevice device(reads_.get(), 1 << 20, loop_.get(), options_);
   std::array<Waiting, 10> ops;

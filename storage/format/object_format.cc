@@ -128,14 +128,13 @@ uint32_t stored_crc(std::span<const std::byte> header) {
 Status read_sections(ByteReader* in, const Counts& counts, ObjectHeader* out) {
   uint64_t bytes = 0;
   uint64_t units = 0;
-  out->sections.reserve(counts.sections);
+  out->sections.resize(counts.sections);
   for (uint32_t i = 0; i < counts.sections; ++i) {
-    SectionSpec section;
-    const uint8_t kind = in->u8();
-    const uint8_t codec = in->u8();
+    SectionSpec& section = out->sections[i];
+    const uint32_t fields = in->u32();
+    const auto kind = static_cast<uint8_t>(fields), codec = static_cast<uint8_t>(fields >> 8);
     section.kind = static_cast<SectionKind>(kind);
-    section.codec = static_cast<Codec>(codec);
-    section.layer = in->u16();
+    section.layer = static_cast<uint16_t>(fields >> 16);
     const uint32_t reserved = in->u32();
     section.bytes = in->u64();
     if (kind < static_cast<uint8_t>(SectionKind::k_plane) ||
@@ -147,7 +146,6 @@ Status read_sections(ByteReader* in, const Counts& counts, ObjectHeader* out) {
     if (section.bytes > kObjectBytesMax) return damaged_header("section bytes", section.bytes);
     bytes += section.bytes;
     units += units_of(section.bytes);
-    out->sections.push_back(section);
   }
   if (bytes > kObjectBytesMax) return damaged_header("object bytes", bytes);
   if (units != counts.units) return damaged_header("units", counts.units);
@@ -182,6 +180,7 @@ void encode(const ObjectHeader& header, std::span<std::byte> into) {
   TERRACE_CHECK(header.unit_crcs.size() == units);
 
   ByteWriter out;
+  out.reserve(into.size());
   out.u32(ObjectHeader::kMagic);
   out.u16(header.version);
   out.u16(kFixedBytes);
@@ -208,7 +207,7 @@ void encode(const ObjectHeader& header, std::span<std::byte> into) {
     out.u32(0);  // reserved
     out.u64(section.bytes);
   }
-  for (const uint32_t crc : header.unit_crcs) out.u32(crc);
+  out.raw(header.unit_crcs.data(), units * kCrcBytes);
   for (const Extent& extent : header.extents) {
     out.u32(extent.block);
     out.u32(extent.packed());
@@ -220,7 +219,7 @@ void encode(const ObjectHeader& header, std::span<std::byte> into) {
   TERRACE_CHECK(bytes.size() <= into.size());
   std::memcpy(into.data(), bytes.data(), bytes.size());
   std::memset(into.data() + bytes.size(), 0, into.size() - bytes.size());
-  const uint32_t crc = header_crc(into, into.size());
+  const uint32_t crc = header_crc(into, bytes.size());
   for (size_t i = 0; i < kCrcBytes; ++i) {
     into[kCrcAt + i] = static_cast<std::byte>(crc >> (8 * i) & 0xFF);
   }

@@ -90,6 +90,8 @@ class ObjectLayout {
     uint32_t count = 0;
   };
   UnitRange units_in(uint64_t begin, uint64_t end) const;
+  /// The units that have these logical bytes. None if the object lacks some of the bytes.
+  UnitRange units_of_range(uint64_t offset, uint64_t bytes) const;
   /// The section that has this unit (< units()), an index in ObjectHeader::unit_crcs.
   uint32_t section_of_unit(uint32_t unit) const;
   /// For messages: its section, and its number there.

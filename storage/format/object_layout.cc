@@ -7,8 +7,9 @@ namespace terrace {
 
 namespace {
 
+/// `alignment` is a power of two.
 uint64_t round_up(uint64_t offset, uint64_t alignment) {
-  return (offset + alignment - 1) / alignment * alignment;
+  return (offset + alignment - 1) & -alignment;
 }
 
 /// Engines and GPU kernels read views in words of up to 16 bytes, so a section of whole words
@@ -69,6 +70,16 @@ ObjectLayout::UnitRange ObjectLayout::units_in(uint64_t begin, uint64_t end) con
     out.count = places_[section].first_unit + units_of(bytes) - out.first;
   }
   return out;
+}
+
+ObjectLayout::UnitRange ObjectLayout::units_of_range(uint64_t offset, uint64_t bytes) const {
+  if (bytes == 0 || bytes > logical_bytes_ || offset > logical_bytes_ - bytes) return {};
+  const auto unit_at = [this](uint64_t at) {
+    const Place& place = places_[section_at(at)];
+    return place.first_unit + static_cast<uint32_t>((at - place.logical) / kCrcUnitBytes);
+  };
+  const uint32_t first = unit_at(offset);
+  return {first, unit_at(offset + bytes - 1) + 1 - first};
 }
 
 uint32_t ObjectLayout::section_of_unit(uint32_t unit) const {

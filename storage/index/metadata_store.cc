@@ -78,6 +78,7 @@ class MetadataStore::Core {
       : options_(options), db_(std::move(db)), loop_(loop), thread_([this] { run(); }) {}
 
   ~Core() {
+    if (turn_end_.armed()) loop_->disarm(&turn_end_);
     {
       const std::lock_guard lock(mutex_);
       stopping_ = true;
@@ -102,7 +103,8 @@ class MetadataStore::Core {
       }
       queue_.push_back({std::move(key), std::move(value), generation, durable, op});
     }
-    changed_.notify_one();
+    // The changes of one turn share a commit.
+    if (!turn_end_.armed()) loop_->arm(&turn_end_, loop_->now());
     return ok_status();
   }
 
@@ -221,6 +223,7 @@ class MetadataStore::Core {
   std::mutex generations_mutex_;
   std::mutex mutex_;
   std::condition_variable changed_;
+  Timer turn_end_{[this] { changed_.notify_one(); }};
   std::vector<Change> queue_;  // guarded by mutex_
   bool stopping_ = false;      // guarded by mutex_
   bool unposted_ = false;      // used by the thread only

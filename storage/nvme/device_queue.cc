@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/loop/io_threads.h"
 
 namespace terrace {
 
@@ -15,7 +16,8 @@ struct DeviceQueue::Request final : Op {
   IoPiece piece;
   Nanos since{0};
   bool again = false;  // the read failed once and is repeated
-  uint32_t weight() const { return static_cast<uint32_t>((piece.memory.size() + kMiB - 1) / kMiB); }
+  uint32_t weight() const;
+  bool ends_started_transfer() const;
   void done(Status result) override { queue->finished(this, std::move(result)); }
 };
 
@@ -23,13 +25,26 @@ struct DeviceQueue::Transfer {
   IoKind kind = IoKind::read;
   IoPriority priority = IoPriority::foreground;
   std::unique_ptr<Request[]> requests;
+  uint64_t bytes = 0;
   size_t unfinished = 0;
   size_t hanging = 0;
   bool over = false;  // `done` was called
   Status status;
   std::vector<std::shared_ptr<void>> holds;
   std::function<void(Status)> done;
+  /// For fewer bytes, the way over a thread would take too large a share of the time.
+  bool batched() const { return bytes > 2 * kMiB; }
 };
+
+/// The header and the tail of a long transfer count nothing, so that they stay in its batch.
+uint32_t DeviceQueue::Request::weight() const {
+  if (transfer->batched() && piece.memory.size() < kCrcUnitBytes) return 0;
+  return static_cast<uint32_t>((piece.memory.size() + kMiB - 1) / kMiB);
+}
+
+bool DeviceQueue::Request::ends_started_transfer() const {
+  return weight() == 0 && this != transfer->requests.get();
+}
 
 class DeviceQueue::SyncOp final : public Op {
  public:
@@ -39,7 +54,7 @@ class DeviceQueue::SyncOp final : public Op {
     if (!result.ok()) queue_->counts_->errors.add();
     queue_->sync_running_ = false;
     std::vector<std::function<void(Status)>> served = std::exchange(queue_->sync_served_, {});
-    if (!queue_->sync_waiting_.empty()) queue_->start_sync();
+    queue_->sync_if_due();
     for (std::function<void(Status)>& each : served) each(result);
   }
 
@@ -90,9 +105,11 @@ void DeviceQueue::transfer(TransferSpec spec) {
     request.transfer = transfer;
     request.piece = spec.pieces[i];
     request.since = loop_->now();
+    transfer->bytes += request.piece.memory.size();
     if (spec.kind == IoKind::write) queued_write_bytes_ += request.piece.memory.size();
     lane.waiting[static_cast<size_t>(spec.priority)].push_back(&request);
   }
+  if (spec.kind == IoKind::write && transfer->batched()) ++long_writes_;
   pump(spec.kind);
   arm_expiry();
 }
@@ -100,7 +117,8 @@ void DeviceQueue::transfer(TransferSpec spec) {
 void DeviceQueue::pump(IoKind kind) {
   Lane& lane = lanes_[static_cast<size_t>(kind)];
   for (std::deque<Request*>& waiting : lane.waiting) {
-    while (!waiting.empty() && lane.in_flight < lane.in_flight_max) {
+    while (!waiting.empty() &&
+           (lane.in_flight < lane.in_flight_max || waiting.front()->ends_started_transfer())) {
       Request* const request = waiting.front();
       waiting.pop_front();
       lane.in_flight += request->weight();
@@ -144,10 +162,13 @@ void DeviceQueue::measure(const Request& request, uint64_t us) {
 void DeviceQueue::start(Request* request) {
   request->since = loop_->now();
   const IoPiece& piece = request->piece;
+  const bool batched = request->transfer->batched();
   if (request->transfer->kind == IoKind::read) {
-    device_->read(piece.offset, piece.memory, request);
+    batched ? device_->read_batched(piece.offset, piece.memory, request)
+            : device_->read(piece.offset, piece.memory, request);
   } else {
-    device_->write(piece.offset, piece.memory, request);
+    batched ? device_->write_batched(piece.offset, piece.memory, request)
+            : device_->write(piece.offset, piece.memory, request);
   }
 }
 
@@ -155,8 +176,10 @@ void DeviceQueue::finished(Request* request, Status result) {
   Transfer* const transfer = request->transfer;
   const IoKind kind = transfer->kind;
   const Nanos took = loop_->now() - request->since;
-  const auto us =
-      static_cast<uint64_t>(std::max<int64_t>(0, took.count() / 1000)) / request->weight();
+  // In a batch, a short request takes as long as the long one beside it.
+  const uint64_t mibs =
+      transfer->batched() ? std::min(transfer->bytes, kHandOverBytesMax) / kMiB : request->weight();
+  const auto us = static_cast<uint64_t>(std::max<int64_t>(0, took.count() / 1000)) / mibs;
   if (result.ok()) {
     progress_ = loop_->now();
     measure(*request, us);
@@ -192,10 +215,12 @@ void DeviceQueue::complete(Transfer* transfer, Request* request, const Status& r
   if (--transfer->unfinished > 0) return;
   transfer->over = true;
   --running_;
+  if (transfer->kind == IoKind::write && transfer->batched()) --long_writes_;
   const std::function<void(Status)> done = std::move(transfer->done);
   const Status status = transfer->status;
   forget_if_over(transfer);
   done(status);
+  sync_if_due();
 }
 
 void DeviceQueue::released(std::span<const std::byte> memory) {
@@ -215,12 +240,20 @@ void DeviceQueue::forget_if_over(Transfer* transfer) {
   if (transfer->over && transfer->hanging == 0) transfers_.erase(transfer);
 }
 
-void DeviceQueue::sync(std::function<void(Status)> done) {
+void DeviceQueue::sync(std::function<void(Status)> done, IoPriority priority) {
+  constexpr Nanos kPatience = milliseconds(200);
+  sync_by_ = std::min(sync_by_,
+                      loop_->now() + (priority == IoPriority::background ? kPatience : Nanos(0)));
   sync_waiting_.push_back(std::move(done));
-  if (!sync_running_) start_sync();
+  sync_if_due();
 }
 
-void DeviceQueue::start_sync() {
+/// The objects of one sync then also share a commit of the index, and the next eviction.
+void DeviceQueue::sync_if_due() {
+  constexpr size_t kSharersMax = 8;
+  if (sync_running_ || sync_waiting_.empty()) return;
+  if (long_writes_ > 0 && sync_waiting_.size() < kSharersMax && loop_->now() < sync_by_) return;
+  sync_by_ = Nanos::max();
   sync_running_ = true;
   sync_served_ = std::exchange(sync_waiting_, {});
   device_->sync(sync_op_.get());

@@ -51,8 +51,8 @@ class DeviceQueue {
 
   void transfer(TransferSpec spec);
   /// `done(OK)`: all data written before this call survives a power cut. Concurrent calls share one
-  /// sync.
-  void sync(std::function<void(Status)> done);
+  /// sync. One in the background lets a few more long writes end first, so that they share it too.
+  void sync(std::function<void(Status)> done, IoPriority priority = IoPriority::foreground);
 
   /// False if requests hang and no request has succeeded within the timeout.
   bool healthy() const;
@@ -88,7 +88,7 @@ class DeviceQueue {
   void complete(Transfer* transfer, Request* request, const Status& result);
   void released(std::span<const std::byte> memory);
   void forget_if_over(Transfer* transfer);
-  void start_sync();
+  void sync_if_due();
   void expire();
   void arm_expiry();
 
@@ -110,6 +110,8 @@ class DeviceQueue {
   std::vector<std::function<void(Status)>> sync_waiting_;
   std::vector<std::function<void(Status)>> sync_served_;
   bool sync_running_ = false;
+  Nanos sync_by_ = Nanos::max();  // from then on, the waiting calls wait for no further write
+  size_t long_writes_ = 0;        // batched transfers whose `done` was not yet called
   std::unique_ptr<SyncOp> sync_op_;
   Timer expiry_;
 };

@@ -319,9 +319,9 @@ void NvmeTier::probe(Unit* unit) {
   unit->queue->transfer(std::move(spec));
 }
 
-void NvmeTier::sync(const NvmeSpace& space, std::function<void(Status)> done) {
+void NvmeTier::sync(const NvmeSpace& space, std::function<void(Status)> done, IoPriority priority) {
   Unit* const unit = unit_of(space.extents());
-  unit->queue->sync(std::move(done));
+  unit->queue->sync(std::move(done), priority);
 }
 
 bool NvmeTier::serves(std::span<const Extent> extents) const {

@@ -72,7 +72,8 @@ class NvmeTier {
   /// the stored bytes.
   void transfer(TransferSpec spec);
   /// As DeviceQueue::sync, for the device of `space`.
-  void sync(const NvmeSpace& space, std::function<void(Status)> done);
+  void sync(const NvmeSpace& space, std::function<void(Status)> done,
+            IoPriority priority = IoPriority::foreground);
   /// True if objects in these extents can be read.
   bool serves(std::span<const Extent> extents) const;
   /// Bit i is set if the i-th device can be read.

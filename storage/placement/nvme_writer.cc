@@ -84,11 +84,12 @@ void NvmeWriter::start(NvmeWriteSpec spec) {
   parts_.needs_space();
 }
 
-void NvmeWriter::retry() {
+bool NvmeWriter::retry() {
+  const size_t before = waiting_.size();
   while (!waiting_.empty()) {
     const std::shared_ptr<Job> job = waiting_.front();
     job->space = parts_.nvme->allocate(job->spec.source->bytes());
-    if (job->space == nullptr && !too_large(*job)) return;
+    if (job->space == nullptr && !too_large(*job)) break;
     waiting_.pop_front();
     if (job->space == nullptr) {
       refuse(job);
@@ -98,6 +99,7 @@ void NvmeWriter::retry() {
     parts_.metrics->time_to_free[kNvme].record_us(static_cast<uint64_t>(waited.count()));
     write(job);
   }
+  return waiting_.size() < before;
 }
 
 bool NvmeWriter::too_large(const Job& job) const {
@@ -125,8 +127,11 @@ void NvmeWriter::give_up_first() {
                      "them: unpin objects, try again later, or make the tier larger"));
 }
 
-uint64_t NvmeWriter::wanted_bytes() const {
-  return waiting_.empty() ? 0 : waiting_.front()->spec.source->bytes();
+uint64_t NvmeWriter::wanted_bytes(size_t writes) const {
+  uint64_t bytes = 0;
+  for (auto job = waiting_.begin(); job != waiting_.end() && writes-- > 0; ++job)
+    bytes += (*job)->spec.source->bytes();
+  return bytes;
 }
 
 void NvmeWriter::write(const std::shared_ptr<Job>& job) {
@@ -180,10 +185,11 @@ void NvmeWriter::written(const std::shared_ptr<Job>& job, const Status& result) 
     return elsewhere(job, result);
   }
   if (!parts_.flush) return put_row(job);
-  parts_.nvme->sync(*job->space, [this, job](const Status& synced) {
+  const auto then = [this, job](const Status& synced) {
     if (!synced.ok()) return elsewhere(job, synced);
     put_row(job);
-  });
+  };
+  parts_.nvme->sync(*job->space, then, job->spec.priority);
 }
 
 /// The whole object is in DRAM, so it does not matter how much of it was written.

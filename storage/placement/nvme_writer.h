@@ -81,12 +81,12 @@ class NvmeWriter {
   /// Both are multiples of 4 KiB.
   void write_early(const std::shared_ptr<EarlyWrite>& early, uint64_t offset, uint64_t bytes);
   /// Tries the waiting writes again. Called when space may have become free, and when the tier may
-  /// have become smaller.
-  void retry();
+  /// have become smaller. True: some wait no longer.
+  bool retry();
   /// Called when eviction can free nothing. The first waiting write ends with kResourceExhausted.
   void give_up_first();
-  /// Bytes that the first waiting write needs; 0 if none waits.
-  uint64_t wanted_bytes() const;
+  /// Bytes that the first so many waiting writes need; 0 if none waits.
+  uint64_t wanted_bytes(size_t writes = 1) const;
   bool idle() const { return running_ == 0; }
 
  private:

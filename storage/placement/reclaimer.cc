@@ -15,7 +15,8 @@
 
 namespace terrace {
 namespace {
-constexpr uint64_t kBurstShare = 8;  // bursts keep at most an eighth of DRAM free
+constexpr uint64_t kBurstShare = 8;  // bursts keep at most an eighth of a tier free
+constexpr size_t kBatchWrites = 8;   // that wait for space, and share one eviction
 constexpr Nanos kBurstMemory = seconds(10);
 }  // namespace
 
@@ -169,7 +170,7 @@ bool Reclaimer::step_domain(DomainId domain) {
 
 bool Reclaimer::step_nvme() {
   const Evictor::Leaving& leaving = store_.evictor->leaving_nvme();
-  store_.nvme_writer->retry();
+  if (store_.nvme_writer->retry()) nvme_goal_ = 0;
   const uint64_t wanted = store_.nvme_writer->wanted_bytes();
   const uint64_t free = store_.nvme->free_bytes() + leaving.bytes;
   const uint64_t mark = store_.config.watermark(store_.nvme->capacity_bytes());
@@ -178,7 +179,9 @@ bool Reclaimer::step_nvme() {
     nvme_goal_ = 0;
   } else if (leaving.bytes == 0) {
     nvme_goal_ = std::max(wanted, 2 * nvme_goal_);
-    need = std::max(need, nvme_goal_);
+    const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kBatchWrites),
+                                        store_.nvme->capacity_bytes() / kBurstShare);
+    need = std::max({need, nvme_goal_, for_batch});
   }
   if (leaving.rows >= kRowsMax) return false;
   uint64_t won = need > 0 ? store_.evictor->evict_nvme(need, wanted, kRowsMax) : 0;

@@ -18,8 +18,23 @@ struct WholeRead {
   std::shared_ptr<ArenaSpace> space;
   std::function<void(Status)> then;
   Tier from = Tier::nvme;
+  // One thread at a time uses the rest.
+  IndexEntry entry{};
   std::optional<ArenaCheck> check{};
   Status checked{};
+  bool over = false;
+
+  /// Reads nothing of the store, so any thread can do it.
+  void check_step(uint64_t bytes, Counter* verified) {
+    if (!check) {
+      StatusOr<ObjectHeader> header = read_arena_header(*space, entry);
+      checked = header.status();
+      if (header.ok()) check.emplace(*std::move(header), space);
+    }
+    if (check) checked = check->step(bytes, verified);
+    over = !check || !checked.ok() || check->over();
+    if (over) check.reset();
+  }
 };
 
 void end_check(const WholeRead& read) {
@@ -38,16 +53,14 @@ void end_check(const WholeRead& read) {
 
 void check_more(const std::shared_ptr<WholeRead>& read) {
   StoreParts& store = read->store;
-  if (!read->checked.ok() || read->check->over()) return end_check(*read);
+  if (read->over) return end_check(*read);
   if (store.io_threads == nullptr || read->space->bytes() < kHandOverBytesMin) {
-    read->checked = read->check->step(ArenaCheck::kStepBytes, &store.metrics.bytes_verified);
+    read->check_step(ArenaCheck::kStepBytes, &store.metrics.bytes_verified);
     return store.later([read] { check_more(read); });
   }
   const auto verified = std::make_shared<Counter>();
-  const auto work = [read, verified] {
-    read->checked = read->check->step(kHandOverBytesMax, verified.get());
-  };
-  store.io_threads->run(store.loop, work, [read, verified] {
+  const auto work = [read, verified] { read->check_step(kHandOverBytesMax, verified.get()); };
+  store.io_threads->run_batched(store.loop, work, [read, verified] {
     read->store.metrics.bytes_verified.add(verified->get());
     check_more(read);
   });
@@ -63,9 +76,7 @@ void read_whole(StoreParts& store, uint32_t id, std::shared_ptr<ArenaSpace> into
       std::make_shared<WholeRead>(WholeRead{store, id, std::move(into), std::move(then)});
   const auto arrived = [read](const Status& result) {
     if (!result.ok()) return read->then(result);
-    StatusOr<ObjectHeader> header = read_arena_header(*read->space, read->store.index[read->id]);
-    read->checked = header.status();
-    if (header.ok()) read->check.emplace(*std::move(header), read->space);
+    read->entry = read->store.index[read->id];
     check_more(read);
   };
   if (store.hbm->serves(id, read->space->bytes())) {

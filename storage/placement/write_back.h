@@ -43,7 +43,7 @@ class WriteBack final : public CatalogObserver {
   void object_unlinked(uint32_t id) override;
 
  private:
-  static constexpr uint32_t kJobsPerDevice = 8;  // a job is an object or a batch of small ones
+  static constexpr uint32_t kJobsPerDevice = 16;  // a job is an object or a batch of small ones
   static constexpr uint64_t kSmallBytes = 256 * kKiB;
   static constexpr uint64_t kBatchBytes = kMiB;
   struct Item {

@@ -49,7 +49,7 @@ struct StoreConfig {
   bool write_through = true;         // memory puts are also written to NVMe
   std::chrono::seconds checkpoint_write_delay{300};  // of that write, for kCheckpointType
   uint32_t puts_in_flight_max = 4096;
-  uint32_t device_reads_in_flight_max = 64;
+  uint32_t device_reads_in_flight_max = 128;
   uint32_t device_writes_in_flight_max = 32;
   std::chrono::milliseconds device_timeout{5'000};  // deadline of a device request
   std::chrono::seconds scrub_period{3600};  // between starts of scrub passes; 0: no scrubbing

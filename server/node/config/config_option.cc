@@ -270,11 +270,11 @@ std::vector<Option> session_options(NodeConfig* c) {
              "Limit of concurrent operations. Puts may use 6/8 of them, and prefetches 7/8",
              &c->operations_in_flight_max),
       bytes("fetch-window-bytes",
-            "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 8 MiB, or 32 MiB with I/O threads",
+            "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 8 MiB, or 64 MiB with I/O threads",
             &c->fetch_window_bytes),
       bytes("wire-window-bytes",
             "Bytes in flight to and from all clients, 2 MiB to 1 GiB. Priorities share it. 0: 16 "
-            "MiB, or 32 MiB for each I/O thread",
+            "MiB, or 64 MiB for each I/O thread",
             &c->wire_window_bytes),
       bytes("view-bytes-max",
             "DRAM that views may pin. One client may pin half of it. 0: 1/4 of DRAM",

@@ -203,6 +203,7 @@ void Pacer::schedule() {
 /// Grants requests while the window has room. Each flow requests its next bytes inside resume_(),
 /// so that its queue does not become empty in between.
 void Pacer::run() {
+  if (tick_.armed()) end_period_if_due();
   while (waiting_ > 0 && has_room()) {
     PacedFlow* const flow = next();
     if (flow == nullptr) break;
@@ -210,23 +211,28 @@ void Pacer::run() {
     flow->resume_();
     if (flow->state_ == PacedFlow::State::granted) flow->stop();
   }
-  if (waiting_ == 0 || tick_.armed()) return;
+  if (waiting_ == 0) return loop_->disarm(&tick_);
   // No flow waited for a while. The counts of that time say nothing about how peers share the
   // window.
   if (loop_->now() - ticked_ > options_.slow_after) begin_period();
-  // Only token buckets need short ticks. Each tick wakes the loop.
+  // Only token buckets need short ticks. Each tick wakes the loop, so a call of this function
+  // postpones it.
   const bool buckets = !options_.tenant_bytes_per_s_max.empty();
-  loop_->arm(&tick_, loop_->now() + (buckets ? kTickPeriod : options_.slow_after / 4));
+  loop_->arm(&tick_, loop_->now() + (buckets ? kTickPeriod : options_.slow_after));
 }
 
 /// Runs while flows wait: refills the token buckets and finds slow peers.
 void Pacer::tick() {
+  end_period_if_due();
+  run();
+}
+
+void Pacer::end_period_if_due() {
   ticked_ = loop_->now();
   if (ticked_ - period_began_ >= options_.slow_after) {
     classify_peers();
     period_began_ = ticked_;
   }
-  run();
 }
 
 void Pacer::begin_period() {
@@ -284,21 +290,24 @@ void Pacer::set_slow(Peer* peer, bool slow) {
   for (PacedFlow* blocked : std::exchange(peer->blocked, {})) enqueue(blocked);
 }
 
-void Pacer::release(PacedFlow* flow, uint64_t bytes) {
+void Pacer::release(PacedFlow* flow, uint64_t bytes, bool arrived) {
   const auto l = static_cast<size_t>(flow->priority_);
   Peer& peer = peer_of(flow);
   TERRACE_CHECK(peer.in_flight[l] >= bytes);
   account(&peer);
   peer.in_flight[l] -= bytes;
   if (!peer.slow) queues_[l].in_flight -= bytes;
-  for (PacedFlow* blocked : std::exchange(peer.blocked, {})) enqueue(blocked);
+  // After a refund, flows that the transport has refused would only wake each other.
+  if (arrived || peer.total() == 0) {
+    for (PacedFlow* blocked : std::exchange(peer.blocked, {})) enqueue(blocked);
+  }
   metrics_.in_flight_bytes.set(in_flight());
   schedule();
 }
 
 void Pacer::completed(PacedFlow* flow, uint64_t bytes) {
   peer_of(flow).moved += bytes;
-  release(flow, bytes);
+  release(flow, bytes, true);
 }
 
 /// Undoes a grant.
@@ -307,7 +316,7 @@ void Pacer::refund(PacedFlow* flow, uint64_t bytes) {
   queues_[l].tag -= static_cast<double>(bytes) / options_.weights[l];
   metrics_.granted_bytes[l].sub(bytes);
   if (flow->tenant_->bytes_per_s_max > 0) flow->tenant_->tokens += static_cast<double>(bytes);
-  release(flow, bytes);
+  release(flow, bytes, false);
 }
 
 PacedFlow::PacedFlow(Pacer* pacer, OpPriority priority, const std::string& tenant, PeerId peer,
@@ -364,6 +373,18 @@ void PacedFlow::refund(uint64_t bytes) {
   TERRACE_CHECK(acquired_ >= bytes);
   acquired_ -= bytes;
   pacer_->refund(this, bytes);
+}
+
+bool PacedFlow::wait_for_peer(uint64_t bytes) {
+  TERRACE_CHECK(state_ == State::idle);
+  Pacer::Peer& peer = pacer_->peer_of(this);
+  if (peer.total() == 0) return false;
+  wanted_ = bytes;
+  ++pacer_->waiting_;
+  pacer_->metrics_.waiting[static_cast<size_t>(priority_)].add();
+  state_ = State::blocked;
+  peer.blocked.push_back(this);
+  return true;
 }
 
 void PacedFlow::stop() {

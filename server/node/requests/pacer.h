@@ -101,10 +101,11 @@ class Pacer {
   PacedFlow* next_of(PriorityQueue* queue);
   PacedFlow* next();
   void grant(PacedFlow* flow);
-  void release(PacedFlow* flow, uint64_t bytes);
+  void release(PacedFlow* flow, uint64_t bytes, bool arrived);
   void completed(PacedFlow* flow, uint64_t bytes);
   void refund(PacedFlow* flow, uint64_t bytes);
   void tick();
+  void end_period_if_due();
   void begin_period();
   void account(Peer* peer) const;
   void classify_peers();
@@ -144,6 +145,9 @@ class PacedFlow {
   void completed(uint64_t bytes);
   /// Returns acquired bytes that did not move, because the transport refused them.
   void refund(uint64_t bytes);
+  /// After refund(): queues for `bytes` again once other bytes of the peer have arrived. `resume`
+  /// follows, as after a refused acquire(). False: the peer has no bytes in flight.
+  bool wait_for_peer(uint64_t bytes);
   /// Whether its tenant has used up what bytes_per_s_max allows for now.
   bool at_tenant_limit() const { return tenant_->bytes_per_s_max > 0 && tenant_->tokens < 0; }
   /// Leaves the queue. Bytes that were acquired stay acquired.

@@ -84,6 +84,23 @@ TEST_F(PacerTest, no_operation_waits_while_the_window_has_room) {
   EXPECT_EQ(pacer->metrics().waiting[2].get(), 0u);
 }
 
+TEST_F(PacerTest, flows_that_the_transport_refused_wait_until_bytes_of_their_peer_arrive) {
+  open({.window_bytes = 8 * kMiB});
+  int resumed = 0;
+  const auto count = [&resumed] { ++resumed; };
+  PacedFlow sending(pacer.get(), OpPriority::load, "a", PeerId{1}, count);
+  PacedFlow refused(pacer.get(), OpPriority::load, "a", PeerId{1}, count);
+  EXPECT_FALSE(refused.wait_for_peer(kFrame)) << "nothing would wake it";
+  ASSERT_TRUE(sending.acquire(kFrame) && sending.acquire(kFrame));
+  ASSERT_TRUE(refused.wait_for_peer(kFrame));
+  sending.refund(kFrame);
+  for (int i = 0; i < 10; ++i) tick(0);
+  EXPECT_EQ(resumed, 0);
+  sending.completed(kFrame);
+  tick(0);
+  EXPECT_EQ(resumed, 1);
+}
+
 TEST_F(PacerTest, priorities_share_by_weight) {
   open({.window_bytes = 4 * kMiB, .weights = {16, 4, 1}});
   Mover* const load = mover(OpPriority::load, "a", 1);

@@ -289,7 +289,7 @@ void PutOp::compute(Slot* slot, const std::byte* source, Task then) {
                     context_->store->memory(&writer_, group.section, group.offset, group.bytes)};
   const auto work = [slot, source] { slot->computed.compute(source); };
   if (context_->io_threads != nullptr && group.bytes >= kHandOverBytesMin)
-    return context_->io_threads->run(context_->loop, work, std::move(then));
+    return context_->io_threads->run_batched(context_->loop, work, std::move(then));
   work();
   context_->loop->defer(std::move(then));
 }
