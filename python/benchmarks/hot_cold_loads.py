@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the time of load_blocks() from a real node's DRAM in the forms plain, exact, hot and
-auto, over three links. The forms take turns, and each load is verified. A block has 16 tokens of an
-8B model. A node's limit on a tenant's traffic is the link of 1 GB/s.
+auto, over three links, whole and by layer. The forms take turns, and each load is verified. A block
+has 16 tokens of an 8B model. A node's limit on a tenant's traffic is the link of 1 GB/s.
 
 $(tools/engine-environment) python/benchmarks/hot_cold_loads.py [limited] [tcp] [shm]
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import pathlib
 import statistics
@@ -28,7 +29,7 @@ import terrace  # that of this checkout, after vllm_rig
 from several_nodes import until
 from terrace.programs import path_of
 
-LAYERS, TOKENS, HEADS, HEAD_SIZE = 32, 16, 8, 128
+LAYERS, TOKENS, HEAD_SIZE = 32, 16, 128
 FORMS = ("plain", "exact", "hot", "auto")
 LINKS = {"limited": "TCP at 1 GB/s", "tcp": "TCP", "shm": "shared memory"}
 RATE = 10**9  # bytes per second
@@ -38,16 +39,16 @@ EXACT_ENDS = (1, 4)
 DRAIN_BLOCKS = 32
 
 
-def computed(blocks: int) -> Any:
+def computed(blocks: int, heads: int) -> Any:
     """The bits of bf16: [layers, K and V, blocks, tokens, heads, head size]. Each channel of K has
     its own mean and scale, each token of V its own scale."""
     random = np.random.default_rng(1)
-    bits = np.empty((LAYERS, 2, blocks, TOKENS, HEADS, HEAD_SIZE), np.uint16)
+    bits = np.empty((LAYERS, 2, blocks, TOKENS, heads, HEAD_SIZE), np.uint16)
     for layer in bits:
         values = random.standard_normal(layer.shape, np.float32)
-        values[0] += random.standard_normal((HEADS, HEAD_SIZE), np.float32)
-        values[0] *= np.exp2(random.uniform(-2, 3, (HEADS, HEAD_SIZE))).astype(np.float32)
-        values[1] *= np.exp2(random.uniform(-3, -1, (blocks, TOKENS, HEADS, 1))).astype(np.float32)
+        values[0] += random.standard_normal((heads, HEAD_SIZE), np.float32)
+        values[0] *= np.exp2(random.uniform(-2, 3, (heads, HEAD_SIZE))).astype(np.float32)
+        values[1] *= np.exp2(random.uniform(-3, -1, (blocks, TOKENS, heads, 1))).astype(np.float32)
         layer[:] = values.view(np.uint32) >> 16
     return bits
 
@@ -72,7 +73,7 @@ class Engine:
     def __init__(self, client: terrace.Client, form: str, cache: Any) -> None:
         self.client, self._form, self._blocks = client, form, cache.shape[2]
         model = terrace.Fingerprint(
-            "8B", tokens_per_chunk=TOKENS, layers=[terrace.Layer(HEADS, HEAD_SIZE)] * LAYERS
+            "8B", tokens_per_chunk=TOKENS, layers=[terrace.Layer(*cache.shape[4:])] * LAYERS
         )
         open_ = client.namespace if form == "plain" else client.coded_namespace
         self._namespace = open_("plain" if form == "plain" else "coded", model)
@@ -94,10 +95,10 @@ class Engine:
     def save(self, prompt: str) -> None:
         self.client.save_blocks([self.batch(prompt)]).wait().check()
 
-    def load(self, batch: terrace.Blocks) -> tuple[float, int]:
+    def load(self, batch: terrace.Blocks, by_layer: bool = False) -> tuple[float, int]:
         """The seconds, and the bytes that the node delivered."""
         began = time.perf_counter()
-        result = self.client.load_blocks([batch]).wait()
+        result = self.client.load_blocks([batch], by_layer=by_layer).wait()
         seconds = time.perf_counter() - began
         assert set(result.check().codes) == {terrace.Status.OK}
         return seconds, result.bytes
@@ -142,6 +143,7 @@ def store(engines: dict[str, Engine], cache: Any, bits: Any) -> dict[str, terrac
 def measure(link: str, bits: Any, hot_bits: Any, rounds: int, targets: Targets) -> None:
     cache = np.empty_like(bits)
     times: dict[str, list[float]] = {form: [] for form in FORMS}
+    layer_times: dict[str, list[float]] = {form: [] for form in FORMS}
     moved = {}
     with contextlib.ExitStack() as stack:
         engines = engines_on(link, cache, stack)
@@ -149,12 +151,13 @@ def measure(link: str, bits: Any, hot_bits: Any, rounds: int, targets: Targets) 
         drain = engines["plain"].batch("plain", DRAIN_BLOCKS)
         scratch = [bytearray(bits[:, :, 0].nbytes) for _ in drain.ids]
         for turn in range(rounds + 1):  # the first round maps the rings
-            for form in FORMS[turn % 4 :] + FORMS[: turn % 4]:
+            forms = FORMS[turn % 4 :] + FORMS[: turn % 4]
+            for form, by_layer in itertools.product(forms, (True, False)):
                 cache.fill(0xFFFF)
                 if link == "limited":
                     drain.namespace.fetch(drain.keys, scratch).wait().check()
-                seconds, moved[form] = engines[form].load(batches[form])
-                times[form] += [seconds] if turn else []
+                seconds, moved[form] = engines[form].load(batches[form], by_layer)
+                (layer_times if by_layer else times)[form] += [seconds] if turn else []
                 expected = hot_bits if form == "hot" else bits
                 if not all(map(np.array_equal, cache.view(np.uint64), expected.view(np.uint64))):
                     sys.exit(f"{form} over {LINKS[link]} has loaded wrong bytes")
@@ -174,6 +177,9 @@ def measure(link: str, bits: Any, hot_bits: Any, rounds: int, targets: Targets) 
         targets.check("exact, of plain at the link's rate", median["exact"] / best, most=0.8)
         targets.check("hot, of plain at the link's rate", median["hot"] / best, most=0.45)
     targets.check("auto, of the time of plain", share["auto"], most=1.05)
+    for form in ("exact", "hot"):
+        ratio = statistics.median(layer_times[form]) / median[form]
+        targets.check(f"{form} by layer, of the time of a whole load", ratio, most=1.3)
 
 
 def main() -> int:
@@ -181,12 +187,13 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("links", nargs="*", default=list(LINKS))
-    parser.add_argument("--blocks", type=int, default=128, help="of 2 MiB, in one load")
+    parser.add_argument("--blocks", type=int, default=128, help="in one load")
+    parser.add_argument("--heads", type=int, default=8, choices=range(1, 9), help="256 KiB each")
     parser.add_argument("--rounds", type=int, default=8)
     options, targets = parser.parse_args(), Targets()
     if options.blocks < DRAIN_BLOCKS or options.rounds < 1 or set(options.links) - set(LINKS):
         parser.error(f"at least {DRAIN_BLOCKS} blocks and one round; links: {', '.join(LINKS)}")
-    bits = computed(options.blocks)
+    bits = computed(options.blocks, options.heads)
     hot_bits = approximated(bits)
     for link in options.links:
         measure(link, bits, hot_bits, options.rounds, targets)

@@ -108,7 +108,7 @@ class BenchTest(CliCase):
         for part in ("lookup_tcp", "fetch_tcp", "lookup_shm", "fetch_shm"):
             self.assertGreater(report[f"{part}_ping_pongs"], 0)
 
-    def test_host_compares_runs_with_the_single_blocks_of_a_baseline(self):
+    def test_host_compares_its_loop_with_that_of_a_baseline(self):
         host = ("bench", "host", "--rounds", 1, "--path", "views")
         report = self.run_json(*host, "--baseline", PROGRAMS / "terraced", node=False)
         ours, old = (

@@ -183,7 +183,7 @@ void host_options(Command command, BenchOptions* options) {
       .one_of({"all", "views", "tcp", "nvme", "save", "lookup"})
       .show_default();
   command.add_option("--baseline", &options->baseline,
-                     "The terraced of an older release, to measure in turns with single blocks");
+                     "The terraced of an older release, to measure in turns");
   command.footer(
       examples("  terrace bench host --directory /mnt/nvme\n"
                "  terrace bench host --baseline old/bin/terraced --check\n"));

@@ -15,10 +15,13 @@ constexpr milliseconds kAfterTransfer{20}, kAfterLookup{300};
 
 Status HostPath::set_up(Kind kind, const BenchOptions& options, bool baseline) {
   kind_ = kind;
-  by_views_ = kind == Kind::views || (kind == Kind::nvme && !baseline);
-  shape_ = kind == Kind::lookup ? kLongPrompt : kRankOf70B;
-  shape_.run_blocks = baseline ? 1 : kRunBlocks;
   TERRACE_RETURN_IF_ERROR(start_node(options, baseline));
+  TERRACE_ASSIGN_OR_RETURN(const auto status, node_status_at({}, node_.process().endpoint()));
+  const bool has_runs =
+      !status.version().starts_with("0.1.") && !status.version().starts_with("0.2.");
+  by_views_ = kind == Kind::views || (kind == Kind::nvme && has_runs);
+  shape_ = kind == Kind::lookup ? kLongPrompt : kRankOf70B;
+  shape_.run_blocks = has_runs ? kRunBlocks : 1;
   ClientConfig config;
   config.endpoints = {node_.process().endpoint()};
   config.data_path = kind == Kind::tcp ? DataPath::tcp : DataPath::shm;

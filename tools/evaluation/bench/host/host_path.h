@@ -14,10 +14,11 @@ class HostPath {
  public:
   enum class Kind : uint8_t { views, tcp, nvme, save, lookup };
 
-  /// `baseline`: the node is the program of --baseline, and the rank stores single blocks.
+  /// `baseline`: the node is the program of --baseline. Before 0.3.0, ranks stored single blocks.
   Status set_up(Kind kind, const BenchOptions& options, bool baseline);
   /// The costs of one GB, or of one lookup. kFailedPrecondition: the bytes took another path.
   StatusOr<RoleCosts> round();
+  bool has_runs() const { return shape_.run_blocks > 1; }
   uint64_t bytes_compared() const { return shape_.prompt_bytes(); }
 
  private:
