@@ -30,6 +30,9 @@ inline constexpr uint32_t kBodyBytesMax = 2 * 1024 * 1024;
 inline constexpr uint32_t kFramePayloadBytesMax = 1024 * 1024;
 inline constexpr uint32_t kFramesFragmentsMax = 256;  // destination fragments of one data frame
 inline constexpr uint32_t kDeliveriesPerFrameMax = 64;
+// A long frame is a write over TCP to a client that has asked for it.
+inline constexpr uint32_t kLongFrameBytesMax = 16 * kFramePayloadBytesMax;
+inline constexpr uint32_t kDeliveriesPerLongFrameMax = 16 * kDeliveriesPerFrameMax;
 
 // Per session
 inline constexpr uint32_t kRegionsPerSessionMax = 4096;

@@ -1,6 +1,6 @@
 terrace_library(client
   SOURCES copies/background_copier.cc documents.cc coded/chunk_codec.cc coded/planes.cc
-          memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc
+          memory/checksum_job.cc memory/device_memory.cc memory/item_fragments.cc memory/redirection.cc
           memory/memory_registration.cc memory/delivery_check.cc memory/regions.cc memory/view_reply.cc
           memory/views.cc core/client.cc core/estimate.cc submit/client_loop.cc submit/submitter.cc
           submit/search_parts.cc submit/transfer_items.cc ops/client_op.cc ops/completions.cc ops/describe_op.cc
@@ -36,6 +36,8 @@ terrace_library(capi
   DEPS terrace::client)
 terrace_test(coded/chunk_codec_test DEPS terrace::client)
 terrace_test(ops/completions_test DEPS terrace::client)
+terrace_test(memory/redirection_test DEPS terrace::client)
+terrace_test(session/frame_sizer_test DEPS terrace::client)
 terrace_test(memory/delivery_check_test DEPS terrace::client)
 terrace_test(memory/device_memory_test DEPS terrace::client)
 terrace_test(ops/fetch_frames_test DEPS terrace::client)

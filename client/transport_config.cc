@@ -17,6 +17,7 @@ StatusOr<TransportOptions> transport_options_for(const ClientConfig& config) {
   options.rdma.near_cpus = *cpus;
   if (config.device != nullptr) options.rdma.near_gpu = config.device->pci_address();
   options.shm.second_thread = config.io_threads == 0;
+  options.tcp.payload_bytes_max = kLongFrameBytesMax;
   return options;
 }
 

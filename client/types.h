@@ -257,6 +257,9 @@ struct ObjectView {
   ViewId id{};             // 0 if there is no view; the key's code has the reason
   bool on_device = false;  // device addresses: for kernels and device copies, not for the CPU
   std::vector<ViewedSection> sections;
+  /// Both 0 in the views of Client, which show whole objects. Loads of blocks also use views of a
+  /// range: `sections` then have the bytes from `offset` on, of an object of `object_bytes`.
+  uint64_t offset = 0, object_bytes = 0;
 };
 
 /// A part of the node's memory that contains views, mapped read-only into this process.

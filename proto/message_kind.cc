@@ -2,6 +2,7 @@
 
 #include "base/bytes.h"
 #include "base/limits.h"
+#include "proto/delivery_writer.h"
 
 namespace terrace {
 namespace {
@@ -192,28 +193,18 @@ uint32_t units_touched(uint64_t offset, uint64_t bytes) {
 }
 
 std::string pack_deliveries(std::span<const Delivery> deliveries) {
-  ByteWriter w;
-  w.reserve(deliveries.size() * sizeof(Delivery));
-  w.u32(static_cast<uint32_t>(deliveries.size()));
-  for (const Delivery& d : deliveries) {
-    w.u32(d.item);
-    w.u32(d.section);
-    w.u64(d.offset);
-    w.u64(d.object_offset);
-    w.u32(d.bytes);
-    w.u32(static_cast<uint32_t>(d.tier));
-    for (uint32_t crc : d.crcs) w.u32(crc);
-  }
-  return w.take();
+  DeliveryWriter writer(deliveries.size(), deliveries.size());
+  for (const Delivery& d : deliveries) writer.add(d, {d.crcs.begin(), d.crcs.end()});
+  return writer.take();
 }
 
-StatusOr<std::vector<Delivery>> unpack_deliveries(std::string_view bytes) {
+StatusOr<std::vector<Delivery>> unpack_deliveries(std::string_view bytes, uint32_t count_max) {
   ByteReader in(bytes);
   const uint32_t count = in.u32();
-  if (count == 0 || count > kDeliveriesPerFrameMax) {
-    return error(StatusCode::kInvalidArgument, "frame of " + std::to_string(count) +
-                                                   " deliveries: 1 to " +
-                                                   std::to_string(kDeliveriesPerFrameMax));
+  if (count == 0 || count > count_max) {
+    return error(
+        StatusCode::kInvalidArgument,
+        "frame of " + std::to_string(count) + " deliveries: 1 to " + std::to_string(count_max));
   }
   std::vector<Delivery> deliveries(count);
   for (Delivery& d : deliveries) {

@@ -112,8 +112,9 @@ struct Delivery {
   bool operator==(const Delivery&) const = default;
 };
 std::string pack_deliveries(std::span<const Delivery> deliveries);
-/// At most kDeliveriesPerFrameMax. The number of CRCs must match offset and bytes.
-StatusOr<std::vector<Delivery>> unpack_deliveries(std::string_view bytes);
+/// At most `count_max`. The number of CRCs must match offset and bytes.
+StatusOr<std::vector<Delivery>> unpack_deliveries(std::string_view bytes,
+                                                  uint32_t count_max = kDeliveriesPerFrameMax);
 /// Number of CRC units that [offset, offset + bytes) of a section touches.
 uint32_t units_touched(uint64_t offset, uint64_t bytes);
 }  // namespace terrace

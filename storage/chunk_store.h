@@ -247,8 +247,8 @@ class ChunkStore {
   Status read(ChunkReader* reader, uint32_t section, uint32_t first_unit, uint32_t units,
               ReadBuffer* into, Op* op);
   /// As read(), for verified bytes that DRAM has, and for small objects that open_reader() read
-  /// whole: `into` has them at once. False: they are not there, or there are no such units; use
-  /// read().
+  /// whole: `into` has them at once, however many they are. False: they are not there, or there
+  /// are no such units; use read().
   bool read_resident(ChunkReader* reader, uint32_t section, uint32_t first_unit, uint32_t units,
                      ReadBuffer* into);
   /// Brings the object to DRAM, whatever config.promote_hits and its value say. This is no use of

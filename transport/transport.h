@@ -49,6 +49,9 @@ struct IncomingWrite {
   /// In on_write(): the CRC32C of each run that accept_write() requested. Empty if the bytes did
   /// not pass through this CPU (a NIC). To verify them, the handler has to read them again.
   std::span<const uint32_t> run_crcs;
+  /// In accept_write(): the memory of `targets`. The handler may replace it with as many bytes of
+  /// other memory, which it keeps until on_write() or a quiesce. Null if a NIC stores the bytes.
+  std::vector<iovec>* destinations = nullptr;
 };
 
 /// The callbacks of a transport. The handler outlives the transport.
@@ -110,9 +113,9 @@ class Transport {
   /// queue is full, because it does not read.
   virtual Status send_message(PeerId to, const Message& message) = 0;
   /// Writes `from`, in order, into `targets` at the peer, in order (equal totals, at most
-  /// kFramePayloadBytesMax). After that the peer receives tag, immediate and body. `op` completes
-  /// when `from` is free again. Writes may arrive in any order relative to each other and to
-  /// messages.
+  /// kFramePayloadBytesMax or TcpOptions::payload_bytes_max). After that the peer receives tag,
+  /// immediate and body. `op` completes when `from` is free again. Writes may arrive in any order
+  /// relative to each other and to messages.
   struct Write {
     uint64_t tag = 0;
     uint32_t immediate = 0;

@@ -15,8 +15,13 @@ std::string_view text_of(std::span<const std::byte> bytes) {
 
 Status ClientFetch::on_start(uint32_t ns) {
   proto::FetchRequest request = std::move(parts_.request);
-  add_fetch_items(parts_.check->wanted(),
-                  operations()->links().session(head.node).takes_packed_fetch(), &request);
+  auto& session = operations()->links().session(head.node);
+  add_fetch_items(parts_.check->wanted(), session.takes_packed_fetch(), &request);
+  if (request.by_object() && parts_.bytes_arrived == nullptr) {  // nobody watches its progress
+    uint64_t bytes = 0;
+    for (const WantedObject& item : parts_.check->wanted()) bytes += item.map.bytes();
+    request.set_frame_bytes(session.frames().frame_bytes(bytes));
+  }
   request.set_namespace_id(ns);
   request.set_lease(operations()->grants().remote_id_of(parts_.lease, head.node));
   request.set_deadline_ms(deadline_ms());
@@ -36,7 +41,7 @@ void ClientFetch::refuse(Status why) {
 Status ClientFetch::parse(const IncomingWrite& write) {
   const std::string_view body = text_of(write.body);
   if (!deliveries_.empty() && body == parsed_body_) return ok_status();
-  StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(body);
+  StatusOr<std::vector<Delivery>> deliveries = unpack_deliveries(body, kDeliveriesPerLongFrameMax);
   if (!deliveries.ok()) {
     return error(StatusCode::kInternal,
                  "node sent a data frame that does not parse: " + deliveries.status().message());
@@ -59,6 +64,10 @@ bool ClientFetch::accept_write(const IncomingWrite& write, std::vector<uint32_t>
     return false;
   }
   if (parts_.verify) DeliveryCheck::unit_lengths(deliveries_, crc_runs);
+  if (!parts_.redirection.empty()) {
+    TERRACE_CHECK(write.destinations != nullptr);
+    *write.destinations = redirect(*write.destinations, parts_.redirection);
+  }
   ++frames_accepted_;
   return true;
 }
@@ -177,5 +186,8 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
   completion->bytes = check.bytes_good();
   operations()->counters()->bytes_fetched.add(completion->bytes);
   completion->tier_bytes = check.tier_bytes();
+  const Nanos elapsed = operations()->loop()->now() - head.submitted;
+  if (started())
+    operations()->links().session(head.node).frames().fetched(completion->bytes, elapsed);
 }
 }  // namespace terrace

@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "client/memory/delivery_check.h"
+#include "client/memory/redirection.h"
 #include "client/ops/client_op.h"
 #include "proto/data.pb.h"
 
@@ -21,6 +22,7 @@ class ClientFetch final : public ClientOp {
     LeaseId lease;
     bool verify;
     std::atomic<uint64_t>* bytes_arrived = nullptr;  // as in FetchOptions
+    Redirection redirection{};                       // as in Submitter::fetch()
   };
   explicit ClientFetch(Parts parts) : parts_(std::move(parts)) {}
 

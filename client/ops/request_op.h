@@ -7,6 +7,7 @@
 #include <string>
 
 #include "client/ops/client_op.h"
+#include "proto/fragment_map.h"
 
 namespace google::protobuf {
 class MessageLite;
@@ -62,7 +63,8 @@ struct ListPosition {
   std::string after;
 };
 std::unique_ptr<ClientOp> make_list(const ListPosition& position, uint32_t limit);
-std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, bool announced);
+std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, ByteRange range,
+                                    bool announced);
 std::unique_ptr<ClientOp> make_generate(const ChunkKey& key, uint32_t deadline_ms,
                                         uint32_t hold_ms);
 /// The node's id of the lease that an unexpected reply granted; 0: none.

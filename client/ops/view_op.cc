@@ -54,6 +54,8 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
       TERRACE_RETURN_IF_ERROR(read_view(reply.views(next), lent, &held));
       out->views.back().on_device = device != nullptr;
       out->views.back().sections = held.sections();
+      out->views.back().offset = reply.views(next).offset();
+      out->views.back().object_bytes = reply.views(next).object_bytes();
       for (const SectionSpec& section : held.specs) out->bytes += section.bytes;
       shown.emplace_back(i, std::move(held));
     } else {
@@ -68,11 +70,16 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
 }
 }  // namespace
 
-std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, bool announced) {
+std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, ByteRange range,
+                                    bool announced) {
   auto request = std::make_shared<proto::ViewRequest>();
   const bool device = tier == Tier::hbm;
   request->set_device(device);
-  request->set_from_nvme(tier == Tier::nvme);
+  request->set_range_offset(range.offset);
+  request->set_range_bytes(range.bytes);
+  // An older node would read the whole object for each range.
+  request->set_from_nvme(tier == Tier::nvme && range.bytes == 0);
+  request->set_range_from_nvme(tier == Tier::nvme && range.bytes > 0);
   request->set_joined(true);
   request->set_announced(announced);
   request->set_keys(pack_keys(keys));

@@ -25,8 +25,20 @@ uint64_t room_for(const ChunkRead& read, const ObjectRead& object, LoadStep step
   return read.coded || !is_view(step) ? object.proof.bytes + object.data.bytes : 0;
 }
 
+/// Empty: the part reads whole objects, or other bytes of each.
+ByteRange range_of_views(const LoadPart& part) {
+  const bool whole = part.range.bytes == part.batch->shape->bytes();
+  return whole || std::ranges::any_of(part.reads, &ChunkRead::coded) ? ByteRange() : part.range;
+}
+
 bool is_expected(const ObjectView& view, const ChunkRead& read, const ObjectRead& object,
                  const ObjectShape& shape) {
+  if (view.object_bytes != 0) {
+    uint64_t end = view.offset;
+    for (const ViewedSection& section : view.sections) end += section.spec.bytes;
+    return !read.coded && view.object_bytes == object.object_bytes &&
+           view.offset <= object.data.offset && end >= object.data.end();
+  }
   if (read.coded)
     return view.sections.size() == 1 && view.sections[0].spec.bytes == object.object_bytes;
   return std::ranges::equal(view.sections, shape.sections, {}, &ViewedSection::spec);
@@ -71,7 +83,8 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
     std::vector<ChunkKey> keys;
     for_objects(
         part, [&keys](const ChunkRead&, const ObjectRead& object) { keys.push_back(object.key); });
-    if (is_view(part->step)) return submitter_->view(ns, keys, given, tier_of_view(part->step));
+    if (is_view(part->step))
+      return submitter_->view(ns, keys, given, tier_of_view(part->step), range_of_views(*part));
     LookupOptions options{given};
     options.uncounted = true;
     return submitter_->lookup(ns, keys, options);
@@ -92,7 +105,7 @@ StatusOr<OpId> Acquirer::request(LoadPart* part, const OpOptions& given,
   options.uncounted = part->counted || part->range.offset > 0 || part->step == LoadStep::read_heads;
   options.by_object = true;
   options.bytes_arrived = arrived;
-  return submitter_->fetch(ns, items, options);
+  return submitter_->fetch(ns, items, options, part->redirection);
 }
 
 bool Acquirer::leave_mirror(LoadPart* part, const Completion& answer) const {
@@ -155,11 +168,11 @@ std::optional<LoadStep> Acquirer::next_source(const LoadPart& part, const ChunkR
   const auto not_in_dram = [](const ObjectRead& object) {
     return object.view == nullptr && object.code == StatusCode::kFailedPrecondition;
   };
-  // A load in several passes would read all of the chunk in each.
-  const bool whole = part.range.bytes == part.batch->shape->bytes();
+  // A pass needs two ranges of a hot or a cold part, and a view has only one.
+  const bool viewable = !read.coded || part.range.bytes == part.batch->shape->bytes();
   const bool on_nvme = not_in_dram(read.first) || (read.cold && not_in_dram(*read.cold));
-  return part.step == LoadStep::dram_view && whole && on_nvme ? LoadStep::nvme_view
-                                                              : LoadStep::ring;
+  return part.step == LoadStep::dram_view && viewable && on_nvme ? LoadStep::nvme_view
+                                                                 : LoadStep::ring;
 }
 
 void Acquirer::release(const LoadPart& part) {

@@ -260,6 +260,8 @@ bool BlockLoader::begin_part(Load* load, LoadStep step) {
     shares_.take(part->grant.emplace(*grant), clock_.now());
   }
   acquirer_.begin(part.get(), std::exchange(room, 0));
+  if (parts_.device->is_host() && parts_.submitter->may_redirect())
+    part->redirection = redirection_of(*part);
   ++load->parts;
   load->bytes_fetching += part->slot.size();
   ask(part);
@@ -297,6 +299,7 @@ void BlockLoader::answered(const PartPointer& part, Completion answer) {
   load.bytes_fetching -= part->slot.size();
   part->answer = std::move(answer);
   acquirer_.answered(part.get());
+  if (!part->redirection.empty()) load.progress.after_writing(*part);
   if (!is_source(part->step)) return end_part(part.get(), ok_status());
   if (part->step == LoadStep::ring) advance();  // the next fetch runs while a CPU copies or decodes
   if (load.options.meter != nullptr && !part->metered) {
@@ -317,7 +320,7 @@ void BlockLoader::place(const PartPointer& part) {
   copy(part, head_copies(*part), [this, part] {
     for (ChunkRead& read : part->reads) part->resolver->check(part->range, &read);
     part->load->progress.before_writing(part.get());
-    part->placement = placement_of(*part);
+    if (part->redirection.empty()) part->placement = placement_of(*part);
     copy(part, std::exchange(part->placement.copies, {}), [this, part] { decode(part); });
   });
 }

@@ -34,6 +34,7 @@ class BlockMap {
   uint64_t object_bytes() const {
     return stretches_.back().object_offset + stretches_.back().bytes;
   }
+  uint64_t mean_piece_bytes() const { return object_bytes() / stretches_.size(); }
   /// Appends the copies between `outside` and the pool. `outside` stands for the bytes of object
   /// `object` from `object_offset` on, and must end within it. A gather writes to it.
   void add_pieces(size_t object, uint64_t object_offset, std::span<const std::byte> outside,

@@ -18,7 +18,7 @@ enum class LoadStep : uint8_t {
   // Its sources. A chunk that one source does not have goes to the next.
   hbm_view,
   dram_view,
-  nvme_view,  // the node reads the whole chunk into DRAM for it
+  nvme_view,  // the node reads the range into DRAM for it
   ring,
 };
 inline constexpr size_t kLoadSteps = 7;
@@ -77,6 +77,8 @@ struct LoadPart {
   ByteRange range{};
   std::vector<ChunkRead> reads{};
   bool counted = false;  // by the node, for views that the device could not use
+  /// Not empty: the transport stores the bytes in the engine's blocks, and the slot stays unused.
+  std::vector<CopyPiece> redirection{};
   // Of the Acquirer:
   std::span<std::byte> slot{};
   Completion answer{};

@@ -4,16 +4,29 @@
 #include <numeric>
 #include <utility>
 
+#include "base/limits.h"
+
 namespace terrace {
 namespace {
 
 /// More passes would let the first layer start sooner, but the nodes open every object for each.
 constexpr size_t kLayerPasses = 8;
 
+/// A pass over hot and cold parts begins and ends inside units, and reads the heads again. The node
+/// must check those units whole. So many small chunks get fewer passes.
+size_t layer_passes(const LoadBatch& batch) {
+  constexpr uint64_t kCodedRangeBytesMin = 512 * kKiB;
+  constexpr size_t kCheapRanges = 128;  // in all; they cost a few milliseconds
+  if (batch.codec == nullptr) return kLayerPasses;
+  const size_t passes =
+      std::max(batch.shape->bytes() / kCodedRangeBytesMin, kCheapRanges / batch.keys.size());
+  return std::clamp<size_t>(passes, 1, kLayerPasses);
+}
+
 /// The ends of the passes over one object.
-std::vector<uint64_t> pass_ends(const ObjectShape& shape, bool by_layer, uint64_t bytes_max) {
+std::vector<uint64_t> pass_ends(const ObjectShape& shape, size_t passes, uint64_t bytes_max) {
   const size_t sections = shape.sections.size();
-  const size_t step = by_layer ? (sections + kLayerPasses - 1) / kLayerPasses : sections;
+  const size_t step = (sections + passes - 1) / passes;
   std::vector<uint64_t> ends;
   uint64_t at = 0;
   for (size_t section = 0; section < sections; section += step) {
@@ -32,6 +45,10 @@ uint32_t layers_before(const ObjectShape& shape, uint64_t offset) {
                                   [incomplete](uint16_t source) { return source >= incomplete; });
   return static_cast<uint32_t>(waits - shape.layer_source.begin());
 }
+
+Status removed_during_load() {
+  return error(StatusCode::kAborted, "a chunk was removed during its load");
+}
 }  // namespace
 
 LoadProgress::LoadProgress(std::span<const LoadBatch> batches, bool by_layer,
@@ -44,7 +61,8 @@ LoadProgress::LoadProgress(std::span<const LoadBatch> batches, bool by_layer,
     result_.key_codes.resize(first_key_[b] + batches[b].keys.size(), StatusCode::kOk);
     layers_ = std::max(layers_, static_cast<uint32_t>(shape.layer_source.size()));
     uint64_t begin = 0;
-    for (const uint64_t end : pass_ends(shape, by_layer, range_bytes_max)) {
+    for (const uint64_t end :
+         pass_ends(shape, by_layer ? layer_passes(batches[b]) : 1, range_bytes_max)) {
       order.push_back({layers_before(shape, begin), b, begin, end});
       begin = end;
     }
@@ -87,6 +105,17 @@ void LoadProgress::before_writing(LoadPart* part) {
   }
 }
 
+void LoadProgress::after_writing(const LoadPart& part) {
+  for (const ChunkRead& read : part.reads) {
+    if (read.first.code == StatusCode::kNotFound) continue;
+    const uint32_t key = first_key_[passes_[part.pass].batch] + read.chunk;
+    written_[key] = true;
+    if (result_.key_codes[key] != StatusCode::kNotFound) continue;
+    result_.key_codes[key] = StatusCode::kAborted;
+    if (result_.status.code() == StatusCode::kNotFound) result_.status = removed_during_load();
+  }
+}
+
 void LoadProgress::move_on(const LoadPart& part, uint32_t chunk, LoadStep step) {
   if (is_source(part.step))
     return passes_[part.pass].waiting[static_cast<size_t>(step)].push_back(chunk);
@@ -120,9 +149,8 @@ void LoadProgress::fail_waiting(const Status& why) {
 
 void LoadProgress::failed(size_t pass, uint32_t chunk, const Status& why) {
   const uint32_t key = first_key_[passes_[pass].batch] + chunk;
-  const Status reason = why.code() == StatusCode::kNotFound && written_[key]
-                            ? error(StatusCode::kAborted, "a chunk was removed during its load")
-                            : why;
+  const Status reason =
+      why.code() == StatusCode::kNotFound && written_[key] ? removed_during_load() : why;
   if (result_.key_codes[key] == StatusCode::kOk) {
     result_.key_codes[key] = reason.code();
     lost_.push_back(key);

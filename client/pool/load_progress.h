@@ -32,6 +32,9 @@ class LoadProgress {
   /// kNotFound promises unchanged blocks. So the part's chunks that have this code from another
   /// pass get it here too, and a later miss of those that it writes becomes kAborted.
   void before_writing(LoadPart* part);
+  /// For a redirected part that has its answer. The chunks that it may have written get kAborted
+  /// for a miss in any other pass.
+  void after_writing(const LoadPart& part);
 
   // Each chunk of a part ends with one of these calls.
   void arrived(const LoadPart& part) { end_chunk(part.pass); }

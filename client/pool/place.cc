@@ -14,7 +14,7 @@ template <class Visit>
 void for_pieces(const ObjectRead& object, ByteRange range, const Visit& visit) {
   if (object.view == nullptr)
     return visit(range.offset, {in_slot(object, range.offset), range.bytes});
-  uint64_t at = 0;
+  uint64_t at = object.view->offset;
   for (const ViewedSection& section : object.view->sections) {
     for (const std::span<const std::byte> piece : section.pieces) {
       const uint64_t begin = std::max(at, range.offset),
@@ -90,5 +90,15 @@ Placement placement_of(const LoadPart& part) {
     out.job_reads.resize(out.jobs.size(), i);
   }
   return out;
+}
+
+std::vector<CopyPiece> redirection_of(const LoadPart& part) {
+  // With shorter pieces the kernel and the checksums lose more than the second copy costs.
+  constexpr uint64_t kPieceBytesMin = 2048;
+  if (part.step != LoadStep::ring || std::ranges::any_of(part.reads, &ChunkRead::coded) ||
+      part.batch->blocks.mean_piece_bytes() < kPieceBytesMin) {
+    return {};
+  }
+  return placement_of(part).copies;
 }
 }  // namespace terrace

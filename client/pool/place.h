@@ -18,4 +18,7 @@ struct Placement {
 };
 /// For the chunks that have passed Resolver::check().
 Placement placement_of(const LoadPart& part);
+/// LoadPart::redirection, for a part that has its slot and whose blocks are in host memory. Empty:
+/// the part should pass the ring.
+std::vector<CopyPiece> redirection_of(const LoadPart& part);
 }  // namespace terrace

@@ -11,6 +11,7 @@
 #include "client/session/client_transports.h"
 #include "client/session/control_channel.h"
 #include "client/session/counters.h"
+#include "client/session/frame_sizer.h"
 #include "client/session/namespaces.h"
 #include "client/session/worker.h"
 
@@ -109,6 +110,7 @@ class NodeSession {
   bool takes_reports() const { return takes_reports_; }
   bool takes_packed_fetch() const { return takes_packed_fetch_; }
   bool maps_save_ring() const { return maps_save_ring_; }
+  FrameSizer& frames() { return frames_; }
   bool joins() const { return joins_; }
   /// Records that an operation begun at `begun` has expired.
   void record_expiry(Nanos begun);
@@ -162,6 +164,7 @@ class NodeSession {
   const Parts parts_;
   const ClientConfig& config_;
   const std::string endpoint_;
+  FrameSizer frames_{config_.data_connections};
   std::atomic<State> state_{State::idle};
   std::atomic<bool> was_up_{false}, late_{false}, slow_{false}, local_{false};
   std::atomic<bool> reaches_device_{true};  // of a node that never had a session, it is a guess

@@ -276,7 +276,7 @@ StatusOr<OpId> Submitter::list(NamespaceId ns, const std::string& cursor, uint32
 }
 
 StatusOr<OpId> Submitter::view(NamespaceId ns, std::span<const ChunkKey> keys,
-                               const OpOptions& options, Tier tier) {
+                               const OpOptions& options, Tier tier, ByteRange range) {
   TERRACE_ASSIGN_OR_RETURN(const std::optional<uint32_t> slot, direct_slot(options));
   if (tier == Tier::hbm && tables_.config.accelerator == nullptr &&
       tables_.config.device == nullptr) {
@@ -286,10 +286,10 @@ StatusOr<OpId> Submitter::view(NamespaceId ns, std::span<const ChunkKey> keys,
   TERRACE_RETURN_IF_ERROR(check_count("view, keys", keys.size(), kKeysPerRequestMax));
   TERRACE_ASSIGN_OR_RETURN(const Info info, tables_.namespaces.find(ns));
   if (slot)
-    return submit(make_view(keys, tier, options.place.home != kAnyNode), *slot, ns, options);
+    return submit(make_view(keys, tier, range, options.place.home != kAnyNode), *slot, ns, options);
   TransferWork work = work_of_keys(keys, info->tokens_per_chunk, options.place,
-                                   [tier](std::span<const ChunkKey> some, bool looked_up) {
-                                     return make_view(some, tier, looked_up);
+                                   [tier, range](std::span<const ChunkKey> some, bool looked_up) {
+                                     return make_view(some, tier, range, looked_up);
                                    });
   return submit_routed(make_routed_read(std::move(work), ReadKind::views, false), ns, options);
 }
@@ -333,7 +333,7 @@ StatusOr<OpId> Submitter::prefetch_chunks(NamespaceId ns, std::span<const ChunkK
 }
 
 StatusOr<OpId> Submitter::fetch(NamespaceId ns, std::span<const FetchItem> items,
-                                const FetchOptions& options) {
+                                const FetchOptions& options, Redirection redirection) {
   TERRACE_ASSIGN_OR_RETURN(const std::optional<uint32_t> slot, direct_slot(options));
   TERRACE_RETURN_IF_ERROR(check_count("fetch, items", items.size(), kKeysPerRequestMax));
   TERRACE_ASSIGN_OR_RETURN(const Info chunks, tables_.namespaces.find(ns));
@@ -348,7 +348,8 @@ StatusOr<OpId> Submitter::fetch(NamespaceId ns, std::span<const FetchItem> items
                        options.uncounted || options.layer_input_bytes > 0,
                        tables_.config.verify,
                        options.by_object || info->shape->raw(),
-                       options.bytes_arrived};
+                       options.bytes_arrived,
+                       redirection};
   if (slot) {
     auto op = std::make_unique<ClientFetch>(
         fetch_parts(setting, std::move(checked), options.place.home != kAnyNode));

@@ -2,6 +2,7 @@
 // caller's thread, chooses one node or the routing over several, and posts them to the loop.
 // Thread-safe.
 #pragma once
+#include "client/memory/redirection.h"
 #include "client/routing/routed_lookup.h"
 #include "client/submit/client_loop.h"
 
@@ -27,8 +28,6 @@ class Submitter {
                         const LookupOptions& options);
   StatusOr<OpId> match_prefix(NamespaceId ns, std::span<const GroupKeys> groups,
                               const LookupOptions& options);
-  StatusOr<OpId> fetch(NamespaceId ns, std::span<const FetchItem> items,
-                       const FetchOptions& options);
   StatusOr<OpId> put(NamespaceId ns, std::span<const PutItem> items, const PutOptions& options);
   StatusOr<OpId> generate_or_wait(NamespaceId ns, const ChunkKey& key,
                                   const GenerateOptions& options);
@@ -41,8 +40,6 @@ class Submitter {
                                  const OpOptions& options);
   StatusOr<OpId> list(NamespaceId ns, const std::string& cursor, uint32_t limit,
                       const OpOptions& options);
-  StatusOr<OpId> view(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options,
-                      Tier tier);
   Status source_ready(OpId put, uint32_t item, uint32_t first, uint32_t count);
   void cancel(OpId op);
   void release(LeaseId lease);
@@ -51,6 +48,15 @@ class Submitter {
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   void release_views(std::span<const ViewId> views);
 
+  /// As in Client. `redirection` needs may_redirect(), and lives until the completion.
+  StatusOr<OpId> fetch(NamespaceId ns, std::span<const FetchItem> items,
+                       const FetchOptions& options, Redirection redirection = {});
+  /// Whether a CPU stores the bytes of every fetch.
+  bool may_redirect() const { return tables_.config.data_path != DataPath::rdma; }
+  /// As in Client. `range`, unless it is empty: the caller reads only these bytes of each object.
+  /// A view from NVMe may then have no more than their units.
+  StatusOr<OpId> view(NamespaceId ns, std::span<const ChunkKey> keys, const OpOptions& options,
+                      Tier tier, ByteRange range = {});
   /// As register_memory(), for memory of a device that only RDMA uses. `checksums` outlives the
   /// operations on the region.
   StatusOr<RegionId> register_device_memory(const RdmaTransport::DeviceMemory& memory,

@@ -146,7 +146,8 @@ ClientFetch::Parts fetch_parts(const FetchSetting& setting, std::vector<Delivery
   request.set_by_object(setting.by_object);
   return {std::move(request), std::make_unique<DeliveryCheck>(std::move(items), setting.shape),
           setting.memory,     setting.lease,
-          setting.verify,     setting.bytes_arrived};
+          setting.verify,     setting.bytes_arrived,
+          setting.redirection};
 }
 
 StatusOr<std::vector<DeliveryCheck::Item>> fetch_items(const NamespaceInfo& ns,

@@ -19,6 +19,7 @@ struct FetchSetting {
   bool verify = true;
   bool by_object = false;
   std::atomic<uint64_t>* bytes_arrived = nullptr;
+  Redirection redirection{};
 };
 
 StatusOr<std::vector<DeliveryCheck::Item>> fetch_items(const NamespaceInfo& ns,

@@ -246,6 +246,7 @@ Status Node::Core::open_ports() {
   transports = std::make_unique<TransportSet>(loop.get());
   context.transport = transports.get();
   const auto expected = [this](std::span<const std::byte, 16> s) { return router->expects(s); };
+  config.transports.tcp.payload_bytes_max = kLongFrameBytesMax;
   config.transports.use(io_threads.get());
   TcpOptions tcp_options = config.transports.tcp;
   if (credentials->tls() != nullptr) tcp_options.tls = [this] { return credentials->tls(); };

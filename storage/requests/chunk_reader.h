@@ -26,6 +26,8 @@ class ReadBuffer {
  public:
   std::span<const iovec> pieces() const { return pieces_; }  // the requested units, in order
   Tier tier() const { return tier_; }
+  /// Whether this read has just checked the bytes. Those of a DRAM copy were checked long ago.
+  bool just_verified() const { return lease_ != nullptr || arena_ != nullptr; }
   void release() {
     pieces_.clear();
     lease_.reset();
@@ -60,6 +62,17 @@ class ChunkReader {
     header_only_ = for_view_ = true;
     wants_transient_ = from_nvme;
   }
+  /// Logical bytes of the object.
+  struct Range {
+    uint64_t offset = 0, bytes = 0;
+  };
+  /// Instead of want_view(true): the transient copy needs only the units of this range.
+  void want_view_of(Range range) {
+    want_view(true);
+    wanted_range_ = range;
+  }
+  /// The whole units that the transient copy has. 0 bytes: the reader has all of the object.
+  Range range() const { return range_; }
   /// Call it before opening, if the reader may need only a part of the object's logical bytes.
   /// Readers of different parts are no reason for a promotion.
   void want_bytes(uint64_t bytes) { bytes_wanted_ = bytes; }
@@ -82,6 +95,8 @@ class ChunkReader {
   bool for_view_ = false;
   bool wants_transient_ = false;
   std::shared_ptr<const ArenaSpace> transient_;
+  Range wanted_range_, range_;
+  uint64_t range_skip_ = 0;  // bytes of `transient_` before `range_`
   bool prefetches_ = false;
   uint64_t bytes_wanted_ = ~uint64_t{0};
   uint64_t waits_ = 0;            // number of its wait for the shared tier; 0: none

@@ -30,16 +30,6 @@ struct ObjectReads::UnitRun {
   }
 };
 
-namespace {
-
-/// 0 bytes: there are no such units, or too many for one read.
-ObjectLayout::StoredRange read_range(const ObjectLayout& layout, uint32_t section, uint32_t first,
-                                     uint32_t units) {
-  const ObjectLayout::StoredRange range = layout.run_of_units(section, first, units);
-  return range.bytes > kFramePayloadBytesMax ? ObjectLayout::StoredRange() : range;
-}
-}  // namespace
-
 ChunkReader::ChunkReader() = default;
 ChunkReader::~ChunkReader() {
   close();
@@ -153,6 +143,10 @@ Status ObjectReads::open_transient_copy(ChunkReader* reader, Op* op) {
       groups_.contains(reader->id_) || store_.closing()) {
     return error(StatusCode::kFailedPrecondition, "only nvme has it: fetch it");
   }
+  if (reader->wanted_range_.bytes > 0 && !transient_.has(reader->id_) &&
+      !transient_.would_promote(reader->id_)) {
+    return open_transient_range(reader, op);
+  }
   return transient_.read(reader->id_, [this, reader, op](auto copy) {
     if (!copy.ok()) return op->done(copy.status());
     const IndexEntry& entry = store_.index[reader->id_];
@@ -164,6 +158,41 @@ Status ObjectReads::open_transient_copy(ChunkReader* reader, Op* op) {
     reader->header_ = *std::move(header);
     op->done(ok_status());
   });
+}
+
+/// The header says where the range is, so it is read first.
+Status ObjectReads::open_transient_range(ChunkReader* reader, Op* op) {
+  Op* const has_header = store_.callback_ops.make([this, reader, op](Status said) {
+    if (said.ok()) said = store_.closing() ? closing() : read_transient_range(reader, op);
+    if (!said.ok()) op->done(said);
+  });
+  const Status started = open_nvme_copy(reader, has_header);
+  if (!started.ok()) store_.defer(has_header, started);
+  return ok_status();
+}
+
+Status ObjectReads::read_transient_range(ChunkReader* reader, Op* op) {
+  const ObjectLayout& layout = reader->layout();
+  const auto units =
+      layout.units_of_range(reader->wanted_range_.offset, reader->wanted_range_.bytes);
+  const uint32_t section = layout.section_of_unit(units.first);
+  const uint32_t first = units.first - layout.first_unit(section);
+  const auto range = layout.run_of_units(section, first, units.count);
+  if (range.bytes == 0 || store_.index[reader->id_].hbm != IndexEntry::HbmCopy::none)
+    return error(StatusCode::kFailedPrecondition, "the range is not one read from nvme: fetch it");
+  const UnitRun run{section, first, units.count, range.offset, range.bytes};
+  const std::shared_ptr<StagedRead> read = plan_read(*reader, run, op);
+  TERRACE_ASSIGN_OR_RETURN(read->arena, transient_.allocate(reader->id_, read->bytes));
+  read->arena_begin = read->offset;
+  const uint64_t offset = layout.logical_offset(section) + uint64_t{first} * kCrcUnitBytes;
+  read->arrived = [this, reader, run, offset](StagedRead& done) {
+    TERRACE_RETURN_IF_ERROR(check_read(done, *reader, run));
+    reader->transient_ = done.arena;
+    reader->range_ = {offset, run.bytes};
+    reader->range_skip_ = done.units_skip;
+    return ok_status();
+  };
+  return start(read);
 }
 
 /// False: there is no DRAM copy, or it is damaged; `why` has the error then.
@@ -209,7 +238,7 @@ bool ObjectReads::read_resident(ChunkReader* reader, uint32_t section, uint32_t 
   const bool in_dram = space != nullptr && space->verified();
   const ReadPromotion* const promotion = in_dram ? nullptr : reader->promotion();
   if (!in_dram && promotion == nullptr && !reader->read_whole()) return false;
-  const auto range = read_range(reader->layout(), section, first_unit, units);
+  const auto range = reader->layout().run_of_units(section, first_unit, units);
   if (range.bytes == 0) return false;
   into->release();
   const UnitRun run{section, first_unit, units, range.offset, range.bytes};
@@ -252,8 +281,8 @@ bool ObjectReads::read_kept(ChunkReader* reader, UnitRun run, ReadBuffer* into) 
 
 Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_unit, uint32_t units,
                          ReadBuffer* into, Op* op) {
-  const auto range = read_range(reader->layout(), section, first_unit, units);
-  if (range.bytes == 0) {
+  const auto range = reader->layout().run_of_units(section, first_unit, units);
+  if (range.bytes == 0 || range.bytes > kFramePayloadBytesMax) {
     return error(StatusCode::kInvalidArgument,
                  "read of units " + std::to_string(first_unit) + " + " + std::to_string(units) +
                      " of section " + std::to_string(section) + ", which has no such units, or " +
@@ -277,27 +306,33 @@ Status ObjectReads::read(ChunkReader* reader, uint32_t section, uint32_t first_u
   return ok_status();
 }
 
+std::shared_ptr<StagedRead> ObjectReads::plan_read(const ChunkReader& reader, const UnitRun& run,
+                                                   Op* op) {
+  auto read = std::make_shared<StagedRead>(store_);
+  read->op = op;
+  read->id = reader.id_;
+  read->owner = reader.owner_;
+  const SectorRange sectors = sectors_of(run.offset, run.bytes);
+  read->offset = sectors.offset;
+  read->bytes = sectors.bytes;
+  read->units = {reader.header().key, reader.header().sections, run.section, run.first};
+  read->units_skip = sectors.skip;
+  read->units_bytes = run.bytes;
+  return read;
+}
+
 Status ObjectReads::read_device(ChunkReader* reader, UnitRun run, ReadBuffer* into, Op* op) {
   const IndexEntry& entry = store_.index[reader->id_];
   if (!entry.has(IndexEntry::on_nvme) && entry.first_extent.blocks == 0) {
     return error(StatusCode::kDataLoss, "the object was quarantined");
   }
-  auto read = std::make_shared<StagedRead>(store_);
-  read->op = op;
-  read->id = reader->id_;
-  read->owner = reader->owner_;
-  const SectorRange sectors = sectors_of(run.offset, run.bytes);
-  read->offset = sectors.offset;
-  read->bytes = sectors.bytes;
-  read->units = {reader->header().key, reader->header().sections, run.section, run.first};
-  read->units_skip = sectors.skip;
-  read->units_bytes = run.bytes;
+  const std::shared_ptr<StagedRead> read = plan_read(*reader, run, op);
   const ReadPromotion::Units units = run.in(reader->layout());
   if (reader->promotion() != nullptr && reader->promotion()->claim(units)) {
     // A device may write only to sectors without bytes of other units. Those may already be
     // verified, and in use.
-    const uint64_t sectors_end = sectors.offset + sectors.bytes;
-    run.promote = reader->layout().units_in(sectors.offset, sectors_end).count > run.count;
+    const uint64_t sectors_end = read->offset + read->bytes;
+    run.promote = reader->layout().units_in(read->offset, sectors_end).count > run.count;
     if (run.promote) {
       read->owner = kPromotionOwner;
     } else {
@@ -331,14 +366,20 @@ Status ObjectReads::check_run(const ChunkReader& reader, const UnitRun& run,
   return ok_status();
 }
 
+/// Quarantines the copy if its bytes are damaged.
+Status ObjectReads::check_read(const StagedRead& done, const ChunkReader& reader,
+                               const UnitRun& run) {
+  Status checked = check_run(reader, run, done.units.crcs);
+  if (checked.ok()) return checked;
+  if (done.from == Tier::nvme) store_.metrics.crc_failures_nvme.add();
+  condemn(done);
+  return checked;
+}
+
 /// Verifies the bytes of `run` and passes them to the reader.
 Status ObjectReads::take_units(const StagedRead& done, ChunkReader* reader, const UnitRun& run,
                                ReadBuffer* into) {
-  if (Status bad = check_run(*reader, run, done.units.crcs); !bad.ok()) {
-    if (done.from == Tier::nvme) store_.metrics.crc_failures_nvme.add();
-    condemn(done);
-    return bad;
-  }
+  TERRACE_RETURN_IF_ERROR(check_read(done, *reader, run));
   into->tier_ = done.from;
   into->pieces_ = done.units.memory;
   into->lease_ = done.lease;
@@ -370,6 +411,10 @@ bool ObjectReads::resident(const ChunkReader& reader, std::vector<iovec>* memory
       reader.transient_ != nullptr ? reader.transient_.get() : store_.dram_copy(reader.id_).get();
   if (store_.index[reader.id_].has(IndexEntry::unlinked)) return false;
   if (space == nullptr || !space->verified()) return false;
+  if (reader.range_.bytes > 0) {
+    space->memory(reader.range_skip_, reader.range_.bytes, memory);
+    return true;
+  }
   const ObjectLayout& layout = reader.layout();
   for (uint32_t first = 0, last = 0; first < layout.sections(); first = ++last) {
     while (last + 1 < layout.sections() && layout.joins_next(last)) ++last;

@@ -46,7 +46,11 @@ class ObjectReads {
   bool open_dram_copy(ChunkReader* reader, Status* why);
   Status open_for_fetch(ChunkReader* reader, Op* op);
   Status open_transient_copy(ChunkReader* reader, Op* op);
+  Status open_transient_range(ChunkReader* reader, Op* op);
+  Status read_transient_range(ChunkReader* reader, Op* op);
   void verify(ChunkReader* reader, Op* op);
+  std::shared_ptr<StagedRead> plan_read(const ChunkReader& reader, const UnitRun& run, Op* op);
+  Status check_read(const StagedRead& done, const ChunkReader& reader, const UnitRun& run);
   Status read_device(ChunkReader* reader, UnitRun run, ReadBuffer* into, Op* op);
   Status take_units(const StagedRead& done, ChunkReader* reader, const UnitRun& run,
                     ReadBuffer* into);

@@ -49,7 +49,8 @@ void read_nvme(const std::shared_ptr<StagedRead>& read) {
   read->copy = read->store.index.extents(read->id)[0];
   TransferSpec transfer;
   transfer.kind = IoKind::read;
-  add_pieces(read->store.index.extents(read->id), read->offset, read->memory, &transfer.pieces);
+  add_pieces(read->store.index.extents(read->id), read->offset, read->memory, &transfer.pieces,
+             kHandOverBytesMax);
   transfer.holds = {hold_of(*read)};
   transfer.done = [read](const Status& result) {
     // A medium error is as final as a failed checksum. A device that hangs says nothing about its
@@ -89,7 +90,7 @@ void submit(const std::shared_ptr<StagedRead>& read) {
   StoreParts& store = read->store;
   read->memory.clear();
   if (read->arena != nullptr) {
-    read->arena->memory(read->offset, read->bytes, &read->memory);
+    read->arena->memory(read->offset - read->arena_begin, read->bytes, &read->memory);
   } else {
     read->memory.push_back({read->buffer.data(), read->bytes});
   }

@@ -1,5 +1,5 @@
 // A read of a header or of units from HBM or NVMe. The bytes arrive in a staging buffer, or in the
-// arena if the object is being promoted. Thread-confined.
+// arena for a promotion or a view. Thread-confined.
 #pragma once
 #include <sys/uio.h>
 
@@ -21,8 +21,9 @@ struct StagedRead {
   uint32_t id = 0;                      // pinned until the read has ended
   uint64_t owner = 0;                   // of the staging buffer
   uint64_t offset = 0;                  // in the stored object
-  uint64_t bytes = 0;                   // a multiple of 4 KiB, at most a staging buffer
+  uint64_t bytes = 0;                   // a multiple of 4 KiB
   std::shared_ptr<ArenaSpace> arena;    // null: the bytes arrive in a staging buffer
+  uint64_t arena_begin = 0;             // the offset in the object of its first byte
   std::shared_ptr<StagingLease> lease;  // set before start(): it has space for the bytes
   std::span<std::byte> buffer;          // of the lease, at least `bytes`
   std::vector<iovec> memory;            // where the bytes arrive

@@ -34,6 +34,32 @@ struct TransientCopies::Copy {
   bool shared = false;
 };
 
+StatusOr<std::shared_ptr<ArenaSpace>> TransientCopies::find_space(uint32_t id, uint64_t bytes) {
+  std::shared_ptr<ArenaSpace> space;
+  if (bytes_ + bytes <= store_.arena->capacity_bytes() / 8)
+    space = store_.reclaimer->dram_space(store_.domains.of(store_.index[id].ns), bytes, false);
+  if (space == nullptr) return error(StatusCode::kResourceExhausted, "no room in dram: fetch it");
+  return space;
+}
+
+StatusOr<std::shared_ptr<ArenaSpace>> TransientCopies::allocate(uint32_t id, uint64_t bytes) {
+  TERRACE_ASSIGN_OR_RETURN(const auto space, find_space(id, bytes));
+  space->mark_filling();
+  bytes_ += bytes;
+  return std::shared_ptr<ArenaSpace>(space.get(),
+                                     [this, space, bytes](ArenaSpace*) { bytes_ -= bytes; });
+}
+
+bool TransientCopies::worth_dram(uint32_t id) const {
+  const DomainId domain = store_.domains.of(store_.index[id].ns);
+  return store_.prices->worth(id, Tier::dram, store_.prices->dram(domain));
+}
+
+bool TransientCopies::would_promote(uint32_t id) const {
+  const uint32_t hits = store_.config.promote_hits;
+  return hits > 0 && uint32_t{store_.index[id].nvme_hits} + 1 >= hits && worth_dram(id);
+}
+
 Status TransientCopies::read(uint32_t id, Then then) {
   if (const auto found = copies_.find(id); found != copies_.end()) {
     const std::shared_ptr<Copy> copy = found->second.lock();
@@ -42,12 +68,7 @@ Status TransientCopies::read(uint32_t id, Then then) {
     if (copy->result) store_.later([this, copy] { answer(copy); });
     return ok_status();
   }
-  const IndexEntry& entry = store_.index[id];
-  std::shared_ptr<ArenaSpace> space;
-  if (bytes_ + entry.stored_bytes() <= store_.arena->capacity_bytes() / 8) {
-    space = store_.reclaimer->dram_space(store_.domains.of(entry.ns), entry.stored_bytes(), false);
-  }
-  if (space == nullptr) return error(StatusCode::kResourceExhausted, "no room in dram: fetch it");
+  TERRACE_ASSIGN_OR_RETURN(auto space, find_space(id, store_.index[id].stored_bytes()));
   const auto copy = std::make_shared<Copy>(this, id, space);
   copy->waiting.push_back(std::move(then));
   copies_[id] = copy;
@@ -81,7 +102,7 @@ void TransientCopies::count_hit(const Copy& copy) {
   if (store_.config.promote_hits == 0 ||
       (entry.nvme_hits < store_.config.promote_hits && !copy.shared))
     return;
-  if (store_.prices->worth(copy.id, Tier::dram, store_.prices->dram(copy.space->domain()))) {
+  if (worth_dram(copy.id)) {
     store_.promoter->attach(copy.id, copy.space);
     copies_.erase(copy.id);  // if the DRAM copy turns out damaged, the next reader must not get it
   } else {

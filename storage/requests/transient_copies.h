@@ -21,10 +21,17 @@ class TransientCopies {
   /// later turn, with the errors of read_whole(). kResourceExhausted: there is no room, or the
   /// copies have an eighth of the arena.
   Status read(uint32_t id, Then then);
+  /// Space for a part of such an object. It counts as a copy until its last pointer ends. Errors:
+  /// as read().
+  StatusOr<std::shared_ptr<ArenaSpace>> allocate(uint32_t id, uint64_t bytes);
+  /// Whether the next read() would promote the object.
+  bool would_promote(uint32_t id) const;
   bool has(uint32_t id) const { return copies_.contains(id); }
 
  private:
   struct Copy;
+  StatusOr<std::shared_ptr<ArenaSpace>> find_space(uint32_t id, uint64_t bytes);
+  bool worth_dram(uint32_t id) const;
   void answer(const std::shared_ptr<Copy>& copy);
   void count_hit(const Copy& copy);
 

@@ -57,7 +57,7 @@ bool RawConnection::read_all(std::span<std::byte> into, int timeout_ms) {
 std::optional<RawFrame> RawConnection::receive(int timeout_ms) {
   FrameHeaderBytes bytes;
   if (!read_all(bytes, timeout_ms)) return std::nullopt;
-  const StatusOr<FrameHeader> header = decode_header(bytes);
+  const StatusOr<FrameHeader> header = decode_header(bytes, kLongFrameBytesMax);
   EXPECT_TRUE(header.ok()) << header.status().to_string();
   if (!header.ok()) return std::nullopt;
   RawFrame frame;

@@ -98,8 +98,9 @@ Status check_shape(const FrameHeader& header, ReceiveMode mode) {
 }
 }  // namespace
 
-FrameReceiver::FrameReceiver(FrameSink* sink, std::span<std::byte> discard)
-    : sink_(sink), discard_(discard) {
+FrameReceiver::FrameReceiver(FrameSink* sink, std::span<std::byte> discard,
+                             uint32_t payload_bytes_max)
+    : sink_(sink), discard_(discard), payload_bytes_max_(payload_bytes_max) {
   TERRACE_CHECK(!discard.empty());
 }
 
@@ -187,7 +188,8 @@ Status FrameReceiver::parse() {
 Status FrameReceiver::parse_header() {
   TERRACE_ASSIGN_OR_RETURN(
       header_,
-      decode_header(std::span(read_ahead_).subspan(unparsed_begin_).first<kFrameHeaderBytes>()));
+      decode_header(std::span(read_ahead_).subspan(unparsed_begin_).first<kFrameHeaderBytes>(),
+                    payload_bytes_max_));
   TERRACE_RETURN_IF_ERROR(check_shape(header_, mode_));
   ++frame_number_;
   unparsed_begin_ += kFrameHeaderBytes;

@@ -46,7 +46,8 @@ class FrameReceiver {
  public:
   /// `discard` takes dropped payload. Its contents are never read, so receivers on one thread may
   /// share it.
-  FrameReceiver(FrameSink* sink, std::span<std::byte> discard);
+  FrameReceiver(FrameSink* sink, std::span<std::byte> discard,
+                uint32_t payload_bytes_max = kFramePayloadBytesMax);
 
   /// Takes effect with the next frame. After `paused`, call received(0) to parse the stored bytes.
   void set_receive_mode(ReceiveMode mode) { mode_ = mode; }
@@ -87,6 +88,7 @@ class FrameReceiver {
 
   FrameSink* const sink_;
   const std::span<std::byte> discard_;
+  const uint32_t payload_bytes_max_;
   ReceiveMode mode_ = ReceiveMode::nothing;
   State state_ = State::header;
   FrameHeader header_;

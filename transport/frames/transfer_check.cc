@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cstdint>
+#include <string>
 
 #include "base/limits.h"
 
@@ -15,19 +16,21 @@ size_t copy_pieces(std::span<const iovec> from, std::vector<iovec>* to) {
   size_t total = 0;
   to->reserve(from.size());
   for (const iovec& piece : from) {
-    if (piece.iov_len > kFramePayloadBytesMax - total) return SIZE_MAX;
+    if (piece.iov_len > kLongFrameBytesMax - total) return SIZE_MAX;
     total += piece.iov_len;
     if (piece.iov_len > 0) to->push_back(piece);
   }
   return total;
 }
 
-Status check_transfer(std::span<const RemoteSpan> spans, size_t pieces, size_t local_bytes) {
+Status check_transfer(std::span<const RemoteSpan> spans, size_t pieces, size_t local_bytes,
+                      size_t bytes_max) {
   uint64_t left = local_bytes;
-  if (local_bytes > kFramePayloadBytesMax || pieces > kBorrowedPiecesMax ||
+  if (local_bytes > bytes_max || pieces > kBorrowedPiecesMax ||
       spans.size() > kFramesFragmentsMax) {
-    return error(StatusCode::kInvalidArgument,
-                 "a transfer has at most 1 MiB, 256 remote and 1024 local pieces");
+    return error(StatusCode::kInvalidArgument, "a transfer has at most " +
+                                                   std::to_string(bytes_max / kMiB) +
+                                                   " MiB, 256 remote and 1024 local pieces");
   }
   for (const RemoteSpan& span : spans) {
     if (span.length == 0 || span.length > left) {

@@ -56,7 +56,8 @@ FrameHeaderBytes encode(const FrameHeader& header) {
   return out;
 }
 
-StatusOr<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes) {
+StatusOr<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes,
+                                    uint32_t payload_bytes_max) {
   const std::byte* at = bytes.data();
   if (load<uint32_t>(at) != FrameHeader::kMagic) {
     return error(StatusCode::kDataLoss, "frame does not start with TRRC");
@@ -84,8 +85,8 @@ StatusOr<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes
   if (header.body_bytes > kBodyBytesMax) {
     return over_limit("body", header.body_bytes, kBodyBytesMax);
   }
-  if (header.payload_bytes > kFramePayloadBytesMax) {
-    return over_limit("payload", header.payload_bytes, kFramePayloadBytesMax);
+  if (header.payload_bytes > payload_bytes_max) {
+    return over_limit("payload", header.payload_bytes, payload_bytes_max);
   }
   return header;
 }

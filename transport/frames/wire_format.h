@@ -7,6 +7,7 @@
 #include <cstdint>
 #include <span>
 
+#include "base/limits.h"
 #include "base/region.h"
 #include "base/status.h"
 
@@ -55,7 +56,8 @@ using FrameHeaderBytes = std::array<std::byte, kFrameHeaderBytes>;
 FrameHeaderBytes encode(const FrameHeader& header);
 /// kDataLoss: bad magic or checksum. kFailedPrecondition: another version (names both).
 /// kInvalidArgument: unknown type, or body or payload over base/limits.h (names the limit).
-StatusOr<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes);
+StatusOr<FrameHeader> decode_header(std::span<const std::byte, kFrameHeaderBytes> bytes,
+                                    uint32_t payload_bytes_max = kFramePayloadBytesMax);
 
 /// First frame of a connection: names its session.
 struct Hello {

@@ -226,8 +226,10 @@ Status ShmPeer::copy_write(IncomingTransfer incoming) {
   Status resolved = shared_->regions.resolve(transfer.spans, &copy->into);
   // The owner quiesced the operation and removed the region while this frame was on its way.
   if (!resolved.ok() && resolved.code() != StatusCode::kNotFound) return resolved;
+  IncomingWrite offered = incoming.as_write({});
+  offered.destinations = &copy->into;
   const bool wanted =
-      resolved.ok() && shared_->handler->accept_write(id_, incoming.as_write({}), &copy->crc_runs);
+      resolved.ok() && shared_->handler->accept_write(id_, offered, &copy->crc_runs);
   TERRACE_RETURN_IF_ERROR(still_open());
   if (!wanted) {
     copy->files.clear();

@@ -210,7 +210,7 @@ bool SocketRequest::goes_on(int32_t result) {
   skip(message_, bytes);
   if (cancelled_ || message_->msg_iovlen == 0) return false;
   if (kind_ == RequestKind::receive) return payload_left_ > 0;
-  return kind_ == RequestKind::send;  // zero-copy: the caller must see whether the kernel copied
+  return !zero_copy_copied_;  // else the caller changes to plain sends
 }
 
 void SocketRequest::ended_there() {

@@ -18,7 +18,7 @@ namespace {
 constexpr size_t kDiscardBytes = 256 * kKiB;
 constexpr size_t kSendBytesMin = 512 * kKiB;  // of several frames; less costs too much CPU
 constexpr size_t kIoThreadBytes =
-    32 * kMiB;  // of one request on an I/O thread; each wakes the loop
+    64 * kMiB;  // of one request on an I/O thread; each wakes the loop
 
 void set_option(int fd, int level, int name, int value) {
   // Errors are ignored: these options only tune the connection.
@@ -93,7 +93,7 @@ TcpConnection::TcpConnection(TcpShared* shared, Fd fd, uint32_t index, Owner* ow
       index_(index),
       owner_(owner),
       discard_(std::make_unique_for_overwrite<std::byte[]>(kDiscardBytes)),
-      receiver_(this, {discard_.get(), kDiscardBytes}),
+      receiver_(this, {discard_.get(), kDiscardBytes}, shared->options.payload_bytes_max),
       zero_copy_(shared->options.zero_copy && shared->loop->has_zero_copy_send()),
       release_timer_([this] {
         owner_->failed(this, CloseReason::stalled,
@@ -243,7 +243,7 @@ void TcpConnection::push(OutFrame frame) {
 
 void TcpConnection::pump() {
   if (closing_ || scheduled_ || send_.in_flight() || next_thread_ != nullptr) return;
-  if (!has_bytes_to_send()) return;
+  if (turn_end_.armed() || !has_bytes_to_send()) return;
   if (index_ == 0 || send_.moved()) {
     send_now(request_bytes(send_));
   } else {
@@ -301,7 +301,9 @@ void TcpConnection::on_sent(int32_t result) {
   if (result < 0 && !again) {
     return owner_->failed(this, CloseReason::peer_closed, send_.error_of(result, "send"));
   }
-  pump();
+  if (!send_.moved()) return pump();
+  // The frames that replace the sent ones join the next request, so that it lasts longer.
+  shared_->loop->arm(&turn_end_, shared_->loop->now());
 }
 
 void TcpConnection::reclaim_frames(const std::function<bool(const OutFrame&)>& which) {
@@ -322,6 +324,7 @@ void TcpConnection::reclaim_frames(const std::function<bool(const OutFrame&)>& w
 void TcpConnection::begin_close() {
   if (closing_) return;
   closing_ = true;
+  shared_->loop->disarm(&turn_end_);
   shared_->loop->disarm(&release_timer_);
   if (sending_zero_copy_ && send_.in_flight()) {
     reset_connection(fd_.get());

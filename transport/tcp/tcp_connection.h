@@ -181,6 +181,7 @@ class TcpConnection final : private FrameSink {
   Stall stall_;
 
   Timer release_timer_;  // limits the wait for reclaimed zero-copy memory
+  Timer turn_end_{[this] { pump(); }};
 
   uint64_t sent_at_tick_ = 0;  // SocketRequest::progress() at the last tick()
   uint64_t received_at_tick_ = 0;

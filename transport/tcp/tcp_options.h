@@ -8,6 +8,7 @@
 #include <string>
 
 #include "base/clock.h"
+#include "base/limits.h"
 #include "base/loop/counter.h"
 #include "base/loop/io_threads.h"
 #include "transport/frames/close_reason.h"
@@ -18,6 +19,9 @@ namespace terrace {
 struct TcpOptions {
   uint32_t send_queue_bytes_max = 64u << 20;  // per peer, accepted and not yet sent
   uint32_t message_queue_max = 4096;          // per peer
+  /// Of a frame in either direction, at most kLongFrameBytesMax. The layer above must know that a
+  /// peer takes long frames before it sends one.
+  uint32_t payload_bytes_max = kFramePayloadBytesMax;
   uint32_t peers_max = 4096;
   Nanos handshake_timeout = seconds(5);
   /// A peer that accepts no byte of a non-empty queue for this long is closed (it stopped reading).

@@ -110,7 +110,8 @@ Status TcpPeer::write(const Transport::Write& write, Op* op) {
   if (state_ != State::open) return not_connected();
   std::vector<iovec> payload;
   const size_t bytes = copy_pieces(write.from, &payload);
-  TERRACE_RETURN_IF_ERROR(check_transfer(write.targets, payload.size(), bytes));
+  TERRACE_RETURN_IF_ERROR(
+      check_transfer(write.targets, payload.size(), bytes, shared_->options.payload_bytes_max));
   const size_t table = write.targets.size() * kRemoteSpanBytes;
   if (write.body.size() > kBodyBytesMax - table) {
     return error(StatusCode::kInvalidArgument, "the body of a write is too long");

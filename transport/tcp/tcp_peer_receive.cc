@@ -102,8 +102,9 @@ Status TcpPeer::write_begins(Channel* channel, const FrameHeader& header,
     shared_->regions.pin(incoming.targets);
     incoming.pinned = true;
     shared_->crc_runs.clear();
-    const bool wanted = shared_->handler->accept_write(id_, incoming_write(*channel, header, body),
-                                                       &shared_->crc_runs);
+    IncomingWrite write = incoming_write(*channel, header, body);
+    write.destinations = destinations;
+    const bool wanted = shared_->handler->accept_write(id_, write, &shared_->crc_runs);
     TERRACE_RETURN_IF_ERROR(still_open());
     if (!wanted) unpin(&incoming);
     if (wanted) channel->connection->sum_payload(shared_->crc_runs);

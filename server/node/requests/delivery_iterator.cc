@@ -39,6 +39,11 @@ bool DeliveryIterator::next(Piece* piece) {
   return false;
 }
 
+void DeliveryIterator::shorten(const Piece& last) {
+  items_[last.item].at = last.object_offset;
+  items_[last.item].item.piece_bytes_max = kFramePayloadBytesMax;
+}
+
 bool DeliveryIterator::next_ahead(Piece* piece) {
   for (; waits() && ahead_item_ < item_; ++ahead_item_, ahead_section_ = 1) {
     const Item& item = items_[ahead_item_].item;
@@ -64,8 +69,9 @@ bool DeliveryIterator::cut(uint32_t index, uint32_t sections_end, Piece* piece) 
   while (logical_end(layout, position.section) <= from) ++position.section;
 
   const uint32_t first = position.section;
-  const uint64_t frame_end = unit_begin(layout, first, from) + kFramePayloadBytesMax;
-  const uint32_t last_max = std::min(sections_end, first + kDeliveriesPerFrameMax) - 1;
+  const uint64_t frame_end = unit_begin(layout, first, from) + position.item.piece_bytes_max;
+  const uint32_t last_max =
+      std::min(sections_end, first + sections_max_of(position.item.piece_bytes_max)) - 1;
   uint32_t last = first;
   while (last < last_max && layout.joins_next(last) && logical_end(layout, last + 1) <= frame_end) {
     ++last;

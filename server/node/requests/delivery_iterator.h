@@ -25,6 +25,13 @@ struct Piece {
   uint32_t first_unit() const { return static_cast<uint32_t>(offset / kCrcUnitBytes); }
 };
 
+/// Of the pieces of one frame. A long frame has room left, because a section of more than
+/// kFramePayloadBytesMax takes several deliveries.
+constexpr uint32_t sections_max_of(uint64_t frame_bytes) {
+  return frame_bytes > kFramePayloadBytesMax ? kDeliveriesPerLongFrameMax / 2
+                                             : kDeliveriesPerFrameMax;
+}
+
 /// by_layer: section 0 of every item, then section 1, and so on. by_object: all of item 0, then of
 /// item 1. That reads memory and devices in sequence, and a piece can have many small sections.
 enum class DeliveryOrder : uint8_t { by_layer, by_object };
@@ -35,15 +42,18 @@ class DeliveryIterator {
     const ObjectLayout* layout = nullptr;  // null: nothing is delivered of this item
     uint32_t sections = 0;
     const FragmentMap* map = nullptr;
-    bool may_go_ahead = false;  // its later sections cost no read
+    bool may_go_ahead = false;                         // its later sections cost no read
+    uint64_t piece_bytes_max = kFramePayloadBytesMax;  // whole units
   };
   DeliveryIterator(size_t items, DeliveryOrder order) : items_(items), order_(order) {}
   /// The item is open, or nothing of it is delivered. Once for each item, in any order.
   void open(uint32_t item, const Item& opened);
-  /// Returns the next piece. Pieces end on CRC units and have at most kFramePayloadBytesMax bytes.
+  /// Returns the next piece. Pieces end on CRC units and have at most `piece_bytes_max`.
   /// A unit is split only if the request splits it or scatters it over more than
   /// kFramesFragmentsMax fragments. False at the end, or if it waits().
   bool next(Piece* piece);
+  /// Takes back the last piece of next(). The item's further pieces fit a frame that is not long.
+  void shorten(const Piece& last);
   DeliveryOrder order() const { return order_; }
   /// With a single item both orders are the same, so it may change at any time.
   void set_order(DeliveryOrder order) { order_ = order; }

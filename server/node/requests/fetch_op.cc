@@ -41,6 +41,7 @@ StatusOr<std::unique_ptr<FetchOp>> FetchOp::create(NodeContext* context, Session
   op->uncounted_ = request.uncounted();
   op->announced_ = request.announced();
   if (request.by_object()) op->order_ = DeliveryOrder::by_object;
+  op->frame_bytes_ = request.frame_bytes();
   op->lease_lost_ = request.lease() != 0 && !session->leases().holds(request.lease());
   for (size_t i = 0; i < wanted.size(); ++i) {
     op->items_[i].key = wanted[i].key;
@@ -57,7 +58,8 @@ void FetchOp::start() {
     item.reader.want_bytes(item.map.bytes());
     wanted.push_back({item.key, &item.reader, &item.code});
   }
-  send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_, order_);
+  send_ = std::make_unique<LayerSender>(context_, *session_, priority(), tag(), items_, order_,
+                                        frame_bytes_);
   send_->start([this](uint32_t item) { item_sent(item); }, [this] { queued(); }, &sent_);
   opener_.start(
       ns_, std::move(wanted), deadline_ms_, [this] { all_opened(); },

@@ -43,6 +43,7 @@ class FetchOp final : public Operation {
   bool uncounted_ = false;
   bool announced_ = false;  // a PromptUsed has counted the keys as requested
   DeliveryOrder order_ = DeliveryOrder::by_layer;
+  uint32_t frame_bytes_ = 0;
   uint32_t deadline_ms_ = 0;
   std::vector<LayerSender::Item> items_;
   ObjectOpener opener_;

@@ -5,6 +5,7 @@
 #include "base/gathered.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
+#include "proto/delivery_writer.h"
 #include "storage/format/unit_crcs.h"
 
 namespace terrace {
@@ -26,13 +27,14 @@ uint32_t crc_of_runs(std::span<const iovec> from, uint64_t skip, uint64_t bytes,
 }
 
 /// Sets the CRC of each unit that a delivery touches: the stored CRC for a whole unit, else that of
-/// the touched part. `units` has whole units, and the delivery's bytes follow its first `skip`
+/// the touched part. `buffer` has whole units, and the delivery's bytes follow its first `skip`
 /// bytes.
-void set_crcs(LayerSender::Item* item, std::span<const iovec> units, uint64_t skip,
+void set_crcs(LayerSender::Item* item, const ReadBuffer& buffer, uint64_t skip,
               Delivery* delivery) {
   const ObjectHeader& header = item->reader.header();
   const uint32_t section = delivery->section;
   const uint64_t last = delivery->offset + delivery->bytes;
+  delivery->crcs.resize(0);
   for (uint64_t begin = delivery->offset; begin < last;) {
     const auto unit = static_cast<uint32_t>(begin / kCrcUnitBytes);
     const auto in_unit = static_cast<uint32_t>(begin % kCrcUnitBytes);
@@ -41,13 +43,17 @@ void set_crcs(LayerSender::Item* item, std::span<const iovec> units, uint64_t sk
     const uint64_t in_object = item->reader.layout().first_unit(section) + unit;
     uint32_t crc = header.unit_crcs[in_object];
     if (bytes < whole) {
-      // A new CRC would match bytes that were damaged in DRAM. So a damaged unit gets a wrong one.
+      const std::span<const iovec> units = buffer.pieces();
       const uint64_t at = skip + begin - delivery->offset;
-      if (std::exchange(item->checked_unit, in_object) != in_object) {
-        item->damaged =
-            crc != crc_of_runs(units, at - in_unit, whole, unit_crc_seed(item->key, section, unit));
+      const uint32_t part = crc_of_runs(units, at, bytes, 0);
+      // A new CRC would match bytes that were damaged in DRAM. So a damaged unit gets a wrong one.
+      if (!buffer.just_verified() && std::exchange(item->checked_unit, in_object) != in_object) {
+        const uint32_t before =
+            crc_of_runs(units, at - in_unit, in_unit, unit_crc_seed(item->key, section, unit));
+        item->damaged = crc != crc_of_runs(units, at + bytes, whole - in_unit - bytes,
+                                           crc32c_join(before, part, bytes));
       }
-      crc = crc_of_runs(units, at, bytes, unit_crc_seed(item->key, section, unit, in_unit));
+      crc = crc32c_join(unit_crc_seed(item->key, section, unit, in_unit), part, bytes);
       if (item->damaged) crc = ~crc;
     }
     delivery->crcs.push_back(crc);
@@ -55,17 +61,27 @@ void set_crcs(LayerSender::Item* item, std::span<const iovec> units, uint64_t sk
   }
 }
 
-/// Appends a delivery for each section of the piece. `buffer` has its units.
+/// Appends the deliveries of the piece: one for each section, or MiB of it. `buffer` has its units.
 void add_deliveries(LayerSender::Item* item, const Piece& piece, const ReadBuffer& buffer,
-                    std::vector<Delivery>* deliveries) {
-  uint64_t offset = piece.offset;
-  for (uint32_t done = 0, section = piece.section; done < piece.bytes; ++section, offset = 0) {
-    const auto bytes = static_cast<uint32_t>(std::min<uint64_t>(
-        item->reader.header().sections[section].bytes - offset, piece.bytes - done));
-    deliveries->push_back(
-        {piece.item, section, offset, piece.object_offset + done, bytes, buffer.tier(), {}});
-    set_crcs(item, buffer.pieces(), piece.offset % kCrcUnitBytes + done, &deliveries->back());
-    done += bytes;
+                    DeliveryWriter* out) {
+  const ObjectHeader& header = item->reader.header();
+  Delivery next{piece.item, piece.section, piece.offset, piece.object_offset, 0, buffer.tier(), {}};
+  for (uint32_t done = 0; done < piece.bytes; done += next.bytes) {
+    const uint64_t rest = header.sections[next.section].bytes - next.offset;
+    const uint64_t in_unit = next.offset % kCrcUnitBytes;
+    next.bytes = static_cast<uint32_t>(
+        std::min({rest, uint64_t{piece.bytes - done}, kFramePayloadBytesMax - in_unit}));
+    if (in_unit == 0 && (next.bytes == rest || next.bytes % kCrcUnitBytes == 0)) {
+      const uint64_t first =
+          item->reader.layout().first_unit(next.section) + next.offset / kCrcUnitBytes;
+      out->add(next, std::span(header.unit_crcs).subspan(first, units_of(next.bytes)));
+    } else {
+      set_crcs(item, buffer, piece.offset % kCrcUnitBytes + done, &next);
+      out->add(next, {next.crcs.begin(), next.crcs.end()});
+    }
+    next.object_offset += next.bytes;
+    next.offset = next.bytes == rest ? 0 : next.offset + next.bytes;
+    if (next.bytes == rest) ++next.section;
   }
 }
 
@@ -80,14 +96,27 @@ uint64_t bytes_of(const Slots& slots) {
 uint64_t first_window(DeliveryOrder order, uint64_t full) {
   return order == DeliveryOrder::by_object ? full : std::min(kFirstWindowBytes, full);
 }
+
+/// Two frames fit into the window, so that the next is ready when one ends. Four fit into the send
+/// queue with their heads, so that an I/O thread gets several at once.
+uint64_t frame_limit(PeerId peer, DeliveryOrder order, uint64_t asked, const NodeConfig& config) {
+  if (kind_of(peer) != TransportKind::tcp || order != DeliveryOrder::by_object)
+    return kFramePayloadBytesMax;
+  const uint64_t of_queue = config.transports.tcp.send_queue_bytes_max / 4 - 1;
+  return std::clamp<uint64_t>(
+      std::min({asked, config.fetch_window_bytes / 2, of_queue}) / kMiB * kMiB,
+      kFramePayloadBytesMax, kLongFrameBytesMax);
+}
 }  // namespace
 
 LayerSender::LayerSender(NodeContext* context, const Session& session, OpPriority priority,
-                         uint64_t tag, std::span<Item> items, DeliveryOrder order)
+                         uint64_t tag, std::span<Item> items, DeliveryOrder order,
+                         uint32_t frame_bytes)
     : context_(context),
       peer_(session.peer()),
       tag_(tag),
       items_(items),
+      frame_bytes_max_(frame_limit(peer_, order, frame_bytes, *context->config)),
       pieces_(std::make_unique<DeliveryIterator>(items.size(), order)),
       window_(first_window(order, context->config->fetch_window_bytes)),
       flow_(context->pacer, priority, session.tenant(), session.peer(), [this] { pump(); }),
@@ -110,7 +139,8 @@ void LayerSender::opened(uint32_t index) {
   const Item& item = items_[index];
   if (item.code == StatusCode::kOk) {
     const auto sections = static_cast<uint32_t>(item.reader.header().sections.size());
-    pieces_->open(index, {&item.reader.layout(), sections, &item.map, item.reader.read_whole()});
+    pieces_->open(index, {&item.reader.layout(), sections, &item.map, item.reader.read_whole(),
+                          frame_bytes_max_});
   } else {
     pieces_->open(index, {});
   }
@@ -172,6 +202,18 @@ bool LayerSender::read_next(Slot* slot) {
     const Piece& piece = slot->piece;
     const bool here = context_->store->read_resident(
         &item.reader, piece.section, piece.first_unit(), piece.units, &slot->buffer);
+    // A staging buffer holds no long piece, and a frame not any number of extents.
+    const bool too_long =
+        here ? piece.bytes > kFramePayloadBytesMax &&
+                   slot->buffer.pieces().size() > kFramesFragmentsMax
+             : item.reader.layout()
+                       .run_of_units(piece.section, piece.first_unit(), piece.units)
+                       .bytes > kFramePayloadBytesMax;
+    if (too_long) {
+      slot->buffer.release();
+      pieces_->shorten(piece);
+      continue;
+    }
     if (!here) {
       const Status started = context_->store->read(&item.reader, piece.section, piece.first_unit(),
                                                    piece.units, &slot->buffer, slot);
@@ -229,14 +271,16 @@ void LayerSender::send_ready() {
       const size_t slots = frame.size();
       const uint64_t bytes = bytes_of(frame);
       if (!flow_.acquire(bytes)) return;  // pump() runs when the pacer lets this flow continue
-      const Status sent = send(frame);
+      const Status sent =
+          has_queue_room(bytes) ? send(frame) : Status(StatusCode::kResourceExhausted);
       if (sent.ok()) {
         in_order_.erase(in_order_.begin(), in_order_.begin() + static_cast<ptrdiff_t>(slots));
         continue;
       }
       flow_.refund(bytes);
       if (sent.code() == StatusCode::kResourceExhausted) {  // the client is slower than the node
-        context_->loop->arm(&retry_, context_->loop->now() + kRetryPeriod);
+        if (!flow_.wait_for_peer(bytes))
+          context_->loop->arm(&retry_, context_->loop->now() + kRetryPeriod);
         return;
       }
       fail_item(first->piece.item, sent.code());
@@ -248,7 +292,7 @@ void LayerSender::send_ready() {
 
 /// The size up to which a frame may have both pieces, and those between them.
 uint64_t LayerSender::shared_frame_bytes(const Piece& first, const Piece& last) const {
-  if (pieces_->order() == DeliveryOrder::by_object) return kFramePayloadBytesMax;
+  if (pieces_->order() == DeliveryOrder::by_object) return frame_bytes_max_;
   const bool full_window = window_ == context_->config->fetch_window_bytes;
   if (first.section == last.section) {
     // The first layers stay in several frames, which travel on several connections at once.
@@ -274,7 +318,7 @@ std::span<LayerSender::Slot* const> LayerSender::next_frame() {
     pieces += slot->buffer.pieces().size();
     deliveries += slot->piece.sections;
     const bool fits = bytes <= shared_frame_bytes(in_order_.front()->piece, slot->piece) &&
-                      deliveries <= kDeliveriesPerFrameMax &&
+                      deliveries <= sections_max_of(frame_bytes_max_) &&
                       std::max(targets, pieces) <= kFramesFragmentsMax;
     if (!frame_.empty() && !fits) break;
     frame_.push_back(slot);
@@ -282,19 +326,28 @@ std::span<LayerSender::Slot* const> LayerSender::next_frame() {
   return frame_;
 }
 
+/// False if the transport would refuse a long frame, which takes long to build.
+bool LayerSender::has_queue_room(uint64_t bytes) const {
+  return bytes <= kFramePayloadBytesMax ||
+         context_->transport->queued_bytes(peer_) + bytes <=
+             context_->config->transports.tcp.send_queue_bytes_max;
+}
+
 Status LayerSender::send(std::span<Slot* const> frame) {
-  deliveries_.clear();
   targets_.clear();
   from_.clear();
+  size_t sections = 0;
+  for (const Slot* slot : frame) sections += slot->piece.sections;
+  DeliveryWriter deliveries(sections, sections + bytes_of(frame) / kCrcUnitBytes);
   for (const Slot* slot : frame) {
     const Piece& piece = slot->piece;
     const uint64_t skip = piece.offset % kCrcUnitBytes;
     for_each_run(slot->buffer.pieces(), skip, piece.bytes,
                  [this](const iovec& run) { from_.push_back(run); });
-    add_deliveries(&items_[piece.item], piece, slot->buffer, &deliveries_);
+    add_deliveries(&items_[piece.item], piece, slot->buffer, &deliveries);
     targets_.insert(targets_.end(), piece.targets.begin(), piece.targets.end());
   }
-  const std::string body = pack_deliveries(deliveries_);
+  const std::string body = deliveries.take();
   Transport::Write write;
   write.tag = tag_;
   write.body = std::as_bytes(std::span(body.data(), body.size()));

@@ -3,7 +3,7 @@
 //
 // It reads from the ChunkStore and writes to the transport. A window of bytes limits how far the
 // reads are ahead of the writes. It consists of slots, each of at most one frame. Frames leave in
-// that order unless the link would be idle, and small slots share a frame. The window grows as
+// that order unless the link would be idle, and slots may share a frame. The window grows as
 // reads from a device and writes complete, so that at first the device reads only the first layer.
 #pragma once
 #include <array>
@@ -37,9 +37,9 @@ class LayerSender {
     bool damaged = false;
   };
   /// `items` outlive this object. Their readers may be opened later. The first error of an item
-  /// replaces its code kOk.
+  /// replaces its code kOk. `frame_bytes`: as in FetchRequest.
   LayerSender(NodeContext* context, const Session& session, OpPriority priority, uint64_t tag,
-              std::span<Item> items, DeliveryOrder order);
+              std::span<Item> items, DeliveryOrder order, uint32_t frame_bytes);
   ~LayerSender();
   /// Calls `whole` for every item that was sent completely; it may close the item's reader.
   /// Completes `op` once, when no read or write is in flight any more. Before that, it calls
@@ -79,6 +79,7 @@ class LayerSender {
   void send_ready();
   uint64_t shared_frame_bytes(const Piece& first, const Piece& last) const;
   std::span<Slot* const> next_frame();
+  bool has_queue_room(uint64_t bytes) const;
   Status send(std::span<Slot* const> frame);
   void grow_window(uint64_t bytes);
   void free_slot(Slot* slot);
@@ -90,6 +91,7 @@ class LayerSender {
   const PeerId peer_;
   const uint64_t tag_;
   const std::span<Item> items_;
+  const uint64_t frame_bytes_max_;
   std::unique_ptr<DeliveryIterator> pieces_;
   std::vector<std::unique_ptr<Slot>> slots_;
   std::vector<Slot*> free_;
@@ -107,7 +109,6 @@ class LayerSender {
   uint64_t frames_ = 0;
   std::array<uint64_t, kTierCount> tier_bytes_{};
   // Scratch of send(), so that a frame needs few allocations.
-  std::vector<Delivery> deliveries_;
   std::vector<RemoteSpan> targets_;
   std::vector<iovec> from_;
   std::vector<Slot*> frame_;

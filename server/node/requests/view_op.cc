@@ -31,6 +31,31 @@ std::vector<ShmPiece> cut_at_sections(std::span<const ShmPiece> runs,
   }
   return pieces;
 }
+
+/// Sets the sections and the checksums of what the reader shows.
+void describe_view(const ChunkReader& reader, proto::ViewReply::View* view) {
+  const ObjectHeader& header = reader.header();
+  const auto [offset, bytes] = reader.range();
+  if (bytes == 0) {
+    view->set_sections(pack_sections(header.sections));
+    return view->set_crcs(pack_words(header.unit_crcs));
+  }
+  const ObjectLayout& layout = reader.layout();
+  const uint32_t first = layout.section_at(offset), last = layout.section_at(offset + bytes - 1);
+  std::vector sections(header.sections.begin() + first, header.sections.begin() + last + 1);
+  sections.back().bytes = offset + bytes - layout.logical_offset(last);
+  sections.front().bytes -= offset - layout.logical_offset(first);
+  const ObjectLayout::UnitRange units = layout.units_of_range(offset, bytes);
+  view->set_sections(pack_sections(sections));
+  view->set_crcs(pack_words(std::span(header.unit_crcs).subspan(units.first, units.count)));
+  view->set_offset(offset);
+  view->set_object_bytes(layout.logical_bytes());
+}
+
+uint64_t bytes_of_range(ChunkReader::Range range, const ChunkReader& reader) {
+  const uint64_t all = reader.layout().logical_bytes();
+  return range.bytes == 0 ? all : std::min(all, range.bytes);
+}
 }  // namespace
 
 ViewOp::ViewOp(NodeContext* context, Session* session, uint64_t tag)
@@ -53,9 +78,12 @@ StatusOr<std::unique_ptr<ViewOp>> ViewOp::create(NodeContext* context, Session* 
   op->announced_ = request.announced();
   op->device_ = request.device();
   op->joined_ = request.joined();
+  op->range_ = {request.range_offset(), request.range_bytes()};
+  const bool of_range = request.range_from_nvme() && request.joined() && !request.device();
   for (const ChunkKey& key : keys) {
     op->items_.push_back({key, std::make_unique<ChunkReader>(), StatusCode::kOk});
     op->items_.back().reader->want_view(request.from_nvme() && !request.device());
+    if (of_range) op->items_.back().reader->want_view_of(op->range_);
   }
   return op;
 }
@@ -106,10 +134,10 @@ StatusOr<ViewOp::Hold> ViewOp::show_device(Item* item, std::string* pieces,
 }
 
 Status ViewOp::show(Item* item, proto::ViewReply* reply) {
-  // The references stay valid: show_dram() moves the reader into `hold`, which the view table
+  // The reference stays valid: show_dram() moves the reader into `hold`, which the view table
   // keeps.
-  const ObjectHeader& header = item->reader->header();
-  const uint64_t bytes = item->reader->layout().logical_bytes();
+  const ChunkReader& reader = *item->reader;
+  const uint64_t bytes = bytes_of_range(reader.range(), reader);
   if (reply_bytes_ > kReplyBytesMax) {
     return error(StatusCode::kResourceExhausted, "the reply is full: view fewer keys at once");
   }
@@ -131,10 +159,9 @@ Status ViewOp::show(Item* item, proto::ViewReply* reply) {
   view->set_id(grant.id);
   view->set_generation(grant.counter_value);
   view->set_word(pack_pieces(*board));
-  reply_bytes_ += pieces.size() + 4 * header.unit_crcs.size() + 12 * header.sections.size() + 128;
+  describe_view(reader, view);
+  reply_bytes_ += pieces.size() + view->crcs().size() + view->sections().size() + 128;
   view->set_pieces(std::move(pieces));
-  view->set_sections(pack_sections(header.sections));
-  view->set_crcs(pack_words(header.unit_crcs));
   return ok_status();
 }
 
@@ -145,7 +172,8 @@ void ViewOp::account(const Item& item, const ChunkReader& reader) {
   const bool cold = &item != items_.data() && item.key == cold_key(std::prev(&item)->key);
   switch (item.code) {
     case StatusCode::kOk:
-      session_->account().sent(tier, reader.layout().logical_bytes());
+      session_->account().sent(tier, bytes_of_range(range_, reader));
+      if (range_.offset > 0) break;  // the first range counts for the object
       if (cold) {
         session_->account().served_cold_part(tier);
       } else if (announced_) {
@@ -160,7 +188,7 @@ void ViewOp::account(const Item& item, const ChunkReader& reader) {
     case StatusCode::kResourceExhausted:
       break;
     default:
-      if (!announced_ && !cold) session_->account().missed(ns, item.key);
+      if (!announced_ && !cold && range_.offset == 0) session_->account().missed(ns, item.key);
   }
 }
 

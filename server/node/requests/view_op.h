@@ -46,7 +46,8 @@ class ViewOp final : public Operation {
   bool answered_ = false;
   bool announced_ = false;  // a PromptUsed has counted the keys as requested
   uint64_t reply_bytes_ = 0;
-  uint64_t served_ = 0;  // objects
+  uint64_t served_ = 0;       // objects
+  ChunkReader::Range range_;  // as in ViewRequest
   bool device_ = false;
   bool joined_ = false;
   std::string refusal_;  // why the first present key without a view has none

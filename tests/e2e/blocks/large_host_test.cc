@@ -43,12 +43,13 @@ class LargeHostTest : public ::testing::TestWithParam<const char*> {
     store(ids_from(1000, 1));
     pool_->load_until_pinned(ids_from(1000, 1));
   }
-  uint64_t load_from(Tier tier) {
+  uint64_t load_from(Tier tier, const BlockOptions& options = {}) {
     for (uint32_t i = 0; i < kChunks; ++i) pool_->compute(999, kChunks + i);
-    const Completion done = pool_->end(pool_->load(chunks_, kChunks));
+    const Completion done = pool_->end(pool_->load(chunks_, kChunks, options));
     EXPECT_EQ(pool_->count_held(chunks_, kChunks), kChunks) << done.status.to_string();
     return done.tier_bytes[static_cast<size_t>(tier)] / pool_->chunk_bytes();
   }
+  void load_with_one_damaged(const BlockOptions& options);
 
   const std::vector<uint32_t> chunks_ = ids_from(0, kChunks);
   ScratchDirectory directory_;
@@ -96,7 +97,19 @@ TEST_P(LargeHostTest, such_loads_count_towards_a_promotion) {
   EXPECT_EQ(load_from(Tier::dram), kChunks);
 }
 
-TEST_P(LargeHostTest, a_chunk_that_is_damaged_on_nvme_is_never_shown) {
+TEST_P(LargeHostTest, a_load_by_layer_reads_each_byte_from_nvme_once_and_where_it_lands) {
+  restart("2");
+  pin_slab();
+  const uint64_t viewed = pool_->sdk().statistics().bytes_from_views;
+  const double verified = node_->metric("terrace_storage_bytes_verified_total");
+  EXPECT_EQ(load_from(Tier::nvme, {.by_layer = true}), kChunks);
+  const uint64_t bytes = pool_->chunk_bytes() * kChunks;
+  EXPECT_EQ(pool_->sdk().statistics().bytes_from_views - viewed, bytes);
+  EXPECT_EQ(node_->metric("terrace_storage_bytes_verified_total") - verified, bytes);
+  EXPECT_EQ(node_->counter("shm_bytes_bounced"), 0u);
+}
+
+void LargeHostTest::load_with_one_damaged(const BlockOptions& options) {
   const auto known = pool_->bytes_of(7, 3).first(64);
   const std::string wanted(reinterpret_cast<const char*>(known.data()), known.size());
   restart();
@@ -106,9 +119,17 @@ TEST_P(LargeHostTest, a_chunk_that_is_damaged_on_nvme_is_never_shown) {
   file.read(all.data(), std::ssize(all));
   ASSERT_NE(all.find(wanted), std::string::npos);
   ASSERT_TRUE(file.seekp(static_cast<std::streamoff>(all.find(wanted))) << "damage" << std::flush);
-  const Completion done = pool_->end(pool_->load(chunks_, kChunks));
+  const Completion done = pool_->end(pool_->load(chunks_, kChunks, options));
   for (const uint32_t i : chunks_) EXPECT_EQ(done.key_codes[i] == StatusCode::kOk, i != 3) << i;
   EXPECT_EQ(pool_->count_held(chunks_, kChunks), kChunks - 1);
+}
+
+TEST_P(LargeHostTest, a_chunk_that_is_damaged_on_nvme_is_never_shown) {
+  load_with_one_damaged({});
+}
+
+TEST_P(LargeHostTest, a_layer_that_is_damaged_on_nvme_is_never_shown) {
+  load_with_one_damaged({.by_layer = true});
 }
 
 TEST(LargeHostLimitsTest, a_load_does_not_wait_for_a_slab_to_be_pinned) {
