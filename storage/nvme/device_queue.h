@@ -23,7 +23,7 @@ enum class IoKind : uint8_t { read = 0, write = 1 };
 enum class IoPriority : uint8_t { foreground = 0, background = 1 };
 
 /// One request: aligned to sectors in memory and on the device. In the limits and times of its
-/// queue it counts once for each MiB.
+/// queue it counts once for each MiB. The short ends of a long transfer count nothing.
 struct IoPiece {
   uint64_t offset = 0;  // on the device
   std::span<std::byte> memory;

@@ -8,10 +8,11 @@
 
 namespace terrace {
 
-IoThreads* SecondCopyThread::take(uint64_t bytes, bool more_wait, size_t running,
+IoThreads* SecondCopyThread::take(uint64_t bytes, size_t waiting, size_t running,
                                   const Clock* clock) {
-  if (!std::exchange(more_waited_, more_wait) && running == 0) run_bytes_ = 0;
-  const bool behind = more_wait && run_bytes_ >= kRunBytesMin;
+  if (!std::exchange(more_waited_, waiting > 0) && running == 0) run_bytes_ = 0;
+  // The loop keeps as many copies as the thread has, so that both end at the same time.
+  const bool behind = waiting > running && run_bytes_ >= kRunBytesMin;
   run_bytes_ += bytes;
   if (!behind || bytes < kHandOverBytesMin || running >= kRunningMax) return nullptr;
   if (!std::exchange(tried_, true) && count_cpus({}) > 1) {

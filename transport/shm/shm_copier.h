@@ -30,13 +30,13 @@ struct ShmCopy {
 /// behind. It starts when it is first wanted. One for each transport.
 class SecondCopyThread {
  public:
-  /// The thread, if it should make the next copy of `bytes`, or null. `more_wait`: the loop has
-  /// another copy to make meanwhile. `running`: copies of this session that the thread has.
-  IoThreads* take(uint64_t bytes, bool more_wait, size_t running, const Clock* clock);
+  /// The thread, if it should make the next copy of `bytes`, or null. `waiting`: the copies behind
+  /// that one. `running`: copies of this session that the thread has.
+  IoThreads* take(uint64_t bytes, size_t waiting, size_t running, const Clock* clock);
 
  private:
   // The first bytes of a run are a first layer, which should not wait for a thread to wake up.
-  static constexpr uint64_t kRunBytesMin = uint64_t{2} << 20;
+  static constexpr uint64_t kRunBytesMin = uint64_t{1} << 20;
   static constexpr size_t kRunningMax = 3;
   uint64_t run_bytes_ = 0;    // copied since both threads last had nothing to copy
   bool more_waited_ = false;  // at the last call

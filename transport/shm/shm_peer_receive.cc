@@ -242,7 +242,7 @@ Status ShmPeer::copy_write(IncomingTransfer incoming) {
   constexpr uint64_t kLongPieceBytes = 128 * kKiB;
   if (shared_->options.second_thread && shared_->options.io_threads == nullptr &&
       transfer.bytes >= transfer.pieces.size() * kLongPieceBytes) {
-    second = shared_->second_thread.take(transfer.bytes, !incoming_.empty(), copier_.running(),
+    second = shared_->second_thread.take(transfer.bytes, incoming_.size(), copier_.running(),
                                          &shared_->loop->clock());
   }
   if (second != nullptr) shared_->metrics.bytes_second_thread.add(transfer.bytes);

@@ -17,8 +17,8 @@
 namespace terrace {
 
 struct TcpOptions {
-  uint32_t send_queue_bytes_max = 64u << 20;  // per peer, accepted and not yet sent
-  uint32_t message_queue_max = 4096;          // per peer
+  uint32_t send_queue_bytes_max = 128u << 20;  // per peer, accepted and not yet sent
+  uint32_t message_queue_max = 4096;           // per peer
   /// Of a frame in either direction, at most kLongFrameBytesMax. The layer above must know that a
   /// peer takes long frames before it sends one.
   uint32_t payload_bytes_max = kFramePayloadBytesMax;

@@ -20,7 +20,7 @@ ProgramHelp help_of_node() {
 }  // namespace
 
 void NodeConfig::size_for(uint32_t threads) {
-  if (fetch_window_bytes == 0) fetch_window_bytes = threads == 0 ? 8 * kMiB : 64 * kMiB;
+  if (fetch_window_bytes == 0) fetch_window_bytes = threads == 0 ? 16 * kMiB : 64 * kMiB;
   if (wire_window_bytes == 0) wire_window_bytes = std::clamp(64 * kMiB * threads, 16 * kMiB, kGiB);
   store.populate_threads = std::max(threads, 1u);
 }

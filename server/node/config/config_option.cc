@@ -270,7 +270,7 @@ std::vector<Option> session_options(NodeConfig* c) {
              "Limit of concurrent operations. Puts may use 6/8 of them, and prefetches 7/8",
              &c->operations_in_flight_max),
       bytes("fetch-window-bytes",
-            "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 8 MiB, or 64 MiB with I/O threads",
+            "Read-ahead of one fetch, 1 MiB to 1 GiB. 0: 16 MiB, or 64 MiB with I/O threads",
             &c->fetch_window_bytes),
       bytes("wire-window-bytes",
             "Bytes in flight to and from all clients, 2 MiB to 1 GiB. Priorities share it. 0: 16 "

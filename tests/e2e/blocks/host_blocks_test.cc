@@ -26,7 +26,11 @@ class HostBlocksTest : public ::testing::TestWithParam<const char*> {
         "--dram-bytes", "128MiB", "--data-directory", directory_->path(), "--nvme-bytes", "128MiB",
         "--promote-hits", "0", "--io-threads", GetParam()});
   }
-  void SetUp() override { node_.reset(); directory_.emplace(); restart(); }
+  void SetUp() override {
+    node_.reset();
+    directory_.emplace();
+    restart();
+  }
   BlockPool open(const BlockPool::Shape& shape, DataPath path, uint64_t ring_bytes = 64 * kMiB) {
     ClientConfig config = blocks_config(*node_, *open_device("cpu"), path, ring_bytes);
     config.io_threads = static_cast<uint32_t>(std::stoi(GetParam()));
@@ -65,7 +69,7 @@ TEST_P(HostBlocksTest, no_byte_passes_the_ring) {
     SetUp();
     ASSERT_TRUE(open(shape, DataPath::tcp).store(chunks_));
     expect_one_copy(shape, DataPath::tcp, Tier::dram);
-restart();
+    restart();
     for (const DataPath path : {DataPath::tcp, DataPath::shm})
       expect_one_copy(shape, path, Tier::nvme);
   }

@@ -28,7 +28,7 @@ struct BareTransport {
 };
 constexpr BareTransport kBareTcp{"raw socket", "raw_socket", 0.95};
 constexpr BareTransport kBareTls{"OpenSSL over a raw socket", "openssl", 0.8};
-constexpr BareTransport kBareShm{"memcpy", "memcpy", 0.9};
+constexpr BareTransport kBareShm{"memcpy", "memcpy", 0.95};
 constexpr BareTransport kBareRdma{"ib_write_bw 1 MiB", "ib_write_bw", 0.7};
 
 class FetchBench final : public Bench {
@@ -115,7 +115,7 @@ class FetchBench final : public Bench {
     return copy_for(duration, chunks_.source.span(), chunks_.destination.span(), kind);
   }
 
-  /// A fetch without verification copies with memcpy, and a verified one stores past the caches. So
+  /// A fetch without verification copies with memcpy, and a verified one has its own stores. So
   /// the difference of the two is not the cost of the checksum. This compares the copies
   /// themselves: the verifying one with the faster of memcpy and the same stores without a
   /// checksum.

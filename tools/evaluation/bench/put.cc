@@ -88,10 +88,10 @@ class PutBench final : public Bench {
     report_.extra["bytes_read_back_and_compared"] = compared_;
     report_.extra["node_cpu_s_per_gb"] = total_.per_gb(total_.node_cpu);
     report_.extra["loop_cpu_s_per_gb"] = total_.per_gb(total_.loop_cpu);
+    hold_to_ceiling("raw_socket", kPutRatioMin, "fio 1 MiB write");
     if (!nvme()) return ok_status();
     report_.show("fio 1 MiB write, fdatasync per 32 MiB", "fio");
     report_.show("fio beside raw sockets at our rate", "fio_beside_raw_socket");
-    hold_to_ceiling("raw_socket", kPutRatioMin, "fio 1 MiB write");
     report_.at_least("GB/s / fio beside raw sockets",
                      report_.rounds.ratio("terrace", "fio_beside_raw_socket").gb_per_s,
                      kPutRatioMin);

@@ -11,15 +11,17 @@ struct HostRow {
   HostPath::Kind kind;
   const char* option;  // of --path
   const char* name;
-  /// Of the baseline's time, if that stores single blocks, and if it is release 0.3.0.
-  double share_of_blocks_max, share_of_runs_max;
+  /// Of the time of a baseline with single blocks: with runs, and the goal that four loops would
+  /// reach with them.
+  double share_max, share_of_four_loops;
+  double share_of_runs_max;  // of the time of release 0.3.0, which has runs too
 };
 constexpr HostRow kHostRows[] = {
-    {HostPath::Kind::views, "views", "load from views", 0.12, 1.1},
-    {HostPath::Kind::tcp, "tcp", "load over TCP", 0.4, 0.5},
-    {HostPath::Kind::nvme, "nvme", "load from NVMe", 0.27, 0.6},
-    {HostPath::Kind::save, "save", "save with full tiers", 0.35, 0.5},
-    {HostPath::Kind::lookup, "lookup", "lookup of 128k tokens", 0.1, 1.1}};
+    {HostPath::Kind::views, "views", "load from views", 0.12, 0.04, 1.1},
+    {HostPath::Kind::tcp, "tcp", "load over TCP", 0.4, 0.13, 0.5},
+    {HostPath::Kind::nvme, "nvme", "load from NVMe", 0.27, 0.09, 0.6},
+    {HostPath::Kind::save, "save", "save with full tiers", 0.35, 0.12, 0.5},
+    {HostPath::Kind::lookup, "lookup", "lookup of 128k tokens", 0.1, 0.04, 1.1}};
 
 double seconds_in(const RoleCosts& costs, ThreadRole role) {
   return costs[static_cast<size_t>(role)].seconds;
@@ -56,7 +58,10 @@ class HostBench {
     if (!compares) return ok_status();
     add_medians(old_name, row.kind);
     report_.at_most(name + ": node loop / baseline", median(shares),
-                    baseline.has_runs() ? row.share_of_runs_max : row.share_of_blocks_max);
+                    baseline.has_runs() ? row.share_of_runs_max : row.share_max);
+    if (baseline.has_runs()) return ok_status();
+    report_.at_most(name + ": the same, goal of four loops", median(shares),
+                    row.share_of_four_loops);
     return ok_status();
   }
 
