@@ -68,7 +68,8 @@ BANNED = {
 }
 # (file, replacement) of a banned call that the file needs -> the reason
 EXCEPT = {
-    ("base/crc32c/choice.cc", "base/crc32c/store_choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
+    ("base/crc32c/choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
+    ("base/crc32c/store_choice.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("base/loop/backend.cc", "a config struct filled in main()"): "the SDK runs in others' programs",
     ("client/session/grpc_control.cc", "terrace::Clock"): "gRPC takes wall-clock deadlines",
     ("kernels/cuda_gpu.cc", "terrace::Clock"): "kernels/ builds without base/",
