@@ -20,7 +20,7 @@ Status ClientFetch::on_start(uint32_t ns) {
   if (request.by_object() && parts_.bytes_arrived == nullptr) {  // nobody watches its progress
     uint64_t bytes = 0;
     for (const WantedObject& item : parts_.check->wanted()) bytes += item.map.bytes();
-    request.set_frame_bytes(session.frames().frame_bytes(bytes));
+    request.set_frame_bytes(session.frames().frame_bytes(bytes, head.submitted));
   }
   request.set_namespace_id(ns);
   request.set_lease(operations()->grants().remote_id_of(parts_.lease, head.node));
@@ -186,8 +186,9 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
   completion->bytes = check.bytes_good();
   operations()->counters()->bytes_fetched.add(completion->bytes);
   completion->tier_bytes = check.tier_bytes();
-  const Nanos elapsed = operations()->loop()->now() - head.submitted;
+  const Nanos now = operations()->loop()->now();
   if (started())
-    operations()->links().session(head.node).frames().fetched(completion->bytes, elapsed);
+    operations()->links().session(head.node).frames().fetched(completion->bytes,
+                                                              now - head.submitted, now);
 }
 }  // namespace terrace

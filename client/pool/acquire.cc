@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "base/limits.h"
 #include "client/ops/op_observer.h"
 
 namespace terrace {
@@ -9,6 +10,7 @@ namespace {
 
 constexpr size_t kViewPartsMax = 8, kRingPartsMax = 64;
 constexpr size_t kNvmePartsMax = 3;  // each takes DRAM of the node from other objects
+constexpr uint64_t kRangedChunkBytesMin = 2 * kMiB;
 constexpr Nanos kHbmPause = seconds(1);
 
 /// Each cold part comes right after its hot part. That tells the node whose it is.
@@ -168,8 +170,10 @@ std::optional<LoadStep> Acquirer::next_source(const LoadPart& part, const ChunkR
   const auto not_in_dram = [](const ObjectRead& object) {
     return object.view == nullptr && object.code == StatusCode::kFailedPrecondition;
   };
-  // A pass needs two ranges of a hot or a cold part, and a view has only one.
-  const bool viewable = !read.coded || part.range.bytes == part.batch->shape->bytes();
+  // A pass needs two ranges of a hot or a cold part, and a view has only one. The fetches of a
+  // small chunk's passes share their reads.
+  const uint64_t bytes = part.batch->shape->bytes();
+  const bool viewable = part.range.bytes == bytes || (!read.coded && bytes >= kRangedChunkBytesMin);
   const bool on_nvme = not_in_dram(read.first) || (read.cold && not_in_dram(*read.cold));
   return part.step == LoadStep::dram_view && viewable && on_nvme ? LoadStep::nvme_view
                                                                  : LoadStep::ring;

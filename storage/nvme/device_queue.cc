@@ -32,8 +32,7 @@ struct DeviceQueue::Transfer {
   Status status;
   std::vector<std::shared_ptr<void>> holds;
   std::function<void(Status)> done;
-  /// For fewer bytes, the way over a thread would take too large a share of the time.
-  bool batched() const { return bytes > 2 * kMiB; }
+  bool batched() const { return bytes > kUnbatchedBytesMax; }
 };
 
 /// The header and the tail of a long transfer count nothing, so that they stay in its batch.
@@ -79,6 +78,7 @@ DeviceQueue::DeviceQueue(Device* device, Loop* loop, const StoreConfig& config,
 DeviceQueue::~DeviceQueue() {
   device_->on_released(nullptr);
   loop_->disarm(&expiry_);
+  loop_->disarm(&sync_timer_);
   TERRACE_CHECK(idle());
   // The kernel still owns the memory of hanging requests, so it must outlive the queue and is never
   // freed.
@@ -162,7 +162,8 @@ void DeviceQueue::measure(const Request& request, uint64_t us) {
 void DeviceQueue::start(Request* request) {
   request->since = loop_->now();
   const IoPiece& piece = request->piece;
-  const bool batched = request->transfer->batched();
+  // With epoll, each batch would keep a pool of threads of its own.
+  const bool batched = request->transfer->batched() && loop_->kind() == LoopKind::io_uring;
   if (request->transfer->kind == IoKind::read) {
     batched ? device_->read_batched(piece.offset, piece.memory, request)
             : device_->read(piece.offset, piece.memory, request);
@@ -252,7 +253,9 @@ void DeviceQueue::sync(std::function<void(Status)> done, IoPriority priority) {
 void DeviceQueue::sync_if_due() {
   constexpr size_t kSharersMax = 8;
   if (sync_running_ || sync_waiting_.empty()) return;
-  if (long_writes_ > 0 && sync_waiting_.size() < kSharersMax && loop_->now() < sync_by_) return;
+  if (long_writes_ > 0 && sync_waiting_.size() < kSharersMax && loop_->now() < sync_by_)
+    return loop_->arm(&sync_timer_, sync_by_);
+  loop_->disarm(&sync_timer_);
   sync_by_ = Nanos::max();
   sync_running_ = true;
   sync_served_ = std::exchange(sync_waiting_, {});

@@ -17,6 +17,9 @@
 
 namespace terrace {
 
+/// Of a transfer. The way over a thread would take too large a share of its time.
+inline constexpr uint64_t kUnbatchedBytesMax = 2 * kMiB;
+
 enum class IoKind : uint8_t { read = 0, write = 1 };
 /// `foreground`: loads and puts that a client waits for. They start before the background requests:
 /// promotion, write-back and scrubbing.
@@ -114,5 +117,6 @@ class DeviceQueue {
   size_t long_writes_ = 0;        // batched transfers whose `done` was not yet called
   std::unique_ptr<SyncOp> sync_op_;
   Timer expiry_;
+  Timer sync_timer_{[this] { sync_if_due(); }};
 };
 }  // namespace terrace

@@ -9,6 +9,7 @@
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/device/sector_memory.h"
+#include "storage/dram/arena.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/checkpoints.h"
@@ -58,8 +59,16 @@ void WriteBack::write_back_all() {
   }
 }
 
+/// Long objects wait for a common flush, so as many again keep the device busy. Each job pins its
+/// object, which a small DRAM cannot afford.
+uint64_t WriteBack::jobs_max_for(const Item& item) const {
+  const uint64_t bytes = store_.index[item.id].stored_bytes(), twice = 2 * jobs_max();
+  const bool affordable = twice * bytes <= store_.arena->capacity_bytes() / 4;
+  return bytes > kUnbatchedBytesMax && affordable ? twice : jobs_max();
+}
+
 void WriteBack::pump() {
-  while (!queue_.empty() && running_ < jobs_max()) {
+  while (!queue_.empty() && running_ < jobs_max_for(queue_.front())) {
     const Item item = queue_.front();
     if (small(item)) {
       const size_t count = batch_size();

@@ -43,7 +43,7 @@ class WriteBack final : public CatalogObserver {
   void object_unlinked(uint32_t id) override;
 
  private:
-  static constexpr uint32_t kJobsPerDevice = 16;  // a job is an object or a batch of small ones
+  static constexpr uint32_t kJobsPerDevice = 8;  // a job is an object or a batch of small ones
   static constexpr uint64_t kSmallBytes = 256 * kKiB;
   static constexpr uint64_t kBatchBytes = kMiB;
   struct Item {
@@ -53,6 +53,7 @@ class WriteBack final : public CatalogObserver {
   struct Batch;
 
   uint64_t jobs_max() const { return kJobsPerDevice * store_.metrics.device_count.get(); }
+  uint64_t jobs_max_for(const Item& item) const;
   void pump();
   void pump_later();
   bool still_wanted(const Item& item);

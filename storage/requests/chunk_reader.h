@@ -27,8 +27,9 @@ class ReadBuffer {
   std::span<const iovec> pieces() const { return pieces_; }  // the requested units, in order
   Tier tier() const { return tier_; }
   /// Whether this read has just checked the bytes. Those of a DRAM copy were checked long ago.
-  bool just_verified() const { return lease_ != nullptr || arena_ != nullptr; }
+  bool just_verified() const { return just_verified_; }
   void release() {
+    just_verified_ = false;
     pieces_.clear();
     lease_.reset();
     arena_.reset();
@@ -38,6 +39,7 @@ class ReadBuffer {
   friend class ObjectReads;
   std::vector<iovec> pieces_;
   Tier tier_ = Tier::dram;
+  bool just_verified_ = false;
   // Owners of the bytes. Both are null for resident bytes, which the reader's pin protects.
   std::shared_ptr<StagingLease> lease_;
   std::shared_ptr<ArenaSpace> arena_;  // of a DRAM copy that is being made

@@ -398,6 +398,7 @@ void ObjectReads::pass_on(ChunkReader* reader, const UnitRun& run, ReadBuffer* i
     into->arena_ = promotion.space();
     into->arena_->memory(run.offset, run.bytes, &into->pieces_);
   }
+  into->just_verified_ = !run.promote;  // nobody has checked the copy
   IndexEntry& entry = store_.index[reader->id_];
   reader->bytes_staged_ += run.bytes;
   if (!reader->counted_ && reader->bytes_staged_ >= entry.logical_bytes) {

@@ -26,8 +26,9 @@ constexpr size_t fields_of() {
 TEST(TransportOptionTable, each_field_has_an_option_or_is_set_by_the_program) {
   TransportOptions all;
   std::set<const void*> fields = {
-      &all.rdma.near_gpu, &all.rdma.near_cpus,        &all.rdma.metrics,   &all.tcp.io_threads,
-      &all.tcp.tls,       &all.shm.same_user_allowed, &all.shm.io_threads, &all.shm.second_thread,
+      &all.rdma.near_gpu,  &all.rdma.near_cpus,    &all.rdma.metrics,
+      &all.tcp.io_threads, &all.tcp.tls,           &all.shm.same_user_allowed,
+      &all.shm.io_threads, &all.shm.second_thread, &all.tcp.payload_bytes_max,
   };
   std::set<std::string> names;
   for (const TransportOption& option : option_table(&all)) {

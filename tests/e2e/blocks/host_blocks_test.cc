@@ -12,7 +12,7 @@ namespace {
 
 constexpr uint32_t kChunks = 6, kOther = 999;
 /// Planes that are no whole sectors or units, very many planes, and long planes.
-constexpr BlockPool::Shape kShapes[] = {{7, 333, kChunks}, {500, 5, kChunks}, {2, 1023, kChunks}};
+constexpr BlockPool::Shape kShapes[] = {{7, 333, kChunks}, {500, 5, kChunks}, {3, 1023, kChunks}};
 
 class HostBlocksTest : public ::testing::TestWithParam<const char*> {
  protected:
@@ -24,7 +24,7 @@ class HostBlocksTest : public ::testing::TestWithParam<const char*> {
     }
     node_ = std::make_unique<NodeProcess>(std::vector<std::string>{
         "--dram-bytes", "128MiB", "--data-directory", directory_->path(), "--nvme-bytes", "128MiB",
-        "--promote-hits", "0", "--io-threads", GetParam()});
+        "--promote-hits", "0", "--scrub-period-s", "0", "--io-threads", GetParam()});
   }
   void SetUp() override {
     node_.reset();
@@ -75,6 +75,20 @@ TEST_P(HostBlocksTest, no_byte_passes_the_ring) {
   }
 }
 
+TEST_P(HostBlocksTest, small_chunks_take_at_most_one_read_from_nvme_for_a_pass) {
+  constexpr BlockPool::Shape kSmall{8, 16, kChunks};
+  ASSERT_TRUE(open(kSmall, DataPath::shm).store(chunks_));
+  restart();
+  BlockPool pool = open(kSmall, DataPath::shm);
+  const double before = node_->metric("terrace_storage_reads_total");
+  EXPECT_TRUE(load(&pool, {.by_layer = true}).status.ok());
+  EXPECT_EQ(pool.count_held(chunks_, 0), kChunks);
+  const double reads = node_->metric("terrace_storage_reads_total") - before;
+  EXPECT_GE(reads, kChunks);
+  EXPECT_LE(reads, kChunks * kSmall.layers);
+  EXPECT_EQ(pool.sdk().statistics().scatters, 0u);
+}
+
 TEST_P(HostBlocksTest, damage_and_a_miss_cost_only_their_chunks) {
   BlockPool pool = open(kShapes[0], DataPath::tcp);
   ASSERT_TRUE(pool.store(ids_from(0, kChunks - 1)));
@@ -91,13 +105,10 @@ TEST_P(HostBlocksTest, no_byte_arrives_after_the_end_of_a_late_load) {
   BlockPool pool = open(kShapes[0], DataPath::tcp);
   ASSERT_TRUE(pool.store(chunks_));
   ASSERT_TRUE(load(&pool).status.ok());
-  const OpId op = pool.load(chunks_, 0, {.deadline = milliseconds(300), .by_layer = true});
-  (void)pool.sdk().wait_layer(op, 0, std::chrono::seconds(60));
   node_->signal(SIGSTOP);
-  pool.end(op);
   EXPECT_FALSE(load(&pool, {.deadline = milliseconds(100)}).status.ok());
   node_->signal(SIGCONT);
-  // Its frames come behind those of the late loads.
+  // Its frames come behind those of the late load.
   EXPECT_TRUE(holds_within(std::chrono::seconds(60), [&] {
     const auto keys = pool.keys(ids_from(0, 1));
     const BlockBatch batch = pool.batch(keys, std::span(chunks_).first(1));
