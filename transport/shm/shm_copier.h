@@ -36,7 +36,7 @@ class SecondCopyThread {
 
  private:
   // The first bytes of a run are a first layer, which should not wait for a thread to wake up.
-  static constexpr uint64_t kRunBytesMin = uint64_t{1} << 20;
+  static constexpr uint64_t kRunBytesMin = uint64_t{2} << 20;
   static constexpr size_t kRunningMax = 3;
   uint64_t run_bytes_ = 0;    // copied since both threads last had nothing to copy
   bool more_waited_ = false;  // at the last call

@@ -99,7 +99,7 @@ TEST_F(SecondCopyThreadTest, it_takes_a_part_of_a_long_run_and_nothing_of_a_shor
   EXPECT_EQ(write_together(2), 0U);
   const uint64_t taken = write_together(8);
   EXPECT_EQ(taken > 0, count_cpus({}) > 1);
-  EXPECT_LE(taken, 5 * kMiB) << "the loop copies the first one and its share of the rest";
+  EXPECT_LE(taken, 5 * kMiB) << "the loop copies the first two and the last one";
 }
 }  // namespace
 }  // namespace terrace
