@@ -187,8 +187,8 @@ void ClientFetch::fill(const Status& why, Completion* completion) {
   operations()->counters()->bytes_fetched.add(completion->bytes);
   completion->tier_bytes = check.tier_bytes();
   const Nanos now = operations()->loop()->now();
-  if (started())
-    operations()->links().session(head.node).frames().fetched(completion->bytes,
-                                                              now - head.submitted, now);
+  if (!started()) return;
+  operations()->links().session(head.node).frames().fetched(completion->bytes, now - head.submitted,
+                                                            now);
 }
 }  // namespace terrace

@@ -52,7 +52,8 @@ uint64_t ring_bytes_of(const ChunkRead& read, LoadStep step) {
 }
 
 bool Acquirer::has_room(LoadStep step, uint64_t ring_bytes) const {
-  if (step == LoadStep::nvme_view && nvme_parts_ >= kNvmePartsMax) return false;
+  if (step == LoadStep::nvme_view && (nvme_parts_ >= kNvmePartsMax || nvme_room_taken_))
+    return false;
   const bool allowed = is_view(step) ? view_parts_ < kViewPartsMax && !view_quota_full_
                                      : ring_parts_ < kRingPartsMax;
   return allowed && (ring_bytes == 0 || ring_->has_room(ring_bytes));
@@ -152,6 +153,9 @@ void Acquirer::check_views(LoadPart* part) {
     // This client had views while the node answered.
     part->waits_for_quota = true;
     view_quota_full_ = viewed_ > released_;
+  } else if (refused && part->step == LoadStep::nvme_view && nvme_parts_ > 1) {
+    // The node may still be reading other parts of this client into that room.
+    part->waits_for_quota = nvme_room_taken_ = true;
   }
 }
 
@@ -188,5 +192,6 @@ void Acquirer::release(const LoadPart& part) {
   submitter_->release_views(views);
   released_ += part.viewed;
   if (part.viewed > 0) view_quota_full_ = false;
+  if (part.viewed > 0 || nvme_parts_ == 0) nvme_room_taken_ = false;
 }
 }  // namespace terrace

@@ -54,6 +54,7 @@ class Acquirer {
   size_t nvme_parts_ = 0;               // of view_parts_
   uint64_t viewed_ = 0, released_ = 0;  // chunks
   bool view_quota_full_ = false;
+  bool nvme_room_taken_ = false;  // in the DRAM of a node
   /// The HBM tier had nothing, so it is not asked before this time.
   std::atomic<Nanos> hbm_again_{Nanos(0)};
 };
