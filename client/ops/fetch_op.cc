@@ -17,7 +17,7 @@ Status ClientFetch::on_start(uint32_t ns) {
   proto::FetchRequest request = std::move(parts_.request);
   auto& session = operations()->links().session(head.node);
   add_fetch_items(parts_.check->wanted(), session.takes_packed_fetch(), &request);
-  if (request.by_object() && parts_.bytes_arrived == nullptr) {  // nobody watches its progress
+  if (request.by_object() && parts_.bytes_arrived == nullptr) {  // the caller counts no bytes
     uint64_t bytes = 0;
     for (const WantedObject& item : parts_.check->wanted()) bytes += item.map.bytes();
     request.set_frame_bytes(session.frames().frame_bytes(bytes, head.submitted));

@@ -398,7 +398,7 @@ void ObjectReads::pass_on(ChunkReader* reader, const UnitRun& run, ReadBuffer* i
     into->arena_ = promotion.space();
     into->arena_->memory(run.offset, run.bytes, &into->pieces_);
   }
-  into->just_verified_ = !run.promote;  // nobody has checked the copy
+  into->just_verified_ = !run.promote;  // the node has not checked the copy in DRAM
   IndexEntry& entry = store_.index[reader->id_];
   reader->bytes_staged_ += run.bytes;
   if (!reader->counted_ && reader->bytes_staged_ >= entry.logical_bytes) {
