@@ -40,7 +40,7 @@ def write_mla_model(folder):
     return str(folder)
 
 
-def write_model_with_tokenizer(folder, kv_heads=2):
+def write_model_with_tokenizer(folder, kv_heads=2, chat_lead=""):
     """vLLM needs a tokenizer for pooling, also if the prompts are tokens."""
     from tokenizers import Tokenizer, models, pre_tokenizers
     from transformers import PreTrainedTokenizerFast
@@ -49,6 +49,7 @@ def write_model_with_tokenizer(folder, kv_heads=2):
     tokenizer = Tokenizer(words)
     tokenizer.pre_tokenizer = pre_tokenizers.WhitespaceSplit()
     chat = "{% for message in messages %}w3 {{ message['content'] }} w4 {% endfor %}w5"
+    chat = chat_lead + chat
     PreTrainedTokenizerFast(tokenizer_object=tokenizer, chat_template=chat).save_pretrained(folder)
     return write_model(folder, kv_heads=kv_heads)
 

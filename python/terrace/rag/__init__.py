@@ -15,6 +15,12 @@ from terrace.engines.documents.methods import ALIGNED, AMOUNT_RULE, METHODS, is_
 from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator, without_spaces
 
 SEPARATOR = "\n\n=#=\n\n"
+# What the connector reads in kv_transfer_params
+_FIELDS = (
+    "amount", "do_remote_decode", "do_remote_prefill", "document_count", "documents", "ingest",
+    "kv_scores", "max_load_tokens", "max_offload_tokens", "repair", "separator",
+    "shared_prefix", "store", "terrace", "terrace_prefill",
+)  # fmt: skip
 
 
 def normalized(text: str) -> str:
@@ -30,15 +36,16 @@ def chat_request(
     repair: str | None = None,
     amount: float | None = None,
     separator: str = SEPARATOR,
+    cache_salt: str | None = None,
     **params: Any,
 ) -> dict[str, Any]:
     """The arguments `messages` and `extra_body` for an OpenAI client. For a plain HTTP request,
     join "messages" and the fields of "extra_body" in one object.
 
-    Documents are found again if `system` and `separator` are those of their ingest. `repair` is one
-    of METHODS, by default the engine's. `params` are further fields of kv_transfer_params, such as
-    store=True. ValueError: an unknown method, an amount between 0 and 1, or a separator that cannot
-    be found again."""
+    Documents are found again if `system`, `separator` and `cache_salt` are those of their ingest.
+    `repair` is one of METHODS, by default the engine's. `params` are further fields of
+    kv_transfer_params, such as store=True. ValueError: an unknown keyword or method, an empty salt,
+    an amount between 0 and 1, or a separator that cannot be found again."""
     if isinstance(documents, str):
         raise ValueError("documents is one text; it must be a list of texts")
     if repair is not None and repair not in METHODS:
@@ -59,9 +66,7 @@ def chat_request(
     lead = [{"role": "system", "content": normalized(system)}] if system else []
     return {
         "messages": [*lead, {"role": "user", "content": content}],
-        "extra_body": {
-            "kv_transfer_params": {name: each for name, each in fields.items() if each is not None}
-        },
+        "extra_body": _extra_body(fields, cache_salt),
     }
 
 
@@ -72,14 +77,15 @@ def aligned_request(
     *,
     block_tokens: int,
     pad_token: int,
+    cache_salt: str | None = None,
     **params: Any,
 ) -> dict[str, Any]:
     """The arguments `prompt` and `extra_body` of an OpenAI client's completions.create(), for the
     repair "mepic-aligned". All parts are token ids, with the model's chat template applied.
 
     It pads `system` at its end and each document at its front, to whole blocks of the engine's
-    `block_tokens`. The model sees the padding. `params` are as in chat_request(). ValueError: the
-    question is empty, or `block_tokens` is below 1."""
+    `block_tokens`. The model sees the padding. `cache_salt` and `params` are as in chat_request().
+    ValueError: a keyword is unknown, the question is empty, or `block_tokens` is below 1."""
     if block_tokens < 1:
         raise ValueError(f"block_tokens is {block_tokens}; it must be the engine's --block-size")
     if not question:
@@ -95,5 +101,17 @@ def aligned_request(
         ranges.append([begin, len(prompt)])
     return {
         "prompt": [*prompt, *question],
-        "extra_body": {"kv_transfer_params": {"documents": ranges, "repair": ALIGNED, **params}},
+        "extra_body": _extra_body({"documents": ranges, "repair": ALIGNED, **params}, cache_salt),
     }
+
+
+def _extra_body(fields: dict[str, Any], cache_salt: str | None) -> dict[str, Any]:
+    if unknown := sorted(fields.keys() - _FIELDS):
+        raise ValueError(
+            f"unknown keyword {', '.join(unknown)}; it must be cache_salt or one of "
+            f"{', '.join(_FIELDS)}. Add fields for other connectors to the result"
+        )
+    if cache_salt is not None and not (isinstance(cache_salt, str) and cache_salt):
+        raise ValueError(f"cache_salt is {cache_salt!r:.80}; it must be a text that is not empty")
+    given = {name: each for name, each in fields.items() if each is not None}
+    return {"kv_transfer_params": given, **({"cache_salt": cache_salt} if cache_salt else {})}

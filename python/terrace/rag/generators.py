@@ -35,7 +35,8 @@ def ingest_request(
     prefix: Sequence[int], document: Sequence[int], cache_salt: str | None
 ) -> dict[str, Any]:
     """For Server.complete(): it stores the document as computed behind the prefix."""
-    params = {"documents": [[len(prefix), len(prefix) + len(document)]], "ingest": "memory"}
+    ranges = [[len(prefix), len(prefix) + len(document)]]
+    params = {"documents": ranges, "shared_prefix": len(prefix), "ingest": "memory"}
     return {
         "prompt": [*prefix, *document, document[-1]],  # some token must follow a document
         "extra_body": {"kv_transfer_params": params, "cache_salt": cache_salt},

@@ -29,7 +29,7 @@ EXAMPLES = """examples:
 
 Each file is one document. In a .jsonl file each line is one, and in a .json file each element of
 its array: a string, or an object with "text". Tables and formats such as PDF are refused.
-Requests find the documents if terrace.rag.chat_request() gets the same system prompt and texts.
+Requests find documents if terrace.rag.chat_request() gets the same system prompt, salt and texts.
 Run the command again to resume. OPENAI_API_KEY holds the servers' key.
 
 exit codes: 0 all are stored, 1 some are not, 2 wrong usage or no usable server, 130 interrupted"""
@@ -166,6 +166,7 @@ def _prepare(options: argparse.Namespace) -> tuple[Ingest, list[Server]]:
             raise ValueError(f"{options.system_file}: {why or 'it must hold one text'}")
         system = parts[0].text
     params = {"ingest": options.durability, "shared_prefix": 0 if options.alone else None}
+    params["cache_salt"] = options.cache_salt
 
     def request(text: str) -> dict[str, Any]:
         return chat_request(system, [text], "", separator=options.separator, **params)
@@ -228,6 +229,7 @@ def add_command(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -
     system("--system-file", type=pathlib.Path, metavar="FILE", help="a file with that prompt")
     add("--separator", default=SEPARATOR, metavar="TEXT",
         help="the text between documents in a prompt; default: %(default)r")  # fmt: skip
+    add("--cache-salt", metavar="TEXT", help="the cache_salt of later requests")
     add("--alone", action="store_true", help="leave out the system prompt, for kvlink")
     add("--durability", choices=DURABILITIES, default="memory",
         help="the documents' durability; default: %(default)s")  # fmt: skip

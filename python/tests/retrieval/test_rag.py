@@ -4,12 +4,15 @@ import contextlib
 import json
 import random
 import socket
+import types
 from array import array
+from datetime import date
 
 import pytest
 import terrace
 from several_nodes import until
 from terrace.__main__ import main
+from terrace.engines.documents.dates import Dates
 from terrace.engines.documents.separator import Cutter
 from terrace.engines.documents.variants import Variant
 from terrace.rag import SEPARATOR, aligned_request, chat_request
@@ -51,6 +54,8 @@ def test_a_request_does_not_depend_on_how_its_files_were_read():
     [
         ({"documents": "one"}, "must be a list"),
         ({"repair": "magic"}, "one of query, none"),
+        ({"cache_slat": None}, "unknown keyword cache_slat"),
+        ({"cache_salt": ""}, "not empty"),
         ({"amount": 0.15}, "write 15 for 15 %"),
         ({"separator": "\n\n"}, "not only spaces"),
         ({"system": "a = # = b"}, "contains the separator"),
@@ -114,6 +119,33 @@ def test_the_source_of_a_format_is_a_document_only_on_request(tmp_path, name, co
     (document,) = documents_in(file)
     assert message in document.error
     assert [each.text for each in documents_in(file, verbatim=True)] == [content]
+
+
+def test_a_salt_is_a_field_of_the_request_itself(tmp_path, monkeypatch):
+    sizes = {"block_tokens": 4, "pad_token": 0}
+    requests = [
+        chat_request("a", ["b"], "c", cache_salt="ann"),
+        aligned_request([1], [[2]], [3], **sizes, cache_salt="ann"),
+    ]
+    sent = lambda request, **_: requests.append(request) or {}  # noqa: E731
+    server = types.SimpleNamespace(url="server", chat=sent)
+    monkeypatch.setattr("terrace.rag.ingest.Server", lambda *_: server)
+    (tmp_path / "b").write_text("b")
+    main(["ingest", str(tmp_path), "--server", "server", "--jobs", "1", "--cache-salt", "ann"])
+    assert len(requests) == 3
+    for request in requests:
+        assert request["extra_body"]["cache_salt"] == "ann"
+        assert "cache_salt" not in request["extra_body"]["kv_transfer_params"]
+    with pytest.raises(ValueError, match="unknown keyword salt"):
+        aligned_request([1], [[2]], [3], **sizes, salt="ann")
+
+
+@pytest.mark.parametrize("form", ["%Y-%m-%d", "%d %B %Y", "%d %b %Y", "%B %-d, %Y"])
+def test_todays_date_ends_the_shared_prefix_without_a_template(form):
+    dates = Dates(types.SimpleNamespace(decode=lambda tokens: bytes(tokens).decode()))
+    today, fixed = (f"Date: {day:{form}}. Answer." for day in (date.today(), date(2024, 7, 26)))
+    assert dates.undated(today.encode()) == len("Date:")
+    assert dates.undated(fixed.encode()) == len(fixed)
 
 
 def test_ingest_says_why_it_cannot_start(tmp_path, capsys):

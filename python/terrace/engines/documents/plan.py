@@ -40,6 +40,11 @@ class DocumentPlan:
         on the documents before them."""
         return not self.ingest and self.method != ALIGNED
 
+    @property
+    def repairs_a_share(self) -> bool:
+        """Whether the repair of a token depends on which other tokens are loaded."""
+        return _METHODS[self.method].unit == "percent"
+
 
 @dataclass(frozen=True)
 class Defaults:
@@ -54,10 +59,11 @@ def read_plan(
     params: Mapping[str, Any],
     prompt_tokens: int,
     cut: Callable[[str], list[Range]],
+    undated: Callable[[int], int],
     defaults: Defaults,
 ) -> DocumentPlan | None:
-    """`cut` finds the documents between a separator. None: the request names no documents. Raises
-    PlanError."""
+    """`cut` finds the documents between a separator. `undated` says how many of so many first
+    tokens precede today's date. None: the request names no documents. Raises PlanError."""
     implied = params.get("documents") is None and params.get("separator") is None
     ranges = _read_ranges(params, cut, defaults.separator)
     if not ranges:
@@ -77,7 +83,7 @@ def read_plan(
         raise _wrong("amount", amount, f"0 to {most} {method.unit}" if most else f"0 for {name}")
     if is_fraction(amount):
         raise _wrong("amount", amount, AMOUNT_RULE)
-    prefix = params.get("shared_prefix", 0 if method.alone else ranges[0][0])
+    prefix = params.get("shared_prefix", 0 if method.alone else undated(ranges[0][0]))
     if type(prefix) is not int or not 0 <= prefix <= ranges[0][0]:
         raise _wrong("shared_prefix", prefix, f"0 to {ranges[0][0]}, the first document's start")
     store, ingest = params.get("store", implied or name == ALIGNED), params.get("ingest", "")

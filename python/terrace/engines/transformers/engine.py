@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from terrace.engines.documents.dates import Dates
 from terrace.engines.options import read_options
 from terrace.engines.transformers.assembly import Assembly
 from terrace.engines.transformers.cache import Cache, kv_of
@@ -16,7 +17,7 @@ from terrace.engines.transformers.checks import check_positions, checked_decoder
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.images import ImageDecoder
 from terrace.engines.transformers.methods.ape import Ape
-from terrace.engines.transformers.plan import Method, Plan, Tokens, end_of
+from terrace.engines.transformers.plan import Method, Plan, Prefix, Tokens, end_of
 from terrace.engines.transformers.small_store import EXACT_FIRST, SmallStore
 from terrace.engines.transformers.store import PlainStore, Store
 from terrace.engines.transformers.weights import UnsupportedModel
@@ -97,6 +98,7 @@ class DocumentModel:
                 f'basis_version is {basis_version!r}; it must be at least 1, and needs form="small"'
             )
         self._tokenizer = tokenizer
+        self._dates = None if tokenizer is None else Dates(tokenizer)
         kind = Decoder if ImageDecoder.language_model(model) is None else ImageDecoder
         self._reader = self._writer = checked_decoder(model, kind)
         if document_model is not None:
@@ -186,8 +188,10 @@ class DocumentModel:
         self._check_weights()
         if isinstance(reader, ImageDecoder):
             reader.check_placeholders(itertools.chain(prefix, *documents, question))
+        lead = Prefix(checked_tokens(reader, "the prefix", prefix) if len(prefix) else ())
+        lead.shared = self._dates.undated(lead) if self._dates else len(lead)
         plan = method.plan(
-            checked_tokens(reader, "the prefix", prefix) if len(prefix) else (),
+            lead,
             [checked_tokens(reader, f"document {i}", each) for i, each in enumerate(documents)],
             checked_tokens(reader, "the question", question),
         )

@@ -31,6 +31,16 @@ class ImageToken(int):
         return made
 
 
+class Prefix(tuple[int, ...]):
+    """Tokens of which only the first `shared` are the same on every day."""
+
+    shared: int
+
+
+def shared_part(prefix: Tokens) -> Tokens:
+    return prefix[: prefix.shared] if isinstance(prefix, Prefix) else prefix
+
+
 @dataclass(frozen=True, eq=False)
 class Segment:
     """Tokens whose KV the nodes store. If it is missing, the model computes the tokens from
@@ -64,7 +74,9 @@ class Method(Protocol):
 
 
 def behind(prefix: Tokens, documents: Iterable[Tokens]) -> list[Segment]:
-    """Each document as a full prefill computes it directly behind `prefix`, which may be empty."""
+    """Each document as a full prefill computes it directly behind the shared part of `prefix`,
+    which may be empty."""
+    prefix = shared_part(prefix)
     context = place_prefix(prefix)
     return [
         Segment(

@@ -364,6 +364,21 @@ def test_generate_equals_that_of_transformers(tokenizer, connect):
     assert rag.generate(*chat, FullPrefill()).tokens == want[:2]
 
 
+@pytest.mark.parametrize("lead", ["w6", "{{ messages[0].content }} w7"])
+def test_documents_outlive_the_date_of_the_chat_template(tokenizer, connect, monkeypatch, lead):
+    dated = lead + " w{{ strftime_now('%-d') }} " + tokenizer.chat_template
+    monkeypatch.setattr(tokenizer, "chat_template", dated)
+    rag, days = connect(tiny(), tokenizer), []
+    prefix, documents, question = rag.encode("w10", ["w11 w12 w15", "w13"], "w14")
+    at = prefix.index(int(lead[-1])) + 1
+    for day in (30, 31, 30):
+        days.append(rag.prefill([*prefix[:at], day, *prefix[at + 1 :]], documents, question))
+        rag.flush()
+    assert [each.loaded_tokens for each in days[:2]] == [0, sum(map(len, documents))]
+    assert torch.allclose(days[0].logits, days[2].logits, atol=1e-5)
+    assert not torch.allclose(days[0].logits, days[1].logits, atol=1e-5)
+
+
 def test_the_program_of_the_manual(model, tokenizer, node, tmp_path):
     program = manual_examples.programs("docs/engines/transformers.md")[1]
     model.save_pretrained(tmp_path)

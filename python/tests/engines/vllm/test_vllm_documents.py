@@ -26,7 +26,8 @@ STEP_TOKENS = 128
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
-    return write_model_with_tokenizer(tmp_path_factory.mktemp("model"))
+    dated = "w310 w311 w{{ strftime_now('%-d') }} "
+    return write_model_with_tokenizer(tmp_path_factory.mktemp("model"), chat_lead=dated)
 
 
 @pytest.fixture(scope="module")
@@ -224,6 +225,27 @@ def test_the_first_block_of_a_short_prompt_is_not_exact_either(engine, documents
     (output,) = engine.llm.generate([{"prompt_token_ids": tokens}], how, use_tqdm=False)
     assert output.kv_transfer_params["reuse"]["tokens_loaded"] == 20
     assert ask(engine, [*tokens, *output.outputs[0].token_ids], keep_cache=True).cached == 0
+
+
+@pytest.mark.parametrize("method", ["query", "cacheblend", "cacheclip", "epic"])
+def test_a_repeated_request_gets_the_same_answer(engine, documents, method):
+    """vLLM's own cache has all blocks but the one in which the last document ends."""
+    ingest(engine, LEAD, documents)
+    first, tokens, ranges = reuse(engine, documents, repair=method)
+    assert len(tokens) // 32 * 32 < ranges[-1][1]
+    assert first.reuse["tokens_repaired"]
+    for _ in range(2):
+        again, _, _ = reuse(engine, documents, keep_cache=True, repair=method)
+        assert again.differs_from(first.log_probabilities) < ROUNDING
+        assert (again.reuse["tokens_loaded"] == ALL) == (method != "epic")
+
+
+def test_documents_outlive_the_date_of_the_chat_template(engine, oracle, documents):
+    ingest(engine, [310, 311, 30, *LEAD], documents)
+    tokens, ranges = joined([310, 311, 31, *LEAD], documents, QUESTION)
+    reply = ask(engine, tokens, {"documents": ranges, "amount": 100})
+    assert (reply.reuse["tokens_loaded"], reply.reuse["tokens_repaired"]) == (ALL, ALL)
+    assert reply.differs_from(oracle(tokens, ranges, "full")[0]) < ROUNDING
 
 
 def test_another_question_gets_its_own_repair(engine, oracle, documents):

@@ -12,6 +12,7 @@ from terrace.engines.transformers.plan import (
     behind,
     place_prefix,
     place_together,
+    shared_part,
 )
 
 
@@ -41,7 +42,7 @@ class GraphKv:
                     "documents, counted from 0"
                 )
         lead = prefix if self.behind_prefix else ()
-        segments, placed_lead = behind(lead, documents), place_prefix(lead)
+        segments, placed_lead = behind(lead, documents), place_prefix(shared_part(lead))
         first = [segments[i] for i in indexes if i in sources or i not in targets]
         span = max([self.span, *(len(segment.tokens) for segment in first)])
         second = [

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import terrace
+from terrace.engines.documents.dates import Dates
 from terrace.engines.documents.memory import chunks_of
 from terrace.engines.documents.plan import Defaults, DocumentPlan, PlanError, Range, read_plan
 from terrace.engines.documents.search import DocumentFinder, Source, Waits, name_documents
@@ -71,6 +72,7 @@ class DocumentRequests:
         self._hash_tokens, self._tokenizer = hash_tokens, tokenizer
         self._defaults = Defaults(options.document_separator, options.document_repair, block_tokens)
         self._cutter: Cutter | None = None
+        self._dates: Dates | None = None
         self._finder: DocumentFinder | None = None  # of the lookup thread
         self._chunks_max = 0
         self._groups: list[NamespaceSpec] = []  # the documents' namespace on each rank
@@ -116,8 +118,9 @@ class DocumentRequests:
         )
         try:
             plan = read_plan(
-                params, len(tokens), lambda text: self._cut(tokens, text), self._defaults
-            )
+                params, len(tokens), lambda text: self._cut(tokens, text),
+                lambda end: self._undated(tokens[:end]), self._defaults,
+            )  # fmt: skip
         except PlanError as error:
             return self._refuse(DocumentRequest(request, salt, tags, None), str(error))
         if plan is None:
@@ -140,6 +143,17 @@ class DocumentRequests:
                 f"a separator needs the model's tokenizer, so give ranges instead: {error!r}"
             ) from error
 
+    def _undated(self, tokens: Sequence[int]) -> int:
+        try:
+            if self._dates is None and (tokenizer := self._tokenizer()) is not None:
+                self._dates = Dates(tokenizer)
+            return self._dates.undated(tokens) if self._dates else len(tokens)
+        except Exception as error:
+            self._warnings.log(
+                f"the tokenizer fails, so documents behind a date need shared_prefix: {error!r}"
+            )
+            return len(tokens)
+
     def _refuse(self, documents: DocumentRequest, why: str) -> DocumentRequest:
         documents.plan, documents.outcome = None, DocumentOutcome(error=why)
         self._statistics.add("document_requests_refused")
@@ -156,7 +170,8 @@ class DocumentRequests:
             if why := self._refusal_of(request, plan):
                 self._refuse(documents, why)
                 return False
-            self._rename(request, plan)
+            # An ingest must reach the nodes, also if vLLM still has the same blocks.
+            self._rename(request, plan, private=bool(plan.ingest))
             if plan.ingest:
                 self._line_up(documents, plan)
         if documents.search is None or documents.search.salt != salt:
@@ -197,12 +212,11 @@ class DocumentRequests:
         }
         return next((why for why, holds in refusals.items() if holds), "")
 
-    def _rename(self, request: Request, plan: DocumentPlan) -> None:
+    def _rename(self, request: Request, plan: DocumentPlan, *, private: bool) -> None:
         """vLLM caches the request's blocks under their hashes, where an exact request must not find
-        them."""
+        them. `private`: nor any other request."""
         question = request.prompt_token_ids[plan.ranges[-1][1] : plan.question_end]
-        # An ingest must reach the nodes, also if vLLM still has the same blocks.
-        tag = repr((plan, question, plan.ingest and request.request_id)).encode()
+        tag = repr((plan, question, private and request.request_id)).encode()
         first = (plan.prefix if plan.store else plan.ranges[0][0]) // self._hash_tokens
         request.rename_blocks(tag, first)
 
@@ -238,6 +252,10 @@ class DocumentRequests:
         if computed >= plan.ranges[-1][1]:
             documents.outcome.exact = False  # vLLM's own cache has them, as an earlier request left
             return 0
+        if computed > plan.ranges[0][0] and plan.repairs_a_share:
+            # A choice among the remaining tokens would give a repeated request another answer.
+            self._rename(documents.request, plan, private=True)
+            return None  # vLLM asks its own cache again
         patience = 2 * self._options.common.find_deadline + _PATIENCE_SECONDS
         if not search.done and time.monotonic() - search.began < patience:
             return None

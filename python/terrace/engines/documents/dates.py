@@ -1,0 +1,56 @@
+"""Finds today's date in a prompt. A document that is stored behind it would miss tomorrow."""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import datetime
+import functools
+import itertools
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from terrace.engines.documents.separator import without_spaces
+
+# Each of their fields begins with another character.
+_TIMES = (datetime.datetime(1999, 2, 3, 3, 3, 3), datetime.datetime(2028, 12, 26, 22, 22, 22))
+_FORMATS = ("%Y-%m-%d", "%d%B%Y", "%d%b%Y", "%-d%B%Y", "%-d%b%Y", "%B%d,%Y", "%B%-d,%Y")
+_MARK = "\0"  # stands for the text of a message
+_LEAD_CHARS = 16
+
+
+class Dates:
+    def __init__(self, tokenizer: Any) -> None:
+        self._piece = functools.cache(lambda token: without_spaces(tokenizer.decode([token])))
+        self._leads = set(_leads(tokenizer))
+
+    def undated(self, tokens: Sequence[int]) -> int:
+        """The number of tokens before the date, or of all if there is none."""
+        pieces = list(map(self._piece, tokens))
+        text = "".join(pieces)
+        found = [text.index(lead) + len(lead) for lead in self._leads if lead in text]
+        # A server may have another template than the tokenizer, and another time zone.
+        days = (datetime.date.today() + datetime.timedelta(shift) for shift in (-1, 0, 1))
+        dates = (day.strftime(form) for day in days for form in _FORMATS)
+        found += [text.index(date) for date in dates if date in text]
+        if not found:
+            return len(tokens)
+        end = bisect.bisect_right(list(itertools.accumulate(map(len, pieces))), min(found))
+        while end and not pieces[end - 1]:  # a space may belong to another date's first token
+            end -= 1
+        return end
+
+
+def _leads(tokenizer: Any) -> Iterator[str]:
+    """What the chat template writes directly before the date, without white space."""
+    for roles in (("system", "user"), ("user",)):
+        chat = [{"role": role, "content": _MARK} for role in roles]
+        with contextlib.suppress(Exception):  # there is no template, or it refuses these roles
+            first, second = (
+                tokenizer.apply_chat_template(chat, tokenize=False, strftime_now=time.strftime)
+                for time in _TIMES
+            )
+            same = sum(itertools.takewhile(bool, map(str.__eq__, first, second)))
+            *messages, lead = first[:same].split(_MARK)
+            if first != second and len(messages) < len(roles):
+                yield without_spaces(lead)[-_LEAD_CHARS:]
