@@ -20,6 +20,7 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   reading.sort_bytes = 4096;  // so that short inputs exceed it too
   reading.joined = static_cast<terrace::JoinedLogs>(size % 3);
   reading.separate_ids = size % 2 == 0;
+  reading.concurrent_sessions = size % 7 == 0 ? 2 : 0;
   const std::string_view bytes(reinterpret_cast<const char*>(data), size);
   terrace::StatusOr<terrace::TraceReader> reader =
       terrace::TraceReader::read_from(terrace::make_memory_source(bytes), "fuzz", reading);
@@ -60,7 +61,16 @@ extern "C" size_t TerraceFuzzSeed(size_t i, uint8_t* out, size_t out_max) {
       "Monday;;\n\"# block_tokens=64\"\ntime_s;category;turn;session;input;output;ids\n"
       "0,5;0;1;7;1.200;5;\"0x10-0x1f, -3--1\"\n1 001,5;;;;;;4\n";
   const std::string skippable("\x50\x2A\x4D\x18\0\0\0\0", 8);
-  const std::string seeds[] = {kvt, mooncake, qwen, array, dated, sheet, kvt + kvt, skippable};
+  const std::string session =
+      R"({"block_size":64,"hash_id_scope":"local","totals":{"a":[1]},"requests":[)"
+      R"({"t":0.5,"type":"s","in":130,"out":3,"hash_ids":[1,2],"requests":null},)"
+      R"({"type":"subagent","requests":[{"t":0,"hash_ids":"1-3,9"},)"
+      R"({"t":1,"requests":[{"t":9,"hash_ids":[-1,"a3"]}]}],"t":7}]})"
+      "\n";
+  const std::string sessions =
+      session + session + R"({"requests":[{"t":2}],"hash_id_scope":"global"})";
+  const std::string seeds[] = {kvt,   mooncake,  qwen,      array,    dated,
+                               sheet, kvt + kvt, skippable, sessions, "[" + session + "]"};
   if (i >= std::size(seeds)) return 0;
   TERRACE_CHECK(seeds[i].size() <= out_max);
   std::copy(seeds[i].begin(), seeds[i].end(), out);

@@ -112,32 +112,21 @@ std::string ungrouped(std::string_view text, bool decimal_comma) {
   return plain;
 }
 
-Status parse_run(std::string_view run, TraceRecord* record) {
+Status parse_run(std::string_view field, std::string_view run, TraceRecord* record) {
   const size_t dash = run.find('-', 1);
   if (dash == run.npos) {
     if (const std::optional<uint64_t> id = parse_block_id(run)) return record->add_blocks(*id, *id);
-    return bad_field("block_ids", run, "want N or N-M, in decimal or hexadecimal");
+    return bad_field(field, run, "want N or N-M, in decimal or hexadecimal");
   }
   const std::string_view end = without_blanks(run.substr(dash + 1));
   const std::optional<uint64_t> first = parse_numeric_id(without_blanks(run.substr(0, dash)));
   const std::optional<uint64_t> last = parse_numeric_id(end);
-  if (!first || !last) return bad_field("block_ids", run, "want N-M, in decimal or after 0x");
+  if (!first || !last) return bad_field(field, run, "want N-M, in decimal or after 0x");
   const bool backwards =
       run.starts_with('-') == end.starts_with('-') ? *last < *first : end.starts_with('-');
-  if (backwards) return bad_field("block_ids", run, "the run goes backwards");
+  if (backwards) return bad_field(field, run, "the run goes backwards");
   const Status added = record->add_blocks(*first, *last);
-  return added.ok() ? added : bad_field("block_ids", run, added.message());
-}
-
-Status parse_runs(std::string_view cell, TraceRecord* record) {
-  for (std::string_view runs = cell; !runs.empty();) {
-    const size_t comma = runs.find(',');
-    TERRACE_RETURN_IF_ERROR(parse_run(without_blanks(runs.substr(0, comma)), record));
-    if (comma == runs.npos) break;
-    runs.remove_prefix(comma + 1);
-    if (runs.empty()) return bad_field("block_ids", cell, "ends with a comma");
-  }
-  return ok_status();
+  return added.ok() ? added : bad_field(field, run, added.message());
 }
 
 /// A turn or a session. An empty cell means none.
@@ -151,6 +140,17 @@ StatusOr<int64_t> parse_tag(std::string_view field, std::string_view cell) {
 }
 }  // namespace
 
+Status parse_block_runs(std::string_view field, std::string_view text, TraceRecord* record) {
+  for (std::string_view runs = text; !runs.empty();) {
+    const size_t comma = runs.find(',');
+    TERRACE_RETURN_IF_ERROR(parse_run(field, without_blanks(runs.substr(0, comma)), record));
+    if (comma == runs.npos) break;
+    runs.remove_prefix(comma + 1);
+    if (runs.empty()) return bad_field(field, text, "ends with a comma");
+  }
+  return ok_status();
+}
+
 const char* name_of(TraceFormat format) {
   switch (format) {
     case TraceFormat::mooncake_jsonl:
@@ -159,6 +159,8 @@ const char* name_of(TraceFormat format) {
       return "qwen";
     case TraceFormat::kvt:
       return "kvt";
+    case TraceFormat::weka:
+      return "weka";
   }
   return "unknown";
 }
@@ -194,7 +196,7 @@ Status KvtParser::parse_row(const std::vector<std::string_view>& cells, TraceRec
   TERRACE_ASSIGN_OR_RETURN(request.session, parse_tag("session", cells[3]));
   TERRACE_ASSIGN_OR_RETURN(request.input_tokens, tokens_of("input_tokens", cells[4]));
   TERRACE_ASSIGN_OR_RETURN(request.output_tokens, tokens_of("output_tokens", cells[5]));
-  return parse_runs(cells[6], record);
+  return parse_block_runs("block_ids", cells[6], record);
 }
 
 StatusOr<StatedTime> KvtParser::time_of(std::string_view cell) {

@@ -96,6 +96,11 @@ StatusOr<char> LineReader::skip_blanks() {
   }
 }
 
+StatusOr<std::string_view> LineReader::peek() {
+  while (buffer_.size() - begin_ < kFillBytes && !ended_) TERRACE_RETURN_IF_ERROR(fill());
+  return std::string_view(buffer_).substr(begin_, kFillBytes);
+}
+
 StatusOr<bool> LineReader::has_values() {
   TERRACE_ASSIGN_OR_RETURN(const char first, skip_blanks());
   if (first != '{') return first == '[';

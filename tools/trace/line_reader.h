@@ -24,6 +24,9 @@ class LineReader {
   /// Whether the rest of the text is such JSON, and not one value a line: it begins with an array,
   /// or with an object whose first line has only its brace. Skips blank lines.
   StatusOr<bool> has_values();
+  /// The next 64 KiB of the text, or its rest, without consuming them. Valid until the next call.
+  StatusOr<std::string_view> peek();
+  void set_line_bytes_max(size_t bytes) { line_bytes_max_ = bytes; }
   /// The number of the line, from 1, at which the last result of next() or next_value() begins.
   uint64_t line_number() const { return line_number_; }
 
@@ -32,7 +35,7 @@ class LineReader {
   StatusOr<char> skip_blanks();
   Status check(std::string_view found) const;
   std::unique_ptr<ByteSource> source_;
-  const size_t line_bytes_max_;
+  size_t line_bytes_max_;
   std::string buffer_;
   size_t begin_ = 0;     // of the bytes that were not returned yet
   size_t searched_ = 0;  // next() found no line end before this position

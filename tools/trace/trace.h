@@ -12,6 +12,7 @@ namespace terrace {
 
 // These limits bound the memory of a reader. A line that exceeds one is refused, never truncated.
 inline constexpr size_t kTraceLineBytesMax = size_t{8} << 20;
+inline constexpr size_t kTraceSessionBytesMax = size_t{1} << 30;
 inline constexpr size_t kTraceIdsPerRequestMax = size_t{1} << 20;
 inline constexpr uint32_t kTraceBlockTokensMax = 1u << 20;
 inline constexpr Nanos kTraceSpanMax = seconds(1'000'000'000);  // far below the overflow of Nanos
@@ -43,10 +44,13 @@ struct TraceReading {
   uint32_t block_tokens = 0;  // 0: as the file states, or as usual in its format
   JoinedLogs joined = JoinedLogs::refuse;
   bool separate_ids = false;  // equal ids in two joined logs mean different blocks and sessions
-  uint64_t sort_bytes = uint64_t{256}
-                        << 20;  // memory for requests that are read ahead to sort them
+  /// Memory for requests that are read ahead to sort them. 0: 256 MiB. Sessions are read whole, and
+  /// get a quarter of the machine's memory.
+  uint64_t sort_bytes = 0;
+  uint32_t concurrent_sessions = 0;  // the next session starts when one of so many ends; 0: all
 };
 
-enum class TraceFormat : uint8_t { mooncake_jsonl, qwen_jsonl, kvt };
+/// TraceWriter does not write `weka`.
+enum class TraceFormat : uint8_t { mooncake_jsonl, qwen_jsonl, kvt, weka };
 const char* name_of(TraceFormat format);
 }  // namespace terrace

@@ -41,6 +41,7 @@ const TraceRecord* misfit_of(const TraceRecords& records, uint32_t block_tokens)
 
 /// Many logs have a chat_id. Qwen's also has a parent, and lengths that fit its small blocks.
 TraceFormat format_of(const TraceRecords& records, const RecordReader& file) {
+  if (file.has_sessions()) return TraceFormat::weka;
   if (!file.is_json()) return TraceFormat::kvt;
   const auto has_parent = [](const TraceRecord& record) { return record.names_parent; };
   const bool linked = (records.front().link.chat >= 0 || records.front().names_parent) &&
@@ -59,6 +60,7 @@ StatusOr<uint32_t> block_tokens_of(const TraceRecords& records, const RecordRead
                        "no line states the block size: begin the file with \"# block_tokens=N\", "
                        "or give --block-tokens");
   }
+  if (tokens == 0 && format == TraceFormat::weka) tokens = kWekaBlockTokens;
   if (tokens == 0) {
     tokens = format == TraceFormat::qwen_jsonl ? kQwenBlockTokens : kMooncakeBlockTokens;
   }
@@ -66,7 +68,8 @@ StatusOr<uint32_t> block_tokens_of(const TraceRecords& records, const RecordRead
   if (misfit == nullptr) return tokens;
   const uint64_t input = misfit->request.input_tokens;
   const uint64_t likely = std::bit_floor(std::max<uint64_t>(input / misfit->blocks / 2 * 3, 1));
-  return file.refuse(*misfit, "input_length " + std::to_string(input) + " does not fit " +
+  const char* const field = format == TraceFormat::weka ? "\"in\" of " : "input_length ";
+  return file.refuse(*misfit, field + std::to_string(input) + " does not fit " +
                                   std::to_string(misfit->blocks) + " blocks of " +
                                   std::to_string(tokens) +
                                   " tokens: give the size with --block-tokens, here probably " +
@@ -168,6 +171,15 @@ StatusOr<Nanos> TraceConventions::time_of(const TraceRecord& record,
 StatusOr<TraceConventions> conventions_of(const TraceRecords& records, const RecordReader& file,
                                           const TraceReading& reading) {
   TraceConventions out{format_of(records, file), reading.block_tokens, reading.time_unit};
+  const auto has_blocks = [](const TraceRecord& record) { return record.blocks > 0; };
+  if (file.has_sessions() && std::none_of(records.begin(), records.end(), has_blocks)) {
+    return file.refuse(records.front(), "no request has hash_ids: record the trace with them");
+  }
+  if (!file.has_sessions() && reading.concurrent_sessions != 0) {
+    return error(
+        StatusCode::kInvalidArgument,
+        file.name() + " has no sessions in WEKA's format: leave out --concurrent-sessions");
+  }
   if (out.block_tokens == 0) {
     TERRACE_ASSIGN_OR_RETURN(out.block_tokens, block_tokens_of(records, file, out.format));
   }

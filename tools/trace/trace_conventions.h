@@ -2,14 +2,11 @@
 // where a second log begins. Where the records allow two readings, it refuses them, and the message
 // names the option that decides. Pure functions.
 #pragma once
-#include <deque>
 #include <vector>
 
 #include "tools/trace/record_reader.h"
 
 namespace terrace {
-
-using TraceRecords = std::deque<TraceRecord>;
 
 struct TraceConventions {
   /// The time of `record` since the start of the trace; below 0 if it is earlier than `origin_ns`.

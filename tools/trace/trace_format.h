@@ -37,6 +37,9 @@ class KvtParser {
   bool decimal_comma_ = false;  // a line has shown that the file writes 1.5 as 1,5
 };
 
+/// Adds the ids of a list such as "0-11,57" to `record`. Errors as KvtParser's.
+Status parse_block_runs(std::string_view field, std::string_view text, TraceRecord* record);
+
 /// Parses an object of either JSON format, and ignores unknown fields. Errors as KvtParser's.
 Status parse_json_record(std::string_view text, TraceRecord* record);
 

@@ -1,13 +1,15 @@
 #include "tools/trace/trace_reader.h"
 
 #include <algorithm>
+#include <filesystem>
 #include <numeric>
+#include <system_error>
 
 namespace terrace {
 namespace {
 constexpr size_t kChatsMax = size_t{1} << 22;  // a reply to a later chat starts a new session
 constexpr size_t kMapNodeBytes = 64;
-constexpr uint64_t kLogIdStep = 0x9E3779B97F4A7C15;  // its multiples are far from each other
+constexpr uint64_t kDefaultSortBytes = uint64_t{256} << 20;
 
 size_t held_bytes(const TraceRecord& record) {
   return kMapNodeBytes + sizeof(record) + record.runs.capacity() * sizeof(BlockRun);
@@ -19,6 +21,10 @@ void offset_tag(uint64_t offset, int64_t* tag) {
 }  // namespace
 
 StatusOr<TraceReader> TraceReader::open(const std::string& path, const TraceReading& reading) {
+  if (std::error_code ignored; std::filesystem::is_directory(path, ignored)) {
+    TERRACE_ASSIGN_OR_RETURN(RecordReader folder, RecordReader::of_folder(path, reading));
+    return read_records(std::move(folder), reading);
+  }
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<ByteSource> file, open_file_source(path));
   return read_from(std::move(file), path, reading);
 }
@@ -26,15 +32,21 @@ StatusOr<TraceReader> TraceReader::open(const std::string& path, const TraceRead
 StatusOr<TraceReader> TraceReader::read_from(std::unique_ptr<ByteSource> source, std::string name,
                                              const TraceReading& reading) {
   TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<ByteSource> plain, decompress(std::move(source)));
-  TraceReader reader(
-      RecordReader(decode_text(std::move(plain)), std::move(name), reading.block_tokens), reading);
+  return read_records(RecordReader(decode_text(std::move(plain)), std::move(name), reading),
+                      reading);
+}
+
+StatusOr<TraceReader> TraceReader::read_records(RecordReader file, TraceReading reading) {
+  if (reading.sort_bytes == 0) reading.sort_bytes = kDefaultSortBytes;
+  TraceReader reader(std::move(file), reading);
   TERRACE_RETURN_IF_ERROR(reader.begin());
   return reader;
 }
 
 /// False: the file has ended, or the memory for sorting is full.
 StatusOr<bool> TraceReader::read_ahead(TraceRecord* record) {
-  if (file_ended_ || ahead_bytes_ > reading_.sort_bytes) return false;
+  // SessionParser limits the memory of sessions.
+  if (file_ended_ || (ahead_bytes_ > reading_.sort_bytes && !file_.has_sessions())) return false;
   TERRACE_ASSIGN_OR_RETURN(const bool more, file_.next(record));
   file_ended_ = !more;
   if (more) ahead_bytes_ += held_bytes(*record);
@@ -53,7 +65,7 @@ Status TraceReader::begin() {
   if (file_.block_tokens() == 0) file_.assume_block_tokens(conventions_.block_tokens);
   for (TraceRecord& record : records) TERRACE_RETURN_IF_ERROR(interpret(&record));
   // Sorting alone would leave requests with equal times in the reverse order.
-  if (is_newest_first(records)) {
+  if (!file_.has_sessions() && is_newest_first(records)) {
     std::reverse(records.begin(), records.end());
     for (TraceRecord& record : records) record.follows_header = false;
   }
@@ -63,7 +75,7 @@ Status TraceReader::begin() {
 Status TraceReader::interpret(TraceRecord* record) {
   TraceRequest& request = record->request;
   TERRACE_ASSIGN_OR_RETURN(request.time, conventions_.time_of(*record, file_));
-  if (request.time < latest_stated_) ++out_of_order_;
+  if (request.time < latest_stated_ && !file_.has_sessions()) ++out_of_order_;
   latest_stated_ = std::max(latest_stated_, request.time);
   if (request.input_tokens == 0) request.input_tokens = record->blocks * block_tokens();
   if (format() == TraceFormat::mooncake_jsonl) request.turn = -1;
@@ -73,7 +85,8 @@ Status TraceReader::interpret(TraceRecord* record) {
 }
 
 Status TraceReader::hold_logs(TraceRecords records) {
-  std::vector<size_t> ends = log_starts(records);
+  std::vector<size_t> ends;
+  if (!file_.has_sessions()) ends = log_starts(records);
   // Dates and Unix times say how the logs lie to each other.
   if (!ends.empty() && reading_.joined == JoinedLogs::refuse && conventions_.origin_ns == 0) {
     const TraceRecord& first = records[ends.front()];
@@ -87,7 +100,7 @@ Status TraceReader::hold_logs(TraceRecords records) {
   ends.push_back(records.size());
   size_t start = 0;
   for (const size_t end : ends) {
-    if (start > 0 && reading_.separate_ids) id_offset_ += kLogIdStep;
+    if (start > 0 && reading_.separate_ids) id_offset_ += kIdScopeStep;
     if (start > 0 && reading_.joined == JoinedLogs::append) {
       Nanos earliest = Nanos::max();
       for (size_t i = 0; i < end - start; ++i) {

@@ -2,7 +2,8 @@
 // and in order of time.
 //
 // The reader reads ahead until it holds TraceReading::sort_bytes. It sorts these requests, and
-// derives from them what the file leaves open (trace_conventions.h). Thread-confined.
+// derives from them what the file leaves open (trace_conventions.h). Any session may have the
+// earliest request, so it reads all sessions ahead. Thread-confined.
 #pragma once
 #include <map>
 #include <memory>
@@ -16,7 +17,7 @@ namespace terrace {
 
 class TraceReader {
  public:
-  /// kNotFound: no such file. Other errors as next().
+  /// `path`: a file, or a folder of sessions. kNotFound: no such file. Other errors as next().
   static StatusOr<TraceReader> open(const std::string& path, const TraceReading& reading = {});
   /// Messages use `name` as the file's name.
   static StatusOr<TraceReader> read_from(std::unique_ptr<ByteSource> source, std::string name,
@@ -41,6 +42,7 @@ class TraceReader {
  private:
   TraceReader(RecordReader file, const TraceReading& reading)
       : file_(std::move(file)), reading_(reading) {}
+  static StatusOr<TraceReader> read_records(RecordReader file, TraceReading reading);
   Status begin();
   StatusOr<bool> read_ahead(TraceRecord* record);
   Status interpret(TraceRecord* record);

@@ -1,6 +1,7 @@
 // A request as a file states it, and the grammar of the fields that all formats share. Pure
 // functions.
 #pragma once
+#include <deque>
 #include <optional>
 #include <string>
 #include <string_view>
@@ -10,6 +11,9 @@
 #include "tools/trace/trace.h"
 
 namespace terrace {
+
+/// Its multiples are far from each other. Adding them keeps the ids of logs or sessions apart.
+inline constexpr uint64_t kIdScopeStep = 0x9E3779B97F4A7C15;
 
 /// The conversation fields of a Qwen line; -1 if a field is missing.
 struct ChatLink {
@@ -43,8 +47,10 @@ struct TraceRecord {
   Status chat_problem;          // of a field that only Qwen's format reads
   bool follows_header = false;  // it is the first after a line "# block_tokens=N"
   uint64_t line = 0;            // of the file, from 1
-  uint64_t number = 0;          // among the requests of the file, from 1
+  uint64_t number = 0;          // among the requests or sessions of the file, from 1
+  size_t file = 0;              // among the files of a folder, from 1; 0: there is no folder
 };
+using TraceRecords = std::deque<TraceRecord>;
 
 /// kInvalidArgument with the message `FIELD is "TEXT"; WANT`.
 Status bad_field(std::string_view field, std::string_view text, const std::string& want);

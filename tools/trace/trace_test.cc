@@ -344,6 +344,18 @@ TEST(TraceGenerator, has_the_shape_of_conversations) {
   EXPECT_NE(generate_trace({}, 8), requests);
 }
 
+// The figures are from the reference in tests/e2e/programs/cli_sessions_test.py.
+TEST(Trace, real_agent_sessions_read_whole) {
+  const char* directory = std::getenv("TERRACE_TRACES");
+  if (directory == nullptr || *directory == '\0') GTEST_SKIP() << "TERRACE_TRACES is not set";
+  StatusOr<TraceReader> reader =
+      TraceReader::open(std::string(directory) + "/kct_v6_sessions_64tok.jsonl.zst");
+  ASSERT_TRUE(reader.ok()) << reader.status().to_string();
+  EXPECT_EQ(reader->format(), TraceFormat::weka);
+  EXPECT_EQ(reader->block_tokens(), 64U);
+  EXPECT_EQ(reader->blocks_ahead(UINT64_MAX), 73'501'500U);
+}
+
 TEST(Trace, real_traces_read_whole) {
   const char* directory = std::getenv("TERRACE_TRACES");
   if (directory == nullptr || *directory == '\0')

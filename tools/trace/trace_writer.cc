@@ -1,5 +1,6 @@
 #include "tools/trace/trace_writer.h"
 
+#include "base/check.h"
 #include "tools/trace/trace_format.h"
 
 namespace terrace {
@@ -16,6 +17,7 @@ uint32_t tokens_of(TraceFormat format, uint32_t block_tokens) {
 
 StatusOr<TraceWriter> TraceWriter::create(const std::string& path, TraceFormat format,
                                           uint32_t block_tokens) {
+  TERRACE_CHECK(format != TraceFormat::weka);
   const uint32_t fixed = tokens_of(format, block_tokens);
   if (fixed != block_tokens) {
     return error(StatusCode::kInvalidArgument,

@@ -77,10 +77,7 @@ int run_copy(const CopyArguments& arguments, const char* command, const Change& 
 
 std::shared_ptr<CopyArguments> add_files(Command command) {
   auto arguments = std::make_shared<CopyArguments>();
-  command
-      .add_option("IN", &arguments->input,
-                  "Mooncake or Qwen-Bailian JSON, or .kvt; plain, .gz or .zst")
-      .required();
+  command.add_option("IN", &arguments->input, kTraceInputHelp).required();
   command
       .add_option("OUT", &arguments->output,
                   "New file, compressed if it ends in .gz or .zst; -: standard output")

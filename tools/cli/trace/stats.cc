@@ -87,9 +87,7 @@ void print_text(const TraceFacts& facts) {
 void add_trace_stats(Command trace, Invocation* invocation) {
   const Command command = trace.add_command("stats", "Show what a trace contains");
   const auto path = std::make_shared<std::string>();
-  command
-      .add_option("FILE", path.get(), "Mooncake or Qwen-Bailian JSON, or .kvt; plain, .gz or .zst")
-      .required();
+  command.add_option("FILE", path.get(), kTraceInputHelp).required();
   const auto reading = std::make_shared<TraceReading>();
   add_reading_options(command, reading.get());
   command.footer(

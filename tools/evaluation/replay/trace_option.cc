@@ -1,5 +1,7 @@
 #include "tools/evaluation/replay/trace_option.h"
 
+#include <cstdio>
+
 #include "tools/cli/trace/reading_options.h"
 
 namespace terrace {
@@ -15,9 +17,8 @@ void drop_tail(uint32_t block_tokens, TraceRequest* request) {
 }  // namespace
 
 void TraceOption::add_to(Command command, bool required) {
-  const Option trace = command.add_option(
-      "--trace", &name,
-      "Mooncake or Qwen-Bailian JSON, or .kvt, plain, .gz or .zst; or: generated");
+  const Option trace =
+      command.add_option("--trace", &name, std::string(kTraceInputHelp) + "; or: generated");
   if (required) trace.required();
   command.add_option("--requests", &requests_max, "Use only so many of the first requests; 0: all")
       .range(uint64_t{0}, uint64_t{100'000'000})
@@ -35,6 +36,11 @@ StatusOr<LoadedTrace> TraceOption::load(uint64_t seed) const {
     TERRACE_ASSIGN_OR_RETURN(out, load_generated_trace(shape, seed, memory_for_traces()));
   } else {
     TERRACE_ASSIGN_OR_RETURN(TraceReader reader, TraceReader::open(name, reading));
+    if (reader.format() == TraceFormat::weka && reading.concurrent_sessions == 0 &&
+        reading.joined == JoinedLogs::refuse) {
+      std::fputs("note: all sessions start together; --concurrent-sessions sets another load\n",
+                 stderr);
+    }
     TERRACE_ASSIGN_OR_RETURN(out, load_trace(std::move(reader), requests_max, memory_for_traces()));
   }
   if (drop_partial_tail) {
