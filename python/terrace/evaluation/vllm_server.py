@@ -16,6 +16,8 @@ import urllib.request
 from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
+from terrace.evaluation.process_group import start_group
+
 # As in the README. vLLM finds the connector through the package's entry point.
 CONNECTOR = '{"kv_connector": "TerraceConnector", "kv_role": "kv_both"}'
 # Port 0 lets vLLM choose one, and bind only the server's own address.
@@ -73,10 +75,9 @@ class OpenAiServer:
 
     def __enter__(self: _Server) -> _Server:
         self._log = tempfile.TemporaryFile()
-        self._process = subprocess.Popen(
-            self._command, env=self._environment, stdout=self._log, stderr=self._log,
-            start_new_session=True,
-        )  # fmt: skip
+        self._process = start_group(
+            self._command, env=self._environment, stdout=self._log, stderr=self._log
+        )
         try:
             self._wait_until_ready()
         except BaseException:

@@ -10,7 +10,6 @@ import json
 import mmap
 import os
 import random
-import signal
 import statistics
 import sys
 import tempfile
@@ -22,6 +21,7 @@ from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.client import Client
 from terrace.errors import Error, Status
 from terrace.evaluation.demos import semantic
+from terrace.evaluation.process_group import exit_on_signals
 from terrace.identity import Fingerprint, Layer
 from terrace.local_node import LocalNode
 from terrace.namespace import Plane, Pool
@@ -257,13 +257,13 @@ def start_node(stack: contextlib.ExitStack, directory: str, tokens: int) -> Loca
 
 
 def run(options: argparse.Namespace) -> int:
+    exit_on_signals()
     if options.semantic:
         return semantic.run(options)
     for name in sorted(vars(options).keys() & semantic.DEFAULTS.keys()):
         option = "--" + name.replace("_", "-")
         print(f"python -m terrace demo: {option} needs --semantic", file=sys.stderr)
         return 2
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))  # removes the files
     talk = not options.json
     try:
         with contextlib.ExitStack() as stack:
@@ -272,8 +272,6 @@ def run(options: argparse.Namespace) -> int:
                 node = start_node(stack, options.directory, options.tokens)
             demo = Demo(node.endpoint if node else options.endpoints, node, options.tokens, talk)
             demo.run()
-    except KeyboardInterrupt:
-        return 128 + signal.SIGINT
     except (Error, OSError, RuntimeError) as error:
         print(f"python -m terrace demo: {error}", file=sys.stderr)
         return 2

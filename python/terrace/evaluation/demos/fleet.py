@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from terrace.evaluation.demos.prefix import add_model_and_text, conclude
+from terrace.evaluation.process_group import exit_on_signals
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, EVENTS, Router, VllmServer
 from terrace.local_node import LocalNode
 
@@ -151,6 +152,7 @@ def main() -> int:
     parser.add_argument("--conversations", type=int, default=8, help="at least 4 (default 8)")
     parser.add_argument("--json", action="store_true", help="print the figures as JSON")
     options = parser.parse_args()
+    exit_on_signals()
     if options.conversations < 4 or options.tokens < 2 * BLOCK_TOKENS:
         parser.error(f"give at least 4 conversations and {2 * BLOCK_TOKENS} tokens")
     if importlib.util.find_spec("vllm_router") is None:

@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass
 from pydoc_data.topics import topics
 
 from terrace.evaluation.demos.prefix import MODEL, conclude, until_saved
+from terrace.evaluation.process_group import exit_on_signals
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, VllmServer
 from terrace.local_node import LocalNode
 
@@ -21,7 +22,8 @@ FORMS = ("plain", "exact", "hot")
 ANSWER_TOKENS = 6
 EXAMPLES = """examples:
   tools/demo --hot-cold
-  tools/demo --hot-cold --model HuggingFaceTB/SmolLM2-360M-Instruct --dram-mib 320
+  tools/demo --hot-cold --model HuggingFaceTB/SmolLM2-360M-Instruct --dram-mib 28
+  tools/demo --hot-cold --conversations 20 --tokens 1024 --dram-mib 192
 
 exit codes: 0 every check passed, 1 a check failed, 2 wrong usage or it could not run"""
 
@@ -56,7 +58,8 @@ def conversations(server: VllmServer, options: argparse.Namespace) -> list[tuple
 
 
 def measure(form: str, options: argparse.Namespace) -> Row:
-    connector = {"kv_form": form, "always_load": True}
+    # A short conversation would be one run, which `hot` loads exactly.
+    connector = {"kv_form": form, "always_load": True, "run_tokens": 0}
     with (
         LocalNode("--dram-bytes", f"{options.dram_mib}MiB") as node,
         VllmServer(
@@ -124,16 +127,18 @@ def main() -> int:
     )
     parser.add_argument("--model", default=MODEL, help=f"a folder or a name (default {MODEL})")
     parser.add_argument("--text", metavar="FILE", help="default: Python's own help texts")
+    # The defaults are small, because a CPU without bfloat16 instructions computes slowly.
     for name, default, what in (
-        ("--conversations", 20, "to store"),
-        ("--tokens", 1024, "of each conversation"),
-        ("--dram-mib", 192, "of the node, which has no other tier; a multiple of 64"),
+        ("--conversations", 9, "to store"),
+        ("--tokens", 160, "of each conversation"),
+        ("--dram-mib", 16, "of the node, which has no other tier; below 64, or a multiple of 64"),
     ):
         parser.add_argument(
             name, type=positive, default=default, help=f"{what} (default {default})"
         )
     parser.add_argument("--json", action="store_true", help="print the figures as JSON")
     options = parser.parse_args()
+    exit_on_signals()
     try:
         rows = {form: measure(form, options) for form in FORMS}
     except (RuntimeError, OSError, ValueError) as error:

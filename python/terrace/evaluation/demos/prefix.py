@@ -16,6 +16,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from terrace.evaluation.process_group import exit_on_signals
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, VllmServer, metric
 from terrace.local_node import LocalNode
 
@@ -175,6 +176,7 @@ def main() -> int:
     parser.add_argument("--endpoints", help="running nodes (default: starts one, and kills it)")
     parser.add_argument("--json", action="store_true", help="print the figures as JSON")
     options = parser.parse_args()
+    exit_on_signals()
     with contextlib.ExitStack() as stack:
         answers = run(options, stack)
     return conclude(report(**answers), answers if options.json else None)

@@ -21,6 +21,7 @@ from typing import Any
 
 from terrace.engines.documents.methods import METHODS
 from terrace.evaluation.demos.prefix import MODEL
+from terrace.evaluation.process_group import exit_on_signals
 from terrace.evaluation.rag_questions import PASSAGE_WORDS, SYSTEM, Question, World, filler, world
 from terrace.evaluation.vllm_server import VllmServer
 from terrace.local_node import LocalNode
@@ -159,11 +160,12 @@ def main() -> int:
     add("--model", default=MODEL, help="a folder, or a name on the model hub (default %(default)s)")
     add("--auxiliary-model", default=MODEL, help="of cacheclip (default %(default)s)")
     add("--methods", nargs="+", choices=METHODS, default=list(METHODS), metavar="METHOD")
-    add("--worlds", type=int, default=4, help="sets of documents, with 3 questions (default 4)")
+    add("--worlds", type=int, default=2, help="sets of documents, with 3 questions (default 2)")
     add("--seed", type=int, default=1)
     add("--plot", type=pathlib.Path, default="build/rag.png", metavar="FILE.png")
     add("--json", action="store_true", help="print the figures as JSON")
     options = parser.parse_args()
+    exit_on_signals()
     if options.worlds < 1 or not options.plot.parent.is_dir():
         parser.error("--worlds must be at least 1, and the folder of --plot must exist")
     # The demo compares the methods, so it waits for its loads also on a busy machine.

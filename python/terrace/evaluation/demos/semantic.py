@@ -11,7 +11,6 @@ import math
 import operator
 import pathlib
 import random
-import signal
 import statistics
 import sys
 import time
@@ -170,8 +169,6 @@ def run(options: argparse.Namespace) -> int:
         if options.requests < 1 or not 0 < options.model_seconds < math.inf:
             raise ValueError("--requests and --model-seconds must be above 0")
         report = measure(options)
-    except KeyboardInterrupt:
-        return 128 + signal.SIGINT
     except (
         Error, ImportError, OSError, RequestError, RuntimeError, ServerError, ValueError
     ) as error:  # fmt: skip
