@@ -35,7 +35,7 @@ ONLY_IN = {
     "isa-l/": r"base/crc32c/isal\.cc",
     "spdlog/": r"base/system/log\.cc",
     "openssl/": r"(base/(identity|digest)|transport/tls/.*|tools/(cli/cluster/certificates|evaluation/bench/tls))\.cc",
-    "curl/": r"storage/shared/s3/s3_http\.cc",
+    "curl/": r"storage/shared/s3/s3_http\.cc|tools/cli/try/web_client\.cc",
     "expat.h": r"storage/shared/s3/s3_xml\.cc",
     "microhttpd.h": r"(server/service/serve_metrics|tools/cli/fleet/http_server)\.cc",
     "infiniband/": r"transport/rdma/.*",
@@ -50,8 +50,8 @@ ONLY_IN = {
     "zstd.h": r"tools/trace/.*",
     "cblas.h": r"(kernels/recompute/matrix_product\.cc|tools/evaluation/reference_engine/.*)",
     "CLI/": r"tools/cli/options\.cc",
-    "nlohmann/": r"tools/(cli/(json|local_node|fleet/locate_query|objects/purge_names)\.cc|"
-                 r"trace/json_format\.cc|"
+    "nlohmann/": r"tools/(cli/(json|local_node|fleet/locate_query|objects/purge_names|try/json_fields)\.cc|"
+                 r"trace/(json|session)_format\.cc|"
                  r"evaluation/(bench/math\.cc|reference_engine/bounded_json\.h))|storage/shared/s3/s3_credential_source\.cc",
     "absl/": r"proto/library_logs\.cc",
 }

@@ -8,7 +8,9 @@ and fails unless a release that it names is the installed one: tools/check-wheel
 import contextlib
 import importlib.metadata
 import itertools
+import json
 import os
+import re
 import shlex
 import signal
 import subprocess
@@ -18,7 +20,7 @@ import pytest
 import tomllib
 from fleet_hosts import DIRECT
 from huggingface_hub import snapshot_download
-from manual_examples import ROOT, scripts
+from manual_examples import ROOT
 from several_nodes import until
 from terrace.evaluation.vllm_server import metric_at
 
@@ -149,9 +151,17 @@ class Reader:
     def until_metric(self, address, name, least=1):
         until(lambda: self.metric(address, name) >= least, f"{name} is at least {least}")
 
+    def tokens_that_try_loads(self, script):
+        """Pastes `terrace try`, which must report a hit in DRAM that the node has counted too."""
+        output = self.paste(f"{script.strip()} --yes").finish()
+        tokens = int(re.search(r"([\d,]+) tokens from dram\n", output)[1].replace(",", ""))
+        self.until_metric(NODE, "terrace_server_served_tokens_total", tokens)
+        return tokens
+
     def ask_until_stored(self, server):
-        """Repeats the quick start's prompt. Some engines pass its KV on only in later steps."""
-        prompt = scripts("docs/quick-start.md")[-2].replace("127.0.0.1:8000", server)
+        """Repeats a long prompt. Some engines pass its KV on only in later steps."""
+        request = json.dumps({"model": MODEL, "max_tokens": 1, "prompt": list(range(1, 1500))})
+        prompt = f"curl {server}/v1/completions -H 'Content-Type: application/json' -d '{request}'"
 
         def stored():
             self.paste(prompt).finish()

@@ -7,7 +7,7 @@ terrace_library(cli_parts
 # Those of them that only `terrace` has. A router's requests wait for the two of fleet/.
 terrace_library(admin_parts
   SOURCES cluster/token_tables.cc fleet/locate_query.cc fleet/vllm_hashes.cc
-          objects/purge_names.cc
+          objects/purge_names.cc try/json_fields.cc
   DEPS terrace::cli_parts
   PRIVATE_DEPS nlohmann_json::nlohmann_json)
 terrace_test(cli_units_test DEPS terrace::admin_parts LABELS one_thread)
@@ -24,6 +24,11 @@ terrace_library(hardware_checks
           hardware/path_checks.cc hardware/product_check.cc
   DEPS terrace::cli_parts terrace::client terrace::document_kernels terrace::probe)
 
+if(libcurl_FOUND)
+  set(web_client try/web_client.cc)
+else()
+  set(web_client try/web_client_absent.cc)
+endif()
 terrace_binary(terrace
   COLD_SOURCES main.cc
           cluster/certificates.cc cluster/cluster.cc cluster/cluster_folder.cc
@@ -38,5 +43,7 @@ terrace_binary(terrace
           objects/purge.cc objects/purge_list.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc
           trace/convert.cc trace/record.cc trace/stats.cc trace/trace.cc
+          try/engine_server.cc try/finding.cc try/trial.cc try/try.cc ${web_client}
   DEPS terrace::admin_parts terrace::cli_program terrace::hardware_checks terrace::storage
-       terrace::trace OpenSSL::Crypto PkgConfig::libmicrohttpd)
+       terrace::trace OpenSSL::Crypto PkgConfig::libmicrohttpd
+       $<TARGET_NAME_IF_EXISTS:PkgConfig::libcurl>)

@@ -25,6 +25,7 @@ int parse_and_run(int argc, char** argv, const Environment& environment, const c
       "Exit codes: 0 done, 1 the answer is no or a check failed, 2 wrong usage or it could "
       "not run");
   Invocation invocation;
+  invocation.environment = environment;
   GlobalOptions options(program, &invocation.globals);
   for (const AddCommand add : commands) add(program, &invocation);
   const auto outcome = line.parse(argc, argv);

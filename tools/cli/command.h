@@ -45,17 +45,20 @@ struct Globals {
   uint32_t client_io_threads = 0;
 };
 
-/// The result of parsing. The chosen command sets `run`, and run_command_line() calls it.
-struct Invocation {
-  Globals globals;
-  std::function<int(const Globals&)> run;
-};
-
 /// The environment variables, which stand in for global options.
 struct Environment {
   char** variables = nullptr;  // as main() gets them
   /// For commands that start a node of their own, to which the user's token and CA do not apply.
   bool only_with_node_option = false;
+};
+/// Empty: it is not set.
+std::string variable_of(const Environment& environment, const std::string& name);
+
+/// The result of parsing. The chosen command sets `run`, and run_command_line() calls it.
+struct Invocation {
+  Globals globals;
+  Environment environment;
+  std::function<int(const Globals&)> run;
 };
 
 /// Adds one command with its options, help and examples to `app`. If the command is chosen, it sets

@@ -24,4 +24,5 @@ void add_locate(Command app, Invocation* invocation);
 void add_trace(Command app, Invocation* invocation);
 void add_fsck(Command app, Invocation* invocation);
 void add_doctor(Command app, Invocation* invocation);
+void add_try(Command app, Invocation* invocation);
 }  // namespace terrace

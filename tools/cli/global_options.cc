@@ -15,8 +15,8 @@ std::vector<std::pair<std::string, DataPath>> transport_choices() {
           {"shm", DataPath::shm},
           {"rdma", DataPath::rdma}};
 }
+}  // namespace
 
-/// Empty: it is not set.
 std::string variable_of(const Environment& environment, const std::string& name) {
   const std::string prefix = name + "=";
   for (char** entry = environment.variables; entry != nullptr && *entry != nullptr; ++entry) {
@@ -25,7 +25,6 @@ std::string variable_of(const Environment& environment, const std::string& name)
   }
   return {};
 }
-}  // namespace
 
 GlobalOptions::GlobalOptions(const Command& program, Globals* globals)
     : globals_(globals),

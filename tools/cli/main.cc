@@ -98,7 +98,8 @@ int run_terrace(int argc, char** argv, char** environment) {
   return run_command_line(
       argc, argv, {.variables = environment},
       "terrace - administers and measures the nodes that store the KV cache of language models",
-      {add_object_commands, add_node_commands, add_watch_commands, list_evaluation_commands});
+      {add_object_commands, add_node_commands, add_watch_commands, add_try,
+       list_evaluation_commands});
 }
 }  // namespace
 }  // namespace terrace

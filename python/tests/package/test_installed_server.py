@@ -14,8 +14,9 @@ import terrace
 import terrace.rag
 import vllm_engine
 from paced_loads import during_load
-from terrace.evaluation.vllm_server import VllmServer
+from terrace.evaluation.vllm_server import BLOCK_TOKENS, VllmServer
 from terrace.local_node import LocalNode
+from terrace.programs import path_of
 from vllm_models import write_model_with_tokenizer
 
 SEPARATOR = " w300 w301 "  # the model knows only such words
@@ -58,6 +59,15 @@ def test_the_server_loads_what_it_stored(server):
         if loaded["cached_tokens"] == vllm_engine.FULL:
             return
     raise AssertionError(f"the last request found {loaded['cached_tokens']} tokens")
+
+
+def test_try_shows_a_hit(server, node):
+    before = server.counter("blocks_loaded")
+    command = [path_of("terrace"), "try", server.url, "--node", node.endpoint, "--yes", "--json"]
+    said = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout)
+    assert said["ok"], said
+    assert (said["tiers"], said["first"]["external_tokens"]) == (["dram"], 0)
+    assert said["hit_tokens"] == (server.counter("blocks_loaded") - before) * BLOCK_TOKENS
 
 
 def words(first, count):

@@ -21,6 +21,7 @@ from several_nodes import until
 SERVER, ROUTER = "127.0.0.1:8000", "127.0.0.1:30000"
 BLOCK_TOKENS = 64  # vLLM's default on a GPU
 RUN_BLOCKS = 4
+SERVE = "VLLM_SERVER_DEV_MODE=1 vllm serve"
 SLOW_NODE = 'shm = false\n[[tenant]]\nname = "default"\nbytes_per_s_max = "2MiB"\n'
 ON_A_CPU = f"${{EAGER---enforce-eager}} --kv-cache-memory-bytes {256 << 20}"
 COMMANDS = {"vllm": f'exec python -m vllm.entrypoints.cli.main "$@" {ON_A_CPU}'}
@@ -71,7 +72,7 @@ def installed(tmp_path):
 
 
 def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reader, tmp_path):
-    node, vllm, server = scripts("README.md")[1].partition("vllm serve")
+    node, vllm, server = scripts("README.md")[1].partition(SERVE)
     (config := tmp_path / "slow.toml").write_text(SLOW_NODE)
 
     def start_node(options=""):
@@ -103,7 +104,7 @@ def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reade
         return has_met
 
     kill = start_node()
-    variables = {"EAGER": "", "VLLM_SERVER_DEV_MODE": "1", "VLLM_CACHE_ROOT": str(tmp_path)}
+    variables = {"EAGER": "", "VLLM_CACHE_ROOT": str(tmp_path)}
     terminal = reader.paste(installed + vllm + server, **variables).until_serving(SERVER)
     assert "Compiling a graph" in terminal.output()
     computed, after_own_hit = answer(), ask(reader, SERVER, prompt=list(range(1, 71)))
@@ -113,26 +114,18 @@ def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reade
 
 
 def test_the_quick_start(reader):
-    start, prompt, count = scripts("docs/quick-start.md")[-3:]
-    assert scripts("README.md")[1] == start
+    start, ask = scripts("docs/quick-start.md")[:2]
+    assert scripts("README.md")[1:3] == [start, ask]
     assert f"vllm=={importlib.metadata.version('vllm')}" in words_of(start)
-    node, vllm, server = start.partition("vllm serve")
-    reader.paste(node).finish()
-
-    def hit_tokens():
-        """Of a new server."""
-        terminal = reader.paste(vllm + server).until_serving(SERVER)
-        assert "Terrace features" in terminal.output()
-        usage = json_in(reader.paste(prompt).finish())["usage"]
-        blocks = (usage["prompt_tokens"] - 1) // BLOCK_TOKENS
-        reader.until_metric(NODE, "terrace_storage_objects", sum(divmod(blocks, RUN_BLOCKS)))
-        hits = float(reader.paste(count).finish().split()[-1])
-        terminal.close()
-        return hits, blocks * BLOCK_TOKENS
-
-    assert hit_tokens()[0] == 0
-    hits, stored = hit_tokens()
-    assert hits == stored > RUN_BLOCKS * BLOCK_TOKENS
+    node, vllm, server = start.partition(SERVE)
+    nodes = reader.paste(node)
+    nodes.finish()
+    assert "Terrace features" in reader.paste(vllm + server).until_serving(SERVER).output()
+    tokens = reader.tokens_that_try_loads(ask)
+    assert tokens == reader.metric(SERVER, "vllm:external_prefix_cache_hits_total") >= 512
+    nodes.close()
+    missed = reader.paste(f"! {ask.strip()} --yes --tokens 80").finish()
+    assert "A node does not answer" in missed
 
 
 def test_a_full_cluster_with_tls_erases_one_customer(reader):

@@ -263,9 +263,9 @@ class TokensTest(CliCase):
 class FirstStepsTest(unittest.TestCase):
     """A node that was started with --dev alone, which has no nvme tier."""
 
-    # They start nodes of their own for a long time, need a data directory or a trace, or check this
-    # machine.
-    OTHERS = {"demo", "bench", "replay", "fsck", "doctor", "trace"}
+    # They start nodes of their own for a long time, need a data directory, a trace or an engine, or
+    # check this machine.
+    OTHERS = {"demo", "bench", "replay", "fsck", "doctor", "trace", "try"}
     LAST = ("rm", "clear", "purge")
     UNTIL_CTRL_C = {"top", "events", "locate"}
     SAY_WHY_NOT = {("tier", "drain"): "no nvme tier", ("tier", "trim"): "no nvme tier",
