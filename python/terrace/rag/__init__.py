@@ -8,6 +8,8 @@ It needs no tokenizer and no other package. docs/engines/rag.md says what reuse 
 
 from __future__ import annotations
 
+import difflib
+import warnings
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -44,8 +46,9 @@ def chat_request(
 
     Documents are found again if `system`, `separator` and `cache_salt` are those of their ingest.
     `repair` is one of METHODS, by default the engine's. `params` are further fields of
-    kv_transfer_params, such as store=True. ValueError: an unknown keyword or method, an empty salt,
-    an amount between 0 and 1, or a separator that cannot be found again."""
+    kv_transfer_params, such as store=True; an unknown one gives a warning. ValueError: a misspelled
+    keyword, an unknown method, an empty salt, an amount between 0 and 1, or a separator that cannot
+    be found again."""
     if isinstance(documents, str):
         raise ValueError("documents is one text; it must be a list of texts")
     if repair is not None and repair not in METHODS:
@@ -85,7 +88,7 @@ def aligned_request(
 
     It pads `system` at its end and each document at its front, to whole blocks of the engine's
     `block_tokens`. The model sees the padding. `cache_salt` and `params` are as in chat_request().
-    ValueError: a keyword is unknown, the question is empty, or `block_tokens` is below 1."""
+    ValueError: a misspelled keyword, an empty question, or `block_tokens` below 1."""
     if block_tokens < 1:
         raise ValueError(f"block_tokens is {block_tokens}; it must be the engine's --block-size")
     if not question:
@@ -106,10 +109,15 @@ def aligned_request(
 
 
 def _extra_body(fields: dict[str, Any], cache_salt: str | None) -> dict[str, Any]:
-    if unknown := sorted(fields.keys() - _FIELDS):
-        raise ValueError(
-            f"unknown keyword {', '.join(unknown)}; it must be cache_salt or one of "
-            f"{', '.join(_FIELDS)}. Add fields for other connectors to the result"
+    for name in sorted(fields.keys() - _FIELDS):
+        if "salt" in name or difflib.get_close_matches(name, ["cache_salt", *_FIELDS], cutoff=0.85):
+            raise ValueError(
+                f"unknown keyword {name}; choose from cache_salt, {', '.join(_FIELDS)}"
+            )
+        warnings.warn(
+            f"unknown keyword {name}: it goes into kv_transfer_params, where Terrace ignores it. "
+            "If it is for another connector, add it to the result instead",
+            stacklevel=3,
         )
     if cache_salt is not None and not (isinstance(cache_salt, str) and cache_salt):
         raise ValueError(f"cache_salt is {cache_salt!r:.80}; it must be a text that is not empty")

@@ -140,6 +140,12 @@ def test_a_salt_is_a_field_of_the_request_itself(tmp_path, monkeypatch):
         aligned_request([1], [[2]], [3], **sizes, salt="ann")
 
 
+def test_a_field_of_another_connector_is_named_and_still_sent():
+    with pytest.warns(UserWarning, match="unknown keyword remote_engine_id"):
+        request = chat_request("a", ["b"], "c", remote_engine_id="one")
+    assert request["extra_body"]["kv_transfer_params"]["remote_engine_id"] == "one"
+
+
 @pytest.mark.parametrize("form", ["%Y-%m-%d", "%d %B %Y", "%d %b %Y", "%B %-d, %Y"])
 def test_todays_date_ends_the_shared_prefix_without_a_template(form):
     dates = Dates(types.SimpleNamespace(decode=lambda tokens: bytes(tokens).decode()))
