@@ -10,7 +10,6 @@ import logging
 import math
 import threading
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from typing import Any, TypeVar
 
 from terrace.semantic.cache import Lookup, SemanticCache
 from terrace.semantic.forks import restart_after_fork
+from terrace.semantic.recent import Recent
 from terrace.semantic.request import Prompt
 
 _THREADS = 4  # for lookups, and as many for stores
@@ -68,8 +68,8 @@ class Request:
     scope: object  # all else that must match exactly, as JSON values
     call: str = ""  # the framework's id of the call, if it has one
 
-    def digest(self) -> str:
-        return fingerprint([self.prompt, self.model, self.scope, self.call])
+    def digest(self) -> bytes:
+        return fingerprint([self.prompt, self.model, self.scope, self.call]).encode()
 
 
 class Adapter:
@@ -93,8 +93,7 @@ class Adapter:
         self._lookups = ThreadPoolExecutor(_THREADS, "terrace-lookup")
         self._stores = ThreadPoolExecutor(_THREADS, "terrace-store")
         self._room = threading.Semaphore(_STORES_WAITING_MAX)
-        self._lock = threading.Lock()
-        self._misses: OrderedDict[str, float] = OrderedDict()
+        self._misses = Recent[float](_MISSES_MAX)
         self._warned: dict[type, float] = {}
 
     def check(self, request: Request) -> Lookup:
@@ -102,18 +101,11 @@ class Adapter:
 
     def missed(self, request: Request) -> None:
         """Notes that the model now works on `request`."""
-        digest = request.digest()
-        with self._lock:
-            self._misses[digest] = time.monotonic()
-            self._misses.move_to_end(digest)
-            if len(self._misses) > _MISSES_MAX:
-                self._misses.popitem(last=False)
+        self._misses.put(request.digest(), time.monotonic())
 
     def answered(self, request: Request) -> float | None:
         """The seconds since missed(), once. None: it was not called for an equal request."""
-        digest = request.digest()
-        with self._lock:
-            began = self._misses.pop(digest, None)
+        began = self._misses.take(request.digest())
         return None if began is None else time.monotonic() - began
 
     def store(self, request: Request, text: str | None, data: object, **options: Any) -> None:

@@ -233,11 +233,11 @@ def test_the_threads_work_in_a_forked_worker(cache):
 
     adapter = Adapter(cache, wait=5)
     assert asyncio.run(use())
-    with adapter._lock:  # as if another thread held it
+    with adapter._misses._lock:  # as if another thread held it
         if not (worker := os.fork()):
             try:
                 signal.alarm(30)
-                os._exit(0 if asyncio.run(use()) and not adapter._lock.locked() else 1)
+                os._exit(0 if asyncio.run(use()) and not adapter._misses._lock.locked() else 1)
             finally:
                 os._exit(2)
     assert os.waitpid(worker, 0)[1] == 0
