@@ -54,6 +54,15 @@ def answers(name):
     return json.loads(pathlib.Path(__file__).with_name("semantic_answers.json").read_text())[name]
 
 
+def rewordings(words):
+    """(an answer of 20, 65 or 200 words, its rewording, that with one wrong fact)"""
+    sets = json.loads(pathlib.Path(__file__).with_name("semantic_rewordings.json").read_bytes())
+    return [
+        (each["answer"], each["reworded"], each["reworded"].replace(*each["change"]))
+        for each in sets[str(words)]
+    ]
+
+
 def sample(rows, intents, each, rng):
     """`each` different questions of so many intents, or of the named ones, in random order."""
     questions = {}

@@ -1,52 +1,67 @@
-"""Recognizes greetings, thanks and offers of more help in any language, by their meaning."""
+"""Recognizes greetings, thanks and offers of more help, by their words or by their meaning."""
 
 from __future__ import annotations
 
 import functools
 import json
 import pathlib
+import re
 from typing import Any
-
-import numpy as np
 
 from terrace.semantic import guards
 from terrace.semantic.embedding import Embedding
+from terrace.semantic.models import package
 
-_EXAMPLES = pathlib.Path(__file__).with_name("courtesy_examples.json")
+_EXAMPLES = json.loads(pathlib.Path(__file__).with_name("courtesy_examples.json").read_bytes())
+# A courtesy has one of these words, and no others but neutral ones.
+_COURTEOUS = frozenset(
+    """hi hello hey greetings welcome thanks thank sorry apologies apologize sure certainly course
+    absolutely okay ok alright gladly glad happy pleasure great good excellent nice hope hopefully
+    help helps helped helpful helping assist assistance question questions ask asking asked know
+    explain answer answers understand understood luck cheers regards wishes
+    enjoy else further here sort sorted short basically unclear
+    好 亲 谢""".split()  # noqa: SIM905
+)
+_NEUTRAL = frozenset(
+    """a an the i me my we us our you your it its this that these those there what how anything
+    something everything any all some other more much very so too again also and or but if as to of
+    for with in on at out up about through from is are am was be been do does did have has had can
+    could would should will s d m ll re ve let just please feel get got need needs want like
+    take look go back come reach reaching touch contact contacting hear see tell give say walk
+    quick quickly simple easy fix solve solves resolve works work clear clears things thing way one
+    day today time anytime wonderful lovely best kind right common detail details information
+    follow message trouble then now always care useful goes well 您 你 的""".split()  # noqa: SIM905
+)
+_IDIOM = re.compile(r"^(no|not a) (problem|worries)|(n't| not|not to) (hesitate|worry)|feel free")
 _RIDGE = 0.3
 # The examples of courtesies score about 1. Those of statements score about 0, as does all that is
 # unrelated. The multilingual embedding finds all sentences more alike.
 _SCORE_MIN, _MULTILINGUAL_SCORE_MIN = 0.4, 0.45
 _CHARS = range(4, 140)
-_TEXTS_KEPT = 4096
 
 
-class Courtesies:
-    """A kernel ridge regression on the embedding. Thread-safe."""
+def is_plain(text: str) -> bool:
+    tokens = guards.tokens_of(_IDIOM.sub(" okay", text.casefold()))
+    words = {token for token in tokens if any(map(str.isalnum, token))}
+    return bool(words & _COURTEOUS) and words <= _COURTEOUS | _NEUTRAL
 
-    def __init__(self, embedding: Embedding, *, english: bool) -> None:
-        self._embedding = embedding
-        self._score_min = _SCORE_MIN if english else _MULTILINGUAL_SCORE_MIN
-        examples = json.loads(_EXAMPLES.read_bytes())
-        kinds = [
-            [text for text in examples[kind] if text.isascii() or not english]
-            for kind in ("courtesies", "statements")
-        ]
-        self._examples = np.array(embedding.embed_batch(kinds[0] + kinds[1]))
-        labels = np.array([1.0] * len(kinds[0]) + [0.0] * len(kinds[1]))
-        similarities = self._nearness(self._examples.T) + _RIDGE * np.eye(len(labels))
-        self._weights = np.linalg.solve(similarities, labels)
-        self.has = functools.lru_cache(_TEXTS_KEPT)(self._has)
 
-    def _has(self, text: str) -> bool:
-        """Whether the sentence or clause states nothing. One with a number always does."""
-        if len(text) not in _CHARS or any(map(str.isdigit, text)):
-            return False
-        if len(guards.tokens_of(text)) < 2:
-            return False
-        vector = np.array(self._embedding.embed_batch([text])[0])
-        return bool(self._weights @ self._nearness(vector) > self._score_min)
+@functools.lru_cache(4096)
+def seems(text: str, embedding: Embedding, english: bool) -> bool:
+    """Whether the sentence or clause states nothing. A number, a yes or a no states something."""
+    states = re.search(r"\d|\b(yes|no|not|never)\b", _IDIOM.sub("", text.casefold()))
+    if states or len(text) not in _CHARS or len(guards.tokens_of(text)) < 3:
+        return False
+    examples, weights = _regression(embedding, english)
+    score = weights @ (examples @ embedding.embed_batch([text])[0]).clip(0) ** 3
+    return bool(score > (_SCORE_MIN if english else _MULTILINGUAL_SCORE_MIN))
 
-    def _nearness(self, vectors: Any) -> Any:
-        """Of each example. The cube makes that of an unrelated text about 0."""
-        return np.maximum(self._examples @ vectors, 0) ** 3
+
+@functools.cache
+def _regression(embedding: Embedding, english: bool) -> tuple[Any, Any]:
+    """Kernel ridge regression. The kernel is the cosine's cube: about 0 for unrelated texts."""
+    np, courtesies = package("numpy"), _EXAMPLES["courtesies"]
+    texts = [text for text in courtesies + _EXAMPLES["statements"] if text.isascii() or not english]
+    examples = np.array(embedding.embed_batch(texts))
+    kernel = (examples @ examples.T).clip(0) ** 3 + _RIDGE * np.eye(len(texts))
+    return examples, np.linalg.solve(kernel, [float(text in courtesies) for text in texts])

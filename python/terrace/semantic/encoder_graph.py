@@ -14,6 +14,8 @@ import onnx
 
 Array = Any  # of numpy
 _OPSET, _IR_VERSION = 17, 8
+# Layers that run on integers, for speed. BERT has none, because its vectors are stored.
+QUANTIZED = {"deberta-v2": ("value_proj", "intermediate.dense", "output.dense")}
 _EXPECTED: dict[str, dict[str, object]] = {
     "bert": {"hidden_act": "gelu", "position_embedding_type": "absolute"},
     "deberta-v2": {
@@ -79,8 +81,9 @@ class _Graph:
     def deberta(self) -> str:
         """Its scores have two more terms: each token's content with the other's distance."""
         states = self._norm(self._embedded, "embeddings")
-        table = self._op("Gather", self._distance_rows(), self._distances_used())
-        table = self._norm(self._op("Unsqueeze", table, [0]), "encoder")
+        # ONNX Runtime projects the whole table once, because it is constant.
+        table = self._norm(self._weights["encoder.rel_embeddings.weight"][None], "encoder")
+        used = self._op("Gather", self._distance_rows(), self._distances_used())
         # For a query i and a key j: the row of i - j in the table.
         rows = self._op("Sub", self._op("Unsqueeze", self._positions, [1]), self._positions)
         rows = self._op("Add", rows, self._op("Sub", self._tokens, 1))
@@ -91,7 +94,8 @@ class _Graph:
                 for part in ("query", "key", "value")
             )
             far_query, far_key = (
-                self._by_head(self._linear(table, name % part)) for part in ("query", "key")
+                self._by_head(self._op("Gather", self._linear(table, name % part), used, axis=1))
+                for part in ("query", "key")
             )
             scores = self._product(query, key)
             at = self._op("Expand", rows, self._op("Shape", scores))
@@ -99,6 +103,8 @@ class _Graph:
             by_key = self._op("GatherElements", self._product(far_query, key), at, axis=2)
             scores = self._op("Sum", scores, by_query, by_key)
             scores = self._op("Mul", scores, (3 * self._head_size) ** -0.5)
+            if layer == self._layers()[-1]:  # the classifier reads only the first token
+                states, scores = (self._op("Gather", x, [0], axis=-2) for x in (states, scores))
             states = self._after_scores(states, scores, value, layer)
         first = self._op("Gather", states, 0, axis=1)
         return self._linear(self._gelu(self._linear(first, "pooler.dense")), "classifier")
@@ -119,13 +125,12 @@ class _Graph:
         return bytes(model.SerializeToString())
 
     def _distance_rows(self) -> Array:
-        """DeBERTa's embedding of each distance, the most negative first. Far ones share rows."""
+        """DeBERTa's row for each distance, the most negative first. Far ones share rows."""
         far, buckets = self._config["max_position_embeddings"] - 1, self._config["position_buckets"]
         distances, near = np.arange(-far, far + 1), buckets // 2
         sizes = np.maximum(abs(distances), near)
         shared = np.ceil(np.log(sizes / near) / math.log(far / near) * (near - 1)) + near
-        rows = np.where(sizes > near, np.sign(distances) * shared, distances).astype(int) + buckets
-        return self._weights["encoder.rel_embeddings.weight"][rows]
+        return np.where(sizes > near, np.sign(distances) * shared, distances).astype(int) + buckets
 
     def _distances_used(self) -> str:
         longest = self._config["max_position_embeddings"]
@@ -154,8 +159,12 @@ class _Graph:
         return self._op("MatMul", queries, self._op("Transpose", keys, perm=[0, 1, 3, 2]))
 
     def _linear(self, states: str, name: str) -> str:
-        product = self._op("MatMul", states, self._weights[f"{name}.weight"].T)
-        return self._op("Add", product, self._weights[f"{name}.bias"])
+        weight, bias = self._weights[f"{name}.weight"].T, self._weights[f"{name}.bias"]
+        if not name.endswith(QUANTIZED.get(self._config["model_type"], ())):
+            return self._op("Add", self._op("MatMul", states, weight), bias)
+        scale = abs(weight).max(axis=0) / 63  # with 8 bits, sums overflow on a CPU without VNNI
+        inputs = states, np.round(weight / scale).astype(np.int8), scale, "", bias
+        return self._op("DynamicQuantizeMatMul", *inputs, domain="com.microsoft")
 
     def _norm(self, states: str, name: str) -> str:
         scale, bias = (self._weights[f"{name}.LayerNorm.{part}"] for part in ("weight", "bias"))
@@ -175,7 +184,7 @@ class _Graph:
 
     def _constant(self, value: object) -> str:
         values = np.asarray(value)
-        values = values.astype(np.float32 if values.dtype.kind == "f" else np.int64, copy=False)
+        values = values.astype(np.float32) if values.dtype == np.float64 else values
         name = f"constant{len(self._constants)}"
         self._constants.append(onnx.numpy_helper.from_array(values, name))
         return name

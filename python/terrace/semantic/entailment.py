@@ -10,6 +10,7 @@ from typing import NamedTuple
 from terrace.semantic.models import SAFETENSORS, OnnxModel, Preloaded
 
 DEFAULT_MODEL = "cross-encoder/nli-deberta-v3-xsmall"
+PROBABLE, SURE = 0.5, 0.9
 _TOKENS_MAX = 384
 _PAIRS_KEPT = 4096
 

@@ -93,7 +93,7 @@ def _is_number(token: str, word: str) -> bool:
 
 def _negates(words: list[str], others: list[str]) -> bool:
     own, other = _negated(words), _negated(others)
-    if (own - other) & set(map(_stem, others)) and (other - own) & set(map(_stem, words)):
+    if (own - other) & set(map(stem, others)) and (other - own) & set(map(stem, words)):
         return True
     missing = set(others) - set(words)
     for word in set(words) - set(others):
@@ -114,10 +114,10 @@ def _negated(words: list[str]) -> set[str]:
         if _NEGATION.fullmatch(word):
             pending = True
         elif pending and word.isalnum() and word not in _FILLERS:
-            stems.add(_stem(word))
+            stems.add(stem(word))
             pending = False
     return stems
 
 
-def _stem(word: str) -> str:
+def stem(word: str) -> str:
     return re.sub(r"(?<=...)(ing|ed|es|e|s)$", "", word)

@@ -1,8 +1,11 @@
-"""Tells English from other languages, to choose the models for a text."""
+"""Tells English from other languages, to choose the models, and two languages from each other."""
 
 from __future__ import annotations
 
 import re
+from typing import Any
+
+from terrace.semantic.models import Preloaded, package
 
 _CHARS_READ = 2000
 _WORD = re.compile(r"[^\W\d_]+")
@@ -38,3 +41,25 @@ def is_english(text: str) -> bool:
             other += word in _OTHER or not word.isascii()
             english += word in _ENGLISH
     return english >= other
+
+
+def _identifier(name: str) -> Any:
+    module = package(f"{name}.langid")
+    return module.LanguageIdentifier.from_model_file(module.MODEL_FILE, norm_probs=True)
+
+
+IDENTIFIER = Preloaded("py3langid", _identifier, "few questions hit that are not English")
+
+
+def same_language(first: str, second: str) -> bool:
+    """False unless that is likely. A multilingual embedding puts translations together."""
+    a, b = (set(_WORD.findall(text[:_CHARS_READ].casefold())) for text in (first, second))
+    english = is_english(first) and is_english(second)
+    if len(a & b) >= 0.7 * len(a | b) or (english and min(len(w & _ENGLISH) for w in (a, b)) > 1):
+        return True
+    if (model := IDENTIFIER.or_warn(0)) is None:
+        return english
+    (ours, p), (theirs, q) = found = [model.classify(t[:_CHARS_READ]) for t in (first, second)]
+    # Keywords without a sign of another language count as English. "zxx" is no language.
+    english &= all(name in ("en", "zxx") or chance < 0.5 for name, chance in found)
+    return english or (ours == theirs and min(p, q) > 0.2)

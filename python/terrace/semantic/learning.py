@@ -23,6 +23,7 @@ _OVERTAKEN_MAX = 32
 _AUDITS_BEHIND = 4
 _NEIGHBORS = 16  # whose answers a comparison by meaning reads
 _WORDINGS_MAX = 2  # of one group that the model compares with the fresh answer
+_COPY_MIN = 0.75
 _GROUPS_MAX = 3  # besides the candidate's
 
 
@@ -193,9 +194,8 @@ class Teacher:
 
 def _groups_of(fresh: str, texts: dict[int, list[str]], candidate: int, same: bool) -> list[int]:
     """The groups among `texts` that have the fresh answer. `same`: whether the candidate's has."""
-    words = meaning.wording_of(fresh).flat
     likeness = {
-        group: meaning.likeness(words, _nearest(words, answers)[0][0])
+        group: max(meaning.likeness(fresh, text) for text in answers)
         for group, answers in texts.items()
         if group != candidate
     }
@@ -203,19 +203,11 @@ def _groups_of(fresh: str, texts: dict[int, list[str]], candidate: int, same: bo
     return [candidate] * same + [g for g in others if _agrees_with_group(fresh, texts[g])]
 
 
-def _nearest(words: meaning.Words, texts: list[str]) -> list[tuple[meaning.Words, str]]:
-    """The wordings of `texts` that are most like `words`, with a text for each."""
-    wordings = {meaning.wording_of(text).flat: text for text in texts}
-    return sorted(wordings.items(), key=lambda item: -meaning.likeness(words, item[0]))[
-        :_WORDINGS_MAX
-    ]
-
-
 def _agrees_with_group(fresh: str, texts: list[str]) -> bool:
-    """The model is most reliable for similar wordings. A near copy shows a changed fact best, so
-    one that differs decides, even if the group has another answer that agrees."""
-    words = meaning.wording_of(fresh).flat
-    nearest = _nearest(words, texts)
-    if copies := [text for other, text in nearest if meaning.is_copy(words, other)]:
-        return all(meaning.same_meaning(text, fresh) for text in copies)
-    return any(meaning.same_meaning(text, fresh) for _, text in nearest)
+    """`texts` begins with the answer that would be served. A near copy shows a changed fact best,
+    so one that differs decides, even if the group has another answer that agrees."""
+    wordings = {meaning.plain_words(text): text for text in texts}.values()
+    nearest = sorted(wordings, key=lambda text: -meaning.likeness(fresh, text))[:_WORDINGS_MAX]
+    if copies := [t for t in (texts[0], *nearest) if meaning.likeness(fresh, t) >= _COPY_MIN]:
+        return all(meaning.same_meaning(text, fresh) for text in dict.fromkeys(copies))
+    return any(meaning.same_meaning(text, fresh) for text in nearest)

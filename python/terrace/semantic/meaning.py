@@ -3,44 +3,27 @@
 from __future__ import annotations
 
 import functools
+import re
 from difflib import SequenceMatcher
-from typing import TYPE_CHECKING, NamedTuple
 
-from terrace.semantic import guards
-from terrace.semantic.answers import same_words
-from terrace.semantic.embedding import ENGLISH, MULTILINGUAL, Embedding
-from terrace.semantic.entailment import ENTAILMENT, Entailment
+from terrace.semantic import courtesy, guards
+from terrace.semantic.alignment import Pair, align, conflict, has_values, names_of
+from terrace.semantic.contrasts import contrasted
+from terrace.semantic.embedding import ENGLISH, MULTILINGUAL
+from terrace.semantic.entailment import ENTAILMENT, PROBABLE, SURE, Entailment
 from terrace.semantic.language import is_english
-from terrace.semantic.statements import statements_of
+from terrace.semantic.statements import FILLERS, Passage, Words, content_of, statements_of, words_of
 
-if TYPE_CHECKING:
-    from terrace.semantic.courtesy import Courtesies
-
-Words = tuple[str, ...]
-
-_CHINESE_MARKS = map(chr, (0x3001, 0x3002, 0xFF01, 0xFF0C, 0xFF1A, 0xFF1B, 0xFF1F))
-_IGNORED = frozenset(("a", "an", "the", *".,!?;:\"'`", *_CHINESE_MARKS))
 _CHARS_MAX = 6000  # of an answer that the models compare; this bounds their time
 _WORDS_MIN = 4  # a shorter answer is a label or a value
-_RELATED_MIN = 0.2  # the share of their longer words that two answers must have in common
-_PREMISE_WORDS_MAX = 120
-_WHOLE_WORDS_MAX = 50  # in a longer text the model overlooks a single change
-# A copy with few changes is how a wrong answer looks, so it needs more proof than a new sentence.
-_COPY_MIN = 0.7
-_COPY_ENTAILED_MIN, _ENTAILED_MIN, _SYNONYM_MIN = 0.9, 0.5, 0.5
-_CONTRADICTED_MAX = 0.5
-_WHOLE_ENTAILED_MIN = 0.9
-_TEXTS_KEPT = 1024
+_SHORT_WORDS = 35
+_RELATED_MIN = 0.2  # the share of their content that two answers must have in common
+_LONG_WORDS = 220  # of both sides of all pairs that differ
+_DOUBTS_PER_PAIR, _ADDED_WORDS_MAX, _NOT_REFUTED = 0.4, 4, 0.1
+_CONDITIONS = frozenset(("if", "when", "unless", "until", "provided", "except"))
+_FRONTED = re.compile(r"^((?:In|On|At|To|For|If|When|Once|Because|After|Before) [^,]+), (.+)")
+_NOT = re.compile(r"(?i)(\bnot?|\bnever|n't|(?<=can)not|(?<=with)out)\b(?! need)(?= ?(\w*))")
 _LOAD_SECONDS = 120.0
-
-
-class Wording(NamedTuple):
-    statements: tuple[str, ...]
-    words: tuple[Words, ...]  # of each statement
-
-    @property
-    def flat(self) -> Words:
-        return tuple(word for words in self.words for word in words)
 
 
 def at_once(stored: str, fresh: str) -> bool | None:
@@ -48,56 +31,46 @@ def at_once(stored: str, fresh: str) -> bool | None:
     if stored == fresh:
         return True
     if not (_is_prose(stored) and _is_prose(fresh)):
-        return same_words(stored, fresh)
-    first, second = _plain_wording(stored), _plain_wording(fresh)
-    if first.flat == second.flat:
-        return bool(first.flat)
-    if min(len(first.flat), len(second.flat)) < _WORDS_MIN:
-        return same_words(stored, fresh)
-    if _numbers(first) != _numbers(second) or _relatedness(first, second) < _RELATED_MIN:
-        return False
-    return None
+        read = guards.tokens_of if stored.lstrip().startswith(("{", "[", "<")) else words_of
+        return read(stored) == read(fresh) != ()
+    a, b = _plain(stored), _plain(fresh)
+    if _same_words(a, b):
+        return True
+    ours, theirs = sorted(({*a.content}, {*b.content}), key=len)
+    related = len(ours & theirs) + 0.5 >= _RELATED_MIN * len(ours)
+    sentences = min(len(a.words), len(b.words)) >= _WORDS_MIN
+    return None if sentences and related and has_values(a, b) and has_values(b, a) else False
 
 
 def same_meaning(stored: str, fresh: str) -> bool:
-    """True if each answer states all that the other does. Greetings, offers of more help and
+    """True if both answers state the same, in the same order. Greetings, offers of more help and
     layout do not count. English answers may be reworded; others need the same words.
 
-    It takes about 0.1 s of CPU time for short answers, and its first calls download the models.
-    Without them it is same_words(), and the log says so."""
+    It takes up to a second of CPU time for 200 words, and its first calls download the models.
+    Without them all answers need the same words, and the log says so."""
     if (known := at_once(stored, fresh)) is not None:
         return known
-    first, second = wording_of(stored), wording_of(fresh)
-    if first.flat == second.flat:
-        return True
-    if not (is_english(stored) and is_english(fresh)):
+    stored, fresh = sorted((stored, fresh))  # the verdict is the same in both orders
+    first, second = _stated(stored, _plain(fresh)), _stated(fresh, _plain(stored))
+    if (same := _same_words(first, second)) or not (is_english(stored) and is_english(fresh)):
+        return same
+    pairs = [pair for pair in align(first, second) if not _same_words(*pair)]
+    names = names_of(first, second)
+    if not pairs or any(conflict(a, b, names) or conflict(b, a, names) for a, b in pairs):
         return False
     if (model := ENTAILMENT.or_warn(_LOAD_SECONDS)) is None:
-        return same_words(stored, fresh)
-    return _follows(model, first, second) and _follows(model, second, first)
-
-
-def wording_of(answer: str) -> Wording:
-    """Equal for answers that differ only in courtesies and layout. It may load an embedding."""
-    if not _is_prose(answer):
-        return Wording((answer,), ((answer,),))
-    english = is_english(answer)
-    embedding = (ENGLISH if english else MULTILINGUAL).or_warn(_LOAD_SECONDS)
-    return _wording(answer, _courtesies(embedding, english) if embedding else None)
+        return False
+    return not _is_changed_copy(model, pairs, len(first.words)) and _follow(model, pairs)
 
 
 def plain_words(answer: str) -> Words:
     """Equal only for answers that agree at once."""
-    return (_is_prose(answer) and _plain_wording(answer).flat) or (answer,)
+    return (_is_prose(answer) and _plain(answer).words + _plain(answer).literals) or (answer,)
 
 
-def likeness(first: Words, second: Words) -> float:
-    """0 to 1: how much of two texts is the same words in the same order."""
-    return SequenceMatcher(None, first, second, autojunk=False).ratio()
-
-
-def is_copy(first: Words, second: Words) -> bool:
-    return likeness(first, second) >= _COPY_MIN
+def likeness(first: str, second: str) -> float:
+    """0 to 1: how much of two answers is the same words, in any order."""
+    return SequenceMatcher(None, plain_words(first), plain_words(second)).quick_ratio()
 
 
 def _is_prose(answer: str) -> bool:
@@ -106,97 +79,100 @@ def _is_prose(answer: str) -> bool:
     return len(text) <= _CHARS_MAX and not label and not text.startswith(("{", "[", "<"))
 
 
-@functools.cache
-def _courtesies(embedding: Embedding, english: bool) -> Courtesies:
-    from terrace.semantic.courtesy import Courtesies  # needs numpy
-
-    return Courtesies(embedding, english=english)
-
-
-def _plain_wording(answer: str) -> Wording:
-    return _wording(answer, None)
+def _same_words(a: Passage, b: Passage) -> bool:
+    """An instruction may have a lead-in, such as "You can", but not another one."""
+    if not a.words or a.bare != b.bare or not (has_values(a, b) and has_values(b, a)):
+        return False
+    if len(a.literals) == len(b.literals) and a.literals != b.literals:
+        return False
+    return a.words == b.words or not any(map(contrasted, a.wordings, b.wordings))
 
 
-@functools.lru_cache(_TEXTS_KEPT)
-def _wording(answer: str, courtesies: Courtesies | None) -> Wording:
-    statements = statements_of(answer, courtesies.has) if courtesies else statements_of(answer)
-    return Wording(tuple(statements), tuple(map(_words_of, statements)))
+@functools.lru_cache(1024)
+def _plain(answer: str) -> Passage:
+    return Passage(statements_of(answer))
 
 
-def _words_of(statement: str) -> Words:
-    if statement.startswith("```"):
-        return (statement,)
-    tokens = guards.tokens_of(statement)
-    # A capital A may be a choice, unless it begins a sentence.
-    words = (
-        t if t == "A" and (i or len(tokens) < 3) else t.casefold() for i, t in enumerate(tokens)
-    )
-    return tuple(word for word in words if word not in _IGNORED)
+def _stated(answer: str, other: Passage) -> Passage:
+    """Without the courtesies that take a model. What `other` has too is compared in any case."""
+    english = is_english(answer)
+    embedding = (ENGLISH if english else MULTILINGUAL).or_warn(_LOAD_SECONDS)
+
+    def courteous(text: str) -> bool:
+        words, content = {*words_of(text)}, {*content_of(words_of(text))}
+        shared = any(3 * len(words & {*each}) >= 2 * len(words) for each in other.wordings)
+        most = max((len(content & {*part}) for part in other.parts), default=0)
+        shared |= english and most >= max(2, len(content) / 2)
+        return embedding is not None and not shared and courtesy.seems(text, embedding, english)
+
+    return Passage(statements_of(answer, courteous))
 
 
-def _numbers(wording: Wording) -> set[str]:
-    """Not 1, as "one" is mostly a pronoun. The model notices if it is a number."""
-    marks = guards.signature(" ".join(wording.statements))
-    return {mark for mark in marks if any(map(str.isdigit, mark)) or not mark.isascii()} - {"1"}
-
-
-def _relatedness(first: Wording, second: Wording) -> float:
-    ours, theirs = (
-        {word[:4] for word in wording.flat if len(word) > 3 or not word.isascii()}
-        for wording in (first, second)
-    )
-    return (len(ours & theirs) + 0.5) / (min(len(ours), len(theirs)) + 0.5)
-
-
-def _follows(model: Entailment, known: Wording, claimed: Wording) -> bool:
-    """Whether each claimed statement follows from the known ones."""
-    for statement, words in zip(claimed.statements, claimed.words, strict=True):
-        if words in known.words:
+def _is_changed_copy(model: Entailment, pairs: list[Pair], words: int) -> bool:
+    """A copy with moved words or with few changes is how a wrong answer looks. In a whole sentence
+    the model overlooks a change, so it gets each alone."""
+    if sorted(w for a, _ in pairs for w in a.bare) == sorted(w for _, b in pairs for w in b.bare):
+        turned = ({words_of(_FRONTED.sub(r"\2 \1", x.text)) for x in pair} for pair in pairs)
+        return any(len(each) > 1 for each in turned) or any(a.bare == b.bare for a, b in pairs)
+    edits = {
+        (a.bare[i:k], b.bare[j:m]): a.bare[k : k + 1]
+        for a, b in pairs
+        for kind, i, k, j, m in SequenceMatcher(None, a.bare, b.bare, False).get_opcodes()
+        if kind != "equal" and not FILLERS.issuperset(a.bare[i:k] + b.bare[j:m])
+    }
+    # In a short answer, two changes are a rewording.
+    for (old, new), after in edits.items() if len(edits) <= 1 + (words > _SHORT_WORDS) else ():
+        if min(len(old), len(new)) > 2:  # a reworded phrase needs its sentence
             continue
-        if statement.startswith("```"):
+        plain = all(content_of(x) and re.fullmatch("[a-z]+", "".join(x)) for x in (old, new))
+        if not plain or old[0][:3] == new[0][:3]:  # the model takes Anna for Anne
+            return True
+        texts = " ".join(old + after), " ".join(new + after)
+        if min(model.infer(*texts), model.infer(*texts[::-1])).entailment < SURE:
+            return True
+    return False
+
+
+def _follow(model: Entailment, pairs: list[Pair]) -> bool:
+    """Whether the two sides of each pair follow from each other. Some may do so in one direction
+    only, because a rewording can name what the other answer leaves to the context."""
+    doubts = round(_DOUBTS_PER_PAIR * len(pairs))
+    # The model rejects one faithful pair in thirty. A long rewording has so many pairs that it
+    # would rarely agree, so it needs less proof.
+    long = sum(len(a.words + b.words) for a, b in pairs) > _LONG_WORDS
+    for i, pair in enumerate(pairs):
+        side = len(pair[0].content) > len(pair[1].content)
+        less, more = pair[side], pair[not side]
+        surplus = len(more.content) - len(less.content)
+        found = [model.infer(less.text, more.text)]
+        if not long or found[0].entailment < PROBABLE:
+            found.append(model.infer(more.text, less.text))
+        # Beside other statements, the model overlooks one that was added.
+        unproven = [
+            statement
+            for statement, part in zip(more.statements, more.parts, strict=True)
+            if len(more.parts) > 1 and 3 * len({*part} & {*less.content}) <= len(part) <= surplus
+            if model.infer(less.text, statement).entailment < PROBABLE
+        ]
+        if min(found).entailment < PROBABLE:
+            doubts -= 1
+            proven = max(found).entailment > SURE and min(found).contradiction < SURE
+            if doubts < 0 or not (proven or (long and max(found).entailment > _NOT_REFUTED)):
+                return False
+            condition = _CONDITIONS.isdisjoint(less.words) and _CONDITIONS & {*more.words}
+            unproven += [more.text] * (surplus > (1 if condition else _ADDED_WORDS_MAX))
+        # A clause may have moved to the next sentence.
+        context = " ".join(each[side].text for each in pairs[max(i - 1, 0) : i + 2])
+        if any(model.infer(context, text).entailment < PROBABLE for text in unproven):
             return False
-        order = sorted(range(len(known.words)), key=lambda i: -likeness(known.words[i], words))
-        copy = is_copy(known.words[order[0]], words)
-        if copy and not _may_agree(model, known.statements[order[0]], statement):
-            return False
-        inference = model.infer(_premise(known, order), statement)
-        entailed_min = _COPY_ENTAILED_MIN if copy else _ENTAILED_MIN
-        doubted = inference.entailment < entailed_min or inference.contradiction > _CONTRADICTED_MAX
-        if doubted and (copy or not _follows_whole(model, known, claimed)):
+        if _adds_negation(model, less, more) or _adds_negation(model, more, less):
             return False
     return True
 
 
-def _follows_whole(model: Entailment, known: Wording, claimed: Wording) -> bool:
-    """A sentence may need those around it to be understood."""
-    if len(claimed.flat) > _WHOLE_WORDS_MAX:
-        return False
-    inference = model.infer(" ".join(known.statements), " ".join(claimed.statements))
-    return inference.entailment >= _WHOLE_ENTAILED_MIN
-
-
-def _premise(known: Wording, order: list[int]) -> str:
-    """The first statements of `order` that the model can read at once, as the answer has them."""
-    chosen: list[int] = []
-    words = 0
-    for i in order:
-        words += len(known.words[i])
-        if chosen and words > _PREMISE_WORDS_MAX:
-            break
-        chosen.append(i)
-    return " ".join(known.statements[i] for i in sorted(chosen))
-
-
-def _may_agree(model: Entailment, original: str, copy: str) -> bool:
-    """In a whole sentence the model overlooks a single change, so it gets that alone."""
-    negations = {guards.signature(text).count("not") for text in (original, copy)}
-    if len(negations) > 1 or guards.opposed(original, copy):
-        return False
-    a, b = _words_of(original), _words_of(copy)
-    opcodes = SequenceMatcher(None, a, b, autojunk=False).get_opcodes()
-    changes = [change for change in opcodes if change[0] != "equal"]
-    if len(changes) != 1 or changes[0][0] != "replace":
-        return True
-    _, a_begin, a_end, b_begin, b_end = changes[0]
-    old, new = " ".join(a[a_begin : a_end + 1]), " ".join(b[b_begin : b_end + 1])
-    return model.infer(old, new).entailment >= _SYNONYM_MIN
+def _adds_negation(model: Entailment, a: Passage, b: Passage) -> bool:
+    """Whether `b` follows better without one of its negations."""
+    added = len(_NOT.findall(b.text)) > guards.signature(a.text).count("not")
+    denials = (no for no in _NOT.finditer(b.text) if {*content_of([no[2]])} <= {*a.content})
+    affirmed = (b.text[: no.start()] + b.text[no.end() :] for no in denials)
+    return added and any(model.infer(a.text, x) > model.infer(a.text, b.text) for x in affirmed)

@@ -14,11 +14,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
 # The packages of the extra "semantic". On PyPI the name terrace belongs to another project.
-INSTALL = "pip install huggingface_hub numpy onnxruntime 'tokenizers<1' onnx safetensors"
+INSTALL = "pip install huggingface_hub numpy onnxruntime 'tokenizers<1' onnx safetensors py3langid"
 # The files that a model can have, the weights first.
 ONNX = (("onnx/model.onnx", "tokenizer.json"), ("model.onnx", "tokenizer.json"))
 SAFETENSORS = ("model.safetensors", "tokenizer.json", "config.json")
 _RETRY_SECONDS = 60.0
+_SAME_WORDS = "answers must have the same words to agree"
 
 _Model = TypeVar("_Model")
 _log = logging.getLogger("terrace.semantic")
@@ -35,7 +36,7 @@ class OnnxModel:
         layouts: Sequence[Sequence[str]] = (*ONNX, SAFETENSORS),
         threads: int = 1,
     ) -> None:
-        self._numpy, runtime, tokenizers = map(_package, ("numpy", "onnxruntime", "tokenizers"))
+        self._numpy, runtime, tokenizers = map(package, ("numpy", "onnxruntime", "tokenizers"))
         if not tokenizers.__version__.startswith("0."):
             raise ImportError(
                 f"the semantic cache's models need tokenizers below 1.0, and find "
@@ -49,10 +50,10 @@ class OnnxModel:
         graph: str | bytes = str(weights)
         self._words = None
         if config:
-            _package("onnx")
+            package("onnx")
             from terrace.semantic.encoder_graph import graph_of
 
-            tensors = _package("safetensors.numpy").load_file(weights)
+            tensors = package("safetensors.numpy").load_file(weights)
             graph, self._words = graph_of(self.config, tensors)
         options = runtime.SessionOptions()
         options.intra_op_num_threads = threads
@@ -78,8 +79,8 @@ class Preloaded(Generic[_Model]):
     """A default model, which a thread loads once for the process. After a failure, the first use a
     minute later starts another attempt. Thread-safe."""
 
-    def __init__(self, name: str, load: Callable[[str], _Model]) -> None:
-        self._name, self._load = name, load
+    def __init__(self, name: str, load: Callable[[str], _Model], loss: str = _SAME_WORDS) -> None:
+        self._name, self._load, self._loss = name, load, loss
         self._model: _Model | None = None
         self._missing: ImportError | None = None
         self._warned = False
@@ -117,14 +118,12 @@ class Preloaded(Generic[_Model]):
             model, why = None, str(error)
         if model is None and not self._warned:
             self._warned = True
-            _log.warning(
-                "answers must have the same words to agree, without %s: %s", self._name, why
-            )
+            _log.warning("%s, without %s: %s", self._loss, self._name, why)
         return model
 
     def is_on_disk(self) -> bool:
         """Whether an earlier run has downloaded the model. ImportError: a package is missing."""
-        find = _package("huggingface_hub").try_to_load_from_cache
+        find = package("huggingface_hub").try_to_load_from_cache
         return any(isinstance(find(self._name, f), str) for f in (ONNX[0][0], SAFETENSORS[0]))
 
     def _attempt(self) -> None:
@@ -139,7 +138,7 @@ class Preloaded(Generic[_Model]):
             self._next_attempt = time.monotonic() + _RETRY_SECONDS
 
 
-def _package(name: str) -> Any:
+def package(name: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError as error:
@@ -158,7 +157,7 @@ def _files_of(model: str, layouts: Sequence[Sequence[str]]) -> list[pathlib.Path
             if all((folder / name).is_file() for name in layout):
                 return [folder / name for name in layout]
         raise FileNotFoundError(f"the folder {model} must have {wanted}")
-    hub, cause = _package("huggingface_hub"), None
+    hub, cause = package("huggingface_hub"), None
     # A copy on disk needs no network, and keeps the identity when the hub's changes.
     for local in (True, False):
         for layout in layouts:

@@ -16,6 +16,7 @@ from operator import mul
 from typing import NamedTuple
 
 from terrace.semantic import guards
+from terrace.semantic.contrasts import asks_opposite
 from terrace.semantic.embedding import (
     CHARS_READ,
     DIMENSIONS_MAX,
@@ -26,7 +27,7 @@ from terrace.semantic.embedding import (
     OnnxEmbedding,
     unit_vector,
 )
-from terrace.semantic.language import is_english
+from terrace.semantic.language import IDENTIFIER, is_english, same_language
 from terrace.semantic.request import Request, digest_of
 
 DIALOGUES = ("similar", "exact", "ignore")
@@ -51,10 +52,15 @@ class Query(NamedTuple):
     # The request under the English embedding. It was stored there if no other one was loaded.
     former: Query | None = None
     unread: str = "unread"  # the reason of a miss without `dimensions`
+    infers: bool = False  # it has the default English embedding, so a guard may load a model too
 
     def is_opposed_to(self, asked: Sequence[str]) -> bool:
         """Whether the guards bar an entry with these texts, although its digest matches."""
-        return any(map(guards.opposed, self.texts, asked))
+        return (
+            any(map(guards.opposed, self.texts, asked))
+            or not all(map(same_language, self.texts, asked))
+            or asks_opposite(self.texts[-1], asked[-1], infers=self.infers)
+        )
 
 
 class Queries:
@@ -65,6 +71,8 @@ class Queries:
             raise ValueError(f"dialogue is {dialogue!r}; it must be one of {', '.join(DIALOGUES)}")
         self._name, self._dialogue = name, dialogue
         self._given = _embedding_of(embedding)
+        with contextlib.suppress(ImportError):
+            IDENTIFIER.get(wait=_START_SECONDS)
         if self._given is None:
             with contextlib.suppress(ImportError):  # calls with a vector need no package
                 ENGLISH.get(wait=_START_SECONDS)
@@ -87,7 +95,7 @@ class Queries:
         query = self._make(request, english, None)
         asked = [message.text for message in request.history[::2]][-2:]  # "Ok?" has no language
         if is_english(" ".join([request.question, *asked])):
-            return query
+            return query._replace(infers=True)
         if (multilingual := MULTILINGUAL.get()) is None:
             return query._replace(dimensions=0, unread="loading")
         return self._make(request, multilingual, None)._replace(former=query)

@@ -3,105 +3,114 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
 
 from terrace.semantic import guards
+from terrace.semantic.courtesy import is_plain
+from terrace.semantic.guards_languages import words
+
+Words = tuple[str, ...]
 
 _CODE = re.compile(r"(```.*?(?:```|\Z))", re.DOTALL)
-_LAYOUT = re.compile(r"^[ \t]*(?:[-*•]|#+|\d{1,2}[.)])[ \t]+|\*\*", re.MULTILINE)
-_SENTENCE_END = re.compile(r"\n|(?<=[.!?;])(?<!\b[A-Za-z]\.)\s|(?<=[\u3002\uff01\uff1f\uff1b])")
+_BOLD = re.compile(r"(?<![a-zA-Z\d)*/])\*\*(?=\S)([^*\n]+)(?<=\S)\*\*(?![a-zA-Z\d(])")
+_NUMBERED = re.compile(r"^(\d{1,3})[.)] +", re.MULTILINE)
+_LAYOUT = re.compile(r"^(?:[-*•]|#+) +|^[-=*_|: ]{3,}$", re.MULTILINE)
+_ITEM = re.compile(r"^(?:[-*•]|\d+[.)]) +(.*\S)", re.MULTILINE)
+_NESTED = re.compile(r"^([ \t]+)[-*•] +", re.MULTILINE)
+_SENTENCE_END = re.compile(r"\n|(?<=[.!?;])(?<![ .][A-Za-z]\.)\s|(?<=[\u3002\uff01\uff1f\uff1b])")
 _CLAUSE_END = re.compile(r"[,:]\s|\s[-\u2013]\s|[\u2014\uff0c\uff1a]")
-_WORD_CHARS = 4  # a rest of a sentence that is no longer cannot be judged alone
-_CLAUSE_TOKENS = 5
-_EDGE_SENTENCES = 3  # at each end, which may be courtesy
-
-# Ways to lead into the same advice.
+# Punctuation, and other spellings of the same words
+_SPELLINGS = {
+    r"(?<=\S)(?<!\bno(?=,))(?:[.,;:]|(?<!\d)!)(?=[\s\"')]|$)|[\"`\u201c\u201d]": "",
+    r"[\u2014\u3001\u3002\uff01\uff0c\uff1a\uff1b]": " ",
+    r"\bcan(?:'t|not)": "can not", r"\bwon't": "will not", r"n't\b": " not", r"'ll\b": " will",
+    r"'re\b": " are", r"'ve\b": " have", r"\b(it|that|there|here)'s": r"\1 is",
+    r"(?<!not )(?<!what you )\b(?:will )?(?:have|has|needs?) to\b": "must",
+    r"\b(?:is|are) able to\b": "can", r"^should\b": "if", r"\bhalf an hour": "30 minutes",
+    r"\b([ap])\.m\b": r"\1m",
+}  # fmt: skip
+# Code, addresses, options, camelCase and units such as Mb
+_LITERAL = re.compile(
+    r"(?s)(```.*?(?:```|\Z))|`([^`\n]+)`|(\b[\w-]{2,64}(?:[._/@]\w{2,})+|\B--?[a-zA-Z]+|\b[a-z]+[A-Z]\w*)"
+    r"|\d ?([KMGT]i?[bBW])"
+)
+# Ways to lead into the same advice
 _LEAD_IN = re.compile(
-    r"(?:(?:please|just|simply|basically|so|well|go ahead and|(?:make|be) sure (?:to|that you|you)"
-    r"|you(?:'ll|'d| will| would)?(?: (?:can|could|should|may|might|just|simply|only|always|easily"
-    r"|want to|need to|have to|are able to))+"
-    r"|(?:all|what) you(?:'ll| will)?(?: (?:need|have|want|can|should|to))* do(?: here)? is(?: to)?"
-    r"|(?:the|your|a|one)(?: (?:best|\w+est|easy|good|quick|simple|usual|right|recommended))*"
-    r" (?:way|thing|option|approach|bet|fix|solution|method|route|trick|answer)"
-    r"(?: to do(?: this| that| it)?| here| forward)? (?:is|would be)(?: to| that)?"
-    r"|(?:i|we)(?:'d| would)? (?:suggest|recommend|advise)(?: that)?(?: you)?(?: to)?"
-    r"|my (?:advice|suggestion|recommendation) (?:is|would be)(?: to| that you)?"
-    r"|it(?:'s| is) (?:best|easiest|simplest|a good idea) to"
-    r"|(?:note|keep in mind|remember|be aware) that),? )+",
-    re.IGNORECASE,
+    r"^(?:(?:please|just|simply|go ahead and|(?:make|be) sure (?:to|that you|you)"
+    r"|you (?:can|should|must|will want to)(?! not)|(?:all|what) you (?:\w+ ){0,3}do is(?: to)?"
+    r"|(?:best|easiest|simplest|quickest) way(?: to do \w+)? is to|(?:note|remember) that) )+"
 )
-# A courtesy has one of these words, and no others but neutral ones.
-_COURTEOUS = frozenset(
-    """hi hello hey greetings welcome thanks thank sorry apologies apologize sure certainly course
-    absolutely okay ok alright gladly glad happy pleasure great good excellent nice hope hopefully
-    help helps helped helpful helping assist assistance question questions ask asking asked know
-    explain answer answers understand understood worry worries problem luck cheers regards wishes
-    enjoy hesitate free else further here sort sorted case short basically done set
-    unclear 好 亲 谢""".split()  # noqa: SIM905
+FILLERS = words("is are be do does that which your simply please ' s")
+_GRAMMAR = FILLERS | words(
+    "i me my we us our you they them their its this these those there here was were been am has "
+    "have had did to of in on at by for from with as into out up off over about and or but if when "
+    "while since because how what where not no get can could may might should must will would ? "
+    "it then just also so ( )"
 )
-_NEUTRAL = frozenset(
-    """a an the i me my we us our you your it its this that these those there what how anything
-    something everything any all some other more much very so too again also and or but if as to of
-    for with in on at out up about through from is are am was be been do does did have has had can
-    could would should will may s d m ll re ve let just please feel get got need needs want like
-    take look go back come reach reaching touch contact contacting hear see tell give say walk
-    quick quickly simple easy fix solve solves resolve works work clear clears things thing way one
-    day today time anytime wonderful lovely best kind right common detail details information
-    follow message trouble then now always care useful goes well 您 你 的""".split()  # noqa: SIM905
-)
-# After a condition that is a courtesy, such as "if anything else comes up", an offer follows.
-_OFFER = re.compile(r"(if|should) .*\b(else|other|more|further)\b|如.*其他", re.IGNORECASE)
-_COURTEOUS_NEGATION = re.compile(
-    r"\b(?:no|not a) (?=problem|worries)|\b(?:don't|do not) (?=hesitate|worry)|\bnot to (?=worry)",
-    re.IGNORECASE,
-)
+
+
+class Passage:
+    """Statements that follow each other."""
+
+    def __init__(self, statements: Sequence[str]) -> None:
+        self.statements, self.text = statements, " ".join(statements)
+        self.literals = tuple(map("".join, _LITERAL.findall(self.text)))
+        self.wordings = list(map(words_of, statements))
+        self.parts = list(map(content_of, self.wordings))
+        self.words, self.content = sum(self.wordings, ()), sum(self.parts, ())
+        bare = (_LEAD_IN.sub("", " ".join(each)).split() for each in self.wordings)
+        self.bare = tuple(word for each in bare for word in each)  # the words without lead-ins
 
 
 def statements_of(answer: str, courteous: Callable[[str], bool] = lambda _: False) -> list[str]:
-    """A block of code is one statement. An answer that is all courtesy keeps its sentences.
-    `courteous` can recognize more courtesies than the lists of words here do."""
-
-    def dropped(text: str) -> bool:
-        return _is_courtesy(text) or courteous(text)
-
+    """A block of code is one statement. Courtesies go from both ends, unless they are all.
+    `courteous` can recognize more courtesies than is_plain() does."""
+    items = _ITEM.findall(answer)  # "- Good" is no courtesy
+    numbers = [int(number) for number in _NUMBERED.findall(answer)]
+    if numbers[:2] == [1, 2] and all(b in (1, a + 1) for a, b in pairwise(numbers)):
+        answer = _NUMBERED.sub("", answer)
     sentences: list[str] = []
     for i, part in enumerate(_CODE.split(answer)):
-        plain = _LAYOUT.sub("", part.replace("\u2019", "'"))
-        sentences += [part] if i % 2 else map(str.strip, _SENTENCE_END.split(plain))
-    sentences = [sentence for sentence in sentences if any(map(str.isalnum, sentence))]
-    inner = range(_EDGE_SENTENCES, len(sentences) - _EDGE_SENTENCES)
-    kept = [
-        sentence if i in inner or sentence.startswith("```") else _unframed(sentence, dropped)
-        for i, sentence in enumerate(sentences)
-    ]
-    return [sentence for sentence in kept if sentence] or sentences
+        plain = _LAYOUT.sub("", _BOLD.sub(r"\1", part.replace("\u2019", "'")))
+        depths = sorted(set(_NESTED.findall(plain)))
+        for depth, indent in enumerate(depths, 1):  # it says to which item an item belongs
+            plain = re.sub(f"(?m)^{indent}[-*•] +", "> " * depth, plain)
+        sentences += [part] if i % 2 else filter(None, map(str.strip, _SENTENCE_END.split(plain)))
+    kept = list(sentences)
+    for end in (0, -1):
+        while kept and not kept[end].startswith("```") and kept[end] not in items:
+            kept[end] = _unframed(kept[end], courteous)
+            if kept[end]:
+                break
+            del kept[end]
+    return kept or sentences
 
 
-def _unframed(sentence: str, dropped: Callable[[str], bool]) -> str:
-    if _is_courtesy(sentence):
-        return ""
+def words_of(text: str) -> Words:
+    """Without case, articles and punctuation. An A is a choice, unless it begins a sentence."""
+    for pattern, spelling in _SPELLINGS.items():
+        text = re.sub(pattern, spelling, text, flags=re.IGNORECASE)
+    tokens = enumerate(found := guards.tokens_of(text))
+    folded = (t if t == "A" and (i or len(found) < 3) else t.casefold() for i, t in tokens)
+    return tuple(word for word in folded if word not in ("a", "an", "the"))
 
+
+def content_of(found: Iterable[str]) -> Words:
+    """The roots of the words that are more than grammar."""
+    return tuple(guards.stem(word)[:5] for word in map(str.casefold, found) if word not in _GRAMMAR)
+
+
+def _unframed(sentence: str, courteous: Callable[[str], bool]) -> str:
     def is_frame(clause: str) -> bool:
         # A few words may be a condition, such as "as you go higher", and look like a courtesy.
-        return (dropped if len(guards.tokens_of(clause)) >= _CLAUSE_TOKENS else _is_courtesy)(
-            clause
-        )
+        return is_plain(clause) or (len(guards.tokens_of(clause)) >= 5 and courteous(clause))
 
-    whole = sentence
-    for _ in range(2):
-        if (end := _CLAUSE_END.search(sentence)) and is_frame(sentence[: end.start()]):
-            if _OFFER.match(sentence, 0, end.start()) and not any(map(str.isdigit, sentence)):
-                return ""
-            sentence = sentence[end.end() :].lstrip()
-    if (ends := list(_CLAUSE_END.finditer(sentence))) and is_frame(sentence[ends[-1].end() :]):
-        sentence = sentence[: ends[-1].start()] + "."
-    if dropped(sentence if len(sentence) > _WORD_CHARS else whole):
+    if is_plain(sentence):
         return ""
-    lead_in = _LEAD_IN.match(sentence)
-    return sentence[lead_in.end() :] if lead_in else sentence
-
-
-def _is_courtesy(text: str) -> bool:
-    tokens = guards.tokens_of(_COURTEOUS_NEGATION.sub("", text).casefold())
-    words = {token for token in tokens if any(map(str.isalnum, token))}
-    return bool(words & _COURTEOUS) and words <= _COURTEOUS | _NEUTRAL
+    while (end := _CLAUSE_END.search(sentence)) and is_frame(sentence[: end.start()]):
+        sentence = sentence[end.end() :].lstrip()
+    ends = list(_CLAUSE_END.finditer(sentence))
+    if ends and ends[-1][0][0] not in ":\uff1a" and is_frame(sentence[ends[-1].end() :]):
+        sentence = sentence[: ends[-1].start()] + "."
+    return "" if is_plain(sentence) or courteous(sentence) else sentence

@@ -17,7 +17,7 @@ _MISSES = {
     "audit": "they were audits. Their share falls while the audited answers are right",
     "behind": "audits waited for their comparison. Its model is still loading, or this process "
     "gets more answers than one thread compares",
-    "guard": "the nearest questions had other numbers, negations or another order",
+    "guard": "the nearest questions differed in numbers, negations, opposites, order or language",
     "dialogue": "their earlier messages differed. See the option `dialogue`",
     "judge": "your judge refused them",
     "rejected": "feedback() had reported their hits as wrong",

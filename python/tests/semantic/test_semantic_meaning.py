@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import pydoc_data.topics
 import random
 import socket
 import subprocess
@@ -11,12 +12,14 @@ import time
 
 import pytest
 import semantic_data as data
+from answer_mutations import mutants
 from conftest import ROOT
 from terrace.semantic import FixedThreshold, SemanticCache, meaning, same_meaning
 from terrace.semantic.embedding import ENGLISH, MULTILINGUAL
-from terrace.semantic.encoder_graph import graph_of
-from terrace.semantic.entailment import ENTAILMENT
-from terrace.semantic.language import is_english
+from terrace.semantic.encoder_graph import QUANTIZED, graph_of
+from terrace.semantic.entailment import ENTAILMENT, Entailment
+from terrace.semantic.language import IDENTIFIER, is_english
+from terrace.semantic.learning import _agrees_with_group
 from test_semantic_cache import make, questions
 
 STEPS = "open the cards tab in the app, choose the new card and tap the green button"
@@ -50,6 +53,30 @@ def test_what_takes_no_model(stored, fresh, same):
         "Ann pays the rent to Bob every month.|Bob pays the rent to Ann every month.",
         "Freeze the card in the app.|Freeze the card in the app. A fee applies.",
         "Run this in the folder:\n```\nrm -r a\n```|Run this in the folder:\n```\nrm -r b\n```",
+        "1. Back up the disk.\n2. Format the disk.|1. Format the disk.\n2. Back up the disk.",
+        "Back up the disk. Erase all files.|Wipe all files and make a backup of the disk.",
+        "Allowed:\n- pens\nForbidden:\n- knives|Allowed:\n- knives\nForbidden:\n- pens",
+        "- Fruit\n  - figs\n- nuts\n- Bread|- Fruit\n  - figs\n  - nuts\n- Bread",
+        "Ann: I pay the rent.\nBob: I cook.|Bob: The rent is paid by me.\nAnn: I do the cooking.",
+        "The cheapest are rice, oats and beans.|The cheapest are beans, oats and rice.",
+        "8. That is the number of its legs.|6. That is the number of its legs.",
+        "1. Oktober ist der Termin.|Oktober ist der Termin.",
+        "You can register for VAT this year.|You have to register for VAT this year.",
+        "You might pay a fee on delivery.|You will have to pay a fee on delivery.",
+        "The result is 2**10 or 2**11 bytes.|The result is 210 or 211 bytes.",
+        "The line carries 5 MB per second.|The line carries 5 Mb per second.",
+        "The loop ends when x != y holds.|The loop ends when x = y holds.",
+        "No, refunds are given in cash.|No refunds are given in cash.",
+        "The seal is loose. That is a problem.|The seal is loose. That is not a problem.",
+        "You can call us. You must pay.|You must call us. You can pay.",
+        "1. Excellent\n2. Good\n3. Poor|1. Good\n2. Excellent\n3. Poor",
+        "State of the battery: excellent|State of the battery: okay",
+        "The link works for an hour. Check your mail.|The link is not valid for an hour. See mail.",
+        "It costs $5 and arrives in 7 days.|The price is $7, and it comes within 5 days.",
+        "In general, yes. Dogs ride in a box.|In general, no. Dogs ride in a box.",
+        "Use `-r` to read and `-R` to write.|Use `-R` to read and `-r` to write.",
+        '["New York", "Lima"]|["New", "York Lima"]',
+        "The cheapest way is to take the bus.|The fastest way is to take the bus.",
     ],
 )
 def test_another_fact_does_not_agree(pair):
@@ -77,12 +104,61 @@ def test_courtesies_and_rewordings_agree_and_look_alikes_do_not(name, reworded_m
     assert sum(reworded) >= reworded_min * len(reworded)
 
 
-def test_the_graphs_give_the_results_of_transformers():
+def test_mutants_of_public_texts_disagree():
+    """The texts are paragraphs of Python's reference manual."""
+    rng = random.Random(1)
+    parts = {part for text in pydoc_data.topics.topics.values() for part in text.split("\n\n")}
+    texts = sorted(" ".join(part.split()) for part in parts if 200 < len(part) < 1200)
+    pairs = [(text, mutant) for text in rng.sample(texts, 60) for _, mutant in mutants(text, rng)]
+    assert len(pairs) > 250
+    missed = [pair for pair in pairs if same_meaning(*pair)]
+    assert len(missed) <= 0.01 * len(pairs), missed
+
+
+@pytest.mark.parametrize("words", [20, 65, 200])
+def test_most_rewordings_agree_and_most_with_a_wrong_fact_do_not(words):
+    answers, reworded, wrong = zip(*data.rewordings(words), strict=True)
+    assert sum(map(same_meaning, answers, reworded)) >= 0.7 * len(answers)
+    assert sum(map(same_meaning, answers, wrong)) <= 0.4 * len(answers)
+
+
+def test_an_audit_notices_another_order_in_the_served_answers_own_group():
+    """Earlier releases have stored such groups."""
+    served, fresh = "1. Nimbus Air\n2. Comet Flex", "1. Comet Flex\n2. Nimbus Air"
+    assert not _agrees_with_group(fresh, [served, fresh])
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        "How do I turn on dark mode?|How can I turn on dark mode?|Help me switch dark mode off.",
+        "How do I thaw the meat?|How do I defrost the meat?|How do I freeze the meat?",
+        "¿Cómo puedo cerrar mi cuenta?|Quiero cerrar mi cuenta.|Como posso fechar a minha conta?",
+        "Quiero activar el modo oscuro.|¿Cómo activo el modo oscuro?|Quiero desactivar ese modo.",
+        "Как изменить мой пароль?|Я хочу поменять свой пароль|Як змінити мій пароль?",
+        "怎么修改我的密码|我想修改密码|パスワードを変更するには",
+    ],
+)
+def test_an_opposite_or_another_language_does_not_hit(client, texts):
+    assert all(model.get(wait=None) for model in (ENGLISH, MULTILINGUAL, ENTAILMENT, IDENTIFIER))
+    stored, alike, other = texts.split("|")
+    cache = make(client, embedding=None, decision=FixedThreshold(0.5))
+    assert cache.store(stored, "answer")
+    assert (cache.check(alike).reason, cache.check(other).reason) == ("similar", "guard")
+
+
+def test_the_graphs_give_the_results_of_transformers(monkeypatch):
     """The figures are those of transformers 5.19.0. DeBERTa's far distances begin at 128 tokens."""
+    quantized = ENTAILMENT.get(wait=None)
+    monkeypatch.delitem(QUANTIZED, "deberta-v2")
+    exact = Entailment()
     for filler, wanted in ((0, [0.00342, 0.00064]), (25, [0.00554, 0.00139])):
         premise = "The card is blue. " + "It rained on the town all day. " * filler
-        got = ENTAILMENT.get(wait=None).infer(premise, "The card may be new.")
+        got = exact.infer(premise, "The card may be new.")
         assert list(got) == pytest.approx(wanted, abs=2e-5)
+    pairs = [(STORED, REWORDED.replace("green", color)) for color in ("green", "red")]
+    for pair in pairs:
+        assert 0 < abs(quantized.infer(*pair).entailment - exact.infer(*pair).entailment) < 0.02
     padded, _ = MULTILINGUAL.get(wait=None).embed_batch(["怎么修改密码", STORED])
     assert list(padded[:4]) == pytest.approx([-0.04585, 0.04416, -0.04077, -0.05501], abs=2e-5)
     with pytest.raises(ValueError, match=r"'mpnet'.*model\.onnx"):
