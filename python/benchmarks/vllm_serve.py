@@ -14,7 +14,6 @@ import os
 import pathlib
 import signal
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +24,7 @@ from typing import Any
 from bench_report import Report, Unmeasurable, free_port, positive, ready_node, run, wait_for_port
 
 # isort: split
+from terrace.evaluation.process_group import start_group
 from terrace.evaluation.vllm_server import metric
 
 TOKENIZER = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -62,9 +62,7 @@ def write_model(folder: str) -> None:
 def server(command: list[str], port: int) -> Iterator[None]:
     """Runs a program and its children. Yields once it listens."""
     with tempfile.TemporaryFile("w+") as log:
-        process = subprocess.Popen(
-            command, env=os.environ | ENVIRONMENT, stdout=log, stderr=log, start_new_session=True
-        )
+        process = start_group(command, env=os.environ | ENVIRONMENT, stdout=log, stderr=log)
         try:
             if not wait_for_port(port, process):
                 log.seek(0)
