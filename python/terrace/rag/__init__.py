@@ -110,7 +110,7 @@ def aligned_request(
 
 def _extra_body(fields: dict[str, Any], cache_salt: str | None) -> dict[str, Any]:
     for name in sorted(fields.keys() - _FIELDS):
-        if "salt" in name or difflib.get_close_matches(name, ["cache_salt", *_FIELDS], cutoff=0.85):
+        if "salt" in name or difflib.get_close_matches(name, ["cache_salt", *_FIELDS], cutoff=0.8):
             raise ValueError(
                 f"unknown keyword {name}; choose from cache_salt, {', '.join(_FIELDS)}"
             )

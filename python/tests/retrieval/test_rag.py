@@ -146,12 +146,14 @@ def test_a_field_of_another_connector_is_named_and_still_sent():
     assert request["extra_body"]["kv_transfer_params"]["remote_engine_id"] == "one"
 
 
-@pytest.mark.parametrize("form", ["%Y-%m-%d", "%d %B %Y", "%d %b %Y", "%B %-d, %Y"])
+@pytest.mark.parametrize("form", ["%Y-%m-%d", "%d %B %Y", "%d %b %Y", "%A, %B %-d, %Y"])
 def test_todays_date_ends_the_shared_prefix_without_a_template(form):
     dates = Dates(types.SimpleNamespace(decode=lambda tokens: bytes(tokens).decode()))
     today, fixed = (f"Date: {day:{form}}. Answer." for day in (date.today(), date(2024, 7, 26)))
     assert dates.undated(today.encode()) == len("Date:")
     assert dates.undated(fixed.encode()) == len(fixed)
+    other = f"Order 3{date.today():%d %B %Y}"
+    assert dates.undated(other.encode()) == len(other)
 
 
 def test_ingest_says_why_it_cannot_start(tmp_path, capsys):

@@ -7,6 +7,7 @@ import contextlib
 import datetime
 import functools
 import itertools
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -31,8 +32,8 @@ class Dates:
         found = [text.index(lead) + len(lead) for lead in self._leads if lead in text]
         # A server may have another template than the tokenizer, and another time zone.
         days = (datetime.date.today() + datetime.timedelta(shift) for shift in (-1, 0, 1))
-        dates = (day.strftime(form) for day in days for form in _FORMATS)
-        found += [text.index(date) for date in dates if date in text]
+        dates = (day.strftime(rf"(?<!\d)((%A|%a),?)?({'|'.join(_FORMATS)})") for day in days)
+        found += [at.start() for date in dates if (at := re.search(date, text))]
         if not found:
             return len(tokens)
         end = bisect.bisect_right(list(itertools.accumulate(map(len, pieces))), min(found))
