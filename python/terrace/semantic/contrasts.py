@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from terrace.semantic.entailment import ENTAILMENT, SURE
 from terrace.semantic.guards import stem
-from terrace.semantic.statements import content_of, words_of
+from terrace.semantic.statements import content_of, statements_of, words_of
 
 # These are no opposites in a question.
 _FRAMING = {"can", "could", "may", "might", "should", "must", "will", "able", "any", "some"}
@@ -25,7 +25,7 @@ for _set in re.split("[;\n]", re.sub("#.*", "", _TABLE)):
 
 def meanings_of(words: Iterable[str]) -> Counter[tuple[str, str]]:
     """Each is a set of the table, and the first word for the meaning in that set."""
-    return Counter(meaning for word in words for meaning in _MEANINGS.get(stem(word), ()))
+    return Counter(each for word in words for each in _MEANINGS.get(stem(word.casefold()), ()))
 
 
 def contrasted(first: Iterable[str], second: Iterable[str], mark: str = "") -> bool:
@@ -36,11 +36,13 @@ def contrasted(first: Iterable[str], second: Iterable[str], mark: str = "") -> b
 
 def asks_opposite(first: str, second: str, *, infers: bool) -> bool:
     """`infers`: the model, once it has loaded, judges short questions that differ in few words."""
+    first, second = (" ".join(statements_of(text)) for text in (first, second))
     a, b = ([word for word in words_of(text) if word not in _FRAMING] for text in (first, second))
     if contrasted(a, b):
         return True
     own = sorted(len({*content_of(x)} - {*content_of(y)}) for x, y in ((a, b), (b, a)))
-    if infers and own in ([1, 1], [1, 2], [2, 2]) and len(a + b) <= _QUESTION_WORDS_MAX:
+    replaced = own[1] <= 2 and (own[0] > 0 or (len(a) == len(b) and a != b))
+    if infers and replaced and len(a + b) <= _QUESTION_WORDS_MAX:
         with contextlib.suppress(ImportError):  # the first comparison of answers reports it
             model = ENTAILMENT.get()
             return model is not None and model.infer(first, second).contradiction > SURE

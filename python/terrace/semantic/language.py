@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from terrace.semantic.guards import tokens_of
 from terrace.semantic.models import Preloaded, package
 
 _CHARS_READ = 2000
@@ -45,21 +46,24 @@ def is_english(text: str) -> bool:
 
 def _identifier(name: str) -> Any:
     module = package(f"{name}.langid")
-    return module.LanguageIdentifier.from_model_file(module.MODEL_FILE, norm_probs=True)
+    model = module.LanguageIdentifier.from_model_file(module.MODEL_FILE, norm_probs=True)
+    # It often takes a short question for one of the dialects, most of which have longer codes.
+    model.set_languages({code for code in model.nb_classes if len(code) == 2} - {"lb"})
+    return model
 
 
-IDENTIFIER = Preloaded("py3langid", _identifier, "few questions hit that are not English")
+IDENTIFIER = Preloaded("py3langid", _identifier, "fewer questions hit that are not English")
 
 
 def same_language(first: str, second: str) -> bool:
     """False unless that is likely. A multilingual embedding puts translations together."""
-    a, b = (set(_WORD.findall(text[:_CHARS_READ].casefold())) for text in (first, second))
+    a, b = ({*filter(str.isalpha, tokens_of(text.casefold()))} for text in (first, second))
     english = is_english(first) and is_english(second)
     if len(a & b) >= 0.7 * len(a | b) or (english and min(len(w & _ENGLISH) for w in (a, b)) > 1):
         return True
     if (model := IDENTIFIER.or_warn(0)) is None:
-        return english
+        return english or len(a & b) >= 0.4 * len(a | b)
     (ours, p), (theirs, q) = found = [model.classify(t[:_CHARS_READ]) for t in (first, second)]
-    # Keywords without a sign of another language count as English. "zxx" is no language.
-    english &= all(name in ("en", "zxx") or chance < 0.5 for name, chance in found)
+    # Keywords without a sign of another language count as English.
+    english &= all(name == "en" or chance < 0.5 for name, chance in found)
     return english or (ours == theirs and min(p, q) > 0.2)

@@ -8,7 +8,7 @@ from difflib import SequenceMatcher
 
 from terrace.semantic import courtesy, guards
 from terrace.semantic.alignment import Pair, align, conflict, has_values, names_of
-from terrace.semantic.contrasts import contrasted
+from terrace.semantic.contrasts import contrasted, meanings_of
 from terrace.semantic.embedding import ENGLISH, MULTILINGUAL
 from terrace.semantic.entailment import ENTAILMENT, PROBABLE, SURE, Entailment
 from terrace.semantic.language import is_english
@@ -16,12 +16,16 @@ from terrace.semantic.statements import FILLERS, Passage, Words, content_of, sta
 
 _CHARS_MAX = 6000  # of an answer that the models compare; this bounds their time
 _WORDS_MIN = 4  # a shorter answer is a label or a value
-_SHORT_WORDS = 35
+_STRUCTURED = ("{", "[", "<")
+_SHORT_WORDS, _COPY_EDITS_MAX = 35, 3
 _RELATED_MIN = 0.2  # the share of their content that two answers must have in common
 _LONG_WORDS = 220  # of both sides of all pairs that differ
 _DOUBTS_PER_PAIR, _ADDED_WORDS_MAX, _NOT_REFUTED = 0.4, 4, 0.1
 _CONDITIONS = frozenset(("if", "when", "unless", "until", "provided", "except"))
-_FRONTED = re.compile(r"^((?:In|On|At|To|For|If|When|Once|Because|After|Before) [^,]+), (.+)")
+# "In the app, tap it" and "The capital is Lima" say the same if their two parts change places.
+_TURNS = re.compile(
+    r"^((?:In|On|At|To|For|If|When|Once|After|Before) [^,]+|The .+?(?= is ))(,| is) (.*[^.])"
+)
 _NOT = re.compile(r"(?i)(\bnot?|\bnever|n't|(?<=can)not|(?<=with)out)\b(?! need)(?= ?(\w*))")
 _LOAD_SECONDS = 120.0
 
@@ -31,8 +35,11 @@ def at_once(stored: str, fresh: str) -> bool | None:
     if stored == fresh:
         return True
     if not (_is_prose(stored) and _is_prose(fresh)):
-        read = guards.tokens_of if stored.lstrip().startswith(("{", "[", "<")) else words_of
-        return read(stored) == read(fresh) != ()
+        if max(len(stored), len(fresh)) > _CHARS_MAX:
+            return stored.strip() == fresh.strip()
+        if stored.lstrip().startswith(_STRUCTURED):
+            return guards.tokens_of(stored) == guards.tokens_of(fresh)
+        return _same_words(_plain(stored), _plain(fresh))
     a, b = _plain(stored), _plain(fresh)
     if _same_words(a, b):
         return True
@@ -76,7 +83,7 @@ def likeness(first: str, second: str) -> float:
 def _is_prose(answer: str) -> bool:
     text = answer.strip()
     label = text.isascii() and " " not in text  # such as pending_card_payment
-    return len(text) <= _CHARS_MAX and not label and not text.startswith(("{", "[", "<"))
+    return len(answer) <= _CHARS_MAX and not label and not text.startswith(_STRUCTURED)
 
 
 def _same_words(a: Passage, b: Passage) -> bool:
@@ -112,7 +119,7 @@ def _is_changed_copy(model: Entailment, pairs: list[Pair], words: int) -> bool:
     """A copy with moved words or with few changes is how a wrong answer looks. In a whole sentence
     the model overlooks a change, so it gets each alone."""
     if sorted(w for a, _ in pairs for w in a.bare) == sorted(w for _, b in pairs for w in b.bare):
-        turned = ({words_of(_FRONTED.sub(r"\2 \1", x.text)) for x in pair} for pair in pairs)
+        turned = ({words_of(_TURNS.sub(r"\3\2 \1", x.text)) for x in pair} for pair in pairs)
         return any(len(each) > 1 for each in turned) or any(a.bare == b.bare for a, b in pairs)
     edits = {
         (a.bare[i:k], b.bare[j:m]): a.bare[k : k + 1]
@@ -120,17 +127,27 @@ def _is_changed_copy(model: Entailment, pairs: list[Pair], words: int) -> bool:
         for kind, i, k, j, m in SequenceMatcher(None, a.bare, b.bare, False).get_opcodes()
         if kind != "equal" and not FILLERS.issuperset(a.bare[i:k] + b.bare[j:m])
     }
-    # In a short answer, two changes are a rewording.
-    for (old, new), after in edits.items() if len(edits) <= 1 + (words > _SHORT_WORDS) else ():
-        if min(len(old), len(new)) > 2:  # a reworded phrase needs its sentence
-            continue
-        plain = all(content_of(x) and re.fullmatch("[a-z]+", "".join(x)) for x in (old, new))
-        if not plain or old[0][:3] == new[0][:3]:  # the model takes Anna for Anne
-            return True
-        texts = " ".join(old + after), " ".join(new + after)
-        if min(model.infer(*texts), model.infer(*texts[::-1])).entailment < SURE:
-            return True
-    return False
+    lone = len(edits) <= 1 + (words > _SHORT_WORDS)  # more changes may be a light rewording
+    return len(edits) <= _COPY_EDITS_MAX and not all(
+        _is_synonym(model, old, new, after, lone=lone)
+        for (old, new), after in edits.items()
+        # A reworded phrase needs its sentence.
+        if (min(len(old), len(new)) <= 2 if lone else len(old) == len(new) == 1)
+    )
+
+
+def _is_synonym(model: Entailment, old: Words, new: Words, after: Words, *, lone: bool) -> bool:
+    """`after` follows both. What the model cannot judge passes, unless the change is `lone`."""
+    x, y = sorted(guards.stem("".join(each)) for each in (old, new))
+    if x.isdigit() and len(old + new) == 2:  # 3 and three
+        return any(x == number for _, number in meanings_of(max(old, new))) or not lone
+    if x[:3].lower() == y[:3].lower():  # the model takes Anna for Anne, and %Y for %y
+        return x in y and not lone
+    if not (content_of(old) and content_of(new) and re.fullmatch("[a-z]+", x + y)):
+        return not lone
+    texts = " ".join(old + after), " ".join(new + after)
+    found = model.infer(*texts).entailment, model.infer(*texts[::-1]).entailment
+    return min(found) > SURE if lone else max(found) > PROBABLE
 
 
 def _follow(model: Entailment, pairs: list[Pair]) -> bool:

@@ -144,7 +144,7 @@ def package(name: str) -> Any:
     except ImportError as error:
         raise ImportError(
             f"the semantic cache's models need the package {name.split('.', maxsplit=1)[0]}: "
-            f"{INSTALL}, or pass an embedding of your own"
+            f"{INSTALL}"
         ) from error
 
 

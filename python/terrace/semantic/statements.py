@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 
@@ -16,19 +17,20 @@ _CODE = re.compile(r"(```.*?(?:```|\Z))", re.DOTALL)
 _BOLD = re.compile(r"(?<![a-zA-Z\d)*/])\*\*(?=\S)([^*\n]+)(?<=\S)\*\*(?![a-zA-Z\d(])")
 _NUMBERED = re.compile(r"^(\d{1,3})[.)] +", re.MULTILINE)
 _LAYOUT = re.compile(r"^(?:[-*•]|#+) +|^[-=*_|: ]{3,}$", re.MULTILINE)
-_ITEM = re.compile(r"^(?:[-*•]|\d+[.)]) +(.*\S)", re.MULTILINE)
-_NESTED = re.compile(r"^([ \t]+)[-*•] +", re.MULTILINE)
+_ITEM = re.compile(r"(?:^(?:[-*•]|\d+[.)]) +|:\n+)(\S.*)", re.MULTILINE)
+_NESTED = re.compile(r"^([ \t]+)(?=\S)", re.MULTILINE)
 _SENTENCE_END = re.compile(r"\n|(?<=[.!?;])(?<![ .][A-Za-z]\.)\s|(?<=[\u3002\uff01\uff1f\uff1b])")
 _CLAUSE_END = re.compile(r"[,:]\s|\s[-\u2013]\s|[\u2014\uff0c\uff1a]")
 # Punctuation, and other spellings of the same words
 _SPELLINGS = {
-    r"(?<=\S)(?<!\bno(?=,))(?:[.,;:]|(?<!\d)!)(?=[\s\"')]|$)|[\"`\u201c\u201d]": "",
+    r"(?<=\S)(?<!\bno(?=,))(?:[.,;:]|(?<!\d)(?<!\b[a-z])!)(?=[\s\"')]|$)|[\"`\u201c\u201d]": "",
     r"[\u2014\u3001\u3002\uff01\uff0c\uff1a\uff1b]": " ",
     r"\bcan(?:'t|not)": "can not", r"\bwon't": "will not", r"n't\b": " not", r"'ll\b": " will",
     r"'re\b": " are", r"'ve\b": " have", r"\b(it|that|there|here)'s": r"\1 is",
     r"(?<!not )(?<!what you )\b(?:will )?(?:have|has|needs?) to\b": "must",
     r"\b(?:is|are) able to\b": "can", r"^should\b": "if", r"\bhalf an hour": "30 minutes",
-    r"\b([ap])\.m\b": r"\1m",
+    r"\b([ap])\.m\b": r"\1m", r"'m\b": " am", r" percent\b": "%", "\u2013": "-",
+    r"(?:^a|(?-i:\ba)|\ban|\bthe) (?!few|little)(?=[\w$€£])": "",
 }  # fmt: skip
 # Code, addresses, options, camelCase and units such as Mb
 _LITERAL = re.compile(
@@ -41,12 +43,12 @@ _LEAD_IN = re.compile(
     r"|you (?:can|should|must|will want to)(?! not)|(?:all|what) you (?:\w+ ){0,3}do is(?: to)?"
     r"|(?:best|easiest|simplest|quickest) way(?: to do \w+)? is to|(?:note|remember) that) )+"
 )
-FILLERS = words("is are be do does that which your simply please ' s")
+FILLERS = words("is are be do does that which your simply please and 😊")
 _GRAMMAR = FILLERS | words(
     "i me my we us our you they them their its this these those there here was were been am has "
-    "have had did to of in on at by for from with as into out up off over about and or but if when "
+    "have had did to of in on at by for from with as into out up off over about or but if when "
     "while since because how what where not no get can could may might should must will would ? "
-    "it then just also so ( )"
+    "it then just also so ( ) ' s"
 )
 
 
@@ -66,7 +68,8 @@ class Passage:
 def statements_of(answer: str, courteous: Callable[[str], bool] = lambda _: False) -> list[str]:
     """A block of code is one statement. Courtesies go from both ends, unless they are all.
     `courteous` can recognize more courtesies than is_plain() does."""
-    items = _ITEM.findall(answer)  # "- Good" is no courtesy
+    answer = textwrap.dedent(answer).strip()
+    items = list(map(str.strip, _ITEM.findall(answer)))  # "- Good" is no courtesy
     numbers = [int(number) for number in _NUMBERED.findall(answer)]
     if numbers[:2] == [1, 2] and all(b in (1, a + 1) for a, b in pairwise(numbers)):
         answer = _NUMBERED.sub("", answer)
@@ -75,11 +78,11 @@ def statements_of(answer: str, courteous: Callable[[str], bool] = lambda _: Fals
         plain = _LAYOUT.sub("", _BOLD.sub(r"\1", part.replace("\u2019", "'")))
         depths = sorted(set(_NESTED.findall(plain)))
         for depth, indent in enumerate(depths, 1):  # it says to which item an item belongs
-            plain = re.sub(f"(?m)^{indent}[-*•] +", "> " * depth, plain)
+            plain = re.sub(f"(?m)^{indent}(?=\\S)([-*•] +)?", "> " * depth, plain)
         sentences += [part] if i % 2 else filter(None, map(str.strip, _SENTENCE_END.split(plain)))
     kept = list(sentences)
     for end in (0, -1):
-        while kept and not kept[end].startswith("```") and kept[end] not in items:
+        while kept and kept[end][0] not in '`"' and kept[end] not in items:
             kept[end] = _unframed(kept[end], courteous)
             if kept[end]:
                 break
@@ -88,12 +91,10 @@ def statements_of(answer: str, courteous: Callable[[str], bool] = lambda _: Fals
 
 
 def words_of(text: str) -> Words:
-    """Without case, articles and punctuation. An A is a choice, unless it begins a sentence."""
+    """Without articles and punctuation. Only a single letter keeps its case, as in %Y."""
     for pattern, spelling in _SPELLINGS.items():
         text = re.sub(pattern, spelling, text, flags=re.IGNORECASE)
-    tokens = enumerate(found := guards.tokens_of(text))
-    folded = (t if t == "A" and (i or len(found) < 3) else t.casefold() for i, t in tokens)
-    return tuple(word for word in folded if word not in ("a", "an", "the"))
+    return tuple(t if len(t) == 1 and t != "I" else t.casefold() for t in guards.tokens_of(text))
 
 
 def content_of(found: Iterable[str]) -> Words:

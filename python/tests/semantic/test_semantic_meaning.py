@@ -76,11 +76,33 @@ def test_what_takes_no_model(stored, fresh, same):
         "In general, yes. Dogs ride in a box.|In general, no. Dogs ride in a box.",
         "Use `-r` to read and `-R` to write.|Use `-R` to read and `-r` to write.",
         '["New York", "Lima"]|["New", "York Lima"]',
+        "We got your mail. I can't help you with that.|We got your mail. I can help you with that.",
+        "In English that means:\nGood luck!|In English that means:\nThank you very much!",
+        "Run this in a shell.\n`sort -m`|Run this in a shell.\n`sort -d`",
+        "The fee is waived when you buy a ticket.|The fee is reduced when you purchase a ticket.",
+        "Use the format %Y-%m-%d for dates.|Use the format %y-%M-%d for dates.",
+        "There are n! ways to do it.|There are n ways to do it.",
+        "if done:\n  save()\n  stop()|if done:\n  save()\nstop()",
         "The cheapest way is to take the bus.|The fastest way is to take the bus.",
     ],
 )
 def test_another_fact_does_not_agree(pair):
     assert not same_meaning(*pair.split("|"))
+
+
+@pytest.mark.parametrize(
+    "pair",
+    [
+        "Paris|**Paris**",
+        "The capital of France is Paris.|Paris is the capital of France.",
+        "The parcel arrives in 3 days.|The parcel arrives in three days.",
+        "Open the app and tap Cards.|Open the app. Tap Cards.",
+        "The shop is closed today.|Unfortunately, the shop is closed today.",
+        "Die Karte kommt mit der Post.|Hallo! Die Karte kommt mit der Post.",
+    ],
+)
+def test_a_harmless_change_agrees(pair):
+    assert same_meaning(*pair.split("|"))
 
 
 @pytest.mark.parametrize(
@@ -134,7 +156,7 @@ def test_an_audit_notices_another_order_in_the_served_answers_own_group():
         "How do I turn on dark mode?|How can I turn on dark mode?|Help me switch dark mode off.",
         "How do I thaw the meat?|How do I defrost the meat?|How do I freeze the meat?",
         "¿Cómo puedo cerrar mi cuenta?|Quiero cerrar mi cuenta.|Como posso fechar a minha conta?",
-        "Quiero activar el modo oscuro.|¿Cómo activo el modo oscuro?|Quiero desactivar ese modo.",
+        "Quiero abrir mi cuenta.|¿Cómo puedo abrir mi cuenta?|Quiero cerrar mi cuenta.",
         "Как изменить мой пароль?|Я хочу поменять свой пароль|Як змінити мій пароль?",
         "怎么修改我的密码|我想修改密码|パスワードを変更するには",
     ],
