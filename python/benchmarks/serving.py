@@ -172,8 +172,7 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
         for cache, figures in caches.items() if options.json else ():
             report.figures |= {f"{case}, {cache}: {name}": value for name, value in figures.items()}
     if options.chart:
-        title = "Mean time to first token, with a simulated GPU (shorter is better)"
-        options.chart.write_text(chart(title, means))
+        options.chart.write_text(chart(means))
     return report
 
 
@@ -183,7 +182,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help=f"the folder of {' and '.join(traffic.FILES.values())} [TERRACE_TRACES]")  # fmt: skip
     add("--only", nargs="+", default=traffic.NAMES, choices=traffic.NAMES, help="these traces")
     add("--models", nargs="+", default=list(GPUS), choices=GPUS)
-    add("--replicas", nargs="+", type=positive, default=[1, 4], help="they get requests in turn")
+    add("--replicas", nargs="+", type=positive, default=[4, 1], help="they get requests in turn")
     add("--ranks", type=int, default=1, choices=[1, 2, 4, 8], help="whose connectors run")
     add("--caches", nargs="+", default=[NONE, OFFLOADING, TERRACE, UNLIMITED], metavar="NAME",
         help=f"of %(default)s and {list(VARIANTS)[1:]}; any other name is a commit")  # fmt: skip
