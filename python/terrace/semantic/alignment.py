@@ -63,7 +63,7 @@ def conflict(a: Passage, b: Passage, names: set[str]) -> str:
     lists = product(_lists_of(a), _lists_of(b))
     may_move = len(b.parts) == 1 and _SUBORDINATE & ({*a.words} ^ {*b.words})
     # Words of the two sides that have the same neighbor
-    places = [(x, y) for (x, at), (y, other) in product(_places(a), _places(b)) if at == other]
+    places = {(x, y) for (x, at), (y, other) in product(_places(a), _places(b)) if at == other}
     moved = [(word,) for word in a.words if (word, word) not in places]
     replaced = [([x], [y]) for x, y in places if x not in b.words and y not in a.words]
     numbers = [each for each in moved if each[0][0].isdigit()]
@@ -86,9 +86,9 @@ def _lists_of(passage: Passage) -> list[list[Words]]:
     return [[content_of(item.split()) for item in each] for each in lists]
 
 
-def _places(passage: Passage) -> list[tuple[str, object]]:
+def _places(passage: Passage) -> set[tuple[str, object]]:
     words = [word for word in passage.words if word not in FILLERS]
-    return [(x, (y, side)) for side in (1, -1) for x, y in pairwise(words[::side])]
+    return {(x, (y, side)) for side in (1, -1) for x, y in pairwise(words[::side])}
 
 
 def _reordered(parts: Sequence[Sequence[str]], words: Sequence[str], parts_min: int = 2) -> bool:

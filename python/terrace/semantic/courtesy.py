@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 from terrace.semantic import guards
-from terrace.semantic.embedding import Embedding
+from terrace.semantic.embedding import OnnxEmbedding
 from terrace.semantic.models import package
 
 _EXAMPLES = json.loads(pathlib.Path(__file__).with_name("courtesy_examples.json").read_bytes())
@@ -52,7 +52,7 @@ def is_plain(text: str) -> bool:
 
 
 @functools.lru_cache(4096)
-def seems(text: str, embedding: Embedding, english: bool) -> bool:
+def seems(text: str, embedding: OnnxEmbedding, english: bool) -> bool:
     """Whether the sentence or clause states nothing. A number, a name, a yes or a no is a fact."""
     plain = _IDIOM.sub("", text.casefold())
     states = (
@@ -68,7 +68,7 @@ def seems(text: str, embedding: Embedding, english: bool) -> bool:
 
 
 @functools.cache
-def _regression(embedding: Embedding, english: bool) -> tuple[Any, Any]:
+def _regression(embedding: OnnxEmbedding, english: bool) -> tuple[Any, Any]:
     """Kernel ridge regression. The kernel is the cosine's cube: about 0 for unrelated texts."""
     np, courtesies = package("numpy"), _EXAMPLES["courtesies"]
     texts = [text for text in courtesies + _EXAMPLES["statements"] if text.isascii() or not english]

@@ -34,8 +34,8 @@ _SPELLINGS = {
 }  # fmt: skip
 # Code, addresses, options, camelCase and units such as Mb
 _LITERAL = re.compile(
-    r"(?s)(```.*?(?:```|\Z))|`([^`\n]+)`|(\b[\w-]{2,64}(?:[._/@]\w{2,})+|\B--?[a-zA-Z]+|\b[a-z]+[A-Z]\w*)"
-    r"|\d ?([KMGT]i?[bBW])"
+    r"(?s)(```.*?(?:```|\Z))|`([^`\n]+)`|(\b[\w-]{2,64}(?:[._/@]\w{2,})+|\B--?[a-zA-Z]+"
+    r"|\b[a-z]+[A-Z]\w*)|\d ?([KMGT]i?[bBW])"
 )
 # Ways to lead into the same advice
 _LEAD_IN = re.compile(
@@ -53,7 +53,7 @@ _GRAMMAR = FILLERS | words(
 
 
 class Passage:
-    """Statements that follow each other."""
+    """Statements in a row. `wordings` has the words of each, and `parts` the content of each."""
 
     def __init__(self, statements: Sequence[str]) -> None:
         self.statements, self.text = statements, " ".join(statements)

@@ -1,5 +1,6 @@
 """`terrace try` against a scripted server, for faults that a real engine shows only by chance.
 The tests in python/tests/package run it against vLLM and SGLang."""
+
 import collections
 import http.server
 import json
@@ -59,7 +60,9 @@ class Engine:
             return 401, {"error": "Unauthorized"}
         routes = {
             "/v1/models": lambda: (
-                200, {"data": [each | {"max_model_len": self.context} for each in self.models]}),
+                200,
+                {"data": [each | {"max_model_len": self.context} for each in self.models]},
+            ),
             "/v1/completions": lambda: self.complete(json.loads(body)),
             {"vllm": "/metrics", "sglang": "/server_info"}.get(self.kind): self.describe,
         }
@@ -69,12 +72,18 @@ class Engine:
 
     def describe(self):
         if self.kind == "sglang":
-            return 200, {"max_total_num_tokens": self.capacity, "page_size": self.block,
-                         "hicache_storage_backend": "dynamic" if self.adapter else "file"}
+            return 200, {
+                "max_total_num_tokens": self.capacity,
+                "page_size": self.block,
+                "hicache_storage_backend": "dynamic" if self.adapter else "file",
+            }
         labels = f'block_size="{self.block}",kv_cache_size_tokens="{self.capacity}"'
         counts = {**self.counts, f'cache_config_info{{hash_block_size="None",{labels}}}': 1}
-        return 200, "".join(f"vllm:{name} {count:e}\n" for name, count in counts.items()
-                            if self.adapter or "terrace" not in name)
+        return 200, "".join(
+            f"vllm:{name} {count:e}\n"
+            for name, count in counts.items()
+            if self.adapter or "terrace" not in name
+        )
 
     def reset(self):
         if self.refusals:
@@ -106,9 +115,14 @@ class Engine:
         self.own[prompt] = whole
         while sum(self.own.values()) > self.capacity:
             del self.own[next(iter(self.own))]
-        self.counts.update({"prompt_tokens_total": tokens + self.foreign, OWN: own,
-                            EXTERNAL: external + self.foreign,
-                            "terrace_blocks_loaded_total": self.foreign // self.block})
+        self.counts.update(
+            {
+                "prompt_tokens_total": tokens + self.foreign,
+                OWN: own,
+                EXTERNAL: external + self.foreign,
+                "terrace_blocks_loaded_total": self.foreign // self.block,
+            }
+        )
         events = [{"choices": [{"text": answer}]}, {"usage": {"prompt_tokens": tokens}}]
         if request.get("return_cached_tokens_details"):
             events += [{"sglext": {"cached_tokens_details": {"device": own, "storage": external}}}]
@@ -189,9 +203,26 @@ class TryTest(CliCase):
 
     def test_https(self):
         certificate, key = self.root / "server.pem", self.root / "server.key"
-        subprocess.run(["openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=a",
-                        "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out",
-                        certificate], check=True, capture_output=True)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-newkey",
+                "ed25519",
+                "-nodes",
+                "-subj",
+                "/CN=a",
+                "-addext",
+                "subjectAltName=IP:127.0.0.1",
+                "-keyout",
+                key,
+                "-out",
+                certificate,
+            ],
+            check=True,
+            capture_output=True,
+        )
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(certificate, key)
         url = f"https://{self.serve(tls=tls).url}"
@@ -234,9 +265,11 @@ class TryTest(CliCase):
         self.assertIn("only for administrators", self.refusal(engine.url, "--yes"))
 
     def test_replies_that_are_no_answer(self):
-        for reply, said in (((200, "data: " + "[" * 100_000 + "\n"), "did not stream"),
-                            ((200, 'data: {"error": {"message": "it died"}}\n'), "it died"),
-                            ((400, {"error": {"message": "too long"}}), "lower --tokens")):
+        for reply, said in (
+            ((200, "data: " + "[" * 100_000 + "\n"), "did not stream"),
+            ((200, 'data: {"error": {"message": "it died"}}\n'), "it died"),
+            ((400, {"error": {"message": "too long"}}), "lower --tokens"),
+        ):
             engine = self.serve(replies={"/v1/completions": reply})
             self.assertIn(said, self.refusal(engine.url, "--yes"))
 
