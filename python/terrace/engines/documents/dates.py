@@ -13,8 +13,11 @@ from typing import Any
 
 from terrace.engines.documents.separator import without_spaces
 
-# Each of their fields begins with another character.
-_TIMES = (datetime.datetime(1999, 2, 3, 3, 3, 3), datetime.datetime(2028, 12, 26, 22, 22, 22))
+# A macro replaces the clock, because transformers passes no function to a template.
+_CLOCKS = [
+    "{% macro strftime_now(format) %}" + day + "{% endmacro %}{{ '' }}"
+    for day in ("1999-02-03", "2028-12-26")
+]
 _FORMATS = ("%Y-%m-%d", "%d%B%Y", "%d%b%Y", "%-d%B%Y", "%-d%b%Y", "%B%d,%Y", "%B%-d,%Y")
 _MARK = "\0"  # stands for the text of a message
 _LEAD_CHARS = 16
@@ -47,9 +50,10 @@ def _leads(tokenizer: Any) -> Iterator[str]:
     for roles in (("system", "user"), ("user",)):
         chat = [{"role": role, "content": _MARK} for role in roles]
         with contextlib.suppress(Exception):  # there is no template, or it refuses these roles
+            template = tokenizer.get_chat_template()
             first, second = (
-                tokenizer.apply_chat_template(chat, tokenize=False, strftime_now=time.strftime)
-                for time in _TIMES
+                tokenizer.apply_chat_template(chat, tokenize=False, chat_template=clock + template)
+                for clock in _CLOCKS
             )
             same = sum(itertools.takewhile(bool, map(str.__eq__, first, second)))
             *messages, lead = first[:same].split(_MARK)
