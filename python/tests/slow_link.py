@@ -31,6 +31,10 @@ class SlowLink:
         return self
 
     def __exit__(self, *_):
+        self.kill()
+
+    def kill(self):
+        """Also drops the bytes that wait in the relay's sockets, which would outlive the node."""
         _close(*self._sockets)
         self.node.kill()
 

@@ -165,9 +165,9 @@ def test_the_model_computes_its_first_layer_while_the_node_dies_with_the_last(mo
 
         def kill_after_a_layer(loads, layer):
             wait(loads, layer)
-            if loads._transfers and layer == 1 and not planes.value:
+            if loads._transfers and layer == 0 and not planes.value:
+                planes.value = loads._transfers[-1].operation.layers_ready
                 node.kill()
-                planes.value = loads._transfers[0].operation.layers_ready
 
         Loads.wait_until = kill_after_a_layer
         engine = Engine(model(kind), **linker(endpoint, **PATIENT))
@@ -176,7 +176,7 @@ def test_the_model_computes_its_first_layer_while_the_node_dies_with_the_last(mo
 
     with SlowLink(*NODE) as link:
         link.set_rate(100_000)
-        answer, planes = in_own_process(serve, link.endpoint, serves=link.node)
+        answer, planes = in_own_process(serve, link.endpoint, serves=link)
     assert planes >= 2
     assert answer.equals(right)
     assert (answer.cached, answer.retractions) == (0, 1)
