@@ -269,6 +269,7 @@ class TryTest(CliCase):
             ((200, "data: " + "[" * 100_000 + "\n"), "did not stream"),
             ((200, 'data: {"error": {"message": "it died"}}\n'), "it died"),
             ((400, {"error": {"message": "too long"}}), "lower --tokens"),
+            ((308, ""), "to which it redirects"),
         ):
             engine = self.serve(replies={"/v1/completions": reply})
             self.assertIn(said, self.refusal(engine.url, "--yes"))

@@ -26,7 +26,9 @@ Status refusal_in(const WebReply& reply, const std::string& url, const std::stri
     return error(StatusCode::kUnauthenticated,
                  what + "; give a key that allows this with --api-key or OPENAI_API_KEY");
   }
-  if (reply.status >= 500) return error(StatusCode::kUnavailable, what);
+  if (reply.status / 100 == 3)
+    return error(StatusCode::kFailedPrecondition, what + "; give the URL to which it redirects");
+  if (reply.status >= 500 || reply.status == 429) return error(StatusCode::kUnavailable, what);
   return error(StatusCode::kFailedPrecondition, what + cure);
 }
 

@@ -49,7 +49,7 @@ std::optional<TrialCause> cause_in_sources(const TrialRecord& record) {
           ? ""
           : " The nodes served objects meanwhile, so Terrace may be a level below it.";
   if (record.facts.engine.empty()) {
-    return {{"no_counters", "The server does not report its hits." + served +
+    return {{"no_counters", "The server does not report the source of its hits." + served +
                                 " Give the URL of the engine instead of a router's, and start vLLM "
                                 "without --disable-log-stats."}};
   }

@@ -57,6 +57,7 @@ class TrialSteps {
     TERRACE_ASSIGN_OR_RETURN(record_.repeated, server_->ask(prompt, kTrialAnswerTokens));
     say("Emptying the engine's own cache");
     TERRACE_RETURN_IF_ERROR(empty_cache(tokens));
+    nodes_ = NodeRound(globals_, Scope::cluster);  // a node that has failed may be back
     TERRACE_ASSIGN_OR_RETURN(before, sample());
     say("Asking again");
     TERRACE_ASSIGN_OR_RETURN(record_.second, server_->ask(prompt, kTrialAnswerTokens));
@@ -151,6 +152,8 @@ class TrialSteps {
   Status empty_cache(int64_t prompt_tokens) {
     if (options_.displace_tokens > 0) return displace(options_.displace_tokens, prompt_tokens);
     Status reset = reset_when_idle();
+    if (reset.code() == StatusCode::kUnauthenticated)
+      return error(reset.code(), reset.message() + ", or use --displace-tokens");
     if (reset.code() != StatusCode::kUnimplemented) return reset;
     const int64_t tokens = record_.facts.cache_tokens * 11 / 10;
     if (tokens > 0 && time_for(tokens) <= kDisplacingTimeMax)
