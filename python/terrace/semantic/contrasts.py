@@ -14,6 +14,7 @@ from terrace.semantic.statements import content_of, statements_of, words_of
 
 # These are no opposites in a question.
 _FRAMING = {"can", "could", "may", "might", "should", "must", "will", "able", "any", "some"}
+_PHRASAL_VERB = re.compile(r"(?i)\b(log|sign|check|opt|zoom)[ -](?=in\b|out\b)")
 _QUESTION_WORDS_MAX = 50  # of both questions; a request waits for the model
 _TABLE = pathlib.Path(__file__).with_name("contrasts.txt").read_text("utf-8")
 _MEANINGS: dict[str, set[tuple[str, str]]] = {}
@@ -37,7 +38,8 @@ def contrasted(first: Iterable[str], second: Iterable[str], mark: str = "") -> b
 def asks_opposite(first: str, second: str, *, infers: bool) -> bool:
     """`infers`: the model, once it has loaded, judges short questions that differ in few words."""
     first, second = (" ".join(statements_of(text)) for text in (first, second))
-    a, b = ([word for word in words_of(text) if word not in _FRAMING] for text in (first, second))
+    joined = (words_of(_PHRASAL_VERB.sub(r"\1", text)) for text in (first, second))
+    a, b = ([word for word in words if word not in _FRAMING] for words in joined)
     if contrasted(a, b):
         return True
     own = sorted(len({*content_of(x)} - {*content_of(y)}) for x, y in ((a, b), (b, a)))
