@@ -156,6 +156,18 @@ def test_todays_date_ends_the_shared_prefix_without_a_template(form):
     assert dates.undated(other.encode()) == len(other)
 
 
+@pytest.mark.parametrize(("refused", "warnings"), [("system", 0), ("user", 1)])
+def test_a_template_that_fails_for_every_chat_is_reported(refused, warnings, caplog):
+    def render(chat, **_):
+        if any(message["role"] == refused for message in chat):
+            raise ValueError("no such role")
+        return chat[0]["content"]
+
+    template = {"chat_template": "text", "get_chat_template": lambda: "text"}
+    Dates(types.SimpleNamespace(**template, apply_chat_template=render))
+    assert caplog.text.count("no such role") == warnings
+
+
 def test_ingest_says_why_it_cannot_start(tmp_path, capsys):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

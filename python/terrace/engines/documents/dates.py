@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import bisect
-import contextlib
 import datetime
 import functools
 import itertools
+import logging
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from terrace.engines.documents.separator import without_spaces
+
+log = logging.getLogger("terrace")
 
 # A macro replaces the clock, because transformers passes no function to a template.
 _CLOCKS = [
@@ -19,6 +21,7 @@ _CLOCKS = [
     for day in ("1999-02-03", "2028-12-26")
 ]
 _FORMATS = ("%Y-%m-%d", "%d%B%Y", "%d%b%Y", "%-d%B%Y", "%-d%b%Y", "%B%d,%Y", "%B%-d,%Y")
+_CHATS = (("system", "user"), ("user",))
 _MARK = "\0"  # stands for the text of a message
 _LEAD_CHARS = 16
 
@@ -47,15 +50,27 @@ class Dates:
 
 def _leads(tokenizer: Any) -> Iterator[str]:
     """What the chat template writes directly before the date, without white space."""
-    for roles in (("system", "user"), ("user",)):
+    if not getattr(tokenizer, "chat_template", None):
+        return
+    errors = []
+    for roles in _CHATS:
         chat = [{"role": role, "content": _MARK} for role in roles]
-        with contextlib.suppress(Exception):  # there is no template, or it refuses these roles
+        try:
             template = tokenizer.get_chat_template()
             first, second = (
                 tokenizer.apply_chat_template(chat, tokenize=False, chat_template=clock + template)
                 for clock in _CLOCKS
             )
             same = sum(itertools.takewhile(bool, map(str.__eq__, first, second)))
-            *messages, lead = first[:same].split(_MARK)
-            if first != second and len(messages) < len(roles):
-                yield without_spaces(lead)[-_LEAD_CHARS:]
+        except Exception as error:  # some templates refuse a system message
+            errors.append(error)
+            continue
+        *messages, lead = first[:same].split(_MARK)
+        if first != second and len(messages) < len(roles):
+            yield without_spaces(lead)[-_LEAD_CHARS:]
+    if len(errors) == len(_CHATS):
+        log.warning(
+            "the chat template fails, so Terrace finds today's date only in common formats."
+            " Documents behind another date need shared_prefix: %r",
+            errors[-1],
+        )

@@ -83,7 +83,9 @@ def read_plan(
         raise _wrong("amount", amount, f"0 to {most} {method.unit}" if most else f"0 for {name}")
     if is_fraction(amount):
         raise _wrong("amount", amount, AMOUNT_RULE)
-    prefix = params.get("shared_prefix", 0 if method.alone else undated(ranges[0][0]))
+    prefix = params.get("shared_prefix", 0)
+    if "shared_prefix" not in params and not method.alone:
+        prefix = undated(ranges[0][0])
     if type(prefix) is not int or not 0 <= prefix <= ranges[0][0]:
         raise _wrong("shared_prefix", prefix, f"0 to {ranges[0][0]}, the first document's start")
     store, ingest = params.get("store", implied or name == ALIGNED), params.get("ingest", "")
