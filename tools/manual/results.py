@@ -11,11 +11,11 @@ OUTPUT = ROOT / "tools/bench/measurements.md"
 IMAGES = ROOT / "docs/images"
 # The benchmarks and studies that the page quotes.
 SOURCES = (
-    "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
-    "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host",
-    "cluster-hits", "node-loss",
-    "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
-    "semantic-cache",
+    "serving", "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
+    "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host", "sglang-hit",
+    "split-loads", "eviction-chats", "eviction-agents", "cluster-hits",
+    "node-loss", "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",
+    "semantic-cache", "semantic-answers",
 )  # fmt: skip
 
 # For each row of a table: its title, the benchmark, and how that benchmark's rows begin.
@@ -23,7 +23,7 @@ _MOONCAKE = (
     ("Objects of 2 MiB over TCP", "TCP:"),
     ("Objects of 2 MiB on the same host", "same host:"),
     ("70B over TCP, each block contiguous", "70B over TCP, contiguous blocks:"),
-    ("70B over TCP, a block's layers apart", "70B over TCP, layers apart:"),
+    ("70B over TCP, layers apart (vLLM's default)", "70B over TCP, layers apart:"),
 )
 _CEILINGS = (
     ("Fetch from DRAM over TCP", "fetch-tcp", "Raw sockets", "raw socket"),
