@@ -30,7 +30,7 @@ from lmcache.v1.distributed.config import (
 )
 from lmcache.v1.distributed.l2_adapters.config import L2AdaptersConfig
 from lmcache.v1.distributed.l2_adapters.native_plugin_l2_adapter import NativePluginL2AdapterConfig
-from lmcache.v1.distributed.storage_manager import StorageManager
+from lmcache.v1.distributed.storage_manager import StorageManager, l1_owners_of
 
 LAYOUT = MemoryLayoutDesc([torch.Size([2, 4, 256, 64])], [torch.float32])  # 512 KiB
 RANK = ObjectKey.ComputeKVRank(1, 0, 1, 0)
@@ -69,9 +69,10 @@ class Engine:
         self.manager.close()
 
     def store(self, keys):
-        for key, memory in self.manager.reserve_write(keys, LAYOUT).items():
+        reserved = self.manager.reserve_write(keys, LAYOUT)
+        for key, memory in reserved.items():
             memory.tensor.view(torch.float32).view(-1)[:] = DATA[KEYS.index(key)].view(-1)
-        self.manager.finish_write(keys)
+        self.manager.finish_write(keys, l1_owners_of(reserved))
 
     def hits(self, keys):
         """The number of keys that a request finds. Checks their bytes."""
