@@ -18,8 +18,6 @@ from cuda_layouts.runner import ANSWER
 PROMPT = random_tokens(1, 2300)  # two steps, and more than the largest block
 SIZES = (2, 1, 4)
 CANONICAL = {"canonical_layout": True}  # lets vLLM's offloading share between sizes
-# Patterns cost almost nothing, so by default the connector may compute a part of a stored prompt.
-LOAD_ALL = {"always_load": True}
 DIVIDED = {"decode_context_parallel_size": 2}
 
 
@@ -111,11 +109,11 @@ def _share(model, kind, options, sizes):
 
 
 def two_sizes(model):
-    return _share(model, PatternEngine, LOAD_ALL, SIZES[:2])
+    return _share(model, PatternEngine, {}, SIZES[:2])
 
 
 def three_sizes(model):
-    return _share(model, PatternEngine, LOAD_ALL, SIZES)
+    return _share(model, PatternEngine, {}, SIZES)
 
 
 def tier_sizes(model):
