@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import sglang
+
 from terrace.engines.features import CACHE, Features, behind
+from terrace.engines.releases import Release
+
+# tools/check-engines runs the newest one, and tools/check-long the oldest.
+_TESTED_VERSIONS = ("0.5.23", "1.0.1")
 
 CODED = "hot and cold parts"
 SAMPLES = "the check of the weights' contents"
@@ -64,6 +70,10 @@ _OF_RETRACTION = (
         retracted_stain cached_tokens""",
     )
 )
+
+
+def release() -> Release:
+    return Release("SGLang", sglang.__version__, _TESTED_VERSIONS)
 
 
 def probe(features: Features, **roots: Any) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from terrace.engines import options as adapters
 from terrace.engines.identity.settings import ignored_options
+from terrace.engines.releases import ALLOW_UNTESTED
 from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 
 _CHECKS = {
@@ -16,6 +17,7 @@ _CHECKS = {
     "staging_mib": adapters.whole(0, adapters.MIB_MAX),
     "load_ring_mib": adapters.whole(1, adapters.MIB_MAX),
     "test_device": adapters.TEST_DEVICE,
+    ALLOW_UNTESTED: adapters.FLAG,
 }
 _OWN = (*_CHECKS, "ignore_options")
 
@@ -29,6 +31,7 @@ class LinkerOptions:
     staging_mib: int = 0  # 0: by the size of the KV cache
     load_ring_mib: int = 256
     test_device: str = ""
+    allow_untested_release: bool = False
 
     @staticmethod
     def read(given: Mapping[str, Any]) -> LinkerOptions:
