@@ -39,10 +39,16 @@ def checksum(tensor: torch.Tensor) -> str:
     return hashlib.sha256(b"".join(part.cpu().numpy().tobytes() for part in parts)).hexdigest()
 
 
-def checksums(model: torch.nn.Module) -> dict[str, str]:
-    """Of the parameters and the scales of quantization, by name. Waits for the device."""
+def named_weights(model: torch.nn.Module) -> dict[str, torch.Tensor]:
+    """The parameters and the scales of quantization."""
     scales = [each for each in model.named_buffers() if each[0].endswith("_scale")]
-    return {name: checksum(tensor) for name, tensor in (*model.named_parameters(), *scales)}
+    return dict((*model.named_parameters(), *scales))
+
+
+def checksums(model: torch.nn.Module, moving: str = "") -> dict[str, str]:
+    """Of named_weights(), without those whose names contain `moving`. Waits for the device."""
+    weights = named_weights(model).items()
+    return {name: checksum(tensor) for name, tensor in weights if not (moving and moving in name)}
 
 
 class WeightSamples:
