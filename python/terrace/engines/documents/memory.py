@@ -69,6 +69,10 @@ class DocumentMemory:
         begin = self._first_chunks[document] * CHUNK_TOKENS
         return slice(begin, begin + self._lengths[document])
 
+    def is_finite(self, document: int) -> bool:
+        """Whether its KV has neither NaN nor infinity. Waits for the device."""
+        return bool(self.kv[:, :, self.rows(document)].sum(dtype=torch.float32).isfinite())
+
     def seal(self, document: int, tokens: Sequence[int]) -> None:
         """Before a save: writes the token ids and the padding. Otherwise the padding would give the
         nodes whatever the memory held."""

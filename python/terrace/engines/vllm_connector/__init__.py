@@ -179,11 +179,10 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
             self._worker.loads.wait_for_layer(layer_name)
 
     def save_kv_layer(self, *_: Any, **__: Any) -> None:
-        """wait_for_save() takes all layers at once."""
+        """A later step saves all layers at once, if vLLM accepts this one."""
 
     def wait_for_save(self, *_: Any, **__: Any) -> None:
-        if self._worker is not None:
-            self._worker.save()
+        """Saves hold their blocks until the device has read them."""
 
     def get_transfer_results(self, finished_req_ids: set[str], *more: Any, **named: Any) -> Any:
         if self._worker is None or not self._worker.is_open:

@@ -152,6 +152,7 @@ class Save:
     retention: terrace.Retention | None
     place: terrace.Place | None  # all ranks store on the node that it names
     block_hashes: Sequence[bytes] = ()  # of each block, while the workers store layer inputs
+    computed_step: int = 0  # that has completed the blocks
 
 
 @dataclass
@@ -167,6 +168,7 @@ class ConnectorMetadata(interface.WorkMetadata):  # type: ignore[misc]
     side_tokens: int = 0  # the budget of extra passes
     computes: bool = False  # the model runs
     prefills: bool = False  # some request computes a whole block
+    prepares_saves: bool = False  # blocks of this step are saved as soon as vLLM accepts it
     identify: bool = False  # each worker answers with WorkerMetadata.weights_digest
     cache_empty: bool = False  # with `identify`: vLLM's cache has no KV
     # The workers have nothing to do and nothing under way, so they do not report this step.
@@ -174,7 +176,8 @@ class ConnectorMetadata(interface.WorkMetadata):  # type: ignore[misc]
 
     @property
     def has_work(self) -> bool:
-        return bool(self.loads or self.saves or self.documents or self.trial or self.identify)
+        transfers = self.loads or self.saves or self.documents
+        return bool(transfers or self.prepares_saves or self.trial or self.identify)
 
 
 @dataclass(frozen=True)

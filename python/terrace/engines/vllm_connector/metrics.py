@@ -18,6 +18,7 @@ COUNTERS = {
     "unexpected_errors": "Errors in the connector that became misses. The engine's log has them.",
     "requests_without_content_keys": "Requests that were cached only in part, because no key could "
     "name the content of an input such as an image. The engine's log says why.",
+    "requests_with_nans": "Requests that stopped saving, because vLLM found NaN in their logits.",
     "bytes_loaded": "Bytes of KV loaded from the nodes.",
     "load_seconds": "Time that requests waited for their blocks, added up.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "

@@ -65,7 +65,7 @@ _NEEDS = {
         _REQUEST,
         """request_id block_hashes all_token_ids prompt_token_ids num_tokens num_prompt_tokens
         num_output_tokens kv_transfer_params lora_request prompt_embeds mm_features
-        num_computed_tokens num_in_flight_tokens
+        num_computed_tokens num_in_flight_tokens num_nans_in_logits
         prefix_cache_hit_limit|skip_reading_prefix_cache""",
     )
     + behind(
@@ -109,7 +109,7 @@ _NEEDS = {
         "vllm.v1.core.sched.scheduler:Scheduler.",
         """_clip_prefill_chunk_end _plan_encoder_inputs _preempt_request schedule update_from_output
         collect_stats connector_prefix_cache_stats kv_holding_waiting prefill_chunk_alignment
-        kv_checksum aux_output_connector""",
+        kv_checksum aux_output_connector parallel_config""",
     )
     + behind(_REQUEST, "is_prefill_chunk num_preemptions prefill_stats resumable")
     + behind(f"{_BASE}KVConnectorBase_V1.", "has_pending_block_frees")
@@ -117,6 +117,7 @@ _NEEDS = {
     + behind("vllm.v1.metrics.stats:", "PrefillStats.set PrefixCacheStats.hits_by_source")
     + behind("manager.", "enable_caching get_num_cached_tokens")
     + behind("manager.block_pool.", "get_new_blocks get_num_free_blocks cache_full_blocks")
+    + behind("config.", "parallel_config.enable_fault_tolerance")
     + behind("config.", "scheduler_config.disable_chunked_mm_input model_config.is_mm_prefix_lm"),
     BY_LAYER: behind(f"{_BASE}KVConnectorBase_V1.", "wait_for_layer_load requires_kv_delivery")
     + behind(_CONTEXT, "is_forward_context_available get_forward_context")

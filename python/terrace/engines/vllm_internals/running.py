@@ -37,6 +37,8 @@ class RunningPrefills:
             "vLLM aligns the chunks of prefill": scheduler.prefill_chunk_alignment > 1,
             "vLLM returns auxiliary outputs": scheduler.aux_output_connector is not None,
             "vLLM verifies the checksums of KV": scheduler.kv_checksum is not None,
+            # Its recovery would not evict the blocks that a request was computing when it jumped.
+            "vLLM has fault tolerance": scheduler.parallel_config.enable_fault_tolerance,
         }
         return next((why for why, holds in reasons.items() if holds), "")
 

@@ -44,6 +44,17 @@ class Request:
     num_in_flight_tokens: int = _theirs("num_in_flight_tokens")
 
     @property
+    def num_accepted_tokens(self) -> int:
+        """The computed tokens, without those of steps whose output vLLM has yet to take. Before the
+        request's first output they are its hit, which no step of the request has confirmed."""
+        return max(0, self.num_computed_tokens - self.num_in_flight_tokens)
+
+    @property
+    def has_nan_logits(self) -> bool:
+        """In its last step. vLLM counts them only under VLLM_COMPUTE_NANS_IN_LOGITS."""
+        return bool(self.theirs.num_nans_in_logits)
+
+    @property
     def is_running(self) -> bool:
         return bool(self.theirs.status.name == "RUNNING")
 
@@ -176,8 +187,6 @@ class Step:
     def __init__(self, output: Any) -> None:
         self._output = output
         self.scheduled: dict[str, int] = output.num_scheduled_tokens  # by request
-        # Some request runs before its blocks are there, maybe those of another connector.
-        self.has_sync_loads: bool = output.has_sync_kv_loads
         self.preempted: set[str] = output.preempted_req_ids or set()
         self.states: States = output.kv_connector_block_state.boundary_state_offloads
 
@@ -193,7 +202,7 @@ class Ending:
 
     def __init__(self, request: Request, engine: Scheduler) -> None:
         theirs, tables = request.theirs, engine.blocks.tables(request.request_id)
-        processed = max(0, theirs.num_computed_tokens - theirs.num_in_flight_tokens)
+        processed = request.num_accepted_tokens
         # The last token of an answer has no KV.
         self.computed: int = min(processed, max(request.num_prompt_tokens, request.num_tokens - 1))
         self.states: list[tuple[int, int, int]] = []
@@ -213,15 +222,14 @@ class StepResult:
 
     reports: Any  # of this connector's workers; None: there are none
     ended_loads: set[str]  # by request
-    has_bad_blocks: bool
 
     @staticmethod
     def of(output: Any) -> StepResult | None:
         """None: they say nothing."""
         reports, ended = output.kv_connector_worker_meta, output.finished_recving
-        if not (reports or ended or output.invalid_block_ids):
+        if not (reports or ended):
             return None
-        return StepResult(reports, set(ended or ()), bool(output.invalid_block_ids))
+        return StepResult(reports, set(ended or ()))
 
 
 class Scheduler:

@@ -86,6 +86,7 @@ class Worker:
         )
         self.blocks: int = caches.num_blocks
         self.step_tokens: int = config.scheduler_config.max_num_batched_tokens
+        self.steps_in_flight: int = config.max_concurrent_batches
         self.groups = [
             Group(
                 i,

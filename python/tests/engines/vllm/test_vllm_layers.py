@@ -58,7 +58,7 @@ class Rig:
         self.core.add_request("victim", ONE, sampling(max_tokens=TOKENS))
         self.step_until(lambda: self.loads)
         assert [load.by_layer for load in self.loads] == [True]
-        assert self.side._reported_step < self.side._saves.last_sync_load
+        assert self.side._unverified, "the workers have reported the step already"
 
 
 @contextlib.contextmanager

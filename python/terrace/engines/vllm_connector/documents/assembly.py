@@ -8,6 +8,7 @@ to repair, and computes those together with all that it has not loaded. It never
 from __future__ import annotations
 
 import functools
+import itertools
 import time
 from collections.abc import Generator, Iterable
 
@@ -57,21 +58,35 @@ class DocumentJobs:
     def _steps(self, job: Job, work: DocumentWork, may_save: bool) -> Steps:
         assert job.outcome is not None
         outcome, ingest = job.outcome, work.plan.ingest
+        refusal = "" if may_save else "the engine's weights have changed"
         lengths = [end - begin for begin, end in work.plan.ranges]
         yield from self.store.wait_for_room(lengths)
         with self.store.staging(lengths) as staging:
             saves = yield from _Assembly(self, work, staging, outcome).steps()
             if not ingest:
                 job.release(len(job.blocks))
-            for save in saves:
-                error, durability = "the engine's weights have changed", ingest or "memory"
-                if may_save:
-                    error = yield from self.store.save(staging, save, work.retention, durability)
+            if saves:
+                error = refusal or (yield from self._save(work, staging, saves))
                 if error and ingest:
                     outcome.error = f"a document is not stored: {with_our_options(error)}"
-                if error:
-                    break
         job.release(len(job.blocks))
+
+    def _save(
+        self, work: DocumentWork, staging: Staging, saves: list[DocumentSave]
+    ) -> Generator[None, None, str]:
+        """Returns why a document is not stored; empty: all are. vLLM gives no verdict on a side
+        pass, and an ingest stores before its first step. So the job makes vLLM's checks itself."""
+        parts = self.parts
+        if work.start:  # a step that vLLM has yet to accept may have computed the prefix
+            yield from itertools.repeat(None, parts.steps_in_flight)
+        if not parts.ranks.all(all(staging.memory.is_finite(each.document) for each in saves)):
+            parts.warnings.log("a request stores no document, because its KV has NaN or infinity")
+            return "its KV has NaN or infinity"
+        durability = work.plan.ingest or "memory"
+        for save in saves:
+            if error := (yield from self.store.save(staging, save, work.retention, durability)):
+                return error
+        return ""
 
 
 class _Assembly:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Sequence
 
 import torch
 
@@ -31,17 +31,22 @@ def input_planes(kv: GroupCache, size: int) -> list[terrace.Plane]:
     return [dataclasses.replace(first[layer], block_bytes=size) for layer in sorted(first)]
 
 
+@dataclasses.dataclass
+class _KeptStep:
+    """The inputs of one step, until vLLM has accepted it."""
+
+    staging: torch.Tensor  # [layer, block, token, width]
+    index_of: dict[int, int]  # in the staging, by the id of vLLM's block
+    layers: int = 0  # that have written to the staging
+
+
 class LayerInputs:
     def __init__(self, parts: SideParts, cache: Shard) -> None:
         """`cache`: the inputs' namespace, with input_planes() as its pool."""
         self._parts, self._side, self.cache = parts, parts.side, cache
         self.pay = False  # by the last planned load
         self._hooks = contextlib.ExitStack()
-        self._kept: list[
-            tuple[Save, list[bytes], range]
-        ] = []  # with hashes, and blocks of _staging
-        self._staging: torch.Tensor | None = None
-        self._layers_kept = 0
+        self._kept: dict[int, _KeptStep] = {}  # by step
         self._saves: list[tuple[terrace.Operation, torch.Tensor]] = []  # each with its staging
 
     def project(self, table: torch.Tensor, first: int, end: int) -> None:
@@ -53,8 +58,8 @@ class LayerInputs:
             blocks = tensor.as_strided((len(tensor), size * side.width), (tensor.stride(0), 1))
             side.project(layer, blocks[ids].view(len(rows), -1), positions, slots)
 
-    def keep(self, saves: list[Save]) -> None:
-        """Before vLLM's step: keeps the inputs of those blocks that it computes whole and saves."""
+    def keep(self, step: int) -> None:
+        """Before vLLM's step: keeps the inputs of those blocks that it computes whole."""
         side, size = self._side, self._side.block_tokens
         if (slots := side.slots_of_step()) is None:
             return
@@ -62,50 +67,57 @@ class LayerInputs:
             :, 0
         ]
         whole = begins[(slots[begins[:, None] + torch.arange(size)].diff() == 1).all(1)]
-        row_of = dict(zip((slots[whole] // size).tolist(), whole.tolist(), strict=True))
-        rows: list[int] = []
-        for save in saves:
-            blocks = zip(save.block_hashes, save.blocks.ids, strict=False)
-            wanted = [pair for pair in blocks if pair[1] in row_of]
-            wanted = wanted[: _STAGING_BYTES_MAX // self.cache.spec.block_bytes - len(rows)]
-            if wanted:
-                ids = range(len(rows), len(rows) + len(wanted))
-                self._kept.append((save, [hash_ for hash_, _ in wanted], ids))
-                rows += [row_of[block] for _, block in wanted]
-        if rows:
-            self._hooks.enter_context(side.watching_inputs(self._keeper(rows)))
-            side.run_step_uncompiled()
+        whole = whole[: _STAGING_BYTES_MAX // self.cache.spec.block_bytes]
+        if not len(whole):
+            return
+        rows = side.on_device(whole[:, None] + torch.arange(size))
+        shape = (side.shape.layers, *rows.shape, side.width)
+        staging = torch.empty(shape, dtype=side.shape.dtype, device=side.device)
+        ids = (slots[whole] // size).tolist()
+        kept = _KeptStep(staging, {block: index for index, block in enumerate(ids)})
+        self._kept[step] = kept
 
-    def _keeper(self, first_rows: list[int]) -> Callable[[int, torch.Tensor], None]:
-        side = self._side
-        rows = side.on_device(torch.tensor(first_rows)[:, None] + torch.arange(side.block_tokens))
-        size = (side.shape.layers, *rows.shape, side.width)
-        staging = self._staging = torch.empty(size, dtype=side.shape.dtype, device=side.device)
-
-        def keep(layer: int, inputs: torch.Tensor) -> None:
+        def keep_layer(layer: int, inputs: torch.Tensor) -> None:
             staging[layer] = inputs[rows]
-            self._layers_kept += 1
+            kept.layers += 1
 
-        return keep
+        self._hooks.enter_context(side.watching_inputs(keep_layer))
+        side.run_step_uncompiled()
 
-    def save_kept(self) -> None:
-        """After vLLM's step. A save that fails only costs later loads some time."""
+    def end_step(self) -> None:
+        """After vLLM's step."""
         self._hooks.close()
         self._saves = [each for each in self._saves if not each[0].gathered]
-        kept, staging, layers = self._kept, self._staging, self._layers_kept
-        self._kept, self._staging, self._layers_kept = [], None, 0
-        if staging is None or layers != len(staging):  # a full CUDA graph calls no hooks
-            return
-        size = self.cache.spec.block_bytes // layers
+
+    def save(self, step: int, saves: Sequence[Save]) -> None:
+        """Saves the kept inputs of the blocks that this step saves. A block whose save is put off
+        gets none, which only costs later loads some time."""
+        for computed_step, kept in list(self._kept.items()):
+            own = [save for save in saves if save.computed_step == computed_step]
+            if own or computed_step + self._parts.steps_in_flight <= step:
+                del self._kept[computed_step]
+            if own and kept.layers == len(kept.staging):  # a full CUDA graph calls no hooks
+                self._save_kept(kept, own)
+
+    def _save_kept(self, kept: _KeptStep, saves: Sequence[Save]) -> None:
+        staging = kept.staging
+        size = self.cache.spec.block_bytes // kept.layers
         planes = [
             terrace.Plane(each.data_ptr(), size, size, len(each), layer)
             for layer, each in enumerate(staging)
         ]
         cache = dataclasses.replace(self.cache, pool=terrace.Pool(planes))
-        batches = [batch_to_save(cache, *each) for each in kept]
+        batches = []
+        for save in saves:
+            blocks = zip(save.block_hashes, save.blocks.ids, strict=False)
+            found = {hash_: kept.index_of[id_] for hash_, id_ in blocks if id_ in kept.index_of}
+            if found:
+                batches.append(batch_to_save(cache, save, list(found), list(found.values())))
+        if not batches:
+            return
         parts = self._parts
         with contextlib.suppress(terrace.Error):
             deadline = parts.options.store_seconds(staging.nbytes)
             operation = parts.client.save_blocks(batches, stream=parts.stream(), deadline=deadline)
             self._saves.append((operation, staging))
-            parts.statistics.add("blocks_saved_as_inputs", staging.shape[1])
+            parts.statistics.add("blocks_saved_as_inputs", sum(len(each.ids) for each in batches))

@@ -24,6 +24,7 @@ class SideParts:
     options: Options
     statistics: Statistics
     warnings: Warnings
+    steps_in_flight: int  # so many steps after a step, vLLM has taken its output
 
     def load_deadline(self, size: int, compute_seconds: float) -> float:
         """The engine computes meanwhile, so a load may also take as long as computing it."""

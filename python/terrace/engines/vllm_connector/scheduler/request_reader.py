@@ -44,5 +44,5 @@ class RequestReader:
         )  # fmt: skip
         saved = options.max_offload_tokens
         if gives and (saved is None or saved >= request.num_prompt_tokens - 1):
-            state.saves.unsaved_partial = self._handover.partial_block(request)
+            state.saves.partial = self._handover.partial_block(request)
         return state

@@ -106,13 +106,16 @@ class SaveState:
     trusts_lookup: bool = True  # False: a load has failed, so found blocks may be useless
     # The oldest blocks of its windows, which vLLM may free before the end. By group and place.
     window_edge: dict[tuple[int, int], Block] = field(default_factory=dict)
-    unsaved_partial: PartialBlock | None = None  # in prefill
-    partial_end: int = 0  # once that block was sent
+    partial: PartialBlock | None = None  # in prefill: the one that it hands over
+    partial_end: int = 0  # once that block is planned
+    had_nans: bool = False  # in its logits, so its KV is suspect
 
     def rewind(self, tokens: int) -> None:
         """The saves from this token on are planned again."""
         self.planned, self.planned_runs = min(self.planned, tokens), min(self.planned_runs, tokens)
         self.due = 0
+        if tokens < self.partial_end:
+            self.partial_end = 0
 
 
 @dataclass(eq=False)

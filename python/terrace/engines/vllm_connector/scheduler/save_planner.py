@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.scheduler.acceptance import Acceptance
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import RequestState
 from terrace.engines.vllm_connector.scheduler.save_queue import SaveQueue
@@ -32,17 +33,19 @@ class SavePlanner:
         self.queue = SaveQueue(engine.blocks, lookups.answer_for_saves, statistics)
         self._with_edges: set[RequestState] = set()
         self.step = 1  # that is being planned
-        self.last_sync_load = 0  # the step in which a request ran before its blocks were there
+        self._acceptance = Acceptance(statistics)
 
     def plan(
         self,
         state: RequestState,
         salt: KeySalt,
-        computed: int,
+        scheduled: range,
         states: Sequence[tuple[int, int, int]],
-    ) -> None:
-        """`computed`: the request's tokens after this step. They may include speculated ones, but
-        those have no hash before vLLM has accepted them. `states`: as in Step.states."""
+    ) -> bool:
+        """`scheduled`: the positions of the request's tokens in this step. They may include
+        speculated ones, but those have no hash before vLLM has accepted them. `states`: as in
+        Step.states. Returns whether some new save is due as soon as vLLM accepts the step."""
+        computed = scheduled.stop
         own, prompt = state.saves, state.request.num_prompt_tokens
         end, tables = self._end_of(state, computed), self._pool.tables(state.request.request_id)
         # With drafts, a step computes beyond the accepted tokens.
@@ -50,7 +53,8 @@ class SavePlanner:
         saves = self._new_saves(state, computed, end, self.rules.end_of_runs(state, end))
         saves += self.rules.of_states(state, tables, [s for s in states if s[2] <= last_state])
         is_answer = end > prompt and self.rules.waits_for_runs
-        self._add(saves, state, salt, self.queue.lazy_step(self.step) if is_answer else self.step)
+        due_step = self.queue.lazy_step(self.step) if is_answer else self.step
+        self._add(saves, state, salt, scheduled, due_step)
         self._hold_edge(state, self.rules.window_edge(state, tables, end))
         limit = state.options.max_offload_tokens
         if limit is not None and end + state.hashes.unit > limit:
@@ -58,16 +62,21 @@ class SavePlanner:
         else:  # the last hashes of a prompt may come with its first tokens
             is_settled = computed > prompt and end + state.hashes.unit > prompt
             own.due = self.rules.next_due(state, end) if is_settled else 0
+        return bool(saves) and not is_answer
 
     def plan_end(self, state: RequestState, salt: KeySalt) -> None:
         """The hashes of the last step were not known when vLLM planned it."""
+        accepted = range(state.saves.start or 0, state.request.num_accepted_tokens)
+        self._reject_beyond(state, accepted.stop)
+        if not accepted:
+            return
         ending = vllm.Ending(state.request, self._engine)
         end = self._end_of(state, ending.computed)
         tables = self._pool.tables(state.request.request_id)
         saves = self._new_saves(state, ending.computed, end, end)
         saves += self.rules.of_answer_windows(state, tables, end)
         saves += self.rules.of_states(state, tables, [s for s in ending.states if s[2] <= end])
-        self._add(saves, state, salt, self.step)
+        self._add(saves, state, salt, accepted, self.step)
 
     def _end_of(self, state: RequestState, computed: int) -> int:
         limit = state.options.max_offload_tokens
@@ -85,16 +94,29 @@ class SavePlanner:
                 max(own.planned, end),
                 max(own.planned_runs, end_of_runs),
             )
-        if (partial := own.unsaved_partial) is not None and computed >= partial.end:
+        if own.partial is not None and not own.partial_end and computed >= own.partial.end:
             saves.append(self.rules.of_partial_block(state, tables))
-            own.unsaved_partial, own.partial_end = None, partial.end
+            own.partial_end = own.partial.end
         return saves
 
-    def _add(self, saves: list[NewSave], state: RequestState, salt: KeySalt, due_step: int) -> None:
+    def _add(
+        self, saves: list[NewSave], state: RequestState, salt: KeySalt, tokens: range, due_step: int
+    ) -> None:
+        """The saves wait until vLLM has accepted the step with these tokens."""
         if saves:
             state.saves.has_saves = True
             self._lookups.ask_for_saves(state)
-            self.queue.add(saves, state, salt, (self.last_sync_load, due_step))
+            awaited = self._acceptance.await_step(state, self.step, tokens)
+            self.queue.add(saves, state, salt, awaited, due_step)
+
+    def take_verdicts(self) -> None:
+        """After vLLM has taken an output, and before plan() for the next step."""
+        if self._acceptance.update():
+            self.queue.drop_rejected()
+
+    def _reject_beyond(self, state: RequestState, tokens: int) -> None:
+        if self._acceptance.reject_beyond(state, tokens):
+            self.queue.drop_rejected()
 
     def _hold_edge(self, state: RequestState, edge: dict[tuple[int, int], Block]) -> None:
         earlier, state.saves.window_edge = state.saves.window_edge, edge
@@ -104,8 +126,10 @@ class SavePlanner:
         if earlier:
             self._pool.free(list(earlier.values()))
 
-    def stop(self, state: RequestState) -> None:
+    def stop(self, state: RequestState, *, is_preempted: bool) -> None:
         """The request has ended or is preempted, so vLLM takes its blocks."""
+        # A preempted request may have resumed already, and then counts the tokens of other blocks.
+        self._reject_beyond(state, 0 if is_preempted else state.request.num_accepted_tokens)
         self._hold_edge(state, {})
         self._with_edges.discard(state)
         state.saves.start, state.saves.due = None, 0

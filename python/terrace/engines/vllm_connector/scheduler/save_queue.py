@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 import terrace
 from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Save, SaveResult
 from terrace.engines.vllm_connector.metrics import Statistics
+from terrace.engines.vllm_connector.scheduler.acceptance import AwaitedStep, Verdict
 from terrace.engines.vllm_connector.scheduler.lookup import LEASE_SECONDS, Answer, Question
 from terrace.engines.vllm_connector.scheduler.request_state import RequestState
 from terrace.engines.vllm_connector.scheduler.save_rules import NewSave
@@ -42,7 +43,7 @@ class _Entry:
     save: NewSave
     state: RequestState
     salt: KeySalt
-    after_step: int  # whose loads must succeed first
+    awaited: AwaitedStep
     marks: list[object] | None = None  # in the backlog: vLLM's cache entries of the blocks
     attempts: int = 0
     is_checked: bool = False  # against the answer of the request's lookup
@@ -109,11 +110,14 @@ class SaveQueue:
         return time.monotonic() - next(reversed(self._in_flight.values())).sent < _RESULT_SECONDS
 
     def add(
-        self, saves: Sequence[NewSave], state: RequestState, salt: KeySalt, steps: tuple[int, int]
+        self,
+        saves: Sequence[NewSave],
+        state: RequestState,
+        salt: KeySalt,
+        awaited: AwaitedStep,
+        due_step: int,
     ) -> None:
-        """`steps`: the one whose loads the workers must have reported first, and the one in which
-        the saves should go at the latest."""
-        after_step, due_step = steps
+        """The saves go in `due_step` at the latest, but not before vLLM has accepted `awaited`."""
         if not (self._held or self._backlog) or due_step < self._due_step:
             self._due_step = due_step
         start = state.saves.start or 0
@@ -122,11 +126,11 @@ class SaveQueue:
             count = min(len(save.hashes), (start - save.first * save.rule.block_tokens) // tokens)
             old = save.part(0, count) if count > 0 and save.rule.full else None
             if old is not None and (marks := marks_of(old.blocks)) is not None:
-                self._backlog.append(_Entry(old, state, salt, after_step, marks))
+                self._backlog.append(_Entry(old, state, salt, awaited, marks))
                 save = save.part(count, len(save.hashes))  # noqa: PLW2901
             if save.blocks:
                 self._pool.hold(save.blocks)
-                self._held.append(_Entry(save, state, salt, after_step))
+                self._held.append(_Entry(save, state, salt, awaited))
         while len(self._backlog) > _BACKLOG_MAX:
             self._abandon(self._backlog.popleft())
 
@@ -139,7 +143,7 @@ class SaveQueue:
         """The next step takes all saves."""
         self._due_step = 0
 
-    def send(self, step: int, reported_step: int) -> list[Save]:
+    def send(self, step: int) -> list[Save]:
         """The saves for the step that is being planned."""
         self.waits_for_answer = False
         if step < self._due_step or not (self._held or self._backlog):
@@ -147,13 +151,13 @@ class SaveQueue:
         batch = _Batch()
         held, self._held = self._held, []
         for entry in held:
-            if (parts := self._missing_parts(entry, reported_step)) is None:
+            if (parts := self._missing_parts(entry)) is None:
                 self._held.append(entry)
                 continue
             for part in parts:
                 self._send_or_put_off(part, batch)
             self._pool.free(entry.save.blocks)
-        self._send_backlog(batch, reported_step)
+        self._send_backlog(batch)
         if batch.entries:
             self._in_flight[step] = batch
         return list(map(self._message, batch.entries))
@@ -167,11 +171,11 @@ class SaveQueue:
             self._pool.hold(entry.save.blocks)
             self._held.append(entry)
 
-    def _send_backlog(self, batch: _Batch, reported_step: int) -> None:
+    def _send_backlog(self, batch: _Batch) -> None:
         in_flight = sum(each.share for each in self._in_flight.values())
         while self._backlog:
             entry, used = self._backlog[0], in_flight + batch.share
-            if (parts := self._missing_parts(entry, reported_step)) is None:
+            if (parts := self._missing_parts(entry)) is None:
                 return
             self._backlog.popleft()
             if len(parts) != 1 or parts[0].save is not entry.save:
@@ -184,10 +188,10 @@ class SaveQueue:
             else:
                 self._abandon(entry)
 
-    def _missing_parts(self, entry: _Entry, reported_step: int) -> list[_Entry] | None:
+    def _missing_parts(self, entry: _Entry) -> list[_Entry] | None:
         """Those that the nodes lack and that no other save brings, each small enough for one save.
         None: that is not known yet."""
-        if entry.after_step > reported_step:
+        if entry.awaited.verdict is not Verdict.ACCEPTED:
             return None
         if (answered := self._answer_of(entry.state)) is None:
             self.waits_for_answer = True
@@ -239,7 +243,8 @@ class SaveQueue:
         if self.names_each_block and is_attention and entry.marks is None:
             each = state.hashes.between(places.start * size, places.stop * size, size, saves=True)
         answer, _ = self._answer_of(state) or (Answer(), None)
-        return Save(entry.salt, blocks, save.retention, answer.place or state.lookups.place, each)
+        place = answer.place or state.lookups.place
+        return Save(entry.salt, blocks, save.retention, place, each, entry.awaited.number)
 
     def gathered(self, step: int) -> None:
         """All devices have read the saves up to this step."""
@@ -290,17 +295,26 @@ class SaveQueue:
         """Unchecked blocks are nearly always stored already."""
         self._statistics.add("blocks_save_abandoned", len(entry.save.blocks) * entry.is_checked)
 
+    def drop_rejected(self) -> None:
+        """Drops the saves of steps that vLLM has not accepted."""
+        self._drop(lambda entry: entry.awaited.verdict is Verdict.REJECTED)
+
     def drop_unsent(self) -> None:
-        """Requests that still run plan these saves again. No save that was sent is repeated."""
-        for entry in (*self._held, *self._backlog):
+        """Nor is any save repeated that was sent."""
+        self._drop(lambda _: True)
+        for entry in (entry for batch in self._in_flight.values() for entry in batch.entries):
+            entry.attempts = _ATTEMPTS
+
+    def _drop(self, is_dropped: Callable[[_Entry], bool]) -> None:
+        """Requests that still run plan these saves again."""
+        for entry in filter(is_dropped, (*self._held, *self._backlog)):
             entry.state.saves.rewind(entry.save.first * entry.save.rule.block_tokens)
             if entry.state.saves.start is None:  # it has ended
                 self._abandon(entry)
-        for entry in reversed(self._held):
+        for entry in filter(is_dropped, reversed(self._held)):
             self._pool.free(entry.save.blocks)
-        self._held, self._backlog = [], deque()
-        for entry in (entry for batch in self._in_flight.values() for entry in batch.entries):
-            entry.attempts = _ATTEMPTS
+        self._held = list(itertools.filterfalse(is_dropped, self._held))
+        self._backlog = deque(itertools.filterfalse(is_dropped, self._backlog))
 
     def _holding(self) -> list[_Entry]:
         sent = (batch.entries for batch in self._in_flight.values() if batch.is_held)

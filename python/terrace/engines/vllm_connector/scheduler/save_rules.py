@@ -235,7 +235,7 @@ class SaveRules:
 
     def of_partial_block(self, state: RequestState, tables: Sequence[Table]) -> NewSave:
         """For a decode engine. The model has only one group."""
-        partial = state.saves.unsaved_partial
+        partial = state.saves.partial
         assert partial is not None
         blocks = [tables[0][partial.index]]
         return NewSave(

@@ -293,7 +293,6 @@ class SchedulerSide:
         )
         if offer.by_layer:
             self._unverified.add(state.request, offer.begin, self._metadata.step)
-            self._saves.last_sync_load = self._metadata.step
         with self._guard:
             if state.documents is not None and state.reuses_documents:
                 work = self.documents.work(state.documents, ids_of(tables[0]), offer.begin)
@@ -341,9 +340,8 @@ class SchedulerSide:
         self._planner.end_step(step)
         self._unverified.follow(step)
         for state in filter(None, map(self._states.get, step.preempted)):
-            saves.stop(state)
-        if step.has_sync_loads:
-            saves.last_sync_load = self._last_work_step = metadata.step
+            saves.stop(state, is_preempted=True)
+        saves.take_verdicts()
         self._jumps.send(metadata, step)
         if CACHE not in self.features:
             return metadata
@@ -363,13 +361,13 @@ class SchedulerSide:
         with self._guard:
             if self.events is not None:
                 self.events.begin_step()
-            self._visit_due_requests(step)
+            self._visit_due_requests(step, metadata)
             self._watcher.watch()
             if self._engine.queue.length() and self._may_look_ahead(has_documents=False):
                 self._planner.look_ahead(self._states, prefetches=True)
         if not step.scheduled:
             saves.queue.hurry()
-        metadata.saves = saves.queue.send(metadata.step, self._reported_step)
+        metadata.saves = saves.queue.send(metadata.step)
         saves.step = self._metadata.step
         if metadata.has_work:
             self._last_work_step = metadata.step
@@ -381,7 +379,7 @@ class SchedulerSide:
         )
         return metadata
 
-    def _visit_due_requests(self, step: vllm.Step) -> None:
+    def _visit_due_requests(self, step: vllm.Step, metadata: ConnectorMetadata) -> None:
         now, states = time.monotonic(), self._states
         for request_id, before in step.computed().items():
             state, scheduled = states.get(request_id), step.scheduled[request_id]
@@ -397,14 +395,16 @@ class SchedulerSide:
             else:
                 self._report_prefill(request_id, now)
             if (salt := self._salt_for_saves(state)) is not None:
-                self._saves.plan(state, salt, before + scheduled, step.states.get(request_id, ()))
+                tokens = range(before, before + scheduled)
+                offered = step.states.get(request_id, ())
+                metadata.prepares_saves |= self._saves.plan(state, salt, tokens, offered)
             if request.num_output_tokens == 0:
                 state.saves.due = 0  # for the timer
 
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
         is_exact = self._identity.current and not state.reuses_documents
-        is_exact &= not self._probation.doubts_engine
+        is_exact &= not (self._probation.doubts_engine or state.saves.had_nans)
         if state.options.max_offload_tokens == 0 or not (
             is_exact and state.hashes.content.may_save()
         ):
@@ -420,8 +420,7 @@ class SchedulerSide:
         """Takes an output of the workers. Without the first part, blocks that did not arrive would
         stay in use, so that part is not guarded."""
         messages: list[WorkerMetadata] = result.reports.of_workers if result.reports else []
-        if result.has_bad_blocks and self._reported_step < self._saves.last_sync_load:
-            self._saves.queue.drop_unsent()
+        self._saves.take_verdicts()
         steps = self._worker_steps.add(messages)
         self._reported_step = steps[-1][0].step if steps else self._reported_step
         loads = [(each.worker, each.loads) for each in messages if each.loads is not None]
@@ -534,7 +533,7 @@ class SchedulerSide:
                 if (salt := self._salt_for_saves(state)) is not None:
                     self._saves.plan_end(state, salt)
                     self._ends.replace_checkpoints(state)
-        self._saves.stop(state)
+        self._saves.stop(state, is_preempted=False)
         self._planner.remove(state)
         with self._guard:
             if state.request.num_output_tokens > 0:

@@ -28,7 +28,7 @@ from terrace.engines.vllm_connector.extra_pass.parts import SideParts
 from terrace.engines.vllm_connector.extra_pass.reference import ReferenceKv
 from terrace.engines.vllm_connector.extra_pass.self_check import SelfCheck
 from terrace.engines.vllm_connector.group_cache import Shard
-from terrace.engines.vllm_connector.metadata import Abilities, ConnectorMetadata, Load, Save, Trial
+from terrace.engines.vllm_connector.metadata import Abilities, ConnectorMetadata, Load, Trial
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.wording import Warnings
@@ -102,7 +102,7 @@ class ExtraPassRunner:
         budget = Budget(side, self._ranks, device, check.token_seconds)
         self._parts = SideParts(
             side, self._ranks, budget, opened.client, opened.stream, self._options.common,
-            self._statistics, Warnings(log),
+            self._statistics, Warnings(log), self._engine.steps_in_flight,
         )  # fmt: skip
         self.jobs = Jobs(side, budget, self._statistics)
         if needs.DOCUMENTS in trial.features:
@@ -174,10 +174,13 @@ class ExtraPassRunner:
             return False
         return self.inputs.pay or self._options.layer_inputs is True
 
-    def keep_inputs(self, saves: list[Save]) -> None:
-        """Before vLLM's step. advance() saves them."""
-        if self.inputs is not None and self.uses_inputs and saves:
-            self.inputs.keep(saves)
+    def keep_inputs(self, metadata: ConnectorMetadata) -> None:
+        """Before vLLM's step: keeps its layer inputs, and saves those of accepted steps."""
+        if self.inputs is None:
+            return
+        self.inputs.save(metadata.step, metadata.saves)
+        if self.uses_inputs and metadata.prefills and metadata.prepares_saves:
+            self.inputs.keep(metadata.step)
 
     def start(
         self, metadata: ConnectorMetadata, may_load: Callable[[Load], bool], *, saves: bool
@@ -201,7 +204,7 @@ class ExtraPassRunner:
             return []
         if self.inputs is not None:  # only on a single rank
             with self._guard:
-                self.inputs.save_kept()
+                self.inputs.end_step()
             try:
                 self._parts.side.tensors.restore()
             except Refusal as refusal:

@@ -54,7 +54,7 @@ class Saves:
         return (saving.operation for saving in self._in_flight)
 
     def start(self, step: int, saves: Sequence[Save], may_save: Callable[[Save], bool]) -> None:
-        """Starts one gather. Call it after the model's work is enqueued."""
+        """Starts one gather, behind the work that the engine has enqueued so far."""
         with self._guard:
             if self._start(step, saves, may_save):
                 return

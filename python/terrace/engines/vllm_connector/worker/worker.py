@@ -111,9 +111,18 @@ class WorkerSide:
             for load in pieces:
                 self.loads.add(load)
             self.loads.submit(self._may_load)
-        if metadata.prefills and self._may_save():
+        self._start_saves(metadata)
+
+    def _start_saves(self, metadata: ConnectorMetadata) -> None:
+        """Earlier steps have computed their blocks, so the gather need not wait for this step."""
+        if metadata.step <= self._saved_step:
+            return
+        self._saved_step = metadata.step
+        if metadata.saves:
+            self._saves.start(metadata.step, metadata.saves, self._may_save)
+        if self._may_save():
             with self._guard:
-                self._extra_passes.keep_inputs(metadata.saves)
+                self._extra_passes.keep_inputs(metadata)
 
     def _check_weights(self, metadata: ConnectorMetadata) -> bool:
         """False: that has failed."""
@@ -141,8 +150,6 @@ class WorkerSide:
         self.loads.submit(self._may_load)
         if self._full_graph:
             self.loads.wait_for_all_layers()
-        if not metadata.computes:  # vLLM 0.30 does not ask for the saves of such a step
-            self.save()
 
     def _may_load(self, load: Load) -> bool:
         return not self._weights.changed and self._adapters.may_load(load.salt.adapter)
@@ -151,13 +158,6 @@ class WorkerSide:
         if needs.SAVES not in self._features or self._weights.changed or self._weights.mixed:
             return False
         return save is None or self._adapters.may_save(save.salt.adapter)
-
-    def save(self) -> None:
-        """Called after the model's work is enqueued."""
-        step, saves = self._metadata.step, self._metadata.saves
-        is_due, self._saved_step = step > self._saved_step, step
-        if is_due and saves and self._caches is not None:
-            self._saves.start(step, saves, self._may_save)
 
     def take_ended_loads(self, ended_requests: set[str]) -> tuple[set[str], set[str]]:
         """After the model has run or in a poll, if is_open. Returns the waiting requests whose
