@@ -13,7 +13,6 @@ from dataclasses import dataclass
 import torch
 import transformers
 from manual_examples import configurations
-from several_nodes import until
 from sglang.srt.entrypoints import engine
 from vllm_models import SIZES, WRITERS
 
@@ -25,6 +24,7 @@ PAGE = "docs/engines/sglang.md"
 (LINKER,) = configurations(PAGE, "--unified-cache-external-linker-config")
 (HICACHE,) = configurations(PAGE, "--hicache-storage-backend-extra-config")
 ANSWER_TOKENS = 4
+_HOST_CACHE_SECONDS = 60
 
 
 def write_model(folder, kind):
@@ -92,6 +92,18 @@ class Engine:
             disable_custom_all_reduce=True, log_level="info",
         )  # fmt: skip
         self.sglang = engine.Engine(model_path=folder, **on_a_cpu | options)
+        self._has_host_cache = options.get("enable_hierarchical_cache", False)
+
+    def call(self, name, *arguments):
+        """A method of SGLang's tokenizer manager, as its HTTP server calls it."""
+        method = getattr(self.sglang.tokenizer_manager, name)
+        return self.sglang.loop.run_until_complete(method(*arguments))
+
+    def flush(self):
+        """One attempt. SGLang refuses it while its own host cache copies pages, with any backend,
+        so only an engine with that cache may wait."""
+        reply = self.call("flush_cache", _HOST_CACHE_SECONDS if self._has_host_cache else None)
+        assert reply.success, reply
 
     def ask_all(self, prompts, tokens=ANSWER_TOKENS, flush=True, **request):
         """At once. With `flush`, SGLang's own caches are empty afterwards."""
@@ -101,7 +113,7 @@ class Engine:
             **request,
         )  # fmt: skip
         if flush:
-            until(lambda: self.sglang.flush_cache().success, "the saves have ended")
+            self.flush()
         return [
             Answer(
                 each["output_ids"],

@@ -38,6 +38,13 @@ def be_the_only_rank():
 class Tree:
     """`tokens`: what the pool holds. `options`: of the linker."""
 
+    # The linker takes this object for a scheduler without requests.
+    forward_ct = 0
+    inflight_steps = ()
+    running_batch = None
+    last_batch = None
+    request_lists = dict
+
     def __init__(self, pool, tokens, *, window=None, drafts=(), **options):
         self.pool, self.page, self._window = pool, pool.page_size, window
         common, slots = (
@@ -93,13 +100,12 @@ class Tree:
 
     def until_unlocked(self):
         end = time.monotonic() + 120
-        while self.cache.linker.pending_offloads:
+        while self.cache.linker.pending_publications:
             assert time.monotonic() < end
             time.sleep(0.005)
             self.cache.check_hicache_events()
 
     def flush(self):
-        self.until_unlocked()
         self.cache.reset()
         self.allocator.clear()
 

@@ -94,6 +94,15 @@ class Tree:
             raise ValueError(f"SGLang's tree has {len(slots[KV])} tokens for {len(hashes)} pages")
         return Edge(find_in_callers("req", "rid"), hashes, len(hashes) - len(own), slots)
 
+    def publish_offered_edge(self) -> None:
+        """Call it while SGLang offers an edge for an offload. SGLang then locks the edge, passes it
+        to the linker's publish_inserted_kv(), and does not offer it again."""
+        (node,) = next(calls_with("node_id"))
+        self.cache.linker.publish_inserted_kv(node)
+        core = self.cache.tree_core
+        (path,) = core.collect_path_info([node])
+        core.mark_external_cache_stored_path(node, path[-1].parent_id)
+
     def greatest(self, number: int) -> int:
         """Of all ranks. A collective."""
         numbers = torch.tensor([number], dtype=torch.int64, device="cpu")

@@ -17,6 +17,7 @@ SAMPLES = "the check of the weights' contents"
 OTHER_RANKS = "the notice of updates on other ranks"
 RUNS = "runs of pages"
 BY_LAYER = "loads by layer"
+BACKGROUND_SAVES = "saves in the background"
 OF_ADAPTER = (CODED, SAMPLES, OTHER_RANKS, RUNS)
 OF_LINKER = (BY_LAYER, SAMPLES, OTHER_RANKS, RUNS)
 
@@ -47,15 +48,28 @@ _OF_LINKER = (
         "sglang.srt.mem_cache.",
         """radix_cache:RadixKey.from_req utils:get_storage_hash_str
         base_prefix_cache:MatchResult.last_device_node
+        unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.publish_inserted_kv
         base_prefix_cache:MatchResult.device_prefix_len""",
     )
     + behind("sglang.srt.managers.req:Req.", "rid origin_input_ids output_ids")
     + behind(
         "tree.",
         """path_device_indices _all_reduce_attn_groups tree_core.is_eagle
-        tree_core.get_hash_values tree_core.get_prefix_hash_values""",
+        tree_core.get_hash_values tree_core.get_prefix_hash_values tree_core.collect_path_info
+        tree_core.mark_external_cache_stored_path""",
     )
     + behind("params.", "page_size attn_tp_cache_group tp_cache_group attn_cp_rank attn_cp_size")
+)
+# The scheduler creates its queues and batches after the linker, so no probe can see those fields.
+_OF_SAVES = behind(
+    "sglang.srt.managers.",
+    """scheduler:Scheduler.request_lists req:Req.finished req:Req.finished_reason
+    schedule_batch:ScheduleBatch.forward_iter schedule_batch:ScheduleBatch.batch_is_full
+    schedule_batch:ScheduleBatch.new_tokens_required_next_decode
+    scheduler_components.inflight_steps:InflightStep.batch
+    scheduler_components.pool_stats_observer:PoolStats.full_available_size
+    scheduler_components.pool_stats_observer:PoolStats.full_evictable_size
+    scheduler_components.pool_stats_observer:PoolStats.windows""",
 )
 _OF_RETRACTION = (
     "tree.mark_failed_linker_loads scheduler.is_generation scheduler.still_in_batch"
@@ -83,6 +97,10 @@ def probe(features: Features, **roots: Any) -> None:
 def missing_for_linker(**roots: Any) -> str:
     """Which name SGLang lacks, as a reason. Empty: none."""
     return _missing(_OF_LINKER, roots)
+
+
+def missing_for_saves() -> str:
+    return _missing(_OF_SAVES, {})
 
 
 def missing_for_retraction(**roots: Any) -> str:

@@ -8,7 +8,6 @@ python -m sglang.launch_server ... --enable-unified-cache-external-linker
 
 from __future__ import annotations
 
-import collections
 import logging
 import secrets
 from collections.abc import Callable, Mapping
@@ -18,14 +17,16 @@ from typing import Any
 from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.guard import Guard
 from terrace.engines.late_nodes import LateNodes
-from terrace.engines.sglang_internals import hidden_state, needs
+from terrace.engines.sglang_internals import hidden_state, memory_saver, needs
 from terrace.engines.sglang_internals.device_pools import groups_of
 from terrace.engines.sglang_internals.linker import Linker, Tree, hashes_of, slots_of
 from terrace.engines.sglang_internals.retraction import Retraction
+from terrace.engines.sglang_internals.scheduler import SchedulerView
 from terrace.engines.sglang_internals.weights import weights
 from terrace.engines.sglang_linker.loads import Load, Loads
 from terrace.engines.sglang_linker.lookups import Lookups
 from terrace.engines.sglang_linker.options import LinkerOptions
+from terrace.engines.sglang_linker.rejected import RejectedPages
 from terrace.engines.sglang_linker.saves import Save, Saves
 from terrace.engines.sglang_linker.setup import Caches
 
@@ -73,21 +74,33 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._retraction: Retraction | None = None
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
-        self._offloads: collections.deque[Save | None] = collections.deque()
+        self._unmap_hook: memory_saver.UnmapHook | None = None
+        self._rejected = RejectedPages()
         self._salt, self._own_salt = b"", ""  # of all ranks, and this rank's when they agreed
         self._last_offload = ""  # its last page, until the end of its insert
+        self._is_offloading = False
+        release = needs.release()
+        release.warn_of_override(options.allow_untested_release, log)
+        self._restricted = release.why_restricted(options.allow_untested_release)
         with self._features.off_if_it_fails(CACHE):
             hidden_state.check_engine(server_args)
             self._open(options, params, components)
         if not options.layerwise:
             self._features.turn_off("layerwise is false", needs.BY_LAYER, chosen=True)
+        self._features.turn_off(self._restricted, needs.BY_LAYER)
         if needs.BY_LAYER in self._features:
             with self._features.off_if_it_fails(needs.BY_LAYER):
                 self._retraction = Retraction(self._tree.cache)
+        if CACHE in self._features and memory_saver.is_enabled():
+            self._features.turn_off(self._restricted, needs.BACKGROUND_SAVES)
+            if needs.BACKGROUND_SAVES in self._features:
+                with self._features.off_if_it_fails(needs.BACKGROUND_SAVES):
+                    self._unmap_hook = memory_saver.UnmapHook(self._finish_saves)
         self._features.log(log, needs.OF_LINKER)
 
     def _open(self, options: LinkerOptions, params: Any, components: set[Any]) -> None:
         self._tree = tree = Tree(params)
+        scheduler = SchedulerView()
         caches = None
         try:
             weights().watch(self._features, several_ranks=tree.ranks > 1)
@@ -102,11 +115,11 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._caches = caches
         parts, late = (caches.client, caches.groups, options.common), LateNodes()
         self._lookups = Lookups(*parts, late, rank=tree.rank, ranks=tree.ranks)
-        self._saves = Saves(*parts, self.forward_stream, several_ranks=tree.ranks > 1)
+        self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
         self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
         self.pools = {group.name: group for group in caches.groups}
-        # Not True: SGLang would then admit requests as if other engines could pin its states.
-        self.publishes_inserted_kv = len(caches.groups) - 1
+        # SGLang then admits only the requests whose states fit beside those that saves lock.
+        self.publishes_inserted_kv = True
 
     def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
         """The numbers of pages that can be loaded. Blocks for at most find_deadline. SGLang
@@ -160,56 +173,71 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         return False
 
     def offload(self, transfers: list[Any], session_id: str | None = None) -> bool:
-        """SGLang keeps the pages until pop_completed_offload(). Waits for no node."""
-        if CACHE not in self._features:
-            return False
-        self._offloads.append(self._save(transfers))
-        self._last_offload = hashes_of(transfers)[-1]
-        return True
+        """Declines the offload of a new edge, and saves the edge as a publication instead. SGLang
+        refuses to flush its cache during an offload, but not during a publication."""
+        if CACHE in self._features:
+            self._is_offloading = True
+            with self._guard:
+                self._tree.publish_offered_edge()
+            self._is_offloading = False
+        return False
+
+    def num_completed_offloads(self) -> int:
+        return 0
+
+    def pop_completed_offload(self) -> bool:
+        return False
 
     def publish_inserted_kv(self, transfers: list[Any]) -> _Publication | None:
-        """Ends each insert into the tree. SGLang adds a window or a state where prompts branch,
-        such as behind a system prompt. It does not offload those pages again."""
-        offloaded, self._last_offload = self._last_offload, ""
-        if len(transfers) == 1 or hashes_of(transfers)[-1] == offloaded:
+        """SGLang also calls it at the end of each insert. That may have added a window or a state
+        to an old edge where prompts branch, such as behind a system prompt. Waits for no node."""
+        last_page = hashes_of(transfers)[-1]
+        adds_checkpoint = len(transfers) > 1 and last_page != self._last_offload
+        self._last_offload = last_page if self._is_offloading else ""
+        if not (self._is_offloading or adds_checkpoint):
             return None
         save = self._save(transfers)
         return None if save is None else _Publication(save, self._advance_saves)
 
     def _save(self, transfers: list[Any]) -> Save | None:
+        """The save gets its keys now, so a later update of the weights does not change them."""
         self._agree_on_salt()
         with self._guard:
             edge = self._tree.edge(transfers)
-            return self._saves.add(edge, self._lookups.state_of(edge.request), self._salt)
+            self._rejected.note(edge, is_new=self._is_offloading)
+            if not self._rejected.affect(edge):
+                return self._saves.add(edge, self._lookups.state_of(edge.request), self._salt)
         return None
 
     def _advance_saves(self) -> None:
         with self._guard:
             self._saves.advance()
+            if needs.BACKGROUND_SAVES not in self._features:
+                self._saves.wait_for_reads()
+            return
+        self._saves.cancel()  # an error must not lock SGLang's pages for ever
 
-    def num_completed_offloads(self) -> int:
-        """Those whose pages the device has read. SGLang asks in every step while it waits."""
-        self._advance_saves()
-        held = (i for i, save in enumerate(self._offloads) if save and save.needs_pages)
-        return next(held, len(self._offloads))
-
-    def pop_completed_offload(self) -> bool:
-        """SGLang need not repeat a failed save, because each later one fills its prompt's gaps."""
-        self._offloads.popleft()
-        return True
+    def _finish_saves(self) -> None:
+        # Without this feature, SGLang may have unmapped the pages already.
+        if needs.BACKGROUND_SAVES in self._features:
+            with self._guard:
+                self._saves.finish()
+        self._saves.cancel()
 
     def reset(self) -> None:
-        """SGLang empties its cache. Blocks until the saves in flight have ended."""
+        """SGLang empties its cache. Blocks until the pending saves have ended."""
         self._queued.clear()
-        self._offloads.clear()
+        self._rejected.clear()
         if CACHE in self._features:
             self._loads.finish()
-            self._saves.finish()
+            self._finish_saves()
             weights().note_flush()
 
     def close(self) -> None:
         if self._retraction is not None:
             self._retraction.close()
+        if self._unmap_hook is not None:
+            self._unmap_hook.close()
         if CACHE in self._features:
-            self._saves.finish()
+            self._finish_saves()
             self._caches.close()

@@ -1,0 +1,36 @@
+"""The pages in SGLang's tree that come from a request whose output SGLang has rejected.
+
+Later requests can match those pages, and a save stores all missing pages of its prompt. So it is
+not enough to skip the rejected request's own save.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from terrace.engines.sglang_internals.linker import Edge
+from terrace.engines.sglang_internals.scheduler import has_rejected_output
+
+log = logging.getLogger("terrace")
+
+
+class RejectedPages:
+    def __init__(self) -> None:
+        self._hashes: set[str] = set()  # one for each rejected edge
+
+    def note(self, edge: Edge, *, is_new: bool) -> None:
+        """Without `is_new`, the request has added only a window or a state to the edge."""
+        if has_rejected_output(edge.request):
+            log.warning(
+                "Terrace: SGLang has ended a request for an invalid token. The linker saves no "
+                "prompt that uses this request's KV; /flush_cache removes that KV from the engine"
+            )
+            self._hashes.add(edge.hashes[edge.first])
+        elif is_new and self._hashes:  # SGLang may have evicted them and computed them again
+            self._hashes.difference_update(edge.hashes[edge.first :])
+
+    def affect(self, edge: Edge) -> bool:
+        return bool(self._hashes) and not self._hashes.isdisjoint(edge.hashes)
+
+    def clear(self) -> None:
+        self._hashes.clear()
