@@ -20,6 +20,7 @@ class Hints:
 
 
 _NO_HINTS = Hints()
+_FIELDS = [each.name for each in fields(terrace.Retention) if each.name != "cache_salt"]
 
 
 def hints_of(params: object, request: Request | None, warnings: Warnings) -> Hints:
@@ -66,24 +67,37 @@ def token_limit_of(params: object, name: str, warnings: Warnings) -> int | None:
 
 
 def retention_of(params: object, warnings: Warnings, **defaults: str) -> terrace.Retention | None:
-    """Reads `"kv_transfer_params": {"terrace": {...}}`. Wrong values are logged and ignored,
-    because they must not fail the request."""
+    """Reads `"kv_transfer_params": {"terrace": {...}}`. A wrong field is logged and ignored,
+    because it must not fail the request. The other fields hold, or a purge would miss its KV."""
     given = params.get("terrace") if isinstance(params, Mapping) else None
-    try:
-        if given is not None:
-            return _read(given, defaults)
-    except ValueError as error:
-        warnings.log(f'"terrace" in kv_transfer_params is ignored: {error}')
-    return _read({}, defaults) if defaults else None
+    if given is not None and not isinstance(given, Mapping):
+        warnings.log(
+            f'"terrace" in kv_transfer_params is ignored: {given!r:.200} is not an object with '
+            f"some of {', '.join(_FIELDS)}"
+        )
+        given = None
+    retention = None
+    for name, value in (*defaults.items(), *(given or {}).items()):
+        try:
+            retention = _with_field(retention or terrace.Retention(), name, value)
+        except ValueError as error:
+            warnings.log(f'a field of "terrace" in kv_transfer_params is ignored: {error}')
+    return retention
 
 
-def _read(given: object, defaults: dict[str, Any]) -> terrace.Retention:
-    names = [each.name for each in fields(terrace.Retention) if each.name != "cache_salt"]
-    if not isinstance(given, Mapping) or not given.keys() <= set(names):
-        raise ValueError(f"{given!r:.200} is not an object with some of {', '.join(names)}")
-    values = defaults | {name: value for name, value in given.items() if value is not None}
-    session = str(values.get("session", ""))
-    if not is_tag(session, SESSION_BYTES_MAX):  # such as a UUID; only equality matters
-        session = hashlib.sha256(session.encode(errors="replace")).hexdigest()[:SESSION_BYTES_MAX]
-    values["session"] = session
-    return terrace.Retention(**values)
+def _with_field(retention: terrace.Retention, name: str, value: Any) -> terrace.Retention:
+    """Raises ValueError."""
+    if name not in _FIELDS:
+        raise ValueError(f"{name!r:.80} is none of {', '.join(_FIELDS)}")
+    if value is None:
+        return retention
+    if name == "session":
+        return replace(retention, session=_session_tag(str(value)))
+    return replace(retention, **{name: value})
+
+
+def _session_tag(session: str) -> str:
+    if is_tag(session, SESSION_BYTES_MAX):
+        return session
+    # Such as a UUID. Only equality matters.
+    return hashlib.sha256(session.encode(errors="replace")).hexdigest()[:SESSION_BYTES_MAX]

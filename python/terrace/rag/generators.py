@@ -7,11 +7,12 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from terrace.documents import DocumentId
 from terrace.rag.server import Server, ServerError
+from terrace.retention import Retention
 
 _JOBS = 4  # requests at once on each server
 
@@ -32,11 +33,18 @@ _Line = queue.SimpleQueue[weakref.ref[Generation] | None]  # None ends a thread
 
 
 def ingest_request(
-    prefix: Sequence[int], document: Sequence[int], cache_salt: str | None
+    prefix: Sequence[int],
+    document: Sequence[int],
+    cache_salt: str | None,
+    retention: Retention | None = None,
 ) -> dict[str, Any]:
     """For Server.complete(): it stores the document as computed behind the prefix."""
     ranges = [[len(prefix), len(prefix) + len(document)]]
     params = {"documents": ranges, "shared_prefix": len(prefix), "ingest": "memory"}
+    if retention is not None:
+        fields = asdict(retention)
+        del fields["cache_salt"]  # vLLM has a field for it
+        params["terrace"] = fields
     return {
         "prompt": [*prefix, *document, document[-1]],  # some token must follow a document
         "extra_body": {"kv_transfer_params": params, "cache_salt": cache_salt},

@@ -114,13 +114,15 @@ class DocumentFinder:
                     operations.append(namespace.prefetch(keys))
         yield operations
 
-    def add_variant(self, source: Source, variant: Variant) -> Waits:
+    def add_variant(
+        self, source: Source, variant: Variant, retention: terrace.Retention | None = None
+    ) -> Waits:
         """Replaces the notes in the source's free slot."""
         assert source.free_slot is not None
         key, notes = self._notes_key(source, source.free_slot), bytearray(variant.pack())
         yield [self._notes.erase(key)]
         with self._registered(notes):
-            yield [self._notes.put(key, [notes])]
+            yield [self._notes.put(key, [notes], retention=retention)]
 
     def _look_up(
         self, names: Sequence[DocumentId], tags: terrace.Retention, *, counted: bool

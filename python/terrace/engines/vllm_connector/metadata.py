@@ -127,6 +127,7 @@ class DocumentWork:
     start: int  # tokens that vLLM's own cache has
     retention: terrace.Retention
     hurries: bool  # it computes while loads are late
+    may_store: bool
 
 
 @dataclass

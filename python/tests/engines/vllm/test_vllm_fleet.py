@@ -338,7 +338,8 @@ class FullBatch:
             pass
         self._prompts = {str(i): joined(self.LEAD, its, [8, 9]) for i, its in enumerate(requests)}
         for name, (tokens, ranges) in self._prompts.items():
-            how = sampling({"documents": ranges, "repair": "epic"}, logprobs=1)
+            params = {"documents": ranges, "repair": "epic", "terrace": {"session": "waiting"}}
+            how = sampling(params, logprobs=1)
             self._core.add_request(name, {"prompt_token_ids": tokens, "cache_salt": "user"}, how)
 
     def until_sent(self):
@@ -399,6 +400,8 @@ def test_generators_compute_the_documents_of_waiting_requests_once(
         assert [each.error for each in (*sent, *again)] == [""] * 12
         assert generated() == 6 * 70
         assert engine.counters()["documents_generated"] + sum(g.computed for g in again) == 6
+        passed_on = (each.request["extra_body"]["kv_transfer_params"]["terrace"] for each in sent)
+        assert {retention["session"] for retention in passed_on} == {"waiting"}
 
         object.__setattr__(batch.side._options, "prefill_deadline", 0.1)
         batch.queue(documents[8:10])

@@ -125,7 +125,8 @@ class _Assembly:
                 self._confirm(loads, complete)
             yield from self._place()
             # After a failed or late load, a save would only wait for the same node.
-            wanted = self._unstored() if complete and not late else []
+            stores = self._work.may_store and complete and not late
+            wanted = self._unstored() if stores else []
             repaired = yield from repair.choose(self._prompt(), self)
             yield from self._compute_rest(repaired)
             self._add_path_saves(wanted, exact_until=self._first_approximate(repaired))

@@ -45,7 +45,7 @@ class QueueWatcher:
         plan = documents.plan
         if not self._urls or plan is None or plan.ingest or plan.method == "cachecraft":
             return
-        if not documents.request.has_adapter:
+        if documents.may_store and not documents.request.has_adapter:
             self._waiting[documents] = _Waiting(time.monotonic() + self._options.document_wait)
 
     def remove(self, documents: DocumentRequest) -> None:
@@ -95,7 +95,10 @@ class QueueWatcher:
         for (begin, end), source in zip(plan.ranges, search.sources, strict=True):
             if not source.whole:
                 body = ingest_request(
-                    tokens[: plan.prefix], tokens[begin:end], documents.cache_salt
+                    tokens[: plan.prefix],
+                    tokens[begin:end],
+                    documents.cache_salt,
+                    documents.retention,
                 )
                 generation = Generation(self._documents.namespace, source.alone, body)
                 generations.append(self._generators.start(generation))

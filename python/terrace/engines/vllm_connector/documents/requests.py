@@ -50,8 +50,9 @@ class Search:
 class DocumentRequest:
     request: Request
     cache_salt: str | None  # as the user gave it
-    tags: terrace.Retention
+    retention: terrace.Retention  # of all that it stores
     plan: DocumentPlan | None  # None: it is an ordinary request, and the outcome says why
+    may_store: bool = True  # False: its limit or a hint forbids that
     outcome: DocumentOutcome = field(default_factory=DocumentOutcome)
     search: Search | None = None  # from the first one on, its blocks are renamed
     behind: list[DocumentRequest] = field(default_factory=list)  # ingests of its documents
@@ -104,18 +105,22 @@ class DocumentRequests:
             self._tasks.add(open_finder)
 
     def read(
-        self, request: Request, retention: terrace.Retention | None, limits: Sequence[int | None]
+        self,
+        request: Request,
+        retention: terrace.Retention | None,
+        limits: Sequence[int | None],
+        *,
+        saves: bool,
     ) -> DocumentRequest | None:
-        """`limits`: its max_load_tokens and max_offload_tokens. None: it names no documents."""
+        """`limits`: its max_load_tokens and max_offload_tokens. `saves`: no hint forbids that.
+        None: it names no documents."""
         params = request.kv_transfer_params
         params = params if isinstance(params, dict) else {}
         if not params and not self._defaults.separator:
             return None
         tokens, salt = request.prompt_token_ids or [], None if self.refusal else request.cache_salt
-        # A document belongs to no conversation.
-        tags = dataclasses.replace(
-            retention or terrace.Retention(), type="document", session="", turn=0
-        )
+        # Any text between two separators is a document, also the messages of a conversation.
+        tags = dataclasses.replace(retention or terrace.Retention(), type="document", turn=0)
         try:
             plan = read_plan(
                 params, len(tokens), lambda text: self._cut(tokens, text),
@@ -130,6 +135,11 @@ class DocumentRequests:
         if loaded or (stored and (plan.store or plan.ingest)):
             name = "max_load_tokens" if loaded else "max_offload_tokens"
             return self._refuse(documents, f"its documents end behind its {name}")
+        if plan.ingest and not saves:
+            return self._refuse(documents, "it is an ingest, but its kv_hints forbid saves")
+        documents.may_store = saves and not stored
+        if not documents.may_store:
+            documents.plan = dataclasses.replace(plan, store=False)
         return self._refuse(documents, self.refusal) if self.refusal else documents
 
     def _cut(self, tokens: Sequence[int], separator: str) -> list[Range]:
@@ -229,7 +239,9 @@ class DocumentRequests:
             if finder is None:
                 return
             search.sources = name_documents(plan, request.prompt_token_ids, extra)
-            yield from finder.find(plan, search.sources, documents.tags)
+            # The nodes must not take the lookup of a document for a turn of the conversation.
+            tags = dataclasses.replace(documents.retention, session="")
+            yield from finder.find(plan, search.sources, tags)
             search.error = ""
         except terrace.Error as error:
             search.error = f"the lookup has failed: {error}"
@@ -275,7 +287,15 @@ class DocumentRequests:
         tokens = array("i", request.prompt_token_ids[: plan.question_end])
         hurries = not (self._options.always_load or plan.ingest)
         return DocumentWork(
-            request.request_id, plan, search.sources, tokens, table, start, documents.tags, hurries
+            request.request_id,
+            plan,
+            search.sources,
+            tokens,
+            table,
+            start,
+            documents.retention,
+            hurries,
+            documents.may_store,
         )
 
     def response(self, documents: DocumentRequest) -> dict[str, Any]:
@@ -304,4 +324,5 @@ class DocumentRequests:
             self._statistics.add(f"document_tokens_{name}", getattr(outcome, f"tokens_{name}"))
         for number, variant in outcome.variants.items():
             assert self._finder is not None
-            self._tasks.follow(self._finder.add_variant(sources[number], variant))
+            adding = self._finder.add_variant(sources[number], variant, documents.retention)
+            self._tasks.follow(adding)

@@ -34,7 +34,7 @@ class RequestReader:
         gives, options = self._handover.gives(request), RequestOptions.read(request, self._warnings)
         content = ContentHashes(request, self._media, handed, hands_over=gives)
         limits = options.max_load_tokens, options.max_offload_tokens
-        documents = self._documents.read(request, options.retention, limits)
+        documents = self._documents.read(request, options.retention, limits, saves=options.saves)
         if not options.saves or self._options.access == "load":
             options = dataclasses.replace(options, max_offload_tokens=0)
         state = RequestState(

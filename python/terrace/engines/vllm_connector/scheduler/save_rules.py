@@ -6,6 +6,7 @@ Full attention stores every block. Windows and states are stored only where a re
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
@@ -15,7 +16,7 @@ from terrace.engines.vllm_connector.scheduler.run_rule import RunRule
 from terrace.engines.vllm_internals.blocks import NULL_BLOCK, Block, BlockPool, Table, first_needed
 from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule
 
-_PARTIAL_BLOCK = terrace.Retention(ttl=600)  # only the same prompt can use it
+_PARTIAL_BLOCK_SECONDS = 600  # only the same prompt can use it
 
 
 @dataclass(frozen=True)
@@ -56,6 +57,11 @@ class NewSave:
 def _of_checkpoint(state: RequestState) -> terrace.Retention:
     """A later turn replaces it."""
     return replace(state.options.retention or terrace.Retention(), type="checkpoint")
+
+
+def _of_partial_block(state: RequestState) -> terrace.Retention:
+    own = state.options.retention or terrace.Retention()
+    return replace(own, ttl=min(own.ttl or math.inf, _PARTIAL_BLOCK_SECONDS))
 
 
 class SaveRules:
@@ -238,8 +244,9 @@ class SaveRules:
         partial = state.saves.partial
         assert partial is not None
         blocks = [tables[0][partial.index]]
+        retention = _of_partial_block(state)
         return NewSave(
-            self._first_rule, partial.index, blocks, [partial.hash], _PARTIAL_BLOCK, is_partial=True
+            self._first_rule, partial.index, blocks, [partial.hash], retention, is_partial=True
         )
 
 
