@@ -21,6 +21,7 @@ from cuda_layouts.cells import CELLS
 SAMPLE = (
     ("canary", "lost"), ("DeepSeek V4 with MTP", "H100"), ("Qwen3.5 with MTP", "B200"),
     ("Kimi Linear with partial blocks", "H100"), ("Llama with EAGLE-3", "B200"),
+    ("Qwen3", "draft-hits"), ("Qwen3.5", "draft-hits"), ("Qwen3", "draft-jumps"),
 )  # fmt: skip
 # What every engine would import, but no attention backend: those ask for the GPU at their import.
 SHARED_MODULES = (

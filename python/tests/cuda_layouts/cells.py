@@ -7,7 +7,7 @@ from functools import partial
 from families.__main__ import BY_PATTERNS, titles_of
 from matrix.processes import in_own_process
 
-from cuda_layouts import canaries, checks, gpus
+from cuda_layouts import canaries, checks, drafts, gpus
 from cuda_layouts.models import MODELS
 
 _SPARSE = ("DeepSeek V3.2", "DeepSeek V4")
@@ -76,9 +76,17 @@ def _of_features():
         yield (row, column), Cell((row, title), check, models, "H100", BY_PATTERNS)
 
 
+def _of_drafts():
+    for target, method in (("Qwen3", "dspark"), ("Qwen3.5", "dflash"), ("Gemma 4", "dflash")):
+        models = [drafts.with_draft(target, method)]
+        yield (target, "draft-hits"), Cell(None, drafts.hits, models, "H100")
+    models = [drafts.with_draft("Qwen3", "dflash")]
+    yield ("Qwen3", "draft-jumps"), Cell(None, drafts.jumps, models, "H100")
+
+
 CELLS = {
     ("canary", "lost"): Cell(None, canaries.lost_layers, [MODELS["DeepSeek V3.2 with MTP"]]),
     ("canary", "swapped"): Cell(None, canaries.swapped_heads, [MODELS["Qwen3.5"]]),
     ("Qwen3 with NVFP4", "gpus"): Cell(None, checks.gpus_apart, [MODELS["Qwen3 with NVFP4"]]),
-    **dict([*_of_layouts(), *_of_families(), *_of_features()]),
+    **dict([*_of_layouts(), *_of_families(), *_of_features(), *_of_drafts()]),
 }

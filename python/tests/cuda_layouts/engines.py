@@ -29,6 +29,7 @@ class PatternEngine(FamilyEngine):
         if self.side:
             self.side._report_prefill = nothing
         self.pages = 0  # that hits have brought back, on all ranks
+        self.may_lack_pages = set()  # layers of a draft model that reads only a prompt's end
 
     def ask(self, prompts, tokens=2):
         """Raises WrongPages."""
@@ -36,7 +37,7 @@ class PatternEngine(FamilyEngine):
         for compared in self.llm.collective_rpc("take_compared"):
             assert bool(compared) == any(each.cached for each in answers)
             for layer, pages, wrong in compared:
-                assert pages, f"the hit has no page of {layer}"
+                assert pages or layer in self.may_lack_pages, f"the hit has no page of {layer}"
                 self.pages += pages
                 wrong_by_layer |= {layer: wrong} if wrong else {}
         if wrong_by_layer:

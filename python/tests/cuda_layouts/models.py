@@ -11,7 +11,8 @@ class Model:
     sizes: dict  # that differ from the defaults of its type
     arguments: dict = field(default_factory=dict)  # of vLLM
     published: dict = field(default_factory=dict)  # fields that transformers names differently
-    draft: "Model | None" = None  # for EAGLE-3
+    draft: "Model | None" = None
+    draft_method: str = "eagle3"
 
     def resized(self, **sizes):
         return replace(self, sizes=self.sizes | sizes)
@@ -35,7 +36,7 @@ class Model:
         arguments = {"folder": str(folder), **self.arguments}
         if self.draft:
             draft = self.draft.write(folder / "draft")["folder"]
-            drafting = {"method": "eagle3", "model": draft, "num_speculative_tokens": 3}
+            drafting = {"method": self.draft_method, "model": draft, "num_speculative_tokens": 3}
             arguments["speculative_config"] = drafting
         return arguments
 

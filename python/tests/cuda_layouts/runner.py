@@ -98,8 +98,11 @@ class PatternRunner:
         copy_kv_cache_blocks_inplace(self.tensors.values(), blocks, step.kv_cache_block_copies)
 
     def _digests(self, request, layer):
-        """The KV of a draft model also depends on the next token."""
-        return request.digests[1:] if layer in self._drafts else request.digests
+        """The KV of a draft model also depends on the next token, except with DFlash and DSpark."""
+        if layer not in self._drafts:
+            return request.digests
+        is_shifted = self._config.speculative_config.method not in ("dflash", "dspark")
+        return request.digests[1:] if is_shifted else request.digests
 
     def _compare(self, request):
         for layer, (group, pages) in self._layers.items() if request.computed else ():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 from dataclasses import dataclass
 from typing import Any
@@ -10,6 +9,16 @@ from typing import Any
 from terrace.engines.features import Refusal
 
 _FAR_BLOCKS = 1 << 32  # a prefix beyond every window
+_DRAFT_WINDOW_MANAGER = "DFlashSlidingWindowManager"
+# vLLM's other managers have further rules, such as sinks, gaps behind the prompt or blocks on the
+# host. So may a new one.
+SUPPORTED_MANAGERS = (
+    "FullAttentionManager",
+    "SlidingWindowManager",
+    _DRAFT_WINDOW_MANAGER,
+    "ChunkedLocalAttentionManager",
+    "MambaManager",
+)
 
 
 @dataclass(frozen=True)
@@ -21,6 +30,13 @@ class GroupRule:
     trailing: int = 0  # the last blocks of the prefix; 0: all
     state: bool = False  # a block is the state of a Mamba layer after its last token
     full: bool = False  # a request keeps all its blocks
+    draft_window: int = 0  # not 0: a draft model reads only so many last tokens of a prompt
+
+    def first_read(self, prompt_tokens: int) -> int:
+        """A request with such a prompt reads no block before this one, wherever its hit ends."""
+        if not self.draft_window:
+            return 0
+        return max(0, prompt_tokens - self.draft_window) // self.block_tokens
 
 
 @dataclass(frozen=True)
@@ -91,10 +107,8 @@ def rule_of(number: int, group: Any, manager: Any) -> GroupRule:
     kind, tokens = type(manager), int(manager.block_size)
     state = all(hasattr(spec, "shapes") for spec in specs_of(group))
     attends = all(hasattr(spec, "num_kv_heads") for spec in specs_of(group))
-    # Such a manager has further rules: sinks, gaps behind the prompt, or blocks on the host.
-    specializes = not inspect.isabstract(kind.__mro__[1])
     mode = getattr(manager, "mamba_cache_mode", "align")
-    if specializes or not (state or attends) or mode != "align":
+    if kind.__name__ not in SUPPORTED_MANAGERS or not (state or attends) or mode != "align":
         about = kind.__name__ if mode == "align" else f"{kind.__name__} {mode}"
         raise Refusal(f"KV cache group {number} is of an unknown kind: {about}")
     ends = [tokens * (_FAR_BLOCKS + more) for more in (0, 1)]
@@ -102,5 +116,6 @@ def rule_of(number: int, group: Any, manager: Any) -> GroupRule:
     if needed == set(ends) and not state:
         return GroupRule(number, tokens, full=True)
     # A window that does not slide, as in chunked local attention, is stored and loaded whole.
-    trailing = max(1, math.ceil(needed.pop() / tokens)) if len(needed) == 1 else 0
-    return GroupRule(number, tokens, trailing, state=state)
+    trailing = max(1, math.ceil(max(needed) / tokens)) if len(needed) == 1 else 0
+    draft_window = max(needed) if kind.__name__ == _DRAFT_WINDOW_MANAGER else 0
+    return GroupRule(number, tokens, trailing, state=state, draft_window=draft_window)

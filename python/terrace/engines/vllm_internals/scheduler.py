@@ -314,6 +314,14 @@ class Scheduler:
         # With state layers, no connector loads the last token.
         return any(len(its) > 1 for its in skipped) and not any(rule.state for rule in self.rules)
 
+    def free_unread_blocks(self, request: Request) -> None:
+        """vLLM gives a load a whole window of the draft model. This frees the blocks before
+        GroupRule.first_read(), which a hit in vLLM's own cache does not have either."""
+        for rule in self.rules:
+            if rule.draft_window:
+                manager = self.managers[rule.group]
+                manager.remove_skipped_blocks(request.request_id, request.num_prompt_tokens)
+
     def vocabulary(self) -> int:
         return int(self._config.model_config.get_vocab_size())
 

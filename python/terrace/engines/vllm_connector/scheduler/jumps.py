@@ -138,10 +138,11 @@ class Jumps:
     def _borrow(self, jump: _Jump, front: int, metadata: ConnectorMetadata) -> None:
         """As many pieces as leave each running request its next blocks."""
         rules, null = self._engine.rules, self._pool.block(NULL_BLOCK)
+        prompt_tokens = jump.state.request.num_prompt_tokens
         spare = self._engine.queue.running() * len(rules)
         jump.tables = {rule: [null] * (jump.end // rule.block_tokens) for rule in rules}
         for piece in itertools.takewhile(lambda each: each.tokens.stop > front, jump.pieces):
-            places = places_of(rules, piece.tokens, has_checkpoint=not jump.loans)
+            places = places_of(rules, piece.tokens, prompt_tokens, has_checkpoint=not jump.loans)
             if (count := sum(map(len, places.values()))) + spare > self._pool.free_count():
                 self._statistics.add("splits_without_blocks")
                 break
@@ -212,7 +213,12 @@ class Jumps:
     def _jump(self, jump: _Jump, front: int) -> None:
         """Registers the blocks only now, so that each of vLLM's KV events names a known parent."""
         request, borrowed = jump.state.request, []
-        places = places_of(self._engine.rules, range(front, jump.end), has_checkpoint=True)
+        places = places_of(
+            self._engine.rules,
+            range(front, jump.end),
+            request.num_prompt_tokens,
+            has_checkpoint=True,
+        )
         for rule, its in places.items():
             self._pool.register(request.theirs, rule, jump.tables[rule], its.start)
             borrowed.append(jump.tables[rule][its.start :])

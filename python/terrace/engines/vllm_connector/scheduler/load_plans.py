@@ -49,14 +49,16 @@ def blocks_to_load(
 
 
 def places_of(
-    rules: Sequence[GroupRule], tokens: range, *, has_checkpoint: bool
+    rules: Sequence[GroupRule], tokens: range, prompt_tokens: int, *, has_checkpoint: bool
 ) -> dict[GroupRule, range]:
     """The blocks of each group that have these tokens, and maybe the checkpoint at their end."""
     places = {}
     for rule in rules:
         first, stop = tokens.start // rule.block_tokens, tokens.stop // rule.block_tokens
-        if has_checkpoint or not rule.trailing:
-            places[rule] = range(max(0, stop - rule.trailing) if rule.trailing else first, stop)
+        if rule.trailing:
+            first = max(stop - rule.trailing, rule.first_read(prompt_tokens))
+        if not rule.trailing or (has_checkpoint and first < stop):
+            places[rule] = range(first, stop)
     return places
 
 

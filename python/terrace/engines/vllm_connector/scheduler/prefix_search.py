@@ -53,6 +53,7 @@ class PrefixSearch:
         }
         self._has_asked_all = False
         self._tail = 0
+        self._prompt_tokens = 0
         self.lead: terrace.Result | None = None  # of the first namespace's blocks
 
     def hashes_of(self, rule: GroupRule, blocks: range | None = None) -> Sequence[bytes]:
@@ -83,6 +84,10 @@ class PrefixSearch:
     ) -> Asks[None]:
         """The first two stages. Calls tell_bound() if the first one shows how long a hit of whole
         blocks can be."""
+        self._prompt_tokens = prompt_tokens
+        for rule, missing in self._missing.items():  # a block that no layer reads is not missed
+            unread = min(rule.first_read(prompt_tokens), len(missing))
+            missing[:unread] = bytes(unread)
         whole = [
             (group, range(len(self._missing[group.rule])))
             for group in self.groups
@@ -165,7 +170,9 @@ class PrefixSearch:
         shortest window. It meets a block of each. `choose` gets the tokens before those blocks, and
         returns the ones whose windows it completes. Returns that group, and for each of its blocks
         0 if it was found."""
-        group = min(self._windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
+        # A checkpoint need not have a window of the draft model.
+        windows = [each for each in self._windows if not each.rule.draft_window] or self._windows
+        group = min(windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
         rule, width = group.rule, group.rule.trailing
         missing = bytearray(b"\1") * min(end // rule.block_tokens, len(self._missing[rule]))
         # Each window has one block whose number its width divides.
@@ -207,6 +214,9 @@ class PrefixSearch:
             wanted += [(group, blocks) for blocks in ranges]
         return wanted
 
+    def _read_part(self, rule: GroupRule, blocks: range) -> range:
+        return range(max(blocks.start, rule.first_read(self._prompt_tokens)), blocks.stop)
+
     def _ask_one_shard(
         self, group: GroupNamespace, ranges: Sequence[range]
     ) -> Asks[list[terrace.Result]]:
@@ -218,7 +228,8 @@ class PrefixSearch:
         self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float
     ) -> Asks[None]:
         """All namespaces of a group must be asked for the same blocks."""
-        wanted = [(group, blocks) for group, blocks in wanted if blocks]
+        read = ((group, self._read_part(group.rule, blocks)) for group, blocks in wanted)
+        wanted = [(group, blocks) for group, blocks in read if blocks]
         samples = [Sample(g, self.hashes_of(g.rule, blocks), blocks.start) for g, blocks in wanted]
         results = yield from self.probe.ask(samples, counted=counted, lease=lease)
         for group, blocks in wanted:

@@ -298,6 +298,7 @@ class SchedulerSide:
                 work = self.documents.work(state.documents, ids_of(tables[0]), offer.begin)
                 self._metadata.documents.append(work)
                 return
+            self._engine.free_unread_blocks(state.request)
             run_blocks = {rule: self._saves.rules.runs.blocks_of(rule) for rule in self._rules}
             partial = prefill.partial if prefill else None
             blocks = blocks_to_load(state.hashes, offer, tables, run_blocks, partial)
