@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
 from terrace.engines.identity.settings import settings_of, without
+from terrace.engines.vllm_internals.environment import changed_variables
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -89,7 +90,7 @@ def lookahead_tokens(config: VllmConfig) -> int:
 
 def former_settings(config: VllmConfig) -> dict[str, Any]:
     """Those of the former identity, under which engines still read."""
-    return {**settings_of(config, _IGNORED), **_order_of_bytes(config)}
+    return {**settings_of(config, _IGNORED), **_environment(), **_order_of_bytes(config)}
 
 
 def vllm_settings(config: VllmConfig, ignored: Sequence[str] = ()) -> dict[str, Any]:
@@ -111,7 +112,14 @@ def vllm_settings(config: VllmConfig, ignored: Sequence[str] = ()) -> dict[str, 
         harmless += ["max_model_len", "*_max_model_len"]
     if not any(_values(settings, "auto_map")):  # the model has no code of its own
         harmless.append("trust_remote_code")
-    return {**without(settings, [*harmless, *ignored]), **_order_of_bytes(config)}
+    settings = without(settings, [*harmless, *ignored])
+    return {**settings, **_environment(ignored), **_order_of_bytes(config)}
+
+
+def _environment(ignored: Sequence[str] = ()) -> dict[str, Any]:
+    """A default environment adds no field, so it keeps the namespaces of earlier releases."""
+    settings: dict[str, Any] = without({"environment": changed_variables()}, ignored)
+    return settings if settings.get("environment") else {}
 
 
 def _order_of_bytes(config: VllmConfig) -> dict[str, Any]:

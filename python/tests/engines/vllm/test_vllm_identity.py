@@ -2,16 +2,21 @@
 an engine without a connector."""
 
 import json
+import os
 import pathlib
 import shutil
+from unittest import mock
 
 import pytest
+from families.models import write_family
 from several_nodes import until
-from vllm_checks import engine_on, store, vllm_log
+from vllm_checks import engine_on, store, tokens_without_connector, vllm_log
 from vllm_engine import FULL, prompt, write_model  # before vllm: it sets the environment
 from vllm_models import write_adapter, write_eagle
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
+import torch
+from vllm import envs
 
 ONE = [prompt(0)]
 YARN = {
@@ -26,7 +31,6 @@ def model(tmp_path_factory):
 
 def train(model, folder, tensor):
     """A copy of the model in which one tensor has changed."""
-    import torch
     from safetensors.torch import load_file, save_file
 
     shutil.copytree(model, folder)
@@ -212,3 +216,80 @@ def test_an_adapter_that_is_trained_again(model, own_node, tmp_path):
         assert second.cached == [0]
         assert second.tokens != first.tokens
         assert engine.answer(ONE, lora=adapter).cached == [FULL]
+
+
+HARMLESS_VARIABLES = {
+    "VLLM_PORT": "8123",
+    "VLLM_API_KEY": "secret",
+    "VLLM_SERVER_DEV_MODE": "1",
+    "VLLM_USAGE_SOURCE": "production-docker-image",
+    "VLLM_ENGINE_READY_TIMEOUT_S": "3600",
+    "VLLM_RAISE_ON_LOGIT_NANS": "1",
+    "VLLM_ROUTER_SERVICE_HOST": "router",  # of Kubernetes
+    "VLLM_ROUTER_PORT_8000_TCP_PROTO": "tcp",
+    "VLLM_FLOAT32_MATMUL_PRECISION": "highest",  # the default
+    "VLLM_USE_DEEP_GEMM_E8M0": "1",  # the default, which vLLM itself sets for some models
+}
+HARMFUL_VARIABLES = {
+    "VLLM_SSM_CONV_STATE_LAYOUT": "DS",
+    "VLLM_ROCM_SHUFFLE_KV_CACHE_LAYOUT": "1",
+    "VLLM_FLOAT32_MATMUL_PRECISION": "medium",
+    "VLLM_MOE_ROUTING_SIMULATION_STRATEGY": "uniform_random",
+    "VLLM_USE_DEEP_GEMM_E8M0": "0",
+    "VLLM_OF_A_PLUG_IN": "1",
+}
+
+
+def test_only_variables_that_may_change_the_kv_are_in_the_identity(model):
+    usual = settings(model)
+    assert "environment" not in usual
+    with mock.patch.dict(os.environ, HARMLESS_VARIABLES):
+        assert settings(model) == usual
+    for name, text in HARMFUL_VARIABLES.items():
+        with mock.patch.dict(os.environ, {name: text}):
+            assert list(settings(model)["environment"]) == [name]
+            assert settings(model, [name]) == usual
+
+
+def test_an_engine_with_another_environment_shares_nothing(own_node, tmp_path):
+    """This variable makes vLLM send tokens to random experts."""
+    folder = write_family(tmp_path, "Qwen3-MoE")
+    name = "VLLM_MOE_ROUTING_SIMULATION_STRATEGY"
+    right = tokens_without_connector(folder, ONE)
+    with mock.patch.dict(os.environ, {name: "uniform_random"}):
+        envs.disable_envs_cache()
+        with engine_on(own_node, folder) as engine:
+            assert store(engine, ONE).tokens != right
+            assert engine.answer(ONE).cached == [FULL]
+    envs.disable_envs_cache()
+    with vllm_log() as log, engine_on(own_node, folder) as engine:
+        answer = engine.answer(ONE)
+        assert (answer.cached, answer.tokens) == ([0], right)
+        until(lambda: any(name in each for each in differences(log)), "the log names the variable")
+
+
+def test_experts_that_move_keep_their_keys_and_trained_ones_do_not(own_node, tmp_path, monkeypatch):
+    """vLLM balances experts only across several GPUs, so the test moves them itself."""
+    from terrace.engines.vllm_connector.worker.weights import Weights
+
+    def start_as_with_balancing(weights, engine, start=Weights.__init__):
+        engine.moving = "experts"
+        start(weights, engine)
+
+    def change_experts(change, kind=""):
+        def apply(model):
+            for name, weight in model.named_parameters():
+                if ".experts." in name and kind in name:
+                    weight.data.copy_(change(weight.data))
+
+        engine.llm.apply_model(apply)
+
+    monkeypatch.setattr(Weights, "__init__", start_as_with_balancing)
+    with engine_on(own_node, write_family(tmp_path, "Qwen3-MoE")) as engine:
+        store(engine, ONE)
+        change_experts(lambda experts: experts.roll(1, 0))
+        assert engine.answer(ONE).cached == [FULL]
+        change_experts(lambda experts: torch.cat([experts[-1:], torch.randn_like(experts[1:])]))
+        assert engine.answer(ONE).cached == [FULL], "all but one have come from other ranks"
+        change_experts(lambda experts: experts * 1.01, "w2")
+        assert engine.answer(ONE).cached == [0]

@@ -13,8 +13,9 @@ from typing import Any
 import torch
 
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
+from terrace.engines.identity.experts import ChecksumsAcrossMoves
 from terrace.engines.identity.settings import digest_of
-from terrace.engines.identity.weights import WeightSamples, checksum, checksums
+from terrace.engines.identity.weights import WeightSamples, checksum
 from terrace.engines.vllm_connector.metadata import Adapter
 from terrace.engines.vllm_internals.worker import Worker
 
@@ -26,6 +27,7 @@ class Weights:
 
     def __init__(self, engine: Worker) -> None:
         self._models, self._moving = engine.models, engine.moving
+        self._checksums = [ChecksumsAcrossMoves(model, engine.moving) for model in engine.models]
         # What the models were given since the start. Some kernels keep weights in a packed form
         # that is no parameter.
         self._given: dict[str, str] = {}
@@ -54,7 +56,7 @@ class Weights:
 
     def _digest(self) -> str:
         self._samples = WeightSamples(self._models, self._moving)
-        return digest_of([list(map(checksums, self._models)), self._given])
+        return digest_of([[each.read() for each in self._checksums], self._given])
 
     def _note(self, name: str, tensor: torch.Tensor) -> None:
         self._given[name], self.changed = checksum(tensor), True
