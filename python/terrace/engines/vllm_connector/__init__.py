@@ -36,6 +36,8 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
             interface.options_of(vllm_config), interface.kv_role_of(vllm_config)
         )
         self._features = self._options.features()
+        allowed = self._options.allow_untested_release
+        needs.restrict_untested_release(self._features, log, allowed=allowed)
         needs.probe(self._features, config=vllm_config)
         may_choose = needs.BY_LAYER in self._features and not self._options.layerwise
         if may_choose and not interface.suits_loads_by_layer(*self._engine):
@@ -182,7 +184,8 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         """A later step saves all layers at once, if vLLM accepts this one."""
 
     def wait_for_save(self, *_: Any, **__: Any) -> None:
-        """Saves hold their blocks until the device has read them."""
+        if self._worker is not None:
+            self._worker.end_saves()
 
     def get_transfer_results(self, finished_req_ids: set[str], *more: Any, **named: Any) -> Any:
         if self._worker is None or not self._worker.is_open:

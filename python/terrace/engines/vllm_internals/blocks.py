@@ -46,6 +46,21 @@ class BlockPool:
         self._manager, self._pool = manager, manager.block_pool
         self.usable: int = len(self._pool.blocks) - 1  # the first is a placeholder
 
+    def try_calls(self) -> None:
+        """Makes the calls that no step can do without, so that a changed one fails at the start."""
+        self.hold([])
+        self.free([])
+        self.tables("")
+        self.is_unused()
+        self.has_cached_blocks()
+
+    def is_unused(self) -> bool:
+        """Whether no request, load or save has a block."""
+        return self.free_count() == self.usable
+
+    def has_cached_blocks(self) -> bool:
+        return len(self._pool.cached_block_hash_to_block) > 0
+
     def tables(self, request_id: str) -> Sequence[Table]:
         """Of each group. They are vLLM's own lists, so reading a slice costs only that slice."""
         tables: Sequence[Table] = self._manager.get_blocks(request_id).blocks

@@ -7,9 +7,11 @@ tested by its self-check.
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 from terrace.engines.features import CACHE, Features, behind
+from terrace.engines.releases import Release
 from terrace.engines.vllm_internals.identity import release
 
 LOADS = "loads"
@@ -25,11 +27,28 @@ MEDIA = "KV of images, audio and video"
 RUNS = "runs of blocks"
 SAVES = "saves"
 SIZES = "sharing between tensor-parallel sizes"
+ORDER = "the order of admission during loads"
+RESETS = "resets while saves hold blocks"
+GIVEN_WEIGHTS = "the notice of weights that are no parameters"
+CHECKPOINTS = "checkpoints at branches and at the ends of answers"
+ISOLATION = "saves beside a prefill engine of another identity"
 _SIDE_PASS = "side passes"  # stands for the next three
 OF_SIDE_PASS = (BESIDE, INPUTS, DOCUMENTS)
 OF_CONNECTOR = (LOADS, JUMPS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS, SIZES)
 OF_LOADS = (LOADS, JUMPS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS)
-
+# These replace methods of vLLM, write to its objects, or rely on how it takes a step back.
+_OF_TESTED_RELEASES = (
+    JUMPS,
+    *OF_SIDE_PASS,
+    BY_LAYER,
+    ADAPTERS,
+    ORDER,
+    RESETS,
+    GIVEN_WEIGHTS,
+    CHECKPOINTS,
+    ISOLATION,
+)
+_TESTED_VERSIONS = ("0.30.0", "0.31.0", "0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
 
 _BASE = "vllm.distributed.kv_transfer.kv_connector.v1.base:"
 _REQUEST = "vllm.v1.request:Request."
@@ -99,8 +118,10 @@ _NEEDS = {
     + behind(
         "manager.",
         """reset_prefix_cache coordinator.single_type_managers block_pool.blocks block_pool.touch
-        block_pool.free_blocks get_blocks allocate_slots""",
+        block_pool.free_blocks get_blocks allocate_slots block_pool.get_num_free_blocks
+        block_pool.cached_block_hash_to_block""",
     )
+    + behind("vllm.v1.core.sched.scheduler:Scheduler.", "pause_state running")
     + behind("block.", "block_id block_hash ref_cnt block_hash_num_tokens"),
     LOADS: behind(_REQUEST, "status is_finished")
     + behind("scheduler.", "scheduler_config max_num_running_reqs failed_recving_kv_req_ids")
@@ -161,6 +182,15 @@ _TIER_NEEDS = {
     )
     + _IDENTITY,
 }
+
+
+def restrict_untested_release(features: Features, log: logging.Logger, *, allowed: bool) -> None:
+    """Leaves only plain loads and saves to a release that has not run, unless that is `allowed`."""
+    import vllm
+
+    installed = Release("vLLM", vllm.__version__, _TESTED_VERSIONS)
+    features.turn_off(installed.why_restricted(allowed), *_OF_TESTED_RELEASES)
+    installed.warn_of_override(allowed, log)
 
 
 def probe(features: Features, **roots: Any) -> None:

@@ -13,8 +13,10 @@ class WaitingQueue:
     blocks to later requests. vLLM stops only at a request that gets no blocks. So close() makes the
     allocator refuse the later ones, for the rest of one step."""
 
-    def __init__(self, scheduler: Any, manager: Any) -> None:
-        """`scheduler` may be under construction. None: it was not found, so nothing loads."""
+    def __init__(self, scheduler: Any, manager: Any, *, keeps_order: bool) -> None:
+        """`scheduler` may be under construction. None: it was not found, so nothing loads.
+        Without `keeps_order` the allocator stays vLLM's, and the queue never closes."""
+        self._keeps_order = keeps_order
         self._scheduler, self._manager = scheduler, manager
         self.is_closed = False
         self._spared: dict[str, int] = {}  # blocks, by request
@@ -50,13 +52,15 @@ class WaitingQueue:
 
     def close(self) -> None:
         """Until end_step(), vLLM admits only requests that have blocks already."""
-        self.is_closed = True
-        self._stand_in()
+        if self._keeps_order:
+            self.is_closed = True
+            self._stand_in()
 
     def spare_blocks(self, request_id: str, blocks: int) -> None:
         """In this step, the request's load begins only if so many further blocks stay free."""
-        self._spared[request_id] = blocks
-        self._stand_in()
+        if self._keeps_order:
+            self._spared[request_id] = blocks
+            self._stand_in()
 
     def end_step(self) -> None:
         if self._allocate is not None:

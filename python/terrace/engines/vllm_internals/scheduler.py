@@ -207,7 +207,9 @@ class Ending:
         self.computed: int = min(processed, max(request.num_prompt_tokens, request.num_tokens - 1))
         self.states: list[tuple[int, int, int]] = []
         end = engine.resume.aligned(self.computed)
-        for rule in engine.rules if end > request.num_prompt_tokens else ():
+        for rule in (
+            engine.rules if engine.adds_checkpoints and end > request.num_prompt_tokens else ()
+        ):
             manager = engine.managers[rule.group]
             if rule.state and hasattr(manager, "cache_blocks_on_free"):
                 # vLLM would call it next. It gives the answer's last state its hash, if valid.
@@ -249,9 +251,12 @@ class Scheduler:
 
         self._config, groups = config, caches.kv_cache_groups
         self._scheduler: Any = scheduler
-        self.queue = WaitingQueue(scheduler, manager)
+        self.queue = WaitingQueue(scheduler, manager, keeps_order=needs.ORDER in features)
         self.prefills = RunningPrefills(scheduler, manager)
         self.blocks = BlockPool(manager)
+        self.blocks.try_calls()
+        self.wraps_resets = needs.RESETS in features
+        self.adds_checkpoints = needs.CHECKPOINTS in features
         self.hash_tokens: int = kv_cache_utils.resolve_kv_cache_block_sizes(caches, config)[1]
         managers = self.managers = manager.coordinator.single_type_managers
         self.rules = [rule_of(i, groups[i], managers[i]) for i in caches.prefix_cacheable_group_ids]

@@ -72,6 +72,7 @@ class Worker:
             features.turn_off("this release of vLLM has no lora_manager", needs.ADAPTERS)
         if needs.ADAPTERS not in features:
             self._adapters = None
+        self._watches_weights = needs.GIVEN_WEIGHTS in features
         from vllm.distributed import parallel_state
 
         self.config, self.caches = config, caches  # for the other files of this package
@@ -169,7 +170,7 @@ class Worker:
 
             return method(noted(), *more, **named)
 
-        for number, model in enumerate(self.models):
+        for number, model in enumerate(self.models if self._watches_weights else ()):
             _wrap(model, "load_weights", functools.partial(load, number))
 
     def adapters(self) -> set[int]:

@@ -21,8 +21,17 @@ log = logging.getLogger(f"vllm.{__name__}")
 
 
 class Offers:
-    def __init__(self, identity: EngineIdentity, statistics: Statistics, *, tails: bool) -> None:
-        """`tails`: a request can resume inside a block."""
+    def __init__(
+        self,
+        identity: EngineIdentity,
+        statistics: Statistics,
+        *,
+        tails: bool,
+        marks_branches: bool = True,
+    ) -> None:
+        """`tails`: a request can resume inside a block. `marks_branches`: vLLM is told where a
+        prompt branches from a stored one, and keeps a checkpoint there."""
+        self._marks_branches = marks_branches
         self._identity, self._statistics, self._tails = identity, statistics, tails
         self._late_nodes, self._warnings = LateNodes(), Warnings(log)
         self._late_disks = LateNodes()  # their memory may still be fast
@@ -33,7 +42,8 @@ class Offers:
     ) -> Offer | None:
         """`local`: the tokens of vLLM's own cache. `overlaps`: extra passes are still on. None: the
         request waits for further blocks of its prefill engine."""
-        if (shared := answer.attended_tokens) > answer.hit_tokens and state.remote_prefill is None:
+        shared = answer.attended_tokens
+        if self._marks_branches and shared > answer.hit_tokens and state.remote_prefill is None:
             # vLLM has freed the windows before the end of its own hit.
             state.request.branch = max(state.request.branch, shared, local)
         # The request saves the blocks of the legacy identity under the current one.

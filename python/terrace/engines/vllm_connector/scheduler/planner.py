@@ -182,6 +182,12 @@ class Planner:
     def _isolate(self, state: RequestState, cause: object, first: int, local: int) -> Offer | Wait:
         """The request saves nothing from hash `first` on. Those blocks get other names in vLLM's
         own cache, or a later request would find them there and save them."""
+        if why := self._features.why_off(needs.ISOLATION):
+            why = (
+                f"vLLM's cache has got KV from a prefill engine that must not be stored, and {why}"
+            )
+            self._features.turn_off(why, needs.SAVES)
+            return Offer.nothing(local)
         state.request.rename_blocks(ascii(cause).encode(), first)
         tokens, limit = first * self._engine.hash_tokens, state.options.max_offload_tokens
         if limit is None or limit > tokens:

@@ -30,7 +30,9 @@ class SavePlanner:
     ) -> None:
         self._engine, self._pool, self._lookups = engine, engine.blocks, lookups
         self.rules = SaveRules(engine.rules, resume, engine.blocks)
-        self.queue = SaveQueue(engine.blocks, lookups.answer_for_saves, statistics)
+        self.queue = SaveQueue(
+            engine.blocks, lookups.answer_for_saves, statistics, holds=engine.wraps_resets
+        )
         self._with_edges: set[RequestState] = set()
         self.step = 1  # that is being planned
         self._acceptance = Acceptance(statistics)
@@ -55,7 +57,8 @@ class SavePlanner:
         is_answer = end > prompt and self.rules.waits_for_runs
         due_step = self.queue.lazy_step(self.step) if is_answer else self.step
         self._add(saves, state, salt, scheduled, due_step)
-        self._hold_edge(state, self.rules.window_edge(state, tables, end))
+        if self._engine.adds_checkpoints:
+            self._hold_edge(state, self.rules.window_edge(state, tables, end))
         limit = state.options.max_offload_tokens
         if limit is not None and end + state.hashes.unit > limit:
             own.due = sys.maxsize

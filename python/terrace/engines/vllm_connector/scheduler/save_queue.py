@@ -6,6 +6,9 @@ store would then hold wrong KV with valid checksums.
 
 Saves that can wait hold nothing: those of blocks that vLLM had before the request, and dropped
 ones. They form the backlog, and are sent only if vLLM's own cache still has their blocks then.
+
+A held block makes a reset of vLLM's cache fail, unless the connector wraps that call. Where it does
+not, all cached blocks go through the backlog, and the workers read them before their step ends.
 """
 
 from __future__ import annotations
@@ -78,8 +81,12 @@ class SaveQueue:
         pool: BlockPool,
         answer_of: Callable[[RequestState], tuple[Answer, Question] | None],
         statistics: Statistics,
+        *,
+        holds: bool,
     ) -> None:
-        """`answer_of`: as RequestLookups.answer_for_saves()."""
+        """`answer_of`: as RequestLookups.answer_for_saves(). Without `holds`, only blocks that
+        vLLM's cache lacks are held, and only until they are sent."""
+        self._holds = holds
         self._pool, self._answer_of, self._statistics = pool, answer_of, statistics
         self.ring_shares: Mapping[int, float] = {}  # of a block, by group
         self.names_each_block = False  # for layer inputs
@@ -124,7 +131,11 @@ class SaveQueue:
         for save in saves:
             tokens = save.run_blocks * save.rule.block_tokens
             count = min(len(save.hashes), (start - save.first * save.rule.block_tokens) // tokens)
-            old = save.part(0, count) if count > 0 and save.rule.full else None
+            if not self._holds:
+                count = len(save.hashes)
+            elif not save.rule.full:
+                count = 0
+            old = save.part(0, count) if count > 0 else None
             if old is not None and (marks := marks_of(old.blocks)) is not None:
                 self._backlog.append(_Entry(old, state, salt, awaited, marks))
                 save = save.part(count, len(save.hashes))  # noqa: PLW2901
@@ -160,7 +171,10 @@ class SaveQueue:
         self._send_backlog(batch)
         if batch.entries:
             self._in_flight[step] = batch
-        return list(map(self._message, batch.entries))
+        messages = list(map(self._message, batch.entries))
+        if not self._holds:
+            self._let_go(batch)
+        return messages
 
     def _send_or_put_off(self, entry: _Entry, batch: _Batch) -> None:
         if not batch.entries or batch.share + self._share_of(entry) <= _STEP_SHARE:
@@ -186,7 +200,7 @@ class SaveQueue:
             elif are_unchanged(entry.save.blocks, entry.marks or ()):
                 self._add_to(batch, parts[0])
             else:
-                self._abandon(entry)
+                self._abandon(parts[0])
 
     def _missing_parts(self, entry: _Entry) -> list[_Entry] | None:
         """Those that the nodes lack and that no other save brings, each small enough for one save.

@@ -85,7 +85,9 @@ class SchedulerSide:
         self._lookups = RequestLookups(
             self._service, self._identity, statistics, options.common.find_deadline
         )
-        offers = Offers(self._identity, statistics, tails=resume.tails)
+        offers = Offers(
+            self._identity, statistics, tails=resume.tails, marks_branches=engine.adds_checkpoints
+        )
         self._jumps = Jumps(engine, self._identity, statistics, self._guard, self._end_jump)
         self._planner = Planner(
             engine, options, features, self._lookups, offers, self._jumps, statistics
@@ -128,7 +130,9 @@ class SchedulerSide:
         self._ends = RequestEnds(engine, self._service, self._identity, self.handover, self.events)
         # Held blocks would make a reset fail, and new weights come with a reset that does not reach
         # the connector by default.
-        engine.blocks.around_reset(self._reset)
+        if engine.wraps_resets:
+            engine.blocks.around_reset(self._reset)
+        self._had_cached_blocks = False  # in vLLM's own cache, since its last reset
 
     def close(self) -> None:
         if self.events is not None:
@@ -144,6 +148,17 @@ class SchedulerSide:
         holders = self._planner.without_loads, self._jumps.without_loans
         for without in (*holders, self._engine.without_deferred_frees):
             reset = functools.partial(without, reset)
+        return self._reset_saves(reset)
+
+    def _notice_reset(self) -> None:
+        """Before vLLM admits a request, if the connector does not wrap resets. Only a reset takes
+        all blocks from vLLM's cache while none is in use."""
+        pool = self._engine.blocks
+        if self._had_cached_blocks and not pool.has_cached_blocks() and pool.is_unused():
+            self._had_cached_blocks = False
+            self._reset_saves(lambda: True)
+
+    def _reset_saves(self, reset: Callable[[], bool]) -> bool:
         emptied = self._saves.without_holds(reset)
         self._identity.invalidate(cache_empty=emptied)
         if emptied and self.events is not None:
@@ -153,7 +168,8 @@ class SchedulerSide:
     def reset(self) -> None:
         """The weights may have changed."""
         self._saves.queue.drop_unsent()
-        self._identity.invalidate()
+        pool = self._engine.blocks
+        self._identity.invalidate(cache_empty=pool.is_unused() and not pool.has_cached_blocks())
 
     def needs_steps(self) -> bool:
         """The first step brings the workers' features, which the log should have at the start."""
@@ -218,6 +234,7 @@ class SchedulerSide:
     def matched_tokens(self, vllm_request: Any, local: int) -> tuple[int | None, bool]:
         """The tokens after the first `local` ones that the workers can load, and whether the
         request waits for them. None: the request must wait."""
+        self._notice_reset()
         # Not guarded: a request that the connector leaves alone must not read such blocks either.
         if local and self._unverified.offered_to(vllm.Request(vllm_request), local):
             return self._let_wait(Wait.IN_LINE)
@@ -340,6 +357,8 @@ class SchedulerSide:
         step, saves = vllm.Step(output), self._saves
         self._planner.end_step(step)
         self._unverified.follow(step)
+        if not self._engine.wraps_resets:
+            self._had_cached_blocks |= self._engine.blocks.has_cached_blocks()
         for state in filter(None, map(self._states.get, step.preempted)):
             saves.stop(state, is_preempted=True)
         saves.take_verdicts()
@@ -406,9 +425,8 @@ class SchedulerSide:
         """None: the request must not save now."""
         is_exact = self._identity.current and not state.reuses_documents
         is_exact &= not (self._probation.doubts_engine or state.saves.had_nans)
-        if state.options.max_offload_tokens == 0 or not (
-            is_exact and state.hashes.content.may_save()
-        ):
+        is_wanted = needs.SAVES in self.features and state.options.max_offload_tokens != 0
+        if not (is_wanted and is_exact and state.hashes.content.may_save()):
             return None
         return state.salt(self._identity.weights_digest)
 

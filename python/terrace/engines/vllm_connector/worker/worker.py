@@ -1,7 +1,7 @@
 """The connector's part in a worker: passes loads and saves to the library, and reports their ends.
 
-All methods run on the worker's thread. None waits for the engine's stream. Only a load by layer
-waits for the nodes.
+All methods run on the worker's thread. Under a tested release of vLLM, none waits for the engine's
+stream. Only a load by layer waits for the nodes.
 """
 
 from __future__ import annotations
@@ -150,6 +150,8 @@ class WorkerSide:
         self.loads.submit(self._may_load)
         if self._full_graph:
             self.loads.wait_for_all_layers()
+        if not metadata.computes:  # vLLM may not ask for the saves of such a step
+            self.end_saves()
 
     def _may_load(self, load: Load) -> bool:
         return not self._weights.changed and self._adapters.may_load(load.salt.adapter)
@@ -158,6 +160,11 @@ class WorkerSide:
         if needs.SAVES not in self._features or self._weights.changed or self._weights.mixed:
             return False
         return save is None or self._adapters.may_save(save.salt.adapter)
+
+    def end_saves(self) -> None:
+        """Where the scheduler holds no blocks for saves, the next step may overwrite them."""
+        if needs.RESETS not in self._features:
+            self._saves.wait_until_gathered()
 
     def take_ended_loads(self, ended_requests: set[str]) -> tuple[set[str], set[str]]:
         """After the model has run or in a poll, if is_open. Returns the waiting requests whose
