@@ -102,6 +102,8 @@ class Engine:
     def flush(self):
         """One attempt. SGLang refuses it while its own host cache copies pages, with any backend,
         so only an engine with that cache may wait."""
+        # SGLang can count a request as running for one pass of its loop after the answer.
+        self.call("get_internal_state")
         reply = self.call("flush_cache", _HOST_CACHE_SECONDS if self._has_host_cache else None)
         assert reply.success, reply
 

@@ -41,6 +41,9 @@ class SchedulerView:
 
     def admission_lacks_room(self) -> bool:
         scheduler = self._scheduler
+        chunked = scheduler.chunked_req
+        if chunked is not None and chunked.extend_end <= chunked.prefix_len:
+            return True  # the last step had no room for its next chunk
         if not scheduler.waiting_queue:
             return False
         return bool(scheduler.prefill_admission_no_token or scheduler.running_batch.batch_is_full)

@@ -281,6 +281,34 @@ def test_a_system_prompt_hits_as_in_sglangs_own_cache(model, own_node, kind):
     assert answer.cached == right.cached == 320
 
 
+@pytest.mark.timed
+@pytest.mark.parametrize("page", [1, 64])
+def test_a_restarted_engine_hits_three_turns_behind_a_system_prompt(model, own_node, page):
+    """With the manual's options, and so with the default deadlines."""
+    folder = model("dense")
+
+    def converse(options):
+        engine = Engine(folder, page_size=page, **options)
+        turns = []
+        for user in range(2):
+            prompt = FIRST
+            for turn in range(3):
+                prompt = prompt + random_tokens(30 + 3 * user + turn, 150)
+                answer = engine.ask(prompt, flush=False)
+                turns.append((len(prompt), answer))
+                prompt = prompt + answer.tokens
+        engine.flush()
+        return turns
+
+    right = in_own_process(converse, {})
+    first = in_own_process(converse, linker(own_node.endpoint))
+    restarted = in_own_process(converse, linker(own_node.endpoint))
+    for (tokens, alone), (_, computed), (_, loaded) in zip(right, first, restarted, strict=True):
+        assert computed.equals(alone)
+        assert loaded.equals(alone)
+        assert loaded.cached == (tokens - 1) // page * page > alone.cached
+
+
 def test_weights_that_a_trainer_writes_on_one_rank_end_the_hits(model, own_node):
     folder = model("mla")
 
