@@ -115,9 +115,9 @@ class DocumentRequests:
         """`limits`: its max_load_tokens and max_offload_tokens. `saves`: no hint forbids that.
         None: it names no documents."""
         params = request.kv_transfer_params
-        params = params if isinstance(params, dict) else {}
         if not params and not self._defaults.separator:
             return None
+        params = params if isinstance(params, dict) else {}
         tokens, salt = request.prompt_token_ids or [], None if self.refusal else request.cache_salt
         # Any text between two separators is a document, also the messages of a conversation.
         tags = dataclasses.replace(retention or terrace.Retention(), type="document", turn=0)

@@ -114,7 +114,9 @@ class Handover:
 
     def foreign(self, request: Request) -> ForeignHandover | None:
         """None: no other connector brings the request's KV from a prefill engine."""
-        given = _parameters(request) if self.beside_others else {}
+        if not self.beside_others:
+            return None
+        given = _parameters(request)
         if not (given.get("remote_engine_id") and given.get("do_remote_prefill")):
             return None
         said = given.get(_PARAMETER)

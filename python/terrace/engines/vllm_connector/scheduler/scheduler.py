@@ -132,7 +132,7 @@ class SchedulerSide:
         # the connector by default.
         if engine.wraps_resets:
             engine.blocks.around_reset(self._reset)
-        self._had_cached_blocks = False  # in vLLM's own cache, since its last reset
+        self._had_cached_blocks = False  # since the last reset, if that is not wrapped
 
     def close(self) -> None:
         if self.events is not None:
@@ -154,7 +154,7 @@ class SchedulerSide:
         """Before vLLM admits a request, if the connector does not wrap resets. Only a reset takes
         all blocks from vLLM's cache while none is in use."""
         pool = self._engine.blocks
-        if self._had_cached_blocks and not pool.has_cached_blocks() and pool.is_unused():
+        if not pool.has_cached_blocks() and pool.is_unused():
             self._had_cached_blocks = False
             self._reset_saves(lambda: True)
 
@@ -234,7 +234,8 @@ class SchedulerSide:
     def matched_tokens(self, vllm_request: Any, local: int) -> tuple[int | None, bool]:
         """The tokens after the first `local` ones that the workers can load, and whether the
         request waits for them. None: the request must wait."""
-        self._notice_reset()
+        if self._had_cached_blocks:
+            self._notice_reset()
         # Not guarded: a request that the connector leaves alone must not read such blocks either.
         if local and self._unverified.offered_to(vllm.Request(vllm_request), local):
             return self._let_wait(Wait.IN_LINE)
