@@ -30,7 +30,10 @@ def ask(engine, one, parameters, tokens):
 
 
 def prefill(engine, one):
-    return ask(engine, one, dict(FOR_DECODE), 1).kv_transfer_params
+    """A server takes its next step by itself, and that one saves."""
+    said = ask(engine, one, dict(FOR_DECODE), 1).kv_transfer_params
+    engine.llm.llm_engine.step()
+    return said
 
 
 def decode(engine, one, parameters):
@@ -91,7 +94,8 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
 
 def beside_decodes(engine, one, how, after_chunk=lambda: None):
     """Runs a request while two others decode. Returns its output, and the tokens of each step that
-    computed some of its prompt. Both others must get a token in each step."""
+    computed some of its prompt. Both others must get a token in each step. Calls after_chunk() for
+    each chunk but the last, after the first step that vLLM has planned since that chunk's output."""
     core, scheduler = engine.llm.llm_engine, scheduler_of(engine)
     length = len(one["prompt_token_ids"])
     for name in "ab":
@@ -111,9 +115,16 @@ def beside_decodes(engine, one, how, after_chunk=lambda: None):
         return planned
 
     with mock.patch.object(scheduler, "schedule", noting):
+        called = 0
         while True:
-            before, outputs = len(chunks), core.step()
-            if len(chunks) > before and sum(chunks) < length:
+            accepted = sum(
+                each.num_computed_tokens - each.num_in_flight_tokens
+                for each in scheduler.running
+                if each.request_id.startswith("it")
+            )
+            outputs = core.step()
+            if called < accepted < length:
+                called = accepted
                 after_chunk()
             if done := [each for each in outputs if each.finished]:
                 core.abort_request(["a", "b"])

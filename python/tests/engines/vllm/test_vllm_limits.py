@@ -12,7 +12,7 @@ import terrace
 from several_nodes import until
 from terrace import programs
 from terrace.local_node import LocalNode
-from vllm_checks import (  # before vllm: it sets the environment
+from vllm_checks import (  # before vllm: it sets the environment, worker_side
     PATIENT,
     engine_on,
     scheduler_of,
@@ -143,6 +143,8 @@ def test_blocks_are_not_reused_before_their_gather(model, own_node, monkeypatch,
 def test_a_reset_succeeds_while_a_gather_is_under_way(model, own_node):
     with engine_on(own_node, model, {"test_device": "test:1000"}) as engine:
         right = engine.answer(ONE, tokens=1).tokens
+        engine.llm.llm_engine.step()
+        assert worker_side()._saves.first_ungathered_step() is not None
         assert scheduler_of(engine).connector.has_pending_push_work()
         assert engine.llm.reset_prefix_cache()
         settle(engine)
@@ -249,7 +251,7 @@ def test_a_full_save_ring_names_the_option_of_the_connector(model, own_node):
     with vllm_log() as log, engine_on(own_node, model, {"staging_mib": 1}) as engine:
         engine.answer([prompt(2, 2)])
         scheduler_of(engine).connector._scheduler._saves.queue.ring_shares = {}  # no pacing
-        engine.answer([prompt(1, 1000)], tokens=1)  # 2 MB of KV in one step
+        store(engine, [prompt(1, 1000)], tokens=1)  # 2 MB of KV in one step
         until(
             lambda: engine.answer([prompt(2, 2)]) and "raise staging_mib" in str(log), "a warning"
         )

@@ -12,6 +12,7 @@ import time
 import urllib.request
 
 import pytest
+from vllm_checks import store
 from vllm_engine import Engine, prompt, write_model  # before vllm: it sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
@@ -133,7 +134,7 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
         own_node.restart()
     # The last results are taken in the engine's next steps.
     time.sleep(0.5)
-    engine.answer([prompt(0, 40)], tokens=2, keep_cache=True)
+    store(engine, [prompt(0, 40)], tokens=2, keep_cache=True)
 
     scheduler, usage = blocks_in_use(engine)
     worker = __import__("vllm").distributed.kv_transfer.get_kv_transfer_group()._worker
@@ -158,10 +159,10 @@ def test_many_requests_with_cancels_preemptions_and_restarts(tmp_path, own_node)
 
 def test_a_request_that_is_cancelled_during_its_lookup_leaves_no_lease(tmp_path, own_node):
     engine = Engine(write_model(tmp_path), {"endpoints": own_node.endpoint})
-    assert any(engine.answer([prompt(0)], tokens=1).cached[0] for _ in range(100))
+    assert any(store(engine, [prompt(0)], tokens=1).cached[0] for _ in range(100))
     own_node.freeze()
     engine.run_some([prompt(0)], steps=10)
     own_node.thaw()
-    assert any(engine.answer([prompt(0)], tokens=1).cached[0] for _ in range(100))
+    assert any(store(engine, [prompt(0)], tokens=1).cached[0] for _ in range(100))
     until_no_lease(own_node)
     engine.close()

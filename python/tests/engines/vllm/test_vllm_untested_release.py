@@ -197,8 +197,13 @@ def test_a_pending_save_does_not_make_a_reset_fail(own_node, windows):
 @forked
 def test_a_full_engine_on_a_late_device_stores_the_right_blocks(own_node, windows):
     """No save holds its blocks, and vLLM soon gives them to the next requests."""
+
+    def check_that_saves_are_read():
+        assert all(save.gathered for save in engine.workers[0].connector._worker._saves)
+
     prompts = [random_tokens(number, 600 + 50 * number) for number in range(16)]
     with engine_without_model(own_node, windows, test_device="test:20") as (engine, patterns):
+        engine.threads.settle = check_that_saves_are_read  # so no step waits for other threads
         for _ in range(2):
             for number, prompt in enumerate(prompts):
                 engine.add(engine.request(prompt, 2 + number % 3))
