@@ -359,7 +359,8 @@ def test_each_missing_name_costs_one_feature_and_one_line(model, node, tmp_path)
 
     assert in_own_process(run, None) == 402
     (line,), probed = json.loads(notes.read_text())
-    assert "On: the cache, loads by layer, the check of the weights' contents, runs" in line
+    assert "On: the cache, loads by layer, the check of the weights' contents" in line
+    assert line.endswith("the notice of SGLang's weight updates, runs of pages.")
     for name in chosen(probed, 3):
         cached = in_own_process(run, name)
         (line,), _ = json.loads(notes.read_text())
