@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import hashlib
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
@@ -44,7 +45,14 @@ class CodedStore(EngineStore):
     that exists. To learn that, find() and the loads block for one lookup.
     """
 
-    def __init__(self, contents: Contents, options: Options, form: str, page_bytes: int) -> None:
+    def __init__(
+        self,
+        contents: Contents,
+        options: Options,
+        form: str,
+        page_bytes: int,
+        former: Contents | None = None,
+    ) -> None:
         """`page_bytes`: of the first pool."""
         self.form = form
         self._ring_bytes = max(_RING_BYTES_MIN, _RING_PAGES * page_bytes)
@@ -53,7 +61,17 @@ class CodedStore(EngineStore):
         options = replace(options, client={**options.client, "device": "cpu", **rings})
         if form != "plain":
             self._lookup_form = form
-        super().__init__(contents, options)
+        super().__init__(contents, options, former)
+
+    def former_store(self) -> CodedStore | None:
+        """The objects of the former identity. It shares this store's client, so do not close it."""
+        if self._former is None:
+            return None
+        store = copy.copy(self)
+        store.namespace = self._former
+        store._coded = {}
+        store._layouts = {}
+        return store
 
     def code(self, part: Hashable, layout: PageLayout) -> None:
         """From now on the part's objects are pages, for load_pages() and store_pages(). Blocks for
@@ -142,17 +160,16 @@ class CodedStore(EngineStore):
         )
         return batch
 
-    def save_named(self, blocks: terrace.NamedBlocks, lookup: Operation | None) -> Batch:
-        """Saves them. The pages must not change before Batch.wait() returns."""
-        batch = Batch(len(blocks.ids))
-        deadline = self._options.store_seconds(min(_bytes_of(blocks), self._ring_bytes))
+    def find_runs(self, names: Sequence[bytes]) -> Batch:
+        """Which of these pages end a stored run. The nodes do not count it."""
+        if (runs := self.namespace.runs) is None:
+            return Batch(0)
 
-        def start(place: Place | None) -> Started:
-            placed = [replace(blocks, place=place)]
-            return [(self.client.save_named(placed, deadline=deadline, in_parts=True), _is_stored)]
+        def start(keys: bytes, *_: object) -> Started:
+            deadline = self._options.find_deadline
+            return [(runs.lookup(keys, deadline=deadline, counted=False), _is_ok)]
 
-        batch.add(range(len(blocks.ids)), start, lookup)
-        return batch
+        return self._start(names, start)
 
     def _blocks(
         self, part: Hashable, names: Sequence[bytes], pages: Sequence[int]

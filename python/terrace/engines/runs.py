@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-import threading
 from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -76,28 +74,3 @@ class PageNames:
 
     def _names(self, data: bytes) -> terrace.Names:
         return terrace.Names(data, array("I", [self.width]) * (len(data) // self.width))
-
-
-class RecentRuns:
-    """The stored run of each recent page. Thread-safe."""
-
-    def __init__(self, run_pages: int, pages_min: int) -> None:
-        """It remembers at least the last `pages_min` pages, and about twice as many at most."""
-        self._run_pages, self._pages_min = run_pages, max(pages_min, 1 << 16)
-        self._lock = threading.Lock()
-        self._newer: dict[str, list[str]] = {}
-        self._older: dict[str, list[str]] = {}
-
-    def add(self, pages: list[str], runs: bytes) -> None:
-        """`runs`: as Result.runs for these pages."""
-        with self._lock:
-            if len(self._newer) > self._pages_min:
-                self._older, self._newer = self._newer, {}
-            for first in itertools.compress(range(0, len(pages), self._run_pages), runs):
-                run = pages[first : first + self._run_pages]
-                self._newer.update(dict.fromkeys(run, run))
-
-    def take(self, page: str) -> list[str] | None:
-        """The pages of its run. Forgets the page."""
-        with self._lock:
-            return self._newer.pop(page, self._older.pop(page, None))

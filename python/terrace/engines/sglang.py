@@ -9,30 +9,32 @@ python -m sglang.launch_server ... --enable-hierarchical-cache --hicache-storage
 from __future__ import annotations
 
 import contextlib
-import functools
 import logging
 import math
-import mmap
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from itertools import takewhile
+from itertools import groupby, takewhile
 from typing import Any, TypeAlias
 
 import terrace
-from terrace.buffers import Held
 from terrace.engines.batch import Batch
 from terrace.engines.coded_store import CodedStore, NotCodable
 from terrace.engines.engine_store import Contents, Memory
 from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.former_pages import FormerPages, Source
 from terrace.engines.guard import Guard
 from terrace.engines.identity.settings import ignored_options, without
-from terrace.engines.options import OPTION_NAMES, check_option, read_options
+from terrace.engines.options import FLAG, OPTION_NAMES, check_option, read_options
 from terrace.engines.prompts import Prompt, RecentLookups, has_several_nodes, seed_of
-from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, PageNames, RecentRuns, blocks_per_run
+from terrace.engines.releases import ALLOW_UNTESTED
+from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK, blocks_per_run
 from terrace.engines.sglang_internals import needs, storage
-from terrace.engines.sglang_internals.identity import sglang_settings, sglang_weights
+from terrace.engines.sglang_internals.accepted_steps import accepted_steps
+from terrace.engines.sglang_internals.hit_settings import settings_that_miss
+from terrace.engines.sglang_internals.identity import model_label, sglang_settings
+from terrace.engines.sglang_internals.page_chain import PageChain
 from terrace.engines.sglang_internals.pages import blocks_of, layout_of
 from terrace.engines.sglang_internals.storage import KV, Operation, Transfer
 from terrace.engines.sglang_internals.weights import weights
@@ -51,10 +53,8 @@ class _Request:
     """What the calls for one prefetch or backup share. SGLang passes 128 pages at a time."""
 
     salt: str  # reading it waits for the device
-    pages: list[str] = field(default_factory=list)  # of its lookup, from the prompt's first one
-    runs: bytes = b""  # Result.runs
-    place: terrace.Place | None = None
-    loaded: int = 0  # the next load begins at this page or behind it
+    has_lookup: bool = False
+    former: dict[bytes, Source] = field(default_factory=dict)  # what the current keys lack
 
 
 class TerraceHiCache(storage.Backend):  # type: ignore[misc]
@@ -80,7 +80,10 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             raise ValueError(f"Terrace: kv_form is {self._form!r}; it must be one of {forms}")
         self._run_tokens = given.get("run_tokens", RUN_TOKENS)
         check_option("run_tokens", self._run_tokens, RUN_TOKENS_CHECK)
-        self._run_pages = 1  # of the first pool. 1: it has no runs
+        allow_untested = given.get(ALLOW_UNTESTED, False)
+        check_option(ALLOW_UNTESTED, allow_untested, FLAG)
+        needs.release().warn_of_override(allow_untested, log)
+        self._restricted = needs.release().why_restricted(allow_untested)
         self._ignored = ignored_options(given.get("ignore_options", ()))
         self._features, self._guard = Features(), Guard(log)
         if self._form == "plain":
@@ -104,14 +107,18 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
                 f'approximate. Restart it for the kv_form "{self._form}"'
             )
         with self._or_without_cache():
-            contents = self._describe(mem_pool_host)
-            page_bytes = contents.tokens * contents.identity["token_bytes"]
-            self._store = CodedStore(contents, self._options, self._form, page_bytes)
-            self._caches = True
-            self._open_runs(mem_pool_host, contents.tokens, page_bytes)
+            named = self._describe(mem_pool_host)
+            contents = self._open(named)
+            self._chain = PageChain(2 * storage.count_pages(mem_pool_host))
             self._add_pool(mem_pool_host, KV)
             self._publish(contents)
+            self._features.turn_off(self._restricted, needs.ACCEPTED_STEPS)
+            if needs.ACCEPTED_STEPS in self._features:
+                with self._features.off_if_it_fails(needs.ACCEPTED_STEPS):
+                    self._steps = accepted_steps()
             self._features.log(log, needs.OF_ADAPTER)
+            for warning in settings_that_miss():
+                log.warning("Terrace: %s", warning)
 
     @contextlib.contextmanager
     def _or_without_cache(self) -> Iterator[None]:
@@ -123,17 +130,20 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             self._caches = False
             self._features.log(log, needs.OF_ADAPTER)
 
-    def _open_runs(self, pool: Any, page_tokens: int, page_bytes: int) -> None:
-        pages = blocks_per_run(self._run_tokens, page_tokens, max(page_bytes, 1))
-        if self._form != "plain":
-            self._features.turn_off(f"kv_form is {self._form}", needs.RUNS, chosen=True)
-        elif pages == 1 or storage.has_no_bytes(pool):
-            self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
-        else:
-            with self._features.off_if_it_fails(needs.RUNS):
-                self._store.namespace.open_runs(pages)
-                self._recent_runs = RecentRuns(pages, 2 * storage.count_pages(pool))
-                self._run_pages = pages
+    def _open(self, named: Contents) -> Contents:
+        """`named` has the served name, as the keys had up to 0.4.0. Returns the current contents.
+        They have a namespace of their own, so that their lookups seek no runs."""
+        label = model_label(named.model, named.identity["weights"])
+        contents = replace(named, model=label, identity={**named.identity, "objects": "pages"})
+        former = None if "environment" in named.identity["settings"] else named
+        page_bytes = named.tokens * named.identity["token_bytes"]
+        self._store = CodedStore(contents, self._options, self._form, page_bytes, former)
+        self._caches = True
+        run_tokens = self._run_tokens if self._form == "plain" and page_bytes else 0
+        run_pages = blocks_per_run(run_tokens, named.tokens, max(page_bytes, 1))
+        store = self._store.former_store()
+        self._former = None if store is None else FormerPages(store, KV, run_pages)
+        return contents
 
     def _describe(self, pool: Any) -> Contents:
         """Raises Refusal."""
@@ -141,11 +151,11 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         needs.probe(self._features, config=self._config, pool=pool)
         if CACHE in self._features:
             self._ranks = storage.Ranks(self._config)
-            weights().watch(self._features, several_ranks=self._ranks.several, pool=pool)
+            weights().watch(self._features, restricted=self._restricted, pool=pool)
         if CACHE not in self._features:
             raise Refusal(self._features.why_off(CACHE))
         # The settings tell the fp8 types apart, which the pool's type does not.
-        identity = {"weights": sglang_weights(), "settings": sglang_settings(self._ignored)}
+        identity = {"weights": weights().file_digests(), "settings": sglang_settings(self._ignored)}
         identity |= self._ranks.places | storage.describe(pool)
         parts = math.prod(count for _, count in self._ranks.places.values())
         model = without({"model_name": self._ranks.model}, self._ignored).get("model_name", "model")
@@ -156,7 +166,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         if self._ranks.asks_first and not any(own for own, _ in self._ranks.places.values()):
             values = {**contents.identity, "model_name": contents.model}
             values["weights"] = values["weights"] or contents.model
-            self._store.publish("sglang", contents.model, values | values.pop("settings"))
+            self._store.publish("sglang", self._ranks.model, values | values.pop("settings"))
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: str) -> None:
         if self._caches:
@@ -172,12 +182,22 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             except Exception as error:
                 why = error if isinstance(error, (NotCodable, terrace.Error)) else repr(error)
                 log.warning("Terrace: the pool %s stays plain: %s", host_pool_name, why)
+            else:
+                self._code_former(host_pool, host_pool_name)
         self._pools[host_pool_name] = host_pool
         for tensor in storage.buffers_of(host_pool) if self._store.uses_rdma else ():
             memory = tensor.untyped_storage()
             if memory.data_ptr() not in self._registered:
                 self._registered.add(memory.data_ptr())
                 self._store.register((memory.data_ptr(), memory.nbytes()))
+
+    def _code_former(self, host_pool: Any, host_pool_name: str) -> None:
+        try:
+            if self._former is not None:
+                self._former.store.code(host_pool_name, layout_of(host_pool))
+        except terrace.Error as error:
+            self._former = None
+            log.warning("Terrace reads no KV of its earlier releases: %s", Refusal.text_of(error))
 
     def _is_logical(self, pool: str) -> bool:
         return pool == KV and storage.has_no_bytes(self._pools.get(pool))
@@ -194,50 +214,79 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         asked, first, stored = self._asked
         if asked is not pages or pages[first : first + len(keys)] != keys:
             pages, first = pages if pages[: len(keys)] == keys else keys, 0
-            (found,) = self._find(operation.before, pages, {KV: 0})
+            (found,) = self._look_up(operation, pages, {KV: 0}).values()
             stored = _run(found)
         self._asked = pages, first + len(keys), stored
         return max(0, min(len(keys), stored - first))
 
-    def _request(self) -> _Request:
+    def _request(self, *, stores: bool = False) -> _Request:
         """The one that this thread works on."""
         theirs = Operation.current().theirs
         request = None if theirs is None else self._requests.get(theirs)
         if request is None:
-            request = _Request(weights().salt())
+            request = _Request(weights().salt(ask_ranks=stores))
             if theirs is not None:
                 self._requests[theirs] = request
         return request
 
-    def _find(
-        self, before: list[str], pages: list[str], pools: dict[str, int],
-        request: _Request | None = None,
-    ) -> list[list[bool]]:  # fmt: skip
-        """Which of the pages each pool has. `before`: the pages before them, as far as SGLang
-        says. `pools`: how many trailing pages each needs."""
+    def _look_up(
+        self, operation: Operation, pages: list[str], pools: dict[str, int], *, counted: bool = True
+    ) -> dict[str, list[bool]]:
+        """Which of a prefetch's pages each pool has, under the current keys or the former ones.
+        `pools`: how many trailing pages each needs."""
         if not pages:
-            return [[] for _ in pools]
+            return {pool: [] for pool in pools}
+        edge = self._chain.between(operation.before, operation.last)
+        self._chain.add([*edge, *pages])
+        batch = self._find([*operation.before, *edge], pages, pools, counted=counted)
+        flat = self._end(batch)
+        each = len(flat) // len(pools)
+        ends = dict(zip(pools, range(each, len(flat) + 1, each), strict=True))
+        found = {pool: flat[end - len(pages) : end] for pool, end in ends.items()}
+        self._request().has_lookup = True
+        if not batch.error:  # a silent node costs one deadline, not two
+            self._add_former(pages, found)
+        return found
+
+    def _add_former(self, pages: list[str], found: dict[str, list[bool]]) -> None:
+        request = self._request()
+        firsts = {pool: _run(own) for pool, own in found.items() if not all(own)}
+        if self._former is None or request.salt or not firsts:
+            return
+        names = {pool: self._names(pool, pages[first:]) for pool, first in firsts.items()}
+        sources = self._former.find(names)
+        for pool, first in firsts.items():
+            for page, name in enumerate(names[pool], first):
+                if name in sources and not found[pool][page]:
+                    request.former[name] = sources[name]
+                    found[pool][page] = True
+
+    def _find(
+        self, before: list[str], pages: list[str], pools: dict[str, int], *, counted: bool = True
+    ) -> Batch:
+        """Looks up a prompt under the current keys, pool after pool."""
         whole = [*before, *pages]
-        if self._run_pages > 1:  # a part with trailing pages has no runs
-            pools = {p: last or (0 if p == KV else len(whole)) for p, last in pools.items()}
         prompt = Prompt(
             [pool for pool in pools for _ in whole],
             dict(pools.items()),
             seed=seed_of(pages[-1]) if self._ranks.several else 0,
-            counted=self._ranks.asks_first,
+            counted=counted and self._ranks.asks_first,
         )
         names = [name for pool in pools for name in self._names(pool, whole)]
         batch = self._store.find(names, prompt)
         with self._lock:
             self._recent.add(pages, batch.lookup)
-        found = self._end(batch)
-        request = request or self._request()
-        request.pages, request.loaded, request.runs = whole, len(before), b""
-        if self._run_pages > 1 and batch.lookup is not None and batch.lookup.result is not None:
-            request.runs, request.place = batch.lookup.result.runs, batch.lookup.result.place
-            self._recent_runs.add(whole, request.runs)
-        ends = range(len(whole), len(found) + 1, len(whole))
-        return [found[end - len(pages) : end] for end in ends]
+        return batch
+
+    def _may_store(self, keys: list[str], extra_info: Any) -> bool:
+        """Comes first in each store. Blocks."""
+        backup = Operation.current(extra_info)
+        if needs.ACCEPTED_STEPS in self._features and not self._steps.allow(backup):
+            return False
+        self._request(stores=True)
+        if keys[:1] == backup.stored[:1]:
+            self._chain.add([*backup.before[-1:], *backup.stored])
+        return True
 
     def _saver(self, keys: list[str], extra_info: Any) -> Move:
         """Stores pages on the node of their prompt."""
@@ -255,7 +304,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     def _lookup_of(self, keys: list[str], extra_info: Any) -> terrace.Operation | None:
         """SGLang stores one edge of its tree of prefixes at a time, and names no request. It has
         not looked up an answer or a short prompt."""
-        operation = Operation.current(extra_info, stores=True)
+        operation = Operation.current(extra_info)
         pages, before = operation.stored or keys, operation.before
         if not pages or not has_several_nodes(self._store.client):
             return None
@@ -269,7 +318,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             self._recent.add(pages, lookup)
         if lookup is None:
             pools = [pool for pool in self._pools if not self._is_logical(pool)]
-            self._find(before, pages, dict.fromkeys(pools[:1], 0))
+            self._end(self._find(before, pages, dict.fromkeys(pools[:1], 0)))
         with self._lock:
             return self._recent.get(pages[-1])
 
@@ -278,7 +327,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     ) -> list[bool]:
         if self._caches:
             with self._guard:
-                return self._move(functools.partial(self._load, extra_info), KV, keys, host_indices)
+                return self._move(self._load, KV, keys, host_indices)
         return [False] * len(keys)
 
     def batch_set_v1(
@@ -286,75 +335,9 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     ) -> list[bool]:
         if self._caches:
             with self._guard:
-                if self._run_pages > 1 and keys and self._has_positions(extra_info):
-                    return self._store_runs(keys, host_indices, extra_info)
-                return self._move(self._saver(keys, extra_info), KV, keys, host_indices)
+                if self._may_store(keys, extra_info):
+                    return self._move(self._saver(keys, extra_info), KV, keys, host_indices)
         return [False] * len(keys)
-
-    def _has_positions(self, extra_info: Any) -> bool:
-        known = Operation.current(extra_info, stores=True).has_prefix
-        if not known and needs.RUNS in self._features:
-            self._features.turn_off("hicache_storage_pass_prefix_keys is not true", needs.RUNS)
-            self._features.log(log, needs.OF_ADAPTER)
-        return known
-
-    def _load_runs(self, keys: list[str], host_indices: Any, extra_info: Any) -> Batch:
-        request, size = self._request(), self._run_pages
-        if not request.pages:  # SGLang may skip the lookup of pages that it has seen before
-            operation = Operation.current(extra_info)
-            self._find(operation.before, operation.wanted or keys, {KV: 0}, request)
-        first = request.pages.index(keys[0], request.loaded)
-        request.loaded = end = first + len(keys)
-        if request.pages[first:end] != keys:
-            raise ValueError("SGLang loads other pages than it has looked up")
-        run, skipped = divmod(first, size)
-        pages = request.pages[first - skipped : end + size]
-        memory = blocks_of(self._pools[KV], host_indices, len(keys))
-        blocks = self._blocks(pages, skipped, *memory, request.runs[run:])
-        return self._store.load_named(replace(blocks, place=request.place))
-
-    def _store_runs(self, keys: list[str], host_indices: Any, extra_info: Any) -> list[bool]:
-        """A run is stored if one edge has all its pages. SGLang passes 128 pages at a time, and
-        stops after a failure. The call that has the first page of a run stores all of it."""
-        before, edge, indices, first = storage.edge_of(keys, host_indices, extra_info)
-        size, tokens = self._run_pages, len(host_indices) // len(keys)
-
-        def behind_run(page: int) -> int:
-            end = page + -(len(before) + page) % size
-            return end if size <= end <= len(edge) else page
-
-        begin, end = behind_run(first), behind_run(first + len(keys))
-        good = [True] * (begin - first)
-        if own := edge[begin:end]:
-            earlier, lookup = [*before, *edge[:begin]], self._lookup_of(keys, extra_info)
-            head = earlier[len(earlier) - len(earlier) % size :]
-            pool, ids = blocks_of(self._pools[KV], indices[begin * tokens : end * tokens], len(own))
-            if head:
-                self._copy_out(head, sum(plane.block_bytes for plane in pool.planes), lookup)
-            runs = bytes(run > 0 or not head for run in range((len(head) + len(own)) // size))
-            blocks = self._blocks(head + own, len(head), pool, ids, runs)
-            good += self._end(self._store.save_named(blocks, lookup))
-            self._recent_runs.add(head + own, runs)
-        return good[: len(keys)]
-
-    def _copy_out(self, head: list[str], page_bytes: int, lookup: terrace.Operation | None) -> None:
-        """SGLang never offers a page again. So if an edge leaves a stored run behind these first
-        pages, they are copied out of that run. Otherwise the new prompt would have a gap."""
-        if (run := self._recent_runs.take(head[-1])) is None:
-            return
-        scratch, ids = mmap.mmap(-1, len(head) * page_bytes), range(len(head))
-        address, _ = Held().address_of(memoryview(scratch), writable=True)
-        pool = terrace.Pool([terrace.Plane(address, page_bytes, page_bytes, len(head), 0)])
-        if all(self._end(self._store.load_named(self._blocks(run, 0, pool, ids, b"\1")))):
-            self._end(self._store.save_named(self._blocks(head, 0, pool, ids, b""), lookup))
-
-    def _blocks(
-        self, pages: list[str], first: int, pool: terrace.Pool, ids: Sequence[int], runs: bytes
-    ) -> terrace.NamedBlocks:
-        """Of the first pool, as PageNames.blocks(). `pages` begin where a run would."""
-        shards = terrace.Shards([terrace.Shard(self._store.namespace, pool=pool)])
-        names = PageNames.of(pages, self._suffix(KV).encode())
-        return names.blocks(shards, first, ids, self._run_pages, runs)
 
     def batch_exists_v2(
         self, keys: list[str], pool_transfers: list[Any] | None = None, extra_info: Any = None
@@ -364,15 +347,15 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             with self._guard:
                 transfers = map(Transfer.of, pool_transfers or ())
                 needed = {t.pool: t.trailing for t in transfers if t.trailing is not None}
-                return self._prefixes(keys, needed, Operation.current(extra_info).before)
+                return self._prefixes(keys, needed, Operation.current(extra_info))
         return storage.nothing_found()
 
-    def _prefixes(self, keys: list[str], needed: dict[str, int], before: list[str]) -> Any:
+    def _prefixes(self, keys: list[str], needed: dict[str, int], operation: Operation) -> Any:
         """`needed`: for each further pool, how many of its last pages a prefix needs. 0: all."""
         pools = {} if self._is_logical(KV) and needed else {KV: 0}
         for pool in sorted(needed, key=needed.__getitem__):  # the first should need all pages
             pools.setdefault(pool, needed[pool])
-        found = dict(zip(pools, self._find(before, keys, pools), strict=True))
+        found = self._look_up(operation, keys, pools)
         kv = found.get(KV, [True] * len(keys))
         usable = list(range(1, _run(kv) + 1))
         hits = {KV: len(usable)} if usable else {}
@@ -385,9 +368,7 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
     def batch_get_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
         if self._caches:
             with self._guard:
-                return self._move_all(
-                    functools.partial(self._load, extra_info), list(map(Transfer.of, transfers))
-                )
+                return self._move_all(self._load, list(map(Transfer.of, transfers)))
         return storage.nothing_moved(transfers)
 
     def batch_set_v2(self, transfers: list[Any], extra_info: Any = None) -> dict[str, list[bool]]:
@@ -395,13 +376,16 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
             with self._guard:
                 ours = list(map(Transfer.of, transfers))
                 keys = max((each.keys for each in ours), key=len, default=[])
-                return self._move_all(self._saver(keys, extra_info), ours)
+                if self._may_store(keys, extra_info):
+                    return self._move_all(self._saver(keys, extra_info), ours)
         return storage.nothing_moved(transfers)
 
     def clear(self) -> None:
         """What SGLang's /clear_hicache_storage_backend does."""
         if self._caches:
             self._store.clear()
+            if self._former is not None:
+                self._former.store.clear()
 
     def close(self) -> None:
         if self._caches:
@@ -440,15 +424,52 @@ class TerraceHiCache(storage.Backend):  # type: ignore[misc]
         suffix = self._suffix(pool)
         return [f"{key}{suffix}".encode() for key in keys]
 
-    def _load(self, extra_info: Any, pool: str, keys: list[str], host_indices: Any) -> Batch:
-        if pool == KV and self._run_pages > 1:
-            return self._load_runs(keys, host_indices, extra_info)
+    def _load(self, pool: str, keys: list[str], host_indices: Any) -> Batch:
+        request = self._request()
+        operation = Operation.current()
+        if operation.wanted and not request.has_lookup:  # SGLang may rely on an earlier one
+            pools = [each for each in self._pools if not self._is_logical(each)]
+            self._look_up(operation, operation.wanted, dict.fromkeys(pools, 0), counted=False)
+        if self._former is None or not request.former:
+            return self._load_pages(self._store, pool, keys, host_indices)
+        return self._load_with_former(self._former, pool, keys, host_indices)
+
+    def _load_with_former(
+        self, former: FormerPages, pool: str, keys: list[str], host_indices: Any
+    ) -> Batch:
+        """Each load ends before the next begins, so an error leaves none that writes to memory."""
+        sources = list(map(self._request().former.get, self._names(pool, keys)))
+        tokens = len(host_indices) // len(keys)
+        batch = Batch(len(keys))
+        end = 0
+        for kind, stretch in groupby(sources, lambda each: (bool(each), bool(each and each.run))):
+            is_former, in_runs = kind
+            own = list(stretch)
+            begin = end
+            end += len(own)
+            indices = host_indices[begin * tokens : end * tokens]
+            if in_runs:
+                memory = blocks_of(self._pools[pool], indices, len(own))
+                load = former.load_runs(list(filter(None, own)), *memory)
+            else:
+                store = former.store if is_former else self._store
+                load = self._load_pages(store, pool, keys[begin:end], indices)
+            batch.include(range(begin, end), load)
+            batch.wait()
+            if batch.error:
+                batch.lose(range(end, len(keys)))
+                break
+        return batch
+
+    def _load_pages(
+        self, store: CodedStore, pool: str, keys: list[str], host_indices: Any
+    ) -> Batch:
         names = self._names(pool, keys)
-        if self._store.is_coded(pool):
+        if store.is_coded(pool):
             ends = _exact_ends(keys, len(host_indices) // len(keys))
-            return self._store.load_pages(pool, names, _numbers(keys, host_indices), ends)
+            return store.load_pages(pool, names, _numbers(keys, host_indices), ends)
         pages = self._memory(pool, keys, host_indices)
-        return self._store.load(names, pages, exact=True)  # the identity describes only the KV pool
+        return store.load(names, pages, exact=True)  # the identity describes only the KV pool
 
     def _move_all(self, move: Move, transfers: list[Transfer]) -> dict[str, list[bool]]:
         return {t.pool: self._move(move, t.pool, t.keys, t.host_indices) for t in transfers}
@@ -481,7 +502,7 @@ def _exact_ends(keys: list[str], page_tokens: int) -> tuple[int, int]:
     SGLang does not name the tokens behind the prompt's last full page."""
     operation = Operation.current()
     pages = operation.wanted or keys
-    first = keys[0] == pages[0] and not operation.continues
+    first = keys[0] == pages[0] and not operation.last
     return int(first), len(set(keys).intersection(pages[-_EXACT_TOKENS // page_tokens :]))
 
 

@@ -10,6 +10,8 @@ import sglang
 from terrace.engines.engine_store import warn_of_unknown_weights
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
 from terrace.engines.identity.settings import settings_of, without
+from terrace.engines.sglang_internals.environment import changed_variables
+from terrace.engines.sglang_internals.running import RunningEngine
 
 # SGLang's groups of options that do not change the KV, or that the adapter describes itself.
 _IGNORED_GROUPS = (
@@ -21,6 +23,9 @@ _IGNORED = """
     *_worker_num
 """
 _FILE_LOADERS = ("auto", "pt", "safetensors", "fastsafetensors", "mistral")
+_LOADERS_WITHOUT_FILES = ("dummy", "remote_instance")
+# An update from disk replaces these, but the model keeps the configuration of its first files.
+_OF_LAUNCH = ("model_path", "load_format")
 
 
 def all_options() -> dict[str, Any]:
@@ -28,8 +33,10 @@ def all_options() -> dict[str, Any]:
     from sglang.srt.runtime_context import get_context
 
     context = get_context()
-    is_known = context.is_config_namespace_published("model")
-    return dict(context.resolved_server_args_dict()) if is_known else {}
+    if not context.is_config_namespace_published("model"):
+        return {}
+    launch = context.server_args.resolved_dict()
+    return dict(context.resolved_server_args_dict()) | {name: launch[name] for name in _OF_LAUNCH}
 
 
 def _options() -> dict[str, Any]:
@@ -52,8 +59,23 @@ def minor_release() -> str:
 
 
 def sglang_settings(ignored: Sequence[str]) -> Any:
-    """`ignored`: the option ignore_options."""
-    return without(settings_of(_options(), _IGNORED), ignored)
+    """`ignored`: the option ignore_options. A default environment adds no field."""
+    environment = {"environment": changed_variables(all_options())}
+    settings = without(settings_of(_options(), _IGNORED) | environment, ignored)
+    return {name: value for name, value in settings.items() if value or name != "environment"}
+
+
+def model_label(name: str, file_digests: Sequence[str]) -> str:
+    """What the keys call the model. Its `name` is its path by default, so that counts only if the
+    weights are unknown."""
+    if not file_digests:
+        return name
+    return str(RunningEngine().model_setting("model_type") or "model")
+
+
+def loads_files() -> bool:
+    """False: equal options do not give equal weights at the start."""
+    return all_options().get("load_format") not in _LOADERS_WITHOUT_FILES
 
 
 def moving_weights() -> str:
@@ -68,13 +90,15 @@ def sglang_weights() -> list[str]:
     """The digests of the model, its draft model, and the adapters of --lora-paths. An adapter that
     is loaded later has a random id in SGLang's own hashes. Empty, with a warning: unknown."""
     try:
-        return _digests(_options())
+        return [each.digest() for each in checkpoints()]
     except UnknownCheckpoint as unknown:
         warn_of_unknown_weights(unknown)
         return []
 
 
-def _digests(options: dict[str, Any]) -> list[str]:
+def checkpoints() -> list[Checkpoint]:
+    """Those of sglang_weights(). Raises UnknownCheckpoint."""
+    options = _options()
     if options.get("load_format") not in _FILE_LOADERS:
         raise UnknownCheckpoint(f"the load format is {options.get('load_format')}")
     draft = "speculative_draft_model"
@@ -83,7 +107,7 @@ def _digests(options: dict[str, Any]) -> list[str]:
         (options.get(f"{draft}_path"), options.get(f"{draft}_revision")),
         *((_path_of(adapter), None) for adapter in options.get("lora_paths") or ()),
     ]
-    return [Checkpoint.find(name, revision).digest() for name, revision in sources if name]
+    return [Checkpoint.find(name, revision) for name, revision in sources if name]
 
 
 def _path_of(adapter: Any) -> str:

@@ -14,12 +14,13 @@ _TESTED_VERSIONS = ("0.5.23", "1.0.1")
 
 CODED = "hot and cold parts"
 SAMPLES = "the check of the weights' contents"
-OTHER_RANKS = "the notice of updates on other ranks"
+UPDATES = "the notice of SGLang's weight updates"
+ACCEPTED_STEPS = "the check that SGLang has accepted a step"
 RUNS = "runs of pages"
 BY_LAYER = "loads by layer"
 BACKGROUND_SAVES = "saves in the background"
-OF_ADAPTER = (CODED, SAMPLES, OTHER_RANKS, RUNS)
-OF_LINKER = (BY_LAYER, SAMPLES, OTHER_RANKS, RUNS)
+OF_ADAPTER = (CODED, SAMPLES, UPDATES, ACCEPTED_STEPS)
+OF_LINKER = (BY_LAYER, SAMPLES, UPDATES, RUNS)
 
 _STORAGE = "sglang.srt.mem_cache.hicache_storage:"
 _NEEDS = {

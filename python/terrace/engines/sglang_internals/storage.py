@@ -145,38 +145,21 @@ class Operation:
 
     wanted: list[str]  # all pages of a prefetch
     stored: list[str]  # all pages of a backup
-    before: list[str]  # the pages before those
-    continues: bool  # there are pages before those
-    has_prefix: bool  # `before` has all of them
-    host_indices: Any  # of `stored`, or None
+    before: list[str]  # the pages before those. A prefetch lacks the last edge of SGLang's tree
+    last: str | None  # the page directly before a prefetch
+    has_prefix: bool  # SGLang passes `before`
     theirs: object | None  # the same object in all calls for it
 
     @staticmethod
-    def current(extra_info: Any = None, *, stores: bool = False) -> Operation:
+    def current(extra_info: Any = None) -> Operation:
         """Without hicache_storage_pass_prefix_keys, a lookup has only the last page before it."""
         theirs = find_in_callers("operation", "hash_value", "last_hash", "prefix_keys")
-        last = getattr(theirs, "last_hash", None)
-        before = getattr((theirs or extra_info) if stores else extra_info, "prefix_keys", None)
+        before = getattr(theirs or extra_info, "prefix_keys", None)
         return Operation(
             getattr(theirs, "all_hash_values", None) or [],
             getattr(theirs, "hash_value", None) or [],
-            before or ([last] if last and not stores else []),
-            bool(last),
+            before or [],
+            getattr(theirs, "last_hash", None),
             before is not None,
-            getattr(theirs, "host_indices", None),
             theirs,
         )
-
-
-def edge_of(
-    keys: list[str], host_indices: Any, extra_info: Any
-) -> tuple[list[str], list[str], Any, int]:
-    """For a part of a backup: the pages before the backup, its own pages, their host indices, and
-    the number of the part's first page in them. Only the part, if the rest is unknown."""
-    whole, before = Operation.current(extra_info, stores=True), Operation.current(extra_info).before
-    first, tokens = len(before) - len(whole.before), len(host_indices) // len(keys)
-    end, indices = first + len(keys), whole.host_indices
-    known = first >= 0 and indices is not None and whole.stored[first:end] == keys
-    if known and indices[first * tokens : end * tokens].equal(host_indices):
-        return whole.before, whole.stored, indices, first
-    return before, keys, host_indices, 0

@@ -1,4 +1,4 @@
-"""Whether the weights of a running SGLang have changed. It does not tell its storage."""
+"""The part of the keys that names the weights of a running SGLang. It does not tell its storage."""
 
 from __future__ import annotations
 
@@ -6,17 +6,20 @@ import functools
 import importlib
 import inspect
 import logging
-import os
+import secrets
 import threading
+import time
 from collections.abc import Callable
 from typing import Any
 
-import torch
-
-from terrace.engines.callers import find_in_callers
-from terrace.engines.features import CACHE, Features
-from terrace.engines.identity.weights import WeightSamples, checksums
+from terrace.engines.features import CACHE, Features, Refusal
+from terrace.engines.guard import Guard
+from terrace.engines.identity.settings import digest_of
 from terrace.engines.sglang_internals import identity, needs
+from terrace.engines.sglang_internals.rank_weights import RankState, RankWeights
+from terrace.engines.sglang_internals.ranks import ANSWER_SECONDS, OtherRanks, count_ranks
+from terrace.engines.sglang_internals.running import RunningEngine, find_controller
+from terrace.engines.sglang_internals.weight_files import difference_from_files
 
 log = logging.getLogger("terrace")
 
@@ -26,68 +29,181 @@ _UPDATERS = (
     "sglang.srt.model_executor.model_runner_components.weight_updater",
 )
 _HARMLESS = ("_", "get_", "check_", "save_", "init_", "destroy_", "release_", "resume_")
+_SALT_DIGITS = 32
+_POLL_SECONDS = 0.005  # until all ranks have reached a flush
+_PAUSE_SECONDS = 16 * ANSWER_SECONDS  # after a rank has not answered
 
 
 class Weights:
-    """One for the process, so that it outlives a backend that SGLang detaches. Any thread."""
+    """One for the process, so that it outlives an adapter that SGLang detaches. Any thread."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        self._guard = Guard(log)
+        self._engine: RunningEngine | None = None
+        self._files: list[str] | None = None
+        self._others: OtherRanks | None = None
+        self._watches_updaters = False
+        self._watched_pool: Any = None
+        self._controller: Any = None  # only while no method reports the flushes
+        self._backup_thread: object = None
         self._salt = ""
-        self._models: list[Any] = []
-        self._device: torch.device | None = None
-        self._flushed = False  # since the last salt()
-        self._mixed = False  # the engine's cache may hold KV of earlier weights
-        self._told = False
+        self._salt_state: RankState | None = None  # this rank's, when it computed the salt
+        self._paused_until = 0.0
 
-    def watch(self, features: Features, *, several_ranks: bool, pool: Any = None) -> None:
+    def watch(self, features: Features, *, restricted: str, pool: Any = None) -> None:
         """Call it while SGLang's scheduler attaches the adapter. Turns off what it cannot do.
-        Without a host `pool` that SGLang clears, the adapter must call note_flush()."""
-        if needs.SAMPLES in features and not self._models:
-            self._models = _models()
-            devices = {each.device for model in self._models for each in model.parameters()}
-            self._device = min(devices, key=lambda each: each.type != "cuda", default=None)
-            self._checksums = self._read()
-        if not self._models:
-            features.turn_off("the adapter cannot find SGLang's model", needs.SAMPLES)
-        elif needs.SAMPLES in features and pool is not None:
-            pool.clear = _after(pool.clear, self.note_flush)
-        # An update may leave this rank's weights as they are, and still change its KV.
-        if several_ranks or needs.SAMPLES not in features:
-            self._told = self._told or self._watch_updaters()
-            if not self._told:
-                features.turn_off("SGLang's updaters of weights are unknown", needs.OTHER_RANKS)
+        Without a host `pool` that SGLang clears, the adapter must call note_flush(). With
+        `restricted`, a result of Release.why_restricted(), it replaces no method."""
+        engine = RunningEngine()
+        if self._engine is not None and self._engine.scheduler is engine.scheduler:
+            self._own.note_unobserved_events()
         else:
-            features.turn_off("there is one rank", needs.OTHER_RANKS, chosen=True)
-        if needs.SAMPLES not in features and needs.OTHER_RANKS not in features:
-            features.turn_off("the adapter would not notice new weights", CACHE)
+            self._start(engine)
+        if not engine.is_starting() and engine.has_empty_cache(pool):
+            self.note_flush()
+        if not engine.models():
+            features.turn_off("the adapter cannot find SGLang's model", needs.SAMPLES)
+        features.turn_off(restricted, needs.UPDATES)
+        if needs.UPDATES in features and not self._watch_updaters():
+            features.turn_off("SGLang's updaters of weights are unknown", needs.UPDATES)
+        if pool is not None and pool is not self._watched_pool:
+            self._watch_flushes(pool, may_replace=needs.SAMPLES in features and not restricted)
+        has_all_samples = needs.SAMPLES in features and not identity.moving_weights()
+        if not has_all_samples and needs.UPDATES not in features:
+            why = features.why_off(needs.UPDATES)
+            features.turn_off(f"the adapter would not notice new weights, because {why}", CACHE)
 
-    def salt(self) -> str:
-        """For the names of a lookup, a load or a store. Empty for the weights of the start.
-        Otherwise random, because the KV also depends on the weights of other ranks."""
-        if self._device is not None and self._device.type != "meta":
-            # SGLang's storage threads choose no device, so torch would open a context on GPU 0.
-            torch.get_device_module(self._device).set_device(self._device)
+    def file_digests(self) -> list[str]:
+        """identity.sglang_weights() at the first watch(). A trainer may replace the files later."""
+        return identity.sglang_weights() if self._files is None else self._files
+
+    def note_flush(self) -> None:
+        self._own.note_flush()
+
+    def flushes(self) -> int:
+        return self._own.flushes
+
+    def revision(self) -> int:
+        """Grows with each flush, and with each change of this rank's weights. Raises Refusal."""
+        return self._own_state().revision
+
+    def salt(self, *, ask_ranks: bool = False) -> str:
+        """For the names of a lookup, a load or a store. Empty for the weights of the files, and
+        equal in engines with equal weights. Raises Refusal.
+
+        A rank's KV also depends on the weights of the others, so a store needs `ask_ranks` unless
+        no rank has a new revision(). A lookup does not: the changed rank makes it a miss."""
         with self._lock:
-            flushed, self._flushed = self._flushed, False
-            if self._models and (flushed or self._samples.changed()):
-                before, self._checksums = self._checksums, self._read()
-                if self._checksums != before or (flushed and self._mixed):
-                    self._renew()
-                    self._mixed = not flushed
+            own = self._own_state()
+            if ask_ranks or own != self._salt_state:
+                self._salt_state = None
+                states = self._states_of_all(own)
+                if not states:
+                    return secrets.token_hex(_SALT_DIGITS // 2)
+                self._set_salt(states)
+                self._salt_state = own
             return self._salt
 
-    def _read(self) -> list[dict[str, str]]:
-        self._samples = WeightSamples(self._models, identity.moving_weights())
-        return list(map(checksums, self._models))
+    def _start(self, engine: RunningEngine) -> None:
+        from sglang.srt.runtime_context import get_parallel
 
-    def _renew(self) -> None:
-        if not self._salt:
-            log.warning("Terrace: the weights have changed, so this engine uses keys of its own")
-        self._salt = os.urandom(16).hex()
+        self._own = RankWeights(engine)
+        if engine.models():
+            self._files = identity.sglang_weights()
+        if engine.is_starting():
+            self._own.confirm(has_file_weights=identity.loads_files())
+        elif why := _why_not_file_weights(engine):
+            log.warning(
+                "Terrace: this engine shares no KV with those that have the adapter from their "
+                "start, because %s. If its weights are unchanged, start it with the adapter",
+                why,
+            )
+        else:
+            self._own.confirm(has_file_weights=True)
+        if count_ranks() > 1:
+            self._group = get_parallel().attn_dp_rank  # its ranks serve the same requests
+            self._others = OtherRanks(self._answer)
+        self._engine = engine
+
+    def _note_update(self) -> None:
+        self._own.note_update()
+
+    def _own_state(self) -> RankState:
+        # A flush restarts the storage threads.
+        thread = None if self._controller is None else self._controller.backup_thread
+        if thread is not self._backup_thread:
+            self._own.note_unobserved_events()
+            self._backup_thread = thread
+        return self._own.state()
+
+    def _answer(self) -> tuple[int, RankState] | None:
+        with self._guard:
+            return self._group, self._own_state()
+        return None
+
+    def _states_of_all(self, own: RankState) -> list[RankState]:
+        """Empty, with a warning: unknown."""
+        if self._others is None:
+            return [own]
+        if time.monotonic() < self._paused_until:
+            return []
+        try:
+            return self._ask(self._others, own)
+        except RuntimeError as error:
+            self._paused_until = time.monotonic() + _PAUSE_SECONDS
+            log.warning(
+                "Terrace gives no hits for %.0f s, because a rank has not reported its weights "
+                "within %.0f s: %s. Check in the log that every rank has started the adapter",
+                _PAUSE_SECONDS,
+                ANSWER_SECONDS,
+                error,
+            )
+            return []
+
+    def _ask(self, others: OtherRanks, own: RankState) -> list[RankState]:
+        """A rank with fewer flushes is still in an update, so its answer would be out of date."""
+        deadline = time.monotonic() + ANSWER_SECONDS
+        while time.monotonic() < deadline:
+            if all(answers := others.ask()):
+                peers = [RankState(*state) for group, state in answers if group == self._group]
+                if all(each.flushes >= own.flushes for each in peers):
+                    states = [RankState(*state) for _, state in answers]
+                    states.insert(others.own_rank, own)
+                    return states
+            time.sleep(_POLL_SECONDS)
+        raise RuntimeError("it cannot read them, or has not flushed its cache")
+
+    def _set_salt(self, states: list[RankState]) -> None:
+        is_private = any(each.private_salt for each in states)
+        before = self._salt
+        if not is_private and all(each.has_file_weights for each in states):
+            self._salt = ""
+            return
+        self._salt = digest_of([each.digest + each.private_salt for each in states])[:_SALT_DIGITS]
+        if self._salt != before and is_private:
+            log.warning(
+                "Terrace: SGLang's cache may hold KV of earlier weights, so this engine uses keys "
+                "of its own until %s",
+                "/flush_cache" if self._controller is None else "it restarts",
+            )
+        elif self._salt != before:
+            log.info("Terrace: this engine shares KV with those whose weights are %s", self._salt)
+
+    def _watch_flushes(self, pool: Any, *, may_replace: bool) -> None:
+        if may_replace:
+            pool.clear = _after(pool.clear, self.note_flush)
+            self._watched_pool = pool
+            self._controller = None
+            return
+        self._controller = find_controller()
+        if self._controller is None:
+            raise Refusal("the adapter cannot find HiCache's controller, which shows the flushes")
 
     def _watch_updaters(self) -> bool:
         """False: there is none."""
+        if self._watches_updaters:
+            return True
         try:
             modules = list(map(importlib.import_module, _UPDATERS))
         except ImportError:
@@ -102,15 +218,8 @@ class Weights:
             for name, method in list(vars(updater).items()):
                 if inspect.isfunction(method) and not name.startswith(_HARMLESS):
                     setattr(updater, name, _after(method, self._note_update))
-        return bool(updaters)
-
-    def note_flush(self) -> None:
-        self._flushed = True  # SGLang may have released the weights, so salt() reads them later
-
-    def _note_update(self) -> None:
-        with self._lock:
-            self._renew()
-            self._mixed = True
+        self._watches_updaters = bool(updaters)
+        return self._watches_updaters
 
 
 def _after(method: Callable[..., Any], note: Callable[[], None]) -> Callable[..., Any]:
@@ -124,17 +233,13 @@ def _after(method: Callable[..., Any], note: Callable[[], None]) -> Callable[...
     return noted
 
 
-def _models() -> list[Any]:
-    """The model and its draft model. Empty: no scheduler is among the callers."""
-    scheduler = find_in_callers("self", "tp_worker", "draft_worker")
-    draft = getattr(scheduler, "draft_worker", None)
-    workers = getattr(scheduler, "tp_worker", None), getattr(draft, "draft_worker", draft)
-    runners = (
-        getattr(worker, "draft_runner", None) or getattr(worker, "model_runner", None)
-        for worker in workers
-    )
-    model, draft = (getattr(runner, "model", None) for runner in runners)
-    return [] if model is None else [model] if draft in (None, model) else [model, draft]
+def _why_not_file_weights(engine: RunningEngine) -> str:
+    """Empty: the engine has the weights of its files."""
+    try:
+        pairs = list(zip(engine.models(), identity.checkpoints(), strict=True))
+        return next(filter(None, (difference_from_files(*pair) for pair in pairs)), "")
+    except Exception as error:
+        return f"the adapter cannot compare the weights with the model's files: {error!r}"
 
 
 weights = functools.cache(Weights)

@@ -9,7 +9,6 @@ python -m sglang.launch_server ... --enable-unified-cache-external-linker
 from __future__ import annotations
 
 import logging
-import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -76,7 +75,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._started = False  # all loads of the current batch
         self._unmap_hook: memory_saver.UnmapHook | None = None
         self._rejected = RejectedPages()
-        self._salt, self._own_salt = b"", ""  # of all ranks, and this rank's when they agreed
+        self._revision = -1  # of this rank's weights, at the last save
         self._last_offload = ""  # its last page, until the end of its insert
         self._is_offloading = False
         release = needs.release()
@@ -103,7 +102,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         scheduler = SchedulerView()
         caches = None
         try:
-            weights().watch(self._features, several_ranks=tree.ranks > 1)
+            weights().watch(self._features, restricted=self._restricted)
             if CACHE in self._features:
                 caches = Caches(groups_of(params, components), tree, options, self._features)
         finally:
@@ -114,7 +113,9 @@ class TerraceLinker(Linker):  # type: ignore[misc]
             raise Refusal("another rank has failed to start its linker; see its log")
         self._caches = caches
         parts, late = (caches.client, caches.groups, options.common), LateNodes()
-        self._lookups = Lookups(*parts, late, rank=tree.rank, ranks=tree.ranks)
+        self._lookups = Lookups(
+            *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
+        )
         self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
         self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
         self.pools = {group.name: group for group in caches.groups}
@@ -125,19 +126,23 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         """The numbers of pages that can be loaded. Blocks for at most find_deadline. SGLang
         repeats a lookup on only some ranks, so it must enter no collective."""
         with self._guard:
-            # After new weights, nothing is stored for them until the ranks have a new salt.
-            if CACHE in self._features and weights().salt() == self._own_salt:
-                return self._lookups.find(rid, self._tree.question(transfers), self._salt)
+            if CACHE in self._features:
+                salt = weights().salt().encode()
+                return self._lookups.find(rid, self._tree.question(transfers), salt)
         return []
 
-    def _agree_on_salt(self) -> None:
-        """A collective, because new weights on one rank change the KV of all."""
-        changed = True  # also if the weights cannot be read
+    def _salt_for_save(self) -> bytes | None:
+        """A collective, because new weights on one rank change the KV of all. None: this rank
+        cannot read its weights."""
+        changed = True
         with self._guard:
-            before, self._own_salt = self._own_salt, weights().salt()
-            changed = self._own_salt != before
-        if number := self._tree.greatest(changed and 1 + secrets.randbits(62)):
-            self._salt = b".%x" % number
+            revision = weights().revision()
+            changed = revision != self._revision
+            self._revision = revision
+        ask_ranks = bool(self._tree.greatest(changed) or self._restricted)
+        with self._guard:
+            return weights().salt(ask_ranks=ask_ranks).encode()
+        return None
 
     def load(self, rid: str, transfers: list[Any]) -> bool:
         """A request that cannot be retracted waits here for all its KV. False: SGLang computes."""
@@ -201,12 +206,12 @@ class TerraceLinker(Linker):  # type: ignore[misc]
 
     def _save(self, transfers: list[Any]) -> Save | None:
         """The save gets its keys now, so a later update of the weights does not change them."""
-        self._agree_on_salt()
+        salt = self._salt_for_save()
         with self._guard:
             edge = self._tree.edge(transfers)
             self._rejected.note(edge, is_new=self._is_offloading)
-            if not self._rejected.affect(edge):
-                return self._saves.add(edge, self._lookups.state_of(edge.request), self._salt)
+            if salt is not None and not self._rejected.affect(edge):
+                return self._saves.add(edge, self._lookups.state_of(edge.request), salt)
         return None
 
     def _advance_saves(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from array import array
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -40,6 +41,8 @@ class Hit:
     names: PageNames  # of the whole prompt
     first: int  # the first page that the device lacks
     runs: bytes  # Result.runs
+    groups: Sequence[Group]  # with the keys under which the lookup has found it
+    place: terrace.Place | None
 
 
 @dataclass(eq=False)

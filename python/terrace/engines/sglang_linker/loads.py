@@ -44,7 +44,7 @@ class Load:
         ids = group.page_numbers(group.first_slots(self.slots[group.name]))
         first = self.end - len(ids)
         blocks = self.hit.names.blocks(group.own, first, ids, group.run_pages, self.hit.runs)
-        return replace(blocks, place=self.state.place)
+        return replace(blocks, place=self.hit.place)
 
 
 @dataclass
@@ -66,7 +66,9 @@ class Loads:
         self, client: EngineClient, groups: Sequence[Group], options: Options, forward_stream: Any,
         late: LateNodes,
     ) -> None:  # fmt: skip
-        self._client, self._groups, self._options, self._late = client, groups, options, late
+        self._client = client
+        self._options = options
+        self._late = late
         self._stream = handle_of(forward_stream)  # its last batch may still use the slots
         self._transfers: list[_Transfer] = []
         self._skipped_a_wait = False
@@ -75,13 +77,14 @@ class Loads:
 
     def start(self, loads: Sequence[Load], *, by_layer: bool) -> None:
         """Call finish() afterwards, also if this raises."""
-        by_node: dict[int, list[Load]] = {}
+        by_source: dict[tuple[int, int], list[Load]] = {}
         for load in loads:
-            by_node.setdefault(holder_of(load.state.place), []).append(load)
+            source = (holder_of(load.hit.place), id(load.hit.groups))
+            by_source.setdefault(source, []).append(load)
         self._transfers = [
             _Transfer(node, group, own, [load.blocks(group) for load in own])
-            for node, own in by_node.items()
-            for group in self._groups
+            for (node, _), own in by_source.items()
+            for group in own[0].hit.groups
         ]
         self.consumer_index = 0
         size = sum(

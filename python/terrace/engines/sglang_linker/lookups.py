@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import weakref
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -20,6 +21,7 @@ from terrace.engines.sglang_linker.groups import Group, Hit, RequestState
 # Windows and states have no runs, so each page costs a key. A search for them goes back by so many
 # pages at first, and four times as far each time that it finds nothing.
 _SEARCH_PAGES = 512
+_LOOKUP_SECONDS_MIN = 0.001  # the client counts a deadline in milliseconds
 
 
 class Lookups:
@@ -28,11 +30,13 @@ class Lookups:
 
     def __init__(
         self, client: EngineClient, groups: Sequence[Group], options: Options, late: LateNodes,
-        *, rank: int, ranks: int,
+        former_groups: Sequence[Group], *, rank: int, ranks: int,
     ) -> None:  # fmt: skip
-        self._client, self._options, self._late = client, options, late
-        self._full, *self._trailing = groups
-        self._leads, self._several_ranks = rank == 0, ranks > 1
+        """`former_groups` have the keys of Terrace 0.4.0. Empty: there are none."""
+        self._options = options
+        self._leads = rank == 0
+        self._current = _PrefixSearch(client, groups, late, ranks)
+        self._former = _PrefixSearch(client, former_groups, late, ranks) if former_groups else None
         # A state lives as long as SGLang's request does.
         self._states: weakref.WeakKeyDictionary[object, RequestState] = weakref.WeakKeyDictionary()
         self.by_id: weakref.WeakValueDictionary[str, RequestState] = weakref.WeakValueDictionary()
@@ -49,19 +53,60 @@ class Lookups:
             return []
         names = PageNames.of(question.hashes, salt)
         deadline = time.monotonic() + self._options.find_deadline
+        counted = self._leads and not state.counted
+        answer = self._current.find(question, names, deadline, counted=counted)
+        if answer is None:
+            return []
+        hit, usable = answer
+        state.counted = True
+        state.place = hit.place
+        longest = usable.max(initial=first)
+        may_gain = not salt and longest < question.wanted.stop
+        if self._former and may_gain and time.monotonic() + _LOOKUP_SECONDS_MIN < deadline:
+            # The request's save copies such a hit to the current keys.
+            answer = self._former.find(question, names, deadline, counted=False)
+            if answer is not None and answer.ends.max(initial=first) > longest:
+                hit, usable = answer
+        if len(usable):
+            state.hit = hit
+        return list((usable - first).tolist())
+
+
+class _Answer(NamedTuple):
+    hit: Hit
+    ends: np.ndarray  # the pages of each prefix that can be loaded
+
+
+class _PrefixSearch:
+    """Searches under the keys of one list of groups."""
+
+    def __init__(
+        self, client: EngineClient, groups: Sequence[Group], late: LateNodes, ranks: int
+    ) -> None:
+        self._client = client
+        self._groups = groups
+        self._full, *self._trailing = groups
+        self._late = late
+        self._several_ranks = ranks > 1
+
+    def find(
+        self, question: Question, names: PageNames, deadline: float, *, counted: bool
+    ) -> _Answer | None:
+        """None: the lookup has failed."""
+        first = question.wanted.start
         # The nodes learn which checkpoints the prompt will add from the pages at its end.
         ends = range(max(first, len(names) - _SEARCH_PAGES) + 1, len(names) + 1)
         whole = names.part(self._full.looked_up, range(len(names)))
         found = self._ask(
             [whole, *self._checkpoints(question, names, ends)], deadline,
-            counted=self._leads and not state.counted,
+            counted=counted,
             seed=seed_of(question.hashes[-1]) if self._several_ranks else 0,
         )  # fmt: skip
         if found is None:
-            return []
-        state.counted, state.place = True, found.place
+            return None
+        hit = Hit(names, first, found.runs, self._groups, found.place)
         if self._late.avoids(holder_of(found.place), time.monotonic()):
-            return []
+            return _Answer(hit, np.arange(0))
         missing = np.asarray(found.codes) != 0
         stored = first + int(np.append(missing[first : question.wanted.stop], True).argmax())
         if self._trailing:
@@ -71,9 +116,7 @@ class Lookups:
                 usable = self._search(question, names, min(stored, ends[0] - 1), found, deadline)
         else:
             usable = np.arange(first + 1, stored + 1)
-        if len(usable):
-            state.hit = Hit(names, first, found.runs)
-        return list((usable - first).tolist())
+        return _Answer(hit, usable)
 
     def _search(
         self, question: Question, names: PageNames, last: int, found: terrace.Result,

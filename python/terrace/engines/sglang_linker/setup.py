@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import torch
 
 import terrace
 from terrace.engines.engine_client import EngineClient
-from terrace.engines.features import Features
+from terrace.engines.features import Features, Refusal
 from terrace.engines.identity.records import Identity, IdentityRecords
 from terrace.engines.identity.settings import digest_of, without
 from terrace.engines.layout import GroupLayout, device_name
@@ -19,6 +20,7 @@ from terrace.engines.self_test import check_copies
 from terrace.engines.sglang_internals import identity, needs
 from terrace.engines.sglang_internals.device_pools import DeviceGroup
 from terrace.engines.sglang_internals.linker import Tree
+from terrace.engines.sglang_internals.weights import weights
 from terrace.engines.sglang_linker.groups import Group, handle_of
 from terrace.engines.sglang_linker.options import LinkerOptions
 
@@ -35,7 +37,12 @@ class Caches:
     ) -> None:
         """Blocks. Raises Refusal, OptionError and terrace.Error."""
         self._tree, self._options, self._features = tree, options, features
-        values = _identity(groups, tree, options)
+        path = identity.all_options().get("model_path") or "unnamed"
+        files = weights().file_digests()
+        common = _identity(groups, tree, options) | {"weights": files or path}
+        label = identity.model_label(path, files)
+        values = common | without({"model_name": label}, options.ignore_options)
+        former = common | without({"model_name": path}, options.ignore_options)
         cached = sum(tensor.nbytes for group in groups for tensor in group.tensors)
         default = min(max(cached, 2 * RUN_BYTES_MAX), _SAVE_RING_BYTES_MAX)
         self._save_ring_bytes = options.staging_mib << 20 or default
@@ -47,10 +54,16 @@ class Caches:
         )
         self._records: IdentityRecords | None = None
         try:
-            self.groups = [self._open(each, values, is_first=each is groups[0]) for each in groups]
+            self.groups = [self._open(each, values) for each in groups]
+            self.groups[0] = replace(self.groups[0], run_pages=self._open_runs(self.groups[0]))
+            for group, opened in zip(groups, self.groups, strict=True):
+                self._check_copies(group, opened)
+            has_former = former != values and "environment" not in values
+            self.former_groups = self._open_former(groups, former) if has_former else []
             self.client.warn_if_no_node_answers()
             if tree.rank == 0:
-                own = Identity.of("sglang", values.get("model_name", "model"), values)
+                name = identity.all_options().get("served_model_name") or path
+                own = Identity.of("sglang", name, values)
                 self._records = IdentityRecords(self.client, own, log)
         except BaseException:
             self.client.close()
@@ -61,7 +74,24 @@ class Caches:
         if self._records is not None:
             self._records.close()
 
-    def _open(self, group: DeviceGroup, values: Mapping[str, Any], *, is_first: bool) -> Group:
+    def _open_former(self, groups: Sequence[DeviceGroup], values: Mapping[str, Any]) -> list[Group]:
+        """The groups under the keys of Terrace 0.4.0, which cover the model's path."""
+        run_pages = self.groups[0].run_pages
+        try:
+            first, *others = [self._open(each, values) for each in groups]
+            if run_pages > 1:
+                _namespace_of(first).open_runs(run_pages)
+        except terrace.Error as error:
+            log.warning("Terrace reads no KV of its earlier releases: %s", Refusal.text_of(error))
+            return []
+        return [replace(first, run_pages=run_pages), *others]
+
+    def _check_copies(self, group: DeviceGroup, opened: Group) -> None:
+        pool = GroupLayout(group.tensors, {}).pool()
+        stream = handle_of(torch.get_device_module(opened.device).current_stream(opened.device))
+        check_copies(self.client, _namespace_of(opened), pool, group.tensors, stream)
+
+    def _open(self, group: DeviceGroup, values: Mapping[str, Any]) -> Group:
         tree, layout = self._tree, GroupLayout(group.tensors, {})
         shards = _shards(group, tree)
         model, digest = values.get("model_name", "model"), digest_of([values, group.name])
@@ -74,26 +104,28 @@ class Caches:
             ),
         )
         pool, device, page_bytes = layout.pool(), group.tensors[0].device, sum(layout.plane_bytes)
-        stream = handle_of(torch.get_device_module(device).current_stream(device))
-        check_copies(self.client, namespace, pool, group.tensors, stream)
         own = terrace.Shards([terrace.Shard(namespace, b"/%d" % (tree.rank % shards), pool)])
         of_all = terrace.Shards([terrace.Shard(namespace, b"/%d" % each) for each in range(shards)])
         return Group(
-            group.name, device, group.layers, group.page_slots, page_bytes,
-            self._open_runs(namespace, page_bytes) if is_first else 1,
-            own, looked_up=own if tree.rank else of_all, saves=tree.rank < shards,
+            group.name, device, group.layers, group.page_slots, page_bytes, run_pages=1,
+            own=own, looked_up=own if tree.rank else of_all, saves=tree.rank < shards,
         )  # fmt: skip
 
-    def _open_runs(self, namespace: terrace.Namespace, page_bytes: int) -> int:
+    def _open_runs(self, group: Group) -> int:
         """Returns the pages of a run."""
+        page_bytes = group.page_bytes
         size = min(RUN_BYTES_MAX, self._save_ring_bytes // 2)
         pages = blocks_per_run(self._options.run_tokens, self._tree.page_tokens, page_bytes, size)
         if pages == 1:
             self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
         else:
             with self._features.off_if_it_fails(needs.RUNS):
-                namespace.open_runs(pages)
+                _namespace_of(group).open_runs(pages)
         return pages if needs.RUNS in self._features else 1
+
+
+def _namespace_of(group: Group) -> terrace.Namespace:
+    return group.own.shards[0].namespace
 
 
 def _shards(group: DeviceGroup, tree: Tree) -> int:
@@ -101,16 +133,13 @@ def _shards(group: DeviceGroup, tree: Tree) -> int:
 
 
 def _identity(groups: Sequence[DeviceGroup], tree: Tree, options: LinkerOptions) -> dict[str, Any]:
-    """All that decides the bytes of the objects. It is equal on all ranks."""
-    model = identity.all_options().get("model_path") or "unnamed"
+    """All but the model that decides the bytes of the objects. It is equal on all ranks."""
     layouts = [
         [each.name, each.layers, _shards(each, tree), GroupLayout(each.tensors, {}).description()]
         for each in groups
     ]
     return {
         **identity.sglang_settings(options.ignore_options),
-        **without({"model_name": model}, options.ignore_options),
-        "weights": identity.sglang_weights() or model,
         "namespace": options.common.namespace,
         "sglang": identity.minor_release(),
         "page_tokens": tree.page_tokens,

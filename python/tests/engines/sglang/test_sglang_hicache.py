@@ -1,6 +1,7 @@
 """The HiCache backend under SGLang's own controller, threads and host pool. No model, no GPU."""
 
 import contextlib
+import copy
 import threading
 import time
 
@@ -219,7 +220,8 @@ def test_a_conversation_stays_on_one_node_with_all_ranks(monkeypatch, form):
         with operations() as started:
             pages = [look_up(engine, number, 0, PAGES) for number in range(len(tokens))]
         assert pages == [PAGES * (home != where[0][0]) for home in where[0]]
-        assert len(started) == len(tokens) * (2 if form == "hot" else 1)
+        # After a miss, two more lookups try the former keys.
+        assert len(started) == len(tokens) * (2 if form == "hot" else 1) + 2 * pages.count(0)
 
 
 def test_a_node_that_comes_later(own_node):
@@ -317,8 +319,7 @@ def test_new_weights_leave_the_old_keys(own_node, monkeypatch):
     from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
 
     with Engine(own_node.endpoint) as engine:
-        monkeypatch.setattr(weights(), "_salt", "")
-        monkeypatch.setattr(weights(), "_mixed", False)
+        monkeypatch.setattr(weights(), "_own", copy.copy(weights()._own))
         engine.store()
         with contextlib.suppress(AttributeError):  # there is no model to update
             WeightUpdater.update_weights_from_tensor(None, [])
@@ -366,7 +367,7 @@ def test_an_unexpected_error_is_a_counted_miss(own_node, monkeypatch):
     with Engine(own_node.endpoint) as engine:
         backend = engine.controller.storage_backend
         engine.store()
-        for method in ("_find", "_blocks"):
+        for method in ("_find", "_memory"):
             with monkeypatch.context() as patch:
                 patch.setattr(backend, method, lambda *_: 1 / 0)
                 assert engine.hits() == 0

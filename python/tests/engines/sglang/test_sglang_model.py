@@ -7,7 +7,6 @@ from sglang_engine import Engine, hicache  # before sglang
 import json
 import logging
 import threading
-import time
 
 import pytest
 import torch
@@ -34,7 +33,9 @@ class Rig:
         self.model = transformers.AutoModelForCausalLM.from_pretrained(folder).requires_grad_(False)
         self.slack = 1e-3 if dtype == "float32" else 0.3
         more = {"page_size": 16, **hicache(node.endpoint, **dict(options)), **more}
-        self.engine = Engine(folder, dtype=dtype, **more).sglang
+        engine = Engine(folder, dtype=dtype, **more)
+        self.engine = engine.sglang
+        self.flush = engine.flush
 
     def ask(self, prompt=PROMPT):
         """Checks the answer, and returns its cached tokens. Then SGLang's own caches are empty."""
@@ -45,10 +46,7 @@ class Rig:
         best = logits.log_softmax(-1).max(-1).values
         right = logits.log_softmax(-1)[range(TOKENS), tokens]
         assert max((right - torch.tensor(numbers)).abs().max(), (best - right).max()) < self.slack
-        end = time.monotonic() + 30
-        while not self.engine.flush_cache().success:  # until its stores have ended
-            assert time.monotonic() < end
-            time.sleep(0.05)
+        self.flush()
         return said["meta_info"]["cached_tokens"]
 
     def until_stored(self, prompt=PROMPT):
@@ -130,8 +128,8 @@ def test_weights_that_a_trainer_writes_itself(folder, own_node, everywhere, flus
         rig.engine.generate(input_ids=random_tokens(3, 300), sampling_params={"max_new_tokens": 1})
         rig.engine.collective_rpc("train")
         train(rig.model, everywhere)
-        while flushes and not rig.engine.flush_cache().success:
-            time.sleep(0.05)
+        if flushes:
+            rig.flush()
         assert rig.ask() == 0
         rig.until_stored(other)
 
@@ -163,7 +161,8 @@ def test_each_missing_name_costs_one_feature_and_one_line(folder, node, tmp_path
     notes = tmp_path / "notes"
     assert in_own_process(run, None) == STORED
     (line,), probed = json.loads(notes.read_text())
-    assert "On: the cache, hot and cold parts, the check of the weights' contents." in line
+    assert "On: the cache, hot and cold parts, the check of the weights' contents," in line
+    assert "Off" not in line
     for name in chosen(probed, 2):
         cached = in_own_process(run, name)
         (line,), _ = json.loads(notes.read_text())
