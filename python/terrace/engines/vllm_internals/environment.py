@@ -37,11 +37,12 @@ _HARMLESS = {
         DP_* RAY_* USE_RAY_* DIST_IDENT ENABLE_V1_MULTIPROCESSING WORKER_MULTIPROC_METHOD MQ_*
         MSGPACK_* OBJECT_STORAGE_* KEEP_ALIVE_* USE_SPINLOOP_EXT ELASTIC_EP_* CPU_KVCACHE_SPACE
         CPU_OMP_* CPU_NUM_* CPU_CI_ENV *PIN_MEMORY WEIGHT_OFFLOADING_* FASTSAFETENSORS_*
-        *WORKSPACE_* SPARSE_INDEXER_MAX_*_MB RANDOMIZE_DP_DUMMY_INPUTS USE_V2_MODEL_RUNNER""",
+        *WORKSPACE_* SPARSE_INDEXER_MAX_*_MB RANDOMIZE_DP_DUMMY_INPUTS USE_V2_MODEL_RUNNER
+        OMP_* SNAPSHOT_* DEVICE_CONTROL_* CPU_SIM_MULTI_NUMA""",
     "other connectors, and collectives": """
         NIXL_* MOONCAKE_* P2P_* *KV_OFFLOAD* *NIC_PCIE_* NIC_SELECTION_VARS ALLREDUCE_USE_*
         FLASHINFER_ALLREDUCE_BACKEND DISABLE_PYNCCL USE_NCCL_SYMM_MEM DEEPEP_* DBO_* PP_TRANSPORT
-        DISTRIBUTED_USE_SPLIT_GROUP""",
+        DISTRIBUTED_USE_SPLIT_GROUP MORIIO_*""",
     "compilation, and kernels that only round differently": """
         *COMPILE* *_AOT_* *CUDAGRAPH* *INDUCTOR* *WARMUP* *AUTOTUNE* USE_BYTECODE_HOOK USE_LAYERNAME
         ENABLE_STARTUP_PLAN *SHARED_EXPERTS_STREAM* MULTI_STREAM_* *DUAL_STREAM* LORA_DISABLE_PDL
@@ -50,6 +51,8 @@ _HARMLESS = {
         KV_CACHE_LAYOUT MLA_DISABLE ALLOW_LONG_MAX_MODEL_LEN""",
 }
 _IGNORED = " ".join(_PREFIX + pattern for pattern in " ".join(_HARMLESS.values()).split())
+# vLLM's table has no default for this variable. On some CPUs, vLLM sets it to the one in effect.
+_UNDECLARED_DEFAULTS = {"VLLM_SSM_CONV_STATE_LAYOUT": "SD"}
 
 _Readers = Mapping[str, Callable[[], Any]]  # by the name of the variable
 
@@ -57,7 +60,11 @@ _Readers = Mapping[str, Callable[[], Any]]  # by the name of the variable
 def changed_variables() -> dict[str, Any]:
     """The variables of this process that may change the KV and do not have vLLM's default. One that
     vLLM does not declare counts with its text, because models and plug-ins read such variables."""
-    own = {name: text for name, text in os.environ.items() if name.startswith(_PREFIX)}
+    own = {
+        name: text
+        for name, text in os.environ.items()
+        if name.startswith(_PREFIX) and text != _UNDECLARED_DEFAULTS.get(name)
+    }
     changed: dict[str, Any] = settings_of(own, _IGNORED)
     if not changed:
         return changed

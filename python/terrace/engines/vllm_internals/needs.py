@@ -84,12 +84,12 @@ _NEEDS = {
         _REQUEST,
         """request_id block_hashes all_token_ids prompt_token_ids num_tokens num_prompt_tokens
         num_output_tokens kv_transfer_params lora_request prompt_embeds mm_features
-        num_computed_tokens num_in_flight_tokens num_nans_in_logits
+        num_computed_tokens num_in_flight_tokens num_nans_in_logits status
         prefix_cache_hit_limit|skip_reading_prefix_cache""",
     )
     + behind(
         f"{_STEP}SchedulerOutput.",
-        """num_scheduled_tokens has_sync_kv_loads scheduled_new_reqs scheduled_cached_reqs
+        """num_scheduled_tokens scheduled_new_reqs scheduled_cached_reqs
         kv_connector_block_state preempted_req_ids""",
     )
     + behind(
@@ -123,7 +123,7 @@ _NEEDS = {
     )
     + behind("vllm.v1.core.sched.scheduler:Scheduler.", "pause_state running")
     + behind("block.", "block_id block_hash ref_cnt block_hash_num_tokens"),
-    LOADS: behind(_REQUEST, "status is_finished")
+    LOADS: behind(_REQUEST, "is_finished")
     + behind("scheduler.", "scheduler_config max_num_running_reqs failed_recving_kv_req_ids")
     + "manager.free",
     JUMPS: behind(
@@ -143,6 +143,7 @@ _NEEDS = {
     BY_LAYER: behind(f"{_BASE}KVConnectorBase_V1.", "wait_for_layer_load requires_kv_delivery")
     + behind(_CONTEXT, "is_forward_context_available get_forward_context")
     + behind(_CONTEXT, "ForwardContext.cudagraph_runtime_mode")
+    + behind(f"{_STEP}SchedulerOutput.", "has_sync_kv_loads")
     + "manager.evict_blocks",
     _SIDE_PASS: behind(_CONTEXT, "set_forward_context")
     + "vllm.distributed.parallel_state:GroupCoordinator.cpu_group"

@@ -47,6 +47,8 @@ class Request:
     def num_accepted_tokens(self) -> int:
         """The computed tokens, without those of steps whose output vLLM has yet to take. Before the
         request's first output they are its hit, which no step of the request has confirmed."""
+        if self.theirs.status.name == "FINISHED_ERROR":  # its count includes a failed load
+            return 0
         return max(0, self.num_computed_tokens - self.num_in_flight_tokens)
 
     @property
@@ -188,7 +190,8 @@ class Step:
         self._output = output
         self.scheduled: dict[str, int] = output.num_scheduled_tokens  # by request
         self.preempted: set[str] = output.preempted_req_ids or set()
-        self.states: States = output.kv_connector_block_state.boundary_state_offloads
+        blocks = output.kv_connector_block_state
+        self.states: States = (blocks and blocks.boundary_state_offloads) or {}
 
     def computed(self) -> dict[str, int]:
         """The tokens of each scheduled request before this step."""

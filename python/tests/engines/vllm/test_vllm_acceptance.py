@@ -16,7 +16,8 @@ import torch
 from families.engines import FamilyEngine, check, stored_bytes
 from families.models import write_family
 from matrix.processes import in_own_process
-from vllm_checks import settle, vllm_log, worker_side
+from model_free.engine import terrace
+from vllm_checks import PATIENT, settle, vllm_log, worker_side
 from vllm_models import write_state_model
 from vllm_reuse import ingest, joined, random_tokens, sampling
 
@@ -196,6 +197,56 @@ def test_an_engine_that_recovers_saves_only_what_it_computes_again(models, own_n
     model = models("experts")
     in_own_process(fail_and_recover)
     assert hit_of_new_engine(model, own_node) == hit
+
+
+def test_a_caller_that_ignores_the_error_gets_nothing_saved(models, own_node):
+    """The outputs of the later steps must not count for the failed one."""
+
+    def fail_and_go_on():
+        with start_checking("lost peer", model[0], own_node) as engine:
+            fail_a_step(engine, "lost peer", 1, [PROMPT * 2])
+            settle(engine)
+
+    model = models("experts")
+    in_own_process(fail_and_go_on)
+    assert hit_of_new_engine(model, own_node) == 0
+
+
+@pytest.mark.parametrize("policy", ["fail", "recompute"])
+def test_a_failed_load_of_another_connector_is_not_saved(models, own_node, policy):
+    def start_beside_it(policy):
+        ours = {"kv_role": "kv_both", **terrace([own_node], **PATIENT)}
+        other = {
+            "kv_role": "kv_both",
+            "kv_connector": "FailingConnector",
+            "kv_connector_module_path": "failing_connector",
+        }
+        transfer = {
+            "kv_role": "kv_both",
+            "kv_connector": "MultiConnector",
+            "kv_load_failure_policy": policy,
+            "kv_connector_extra_config": {"connectors": [other, ours]},
+        }
+        return start(folder, None, kv_transfer_config=transfer)
+
+    def fail():
+        with start_beside_it(policy) as engine:
+            engine.alone(GOOD)
+            how = sampling({"fails": True})
+            (output,) = engine.llm.generate({"prompt_token_ids": PROMPT}, how, use_tqdm=False)
+            assert (output.outputs[0].finish_reason == "error") == (policy == "fail")
+            engine.forget()
+
+    def read():
+        with start_beside_it("recompute") as engine:
+            assert engine.alone(GOOD).cached > 0
+            return engine.alone(PROMPT, 4)
+
+    folder, right = models("experts")
+    in_own_process(fail)
+    said = in_own_process(read)
+    check(said, right)
+    assert (said.cached > 0) == (policy == "recompute")
 
 
 def test_weights_that_return_before_the_save_are_noticed(models, own_node):

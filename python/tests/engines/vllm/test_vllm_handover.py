@@ -95,7 +95,7 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
 def beside_decodes(engine, one, how, after_chunk=lambda: None):
     """Runs a request while two others decode. Returns its output, and the tokens of each step that
     computed some of its prompt. Both others must get a token in each step. Calls after_chunk() for
-    each chunk but the last, after the first step that vLLM has planned since that chunk's output."""
+    each chunk but the last, after the first step that vLLM has planned since its output."""
     core, scheduler = engine.llm.llm_engine, scheduler_of(engine)
     length = len(one["prompt_token_ids"])
     for name in "ab":

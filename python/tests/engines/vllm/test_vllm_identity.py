@@ -228,6 +228,7 @@ HARMLESS_VARIABLES = {
     "VLLM_ROUTER_SERVICE_HOST": "router",  # of Kubernetes
     "VLLM_ROUTER_PORT_8000_TCP_PROTO": "tcp",
     "VLLM_FLOAT32_MATMUL_PRECISION": "highest",  # the default
+    "VLLM_SSM_CONV_STATE_LAYOUT": "SD",  # the default, which vLLM itself sets on some CPUs
     "VLLM_USE_DEEP_GEMM_E8M0": "1",  # the default, which vLLM itself sets for some models
 }
 HARMFUL_VARIABLES = {
@@ -251,6 +252,17 @@ def test_only_variables_that_may_change_the_kv_are_in_the_identity(model):
             assert settings(model, [name]) == usual
 
 
+def test_the_variables_that_vllm_sets_for_its_workers_are_not_in_the_identity(model):
+    from vllm.v1.executor.multiproc_executor import set_multiprocessing_worker_envs
+
+    with mock.patch.dict(os.environ), mock.patch.object(torch, "set_num_threads"):
+        del os.environ["OMP_NUM_THREADS"]
+        before = set(os.environ)
+        set_multiprocessing_worker_envs(2)
+        assert any(name.startswith("VLLM_") for name in set(os.environ) - before)
+        assert "environment" not in settings(model)
+
+
 def test_an_engine_with_another_environment_shares_nothing(own_node, tmp_path):
     """This variable makes vLLM send tokens to random experts."""
     folder = write_family(tmp_path, "Qwen3-MoE")
@@ -268,28 +280,40 @@ def test_an_engine_with_another_environment_shares_nothing(own_node, tmp_path):
         until(lambda: any(name in each for each in differences(log)), "the log names the variable")
 
 
-def test_experts_that_move_keep_their_keys_and_trained_ones_do_not(own_node, tmp_path, monkeypatch):
-    """vLLM balances experts only across several GPUs, so the test moves them itself."""
+@pytest.mark.parametrize("has_map", [True, False])
+def test_moved_experts_keep_their_keys_and_trained_ones_do_not(tmp_path, own_node, has_map):
+    """vLLM balances experts only across several GPUs, so the test moves them itself. This rank has
+    the first four slots of eight. `has_map`: vLLM says which expert is in which slot."""
     from terrace.engines.vllm_connector.worker.weights import Weights
+    from vllm.distributed.eplb.eplb_state import EplbLayerState
+    from vllm.model_executor.layers.fused_moe.runner.moe_runner import MoERunner
+
+    state = EplbLayerState(logical_to_physical_map=torch.arange(8)[:, None])
+    all_experts = []  # each weight of the rank, with its values for all eight
 
     def start_as_with_balancing(weights, engine, start=Weights.__init__):
         engine.moving = "experts"
         start(weights, engine)
+        for name, weight in engine.models[0].named_parameters():
+            if ".experts." in name:
+                all_experts.append((weight.data, torch.cat([weight.data, -weight.data])))
 
-    def change_experts(change, kind=""):
-        def apply(model):
-            for name, weight in model.named_parameters():
-                if ".experts." in name and kind in name:
-                    weight.data.copy_(change(weight.data))
+    def hits_with(*slots):
+        state.logical_to_physical_map = torch.tensor(slots).argsort()[:, None]
+        for weight, values in all_experts:
+            weight.copy_(values[list(slots[:4])])
+        return engine.answer(ONE).cached == [FULL]
 
-        engine.llm.apply_model(apply)
-
-    monkeypatch.setattr(Weights, "__init__", start_as_with_balancing)
-    with engine_on(own_node, write_family(tmp_path, "Qwen3-MoE")) as engine:
+    with (
+        mock.patch.object(Weights, "__init__", start_as_with_balancing),
+        mock.patch.object(MoERunner, "eplb_state", state if has_map else None),
+        engine_on(own_node, write_family(tmp_path, "Qwen3-MoE")) as engine,
+    ):
         store(engine, ONE)
-        change_experts(lambda experts: experts.roll(1, 0))
-        assert engine.answer(ONE).cached == [FULL]
-        change_experts(lambda experts: torch.cat([experts[-1:], torch.randn_like(experts[1:])]))
-        assert engine.answer(ONE).cached == [FULL], "all but one have come from other ranks"
-        change_experts(lambda experts: experts * 1.01, "w2")
-        assert engine.answer(ONE).cached == [0]
+        assert hits_with(3, 0, 1, 2, 4, 5, 6, 7)
+        assert hits_with(4, 5, 6, 0, 1, 2, 3, 7)
+        if has_map:
+            assert hits_with(1, 2, 3, 7, 4, 5, 6, 0), "no expert has stayed"
+        _, of_one_layer = all_experts[-1]
+        of_one_layer[7 if has_map else slice(None)] *= 1.01
+        assert not hits_with(7, 0, 1, 2, 3, 4, 5, 6)

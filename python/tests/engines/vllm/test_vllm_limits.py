@@ -12,7 +12,7 @@ import terrace
 from several_nodes import until
 from terrace import programs
 from terrace.local_node import LocalNode
-from vllm_checks import (  # before vllm: it sets the environment, worker_side
+from vllm_checks import (  # before vllm: it sets the environment
     PATIENT,
     engine_on,
     scheduler_of,

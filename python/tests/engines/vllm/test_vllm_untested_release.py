@@ -5,6 +5,7 @@ vLLM calls itself by the next number here. The oracle is an engine without a con
 import contextlib
 import functools
 import inspect
+import itertools
 import re
 import sys
 import textwrap
@@ -157,13 +158,15 @@ def test_a_changed_call_of_the_block_pool_costs_only_the_cache(tmp_path, own_nod
 
 
 @forked
-def test_a_reset_reveals_a_small_edit_of_the_weights(tmp_path, own_node):
+@pytest.mark.parametrize("last_prompt", [PROMPT, [5, 6]], ids=["filled cache", "empty cache"])
+def test_a_reset_reveals_a_small_edit_of_the_weights(tmp_path, own_node, last_prompt):
     def edit(model):
         model.model.embed_tokens.weight.data[PROMPT[9], 9] += 1
 
     with FamilyEngine(write_model(tmp_path), own_node) as engine:
         engine.alone(PROMPT)
-        assert engine.ask([PROMPT], 1)[0].cached > 0
+        assert engine.alone(PROMPT).cached > 0
+        engine.ask([last_prompt], 1)
         settle(engine)
         engine.llm.apply_model(edit)
         assert engine.llm.reset_prefix_cache()
@@ -182,8 +185,8 @@ def engine_without_model(node, windows, **options):
 @forked
 def test_a_pending_save_does_not_make_a_reset_fail(own_node, windows):
     with engine_without_model(own_node, windows) as (engine, _):
-        for steps in range(3):
-            request = engine.add(engine.request(random_tokens(steps, 600), 1))
+        for steps, answer in itertools.product(range(3), (1, 100)):
+            request = engine.add(engine.request(random_tokens((steps, answer), 600), answer))
             engine.until(request.is_finished)
             assert engine.connector.has_pending_push_work()
             for _ in range(steps):

@@ -38,7 +38,8 @@ class AwaitedStep:
 class Acceptance:
     """Gives each awaited step its verdict."""
 
-    def __init__(self, statistics: Statistics) -> None:
+    def __init__(self, statistics: Statistics, steps_in_flight: int) -> None:
+        self._steps_in_flight = steps_in_flight
         self._statistics = statistics
         self._warnings = Warnings(log)
         self._pending: dict[RequestState, list[AwaitedStep]] = {}
@@ -60,7 +61,7 @@ class Acceptance:
             step.verdict = Verdict.REJECTED
         return bool(steps)
 
-    def update(self) -> bool:
+    def update(self, next_step: int) -> bool:
         """Call it after vLLM has taken an output, because vLLM counts a request's NaNs only after
         it has ended that request. Returns whether a step was rejected."""
         has_rejected = False
@@ -73,20 +74,22 @@ class Acceptance:
             steps[:] = [step for step in steps if step.verdict is Verdict.PENDING]
             if not steps:
                 del self._pending[state]
+            elif state.request.is_running and steps[0].number + self._steps_in_flight <= next_step:
+                self._distrust(state, "vLLM has gone on without the output of one of its steps")
         return has_rejected
 
     def _note_nans(self, state: RequestState) -> None:
-        if state.request.has_nan_logits and not state.saves.had_nans:
-            state.saves.had_nans = True
+        if state.request.has_nan_logits and not state.saves.is_suspect:
             self._statistics.add("requests_with_nans")
-            self._warnings.log(
-                "a request saves no more KV, because vLLM has found NaN in its logits; check this "
-                "replica's GPUs and kernels"
-            )
+            self._distrust(state, "vLLM has found NaN in its logits")
+
+    def _distrust(self, state: RequestState, why: str) -> None:
+        state.saves.is_suspect = True
+        self._warnings.log(f"a request saves no more KV, because {why}; check this replica")
 
 
 def _verdict_on(step: AwaitedStep, state: RequestState) -> Verdict:
-    if state.saves.had_nans:
+    if state.saves.is_suspect:
         return Verdict.REJECTED
     if state.request.num_accepted_tokens >= step.tokens:
         return Verdict.ACCEPTED

@@ -108,7 +108,7 @@ class SaveState:
     window_edge: dict[tuple[int, int], Block] = field(default_factory=dict)
     partial: PartialBlock | None = None  # in prefill: the one that it hands over
     partial_end: int = 0  # once that block is planned
-    had_nans: bool = False  # in its logits, so its KV is suspect
+    is_suspect: bool = False  # vLLM has gone on with it after a bad step
 
     def rewind(self, tokens: int) -> None:
         """The saves from this token on are planned again."""

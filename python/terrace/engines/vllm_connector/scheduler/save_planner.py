@@ -35,7 +35,7 @@ class SavePlanner:
         )
         self._with_edges: set[RequestState] = set()
         self.step = 1  # that is being planned
-        self._acceptance = Acceptance(statistics)
+        self._acceptance = Acceptance(statistics, engine.steps_in_flight)
 
     def plan(
         self,
@@ -114,7 +114,7 @@ class SavePlanner:
 
     def take_verdicts(self) -> None:
         """After vLLM has taken an output, and before plan() for the next step."""
-        if self._acceptance.update():
+        if self._acceptance.update(self.step):
             self.queue.drop_rejected()
 
     def _reject_beyond(self, state: RequestState, tokens: int) -> None:
@@ -137,6 +137,9 @@ class SavePlanner:
         self._with_edges.discard(state)
         state.saves.start, state.saves.due = None, 0
         self.queue.hurry()
+        # No step may come before the next reset. But a decode engine waits for a handover.
+        if not self._engine.wraps_resets and state.saves.partial is None:
+            self.queue.drop_held(state)
 
     def load_failed(self, state: RequestState) -> None:
         """Its node may be dead, and what the lookup has found may be damaged."""

@@ -103,6 +103,10 @@ class SaveQueue:
         return bool(self._in_flight)
 
     @property
+    def has_unsent_saves(self) -> bool:
+        return bool(self._held or self._backlog)
+
+    @property
     def has_backlog(self) -> bool:
         return bool(self._backlog)
 
@@ -312,6 +316,14 @@ class SaveQueue:
     def drop_rejected(self) -> None:
         """Drops the saves of steps that vLLM has not accepted."""
         self._drop(lambda entry: entry.awaited.verdict is Verdict.REJECTED)
+
+    def drop_held(self, state: RequestState) -> None:
+        """Drops the request's unsent saves that hold blocks."""
+        own = {entry for entry in self._held if entry.state is state}
+        for entry in own:
+            entry.is_checked = True  # so that they count as abandoned
+        if own:
+            self._drop(own.__contains__)
 
     def drop_unsent(self) -> None:
         """Nor is any save repeated that was sent."""

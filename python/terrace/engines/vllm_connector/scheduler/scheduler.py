@@ -135,6 +135,8 @@ class SchedulerSide:
         self._had_cached_blocks = False  # since the last reset, if that is not wrapped
 
     def close(self) -> None:
+        if self._saves.queue.has_unsent_saves:
+            log.warning("Terrace: the engine stops before the step that would save its newest KV")
         if self.events is not None:
             self.events.close()
         self._watcher.close()
@@ -151,8 +153,7 @@ class SchedulerSide:
         return self._reset_saves(reset)
 
     def _notice_reset(self) -> None:
-        """Before vLLM admits a request, if the connector does not wrap resets. Only a reset takes
-        all blocks from vLLM's cache while none is in use."""
+        """Where the connector does not wrap resets, it takes an empty cache for the sign of one."""
         pool = self._engine.blocks
         if not pool.has_cached_blocks() and pool.is_unused():
             self._had_cached_blocks = False
@@ -203,6 +204,8 @@ class SchedulerSide:
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
             state = self._reader.read(request, by_layer=self._is_layerwise)
+            if not (self._engine.wraps_resets or self._states) and self._may_fill_cache(request):
+                self._notice_reset()  # a reset of an empty cache leaves no other trace
             self._states[request.request_id] = state
             if has_adapter:
                 self._tasks.add(state.find_adapter)
@@ -215,6 +218,9 @@ class SchedulerSide:
                     self._find_documents(state)
                 else:
                     self._planner.arrive(state)
+
+    def _may_fill_cache(self, request: vllm.Request) -> bool:
+        return self._engine.caches_prefixes and request.num_tokens_max >= self._engine.hash_tokens
 
     def _may_look_ahead(self, *, has_documents: bool) -> bool:
         return self._opened and not self._probation.holds(has_documents=has_documents)
@@ -425,7 +431,7 @@ class SchedulerSide:
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
         is_exact = self._identity.current and not state.reuses_documents
-        is_exact &= not (self._probation.doubts_engine or state.saves.had_nans)
+        is_exact &= not (self._probation.doubts_engine or state.saves.is_suspect)
         is_wanted = needs.SAVES in self.features and state.options.max_offload_tokens != 0
         if not (is_wanted and is_exact and state.hashes.content.may_save()):
             return None

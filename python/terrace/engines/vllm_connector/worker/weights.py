@@ -13,10 +13,10 @@ from typing import Any
 import torch
 
 from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
-from terrace.engines.identity.experts import ChecksumsAcrossMoves
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.identity.weights import WeightSamples, checksum
 from terrace.engines.vllm_connector.metadata import Adapter
+from terrace.engines.vllm_internals.experts import ChecksumsAcrossMoves
 from terrace.engines.vllm_internals.worker import Worker
 
 log = logging.getLogger(f"vllm.{__name__}")
