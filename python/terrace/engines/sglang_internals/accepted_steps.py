@@ -1,52 +1,38 @@
 """Keeps the HiCache backend from storing the KV of a step that SGLang rejects.
 
-SGLang backs up a prompt's chunk before it has the result of that chunk's step. It also backs up a
-request that it has ended for an invalid token.
+SGLang passes a page to its storage only after it has processed the result of that page's step. But
+it also passes those of a request that it has ended for an invalid token.
 """
 
 from __future__ import annotations
 
 import functools
 import logging
-import threading
-import time
 from typing import Any
 
 from terrace.engines.features import Refusal
 from terrace.engines.guard import Guard
-from terrace.engines.sglang_internals.running import RunningEngine, find_controller
+from terrace.engines.sglang_internals.running import RunningEngine
 from terrace.engines.sglang_internals.scheduler import has_rejected_output
 from terrace.engines.sglang_internals.storage import Operation
 from terrace.engines.sglang_internals.weights import weights
 
 log = logging.getLogger("terrace")
 
-_STEP_SECONDS_MAX = 60.0
-_POLL_SECONDS = 0.1  # SGLang does not wake the backend when it stops its threads
-
 
 class AcceptedSteps:
     """Wraps the scheduler's process_batch_result()."""
 
-    def __init__(self, scheduler: Any, controller: Any) -> None:
-        from sglang.srt.managers.cache_controller import StorageOperation
-
+    def __init__(self, scheduler: Any) -> None:
         self._scheduler = scheduler
-        self._controller = controller
-        self._operations = StorageOperation
         self._guard = Guard(log)
-        self._progress = threading.Condition()
-        self._accepted_step: int = scheduler.forward_ct
-        self._accepted_operations: int = StorageOperation.counter  # those with a lower id
         self._rejected_pages: frozenset[str] | None = frozenset()  # None: any page may be one
         self._rejection_flushes: int | None = None  # the count of flushes at the last rejection
         self._process = scheduler.process_batch_result
         scheduler.process_batch_result = self._process_and_note
 
     def allow(self, backup: Operation) -> bool:
-        """For SGLang's backup thread. Waits for the result of at most one step."""
-        if not self._wait_for(backup.theirs):
-            return False
+        """For SGLang's backup thread."""
         if self._rejection_flushes != weights().flushes():
             return True
         rejected = self._rejected_pages
@@ -54,33 +40,16 @@ class AcceptedSteps:
             return False
         return rejected.isdisjoint(backup.before) and rejected.isdisjoint(backup.stored)
 
-    def _wait_for(self, operation: Any) -> bool:
-        deadline = time.monotonic() + _STEP_SECONDS_MAX
-        step = self._scheduler.forward_ct
-        with self._progress:
-            while operation.id >= self._accepted_operations and step > self._accepted_step:
-                if self._controller.storage_stop_event.is_set() or time.monotonic() > deadline:
-                    log.warning(
-                        "Terrace drops a store, because SGLang has stopped its storage or has "
-                        "finished no step for %.0f s. If it is paused, call /continue_generation",
-                        _STEP_SECONDS_MAX,
-                    )
-                    return False
-                self._progress.wait(_POLL_SECONDS)
-        return True
-
     def _process_and_note(self, batch: Any, result: Any) -> Any:
         returned = self._process(batch, result)
         with self._guard:
             for request in filter(has_rejected_output, batch.reqs):
                 self._reject(request)
-        with self._guard, self._progress:
-            self._accepted_operations = self._operations.counter
-            self._accepted_step = batch.forward_iter or self._scheduler.forward_ct
-            self._progress.notify_all()
         return returned
 
     def _reject(self, request: Any) -> None:
+        from sglang.srt.mem_cache.radix_cache import RadixKey
+
         log.warning(
             "Terrace: SGLang has ended a request for an invalid token. The backend stores no "
             "prompt that may use this request's KV; /flush_cache removes that KV from the engine"
@@ -89,7 +58,7 @@ class AcceptedSteps:
         earlier = self._rejected_pages if flushes == self._rejection_flushes else frozenset()
         self._rejected_pages = None  # stays if the pages are unknown
         self._rejection_flushes = flushes
-        if earlier is not None:
+        if earlier is not None and hasattr(RadixKey, "from_req"):  # since 1.0
             self._rejected_pages = earlier.union(self._first_computed_page(request))
 
     def _first_computed_page(self, request: Any) -> list[str]:
@@ -114,7 +83,6 @@ _of_scheduler = functools.cache(AcceptedSteps)  # SGLang keeps its cache when it
 def accepted_steps() -> AcceptedSteps:
     """Call it while SGLang attaches the backend. Raises Refusal."""
     scheduler = RunningEngine().scheduler
-    controller = find_controller()
-    if scheduler is None or controller is None:
+    if scheduler is None:
         raise Refusal("the adapter cannot find SGLang's scheduler")
-    return _of_scheduler(scheduler, controller)
+    return _of_scheduler(scheduler)
