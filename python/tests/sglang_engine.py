@@ -10,13 +10,15 @@ import os
 import pathlib
 from dataclasses import dataclass
 
+import sglang
 import torch
 import transformers
 from manual_examples import configurations
 from sglang.srt.entrypoints import engine
 from vllm_models import SIZES, WRITERS
 
-sglang_layers.install()
+if not sglang.__version__.startswith("0."):  # only dense models run with SGLang 0.5
+    sglang_layers.install()
 gc.freeze()  # each engine collects several times at its start
 os.environ["SGLANG_MAMBA_CONV_DTYPE"] = "float32"  # so that a hit rounds nothing
 

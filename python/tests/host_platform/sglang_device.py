@@ -81,7 +81,6 @@ def _back_up(pool, device_pool, host_indices, device_indices, *_, **__):
 sys.meta_path.append(_KernelFinder())
 sys.modules["vllm"] = None  # SGLang would borrow its kernels
 torch.cpu.Event = torch.cpu.Stream = torch.cpu.current_stream = torch.cpu.stream = _Done
-torch.ops.sgl_kernel = _Absent("torch.ops.sgl_kernel")
 torch.Tensor.record_stream = nothing
 torch.Tensor.pin_memory = torch.Tensor.clone
 multiprocessing.set_start_method("fork", force=True)  # so that the scheduler inherits all this
@@ -93,6 +92,8 @@ from sglang.srt.distributed.device_communicators import pynccl  # noqa: E402
 from sglang.srt.layers.rotary_embedding import factory  # noqa: E402
 from sglang.srt.mem_cache.pool_host import base, common, mha  # noqa: E402
 
+# After the imports, because SGLang 0.5 registers each operator that seems to exist.
+torch.ops.sgl_kernel = _Absent("torch.ops.sgl_kernel")
 bootstrap._bind_threads_if_cpu = nothing  # else each rank needs a NUMA node
 pynccl.PyNcclCommunicator = parallel_state.is_shm_available = nothing  # the ranks use Gloo
 factory.get_rope_cpu = lambda *given: factory.get_rope(*given[:8])  # as on a GPU
