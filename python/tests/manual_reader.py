@@ -53,6 +53,14 @@ def _write_entry_points(folder):
     (record / "entry_points.txt").write_text("\n".join(lines))
 
 
+def install_wheel(folder):
+    """Returns the first line for a shell that has the wheel in place of the checkout."""
+    wheel = subprocess.check_output(["tools/wheel"], cwd=ROOT, text=True).strip()
+    pip = ["build/wheel-tools/bin/pip", "install", "--quiet", "--no-index", wheel]
+    subprocess.run([*pip, "--target", package := folder / "package"], cwd=ROOT, check=True)
+    return f"unset TERRACE_LIBRARY; PYTHONPATH={package} PATH={package}/bin:$PATH\n"
+
+
 class Terminal:
     """A shell, and all that it starts. Its output goes to the file `log`."""
 

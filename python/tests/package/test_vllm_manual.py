@@ -12,8 +12,9 @@ import signal
 import subprocess
 
 import pytest
+from manual_conversation import Launch, check_conversation
 from manual_examples import ROOT, programs, scripts, words_of
-from manual_reader import MODEL, NODE, Reader
+from manual_reader import MODEL, NODE, Reader, install_wheel
 from nixl_packages import ON_LOOPBACK, PACKAGES
 from paced_loads import during_load
 from several_nodes import until
@@ -64,11 +65,13 @@ def json_in(output):
 
 @pytest.fixture
 def installed(tmp_path):
-    """The variables of a shell that has the wheel in place of the checkout."""
-    wheel = subprocess.check_output(["tools/wheel"], cwd=ROOT, text=True).strip()
-    pip = ["build/wheel-tools/bin/pip", "install", "--quiet", "--no-index", wheel]
-    subprocess.run([*pip, "--target", package := tmp_path / "package"], cwd=ROOT, check=True)
-    return f"unset TERRACE_LIBRARY; PYTHONPATH={package} PATH={package}/bin:$PATH\n"
+    return install_wheel(tmp_path)
+
+
+def test_a_restarted_server_hits_a_conversation(installed, reader):
+    start = next(each for each in scripts("docs/engines/vllm.md") if "vllm serve" in each)
+    launch = Launch.of(start, "vllm serve", installed, SERVER)
+    check_conversation(reader, launch, "--enable-prompt-tokens-details")
 
 
 def test_the_readme_with_a_compiled_engine_whose_node_is_killed(installed, reader, tmp_path):
