@@ -14,6 +14,7 @@ terrace_library(storage_media
           device/batched_io.cc
           device/data_file.cc device/data_file_io.cc device/disk_device.cc format/object_format.cc
           format/object_hints.cc format/object_layout.cc format/retention_record.cc index/metadata_db.cc
+          index/metadata_log.cc index/metadata_log_copy.cc
           index/metadata_row.cc index/metadata_store.cc shared/medium/file_calls.cc
           shared/medium/shared_directory.cc shared/medium/shared_medium.cc shared/medium/shared_names.cc
           shared/medium/shared_object.cc shared/s3/s3_sign.cc ${s3_sources}
@@ -31,6 +32,8 @@ terrace_test(device/device_files_test DEPS terrace::storage_media)
 terrace_test(device/device_list_test DEPS terrace::storage_media)
 terrace_test(device/discard_thread_test DEPS terrace::storage_media)
 terrace_test(allocator/extent_map_test DEPS terrace::storage_media LABELS one_thread)
+terrace_test(index/metadata_log_test DEPS terrace::storage_media terrace::sim RocksDB::rocksdb-shared
+             LABELS uninstrumented)
 terrace_test(index/metadata_row_test DEPS terrace::storage_media)
 terrace_test(index/metadata_store_test DEPS terrace::storage_media terrace::sim RocksDB::rocksdb-shared
              LABELS uninstrumented)

@@ -99,6 +99,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is near its limit of sessions, namespaces or pinned bytes."
+      - alert: TerraceIndexLogRepaired
+        expr: terrace_server_problem{kind="index_repaired"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired a damaged log in its data directory."
       - alert: TerraceErasingDelayed
         expr: terrace_server_problem{kind=~"purges_delayed|old_mappings"} == 1
         for: 30m

@@ -299,6 +299,8 @@ tests:
       - {series: 'terrace_server_problem{job="terrace", instance="well", kind="near_limit"}', values: "0x48 1 0x10"}
       - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="purges_delayed"}', values: "1x60"}
       - {series: 'terrace_server_problem{job="terrace", instance="well", kind="purges_delayed"}', values: "0x48 1 0x10"}
+      - {series: 'terrace_server_problem{job="terrace", instance="ill", kind="index_repaired"}', values: "1x60"}
+      - {series: 'terrace_server_problem{job="terrace", instance="well", kind="index_repaired"}', values: "0x60"}
       - {series: 'terrace_server_setting_digest{job="terrace", instance="ill", setting="tokens"}', values: "5x60"}
       - {series: 'terrace_server_setting_digest{job="terrace", instance="well", setting="tokens"}', values: "7x60"}
       - {series: 'terrace_server_setting_digest{job="terrace", instance="ill", setting="shared_bytes_max"}', values: "0x60"}
@@ -319,6 +321,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace, instance: ill, kind: near_limit}
             exp_annotations: {summary: "ill is near its limit of sessions, namespaces or pinned bytes."}
+      - alertname: TerraceIndexLogRepaired
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: ill, kind: index_repaired}
+            exp_annotations: {summary: "ill has repaired a damaged log in its data directory."}
       - alertname: TerraceErasingDelayed
         eval_time: 50m
         exp_alerts:

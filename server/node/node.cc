@@ -190,6 +190,7 @@ Status Node::Core::start_io_threads(Loop::Options options) {
 
 void Node::Core::each_second() {
   FaultLog::write_due();
+  if (metadata != nullptr) problems.note_index_repairs(metadata->log_repairs());
   if (!context.draining) (void)problems.update();
   loop->arm(&second_timer, loop->now() + seconds(1));
 }

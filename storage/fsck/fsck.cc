@@ -38,6 +38,12 @@ class Waiter final : public Op {
   size_t pending = 0;
 };
 
+/// RocksDB notices a damaged block of a table only when it reads that block.
+Status read_whole_index(MetadataStore* store) {
+  TERRACE_RETURN_IF_ERROR(store->namespaces().status());
+  return store->recover([](const MetadataRow&) {}, [](std::string_view, const Status&) {});
+}
+
 class Fsck {
  public:
   explicit Fsck(const FsckOptions& options) : options_(options) {}
@@ -94,6 +100,10 @@ Status Fsck::open_metadata() {
   options.path = config.metadata_path();
   TERRACE_ASSIGN_OR_RETURN(loop_, Loop::create({}, &clock_));
   StatusOr<std::unique_ptr<MetadataStore>> store = MetadataStore::open(options, loop_.get());
+  if (store.ok() && options_.rebuild) {
+    const Status readable = read_whole_index(store->get());
+    if (!readable.ok()) store = readable;
+  }
   if (!store.ok() && options_.rebuild && store.status().code() == StatusCode::kDataLoss) {
     TERRACE_ASSIGN_OR_RETURN(const std::string aside, move_aside(options.path));
     report_.index_unreadable = true;
@@ -103,6 +113,10 @@ Status Fsck::open_metadata() {
   }
   if (!store.ok()) return store.status();
   metadata_ = std::move(*store);
+  report_.index_repaired = metadata_->log_repairs() > 0;
+  if (report_.index_repaired) {
+    finding("a log in " + options.path + " was damaged, and is now repaired: check that disk");
+  }
   return options_.rebuild ? restore_namespaces() : ok_status();
 }
 
@@ -302,6 +316,12 @@ Status Fsck::rebuild() {
   report_ = std::move(before);
   TERRACE_RETURN_IF_ERROR(replace_rows(good));
   report_.rebuilt = good.size();
+  for (const MetadataRow& row : rows_) names.erase(row_key(row.ns, row.key));
+  if (!names.empty()) {
+    report_.findings.push_back(
+        "the rebuild has added " + std::to_string(names.size()) +
+        " objects, which may include objects that were erased by key: erase those again");
+  }
   return ok_status();
 }
 

@@ -35,11 +35,12 @@ struct FsckReport {
   uint64_t headers_bad = 0;           // wrong checksum, or the header of another object
   uint64_t units_bad = 0;             // objects with a unit that fails its checksum
   bool index_unreadable = false;      // only with `rebuild`, which created a new index
+  bool index_repaired = false;        // its write-ahead log was damaged
   uint64_t rebuilt = 0;               // rows written by a rebuild
   std::vector<std::string> findings;  // messages for the first kFindingsMax errors
   static constexpr size_t kFindingsMax = 100;
   bool clean() const {
-    return !index_unreadable &&
+    return !index_unreadable && !index_repaired &&
            rows_undecodable + rows_out_of_range + rows_overlapping + headers_bad + units_bad == 0;
   }
 };

@@ -29,14 +29,19 @@ static_assert(MetadataStore::kCacheBytes + 2 * MetadataStore::kWriteBufferBytes 
                                                                                        << 20,
               "what the node promises for RocksDB");
 
+constexpr const char* kDamagedIndexCure =
+    "; delete the folder index in data_directory to start with an empty NVMe tier, or run `terrace "
+    "fsck --rebuild`, which can bring back objects that were erased by key";
+
 Status from(const rocksdb::Status& s) {
   if (s.ok()) return ok_status();
   StatusCode code = StatusCode::kInternal;
+  const bool damaged = s.IsCorruption() || s.IsPathNotFound();
   if (s.IsNotFound()) {
     return StatusCode::kNotFound;  // without a message, so that a miss allocates no memory
   } else if (s.IsNoSpace() || s.IsMemoryLimit()) {
     code = StatusCode::kResourceExhausted;
-  } else if (s.IsCorruption()) {
+  } else if (damaged) {
     code = StatusCode::kDataLoss;
   } else if (s.IsIOError() || s.IsBusy() || s.IsTimedOut() || s.IsTryAgain() || s.IsIncomplete() ||
              s.IsAborted() || s.IsShutdownInProgress()) {
@@ -44,7 +49,9 @@ Status from(const rocksdb::Status& s) {
   } else if (s.IsNotSupported() || s.IsInvalidArgument()) {
     code = StatusCode::kFailedPrecondition;
   }
-  const char* const cure = s.IsNoSpace() ? "; free space or inodes in its file system" : "";
+  const char* cure = "";
+  if (s.IsNoSpace()) cure = "; free space or inodes in its file system";
+  if (damaged) cure = kDamagedIndexCure;
   return error(code, "index: " + s.ToString() + cure);
 }
 
@@ -73,6 +80,27 @@ Status closed() {
   return error(StatusCode::kUnavailable, "index: closed after an error");
 }
 
+/// A new database has no format row, and passes.
+Status check_index_format(rocksdb::DB* db) {
+  std::string value;
+  const std::string key = full_key(MetadataDb::Family::meta, kFormatKey);
+  const rocksdb::Status read = db->Get(rocksdb::ReadOptions(), key, &value);
+  if (read.IsNotFound()) return ok_status();
+  TERRACE_RETURN_IF_ERROR(from(read));
+  ByteReader in(value);
+  const uint32_t format = in.u32();
+  if (!in.ok() || in.left() != 0 || format == 0) {
+    return error(StatusCode::kDataLoss,
+                 "index: format row of " + std::to_string(value.size()) + " bytes");
+  }
+  if (format > kFormat) {
+    return error(StatusCode::kFailedPrecondition, "index: format " + std::to_string(format) +
+                                                      "; this build reads up to " +
+                                                      std::to_string(kFormat));
+  }
+  return ok_status();
+}
+
 std::shared_ptr<rocksdb::Cache> make_cache(uint64_t bytes) {
   rocksdb::LRUCacheOptions cache;
   cache.capacity = bytes;
@@ -85,10 +113,8 @@ rocksdb::DBOptions db_options(const MetadataStore::Options& options) {
   if (options.env != nullptr) out.env = options.env;
   out.create_if_missing = true;
   out.info_log = std::make_shared<IndexLogger>();
-  // After a power cut, the end of the WAL may be torn or missing. Everything that was synced is
-  // before it.
-  out.wal_recovery_mode = rocksdb::WALRecoveryMode::kPointInTimeRecovery;
-  out.max_bgerror_resume_count = 0;  // heal() reopens the database instead
+  out.max_bgerror_resume_count = 0;        // heal() reopens the database instead
+  out.avoid_flush_during_shutdown = true;  // the log has a copy, and a table has none
   out.max_open_files = kOpenFilesMax;
   out.table_cache_numshardbits = 2;
   out.max_background_jobs = 2;
@@ -126,16 +152,19 @@ rocksdb::ColumnFamilyOptions family_options(const MetadataStore::Options& option
 MetadataDb::MetadataDb(const MetadataStore::Options& options)
     : options_(options),
       cache_(make_cache(options.cache_bytes)),
+      commits_(db_options(options).env, options.path, options.write_buffer_bytes),
       log_(log_text("index_works path={}", options.path)) {}
 
 StatusOr<std::unique_ptr<MetadataDb>> MetadataDb::open(const MetadataStore::Options& options) {
   auto out = std::unique_ptr<MetadataDb>(new MetadataDb(options));
   TERRACE_RETURN_IF_ERROR(out->reopen());
-  TERRACE_RETURN_IF_ERROR(out->check_format());
+  TERRACE_RETURN_IF_ERROR(out->write_format());
   return out;
 }
 
 MetadataDb::~MetadataDb() {
+  // After this sync, the next start knows that a missing tail of the log is damage.
+  if (!broken_) (void)write_once({}, options_.sync);
   close();
 }
 
@@ -160,16 +189,22 @@ void MetadataDb::close() {
 Status MetadataDb::reopen() {
   const std::unique_lock lock(mutex_);
   close();
+  const Status opened = open_and_repair();
+  broken_ = !opened.ok();
+  if (opened.ok()) return ok_status();
+  close();
+  return error(opened.code(), "open " + options_.path + ": " + opened.message());
+}
+
+Status MetadataDb::open_and_repair() {
+  rocksdb::Options options(db_options(options_), family_options(options_, cache_));
+  MetadataLog::Files files;
+  TERRACE_RETURN_IF_ERROR(from(commits_.inspect(&files, &options)));
   // A database with column families fails to open with InvalidArgument: only a newer build can have
   // written it.
-  const rocksdb::Options options(db_options(options_), family_options(options_, cache_));
-  const rocksdb::Status opened = open_rocksdb(options, options_.path, &db_);
-  broken_ = !opened.ok();
-  if (!opened.ok()) {
-    const Status why = from(opened);
-    return error(why.code(), "open " + options_.path + ": " + why.message());
-  }
-  return ok_status();
+  TERRACE_RETURN_IF_ERROR(from(open_rocksdb(options, options_.path, &db_)));
+  TERRACE_RETURN_IF_ERROR(check_index_format(db_.get()));
+  return from(commits_.recover(db_.get(), files));
 }
 
 Status MetadataDb::failure() const {
@@ -203,25 +238,6 @@ Status MetadataDb::write_format() {
   return write_once({&change, 1}, options_.sync);
 }
 
-Status MetadataDb::check_format() {
-  std::string value;
-  const Status read = get(Family::meta, kFormatKey, &value);
-  if (read.code() == StatusCode::kNotFound) return write_format();
-  TERRACE_RETURN_IF_ERROR(read);
-  ByteReader in(value);
-  const uint32_t format = in.u32();
-  if (!in.ok() || in.left() != 0 || format == 0) {
-    return error(StatusCode::kDataLoss,
-                 "index: format row of " + std::to_string(value.size()) + " bytes");
-  }
-  if (format > kFormat) {
-    return error(StatusCode::kFailedPrecondition, "index: format " + std::to_string(format) +
-                                                      "; this build reads up to " +
-                                                      std::to_string(kFormat));
-  }
-  return ok_status();
-}
-
 Status MetadataDb::get(Family family, std::string_view key, std::string* value) {
   const std::shared_lock lock(mutex_);
   if (db_ == nullptr) return closed();
@@ -248,9 +264,7 @@ Status MetadataDb::write_once(std::span<const Change> changes, bool sync) {
     const rocksdb::Status added = change.erase ? batch.Delete(key) : batch.Put(key, value);
     if (!added.ok()) return from(added);
   }
-  rocksdb::WriteOptions options;
-  options.sync = sync;
-  const rocksdb::Status written = db_->Write(options, &batch);
+  const rocksdb::Status written = commits_.write(db_.get(), &batch, sync);
   if (!written.ok()) broken_ = true;  // RocksDB writes no more to a WAL that failed
   return from(written);
 }

@@ -13,6 +13,7 @@
 
 #include "base/status.h"
 #include "base/system/log.h"
+#include "storage/index/metadata_log.h"
 #include "storage/index/metadata_store.h"
 
 namespace rocksdb {
@@ -65,18 +66,22 @@ class MetadataDb {
               const std::function<Status(std::string_view key, std::string_view value)>& visit);
   /// 0 while the database is being reopened.
   uint64_t memory_bytes() const;
+  /// As MetadataStore::log_repairs.
+  uint64_t log_repairs() const { return commits_.repairs(); }
 
  private:
   explicit MetadataDb(const MetadataStore::Options& options);
   Status reopen();
   void close();
-  Status check_format();
+  /// Opens `db_` and repairs its log. The caller holds `mutex_` exclusively.
+  Status open_and_repair();
   Status write_once(std::span<const Change> changes, bool sync);
   Status write_format();
   Status failed(const Status& why);
 
   const MetadataStore::Options options_;
   const std::shared_ptr<rocksdb::Cache> cache_;
+  MetadataLog commits_;
   mutable std::shared_mutex mutex_;   // held exclusively while the database is replaced
   std::unique_ptr<rocksdb::DB> db_;   // null: the last attempt to open it failed
   std::atomic<bool> broken_{false};   // RocksDB does not recover by itself: reopen it

@@ -329,6 +329,10 @@ Status MetadataStore::failure() const {
   return core_->db().failure();
 }
 
+uint64_t MetadataStore::log_repairs() const {
+  return core_->db().log_repairs();
+}
+
 uint64_t MetadataStore::memory_bytes() const {
   return core_->db().memory_bytes();
 }

@@ -115,6 +115,8 @@ class MetadataStore {
   Status failure() const;
   /// Memory of the database: caches, write buffers, table readers. Any thread.
   uint64_t memory_bytes() const;
+  /// How often the store has repaired its write-ahead log, in open() or later. Any thread.
+  uint64_t log_repairs() const;
 
  protected:
   /// For a derived store that fails on request, in tests. `other` may not be used afterwards.

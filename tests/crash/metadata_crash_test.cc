@@ -39,6 +39,7 @@ size_t broken_promises(uint64_t seed, uint64_t steps, bool sync) {
   const Status opened = world.open();
   EXPECT_TRUE(opened.ok()) << "seed " << seed << " steps " << steps << ": " << opened.to_string();
   if (!opened.ok()) return 1;
+  EXPECT_EQ(world.store->log_repairs(), 0u) << "a torn tail is no damage; seed " << seed;
   size_t bad = 0;
   const std::map<std::string, MetadataRow> rows = world.rows(&bad);
   EXPECT_EQ(bad, 0u) << "seed " << seed << " steps " << steps;

@@ -233,6 +233,9 @@ class SimFileSystem final : public rocksdb::FileSystem {
  private:
   template <class Ours, class Result>
   IOStatus wrap(StatusOr<SimFiles::Open> open, std::unique_ptr<Result>* result) {
+    if (open.status().code() == StatusCode::kNotFound) {  // as RocksDB's own file system
+      return IOStatus::PathNotFound(open.status().message());
+    }
     if (!open.ok()) return to_io(open.status());
     *result = std::make_unique<Ours>(files_, std::move(*open));
     return IOStatus::OK();

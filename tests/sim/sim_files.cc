@@ -206,7 +206,7 @@ void SimFiles::restart() {
     std::shared_ptr<File>& copy = copies[file.get()];
     if (copy == nullptr) {
       copy = std::make_shared<File>(*file);
-      survive(copy.get(), name.ends_with(".log"));
+      survive(copy.get(), name.ends_with(".log") || name.ends_with("/WAL-COPY"));
     }
     file = copy;
   }

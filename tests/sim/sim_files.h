@@ -2,11 +2,12 @@
 // sim_env.h connects the two. Thread-safe.
 //
 // After a power cut, each file has its synced bytes and a prefix of the others. The seed determines
-// the length of the prefix, which may end at any byte. The end of a write-ahead log (*.log) may
-// also be garbage. Other files do not end in garbage, because RocksDB refuses to open a MANIFEST
-// that does. RocksDB and Terrace rely on a file system that never extends a file over blocks that
-// it has not written (ext4 in ordered mode, XFS). Creations, renames and deletions become durable
-// in order, with the next sync of a directory. A power cut keeps a prefix of the others.
+// the length of the prefix, which may end at any byte. The end of a write-ahead log (*.log,
+// WAL-COPY) may also be garbage. Other files do not end in garbage, because RocksDB refuses to open
+// a MANIFEST that does. RocksDB and Terrace rely on a file system that never extends a file over
+// blocks that it has not written (ext4 in ordered mode, XFS). Creations, renames and deletions
+// become durable in order, with the next sync of a directory. A power cut keeps a prefix of the
+// others.
 #pragma once
 #include <cstdint>
 #include <map>

@@ -23,11 +23,12 @@ enum class Problem : uint8_t {
   certificate_ends,
   file_refused,
   near_limit,
+  index_repaired,
 };
 inline constexpr std::array kProblemNames = {
     "slow_link",        "tenant_limit", "slow_nvme",         "slow_shared_tier", "late_saves",
     "refused_saves",    "nvme_fails",   "shared_tier_fails", "purges_delayed",   "old_mappings",
-    "certificate_ends", "file_refused", "near_limit"};
+    "certificate_ends", "file_refused", "near_limit",        "index_repaired"};
 /// What should be equal on all nodes of a cluster.
 inline constexpr std::array kSettingNames = {"tokens", "max_age", "namespaces_per_tenant_max",
                                              "shared_bytes_max"};

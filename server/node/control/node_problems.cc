@@ -12,6 +12,8 @@
 namespace terrace {
 namespace {
 
+constexpr Nanos kIndexRepairShown = seconds(3600);
+
 bool is_near(uint64_t used, uint64_t limit) {
   return used > 0 && used >= limit - limit / 10;
 }
@@ -53,6 +55,12 @@ std::vector<std::string> NodeProblems::update() {
   gauges.pending_purges.set(context_.store->purger().guard().rules.pending());
   gauges.stale_slabs.set(context_.store->stale_slabs());
   return texts;
+}
+
+void NodeProblems::note_index_repairs(uint64_t repairs) {
+  if (repairs == index_repairs_) return;
+  index_repairs_ = repairs;
+  index_repair_shown_until_ = context_.loop->now() + kIndexRepairShown;
 }
 
 void NodeProblems::add(Problem kind, std::string text) {
@@ -104,6 +112,10 @@ void NodeProblems::check_tiers() {
     add(Problem::nvme_fails, "writes nothing to NVMe: " + index.message());
   }
   const Nanos now = context_.loop->now();
+  if (now < index_repair_shown_until_) {
+    add(Problem::index_repaired,
+        "has repaired a damaged log of its index: check the disk of its data_directory");
+  }
   const auto follow = [now](const Counter& total, uint64_t* before, DecayingSum* sum) {
     sum->add(static_cast<double>(total.get() - std::exchange(*before, total.get())), now);
   };

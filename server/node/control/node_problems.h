@@ -19,6 +19,8 @@ class NodeProblems {
   /// Sets the node's HealthGauges, and returns the texts of NodeStatusReply.problems. Call it about
   /// once a second.
   std::vector<std::string> update();
+  /// Takes MetadataStore::log_repairs(). Each new repair is a problem for an hour.
+  void note_index_repairs(uint64_t repairs);
 
  private:
   void add(Problem kind, std::string text);
@@ -35,6 +37,8 @@ class NodeProblems {
   /// Objects that have left DRAM lately, and those of them that NVMe did not get in time.
   DecayingSum evicted_{seconds(15)}, unwritten_{seconds(15)};
   uint64_t evictions_ = 0, unwritten_evictions_ = 0;  // that the sums have
+  uint64_t index_repairs_ = 0;
+  Nanos index_repair_shown_until_{0};
   ServerCredentials::Tokens digested_tokens_;
 };
 }  // namespace terrace

@@ -15,6 +15,7 @@ Json json_of(const FsckReport& report) {
           {"objects_good", report.objects_good},
           {"bytes_checked", report.bytes_checked},
           {"index_unreadable", report.index_unreadable},
+          {"index_repaired", report.index_repaired},
           {"rows_undecodable", report.rows_undecodable},
           {"rows_out_of_range", report.rows_out_of_range},
           {"rows_overlapping", report.rows_overlapping},
