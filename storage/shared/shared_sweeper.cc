@@ -138,6 +138,10 @@ void SharedSweeper::stepped(const std::shared_ptr<Pass>& pass, const Status& res
   const bool ended = !result.ok() || pass->over;
   if (!ended) return go_on(pass);
   const SweepResult& done = pass->result;
+  if (done.errors > 0) {
+    errors_log_.warning("event=shared_sweep_errors count={} last=\"{}\"", done.errors,
+                        done.last_error);
+  }
   if (pass->full && result.ok()) {
     may_hurry_ = done.swept_objects + done.trash_emptied > 0;
     if (may_hurry_) store_.shared->forget_shortage();

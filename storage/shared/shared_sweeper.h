@@ -42,6 +42,7 @@ class SharedSweeper {
   LeaseSight seen_;
   /// Retained between the passes, and renewed by each. Null: this node is not elected.
   std::shared_ptr<SharedLease> lease_;
+  FaultLog errors_log_;
   FaultLog elections_log_;  // a slow medium may end each election soon
 };
 }  // namespace terrace

@@ -34,6 +34,18 @@ Status SharedSweep::keep_lease() {
 
 Status SharedSweep::step() {
   step_until_ = clock_->now() + options_.step;
+  Status status = run_phase();
+  if (status.ok()) errors_in_a_row_ = 0;
+  if (status.code() != StatusCode::kUnavailable) return status;
+  // NFS answers ESTALE for a file that another node has removed, so one error is no outage.
+  ++errors_in_a_row_;
+  if (errors_in_a_row_ >= kErrorsInARowMax) return status;
+  ++result_.errors;
+  result_.last_error = std::move(status);
+  return ok_status();
+}
+
+Status SharedSweep::run_phase() {
   TERRACE_RETURN_IF_ERROR(keep_lease());
   switch (phase_) {
     case Phase::empty_trash:
@@ -92,13 +104,13 @@ Status SharedSweep::look() {
         return ok_status();
       }
       const std::string path = shared_folder_path(namespaces_.back(), folders_.back());
+      folders_.pop_back();
       TERRACE_ASSIGN_OR_RETURN(const std::vector<SharedMedium::Listed> listed,
                                medium_->list_facts(path, kListMax));
       for (const SharedMedium::Listed& each : listed) {
         if (const auto leaf = parse_shared_leaf(each.name)) leaves_.push_back({*leaf, each.facts});
       }
       if (options_.full && listed.empty()) medium_->remove_folder(path);
-      folders_.pop_back();
       continue;
     }
     const Leaf found = leaves_.back();
@@ -108,6 +120,7 @@ Status SharedSweep::look() {
         found.facts ? *found.facts : medium_->facts(shared_path(name));
     if (facts.status().code() == StatusCode::kNotFound) continue;
     if (!facts.ok()) return facts.status();
+    errors_in_a_row_ = 0;
     result_.bytes += facts->bytes;
     result_.objects += 1;
     if (facts->age < options_.grace) continue;

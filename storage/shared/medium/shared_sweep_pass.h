@@ -42,6 +42,8 @@ struct SweepResult {
   uint64_t swept_bytes = 0;
   uint64_t trash_emptied = 0;
   uint64_t leftovers_removed = 0;  // temporaries, leases, old quarantine
+  uint64_t errors = 0;             // after which the pass continued
+  Status last_error;
 };
 
 class SharedSweep {
@@ -51,7 +53,8 @@ class SharedSweep {
   SharedSweep(std::shared_ptr<SharedMedium> medium, const SweepOptions& options,
               std::optional<SharedLease> lease, const Clock* clock);
   /// Runs a bounded part of the pass. kAborted: the lease is lost, and nothing more is removed.
-  /// Other errors: those of the medium.
+  /// Other errors: those of the medium. The pass skips a copy that is unavailable, and returns
+  /// kUnavailable only after several such errors in a row.
   Status step();
   bool over() const { return phase_ == Phase::over; }
   const SweepResult& result() const { return result_; }
@@ -59,6 +62,7 @@ class SharedSweep {
  private:
   static constexpr size_t kListMax = 65536;
   static constexpr size_t kLooksPerStep = 512;
+  static constexpr size_t kErrorsInARowMax = 8;
   static constexpr size_t kMovesPerStep = 64;
   static constexpr size_t kCandidatesMax = 65536;   // the oldest copies; the next pass finds more
   static constexpr uint64_t kTargetPermille = 950;  // of the capacity: the target if it is exceeded
@@ -79,6 +83,7 @@ class SharedSweep {
     SharedName name;
     bool operator>(const Candidate& other) const { return age > other.age; }
   };
+  Status run_phase();
   Status keep_lease();
   /// Whether the current step may start another call to the medium. A whole step is one SharedCall,
   /// so it must end before the deadline even if the file system is slow.
@@ -117,6 +122,7 @@ class SharedSweep {
   std::vector<Leaf> leaves_;  // remaining copies of the current folder
   std::priority_queue<Candidate, std::vector<Candidate>, std::greater<>> oldest_;  // youngest first
   std::vector<Candidate> victims_;  // the oldest last
+  size_t errors_in_a_row_ = 0;
   size_t cleaning_ = 0;
   std::vector<SharedMedium::Listed> leftovers_;
   bool listed_ = false;  // `leftovers_` has the files of the folder that is being cleaned

@@ -14,6 +14,7 @@
 #include "base/system/prng.h"
 #include "storage/shared/medium/shared_directory.h"
 #include "storage/shared/medium/shared_object.h"
+#include "tests/sim/faulty_files.h"
 
 namespace terrace {
 namespace {
@@ -100,6 +101,25 @@ TEST_F(SharedSweepTest, the_oldest_go_and_what_was_used_stays) {
   EXPECT_EQ(later.trash_emptied, 11u);
   EXPECT_EQ(later.swept_objects, 0u);
   EXPECT_EQ(files_in("trash"), 0u);
+}
+
+TEST_F(SharedSweepTest, one_stale_handle_does_not_end_the_pass_but_an_outage_does) {
+  constexpr uint64_t kCopies = 6;
+  for (uint64_t n = 0; n < kCopies; ++n) publish(n);
+  const auto faults = std::make_shared<testing::FileFaults>();
+  medium_ = SharedDirectory::make(path_, std::make_unique<testing::FaultyFiles>(faults), &clock_);
+  for (uint64_t call = 0;; ++call) {
+    faults->fail(call, ESTALE, false);
+    const SweepResult result = run(std::nullopt);
+    EXPECT_LE(result.errors, 1u) << call;
+    EXPECT_GE(result.objects + result.errors, kCopies) << call;
+    if (faults->calls <= call) break;
+  }
+  faults->fail(5, ESTALE, true);
+  SharedSweep sweep(medium_, options_, std::nullopt, &clock_);
+  Status status;
+  while (status.ok() && !sweep.over()) status = sweep.step();
+  EXPECT_EQ(status.code(), StatusCode::kUnavailable);
 }
 
 TEST_F(SharedSweepTest, what_is_young_stays_whatever_the_capacity) {
