@@ -182,21 +182,31 @@ void Purger::begin_shared() {
     opened.emplace(*store_.shared->digest_of(ns), owner);
   }
   in_shared_ = std::move(waiting);
-  shared_pass_ =
-      std::make_shared<SharedPurge>(store_.shared->medium(), in_shared_, std::move(opened));
+  // A pass can take hours, so it continues where it has failed.
+  const bool resumes =
+      shared_pass_ != nullptr && !shared_pass_->over() && shared_pass_->purges() == in_shared_;
+  if (!resumes) {
+    shared_pass_ =
+        std::make_shared<SharedPurge>(store_.shared->medium(), in_shared_, std::move(opened));
+  }
   step_shared();
 }
 
 void Purger::step_shared() {
   SharedCall call;
   call.priority = SharedPriority::background;
-  if (std::ranges::any_of(in_shared_, &Purge::overwrite)) call.bytes = kObjectBytesMax;
+  // The last call of a step may overwrite a large file, or send several requests to a bucket.
+  if (std::ranges::any_of(in_shared_, &Purge::overwrite) || store_.shared->medium()->copies()) {
+    call.bytes = kObjectBytesMax;
+  }
   call.work = [pass = shared_pass_, clock = &store_.loop->clock(),
                time = Nanos(store_.config.shared_timeout) / 4] {
     return pass->step(*clock, clock->now() + time);
   };
   call.then = [this](const Status& result) {
     if (stopped_) return;
+    // The thread of a late call may still use the pass.
+    if (result.code() == StatusCode::kDeadlineExceeded) shared_pass_.reset();
     if (!result.ok()) return end_stage(&in_shared_, result);
     for (const Purge& purge : in_shared_) {
       PurgeProgress* const its = guard_.rules.progress(purge);

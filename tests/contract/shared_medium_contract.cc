@@ -123,6 +123,26 @@ TEST_P(SharedMediumContract, a_listing_says_what_facts_say) {
   }
 }
 
+TEST_P(SharedMediumContract, pages_have_every_name_although_names_are_removed_meanwhile) {
+  constexpr size_t kNames = 1010;
+  const std::string long_name = "trash/" + std::string(100, 'n');
+  for (size_t n = 0; n < kNames; ++n) {
+    ASSERT_TRUE(one_->create(long_name + std::to_string(n), "1").ok());
+  }
+  const auto pages = other_->list_pages("trash");
+  ASSERT_TRUE(pages.ok());
+  size_t names = 0;
+  while (!(*pages)->over()) {
+    const auto page = (*pages)->next();
+    ASSERT_TRUE(page.ok());
+    ASSERT_LT(page->size(), kNames);
+    names += page->size();
+    if (page->empty()) continue;
+    ASSERT_TRUE(one_->remove("trash/" + page->back()).ok());
+  }
+  EXPECT_EQ(names, kNames);
+}
+
 TEST_P(SharedMediumContract, what_is_not_there) {
   EXPECT_EQ(one_->open("objects/none").status().code(), StatusCode::kNotFound);
   EXPECT_EQ(one_->facts("objects/none").status().code(), StatusCode::kNotFound);

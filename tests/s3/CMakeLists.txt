@@ -28,4 +28,5 @@ terrace_s3_test(s3_faults_test SOURCES fault_proxy.cc DEPS terrace::storage_medi
 terrace_s3_test(s3_lease_test SOURCES fault_proxy.cc DEPS terrace::storage_media)
 terrace_s3_test(s3_nodes_test SOURCES fault_proxy.cc DEPS terrace_e2e terrace::storage_media)
 terrace_s3_test(s3_outage_test SOURCES fault_proxy.cc DEPS terrace_e2e terrace::storage_media)
+terrace_s3_test(s3_purge_test SOURCES fault_proxy.cc DEPS terrace::storage_media)
 terrace_s3_test(s3_verify_test DEPS terrace::storage_media)

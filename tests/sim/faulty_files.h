@@ -142,6 +142,10 @@ class FaultyFiles final : public FileCalls {
     const int failed = enter();
     return failed != 0 ? failed : FileCalls::list(path, max, out);
   }
+  int read_names(int fd, std::vector<std::string>* out) override {
+    const int failed = enter();
+    return failed != 0 ? failed : FileCalls::read_names(fd, out);
+  }
 
  private:
   bool no_room_for(const std::string& path) {

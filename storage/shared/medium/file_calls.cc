@@ -5,18 +5,22 @@
 #include <limits.h>
 #include <sys/stat.h>
 #include <sys/statvfs.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <algorithm>
 #include <cerrno>
+#include <cstddef>
 #include <cstdio>
 #include <cstring>
+#include <string_view>
 
 namespace terrace {
 namespace {
 
 constexpr int64_t kNsPerSecond = 1'000'000'000;
 constexpr mode_t kDirectoryMode = 0770;
+constexpr size_t kDirectoryPageBytes = size_t{64} << 10;
 
 int result_of(int returned) {
   return returned < 0 ? -errno : returned;
@@ -101,5 +105,19 @@ int FileCalls::list(const std::string& path, size_t max, std::vector<std::string
   const int failed = errno;
   ::closedir(directory);
   return -failed;
+}
+
+int FileCalls::read_names(int fd, std::vector<std::string>* out) {
+  std::vector<char> page(kDirectoryPageBytes);
+  const auto bytes = static_cast<int>(::syscall(SYS_getdents64, fd, page.data(), page.size()));
+  if (bytes < 0) return -errno;
+  for (const char* entry = page.data(); entry < page.data() + bytes;) {
+    const std::string_view name(entry + offsetof(dirent64, d_name));
+    if (name != "." && name != "..") out->emplace_back(name);
+    decltype(dirent64::d_reclen) length = 0;
+    std::memcpy(&length, entry + offsetof(dirent64, d_reclen), sizeof(length));
+    entry += length;
+  }
+  return bytes;
 }
 }  // namespace terrace

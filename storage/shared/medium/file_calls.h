@@ -48,5 +48,8 @@ class FileCalls {
   /// Appends the names in a directory, without . and .., until `out` has `max`. It is undefined
   /// which names are left out.
   virtual int list(const std::string& path, size_t max, std::vector<std::string>* out);
+  /// Appends the next names of an open directory, without . and .., as getdents(2) does. Returns 0
+  /// at the end of the directory, and a positive number before it.
+  virtual int read_names(int fd, std::vector<std::string>* out);
 };
 }  // namespace terrace

@@ -91,6 +91,28 @@ class OpenFile final : public SharedBytes {
   const std::string path_;
   std::optional<Nanos> age_;
 };
+
+class DirectoryPages final : public SharedPages {
+ public:
+  /// `fd` is negative for a folder that does not exist.
+  DirectoryPages(std::shared_ptr<FileCalls> files, int fd, std::string path)
+      : files_(files), folder_(std::move(files), fd), path_(std::move(path)), over_(fd < 0) {}
+  StatusOr<std::vector<std::string>> next() override {
+    std::vector<std::string> names;
+    if (over_) return names;
+    const int got = files_->read_names(folder_.fd(), &names);
+    over_ = got == 0 || got == -ENOENT;  // a sweeper may remove an empty folder
+    if (got < 0 && !over_) return directory_status(got, "list " + path_);
+    return names;
+  }
+  bool over() const override { return over_; }
+
+ private:
+  const std::shared_ptr<FileCalls> files_;
+  const File folder_;
+  const std::string path_;
+  bool over_;
+};
 }  // namespace
 
 SharedDirectory::SharedDirectory(std::string root, std::shared_ptr<FileCalls> files,
@@ -353,12 +375,27 @@ StatusOr<std::vector<std::string>> SharedDirectory::list(const std::string& fold
   std::vector<std::string> names;
   const int listed = files_->list(path_of(folder), max, &names);
   if (listed == -ENOENT) {  // an empty folder, or a file system that is not mounted
-    const File root(files_, files_->open(root_, O_RDONLY | O_DIRECTORY, 0));
-    if (!root) return error(StatusCode::kUnavailable, root_ + " is not there");
+    TERRACE_RETURN_IF_ERROR(check_mounted());
     return names;
   }
   if (listed < 0) return directory_status(listed, "list " + path_of(folder));
   return names;
+}
+
+StatusOr<std::unique_ptr<SharedPages>> SharedDirectory::list_pages(const std::string& folder) {
+  const std::string path = path_of(folder);
+  const int fd = files_->open(path, O_RDONLY | O_DIRECTORY, 0);
+  if (fd == -ENOENT) {
+    TERRACE_RETURN_IF_ERROR(check_mounted());
+  } else if (fd < 0) {
+    return directory_status(fd, "list " + path);
+  }
+  return std::unique_ptr<SharedPages>(std::make_unique<DirectoryPages>(files_, fd, path));
+}
+
+Status SharedDirectory::check_mounted() {
+  const File root(files_, files_->open(root_, O_RDONLY | O_DIRECTORY, 0));
+  return root ? ok_status() : error(StatusCode::kUnavailable, root_ + " is not there");
 }
 
 Status SharedDirectory::probe() {

@@ -34,6 +34,7 @@ class SharedDirectory final : public SharedMedium {
   void remove_folder(const std::string& name) override;
   SharedShortage shortage(uint64_t bytes) override;
   StatusOr<std::vector<std::string>> list(const std::string& folder, size_t max) override;
+  StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) override;
 
  private:
   static constexpr size_t kFoldersMax = 65536;
@@ -44,6 +45,8 @@ class SharedDirectory final : public SharedMedium {
   /// another node created it, because that node may have died before it synced the folder. `again`:
   /// repeats it for known folders.
   Status make_folders(const std::string& name, bool again);
+  /// kUnavailable: the root is missing, so a missing folder need not be empty.
+  Status check_mounted();
   Status sync_folder(const std::string& path);
   Status write_all(int fd, std::span<const iovec> pieces, const std::string& path);
   /// Creates a file and returns its descriptor, open for writing.

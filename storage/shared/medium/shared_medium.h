@@ -51,6 +51,17 @@ class SharedBytes {
   virtual void forget() {}
 };
 
+/// Lists a folder of any size in pages. It returns each name that exists during the whole listing,
+/// even if other names are removed meanwhile. One thread at a time.
+class SharedPages {
+ public:
+  virtual ~SharedPages() = default;
+  /// Returns the next names, which may be none. After an error, start a new listing.
+  virtual StatusOr<std::vector<std::string>> next() = 0;
+  /// True after the last page.
+  virtual bool over() const = 0;
+};
+
 /// Names are relative paths of letters, digits, '.', '-' and '_', with at most four components.
 /// Folders are created as needed. Every call can return these errors: kUnavailable (the medium
 /// failed; try later), kDeadlineExceeded (no answer; the operation may still take effect),
@@ -106,6 +117,10 @@ class SharedMedium {
   virtual StatusOr<std::vector<std::string>> list(const std::string& folder, size_t max) = 0;
   /// As list(), with the facts that the listing reports without further requests.
   virtual StatusOr<std::vector<Listed>> list_facts(const std::string& folder, size_t max);
+  /// As list(), without a limit. The medium must outlive the result.
+  virtual StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) = 0;
+  /// kFailedPrecondition: the medium may keep removed objects as old versions.
+  virtual Status check_unversioned() { return ok_status(); }
   /// True if touch() and move() copy the bytes, so that they take longer for larger objects.
   virtual bool copies() const { return false; }
   /// The requests to the server. Null: the medium has no server, or does not count them.

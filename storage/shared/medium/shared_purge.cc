@@ -9,8 +9,6 @@
 
 namespace terrace {
 namespace {
-constexpr size_t kPurgedNamesMax = 65536;  // in a folder, as many as a node lists
-constexpr size_t kPurgedNamespacesMax = size_t{1} << 20;
 constexpr Nanos kUnusedRecordAge = 24 * kOwnerRecordPeriod;
 
 std::string objects_of(const NamespaceDigest& ns) {
@@ -24,7 +22,12 @@ SharedPurge::SharedPurge(std::shared_ptr<SharedMedium> medium, std::vector<Purge
 
 Status SharedPurge::step(const Clock& clock, Nanos until) {
   while (!over()) {
-    TERRACE_RETURN_IF_ERROR(advance());
+    Status advanced = advance();
+    if (!advanced.ok()) {
+      // NFS answers ESTALE for a file that another node has removed. A second look finds that out.
+      if (retried_ || advanced.code() != StatusCode::kUnavailable) return advanced;
+      retried_ = true;
+    }
     if (clock.now() >= until) break;
   }
   return ok_status();
@@ -35,84 +38,130 @@ uint64_t SharedPurge::removed(const Purge& purge) const {
   return found == removed_.end() ? 0 : found->second;
 }
 
-template <class Visit>
-Status SharedPurge::walk(const Visit& visit) {
-  if (!std::exchange(folder_listed_, true)) {
-    TERRACE_ASSIGN_OR_RETURN(names_, list_whole(folders_.back(), kPurgedNamesMax));
-  } else if (!names_.empty()) {
-    Status looked = visit(names_.back());
-    if (!looked.ok() && looked.code() != StatusCode::kNotFound) return looked;
-    names_.pop_back();
-  } else {
-    if (std::exchange(folder_changed_, false)) {
-      TERRACE_RETURN_IF_ERROR(medium_->settle(folders_.back()));
-    }
-    folder_listed_ = false;
-    folders_.pop_back();
+Status SharedPurge::advance() {
+  if (folders_.empty()) return next_phase();
+  if (names_.empty()) return pages_ != nullptr && pages_->over() ? leave_folder() : list_page();
+  Status looked = look_at(names_.back());
+  if (!looked.ok() && looked.code() != StatusCode::kNotFound) return looked;
+  names_.pop_back();
+  if (!listing_failed_) retried_ = false;
+  return ok_status();
+}
+
+Status SharedPurge::list_page() {
+  if (pages_ == nullptr) {
+    TERRACE_ASSIGN_OR_RETURN(pages_, medium_->list_pages(folders_.back()));
+  }
+  StatusOr<std::vector<std::string>> page = pages_->next();
+  if (!page.ok()) {
+    pages_.reset();
+    listing_failed_ = true;
+    return page.status();
+  }
+  names_ = std::move(*page);
+  return ok_status();
+}
+
+Status SharedPurge::leave_folder() {
+  if (folder_changed_) {
+    Status settled = medium_->settle(folders_.back());
+    if (!settled.ok() && settled.code() != StatusCode::kNotFound) return settled;
+  }
+  folder_changed_ = false;
+  listing_failed_ = false;
+  retried_ = false;
+  pages_.reset();
+  folders_.pop_back();
+  if (phase_ == Phase::copies && !needs_visit(targets_.back())) folders_.clear();
+  return ok_status();
+}
+
+Status SharedPurge::next_phase() {
+  switch (phase_) {
+    case Phase::namespaces:
+      index_purges();
+      folders_ = {kSharedOwners};
+      phase_ = Phase::records;
+      break;
+    case Phase::records:
+      for (const NamespaceDigest& ns : unrecorded_) targets_.push_back({ns});
+      for (const auto& [ns, owner] : opened_) add_target(ns, owner);
+      next_target();
+      break;
+    case Phase::folders:
+      folders_.assign(target_folders_.begin(), target_folders_.end());
+      target_folders_.clear();
+      phase_ = Phase::copies;
+      break;
+    case Phase::copies:
+      if (targets_.back().overwrite) overwritten_.emplace(targets_.back().ns, targets_.back());
+      targets_.pop_back();
+      next_target();
+      break;
+    case Phase::leftovers:
+      // Last, because an administrator can enable versioning during the pass.
+      TERRACE_RETURN_IF_ERROR(medium_->check_unversioned());
+      phase_ = Phase::over;
+      break;
+    case Phase::over:
+      break;
   }
   return ok_status();
 }
 
-Status SharedPurge::advance() {
-  if (phase_ == Phase::listing) return list_namespaces();
-  if (phase_ == Phase::records) return read_record();
-  if (phase_ == Phase::copies) return next_copy();
-  if (folders_.empty()) {
-    phase_ = Phase::over;
-    return ok_status();
-  }
-  return walk([this](const std::string& name) { return look_at_leftover(name); });
-}
-
-StatusOr<std::vector<std::string>> SharedPurge::list_whole(const std::string& folder, size_t max) {
-  TERRACE_ASSIGN_OR_RETURN(std::vector<std::string> names, medium_->list(folder, max));
-  if (names.size() < max) return names;
-  return error(StatusCode::kResourceExhausted,
-               folder + " has too many names to be sure that no copy is left");
-}
-
-/// The folders come first, because a node writes the record before the first copy.
-Status SharedPurge::list_namespaces() {
-  std::set<std::string> prefixes;
+void SharedPurge::index_purges() {
   for (Purge purge : purges_) {
     index_.add(purge);
-    prefixes.insert(owner_record_prefix(purge.tenant));
+    record_prefixes_.insert(owner_record_prefix(purge.tenant));
     purge.tenant = purge.ns = {};
     of_any_owner_.add(purge);
   }
-  TERRACE_ASSIGN_OR_RETURN(const auto folders, list_whole(kSharedObjects, kPurgedNamespacesMax));
-  TERRACE_ASSIGN_OR_RETURN(const auto records, list_whole(kSharedOwners, kPurgedNamespacesMax));
-  std::set<NamespaceDigest> recorded;
-  for (const std::string& name : records) {
-    const std::optional<NamespaceDigest> ns = namespace_of_record(name);
-    if (!ns || opened_.contains(*ns)) continue;
-    recorded.insert(*ns);
-    if (prefixes.contains(name.substr(0, name.find('.') + 1))) records_.push_back(name);
+}
+
+/// One folder without an owner is enough for the message.
+bool SharedPurge::needs_visit(const Target& target) const {
+  return target.owner || unowned_folder_.empty();
+}
+
+/// The trash follows all other folders with copies, because copies move there meanwhile.
+void SharedPurge::next_target() {
+  if (!targets_.empty()) {
+    if (needs_visit(targets_.back())) folders_ = {objects_of(targets_.back().ns)};
+    phase_ = Phase::folders;
+    return;
   }
-  for (const std::string& name : folders) {
+  if (!overwritten_.empty()) {
+    folders_ = {kSharedOwners, kSharedTrash, kSharedQuarantine, kSharedTemporaries};
+  }
+  phase_ = Phase::leftovers;
+}
+
+Status SharedPurge::look_at(const std::string& name) {
+  if (phase_ == Phase::records) return look_at_record(name);
+  if (phase_ == Phase::copies) return look_at_copy(name, &targets_.back());
+  if (phase_ == Phase::leftovers) return look_at_leftover(name);
+  if (phase_ == Phase::namespaces) {
     const std::optional<NamespaceDigest> ns = parse_shared_namespace(name);
-    if (ns && !opened_.contains(*ns) && !recorded.contains(*ns)) targets_.push_back({*ns});
+    if (ns && !opened_.contains(*ns)) unrecorded_.insert(*ns);
+  } else if (const std::optional<uint32_t> folder = parse_shared_folder(name)) {
+    target_folders_.insert(shared_folder_path(targets_.back().ns, *folder));
   }
-  for (const auto& [ns, owner] : opened_) add_target(ns, owner);
-  phase_ = Phase::records;
   return ok_status();
 }
 
-Status SharedPurge::read_record() {
-  if (records_.empty()) {
-    phase_ = Phase::copies;
-    return ok_status();
-  }
-  const NamespaceDigest ns = namespace_of_record(records_.back()).value_or(NamespaceDigest());
-  const StatusOr<NamespaceOwner> owner = read_owner_record(medium_.get(), records_.back());
+Status SharedPurge::look_at_record(const std::string& name) {
+  const std::optional<NamespaceDigest> ns = namespace_of_record(name);
+  if (!ns || opened_.contains(*ns)) return ok_status();
+  unrecorded_.erase(*ns);
+  if (!record_prefixes_.contains(name.substr(0, name.find('.') + 1))) return ok_status();
+  const StatusOr<NamespaceOwner> owner = read_owner_record(medium_.get(), name);
   if (owner.ok()) {
-    add_target(ns, *owner);
+    add_target(*ns, *owner);
   } else if (owner.status().code() == StatusCode::kDataLoss) {
-    targets_.push_back({ns});
-  } else if (owner.status().code() != StatusCode::kNotFound) {
+    targets_.push_back({*ns});
+  } else {
     return owner.status();
   }
-  records_.pop_back();
   return ok_status();
 }
 
@@ -126,36 +175,6 @@ void SharedPurge::add_target(const NamespaceDigest& ns, const NamespaceOwner& ow
   if (concerned) targets_.push_back({ns, owner, overwrite});
 }
 
-/// The trash is last, because nodes move copies there meanwhile.
-Status SharedPurge::next_copy() {
-  if (targets_.empty()) {
-    if (!overwritten_.empty()) {
-      folders_ = {kSharedOwners, kSharedTrash, kSharedQuarantine, kSharedTemporaries};
-    }
-    phase_ = Phase::leftovers;
-    return ok_status();
-  }
-  Target& target = targets_.back();
-  if (!target.owner && !unowned_folder_.empty()) {  // one is enough for the message
-    folders_.clear();
-    folder_listed_ = false;
-  } else if (folders_.empty()) {
-    TERRACE_ASSIGN_OR_RETURN(const auto names,
-                             medium_->list(objects_of(target.ns), 2 * size_t{kSharedFolders}));
-    for (const std::string& name : names) {
-      const std::optional<uint32_t> folder = parse_shared_folder(name);
-      if (folder) folders_.push_back(shared_folder_path(target.ns, *folder));
-    }
-  } else {
-    TERRACE_RETURN_IF_ERROR(
-        walk([&](const std::string& name) { return look_at_copy(name, &target); }));
-  }
-  if (!folders_.empty()) return ok_status();
-  if (target.overwrite) overwritten_.emplace(target.ns, target);
-  targets_.pop_back();
-  return ok_status();
-}
-
 const Purge* SharedPurge::selecting(const Target& target, const ObjectHeader& header) const {
   const ObjectHints hints = hints_of(header);
   const RetentionRecord kept = hints.kept.value_or(RetentionRecord());
@@ -167,7 +186,7 @@ const Purge* SharedPurge::selecting(const Target& target, const ObjectHeader& he
 
 Status SharedPurge::look_at_copy(const std::string& name, Target* target) {
   const std::optional<SharedLeaf> leaf = parse_shared_leaf(name);
-  if (!leaf) return ok_status();
+  if (!leaf || !needs_visit(*target)) return ok_status();
   const StatusOr<SharedHeader> read =
       read_shared_header(medium_.get(), {target->ns, leaf->key, leaf->generation});
   // A damaged header does not say whose bytes follow it, and no node serves them.
@@ -188,19 +207,27 @@ Status SharedPurge::look_at_copy(const std::string& name, Target* target) {
   return ok_status();
 }
 
+/// A node that dies while it publishes leaves such a file. Only the header names its namespace, and
+/// an interrupted overwrite destroys the header first. So the file gets a name in the trash.
+Status SharedPurge::look_at_temporary(const std::string& name) {
+  const std::string path = std::string(kSharedTemporaries) + "/" + name;
+  NamespaceDigest ns;
+  const StatusOr<ObjectHeader> header = read_unpublished_header(medium_.get(), path, &ns);
+  if (!header.ok()) {
+    return header.status().code() == StatusCode::kDataLoss ? ok_status() : header.status();
+  }
+  const auto target = overwritten_.find(ns);
+  if (target == overwritten_.end() || selecting(target->second, *header) == nullptr) {
+    return ok_status();
+  }
+  Status moved = medium_->move(path, std::string(kSharedTrash) + "/" + ns.hex() + "." + name);
+  return moved.code() == StatusCode::kResourceExhausted ? medium_->destroy(path) : moved;
+}
+
 Status SharedPurge::look_at_leftover(const std::string& name) {
   const std::string& folder = folders_.back();
   const std::string path = folder + "/" + name;
-  if (folder == kSharedTemporaries) {  // of a node that died while it published
-    NamespaceDigest ns;
-    const StatusOr<ObjectHeader> header = read_unpublished_header(medium_.get(), path, &ns);
-    if (!header.ok()) {
-      return header.status().code() == StatusCode::kDataLoss ? ok_status() : header.status();
-    }
-    const auto target = overwritten_.find(ns);
-    const bool selected = target != overwritten_.end() && selecting(target->second, *header);
-    return selected ? medium_->destroy(path) : ok_status();
-  }
+  if (folder == kSharedTemporaries) return look_at_temporary(name);
   const std::optional<NamespaceDigest> ns =
       folder == kSharedOwners ? namespace_of_record(name)
                               : parse_shared_namespace(name.substr(0, name.find('.')));

@@ -25,46 +25,56 @@ class SharedPurge {
   SharedPurge(std::shared_ptr<SharedMedium> medium, std::vector<Purge> purges, Owners opened);
 
   /// Works until `until`, and for one call of the medium at least. Errors: those of the medium.
+  /// After an error, the next step repeats the work that has failed.
   Status step(const Clock& clock, Nanos until);
   bool over() const { return phase_ == Phase::over; }
+  const std::vector<Purge>& purges() const { return purges_; }
   /// How many copies it has removed for this purge.
   uint64_t removed(const Purge& purge) const;
   /// As PurgeProgress::unowned_folder.
   const std::string& unowned_folder() const { return unowned_folder_; }
 
  private:
-  enum class Phase : uint8_t { listing, records, copies, leftovers, over };
+  enum class Phase : uint8_t { namespaces, records, folders, copies, leftovers, over };
   struct Target {
     NamespaceDigest ns;
     std::optional<NamespaceOwner> owner{};  // nullopt: the medium has no record of it
     bool overwrite = false;
     bool has_copies = false;  // that stay
   };
-  /// Calls `visit` for the next name in the last folder, or lists or leaves that folder.
-  template <class Visit>
-  Status walk(const Visit& visit);
+  Status list_page();
+  Status leave_folder();
   Status advance();
-  StatusOr<std::vector<std::string>> list_whole(const std::string& folder, size_t max);
-  Status list_namespaces();
-  Status read_record();
+  /// Ends the phase, whose folders are all visited.
+  Status next_phase();
+  void index_purges();
+  bool needs_visit(const Target& target) const;
+  void next_target();
+  Status look_at(const std::string& name);
+  Status look_at_record(const std::string& name);
   void add_target(const NamespaceDigest& ns, const NamespaceOwner& owner);
-  Status next_copy();
   const Purge* selecting(const Target& target, const ObjectHeader& header) const;
   Status look_at_copy(const std::string& name, Target* target);
+  Status look_at_temporary(const std::string& name);
   Status look_at_leftover(const std::string& name);
 
   const std::shared_ptr<SharedMedium> medium_;
   const std::vector<Purge> purges_;
   const Owners opened_;
   PurgeIndex index_;
-  PurgeIndex of_any_owner_;  // the same purges without their tenants and namespaces
-  Phase phase_ = Phase::listing;
-  std::vector<std::string> records_;  // that are not read yet
-  std::vector<Target> targets_;       // the last one is the current one, as in the next two
-  std::vector<std::string> folders_;  // empty: not listed yet
-  std::vector<std::string> names_;
+  PurgeIndex of_any_owner_;                // the same purges without their tenants and namespaces
+  std::set<std::string> record_prefixes_;  // of the purges' tenants
+  // The namespaces come before the records, because a node writes a record before the first copy.
+  Phase phase_ = Phase::namespaces;
+  std::set<NamespaceDigest> unrecorded_;  // have a folder, but no record so far
+  std::set<std::string> target_folders_;  // found so far in Phase::folders
+  std::vector<Target> targets_;           // the last one is the current one, as in the next two
+  std::vector<std::string> folders_{kSharedObjects};  // that the phase has yet to visit
+  std::vector<std::string> names_;                    // the rest of the current page
+  std::unique_ptr<SharedPages> pages_;  // of the current folder; null before its first page
   std::map<NamespaceDigest, Target> overwritten_;  // targets that may have leftovers
-  bool folder_listed_ = false;
+  bool retried_ = false;                           // since the last progress
+  bool listing_failed_ = false;  // the folder's names are repeated, so they are no progress
   bool folder_changed_ = false;
   std::map<Purge, uint64_t> removed_;
   std::string unowned_folder_;

@@ -31,6 +31,24 @@ Status no_conditions(const std::string& what) {
                    ": without conditional puts a bucket cannot be a shared tier");
 }
 
+Status versioned_bucket(const S3Place& place) {
+  return error(
+      StatusCode::kFailedPrecondition,
+      "shared_s3: bucket " + place.bucket +
+          " has versioning, enabled or suspended, so erased objects can remain as old "
+          "versions: restart the nodes with a bucket that never had versioning, and delete "
+          "all versions below " +
+          place.bucket + "/" + place.prefix);
+}
+
+/// Whether the answer to a DELETE comes from a bucket with versioning.
+bool shows_versioning(const HttpAnswer& answer) {
+  const auto marker = answer.headers.find("x-amz-delete-marker");
+  if (marker != answer.headers.end() && marker->second == "true") return true;
+  const auto version = answer.headers.find("x-amz-version-id");
+  return version != answer.headers.end() && !version->second.empty() && version->second != "null";
+}
+
 /// Whether SharedMedium allows this name. Other objects in the bucket are not the shared tier's.
 bool is_name(std::string_view text) {
   return !text.empty() && std::all_of(text.begin(), text.end(), [](char c) {
@@ -192,7 +210,38 @@ Status S3Medium::erase(const std::string& name, Nanos until) {
   request.kind = S3Kind::remove;
   request.method = "DELETE";
   request.key = name;
-  return client_->call(request, until).status();
+  TERRACE_ASSIGN_OR_RETURN(const HttpAnswer answer, client_->call(request, until));
+  if (shows_versioning(answer)) note_versioning();
+  return ok_status();
+}
+
+void S3Medium::note_versioning() {
+  const bool known = versioned_.exchange(true);
+  if (known) return;
+  log_error("event=shared_s3_versioned error=\"{}\"", versioned_bucket(client_->place()));
+}
+
+bool S3Medium::reports_versioning() {
+  S3Request request;
+  request.bucket = true;
+  request.query = {{"versioning", ""}};
+  const StatusOr<HttpAnswer> answer = client_->call(request, until(0));
+  if (!answer.ok()) return false;
+  const StatusOr<std::string> state =
+      parse_s3_field(answer->text, "VersioningConfiguration", "Status");
+  return state.ok() && (*state == "Enabled" || *state == "Suspended");
+}
+
+/// The answer to a DELETE shows versioning without a further permission.
+Status S3Medium::check_unversioned() {
+  if (!versioned_ && reports_versioning()) note_versioning();
+  if (!versioned_) {
+    // A full bucket would refuse a PUT, so the name does not exist.
+    const std::string name = std::string(kTemporaryPrefix) + "/versioning." + fresh_id();
+    Status erased = erase(name, until(0));
+    if (!erased.ok() && erased.code() != StatusCode::kNotFound) return erased;
+  }
+  return versioned_ ? versioned_bucket(client_->place()) : ok_status();
 }
 
 Status S3Medium::remove(const std::string& name) {
@@ -201,46 +250,86 @@ Status S3Medium::remove(const std::string& name) {
   return erase(name, end);
 }
 
+StatusOr<S3Medium::Page> S3Medium::list_page(const std::string& folder, const std::string& token,
+                                             size_t max) {
+  const std::string prefix = client_->place().prefix + folder + "/";
+  S3Request request;
+  request.kind = S3Kind::list;
+  request.bucket = true;
+  request.text_max = kS3XmlBytesMax;
+  request.query = {{"list-type", "2"},
+                   {"prefix", prefix},
+                   {"delimiter", "/"},
+                   {"encoding-type", "url"},
+                   {"max-keys", std::to_string(std::min(max, kPageMax))}};
+  if (!token.empty()) request.query.emplace_back("continuation-token", token);
+  S3Listing listing;
+  int64_t now_s = -1;
+  request.check = [&](const HttpAnswer& answer) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(listing, parse_s3_listing(answer.text));
+    now_s = s3_time_of(answer, "date");
+    return now_s >= 0 ? ok_status() : error(StatusCode::kUnavailable, "s3: a listing without Date");
+  };
+  TERRACE_RETURN_IF_ERROR(client_->call(request, until(0)).status());
+  Page page;
+  const auto add = [&](std::string_view key, std::optional<Facts> facts) {
+    if (!key.starts_with(prefix)) return;
+    const std::string_view name = key.substr(prefix.size());
+    if (is_name(name)) page.listed.push_back({std::string(name), facts});
+  };
+  for (const S3Listing::Object& each : listing.objects) {
+    const Nanos age = milliseconds(std::max<int64_t>(0, now_s * 1000 - each.modified_ms));
+    add(each.key, Facts{each.bytes, age});
+  }
+  for (const std::string& each : listing.prefixes) {
+    if (each.ends_with('/')) add(std::string_view(each).substr(0, each.size() - 1), std::nullopt);
+  }
+  if (listing.truncated) page.next_token = std::move(listing.next);
+  return page;
+}
+
+class S3Medium::Pages final : public SharedPages {
+ public:
+  Pages(S3Medium* medium, std::string folder) : medium_(medium), folder_(std::move(folder)) {}
+  StatusOr<std::vector<std::string>> next() override {
+    std::vector<std::string> names;
+    if (over_) return names;
+    TERRACE_ASSIGN_OR_RETURN(Page page, medium_->list_page(folder_, token_, kPageMax));
+    over_ = page.next_token.empty();
+    if (!over_ && page.next_token == token_) {
+      return error(StatusCode::kUnavailable, "s3 list " + folder_ + ": the server repeats a page");
+    }
+    token_ = std::move(page.next_token);
+    names.reserve(page.listed.size());
+    for (Listed& each : page.listed) names.push_back(std::move(each.name));
+    return names;
+  }
+  bool over() const override { return over_; }
+
+ private:
+  S3Medium* const medium_;
+  const std::string folder_;
+  std::string token_;
+  bool over_ = false;
+};
+
+StatusOr<std::unique_ptr<SharedPages>> S3Medium::list_pages(const std::string& folder) {
+  return std::unique_ptr<SharedPages>(std::make_unique<Pages>(this, folder));
+}
+
 StatusOr<std::vector<SharedMedium::Listed>> S3Medium::list_facts(const std::string& folder,
                                                                  size_t max) {
   const std::string prefix = client_->place().prefix + folder + "/";
   std::vector<Listed> out;
   std::string token;
   const size_t pages_max = max / kPageMax + kEmptyPagesMax;
-  for (size_t page = 0; page < pages_max && out.size() < max; ++page) {
-    S3Request request;
-    request.kind = S3Kind::list;
-    request.bucket = true;
-    request.text_max = kS3XmlBytesMax;
-    request.query = {{"list-type", "2"},
-                     {"prefix", prefix},
-                     {"delimiter", "/"},
-                     {"encoding-type", "url"},
-                     {"max-keys", std::to_string(std::min(max - out.size(), kPageMax))}};
-    if (!token.empty()) request.query.emplace_back("continuation-token", token);
-    S3Listing listing;
-    int64_t now_s = -1;
-    request.check = [&](const HttpAnswer& answer) -> Status {
-      TERRACE_ASSIGN_OR_RETURN(listing, parse_s3_listing(answer.text));
-      now_s = s3_time_of(answer, "date");
-      return now_s >= 0 ? ok_status()
-                        : error(StatusCode::kUnavailable, "s3: a listing without Date");
-    };
-    TERRACE_RETURN_IF_ERROR(client_->call(request, until(0)).status());
-    const auto add = [&](std::string_view key, std::optional<Facts> facts) {
-      if (!key.starts_with(prefix) || out.size() >= max) return;
-      const std::string_view name = key.substr(prefix.size());
-      if (is_name(name)) out.push_back({std::string(name), facts});
-    };
-    for (const S3Listing::Object& each : listing.objects) {
-      const Nanos age = milliseconds(std::max<int64_t>(0, now_s * 1000 - each.modified_ms));
-      add(each.key, Facts{each.bytes, age});
+  for (size_t pages = 0; pages < pages_max && out.size() < max; ++pages) {
+    TERRACE_ASSIGN_OR_RETURN(Page page, list_page(folder, token, max - out.size()));
+    for (Listed& each : page.listed) {
+      if (out.size() < max) out.push_back(std::move(each));
     }
-    for (const std::string& each : listing.prefixes) {
-      if (each.ends_with('/')) add(std::string_view(each).substr(0, each.size() - 1), std::nullopt);
-    }
-    if (!listing.truncated || out.size() >= max) return out;
-    token = std::move(listing.next);
+    if (page.next_token.empty() || out.size() >= max) return out;
+    token = std::move(page.next_token);
   }
   // An incomplete listing would make an erase miss copies.
   return error(StatusCode::kResourceExhausted,
@@ -288,6 +377,8 @@ Status S3Medium::check() {
   TERRACE_RETURN_IF_ERROR(create_once(name, "1", end));
   Status again = create_once(name, "2", end);
   TERRACE_RETURN_IF_ERROR(erase(name, end));
+  // Ceph ignores the condition only in a bucket with versioning, so that is the cause to name.
+  if (again.ok() && versioned_) return versioned_bucket(client_->place());
   if (again.ok()) return no_conditions("ignores If-None-Match");
   if (again.code() != StatusCode::kAlreadyExists) return again;
   for (int round = 0; round < kRaces; ++round) TERRACE_RETURN_IF_ERROR(check_race(round));

@@ -52,10 +52,18 @@ class S3Medium final : public SharedMedium {
   Status remove(const std::string& name) override;
   StatusOr<std::vector<std::string>> list(const std::string& folder, size_t max) override;
   StatusOr<std::vector<Listed>> list_facts(const std::string& folder, size_t max) override;
+  StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) override;
+  /// Suspended versioning fails too, because the bucket keeps its earlier versions.
+  Status check_unversioned() override;
   bool copies() const override { return true; }
   const S3Metrics* requests() const override;
 
  private:
+  class Pages;
+  struct Page {
+    std::vector<Listed> listed;
+    std::string next_token;  // empty: this is the last page
+  };
   S3Medium(const S3Options& options, std::unique_ptr<S3Client> client);
   Nanos until(uint64_t bytes) const;
   std::string fresh_id();
@@ -67,6 +75,11 @@ class S3Medium final : public SharedMedium {
   Status copy(const std::string& from, const S3Head& head, const std::string& to, bool anew,
               Nanos until);
   Status erase(const std::string& name, Nanos until);
+  /// Asks for `max` names with one request. `token` is empty for the first page.
+  StatusOr<Page> list_page(const std::string& folder, const std::string& token, size_t max);
+  /// False also if the server does not say, for example without s3:GetBucketVersioning.
+  bool reports_versioning();
+  void note_versioning();
   Status check_race(int round);
   // s3_multipart.cc
   Status put_in_parts(const std::string& name, std::span<const iovec> pieces, uint64_t bytes,
@@ -81,6 +94,7 @@ class S3Medium final : public SharedMedium {
   const std::string self_;                  // random; names this instance
   std::atomic<uint64_t> next_{0};
   std::atomic<bool> creates_once_{false};  // the result of check()
+  std::atomic<bool> versioned_{false};     // a bucket cannot become unversioned again
   FaultLog uploads_log_;
 };
 }  // namespace terrace
