@@ -154,7 +154,8 @@ class SimFileSystem final : public rocksdb::FileSystem {
     return IOStatus::OK();
   }
   IOStatus FileExists(const std::string& name, const IOOptions&, IODebugContext*) override {
-    return files_->exists(name) ? IOStatus::OK() : IOStatus::NotFound(name);
+    if (files_->exists(name)) return IOStatus::OK();
+    return IOStatus::NotFound(name);
   }
   IOStatus GetChildren(const std::string& directory, const IOOptions&,
                        std::vector<std::string>* result, IODebugContext*) override {
@@ -174,7 +175,8 @@ class SimFileSystem final : public rocksdb::FileSystem {
     return to_io(files_->make_directory(name));
   }
   IOStatus CreateDirIfMissing(const std::string& name, const IOOptions&, IODebugContext*) override {
-    return files_->is_directory(name) ? IOStatus::OK() : to_io(files_->make_directory(name));
+    if (files_->is_directory(name)) return IOStatus::OK();
+    return to_io(files_->make_directory(name));
   }
   IOStatus DeleteDir(const std::string&, const IOOptions&, IODebugContext*) override {
     return IOStatus::OK();

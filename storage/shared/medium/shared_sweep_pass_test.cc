@@ -55,7 +55,7 @@ class SharedSweepTest : public ::testing::Test {
   bool there(uint64_t n) { return medium_->open(shared_path(name(n))).ok(); }
   SweepResult run() {
     const auto lease = claim(medium_, kSweeperLease);
-    const SweepResult result = run(*lease);
+    SweepResult result = run(*lease);
     release_lease(medium_.get(), *lease);
     return result;
   }
