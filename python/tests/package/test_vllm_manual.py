@@ -9,7 +9,6 @@ import os
 import re
 import shlex
 import signal
-import subprocess
 
 import pytest
 from manual_conversation import Launch, check_conversation

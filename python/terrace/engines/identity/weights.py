@@ -45,10 +45,9 @@ def named_weights(model: torch.nn.Module) -> dict[str, torch.Tensor]:
     return dict((*model.named_parameters(), *scales))
 
 
-def checksums(model: torch.nn.Module, moving: str = "") -> dict[str, str]:
-    """Of named_weights(), without those whose names contain `moving`. Waits for the device."""
-    weights = named_weights(model).items()
-    return {name: checksum(tensor) for name, tensor in weights if not (moving and moving in name)}
+def checksums(model: torch.nn.Module) -> dict[str, str]:
+    """Of named_weights(). Waits for the device."""
+    return {name: checksum(tensor) for name, tensor in named_weights(model).items()}
 
 
 class WeightSamples:

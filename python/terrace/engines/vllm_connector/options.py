@@ -12,7 +12,6 @@ from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.features import Features
 from terrace.engines.identity.settings import ignored_options
-from terrace.engines.releases import ALLOW_UNTESTED
 from terrace.engines.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 from terrace.engines.vllm_internals import needs
 from terrace.hot_cold import KV_FORMS
@@ -37,7 +36,7 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "layerwise": adapters.FLAG,
     "always_load": adapters.FLAG,
     "side_pass": adapters.FLAG,
-    ALLOW_UNTESTED: adapters.FLAG,
+    "allow_untested_release": adapters.FLAG,
     "layer_inputs": (lambda value: type(value) is bool or value == "auto", 'true, false or "auto"'),
     "document_separator": (lambda value: value == "" or is_separator(value), SEPARATOR_RULE),
     "document_repair": (lambda value: value in list(METHODS), f"one of {', '.join(METHODS)}"),
