@@ -78,6 +78,12 @@ def loads_files() -> bool:
     return all_options().get("load_format") not in _LOADERS_WITHOUT_FILES
 
 
+def was_updated_from_disk() -> bool:
+    from sglang.srt.runtime_context import get_context
+
+    return any("model_path" in fields for _, fields in get_context().overrides_log())
+
+
 def moving_weights() -> str:
     """A part of the names of the parameters that SGLang moves while it runs."""
     options = _options()

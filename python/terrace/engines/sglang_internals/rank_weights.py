@@ -10,7 +10,7 @@ import torch
 
 from terrace.engines.features import Refusal
 from terrace.engines.identity.settings import digest_of
-from terrace.engines.identity.weights import WeightSamples, checksums
+from terrace.engines.identity.weights import WeightSamples, checksum, checksums
 from terrace.engines.sglang_internals import identity
 from terrace.engines.sglang_internals.running import RunningEngine
 
@@ -24,7 +24,7 @@ class RankState(NamedTuple):
 
 
 class RankWeights:
-    """Any thread. SGLang may release the weights around a flush, so only state() reads them."""
+    """Any thread. SGLang may release the weights around a flush, so only state() reads all."""
 
     def __init__(self, engine: RunningEngine) -> None:
         self._engine = engine
@@ -32,6 +32,7 @@ class RankWeights:
         self._moving = identity.moving_weights()
         devices = {each.device for model in engine.models() for each in model.parameters()}
         self._device = min(devices, key=lambda each: each.type != "cuda", default=None)
+        self._buffers = self._read_buffers()
         self._digest = self._read()
         self._file_digest = ""
         self._private_salt = secrets.token_hex()
@@ -47,11 +48,21 @@ class RankWeights:
         self._private_salt = ""
         self._file_digest = self._digest if has_file_weights else ""
 
+    def distrust_cache(self) -> None:
+        """Until the next flush."""
+        self._private_salt = secrets.token_hex()
+
     def note_flush(self) -> None:
         with self._lock:
             self.flushes += 1
             self._flush_step = self._engine.steps()
             self._must_read = True
+            if self._engine.has_released_weights():
+                return
+            # A later step, such as a health check, must not seem to precede a trainer's write.
+            self._prepare_reading()
+            if self._samples.changed():
+                self._update_step = self._flush_step
 
     def note_update(self) -> None:
         with self._lock:
@@ -80,6 +91,8 @@ class RankWeights:
         # A change that no updater has announced may have come after any step so far.
         change_step = self._engine.steps() if self._update_step is None else self._update_step
         before = self._digest
+        if self._update_step is not None:
+            self._buffers = self._read_buffers()
         if self._models or self._update_step is not None:
             self._digest = self._read()
         changed = self._digest != before
@@ -101,7 +114,18 @@ class RankWeights:
         self._samples = WeightSamples(self._models, self._moving)
         if not self._models:
             return secrets.token_hex()
-        return digest_of(list(map(checksums, self._models)))
+        return digest_of([*map(checksums, self._models), self._buffers])
+
+    def _read_buffers(self) -> list[str]:
+        """Those that a checkpoint can hold. A step may write to some, so only updates read them."""
+        self._prepare_reading()
+        return [
+            checksum(buffer)
+            for model in self._engine.models()
+            for module in model.modules()
+            for name, buffer in module.named_buffers(recurse=False)
+            if name not in module._non_persistent_buffers_set
+        ]
 
     def _prepare_reading(self) -> None:
         if self._engine.has_released_weights():

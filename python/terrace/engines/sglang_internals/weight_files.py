@@ -1,6 +1,6 @@
 """Compares a rank's weights with the model's files, for an adapter that SGLang attaches late.
 
-SGLang keeps no record of updates, and a trainer can write to the parameters itself. The comparison
+SGLang records only updates from disk, and a trainer can write to the parameters. The comparison
 knows how SGLang joins and divides the tensors of a dense model. Other weights count as changed.
 """
 

@@ -6,7 +6,6 @@ import functools
 import importlib
 import inspect
 import logging
-import secrets
 import threading
 import time
 from collections.abc import Callable
@@ -79,7 +78,8 @@ class Weights:
         return identity.sglang_weights() if self._files is None else self._files
 
     def note_flush(self) -> None:
-        self._own.note_flush()
+        with self._guard:
+            self._own.note_flush()
 
     def flushes(self) -> int:
         return self._own.flushes
@@ -100,7 +100,7 @@ class Weights:
                 self._salt_state = None
                 states = self._states_of_all(own)
                 if not states:
-                    return secrets.token_hex(_SALT_DIGITS // 2)
+                    raise Refusal("another rank has not reported its weights")
                 self._set_salt(states)
                 self._salt_state = own
             return self._salt
@@ -121,6 +121,8 @@ class Weights:
             )
         else:
             self._own.confirm(has_file_weights=True)
+            if identity.was_updated_from_disk():
+                self._own.distrust_cache()
         if count_ranks() > 1:
             self._group = get_parallel().attn_dp_rank  # its ranks serve the same requests
             self._others = OtherRanks(self._answer)

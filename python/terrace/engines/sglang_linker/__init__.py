@@ -25,7 +25,7 @@ from terrace.engines.sglang_internals.weights import weights
 from terrace.engines.sglang_linker.loads import Load, Loads
 from terrace.engines.sglang_linker.lookups import Lookups
 from terrace.engines.sglang_linker.options import LinkerOptions
-from terrace.engines.sglang_linker.rejected import RejectedPages
+from terrace.engines.sglang_linker.rejected import rejected_pages
 from terrace.engines.sglang_linker.saves import Save, Saves
 from terrace.engines.sglang_linker.setup import Caches
 
@@ -74,7 +74,8 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
         self._unmap_hook: memory_saver.UnmapHook | None = None
-        self._rejected = RejectedPages()
+        self._rejected = rejected_pages()
+        self._rejected.note_attach()
         self._revision = -1  # of this rank's weights, at the last save
         self._last_offload = ""  # its last page, until the end of its insert
         self._is_offloading = False

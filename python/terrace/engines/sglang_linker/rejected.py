@@ -6,6 +6,7 @@ not enough to skip the rejected request's own save.
 
 from __future__ import annotations
 
+import functools
 import logging
 
 from terrace.engines.sglang_internals.linker import Edge
@@ -17,6 +18,11 @@ log = logging.getLogger("terrace")
 class RejectedPages:
     def __init__(self) -> None:
         self._hashes: set[str] = set()  # one for each rejected edge
+        self._kept: set[str] = set()  # those of them that stay until a flush
+
+    def note_attach(self) -> None:
+        """SGLang offers all edges to a new linker again, so an offer shows no new computation."""
+        self._kept = set(self._hashes)
 
     def note(self, edge: Edge, *, is_new: bool) -> None:
         """Without `is_new`, the request has added only a window or a state to the edge."""
@@ -27,10 +33,14 @@ class RejectedPages:
             )
             self._hashes.add(edge.hashes[edge.first])
         elif is_new and self._hashes:  # SGLang may have evicted them and computed them again
-            self._hashes.difference_update(edge.hashes[edge.first :])
+            self._hashes -= set(edge.hashes[edge.first :]) - self._kept
 
     def affect(self, edge: Edge) -> bool:
         return bool(self._hashes) and not self._hashes.isdisjoint(edge.hashes)
 
     def clear(self) -> None:
         self._hashes.clear()
+        self._kept.clear()
+
+
+rejected_pages = functools.cache(RejectedPages)  # SGLang keeps its tree when it detaches the linker

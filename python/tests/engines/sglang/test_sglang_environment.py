@@ -6,6 +6,7 @@ import host_platform.sglang_device  # noqa: F401 (before sglang)
 import pathlib
 import re
 
+import pytest
 import sglang
 import torch
 from deadlines import PATIENT
@@ -56,6 +57,15 @@ def test_each_variable_that_sglang_sets_is_classified(monkeypatch):
     for name in names:
         monkeypatch.setenv(name, "other")
     assert set(changed_variables({})) - {*SET_AND_COUNTED.split(), *DERIVED.split()} == set()
+
+
+@pytest.mark.parametrize("table", ["MUSE_SPARK_ENV_DEFAULTS", "MUSE_SPARK_SM90_ENV_DEFAULTS"])
+def test_the_linkers_release_sets_only_harmless_variables_for_muse_spark(monkeypatch, table):
+    from sglang.srt.arg_groups import muse_spark_hook
+
+    for variable, value in getattr(muse_spark_hook, table):
+        monkeypatch.setenv(variable.name, str(value))
+    assert not changed_variables({})
 
 
 def test_the_linker_loads_no_pages_in_another_order_of_bytes(own_node, monkeypatch):

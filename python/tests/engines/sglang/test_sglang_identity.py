@@ -10,10 +10,12 @@ import shutil
 import pytest
 import safetensors.torch
 import torch
+import transformers
 from deadlines import PATIENT
 from matrix.processes import in_own_process
-from sglang.srt.managers.io_struct import RpcReqOutput
+from sglang.srt.managers.io_struct import RpcReqOutput, UpdateWeightFromDiskReqInput
 from sglang.srt.managers.scheduler import Scheduler
+from vllm_models import SIZES
 from vllm_reuse import random_tokens
 
 PROMPT = random_tokens(1, 403)
@@ -117,6 +119,7 @@ def test_replicas_share_if_their_weights_in_memory_are_equal(
         assert hit(engine, PROMPT, old) == STORED
         assert hit(engine, OTHER, old) == 0
         update(engine, "trainer", trained)
+        engine.ask(PROMPT[:5], flush=False)
         assert hit(engine, PROMPT, new) == STORED
         assert hit(engine, OTHER, new) < SHORT_TOKENS
 
@@ -164,6 +167,60 @@ def test_a_backend_that_is_attached_late(folder, trained, own_node, ranks, route
     in_own_process(after_a_trainer_without_a_flush)
     in_own_process(with_the_files_weights)
     in_own_process(from_the_start)
+
+
+def test_a_late_backend_distrusts_the_cache_after_an_update(folder, trained, own_node, tmp_path):
+    """The weights equal their files, but SGLang's cache has KV of the earlier files."""
+    own = str(shutil.copytree(folder, tmp_path / "model"))
+    new = alone(trained)
+
+    def update_in_place():
+        engine = start(own, **HOST_CACHE)
+        engine.ask(PROMPT[:SHORT_TOKENS], flush=False)
+        os.remove(f"{own}/model.safetensors")
+        shutil.copy2(f"{trained}/model.safetensors", own)
+        request = UpdateWeightFromDiskReqInput(model_path=own, flush_cache=False)
+        assert engine.call("update_weights_from_disk", request, None)[0]
+        attach(engine, own_node)
+        assert not engine.ask(PROMPT).equals(new[0])
+        engine.ask(PROMPT[:SHORT_TOKENS])
+        engine.ask(OTHER)
+
+    def read():
+        engine = start(trained, **hicache(own_node.endpoint, **PATIENT))
+        assert hit(engine, PROMPT, new) < SHORT_TOKENS
+        assert hit(engine, OTHER, new) == STORED
+
+    in_own_process(update_in_place)
+    in_own_process(read)
+
+
+def test_the_linker_notices_an_update_of_a_buffer(own_node, tmp_path, monkeypatch):
+    """The checkpoint of Apertus has values of its activation function that are no parameters."""
+    from sglang.srt.models.apertus import ApertusForCausalLM
+    from sglang.srt.models.registry import ModelRegistry
+
+    monkeypatch.setitem(ModelRegistry.models, "ApertusForCausalLM", ApertusForCausalLM)
+    old = str(tmp_path / "old")
+    new = str(tmp_path / "new")
+
+    def write():
+        torch.manual_seed(1)
+        config = transformers.ApertusConfig(**SIZES, num_hidden_layers=2, num_key_value_heads=2)
+        model = transformers.ApertusForCausalLM(config)
+        model.save_pretrained(old)
+        model.model.layers[0].mlp.act_fn.beta.fill_(-3)
+        model.save_pretrained(new)
+
+    def serve():
+        engine = start(old, **linker(own_node.endpoint, **PATIENT))
+        engine.ask(PROMPT)
+        update(engine, "disk", new)
+        assert [hit(engine, PROMPT, right) for _ in range(2)] == [0, STORED]
+
+    in_own_process(write)
+    right = alone(new)
+    in_own_process(serve)
 
 
 @both_adapters

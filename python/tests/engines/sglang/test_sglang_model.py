@@ -90,18 +90,21 @@ def test_the_default_page_size_samples_the_weights_once_on_the_ranks_device(fold
 
     def load():
         chosen, samples, changed = threading.local(), FORK.Value("i"), WeightSamples.changed
+        at_flushes = FORK.Value("i")
 
         def count(weights):
             assert chosen.device == torch.device("cpu")
-            samples.value += "backup" not in threading.current_thread().name
+            is_flush = threading.current_thread() is threading.main_thread()
+            counter = at_flushes if is_flush else samples
+            counter.value += "backup" not in threading.current_thread().name
             return changed(weights)
 
         torch.cpu.set_device = lambda device: setattr(chosen, "device", device)
         WeightSamples.changed = count
-        return Rig(folder, own_node, **options).ask(first), samples.value
+        return Rig(folder, own_node, **options).ask(first), samples.value, at_flushes.value
 
     in_own_process(save)
-    assert in_own_process(load) == (len(first) - 1, 1)
+    assert in_own_process(load) == (len(first) - 1, 1, 1)
 
 
 def train(model, everywhere):

@@ -100,6 +100,10 @@ def test_a_new_engine_hits_only_accepted_steps(
         engine = Engine(folder, **options)
         engine.ask(PROMPT, flush=False)
         assert not engine.ask(LONGER, flush=False).equals(right), "SGLang's tree has the wrong KV"
+        for attaches in (False, True):  # SGLang offers its whole tree to the new linker
+            engine.call("get_internal_state")
+            assert engine.call("update_cache_linker", attaches).success
+        engine.ask(LONGER + OTHER, flush=False)
         engine.ask(OTHER)
         assert engine.ask(OTHER).cached == 64
 
