@@ -46,7 +46,7 @@ class SharedDirectory final : public SharedMedium {
   /// repeats it for known folders.
   Status make_folders(const std::string& name, bool again);
   /// kUnavailable: the root is missing, so a missing folder need not be empty.
-  Status check_mounted();
+  Status check_mounted() override;
   Status sync_folder(const std::string& path);
   Status write_all(int fd, std::span<const iovec> pieces, const std::string& path);
   /// Creates a file and returns its descriptor, open for writing.

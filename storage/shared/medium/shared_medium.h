@@ -121,6 +121,8 @@ class SharedMedium {
   virtual StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) = 0;
   /// kFailedPrecondition: the medium may keep removed objects as old versions.
   virtual Status check_unversioned() { return ok_status(); }
+  /// kUnavailable: the whole medium is missing, so kNotFound says nothing about a name.
+  virtual Status check_mounted() { return ok_status(); }
   /// True if touch() and move() copy the bytes, so that they take longer for larger objects.
   virtual bool copies() const { return false; }
   /// The requests to the server. Null: the medium has no server, or does not count them.

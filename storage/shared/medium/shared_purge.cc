@@ -42,7 +42,8 @@ Status SharedPurge::advance() {
   if (folders_.empty()) return next_phase();
   if (names_.empty()) return pages_ != nullptr && pages_->over() ? leave_folder() : list_page();
   Status looked = look_at(names_.back());
-  if (!looked.ok() && looked.code() != StatusCode::kNotFound) return looked;
+  if (looked.code() == StatusCode::kNotFound) looked = medium_->check_mounted();
+  if (!looked.ok()) return looked;
   names_.pop_back();
   if (!listing_failed_) retried_ = false;
   return ok_status();
@@ -65,7 +66,8 @@ Status SharedPurge::list_page() {
 Status SharedPurge::leave_folder() {
   if (folder_changed_) {
     Status settled = medium_->settle(folders_.back());
-    if (!settled.ok() && settled.code() != StatusCode::kNotFound) return settled;
+    if (settled.code() == StatusCode::kNotFound) settled = medium_->check_mounted();
+    if (!settled.ok()) return settled;
   }
   folder_changed_ = false;
   listing_failed_ = false;

@@ -37,6 +37,7 @@ class PurgedDirectory {
   ~PurgedDirectory() { std::filesystem::remove_all(root); }
 
   Status purge() { return pass_->step(clock_, Nanos::max()); }
+  Status purge_one_step() { return pass_->step(clock_, Nanos(0)); }
   bool over() const { return pass_->over(); }
   bool overwritten() const {
     return std::ranges::all_of(links_, [](const std::filesystem::path& link) {
@@ -102,6 +103,20 @@ TEST(SharedPurgePass, a_lasting_error_fails_it_and_it_continues_afterwards) {
     directory.faults->reset();
     ASSERT_EQ(directory.purge().to_string(), "OK") << call;
     ASSERT_TRUE(directory.overwritten()) << call;
+  }
+}
+
+TEST(SharedPurgePass, it_skips_no_file_while_the_directory_is_away) {
+  for (int steps = 0;; ++steps) {
+    PurgedDirectory directory;
+    for (int step = 0; step < steps; ++step) ASSERT_TRUE(directory.purge_one_step().ok());
+    if (directory.over()) break;
+    const std::filesystem::path away = directory.root.string() + "-away";
+    std::filesystem::rename(directory.root, away);
+    (void)directory.purge();
+    std::filesystem::rename(away, directory.root);
+    ASSERT_EQ(directory.purge().to_string(), "OK") << steps;
+    ASSERT_TRUE(directory.overwritten()) << steps;
   }
 }
 }  // namespace
