@@ -91,6 +91,8 @@ rocksdb::Status MetadataLog::inspect(Files* files, rocksdb::Options* options) {
   options->wal_recovery_mode = files->copy.base
                                    ? rocksdb::WALRecoveryMode::kPointInTimeRecovery
                                    : rocksdb::WALRecoveryMode::kTolerateCorruptedTailRecords;
+  // The log must stay until there is a new copy, or the next start may find neither.
+  options->avoid_flush_during_recovery = !files->copy.base;
   return status;
 }
 
@@ -118,7 +120,11 @@ rocksdb::Status MetadataLog::recover(rocksdb::DB* db, const Files& files) {
     log_info("event=index_tail_restored path={} restored_commits={}", directory_, restored);
   }
 
-  if (last_commit_ == 0) status = write_first_commit(db);
+  if (last_commit_ == 0) {
+    status = write_first_commit(db);
+  } else if (!copy.base) {
+    status = copy_.reset(stored.checkpoint);  // before the flush deletes the log
+  }
   if (status.ok()) status = checkpoint(db);
   writable_ = status.ok();
   return status;

@@ -124,16 +124,22 @@ TEST_P(MetadataLogTest, a_gap_in_the_log_is_repaired) {
 }
 
 TEST_P(MetadataLogTest, a_power_cut_during_the_repair_loses_nothing) {
-  bool interrupted = true;
-  for (uint64_t steps = 0; interrupted; ++steps) {
-    SCOPED_TRACE(steps);
-    StoppedIndex index(GetParam());
-    index.flip(kRocksLog, 300);
-    index.disk.cut_after(steps);
-    (void)index.open();
-    interrupted = !index.disk.powered();
-    index.power_cycle();
-    index.expect_all_rows();
+  for (const bool lacks_copy : {false, true}) {
+    bool interrupted = true;
+    for (uint64_t steps = 0; interrupted; ++steps) {
+      SCOPED_TRACE(steps);
+      StoppedIndex index(GetParam());
+      if (lacks_copy) {
+        index.remove(kLogCopy);
+      } else {
+        index.flip(kRocksLog, 300);
+      }
+      index.disk.cut_after(steps);
+      (void)index.open();
+      interrupted = !index.disk.powered();
+      index.power_cycle();
+      index.expect_all_rows();
+    }
   }
 }
 
