@@ -135,6 +135,8 @@ def test_every_byte_returns_from_a_full_node_and_faults_are_misses(name, caplog)
         for fault, mend in ((node.freeze, node.thaw), (node.kill, node.start)):
             with Engine(node.endpoint, *POOLS[name](), **PATIENT) as writer:
                 writer.allocate(3 * writer.page)
+                # SGLang looks a request up before it computes it. A full node then expects its KV.
+                writer.request(PROMPT).init_next_round_input(writer.cache)
                 writer.compute(PROMPT)
             with Engine(node.endpoint, *POOLS[name](), find_deadline=30) as reader:
                 assert reader.checked_hit(PROMPT) == len(PROMPT) // reader.page * reader.page

@@ -326,7 +326,7 @@ class SaveQueue:
             self._drop(own.__contains__)
 
     def drop_unsent(self) -> None:
-        """Nor is any save repeated that was sent."""
+        """Drops the saves that wait, and repeats none that was sent."""
         self._drop(lambda _: True)
         for entry in (entry for batch in self._in_flight.values() for entry in batch.entries):
             entry.attempts = _ATTEMPTS
