@@ -13,6 +13,7 @@ namespace {
 TEST_P(TransportContract, messages_arrive_in_order_both_ways) {
   open();
   constexpr uint64_t kSeed = 1;
+  SCOPED_TRACE("seed " + std::to_string(kSeed));
   Prng prng(kSeed);
   std::vector<std::vector<std::byte>> sent;
   for (uint64_t i = 0; i < 600; ++i) {
@@ -28,7 +29,7 @@ TEST_P(TransportContract, messages_arrive_in_order_both_ways) {
     for (uint64_t i = 0; i < 600; ++i) {
       ASSERT_EQ(side->messages[i].tag, i);
       ASSERT_EQ(side->messages[i].kind, i);
-      ASSERT_EQ(side->messages[i].body, sent[i]) << "seed " << kSeed << " message " << i;
+      ASSERT_EQ(side->messages[i].body, sent[i]) << "message " << i;
     }
   }
 }

@@ -5,10 +5,12 @@
 
 #include <cstring>
 #include <functional>
+#include <iostream>
 #include <map>
 #include <memory>
 #include <set>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "base/loop/io_threads.h"
@@ -43,7 +45,9 @@ struct CountingOp final : Op {
 /// One of the two peers: a loop, a handler that records, and the transport that the factory made.
 class TestPeer final : public TransportHandler {
  public:
-  explicit TestPeer(const Clock* clock) : loop(*Loop::create({}, clock)) {}
+  explicit TestPeer(const Clock* clock, const char* name = "one side")
+      : loop(*Loop::create({}, clock)), name_(name) {}
+  ~TestPeer() { explain_failure(); }
 
   void on_peer(PeerId id, std::span<const std::byte, 16>) override { peer = id; }
   void on_message(PeerId, const Message& message) override {
@@ -66,9 +70,18 @@ class TestPeer final : public TransportHandler {
   Status accept_read(PeerId, uint64_t tag, std::span<const RemoteSpan>) override {
     return refused.contains(tag) ? Status(StatusCode::kPermissionDenied) : ok_status();
   }
-  void on_peer_closed(PeerId, const Status&) override {
+  void on_peer_closed(PeerId, const Status& why) override {
     ++closes;
+    unreported_closes_.push_back(why);
+    explain_failure();
     if (on_close) on_close();
+  }
+  /// If the test has failed, prints why peers have ended. Often only one side knows the cause.
+  void explain_failure() {
+    if (!::testing::Test::HasFailure()) return;
+    for (const Status& why : std::exchange(unreported_closes_, {})) {
+      std::cout << "The peer of " << name_ << " ended: " << why.to_string() << '\n' << std::flush;
+    }
   }
 
   /// One local piece to one remote one. signal() is a write without bytes, which the peer receives
@@ -130,6 +143,10 @@ class TestPeer final : public TransportHandler {
   uint64_t checksummed_writes = 0;  // writes that arrived with checksums
   int closes = 0;
   std::function<void()> on_close;
+
+ private:
+  const char* const name_;
+  std::vector<Status> unreported_closes_;
 };
 
 /// A transport implementation to test.
@@ -157,6 +174,9 @@ class TransportContract : public ::testing::TestWithParam<TransportFactory> {
     ASSERT_TRUE(turn_until([this] { return a.peer != PeerId{} && b.peer != PeerId{}; }));
   }
   void TearDown() override {
+    // Before closing, which may crash if a failed test has left operations behind.
+    a.explain_failure();
+    b.explain_failure();
     if (!a.transport) return;
     CountingOp closed_a;
     CountingOp closed_b;
@@ -189,8 +209,8 @@ class TransportContract : public ::testing::TestWithParam<TransportFactory> {
     return there();
   }
   SystemClock clock;
-  TestPeer a{&clock};
-  TestPeer b{&clock};
+  TestPeer a{&clock, "a"};
+  TestPeer b{&clock, "b"};
 };
 
 inline std::vector<std::byte> random_bytes(Prng* prng, size_t count) {

@@ -12,7 +12,9 @@ namespace {
 
 TEST_P(TransportContract, a_cancelled_write_frees_its_memory_even_if_the_peer_is_frozen) {
   open();
-  Prng prng(3);
+  constexpr uint64_t kSeed = 3;
+  SCOPED_TRACE("seed " + std::to_string(kSeed));
+  Prng prng(kSeed);
   std::vector<std::byte> at_b(40 * kMiB, kPoison);
   const StatusOr<RegionId> region = b.register_region(at_b);
   ASSERT_TRUE(region.ok());

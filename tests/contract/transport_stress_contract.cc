@@ -93,14 +93,15 @@ class Stress {
     const Status status = slot.writes ? a_.write(slot.tag, there, local, slot.op.get())
                                       : a_.read(slot.tag, there, local, slot.op.get());
     slot.busy = status.ok();
-    ASSERT_TRUE(slot.busy) << status.to_string();
+    ASSERT_TRUE(slot.busy) << "transfer " << slot.tag << ": " << status.to_string();
   }
 
   void settle(size_t i) {
     Slot& slot = slots_[i];
     const bool ok = slot.op->result.ok();
     ASSERT_EQ(slot.op->runs, 1);
-    ASSERT_TRUE(ok || slot.op->result.code() == StatusCode::kCancelled);
+    ASSERT_TRUE(ok || slot.op->result.code() == StatusCode::kCancelled)
+        << "transfer " << slot.tag << ": " << slot.op->result.to_string();
     std::byte* const here = slot.local.data() + kGuard;
     if (!std::exchange(slot.poisoned, true)) {
       if (!slot.writes && ok) expect_noise(slot, here);
@@ -139,8 +140,10 @@ TEST_P(TransportContract, many_transfers_cancelled_at_random_move_their_bytes_an
   std::vector<std::byte> at_b(kSourceAt + kLargest, kPoison);
   const StatusOr<RegionId> region = b.register_region(at_b);
   ASSERT_TRUE(region.ok());
-  Stress stress(&a, &b, &at_b, *region, 20);
-  Prng prng(21);
+  constexpr uint64_t kSeed = 20;
+  SCOPED_TRACE("seed " + std::to_string(kSeed));
+  Stress stress(&a, &b, &at_b, *region, kSeed);
+  Prng prng(kSeed + 1);
   const Nanos end = clock.now() + seconds(240);
   while (!stress.over() && !HasFatalFailure() && clock.now() < end) {
     stress.step();

@@ -51,6 +51,8 @@ class SocketRequest {
   void cancel();
 
   bool in_flight() const { return running_ || cancelling_; }
+  /// Whether the I/O thread has yet to confirm the last cancel().
+  bool cancelling() const { return cancelling_; }
   /// What the negative result of the last request means. `call`: "send" or "receive".
   Status error_of(int32_t result, const char* call) const;
   /// After a zero-copy send: as IoOp.

@@ -20,6 +20,8 @@ constexpr size_t kSendBytesMin = 512 * kKiB;  // of several frames; less costs t
 constexpr size_t kIoThreadBytes =
     64 * kMiB;  // of one request on an I/O thread; each wakes the loop
 
+constexpr int kReleaseSteps = 4;  // in zero_copy_release_timeout
+
 void set_option(int fd, int level, int name, int value) {
   // Errors are ignored: these options only tune the connection.
   (void)::setsockopt(fd, level, name, &value, sizeof(value));
@@ -95,11 +97,6 @@ TcpConnection::TcpConnection(TcpShared* shared, Fd fd, uint32_t index, Owner* ow
       discard_(std::make_unique_for_overwrite<std::byte[]>(kDiscardBytes)),
       receiver_(this, {discard_.get(), kDiscardBytes}, shared->options.payload_bytes_max),
       zero_copy_(shared->options.zero_copy && shared->loop->has_zero_copy_send()),
-      release_timer_([this] {
-        owner_->failed(this, CloseReason::stalled,
-                       error(StatusCode::kUnavailable,
-                             "the peer did not release the memory of a cancelled write"));
-      }),
       receive_(shared->loop, [this](int32_t result) { on_received(result); }),
       send_(shared->loop, [this](int32_t result) { on_sent(result); }) {
   set_up_socket(fd_.get(), shared_->options);
@@ -306,19 +303,39 @@ void TcpConnection::on_sent(int32_t result) {
   shared_->loop->arm(&turn_end_, shared_->loop->now());
 }
 
-void TcpConnection::reclaim_frames(const std::function<bool(const OutFrame&)>& which) {
+void TcpConnection::reclaim_frames(const std::function<bool(const OutFrame&)>& which,
+                                   Nanos patience) {
   const uint64_t before = queue_.bytes();
   std::vector<EndedFrame> ended;
   const bool held = queue_.reclaim(which, &ended);
   shared_->metrics.queued_bytes.sub(before - queue_.bytes());
   if (held && send_.in_flight()) {
     send_.cancel();
-    if (sending_zero_copy_ && !closing_ && !release_timer_.armed()) {
-      shared_->loop->arm(&release_timer_,
-                         shared_->loop->now() + shared_->options.zero_copy_release_timeout);
+    if (release_timer_.armed()) {
+      release_left_ = std::min(release_left_, patience);
+    } else if (sending_zero_copy_ && !closing_) {
+      release_left_ = patience;
+      shared_->loop->arm(&release_timer_, shared_->loop->now() + release_step());
     }
   }
   owner_->frames_ended(ended);
+}
+
+Nanos TcpConnection::release_step() const {
+  return std::max(shared_->options.zero_copy_release_timeout / kReleaseSteps, Nanos(1));
+}
+
+/// Counts only the steps in which this loop and the I/O thread both ran. While one of them waits
+/// for a CPU, the memory may be free already, and closing would not report that any sooner.
+void TcpConnection::on_release_step() {
+  if (!send_.cancelling()) release_left_ -= release_step();
+  if (release_left_ <= Nanos(0)) {
+    return owner_->failed(this, CloseReason::stalled,
+                          error(StatusCode::kUnavailable,
+                                "the peer did not acknowledge a cancelled zero-copy send in time"));
+  }
+  send_.cancel();  // its confirmation shows that the I/O thread runs
+  shared_->loop->arm(&release_timer_, shared_->loop->now() + release_step());
 }
 
 void TcpConnection::begin_close() {

@@ -124,8 +124,9 @@ class TcpConnection final : private FrameSink {
   void pump();
   /// For SendScheduler: starts a send of about `bytes_max` bytes and returns how many.
   size_t send_now(size_t bytes_max);
-  /// Reclaims the borrowed memory of queued frames; see TcpSendQueue::reclaim().
-  void reclaim_frames(const std::function<bool(const OutFrame&)>& which);
+  /// Reclaims the borrowed memory of queued frames; see TcpSendQueue::reclaim(). The connection
+  /// fails if the peer holds that of a zero-copy send for longer than `patience`.
+  void reclaim_frames(const std::function<bool(const OutFrame&)>& which, Nanos patience);
   /// Reclaims the destination of the payload that is being received. The rest of that payload is
   /// dropped. True: the memory is free now. False: payload_released() follows.
   bool release_payload();
@@ -152,6 +153,8 @@ class TcpConnection final : private FrameSink {
   void on_received(int32_t result);
   void on_sent(int32_t result);
   void arm_receive();
+  Nanos release_step() const;
+  void on_release_step();
   bool has_bytes_to_send() const { return !queue_.empty() || send_.has_unsent(); }
   /// True: the kernel refused only the zero-copy send, so the bytes can be sent normally.
   bool zero_copy_refused(int32_t result);
@@ -180,7 +183,8 @@ class TcpConnection final : private FrameSink {
   uint64_t release_frame_ = 0;  // the frame whose payload is to be released; 0: none
   Stall stall_;
 
-  Timer release_timer_;  // limits the wait for reclaimed zero-copy memory
+  Timer release_timer_{[this] { on_release_step(); }};  // runs while reclaimed memory is held
+  Nanos release_left_{0};                               // of the peer's time to release it
   Timer turn_end_{[this] { pump(); }};
 
   uint64_t sent_at_tick_ = 0;  // SocketRequest::progress() at the last tick()

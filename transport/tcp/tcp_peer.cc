@@ -9,6 +9,13 @@
 #include "transport/frames/transfer_check.h"
 
 namespace terrace {
+namespace {
+
+// A healthy peer may hold a zero-copy send for a delayed acknowledgement (40 ms or more), a
+// retransmission (200 ms or more) or its wait for a CPU. A cancel outlasts these. A quiesce cannot,
+// because a client's operation waits for it past its deadline.
+constexpr Nanos kCancelPatienceMin = seconds(1);
+}  // namespace
 
 TcpPeer::TcpPeer(PeerId id, TcpShared* shared, Host* host)
     : id_(id), shared_(shared), host_(host), deadline_([this] {
@@ -191,7 +198,9 @@ bool TcpPeer::cancel(Op* op) {
     }
     if (channel.connection->queue().holds(op)) {
       defer_completions_ = true;
-      channel.connection->reclaim_frames([op](const OutFrame& frame) { return frame.op == op; });
+      channel.connection->reclaim_frames(
+          [op](const OutFrame& frame) { return frame.op == op; },
+          std::max(shared_->options.zero_copy_release_timeout, kCancelPatienceMin));
       defer_completions_ = false;
       return true;
     }
@@ -208,9 +217,11 @@ void TcpPeer::quiesce(uint64_t tag, Op* op) {
       if (!incoming.releasing) unpin(&incoming);
     }
     defer_completions_ = true;
-    channel.connection->reclaim_frames([tag](const OutFrame& frame) {
-      return frame.type == FrameType::read_data && frame.tag == tag;
-    });
+    channel.connection->reclaim_frames(
+        [tag](const OutFrame& frame) {
+          return frame.type == FrameType::read_data && frame.tag == tag;
+        },
+        shared_->options.zero_copy_release_timeout);
     defer_completions_ = false;
   }
   if (may_access_memory(tag)) {

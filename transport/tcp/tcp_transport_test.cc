@@ -8,7 +8,10 @@
 #include <poll.h>
 #include <sys/socket.h>
 
+#include <atomic>
 #include <functional>
+#include <future>
+#include <thread>
 
 #include "base/limits.h"
 #include "base/system/handle.h"
@@ -295,6 +298,119 @@ TEST_F(TcpTransportTest, a_peer_that_stops_reading_is_closed) {
   }
   EXPECT_GT(unavailable, 0);
   EXPECT_EQ(server->metrics().closes[static_cast<size_t>(CloseReason::stalled)].get(), 1u);
+}
+
+/// A raw peer that does not read, and so holds the memory of a zero-copy send.
+class TcpHeldSendTest : public TcpTransportTest {
+ protected:
+  static constexpr uint64_t kTag = 7;
+  void SetUp() override {
+    loop = *Loop::create({}, &clock);
+    if (!loop->has_zero_copy_send()) GTEST_SKIP() << "this loop has no zero-copy send";
+  }
+  void TearDown() override {
+    if (server != nullptr) TcpTransportTest::TearDown();
+  }
+  void open(size_t io_threads) {
+    threads = *IoThreads::start(io_threads, {}, &clock);
+    start({.io_threads = threads.get()});
+    session = raw_session(2);
+    const int bytes = 64 * kKiB;
+    ASSERT_EQ(::setsockopt(session[1].get(), SOL_SOCKET, SO_RCVBUF, &bytes, sizeof(bytes)), 0);
+    ASSERT_TRUE(
+        turn_until([&] { return server->metrics().bytes_out.get() == 2 * kFrameHeaderBytes; }));
+  }
+  /// True once payload has arrived, unless the kernel refused to send it without a copy.
+  bool send_is_held() {
+    const auto has_payload = [&] {
+      std::byte start[kKiB];
+      return ::recv(session[1].get(), start, kKiB, MSG_PEEK | MSG_DONTWAIT) == ssize_t{kKiB};
+    };
+    EXPECT_TRUE(turn_until(has_payload));
+    return server->metrics().zero_copy_fallbacks.get() == 0;
+  }
+  void request_read() {
+    std::vector<std::byte> body(kRemoteSpanBytes);
+    encode({&whole, 1}, body);
+    put(session[1], FrameHeader{.type = FrameType::read,
+                                .kind = 1,
+                                .tag = kTag,
+                                .body_bytes = kRemoteSpanBytes,
+                                .immediate = kMiB});
+    put(session[1], body);
+  }
+  void turn_for(Nanos time) {
+    turn_until([] { return false; }, time);
+  }
+  uint64_t stalled() const {
+    return server->metrics().closes[static_cast<size_t>(CloseReason::stalled)].get();
+  }
+  void expect_cancel_to_wait(size_t io_threads) {
+    open(io_threads);
+    const iovec from{memory.data(), kMiB};
+    const Transport::Write write{
+        .tag = kTag, .body = {}, .targets = {&whole, 1}, .from = {&from, 1}};
+    ASSERT_TRUE(server->write(handler.peers.back(), write, &op).ok());
+    if (!send_is_held()) GTEST_SKIP() << kRefused;
+    server->cancel(&op);
+    turn_for(milliseconds(250));  // longer than the first retransmission takes
+    EXPECT_EQ(op.runs, 0);
+    // is_closed() reads what has arrived.
+    EXPECT_TRUE(turn_until([&] { return is_closed(session[1]) || op.runs == 1; }));
+    EXPECT_TRUE(op.result.ok()) << op.result.to_string();
+    EXPECT_EQ(stalled(), 0u);
+  }
+
+  static constexpr const char* kRefused = "the kernel refused a zero-copy send: RLIMIT_MEMLOCK";
+  const RemoteSpan whole{RegionId{1}, 0, kMiB};
+  std::unique_ptr<IoThreads> threads;
+  std::vector<Fd> session;
+  TestOp op;
+};
+
+TEST_F(TcpHeldSendTest, a_cancel_waits_for_a_peer_that_reads_late) {
+  expect_cancel_to_wait(0);
+}
+
+TEST_F(TcpHeldSendTest, a_cancel_on_an_io_thread_waits_for_a_peer_that_reads_late) {
+  expect_cancel_to_wait(1);
+}
+
+TEST_F(TcpHeldSendTest, a_quiesce_soon_closes_the_peer_but_not_for_one_pause_of_the_loop) {
+  open(0);
+  request_read();
+  if (!send_is_held()) GTEST_SKIP() << kRefused;
+  server->quiesce(handler.peers.back(), kTag, &op);
+  const Nanos limit = TcpOptions().zero_copy_release_timeout;
+  std::this_thread::sleep_for(2 * limit);
+  loop->turn(Nanos(0));
+  EXPECT_EQ(stalled(), 0u);
+  for (int i = 0; i < 4; ++i) {
+    std::this_thread::sleep_for(limit / 4);
+    loop->turn(Nanos(0));
+  }
+  EXPECT_EQ(stalled(), 1u);
+  EXPECT_TRUE(turn_until([&] { return op.runs == 1; }));
+}
+
+TEST_F(TcpHeldSendTest, a_late_io_thread_does_not_count_against_the_peer) {
+  open(1);
+  request_read();
+  if (!send_is_held()) GTEST_SKIP() << kRefused;
+  std::promise<void> resume;
+  std::atomic<bool> blocked{false};
+  const auto block = [&blocked, resumed = resume.get_future().share()] {
+    blocked = true;
+    resumed.wait();
+  };
+  ASSERT_TRUE(threads->next()->post(block).ok());
+  while (!blocked) std::this_thread::yield();
+  server->quiesce(handler.peers.back(), kTag, &op);
+  turn_for(5 * TcpOptions().zero_copy_release_timeout);
+  EXPECT_EQ(stalled(), 0u);
+  resume.set_value();
+  EXPECT_TRUE(turn_until([&] { return op.runs == 1; }));
+  EXPECT_EQ(stalled(), 1u);
 }
 
 TEST_F(TcpTransportTest, too_many_reads_close_their_sender) {
