@@ -207,7 +207,8 @@ std::vector<TransportOption> tcp_option_table(TcpOptions* o) {
       ranged({"tcp_zero_copy_bytes_min", 4 * kKiB, kGiB}, &o->zero_copy_bytes_min,
              "Smallest zero-copy send"),
       ranged({"tcp_zero_copy_release_timeout_ms", 1, kHourMs}, &o->zero_copy_release_timeout,
-             "Time after the cancel of a zero-copy send until the peer is closed"),
+             "Time until a peer that holds a cancelled zero-copy send is closed. At least 1 s on a "
+             "node"),
       ranged({"tcp_send_queue_bytes_max", kMiB, kGiB}, &o->send_queue_bytes_max,
              "Limit of unsent bytes for one peer"),
       ranged({"tcp_message_queue_max", 64, kQueueEntriesMax}, &o->message_queue_max,

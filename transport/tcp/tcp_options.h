@@ -30,9 +30,9 @@ struct TcpOptions {
   Nanos receive_stall_timeout = seconds(30);
   bool zero_copy = true;  // used where the kernel supports it and really avoids the copy
   uint32_t zero_copy_bytes_min = 64u << 10;
-  /// The memory of a zero-copy send is free only when the peer has received the bytes. If a
-  /// cancelled one takes longer than this, the transport closes the peer's connections, because
-  /// nothing else frees the memory.
+  /// The memory of a zero-copy send is free only when the peer has received the bytes. If that
+  /// takes longer than this after a quiesce(), the transport closes the peer's connections, because
+  /// nothing else frees the memory. After a cancel() it waits for at least a second.
   Nanos zero_copy_release_timeout = milliseconds(20);
   uint32_t socket_buffer_bytes = 0;  // 0: the kernel's own tuning
   /// Payload that one connection sends, and receives, per turn of the loop at most: one frame, some

@@ -306,7 +306,7 @@ class TcpHeldSendTest : public TcpTransportTest {
   static constexpr uint64_t kTag = 7;
   void SetUp() override {
     loop = *Loop::create({}, &clock);
-    if (!loop->has_zero_copy_send()) GTEST_SKIP() << "this loop has no zero-copy send";
+    if (!loop->has_zero_copy_send()) GTEST_SKIP() << "no io_uring, or the kernel is too old";
   }
   void TearDown() override {
     if (server != nullptr) TcpTransportTest::TearDown();
@@ -361,7 +361,7 @@ class TcpHeldSendTest : public TcpTransportTest {
     EXPECT_EQ(stalled(), 0u);
   }
 
-  static constexpr const char* kRefused = "the kernel refused a zero-copy send: RLIMIT_MEMLOCK";
+  static constexpr const char* kRefused = "the kernel refused a zero-copy send: raise memlock";
   const RemoteSpan whole{RegionId{1}, 0, kMiB};
   std::unique_ptr<IoThreads> threads;
   std::vector<Fd> session;
