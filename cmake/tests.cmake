@@ -22,17 +22,22 @@
 # An entry with the label "timed" runs while no other does. Tests whose names begin with timed_ get such
 # an entry, NAME.timed.
 #
-# Plain tools/test leaves out the label "extended": tests that need more than tools/dev/packages.txt, or
-# much time. It builds the target quick_tests, and `tools/test extended` the target extended_tests.
+# Plain tools/test builds the target quick_tests, and leaves out three labels. Each has a preset of
+# tools/test. "timed" is the first. "thorough" is for tests that would make it too slow, such as the
+# entries on epoll. "extended" is for tests that need more than tools/dev/packages.txt, or minutes.
+#
+# A test that asks is_long_run() for its number of seeds gets the label "seeds".
 #
 # CI runs the preset asan in three parts. Each has a target, and the first two have a label of the
 # same name: storage_part needs no gRPC, system_part starts processes, and rest_part is all else.
 set(TERRACE_TEST_KIND unit)
 set(TERRACE_TESTS "unit;system;crash;fuzz;s3;script;unsanitized" CACHE STRING
     "Kinds of tests that are built and run")
-foreach(target quick_tests extended_tests storage_part system_part rest_part)
+foreach(target quick_tests thorough_tests extended_tests seeds_tests slow_tests storage_part
+               system_part rest_part)
   add_custom_target(${target})
 endforeach()
+add_dependencies(thorough_tests quick_tests)
 include(CheckLinkerFlag)
 check_linker_flag(CXX -fuse-ld=lld TERRACE_HAS_LLD)
 set(TERRACE_REPORTS ${PROJECT_BINARY_DIR}/reports)  # JUnit XML of each entry, for tools/dev/count-tests
@@ -79,8 +84,11 @@ function(terrace_test path)
   if(NOT TERRACE_TEST_KIND IN_LIST TERRACE_TESTS)
     return()
   endif()
-  if(NOT "${ARG_LABELS}" MATCHES "rdma|slow")  # .ci/run and tools/check-long build those by name
+  if(NOT "${ARG_LABELS}" MATCHES "rdma|slow")  # their steps build those by name
     set_target_properties(${program} PROPERTIES EXCLUDE_FROM_ALL OFF)
+  endif()
+  if(slow IN_LIST ARG_LABELS)
+    add_dependencies(slow_tests ${program})
   endif()
   if(TERRACE_TEST_KIND STREQUAL crash)
     list(APPEND ARG_LABELS crash)
@@ -91,8 +99,15 @@ function(terrace_test path)
     add_dependencies(${part} ${program})
     if(extended IN_LIST ARG_LABELS)
       add_dependencies(extended_tests ${program})
+    elseif("${ARG_LABELS}" MATCHES "timed|thorough")
+      add_dependencies(thorough_tests ${program})
     elseif(NOT crash IN_LIST ARG_LABELS)
       add_dependencies(quick_tests ${program})
+    endif()
+    terrace_sources_match(has_seeds "is_long_run\\(" ${sources})
+    if(has_seeds)
+      list(APPEND ARG_LABELS seeds)
+      add_dependencies(seeds_tests ${program})
     endif()
   endif()
   if(NOT ARG_TIMEOUT_S)
@@ -112,9 +127,11 @@ function(terrace_test path)
   foreach(loop ${loops})
     foreach(shard RANGE 1 ${ARG_SHARDS})
       set(entry ${name})
+      set(labels ${ARG_LABELS})
       set(environment "GTEST_TOTAL_SHARDS=${ARG_SHARDS}")
       if(loop STREQUAL epoll)
         string(APPEND entry .epoll)
+        list(APPEND labels thorough)
         list(APPEND environment "TERRACE_EVENT_LOOP=epoll")
       endif()
       if(ARG_SHARDS GREATER 1)
@@ -122,10 +139,10 @@ function(terrace_test path)
       endif()
       math(EXPR index "${shard} - 1")
       list(APPEND environment "GTEST_SHARD_INDEX=${index}")
-      terrace_test_entry(${entry} "${filter}-*.timed_*" "${ARG_LABELS}" "${environment}")
+      terrace_test_entry(${entry} "${filter}-*.timed_*" "${labels}" "${environment}")
     endforeach()
   endforeach()
-  terrace_has_timed_tests(has_timed ${sources})
+  terrace_sources_match(has_timed "^(TEST.*,| +) timed_" ${sources})
   if(has_timed)
     string(REPLACE ".*" ".timed_*" filter "${filter}")
     string(REGEX REPLACE "^\\*$" "*.timed_*" filter "${filter}")
@@ -175,9 +192,11 @@ function(terrace_part_of_tests out)
   endif()
 endfunction()
 
-function(terrace_has_timed_tests out)
+# Whether a line of one of the sources matches the regular expression.
+function(terrace_sources_match out expression)
+  set(${out} FALSE PARENT_SCOPE)
   foreach(source ${ARGN})
-    file(STRINGS ${source} lines REGEX "^(TEST.*,| +) timed_")
+    file(STRINGS ${source} lines REGEX "${expression}")
     if(lines)
       set(${out} TRUE PARENT_SCOPE)
     endif()

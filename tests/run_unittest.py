@@ -4,20 +4,28 @@ Usage: run_unittest.py REPORT SCRIPT [ARGUMENT]..."""
 import pathlib
 import runpy
 import sys
+import time
 import unittest
 import xml.etree.ElementTree as ET
 
 REPORT, SCRIPT = map(pathlib.Path, sys.argv[1:3])
+SUPPORT_PARENT = pathlib.Path(__file__).resolve().parents[1] / "python/tests"
 
 
 class ReportingResult(unittest.TextTestResult):
     def __init__(self, *arguments, **named):
         super().__init__(*arguments, **named)
-        self.started = []
+        self.started = {}
+        self.seconds = {}
 
     def startTest(self, test):
         super().startTest(test)
-        self.started.append(test)
+        self.started[test] = time.monotonic()
+
+    def stopTest(self, test):
+        now = time.monotonic()  # Python 3.12 stops a skipped test without starting it
+        self.seconds[test] = now - self.started.get(test, now)
+        super().stopTest(test)
 
     def stopTestRun(self):
         super().stopTestRun()
@@ -29,6 +37,7 @@ class ReportingResult(unittest.TextTestResult):
         for test, outcome in outcomes.items():
             name = test.id().removeprefix("__main__.")
             case = ET.SubElement(suite, "testcase", classname=SCRIPT.stem, name=name)
+            case.set("time", f"{self.seconds.get(test, 0):.3f}")
             if outcome:
                 ET.SubElement(case, outcome[0], message=ascii(outcome[1])[1:-1])
         REPORT.parent.mkdir(parents=True, exist_ok=True)
@@ -37,5 +46,5 @@ class ReportingResult(unittest.TextTestResult):
 
 unittest.TextTestRunner.resultclass = ReportingResult
 sys.argv = sys.argv[2:]
-sys.path[0] = str(SCRIPT.parent)
+sys.path[:1] = [str(SCRIPT.parent), str(SUPPORT_PARENT)]
 runpy.run_path(str(SCRIPT), run_name="__main__")

@@ -12,6 +12,6 @@ if(ibverbs_FOUND)
   target_sources(contract_optimized_tests PRIVATE transport_simulated_rdma.cc)
   target_link_libraries(contract_optimized_tests PRIVATE terrace_simulated_cards)
 endif()
-# Needs an RDMA device; .ci/run runs it in a virtual machine that has one.
+# Needs an RDMA device; tools/check-rdma runs it in a virtual machine that has one.
 terrace_test(transport_rdma_contract_test SOURCES ${transport_contract}
              DEPS terrace::transport LABELS rdma TIMEOUT_S 900)

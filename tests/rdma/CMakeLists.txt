@@ -1,4 +1,4 @@
-# These need an RDMA device; .ci/run runs them in a virtual machine that has some.
+# These need an RDMA device; tools/check-rdma runs them in a virtual machine that has some.
 if(ibverbs_FOUND)
   terrace_test(rdma_transport_test DEPS terrace::transport PkgConfig::ibverbs LABELS rdma)
   terrace_test(rdma_faults_test SOURCES rdma_device_test.cc rdma_paths_test.cc
