@@ -48,11 +48,13 @@ def main():
     )
     parser.add_argument("names", nargs="*", help=f"of {', '.join(known)}")
     parser.add_argument("--all", action="store_true", help="all cells, not the sample")
+    parser.add_argument("--without", choices=known, metavar="NAME", help="a row or a column")
     parser.add_argument("--write", action="store_true", help="change the page where it differs")
     parser.add_argument("--jobs", type=int, default=2, help="cells that run at once; default: 2")
     options = parser.parse_args()
     rows, columns = ([name for name in of if name in options.names] or of for of in axes)
     cells = [(r, c) for r, c in (CELLS if options.all else SAMPLE) if r in rows and c in columns]
+    cells = [cell for cell in cells if options.without not in cell]
     if not cells or set(options.names) - set(known):
         parser.error(f"no cell has {', '.join(options.names)}; see --help")
     for name in SHARED_MODULES:
