@@ -1,39 +1,32 @@
-"""Which files changed, and which files use which. For tools/lint and tools/check-changed. All names
-are relative to the root of the checkout."""
+"""Which files the checkout has, and which files use which. All names are relative to its root."""
 
 import collections
 import functools
+import os
 import pathlib
 import re
 import subprocess
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+CACHE = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache") / "terrace"
 _INCLUDE = re.compile(r'^#include "([^"]+)"', re.MULTILINE)
 
 
-def _git(*arguments: str) -> set[str]:
-    command = ["git", "-C", str(ROOT), arguments[0], "-z", *arguments[1:]]
-    names = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
-    return set(filter(None, names.split("\0")))
+def list_files() -> frozenset[str]:
+    """The files that exist now and that git does not ignore, tracked or not."""
+    command = ["git", "-C", str(ROOT), "ls-files", "-z", "-co", "--exclude-standard"]
+    names = os.fsdecode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
+    return frozenset(name for name in names.split("\0") if (ROOT / name).is_file())
 
 
 @functools.cache
 def all_files() -> frozenset[str]:
-    names = _git("ls-files", "--cached", "--others", "--exclude-standard")
-    return frozenset(name for name in names if (ROOT / name).is_file())
+    """What list_files() gave at the first call."""
+    return list_files()
 
 
 def cpp_files() -> set[str]:
     return {name for name in all_files() if name.endswith((".cc", ".h"))}
-
-
-def changed_files(commit: str) -> set[str]:
-    """What differs from the commit, untracked files too. Everything, if git lacks the commit."""
-    try:
-        changed = _git("diff", "--name-only", "--find-renames", commit, "--")
-    except subprocess.CalledProcessError:
-        return set(all_files())
-    return changed | _git("ls-files", "--others", "--exclude-standard")
 
 
 @functools.cache

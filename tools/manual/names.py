@@ -11,6 +11,7 @@ from manual.pages import CODE_BLOCK, GENERATED, ROOT, Pages, code_spans, prose_o
 from manual.programs import FLAG, Programs
 
 _PRODUCT = ("base", "client", "cluster", "kernels", "server", "storage", "tools", "transport")
+_SCRIPT_FOLDERS = ("tools/checks/*", "tools/dev/*", "python/benchmarks/*", "tests/vectors/*")
 _SNAKE = r"[a-z][a-z0-9]*(?:_[a-z0-9]+)+"
 _ADVICE = re.compile(rf"(?i:\b(?:raise|lower|set|option|unset|enlarge|give)) [`\"]?({_SNAKE})\b")
 _NAMED_TEST = re.compile(r"`[\w/]+\.(?:cc|py)` `\w+`|`\w+_test`")
@@ -39,7 +40,7 @@ def _foreign() -> frozenset[str]:
 def _script_flags() -> frozenset[str]:
     """Of the scripts and benchmarks, which do not all run without an engine."""
     flags = set()
-    for path in _files("tools/*", "tools/dev/*", "python/benchmarks/*", "tests/vectors/*"):
+    for path in _files("tools/*", *_SCRIPT_FOLDERS):
         flags |= set(FLAG.findall(path.read_text()))
     for path in _files("python/terrace/**/*.py", "python/tests/*/__main__.py"):
         flags |= set(re.findall(r'add_argument\(\s*"(--[\w-]+)"', path.read_text()))

@@ -1,0 +1,188 @@
+"""Runs steps, records their outcomes, and sums a run up."""
+
+import os
+import pathlib
+import random
+import shutil
+import time
+from collections.abc import Iterable, Mapping, Sequence
+
+from dev.history import head
+from dev.source_graph import ROOT
+
+from checks import reports
+from checks.inputs import Snapshot
+from checks.plan import (
+    COMPILING_MINUTES,
+    Plan,
+    Reason,
+    Standing,
+    cold_minutes,
+    still_fits,
+)
+from checks.process import run_command
+from checks.records import Outcome, Record, Records
+from checks.table import Build, Level, Step
+
+_REPORTS = ROOT / "build/reports"
+_CANNOT_RUN_HERE = 77  # an exit code
+_SEEDS = 32768
+# A step hangs if it takes so many times its minutes. One that has no deadline gets an hour or more.
+_HANG_FACTOR = 3
+_LEAST_LIMIT_MINUTES = 60
+
+
+def _results_in(folder: pathlib.Path) -> list[reports.Result]:
+    folders = sorted({report.parent for report in folder.rglob("*.xml")})
+    results = (result for each in folders for result in reports.read_folder(each))
+    return reports.merged(map(reports.excuse_etcd, results))
+
+
+def _seed_for(standing: Standing) -> int:
+    """A step that has failed gets the same seed again."""
+    if os.environ.get("TERRACE_SEED"):
+        return int(os.environ["TERRACE_SEED"])
+    return standing.failure.seed if standing.failure else random.randrange(_SEEDS)
+
+
+class Runner:
+    """One run. folders is that of the table."""
+
+    def __init__(self, records: Records, folders: Mapping[str, str]) -> None:
+        self._records = records
+        self._folders = folders
+        self._begin = time.monotonic()
+        self._built: set[Build] = set()
+        self._results: list[reports.Result] = []
+        self._passed: list[str] = []
+        self._failed: list[str] = []
+        self._skipped: list[str] = []
+        self._put_off: list[str] = []
+        self._notes: list[str] = []
+
+    def run_plan(self, plan: Plan, budget_minutes: float) -> None:
+        for standing, obstacle in plan.put_off:
+            self._postpone(standing, obstacle)
+        for standing in plan.chosen:
+            elapsed = self._elapsed_seconds() / 60
+            if not still_fits(standing, self._built, elapsed, budget_minutes):
+                self._postpone(standing, f"the run had already taken {elapsed:.0f} minutes")
+            elif standing.reason == Reason.GATE:
+                self.run_step(standing)
+            else:
+                self.run_step(standing, budget_minutes + COMPILING_MINUTES - elapsed)
+
+    def run_step(self, standing: Standing, minutes_left: float | None = None) -> None:
+        """minutes_left: until the end of the run, if it has a budget."""
+        step = standing.step
+        hang_minutes = _HANG_FACTOR * cold_minutes(step, self._built)
+        limit_minutes = minutes_left or max(hang_minutes, _LEAST_LIMIT_MINUTES)
+        seed = _seed_for(standing)
+        folder = _REPORTS / step.name
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        log = folder / "output.log"
+        with_seed = f", TERRACE_SEED={seed}" if "$seed" in step.command else ""
+        print(f"=== {step.name}, at {self._elapsed_seconds():.0f} s{with_seed}", flush=True)
+
+        hashes = Snapshot(self._folders).hashes(step)
+        commit = head()
+        begin = time.monotonic()
+        variables = {"TERRACE_REPORTS": str(folder)}
+        code = run_command(f"seed={seed}; {step.command}", variables, log, 60 * limit_minutes)
+        seconds = time.monotonic() - begin
+        self._built |= step.needs
+
+        results = _results_in(folder)
+        self._results += results
+        has_failed_test = any(result.is_failure for result in results)
+        if code is None and limit_minutes < hang_minutes and not has_failed_test:
+            self._postpone(standing, f"the end of the run stopped it after {seconds:.0f} s")
+            return
+        if code == _CANNOT_RUN_HERE and not has_failed_test:
+            last_line = log.read_text(errors="replace").strip().rpartition("\n")[2]
+            self._skip(step, last_line)
+            return
+        outcome = Outcome.PASSED if code == 0 and not has_failed_test else Outcome.FAILED
+        record = Record(outcome, *hashes, commit.name, commit.time, time.time(), seconds, seed)
+        if outcome == Outcome.FAILED:
+            self._records.add(step.name, record, results, log)
+            cause = "it hung" if code is None else f"exit code {code}" if code else "a test failed"
+            kept = self._records.log_of(step.name, hashes.inputs)
+            print(f"=== {step.name}: FAILED after {seconds:.0f} s", flush=True)
+            self._fail(step, f"{cause}{with_seed}. Its output is in {kept}")
+            return
+        print(f"=== {step.name}: passed in {seconds:.0f} s", flush=True)
+        self._passed.append(step.name)
+        if Snapshot(self._folders).hashes(step) == hashes:
+            self._records.add(step.name, record, results, log)
+        else:
+            self._notes.append(f"not recorded: {step.name}: its inputs changed while it ran")
+
+    def check_release(self, steps: Sequence[Step]) -> None:
+        """Fails each of the steps that has no pass with the present inputs, or whose pass has left
+        out a test that no other step ran."""
+        snapshot = Snapshot(self._folders)
+        results_of = {}
+        for step in steps:
+            inputs = snapshot.hashes(step).inputs
+            outcomes = [
+                each.outcome for each in self._records.of(step.name) if each.inputs == inputs
+            ]
+            results = self._records.results_of(step.name, inputs)
+            if outcomes == [Outcome.PASSED] and results is not None:
+                results_of[step] = results
+            elif step.name not in self._failed:
+                self._fail(step, "a release needs its pass with the present inputs")
+                if results is None:
+                    self._records.discard(step.name, inputs)
+        self._results += [result for results in results_of.values() for result in results]
+        barring = {test.name for test in reports.merged(self._results) if test.bars_a_release}
+        for step, results in results_of.items():
+            left_out = [test for test in results if test.name in barring and test.bars_a_release]
+            # A step without a pass may be the one that runs these tests.
+            if left_out and len(results_of) == len(steps):
+                self._records.discard(step.name, snapshot.hashes(step).inputs)
+                first = left_out[0]
+                self._fail(step, f"it skipped {len(left_out)} tests: {first.name}: {first.reason}")
+
+    def note(self, lines: Iterable[str]) -> None:
+        self._notes += lines
+
+    def finish(self) -> bool:
+        """Prints the summary. Returns whether the run has passed."""
+        print("=== summary")
+        if self._results:
+            print(*reports.summary(reports.merged(self._results)), sep="\n")
+        for line in self._notes:
+            print(line)
+        if self._put_off:
+            print(f"to run what was put off: .ci/run {' '.join(self._put_off)}")
+        counts = {"passed": self._passed, "failed": self._failed}
+        counts |= {"skipped": self._skipped, "put off": self._put_off}
+        listed = ", ".join(f"{word} {len(names)}" for word, names in counts.items())
+        print(f"steps: {listed}; {self._elapsed_seconds():.0f} s in all", flush=True)
+        return not self._failed
+
+    def _elapsed_seconds(self) -> float:
+        return time.monotonic() - self._begin
+
+    def _fail(self, step: Step, why: str) -> None:
+        self._failed.append(step.name)
+        self._notes.append(f"FAILED: {step.name}: {why}")
+
+    def _skip(self, step: Step, why: str) -> None:
+        print(f"=== {step.name}: skipped", flush=True)
+        if step.level == Level.GATE:
+            self._fail(step, f"the gate must run: {why}")
+            return
+        self._skipped.append(step.name)
+        self._notes.append(f"skipped: {step.name}: {why}")
+
+    def _postpone(self, standing: Standing, why: str) -> None:
+        step = standing.step
+        if standing.failure and step.level != Level.LONG and not step.known_failure:
+            self._fail(step, f"it has failed before, and {why}. First pass .ci/run {step.name}")
+            return
+        self._put_off.append(step.name)
+        self._notes.append(f"put off: {step.name}: {why}")

@@ -1,0 +1,61 @@
+"""What git knows of the checkout's past. In a clone without history, every file has changed."""
+
+import os
+import subprocess
+from typing import NamedTuple
+
+from dev.source_graph import ROOT, list_files
+
+_RELEASES = ROOT / "tests/released/commits.txt"
+_COMMIT_MARK = "//"  # no file has this name
+
+
+class Commit(NamedTuple):
+    name: str
+    time: int  # in seconds since 1970
+
+
+def _git(*arguments: str) -> str | None:
+    """The output, or None if git fails."""
+    done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True, check=False)
+    return os.fsdecode(done.stdout) if done.returncode == 0 else None
+
+
+def head() -> Commit:
+    said = _git("log", "-1", "--no-show-signature", "--format=%h %ct") or "none 0"
+    name, time = said.split()
+    return Commit(name, int(time))
+
+
+def last_release() -> str:
+    """The hash of the newest released commit. A shallow clone may lack that commit."""
+    lines = (line.partition("#")[0].strip() for line in _RELEASES.read_text().splitlines())
+    return [line for line in lines if line][-1]
+
+
+def _differing_from(commit: str) -> set[str] | None:
+    """Deleted and untracked files too. None if git lacks the commit."""
+    changed = _git("diff", "-z", "--name-only", "--no-renames", commit, "--")
+    if changed is None:
+        return None
+    untracked = _git("ls-files", "-z", "--others", "--exclude-standard") or ""
+    return set(filter(None, (changed + untracked).split("\0")))
+
+
+def change_ages(commit: str) -> dict[str, int]:
+    """For each file that differs from the commit: 0 if its change is not committed, 1 if HEAD has
+    changed it, 2 if the commit before has, and so on. If git lacks the commit, all files differ."""
+    differing = _differing_from(commit)
+    commits = "HEAD" if differing is None else f"{commit}..HEAD"
+    ages = dict.fromkeys(_differing_from("HEAD") or (), 0)
+    log = _git("log", "-z", "--name-only", "--no-renames", f"--format={_COMMIT_MARK}%n", commits)
+    age = 0
+    for word in (log or "").split("\0"):
+        name = word.strip("\n")
+        if name == _COMMIT_MARK:
+            age += 1
+        else:
+            ages.setdefault(name, age)
+    return {
+        name: ages.get(name, age) for name in (list_files() if differing is None else differing)
+    }
