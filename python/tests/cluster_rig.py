@@ -8,7 +8,8 @@ import json
 import subprocess
 
 import terrace
-from several_nodes import each_key, until
+from several_nodes import each_key
+from support.waiting import until
 from terrace import programs
 from terrace.local_node import LocalNode
 

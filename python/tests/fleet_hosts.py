@@ -11,7 +11,7 @@ import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from several_nodes import until
+from support.waiting import until
 from terrace import programs
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, EVENTS, VllmServer
 from terrace.local_node import LocalNode

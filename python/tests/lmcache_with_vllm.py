@@ -10,10 +10,10 @@ import pathlib
 import socket
 import subprocess
 import sys
-import time
 import urllib.request
 
 import pytest
+from support.waiting import until
 
 for module in ("lmcache", "vllm"):
     pytest.importorskip(
@@ -89,16 +89,17 @@ def lmcache_server(endpoint, log):
 
 
 def wait_for(url, server):
-    end = time.monotonic() + 120
-    while time.monotonic() < end and server.poll() is None:
+    def answers():
+        assert server.poll() is None, "the LMCache server has ended"
         try:
             with urllib.request.urlopen(url, timeout=1):
-                return
+                return True
         except urllib.error.HTTPError:
-            return
+            return True
         except OSError:
-            time.sleep(0.2)
-    raise AssertionError("the LMCache server is not ready")
+            return False
+
+    until(answers, "the LMCache server is ready", 120, pause=0.2)
 
 
 def ask(model, port, log):

@@ -21,7 +21,7 @@ import tomllib
 from fleet_hosts import DIRECT
 from huggingface_hub import snapshot_download
 from manual_examples import ROOT
-from several_nodes import until
+from support.waiting import until
 from terrace.evaluation.vllm_server import metric_at
 
 sys.path.append(str(ROOT / "tests/partitions"))

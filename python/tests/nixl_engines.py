@@ -16,6 +16,7 @@ from matrix.engine import HANG_SECONDS, MatrixEngine, fill_with_noise
 from matrix.faults import wrap
 from matrix.processes import FORK, Child
 from nixl_packages import ON_LOOPBACK, PACKAGES
+from support.waiting import step_until
 from terrace.engines import vllm_plugin
 from terrace.evaluation.vllm_server import _free_port
 from vllm import SamplingParams
@@ -61,13 +62,13 @@ class _Engine(MatrixEngine):
         return nixl.connector_worker, ours._worker
 
     def _step_until(self, holds):
-        end = time.monotonic() + HANG_SECONDS
-        while not holds():
-            assert time.monotonic() < end, "the engine hangs"
+        def step():
             for output in self.llm.llm_engine.step():
                 self._output = output
             if not self.scheduler.running:
                 time.sleep(0.003)
+
+        step_until(holds, step, "the engine makes progress", HANG_SECONDS)
 
     def fields_for_prefill(self):
         """As Dynamo sends them. It raises ValueError for a configuration that it does not know."""

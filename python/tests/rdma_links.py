@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace.local_node import LocalNode
 
 NETWORK = pathlib.Path("/sys/class/net")

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 import terrace
 from cluster_rig import BLOCKS, Cluster, Engine
-from several_nodes import until
+from support.waiting import until
 
 EARLIER = os.environ["TERRACE_EARLIER_BUILD"]
 READY_SECONDS = 10  # minReadySeconds of the chart

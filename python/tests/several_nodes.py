@@ -2,9 +2,9 @@
 conversations spread over them."""
 
 import contextlib
-import time
 
 import terrace
+from support.waiting import until  # noqa: F401 (the benchmarks import it from here)
 from terrace.local_node import LocalNode
 
 NODE = ("--dram-bytes", "64MiB", "--slab-bytes", "64MiB")
@@ -82,10 +82,3 @@ def homes(found):
     assert all(len(nodes) == 1 for nodes in found), found
     assert len(set().union(*found)) > 1, found
     return [min(nodes) for nodes in found]
-
-
-def until(condition, what, seconds=60):
-    end = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < end, f"after {seconds} s still not: {what}"
-        time.sleep(0.05)

@@ -24,6 +24,7 @@ from sglang.srt.mem_cache.unified_cache.linker_factory import create_unified_cac
 from sglang.srt.mem_cache.unified_radix_cache import UnifiedRadixCache
 from sglang.srt.runtime_context import get_parallel
 from sglang.srt.sampling.sampling_params import SamplingParams
+from support.waiting import step_until
 
 _IDS = map(str, itertools.count())
 
@@ -99,11 +100,11 @@ class Tree:
         self.cache.insert(InsertParams(key=key, value=slots.long(), prev_prefix_len=cached))
 
     def until_unlocked(self):
-        end = time.monotonic() + 120
-        while self.cache.linker.pending_publications:
-            assert time.monotonic() < end
+        def step():
             time.sleep(0.005)
             self.cache.check_hicache_events()
+
+        step_until(lambda: not self.cache.linker.pending_publications, step, "saves end", 120)
 
     def flush(self):
         self.cache.reset()

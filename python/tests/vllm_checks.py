@@ -3,10 +3,10 @@
 import contextlib
 import functools
 import logging
-import time
 from unittest import mock
 
 from matrix.processes import in_own_process
+from support.waiting import step_until
 from vllm_engine import Engine, import_engine
 
 # A busy machine must not hide a hit.
@@ -60,12 +60,13 @@ def worker_side():
 
 def settle(engine):
     """Steps until the nodes have answered all saves."""
-    end = time.monotonic() + 20
-    while scheduler_of(engine).has_requests() or not all(
-        save.wait() for save in worker_side()._saves
-    ):
-        assert time.monotonic() < end
-        engine.llm.llm_engine.step()
+
+    def settled():
+        if scheduler_of(engine).has_requests():
+            return False
+        return all(save.wait() for save in worker_side()._saves)
+
+    step_until(settled, engine.llm.llm_engine.step, "the nodes have answered all saves", 20)
 
 
 def before_next_load(engine, call):

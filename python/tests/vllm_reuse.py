@@ -5,6 +5,7 @@ import time
 from dataclasses import dataclass
 
 import torch
+from support.waiting import step_until
 from vllm_checks import scheduler_of
 
 
@@ -21,10 +22,12 @@ class Reply:
 
 def forget(engine):
     """Ends all saves, and empties vLLM's own cache."""
-    end = time.monotonic() + 60
-    while scheduler_of(engine).has_requests():
-        assert time.monotonic() < end, "the connector needs steps for ever"
-        engine.llm.llm_engine.step()
+    step_until(
+        lambda: not scheduler_of(engine).has_requests(),
+        engine.llm.llm_engine.step,
+        "the connector needs no more steps",
+        60,
+    )
     assert engine.llm.reset_prefix_cache()
 
 

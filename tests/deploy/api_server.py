@@ -7,8 +7,9 @@ import pathlib
 import socket
 import subprocess
 import tempfile
-import time
 from collections.abc import Iterator
+
+from support.waiting import until
 
 KUBECTL = os.environ.get("KUBECTL", "kubectl")
 START_SECONDS = 180
@@ -63,10 +64,15 @@ def api_server() -> Iterator[pathlib.Path]:
             "--service-account-issuer=test", "--service-cluster-ip-range=10.96.0.0/24",
             "--disable-admission-plugins=ServiceAccount",  # no controller makes the accounts
         )  # fmt: skip
-        config, end = write_kubeconfig(folder, port), time.monotonic() + START_SECONDS
+        config = write_kubeconfig(folder, port)
         ready = [KUBECTL, "--kubeconfig", config, "get", "--raw", "/readyz"]
-        while subprocess.run(ready, capture_output=True, check=False).returncode != 0:
-            if server.poll() is not None or time.monotonic() > end:
-                raise AssertionError(f"no API server: {(folder / 'log').read_text()[-2000:]}")
-            time.sleep(0.5)
+
+        def log_tail() -> str:
+            return (folder / "log").read_text()[-2000:]
+
+        def answers() -> bool:
+            assert server.poll() is None, f"the API server has ended: {log_tail()}"
+            return subprocess.run(ready, capture_output=True, check=False).returncode == 0
+
+        until(answers, "the API server is ready", START_SECONDS, pause=0.5, details=log_tail)
         yield config

@@ -17,12 +17,12 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 import tomllib
 import unittest
 
 import kubernetes_validate
 import yaml
+from support.waiting import until
 
 os.environ.pop("PYTHONPATH", None)  # it has these two packages, and other programs bring their own
 
@@ -109,17 +109,21 @@ def running(program, arguments, variables, files):
 
 def wait_for_members(node, wanted):
     """Waits until the members are `wanted`: {name: state}. Returns them by name."""
-    until = time.monotonic() + 30
-    while True:
-        status = subprocess.run([PROGRAMS / "terrace", "--node", node, "cluster", "status", "--json"],
-                                env={"TERRACE_TOKEN": TOKEN}, capture_output=True, text=True,
-                                check=False)
-        members = {each["node_id"]: each for each in json.loads(status.stdout or "{}").get("nodes", [])}
-        if {name: each["state"] for name, each in members.items()} == wanted:
-            return members
-        if time.monotonic() > until:
-            raise AssertionError(f"the members are not {wanted}: {status.stdout}{status.stderr}")
-        time.sleep(0.1)
+    def status():
+        return subprocess.run([PROGRAMS / "terrace", "--node", node, "cluster", "status", "--json"],
+                              env={"TERRACE_TOKEN": TOKEN}, capture_output=True, text=True,
+                              check=False)
+
+    members = {}
+
+    def are_wanted():
+        nonlocal members
+        nodes = json.loads(status().stdout or "{}").get("nodes", [])
+        members = {each["node_id"]: each for each in nodes}
+        return {name: each["state"] for name, each in members.items()} == wanted
+
+    until(are_wanted, f"the members are {wanted}", 30, pause=0.1, details=status)
+    return members
 
 
 @functools.cache

@@ -12,7 +12,6 @@ import json
 import re
 import subprocess
 import tempfile
-import time
 import unittest
 
 import kubernetes_validate
@@ -31,6 +30,7 @@ from deploy_test import (
     run,
     running,
 )
+from support.waiting import until
 
 CHART = DEPLOY / "helm/terrace"
 EXAMPLE = DEPLOY / "helm/examples/vllm-and-router.yaml"
@@ -306,16 +306,13 @@ class Chart(unittest.TestCase):
         run(terrace, *probe[1:], env=environment("terrace") | here)
         admin = environment("terrace") | here
         admin["TERRACE_TOKEN"] = data_of(resources, "Secret", "terrace-admin")["token"]
-        end = time.monotonic() + 30
-        status = [terrace, "--json", "cluster", "status"]
-        while (
-            b'"up"'
-            not in subprocess.run(status, env=admin, capture_output=True, check=False).stdout
-        ):
-            self.assertLess(time.monotonic(), end, "the node has not joined")
-            time.sleep(0.1)
-        shown = subprocess.run(status, env=admin, capture_output=True, check=False).stdout
-        (member,) = json.loads(shown)["nodes"]
+
+        def status():
+            command = [terrace, "--json", "cluster", "status"]
+            return subprocess.run(command, env=admin, capture_output=True, check=False).stdout
+
+        until(lambda: b'"up"' in status(), "the node has joined", 30, pause=0.1)
+        (member,) = json.loads(status())["nodes"]
         port = resources["Service", "terrace-index"]["spec"]["ports"][0]["port"]
         self.assertEqual(member["index"], f"terrace-index.default.svc:{port}")
         run(terrace, "--tenant", "chat", "put", EXAMPLE, env=admin)

@@ -22,6 +22,8 @@ import unittest
 import urllib.error
 import urllib.request
 
+from support.waiting import until
+
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 PATIENCE_S = 60
 PASSWORD = "not a secret"
@@ -46,11 +48,7 @@ def read(url, headers=None, data=None, context=None):
 
 
 def wait_for(pattern, look):
-    until = time.monotonic() + PATIENCE_S
-    while not re.search(pattern, text := look()):
-        if time.monotonic() > until:
-            raise AssertionError(f"no {pattern!r} in {text}")
-        time.sleep(0.05)
+    until(lambda: re.search(pattern, look()), f"{pattern!r} is found", PATIENCE_S, details=look)
 
 
 class StoreTest(unittest.TestCase):
@@ -315,8 +313,8 @@ class WithEtcd(StoreTest):
         )
         controller.leads()
         servers[0].process.send_signal(signal.SIGSTOP)
-        until = time.monotonic() + lease_s + 1
-        while time.monotonic() < until:
+        end = time.monotonic() + lease_s + 1
+        while time.monotonic() < end:
             self.assertIn("\nterrace_controller_leads 1\n", controller.page("metrics"))
             time.sleep(0.05)
         controller.is_healthy()

@@ -16,6 +16,9 @@ import urllib.parse
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "python/tests"))  # this file also runs by itself
+from support.waiting import until
+
 RULES = ROOT / "deploy/prometheus/terrace.rules.yml"
 CONFIG = """
 global: {{scrape_interval: {interval}, evaluation_interval: {interval}}}
@@ -79,11 +82,7 @@ class MonitoredNode:
         self.scratch.cleanup()
 
     def wait_for(self, condition, what: str, seconds: float = 20) -> None:
-        until = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > until:
-                raise TimeoutError(f"not within {seconds} s: {what}")
-            time.sleep(0.05)
+        until(condition, what, seconds)
 
     def ask(self, path: str, **parameters: str) -> object:
         """`data` of an answer of Prometheus. ValueError: it refuses the question."""
@@ -129,9 +128,9 @@ def main(arguments: list[str]) -> int:
         return 2
     monitored = MonitoredNode(pathlib.Path(arguments[0]).resolve(), "2s")
     try:
-        until = time.monotonic() + float(arguments[1])
+        end = time.monotonic() + float(arguments[1])
         seed = 0
-        while time.monotonic() < until:
+        while time.monotonic() < end:
             monitored.load(seed := seed + 1, 60)
         return subprocess.call([part.replace("{url}", monitored.url) for part in arguments[2:]])
     finally:

@@ -20,6 +20,7 @@ import time
 import unittest
 
 from network import Network, NotPermittedError
+from support.waiting import until
 from turn import CONVERSATIONS, DEADLINE_S, Turn
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
@@ -166,12 +167,11 @@ class Partitions(NetworkCase):
         )
 
     def wait_for(self, condition, what):
-        until = time.monotonic() + PATIENCE_S
-        while not condition():
-            if time.monotonic() > until:
-                errors = {error for turn in self.turns[-CONVERSATIONS:] for error in turn.errors}
-                self.fail(f"not within {PATIENCE_S} s: {what}; {errors}{self.logs()}")
-            time.sleep(0.25)
+        def errors_and_logs():
+            errors = {error for turn in self.turns[-CONVERSATIONS:] for error in turn.errors}
+            return f"{errors}{self.logs()}"
+
+        until(condition, what, PATIENCE_S, pause=0.25, details=errors_and_logs)
 
     def wait_for_growth(self, host, name):
         before = self.metric(host, name)

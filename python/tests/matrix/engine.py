@@ -6,6 +6,7 @@ import time
 from dataclasses import dataclass
 
 import torch
+from support.waiting import step_until
 from vllm import PoolingParams, SamplingParams
 from vllm.platforms import current_platform
 from vllm_engine import Engine
@@ -134,10 +135,12 @@ class MatrixEngine(Engine):
 
     def forget(self):
         """Empties vLLM's own cache. Afterwards a block that is not loaded holds noise."""
-        end = time.monotonic() + HANG_SECONDS
-        while self.scheduler.has_requests() or self.core.batch_queue:
-            assert time.monotonic() < end, "the connector holds blocks for ever"
-            self.llm.llm_engine.step()
+        step_until(
+            lambda: not (self.scheduler.has_requests() or self.core.batch_queue),
+            self.llm.llm_engine.step,
+            "the connector holds no block",
+            HANG_SECONDS,
+        )
         assert self.llm.reset_prefix_cache()
         self.llm.collective_rpc(fill_with_noise)
 

@@ -11,6 +11,7 @@ from unittest import mock
 import repair_reference
 import stand_in
 import torch
+from support.waiting import until
 from terrace.engines.vllm_connector.scheduler import loads_in_flight, ways
 from terrace.engines.vllm_internals.identity import release
 from terrace.local_node import LocalNode
@@ -277,13 +278,17 @@ def check_repair(engine, folder, seed):
     lead, *documents = (random_tokens((seed, number), 60) for number in range(4))
     tokens, ranges = joined(lead, documents, [5, 6, 7, 8])
     engine.params = {"documents": ranges, "store": True}
-    end = time.monotonic() + RECOVERY_SECONDS
-    while True:  # until the nodes answer again, and have the documents
+    replies = []
+
+    def loads():
         engine.forget()
-        (said,) = engine.ask([tokens], 1)
-        if said.reuse["tokens_loaded"] == 180:
-            break
-        assert time.monotonic() < end, said.reuse
+        (reply,) = engine.ask([tokens], 1)
+        replies.append(reply)
+        return reply.reuse["tokens_loaded"] == 180
+
+    what = "the nodes answer again, and have the documents"
+    until(loads, what, RECOVERY_SECONDS, pause=0, details=lambda: replies[-1].reuse)
+    said = replies[-1]
     model = AutoModelForCausalLM.from_pretrained(folder, dtype=torch.float32)
     expected, repaired = repair_reference.next_token(model, tokens, ranges, "query")
     assert said.reuse["tokens_repaired"] == len(repaired)

@@ -11,7 +11,7 @@ import time
 import urllib.request
 
 from paced_loads import during_load
-from several_nodes import until
+from support.waiting import until
 from terrace.evaluation.vllm_server import _DIRECT, _free_port, metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
@@ -67,14 +67,15 @@ class Server:
         flags += [] if COMPILES else ["--enforce-eager"]
         process = FORK.Process(target=serve, args=([folder, *flags],))
         process.start()  # it ends with the process group of its setup
-        end = time.monotonic() + 3 * HANG_SECONDS
-        while True:
+
+        def answers():
             assert process.is_alive(), "the server has ended"
-            assert time.monotonic() < end, "the server does not start"
             with contextlib.suppress(OSError):
                 self._call("/health")
-                return
-            time.sleep(0.3)
+                return True
+            return False
+
+        until(answers, "the server has started", 3 * HANG_SECONDS, pause=0.3)
 
     def _call(self, path, body=None, rank=0):
         headers = {"Content-Type": "application/json", "X-data-parallel-rank": str(rank)}

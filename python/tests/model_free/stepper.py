@@ -2,7 +2,8 @@
 numbers of steps do not depend on the load of the machine."""
 
 import collections
-import time
+
+from support.waiting import step_until
 
 from model_free.engine import Engine
 from model_free.threads import Threads
@@ -39,10 +40,14 @@ class Stepper(Engine):
 
     def until(self, holds):
         """Returns the costs of each step."""
-        steps, end = [], time.monotonic() + _HANG_SECONDS
-        while not holds():
-            assert time.monotonic() < end, f"the engine makes no progress: {self.counters}"
-            steps.append(self.step())
+        steps = []
+        step_until(
+            holds,
+            lambda: steps.append(self.step()),
+            "the engine makes progress",
+            _HANG_SECONDS,
+            details=lambda: self.counters,
+        )
         return steps
 
     def drain(self):

@@ -7,10 +7,10 @@ import runpy
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 import terrace
+from support.waiting import until
 
 
 def demo(*options, **more):
@@ -43,8 +43,7 @@ def test_running_node_is_not_killed(node):
 def test_interrupted(tmp_path):
     """Ctrl-C ends the node, too, and removes its files."""
     running = demo("--directory", str(tmp_path), start_new_session=True)
-    while not list(tmp_path.glob("*/*")):
-        time.sleep(0.01)
+    until(lambda: list(tmp_path.glob("*/*")), "the node has files", 600, pause=0.01)
     os.killpg(running.pid, signal.SIGINT)
     output, errors = running.communicate(timeout=60)
     assert running.returncode == 128 + signal.SIGINT, output + errors

@@ -6,7 +6,6 @@ import json
 import pathlib
 import subprocess
 import sys
-import time
 
 import openai
 import pytest
@@ -14,6 +13,7 @@ import terrace
 import terrace.rag
 import vllm_engine
 from paced_loads import during_load
+from support.waiting import until
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, VllmServer
 from terrace.local_node import LocalNode
 from terrace.programs import path_of
@@ -114,11 +114,11 @@ def test_the_answer_stays_when_the_node_is_killed_during_a_load(server, node, co
     prompt = vllm_engine.prompt(2, 100)["prompt_token_ids"]
     right = server.complete(prompt, 8)["answer"]
 
+    def hits():
+        return not server.forget() and server.complete(prompt, 1)["cached_tokens"] >= 96
+
     def kill_meets_a_load():
-        end = time.monotonic() + 60
-        while server.forget() or server.complete(prompt, 1)["cached_tokens"] < 96:
-            assert time.monotonic() < end, "the server does not find the node again"
-            time.sleep(0.5)
+        until(hits, "the server finds the node again", 60, pause=0.5)
         server.forget()
         failed = server.counter("blocks_load_failed")
         ask = functools.partial(server.complete, prompt, 8)

@@ -16,7 +16,7 @@ from manual_examples import ROOT, programs, scripts, words_of
 from manual_reader import MODEL, NODE, Reader, install_wheel
 from nixl_packages import ON_LOOPBACK, PACKAGES
 from paced_loads import during_load
-from several_nodes import until
+from support.waiting import until
 
 SERVER, ROUTER = "127.0.0.1:8000", "127.0.0.1:30000"
 BLOCK_TOKENS = 64  # vLLM's default on a GPU

@@ -10,7 +10,7 @@ from datetime import date
 
 import pytest
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace.__main__ import main
 from terrace.engines.documents.dates import Dates
 from terrace.engines.documents.separator import Cutter

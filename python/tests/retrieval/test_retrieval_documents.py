@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 import terrace
 from retrieval_rig import embed, model_of, store_document, tiers_of
-from several_nodes import each_key, keys_on, options_for, until
+from several_nodes import each_key, keys_on, options_for
+from support.waiting import until
 from terrace import Status
 from terrace.local_node import LocalNode
 from terrace.retrieval import DocumentIndex

@@ -3,11 +3,10 @@
 import json
 import random
 import subprocess
-import time
 
 import pytest
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace import Status, programs
 from terrace.buffers import Held
 
@@ -101,10 +100,12 @@ def test_retention_reaches_the_node(node, client):
     assert {name: shown[name] for name in ("priority", "pinned", "session", "type", "turn")} == {
         "priority": "high", "pinned": True, "session": "s1", "type": "system", "turn": 3,
     }  # fmt: skip
-    end = time.monotonic() + 10
-    while ns.lookup(short).wait().codes[0] == terrace.Status.OK:
-        assert time.monotonic() < end
-        time.sleep(0.1)
+    until(
+        lambda: ns.lookup(short).wait().codes[0] != terrace.Status.OK,
+        "the block has expired",
+        10,
+        pause=0.1,
+    )
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,8 @@ import pytest
 import terrace
 from cluster_rig import Cluster, Engine
 from coded_pool import TOKENS, CodedPool, computed
-from several_nodes import each_key, until
+from several_nodes import each_key
+from support.waiting import until
 
 SECRET = terrace.Retention(cache_salt="secret")
 MARK = b"<purged-bytes-x>"

@@ -6,7 +6,8 @@ import random
 
 import pytest
 import terrace
-from several_nodes import each_key, until
+from several_nodes import each_key
+from support.waiting import until
 from terrace.engines.host_blocks import HostBlocks, Level
 from terrace.engines.host_watch import HostWatch
 from terrace.engines.warnings import Warnings

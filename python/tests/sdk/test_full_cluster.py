@@ -9,7 +9,7 @@ import time
 import pytest
 import terrace
 from cluster_rig import Cluster, Engine
-from several_nodes import until
+from support.waiting import until
 from terrace import programs
 from terrace.local_node import LocalNode
 

@@ -15,7 +15,7 @@ import pytest
 import slow_link
 import terrace
 from cluster_rig import BLOCKS, Cluster, Engine
-from several_nodes import until
+from support.waiting import until
 from terrace.local_node import LocalNode
 
 NODES = 6

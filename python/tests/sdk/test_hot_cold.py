@@ -10,6 +10,7 @@ import several_nodes
 import terrace
 from coded_pool import HEAD_SIZE, HEADS, LAYERS, TOKENS, CodedPool, computed, to_floats
 from several_nodes import each_key
+from support.waiting import until
 from terrace import Status
 from terrace.local_node import LocalNode
 
@@ -129,7 +130,7 @@ def test_whole_chunks_and_parts_mix_in_one_prompt(pool, by_layer):
         assert (result.check().bytes, loaded.tobytes()) == (sum(sizes), bits.tobytes())
         return counted(pool, "bytes_from_views", "chunks_exact") == (viewed + sum(sizes), exact + 8)
 
-    several_nodes.until(loads_from_views, "the slabs are pinned")
+    until(loads_from_views, "the slabs are pinned")
 
 
 def swap_two_sizes(cold):
@@ -162,7 +163,7 @@ def test_a_wrong_cold_part_is_a_counted_miss_and_the_next_save_repairs_it(pool, 
     assert list(result.codes) == [Status.OK, miss, Status.OK]
     assert np.array_equal(loaded[::2], bits[::2])
     assert counted(pool, "cold_missing", "cold_foreign") == (fault == "missing", fault != "missing")
-    several_nodes.until(lambda: pool.look_up(keys).codes[1] == Status.NOT_FOUND, "it is erased")
+    until(lambda: pool.look_up(keys).codes[1] == Status.NOT_FOUND, "it is erased")
     assert list(pool.look_up(keys, "hot").codes) == [Status.OK] * 3
     result, loaded = pool.load(keys, form="hot", exact_ends=(3, 0))
     assert result.ok
@@ -183,7 +184,7 @@ def test_a_save_replaces_a_part_that_is_alone(pool, form, lost):
     if lost == "damaged hot":
         overwrite(pool, key, b"no hot part" + raw(pool, key)[11:])
         assert pool.load(key, form="hot")[0].status is Status.DATA_LOSS
-        several_nodes.until(lambda: pool.look_up(key).codes[0] != Status.OK, "it is a miss")
+        until(lambda: pool.look_up(key).codes[0] != Status.OK, "it is a miss")
     else:
         overwrite(pool, key if lost == "hot" else terrace.cold_keys(key), None)
     pool.save(key, again, form=form).check()
@@ -286,7 +287,7 @@ def test_a_frozen_node_ends_a_load_by_its_deadline(own_node):
         own_node.freeze()
         assert set(pool.load(keys, deadline=0.1)[0].codes) == {Status.DEADLINE_EXCEEDED}
         own_node.thaw()
-        several_nodes.until(lambda: np.array_equal(pool.load(keys)[1], bits), "it loads again")
+        until(lambda: np.array_equal(pool.load(keys)[1], bits), "it loads again")
 
 
 def test_durable_parts_survive_a_kill(tmp_path):

@@ -9,6 +9,7 @@ from array import array
 import pytest
 import several_nodes
 import terrace
+from support.waiting import until
 from terrace import IndexEntry, Status
 
 PATIENT = 30.0  # seconds
@@ -167,9 +168,9 @@ def test_a_frozen_service_is_skipped_and_then_used_again(own_node):
         assert (first.status, second.status) == (Status.DEADLINE_EXCEEDED, Status.UNAVAILABLE)
         assert f"index service {own_node.endpoint} is skipped" in str(second)
         own_node.thaw()
-        several_nodes.until(lambda: answers(index, b"s") == [1], "the service is used again")
+        until(lambda: answers(index, b"s") == [1], "the service is used again")
         own_node.restart()
-        several_nodes.until(lambda: answers(index, b"s") == [], "the new service is used")
+        until(lambda: answers(index, b"s") == [], "the new service is used")
 
 
 def test_a_client_may_start_before_its_node(own_node):
@@ -178,7 +179,7 @@ def test_a_client_may_start_before_its_node(own_node):
         index = client.index()
         assert failure(lambda: ids_in(index, b"s")).status == Status.UNAVAILABLE
         own_node.start()
-        several_nodes.until(lambda: answers(index, b"s") == [], "the service is used")
+        until(lambda: answers(index, b"s") == [], "the service is used")
 
 
 def test_scopes_spread_stay_when_a_service_joins_and_fail_alone(client):

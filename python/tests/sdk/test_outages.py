@@ -5,10 +5,10 @@ import os
 import socket
 import subprocess
 import sys
-import time
 
 import pytest
 import terrace
+from support.waiting import until
 from terrace import Status
 
 FILES = terrace.Fingerprint(model_id="files")
@@ -35,11 +35,14 @@ def status_of(submit):
         return error.status
 
 
-def until(expected, submit):
-    end = time.monotonic() + 15
-    while (status := status_of(submit)) is not expected:
-        assert time.monotonic() < end, f"still {status.name}"
-        time.sleep(0.02)
+def until_status(expected, submit):
+    seen = []
+
+    def has_status():
+        seen.append(status_of(submit))
+        return seen[-1] is expected
+
+    until(has_status, expected.name, 15, pause=0.02, details=lambda: f"still {seen[-1].name}")
 
 
 def test_a_killed_node_misses_until_it_is_back(own_node, client, files):
@@ -50,7 +53,7 @@ def test_a_killed_node_misses_until_it_is_back(own_node, client, files):
         assert status_of(lambda: files.lookup(keys)) is Status.UNAVAILABLE
     assert [node.up for node in client.nodes()] == [False]
     own_node.start()
-    until(Status.OK, lambda: files.lookup(keys))
+    until_status(Status.OK, lambda: files.lookup(keys))
     files.put(keys, [b"content"]).wait().check()
 
 
@@ -62,7 +65,7 @@ def test_a_frozen_node_costs_no_more_than_the_deadline(own_node, files):
     assert fetched.status is Status.DEADLINE_EXCEEDED
     assert into == bytes(7)
     own_node.thaw()
-    until(Status.OK, lambda: files.fetch(keys, [into]))
+    until_status(Status.OK, lambda: files.fetch(keys, [into]))
     assert into == b"content"
 
 

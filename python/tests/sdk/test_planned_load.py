@@ -2,11 +2,11 @@
 
 import ctypes
 import gc
-import time
 
 import pytest
 import terrace
 from several_nodes import alone, options_for, running
+from support.waiting import until
 
 BLOCKS, BLOCK_BYTES = 10, 1024
 MODEL = terrace.Fingerprint("any", tokens_per_chunk=4, layers=[terrace.Layer.opaque(256)])
@@ -73,8 +73,7 @@ def test_a_frozen_node_costs_only_its_own_chunks():
         with terrace.PlannedLoad(
             terrace.Blocks(namespace, pool, keys, range(BLOCKS)), found
         ) as load:
-            while load.poll().kind != "done":
-                time.sleep(0.01)
+            until(lambda: load.poll().kind == "done", "the load ends", pause=0.01)
         assert load.finish().loaded == 5
 
 

@@ -4,7 +4,8 @@ import pickle
 
 import pytest
 import terrace
-from several_nodes import each_key, holders, homes, options_for, running, until
+from several_nodes import each_key, holders, homes, options_for, running
+from support.waiting import until
 from terrace import Part, Status, _library
 from terrace.engines.engine_store import Contents, EngineStore
 from terrace.engines.options import read_options

@@ -14,7 +14,7 @@ import rdma_links
 import stand_in
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.lmcache import TerraceConnector
 from terrace.engines.options import read_options

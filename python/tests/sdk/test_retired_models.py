@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace import programs
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode

@@ -4,7 +4,7 @@ import time
 
 import pytest
 from cluster_rig import Cluster, Engine
-from several_nodes import until
+from support.waiting import until
 
 
 @pytest.fixture

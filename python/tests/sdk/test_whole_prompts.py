@@ -6,7 +6,8 @@ import random
 
 import pytest
 import terrace
-from several_nodes import each_key, keys_on, until
+from several_nodes import each_key, keys_on
+from support.waiting import until
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 

@@ -16,7 +16,7 @@ import vllm_engine  # noqa: F401 (sets vLLM's environment)
 import yaml
 from adapter_rig import PARAPHRASE, QUESTION, user
 from conftest import ROOT
-from several_nodes import until
+from support.waiting import until
 from terrace.__main__ import main
 from terrace.evaluation.demos.prefix import MODEL
 from terrace.evaluation.vllm_server import CONNECTOR, OpenAiServer, VllmServer

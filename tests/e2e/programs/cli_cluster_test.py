@@ -120,7 +120,10 @@ class RunningTest(RunningCase):
         domains = {node["node"]: node["failure_domain"] for node in status["nodes"]}
         self.assertEqual(domains, {a: "", b: "", c: "rack-b"})
         self.assertIn("all is well", self.admin("cluster", "status").stdout)
-        self.wait_until(lambda: len(self.ask("--node", a, "tier", "status")["nodes"]) == 3)
+        self.wait_until(
+            lambda: len(self.ask("--node", a, "tier", "status")["nodes"]) == 3,
+            "the first node knows all three",
+        )
 
         # One name stands for all members, but changes stay with the named node.
         files = {}
@@ -156,7 +159,10 @@ class RunningTest(RunningCase):
         self.assertEqual(self.ask("--node", a, "ls", code=2)["failed_nodes"][0]["node"], b)
         self.admin("cluster", "remove", b, "--force")
         self.assertTrue(self.wait_for_states({a: "up", b: "gone", c: "up"})["ok"])
-        self.wait_until(lambda: self.ask("--node", a, "tier", "status", code=None)["ok"])
+        self.wait_until(
+            lambda: self.ask("--node", a, "tier", "status", code=None)["ok"],
+            "the first node has dropped the removed one",
+        )
         self.assertEqual(self.names(*self.as_engine("search", a)), files["search"])
         for tenant, names in on_b.items():
             for name in names[:3]:

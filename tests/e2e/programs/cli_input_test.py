@@ -14,10 +14,10 @@ import shlex
 import signal
 import subprocess
 import tempfile
-import time
 import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.waiting import until
 
 HIDDEN = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u200e\u202a-\u202e\u2066-\u2069]")
 NAMES = ("\x1b[31mred", "two\nlines", os.fsdecode(b"\xff\xfe"), "\u202efdp.exe", "$'a'", "it's \\\t")
@@ -376,11 +376,11 @@ class InterruptedTest(unittest.TestCase):
         command = self.replay(20_000)
         self.addCleanup(command.wait)
         self.addCleanup(command.kill)
-        deadline = time.monotonic() + 60
-        while not data_files() - before:
+
+        def has_files():
             self.assertIsNone(command.poll())
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.02)
+            return data_files() - before
+        until(has_files, "the replay's node has files", 60, pause=0.02)
         return command
 
     def test_whatever_ends_a_command_leaves_no_files(self):

@@ -30,7 +30,10 @@ class ClusterPurgeTest(RunningCase):
         written = self.init(*nodes, "--tenants", "chat,search", *SMALL, "--nvme-bytes", "16MiB")
         running = self.start(written)
         self.wait_for_states(dict.fromkeys(nodes, "up"))
-        self.wait_until(lambda: len(self.ask("--node", a, "tier", "status")["nodes"]) == 3)
+        self.wait_until(
+            lambda: len(self.ask("--node", a, "tier", "status")["nodes"]) == 3,
+            "the first node knows all three",
+        )
         self.put("chat", a, "alice", "--session", "alice", "--pin")
         kept = self.put("chat", a, "bob", "--session", "bob")
         other = self.put("search", a, "other", "--session", "alice")
@@ -50,7 +53,7 @@ class ClusterPurgeTest(RunningCase):
         failed = self.ask(*purge, code=2)
         self.assertEqual([each["node"] for each in failed["failed_nodes"]], [c])
         self.admin("cluster", "remove", c, "--force")
-        self.wait_until(lambda: self.ask(*purge, code=None)["ok"])
+        self.wait_until(lambda: self.ask(*purge, code=None)["ok"], "the purge succeeds")
         kept += self.put("chat", a, "later", "--session", "alice")
 
         # The nodes alone remember the purge, and teach it to a controller that has lost its data.
@@ -64,9 +67,11 @@ class ClusterPurgeTest(RunningCase):
         self.start(only("node", c))
         self.assertFalse(any("alice" in n for n in self.names("--node", c, "--scope", "named")))
         self.wait_for_states(dict.fromkeys(nodes, "up"))
-        self.wait_until(lambda: self.names("--node", a) == sorted(kept))
+        self.wait_until(
+            lambda: self.names("--node", a) == sorted(kept), "only the kept objects are listed"
+        )
         self.assertEqual(self.names(*self.as_engine("search", a)), sorted(other))
-        self.wait_until(lambda: not self.on_disk("alice"))
+        self.wait_until(lambda: not self.on_disk("alice"), "no file has the purged bytes")
         self.assertTrue(self.on_disk("bob"))
 
         theirs = ("--token-file", self.folder / "engines/search.token")
@@ -88,21 +93,21 @@ class ClusterPurgeTest(RunningCase):
         self.admin("cluster", "token", "add", "acme", code=1)
         shutil.copy(token, first)
         self.admin("cluster", "token", "rotate", "acme")
-        self.wait_until(lambda: works(token))
+        self.wait_until(lambda: works(token), "the new token works")
         self.assertTrue(works(first))
         self.admin("cluster", "token", "revoke", "acme", "--old")
         for whose in ("--admin", "--nodes"):
             self.admin("cluster", "token", "revoke", whose, code=2)
             self.admin("cluster", "token", "rotate", whose)
             self.admin("cluster", "token", "revoke", whose, "--old")
-        self.wait_until(lambda: not works(first) and works(token))
-        self.wait_until(lambda: self.ask("cluster", "status", code=None)["ok"])
+        self.wait_until(lambda: not works(first) and works(token), "only the new token works")
+        self.wait_until(lambda: self.ask("cluster", "status", code=None)["ok"], "all is well")
         shutil.copy(token, first)
         self.assertIn("acme", self.admin("cluster", "token", "revoke", "acne", code=1).stderr)
         self.admin("cluster", "token", "revoke", "acme")
         self.start(self.init(b))
         self.wait_for_states({a: "up", b: "up"})
-        self.wait_until(lambda: not works(first))
+        self.wait_until(lambda: not works(first), "the revoked token is refused")
         self.assertFalse(works(first, b))
 
     def test_the_cluster_keeps_a_token_that_no_file_has_until_it_is_revoked(self):
@@ -117,14 +122,16 @@ class ClusterPurgeTest(RunningCase):
         config.write_text(without)
         shutil.copy(self.folder / "engines/acme.token", self.root / "token")
         status = ("--tenant", "acme", "--token-file", "token", "node", "status")
-        self.wait_until(lambda: self.admin(*status, code=None).returncode == 0)
+        self.wait_until(lambda: self.admin(*status, code=None).returncode == 0, "the token works")
         end(controller)
         revoke = ("cluster", "token", "revoke", "acme")
         self.assertIn("stays valid", self.admin(*revoke, code=2).stderr)
         self.admin(*status)
         self.start({"hosts": [host | {"node": ""}]})
         self.admin(*revoke)
-        self.wait_until(lambda: self.admin(*status, code=None).returncode != 0)
+        self.wait_until(
+            lambda: self.admin(*status, code=None).returncode != 0, "the revoked token is refused"
+        )
 
 
 class OneNodePurgeTest(CliCase):

@@ -17,6 +17,7 @@ import unittest
 import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.waiting import until
 
 
 class CliTest(CliCase):
@@ -133,9 +134,8 @@ class CliTest(CliCase):
         self.run_terrace("unpin", "dear")
         self.assertFalse(self.run_json("explain", "dear")["nodes"][0]["pinned"])
         self.run_terrace("put", path, "--key", "brief", "--ttl-s", "1")
-        deadline = time.time() + 20
-        while self.run_json("explain", "brief", code=None)["ok"] and time.time() < deadline:
-            time.sleep(0.1)
+        until(lambda: not self.run_json("explain", "brief", code=None)["ok"], "it has expired", 20,
+              pause=0.1)
         gone = self.run_json("explain", "brief", code=1)["nodes"][0]
         self.assertEqual(gone["departures"][0]["reason"], "expired")
         self.run_terrace("get", "brief", "-o", self.root / "none", code=1)
@@ -326,8 +326,8 @@ class CliTest(CliCase):
                 slow = begin()
         slow.kill()
         slow.wait()
-        while refused in self.run_terrace(*verify, node=False, code=None).stderr:
-            time.sleep(0.1)
+        until(lambda: refused not in self.run_terrace(*verify, node=False, code=None).stderr,
+              "another verification may begin", pause=0.1)
         self.assertEqual(self.run_json(*verify, node=False, code=2)["nodes"][0]["objects"], 3)
 
     def test_a_device_is_drained_and_comes_back(self):

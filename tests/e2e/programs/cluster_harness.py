@@ -9,12 +9,13 @@ import shutil
 import socket
 import subprocess
 import tempfile
-import time
 import unittest
 
 from cli_harness import PROGRAMS
+from support.waiting import until
 
 SMALL = ("--in-place", "--dram-bytes", "64MiB")
+PAUSE_SECONDS = 0.2  # between two tries of a wait, each of which runs a command
 
 
 def free_addresses(count):
@@ -87,21 +88,20 @@ class RunningCase(FolderCase):
     def ask(self, *arguments, code=0):
         return json.loads(self.admin(*arguments, "--json", code=code).stdout)
 
-    def wait_until(self, condition):
+    def wait_until(self, condition, what):
         """A node gets a new view with its next heartbeat."""
-        deadline = time.monotonic() + 60
-        while not condition():
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.2)
+        until(condition, what, pause=PAUSE_SECONDS)
 
     def wait_for_states(self, states):
-        deadline = time.monotonic() + 60
-        while True:
+        status = None
+
+        def has_states():
+            nonlocal status
             status = self.ask("cluster", "status", code=None)
-            if {node["node"]: node["state"] for node in status["nodes"]} == states:
-                return status
-            self.assertLess(time.monotonic(), deadline, status)
-            time.sleep(0.2)
+            return {node["node"]: node["state"] for node in status["nodes"]} == states
+
+        until(has_states, f"the states are {states}", pause=PAUSE_SECONDS, details=lambda: status)
+        return status
 
     def as_engine(self, tenant, node):
         token = self.folder / f"engines/{tenant}.token"

@@ -12,10 +12,10 @@ import shutil
 import signal
 import subprocess
 import tempfile
-import time
 import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.waiting import until
 
 SMALL = ("--nvme-bytes", "16MiB", "--dram-bytes", "16MiB")
 
@@ -53,8 +53,11 @@ class DamagedIndexTest(CliCase):
         self.start()
         self.run_terrace("purge", "--session", "purged", "--yes")
         self.run_terrace("put", file, "--key", "newer")
-        while self.run_terrace("get", "expired", code=None).returncode == 0:
-            time.sleep(0.1)
+        until(
+            lambda: self.run_terrace("get", "expired", code=None).returncode != 0,
+            "the object has expired",
+            pause=0.1,
+        )
         self.run_terrace("rm", "erased")
         self.node.process.send_signal(ending)
         self.node.process.wait()

@@ -9,10 +9,10 @@ import json
 import shutil
 import signal
 import subprocess
-import time
 import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.waiting import until
 
 BRIEFLY = ("--rounds", 1, "--seconds-per-round", 0.1)
 FETCH = ("bench", "fetch", *BRIEFLY, "--chunk-mib", 1, "--layers", 2, "--working-set-mib", 8)
@@ -55,9 +55,14 @@ class SecondProgramTest(CliCase):
         folder.mkdir()
         command = [PROGRAMS / "terrace", "bench", "latency", "--rounds", "1000"]
         with subprocess.Popen([*command, "--directory", folder]) as bench:
-            while bench.poll() is None and not list(folder.glob("*/node.log")):
-                time.sleep(0.02)
-            bench.terminate()
+            try:
+                until(
+                    lambda: bench.poll() is not None or list(folder.glob("*/node.log")),
+                    "the benchmark has started its node",
+                    pause=0.02,
+                )
+            finally:
+                bench.terminate()
         self.assertEqual(bench.returncode, -signal.SIGTERM)
         self.assertEqual(list(folder.iterdir()), [])
 

@@ -12,11 +12,11 @@ import pathlib
 import shlex
 import subprocess
 import tempfile
-import time
 import unittest
 import urllib.request
 
 from cli_harness import PROGRAMS
+from support.waiting import until
 
 SECRET = "hush-hush"
 DIGEST = hashlib.sha256(SECRET.encode()).hexdigest()
@@ -78,19 +78,15 @@ class ServerFilesTest(unittest.TestCase):
             *NODE, "--dev", "--controller", controller.name, "--controller-period-ms", "100", *flags
         )
 
-    def until(self, condition, server):
-        end = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), end, server.log.read_text())
-            time.sleep(0.05)
+    def until(self, condition, what, server):
+        return until(condition, what, 30, details=server.log.read_text)
 
     def await_line(self, server, text):
-        self.until(lambda: server.lines(text), server)
-        return server.lines(text)[0]
+        return self.until(lambda: server.lines(text), f"the log has {text!r}", server)[0]
 
     def await_exchanges(self, node):
         wanted = node.metric(EXCHANGES) + 2
-        self.until(lambda: node.metric(EXCHANGES) >= wanted, node)
+        self.until(lambda: node.metric(EXCHANGES) >= wanted, "two more exchanges", node)
 
     def terrace(self, server, token, *arguments):
         command = [
@@ -149,7 +145,7 @@ class ServerFilesTest(unittest.TestCase):
         controller = self.controller("--token-sha256", DIGEST)
         stranger = self.node_of(controller, "--controller-token-file", self.root / "client-token")
         failures = EXCHANGES.replace("ok", "failed")
-        self.until(lambda: stranger.metric(failures) >= 3, stranger)
+        self.until(lambda: stranger.metric(failures) >= 3, "three exchanges fail", stranger)
         self.assertEqual(len(controller.lines('event=access_refused error="unknown token"')), 1)
 
     def test_users_text_is_one_field_of_the_log(self):

@@ -16,6 +16,7 @@ import unittest
 import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.waiting import until
 
 
 class Relay:
@@ -113,10 +114,7 @@ class TlsTest(CliCase):
         return None
 
     def until(self, condition, what):
-        end = time.monotonic() + 20
-        while not condition():
-            self.assertLess(time.monotonic(), end, what)
-            time.sleep(0.05)
+        until(condition, what, 20)
 
     def seen_on_the_wire(self, node, *flags):
         """Stores and fetches a file through a relay. Returns whether its text was readable there."""

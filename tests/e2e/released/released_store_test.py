@@ -12,8 +12,10 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-import time
 import unittest
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[3] / "python/tests"))  # for --write
+from support.waiting import until
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 RELEASED = pathlib.Path(__file__).resolve().parent
@@ -67,12 +69,14 @@ class Node:
     def wait_for(self, tenant, name):
         """Waits for an object: a node lists the shared directory in the background, after the
         tenant has opened its namespace."""
-        for _ in range(100):
+        def is_listed():
             try:
-                return self.terrace("--tenant", tenant, "stat", name)
+                self.terrace("--tenant", tenant, "stat", name)
             except AssertionError:
-                time.sleep(0.2)
-        raise AssertionError(f"{name} of {tenant} is not in the shared directory")
+                return False
+            return True
+
+        until(is_listed, f"{name} of {tenant} is in the shared directory", 30, pause=0.2)
 
     def replay(self):
         trace = self.directory / "trace.jsonl"

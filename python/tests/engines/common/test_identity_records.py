@@ -4,7 +4,7 @@ import contextlib
 import logging
 
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.identity.records import FINGERPRINT, NAMESPACE, Identity, IdentityRecords
 
 USUAL = {"weights": "w", "model_config": {"dtype": "bfloat16", "secret": "hunter2"}}

@@ -15,6 +15,7 @@ from refusing_nodes import (
     node_with_token,
 )
 from several_nodes import holders, homes, options_for, running
+from support.waiting import until
 from terrace.engines.lmcache import TerraceConnector
 from terrace.local_node import LocalNode
 
@@ -136,17 +137,11 @@ def check_misses(driver):
 
 
 def wait_for_hit(driver, key):
-    end = time.monotonic() + 10
-    while driver.exists([key])[1] != [True]:
-        assert time.monotonic() < end, "no hit after 10 s"
-        time.sleep(0.05)
+    until(lambda: driver.exists([key])[1] == [True], "a hit", 10)
 
 
 def wait_until_stored(driver, key, data=b"data"):
-    end = time.monotonic() + 10
-    while not driver.set([key], [data])[0]:
-        assert time.monotonic() < end, "not stored after 10 s"
-        time.sleep(0.05)
+    until(lambda: driver.set([key], [data])[0], "the chunk is stored", 10)
 
 
 def test_a_node_that_freezes_dies_and_comes_back(own_node):

@@ -3,10 +3,10 @@
 import hashlib
 import itertools
 import os
-import time
 
 import pytest
 from manual_examples import configurations
+from support.waiting import until
 
 os.environ.setdefault("LMCACHE_TRACK_USAGE", "false")
 pytest.importorskip(
@@ -92,12 +92,12 @@ class Engine:
 
 def wait_for_hits(endpoint, count):
     """Stores are in the background."""
-    end = time.monotonic() + 20
-    while time.monotonic() < end:
+
+    def hits():
         with Engine(endpoint) as engine:
-            if engine.hits(KEYS) == count:
-                return
-    raise AssertionError(f"not {count} hits after 20 s")
+            return engine.hits(KEYS) == count
+
+    until(hits, f"{count} hits", 20, pause=0)
 
 
 def test_another_engine_hits(own_node):

@@ -3,7 +3,6 @@
 import contextlib
 import copy
 import threading
-import time
 
 import pytest
 
@@ -36,6 +35,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from sglang.srt.mem_cache.pool_host.mla import MLATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
+from support.waiting import until
 from terrace.engines.sglang import TerraceHiCache
 from terrace.engines.sglang_internals.weights import weights
 from terrace.local_node import LocalNode
@@ -242,10 +242,7 @@ def test_a_node_that_is_full():
 
 
 def wait_for_hits(engine):
-    end = time.monotonic() + 10
-    while engine.store() + engine.hits() != 2 * len(TOKENS):
-        assert time.monotonic() < end
-        time.sleep(0.05)
+    until(lambda: engine.store() + engine.hits() == 2 * len(TOKENS), "all tokens hit", 10)
 
 
 def test_a_configuration_without_interface_v1_is_refused(own_node):

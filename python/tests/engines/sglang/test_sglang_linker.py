@@ -13,10 +13,11 @@ import torch
 from full_node import fill, full
 from hidden_names import chosen, hide, probed_names
 from matrix.processes import FORK, in_own_process
-from several_nodes import NODE, options_for, running, until
+from several_nodes import NODE, options_for, running
 from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
 from slow_link import SlowLink
+from support.waiting import until
 from terrace.engines.sglang_linker import TerraceLinker
 from terrace.engines.sglang_linker.loads import Loads
 from terrace.engines.sglang_linker.saves import Saves

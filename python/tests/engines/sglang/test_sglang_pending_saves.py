@@ -16,13 +16,13 @@ import torch
 from deadlines import PATIENT
 from matrix.processes import FORK, in_own_process
 from safetensors.torch import load_file, save_file
-from several_nodes import until
 from sglang.srt.managers import io_struct
 from sglang.srt.managers.scheduler import Scheduler
 from sglang.srt.managers.scheduler_components.idle_sleeper import IdleSleeper
 from sglang.srt.model_executor.model_runner_components import weight_updater
 from sglang.srt.platforms import current_platform
 from sglang_saves import HeldSaves, MemorySaver
+from support.waiting import until
 from terrace.engines.sglang_linker import saves
 from vllm_reuse import random_tokens
 

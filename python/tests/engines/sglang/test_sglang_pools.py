@@ -12,13 +12,14 @@ import pytest
 import torch
 from deadlines import PATIENT
 from full_node import fill
-from several_nodes import NODE, until
+from several_nodes import NODE
 from sglang.srt.mem_cache import memory_pool
 from sglang.srt.mem_cache.deepseek_v4_memory_pool import DeepSeekV4TokenToKVPool
 from sglang.srt.mem_cache.minimax_m3_nvfp4_pool import MiniMaxM3Nvfp4KVPool
 from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_context
 from slow_link import SlowLink
+from support.waiting import until
 from terrace.engines.features import Refusal
 from terrace.engines.sglang_internals import hidden_state
 from terrace.engines.sglang_linker import saves

@@ -12,7 +12,7 @@ import pytest
 import terrace
 import torch
 import transformers
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.transformers import (
     Ape,
     Concatenation,

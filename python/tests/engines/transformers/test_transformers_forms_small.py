@@ -9,7 +9,7 @@ import zlib
 import pytest
 import terrace
 import torch
-from several_nodes import until
+from support.waiting import until
 from terrace.batching import split_keys
 from terrace.engines.documents.memory import KvShape
 from terrace.engines.transformers import Concatenation, DocumentModel, FullPrefill

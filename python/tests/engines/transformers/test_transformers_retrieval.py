@@ -8,7 +8,7 @@ import pytest
 import terrace
 import torch
 from retrieval_rig import tiers_of
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.transformers import DocumentModel
 from terrace.local_node import LocalNode
 from terrace.retrieval import ChunkEmbeddings, DocumentIndex

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import terrace
 from matrix.engine import fill_with_noise
-from several_nodes import until
+from support.waiting import until
 from vllm_checks import engine_on, scheduler_of, store
 from vllm_engine import write_model
 from vllm_reuse import forget, random_tokens, sampling

@@ -13,7 +13,7 @@ import terrace
 from families.columns import later_turns
 from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.vllm_connector.scheduler.checkpoints import staying
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode

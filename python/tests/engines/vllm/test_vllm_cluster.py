@@ -10,7 +10,8 @@ from unittest import mock
 import pytest
 import terrace
 from oracle_cache import remembered
-from several_nodes import NODE, blocks_on, each_key, until
+from several_nodes import NODE, blocks_on, each_key
+from support.waiting import until
 from terrace import programs
 from terrace.local_node import LocalNode
 from vllm_checks import engine_on, scheduler_of, store

@@ -16,6 +16,7 @@ from deadlines import operations
 from full_node import full
 from oracle_cache import remembered
 from several_nodes import holders, homes, options_for, running
+from support.waiting import step_until, until
 from terrace.local_node import LocalNode
 from vllm_checks import (
     PATIENT,
@@ -53,10 +54,13 @@ def engine(model, own_node):
 
 def until_stored(engine, blocks):
     """Waits until the nodes have taken the blocks. Results are counted in the engine's steps."""
-    end = time.monotonic() + 10
-    while engine.counters().get("blocks_saved", 0) < blocks:
-        assert time.monotonic() < end, engine.counters()
-        engine.answer([prompt(99, 8)], tokens=1, keep_cache=True)
+    step_until(
+        lambda: engine.counters().get("blocks_saved", 0) >= blocks,
+        lambda: engine.answer([prompt(99, 8)], tokens=1, keep_cache=True),
+        f"{blocks} blocks are saved",
+        10,
+        details=engine.counters,
+    )
 
 
 def test_another_process_loads_what_one_engine_computed(engine, expected, model, own_node):
@@ -178,14 +182,12 @@ def served(started):
 
 
 def until_hits(engine, expected):
-    end = time.monotonic() + 20
-    while True:
+    def hits():
         answer = engine.answer(PROMPTS)
         assert answer.tokens == expected
-        if answer.cached == [FULL, FULL]:
-            return
-        assert time.monotonic() < end, "hits do not return"
-        time.sleep(0.1)
+        return answer.cached == [FULL, FULL]
+
+    until(hits, "hits return", 20, pause=0.1)
 
 
 def test_engines_answer_while_a_node_is_killed_or_frozen(model, expected, own_node):

@@ -8,7 +8,7 @@ import repair_reference
 import terrace
 import torch
 from retrieval_rig import tiers_of
-from several_nodes import until
+from support.waiting import until
 from terrace.local_node import LocalNode
 from terrace.rag import aligned_request, metis
 from terrace.retrieval import ChunkEmbeddings, DocumentIndex, StoredDocuments

@@ -10,7 +10,7 @@ from terrace.local_node import LocalNode
 from vllm_checks import engine_on, scheduler_of, settle  # sets the environment
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from several_nodes import until
+from support.waiting import until
 from vllm_models import write_model_with_tokenizer
 from vllm_reuse import forget, ingest, joined, random_tokens, sampling
 

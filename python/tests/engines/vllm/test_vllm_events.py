@@ -3,7 +3,7 @@
 import pytest
 import terrace
 from locate_service import locate, model, put_chunks
-from several_nodes import until
+from support.waiting import until
 from vllm_checks import engine_on, scheduler_of, store, worker_side
 from vllm_engine import BLOCK_TOKENS, FULL, prompt, write_model  # sets the environment
 from vllm_models import write_eagle

@@ -16,7 +16,7 @@ import terrace
 from fleet_hosts import HOSTS, NVME_BYTES, Fleet
 from locate_service import locate
 from network import NotPermittedError
-from several_nodes import until
+from support.waiting import until
 from terrace import programs
 from terrace.evaluation.vllm_server import Router
 from terrace.rag.generators import Generation, Generators, ingest_request

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 from locate_service import locate
-from several_nodes import until
+from support.waiting import until
 from vllm_checks import PATIENT, engine_on, scheduler_of, settle, store, vllm_log
 from vllm_engine import BLOCK_TOKENS, prompt, write_model  # sets the environment
 from vllm_reuse import random_tokens, sampling

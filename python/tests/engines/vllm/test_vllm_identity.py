@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 from families.models import write_family
-from several_nodes import until
+from support.waiting import until
 from vllm_checks import engine_on, store, tokens_without_connector, vllm_log
 from vllm_engine import FULL, prompt, write_model  # before vllm: it sets the environment
 from vllm_models import write_adapter, write_eagle

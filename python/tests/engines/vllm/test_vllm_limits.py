@@ -9,7 +9,7 @@ import time
 import pytest
 import stand_in
 import terrace
-from several_nodes import until
+from support.waiting import until
 from terrace import programs
 from terrace.local_node import LocalNode
 from vllm_checks import (  # before vllm: it sets the environment

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from several_nodes import until
+from support.waiting import until
 from terrace.engines import vllm_plugin
 from terrace.engines.features import Refusal
 from terrace.engines.vllm_hashes import ContentHashes

@@ -7,7 +7,7 @@ import statistics
 
 import pytest
 import repair_reference
-from several_nodes import until
+from support.waiting import until
 from terrace.evaluation.rag_questions import layout, world
 from terrace.local_node import LocalNode
 from transformers import AutoTokenizer

@@ -12,6 +12,7 @@ import time
 import urllib.request
 
 import pytest
+from support.waiting import until
 from vllm_checks import store
 from vllm_engine import Engine, prompt, write_model  # before vllm: it sets the environment
 
@@ -94,10 +95,8 @@ def leases_of(node):
 
 
 def until_no_lease(node):
-    end = time.monotonic() + 2  # a lease that is not released lasts for 10 s
-    while leases_of(node) > 0:
-        assert time.monotonic() < end, "the connector holds leases"
-        time.sleep(0.02)
+    # A lease that is not released lasts for 10 s.
+    until(lambda: leases_of(node) == 0, "the connector holds no lease", 2, pause=0.02)
 
 
 def blocks_in_use(engine):

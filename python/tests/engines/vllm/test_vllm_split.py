@@ -11,6 +11,7 @@ import torch
 import transformers
 from families import beside
 from families.engines import FamilyEngine
+from support.waiting import until
 from terrace.local_node import LocalNode
 from vllm_checks import engine_on, scheduler_of, settle, vllm_log, without_jumps, worker_side
 from vllm_engine import BLOCK_TOKENS, import_engine, write_model
@@ -82,8 +83,7 @@ class Rig:
         keys = namespace.raw_keys(names)
         namespace = namespace.runs or namespace
         namespace.erase(keys)
-        while namespace_has(namespace, keys, any):
-            time.sleep(0.01)
+        until(lambda: not namespace_has(namespace, keys, any), "the blocks are erased", pause=0.01)
         return lambda: namespace_has(namespace, keys, all)
 
 

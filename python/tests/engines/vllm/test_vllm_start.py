@@ -8,7 +8,7 @@ import pytest
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 import terrace
 from refusing_nodes import names_limit_and_cure, node_with_room, node_with_token
-from several_nodes import until
+from support.waiting import until
 from terrace.engines.features import OptionError
 from vllm_checks import engine_on, store, vllm_log
 from vllm_engine import FULL, prompt, write_model

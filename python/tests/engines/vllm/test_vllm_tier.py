@@ -9,6 +9,7 @@ import types
 
 import numpy
 import pytest
+from support.waiting import step_until
 
 pytest.importorskip(
     "vllm",
@@ -235,11 +236,11 @@ def test_a_node_that_freezes_dies_and_comes_back(own_node):
 
 
 def wait_for_hits(engine):
-    end = time.monotonic() + 10
-    while not all(engine.hits(KEYS)):  # a new node is empty
-        assert time.monotonic() < end, "no hits after 10 s"
+    def store():  # a new node is empty
         engine.compute()
         engine.empty_pool()
+
+    step_until(lambda: all(engine.hits(KEYS)), store, "all keys hit", 10)
 
 
 def test_a_node_that_is_full():

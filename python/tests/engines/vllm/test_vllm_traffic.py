@@ -18,7 +18,7 @@ from families.engines import FamilyEngine
 from families.models import write_family
 from matrix.engine import HANG_SECONDS, Said
 from oracle_cache import remembered
-from several_nodes import until
+from support.waiting import until
 from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, before_next_load, worker_side
