@@ -12,6 +12,7 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 from support.waiting import until
+from support.web import DIRECT
 from terrace import programs
 from terrace.evaluation.vllm_server import BLOCK_TOKENS, EVENTS, VllmServer
 from terrace.local_node import LocalNode
@@ -32,7 +33,6 @@ CONNECTOR = {
 }
 TINY = ("--skip-tokenizer-init", "--served-model-name", "tiny", "--kv-cache-memory-bytes", "64M")
 TINY += ("--return-tokens-as-token-ids",)
-DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class HostNode(LocalNode):

@@ -7,12 +7,12 @@ import contextlib
 import json
 import os
 import pathlib
-import socket
 import subprocess
 import sys
 import urllib.request
 
 import pytest
+from support.ports import free_ports
 from support.waiting import until
 
 for module in ("lmcache", "vllm"):
@@ -61,16 +61,10 @@ if __name__ == "__main__":
 """
 
 
-def free_port():
-    with socket.socket() as one:
-        one.bind(("127.0.0.1", 0))
-        return one.getsockname()[1]
-
-
 @contextlib.contextmanager
 def lmcache_server(endpoint, log):
     """Yields its port. Its memory is empty."""
-    port, http_port = free_port(), free_port()
+    port, http_port = free_ports(2)
     adapter = {**CONNECTOR, "adapter_params": {"endpoints": endpoint, "chunk_tokens": 64}}
     command = [
         str(pathlib.Path(sys.executable).parent / "lmcache"), "server",

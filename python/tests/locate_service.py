@@ -3,11 +3,11 @@
 import contextlib
 import json
 import subprocess
-import urllib.request
 from array import array
 
 import terrace
 from several_nodes import each_key
+from support.web import DIRECT
 from terrace import programs
 
 
@@ -15,11 +15,10 @@ from terrace import programs
 def locate(endpoints, *options):
     """Yields a function that asks `terrace locate`, and chunks for it to find."""
     command = [programs.path_of("terrace"), "--node", endpoints, "--json", "locate", "--port", "0"]
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with subprocess.Popen([*command, *options], stdout=subprocess.PIPE) as service:
         try:
             url = json.loads(service.stdout.readline())["url"]
-            yield lambda **query: json.load(direct.open(url, json.dumps(query).encode()))
+            yield lambda **query: json.load(DIRECT.open(url, json.dumps(query).encode()))
         finally:
             service.terminate()
     assert service.returncode == 0

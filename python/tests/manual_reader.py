@@ -18,10 +18,10 @@ import sys
 
 import pytest
 import tomllib
-from fleet_hosts import DIRECT
 from huggingface_hub import snapshot_download
 from manual_examples import ROOT
 from support.waiting import until
+from support.web import DIRECT
 from terrace.evaluation.vllm_server import metric_at
 
 sys.path.append(str(ROOT / "tests/partitions"))

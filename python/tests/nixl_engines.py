@@ -16,9 +16,9 @@ from matrix.engine import HANG_SECONDS, MatrixEngine, fill_with_noise
 from matrix.faults import wrap
 from matrix.processes import FORK, Child
 from nixl_packages import ON_LOOPBACK, PACKAGES
+from support.ports import free_port
 from support.waiting import step_until
 from terrace.engines import vllm_plugin
-from terrace.evaluation.vllm_server import _free_port
 from vllm import SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_engine import import_engine
@@ -163,7 +163,7 @@ def _let_nixl_sleep():
 
 def _serve(pipe, model, transfer, endpoint):
     sys.path.append(PACKAGES)
-    port = str(_free_port("127.0.0.1"))
+    port = str(free_port())
     os.environ.update(ON_LOOPBACK, VLLM_NIXL_SIDE_CHANNEL_PORT=port, TERRACE_ENDPOINTS=endpoint)
     _let_nixl_sleep()
     vllm_plugin.register()  # as the installed package's entry point does

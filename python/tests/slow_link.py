@@ -5,6 +5,7 @@ import socket
 import threading
 import time
 
+from support.ports import free_port
 from terrace.local_node import LocalNode
 
 _SLICE_SECONDS = 0.002
@@ -17,8 +18,7 @@ class SlowLink:
 
     def __init__(self, *options):
         # A client takes the data port from the node, and the host from its endpoint.
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            data_port = free.getsockname()[1]
+        data_port = free_port()
         self.node = LocalNode(*options, "--shm", "false", "--data-port", str(data_port))
         self.endpoint = f"{RELAY}:{self.node.control_port}"
         self.set_rate(1e12)

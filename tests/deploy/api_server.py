@@ -4,21 +4,15 @@ import contextlib
 import json
 import os
 import pathlib
-import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator
 
+from support.ports import free_ports
 from support.waiting import until
 
 KUBECTL = os.environ.get("KUBECTL", "kubectl")
 START_SECONDS = 180
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        bound = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in bound]
 
 
 def write_kubeconfig(folder: pathlib.Path, port: int) -> pathlib.Path:

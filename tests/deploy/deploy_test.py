@@ -13,7 +13,6 @@ import os
 import pathlib
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -22,6 +21,7 @@ import unittest
 
 import kubernetes_validate
 import yaml
+from support.ports import closed_address
 from support.waiting import until
 
 os.environ.pop("PYTHONPATH", None)  # it has these two packages, and other programs bring their own
@@ -259,13 +259,12 @@ class Kubernetes(unittest.TestCase):
                 variables.pop("TERRACED_KEEPER_SOCKET")
                 variables["TERRACED_KEEPER_LINGER_S"] = "1"
             # In place of the bucket and the controller: it refuses connections.
-            with socket.socket() as closed:
-                closed.bind(("127.0.0.1", 0))
+            with closed_address() as closed:
                 if "TERRACED_JOIN" in variables:
-                    variables["TERRACED_JOIN"] = f"127.0.0.1:{closed.getsockname()[1]}"
+                    variables["TERRACED_JOIN"] = closed
                 if "TERRACED_SHARED_S3" in variables:
                     variables.update({
-                        "TERRACED_SHARED_S3": f"http://127.0.0.1:{closed.getsockname()[1]}/bucket",
+                        "TERRACED_SHARED_S3": f"http://{closed}/bucket",
                         "AWS_ACCESS_KEY_ID": "none", "AWS_SECRET_ACCESS_KEY": "none"})
                 files = files_of(container, resources)
                 with running("terraced", container["args"], variables, files) as node:

@@ -12,7 +12,6 @@ import re
 import resource
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
@@ -22,17 +21,12 @@ import unittest
 import urllib.error
 import urllib.request
 
+from support.ports import free_port
 from support.waiting import until
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 PATIENCE_S = 60
 PASSWORD = "not a secret"
-
-
-def free_port():
-    with socket.socket() as found:
-        found.bind(("127.0.0.1", 0))
-        return found.getsockname()[1]
 
 
 def read(url, headers=None, data=None, context=None):

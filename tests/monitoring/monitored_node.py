@@ -6,7 +6,6 @@ example to draw the picture in docs/operate/monitor.md:
 Usage: monitored_node.py DIRECTORY_OF_PROGRAMS SECONDS COMMAND [ARGUMENT]...   ({url}: the address)"""
 import json
 import pathlib
-import socket
 import subprocess
 import sys
 import tempfile
@@ -17,6 +16,7 @@ import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "python/tests"))  # this file also runs by itself
+from support.ports import free_port
 from support.waiting import until
 
 RULES = ROOT / "deploy/prometheus/terrace.rules.yml"
@@ -31,12 +31,6 @@ ENGINES = (
     ("chat", "engine-2", "memory", "layers=4,kv_heads=1,head_dim=32,tokens=512"),
     ("agents", "engine-3", "shared", "layers=4,kv_heads=2,head_dim=32,tokens=512"),
 )
-
-
-def free_port() -> int:
-    with socket.socket() as any_port:
-        any_port.bind(("127.0.0.1", 0))
-        return any_port.getsockname()[1]
 
 
 class MonitoredNode:

@@ -11,8 +11,10 @@ import time
 import urllib.request
 
 from paced_loads import during_load
+from support.ports import free_port
 from support.waiting import until
-from terrace.evaluation.vllm_server import _DIRECT, _free_port, metric
+from support.web import DIRECT
+from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT
 from vllm_engine import BLOCK_TOKENS, COMPILES
@@ -55,7 +57,7 @@ class Server:
             "kv_connector_extra_config": options,
         }
         self.seconds = 0.0  # of the last ask()
-        self._port = _free_port("127.0.0.1")
+        self._port = free_port()
         self.url = f"http://127.0.0.1:{self._port}"
         given = {"max_model_len": TOKENS_MAX} | arguments | {
             "host": "127.0.0.1", "port": self._port, "block_size": BLOCK_TOKENS, "max_num_seqs": 4,
@@ -81,7 +83,7 @@ class Server:
         headers = {"Content-Type": "application/json", "X-data-parallel-rank": str(rank)}
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, headers)
-        with _DIRECT.open(request, timeout=HANG_SECONDS) as reply:
+        with DIRECT.open(request, timeout=HANG_SECONDS) as reply:
             return json.loads(reply.read() or "null")
 
     def ask(self, prompt, rank, tokens):

@@ -3,13 +3,13 @@
 import contextlib
 import json
 import random
-import socket
 import types
 from array import array
 from datetime import date
 
 import pytest
 import terrace
+from support.ports import closed_address
 from support.waiting import until
 from terrace.__main__ import main
 from terrace.engines.documents.dates import Dates
@@ -169,9 +169,8 @@ def test_a_template_that_fails_for_every_chat_is_reported(refused, warnings, cap
 
 
 def test_ingest_says_why_it_cannot_start(tmp_path, capsys):
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        command = ["--server", f"127.0.0.1:{closed.getsockname()[1]}/v1/"]
+    with closed_address() as closed:
+        command = ["--server", f"{closed}/v1/"]
         (tmp_path / "empty").mkdir()
         (tmp_path / "a.jsonl").write_text(json.dumps("text"))
         cases = {"none": "No such file", "empty": "has no documents", "a.jsonl": "does not answer"}
@@ -254,9 +253,7 @@ def test_metis_agrees_with_a_search_of_all_configurations():
 
 def test_a_generator_that_is_down_gives_an_error():
     name = terrace.DocumentId.root([1]).then([2])
-    with socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        with contextlib.closing(Generators([f"127.0.0.1:{closed.getsockname()[1]}"])) as generators:
-            generation = generators.start(Generation("any", name, ingest_request([1], [2], None)))
-            until(lambda: generation.done, "the generation ends")
+    with closed_address() as closed, contextlib.closing(Generators([closed])) as generators:
+        generation = generators.start(Generation("any", name, ingest_request([1], [2], None)))
+        until(lambda: generation.done, "the generation ends")
     assert "does not answer" in generation.error

@@ -2,12 +2,12 @@
 closes, or its process forks. Every operation ends, soon and with a reason."""
 
 import os
-import socket
 import subprocess
 import sys
 
 import pytest
 import terrace
+from support.ports import closed_address
 from support.waiting import until
 from terrace import Status
 
@@ -70,9 +70,7 @@ def test_a_frozen_node_costs_no_more_than_the_deadline(own_node, files):
 
 
 def test_a_node_that_was_never_there():
-    with socket.socket() as unused:  # bound, but nothing listens
-        unused.bind(("127.0.0.1", 0))
-        endpoint = f"127.0.0.1:{unused.getsockname()[1]}"
+    with closed_address() as endpoint:
         with terrace.Client(endpoint, open_timeout=0.5, deadline=NEVER) as client:
             files = client.namespace("files", FILES)
             keys = files.raw_keys([b"a"])

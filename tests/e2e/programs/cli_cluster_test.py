@@ -12,7 +12,8 @@ import shutil
 import unittest
 
 from cli_harness import CliCase, Node
-from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in, free_addresses
+from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in
+from support.ports import free_addresses
 
 PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs/operate/cluster.md"
 

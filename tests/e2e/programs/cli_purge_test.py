@@ -10,7 +10,8 @@ import time
 import unittest
 
 from cli_harness import CliCase, Node
-from cluster_harness import SMALL, RunningCase, end, files_in, free_addresses
+from cluster_harness import SMALL, RunningCase, end, files_in
+from support.ports import free_addresses
 
 
 class ClusterPurgeTest(RunningCase):

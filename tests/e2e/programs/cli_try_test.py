@@ -13,6 +13,7 @@ import threading
 import unittest
 
 from cli_harness import PROGRAMS, CliCase
+from support.ports import closed_address
 
 EXTERNAL = 'prompt_tokens_by_source_total{source="external_kv_transfer"}'
 OWN = 'prompt_tokens_by_source_total{source="local_cache_hit"}'
@@ -151,10 +152,7 @@ class TryTest(CliCase):
         return self.run_json("try", url, *flags, code=2, **options)["error"]["message"]
 
     def closed_port(self):
-        held = socket.socket()
-        self.addCleanup(held.close)
-        held.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{held.getsockname()[1]}"
+        return self.enterContext(closed_address())
 
     def load_from_nvme(self):
         path = self.write_file(os.urandom(8).hex(), 5000)

@@ -1,12 +1,9 @@
 """Shared by the tests of clusters: the folder of `terrace cluster init`, and its servers."""
 
-import contextlib
 import json
 import os
 import pathlib
-import random
 import shutil
-import socket
 import subprocess
 import tempfile
 import unittest
@@ -16,17 +13,6 @@ from support.waiting import until
 
 SMALL = ("--in-place", "--dram-bytes", "64MiB")
 PAUSE_SECONDS = 0.2  # between two tries of a wait, each of which runs a command
-
-
-def free_addresses(count):
-    """Each has five free ports in a row, below those that the kernel gives to other tests."""
-    for _ in range(100):
-        first = random.randrange(10_000, 30_000)
-        with contextlib.suppress(OSError), contextlib.ExitStack() as held:
-            for port in range(first, first + 5 * count):
-                held.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            return [f"127.0.0.1:{first + 5 * i}" for i in range(count)]
-    raise AssertionError("no free ports")
 
 
 def end(process):

@@ -8,7 +8,6 @@ import concurrent.futures
 import contextlib
 import functools
 import shutil
-import socket
 
 import pytest
 import terrace
@@ -22,6 +21,7 @@ from sglang.srt.managers.scheduler_components.idle_sleeper import IdleSleeper
 from sglang.srt.model_executor.model_runner_components import weight_updater
 from sglang.srt.platforms import current_platform
 from sglang_saves import HeldSaves, MemorySaver
+from support.ports import free_port
 from support.waiting import until
 from terrace.engines.sglang_linker import saves
 from vllm_reuse import random_tokens
@@ -168,8 +168,7 @@ class Trainer:
         succeed(engine.sglang.end_weight_update())
 
     def join(self, engine):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         with concurrent.futures.ThreadPoolExecutor() as thread:
             group = thread.submit(
                 weight_updater.init_custom_process_group,
