@@ -2,11 +2,11 @@
 
 import contextlib
 import json
-import subprocess
 from array import array
 
 import terrace
 from several_nodes import each_key
+from support.servers import Server
 from support.web import DIRECT
 from terrace import programs
 
@@ -15,13 +15,13 @@ from terrace import programs
 def locate(endpoints, *options):
     """Yields a function that asks `terrace locate`, and chunks for it to find."""
     command = [programs.path_of("terrace"), "--node", endpoints, "--json", "locate", "--port", "0"]
-    with subprocess.Popen([*command, *options], stdout=subprocess.PIPE) as service:
-        try:
-            url = json.loads(service.stdout.readline())["url"]
-            yield lambda **query: json.load(DIRECT.open(url, json.dumps(query).encode()))
-        finally:
-            service.terminate()
-    assert service.returncode == 0
+    service = Server([*command, *options])
+    try:
+        url = service.ready["url"]
+        yield lambda **query: json.load(DIRECT.open(url, json.dumps(query).encode()))
+    finally:
+        code = service.stop()
+    assert code == 0, service.log()
 
 
 def model(block_tokens, **fields):

@@ -22,6 +22,7 @@ import unittest
 import kubernetes_validate
 import yaml
 from support.ports import closed_address
+from support.servers import Server
 from support.waiting import until
 
 os.environ.pop("PYTHONPATH", None)  # it has these two packages, and other programs bring their own
@@ -93,18 +94,12 @@ def running(program, arguments, variables, files):
     with container_files(files) as scratch:
         small = SMALL if program == "terraced" else SMALL_CONTROLLER
         here = dict(zip(variables, below(scratch, variables.values())))
-        with subprocess.Popen([PROGRAMS / program, *below(scratch, arguments), *small,
-                               "--data-directory", f"{scratch}/data"], env=here, text=True,
-                              stdout=subprocess.PIPE, stderr=subprocess.PIPE) as server:
-            try:
-                ready = server.stdout.readline()
-                if ready:
-                    yield f"127.0.0.1:{json.loads(ready)['control_port']}"
-            finally:
-                server.terminate()
-                _, log = server.communicate(timeout=60)
-        if not ready:
-            raise AssertionError(f"{arguments} {variables}: {log.splitlines()[-1]}")
+        server = Server([PROGRAMS / program, *below(scratch, arguments), *small,
+                         "--data-directory", f"{scratch}/data"], env=here)
+        try:
+            yield server.name
+        finally:
+            server.stop(seconds=60)
 
 
 def wait_for_members(node, wanted):

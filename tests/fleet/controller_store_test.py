@@ -22,6 +22,7 @@ import urllib.error
 import urllib.request
 
 from support.ports import free_port
+from support.servers import ANY_SERVICE_PORTS, Server
 from support.waiting import until
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
@@ -49,36 +50,26 @@ class StoreTest(unittest.TestCase):
     def setUp(self):
         self.root = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory(prefix="terrace-")))
 
-    def start(self, *words, **options):
-        """The process and the file with its output."""
-        with tempfile.NamedTemporaryFile(dir=self.root, delete=False) as log:
-            process = subprocess.Popen(words, stdout=log, stderr=log, **options)
+    def start(self, *words):
+        """Returns the process of a program that prints no ready line."""
+        process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
-        return process, pathlib.Path(log.name)
+        return process
 
 
-class Controller:
+class Controller(Server):
     def __init__(self, test, *flags, **options):
-        self.process, self.log = test.start(
-            PROGRAMS / "terrace-controller",
-            "--dev",
-            "--control-port",
-            "0",
-            "--metrics-port",
-            "0",
-            *flags,
-            **options,
-        )
-        self.logs(r'"ready".*}')
-        self.ports = json.loads(re.search(r'{"event":"ready".*}', self.log.read_text())[0])
+        command = [PROGRAMS / "terrace-controller", "--dev", *ANY_SERVICE_PORTS, *flags]
+        super().__init__(command, **options)
+        test.addCleanup(self.kill)
 
     def page(self, path):
-        status, text = read(f"http://127.0.0.1:{self.ports['metrics_port']}/{path}")
+        status, text = read(f"http://127.0.0.1:{self.ready['metrics_port']}/{path}")
         return f"{status} {text}"
 
     def logs(self, pattern):
-        wait_for(pattern, self.log.read_text)
+        wait_for(pattern, self.log)
 
     def is_healthy(self):
         wait_for("^200 ", lambda: self.page("health"))
@@ -121,7 +112,7 @@ class Etcd:
         self.start()
 
     def start(self):
-        self.process, _ = self.test.start(*self.words)
+        self.process = self.test.start(*self.words)
 
     def post(self, call, token=None, **body):
         return read(
@@ -236,7 +227,8 @@ class WithEtcd(StoreTest):
         controller.process.wait()
         leader = base64.b64encode(b"/terrace/controller/leader").decode()
         self.assertNotIn("kvs", etcd.ask("kv/range", key=leader))
-        self.assertNotIn(PASSWORD, controller.log.read_text())
+        output = json.dumps(controller.ready) + controller.process.stdout.read()
+        self.assertNotIn(PASSWORD, controller.log() + output)
 
     def test_tls_and_password_or_the_option_that_is_missing(self):
         for name in ("etcd", "other"):
@@ -288,7 +280,7 @@ class WithEtcd(StoreTest):
         flags = ["--etcd", Etcd(self).address, "--etcd-lease-s", "600", "--advertise", "::1"]
         leader, follower = self.leader_and_follower(*flags)
         leader.process.terminate()
-        port = follower.ports["control_port"]
+        port = follower.ready["control_port"]
         follower.logs(rf'event=controller_leads .*address="?\[::1\]:{port}')
 
     def test_the_leader_keeps_its_lease_when_a_server_hangs(self):

@@ -1,6 +1,5 @@
 """A controller, an index service and three nodes, all real and with TLS, and a client."""
 
-import json
 import os
 import pathlib
 import subprocess
@@ -8,6 +7,7 @@ import sys
 import tempfile
 
 from monitored_node import ROOT
+from support.servers import ANY_SERVICE_PORTS, Server
 
 JOB = "cluster"
 CERTIFICATE_DAYS = 10
@@ -18,7 +18,7 @@ class MonitoredCluster:
     def __init__(self, programs: pathlib.Path) -> None:
         self.programs = programs
         self.scratch = tempfile.TemporaryDirectory(prefix="terrace-monitoring-")
-        self.processes: dict[str, subprocess.Popen[str]] = {}
+        self.processes: dict[str, Server] = {}
         self.control: dict[str, str] = {}  # addresses by the name of the server
         self.metrics: dict[str, str] = {}
         self.certificate, self.key = f"{self.scratch.name}/pem", f"{self.scratch.name}/key"
@@ -45,23 +45,14 @@ class MonitoredCluster:
         return {JOB: nodes, **others}
 
     def start_server(self, name: str, program: str, *flags: str) -> None:
-        ports = ["--control-port", "0", "--metrics-port", "0"]
         tls = ["--tls-certificate", self.certificate, "--tls-key", self.key]
-        server = self.processes[name] = subprocess.Popen(
-            [self.programs / program, "--dev", *ports, *tls, *flags],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-        )
-        assert server.stdout is not None
-        ready = json.loads(server.stdout.readline())
-        self.control[name] = f"127.0.0.1:{ready['control_port']}"
-        self.metrics[name] = f"127.0.0.1:{ready['metrics_port']}"
+        server = Server([self.programs / program, "--dev", *ANY_SERVICE_PORTS, *tls, *flags])
+        self.processes[name] = server
+        self.control[name] = server.name
+        self.metrics[name] = f"127.0.0.1:{server.ready['metrics_port']}"
 
     def kill(self, name: str) -> None:
-        server = self.processes.pop(name)
-        server.kill()
-        server.communicate()
+        self.processes.pop(name).kill()
 
     def stop(self) -> None:
         for name in list(self.processes):

@@ -17,6 +17,7 @@ import urllib.request
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "python/tests"))  # this file also runs by itself
 from support.ports import free_port
+from support.servers import ANY_NODE_PORTS, Server
 from support.waiting import until
 
 RULES = ROOT / "deploy/prometheus/terrace.rules.yml"
@@ -41,15 +42,13 @@ class MonitoredNode:
         self.scratch = tempfile.TemporaryDirectory(prefix="terrace-monitoring-")
         root = pathlib.Path(self.scratch.name)
         (root / "shared").mkdir()
-        self.node = subprocess.Popen(
-            [programs / "terraced", "--dev", "--control-port", "0", "--data-port", "0",
-             "--metrics-port", "0", "--data-directory", root / "data", "--nvme-bytes", "128MiB",
+        self.node = Server(
+            [programs / "terraced", "--dev", *ANY_NODE_PORTS,
+             "--data-directory", root / "data", "--nvme-bytes", "128MiB",
              "--dram-bytes", "64MiB", "--slab-bytes", "8MiB", "--shared-directory", root / "shared",
-             "--shared-bytes-max", "1GiB", "--shared-sweep-period-ms", "1000"],
-            stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        ports = json.loads(self.node.stdout.readline())
-        self.name = f"127.0.0.1:{ports['control_port']}"
-        self.metrics_url = f"http://127.0.0.1:{ports['metrics_port']}/metrics"
+             "--shared-bytes-max", "1GiB", "--shared-sweep-period-ms", "1000"])
+        self.name = self.node.name
+        ports = self.node.ready
         address = f"127.0.0.1:{free_port()}"
         targets = {"terrace": [f"127.0.0.1:{ports['metrics_port']}"], "prometheus": [address],
                    **(other_jobs or {})}
@@ -68,11 +67,9 @@ class MonitoredNode:
             raise
 
     def stop(self) -> None:
-        for process in (self.prometheus, self.node):
-            process.terminate()
-        for process in (self.prometheus, self.node):
-            process.wait(timeout=30)
-        self.node.stdout.close()
+        self.prometheus.terminate()
+        self.node.stop()
+        self.prometheus.wait(timeout=30)
         self.scratch.cleanup()
 
     def wait_for(self, condition, what: str, seconds: float = 20) -> None:

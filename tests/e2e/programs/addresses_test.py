@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import subprocess
+import sys
 import unittest
 import urllib.request
 
@@ -101,7 +102,7 @@ class AddressesTest(CliCase):
             del os.environ["http_proxy"]
 
     def test_a_frozen_node_is_named_while_the_command_waits(self):
-        node = Node(self.root / "frozen", "--log-level", "warn", stderr=None)
+        node = Node(self.root / "frozen", "--log-level", "warn", stderr=sys.stderr)
         node.freeze()
         try:
             for command in (("node", "status"), ("tier", "verify", "dram")):

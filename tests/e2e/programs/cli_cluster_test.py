@@ -12,7 +12,7 @@ import shutil
 import unittest
 
 from cli_harness import CliCase, Node
-from cluster_harness import SMALL, FolderCase, RunningCase, end, files_in
+from cluster_harness import SMALL, FolderCase, RunningCase, files_in
 from support.ports import free_addresses
 
 PAGE = pathlib.Path(__file__).resolve().parents[3] / "docs/operate/cluster.md"
@@ -153,7 +153,7 @@ class RunningTest(RunningCase):
         self.admin("cluster", "drain", b, "--undo")
         self.admin("cluster", "status")
 
-        end(running[b])
+        running[b].kill()
         status = self.ask("cluster", "status", code=1)
         self.assertEqual([node["node"] for node in status["nodes"] if not node["reachable"]], [b])
         self.admin("--node", a, "node", "health")
@@ -171,7 +171,7 @@ class RunningTest(RunningCase):
                 self.assertEqual((self.root / "back").read_bytes(), (self.root / name).read_bytes())
 
         (controller,) = (host["controller"] for host in written["hosts"] if host["controller"])
-        end(running[controller])
+        running[controller].kill()
         status = self.ask("--node", a, "cluster", "status", code=1)
         self.assertEqual(status["view_from"], a)
         self.assertEqual([node["state"] for node in status["nodes"]], ["up", "gone", "up"])

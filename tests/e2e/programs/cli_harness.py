@@ -4,11 +4,12 @@ import json
 import os
 import pathlib
 import re
-import signal
 import subprocess
 import sys
 import tempfile
 import unittest
+
+from support.servers import ANY_NODE_PORTS, Server
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 # The commands would take the nodes, tenant and token of the user who runs the tests.
@@ -17,29 +18,14 @@ for _name in list(os.environ):
         del os.environ[_name]
 
 
-class Node:
+class Node(Server):
     """terraced --dev on free ports. `before` is a command that runs it."""
 
-    def __init__(self, directory, *flags, before=(), stderr=subprocess.DEVNULL):
-        self.process = subprocess.Popen(
-            [*before, PROGRAMS / "terraced", "--dev", "--control-port", "0", "--data-port", "0",
-             "--metrics-port", "0", "--data-directory", directory, "--nvme-bytes", "256MiB",
-             "--dram-bytes", "128MiB", "--slab-bytes", "16MiB", *flags],
-            stdout=subprocess.PIPE, stderr=stderr, text=True)
-        self.ready = json.loads(self.process.stdout.readline())
-        self.name = f"127.0.0.1:{self.ready['control_port']}"
-
-    def freeze(self):
-        """Returns when all threads have stopped. Until then the node still answers."""
-        self.process.send_signal(signal.SIGSTOP)
-        state = os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-        assert state.si_code == os.CLD_STOPPED, f"the node has ended: {state}"
-
-    def stop(self):
-        self.process.terminate()
-        code = self.process.wait(timeout=30)
-        self.process.stdout.close()
-        return code
+    def __init__(self, directory, *flags, before=(), stderr=None):
+        super().__init__(
+            [*before, PROGRAMS / "terraced", "--dev", *ANY_NODE_PORTS, "--data-directory", directory,
+             "--nvme-bytes", "256MiB", "--dram-bytes", "128MiB", "--slab-bytes", "16MiB", *flags],
+            stderr=stderr)
 
 
 class CliCase(unittest.TestCase):

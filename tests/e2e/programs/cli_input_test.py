@@ -17,6 +17,7 @@ import tempfile
 import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.servers import ANY_NODE_PORTS, ANY_SERVICE_PORTS, EndedEarlyError, Server
 from support.waiting import until
 
 HIDDEN = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u200e\u202a-\u202e\u2066-\u2069]")
@@ -24,17 +25,11 @@ NAMES = ("\x1b[31mred", "two\nlines", os.fsdecode(b"\xff\xfe"), "\u202efdp.exe",
 
 
 def start_node(*arguments):
-    """(process, its first line as JSON, or None if it ended)"""
-    process = subprocess.Popen(
-        [PROGRAMS / "terraced", "--control-port", "0", "--data-port", "0", "--metrics-port", "0",
-         *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    line = process.stdout.readline()
-    return process, json.loads(line) if line else None
+    return Server([PROGRAMS / "terraced", *ANY_NODE_PORTS, *arguments])
 
 
-def end(process):
-    process.terminate()
-    process.communicate(timeout=60)
+def end(server):
+    server.stop(seconds=60)
 
 
 class NamesTest(CliCase):
@@ -188,19 +183,13 @@ class OptionsTest(CliCase):
 
 
 class WrongServerTest(CliCase):
-    def start(self, program, *arguments):
-        process = subprocess.Popen([PROGRAMS / program, *arguments], stdout=subprocess.PIPE,
-                                   stderr=subprocess.DEVNULL)
-        self.addCleanup(end, process)
-        return json.loads(process.stdout.readline())
-
     def refusal(self, address, *arguments):
         return self.run_terrace("--node", address, *arguments, node=False, code=2).stderr.decode()
 
     def test_a_controller_is_no_node(self):
-        ready = self.start("terrace-controller", "--dev", "--control-port", "0",
-                           "--metrics-port", "0")
-        address = f"127.0.0.1:{ready['control_port']}"
+        controller = Server([PROGRAMS / "terrace-controller", "--dev", *ANY_SERVICE_PORTS])
+        self.addCleanup(end, controller)
+        address = controller.name
         for command in (("node", "status"), ("node", "health"), ("tier", "status"), ("ls",),
                         ("tier", "verify", "dram"), ("ls", "--namespaces")):
             said = self.refusal(address, *command)
@@ -232,9 +221,9 @@ class TokensTest(CliCase):
         config = self.root / "node.toml"
         config.write_text('dram_bytes = "64MiB"\n[[token]]\ntenant = "default"\n'
                           f'sha256 = "{hashlib.sha256(self.TOKEN.encode()).hexdigest()}"\n')
-        node, ready = start_node("--config", config)
+        node = start_node("--config", config)
         self.addCleanup(end, node)
-        self.address = f"127.0.0.1:{ready['control_port']}"
+        self.address = node.name
 
     def said(self, variables, *arguments, code=0):
         return self.run_terrace("--node", self.address, *arguments, node=False, code=code,
@@ -287,9 +276,9 @@ class FirstStepsTest(unittest.TestCase):
             yield command, re.search(r"Examples:\n  (terrace .*)", text)[1]
 
     def test_the_first_example_of_every_help_works(self):
-        node, ready = start_node("--dev")
+        node = start_node("--dev")
         self.addCleanup(end, node)
-        program = f"{PROGRAMS / 'terrace'} --node 127.0.0.1:{ready['control_port']}"
+        program = f"{PROGRAMS / 'terrace'} --node {node.name}"
         subprocess.run(f"{program} doctor", shell=True, capture_output=True, check=False)
         listed = subprocess.run(f"{program} ls --namespaces --json", shell=True, check=True,
                                 capture_output=True).stdout
@@ -336,9 +325,9 @@ class FilesTest(unittest.TestCase):
         for encoding in ("utf-8-sig", "utf-16"):
             (self.root / "node.toml").write_bytes(config.encode(encoding))
             (self.root / "token").write_bytes((token + "\r\n").encode(encoding))
-            node, ready = start_node("--config", self.root / "node.toml")
+            node = start_node("--config", self.root / "node.toml")
             self.addCleanup(end, node)
-            subprocess.run([PROGRAMS / "terrace", "--node", f"127.0.0.1:{ready['control_port']}",
+            subprocess.run([PROGRAMS / "terrace", "--node", node.name,
                             "--tenant", "müller", "--token-file", self.root / "token", "ls"],
                            check=True, capture_output=True)
 
@@ -347,10 +336,10 @@ class FilesTest(unittest.TestCase):
         for content, says in ((b"dev = true\nnode_id = 'caf\xe9'\n", ":2: byte 15 is not UTF-8"),
                               (b"\x1f\x8b\x08", ": the file is compressed with gzip")):
             path.write_bytes(content)
-            node, ready = start_node("--config", path)
-            self.assertIsNone(ready)
-            self.assertIn(f"{path}{says}", node.communicate(timeout=60)[1].decode())
-            self.assertEqual(node.returncode, 2)
+            with self.assertRaises(EndedEarlyError) as ended:
+                self.addCleanup(end, start_node("--config", path))
+            self.assertIn(f"{path}{says}", ended.exception.log)
+            self.assertEqual(ended.exception.code, 2)
 
 
 class InterruptedTest(unittest.TestCase):

@@ -10,7 +10,7 @@ import time
 import unittest
 
 from cli_harness import CliCase, Node
-from cluster_harness import SMALL, RunningCase, end, files_in
+from cluster_harness import SMALL, RunningCase, files_in
 from support.ports import free_addresses
 
 
@@ -49,7 +49,7 @@ class ClusterPurgeTest(RunningCase):
                 ]
             }
 
-        end(running[c])
+        running[c].kill()
         purge = ("--node", a, "purge", "--session", "alice", "--overwrite", "--yes")
         failed = self.ask(*purge, code=2)
         self.assertEqual([each["node"] for each in failed["failed_nodes"]], [c])
@@ -60,7 +60,7 @@ class ClusterPurgeTest(RunningCase):
         # The nodes alone remember the purge, and teach it to a controller that has lost its data.
         (controller,) = only("controller")["hosts"]
         for address in (controller["controller"], b):
-            end(running[address])
+            running[address].kill()
         shutil.rmtree(self.folder / controller["folder"] / "terrace-controller")
         self.start(only("controller"))
         self.start(only("node", b))
@@ -124,7 +124,7 @@ class ClusterPurgeTest(RunningCase):
         shutil.copy(self.folder / "engines/acme.token", self.root / "token")
         status = ("--tenant", "acme", "--token-file", "token", "node", "status")
         self.wait_until(lambda: self.admin(*status, code=None).returncode == 0, "the token works")
-        end(controller)
+        controller.kill()
         revoke = ("cluster", "token", "revoke", "acme")
         self.assertIn("stays valid", self.admin(*revoke, code=2).stderr)
         self.admin(*status)

@@ -9,16 +9,11 @@ import tempfile
 import unittest
 
 from cli_harness import PROGRAMS
+from support.servers import Server
 from support.waiting import until
 
 SMALL = ("--in-place", "--dram-bytes", "64MiB")
 PAUSE_SECONDS = 0.2  # between two tries of a wait, each of which runs a command
-
-
-def end(process):
-    process.kill()
-    process.wait()
-    process.stdout.close()
 
 
 def files_in(folder):
@@ -53,19 +48,22 @@ class FolderCase(unittest.TestCase):
 
 class RunningCase(FolderCase):
     def spawn(self, *command):
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-        self.addCleanup(end, process)
-        return process
+        """Starts a program that prints no ready line."""
+        quiet = subprocess.DEVNULL
+        process = self.enterContext(subprocess.Popen(command, stdout=quiet, stderr=quiet))
+        self.addCleanup(process.kill)
 
     def start(self, written):
-        """Starts what init has written, and returns the processes by their address."""
+        """Starts what init has written, and returns the servers by their address."""
         started = {}
         for role, program in (("controller", "terrace-controller"), ("node", "terraced")):
             for host in written["hosts"]:
                 if host[role]:
                     config = self.folder / host["folder"] / f"etc/terrace/{role}.toml"
-                    started[host[role]] = self.spawn(PROGRAMS / program, "--config", config)
-                    self.assertIn(b"ready", started[host[role]].stdout.readline())
+                    server = Server([PROGRAMS / program, "--config", config])
+                    self.addCleanup(server.kill)
+                    self.assertEqual(server.ready["event"], "ready")
+                    started[host[role]] = server
         return started
 
     def admin(self, *arguments, code=0):

@@ -52,9 +52,7 @@ class WithoutIoUring(CliCase):
         paths = [self.write_file(f"durable-{i}", 7 * MIB + i) for i in range(8)]
         for path in paths:
             self.run_terrace("put", path, "--key", path.name, "--durability", "nvme")
-        self.node.process.kill()
-        self.node.process.wait()
-        self.node.process.stdout.close()
+        self.node.kill()
         self.start_node()
         for path in paths:
             self.assertEqual(self.fetched(path.name), path.read_bytes())

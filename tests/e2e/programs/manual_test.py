@@ -4,7 +4,6 @@ Method: the checks of tools/docs. Each check also gets a planted fault, and must
 
 Usage: manual_test.py DIRECTORY_OF_PROGRAMS"""
 
-import json
 import os
 import pathlib
 import re
@@ -13,6 +12,8 @@ import sys
 import tempfile
 import unittest
 from unittest import mock
+
+from support.servers import Server
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tools"))
@@ -63,20 +64,12 @@ class ManualTest(unittest.TestCase):
             (checkout / "build/release/bin").symlink_to(PROGRAMS.folder)
             (checkout / "README.md").write_text(PAGES[ROOT / "README.md"])
             ports = {f"TERRACED_{port}_PORT": "0" for port in ("CONTROL", "DATA", "METRICS")}
-            with subprocess.Popen(
-                f"exec {start}",
-                shell=True,
-                cwd=checkout,
-                env=ports,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
-            ) as node:
-                try:
-                    port = json.loads(node.stdout.readline())["control_port"]
-                    variables = os.environ | {"TERRACE_ENDPOINTS": f"127.0.0.1:{port}"}
-                    subprocess.check_output(["sh", "-ec", use], cwd=checkout, env=variables)
-                finally:
-                    node.kill()
+            node = Server(["/bin/sh", "-c", f"exec {start}"], cwd=checkout, env=ports)
+            try:
+                variables = os.environ | {"TERRACE_ENDPOINTS": node.name}
+                subprocess.check_output(["sh", "-ec", use], cwd=checkout, env=variables)
+            finally:
+                node.kill()
             self.assertEqual((checkout / "build/copy.md").read_text(), PAGES[ROOT / "README.md"])
 
 

@@ -6,7 +6,6 @@ Method: real programs, whose files the test replaces while they run.
 Usage: server_files_test.py DIRECTORY_OF_PROGRAMS"""
 
 import hashlib
-import json
 import os
 import pathlib
 import shlex
@@ -16,30 +15,19 @@ import unittest
 import urllib.request
 
 from cli_harness import PROGRAMS
+from support.servers import ANY_NODE_PORTS, ANY_SERVICE_PORTS, Server
 from support.waiting import until
 
 SECRET = "hush-hush"
 DIGEST = hashlib.sha256(SECRET.encode()).hexdigest()
-PORTS = ("--control-port", "0", "--metrics-port", "0")
-NODE = ("terraced", *PORTS, "--data-port", "0", "--dram-bytes", "16MiB")
-CONTROLLER = ("terrace-controller", *PORTS, "--merge-period-ms", "0")
+NODE = ("terraced", *ANY_NODE_PORTS, "--dram-bytes", "16MiB")
+CONTROLLER = ("terrace-controller", *ANY_SERVICE_PORTS, "--merge-period-ms", "0")
 EXCHANGES = 'terrace_server_controller_exchanges_total{result="ok"}'
 
 
-class Server:
-    def __init__(self, log, program, *flags):
-        self.log = log
-        with log.open("w") as errors:
-            self.process = subprocess.Popen(
-                [PROGRAMS / program, *flags], stdout=subprocess.PIPE, stderr=errors
-            )
-        with self.process.stdout as output:
-            self.ready = json.loads(output.readline() or "null")
-        assert self.ready, log.read_text()
-        self.name = f"127.0.0.1:{self.ready['control_port']}"
-
+class WatchedServer(Server):
     def lines(self, text):
-        return [line for line in self.log.read_text().splitlines() if text in line]
+        return [line for line in self.log().splitlines() if text in line]
 
     def metric(self, name):
         page = f"http://127.0.0.1:{self.ready['metrics_port']}/metrics"
@@ -53,21 +41,18 @@ class ServerFilesTest(unittest.TestCase):
         scratch = tempfile.TemporaryDirectory(prefix="terrace-files-")
         self.addCleanup(scratch.cleanup)
         self.root = pathlib.Path(scratch.name)
-        self.servers = 0
 
     def write(self, name, text, encoding="utf-8"):
         (self.root / "new").write_bytes(text.encode(encoding))
         return (self.root / "new").replace(self.root / name)
 
-    def start(self, *command):
-        self.servers += 1
-        server = Server(self.root / f"{self.servers}.log", *command)
+    def start(self, program, *flags):
+        server = WatchedServer([PROGRAMS / program, *flags])
         self.addCleanup(self.stop, server)
         return server
 
     def stop(self, server):
-        server.process.terminate()
-        self.assertEqual(server.process.wait(timeout=30), 0, server.log.read_text())
+        self.assertEqual(server.stop(), 0, server.log())
         self.assertEqual(server.lines("hush") + server.lines("68 75 73 68"), [])
 
     def controller(self, *flags):
@@ -79,7 +64,7 @@ class ServerFilesTest(unittest.TestCase):
         )
 
     def until(self, condition, what, server):
-        return until(condition, what, 30, details=server.log.read_text)
+        return until(condition, what, 30, details=server.log)
 
     def await_line(self, server, text):
         return self.until(lambda: server.lines(text), f"the log has {text!r}", server)[0]

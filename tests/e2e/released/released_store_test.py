@@ -15,6 +15,7 @@ import tempfile
 import unittest
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[3] / "python/tests"))  # for --write
+from support.servers import ANY_NODE_PORTS, Server
 from support.waiting import until
 
 PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
@@ -42,21 +43,15 @@ def content(name, tenant, size):
     return b"".join(lines)[:size]
 
 
-class Node:
+class Node(Server):
     """A node on free loopback ports, with the shared directory in `directory`."""
 
     def __init__(self, directory, *flags):
         self.directory = pathlib.Path(directory)
-        self.log = open(self.directory / "log", "ab")
-        self.process = subprocess.Popen(
-            [PROGRAMS / "terraced", "--dev", "--control-port", "0", "--data-port", "0",
-             "--metrics-port", "0", "--dram-bytes", "32MiB", "--slab-bytes", "8MiB",
-             "--shared-directory", self.directory / "shared", "--shared-bytes-max", "1GiB", *flags],
-            stdout=subprocess.PIPE, stderr=self.log, text=True)
-        line = self.process.stdout.readline()
-        if not line:
-            raise AssertionError((self.directory / "log").read_text()[-2000:])
-        self.name = f"127.0.0.1:{json.loads(line)['control_port']}"
+        super().__init__(
+            [PROGRAMS / "terraced", "--dev", *ANY_NODE_PORTS, "--dram-bytes", "32MiB",
+             "--slab-bytes", "8MiB", "--shared-directory", self.directory / "shared",
+             "--shared-bytes-max", "1GiB", *flags])
 
     def terrace(self, *arguments):
         done = subprocess.run([PROGRAMS / "terrace", "--node", self.name, "--json",
@@ -84,12 +79,8 @@ class Node:
         return self.terrace("replay", "--trace", trace, "--speed", 0, "--durability", "nvme",
                             "--geometry", "layers=2,kv_heads=1,head_dim=8,tokens=16")
 
-    def stop(self):
-        self.process.terminate()
-        code = self.process.wait(timeout=60)
-        self.process.stdout.close()
-        self.log.close()
-        return code
+    def stop(self, seconds=60):
+        return super().stop(seconds)
 
 
 def data_flags(directory):
