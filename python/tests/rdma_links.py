@@ -4,10 +4,10 @@ TERRACE_RDMA_VM with --devices 4, whose network these functions change."""
 import contextlib
 import pathlib
 import subprocess
-import urllib.request
 
 import pytest
 import terrace
+from support.metrics import scrape
 from support.waiting import until
 from terrace.local_node import LocalNode
 
@@ -24,12 +24,7 @@ needs_two_cables = pytest.mark.skipif(
 
 
 def metric(node, name, label='transport="rdma"'):
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics") as page:
-        lines = page.read().decode().splitlines()
-    (value,) = (
-        line.split()[-1] for line in lines if line.startswith(f"terrace_{name}{{") and label in line
-    )
-    return float(value)
+    return scrape(node.metrics_port).value(f"terrace_{name}{{{label}}}")
 
 
 def _run(command):

@@ -7,7 +7,6 @@ part after the other, and sees in the servers' metrics that each fault took effe
 Usage: partitions_test.py DIRECTORY_OF_PROGRAMS"""
 
 import errno
-import http.client
 import json
 import os
 import pathlib
@@ -20,6 +19,7 @@ import time
 import unittest
 
 from network import Network, NotPermittedError
+from support.metrics import scrape
 from support.waiting import until
 from turn import CONVERSATIONS, DEADLINE_S, Turn
 
@@ -139,14 +139,9 @@ class Partitions(NetworkCase):
         return len(self.turns)
 
     def metric(self, host, name):
-        """The sum of the series that begin with `name`. It reads them on the host itself."""
-        connection = http.client.HTTPConnection("127.0.0.1", 7412 if host in NODES else 7414, 30)
+        """The sum of the series that `name` selects. It reads them on the host itself."""
         with self.network.on(host):
-            connection.request("GET", "/metrics")
-        with connection.getresponse() as answer:
-            lines = answer.read().decode().splitlines()
-        connection.close()
-        return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
+            return scrape(7412 if host in NODES else 7414, seconds=30).total(name)
 
     def leaders(self):
         return [host for host in CONTROLLERS if self.metric(host, "terrace_controller_leads")]

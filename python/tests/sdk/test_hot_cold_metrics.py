@@ -1,26 +1,24 @@
 """A real node counts a block once, whatever its parts, and shows the quality of its hits."""
 
-import urllib.request
-
 import pytest
 import terrace
 from coded_pool import TOKENS, CodedPool, computed
+from support.metrics import scrape
 
 BLOCKS = 6
 
 
 def metrics_of(node, client):
     """By name, with the labels other than the tenant's and the client's."""
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics") as reply:
-        lines = reply.read().decode().splitlines()
     found = {}
-    for line in lines:
-        if f'client="{client}"' in line:
-            name, labels, value = line.replace("{", "}").split("}")
+    for series in scrape(node.metrics_port).all_series():
+        if series.labels.get("client") == client:
             others = [
-                each for each in labels.split(",") if not each.startswith(("client", "tenant"))
+                f'{label}="{value}"'
+                for label, value in series.labels.items()
+                if label not in ("client", "tenant")
             ]
-            found[" ".join([name.removeprefix("terrace_server_"), *others])] = float(value)
+            found[" ".join([series.name.removeprefix("terrace_server_"), *others])] = series.value
     return found
 
 

@@ -1,14 +1,13 @@
 """Ranked tables and profiles on real nodes. The oracle is numpy's sort."""
 
 import concurrent.futures
-import re
 import time
-import urllib.request
 
 import numpy as np
 import pytest
 import terrace
 from several_nodes import keys_on, options_for, running
+from support.metrics import scrape
 from terrace import Status, TableShape
 from terrace.local_node import LocalNode
 
@@ -32,10 +31,7 @@ def fetch_and_compare(table, budget, rows, scores, **options):
 
 
 def device_bytes(node):
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics") as page:
-        text = page.read().decode()
-    found = re.findall(r"^terrace_storage_device_read_bytes_total\S* (\S+)", text, re.MULTILINE)
-    return sum(map(float, found))
+    return scrape(node.metrics_port).total("terrace_storage_device_read_bytes_total")
 
 
 @pytest.mark.parametrize("path", ["shm", "tcp"])

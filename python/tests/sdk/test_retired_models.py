@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 import terrace
+from support.metrics import scrape
 from support.waiting import until
 from terrace import programs
-from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 
 # The release's check sets 5,000, with the node's default limit.
@@ -66,8 +66,8 @@ def test_one_checkpoint_after_another_needs_no_operator(disk, record_property):
             memory += [resident_kib(node)] * (number % (CHECKPOINTS // 5) == 0)
         record_property("resident KiB", memory)
         assert memory[-1] < memory[1] + (8 << 10), memory
-        namespaces = metric(node.metrics_port, "terrace_server_namespaces")
-        dropped = metric(node.metrics_port, "terrace_server_namespaces_dropped_total")
+        namespaces = scrape(node.metrics_port).total("terrace_server_namespaces")
+        dropped = scrape(node.metrics_port).total("terrace_server_namespaces_dropped_total")
         assert dropped > 0
         assert namespaces + dropped == 1 + 7 * (CHECKPOINTS + 1)
         cli(node, "cluster", "status")
@@ -109,4 +109,4 @@ def test_the_pins_of_all_models_count_against_their_tenant():
         (tenant,) = status["tenants"]
         assert (tenant["pinned_bytes"], tenant["pinned_bytes_max"]) == (8000, 10000)
         assert (tenant["namespaces"], status["pinned_bytes_max"]) == (21, 20000)
-        assert metric(node.metrics_port, "terrace_storage_pinned_bytes") == 8000
+        assert scrape(node.metrics_port).total("terrace_storage_pinned_bytes") == 8000

@@ -7,8 +7,8 @@ import random
 import pytest
 import terrace
 from several_nodes import each_key, keys_on
+from support.metrics import scrape
 from support.waiting import until
-from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 
 SHARDS, STEP, OBJECT_BYTES = 8, 8, 28 << 10  # a step saves a quarter of DRAM
@@ -60,7 +60,7 @@ def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy):
             running = [serve(client, namespace, i, lengths[i]) for i in (first, first + 1)]
             while running := [each for each in running if next(each, "ended") is None]:
                 pass
-        assert metric(node.metrics_port, "terrace_storage_puts_refused_total") == 0
+        assert scrape(node.metrics_port).total("terrace_storage_puts_refused_total") == 0
         assert len(keys_on(node, namespace)) < SHARDS * sum(lengths) / 2
         if policy == "lru":
             assert fragments(node, namespace, lengths) > 0

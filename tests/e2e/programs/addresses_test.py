@@ -10,9 +10,9 @@ import socket
 import subprocess
 import sys
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.metrics import scrape
 
 
 def has_ipv6():
@@ -45,9 +45,8 @@ class AddressesTest(CliCase):
                     self.run_terrace(*flags, "get", name, "-o", self.root / "copy", node=False)
                     self.assertEqual((self.root / "copy").read_bytes(), path.read_bytes())
                     self.run_terrace(*flags, "tier", "status", node=False)
-                    page = f"http://{host}:{node.ready['metrics_port']}/metrics"
-                    with urllib.request.urlopen(page, timeout=10) as answer:
-                        self.assertIn(b"terrace_server_build_info", answer.read())
+                    page = scrape(node.ready["metrics_port"], host, seconds=10)
+                    self.assertIn("terrace_server_build_info", page.text)
         finally:
             node.stop()
 

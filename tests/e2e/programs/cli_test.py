@@ -14,7 +14,6 @@ import sys
 import tempfile
 import time
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
 from support.waiting import until
@@ -85,8 +84,7 @@ class CliTest(CliCase):
     def test_node_status_and_metrics_agree(self):
         status = self.run_json("node", "status")
         self.assertIn("dram", json.dumps(status))
-        url = f"http://127.0.0.1:{self.node.ready['metrics_port']}/metrics"
-        text = urllib.request.urlopen(url, timeout=10).read().decode()
+        text = self.node.metrics().text
         for name in ("terrace_server_operations_total", "terrace_storage_used_bytes",
                      "terrace_server_operation_latency_seconds_bucket",
                      "terrace_storage_crc_failures_total", "terrace_server_uptime_seconds",
@@ -403,11 +401,8 @@ class CliTest(CliCase):
         with open(self.root / "small.log", "w+") as log:
             node = Node(self.root / "small", "--huge-pages", "false", before=before, stderr=log)
             try:
-                metrics, end = f"http://127.0.0.1:{node.ready['metrics_port']}", time.time() + 60
-                while not re.search(rb"(?m)^terrace_storage_slab_huge_page_refusals_total\S* 8$",
-                                    urllib.request.urlopen(f"{metrics}/metrics").read()):
-                    self.assertLess(time.time(), end, "eight slabs are not counted")
-                    time.sleep(0.05)
+                refusals = "terrace_storage_slab_huge_page_refusals_total"
+                until(lambda: node.metrics().total(refusals) == 8, "eight slabs are counted", 60)
             finally:
                 node.stop()
             log.seek(0)

@@ -10,7 +10,6 @@ import signal
 import subprocess
 import time
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS, CliCase
 
@@ -91,9 +90,7 @@ class TraceTest(CliCase):
         self.assertLess(counters["blocks_15m_found"], counters["blocks_15m_unlimited"])
         self.assertLess(counters["blocks_15m_unlimited"], asked)
         self.assertIn("with an unlimited one", self.run_terrace("node", "status").stdout.decode())
-        address = f"http://127.0.0.1:{self.node.ready['metrics_port']}/metrics"
-        with urllib.request.urlopen(address, timeout=10) as page:
-            text = page.read().decode()
+        text = self.node.metrics().text
         for cache in ("this", "twice", "unlimited"):
             self.assertRegex(text, f'window_hit_ratio{{[^}}]*cache="{cache}"')
 

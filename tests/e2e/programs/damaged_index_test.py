@@ -5,7 +5,6 @@ the tests change after a stop or a kill.
 
 Usage: damaged_index_test.py DIRECTORY_OF_PROGRAMS"""
 
-import http.client
 import os
 import pathlib
 import shutil
@@ -78,10 +77,7 @@ class DamagedIndexTest(CliCase):
         self.assertEqual((self.root / "log").read_text().count("event=index_repaired"), repairs)
         status = self.run_terrace("cluster", "status", code=None).stdout
         self.assertEqual(status.count(b"repaired a damaged log"), repairs)
-        connection = http.client.HTTPConnection("127.0.0.1", self.node.ready["metrics_port"])
-        connection.request("GET", "/metrics")
-        metrics = connection.getresponse().read().decode()
-        connection.close()
+        metrics = self.node.metrics().text
         self.assertIn(f'terrace_server_problem{{kind="index_repaired"}} {repairs}', metrics)
         self.node.stop()
 

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import tempfile
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
 
@@ -68,9 +67,7 @@ class WithoutIoUring(CliCase):
         self.assertNotIn("start one", str(report))
 
     def test_the_node_says_which_loop_it_runs(self):
-        url = f"http://127.0.0.1:{self.node.ready['metrics_port']}/metrics"
-        with urllib.request.urlopen(url) as answer:
-            metrics = answer.read().decode().splitlines()
+        metrics = self.node.metrics().text.splitlines()
         self.assertEqual([line for line in metrics if line.startswith("terrace_server_event_loop")],
                          ['terrace_server_event_loop_info{backend="epoll"} 1'])
         log = (self.root / "log").read_text(encoding="utf-8")

@@ -12,7 +12,6 @@ import shlex
 import subprocess
 import tempfile
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS
 from support.servers import ANY_NODE_PORTS, ANY_SERVICE_PORTS, Server
@@ -28,12 +27,6 @@ EXCHANGES = 'terrace_server_controller_exchanges_total{result="ok"}'
 class WatchedServer(Server):
     def lines(self, text):
         return [line for line in self.log().splitlines() if text in line]
-
-    def metric(self, name):
-        page = f"http://127.0.0.1:{self.ready['metrics_port']}/metrics"
-        with urllib.request.urlopen(page, timeout=10) as answer:
-            lines = answer.read().decode().splitlines()
-        return next(float(line.split()[-1]) for line in lines if line.startswith(name))
 
 
 class ServerFilesTest(unittest.TestCase):
@@ -70,8 +63,8 @@ class ServerFilesTest(unittest.TestCase):
         return self.until(lambda: server.lines(text), f"the log has {text!r}", server)[0]
 
     def await_exchanges(self, node):
-        wanted = node.metric(EXCHANGES) + 2
-        self.until(lambda: node.metric(EXCHANGES) >= wanted, "two more exchanges", node)
+        wanted = node.metrics().value(EXCHANGES) + 2
+        self.until(lambda: node.metrics().value(EXCHANGES) >= wanted, "two more exchanges", node)
 
     def terrace(self, server, token, *arguments):
         command = [
@@ -130,7 +123,9 @@ class ServerFilesTest(unittest.TestCase):
         controller = self.controller("--token-sha256", DIGEST)
         stranger = self.node_of(controller, "--controller-token-file", self.root / "client-token")
         failures = EXCHANGES.replace("ok", "failed")
-        self.until(lambda: stranger.metric(failures) >= 3, "three exchanges fail", stranger)
+        self.until(
+            lambda: stranger.metrics().value(failures) >= 3, "three exchanges fail", stranger
+        )
         self.assertEqual(len(controller.lines('event=access_refused error="unknown token"')), 1)
 
     def test_users_text_is_one_field_of_the_log(self):
@@ -199,9 +194,14 @@ class ServerFilesTest(unittest.TestCase):
         self.certificate("other")[1].replace(key)
         for server in (controller, node):
             self.assertIn("is not the key", self.await_line(server, "event=certificate_refused"))
-        self.assertEqual(node.metric('terrace_server_credentials_refused{file="certificate"}'), 1)
         self.assertEqual(
-            controller.metric('terrace_controller_credentials_refused{file="certificate"}'), 1
+            node.metrics().value('terrace_server_credentials_refused{file="certificate"}'), 1
+        )
+        self.assertEqual(
+            controller.metrics().value(
+                'terrace_controller_credentials_refused{file="certificate"}'
+            ),
+            1,
         )
         self.assertEqual(
             self.terrace(

@@ -13,7 +13,6 @@ import subprocess
 import threading
 import time
 import unittest
-import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
 from support.waiting import until
@@ -104,14 +103,6 @@ class TlsTest(CliCase):
         name = (node or self.tls_node).name
         return self.run_terrace("--node", name, "--transport", "tcp", "--tls-ca", self.file(ca),
                                 *arguments, node=False, **options)
-
-    def metric(self, node, name):
-        page = f"http://127.0.0.1:{node.ready['metrics_port']}/metrics"
-        with urllib.request.urlopen(page, timeout=10) as answer:
-            for line in answer.read().decode().splitlines():
-                if line.startswith(name):
-                    return float(line.split()[-1])
-        return None
 
     def until(self, condition, what):
         until(condition, what, 20)
@@ -207,18 +198,18 @@ class TlsTest(CliCase):
              "--speed", "0", "--durability", "memory"],
             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         try:
-            before, first = self.certificate_of(node), self.metric(node, expiry)
+            before, first = self.certificate_of(node), node.metrics().value(expiry)
             self.assertAlmostEqual(first, time.time() + 10 * 86400, delta=600)
             self.certify("next", days=20)
             self.replace("renewed", "next")
-            self.until(lambda: self.metric(node, expiry) > first, "the new certificate is used")
+            self.until(lambda: node.metrics().value(expiry) > first, "the new certificate is used")
             self.assertNotEqual(self.certificate_of(node), before)
             (self.root / "renewed.pem").write_text("damaged")
-            self.until(lambda: self.metric(node, refused) == 1, "the metric shows the damage")
+            self.until(lambda: node.metrics().value(refused) == 1, "the metric shows the damage")
             self.over_tls("put", self.write_file("f", 100_000), node=node)
             self.certify("next", days=30)
             self.replace("renewed", "next")
-            self.until(lambda: self.metric(node, refused) == 0, "the next good file is used")
+            self.until(lambda: node.metrics().value(refused) == 0, "the next good file is used")
             output, errors = load.communicate(timeout=120)
             self.assertEqual(load.returncode, 0, output + errors)
         finally:
@@ -251,7 +242,7 @@ class TlsTest(CliCase):
             allow("old", "new")
             self.until(lambda: accepted("new"), "the new token is accepted")
             config.write_text("[[token]]\ntenant = ")
-            self.until(lambda: self.metric(node, refused) == 1, "the metric shows the damage")
+            self.until(lambda: node.metrics().value(refused) == 1, "the metric shows the damage")
             self.assertTrue(accepted("new"))
             allow("new")
             self.until(lambda: not accepted("old"), "the old token has ended")

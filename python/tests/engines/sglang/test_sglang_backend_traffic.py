@@ -3,12 +3,11 @@
 from sglang_engine import Engine, hicache, write_model  # before sglang
 
 # isort: split
-import re
-import urllib.request
 
 import pytest
 from deadlines import PATIENT
 from matrix.processes import in_own_process
+from support.metrics import scrape
 from terrace.local_node import LocalNode
 from vllm_reuse import random_tokens
 
@@ -99,8 +98,7 @@ def test_conversations_hit_on_a_full_node(folder, page, node_bytes):
     right = in_own_process(serve, {})
     with LocalNode("--dram-bytes", node_bytes) as node:
         answers = in_own_process(serve, hicache(node.endpoint, **PATIENT) | AS_IN_THE_MANUAL)
-        with urllib.request.urlopen(f"http://127.0.0.1:{node.metrics_port}/metrics") as metrics:
-            assert re.search(rb'storage_evictions_total{tier="dram"} [1-9]', metrics.read())
+        assert scrape(node.metrics_port).value('terrace_storage_evictions_total{tier="dram"}') >= 1
     assert all(ours.equals(its) for (ours, _), (its, _) in zip(answers, right, strict=True))
     missed = sum(max(known - answer.cached, 0) for answer, known in answers)
     print(f"the later turns have missed {missed} tokens")

@@ -13,9 +13,9 @@ import terrace
 from families.columns import later_turns
 from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
+from support.metrics import scrape
 from support.waiting import until
 from terrace.engines.vllm_connector.scheduler.checkpoints import staying
-from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, before_next_load, worker_side
 from vllm_models import write_state_model
@@ -32,7 +32,7 @@ def objects():
 
 
 def of_node(node, name):
-    return metric(node.metrics_port, f"terrace_storage_{name}_total")
+    return scrape(node.metrics_port).total(f"terrace_storage_{name}_total")
 
 
 @pytest.fixture(scope="module")

@@ -9,9 +9,9 @@ import os
 import random
 import sys
 import time
-import urllib.request
 
 import pytest
+from support.metrics import scrape
 from support.waiting import until
 from vllm_checks import store
 from vllm_engine import Engine, prompt, write_model  # before vllm: it sets the environment
@@ -88,10 +88,7 @@ class Load:
 
 def leases_of(node):
     """How many leases the node's clients hold."""
-    address = f"http://127.0.0.1:{node.metrics_port}/metrics"
-    with urllib.request.urlopen(address, timeout=10) as page:
-        lines = page.read().decode().splitlines()
-    return next(float(line.split()[1]) for line in lines if line.startswith(f"{LEASES} "))
+    return scrape(node.metrics_port, seconds=10).value(LEASES)
 
 
 def until_no_lease(node):

@@ -18,8 +18,8 @@ from families.engines import FamilyEngine
 from families.models import write_family
 from matrix.engine import HANG_SECONDS, Said
 from oracle_cache import remembered
+from support.metrics import scrape
 from support.waiting import until
-from terrace.evaluation.vllm_server import metric
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, before_next_load, worker_side
 from vllm_models import write_state_model
@@ -101,7 +101,7 @@ def fill(node, mib):
         others = client.namespace("other-traffic", terrace.Fingerprint(model_id="other"))
         for _ in range(4 * mib):
             others.put(others.raw_keys([os.urandom(16)]), [bytes(256 << 10)]).wait()
-    assert metric(node.metrics_port, "terrace_storage_evictions_total") > 0
+    assert scrape(node.metrics_port).total("terrace_storage_evictions_total") > 0
 
 
 class Trouble:
