@@ -19,7 +19,7 @@ ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tools"))
 
 from checks import plan  # noqa: E402
-from checks.inputs import Hashes, matching  # noqa: E402
+from checks.inputs import Hashes, matching, subject_files  # noqa: E402
 from checks.table import Build, Level, Step, read_table  # noqa: E402
 from dev.source_graph import all_files  # noqa: E402
 
@@ -380,14 +380,15 @@ class OwnTableTest(unittest.TestCase):
         unused = [each for each in patterns if each[0] != "$" and not matching([each], all_files())]
         self.assertEqual(unused, [])
 
-    def test_a_subject_is_part_of_the_inputs(self):
+    def test_each_pattern_of_a_subject_names_an_input(self):
         for step in own_table().steps.values():
-            beyond = matching(step.subject, all_files()) - matching(step.inputs, all_files())
-            self.assertEqual(beyond, set(), step.name)
+            inputs = matching(step.inputs, all_files()) | set(step.inputs)
+            wanted = [each for each in step.subject if each[0] != "!"]
+            self.assertEqual([each for each in wanted if not matching([each], inputs)], [], step.name)
 
     def test_a_change_of_any_code_adds_a_step(self):
         steps = [step for step in own_table().of_release() if step.level != Level.GATE]
-        followed = set().union(*(matching(step.subject, all_files()) for step in steps))
+        followed = set().union(*(subject_files(step, all_files()) for step in steps))
         of_gate = [
             "*.md",
             "docs/",
@@ -396,7 +397,7 @@ class OwnTableTest(unittest.TestCase):
             "tools/manual/",
             "python/tests/sdk/",
         ]
-        self.assertEqual(all_files() - followed - matching(of_gate, all_files()), set())
+        self.assertEqual(sorted(all_files() - followed - matching(of_gate, all_files())), [])
 
     def test_a_change_gets_its_suites_within_the_budget(self):
         engines = "python/terrace/engines"

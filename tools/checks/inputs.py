@@ -44,6 +44,11 @@ def matching(patterns: Sequence[str], names: Iterable[str]) -> set[str]:
     return chosen
 
 
+def subject_files(step: Step, names: Iterable[str]) -> set[str]:
+    """The names that are in the step's subject, which is a part of its inputs."""
+    return matching(step.inputs, matching(step.subject, names))
+
+
 def _digest(path: pathlib.Path) -> str:
     if path.is_symlink():
         return f"link to {os.readlink(path)}"
@@ -72,11 +77,15 @@ class Snapshot:
         )
 
     def hashes(self, step: Step) -> Hashes:
-        return Hashes(self._hash(step, step.inputs), self._hash(step, step.subject))
+        inputs = matching(step.inputs, self._digests)
+        inputs |= self._folders.keys() & step.inputs
+        subject = subject_files(step, self._digests)
+        subject |= self._folders.keys() & step.subject
+        return Hashes(self._hash(step, inputs), self._hash(step, subject))
 
-    def _hash(self, step: Step, patterns: Sequence[str]) -> str:
+    def _hash(self, step: Step, names: Iterable[str]) -> str:
+        digests = self._digests | self._folders
         parts = [step.command, *self._variables]
-        for name in sorted(matching(patterns, self._digests)):
-            parts += [name, self._digests[name]]
-        parts += [digest for name, digest in self._folders.items() if name in patterns]
+        for name in sorted(names):
+            parts += [name, digests[name]]
         return hashlib.sha256(os.fsencode("\0".join(parts))).hexdigest()[:_HASH_CHARACTERS]

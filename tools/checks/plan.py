@@ -6,7 +6,7 @@ import hashlib
 import math
 from collections.abc import Iterable, Mapping, Sequence
 
-from checks.inputs import Hashes, matching
+from checks.inputs import Hashes, subject_files
 from checks.records import Outcome, Record
 from checks.table import Build, Level, Step
 
@@ -62,7 +62,7 @@ def standing_of(
     # A pass of an older commit does not make up for a failure.
     newest = max(records, key=lambda record: (record.commit_time, record.end_time), default=None)
     decisive = present or newest
-    ages = [change_ages[name] for name in matching(step.subject, change_ages)]
+    ages = [change_ages[name] for name in subject_files(step, change_ages)]
     if passes:
         has_changed = all(record.subject != hashes.subject for record in passes)
     else:
@@ -78,16 +78,15 @@ def standing_of(
 
 
 def _urgency(standing: Standing, commit: str) -> tuple[object, ...]:
-    step = standing.step
-    last_pass_time = standing.last_pass.end_time if standing.last_pass else 0
-    # Without records, each commit takes other steps.
-    lot = hashlib.sha256(f"{commit} {step.name}".encode()).digest()
+    """A key to sort by. Steps with equal keys keep the order of the table."""
     if standing.reason == Reason.GATE:
         return (standing.reason,)
-    if standing.reason == Reason.SPARE_TIME:
-        return standing.reason, standing.has_passed, last_pass_time, lot
-    is_long = step.level == Level.LONG
-    return standing.reason, is_long, standing.change_age, step.level, last_pass_time, lot
+    if standing.reason != Reason.SPARE_TIME:
+        return standing.reason, standing.step.level == Level.LONG, standing.change_age
+    last_pass_time = standing.last_pass.end_time if standing.last_pass else 0
+    # Without records, each commit takes other steps.
+    lot = hashlib.sha256(f"{commit} {standing.step.name}".encode()).digest()
+    return standing.reason, standing.has_passed, last_pass_time, lot
 
 
 def warm_minutes(step: Step, built: Iterable[Build]) -> float:
