@@ -11,6 +11,7 @@ import json
 import random
 import shutil
 import subprocess
+import time
 
 import pytest
 import releases
@@ -21,13 +22,16 @@ from terrace.local_node import LocalNode
 
 ARCHIVE = "store.tar.zst"
 COMMAND_SECONDS = 120
+DAY_SECONDS = 24 * 60 * 60
+TTL_SECONDS = 366 * DAY_SECONDS  # the longest that a put accepts
+TTL_KEY = "ttl"
 
 # (tenant, key, the content's name in the file SHA256, the options of its put)
 OBJECTS = [
     *(("chat", f"chat/{number}", f"o{number}", "") for number in range(8)),
     *(("batch", f"batch/{number}", f"o{number}", "") for number in (0, 3, 6)),
     ("chat", "pinned", "o5", "--pin"),
-    ("chat", "ttl", "o4", "--ttl-s 2000000000"),
+    ("chat", TTL_KEY, "o4", f"--ttl-s {TTL_SECONDS}"),
     ("chat", "shared/6", "o6", "--durability shared"),
     ("batch", "shared/7", "o7", "--durability shared"),
 ]
@@ -40,7 +44,7 @@ MEMBER = "kept"
 PARAMETERS_VERSION = "terrace_controller_parameters_version"
 
 # Only write() needs these.
-CONTENT_BYTES = (1, 100, 4095, 4096, 4097, 65_536, 9_000, 300_000)
+CONTENT_BYTES = (1, 4095, 4096, 65_537, 100_000, 131_072, 70_000, 9_000)
 UNCHANGED_FILES = ("node.toml", "chat.token", "batch.token")
 LEARNING_REPLAY = "replay --trace generated --requests 2000 --speed 0 --scale 0.01"
 
@@ -92,6 +96,12 @@ def has_member(controller):
     return bool(page.series(f'terrace_controller_member_state{{node="{MEMBER}"}}'))
 
 
+def may_have_expired(folder):
+    """Returns whether the store is so old that the object TTL_KEY has ended, or soon will."""
+    written = (folder / "SHA256").stat().st_mtime
+    return time.time() > written + TTL_SECONDS - DAY_SECONDS
+
+
 def check_node(folder):
     hashes = {}
     for line in (folder / "SHA256").read_text().splitlines():
@@ -100,6 +110,8 @@ def check_node(folder):
     fetched = folder / "fetched"
     with configured_node(folder) as as_tenant:
         for tenant, key, content, _ in OBJECTS:
+            if key == TTL_KEY and may_have_expired(folder):
+                continue
             as_tenant(tenant, "get", key, "-o", fetched.name)
             digest = hashlib.sha256(fetched.read_bytes()).hexdigest()
             assert digest == hashes[content], f"{key} has other bytes"
