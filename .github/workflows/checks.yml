@@ -39,6 +39,10 @@ jobs:
       - name: Make room for the engines
         run: find /unused -mindepth 2 -delete
 
+      # User-Mode Linux, in which the RDMA tests run, keeps its memory there.
+      - name: Allow code in shared memory
+        run: mount -o remount,exec /dev/shm
+
       # Without git, the checkout would have no history. The cache is packed with zstd.
       - name: Install what the actions need
         run: |
