@@ -60,12 +60,6 @@ jobs:
         with:
           init-shell: none
 
-      - name: Install kubectl
-        run: |
-          micromamba create --yes --quiet --prefix /opt/kubectl --channel conda-forge \
-            kubernetes-client=1.34.3
-          echo KUBECTL=/opt/kubectl/bin/kubectl >>"$GITHUB_ENV"
-
       # The runner keeps its records in ~/.cache/terrace/checks. A cache cannot be changed, so each
       # run restores the newest one, and saves its own.
       - name: Restore the caches

@@ -1,4 +1,4 @@
-"""Adapters over RDMA. Needs devices: `.ci/run` has software ones in a virtual machine."""
+"""Adapters over RDMA. Needs devices: tools/check-rdma has software ones in a virtual machine."""
 
 import ctypes
 import json
