@@ -33,7 +33,7 @@ terrace_test(device/device_list_test DEPS terrace::storage_media)
 terrace_test(device/discard_thread_test DEPS terrace::storage_media)
 terrace_test(allocator/extent_map_test DEPS terrace::storage_media LABELS one_thread)
 terrace_test(index/metadata_log_test DEPS terrace::storage_media terrace::sim RocksDB::rocksdb-shared
-             LABELS uninstrumented)
+             LABELS uninstrumented thorough)
 terrace_test(index/metadata_row_test DEPS terrace::storage_media)
 terrace_test(index/metadata_store_test DEPS terrace::storage_media terrace::sim RocksDB::rocksdb-shared
              LABELS uninstrumented)

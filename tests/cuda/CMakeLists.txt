@@ -14,7 +14,7 @@ terrace_test(cuda_kernels_test OPTIMIZED SOURCES ../../kernels/accelerator_contr
              DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_decoder_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
 terrace_test(cuda_client_test OPTIMIZED DEPS cuda_stand_in terrace_e2e terrace::hardware_checks)
-terrace_test(cuda_faults_test DEPS cuda_stand_in terrace_e2e)
+terrace_test(cuda_faults_test DEPS cuda_stand_in terrace_e2e LABELS thorough)
 terrace_python_test(doctor_hardware_test LABELS thorough)
 
 if(NOT TERRACE_SANITIZE)

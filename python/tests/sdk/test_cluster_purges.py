@@ -16,6 +16,8 @@ from coded_pool import TOKENS, CodedPool, computed
 from several_nodes import each_key
 from support.waiting import until
 
+pytestmark = pytest.mark.thorough
+
 SECRET = terrace.Retention(cache_salt="secret")
 MARK = b"<purged-bytes-x>"
 CHUNK = MARK * 3001  # it does not fill its last page

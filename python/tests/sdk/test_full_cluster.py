@@ -13,6 +13,8 @@ from support.waiting import until
 from terrace import programs
 from terrace.local_node import LocalNode
 
+pytestmark = pytest.mark.thorough
+
 
 @pytest.fixture
 def cluster():
