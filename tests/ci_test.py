@@ -18,9 +18,10 @@ from support.waiting import until
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 sys.path.insert(0, str(ROOT / "tools"))
 
-from checks import plan  # noqa: E402
+from checks import plan, reports  # noqa: E402
 from checks.inputs import Hashes, matching, subject_files  # noqa: E402
 from checks.table import Build, Level, Step, read_table  # noqa: E402
+from checks.verdict import Attempt, Verdict, judge  # noqa: E402
 from dev.source_graph import all_files  # noqa: E402
 
 RUNNER = (
@@ -42,8 +43,8 @@ DATA = "../data"
 slow = { warm_minutes = 0, cold_minutes = 5 }
 """
 ROWS = {
-    "tests": 'level = "gate"\ninputs = ["*"]\nminutes = 10',
-    "timed": 'level = "core"\ninputs = ["node/", "$DATA"]\nminutes = 20',
+    "tests": 'level = "always"\ninputs = ["*"]\nminutes = 10',
+    "timed": 'level = "release"\ninputs = ["node/", "$DATA"]\nminutes = 20',
     "vllm": 'level = "release"\ninputs = ["node/", "vllm/"]\nsubject = ["vllm/"]\nminutes = 20',
     "sglang": 'level = "release"\ninputs = ["sglang/", "!*.md"]\nminutes = 20\nneeds = ["slow"]',
     "old": 'level = "long"\ninputs = ["vllm/internals"]\nminutes = 5\nestimated = true',
@@ -87,8 +88,7 @@ class Checkout(unittest.TestCase):
         self.write(".ci/steps.toml", HEAD_OF_TABLE + "".join(steps))
 
     def variables(self, **more):
-        chosen = {"TERRACE_DEPENDENCIES": os.environ.get("TERRACE_DEPENDENCIES", "")}
-        return {"PATH": os.environ["PATH"], "HOME": str(self.home)} | chosen | more
+        return {"PATH": os.environ["PATH"], "HOME": str(self.home)} | more
 
     def git(self, *arguments, **variables):
         command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org", *arguments]
@@ -107,11 +107,6 @@ class Checkout(unittest.TestCase):
 
     def start(self, *arguments, **variables):
         (self.home / "calls").write_text("")
-        # The checkout's own Python, which a scratch repository with conda does not have.
-        python = self.root / "build/conda/bin/python3"
-        if os.environ.get("TERRACE_DEPENDENCIES") == "conda" and not python.exists():
-            python.parent.mkdir(parents=True)
-            python.symlink_to(sys.executable)
         return subprocess.Popen(
             [".ci/run", *arguments],
             cwd=self.root,
@@ -171,6 +166,12 @@ class PlainRunTest(Checkout):
         code, calls = self.ci("--minutes", "100")
         self.assertEqual((code, sorted(calls)), (0, sorted(OF_RELEASE)))
 
+    def test_an_unpacked_archive_takes_every_step_for_changed(self):
+        shutil.rmtree(self.root / ".git")
+        code, calls = self.ci("--minutes", "100")
+        self.assertEqual((code, calls), (0, OF_RELEASE))
+        self.assertEqual(self.ci("release"), (0, []))
+
     def test_a_long_step_follows_its_inputs_once_it_has_passed(self):
         self.commit("vllm/internals")
         self.assertEqual(self.ci(), (0, ["tests", "vllm"]))
@@ -223,9 +224,9 @@ class FailureTest(Checkout):
         self.assertEqual((self.ci("vllm")[0], state()), (0, "passed"))
 
     def test_a_failure_keeps_its_output_and_its_seed(self):
-        self.script("vllm", 'echo "drew $2"; exit 1')
+        self.script("vllm", 'echo "drew $2$TERRACE_SEED"; exit 1')
         self.ci("vllm", TERRACE_SEED="123456")
-        self.ci("vllm")
+        self.ci("vllm", TERRACE_SEED="7")
         kept = self.output.partition("Its output is in ")[2].splitlines()[0]
         self.assertEqual(pathlib.Path(kept).read_text(), "drew 123456\n")
 
@@ -235,9 +236,9 @@ class FailureTest(Checkout):
             self.assertEqual(self.ci("vllm")[0], 1, inside)
             self.assertIn("tests: 0 passed, 1 failed, 0 skipped\n", self.output)
 
-    def test_the_gate_cannot_skip(self):
+    def test_the_level_always_cannot_skip(self):
         self.script("tests", "exit 77")
-        self.assertEqual(self.ci("gate")[0], 1)
+        self.assertEqual(self.ci("always")[0], 1)
 
 
 class ReleaseTest(Checkout):
@@ -302,7 +303,7 @@ class ReleaseTest(Checkout):
 class ProcessTest(Checkout):
     def test_a_stop_ends_the_step_and_its_other_sessions(self):
         self.script("tests", "setsid flock ../lock sh -c 'touch ../started; sleep 600'")
-        process = self.start("gate")
+        process = self.start("always")
         until((self.home / "started").exists, "the step has started")
         process.terminate()
         process.communicate()
@@ -314,23 +315,28 @@ class ProcessTest(Checkout):
         self.script("tests", "flock ../lock true & sleep 0; echo done")
         with open(self.home / "lock", "w") as lock:
             subprocess.run(["flock", str(lock.fileno())], pass_fds=[lock.fileno()], check=True)
-            self.assertEqual(self.ci("gate"), (0, ["tests"]))
+            self.assertEqual(self.ci("always"), (0, ["tests"]))
         self.assertIn("\ndone\n", self.output)
 
-    def test_the_time_limit_stops_a_step_and_only_a_hang_fails(self):
-        def shorten(path, old, new):
-            text = (self.root / path).read_text()
-            self.assertIn(old, text)
-            self.write(path, text.replace(old, new))
-
-        shorten("tools/checks/plan.py", "COMPILING_MINUTES = 25", "COMPILING_MINUTES = 25 * 0")
-        shorten("tools/checks/runner.py", "60 * limit_minutes", "1")
+    def test_a_step_that_the_end_of_the_run_stops_fails_the_second_time(self):
+        runner = (self.root / "tools/checks/runner.py").read_text()
+        self.assertIn("60 * limit_minutes", runner)
+        shortened = runner.replace("60 * limit_minutes", "1 if step.name == 'vllm' else 600")
+        self.write("tools/checks/runner.py", shortened)
         self.script("vllm", "sleep 600")
         self.commit("vllm/a")
         self.assertEqual(self.ci()[0], 0)
-        self.assertIn("put off: vllm: the end of the run stopped it", self.output)
-        self.assertEqual(self.ci("--minutes", "100")[0], 1)
-        self.assertIn("FAILED: vllm: it hung", self.output)
+        self.assertIn("put off: vllm: the run's time ended", self.output)
+        self.commit("sglang/a")
+        self.assertEqual(self.ci()[0], 1)
+        self.assertIn("FAILED: vllm: it was stopped", self.output)
+
+    def test_a_reader_may_leave_and_a_cache_must_be_writable(self):
+        process = self.start("always")
+        process.stdout.close()
+        self.assertEqual(process.wait(), 130)
+        self.assertEqual(self.ci(XDG_CACHE_HOME=str(self.root / "tool")), (2, []))
+        self.assertIn("Set XDG_CACHE_HOME", self.output)
 
     def test_wrong_usage_and_a_wrong_table_run_nothing(self):
         for arguments in ["sglnag"], ["--minutes", "0"], ["--json"], ["vllm", "--plan"]:
@@ -348,6 +354,15 @@ class ProcessTest(Checkout):
 
 
 class BudgetTest(unittest.TestCase):
+    def test_a_stopped_step_fails_if_it_hung_or_a_test_had_failed(self):
+        def verdict(minutes, *results):
+            attempt = Attempt(None, 60 * minutes, list(results), ROOT)
+            return judge(attempt, expected_minutes=10, has_failed_before=False)
+
+        self.assertEqual(verdict(19), Verdict.STOPPED)
+        self.assertEqual(verdict(20), Verdict.FAILED)
+        self.assertEqual(verdict(1, reports.Result("a", reports.Outcome.FAILED)), Verdict.FAILED)
+
     def test_a_cold_build_counts_once_and_spare_time_ends_with_the_budget(self):
         build = Build("asan", warm_minutes=1, cold_minutes=20)
         step = Step("asan", Level.RELEASE, "", (), (), minutes=10, needs=frozenset([build]))
@@ -384,12 +399,14 @@ class OwnTableTest(unittest.TestCase):
         for step in own_table().steps.values():
             inputs = matching(step.inputs, all_files()) | set(step.inputs)
             wanted = [each for each in step.subject if each[0] != "!"]
-            self.assertEqual([each for each in wanted if not matching([each], inputs)], [], step.name)
+            self.assertEqual(
+                [each for each in wanted if not matching([each], inputs)], [], step.name
+            )
 
     def test_a_change_of_any_code_adds_a_step(self):
-        steps = [step for step in own_table().of_release() if step.level != Level.GATE]
+        steps = [step for step in own_table().of_release() if step.level != Level.ALWAYS]
         followed = set().union(*(subject_files(step, all_files()) for step in steps))
-        of_gate = [
+        always_tested = [
             "*.md",
             "docs/",
             "mkdocs.yml",
@@ -397,7 +414,7 @@ class OwnTableTest(unittest.TestCase):
             "tools/manual/",
             "python/tests/sdk/",
         ]
-        self.assertEqual(sorted(all_files() - followed - matching(of_gate, all_files())), [])
+        self.assertEqual(sorted(all_files() - followed - matching(always_tested, all_files())), [])
 
     def test_a_change_gets_its_suites_within_the_budget(self):
         engines = "python/terrace/engines"
@@ -409,6 +426,8 @@ class OwnTableTest(unittest.TestCase):
             "storage/allocator/extent_map.cc": {"asan-storage", "crash"},
             "transport/tcp/tcp_peer.cc": {"asan-storage", "tsan"},
             "server/node/main.cc": {"asan-system"},
+            "client/capi/capi_test.cc": {"asan-system", "tsan"},
+            "docs/sdk/python.md": {"thorough"},
             "deploy/compose/node.toml": {"deploy"},
         }.items():
             self.assertIn(name, all_files())

@@ -1,8 +1,8 @@
 """Runs the checks of .ci/steps.toml, and records each outcome under the hash of the step's inputs.
 
-Without a name, it runs what CI runs: the gate, the steps that have failed, and the suites of what
-has changed. The steps that passed longest ago fill the remaining minutes. The last lines name what
-it had to put off."""
+Without a name, it runs what CI runs: tools/test and the linters, the steps that have failed, and
+the suites of what has changed. The steps that passed longest ago fill the remaining minutes. The
+last lines name what it had to put off."""
 
 import argparse
 import os
@@ -16,7 +16,7 @@ from dev.source_graph import CACHE, ROOT
 from checks import listing
 from checks.inputs import Snapshot
 from checks.plan import COMPILING_MINUTES, Standing, make_plan, standing_of
-from checks.records import Records
+from checks.records import Records, RecordsError
 from checks.runner import Runner
 from checks.table import Choice, Level, Table, TableError, read_table
 
@@ -30,7 +30,7 @@ _EXAMPLES = """examples:
   .ci/run sglang tsan      these steps, also if they have passed
   .ci/run --status         print each step's last pass
 
-TERRACE_SEED is the seed of the steps that draw one.
+TERRACE_SEED is the seed of the steps that draw one. A step that has failed keeps its seed.
 exit codes: 0 passed, 1 a step failed, 2 wrong usage or a wrong table, 130 interrupted"""
 
 
@@ -105,6 +105,7 @@ def main() -> int:
         listing.print_status(shown, as_json=options.json)
         return 0
 
+    records.make_folder()
     runner = Runner(records, table.folders)
     if options.names:
         _run_chosen(runner, choices, standings, again=options.again)
@@ -126,9 +127,12 @@ if __name__ == "__main__":
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         sys.exit(main())
-    except TableError as error:
+    except (RecordsError, TableError) as error:
         print(f".ci/run: {error}", file=sys.stderr)
         sys.exit(2)
+    except BrokenPipeError:  # the reader has seen enough
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        sys.exit(_INTERRUPTED)
     except KeyboardInterrupt:
         print(".ci/run: interrupted. The steps that have passed are recorded", file=sys.stderr)
         sys.exit(_INTERRUPTED)

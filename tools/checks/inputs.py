@@ -13,10 +13,9 @@ from dev.source_graph import ROOT, list_files
 
 from checks.table import Step
 
-# With these variables a command tests something else, or less. So they belong to its inputs.
+# With these variables a command may test something else, or less. So they belong to its inputs.
 _CHANGES_A_RUN = re.compile(
-    r"GTEST_(FILTER|TOTAL_SHARDS|SHARD_INDEX)|PYTEST_ADDOPTS"
-    r"|TERRACE_(EARLIER_BUILD|EVENT_LOOP|LIBRARY|NATIVE_BUILD|VLLM_PYTHON)"
+    r"GTEST_(FILTER|TOTAL_SHARDS|SHARD_INDEX)|PYTEST_ADDOPTS|RDMA_VM_OPTS|TERRACE_(?!REPORTS|SEED)"
 )
 _HASH_CHARACTERS = 24
 
@@ -73,7 +72,9 @@ class Snapshot:
             for variable, default in folders.items()
         }
         self._variables = sorted(
-            f"{name}={value}" for name, value in os.environ.items() if _CHANGES_A_RUN.match(name)
+            f"{name}={value}"
+            for name, value in os.environ.items()
+            if _CHANGES_A_RUN.match(name) and name not in folders
         )
 
     def hashes(self, step: Step) -> Hashes:

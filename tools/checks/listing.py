@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from checks.plan import Plan, Reason, Standing
 
 _REASONS = {
-    Reason.GATE: "it is in the gate",
+    Reason.ALWAYS: "it always runs",
     Reason.FAILED: "it has failed",
     Reason.CHANGED: "its subject has changed",
     Reason.SPARE_TIME: "there is time",

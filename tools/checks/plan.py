@@ -19,7 +19,7 @@ COMPILING_MINUTES = 25
 class Reason(enum.IntEnum):
     """Why a step runs. The most urgent reason comes first."""
 
-    GATE = 0
+    ALWAYS = 0
     FAILED = 1
     CHANGED = 2
     SPARE_TIME = 3
@@ -38,8 +38,8 @@ class Standing:
 
     @property
     def reason(self) -> Reason:
-        if self.step.level == Level.GATE:
-            return Reason.GATE
+        if self.step.level == Level.ALWAYS:
+            return Reason.ALWAYS
         if self.failure:
             return Reason.FAILED
         return Reason.CHANGED if self.has_changed else Reason.SPARE_TIME
@@ -79,7 +79,7 @@ def standing_of(
 
 def _urgency(standing: Standing, commit: str) -> tuple[object, ...]:
     """A key to sort by. Steps with equal keys keep the order of the table."""
-    if standing.reason == Reason.GATE:
+    if standing.reason == Reason.ALWAYS:
         return (standing.reason,)
     if standing.reason != Reason.SPARE_TIME:
         return standing.reason, standing.step.level == Level.LONG, standing.change_age
@@ -100,7 +100,7 @@ def cold_minutes(step: Step, built: Iterable[Build]) -> float:
 
 
 def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str) -> Plan:
-    """Takes the gate, and then each step that still fits the budget, the most urgent first."""
+    """Takes the level always, and then each step that still fits, the most urgent first."""
     chosen = []
     put_off = []
     built: set[Build] = set()
@@ -108,7 +108,7 @@ def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str)
     for standing in sorted(standings, key=lambda each: _urgency(each, commit)):
         step = standing.step
         minutes = warm_minutes(step, built)
-        if standing.reason == Reason.GATE:
+        if standing.reason == Reason.ALWAYS:
             obstacle = ""
         elif step.known_failure:
             obstacle = f"it is known to fail: {step.known_failure}"
@@ -131,7 +131,7 @@ def still_fits(
     standing: Standing, built: Iterable[Build], elapsed_minutes: float, budget_minutes: float
 ) -> bool:
     """Whether a chosen step may start. Compiling or a slow machine may have used up its time."""
-    if standing.reason == Reason.GATE:
+    if standing.reason == Reason.ALWAYS:
         return True
     if elapsed_minutes + cold_minutes(standing.step, built) > budget_minutes + COMPILING_MINUTES:
         return False

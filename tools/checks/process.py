@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dev.source_graph import ROOT
 
 _POLL_SECONDS = 0.2
-_SECONDS_TO_CLEAN_UP = 10  # between SIGTERM and SIGKILL
+_SECONDS_TO_CLEAN_UP = 10  # after each signal
 _READ_BYTES = 1 << 20  # at least what a pipe holds
 
 
@@ -34,7 +34,8 @@ def _family_of(ancestor: int) -> list[int]:
 
 def _stop(process: "subprocess.Popen[bytes]") -> None:
     family = _family_of(process.pid)
-    for number in signal.SIGTERM, signal.SIGKILL:
+    # After SIGINT, pytest still writes its report.
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGKILL:
         for member in family:
             with contextlib.suppress(OSError):
                 os.kill(member, number)
@@ -43,7 +44,7 @@ def _stop(process: "subprocess.Popen[bytes]") -> None:
 
 
 def run_command(
-    command: str, variables: Mapping[str, str], log: pathlib.Path, limit_seconds: float
+    command: str, environment: Mapping[str, str], log: pathlib.Path, limit_seconds: float
 ) -> int | None:
     """Runs a command of bash in the checkout, and copies its output to stdout and to the log.
     Returns its exit code, or None if it had to be stopped. An exception stops it too."""
@@ -51,7 +52,7 @@ def run_command(
     process = subprocess.Popen(
         ["bash", "-o", "pipefail", "-c", command],
         cwd=ROOT,
-        env=os.environ | dict(variables),
+        env=environment,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -10,11 +10,16 @@ import os
 import pathlib
 import shutil
 import sys
+import tempfile
 from collections.abc import Sequence
 
 from checks import reports
 
 _RECORDS_PER_STEP = 12
+
+
+class RecordsError(Exception):
+    """The records cannot be kept. The message says why."""
 
 
 class Outcome(str, enum.Enum):
@@ -44,6 +49,17 @@ def _write(path: pathlib.Path, value: object) -> None:
 class Records:
     def __init__(self, folder: pathlib.Path) -> None:
         self._folder = folder
+
+    def make_folder(self) -> None:
+        """Raises RecordsError unless records can be written."""
+        try:
+            self._folder.mkdir(parents=True, exist_ok=True)
+            tempfile.TemporaryFile(dir=self._folder).close()
+        except OSError as error:
+            raise RecordsError(
+                f"cannot write to {self._folder}: {error.strerror}."
+                " Set XDG_CACHE_HOME to a folder of yours"
+            ) from error
 
     def of(self, step: str) -> list[Record]:
         """The step's records, the oldest first. Deletes a damaged one, so its step runs again."""

@@ -23,12 +23,12 @@ from checks.plan import (
 from checks.process import run_command
 from checks.records import Outcome, Record, Records
 from checks.table import Build, Level, Step
+from checks.verdict import Attempt, Verdict, judge
 
 _REPORTS = ROOT / "build/reports"
-_CANNOT_RUN_HERE = 77  # an exit code
 _SEEDS = 32768
-# A step hangs if it takes so many times its minutes. One that has no deadline gets an hour or more.
-_HANG_FACTOR = 3
+# A step of a run without a budget is stopped after so many times its minutes, or after an hour.
+_LIMIT_FACTOR = 3
 _LEAST_LIMIT_MINUTES = 60
 
 
@@ -39,10 +39,23 @@ def _results_in(folder: pathlib.Path) -> list[reports.Result]:
 
 
 def _seed_for(standing: Standing) -> int:
-    """A step that has failed gets the same seed again."""
-    if os.environ.get("TERRACE_SEED"):
-        return int(os.environ["TERRACE_SEED"])
-    return standing.failure.seed if standing.failure else random.randrange(_SEEDS)
+    """A step that has failed gets the same seed again, so that no other seed hides its fault."""
+    if standing.failure:
+        return standing.failure.seed
+    return int(os.environ.get("TERRACE_SEED") or random.randrange(_SEEDS))
+
+
+def _attempt(step: Step, seed: int, limit_minutes: float) -> Attempt:
+    folder = _REPORTS / step.name
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    log = folder / "output.log"
+    environment = os.environ | {"TERRACE_REPORTS": str(folder)}
+    # With this variable, a simulation runs only one of its seeds.
+    environment.pop("TERRACE_SEED", None)
+    begin = time.monotonic()
+    code = run_command(f"seed={seed}; {step.command}", environment, log, 60 * limit_minutes)
+    return Attempt(code, time.monotonic() - begin, _results_in(folder), log)
 
 
 class Runner:
@@ -67,7 +80,7 @@ class Runner:
             elapsed = self._elapsed_seconds() / 60
             if not still_fits(standing, self._built, elapsed, budget_minutes):
                 self._postpone(standing, f"the run had already taken {elapsed:.0f} minutes")
-            elif standing.reason == Reason.GATE:
+            elif standing.reason == Reason.ALWAYS:
                 self.run_step(standing)
             else:
                 self.run_step(standing, budget_minutes + COMPILING_MINUTES - elapsed)
@@ -75,49 +88,39 @@ class Runner:
     def run_step(self, standing: Standing, minutes_left: float | None = None) -> None:
         """minutes_left: until the end of the run, if it has a budget."""
         step = standing.step
-        hang_minutes = _HANG_FACTOR * cold_minutes(step, self._built)
-        limit_minutes = minutes_left or max(hang_minutes, _LEAST_LIMIT_MINUTES)
+        expected_minutes = cold_minutes(step, self._built)
+        limit_minutes = minutes_left or max(_LIMIT_FACTOR * expected_minutes, _LEAST_LIMIT_MINUTES)
         seed = _seed_for(standing)
-        folder = _REPORTS / step.name
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(parents=True)
-        log = folder / "output.log"
         with_seed = f", TERRACE_SEED={seed}" if "$seed" in step.command else ""
         print(f"=== {step.name}, at {self._elapsed_seconds():.0f} s{with_seed}", flush=True)
-
         hashes = Snapshot(self._folders).hashes(step)
         commit = head()
-        begin = time.monotonic()
-        variables = {"TERRACE_REPORTS": str(folder)}
-        code = run_command(f"seed={seed}; {step.command}", variables, log, 60 * limit_minutes)
-        seconds = time.monotonic() - begin
+        attempt = _attempt(step, seed, limit_minutes)
         self._built |= step.needs
+        self._results += attempt.results
+        verdict = judge(attempt, expected_minutes, has_failed_before=bool(standing.failure))
+        print(f"=== {step.name}: {verdict.value} after {attempt.seconds:.0f} s", flush=True)
 
-        results = _results_in(folder)
-        self._results += results
-        has_failed_test = any(result.is_failure for result in results)
-        if code is None and limit_minutes < hang_minutes and not has_failed_test:
-            self._postpone(standing, f"the end of the run stopped it after {seconds:.0f} s")
-            return
-        if code == _CANNOT_RUN_HERE and not has_failed_test:
-            last_line = log.read_text(errors="replace").strip().rpartition("\n")[2]
-            self._skip(step, last_line)
-            return
-        outcome = Outcome.PASSED if code == 0 and not has_failed_test else Outcome.FAILED
-        record = Record(outcome, *hashes, commit.name, commit.time, time.time(), seconds, seed)
-        if outcome == Outcome.FAILED:
-            self._records.add(step.name, record, results, log)
-            cause = "it hung" if code is None else f"exit code {code}" if code else "a test failed"
+        def record(outcome: Outcome) -> None:
+            end = time.time()
+            made = Record(outcome, *hashes, commit.name, commit.time, end, attempt.seconds, seed)
+            self._records.add(step.name, made, attempt.results, attempt.log)
+
+        if verdict == Verdict.SKIPPED:
+            self._skip(step, attempt.last_line())
+        elif verdict == Verdict.STOPPED:
+            record(Outcome.FAILED)
+            self._postpone(standing, "the run's time ended. The next run takes it first")
+        elif verdict == Verdict.FAILED:
+            record(Outcome.FAILED)
             kept = self._records.log_of(step.name, hashes.inputs)
-            print(f"=== {step.name}: FAILED after {seconds:.0f} s", flush=True)
-            self._fail(step, f"{cause}{with_seed}. Its output is in {kept}")
-            return
-        print(f"=== {step.name}: passed in {seconds:.0f} s", flush=True)
-        self._passed.append(step.name)
-        if Snapshot(self._folders).hashes(step) == hashes:
-            self._records.add(step.name, record, results, log)
+            self._fail(step, f"{attempt.cause()}{with_seed}. Its output is in {kept}")
         else:
-            self._notes.append(f"not recorded: {step.name}: its inputs changed while it ran")
+            self._passed.append(step.name)
+            if Snapshot(self._folders).hashes(step) == hashes:
+                record(Outcome.PASSED)
+            else:
+                self._notes.append(f"not recorded: {step.name}: its inputs changed while it ran")
 
     def check_release(self, steps: Sequence[Step]) -> None:
         """Fails each of the steps that has no pass with the present inputs, or whose pass has left
@@ -172,9 +175,8 @@ class Runner:
         self._notes.append(f"FAILED: {step.name}: {why}")
 
     def _skip(self, step: Step, why: str) -> None:
-        print(f"=== {step.name}: skipped", flush=True)
-        if step.level == Level.GATE:
-            self._fail(step, f"the gate must run: {why}")
+        if step.level == Level.ALWAYS:
+            self._fail(step, f"it must always run: {why}")
             return
         self._skipped.append(step.name)
         self._notes.append(f"skipped: {step.name}: {why}")

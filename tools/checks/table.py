@@ -20,10 +20,9 @@ class TableError(Exception):
 class Level(enum.IntEnum):
     """The head of .ci/steps.toml says when the steps of each level run."""
 
-    GATE = 0
-    CORE = 1
-    RELEASE = 2
-    LONG = 3
+    ALWAYS = 0
+    RELEASE = 1
+    LONG = 2
 
 
 @dataclasses.dataclass(frozen=True)
@@ -83,10 +82,8 @@ class Table:
         elif name in self.aliases:
             for member in self.aliases[name]:
                 yield from self._expand(member)
-        elif name == "gate":
-            yield from (Choice(step, resumes=False) for step in self.of_level(Level.GATE))
-        elif name == "core":
-            yield from (Choice(step, resumes=True) for step in self.of_level(Level.CORE))
+        elif name == "always":
+            yield from (Choice(step, resumes=False) for step in self.of_level(Level.ALWAYS))
         elif name == "release":
             yield from (Choice(step, resumes=True) for step in self.of_release())
         elif name == "long":
@@ -158,7 +155,7 @@ def read_table(path: pathlib.Path) -> Table:
         except (AttributeError, TypeError, ValueError) as error:
             raise TableError(f"{path}: the step {name} is wrong: {error}") from error
     table = Table(steps, document.get("aliases", {}), document.get("folders", {}))
-    if not table.of_level(Level.GATE):
-        raise TableError(f"{path} has no step of the level gate")
+    if not table.of_level(Level.ALWAYS):
+        raise TableError(f"{path} has no step of the level always")
     table.choose(table.aliases)
     return table

@@ -4,7 +4,7 @@ import os
 import subprocess
 from typing import NamedTuple
 
-from dev.source_graph import ROOT, list_files
+from dev.source_graph import ROOT, has_git, list_files
 
 _RELEASES = ROOT / "tests/released/commits.txt"
 _COMMIT_MARK = "//"  # no file has this name
@@ -17,6 +17,8 @@ class Commit(NamedTuple):
 
 def _git(*arguments: str) -> str | None:
     """The output, or None if git fails."""
+    if not has_git():
+        return None
     done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True, check=False)
     return os.fsdecode(done.stdout) if done.returncode == 0 else None
 

@@ -5,18 +5,40 @@ import functools
 import os
 import pathlib
 import re
+import shutil
 import subprocess
+from collections.abc import Iterator
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CACHE = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache") / "terrace"
+_IGNORED_FOLDERS = {".cache", ".git", ".mypy_cache", ".ruff_cache", "__pycache__", "build"}
 _INCLUDE = re.compile(r'^#include "([^"]+)"', re.MULTILINE)
 
 
+@functools.cache
+def has_git() -> bool:
+    """Whether the tree is a checkout that git can read."""
+    if not shutil.which("git") or not (ROOT / ".git").exists():
+        return False
+    return subprocess.run(["git", "-C", ROOT, "rev-parse"], check=False).returncode == 0
+
+
+def _walk() -> Iterator[str]:
+    for folder, subfolders, files in os.walk(ROOT):
+        subfolders[:] = set(subfolders) - _IGNORED_FOLDERS
+        yield from (os.path.relpath(os.path.join(folder, name), ROOT) for name in files)
+
+
 def list_files() -> frozenset[str]:
-    """The files that exist now and that git does not ignore, tracked or not."""
+    """The files that exist now and that git does not ignore, tracked or not. The tree may also be
+    an unpacked archive."""
     command = ["git", "-C", str(ROOT), "ls-files", "-z", "-co", "--exclude-standard"]
-    names = os.fsdecode(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
-    return frozenset(name for name in names.split("\0") if (ROOT / name).is_file())
+    if has_git():
+        listed = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout
+        names = os.fsdecode(listed).split("\0")
+    else:
+        names = list(_walk())
+    return frozenset(name for name in names if (ROOT / name).is_file())
 
 
 @functools.cache
