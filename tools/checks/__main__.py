@@ -104,22 +104,23 @@ def main() -> int:
         shown = [standings[step.name] for step in chosen or table.steps.values()]
         listing.print_status(shown, as_json=options.json)
         return 0
+    plan = make_plan(standings.values(), options.minutes, head().name)
+    if options.plan:
+        listing.print_plan(plan, as_json=options.json)
+        return 0
 
     records.make_folder()
     runner = Runner(records, table.folders)
     if options.names:
         _run_chosen(runner, choices, standings, again=options.again)
     else:
-        plan = make_plan(standings.values(), options.minutes, head().name)
-        listing.print_plan(plan, as_json=options.json)
-        if options.plan:
-            return 0
+        listing.print_chosen(plan)
         runner.run_plan(plan, options.minutes)
     if set(table.of_release()) <= set(chosen):
         runner.check_release(table.of_release())
         others = [step for step in table.of_level(Level.LONG) if step not in chosen]
         if due := [step.name for step in others if standings[step.name].has_changed]:
-            runner.note([f"long steps whose inputs have changed: .ci/run {' '.join(due)}"])
+            runner.note(f"long steps whose inputs have changed: .ci/run {' '.join(due)}")
     return 0 if runner.finish() else 1
 
 

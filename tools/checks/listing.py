@@ -65,6 +65,11 @@ def print_status(standings: Iterable[Standing], *, as_json: bool) -> None:
     _print_columns(rows)
 
 
+def print_chosen(plan: Plan) -> None:
+    print(f"=== plan: {plan.minutes:.0f} minutes with warm caches")
+    _print_columns([[each.step.name, _REASONS[each.reason]] for each in plan.chosen])
+
+
 def print_plan(plan: Plan, *, as_json: bool) -> None:
     if as_json:
         chosen = [_fields(each) | {"reason": each.reason.name.lower()} for each in plan.chosen]
@@ -72,7 +77,7 @@ def print_plan(plan: Plan, *, as_json: bool) -> None:
         fields = {"minutes": round(plan.minutes, 1), "chosen": chosen, "put_off": put_off}
         print(json.dumps(fields, indent=2))
         return
-    print(f"=== plan: {plan.minutes:.0f} minutes with warm caches")
-    rows = [["run", each.step.name, _REASONS[each.reason]] for each in plan.chosen]
-    rows += [["put off", each.step.name, obstacle] for each, obstacle in plan.put_off]
-    _print_columns(rows)
+    print_chosen(plan)
+    if plan.put_off:
+        print("=== put off")
+        _print_columns([[each.step.name, obstacle] for each, obstacle in plan.put_off])

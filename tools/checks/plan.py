@@ -112,7 +112,7 @@ def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str)
             obstacle = ""
         elif step.known_failure:
             obstacle = f"it is known to fail: {step.known_failure}"
-        elif step.estimated and not standing.last_pass:
+        elif step.level == Level.LONG and step.estimated and not standing.last_pass:
             obstacle = "its time is not measured, and it has never passed on this machine"
         elif total + minutes > budget_minutes * _PLANNED_SHARE:
             obstacle = f"its {minutes:.0f} minutes do not fit"

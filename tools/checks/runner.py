@@ -5,23 +5,17 @@ import pathlib
 import random
 import shutil
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from dev.history import head
 from dev.source_graph import ROOT
 
 from checks import reports
 from checks.inputs import Snapshot
-from checks.plan import (
-    COMPILING_MINUTES,
-    Plan,
-    Reason,
-    Standing,
-    cold_minutes,
-    still_fits,
-)
+from checks.plan import COMPILING_MINUTES, Plan, Reason, Standing, cold_minutes, still_fits
 from checks.process import run_command
 from checks.records import Outcome, Record, Records
+from checks.release import audit
 from checks.table import Build, Level, Step
 from checks.verdict import Attempt, Verdict, judge
 
@@ -123,34 +117,17 @@ class Runner:
                 self._notes.append(f"not recorded: {step.name}: its inputs changed while it ran")
 
     def check_release(self, steps: Sequence[Step]) -> None:
-        """Fails each of the steps that has no pass with the present inputs, or whose pass has left
-        out a test that no other step ran."""
+        """Fails each of the steps whose records do not suffice for a release."""
         snapshot = Snapshot(self._folders)
-        results_of = {}
+        found = audit(self._records, {step.name: snapshot.hashes(step).inputs for step in steps})
+        self._results += found.results
         for step in steps:
-            inputs = snapshot.hashes(step).inputs
-            outcomes = [
-                each.outcome for each in self._records.of(step.name) if each.inputs == inputs
-            ]
-            results = self._records.results_of(step.name, inputs)
-            if outcomes == [Outcome.PASSED] and results is not None:
-                results_of[step] = results
-            elif step.name not in self._failed:
-                self._fail(step, "a release needs its pass with the present inputs")
-                if results is None:
-                    self._records.discard(step.name, inputs)
-        self._results += [result for results in results_of.values() for result in results]
-        barring = {test.name for test in reports.merged(self._results) if test.bars_a_release}
-        for step, results in results_of.items():
-            left_out = [test for test in results if test.name in barring and test.bars_a_release]
-            # A step without a pass may be the one that runs these tests.
-            if left_out and len(results_of) == len(steps):
-                self._records.discard(step.name, snapshot.hashes(step).inputs)
-                first = left_out[0]
-                self._fail(step, f"it skipped {len(left_out)} tests: {first.name}: {first.reason}")
+            if step.name in found.faults and step.name not in self._failed:
+                self._fail(step, found.faults[step.name])
 
-    def note(self, lines: Iterable[str]) -> None:
-        self._notes += lines
+    def note(self, line: str) -> None:
+        """Adds a line to the summary."""
+        self._notes.append(line)
 
     def finish(self) -> bool:
         """Prints the summary. Returns whether the run has passed."""
@@ -161,8 +138,12 @@ class Runner:
             print(line)
         if self._put_off:
             print(f"to run what was put off: .ci/run {' '.join(self._put_off)}")
-        counts = {"passed": self._passed, "failed": self._failed}
-        counts |= {"skipped": self._skipped, "put off": self._put_off}
+        counts = {
+            "passed": self._passed,
+            "failed": self._failed,
+            "skipped": self._skipped,
+            "put off": self._put_off,
+        }
         listed = ", ".join(f"{word} {len(names)}" for word, names in counts.items())
         print(f"steps: {listed}; {self._elapsed_seconds():.0f} s in all", flush=True)
         return not self._failed
