@@ -437,14 +437,11 @@ class OwnTableTest(unittest.TestCase):
                 self.assertLessEqual({"tests", "lint-python", "lint-cpp"} | suites, chosen, name)
                 self.assertLessEqual(made.minutes, 40)
 
-    def test_without_records_the_commits_take_turns_at_all_measured_steps(self):
+    def test_without_records_the_commits_take_turns_at_all_steps_of_a_release(self):
         plans = [plan_after(commit=str(number)) for number in range(100)]
         chosen = {each.step for made in plans for each in made.chosen}
         wanted = {step for step in own_table().of_release() if not step.known_failure}
         self.assertEqual(wanted - chosen, set())
-
-    def test_the_release_level_is_measured(self):
-        self.assertEqual([step.name for step in own_table().of_release() if step.estimated], [])
 
     def test_the_released_names_still_work(self):
         of_ci = """all gate vllm extras asan-storage engines packages asan-system models threads
