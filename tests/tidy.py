@@ -3,7 +3,7 @@
 headers of a library, sizes, banned calls, tests that no CMakeLists.txt builds, limits on measured
 times, and names of files that do not exist. Run by ctest; needs only python3.
 
-Usage: tidy.py ROOT"""
+Usage: tidy.py [ROOT]   default: the checkout that has this script"""
 import pathlib
 import re
 import sys
@@ -235,7 +235,8 @@ def problems(root):
 
 
 def main():
-    found = list(problems(pathlib.Path(sys.argv[1])))
+    root = pathlib.Path(sys.argv[1]) if sys.argv[1:] else pathlib.Path(__file__).resolve().parents[1]
+    found = list(problems(root))
     print("\n".join(found) or "tidy")
     return 1 if found else 0
 
