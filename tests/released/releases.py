@@ -5,6 +5,8 @@ import pathlib
 import subprocess
 import tempfile
 
+from dev.history import released_commits
+
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 BUILD = ROOT / "build/release"
@@ -14,9 +16,7 @@ FOLDER_DIGITS = 7
 
 def folders():
     """Returns the folder of each commit of commits.txt, oldest first."""
-    lines = (HERE / "commits.txt").read_text().splitlines()
-    commits = [line.partition("#")[0].strip() for line in lines]
-    return [HERE / commit[:FOLDER_DIGITS] for commit in commits if commit]
+    return [HERE / commit[:FOLDER_DIGITS] for commit in released_commits()]
 
 
 def files_named(name):

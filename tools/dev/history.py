@@ -29,10 +29,14 @@ def head() -> Commit:
     return Commit(name, int(time))
 
 
-def last_release() -> str:
-    """The hash of the newest released commit. A shallow clone may lack that commit."""
+def released_commits() -> list[str]:
+    """Their hashes, the oldest first. A shallow clone may lack these commits."""
     lines = (line.partition("#")[0].strip() for line in _RELEASES.read_text().splitlines())
-    return [line for line in lines if line][-1]
+    return [line for line in lines if line]
+
+
+def last_release() -> str:
+    return released_commits()[-1]
 
 
 def _differing_from(commit: str) -> set[str] | None:
