@@ -62,13 +62,12 @@ bool is_shared_prefix(const PromptSearch& search, size_t keys) {
   return forks >= std::clamp(depth / rest, kForksOfSharedMin, kForksOfPopular);
 }
 
-/// Of the possible homes that hold the last stored block: one that delivers, then one of the
+/// Of the usable nodes that hold the last stored block: one that delivers, then one of the
 /// client's host, then the one that holds most of the other blocks.
-std::optional<uint32_t> conversation_home(Candidates nodes, const PromptSearch& search,
-                                          const Eligible& possible) {
+std::optional<uint32_t> conversation_home(Candidates nodes, const PromptSearch& search) {
   std::optional<std::tuple<bool, bool, size_t, NodeId, uint32_t>> best;
   for (const NodeAnswer& answer : search.answers()) {
-    if (!answer.held[search.depth() - 1] || !possible(nodes[answer.node])) continue;
+    if (!answer.held[search.depth() - 1] || !usable(nodes[answer.node])) continue;
     const std::tuple its(answer.link == LinkHealth::good, nodes[answer.node].local,
                          held_count(answer, search.depth()), nodes[answer.node].id, answer.node);
     if (!best || its > *best) best = its;
@@ -191,7 +190,7 @@ std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search
   const Eligible possible = host_is_full ? usable : possible_homes(nodes);
   if (const auto home = former_home(nodes, search, possible)) return home;
   if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
-    if (const auto home = conversation_home(nodes, search, possible)) return home;
+    if (const auto home = conversation_home(nodes, search)) return home;
   }
   if (!host_is_full) return preferred;
   return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);

@@ -28,11 +28,12 @@ struct PromptPlan {
   std::vector<HintToSend> hints{};
 };
 
-/// Plans a prompt after its search is over. The home is a node of the client's host while that has
-/// room. Otherwise a conversation stays with the holder of its last stored block, or with the node
-/// that has evicted it. A new one leaves the host if another node evicts clearly less, but no node
-/// gets more than twice its share. Among equal nodes it goes to the calmer of two that `seed`
-/// chooses. The home gets a copy of the stored prefix, so that the prompt depends on one node only.
+/// Plans a prompt after its search is over. A conversation stays with the holder of its last stored
+/// block. The home of any other prompt is a node of the client's host, while that has room.
+/// Otherwise an evicted conversation returns to its node. A new one leaves the full host if another
+/// node evicts clearly less, but no node gets more than twice its share. Among equal nodes it goes
+/// to the calmer of two that `seed` chooses. The home gets a copy of the stored blocks that it
+/// lacks, such as a shared prefix, so that the prompt depends on one node only.
 /// A plan may have hints in a cluster of any size. `home`: a search of later blocks has chosen it.
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                        const ChunkKey& seed, std::optional<uint32_t> home = {});

@@ -99,11 +99,25 @@ TEST(PlacementTest, prompts_spread_while_their_common_prefix_is_not_stored_yet) 
   }
 }
 
-TEST(PlacementTest, the_own_node_is_the_home_and_gets_the_stored_prefix) {
+TEST(PlacementTest, a_conversation_that_visits_hosts_with_room_stays_with_its_holder) {
+  for (const uint32_t nodes : {8u, 40u}) {
+    TestCluster cluster(nodes);
+    PromptKeys talk;
+    for (uint32_t turn = 0; turn < 30; ++turn) {
+      talk = prompt_of(talk, 100 + turn, 8);
+      cluster.move_client(turn * 3 % nodes);
+      EXPECT_EQ(cluster.serve(talk), 0u) << "turn " << turn;
+    }
+    for (uint32_t other = 1; other < nodes; ++other) EXPECT_TRUE(cluster.nodes[other].held.empty());
+  }
+}
+
+TEST(PlacementTest, the_own_node_is_the_home_behind_a_shared_prefix_and_gets_that_prefix) {
   TestCluster cluster(4);
-  const PromptKeys keys = prompt_of({}, 1, 8);
-  cluster.nodes[0].store(keys, 0, 5);
-  cluster.nodes[0].store(keys, 6, 7);
+  const PromptKeys system = prompt_of({}, 0, 5);
+  cluster.move_client(0);
+  for (uint64_t i = 2; i < 6; ++i) cluster.serve(prompt_of(system, i, 3));
+  const PromptKeys keys = prompt_of(system, 1, 3);
   cluster.move_client(3);
   const PromptPlan plan = cluster.plan(keys);
   EXPECT_EQ(plan.home, 3u);
@@ -114,6 +128,7 @@ TEST(PlacementTest, the_own_node_is_the_home_and_gets_the_stored_prefix) {
   EXPECT_EQ(plan.hints[0].owner, 3u);
   EXPECT_EQ(choose_new_home(cluster.members, keys[0]), 3u);
   cluster.members[3].reachable = false;
+  cluster.nodes[0].store(keys, 6, 7);
   EXPECT_EQ(cluster.plan(keys).home, 0u);
 }
 

@@ -14,6 +14,7 @@ from terrace import programs
 from terrace.local_node import LocalNode
 
 BLOCKS = 8  # of a conversation
+BRANCHES_OF_SHARED = 8
 
 
 class Cluster(contextlib.ExitStack):
@@ -77,6 +78,13 @@ class Engine:
     def look_up(self, chat):
         parts = [terrace.Part(self.scheduler, self.keys(chat))]
         return self.scheduler.client.lookup_prompt(parts, deadline=30).wait()
+
+    def share(self, chat):
+        """Looks up prompts that branch from its end, so that it counts as a shared prefix."""
+        for branch in range(BRANCHES_OF_SHARED):
+            keys = self.keys(chat) + self.worker.raw_keys([b"%d, branch %d" % (chat, branch)])
+            parts = [terrace.Part(self.scheduler, keys)]
+            self.scheduler.client.lookup_prompt(parts, deadline=30).wait()
 
     def home_of(self, chat):
         """The name of the node with most of its blocks. None: no node has the first one."""

@@ -90,7 +90,9 @@ def test_copies_of_readers_bring_nothing_back(cluster):
     writer = Engine(cluster)
     writer.turn(chats[::2], retention=terrace.Retention(cache_salt="pepper \N{HOT PEPPER}"))
     writer.turn(chats[1::2], retention=terrace.Retention(cache_salt="other"))
-    cluster.add(own_host=True)  # its engine copies what it reads
+    for chat in chats:
+        writer.share(chat)
+    cluster.add(own_host=True)  # its engine copies the shared prefixes that it reads
     reader, stop = Engine(cluster), threading.Event()
 
     def read():
