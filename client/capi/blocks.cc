@@ -28,6 +28,7 @@ StatusOr<BlockOptions> block_options_of(const terrace_block_options* given) {
   to.by_layer = from.by_layer != 0;
   to.in_parts = from.in_parts != 0;
   if (from.behind != 0) to.behind = OpId{from.behind};
+  to.bytes_per_s_min = from.bytes_per_s_min;
   return to;
 }
 

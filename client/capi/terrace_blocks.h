@@ -27,6 +27,8 @@ typedef struct {
   int32_t durability;   /* save */
   uint64_t in_parts;    /* save: 1: waits for room in the ring, so it may have any size */
   uint64_t behind;      /* load: it asks the nodes when this earlier load has its answers; or 0 */
+  /* load: it goes on beyond the deadline while the nodes deliver at this rate; or 0 */
+  uint64_t bytes_per_s_min;
 } terrace_block_options;
 #define TERRACE_BLOCK_OPTIONS_INIT \
   { .size = sizeof(terrace_block_options) }

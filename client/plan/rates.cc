@@ -36,6 +36,12 @@ double surprise(double measured, double expected, double samples) {
   return std::clamp(measured / expected, 1 / limit, limit);
 }
 
+/// 1: it took far longer than expected; -1: far less long; else 0.
+int direction_of_surprise(double measured, double expected) {
+  if (measured > kSurpriseMax * expected) return 1;
+  return expected > kSurpriseMax * measured ? -1 : 0;
+}
+
 /// From `from` to `to` by this share, on a logarithmic scale.
 double between(double from, double to, double share) {
   return from * std::pow(to / from, share);
@@ -100,9 +106,7 @@ void NodeMeasurements::learn(const TierBytes& bytes, bool stalled, Nanos elapsed
   }
   const double longest = std::max(delay, std::ranges::max(transfer));
   if (stalled) took = std::max(took, kStalledSurprise * expected);
-  const int surprised = took > kSurpriseMax * expected   ? 1
-                        : expected > kSurpriseMax * took ? -1
-                                                         : 0;
+  const int surprised = direction_of_surprise(took, expected);
   for (size_t t = 0; t < kTierCount; ++t) {
     if (bytes[t] == 0) continue;
     // Two surprises of the same kind mean another link, so the earlier samples no longer count.
@@ -154,7 +158,10 @@ void PrefillMeasurements::add(uint64_t tokens, Nanos elapsed, Nanos now) {
   if (!counts(measured)) measured = {};
   const double length = static_cast<double>(tokens);
   const double per_token = took / length;
-  if (measured.samples == 0) {
+  // Two surprises of the same kind mean that the earlier samples were wrong, as during a warm-up.
+  const int surprised = direction_of_surprise(per_token, measured.seconds_per_token);
+  const int before = std::exchange(measured.surprised, surprised);
+  if (measured.samples == 0 || (surprised != 0 && surprised == before)) {
     measured = {length, per_token, 1, now};
     return;
   }

@@ -100,6 +100,7 @@ class PrefillMeasurements {
     double seconds_per_token = 0;
     double samples = 0;
     Nanos at{0};
+    int surprised = 0;  // as in NodeMeasurements
   };
   bool counts(const Measured& measured) const;
   std::array<Measured, 64> by_length_;  // by the bits of the number of tokens

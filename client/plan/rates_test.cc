@@ -184,6 +184,18 @@ TEST(RatesTest, a_faster_engine_replaces_old_prefill_times) {
   EXPECT_NEAR(engine.times().of_first(8000), 0.8, 0.2);  // that of an hour ago does not count
 }
 
+TEST(RatesTest, two_prefill_times_replace_a_wrong_first_one_but_one_replaces_nothing) {
+  for (const Nanos wrong : {Nanos(milliseconds(1)), Nanos(seconds(1000))}) {
+    PrefillMeasurements engine;
+    engine.add(1000, wrong, Nanos(0));
+    for (int i = 0; i < 2; ++i) engine.add(1000, seconds(1), Nanos(0));
+    EXPECT_NEAR(engine.times().of_first(1000), 1, 0.01);
+    for (int i = 0; i < 4; ++i) engine.add(1000, seconds(1), Nanos(0));
+    engine.add(1000, wrong, Nanos(0));
+    EXPECT_NEAR(engine.times().of_first(1000), 1.1, 0.6);
+  }
+}
+
 TEST(RatesTest, any_clock_and_any_sample_leave_usable_rates) {
   const int64_t odd[] = {0,
                          -1,

@@ -38,7 +38,6 @@ class Acquirer {
   /// Call it after the device has read the chunk. Nullopt: the chunk's code is final.
   std::optional<LoadStep> next_source(const LoadPart& part, const ChunkRead& read) const;
   void release(const LoadPart& part);
-  size_t view_parts() const { return view_parts_; }
 
  private:
   void check_views(LoadPart* part);

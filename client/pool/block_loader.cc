@@ -105,6 +105,7 @@ StatusOr<OpId> BlockLoader::submit(const BlockTransfer& transfer) {
 void BlockLoader::open_gate(Load* load, const Status& status) {
   load->gate_open = true;
   load->opened = clock_.now();
+  load->viewed_before = viewed_;
   if (!status.ok()) {
     load->stopped = status;  // replaces a cancellation, after which place() may still write
     stop(load, status);
@@ -271,6 +272,7 @@ bool BlockLoader::begin_part(Load* load, LoadStep step) {
 void BlockLoader::ask(const PartPointer& part) {
   Load& load = *part->load;
   part->began = clock_.now();
+  part->viewed_before = viewed_;
   part->metered = load.options.meter != nullptr && part->step == LoadStep::ring &&
                   std::ranges::none_of(part->reads, &ChunkRead::coded);
   const Nanos left = load.left(part->began);
@@ -295,6 +297,8 @@ void BlockLoader::answered(const PartPointer& part, Completion answer) {
   if (load.stopped.ok() && acquirer_.leave_mirror(part.get(), answer)) return ask(part);
   const Nanos now = clock_.now();
   count_wait(&load, now);
+  // Otherwise each further part could wait for the late node as long again.
+  if (answer.status.code() == StatusCode::kDeadlineExceeded) load.options.bytes_per_s_min = 0;
   if (part->grant) shares_.give_back(*part->grant, answer.status.ok(), now - part->began, now);
   load.bytes_fetching -= part->slot.size();
   part->answer = std::move(answer);
@@ -389,6 +393,7 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
     }
   }
   progress.add_bytes(*part, bytes);
+  if (bytes > 0) extend_deadlines(*part, bytes);
   if (is_view(part->step) && bytes > 0) count_viewed(*part, bytes);
   --part->load->parts;
   acquirer_.release(*part);
@@ -401,13 +406,43 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
       [](const Completion&) {});
 }
 
-void BlockLoader::count_viewed(const Part& part, uint64_t bytes) const {
+BlockLoader::Source BlockLoader::source_of(const Part& part) const {
+  Source source;
+  if (!part.batch->sources.empty()) source.node = part.batch->sources[part.reads[0].chunk];
+  if (is_view(part.step)) source.tier = tier_of_view(part.step);
+  for (const Tier tier : {Tier::nvme, Tier::shared}) {
+    if (part.answer.tier_bytes[static_cast<size_t>(tier)] > 0) source.tier = tier;
+  }
+  return source;
+}
+
+/// A link that serves other loads is not late. But a fast node or tier must not hide a slow one.
+void BlockLoader::extend_deadlines(const Part& part, uint64_t bytes) {
+  using Seconds = std::chrono::duration<double>;
+  const Source source = source_of(part);
+  part.load->source = source;
+  const Nanos now = clock_.now();
+  for (const std::shared_ptr<Load>& load : loads_) {
+    const auto rate = static_cast<double>(load->options.bytes_per_s_min);
+    const bool shares_link = load->asking.empty() || load->source.value_or(source) == source;
+    if (rate == 0 || !shares_link) continue;
+    const Seconds earned(static_cast<double>(bytes) / rate);
+    const Seconds used = load->options.deadline - load->left(now);
+    load->time_left += std::chrono::duration_cast<Nanos>(std::min(earned, used));
+  }
+}
+
+/// The parts in flight share the bus, so each one counts with all bytes that its tier has delivered
+/// meanwhile. The time at the gate is the engine's.
+void BlockLoader::count_viewed(const Part& part, uint64_t bytes) {
   parts_.counters->bytes_from_views.add(bytes);
+  const auto tier = static_cast<size_t>(tier_of_view(part.step));
+  viewed_[tier] += bytes;
   const uint32_t node = parts_.submitter->holder_of(part.reads[0].first.key);
   if (node == kNoSlot) return;
-  // The parts in flight share the bus. The time at the gate is the engine's.
+  const uint64_t before = std::max(part.viewed_before[tier], part.load->viewed_before[tier]);
   TierBytes delivered{};
-  delivered[static_cast<size_t>(tier_of_view(part.step))] = bytes * acquirer_.view_parts();
+  delivered[tier] = viewed_[tier] - before;
   const Nanos now = clock_.now();
   parts_.measurements->add_load(node, delivered, false,
                                 now - std::max(part.began, part.load->opened), now);

@@ -47,6 +47,12 @@ class BlockLoader {
   void cancel(OpId op);
 
  private:
+  /// Where a part came from: its node, and the slowest tier that it read.
+  struct Source {
+    uint32_t node = 0;
+    Tier tier = Tier::dram;
+    bool operator==(const Source&) const = default;
+  };
   struct Load {
     OpId op{};
     BlockOptions options;
@@ -67,6 +73,8 @@ class BlockLoader {
     std::vector<std::function<void()>> at_gate{};  // launches that wait for the engine's work
     Status stopped{};                              // why no more parts begin
     std::weak_ptr<const Load> ahead{};             // BlockOptions::behind, until this load begins
+    TierBytes viewed_before{};                     // `viewed_` when the gate opened
+    std::optional<Source> source{};                // of its last part that had bytes
 
     Nanos left(Nanos now) const { return time_left - (now - waiting_since.value_or(now)); }
   };
@@ -75,6 +83,7 @@ class BlockLoader {
     Resolver* resolver = nullptr;
     bool metered = false;  // its fetch advances the load's meter
     Nanos began{0};
+    TierBytes viewed_before{};  // `viewed_` then
     OpId request{};
     Placement placement{};
     std::optional<RingShares::Grant> grant{};
@@ -99,7 +108,9 @@ class BlockLoader {
   void decode(const PartPointer& part);
   void end_part(Part* part, const Status& placed);
   std::optional<LoadStep> next_step(Part* part, size_t index) const;
-  void count_viewed(const Part& part, uint64_t bytes) const;
+  Source source_of(const Part& part) const;
+  void extend_deadlines(const Part& part, uint64_t bytes);
+  void count_viewed(const Part& part, uint64_t bytes);
 
   const Parts parts_;
   const SystemClock clock_;
@@ -109,5 +120,6 @@ class BlockLoader {
   Nanos wakes_at_ = Nanos::max();
   std::list<std::shared_ptr<Load>> loads_;  // the next to get a part is first
   Nanos decoded_at_{0};                     // the end of the last launch that decoded
+  TierBytes viewed_{};                      // that the device has read from views so far
 };
 }  // namespace terrace

@@ -248,6 +248,7 @@ class BlockOptions(Structure):
         ("durability", c_int32),
         ("in_parts", c_uint64),
         ("behind", c_uint64),
+        ("bytes_per_s_min", c_uint64),
     ]
 
 

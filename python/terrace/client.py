@@ -263,13 +263,19 @@ class Client(Connection):
         by_layer: bool = False,
         deadline: float | None = None,
         behind: Operation | None = None,
+        bytes_per_second_min: int = 0,
     ) -> Operation:
         """As load_blocks(). A thread of the client derives the keys and plans the copies, so the
         call costs little for any number of blocks. The result has one code for each block, batch
         after batch: the first error of a shard. The load asks the nodes only when the earlier load
-        `behind` has its answers, or has ended; that wait is no part of the deadline."""
+        `behind` has its answers, or has ended; that wait is no part of the deadline. With
+        `bytes_per_second_min`, the load goes on beyond its deadline while the nodes deliver at that
+        rate, also to other loads that share its link."""
+        if not 0 <= bytes_per_second_min < 1 << 64:
+            raise ValueError(f"bytes_per_second_min is {bytes_per_second_min}; give 0 to 2**64 - 1")
         options = block_options(stream, 0, deadline)
         options.by_layer, options.behind = by_layer, behind.id if behind else 0
+        options.bytes_per_s_min = bytes_per_second_min
         return self._submit("load_named", None, pack_batches(batches), len(batches), options)
 
     def save_named(
