@@ -64,6 +64,7 @@ nav:
       - design/eviction.md
       - design/loading.md
       - design/connector.md
+      - design/fleet-benchmark.md
       - design/semantic-cache.md
   - results.md
   - limits.md

@@ -25,6 +25,7 @@ if(NOT TERRACE_SANITIZE)
   add_subdirectory(arm64)
 endif()
 add_custom_target(test_drivers)  # that tests in Python load
+add_dependencies(test_drivers fleet_simulation)
 if(TERRACE_NVCC)  # without it the library has no kernels
   add_subdirectory(cuda)
   add_dependencies(test_drivers cuda_stand_in)

@@ -7,8 +7,6 @@ from typing import Any
 
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
 
-from serving_parts.gpu import BLOCK_TOKENS
-
 TRANSFER = {"kv_connector": "UnlimitedConnector", "kv_connector_module_path": __name__}
 _stored: set[bytes] = set()
 
@@ -20,19 +18,20 @@ class _Metadata(base.KVConnectorMetadata):  # type: ignore[misc]
 class UnlimitedConnector(base.KVConnectorBase_V1, base.SupportsHMA):  # type: ignore[misc]
     def __init__(self, vllm_config: Any, role: Any, kv_cache_config: Any) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
+        self._block = vllm_config.cache_config.block_size
         self._running: dict[str, Any] = {}  # until their prompts are computed
 
     def get_num_new_matched_tokens(self, request: Any, local: int) -> tuple[int, bool]:
-        hashes = request.block_hashes[: (request.num_tokens - 1) // BLOCK_TOKENS]
+        hashes = request.block_hashes[: (request.num_tokens - 1) // self._block]
         found = sum(1 for _ in itertools.takewhile(_stored.__contains__, hashes))
-        return max(0, found * BLOCK_TOKENS - local), False
+        return max(0, found * self._block - local), False
 
     def update_state_after_alloc(self, request: Any, *_: Any) -> None:
         self._running[request.request_id] = request
 
     def build_connector_meta(self, _: Any) -> _Metadata:
         for request in list(self._running.values()):
-            _stored.update(request.block_hashes[: request.num_computed_tokens // BLOCK_TOKENS])
+            _stored.update(request.block_hashes[: request.num_computed_tokens // self._block])
             if request.num_computed_tokens >= request.num_prompt_tokens:
                 del self._running[request.request_id]
         return _Metadata()

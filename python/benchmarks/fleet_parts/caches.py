@@ -1,0 +1,51 @@
+"""What a run needs of a cache."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from fleet_parts.events import Events
+from fleet_parts.hosts import Host
+from fleet_parts.links import HostLinks
+from fleet_parts.replica import CacheHooks, start_engine
+
+TERRACE = "terrace"
+ALWAYS_LOAD = "always-load"
+NONE = "none"
+UNLIMITED = "unlimited"
+DRAM = "dram"
+LAZY_DRAM = "lazy-dram"
+OWN_DRIVES = "own-drives"
+SHARED_DRIVES = "shared-drives"
+OF_VLLM = (DRAM, LAZY_DRAM, OWN_DRIVES, SHARED_DRIVES)
+NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED)
+
+
+@dataclass(frozen=True)
+class Hardware:
+    events: Events
+    host: Host  # all are alike
+    links: Sequence[HostLinks]  # by host
+
+
+class Cache(contextlib.ExitStack):
+    """Of a whole fleet. This base moves no bytes: it is no cache, or the unlimited one."""
+
+    def __init__(self, hardware: Hardware, transfer: dict[str, Any] | None = None) -> None:
+        super().__init__()
+        self._hardware = hardware
+        self._transfer = transfer
+
+    def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
+        """Before the simulated time begins."""
+        return start_engine(self._hardware.host, self._transfer), CacheHooks()
+
+    def written_blocks(self) -> int:
+        """To all drives so far."""
+        return 0
+
+    def freeze(self, host: int) -> None:
+        """Stops the cache's own process on that host, if it has one."""

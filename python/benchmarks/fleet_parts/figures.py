@@ -1,0 +1,58 @@
+"""What the users of a run have got. Times are in seconds."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from fleet_parts.replica import Request
+
+_QUANTILE = 0.9
+
+
+@dataclass(frozen=True)
+class Figures:
+    requests: int  # that were answered
+    throughput: float  # their tokens of prompts and answers, for each second and GPU
+    first_token_p90: float  # a request that still waits counts with its wait so far
+    between_tokens_p90: float  # of the answers' means
+    computed: float  # tokens of prompts, divided by those that no earlier prompt had
+    counters: Mapping[str, float]  # of the connectors, and "blocks_written" to the drives
+
+
+def figures_of(
+    requests: Sequence[Request], begin: float, end: float, gpus: int, counters: Mapping[str, float]
+) -> Figures:
+    """Of the time from `begin` to `end`. Raises ValueError if that is too short."""
+    answered = [each for each in requests if (each.answered or 0) > begin]
+    waited = [each for each in requests if (each.first_token or end) > begin]
+    if not (answered and waited):
+        raise ValueError(f"no request was served in {end - begin:.0f} s; raise --seconds")
+    tokens = sum(each.turn.prompt_tokens + each.turn.answer_tokens for each in answered)
+    computed = sum(each.computed_tokens for each in answered)
+    return Figures(
+        requests=len(answered),
+        throughput=tokens / (end - begin) / gpus,
+        first_token_p90=_p90((each.first_token or end) - each.sent for each in waited),
+        between_tokens_p90=_p90(map(_between_tokens, answered)),
+        computed=computed / sum(each.new_tokens for each in answered),
+        counters=dict(counters),
+    )
+
+
+def medians_of(runs: Sequence[Figures]) -> dict[str, float]:
+    """Of each figure and each counter, by name."""
+    rows = [{**vars(each), **each.counters} for each in runs]
+    names = sorted({name for row in rows for name in row} - {"counters"})
+    return {name: statistics.median(row.get(name, 0) for row in rows) for name in names}
+
+
+def _between_tokens(request: Request) -> float:
+    return (request.answered - request.first_token) / (request.turn.answer_tokens - 1)
+
+
+def _p90(values: Iterable[float]) -> float:
+    ordered = sorted(values)
+    return ordered[math.ceil(_QUANTILE * len(ordered)) - 1]

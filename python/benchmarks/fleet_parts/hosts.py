@@ -1,0 +1,111 @@
+"""The simulated hardware and models. Their figures are estimates from data sheets.
+
+A *host* is one replica's share of a server with eight GPUs and about 1 TiB of DRAM for KV. Its
+drive is much smaller than a real one, so that a run can fill it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+GIB = 1 << 30
+BLOCK_TOKENS = 512  # of vLLM's cache, of the stored objects, and of the traces
+PROMPT_TOKENS_MAX = 128 << 10
+# What the engines and nodes really hold of one block, in place of Host.block_bytes.
+TINY_BLOCK_BYTES = 8 << 10
+OBJECT_BYTES = TINY_BLOCK_BYTES + (4 << 10)  # on a node, with a header that a real block dwarfs
+# Bytes a second. Reads and writes share the drive. The network has its rate in each direction.
+DRIVE_RATE = 6e9
+NETWORK_RATE = 10e9
+
+
+@dataclass(frozen=True)
+class Host:
+    """Times are in seconds."""
+
+    gpus: int
+    cache_bytes: int  # of vLLM's KV cache, on all GPUs
+    # The real sizes of its node's tiers. Above 64 MiB, a node needs multiples of that.
+    dram_mib: int
+    data_file_mib: int
+    pcie_rate: float  # bytes a second, to all GPUs
+    token_bytes: int  # of one KV cache group
+    step_seconds: float  # to read the weights
+    token_seconds: float  # to compute one token without its attention
+    pair_seconds: float  # of a computed token and an earlier one
+    context_seconds: float  # to read one token's KV
+    windows: tuple[int, ...] = ()  # in tokens, of the groups beside that with full attention
+
+    @property
+    def block_bytes(self) -> int:
+        return BLOCK_TOKENS * self.token_bytes
+
+    @property
+    def scale(self) -> int:
+        """The simulated bytes for each real one."""
+        return self.block_bytes // TINY_BLOCK_BYTES
+
+    @property
+    def dram_blocks(self) -> int:
+        return (self.dram_mib << 20) // OBJECT_BYTES
+
+    @property
+    def drive_blocks(self) -> int:
+        return (self.data_file_mib << 20) // OBJECT_BYTES
+
+    def hit_bytes(self, tokens: int) -> int:
+        return (tokens + sum(min(tokens, window) for window in self.windows)) * self.token_bytes
+
+    def seconds(self, chunks: Iterable[range]) -> float:
+        """Of a step that computes these positions of its requests."""
+        seconds = self.step_seconds
+        for chunk in chunks:
+            position = (chunk.start + chunk.stop) / 2
+            seconds += len(chunk) * (self.token_seconds + self.pair_seconds * position)
+            seconds += self.context_seconds * chunk.stop
+        return seconds
+
+
+HOSTS = {
+    # Llama 3 70B in fp8 on two H200
+    "dense": Host(
+        gpus=2,
+        cache_bytes=170 * GIB,
+        dram_mib=40,  # for 267 GiB
+        data_file_mib=128,  # for 853 GiB
+        pcie_rate=50e9,
+        token_bytes=160 << 10,
+        step_seconds=0.015,
+        token_seconds=1.6e-4,
+        pair_seconds=2.4e-9,
+        context_seconds=3.2e-8,
+    ),
+    # Gemma 3 12B with KV in fp8 on one H100
+    "hybrid": Host(
+        gpus=1,
+        cache_bytes=48 * GIB,
+        dram_mib=128,  # for 171 GiB
+        data_file_mib=320,  # for 427 GiB
+        pcie_rate=48e9,
+        token_bytes=32 << 10,
+        step_seconds=0.01,
+        token_seconds=5e-5,
+        pair_seconds=3e-10,
+        context_seconds=1.3e-8,
+        windows=(1024,) * 5,
+    ),
+    # Llama 3.1 8B in bfloat16 on one H100
+    "8b": Host(
+        gpus=1,
+        cache_bytes=53 * GIB,
+        dram_mib=24,  # for 128 GiB
+        data_file_mib=128,  # for 683 GiB
+        pcie_rate=48e9,
+        token_bytes=128 << 10,
+        step_seconds=0.006,
+        token_seconds=2.5e-5,
+        pair_seconds=8e-10,
+        context_seconds=4.8e-8,
+    ),
+}

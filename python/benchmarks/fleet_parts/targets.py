@@ -1,0 +1,45 @@
+"""Compares Terrace's defaults with the other caches of a case."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import bench_report
+
+from fleet_parts import caches
+from fleet_parts.figures import Figures, medians_of
+
+_THROUGHPUT_MIN = 0.99
+_SLOW_DRIVE_THROUGHPUT_MIN = 0.9
+_COMPUTED_MAX = 1.03
+_WRITES_MAX = 1.1
+_COLD_REPLICA_LATENCY_MAX = 0.1
+
+Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
+
+
+def judge(report: bench_report.Report, title: str, event: str, runs: Runs) -> None:
+    """Adds the targets whose caches have run. A ratio is the median of the seeds' ratios."""
+    if caches.TERRACE not in runs:
+        return
+
+    def ratio(figure: str, peer: str) -> tuple[str, float]:
+        ours = [getattr(each, figure) for each in runs[caches.TERRACE]]
+        theirs = [getattr(each, figure) for each in runs[peer]]
+        return f"{title}: {figure} / {peer}", report.ratio(ours, theirs)
+
+    peers = [name for name in caches.OF_VLLM if name in runs]
+    best = max(peers, key=lambda name: medians_of(runs[name])["throughput"], default=None)
+    if event == "none":
+        if best is not None:
+            report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
+            report.at_most(*ratio("computed", best), _COMPUTED_MAX)
+        written = [each.counters.get("blocks_written", 0) for each in runs[caches.TERRACE]]
+        saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]
+        report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
+    if event == "slow-drive" and best is not None:
+        report.at_least(*ratio("throughput", best), _SLOW_DRIVE_THROUGHPUT_MIN)
+    if event in ("slow-drive", "frozen-node") and caches.NONE in runs:
+        report.at_most(*ratio("first_token_p90", caches.NONE), 1)
+    if event in ("restart", "new-replica") and caches.OWN_DRIVES in runs:
+        report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)
