@@ -7,6 +7,7 @@ import dataclasses
 import math
 import time
 
+from terrace.engines.load_rule import NO_LIMITS
 from vllm.v1.outputs import KVConnectorOutput
 
 _LAYERS = 50  # of a load by layer, only the first one cannot overlap the step
@@ -19,6 +20,8 @@ class Transfer:
     begins: float
     deadline: float = math.inf
     load: object = None  # Terrace's message
+    patience: float = math.inf  # the deadline is never further away
+    earns: float = 0  # seconds of deadline, for each second in which the link delivers
 
 
 class Link:
@@ -59,7 +62,9 @@ class Link:
         def note(output):
             metadata = build(output)
             self._note(metadata)
-            metadata.loads = [dataclasses.replace(each, patience=0) for each in metadata.loads]
+            metadata.loads = [
+                dataclasses.replace(each, limits=NO_LIMITS) for each in metadata.loads
+            ]
             return metadata
 
         if "add_rates" not in vars(client):
@@ -96,7 +101,9 @@ class Link:
             each.begins = begins if chain else begins + seconds
             if each.load and each.load.patience:  # as the worker adds them up
                 others = sum(t.load.patience for t in self.transfers() if t.load)
-                each.deadline = each.begins + max(others + each.load.patience, 0.05)
+                each.patience = max(others + each.load.patience, 0.05)
+                each.deadline = each.begins + each.patience
+                each.earns = each.load.limits.link_seconds / each.seconds
             self._chains.setdefault(chain or each.name, collections.deque()).append(each)
         return seconds, bool(new)
 
@@ -125,6 +132,8 @@ class Link:
             then = min(events + [self._now + len(active) * each.seconds for each in active])
             for each in active:
                 each.seconds -= (then - self._now) / len(active)
+                earned = (then - self._now) * each.earns
+                each.deadline = min(each.deadline + earned, then + each.patience)
             self._now = then
             self._drop(lambda transfer: transfer.seconds < 1e-7, "")
 

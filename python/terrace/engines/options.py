@@ -61,6 +61,11 @@ _CHECKS: dict[str, tuple[Callable[[Any], bool], str]] = {
 }
 
 
+def transfer_seconds(size: int) -> float:
+    """What `size` bytes add to a deadline."""
+    return size / _BYTES_PER_SECOND
+
+
 @dataclass(frozen=True)
 class Options:
     """What an engine's configuration can say about its store."""
@@ -76,11 +81,11 @@ class Options:
 
     def load_seconds(self, size: int) -> float:
         """The deadline of a load of `size` bytes."""
-        return self.load_deadline + size / _BYTES_PER_SECOND
+        return self.load_deadline + transfer_seconds(size)
 
     def store_seconds(self, size: int) -> float:
         """The deadline of a save of `size` bytes."""
-        return self.store_deadline + size / _BYTES_PER_SECOND
+        return self.store_deadline + transfer_seconds(size)
 
 
 OPTION_NAMES = (*CLIENT_OPTIONS, "namespace", "find_deadline", "load_deadline", "store_deadline")

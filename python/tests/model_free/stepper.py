@@ -11,11 +11,10 @@ from model_free.threads import Threads
 _HANG_SECONDS = 300
 
 
-def fix_timers(monkeypatch, *, hold_seconds):
+def fix_timers(monkeypatch):
     """A busy machine must not change the numbers of steps."""
-    from terrace.engines.vllm_connector.scheduler import loads_in_flight, request_lookups
+    from terrace.engines.vllm_connector.scheduler import request_lookups
 
-    monkeypatch.setattr(loads_in_flight, "_HOLD_SECONDS", hold_seconds)
     for name in ("_WAIT_SECONDS", "_IDLE_WAIT_SECONDS"):
         monkeypatch.setattr(request_lookups, name, 5)
 

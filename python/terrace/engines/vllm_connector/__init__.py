@@ -140,7 +140,11 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         return False, response  # saves hold their own references to blocks
 
     def take_events(self) -> list[Any]:
-        events = self._scheduler and self._scheduler.events
+        """vLLM calls it after every step. It omits update_connector_output() after quiet ones."""
+        if self._scheduler is None:
+            return []
+        self._scheduler.end_step()
+        events = self._scheduler.events
         return events.take_events() if events else []
 
     def has_pending_push_work(self) -> bool:

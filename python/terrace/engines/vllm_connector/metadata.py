@@ -13,11 +13,11 @@ from terrace.engines.documents.search import Source
 from terrace.engines.documents.variants import Variant
 from terrace.engines.features import Features
 from terrace.engines.identity.records import Identity
+from terrace.engines.load_rule import NO_LIMITS, LoadLimits
 from terrace.engines.vllm_connector.scores import TokenScores
 from terrace.engines.vllm_internals import interface
 
 TRIAL_BLOCKS = 2
-WAIT_SECONDS_MIN = 0.05  # a healthy node may need so long for any load
 
 
 @dataclass(frozen=True)
@@ -101,7 +101,7 @@ class Load:
     place: terrace.Place | None
     overlapped: OverlappedLoad | None = None
     legacy: bool = False  # its blocks are stored under the legacy identity
-    patience: float = 0  # its request waits so many seconds; 0: for load_deadline
+    limits: LoadLimits = NO_LIMITS
     # Not empty: it is a piece of this request's jump, and `request` is only its name. No request
     # waits for it, and it begins when the piece before it has arrived.
     jump: str = ""
@@ -111,6 +111,11 @@ class Load:
         """One that has failed in the scheduler. `ids`: its blocks in the first group."""
         blocks = [GroupBlocks.singles(0, [], ids)]
         return Load(request, KeySalt(), blocks, by_layer, keeps_prefix, None)
+
+    @property
+    def patience(self) -> float:
+        """Its request waits so many seconds for progress; 0: for load_deadline."""
+        return self.limits.stall_seconds
 
     @property
     def is_lost(self) -> bool:

@@ -199,6 +199,15 @@ class Step:
         new = {each.req_id: each.num_computed_tokens for each in self._output.scheduled_new_reqs}
         return new | dict(zip(cached.req_ids, cached.num_computed_tokens, strict=True))
 
+    def prefill_chunks(self, draft_tokens: int) -> list[range]:
+        """The positions that it computes of each request, without those that only decode."""
+        decoded = 1 + draft_tokens
+        if max(self.scheduled.values(), default=0) <= decoded:
+            return []
+        computed = self.computed()
+        prefills = ((name, count) for name, count in self.scheduled.items() if count > decoded)
+        return [range(computed[name], computed[name] + count) for name, count in prefills]
+
 
 class Ending:
     """As Step, for a request that has run and now ends. vLLM has not freed its blocks yet."""

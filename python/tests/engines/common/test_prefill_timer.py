@@ -1,53 +1,107 @@
-"""How long prompts take, from the steps of an engine."""
+"""The timer beside a simulated engine whose true speed the tests know."""
 
-import importlib.util
-import pathlib
-import sys
+import random
 
-# Its package imports vLLM, which this test does not need.
-CONNECTOR = pathlib.Path(__file__).parents[3] / "terrace/engines/vllm_connector"
-PATH = CONNECTOR / "scheduler/prefill_timer.py"
-spec = importlib.util.spec_from_file_location("prefill_timer", PATH)
-module = importlib.util.module_from_spec(spec)
-sys.modules[spec.name] = module  # dataclasses look for it there
-spec.loader.exec_module(module)
+import pytest
+from terrace.engines.prefill_timer import PrefillTimer
+
+STEP_TOKENS = 8192
+STEP_SECONDS = 0.006
+DECODE = range(0)
 
 
-def test_one_prompt_in_several_steps():
-    timer = module.PrefillTimer()
-    timer.schedule("a", 0, 2000, 5000, now=10)
-    timer.schedule("a", 2000, 2000, 5000, now=11)
-    timer.schedule("a", 4000, 1000, 5000, now=12)
-    assert timer.answered("a", now=12.5) == (5000, 2.5)
-    assert timer.answered("a", now=13) is None
+def true_seconds(chunk):
+    return len(chunk) * (2.5e-5 + 8e-10 * (chunk.start + chunk.stop) / 2)
 
 
-def test_prompts_that_run_together_share_the_time():
-    timer = module.PrefillTimer()
-    timer.schedule("a", 0, 1000, 1000, now=0)
-    timer.schedule("b", 0, 3000, 3000, now=0)
-    assert timer.answered("a", now=4) == (1000, 1)
-    assert timer.answered("b", now=4) == (3000, 3)
+def steps_of(cached, tokens, answer=4):
+    firsts = range(cached, tokens, STEP_TOKENS)
+    return [range(first, min(first + STEP_TOKENS, tokens)) for first in firsts] + [DECODE] * answer
 
 
-def test_a_jump_and_a_short_hit_count_with_the_tokens_that_they_compute():
-    timer = module.PrefillTimer()
-    timer.schedule("jump", 0, 1000, 5010, now=0)
-    timer.schedule("jump", 5000, 10, 5010, now=1)
-    assert timer.answered("jump", now=2) == (1010, 2)
-    timer.schedule("behind a system prompt", 100, 900, 1000, now=2)
-    assert timer.answered("behind a system prompt", now=3) == (900, 1)
+class Engine:
+    """It plans one step ahead. If it `blocks`, it runs each step as soon as it has planned it."""
+
+    def __init__(self, blocks=False, step_seconds=STEP_SECONDS):
+        self.timer = PrefillTimer(2)
+        self.speed = None
+        self.step_seconds = step_seconds
+        self._blocks = blocks
+        self._now = 0
+
+    def run(self, steps, slowness=1, is_timed=True):
+        self._now += 60
+        ends = []
+        for chunk in steps:
+            self.timer.begin_step([chunk], self._now, is_timed=is_timed)
+            seconds = self.step_seconds + slowness * true_seconds(chunk)
+            ends.append(max([self._now, *ends]) + seconds)
+            self._now = ends[-1] if self._blocks else self._now + 1e-6
+            if len(ends) == 2:
+                self._end_step(ends.pop(0))
+        self._end_step(ends.pop())
+
+    def _end_step(self, end):
+        self._now = max(self._now, end) + 1e-6
+        self.speed = self.timer.end_step(self._now) or self.speed
+
+    def error(self, tokens):
+        return abs(self.speed.seconds(tokens) / true_seconds(range(tokens)) - 1)
 
 
-def test_a_long_hit_and_a_prompt_of_a_few_tokens_do_not_count():
-    timer = module.PrefillTimer()
-    timer.schedule("hello", 0, 5, 5, now=0)
-    assert timer.answered("hello", now=0.01) is None
-    timer.schedule("loaded", 512, 488, 1000, now=0)
-    assert timer.answered("loaded", now=1) is None
-    timer.schedule("preempted", 0, 1000, 1000, now=1)
-    timer.schedule("preempted", 0, 1000, 1000, now=5)
-    assert timer.answered("preempted", now=7) == (1000, 2)
-    timer.schedule("cancelled", 0, 1000, 1000, now=7)
-    timer.drop("cancelled")
-    assert timer.answered("cancelled", now=8) is None
+@pytest.mark.parametrize("step_seconds", [STEP_SECONDS, 0.06])
+@pytest.mark.parametrize("seed", range(5))
+def test_ten_requests_behind_cached_histories_show_the_time_of_whole_prompts(seed, step_seconds):
+    draw = random.Random(seed)
+    engine = Engine(step_seconds=step_seconds)
+    for _ in range(10):
+        cached = draw.randrange(8000, 60_000)
+        engine.run(steps_of(cached, cached + draw.randrange(500, 10_000)), draw.uniform(0.9, 1.1))
+    assert max(engine.error(20_000), engine.error(60_000)) < 0.3
+
+
+@pytest.mark.parametrize("tokens", [3000, 12_000, 40_000])
+def test_an_engine_that_reports_each_step_after_the_next_one(tokens):
+    engine = Engine(blocks=True)
+    for _ in range(10):
+        engine.run([DECODE] * 3 + steps_of(0, tokens))
+    assert engine.error(tokens) < 0.3
+
+
+def test_a_short_prompt_gets_no_share_of_the_long_one_behind_it():
+    engine = Engine()
+    engine.run([DECODE, range(81), *steps_of(8192, 16_384)])
+    assert engine.error(20_000) < 0.3
+
+
+@pytest.mark.parametrize("slowness", [0.1, 1000])
+@pytest.mark.parametrize("before", [0, 5])
+def test_one_wrong_sample_is_outvoted(slowness, before):
+    engine = Engine()
+    for factor in [1] * before + [slowness, 1, 1]:
+        engine.run(steps_of(0, 8000), factor)
+    assert engine.error(8000) < 0.05
+
+
+def test_slow_decoding_in_the_past_prevents_no_samples():
+    engine = Engine(step_seconds=100)
+    engine.run([DECODE] * 10)
+    engine.step_seconds = STEP_SECONDS
+    for _ in range(10):
+        engine.run(steps_of(0, 8000, answer=0))
+    assert engine.error(8000) < 0.05
+
+
+def test_steps_without_an_end_and_ends_without_a_step():
+    engine = Engine()
+    assert engine.timer.end_step(0) is None
+    engine.timer.begin_step([range(100)], 0)
+    engine.run(steps_of(0, 8000))
+    assert engine.error(8000) < 0.05
+
+
+def test_few_tokens_and_steps_that_wait_are_no_samples():
+    engine = Engine()
+    engine.run(steps_of(0, 20))
+    engine.run(steps_of(0, 8000), is_timed=False)
+    assert engine.speed is None

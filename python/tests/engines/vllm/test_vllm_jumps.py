@@ -39,7 +39,7 @@ both_models = pytest.mark.parametrize("model", MODELS)
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch):
-    fix_timers(monkeypatch, hold_seconds=0)
+    fix_timers(monkeypatch)
 
 
 class Rig(Stepper):
@@ -183,6 +183,75 @@ def test_a_fault_at_any_moment_costs_only_computing_on(own_node, model, fault):
             assert seconds < 1.1 * PREFILL, (ratio, share)
 
 
+def beside_answers(rig, count, *prompts):
+    """Serves the prompts while so many answers run. The counters have what the prompts add."""
+    answers = [rig.add(rig.request([number + 1] * 5, 4000)) for number in range(count)]
+    rig.until(lambda: all(each.num_output_tokens for each in answers))
+    rig.counters.clear()
+    rig.prefill_tokens = 0
+    requests = [rig.add(rig.request(prompt, 1)) for prompt in prompts]
+    rig.until(lambda: all(each.is_finished() for each in requests))
+    for answer in answers:
+        rig.abort(answer)
+    rig.drain()
+    rig.forget()
+
+
+@both_models
+def test_beside_running_answers_a_hit_takes_no_gpu_time(own_node, model):
+    with stored_on(own_node, model) as rig:
+        rig.ask(PROMPT)  # so that a load by layer would be allowed
+        for seed, ratio in enumerate((0.005, 0.3, 2)):
+            rig.set_link(ratio)
+            beside_answers(rig, 3, PROMPT[:STORED] + tokens(seed + 2, 70))
+            assert (rig.ways(), rig.prefill_tokens) == ({"plain"}, 70), ratio
+
+
+def test_beside_running_answers_a_hit_jumps_if_its_load_makes_too_little_progress(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(20, believed=0.1)
+        began = rig.time.now
+        beside_answers(rig, 1, PROMPT)
+        assert rig.ways() == {"plain", "with_jump"}
+        assert rig.time.now - began < 2.3 * PREFILL
+
+
+def test_a_load_is_not_late_because_later_ones_share_its_link(own_node):
+    others = [tokens(seed, STORED + 9) for seed in range(2, 7)]
+    with stored_on(own_node) as rig:
+        rig.store(*others)
+        rig.set_link(0.03)
+        rig.add(rig.request(PROMPT, 1))
+        rig.until(rig.link.transfers)
+        rig.ask(*others)
+        assert (rig.counters["loads_late"], rig.prefill_tokens) == (0, 6 * 9)
+
+
+def test_a_load_holds_no_miss_back(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(0.2)
+        hit, miss = rig.ask(PROMPT, tokens(2, 100))
+        assert rig.ways() == {"plain"}
+        assert miss == pytest.approx(prefill_seconds(100))
+        assert hit > 0.2 * prefill_seconds(STORED)
+
+
+def test_many_hits_on_a_slow_link_leave_the_gpu_no_idle_time(own_node):
+    prompts = [tokens(seed, 2 * STEP + 9) for seed in range(6)]
+    with Rig(own_node, "dense") as rig:
+        rig.store(*prompts)
+        rig.set_link(2)
+        assert max(rig.ask(*prompts)) < 6 * prefill_seconds(2 * STEP)
+        assert rig.ways() == {"plain", "with_jump"}
+
+
+def test_a_burst_on_one_prefix_shares_a_plain_load_over_a_slow_link(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(1.5)
+        beside_answers(rig, 1, *([*PROMPT, number] for number in range(4)))
+        assert (rig.counters["blocks_loaded"], rig.prefill_tokens) == (STORED // BLOCK, 4 * 10)
+
+
 def test_users_see_a_hit_and_events_with_known_parents(own_node):
     events = KVEventsConfig(enable_kv_cache_events=True, publisher="null")
     with stored_on(own_node, options={"announced_blocks": 0}, kv_events_config=events) as rig:
@@ -306,7 +375,7 @@ def test_a_jump_keeps_its_place_before_a_later_miss(own_node, policy):
 
 def test_a_front_takes_no_time_from_waiting_prefills_unless_the_link_is_too_slow(own_node):
     with stored_on(own_node) as rig:
-        for seed, (ratio, way) in enumerate([(0.5, "plain"), (3, "with_jump")]):
+        for seed, (ratio, way) in enumerate([(0.5, "plain"), (10, "with_jump")]):
             rig.set_link(ratio)
             rig.ask(PROMPT, *(tokens((seed + 1) * 10 + number, 2000) for number in range(2)))
             assert rig.ways() == {way}
@@ -384,7 +453,9 @@ def test_a_stalled_jump_does_not_lose_its_steps_to_a_later_miss(own_node):
 def test_with_a_threshold_a_short_request_passes_one_that_waits_for_a_jump(own_node):
     with stored_on(own_node, long_prefill_token_threshold=256) as rig:
         rig.set_link(1)
-        *_, seconds = rig.ask(PROMPT, [*PROMPT, 5], tokens(2, 20))
+        rig.add(rig.request(PROMPT, 1))
+        rig.step()
+        _, seconds = rig.ask([*PROMPT, 5], tokens(2, 20))
         assert (rig.counters["loads_with_jump"], rig.counters["loads_shared"]) == (1, 1)
         assert seconds < prefill_seconds(STEP)
 

@@ -30,7 +30,7 @@ both_models = pytest.mark.parametrize("model", MODELS)
 
 @pytest.fixture(autouse=True)
 def patience(monkeypatch):
-    fix_timers(monkeypatch, hold_seconds=60)
+    fix_timers(monkeypatch)
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""The requests that wait with the blocks of a load. Pure; times are in seconds."""
+"""The requests that wait with the blocks of a load. Pure."""
 
 from __future__ import annotations
 
@@ -7,9 +7,6 @@ from dataclasses import dataclass
 
 from terrace.engines.vllm_connector.scheduler.request_state import RequestState
 
-# Later requests wait for a load for its first steps, in which even a quick one is under way, and
-# then for this long. After that they pass it, so that a slow node stalls only its own requests.
-_HOLD_STEPS, _HOLD_SECONDS = 3, 0.2
 _SHARED_PART = 8  # a request waits for another one's load if that has one such part of its own
 
 
@@ -18,8 +15,6 @@ class _Load:
     state: RequestState
     end: int  # tokens
     first_hash: bytes | None  # of its first block. None: no other request can use its blocks
-    steps_left: int = _HOLD_STEPS
-    holds_until: float = float("inf")
 
 
 class LoadsInFlight:
@@ -69,16 +64,6 @@ class LoadsInFlight:
         last = tokens.start + len(tokens) // _SHARED_PART if self._resumes_anywhere else end - 1
         is_within = tokens.start <= last < min(end, tokens.stop)
         return is_within and self._hash_after(state, last) == self._hash_after(leader, last)
-
-    def holds_queue(self, now: float) -> bool:
-        """Whether requests that would compute wait for an earlier one's load."""
-        return any(now < load.holds_until for load in self._loads.values())
-
-    def end_step(self, now: float) -> None:
-        for load in self._loads.values():
-            load.steps_left -= 1
-            if load.steps_left == 0:
-                load.holds_until = now + _HOLD_SECONDS
 
     def _hash_after(self, state: RequestState, tokens: int) -> bytes | None:
         """vLLM's own hash, by which its cache would find the block."""

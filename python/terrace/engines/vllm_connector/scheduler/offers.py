@@ -10,6 +10,7 @@ import time
 from dataclasses import replace
 
 from terrace.engines.late_nodes import LateNodes
+from terrace.engines.load_rule import LoadLimits
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.scheduler.handover import ForeignHandover
@@ -52,20 +53,27 @@ class Offers:
         if state.remote_prefill is not None:
             end = self._handed_over(state, question, best, local)
             return None if end is None else Offer(best, local, end, is_legacy=is_legacy)
-        stored = end = best.hit_tokens
-        now = time.monotonic()
+        stored = best.hit_tokens
         worth, overlap = best.choice.worth_tokens, best.choice.overlap if overlaps else None
+        end = end_max = 0 if overlap else self._end_without_late_tiers(best, local)
         if overlap is not None:
             end = overlap.blocks(question.tokens_max // best.block_tokens) * best.block_tokens
-        elif self._late_nodes.avoids(best.holder, now):
-            end = 0
         elif worth is not None and max(worth, local) < stored:
-            end = best.hit(max(worth, local))
-        if overlap is None and end > local and self._late_disks.avoids(best.holder, now):
-            end = min(end, best.in_memory(local)) if 1 in best.on_disk else end
+            end = min(end, best.hit(max(worth, local)))
         end = max(end, local)
         seconds = (end - local) * best.choice.token_seconds
-        return Offer(best, local, end, max(0, stored - end), seconds, is_legacy, bool(overlap))
+        limits = LoadLimits(stall_seconds=seconds, link_seconds=seconds)
+        spared = max(0, stored - end)
+        return Offer(best, local, end, spared, limits, is_legacy, bool(overlap), end_max=end_max)
+
+    def _end_without_late_tiers(self, answer: Answer, local: int) -> int:
+        now = time.monotonic()
+        if self._late_nodes.avoids(answer.holder, now):
+            return 0
+        avoids_disks = self._late_disks.avoids(answer.holder, now)
+        if avoids_disks and answer.hit_tokens > local and 1 in answer.on_disk:
+            return min(answer.hit_tokens, answer.in_memory(local))
+        return answer.hit_tokens
 
     def load_ended(self, offer: Offer, *, late: bool) -> None:
         now, node = time.monotonic(), offer.answer.holder
@@ -73,11 +81,11 @@ class Offers:
         answer = offer.answer
         reads_disk = 1 in answer.on_disk and answer.sources(offer.begin, offer.end)["disk"] > 0
         pauses = self._late_disks if reads_disk else self._late_nodes
-        if not (late and offer.patience):
+        if not (late and offer.limits.stall_seconds):
             pauses.in_time(node, now)
             self._late_nodes.in_time(node, now)
             return
-        pause = pauses.late(node, offer.patience, now)
+        pause = pauses.late(node, offer.limits.stall_seconds, now)
         self._statistics.add("loads_late")
         self._warnings.log(
             f"a load from node {node:016x} was late, so for {pause:.1f} s no request waits for "

@@ -1,7 +1,8 @@
 """Decides for vLLM's waiting queue as a whole which request loads, which computes and which waits.
 
 The order of admission stays vLLM's. A request that must wait keeps its turn: later ones wait too.
-A request that loads keeps its place in the batch. All methods run on the scheduler's thread.
+A request that loads keeps its place in the batch, and later ones use the GPU meanwhile. All methods
+run on the scheduler's thread.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from terrace.engines.features import Features
+from terrace.engines.load_rule import OtherRequests
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.scheduler import ways
@@ -202,9 +204,7 @@ class Planner:
         is_late = now - state.load.waits_since > self._options.common.find_deadline
         return Wait.ASIDE if is_late else Wait.IN_LINE
 
-    def _with_way(
-        self, state: RequestState, offer: Offer, states: Mapping[str, RequestState]
-    ) -> Offer:
+    def _with_way(self, state: RequestState, offer: Offer) -> Offer:
         prompt, engine, stored = state.request.num_tokens, self._engine, offer.answer.hit_tokens
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
         by_layer = needs.BY_LAYER in self._features and prompt - offer.end > 1 + engine.draft_tokens
@@ -212,32 +212,34 @@ class Planner:
         back = ways.next_back(offer.answer, offer.begin, prompt, engine.resume.alignment)
         is_forced = by_layer and self._options.layerwise
         has_all = back.start < stored < back.stop + engine.resume.alignment  # but a partial block
+        # A load by layer stops the batch, so it spares the GPU nothing.
+        has_choice = stored > offer.begin and not is_forced
+        others = self._others(state, stored) if has_choice else OtherRequests()
         if back and has_all and not (is_forced and offer.end >= stored):
-            offer = ways.before_jump(offer, prompt, lambda: self._others(state, states))
+            offer = ways.before_jump(offer, others)
+        else:
+            offer = ways.without_jump(offer, others)
         if is_forced:
             return replace(offer, by_layer=offer.end > offer.begin)
         is_known = self.layers_wait and offer.answer.holder in self._offers.punctual
-        if by_layer and is_known and offer.end >= stored and not state.remote_prefill:
+        if by_layer and is_known and offer.end >= stored and not (state.remote_prefill or others):
             return ways.by_layer_if_it_pays(offer, prompt, engine.step_tokens)
         return offer
 
-    def _others(
-        self, own: RequestState, states: Mapping[str, RequestState]
-    ) -> tuple[float, int, int]:
-        """For ways.before_jump()."""
-        offers = filter(None, (state.load.offer for state in self._loads))
-        busy = sum(o.answer.load_seconds(o.begin, o.end) for o in offers if o.answer.missing)
-        loads = []  # of each waiting request: whether it does
-        for theirs in itertools.islice(itertools.chain(*self._queue.queues()), _HEAD_REQUESTS_MAX):
-            state = states.get(vllm.id_of(theirs))
-            answer = state and state.lookups.current and state.lookups.current.answer
-            if state is not own and not theirs.num_computed_tokens:
-                loads.append(2 * (answer or Answer()).hit_tokens >= theirs.num_tokens)
-        return busy, loads.count(True), loads.count(False)
+    def _others(self, own: RequestState, hit_tokens: int) -> OtherRequests:
+        """Waiting requests with the same hit do not count, because they gain what this one does."""
+        hashes = hit_tokens // self._engine.hash_tokens
+        last = slice(hashes - 1, hashes)
+        head = itertools.islice(itertools.chain(*self._queue.queues()), _HEAD_REQUESTS_MAX)
+        waiting = sum(
+            not other.num_computed_tokens
+            and other.block_hashes[last] != own.request.block_hashes[last]
+            for other in map(vllm.Request, head)
+        )
+        jumps = sum(1 for _ in self._jumps.backs())
+        return OtherRequests(self._queue.running() + waiting, len(self._loads) + jumps)
 
-    def admit(
-        self, state: RequestState, offer: Offer, states: Mapping[str, RequestState]
-    ) -> Offer | Wait:
+    def admit(self, state: RequestState, offer: Offer) -> Offer | Wait:
         """Whether the request may begin now. Also chooses how it loads."""
         request, backs = state.request, self._jumps.backs() if self.may_load(state) else ()
         rest = range(offer.begin, request.num_tokens - 1)
@@ -246,7 +248,7 @@ class Planner:
             self._statistics.add("loads_shared", state.load.followed is None)
             state.load.followed = -1, ""
             return Wait.ASIDE if self._engine.shares_steps else Wait.IN_LINE
-        offer = self._with_way(state, offer, states)
+        offer = self._with_way(state, offer)
         tokens = offer.end - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
         # After a failed load, vLLM's queue has the request before the loads that it would wait for.
@@ -254,11 +256,9 @@ class Planner:
             places = self._queue.free_places() - len(self._loads) - self._followers
             if places + (self._queue.loads_beyond_places() if waits_for_load else 0) <= 0:
                 return Wait.IN_LINE
-            if tokens and self._follows(state, offer):
+            if self._follows(state, offer):
                 self._followers += 1
                 return Wait.ASIDE
-            if not waits_for_load and self._loads.holds_queue(time.monotonic()):
-                return Wait.IN_LINE
         if waits_for_load:
             if not self._admission.admits(request.request_id, offer.end, request.num_tokens):
                 return Wait.IN_LINE
@@ -271,12 +271,15 @@ class Planner:
     def _follows(self, state: RequestState, offer: Offer) -> bool:
         """Whether it waits for another request's load, and then hits in vLLM's own cache. After a
         wait that has brought it nothing, it loads by itself."""
+        end = max(offer.end, offer.end_max)  # also if it would jump
+        if end <= offer.begin:
+            return False
         earlier = state.load.followed
         if earlier is not None and earlier[0] == offer.begin:
             return earlier[1] in self._loads
         if state.reuses_documents:
             return False
-        if (leader := self._loads.leader_of(state, offer.begin, offer.end)) is not None:
+        if (leader := self._loads.leader_of(state, offer.begin, end)) is not None:
             state.load.followed = offer.begin, leader
             self._statistics.add("loads_shared")
         return leader is not None
@@ -329,8 +332,6 @@ class Planner:
         self._lookups.end_step()
         self._admission.end_step(step.scheduled)
         self._followers = 0
-        if self._loads:
-            self._loads.end_step(time.monotonic())
 
     def remove(self, state: RequestState) -> None:
         self._admission.remove(state.request.request_id)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import terrace
 from terrace.engines.identity.checkpoint import adapter_digest
+from terrace.engines.load_rule import NO_LIMITS, LoadLimits
 from terrace.engines.vllm_connector.documents.requests import DocumentRequest
 from terrace.engines.vllm_connector.metadata import Adapter, KeySalt
 from terrace.engines.vllm_connector.scheduler.block_hashes import BlockHashes
@@ -58,10 +59,11 @@ class Offer:
     begin: int
     end: int
     spared_tokens: int = 0  # stored ones that are not worth loading
-    patience: float = 0  # as Load.patience: at most the time to compute its tokens
+    limits: LoadLimits = NO_LIMITS
     is_legacy: bool = False  # they are stored under the legacy identity
     overlaps: bool = False  # by the plan in answer.choice
     by_layer: bool = False  # the request runs while they arrive
+    end_max: int = 0  # of a plain load that may be slower than computing; 0: `end` is final
 
     @staticmethod
     def nothing(local_tokens: int) -> Offer:

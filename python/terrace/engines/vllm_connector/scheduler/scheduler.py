@@ -14,6 +14,7 @@ from typing import Any
 
 from terrace.engines.features import CACHE, Features
 from terrace.engines.guard import Guard
+from terrace.engines.prefill_timer import PrefillSpeed, PrefillTimer
 from terrace.engines.vllm_connector.documents.queue_watcher import QueueWatcher
 from terrace.engines.vllm_connector.documents.requests import DocumentRequests
 from terrace.engines.vllm_connector.extra_pass.probation import Probation
@@ -37,7 +38,6 @@ from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.lookup_service import LookupService
 from terrace.engines.vllm_connector.scheduler.offers import Offers
 from terrace.engines.vllm_connector.scheduler.planner import Planner, Wait
-from terrace.engines.vllm_connector.scheduler.prefill_timer import PrefillTimer
 from terrace.engines.vllm_connector.scheduler.request_ends import RequestEnds
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_reader import RequestReader
@@ -59,6 +59,8 @@ from terrace.engines.vllm_internals.side_pass import tokenizer_of
 log = logging.getLogger(f"vllm.{__name__}")
 
 _IDLE_SECONDS = 0.0005
+# The client keeps one time for each power of two of a prompt's length.
+_TIMED_LENGTHS = [1 << bits for bits in range(8, 21)]
 
 
 class SchedulerSide:
@@ -78,7 +80,8 @@ class SchedulerSide:
         media = EngineMedia(config, engine.hash_tokens, features, unnamed)
         self._client = options.connect()
         self._tasks = TaskThread(self._client)
-        self._identity, self._timer = EngineIdentity(), PrefillTimer()
+        self._identity = EngineIdentity()
+        self._timer = PrefillTimer(engine.steps_in_flight)
         self._service = LookupService(
             self._client, self._tasks, options, engine.hash_tokens, resume
         )
@@ -257,7 +260,7 @@ class SchedulerSide:
         with self._guard:
             offer = self._offer(state, local)
             if isinstance(offer, Offer):
-                offer = self._planner.admit(state, offer, self._states)
+                offer = self._planner.admit(state, offer)
             if isinstance(offer, Wait):
                 return self._let_wait(offer)
             return offer.end - local, offer.end > local and not offer.by_layer
@@ -342,7 +345,7 @@ class SchedulerSide:
         overlapped = overlapped_load(state, offer, self._client.rates()) if offer.overlaps else None
         return Load(
             state.request.request_id, salt, blocks, offer.by_layer, self._engine.keeps_prefix,
-            offer.answer.place, overlapped, offer.is_legacy, offer.patience,
+            offer.answer.place, overlapped, offer.is_legacy, offer.limits,
         )  # fmt: skip
 
     def hit_sources(self, vllm_request: Any) -> dict[str, int]:
@@ -386,6 +389,7 @@ class SchedulerSide:
             time.sleep(_IDLE_SECONDS)
         self._unanswered = False
         with self._guard:
+            self._begin_timing(step, metadata)
             if self.events is not None:
                 self.events.begin_step()
             self._visit_due_requests(step, metadata)
@@ -407,7 +411,7 @@ class SchedulerSide:
         return metadata
 
     def _visit_due_requests(self, step: vllm.Step, metadata: ConnectorMetadata) -> None:
-        now, states = time.monotonic(), self._states
+        states = self._states
         for request_id, before in step.computed().items():
             state, scheduled = states.get(request_id), step.scheduled[request_id]
             if state is None or (
@@ -416,17 +420,10 @@ class SchedulerSide:
                 continue
             if state.saves.start is None:
                 state.saves.start = before
-            request = state.request
-            if request.num_output_tokens == 0:
-                self._timer.schedule(request_id, before, scheduled, request.num_prompt_tokens, now)
-            else:
-                self._report_prefill(request_id, now)
             if (salt := self._salt_for_saves(state)) is not None:
                 tokens = range(before, before + scheduled)
                 offered = step.states.get(request_id, ())
                 metadata.prepares_saves |= self._saves.plan(state, salt, tokens, offered)
-            if request.num_output_tokens == 0:
-                state.saves.due = 0  # for the timer
 
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
@@ -437,10 +434,22 @@ class SchedulerSide:
             return None
         return state.salt(self._identity.weights_digest)
 
-    def _report_prefill(self, request_id: str, now: float) -> None:
-        """After the first token of a request."""
-        if (measured := self._timer.answered(request_id, now)) is not None:
-            self._client.report_compute(*measured)
+    def _begin_timing(self, step: vllm.Step, metadata: ConnectorMetadata) -> None:
+        waits = any(load.by_layer or load.overlapped for load in metadata.loads)
+        has_extra_passes = self._workers_busy or metadata.documents or metadata.trial
+        is_timed = metadata.computes and not (waits or has_extra_passes or metadata.identify)
+        chunks = step.prefill_chunks(self._engine.draft_tokens)
+        self._timer.begin_step(chunks, time.monotonic(), is_timed=is_timed)
+
+    def end_step(self) -> None:
+        """vLLM has taken the output of its oldest step."""
+        with self._guard:
+            if (speed := self._timer.end_step(time.monotonic())) is not None:
+                self._report_prefill(speed)
+
+    def _report_prefill(self, speed: PrefillSpeed) -> None:
+        for tokens in _TIMED_LENGTHS:
+            self._client.report_compute(tokens, speed.seconds(tokens))
 
     def update(self, result: vllm.StepResult) -> None:
         """Takes an output of the workers. Without the first part, blocks that did not arrive would
@@ -562,9 +571,6 @@ class SchedulerSide:
         self._saves.stop(state, is_preempted=False)
         self._planner.remove(state)
         with self._guard:
-            if state.request.num_output_tokens > 0:
-                self._report_prefill(request_id, time.monotonic())
-            self._timer.drop(request_id)
             response = self.documents.response(state.documents) if state.documents else {}
             return response | self._ends.report(state) or None
         return None

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 
-from terrace.engines.vllm_connector.metadata import WAIT_SECONDS_MIN
+from terrace.engines.load_rule import (
+    ESTIMATE_MARGIN,
+    IDLE_LOSS_SHARE,
+    WAIT_SECONDS_MIN,
+    LoadLimits,
+    OtherRequests,
+    plain_load_limits,
+)
 from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.request_state import Offer
 
-_LOSS_MAX = 0.08  # of a request's prefill time: what a node that fails may cost it
+_PLAIN_SHARE_MIN = 1 / 8  # of a hit: a smaller part is not worth a load of its own before a jump
 _JUMP_TOKENS_MIN = 256  # fewer do not pay for a further step, unless the prompt is short
 
 
@@ -24,23 +30,31 @@ def next_back(answer: Answer, front: int, prompt: int, block: int) -> range:
     return range(0)
 
 
-def before_jump(offer: Offer, prompt: int, others: Callable[[], tuple[float, int, int]]) -> Offer:
-    """The part of the offer for which the request waits; it jumps over the other stored tokens.
-    others() returns the seconds of the loads under way, and the numbers of the waiting requests
-    that will mostly load and mostly compute."""
-    answer, begin, stored = offer.answer, offer.begin, offer.answer.hit_tokens
-    token_seconds = answer.choice.token_seconds
-    patience = max(_LOSS_MAX * (prompt - begin) * token_seconds, WAIT_SECONDS_MIN)
-    for end in (offer.end, min(offer.end, answer.in_memory(begin))):
-        if 8 * (end - begin) >= stored - begin and 2 * answer.load_seconds(begin, end) <= patience:
-            seconds = min(offer.patience, patience)
-            return replace(offer, end=end, spared_tokens=0, patience=seconds)
-    # A front saves link time for this request and the other loads, and delays every prefill.
-    busy, loads, prefills = others()
-    load, compute = busy + answer.load_seconds(begin, stored), (stored - begin) * token_seconds
-    if offer.end >= stored and load <= compute and load * (1 + loads) <= compute * prefills:
-        return replace(offer, patience=min(offer.patience, max(patience, 2 * load)))
-    return replace(offer, end=begin, spared_tokens=0)
+def before_jump(offer: Offer, others: OtherRequests) -> Offer:
+    """The part of the hit for which the request waits; it jumps over the other stored tokens."""
+    answer = offer.answer
+    least = offer.begin + _PLAIN_SHARE_MIN * (answer.hit_tokens - offer.begin)
+    for end in (offer.end_max, min(offer.end_max, answer.in_memory(offer.begin))):
+        if end >= least and (plain := _plain_load(offer, end, others)):
+            return replace(plain, spared_tokens=0)
+    return replace(offer, end=offer.begin, spared_tokens=0)
+
+
+def without_jump(offer: Offer, others: OtherRequests) -> Offer:
+    """For a request that cannot jump. The offer is the best one if the GPU has no other work."""
+    if others.computing and offer.end_max > offer.begin and offer.answer.choice.token_seconds:
+        return _plain_load(offer, offer.end_max, others) or offer
+    return offer
+
+
+def _plain_load(offer: Offer, end: int, others: OtherRequests) -> Offer | None:
+    """None: the request should not wait for the tokens up to `end`."""
+    answer = offer.answer
+    compute_seconds = (end - offer.begin) * answer.choice.token_seconds
+    limits = plain_load_limits(answer.load_seconds(offer.begin, end), compute_seconds, others)
+    if limits is None:
+        return None
+    return replace(offer, end=end, spared_tokens=answer.hit_tokens - end, limits=limits)
 
 
 def by_layer_if_it_pays(offer: Offer, prompt: int, step_tokens: int) -> Offer:
@@ -48,8 +62,8 @@ def by_layer_if_it_pays(offer: Offer, prompt: int, step_tokens: int) -> Offer:
     waited, and vLLM repeats two steps of tokens that cost up to twice the mean."""
     answer, rest = offer.answer, prompt - offer.end
     token_seconds, load = answer.choice.token_seconds, answer.load_seconds(offer.begin, offer.end)
-    patience = max(2 * load, WAIT_SECONDS_MIN)
+    patience = max(ESTIMATE_MARGIN * load, WAIT_SECONDS_MIN)
     loss = patience + 2 * min(rest, 2 * step_tokens) * token_seconds
     is_hidden = load <= min(rest, step_tokens) * token_seconds
-    pays = is_hidden and loss <= _LOSS_MAX * (prompt - offer.begin) * token_seconds
-    return replace(offer, by_layer=True, patience=patience) if pays else offer
+    pays = is_hidden and loss <= IDLE_LOSS_SHARE * (prompt - offer.begin) * token_seconds
+    return replace(offer, by_layer=True, limits=LoadLimits(patience)) if pays else offer

@@ -6,6 +6,7 @@ All methods run on the worker's thread. Only a load by layer waits for the nodes
 from __future__ import annotations
 
 import logging
+import math
 import time
 from array import array
 from collections import deque
@@ -14,9 +15,10 @@ from dataclasses import dataclass, field
 
 import terrace
 from terrace.engines.guard import Guard
-from terrace.engines.options import Options
+from terrace.engines.load_rule import WAIT_SECONDS_MIN
+from terrace.engines.options import Options, transfer_seconds
 from terrace.engines.vllm_connector.extra_pass.jobs import Job
-from terrace.engines.vllm_connector.metadata import WAIT_SECONDS_MIN, Load, LoadResults
+from terrace.engines.vllm_connector.metadata import Load, LoadResults
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.wording import Warnings
 from terrace.engines.vllm_connector.worker.setup import WorkerCaches
@@ -102,12 +104,14 @@ class Loads:
         deadline = self._options.load_seconds(self._bytes + loading.bytes)
         if load.patience:
             deadline = min(deadline, max(self._patience + load.patience, WAIT_SECONDS_MIN))
+        deadline = max(deadline, load.limits.healthy_seconds)
         last = self._last
         behind = last.operation if last and load.jump and last.load.jump == load.jump else None
         try:
             loading.operation = caches.client.load_named(
                 batches, stream=caches.stream(), by_layer=load.by_layer,
                 deadline=deadline + _PIECE_SECONDS * bool(load.jump), behind=behind,
+                bytes_per_second_min=self._slowest_rate(loading),
             )  # fmt: skip
         except terrace.Error as error:
             if error.status is terrace.Status.RESOURCE_EXHAUSTED and not load.by_layer:
@@ -122,6 +126,15 @@ class Loads:
         if load.by_layer:
             self._running.append(loading)
         return True
+
+    def _slowest_rate(self, loading: Loading) -> int:
+        """The bytes a second at which a load may outlast its deadline. 0: it may not, because the
+        whole batch waits for it."""
+        load = loading.load
+        if load.by_layer:
+            return 0
+        seconds = load.limits.link_seconds or transfer_seconds(loading.bytes)
+        return math.ceil(loading.bytes / seconds) if seconds else 0
 
     def wait_for_layer(self, name: str) -> None:
         """Returns when the layer's blocks are there for all requests that run, or will not be."""
