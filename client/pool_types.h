@@ -90,8 +90,8 @@ struct BlockOptions {
   std::optional<OpId> behind{};
   /// A load: above 0, it goes on beyond its deadline while the nodes deliver at this rate. Each
   /// delivered part gives back the time that it would take at this rate, up to the whole deadline.
-  /// Parts of other loads count too, if this load waits for their room or reads the same tier of
-  /// the same node. Each request to a node must still end within the time that was left.
+  /// Parts of other loads count too, if they come from the same tier of the same node. Each request
+  /// to a node must still end within the time that was left when it was sent.
   uint64_t bytes_per_s_min = 0;
 };
 }  // namespace terrace

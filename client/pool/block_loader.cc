@@ -79,6 +79,8 @@ StatusOr<OpId> BlockLoader::submit(const BlockTransfer& transfer) {
   LoadProgress progress(own, options.by_layer, part_bytes(parts_.ring->bytes()));
   const auto load = std::make_shared<Load>(Load{op, options, std::move(progress), std::move(own),
                                                 resolved.keys(), clock_.now(), options.deadline});
+  if (!batches.empty() && !load->batches[0].sources.empty())
+    load->source.node = load->batches[0].sources[0];
   load->resolvers.reserve(batches.size());
   for (size_t b = 0; b < batches.size(); ++b) {
     const size_t chunks = batches[b].keys.size();
@@ -383,6 +385,7 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
     } else if (const std::optional<LoadStep> next = next_step(part, i)) {
       if (read.first.view != nullptr && *next == LoadStep::ring)
         part->load->viewed_in_vain.emplace(part->pass, read.chunk);
+      if (*next == LoadStep::nvme_view) part->load->source.tier = Tier::nvme;
       progress.move_on(*part, read.chunk, *next);
     } else if (read.code == StatusCode::kOk) {
       bytes += read.bytes;
@@ -407,7 +410,7 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
 }
 
 BlockLoader::Source BlockLoader::source_of(const Part& part) const {
-  Source source;
+  Source source{.tier = Tier::dram};
   if (!part.batch->sources.empty()) source.node = part.batch->sources[part.reads[0].chunk];
   if (is_view(part.step)) source.tier = tier_of_view(part.step);
   for (const Tier tier : {Tier::nvme, Tier::shared}) {
@@ -424,7 +427,8 @@ void BlockLoader::extend_deadlines(const Part& part, uint64_t bytes) {
   const Nanos now = clock_.now();
   for (const std::shared_ptr<Load>& load : loads_) {
     const auto rate = static_cast<double>(load->options.bytes_per_s_min);
-    const bool shares_link = load->asking.empty() || load->source.value_or(source) == source;
+    const Source& its = load->source;
+    const bool shares_link = its.node == source.node && (!its.tier || its.tier == source.tier);
     if (rate == 0 || !shares_link) continue;
     const Seconds earned(static_cast<double>(bytes) / rate);
     const Seconds used = load->options.deadline - load->left(now);

@@ -47,11 +47,10 @@ class BlockLoader {
   void cancel(OpId op);
 
  private:
-  /// Where a part came from: its node, and the slowest tier that it read.
+  /// Where bytes come from: their node, and their slowest tier once that is known.
   struct Source {
     uint32_t node = 0;
-    Tier tier = Tier::dram;
-    bool operator==(const Source&) const = default;
+    std::optional<Tier> tier{};
   };
   struct Load {
     OpId op{};
@@ -74,7 +73,7 @@ class BlockLoader {
     Status stopped{};                              // why no more parts begin
     std::weak_ptr<const Load> ahead{};             // BlockOptions::behind, until this load begins
     TierBytes viewed_before{};                     // `viewed_` when the gate opened
-    std::optional<Source> source{};                // of its last part that had bytes
+    Source source{};                               // of its last part
 
     Nanos left(Nanos now) const { return time_left - (now - waiting_since.value_or(now)); }
   };

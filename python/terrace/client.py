@@ -270,7 +270,8 @@ class Client(Connection):
         after batch: the first error of a shard. The load asks the nodes only when the earlier load
         `behind` has its answers, or has ended; that wait is no part of the deadline. With
         `bytes_per_second_min`, the load goes on beyond its deadline while the nodes deliver at that
-        rate, also to other loads that share its link."""
+        rate, also to other loads that share its link. Each request to a node must still end within
+        the time that was left when it was sent."""
         if not 0 <= bytes_per_second_min < 1 << 64:
             raise ValueError(f"bytes_per_second_min is {bytes_per_second_min}; give 0 to 2**64 - 1")
         options = block_options(stream, 0, deadline)

@@ -5,6 +5,7 @@ import statistics
 import pytest
 import terrace
 from slow_link import SlowLink
+from support.waiting import until
 from terrace import Status
 from terrace.buffers import Held
 from terrace.local_node import LocalNode
@@ -17,11 +18,12 @@ DEADLINE = 0.5
 class Prompt:
     """Stored blocks in runs and a tail, and room for several loads of them."""
 
-    def __init__(self, client, block_bytes, runs, run_blocks, tail=0, loads=1):  # noqa: PLR0917
+    def __init__(self, client, block_bytes, *, runs, run_blocks, tail=0, loads=1, node=None):
         layers = [terrace.Layer.opaque(block_bytes // 16)]
         ns = client.namespace("any", terrace.Fingerprint("any", tokens_per_chunk=16, layers=layers))
         ns.open_runs(run_blocks)
         self._client = client
+        self._place = node and 2 * node.id.to_bytes(8, "little") + bytes(16)  # home and holder
         self._blocks = runs * run_blocks + tail
         self._memory = bytearray(b"\1") * (loads * self._blocks * block_bytes)
         address, _ = Held().address_of(self._memory, writable=True)
@@ -32,8 +34,11 @@ class Prompt:
 
     def _batches(self, number):
         names = terrace.Names.of([b"%d" % each for each in range(len(self._objects))])
+        suffix = self._place or b""
         ids = range(number * self._blocks, (number + 1) * self._blocks)
-        return [terrace.NamedBlocks(self._shards, names, self._objects, ids)]
+        return [
+            terrace.NamedBlocks(self._shards, names, self._objects, ids, suffix, place=self._place)
+        ]
 
     def load(self, number=0, deadline=DEADLINE, **options):
         return self._client.load_named(self._batches(number), deadline=deadline, **options)
@@ -67,6 +72,26 @@ def test_a_shared_link_is_not_a_late_link(slow):
     loads = [prompt.load(number, bytes_per_second_min=RATE // 2) for number in range(4)]
     results = [each.wait().check() for each in loads]
     assert max(each.elapsed for each in results) > 6 * DEADLINE
+
+
+@pytest.mark.timed
+def test_a_fast_node_does_not_hide_a_slow_one():
+    options = {"device": "cpu", "data_path": "tcp", "load_ring_bytes": MIB}
+    with (
+        SlowLink("--dram-bytes", "64MiB") as link,
+        LocalNode("--dram-bytes", "64MiB") as healthy,
+        terrace.Client([link.endpoint, healthy.endpoint], **options) as client,
+    ):
+        until(lambda: all(node.up for node in client.nodes()), "both nodes are up")
+        sizes = {"runs": 64, "run_blocks": 2, "loads": 16}
+        slow, fast = (Prompt(client, 32 << 10, node=node, **sizes) for node in client.nodes())
+        link.set_rate(RATE / 2)
+        loads = [slow.load(number, bytes_per_second_min=2 * RATE) for number in range(16)]
+        while not all(each.done for each in loads):
+            fast.load(deadline=60).wait().check()
+            client.poll()
+    assert {each.result.status for each in loads} == {Status.DEADLINE_EXCEEDED}
+    assert max(each.result.elapsed for each in loads) < 3 * DEADLINE
 
 
 @pytest.mark.timed
