@@ -88,21 +88,25 @@ INSTANTIATE_TEST_SUITE_P(KilledOrFrozen, LostHolder,
                          ::testing::Combine(::testing::Values(SIGKILL, SIGSTOP),
                                             ::testing::Values(DataPath::tcp, DataPath::shm)));
 
-TEST(Conversations, AnEngineStoresOnItsOwnNodeAndKeepsWhatItFetched) {
+TEST(Conversations, AnEngineStoresNewOnesOnItsOwnNodeAndLeavesAVisitorWithItsHolder) {
   SmallNodes nodes;
   nodes.add(2, {"--shm=false"});
-  const Chat visitor{100, 12};
-  (void)store_chats(chat_engine(nodes.config(), 2).get(), {visitor});
+  std::vector<Chat> visitors(20);  // enough to show that their system prompt is shared
+  for (uint32_t i = 0; i < visitors.size(); ++i) visitors[i] = {100 + i, 12};
+  const NodeId holder = store_chats(chat_engine(nodes.config(), 2).get(), visitors)[0];
   nodes.add(1);
   const auto engine = chat_engine(nodes.config(), 3);
   const NodeId own = nodes.id(engine->client(), 2);
   EXPECT_EQ(store_chats(engine.get(), some_chats(8)), std::vector<NodeId>(8, own));
-  EXPECT_EQ(loaded_tokens(engine.get(), visitor), ChatEngine::tokens_of(visitor));
-  ASSERT_TRUE(
-      holds_within(seconds(20), [&] { return holders_of(engine.get(), visitor).contains(own); }));
+  EXPECT_EQ(loaded_tokens(engine.get(), visitors[0]), ChatEngine::tokens_of(visitors[0]));
+  const Chat next_turn{100, 16};
+  EXPECT_EQ(store_chats(engine.get(), {next_turn})[0], holder);
+  EXPECT_EQ(holders_of(engine.get(), visitors[0]), std::set{holder});
   nodes[0].kill();
   nodes[1].kill();
-  EXPECT_EQ(loaded_tokens(engine.get(), visitor), ChatEngine::tokens_of(visitor));
+  for (const Chat& chat : some_chats(8)) {
+    EXPECT_EQ(loaded_tokens(engine.get(), chat), ChatEngine::tokens_of(chat));
+  }
 }
 }  // namespace
 }  // namespace terrace::e2e
