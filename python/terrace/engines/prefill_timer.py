@@ -19,7 +19,8 @@ _SAMPLES = 16  # the newest ones count
 _SHORT_STEPS = 4  # the fastest of so many gives the costs that every step has
 _STEP_COSTS_MIN = 1.5  # a step that takes fewer times those costs says little about its tokens
 # The cost of attention shows in pairs of samples whose positions differ so much.
-_POSITION_RATIO_MIN = 1.25
+_POSITION_RATIO_MIN = 1.2
+_POSITION_TOKENS_MIN = 2048
 _FIRST_TOKEN_SHARE_MIN = 0.1  # of the cost of the samples' median token
 
 
@@ -62,6 +63,7 @@ class PrefillTimer:
         self._last_end = -float("inf")
         self._short_steps: deque[float] = deque(maxlen=_SHORT_STEPS)
         self._samples: deque[_Sample] = deque(maxlen=_SAMPLES)
+        self._growth = 0.0  # as _growth_of(). It belongs to the model, so it outlives its samples
 
     def begin_step(self, chunks: Iterable[range], now: float, *, is_timed: bool = True) -> None:
         """Call it for every step that the engine plans. `chunks`: the positions that it computes of
@@ -104,20 +106,25 @@ class PrefillTimer:
         tokens = sum(step.tokens for step in steps)
         position = sum(step.position_sum for step in steps) / tokens
         self._samples.append(_Sample(position, seconds / tokens))
-        return _speed_of(sorted(self._samples))
+        if (growth := _growth_of(sorted(self._samples))) is not None:
+            self._growth = growth
+        first_token_seconds = statistics.median(
+            each.token_seconds / (1 + self._growth * each.position) for each in self._samples
+        )
+        return PrefillSpeed(first_token_seconds, self._growth * first_token_seconds)
 
 
-def _speed_of(samples: Sequence[_Sample]) -> PrefillSpeed:
-    """The line of Theil and Sen through the samples, which are sorted."""
+def _growth_of(samples: Sequence[_Sample]) -> float | None:
+    """What each earlier token adds to a token's cost, as a share of the first token's. It follows
+    from the Theil-Sen line through the sorted samples. None: their positions are too alike."""
     slopes = [
         (late.token_seconds - early.token_seconds) / (late.position - early.position)
         for early, late in itertools.combinations(samples, 2)
-        if late.position >= _POSITION_RATIO_MIN * early.position
+        if late.position >= _POSITION_RATIO_MIN * early.position + _POSITION_TOKENS_MIN
     ]
-    slope = 0.0
-    # With fewer pairs, one sample could be in half of them.
-    if len(slopes) >= 2 * len(samples):
-        steepest = statistics.median(each.token_seconds / each.position for each in samples)
-        slope = min(max(statistics.median(slopes), 0), (1 - _FIRST_TOKEN_SHARE_MIN) * steepest)
+    if len(slopes) < 2 * len(samples):  # one sample could be in half of the pairs
+        return None
+    steepest = statistics.median(each.token_seconds / each.position for each in samples)
+    slope = min(max(statistics.median(slopes), 0), (1 - _FIRST_TOKEN_SHARE_MIN) * steepest)
     first = statistics.median_high(each.token_seconds - slope * each.position for each in samples)
-    return PrefillSpeed(first, slope)
+    return slope / first

@@ -68,6 +68,16 @@ def test_an_engine_that_reports_each_step_after_the_next_one(tokens):
     assert engine.error(tokens) < 0.3
 
 
+@pytest.mark.parametrize("cached", [0, 100_000])
+def test_uniform_traffic_does_not_erase_the_cost_of_attention(cached):
+    draw = random.Random(1)
+    engine = Engine()
+    engine.run(steps_of(0, 100_000))
+    for _ in range(40):
+        engine.run(steps_of(cached, cached + draw.randrange(300, 2000)), draw.uniform(0.9, 1.1))
+    assert max(engine.error(4000), engine.error(100_000)) < 0.3
+
+
 def test_a_short_prompt_gets_no_share_of_the_long_one_behind_it():
     engine = Engine()
     engine.run([DECODE, range(81), *steps_of(8192, 16_384)])
