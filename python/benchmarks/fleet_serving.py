@@ -29,7 +29,7 @@ from fleet_parts.routers import POLICIES
 from fleet_parts.run import EVENTS, Case, run
 from fleet_parts.sessions import read_sessions
 from fleet_parts.shared_clock import preload
-from fleet_parts.targets import Runs, judge
+from fleet_parts.targets import Runs, judge, judged_caches
 from serving_parts.processes import apart, import_engine
 
 _LOAD_COUNTERS = ("loads_plain", "loads_with_jump", "loads_late")
@@ -50,7 +50,8 @@ def line_of(case: Case, cache: str, seed: int, figures: Figures) -> str:
 
 
 def run_case(case: Case, options: argparse.Namespace, output: TextIO) -> Runs:
-    runs: dict[str, list[Figures]] = {cache: [] for cache in options.caches}
+    names = options.caches or judged_caches(case.event)
+    runs: dict[str, list[Figures]] = {cache: [] for cache in names}
     seeds = range(options.seed, options.seed + options.rounds)
     for seed, cache in itertools.product(seeds, runs):
         figures = apart(run, case, cache, seed)
@@ -115,10 +116,9 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
 def add_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     positive = bench_report.positive
-    usual_caches = [caches.TERRACE, caches.OWN_DRIVES, caches.SHARED_DRIVES]
     parser.set_defaults(rounds=3)
     add("trace", type=pathlib.Path, help="a .kvt or .kvt.zst file with blocks of 512 tokens")
-    add("--caches", nargs="+", choices=caches.NAMES, default=usual_caches, help="%(default)s")
+    add("--caches", nargs="+", choices=caches.NAMES, help="[those that the targets need]")
     add("--models", nargs="+", choices=HOSTS, default=["dense"], help="%(default)s")
     add("--routers", nargs="+", choices=POLICIES, default=["balancing"], help="%(default)s")
     add("--events", nargs="+", choices=EVENTS, default=["none"], help="%(default)s")

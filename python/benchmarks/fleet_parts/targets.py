@@ -14,8 +14,15 @@ _SLOW_DRIVE_THROUGHPUT_MIN = 0.9
 _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
 _COLD_REPLICA_LATENCY_MAX = 0.1
+_FAULTS = ("slow-drive", "frozen-node")
 
 Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
+
+
+def judged_caches(event: str) -> list[str]:
+    """The caches that the event's targets compare."""
+    usual = [caches.TERRACE, caches.OWN_DRIVES, caches.SHARED_DRIVES]
+    return [*usual, caches.NONE] if event in _FAULTS else usual
 
 
 def judge(report: bench_report.Report, title: str, event: str, runs: Runs) -> None:
@@ -39,7 +46,7 @@ def judge(report: bench_report.Report, title: str, event: str, runs: Runs) -> No
         report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
     if event == "slow-drive" and best is not None:
         report.at_least(*ratio("throughput", best), _SLOW_DRIVE_THROUGHPUT_MIN)
-    if event in ("slow-drive", "frozen-node") and caches.NONE in runs:
+    if event in _FAULTS and caches.NONE in runs:
         report.at_most(*ratio("first_token_p90", caches.NONE), 1)
     if event in ("restart", "new-replica") and caches.OWN_DRIVES in runs:
         report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)

@@ -15,6 +15,7 @@ from support.metrics import scrape
 from support.waiting import until
 from terrace.engines import options as adapter_options
 from terrace.engines.vllm_connector.scheduler import prefetch
+from terrace.engines.vllm_connector.worker import loads as worker_loads
 from terrace.local_node import LocalNode
 
 from fleet_parts.caches import Cache, Hardware
@@ -142,7 +143,10 @@ class TerraceCache(Cache):
         """The options are those that differ from the defaults."""
         super().__init__(hardware)
         self._options = _CONNECTOR_OPTIONS | options
-        adapter_options._BYTES_PER_SECOND *= hardware.host.gpus / hardware.host.scale
+        # One worker with tiny blocks stands for all ranks.
+        byte_share = hardware.host.gpus / hardware.host.scale
+        adapter_options._BYTES_PER_SECOND *= byte_share
+        worker_loads._PROGRESS_BYTES *= byte_share
         folder = self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
         self._clock = SharedClock(folder)
         start_node = functools.partial(self._start_node, folder, node_options)

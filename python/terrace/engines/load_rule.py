@@ -36,7 +36,7 @@ class LoadLimits(NamedTuple):
 
     stall_seconds: float = 0  # without progress
     link_seconds: float = 0  # for all its bytes. The link's time for other loads does not count
-    healthy_seconds: float = 0  # no deadline of the adapter ends it sooner
+    healthy_seconds: float = 0  # that all its bytes may take although nothing is wrong
 
 
 NO_LIMITS = LoadLimits()
@@ -66,6 +66,5 @@ def plain_load_limits(
     spares_gpu = others.computing > 0 and load_seconds <= gpu_price * compute_seconds
     if not (is_brief or is_fast or spares_gpu):
         return None
-    stall_seconds = max(compute_seconds, healthy_seconds)
-    link_seconds = max(gpu_price * compute_seconds, stall_seconds)
-    return LoadLimits(stall_seconds, link_seconds, healthy_seconds)
+    link_seconds = max(max(gpu_price, 1) * compute_seconds, healthy_seconds)
+    return LoadLimits(compute_seconds, link_seconds, healthy_seconds)

@@ -37,4 +37,5 @@ def test_a_brief_load_needs_only_to_beat_computing():
 def test_a_load_at_half_its_estimated_speed_is_in_time_and_every_wait_has_a_bound():
     for load, *others in itertools.product((0.001, 0.1, 0.25, 1, 4), (0, 1, 500), (0, 1, 500)):
         if limits := plain_load_limits(load, 1, OtherRequests(*others)):
-            assert 2 * load <= min(limits) <= max(limits) <= 8
+            assert 2 * load <= limits.healthy_seconds <= limits.link_seconds <= 8
+            assert 0 < limits.stall_seconds <= 1

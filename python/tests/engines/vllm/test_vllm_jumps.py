@@ -216,6 +216,24 @@ def test_beside_running_answers_a_hit_jumps_if_its_load_makes_too_little_progres
         assert rig.time.now - began < 2.3 * PREFILL
 
 
+def test_beside_running_answers_a_silent_node_costs_one_further_prefill(own_node):
+    with stored_on(own_node) as rig:
+        rig.set_link(3.5)
+        began = rig.link.stalls_at = rig.time.now
+        beside_answers(rig, 4, PROMPT)
+        assert "plain" in rig.ways()
+        assert rig.time.now - began < 2.2 * PREFILL
+
+
+def test_a_short_deadline_causes_no_load_by_layer_before_a_single_token(own_node):
+    with stored_on(own_node, options={"layerwise": True}) as rig:
+        rig.set_link(0.035)
+        with mock.patch.dict(vars(rig.side._options.common), load_deadline=0.05):
+            rig.ask(PROMPT[: STORED + 1])
+        assert "by_layer" in rig.ways()
+        assert rig.prefill_tokens > 1
+
+
 def test_a_load_is_not_late_because_later_ones_share_its_link(own_node):
     others = [tokens(seed, STORED + 9) for seed in range(2, 7)]
     with stored_on(own_node) as rig:

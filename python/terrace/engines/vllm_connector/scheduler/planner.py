@@ -206,25 +206,33 @@ class Planner:
 
     def _with_way(self, state: RequestState, offer: Offer) -> Offer:
         prompt, engine, stored = state.request.num_tokens, self._engine, offer.answer.hit_tokens
-        # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
-        by_layer = needs.BY_LAYER in self._features and prompt - offer.end > 1 + engine.draft_tokens
-        by_layer &= offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
         back = ways.next_back(offer.answer, offer.begin, prompt, engine.resume.alignment)
-        is_forced = by_layer and self._options.layerwise
         has_all = back.start < stored < back.stop + engine.resume.alignment  # but a partial block
-        # A load by layer stops the batch, so it spares the GPU nothing.
-        has_choice = stored > offer.begin and not is_forced
-        others = self._others(state, stored) if has_choice else OtherRequests()
-        if back and has_all and not (is_forced and offer.end >= stored):
+        is_forced = self._options.layerwise and needs.BY_LAYER in self._features
+        others = OtherRequests()
+        if is_forced:  # the batch waits for such a load, so a longer one spares the GPU nothing
+            offer = replace(offer, end_max=min(offer.end, offer.end_max))
+        elif stored > offer.begin:
+            others = self._others(state, stored)
+        is_final = is_forced and offer.end >= stored and self._may_load_by_layer(state, offer)
+        if back and has_all and not is_final:
             offer = ways.before_jump(offer, others)
         else:
             offer = ways.without_jump(offer, others)
+        if others or not self._may_load_by_layer(state, offer):
+            return offer
         if is_forced:
-            return replace(offer, by_layer=offer.end > offer.begin)
+            return replace(offer, by_layer=True)
         is_known = self.layers_wait and offer.answer.holder in self._offers.punctual
-        if by_layer and is_known and offer.end >= stored and not (state.remote_prefill or others):
+        if is_known and offer.end >= stored and not state.remote_prefill:
             return ways.by_layer_if_it_pays(offer, prompt, engine.step_tokens)
         return offer
+
+    def _may_load_by_layer(self, state: RequestState, offer: Offer) -> bool:
+        # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
+        has_rest = state.request.num_tokens - offer.end > 1 + self._engine.draft_tokens
+        is_plain = offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
+        return needs.BY_LAYER in self._features and has_rest and is_plain
 
     def _others(self, own: RequestState, hit_tokens: int) -> OtherRequests:
         """Waiting requests with the same hit do not count, because they gain what this one does."""

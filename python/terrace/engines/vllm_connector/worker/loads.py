@@ -27,6 +27,7 @@ log = logging.getLogger(f"vllm.{__name__}")
 
 _LAYER_SECONDS = 60.0  # beyond the deadline, which the library keeps; only a device can take longer
 _PIECE_SECONDS = 60.0  # beyond the deadline; the scheduler cancels a piece that comes too late
+_PROGRESS_BYTES = 256 << 20  # the library may see no progress until so many have arrived
 
 
 @dataclass(eq=False)
@@ -100,11 +101,7 @@ class Loads:
         own = [(groups[blocks.group], blocks) for blocks in load.blocks if blocks.group in groups]
         batches = [cache.batch_to_load(load, blocks) for cache, blocks in own]
         loading.bytes = sum(cache.block_bytes * len(blocks.ids) for cache, blocks in own)
-        # Loads share the link, so each may take as long as all of them.
-        deadline = self._options.load_seconds(self._bytes + loading.bytes)
-        if load.patience:
-            deadline = min(deadline, max(self._patience + load.patience, WAIT_SECONDS_MIN))
-        deadline = max(deadline, load.limits.healthy_seconds)
+        deadline = self._deadline(loading)
         last = self._last
         behind = last.operation if last and load.jump and last.load.jump == load.jump else None
         try:
@@ -126,6 +123,17 @@ class Loads:
         if load.by_layer:
             self._running.append(loading)
         return True
+
+    def _deadline(self, loading: Loading) -> float:
+        """Loads share the link, so each may take as long as all of them."""
+        load = loading.load
+        deadline = self._options.load_seconds(self._bytes + loading.bytes)
+        if load.patience:
+            deadline = min(deadline, max(self._patience + load.patience, WAIT_SECONDS_MIN))
+        if load.by_layer:
+            return deadline
+        share = _PROGRESS_BYTES / max(loading.bytes, _PROGRESS_BYTES)
+        return max(deadline, share * load.limits.healthy_seconds)
 
     def _slowest_rate(self, loading: Loading) -> int:
         """The bytes a second at which a load may outlast its deadline. 0: it may not, because the
