@@ -49,7 +49,7 @@ class _Step:
 
     @property
     def is_prefill(self) -> bool:
-        return self.tokens >= _PREFILL_TOKENS_MIN
+        return self.is_timed and self.tokens >= _PREFILL_TOKENS_MIN
 
 
 class PrefillTimer:
@@ -59,7 +59,7 @@ class PrefillTimer:
     def __init__(self, steps_in_flight: int) -> None:
         # The limit drops a step whose end the engine has never reported.
         self._in_flight: deque[_Step] = deque(maxlen=steps_in_flight)
-        self._run: deque[_Step] = deque(maxlen=_SAMPLE_STEPS)  # that have ended without a pause
+        self._run: deque[_Step] = deque(maxlen=_SAMPLE_STEPS)  # prefills that another one follows
         self._last_end = -float("inf")
         self._short_steps: deque[float] = deque(maxlen=_SHORT_STEPS)
         self._samples: deque[_Sample] = deque(maxlen=_SAMPLES)
@@ -79,25 +79,27 @@ class PrefillTimer:
         if not self._in_flight:
             return None
         step = self._in_flight.popleft()
-        step.seconds = now - max(step.planned_at, self._last_end)
-        if step.planned_at > self._last_end or not (step.is_timed and step.is_prefill):
-            self._run.clear()
+        waited = max(0, self._last_end - step.planned_at)
+        step.seconds = now - step.planned_at - waited
         self._last_end = now
-        if not step.is_timed:
+        if not step.is_prefill:
+            if step.is_timed:
+                self._short_steps.append(step.seconds)
             return None
         # An engine that plans ahead may report a step only when it has run the next one, too. So a
-        # sample has consecutive steps, from the one before the first prefill on.
-        self._run.append(step)
-        if not step.is_prefill:
-            self._short_steps.append(step.seconds)
-            return None
-        goes_on = any(each.is_timed and each.is_prefill for each in self._in_flight)
-        if goes_on and len(self._run) < _SAMPLE_STEPS:
-            return None
-        return self._add_sample(self._run)
-
-    def _add_sample(self, steps: Sequence[_Step]) -> PrefillSpeed | None:
+        # sample has consecutive prefills, and the time by which the step before them was late.
         step_cost = min(self._short_steps, default=0)
+        if not self._run:
+            step.seconds += max(0, waited - step_cost)
+        self._run.append(step)
+        steps = list(self._run)
+        if not (self._in_flight and self._in_flight[0].is_prefill):
+            self._run.clear()
+        elif len(steps) < _SAMPLE_STEPS:
+            return None
+        return self._add_sample(steps, step_cost)
+
+    def _add_sample(self, steps: Sequence[_Step], step_cost: float) -> PrefillSpeed | None:
         seconds = sum(step.seconds - step_cost for step in steps)
         if step_cost + seconds <= _STEP_COSTS_MIN * step_cost:
             if self._short_steps:  # so that an outdated cost cannot prevent all samples

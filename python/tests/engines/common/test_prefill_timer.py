@@ -8,6 +8,7 @@ from terrace.engines.prefill_timer import PrefillTimer
 STEP_TOKENS = 8192
 STEP_SECONDS = 0.006
 DECODE = range(0)
+EMPTY = range(1, 1)  # the model does not run
 
 
 def true_seconds(chunk):
@@ -33,8 +34,9 @@ class Engine:
         self._now += 60
         ends = []
         for chunk in steps:
-            self.timer.begin_step([chunk], self._now, is_timed=is_timed)
-            seconds = self.step_seconds + slowness * true_seconds(chunk)
+            runs = chunk is not EMPTY
+            self.timer.begin_step([chunk], self._now, is_timed=is_timed and runs)
+            seconds = runs * self.step_seconds + slowness * true_seconds(chunk)
             ends.append(max([self._now, *ends]) + seconds)
             self._now = ends[-1] if self._blocks else self._now + 1e-6
             if len(ends) == 2:
@@ -61,10 +63,11 @@ def test_ten_requests_behind_cached_histories_show_the_time_of_whole_prompts(see
 
 
 @pytest.mark.parametrize("tokens", [3000, 12_000, 40_000])
-def test_an_engine_that_reports_each_step_after_the_next_one(tokens):
+@pytest.mark.parametrize("around", [DECODE, EMPTY])
+def test_an_engine_that_reports_each_step_after_the_next_one(tokens, around):
     engine = Engine(blocks=True)
     for _ in range(10):
-        engine.run([DECODE] * 3 + steps_of(0, tokens))
+        engine.run([around, around, *steps_of(0, tokens, answer=0), around])
     assert engine.error(tokens) < 0.3
 
 

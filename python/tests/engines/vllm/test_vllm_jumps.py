@@ -470,10 +470,8 @@ def test_a_stalled_jump_does_not_lose_its_steps_to_a_later_miss(own_node):
 
 def test_with_a_threshold_a_short_request_passes_one_that_waits_for_a_jump(own_node):
     with stored_on(own_node, long_prefill_token_threshold=256) as rig:
-        rig.set_link(1)
-        rig.add(rig.request(PROMPT, 1))
-        rig.step()
-        _, seconds = rig.ask([*PROMPT, 5], tokens(2, 20))
+        rig.set_link(3)
+        *_, seconds = rig.ask(PROMPT, [*PROMPT, 5], tokens(2, 20))
         assert (rig.counters["loads_with_jump"], rig.counters["loads_shared"]) == (1, 1)
         assert seconds < prefill_seconds(STEP)
 
