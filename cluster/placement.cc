@@ -12,6 +12,9 @@ namespace {
 
 /// A block with fewer different successors is a turn of one conversation, not a shared prefix.
 constexpr uint32_t kForksOfSharedMin = 3;
+/// A prompt that is so many times as long as its stored prefix begins a conversation. That prefix
+/// may be a system prompt that has too few forks yet, and its copy adds little to the new blocks.
+constexpr size_t kGrowthOfNewMin = 4;
 /// A new conversation goes to its second choice if the first one is so much fuller.
 constexpr double kFillMargin = 1.05;
 /// A node that is emptier has evicted nothing, so a block that it lacks is still on its way.
@@ -62,12 +65,13 @@ bool is_shared_prefix(const PromptSearch& search, size_t keys) {
   return forks >= std::clamp(depth / rest, kForksOfSharedMin, kForksOfPopular);
 }
 
-/// Of the usable nodes that hold the last stored block: one that delivers, then one of the
+/// Of the possible homes that hold the last stored block: one that delivers, then one of the
 /// client's host, then the one that holds most of the other blocks.
-std::optional<uint32_t> conversation_home(Candidates nodes, const PromptSearch& search) {
+std::optional<uint32_t> conversation_home(Candidates nodes, const PromptSearch& search,
+                                          const Eligible& possible) {
   std::optional<std::tuple<bool, bool, size_t, NodeId, uint32_t>> best;
   for (const NodeAnswer& answer : search.answers()) {
-    if (!answer.held[search.depth() - 1] || !usable(nodes[answer.node])) continue;
+    if (!answer.held[search.depth() - 1] || !possible(nodes[answer.node])) continue;
     const std::tuple its(answer.link == LinkHealth::good, nodes[answer.node].local,
                          held_count(answer, search.depth()), nodes[answer.node].id, answer.node);
     if (!best || its > *best) best = its;
@@ -190,7 +194,9 @@ std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search
   const Eligible possible = host_is_full ? usable : possible_homes(nodes);
   if (const auto home = former_home(nodes, search, possible)) return home;
   if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
-    if (const auto home = conversation_home(nodes, search)) return home;
+    const bool seems_new = keys >= kGrowthOfNewMin * search.depth();
+    const Eligible holders = seems_new ? possible : usable;
+    if (const auto home = conversation_home(nodes, search, holders)) return home;
   }
   if (!host_is_full) return preferred;
   return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);

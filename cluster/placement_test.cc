@@ -112,6 +112,15 @@ TEST(PlacementTest, a_conversation_that_visits_hosts_with_room_stays_with_its_ho
   }
 }
 
+TEST(PlacementTest, the_second_conversation_behind_a_short_prefix_begins_on_its_own_host) {
+  TestCluster cluster(4);
+  const PromptKeys system = prompt_of({}, 0, 2);
+  for (const uint32_t host : {0u, 3u}) {
+    cluster.move_client(host);
+    EXPECT_EQ(cluster.serve(prompt_of(system, host + 1, 6)), host);
+  }
+}
+
 TEST(PlacementTest, the_own_node_is_the_home_behind_a_shared_prefix_and_gets_that_prefix) {
   TestCluster cluster(4);
   const PromptKeys system = prompt_of({}, 0, 5);
