@@ -149,7 +149,8 @@ def test_a_request_with_an_adapter_beside_a_batch_with_another(tmp_path):
         (right,) = link.engine.answer([short], 12, lora=other).tokens
         engine.add_request("other", short, sampling(max_tokens=12), lora_request=other)
         (request,) = link.engine.scheduler.requests.values()
-        said, gained, _ = link.ask()
+        with mock.patch("terrace.engines.load_rule.GPU_PRICE_MAX", 0):  # so that it jumps
+            said, gained, _ = link.ask()
         assert (gained["loads_with_jump"], said.cached > 0) == (1, True)
         assert list(request.output_token_ids) == right
 
