@@ -12,9 +12,9 @@ namespace {
 
 /// A block with fewer different successors is a turn of one conversation, not a shared prefix.
 constexpr uint32_t kForksOfSharedMin = 3;
-/// A prompt that is so many times as long as its stored prefix begins a conversation. That prefix
-/// may be a system prompt that has too few forks yet, and its copy adds little to the new blocks.
-constexpr size_t kGrowthOfNewMin = 4;
+/// A prompt that has at most this share stored begins a conversation. The stored blocks may be a
+/// system prompt that has too few forks yet, and their copy adds little to the new blocks.
+constexpr double kStoredShareOfNewMax = 0.25;
 /// A new conversation goes to its second choice if the first one is so much fuller.
 constexpr double kFillMargin = 1.05;
 /// A node that is emptier has evicted nothing, so a block that it lacks is still on its way.
@@ -185,23 +185,6 @@ std::optional<uint32_t> cheaper_home(Candidates nodes, const PromptSearch& searc
   return std::nullopt;
 }
 
-std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
-                                    const ChunkKey& seed) {
-  const std::optional<uint32_t> preferred = calm_node(nodes, search, seed, possible_homes(nodes));
-  if (!preferred) return std::nullopt;
-  const NodeAnswer* const its = answer_of(search, *preferred);
-  const bool host_is_full = nodes[*preferred].local && is_full(its);
-  const Eligible possible = host_is_full ? usable : possible_homes(nodes);
-  if (const auto home = former_home(nodes, search, possible)) return home;
-  if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
-    const bool seems_new = keys >= kGrowthOfNewMin * search.depth();
-    const Eligible holders = seems_new ? possible : usable;
-    if (const auto home = conversation_home(nodes, search, holders)) return home;
-  }
-  if (!host_is_full) return preferred;
-  return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);
-}
-
 /// Adds copies in other failure domains if a holder says that the prefix is worth more copies.
 void replicate(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                PromptPlan* plan) {
@@ -255,9 +238,27 @@ HintToSend own_hint(size_t keys, const PromptSearch& search, uint32_t home) {
 }
 }  // namespace
 
+std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
+                                    const ChunkKey& seed, double stored_share) {
+  const std::optional<uint32_t> preferred = calm_node(nodes, search, seed, possible_homes(nodes));
+  if (!preferred) return std::nullopt;
+  const NodeAnswer* const its = answer_of(search, *preferred);
+  const bool host_is_full = nodes[*preferred].local && is_full(its);
+  const Eligible possible = host_is_full ? usable : possible_homes(nodes);
+  if (const auto home = former_home(nodes, search, possible)) return home;
+  if (search.depth() > 0 && !is_shared_prefix(search, keys)) {
+    const bool seems_new = stored_share <= kStoredShareOfNewMax;
+    const Eligible holders = seems_new ? possible : usable;
+    if (const auto home = conversation_home(nodes, search, holders)) return home;
+  }
+  if (!host_is_full) return preferred;
+  return cheaper_home(nodes, search, seed, *its->pressure).value_or(*preferred);
+}
+
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                        const ChunkKey& seed, std::optional<uint32_t> home) {
-  PromptPlan plan{home ? home : choose_home(nodes, search, keys.size(), seed)};
+  const double stored_share = search.depth() / std::max(1.0, static_cast<double>(keys.size()));
+  PromptPlan plan{home ? home : choose_home(nodes, search, keys.size(), seed, stored_share)};
   if (!plan.home) return plan;
   const uint32_t prefix = search.prefix();
   const NodeAnswer* const at_home = answer_of(search, *plan.home);

@@ -38,6 +38,11 @@ struct PromptPlan {
 PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const PromptSearch& search,
                        const ChunkKey& seed, std::optional<uint32_t> home = {});
 
+/// The home that plan_prompt() chooses, from a search for only `keys` blocks of a prompt.
+/// `stored_share`: of the whole prompt. If it is small, the prompt counts as a new conversation.
+std::optional<uint32_t> choose_home(Candidates nodes, const PromptSearch& search, size_t keys,
+                                    const ChunkKey& seed, double stored_share);
+
 /// The node for blocks of a prompt that has no usable home: one of the client's host, else any, as
 /// `seed` says. Nullopt: no node takes puts.
 std::optional<uint32_t> choose_new_home(Candidates nodes, const ChunkKey& seed);

@@ -119,6 +119,14 @@ class RoutedLookup final : public RoutedOp {
                                         [this](ClusterSearch*) { conclude(); });
   }
 
+  /// Of the chunks of the prompt's first part.
+  double stored_share() const {
+    const auto& infos = runs_.infos();
+    const auto chunks = std::span(infos).first(runs_.parts()[0].keys.size());
+    const auto stored = std::ranges::count(chunks, StatusCode::kOk, &KeyInfo::code);
+    return static_cast<double>(stored) / static_cast<double>(chunks.size());
+  }
+
   /// The last stored chunk of a prompt chooses its home. Nullopt: the first search has that chunk.
   std::optional<uint32_t> home_by_chunks(const ChunkKey& seed) const {
     Searches later(searches_.begin() + 1, searches_.end());
@@ -128,7 +136,8 @@ class RoutedLookup final : public RoutedOp {
     if (later.empty() || !runs_.ends_in_chunks()) return std::nullopt;
     const ClusterSearch& last = *later.back();
     const std::vector<Candidate>& nodes = last.nodes().candidates;
-    const auto home = plan_prompt(nodes, last.parts()[0].keys, last.lead(), seed).home;
+    const size_t keys = last.parts()[0].keys.size();
+    const auto home = choose_home(nodes, last.lead(), keys, seed, stored_share());
     return home ? index_of(searches_.front()->nodes().candidates, nodes[*home].id) : std::nullopt;
   }
 

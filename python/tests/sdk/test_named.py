@@ -4,6 +4,7 @@ import random
 
 import pytest
 import terrace
+from cluster_rig import Cluster
 from terrace import Status
 from terrace.buffers import Held
 
@@ -50,6 +51,36 @@ def test_a_block_is_there_if_all_its_shards_are(client):
     assert found()[:8] == [True] * 4 + [False] * 4
     codes = client.load_named(blocks(range(10, 20))).wait().codes
     assert list(codes)[:8] == [Status.OK] * 4 + [Status.NOT_FOUND] * 4
+
+
+@pytest.mark.parametrize(
+    ("runs", "tail", "stays"),
+    [(3, 0, True), (3, 1, True), (3, 3, True), (0, 3, False), (1, 1, False)],
+)
+def test_the_stored_share_of_the_whole_prompt_decides_whether_it_stays(runs, tail, stays):
+    names = [b"block %d" % number for number in range(BLOCKS)]
+    stored = runs * RUN + tail
+    objects = terrace.Names.of(names[RUN - 1 : runs * RUN : RUN] + names[runs * RUN : stored])
+    memory = bytearray(BLOCKS * BLOCK)
+
+    def open_on(cluster):
+        client = cluster.client(device="cpu")
+        ns = client.namespace("named", MODEL)
+        ns.open_runs(RUN)
+        return client, shards_over(ns, [memory])
+
+    with Cluster() as cluster:
+        cluster.add()
+        writer, shards = open_on(cluster)
+        blocks = terrace.NamedBlocks(shards, objects, [RUN] * runs + [0] * tail, range(stored))
+        writer.save_named([blocks], deadline=30).wait().check()
+        cluster.add(own_host=True)
+        reader, shards = open_on(cluster)
+        part = terrace.NamedPart(shards, terrace.Names.of(names))
+        found = reader.lookup_named([part], deadline=30).wait()
+        nodes = {node.id: node.node_id for node in reader.nodes()}
+    assert list(found.codes).count(Status.OK) == stored
+    assert nodes[int.from_bytes(found.place[:8], "little")] == ("n0" if stays else "n1")
 
 
 @pytest.mark.parametrize(
