@@ -164,19 +164,26 @@ class PlainRunTest(Checkout):
         for step in "vllm", "sglang", "old":
             self.assertIn(f"put off: {step}:", self.output)
         code, calls = self.ci("--minutes", "100")
-        self.assertEqual((code, sorted(calls)), (0, sorted(OF_RELEASE)))
+        self.assertEqual((code, sorted(calls)), (0, sorted([*OF_RELEASE, "old"])))
+
+    def test_a_shallow_clone_fetches_the_last_release_and_follows_the_change(self):
+        shutil.copy(ROOT / "tools/dev/fetch-releases", self.root / "tools/dev")
+        self.commit("sglang/a")
+        self.git("clone", "--quiet", "--depth=1", self.root.as_uri(), self.home / "shallow")
+        self.root = self.home / "shallow"
+        self.assertEqual(self.ci(), (0, ["tests", "sglang"]))
 
     def test_an_unpacked_archive_takes_every_step_for_changed(self):
         shutil.rmtree(self.root / ".git")
         code, calls = self.ci("--minutes", "100")
-        self.assertEqual((code, calls), (0, OF_RELEASE))
+        self.assertEqual((code, calls), (0, [*OF_RELEASE, "old"]))
         self.assertEqual(self.ci("release"), (0, []))
 
-    def test_a_long_step_follows_its_inputs_once_it_has_passed(self):
+    def test_a_long_step_follows_its_inputs(self):
         self.commit("vllm/internals")
         self.assertEqual(self.ci(), (0, ["tests", "vllm"]))
-        self.assertIn("put off: old: its time is not measured", self.output)
-        self.assertEqual(self.ci("long"), (0, ["old"]))
+        self.assertIn("put off: old: its 10 minutes do not fit", self.output)
+        self.assertEqual(self.ci(), (0, ["tests", "old"]))
         self.commit("vllm/a")
         self.assertEqual(self.ci("long"), (0, []))
         self.commit("vllm/internals")
@@ -222,6 +229,22 @@ class FailureTest(Checkout):
         self.commit("vllm/a")
         self.assertEqual(state(), "failed")
         self.assertEqual((self.ci("vllm")[0], state()), (0, "passed"))
+
+    def test_a_pass_of_chosen_tests_does_not_make_up_for_a_failure(self):
+        self.script("vllm", '[ -n "$GTEST_FILTER" ]')
+        self.ci("vllm")
+        self.assertEqual(self.ci("vllm", GTEST_FILTER="Few*")[0], 0)
+        self.commit("node/a")
+        self.assertEqual(self.ci(), (1, ["tests", "vllm"]))
+
+    def test_a_failed_long_step_is_repeated_or_named(self):
+        self.script("old", "exit 1")
+        self.ci("old")
+        self.assertEqual(self.ci(), (1, ["tests", "old"]))
+        self.assertEqual(self.ci("--minutes", "15"), (0, ["tests"]))
+        self.assertIn("put off: old: it has FAILED before", self.output)
+        self.assertEqual(self.ci("release")[0], 0)
+        self.assertIn("long steps that have FAILED: .ci/run old\n", self.output)
 
     def test_a_failure_keeps_its_output_and_its_seed(self):
         self.script("vllm", 'echo "drew $2$TERRACE_SEED"; exit 1')
@@ -276,6 +299,11 @@ class ReleaseTest(Checkout):
         self.assertIn("skipped: vllm: install the machine\n", self.output)
         self.assertEqual(self.ci("release")[0], 1)
         self.assertEqual(self.ci("release"), (1, ["vllm"]))
+
+    def test_an_earlier_pass_does_not_excuse_a_skip(self):
+        self.ci("release")
+        self.script("vllm", "exit 77")
+        self.assertEqual(self.ci("release", "--again"), (1, OF_RELEASE))
 
     def test_a_skipped_test_fails_a_release_unless_another_step_ran_it(self):
         self.script("tests", report("gpu", '<skipped message="no GPU"/>'))
@@ -347,6 +375,11 @@ class ProcessTest(Checkout):
             'subject = ["@none"]': "none",
             'subject = "vllm/"': "subject must be a list",
             "minutes = 2": "cannot read",
+            "[step.misspelled]": "no section step",
+            '[aliases]\nloop = ["loop"]': "alias loop",
+            'subject = ["@loop"]\n[files]\nloop = ["@loop"]': "names itself",
+            '[steps.x]\nlevel = "long"\ninputs = []\ncommand = []\nminutes = 1': "command must",
+            '[steps.x]\nlevel = "long"\ninputs = []\ncommand = ""\nminutes = "1"': "minutes must",
         }.items():
             self.write_table(ROWS | {"tests": f"{ROWS['tests']}\n{wrong}"})
             self.assertEqual(self.ci(), (2, []), wrong)
@@ -425,6 +458,7 @@ class OwnTableTest(unittest.TestCase):
             f"{engines}/lmcache.py": {"integrations"},
             "storage/allocator/extent_map.cc": {"asan-storage", "crash"},
             "transport/tcp/tcp_peer.cc": {"asan-storage", "tsan"},
+            "transport/rdma/ports/port_choice.cc": {"asan-storage", "rdma"},
             "server/node/main.cc": {"asan-system"},
             "client/capi/capi_test.cc": {"asan-system", "tsan"},
             "docs/sdk/python.md": {"thorough"},

@@ -121,6 +121,8 @@ def main() -> int:
         others = [step for step in table.of_level(Level.LONG) if step not in chosen]
         if due := [step.name for step in others if standings[step.name].has_changed]:
             runner.note(f"long steps whose inputs have changed: .ci/run {' '.join(due)}")
+        if failed := [step.name for step in others if standings[step.name].failure]:
+            runner.note(f"long steps that have FAILED: .ci/run {' '.join(failed)}")
     return 0 if runner.finish() else 1
 
 

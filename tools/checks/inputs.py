@@ -14,15 +14,18 @@ from dev.source_graph import ROOT, list_files
 from checks.table import Step
 
 # With these variables a command may test something else, or less. So they belong to its inputs.
-_CHANGES_A_RUN = re.compile(
-    r"GTEST_(FILTER|TOTAL_SHARDS|SHARD_INDEX)|PYTEST_ADDOPTS|RDMA_VM_OPTS|TERRACE_(?!REPORTS|SEED)"
-)
+_FILTERS = ("GTEST_FILTER", "GTEST_TOTAL_SHARDS", "GTEST_SHARD_INDEX", "PYTEST_ADDOPTS")
+_CHANGES_A_RUN = re.compile("|".join((*_FILTERS, "RDMA_VM_OPTS", "TERRACE_(?!REPORTS|SEED)")))
 _HASH_CHARACTERS = 24
 
 
 class Hashes(NamedTuple):
     inputs: str
     subject: str
+
+
+def has_test_filter() -> bool:
+    return any(map(os.environ.get, _FILTERS))
 
 
 @functools.cache

@@ -11,7 +11,9 @@ from checks.records import Outcome, Record
 from checks.table import Build, Level, Step
 
 # A machine's speed varies, so a plan does not use the whole budget.
-_PLANNED_SHARE = 0.9
+_PLANNED_SHARE = 0.95
+# Of the estimated minutes of a long step, until it has passed on this machine.
+_ESTIMATE_FACTOR = 2
 # What a run with cold caches may take beyond its budget.
 COMPILING_MINUTES = 25
 
@@ -59,8 +61,9 @@ def standing_of(
     release, the commits since its last change."""
     passes = [record for record in records if record.outcome == Outcome.PASSED]
     present = next((record for record in records if record.inputs == hashes.inputs), None)
-    # A pass of an older commit does not make up for a failure.
-    newest = max(records, key=lambda record: (record.commit_time, record.end_time), default=None)
+    # Neither a pass of an older commit nor one of chosen tests makes up for a failure.
+    valid = [each for each in records if each.outcome == Outcome.FAILED or not each.is_filtered]
+    newest = max(valid, key=lambda record: (record.commit_time, record.end_time), default=None)
     decisive = present or newest
     ages = [change_ages[name] for name in subject_files(step, change_ages)]
     if passes:
@@ -108,12 +111,15 @@ def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str)
     for standing in sorted(standings, key=lambda each: _urgency(each, commit)):
         step = standing.step
         minutes = warm_minutes(step, built)
+        is_guess = step.level == Level.LONG and step.estimated and not standing.last_pass
+        if is_guess:
+            minutes += (_ESTIMATE_FACTOR - 1) * step.minutes
         if standing.reason == Reason.ALWAYS:
             obstacle = ""
         elif step.known_failure:
             obstacle = f"it is known to fail: {step.known_failure}"
-        elif step.level == Level.LONG and step.estimated and not standing.last_pass:
-            obstacle = "its time is not measured, and it has never passed on this machine"
+        elif is_guess and standing.reason == Reason.SPARE_TIME:
+            continue
         elif total + minutes > budget_minutes * _PLANNED_SHARE:
             obstacle = f"its {minutes:.0f} minutes do not fit"
         else:

@@ -37,6 +37,7 @@ class Record:
     end_time: float  # in seconds since 1970
     seconds: float
     seed: int
+    is_filtered: bool = False  # a variable may have chosen only some tests
 
 
 def _write(path: pathlib.Path, value: object) -> None:

@@ -11,7 +11,7 @@ from dev.history import head
 from dev.source_graph import ROOT
 
 from checks import reports
-from checks.inputs import Snapshot
+from checks.inputs import Snapshot, has_test_filter
 from checks.plan import COMPILING_MINUTES, Plan, Reason, Standing, cold_minutes, still_fits
 from checks.process import run_command
 from checks.records import Outcome, Record, Records
@@ -97,7 +97,7 @@ class Runner:
 
         def record(outcome: Outcome) -> None:
             end = time.time()
-            made = Record(outcome, *hashes, commit.name, commit.time, end, attempt.seconds, seed)
+            made = Record(outcome, *hashes, *commit, end, attempt.seconds, seed, has_test_filter())
             self._records.add(step.name, made, attempt.results, attempt.log)
 
         if verdict == Verdict.SKIPPED:
@@ -124,6 +124,8 @@ class Runner:
         for step in steps:
             if step.name in found.faults and step.name not in self._failed:
                 self._fail(step, found.faults[step.name])
+            elif step.name in self._skipped:
+                self._fail(step, "a release allows no skip")
 
     def note(self, line: str) -> None:
         """Adds a line to the summary."""
@@ -167,5 +169,7 @@ class Runner:
         if standing.failure and step.level != Level.LONG and not step.known_failure:
             self._fail(step, f"it has failed before, and {why}. First pass .ci/run {step.name}")
             return
+        if standing.failure and not step.known_failure:
+            why = f"it has FAILED before, and {why}"
         self._put_off.append(step.name)
         self._notes.append(f"put off: {step.name}: {why}")

@@ -9,6 +9,7 @@ from typing import Any
 
 import tomllib
 
+_SECTIONS = {"aliases", "builds", "files", "folders", "steps"}
 _STEP_KEYS = {"level", "command", "inputs", "minutes"}
 _OPTIONAL_STEP_KEYS = {"subject", "needs", "estimated", "known_failure"}
 
@@ -119,8 +120,11 @@ def _step(name: str, row: dict[str, Any], document: dict[str, Any]) -> Step:
     for key in "inputs", "subject", "needs":
         if not isinstance(row.get(key, []), list):
             raise ValueError(f"{key} must be a list")
-    if not row["minutes"] > 0:
-        raise ValueError("minutes must be above 0")
+    for key in "level", "command":
+        if not isinstance(row[key], str):
+            raise ValueError(f"{key} must be a string")
+    if not (isinstance(row["minutes"], int | float) and row["minutes"] > 0):
+        raise ValueError("minutes must be a number above 0")
     sets = document.get("files", {})
     builds = document.get("builds", {})
     step = Step(
@@ -146,16 +150,24 @@ def read_table(path: pathlib.Path) -> Table:
         document = tomllib.loads(path.read_text(encoding="utf-8-sig"))
     except (OSError, ValueError) as error:
         raise TableError(f"cannot read {path}: {error}") from error
+    if unknown := document.keys() - _SECTIONS:
+        raise TableError(f"{path}: there is no section {min(unknown)}; choose {sorted(_SECTIONS)}")
     steps = {}
     for name, row in document.get("steps", {}).items():
         try:
             steps[name] = _step(name, row, document)
         except KeyError as error:
             raise TableError(f"{path}: the step {name} names the unknown {error}") from error
+        except RecursionError:
+            raise TableError(f"{path}: the step {name} names a list that names itself") from None
         except (AttributeError, TypeError, ValueError) as error:
             raise TableError(f"{path}: the step {name} is wrong: {error}") from error
     table = Table(steps, document.get("aliases", {}), document.get("folders", {}))
     if not table.of_level(Level.ALWAYS):
         raise TableError(f"{path} has no step of the level always")
-    table.choose(table.aliases)
+    for alias in table.aliases:
+        try:
+            table.choose([alias])
+        except RecursionError:
+            raise TableError(f"{path}: the alias {alias} leads to a cycle") from None
     return table
