@@ -84,9 +84,20 @@ class WeightSamples:
     def changed(self) -> bool:
         """Whether a parameter was written, replaced or moved. Reads on a stream of its own, so it
         does not wait for the engine's work. Any thread."""
-        if self._read_addresses() != self._addresses:
-            return True
+        return self.were_moved() or self.were_written()
+
+    def were_moved(self) -> bool:
+        """The part of changed() that does not use the device."""
+        return self._read_addresses() != self._addresses
+
+    def were_written(self) -> bool:
+        """The other part. Not for parameters that were moved, whose memory may be gone."""
         return not all(map(torch.equal, self._read_bytes(), self._bytes))
+
+    def have_bytes_of(self, other: WeightSamples) -> bool:
+        """Whether both found the same bytes when they were made."""
+        same_devices = len(self._bytes) == len(other._bytes)
+        return same_devices and all(map(torch.equal, self._bytes, other._bytes))
 
     def _read_addresses(self) -> list[int]:
         """Empty: a parameter is gone. Each step with a load or a save calls it."""

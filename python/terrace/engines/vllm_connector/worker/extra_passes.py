@@ -174,6 +174,11 @@ class ExtraPassRunner:
             return False
         return self.inputs.pay or self._options.layer_inputs is True
 
+    def has_work(self, metadata: ConnectorMetadata) -> bool:
+        """Whether it may load or save in that step."""
+        begins_jobs = metadata.documents or any(load.overlapped for load in metadata.loads)
+        return bool(begins_jobs or self.jobs or metadata.trial or self.inputs is not None)
+
     def keep_inputs(self, metadata: ConnectorMetadata) -> None:
         """Before vLLM's step: keeps its layer inputs, and saves those of accepted steps."""
         if self.inputs is None:

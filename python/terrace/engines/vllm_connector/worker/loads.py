@@ -11,6 +11,7 @@ import time
 from array import array
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 
 import terrace
@@ -22,6 +23,7 @@ from terrace.engines.vllm_connector.metadata import Load, LoadResults
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.wording import Warnings
 from terrace.engines.vllm_connector.worker.setup import WorkerCaches
+from terrace.engines.vllm_connector.worker.weight_check import WeightCheck
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -36,6 +38,7 @@ class Loading:
 
     load: Load
     ids: Sequence[int]  # the blocks of this worker
+    weights_are_same: Future[bool] | None = None  # as those of its keys
     bytes: int = 0
     begun: float = field(default_factory=time.monotonic)
     operation: terrace.Operation | None = None
@@ -64,14 +67,16 @@ class Loads:
         self.restart: set[str] = set()  # vLLM must compute them from the beginning
         self.bad_blocks: set[int] = set()
 
-    def open(self, caches: WorkerCaches, late_layers: set[str]) -> None:
+    def open(self, caches: WorkerCaches, late_layers: set[str], check: WeightCheck) -> None:
         """`late_layers` run only after end_step()."""
         self._caches, self._late_layers = caches, late_layers
+        self._check = check
         self.unseen_layers = {name for c in caches.groups.values() for name in c.layout.plane_of}
 
     def add(self, load: Load) -> None:
+        """The load runs beside the newest check of the weights. Its end waits for the result."""
         own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
-        self._waiting.append(Loading(load, sum(own, array("I"))))
+        self._waiting.append(Loading(load, sum(own, array("I")), self._check.newest))
 
     def fail(self, load: Load) -> None:
         """Ends a load that has not begun."""
@@ -211,6 +216,8 @@ class Loads:
                 self._warnings.warn(result.message)
             if terrace.Status.DEADLINE_EXCEEDED in (result.status, *result.codes):
                 self._noted().late.add(loading.load.request)
+        if loading.weights_are_same is not None and not loading.weights_are_same.result():
+            bad = list(loading.ids)
         # vLLM discards a request's step only if one of its blocks is bad.
         self._end(loading, bad or (loading.ids[:1] if loading.spoiled else []))
 

@@ -1,12 +1,18 @@
-"""A worker's saves, from their start to the report of their end. All run on its thread."""
+"""A worker's saves, from their start to the report of their end.
+
+All methods run on the worker's thread. The thread that checks the weights passes a save to the
+client, so no node gets KV before its check has passed.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
 
 import terrace
@@ -18,6 +24,7 @@ from terrace.engines.vllm_connector.metadata import Save, SaveResult
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.wording import Warnings
 from terrace.engines.vllm_connector.worker.setup import WorkerCaches
+from terrace.engines.vllm_connector.worker.weight_check import WeightCheck
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -31,9 +38,27 @@ class _Saving:
     """The operation for all saves of one step."""
 
     step: int
-    operation: terrace.Operation
+    start: Future[terrace.Operation | None]  # None: the weights have changed
     blocks: dict[int, int]  # of each batch, by the index of its save
     refused: frozenset[int]  # the step's other saves, which this worker must not store
+
+    def operation(self) -> terrace.Operation | None:
+        """Waits for the start. None: the client has not got the saves."""
+        return None if self.start.exception() else self.start.result()
+
+    @property
+    def needs_blocks(self) -> bool:
+        if not self.start.done():
+            return True
+        operation = self.operation()
+        return operation is not None and not operation.gathered
+
+    @property
+    def has_ended(self) -> bool:
+        if not self.start.done():
+            return False
+        operation = self.operation()
+        return operation is None or operation.result is not None
 
 
 class Saves:
@@ -47,14 +72,16 @@ class Saves:
         self._results: list[SaveResult] = []
         self._paused_until = 0.0
 
-    def open(self, caches: WorkerCaches) -> None:
+    def open(self, caches: WorkerCaches, check: WeightCheck) -> None:
         self._caches = caches
+        self._check = check
 
     def __iter__(self) -> Iterator[terrace.Operation]:
-        return (saving.operation for saving in self._in_flight)
+        """Waits for their checks."""
+        return filter(None, map(_Saving.operation, self._in_flight))
 
     def start(self, step: int, saves: Sequence[Save], may_save: Callable[[Save], bool]) -> None:
-        """Starts one gather, behind the work that the engine has enqueued so far."""
+        """Starts one gather after the newest check, behind the engine's work until then."""
         with self._guard:
             if self._start(step, saves, may_save):
                 return
@@ -76,28 +103,37 @@ class Saves:
         blocks = {index: len(save.blocks.ids) for index, (_, save) in own.items()}
         if time.monotonic() >= self._paused_until and len(self._in_flight) < _SAVES_MAX:
             size = sum(blocks[i] * cache.saved_block_bytes for i, (cache, _) in own.items())
-            try:
-                operation = caches.client.save_named(
-                    [cache.batch_to_save(save) for cache, save in own.values()],
-                    stream=caches.stream(),
-                    deadline=self._options.store_seconds(size),
-                )
-                self._in_flight.append(_Saving(step, operation, blocks, refused))
-                return True
-            except terrace.Error as error:
-                self._warnings.warn(str(error))
-                self._paused_until = time.monotonic() + _RETRY_SECONDS
+            submit = functools.partial(
+                caches.client.save_named,
+                [cache.batch_to_save(save) for cache, save in own.values()],
+                stream=caches.stream(),
+                deadline=self._options.store_seconds(size),
+            )
+            self._in_flight.append(_Saving(step, self._check.if_passed(submit), blocks, refused))
+            return True
         self._statistics.add("blocks_save_failed", sum(blocks.values()))
         return False
 
     def take_results(self) -> Sequence[SaveResult]:
         """Of the saves whose results the client's poll() has taken."""
-        for saving in list(self._in_flight):
-            if (result := saving.operation.result) is not None:
-                self._in_flight.remove(saving)
-                self._results.append(self._result_of(saving, result))
+        for saving in [each for each in self._in_flight if each.has_ended]:
+            self._in_flight.remove(saving)
+            if (operation := saving.operation()) is None:
+                self._results.append(self._refusal_of(saving))
+            else:
+                self._results.append(self._result_of(saving, operation.wait()))
         results, self._results = self._results, []
         return results
+
+    def _refusal_of(self, saving: _Saving) -> SaveResult:
+        with self._guard:
+            try:
+                saving.start.result()
+            except terrace.Error as error:
+                self._warnings.warn(str(error))
+                self._paused_until = time.monotonic() + _RETRY_SECONDS
+                self._statistics.add("blocks_save_failed", sum(saving.blocks.values()))
+        return SaveResult(saving.step, failed=saving.refused.union(saving.blocks))
 
     def _result_of(self, saving: _Saving, result: terrace.Result) -> SaveResult:
         codes, dropped, failed = iter(result.codes), set[int](), set(saving.refused)
@@ -119,7 +155,7 @@ class Saves:
 
     def first_ungathered_step(self) -> int | None:
         """None: the device has read the blocks of all saves."""
-        return next((each.step for each in self._in_flight if not each.operation.gathered), None)
+        return next((each.step for each in self._in_flight if each.needs_blocks), None)
 
     def wait_until_gathered(self) -> None:
         end = time.monotonic() + _GATHER_SECONDS

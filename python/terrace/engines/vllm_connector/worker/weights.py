@@ -1,6 +1,6 @@
 """Which weights and LoRA adapters a worker has now.
 
-vLLM tells a connector neither. So the worker compares samples of the weights before each load and
+vLLM tells a connector neither. So the worker compares samples of the weights for each load and
 save, and all their bytes after each reset of the prefix cache.
 """
 
@@ -16,6 +16,7 @@ from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
 from terrace.engines.identity.settings import digest_of
 from terrace.engines.identity.weights import WeightSamples, checksum
 from terrace.engines.vllm_connector.metadata import Adapter
+from terrace.engines.vllm_connector.worker.weight_check import WeightCheck
 from terrace.engines.vllm_internals.experts import ChecksumsAcrossMoves
 from terrace.engines.vllm_internals.worker import Worker
 
@@ -32,21 +33,33 @@ class Weights:
         # that is no parameter.
         self._given: dict[str, str] = {}
         self.at_start = self._current = self._digest()
-        self.changed = False  # since the last identify()
+        self.check = WeightCheck()
         self.mixed = False  # the engine's cache may hold KV of earlier weights
         engine.watch_given_weights(self._note)
 
+    @property
+    def changed(self) -> bool:
+        """Since the last identify(), as far as the checks that have ended show."""
+        return self.check.has_failed
+
     def look(self) -> None:
-        """Updates `changed`. The engine must not sleep."""
-        self.changed = self.changed or self._samples.changed()
+        """Begins a check. The engine must not sleep. The model must not run, because offloaded
+        layers then have other parameters."""
+        if not self.changed and self._samples.were_moved():
+            moved = WeightSamples(self._models, self._moving)
+            self.check.fail(other_bytes=not moved.have_bytes_of(self._samples))
+        self.check.begin(self._samples)
 
     def identify(self, cache_empty: bool) -> str:
         """A digest of the weights. Empty: they are those of the start."""
+        self.check.wait()
         before, self._current = self._current, self._digest()
-        self.changed = False
+        # The former weights may be back, but the KV of the others stays.
+        had_others = self._current != before or self.check.has_seen_other_bytes
+        self.check.reset()
         if cache_empty:
             self.mixed = False
-        elif self._current != before and not self.mixed:
+        elif had_others and not self.mixed:
             self.mixed = True
             log.warning(
                 "Terrace: the weights have changed while vLLM's cache holds KV of the old ones. "
@@ -59,7 +72,9 @@ class Weights:
         return digest_of([[each.read() for each in self._checksums], self._given])
 
     def _note(self, name: str, tensor: torch.Tensor) -> None:
-        self._given[name], self.changed = checksum(tensor), True
+        before = self._given.get(name)
+        self._given[name] = checksum(tensor)
+        self.check.fail(other_bytes=self._given[name] != before)
 
 
 class Adapters:

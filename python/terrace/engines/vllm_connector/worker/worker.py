@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import logging
 import time
+from collections.abc import Callable
 from typing import Any
 
 from terrace.engines.features import CACHE, Features
@@ -74,8 +75,8 @@ class WorkerSide:
             self._caches = open_caches(
                 self._options, self._features, engine, tensors, self._weights.at_start
             )
-            self.loads.open(self._caches, late_layers)
-            self._saves.open(self._caches)
+            self.loads.open(self._caches, late_layers, self._weights.check)
+            self._saves.open(self._caches, self._weights.check)
             self._info = self._caches.info()
             log.debug("Terrace: the self-test on %s has passed", self._caches.client.device_name)
             with self._features.off_if_it_fails(*needs.OF_SIDE_PASS):
@@ -86,14 +87,17 @@ class WorkerSide:
         return self._caches is not None
 
     def leave_cache_alone(self) -> None:
-        """Returns when the device uses no block for the connector. The loads in flight fail."""
+        """Returns when the device uses no block and no weight for the connector. The loads in
+        flight fail."""
         if self._caches is not None:
+            self._weights.check.wait()
             self.loads.cancel()
             self._saves.wait_until_gathered()
 
     def close(self) -> None:
         if self._caches is not None:
             self._extra_passes.close()
+            self._weights.check.close()
             self._saves.wait(_CLOSE_SECONDS)
             self._caches.client.close()
 
@@ -102,9 +106,7 @@ class WorkerSide:
         if self._caches is None or metadata.is_quiet:
             return
         self._full_graph = any(load.by_layer for load in metadata.loads) and replays_full_graph()
-        if not self._check_weights(metadata):
-            self._weights.changed = True
-            self._features.turn_off("the connector cannot read the model's weights", CACHE)
+        self._read_weights(self._begin_check)
         # Before the model runs, so that the pieces wait only for the earlier steps.
         self.loads.cancel_pieces(metadata.cancelled)
         if pieces := [load for load in metadata.loads if load.jump]:
@@ -124,17 +126,31 @@ class WorkerSide:
             with self._guard:
                 self._extra_passes.keep_inputs(metadata)
 
-    def _check_weights(self, metadata: ConnectorMetadata) -> bool:
-        """False: that has failed."""
+    def _read_weights(self, read: Callable[[], None]) -> None:
+        """An error turns the cache off."""
         with self._guard:
-            if metadata.identify:
-                if metadata.cache_empty:
-                    self._adapters.cache_emptied()
-                self._weights_digest = self._weights.identify(metadata.cache_empty)
-            elif metadata.has_work:
-                self._weights.look()
-            return True
-        return False
+            read()
+            return
+        self._weights.check.fail(other_bytes=False)
+        self._features.turn_off("the connector cannot read the model's weights", CACHE)
+
+    def _begin_check(self) -> None:
+        metadata = self._metadata
+        if metadata.identify:
+            if metadata.cache_empty:
+                self._adapters.cache_emptied()
+            self._weights_digest = self._weights.identify(metadata.cache_empty)
+        elif metadata.has_work:
+            self._weights.look()
+        if self._extra_passes.has_work(metadata):
+            self._weights.check.wait()
+
+    def _end_check(self) -> None:
+        """After the model has run. Between steps, a trainer can put the former weights back. So
+        the check of a step that computes blocks for saves must not outlast that step."""
+        if self._metadata.prepares_saves or not self._metadata.computes:
+            self._weights.check.wait()
+        self._weights.check.raise_error()
 
     def start_loads(self) -> None:
         metadata = self._metadata
@@ -204,6 +220,8 @@ class WorkerSide:
         if not self._is_step_open:
             results = self.loads.take_results()
             return None if results is None else WorkerMetadata(self._place, 0, results)
+        if self._caches is not None:
+            self._read_weights(self._end_check)
         self._is_step_open, ungathered = False, self._saves.first_ungathered_step()
         message = WorkerMetadata(
             self._place, self._metadata.step, self.loads.take_results(),
