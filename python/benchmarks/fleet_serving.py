@@ -1,14 +1,15 @@
 """The throughput and latency of a fleet of vLLM replicas: with Terrace, and with vLLM's own caches.
 
-vLLM's schedulers, the connectors and the nodes are real, and share one simulated clock. The GPUs,
-PCIe, drives and the network are simulated. Each round has another seed.
+vLLM's schedulers, the connectors, the nodes and the controller are real, and share one simulated
+clock. The GPUs, PCIe, drives, the network and a bucket are simulated. Each round has another seed.
 docs/design/fleet-benchmark.md has the method and its limits.
 
-    tools/build release terraced terrace_shared test_drivers
+    tools/build release terraced terrace-controller terrace_shared test_drivers
     python=$(tools/engine-environment vllm)
     $python python/benchmarks/fleet_serving.py agentic_v6_512_dense.kvt.zst
     $python python/benchmarks/fleet_serving.py TRACE --users 12 --events restart new-replica
-    $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg"""
+    $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg
+    $python python/benchmarks/fleet_serving.py half-misses --users 4 16"""
 
 from __future__ import annotations
 
@@ -22,39 +23,43 @@ from typing import TextIO
 
 import bench_report
 from fleet_parts import caches
+from fleet_parts.case import EVENTS, GENERATED, NO_REUSE, Case
 from fleet_parts.chart import Point, chart
 from fleet_parts.figures import Figures, medians_of
 from fleet_parts.hosts import HOSTS
+from fleet_parts.python_clock import PythonClock
 from fleet_parts.routers import POLICIES
-from fleet_parts.run import EVENTS, Case, run
+from fleet_parts.run import run
 from fleet_parts.sessions import read_sessions
 from fleet_parts.shared_clock import preload
 from fleet_parts.targets import Runs, judge, judged_caches
 from serving_parts.processes import apart, import_engine
 
+_DEFAULTS_OF_TRACES = {"replicas": 2, "users": [28], "seconds": 600}
+_DEFAULTS_OF_GENERATED = {"replicas": 1, "users": [16], "seconds": 60}
 _LOAD_COUNTERS = ("loads_plain", "loads_with_jump", "loads_late")
 _HEAD = """\
-                     tokens   p90 first  p90 between  computed  written          Terrace's loads
-  cache        seed  /s/GPU    token, s   tokens, ms     / new       GB  answers  plain jump late"""
+                     tokens    p90 of tokens  computed  written               in  Terrace's loads
+  cache        seed  /s/GPU first, s gap, ms     / new       GB  answers  flight  plain jump late"""
 
 
 def line_of(case: Case, cache: str, seed: int, figures: Figures) -> str:
-    written_gb = figures.counters.get("blocks_written", 0) * HOSTS[case.model].block_bytes / 1e9
+    written_gb = figures.counters.get("blocks_written", 0) * case.host.block_bytes / 1e9
     line = (
-        f"  {cache:14}{seed:3}{figures.throughput:8.0f}{figures.first_token_p90:12.2f}"
-        f"{1e3 * figures.between_tokens_p90:13.0f}{figures.computed:10.3f}"
-        f"{written_gb:9.0f}{figures.requests:9}"
+        f"  {cache:14}{seed:3}{figures.throughput:8.0f}{figures.first_token_p90:9.2f}"
+        f"{1e3 * figures.between_tokens_p90:8.0f}{figures.computed:10.3f}"
+        f"{written_gb:9.0f}{figures.requests:9}{figures.in_flight:8.0f}"
     )
     loads = [figures.counters.get(name, 0) for name in _LOAD_COUNTERS]
     return f"{line}  {''.join(f'{count:5.0f}' for count in loads)}" if any(loads) else line
 
 
-def run_case(case: Case, options: argparse.Namespace, output: TextIO) -> Runs:
-    names = options.caches or judged_caches(case.event)
+def run_case(case: Case, options: argparse.Namespace, clock: PythonClock, output: TextIO) -> Runs:
+    names = options.caches or judged_caches(case)
     runs: dict[str, list[Figures]] = {cache: [] for cache in names}
     seeds = range(options.seed, options.seed + options.rounds)
     for seed, cache in itertools.product(seeds, runs):
-        figures = apart(run, case, cache, seed)
+        figures = apart(run, case, cache, seed, clock)
         runs[cache].append(figures)
         print(line_of(case, cache, seed, figures), file=output, flush=True)
         if options.counters:
@@ -68,17 +73,30 @@ def check_options(options: argparse.Namespace) -> None:
         raise bench_report.Unmeasurable("a restart or a new replica needs --replicas 2 or more")
     if not 0 <= options.fill <= 1:
         raise bench_report.Unmeasurable(f"--fill is {options.fill}; give a share from 0 to 1")
+    if options.chart and not options.chart.parent.is_dir():
+        raise bench_report.Unmeasurable(f"the folder of --chart {options.chart} does not exist")
+    if options.traffic not in GENERATED:
+        check_trace(pathlib.Path(options.traffic))
+
+
+def check_trace(path: pathlib.Path) -> None:
+    if not path.exists():
+        raise bench_report.Unmeasurable(f"{path} is no file, and none of {', '.join(GENERATED)}")
     try:
-        read_sessions(options.trace)
+        read_sessions(path)
     except ValueError as error:
         raise bench_report.Unmeasurable(error) from None
     except subprocess.CalledProcessError:
-        raise bench_report.Unmeasurable(f"zstd cannot unpack {options.trace}") from None
+        raise bench_report.Unmeasurable(f"zstd cannot unpack {path}") from None
 
 
 def measure(options: argparse.Namespace) -> bench_report.Report:
     preload()
+    defaults = _DEFAULTS_OF_GENERATED if options.traffic in GENERATED else _DEFAULTS_OF_TRACES
+    for name, value in defaults.items():
+        setattr(options, name, getattr(options, name) or value)
     check_options(options)
+    clock = PythonClock()
     import_engine()
     report = bench_report.Report()
     output = sys.stderr if options.json else sys.stdout
@@ -87,7 +105,7 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
     cases = itertools.product(options.models, options.routers, options.events, options.users)
     for model, router, event, users in cases:
         case = Case(
-            trace=options.trace,
+            traffic=options.traffic,
             model=model,
             router=router,
             event=event,
@@ -95,13 +113,14 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
             users=users,
             seconds=options.seconds,
             fill=options.fill,
+            has_bucket=options.bucket,
             node_options=options.node_options,
         )
         panel = f"{model}, {router}" + ("" if event == "none" else f", {event}")
-        title = f"{panel}, {users} users"
+        title = panel if case.traffic == NO_REUSE else f"{panel}, {users} users"
         print(title, file=output, flush=True)
-        runs = run_case(case, options, output)
-        judge(report, title, event, runs)
+        runs = run_case(case, options, clock, output)
+        judge(report, title, case, runs)
         for cache, own in runs.items():
             medians = medians_of(own)
             point = Point(users, medians["first_token_p90"], medians["throughput"])
@@ -113,19 +132,25 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
     return report
 
 
+def default_of(option: str) -> str:
+    return f"[{_DEFAULTS_OF_TRACES[option]}; without a trace {_DEFAULTS_OF_GENERATED[option]}]"
+
+
 def add_options(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     positive = bench_report.positive
     parser.set_defaults(rounds=3)
-    add("trace", type=pathlib.Path, help="a .kvt or .kvt.zst file with blocks of 512 tokens")
+    generated = ", ".join(GENERATED)
+    add("traffic", help=f"a .kvt or .kvt.zst trace with blocks of 512 tokens, or: {generated}")
     add("--caches", nargs="+", choices=caches.NAMES, help="[those that the targets need]")
     add("--models", nargs="+", choices=HOSTS, default=["dense"], help="%(default)s")
     add("--routers", nargs="+", choices=POLICIES, default=["balancing"], help="%(default)s")
     add("--events", nargs="+", choices=EVENTS, default=["none"], help="%(default)s")
-    add("--users", nargs="+", type=positive, default=[28], help="for each replica %(default)s")
-    add("--replicas", type=positive, default=2, help="each has a host [%(default)s]")
-    add("--seconds", type=positive, default=600, help="of simulated time to measure [%(default)s]")
-    add("--fill", type=float, default=0, help="of the drives, before the users come [%(default)s]")
+    add("--users", nargs="+", type=positive, help=f"for each replica {default_of('users')}")
+    add("--replicas", type=positive, help=f"each has a host {default_of('replicas')}")
+    add("--seconds", type=positive, help=f"of simulated time to measure {default_of('seconds')}")
+    add("--fill", type=float, default=1, help="of the drives, before a trace [%(default)s]")
+    add("--bucket", action="store_true", help="add it below the drives of Terrace and of vLLM")
     add("--seed", type=int, default=1, help="of the first round [%(default)s]")
     add("--node-options", type=shlex.split, default=[], help="of terraced: '--policy lru'")
     add("--counters", action="store_true", help="print the connectors' own counters")

@@ -1,6 +1,6 @@
 // A library that the fleet benchmark preloads into itself and its nodes. Terrace's unchanged code
-// then reads one simulated clock, and each thread belongs to a simulated host. Other libraries, and
-// waits on condition variables, keep the real clock.
+// then reads one simulated clock, and each thread belongs to a simulated host. Other libraries keep
+// the real clock. So do waits on condition variables, except for the controller's periodic work.
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -9,8 +9,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include <algorithm>
 #include <array>
 #include <atomic>
+#include <chrono>
 #include <csignal>
 #include <cstdint>
 #include <cstdlib>
@@ -26,6 +28,9 @@ constexpr size_t kLoopsMax = 1024;
 constexpr int kWakeSignal = SIGURG;
 // Of a real sleep. The signal is lost if it comes just before the sleep begins.
 constexpr timespec kLongestSleep{1, 0};
+constexpr timespec kPauseBeforeStart{0, 5'000'000};
+constexpr std::array<std::string_view, 3> kPeriodicThreads{"controller-link", "merge-reports",
+                                                           "store-members"};
 
 /// A file that all processes map.
 struct SharedClock {
@@ -88,6 +93,26 @@ int sleep_in_simulated_time(const timespec& timeout, const Wait& wait) {
   return result;
 }
 
+bool is_periodic_thread() {
+  thread_local const bool is_periodic = [] {
+    std::array<char, 16> name{};
+    ::pthread_getname_np(::pthread_self(), name.data(), name.size());
+    return std::ranges::count(kPeriodicThreads, std::string_view(name.data())) != 0;
+  }();
+  return is_periodic;
+}
+
+/// For at most a simulated second. `due` is in nanoseconds.
+void sleep_towards(int64_t due) {
+  const int64_t now = simulated_now();
+  if (now == 0) {
+    ::nanosleep(&kPauseBeforeStart, nullptr);
+  } else if (now < due) {
+    const timespec timeout{0, std::min(due - now, kSecond - 1)};
+    sleep_in_simulated_time(timeout, [] { return ::nanosleep(&kLongestSleep, nullptr); });
+  }
+}
+
 bool is_awake(int stat_file) {
   std::array<char, 64> buffer{};
   const ssize_t bytes = ::pread(stat_file, buffer.data(), buffer.size(), 0);
@@ -109,6 +134,16 @@ void* start_on_host(void* given) {
 }  // namespace
 
 #pragma GCC visibility push(default)
+std::chrono::steady_clock::time_point std::chrono::steady_clock::now() noexcept {
+  const int64_t simulated = simulated_now();
+  if (simulated != 0 && is_periodic_thread() && is_terrace(__builtin_return_address(0))) {
+    return time_point(nanoseconds(simulated));
+  }
+  timespec real{};
+  ::clock_gettime(CLOCK_MONOTONIC, &real);
+  return time_point(seconds(real.tv_sec) + nanoseconds(real.tv_nsec));
+}
+
 extern "C" {
 
 /// Maps the clock's file, and creates it if necessary. Ends the process if that fails.
@@ -189,6 +224,21 @@ int ppoll(pollfd* files, nfds_t count, const timespec* timeout, const sigset_t* 
   }
   return sleep_in_simulated_time(*timeout,
                                  [&] { return real(files, count, &kLongestSleep, mask); });
+}
+
+/// No signal ends a real wait. So a periodic thread sleeps instead, and wakes spuriously. It sees a
+/// notification up to a simulated second late.
+int pthread_cond_clockwait(pthread_cond_t* condition, pthread_mutex_t* mutex, clockid_t clock,
+                           const timespec* due) {
+  static auto* const real =
+      original<int(pthread_cond_t*, pthread_mutex_t*, clockid_t, const timespec*)>(
+          "pthread_cond_clockwait");
+  if (!is_periodic_thread() || !is_terrace(__builtin_return_address(0))) {
+    return real(condition, mutex, clock, due);
+  }
+  ::pthread_mutex_unlock(mutex);
+  sleep_towards(due->tv_sec * kSecond + due->tv_nsec);
+  return ::pthread_mutex_lock(mutex);
 }
 
 /// A client takes a node for its host's if both report the same network namespace.

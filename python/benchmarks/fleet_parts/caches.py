@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -29,6 +30,7 @@ class Hardware:
     events: Events
     host: Host  # all are alike
     links: Sequence[HostLinks]  # by host
+    has_bucket: bool
 
 
 class Cache(contextlib.ExitStack):
@@ -43,9 +45,9 @@ class Cache(contextlib.ExitStack):
         """Before the simulated time begins."""
         return start_engine(self._hardware.host, self._transfer), CacheHooks()
 
-    def written_blocks(self) -> int:
-        """To all drives so far."""
-        return 0
+    def counters(self) -> collections.Counter[str]:
+        """Beside those of its connectors, such as "blocks_written" to all drives."""
+        return collections.Counter()
 
     def freeze(self, host: int) -> None:
         """Stops the cache's own process on that host, if it has one."""

@@ -7,6 +7,8 @@ import statistics
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+import bench_report
+
 from fleet_parts.replica import Request
 
 _QUANTILE = 0.9
@@ -17,26 +19,37 @@ class Figures:
     requests: int  # that were answered
     throughput: float  # their tokens of prompts and answers, for each second and GPU
     first_token_p90: float  # a request that still waits counts with its wait so far
+    first_token_mean: float
     between_tokens_p90: float  # of the answers' means
+    between_tokens_mean: float
+    in_flight: float  # the mean number of requests in the fleet
     computed: float  # tokens of prompts, divided by those that no earlier prompt had
-    counters: Mapping[str, float]  # of the connectors, and "blocks_written" to the drives
+    counters: Mapping[str, float]  # of the connectors and the cache
 
 
 def figures_of(
     requests: Sequence[Request], begin: float, end: float, gpus: int, counters: Mapping[str, float]
 ) -> Figures:
-    """Of the time from `begin` to `end`. Raises ValueError if that is too short."""
+    """Of the time from `begin` to `end`. Raises Unmeasurable if that is too short."""
     answered = [each for each in requests if (each.answered or 0) > begin]
     waited = [each for each in requests if (each.first_token or end) > begin]
     if not (answered and waited):
-        raise ValueError(f"no request was served in {end - begin:.0f} s; raise --seconds")
+        raise bench_report.Unmeasurable(
+            f"no request was served in {end - begin:.0f} s; raise --seconds"
+        )
     tokens = sum(each.turn.prompt_tokens + each.turn.answer_tokens for each in answered)
     computed = sum(each.computed_tokens for each in answered)
+    first_tokens = [(each.first_token or end) - each.sent for each in waited]
+    between_tokens = list(map(_between_tokens, answered))
+    stays = [max(each.answered or end, begin) - max(each.sent, begin) for each in requests]
     return Figures(
         requests=len(answered),
         throughput=tokens / (end - begin) / gpus,
-        first_token_p90=_p90((each.first_token or end) - each.sent for each in waited),
-        between_tokens_p90=_p90(map(_between_tokens, answered)),
+        first_token_p90=_p90(first_tokens),
+        first_token_mean=statistics.fmean(first_tokens),
+        between_tokens_p90=_p90(between_tokens),
+        between_tokens_mean=statistics.fmean(between_tokens),
+        in_flight=sum(stays) / (end - begin),
         computed=computed / sum(each.new_tokens for each in answered),
         counters=dict(counters),
     )

@@ -7,7 +7,7 @@ drive is much smaller than a real one, so that a run can fill it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 GIB = 1 << 30
 BLOCK_TOKENS = 512  # of vLLM's cache, of the stored objects, and of the traces
@@ -18,6 +18,8 @@ OBJECT_BYTES = TINY_BLOCK_BYTES + (4 << 10)  # on a node, with a header that a r
 # Bytes a second. Reads and writes share the drive. The network has its rate in each direction.
 DRIVE_RATE = 6e9
 NETWORK_RATE = 10e9
+BUCKET_RATE = 2e9  # for one host
+_VLLM_BLOCK_TOKENS = 16  # its default
 
 
 @dataclass(frozen=True)
@@ -25,6 +27,7 @@ class Host:
     """Times are in seconds."""
 
     gpus: int
+    layers: int
     cache_bytes: int  # of vLLM's KV cache, on all GPUs
     # The real sizes of its node's tiers. Above 64 MiB, a node needs multiples of that.
     dram_mib: int
@@ -36,15 +39,25 @@ class Host:
     pair_seconds: float  # of a computed token and an earlier one
     context_seconds: float  # to read one token's KV
     windows: tuple[int, ...] = ()  # in tokens, of the groups beside that with full attention
+    # The connector then takes its true CPU time: the engine plans every step, and has vLLM's
+    # default blocks and the weights of all layers. The tiers' sizes do not hold.
+    is_detailed: bool = False
+
+    def in_detail(self) -> Host:
+        return replace(self, is_detailed=True)
+
+    @property
+    def block_tokens(self) -> int:
+        return _VLLM_BLOCK_TOKENS if self.is_detailed else BLOCK_TOKENS
 
     @property
     def block_bytes(self) -> int:
-        return BLOCK_TOKENS * self.token_bytes
+        return self.block_tokens * self.token_bytes
 
     @property
     def scale(self) -> int:
         """The simulated bytes for each real one."""
-        return self.block_bytes // TINY_BLOCK_BYTES
+        return BLOCK_TOKENS * self.token_bytes // TINY_BLOCK_BYTES
 
     @property
     def dram_blocks(self) -> int:
@@ -71,6 +84,7 @@ HOSTS = {
     # Llama 3 70B in fp8 on two H200
     "dense": Host(
         gpus=2,
+        layers=80,
         cache_bytes=170 * GIB,
         dram_mib=40,  # for 267 GiB
         data_file_mib=128,  # for 853 GiB
@@ -84,6 +98,7 @@ HOSTS = {
     # Gemma 3 12B with KV in fp8 on one H100
     "hybrid": Host(
         gpus=1,
+        layers=48,
         cache_bytes=48 * GIB,
         dram_mib=128,  # for 171 GiB
         data_file_mib=320,  # for 427 GiB
@@ -98,6 +113,7 @@ HOSTS = {
     # Llama 3.1 8B in bfloat16 on one H100
     "8b": Host(
         gpus=1,
+        layers=32,
         cache_bytes=53 * GIB,
         dram_mib=24,  # for 128 GiB
         data_file_mib=128,  # for 683 GiB

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Mapping
 
 from fleet_parts.events import Callback, Events
-from fleet_parts.hosts import DRIVE_RATE, NETWORK_RATE, Host
+from fleet_parts.hosts import BUCKET_RATE, DRIVE_RATE, NETWORK_RATE, Host
 
 _ROUNDING_BYTES = 100
 
@@ -91,6 +91,7 @@ class HostLinks:
         self.drive = Link(events, DRIVE_RATE)
         self.sending = Link(events, NETWORK_RATE)
         self.receiving = Link(events, NETWORK_RATE)
+        self.bucket = Link(events, BUCKET_RATE)
 
     def route_to(self, other: HostLinks) -> list[Link]:
         return [] if other is self else [self.sending, other.receiving]

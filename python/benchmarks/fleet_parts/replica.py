@@ -11,6 +11,7 @@ from typing import Any
 
 from fleet_parts.events import Callback, Events, Process
 from fleet_parts.hosts import BLOCK_TOKENS, PROMPT_TOKENS_MAX, Host
+from fleet_parts.pipeline import Pipeline
 from fleet_parts.sessions import ANSWER_TOKENS_MAX, Turn
 
 _EMPTY_STEP_SECONDS = 0.002
@@ -54,26 +55,26 @@ def start_engine(host: Host, transfer: dict[str, Any] | None) -> Any:
     """`transfer`: the configuration of its connector."""
     from model_free import engine as rig
 
-    class Engine(rig.Engine):
-        def _time_hook(self, *_: Any) -> None:
-            """The connectors' CPU time is not simulated."""
-
-    engine = Engine(
-        rig.Model((*host.windows, None)),
+    windows = (*host.windows, None)
+    other_layers = host.layers - len(windows) if host.is_detailed else 0
+    engine = rig.Engine(
+        rig.Model(windows, layers_without_kv=other_layers),
         transfer,
         blocks=host.cache_bytes // host.block_bytes,
-        block_size=BLOCK_TOKENS,
+        block_size=host.block_tokens,
         max_model_len=PROMPT_TOKENS_MAX + BLOCK_TOKENS + ANSWER_TOKENS_MAX,
     )
     while engine.scheduler.has_requests():
         engine.begin_step()
         engine.end_step()
+    engine.take_costs()
     return engine
 
 
 @functools.cache
-def _hash_of(block: int) -> bytes:
-    return hashlib.sha256(b"%d" % block).digest()
+def _hashes_of(block: int, count: int) -> list[bytes]:
+    """Of the engine's blocks in one block of the traffic."""
+    return [hashlib.sha256(b"%d %d" % (block, place)).digest() for place in range(count)]
 
 
 class Replica:
@@ -84,6 +85,7 @@ class Replica:
         self._host = host
         self._engine = engine
         self._hooks = hooks
+        self._pipeline = Pipeline()
         self.counters: collections.Counter[str] = engine.counters  # of its connector
         self._arrived: list[Request] = []
         self._requests: dict[str, tuple[Request, Any]] = {}  # with vLLM's, by id
@@ -105,8 +107,9 @@ class Replica:
 
     def _run(self) -> Process:
         has_requests: Callable[[], bool] = self._engine.scheduler.has_requests
+        may_repeat = not self._host.is_detailed
         while self._arrived or self._step_ends or has_requests():
-            if self._steady_steps >= _STEADY_STEPS and self._requests:
+            if self._steady_steps >= _STEADY_STEPS and self._requests and may_repeat:
                 yield from self._repeat_step()
             if self._arrived or has_requests():
                 self._begin_step()
@@ -147,7 +150,11 @@ class Replica:
             running.append(theirs)
             chunks.append(range(theirs.num_computed_tokens - tokens, theirs.num_computed_tokens))
             request.computed_tokens += tokens if tokens > 1 else 0
-        begins = self._step_ends[-1] if self._step_ends else self._events.now
+        costs = self._engine.take_costs()
+        launched = self._pipeline.launch(
+            self._events.now, costs["scheduler"], costs["worker"], computes=bool(chunks)
+        )
+        begins = max([launched, *self._step_ends])
         seconds = self._host.seconds(chunks) if chunks else _EMPTY_STEP_SECONDS
         self._step_seconds = self._hooks.after_planning(begins, seconds)
         self._step_ends.append(begins + self._step_seconds)
@@ -159,7 +166,8 @@ class Replica:
 
     def _admit(self, request: Request) -> None:
         turn = request.turn
-        hashes = list(map(_hash_of, turn.blocks))
+        count = BLOCK_TOKENS // self._host.block_tokens
+        hashes = [each for block in turn.blocks for each in _hashes_of(block, count)]
         theirs = self._engine.request(turn.prompt_tokens, turn.answer_tokens, after=hashes)
         self._requests[theirs.request_id] = request, theirs
         self._engine.add(theirs)

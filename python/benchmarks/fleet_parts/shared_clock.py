@@ -8,12 +8,17 @@ import os
 import pathlib
 import sys
 import time
+from array import array
 
 import bench_report
 
 LIBRARY = bench_report.ROOT / "build/release/libfleet_simulation.so"
-# Threads that no lookup, load or save waits for.
-_OTHER_THREADS = ("grpc", "event_eng", "timer", "rocksdb", "lifeg", "default-exe", "resolver-exe")
+# Threads that no lookup, load or save waits for: those of the control plane, and others.
+_CONTROL_THREADS = (
+    *("grpc", "event_eng", "default-exe"),
+    *("heartbeat", "controller-link", "merge-reports", "store-members"),
+)
+_OTHER_THREADS = ("timer", "rocksdb", "lifeg", "resolver-exe", "metrics", "file-watch")
 _SETTLES_PER_SEARCH = 500  # for new threads
 
 
@@ -35,8 +40,10 @@ class SharedClock:
         os.environ["SIMULATED_CLOCK"] = path = f"{folder}/clock"
         self._library.simulation_open(os.fsencode(path))
         self.processes = [os.getpid()]
-        self._stat_files: dict[pathlib.Path, int] = {}  # by thread
-        self._watched = (ctypes.c_int * 0)()
+        self._known_threads: set[pathlib.Path] = set()
+        # Descriptors of the threads' stat files:
+        self._data_threads = array("i")
+        self._all_threads = array("i")
         self._settles = 0
 
     def enter_host(self, number: int) -> None:
@@ -50,18 +57,32 @@ class SharedClock:
 
     def settle(self) -> None:
         """Waits until the clients and nodes sleep, so their work takes no simulated time."""
+        self._settle(self._data_threads)
+
+    def settle_with_controller(self) -> None:
+        self._settle(self._all_threads)
+
+    def _settle(self, stat_files: array[int]) -> None:
         if self._settles % _SETTLES_PER_SEARCH == 0:
             self._find_threads()
         self._settles += 1
-        if not self._library.simulation_settle(self._watched, len(self._watched)):
+        address, count = stat_files.buffer_info()
+        if not self._library.simulation_settle(ctypes.c_void_p(address), count):
             raise RuntimeError("a thread of a client or a node has not slept for a minute")
 
     def _find_threads(self) -> None:
         for process in self.processes:
             for thread in pathlib.Path(f"/proc/{process}/task").iterdir():
-                if thread in self._stat_files or int(thread.name) == os.getpid():
-                    continue
-                with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
-                    if not (thread / "comm").read_text().startswith(_OTHER_THREADS):
-                        self._stat_files[thread] = os.open(thread / "stat", os.O_RDONLY)
-        self._watched = (ctypes.c_int * len(self._stat_files))(*self._stat_files.values())
+                if thread not in self._known_threads and int(thread.name) != os.getpid():
+                    self._known_threads.add(thread)
+                    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+                        self._watch(thread)
+
+    def _watch(self, thread: pathlib.Path) -> None:
+        name = (thread / "comm").read_text()
+        if name.startswith(_OTHER_THREADS):
+            return
+        stat_file = os.open(thread / "stat", os.O_RDONLY)
+        self._all_threads.append(stat_file)
+        if not name.startswith(_CONTROL_THREADS):
+            self._data_threads.append(stat_file)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 import bench_report
 
 from fleet_parts import caches
+from fleet_parts.case import GENERATED, NO_REUSE, Case
 from fleet_parts.figures import Figures, medians_of
 
 _THROUGHPUT_MIN = 0.99
@@ -14,18 +15,21 @@ _SLOW_DRIVE_THROUGHPUT_MIN = 0.9
 _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
 _COLD_REPLICA_LATENCY_MAX = 0.1
+_NO_REUSE_LATENCY_MAX = 1.01
 _FAULTS = ("slow-drive", "frozen-node")
 
 Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
 
 
-def judged_caches(event: str) -> list[str]:
-    """The caches that the event's targets compare."""
+def judged_caches(case: Case) -> list[str]:
+    """The caches that the case's targets compare."""
+    if case.traffic in GENERATED:
+        return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
     usual = [caches.TERRACE, caches.OWN_DRIVES, caches.SHARED_DRIVES]
-    return [*usual, caches.NONE] if event in _FAULTS else usual
+    return [*usual, caches.NONE] if case.event in _FAULTS else usual
 
 
-def judge(report: bench_report.Report, title: str, event: str, runs: Runs) -> None:
+def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> None:
     """Adds the targets whose caches have run. A ratio is the median of the seeds' ratios."""
     if caches.TERRACE not in runs:
         return
@@ -35,12 +39,18 @@ def judge(report: bench_report.Report, title: str, event: str, runs: Runs) -> No
         theirs = [getattr(each, figure) for each in runs[peer]]
         return f"{title}: {figure} / {peer}", report.ratio(ours, theirs)
 
+    if case.traffic == NO_REUSE:
+        if caches.NONE in runs:
+            for figure in ("first_token_mean", "between_tokens_mean"):
+                report.at_most(*ratio(figure, caches.NONE), _NO_REUSE_LATENCY_MAX)
+        return
+    event = case.event
     peers = [name for name in caches.OF_VLLM if name in runs]
     best = max(peers, key=lambda name: medians_of(runs[name])["throughput"], default=None)
-    if event == "none":
-        if best is not None:
-            report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
-            report.at_most(*ratio("computed", best), _COMPUTED_MAX)
+    if event == "none" and best is not None:
+        report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
+        report.at_most(*ratio("computed", best), _COMPUTED_MAX)
+    if event == "none" and case.traffic not in GENERATED:
         written = [each.counters.get("blocks_written", 0) for each in runs[caches.TERRACE]]
         saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]
         report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)

@@ -1,37 +1,34 @@
-"""Terrace with a real node on each host, and the real connector in each engine."""
+"""Terrace's real connector in each engine, over simulated links to its real cluster."""
 
 from __future__ import annotations
 
-import functools
-import tempfile
+import collections
+import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
 import terrace
 from model_free import engine as rig
-from support.metrics import scrape
 from support.waiting import until
 from terrace.engines import options as adapter_options
 from terrace.engines.vllm_connector.scheduler import prefetch
 from terrace.engines.vllm_connector.worker import loads as worker_loads
-from terrace.local_node import LocalNode
 
 from fleet_parts.caches import Cache, Hardware
-from fleet_parts.events import Callback, Process
+from fleet_parts.events import Callback
 from fleet_parts.hosts import BLOCK_TOKENS
 from fleet_parts.links import Transfer
 from fleet_parts.replica import CacheHooks, start_engine
 from fleet_parts.shared_clock import SharedClock
+from fleet_parts.terrace_cluster import Cluster
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import Rates
 
-_CAPACITY_TOLERANCE = 0.03
-_WRITE_PERIOD_SECONDS = 10  # between two looks at what the nodes have written
 # These only save the benchmark's own time and memory.
 _CONNECTOR_OPTIONS = {"head_groups": 1, "load_ring_mib": 8}
-_NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
+_LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
 
 
 class _Connector(CacheHooks):
@@ -53,7 +50,7 @@ class _Connector(CacheHooks):
         worker_client = engine.workers[0].connector._worker._caches.client
         until(lambda: side._service.groups, "the scheduler has opened its namespaces")
         for client in side._client, worker_client:
-            _check_connections(client, endpoints[host])
+            _check_connections(client, endpoints[host], len(endpoints))
         hosts = {node.id: endpoints.index(node.endpoint) for node in side._client.nodes()}
         self._links = {node: hardware.links[number] for node, number in hosts.items()}
         self._rates = Rates(endpoints)
@@ -70,14 +67,33 @@ class _Connector(CacheHooks):
         self._has_waiting = False
         self._real_prefetch = side._service.prefetch
         side._service.prefetch = self._prefetch
-        side._service.wait = lambda holds, _seconds: clock.settle() or holds()
+        side._service.wait = self._wait_for_lookup
+        self._lookup_clock = time.pthread_getcpuclockid(side._tasks._thread.ident)
+        self._lookup_seconds = 0.0  # of that clock, at the last step or wait
         worker_client.rates = lambda: b""
 
     def _note_news(self) -> None:
         self.has_news = True
 
+    def _take_lookup_seconds(self) -> float:
+        """The CPU time of the lookup thread since the last call."""
+        before = self._lookup_seconds
+        self._lookup_seconds = time.clock_gettime(self._lookup_clock)
+        return self._lookup_seconds - before
+
+    def _wait_for_lookup(self, holds: Callable[[], bool], seconds_max: float) -> bool:
+        """The scheduler pays for the lookup, and not for the benchmark's way to wait."""
+        began = time.thread_time()
+        self._clock.settle()
+        self._engine.costs["scheduler"] -= time.thread_time() - began
+        has_come = holds()
+        seconds = self._take_lookup_seconds() + _LOOKUP_SECONDS if has_come else seconds_max
+        self._engine.costs["scheduler"] += min(seconds, seconds_max)
+        return has_come
+
     def before_step(self, *, has_waiting: bool) -> None:
         self._has_waiting = has_waiting
+        self._take_lookup_seconds()
         self._clock.publish()
         if has_waiting:
             rates = self._rates.text(self._hardware.host.scale, self._hardware.events.now)
@@ -103,6 +119,8 @@ class _Connector(CacheHooks):
 
     def _prefetch(self, question: Any, answer: Any, begin: int) -> None:
         """The node promotes what the simulated drive has read by the deadline or by the load."""
+        if self._hardware.has_bucket:  # the answer does not say which link the node would use
+            return
         host = self._hardware.host
         events = self._hardware.events
         name = question.hashes[-1]
@@ -129,8 +147,11 @@ class _Connector(CacheHooks):
             self._prefetches[name]()
 
 
-def _check_connections(client: terrace.Client, own_endpoint: str) -> None:
-    until(lambda: all(node.up for node in client.nodes()), "the client reaches all nodes")
+def _check_connections(client: terrace.Client, own_endpoint: str, count: int) -> None:
+    def reaches_all() -> bool:
+        return sum(node.up and node.state == "up" for node in client.nodes()) == count
+
+    until(reaches_all, "the client reaches all nodes")
     local = [node.endpoint for node in client.nodes() if node.data_path == "shm"]
     if local != [own_endpoint]:
         raise RuntimeError(f"a client shares memory with {local}, but its node is {own_endpoint}")
@@ -142,63 +163,27 @@ class TerraceCache(Cache):
     ) -> None:
         """The options are those that differ from the defaults."""
         super().__init__(hardware)
-        self._options = _CONNECTOR_OPTIONS | options
+        self._options = options if hardware.host.is_detailed else _CONNECTOR_OPTIONS | options
         # One worker with tiny blocks stands for all ranks.
         byte_share = hardware.host.gpus / hardware.host.scale
         adapter_options._BYTES_PER_SECOND *= byte_share
         worker_loads._PROGRESS_BYTES *= byte_share
-        folder = self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm"))
-        self._clock = SharedClock(folder)
-        start_node = functools.partial(self._start_node, folder, node_options)
-        self._nodes = list(map(start_node, range(len(hardware.links))))
-        self._frozen: set[int] = set()
-        self._written = [0] * len(self._nodes)  # blocks
-        hardware.events.start(self._follow_writes())
-
-    def _start_node(self, folder: str, options: Sequence[str], host: int) -> LocalNode:
-        sizes = self._hardware.host
-        tiers = {"dram": sizes.dram_mib << 20, "nvme": sizes.data_file_mib << 20}
-        self._clock.enter_host(host)
-        node = LocalNode(
-            *("--node-id", f"node-{host}", "--data-directory", f"{folder}/{host}"),
-            *(f"--{tier}-bytes={size >> 20}MiB" for tier, size in tiers.items()),
-            *_NODE_OPTIONS,
-            *options,
-        )
-        self.callback(node.kill)
-        self._clock.processes.append(node.process.pid)
-        metrics = scrape(node.metrics_port)
-        for tier, size in tiers.items():
-            capacity = metrics.value(f'terrace_storage_capacity_bytes{{tier="{tier}"}}')
-            if abs(capacity / size - 1) > _CAPACITY_TOLERANCE:
-                raise RuntimeError(f"a node has {capacity:.0f} bytes of {tier}, its peers {size}")
-        return node
+        with contextlib.ExitStack() as stack:
+            self._cluster = stack.enter_context(Cluster(hardware))
+            self._cluster.start(node_options)
+            self.push(stack.pop_all())
 
     def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
         """The engine ends with the process, because its shutdown would wait for the clock."""
-        self._clock.enter_host(host)
-        engine = start_engine(self._hardware.host, rig.terrace(self._nodes, **self._options))
-        endpoints = [node.endpoint for node in self._nodes]
-        return engine, _Connector(self._hardware, self._clock, engine, host, endpoints)
+        clock = self._cluster.clock
+        nodes = self._cluster.nodes
+        clock.enter_host(host)
+        engine = start_engine(self._hardware.host, rig.terrace(nodes, **self._options))
+        endpoints = [node.endpoint for node in nodes]
+        return engine, _Connector(self._hardware, clock, engine, host, endpoints)
 
-    def _follow_writes(self) -> Process:
-        while True:
-            yield self._hardware.events.now + _WRITE_PERIOD_SECONDS
-            self._clock.publish()
-            self._charge_writes()
-
-    def _charge_writes(self) -> None:
-        for host, node in enumerate(self._nodes):
-            if host not in self._frozen:
-                written = int(scrape(node.metrics_port).total("terrace_storage_demotions_total"))
-                size = (written - self._written[host]) * self._hardware.host.block_bytes
-                self._hardware.links[host].drive.add(None, size)
-                self._written[host] = written
-
-    def written_blocks(self) -> int:
-        self._charge_writes()
-        return sum(self._written)
+    def counters(self) -> collections.Counter[str]:
+        return self._cluster.counters()
 
     def freeze(self, host: int) -> None:
-        self._frozen.add(host)
-        self._nodes[host].freeze()
+        self._cluster.freeze(host)

@@ -18,7 +18,7 @@ from terrace.engines.late_nodes import holder_of
 
 from fleet_parts.caches import Hardware
 from fleet_parts.events import Callback
-from fleet_parts.hosts import DRIVE_RATE, NETWORK_RATE
+from fleet_parts.hosts import BUCKET_RATE, DRIVE_RATE, NETWORK_RATE
 from fleet_parts.links import Transfer
 from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
@@ -101,8 +101,8 @@ class SimulatedLoads:
     def _seconds_alone(self, result: terrace.Result, node: int) -> float:
         host = self._hardware.host
         rate = host.pcie_rate if node == self._host else NETWORK_RATE
-        from_drive = result.tier_bytes["nvme"]
-        return host.scale * ((result.bytes - from_drive) / rate + from_drive / DRIVE_RATE)
+        rates = {"dram": rate, "nvme": DRIVE_RATE, "shared": BUCKET_RATE}
+        return host.scale * sum(result.tier_bytes[tier] / rates[tier] for tier in SIMULATED_TIERS)
 
     def _load_named(
         self, batches: Sequence[terrace.NamedBlocks], *, behind: _Load | None, **options: Any
@@ -161,7 +161,8 @@ class SimulatedLoads:
         node, tier = load.source
         own = self._hardware.links[self._host]
         holder = self._hardware.links[node]
-        links = [own.pcie, *holder.route_to(own), *([holder.drive] if tier == "nvme" else [])]
+        to_dram = {"dram": [], "nvme": [holder.drive], "shared": [holder.bucket, holder.receiving]}
+        links = [*to_dram[tier], *holder.route_to(own), own.pcie]
         size = min(load.left[tier], self._hardware.host.gpus * _PART_BYTES_PER_GPU)
         before = self._delivered[load.source]
         arrive = functools.partial(self._take_part, load, size, self._events.now, before)

@@ -10,7 +10,7 @@ from terrace.operation import TIERS
 
 from fleet_parts.shared_clock import LIBRARY
 
-SIMULATED_TIERS = ("dram", "nvme")
+SIMULATED_TIERS = ("dram", "nvme", "shared")
 _AHEAD_SECONDS = 60  # rates that are dated ahead count as new
 
 

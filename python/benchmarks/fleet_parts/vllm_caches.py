@@ -60,12 +60,30 @@ class _FileSystem:
             self.files.popitem(last=False)
 
 
+class _Bucket:
+    """As _FileSystem. It evicts nothing."""
+
+    def __init__(self, host: Host) -> None:
+        self._block_bytes = host.block_bytes
+        self.files: set[Any] = set()
+
+    def write(self, keys: Collection[Any], writer: HostLinks) -> None:
+        new = set(keys) - self.files
+        self.files |= new
+        for link in (writer.sending, writer.bucket):
+            link.add(None, len(new) * self._block_bytes)
+
+    def read(self, keys: Collection[Any], reader: HostLinks, on_end: Callback) -> None:
+        size = len(keys) * self._block_bytes
+        Transfer({reader.bucket: size, reader.receiving: size}, on_end)
+
+
 class _FileTier(SecondaryTierManager):
     """In place of vLLM's tier `fs`. Like that, it answers a request's first lookup a step later."""
 
     medium = Medium.STORAGE
     # A subclass for each engine has these, because vLLM makes the instance.
-    file_system: _FileSystem
+    file_system: _FileSystem | _Bucket
     links: HostLinks
     hooks: CacheHooks
 
@@ -105,6 +123,12 @@ class _FileTier(SecondaryTierManager):
 
     def drain_jobs(self) -> None:
         """Only a reset calls it."""
+
+
+def _add_tier(name: str, **attributes: Any) -> None:
+    """For the next engine."""
+    tier = type("FileTier", (_FileTier,), attributes)
+    SecondaryTierFactory._registry[name] = lambda: tier
 
 
 class _LazyWorker:
@@ -190,6 +214,7 @@ class VllmCache(caches.Cache):
             self._file_systems = [_FileSystem(hardware.host, [each]) for each in hardware.links]
         elif name == caches.SHARED_DRIVES:
             self._file_systems = [_FileSystem(hardware.host, hardware.links)] * len(hardware.links)
+        self._bucket = _Bucket(hardware.host)
         skip_copies_of_offloading()
         simple_cpu_offload_connector.SimpleCPUOffloadWorker = _LazyWorker
 
@@ -201,16 +226,18 @@ class VllmCache(caches.Cache):
             transfer["kv_connector"] = "SimpleCPUOffloadConnector"
             options["lazy_offload"] = True
         if self._file_systems:
-            links = self._hardware.links[host]
-            parts = {"file_system": self._file_systems[host], "links": links, "hooks": hooks}
-            tier = type("FileTier", (_FileTier,), parts)
-            SecondaryTierFactory._registry["simulated"] = lambda: tier
+            tiers: dict[str, _FileSystem | _Bucket] = {"drives": self._file_systems[host]}
+            if self._hardware.has_bucket:
+                tiers["bucket"] = self._bucket
+            for name, files in tiers.items():
+                _add_tier(name, file_system=files, links=self._hardware.links[host], hooks=hooks)
             options["spec_name"] = "TieringOffloadingSpec"
-            options["secondary_tiers"] = [{"type": "simulated"}]
+            options["secondary_tiers"] = [{"type": name} for name in tiers]
             options["tier_poll_interval_s"] = 0  # no thread polls in real time
         engine = self.enter_context(start_engine(self._hardware.host, transfer))
         hooks.attach(engine)
         return engine, hooks
 
-    def written_blocks(self) -> int:
-        return sum(each.written_blocks for each in set(self._file_systems))
+    def counters(self) -> collections.Counter[str]:
+        written = sum(each.written_blocks for each in set(self._file_systems))
+        return collections.Counter(blocks_written=written, blocks_to_bucket=len(self._bucket.files))

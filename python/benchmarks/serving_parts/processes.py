@@ -51,7 +51,10 @@ def apart(call: Callable[..., T], *given: Any) -> T:
     if (child := os.fork()) == 0:
         try:
             with open(write, "wb") as pipe:
-                pickle.dump(call(*given), pipe)
+                try:
+                    pickle.dump(call(*given), pipe)
+                except bench_report.Unmeasurable as problem:
+                    pickle.dump(problem, pipe)
         except BaseException:
             traceback.print_exc()
         finally:
@@ -63,4 +66,6 @@ def apart(call: Callable[..., T], *given: Any) -> T:
     if not data:
         raise bench_report.Unmeasurable("an engine has failed; see above")
     result: T = pickle.loads(data)
+    if isinstance(result, bench_report.Unmeasurable):
+        raise result
     return result

@@ -45,6 +45,7 @@ _WORKER_HOOKS = """handle_preemptions bind_connector_metadata start_load_kv wait
 class Model:
     windows: tuple  # of each layer, in tokens; None: full attention
     head_bytes: int = 1  # of K or V, for each token
+    layers_without_kv: int = 0  # they only have weights
 
     def token_bytes(self):
         """In a block of one group."""
@@ -161,7 +162,10 @@ class Engine:
         caches = core.EngineCore._initialize_kv_caches(engine, self.config)
         (of_ranks,) = executor.initialize_from_config.call_args.args
         if self.config.kv_transfer_config is not None:
-            self.workers = [Worker(self.config, *each, layers) for each in enumerate(of_ranks)]
+            self.workers = [
+                Worker(self.config, *each, layers, model.layers_without_kv)
+                for each in enumerate(of_ranks)
+            ]
         return caches
 
     def _timed(self, name, call, *given):

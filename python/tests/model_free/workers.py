@@ -26,7 +26,7 @@ class _Attention(torch.nn.Module):
 class Worker:
     """Terrace finds it among its callers, by `model_runner` and get_model()."""
 
-    def __init__(self, config, rank, caches, layers):
+    def __init__(self, config, rank, caches, layers, layers_without_kv=0):
         """`layers`: by name, vLLM's description of each."""
         self.model_runner, self._has_run = types.SimpleNamespace(), False
         own = copy.copy(config)
@@ -41,6 +41,7 @@ class Worker:
             name: _Attention(specs[name].num_kv_heads, specs[name].head_size) for name in layers
         }
         self._model = torch.nn.ModuleList(modules.values())
+        self._model.extend(_Attention(0, 0) for _ in range(layers_without_kv))
         config.compilation_config.static_forward_context.update(modules)
         self.tensors = allocate_kv_cache(
             caches, torch.device("cpu"), config.cache_config.get_resolved_kv_cache_layout(),

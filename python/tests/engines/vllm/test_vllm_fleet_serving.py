@@ -35,10 +35,11 @@ def generated_trace():
 def test_busy_replicas_compute_no_stored_token_and_copy_no_conversation(tmp_path):
     trace = tmp_path / "generated.kvt"
     trace.write_text("\n".join(generated_trace()))
-    case = "--models 8b --routers in-turn --users 16 --seconds 100 --rounds 1 --json"
+    case = "--models 8b --routers in-turn --users 16 --seconds 100 --fill 0 --rounds 1 --json"
     command = [sys.executable, BENCHMARK, trace, *case.split(), "--caches", "terrace", "unlimited"]
     report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
     figures = {name.rpartition(", ")[2]: value for name, value in report["figures"].items()}
     assert figures["terrace: loads_plain"] > 30, figures
+    assert figures["terrace: controller_reports"] > 0, figures
     assert figures["terrace: computed"] <= 1.03 * figures["unlimited: computed"], figures
     assert 0 < figures["terrace: blocks_written"] <= 1.1 * figures["terrace: blocks_saved"], figures

@@ -1,0 +1,40 @@
+"""What the runs of one case have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from fleet_parts.hosts import HOSTS, Host
+
+# They meet the first host when the measurement begins.
+EVENTS = ("none", "restart", "new-replica", "slow-drive", "frozen-node")
+HITS = "hits"
+HALF_MISSES = "half-misses"
+NO_REUSE = "no-reuse"
+GENERATED = (HITS, HALF_MISSES, NO_REUSE)
+
+
+@dataclass(frozen=True)
+class Case:
+    traffic: str  # one of GENERATED, or the path of a trace
+    model: str
+    router: str
+    event: str
+    replicas: int
+    users: int  # for each replica
+    seconds: float  # of the measurement
+    fill: float  # the share of the drives that ended sessions of a trace have filled before
+    has_bucket: bool
+    node_options: Sequence[str]
+
+    @property
+    def host(self) -> Host:
+        """Without reuse, the connector's CPU time is all that differs from an engine alone."""
+        host = HOSTS[self.model]
+        return host.in_detail() if self.traffic == NO_REUSE else host
+
+    @property
+    def first_replica(self) -> int:
+        """That has requests before the measurement."""
+        return 1 if self.event == "new-replica" else 0

@@ -1,0 +1,119 @@
+"""A real controller, and a real node on each simulated host."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import pathlib
+import tempfile
+from collections.abc import Sequence
+
+import bench_report
+from support.metrics import scrape
+from terrace.local_node import LocalNode
+
+from fleet_parts.caches import Hardware
+from fleet_parts.events import Process
+from fleet_parts.shared_clock import SharedClock
+
+_CAPACITY_TOLERANCE = 0.03
+_HEARTBEAT_SECONDS = 1
+_WRITE_PERIOD_SECONDS = 10  # between two looks at what the nodes have written
+# These only save the benchmark's own time.
+_NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
+_BUCKET_SIZE = "8GiB"  # no run fills it
+
+
+class Cluster(contextlib.ExitStack):
+    def __init__(self, hardware: Hardware) -> None:
+        super().__init__()
+        self._hardware = hardware
+        self._folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        self.clock = SharedClock(str(self._folder))
+        self.nodes: list[LocalNode] = []  # by host
+        self._frozen: set[int] = set()
+        self._written = [collections.Counter[str]() for _ in hardware.links]  # by host
+
+    def start(self, node_options: Sequence[str]) -> None:
+        """Raises Unmeasurable if a node refuses these options, or they change its sizes."""
+        self._controller = self._start_server(program="terrace-controller")
+        options = [*_NODE_OPTIONS, "--join", self._controller.endpoint]
+        if self._hardware.has_bucket:
+            bucket = self._folder / "bucket"
+            bucket.mkdir()
+            options += ["--shared-directory", str(bucket), "--shared-bytes-max", _BUCKET_SIZE]
+        for host in range(len(self._hardware.links)):
+            self.nodes.append(self._start_node(host, [*options, *node_options]))
+        self._hardware.events.start(self._let_heartbeats_pass())
+        self._hardware.events.start(self._follow_writes())
+
+    def _start_server(self, *options: str, program: str = "terraced") -> LocalNode:
+        try:
+            server = LocalNode(*options, program=program)
+        except RuntimeError as error:
+            raise bench_report.Unmeasurable(error) from None
+        self.callback(server.kill)
+        self.clock.processes.append(server.process.pid)
+        return server
+
+    def _start_node(self, host: int, options: Sequence[str]) -> LocalNode:
+        sizes = self._hardware.host
+        tiers = {"dram": sizes.dram_mib << 20, "nvme": sizes.data_file_mib << 20}
+        name = f"node-{host}"
+        self.clock.enter_host(host)
+        node = self._start_server(
+            *("--node-id", name, "--failure-domain", name),
+            *("--data-directory", str(self._folder / name)),
+            *(f"--{tier}-bytes={size >> 20}MiB" for tier, size in tiers.items()),
+            *options,
+        )
+        metrics = scrape(node.metrics_port)
+        for tier, size in tiers.items():
+            capacity = metrics.value(f'terrace_storage_capacity_bytes{{tier="{tier}"}}')
+            if abs(capacity / size - 1) > _CAPACITY_TOLERANCE:
+                raise bench_report.Unmeasurable(
+                    f"a node has {capacity:.0f} bytes of {tier}, but vLLM's tiers have {size}"
+                )
+        return node
+
+    def _let_heartbeats_pass(self) -> Process:
+        """After a longer leap of the clock, the controller would take the nodes for silent."""
+        while True:
+            self.clock.publish()
+            self.clock.settle_with_controller()
+            yield self._hardware.events.now + _HEARTBEAT_SECONDS
+
+    def _follow_writes(self) -> Process:
+        while True:
+            yield self._hardware.events.now + _WRITE_PERIOD_SECONDS
+            self._charge_writes()
+
+    def _charge_writes(self) -> None:
+        if self._hardware.host.is_detailed:  # its objects are not whole blocks
+            return
+        for host, links in enumerate(self._hardware.links):
+            if host in self._frozen:
+                continue
+            metrics = scrape(self.nodes[host].metrics_port)
+            for name, metric, route in (
+                ("blocks_written", "demotions", [links.drive]),
+                ("blocks_to_bucket", "shared_publishes", [links.sending, links.bucket]),
+            ):
+                total = int(metrics.total(f"terrace_storage_{metric}_total"))
+                new = total - self._written[host][name]
+                self._written[host][name] = total
+                for link in route:
+                    link.add(None, new * self._hardware.host.block_bytes)
+
+    def counters(self) -> collections.Counter[str]:
+        self._charge_writes()
+        metrics = scrape(self._controller.metrics_port)
+        of_controller = collections.Counter(
+            controller_reports=int(metrics.total("terrace_controller_reports_total")),
+            cluster_views=int(metrics.total("terrace_controller_cluster_epoch")),
+        )
+        return sum(self._written, of_controller)
+
+    def freeze(self, host: int) -> None:
+        self._frozen.add(host)
+        self.nodes[host].freeze()
