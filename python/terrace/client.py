@@ -287,9 +287,10 @@ class Client(Connection):
         durability: str = "memory",
         deadline: float | None = None,
         in_parts: bool = False,
+        event: int = 0,
     ) -> Operation:
         """As save_blocks(), in the way of load_named()."""
-        options = block_options(stream, 0, deadline, durability)
+        options = block_options(stream, event, deadline, durability)
         options.in_parts = in_parts
         return self._submit("save_named", None, pack_batches(batches), len(batches), options)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -31,6 +32,18 @@ _CONNECTOR_OPTIONS = {"head_groups": 1, "load_ring_mib": 8}
 _LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
 
 
+class _CpuTime:
+    def __init__(self, thread: threading.Thread) -> None:
+        self._clock = time.pthread_getcpuclockid(thread.ident)
+        self._taken = time.clock_gettime(self._clock)
+
+    def take(self) -> float:
+        """The thread's seconds since the last call."""
+        before = self._taken
+        self._taken = time.clock_gettime(self._clock)
+        return self._taken - before
+
+
 class _Connector(CacheHooks):
     """Puts the simulated links between one engine's connector and the nodes."""
 
@@ -47,7 +60,8 @@ class _Connector(CacheHooks):
         self._engine = engine
         self._own = hardware.links[host]
         self._side = side = engine.connector._scheduler
-        worker_client = engine.workers[0].connector._worker._caches.client
+        worker = engine.workers[0].connector._worker
+        worker_client = worker._caches.client
         until(lambda: side._service.groups, "the scheduler has opened its namespaces")
         for client in side._client, worker_client:
             _check_connections(client, endpoints[host], len(endpoints))
@@ -68,32 +82,26 @@ class _Connector(CacheHooks):
         self._real_prefetch = side._service.prefetch
         side._service.prefetch = self._prefetch
         side._service.wait = self._wait_for_lookup
-        self._lookup_clock = time.pthread_getcpuclockid(side._tasks._thread.ident)
-        self._lookup_seconds = 0.0  # of that clock, at the last step or wait
+        self._lookup_time = _CpuTime(side._tasks._thread)
+        self._check_time = _CpuTime(worker._weights.check._thread)
         worker_client.rates = lambda: b""
 
     def _note_news(self) -> None:
         self.has_news = True
 
-    def _take_lookup_seconds(self) -> float:
-        """The CPU time of the lookup thread since the last call."""
-        before = self._lookup_seconds
-        self._lookup_seconds = time.clock_gettime(self._lookup_clock)
-        return self._lookup_seconds - before
-
     def _wait_for_lookup(self, holds: Callable[[], bool], seconds_max: float) -> bool:
-        """The scheduler pays for the lookup, and not for the benchmark's way to wait."""
+        """The scheduler pays for the whole lookup, and not for the benchmark's way to wait."""
         began = time.thread_time()
         self._clock.settle()
         self._engine.costs["scheduler"] -= time.thread_time() - began
         has_come = holds()
-        seconds = self._take_lookup_seconds() + _LOOKUP_SECONDS if has_come else seconds_max
-        self._engine.costs["scheduler"] += min(seconds, seconds_max)
+        seconds = self._lookup_time.take() + _LOOKUP_SECONDS if has_come else seconds_max
+        self._engine.costs["scheduler"] += seconds
         return has_come
 
     def before_step(self, *, has_waiting: bool) -> None:
         self._has_waiting = has_waiting
-        self._take_lookup_seconds()
+        self._lookup_time.take()
         self._clock.publish()
         if has_waiting:
             rates = self._rates.text(self._hardware.host.scale, self._hardware.events.now)
@@ -110,6 +118,8 @@ class _Connector(CacheHooks):
                 link.add(None, len(save.blocks.ids) * self._hardware.host.block_bytes)
         if metadata.has_work or self._has_waiting:
             self._clock.settle()
+        # As if that thread always held the GIL. It delays the next step.
+        self._engine.costs["worker"] += self._check_time.take()
         self.has_news |= bool(metadata.loads or self._side._jumps.loads)
         return self._loads.begin_step(begins, seconds)
 

@@ -108,8 +108,11 @@ class WeightSamples:
 
     def _read_bytes(self) -> Iterator[torch.Tensor]:
         for device, views in self._views.items():
-            stream = self._streams.get(device)
-            with contextlib.nullcontext() if stream is None else torch.cuda.stream(stream):
+            with contextlib.ExitStack() as stack:
+                if (stream := self._streams.get(device)) is not None:
+                    # A new thread has device 0. Returning to its stream would make a context there.
+                    stack.enter_context(torch.cuda.device(device))
+                    stack.enter_context(torch.cuda.stream(stream))
                 read = torch.cat(views).cpu()
             yield read
 

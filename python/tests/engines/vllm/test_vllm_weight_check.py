@@ -1,6 +1,9 @@
 """The check of the weights runs beside the model, and no KV passes it unchecked."""
 
 import contextlib
+import os
+import subprocess
+import sys
 import threading
 
 import pytest
@@ -162,6 +165,21 @@ def test_an_engine_sleeps_only_after_the_check(own_node, gate):
         engine.workers[0].connector.unregister_kv_caches()
         assert gate.is_set()
     assert is_stored(own_node)
+
+
+def test_checks_go_on_after_the_main_thread():
+    program = """if True:
+        import threading
+        from terrace.engines.vllm_connector.worker.weight_check import WeightCheck
+
+        def serve(check):
+            threading.main_thread().join()
+            print(check.if_passed(lambda: threading.current_thread().name).result())
+
+        threading.Thread(target=serve, args=[WeightCheck()]).start()"""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    output = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True)
+    assert output.endswith("terrace-weights\n")
 
 
 @forked

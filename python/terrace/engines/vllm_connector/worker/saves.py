@@ -7,7 +7,6 @@ client, so no node gets KV before its check has passed.
 from __future__ import annotations
 
 import contextlib
-import functools
 import itertools
 import logging
 import time
@@ -81,7 +80,7 @@ class Saves:
         return filter(None, map(_Saving.operation, self._in_flight))
 
     def start(self, step: int, saves: Sequence[Save], may_save: Callable[[Save], bool]) -> None:
-        """Starts one gather after the newest check, behind the engine's work until then."""
+        """Starts one gather after the newest check, behind the engine's work so far."""
         with self._guard:
             if self._start(step, saves, may_save):
                 return
@@ -103,12 +102,14 @@ class Saves:
         blocks = {index: len(save.blocks.ids) for index, (_, save) in own.items()}
         if time.monotonic() >= self._paused_until and len(self._in_flight) < _SAVES_MAX:
             size = sum(blocks[i] * cache.saved_block_bytes for i, (cache, _) in own.items())
-            submit = functools.partial(
-                caches.client.save_named,
-                [cache.batch_to_save(save) for cache, save in own.values()],
-                stream=caches.stream(),
-                deadline=self._options.store_seconds(size),
-            )
+            batches = [cache.batch_to_save(save) for cache, save in own.values()]
+            deadline = self._options.store_seconds(size)
+            event = caches.record_event()
+
+            def submit() -> terrace.Operation:
+                handle = 0 if event is None else event.cuda_event
+                return caches.client.save_named(batches, event=handle, deadline=deadline)
+
             self._in_flight.append(_Saving(step, self._check.if_passed(submit), blocks, refused))
             return True
         self._statistics.add("blocks_save_failed", sum(blocks.values()))
@@ -121,7 +122,8 @@ class Saves:
             if (operation := saving.operation()) is None:
                 self._results.append(self._refusal_of(saving))
             else:
-                self._results.append(self._result_of(saving, operation.wait()))
+                assert operation.result is not None
+                self._results.append(self._result_of(saving, operation.result))
         results, self._results = self._results, []
         return results
 

@@ -46,6 +46,11 @@ class WorkerCaches:
         on_gpu = self.device.type == "cuda"
         return int(torch.cuda.current_stream(self.device).cuda_stream) if on_gpu else 0
 
+    def record_event(self) -> torch.cuda.Event | None:
+        """Behind the engine's work so far. None: the device has no streams."""
+        on_gpu = self.device.type == "cuda"
+        return torch.cuda.current_stream(self.device).record_event() if on_gpu else None
+
     def info(self) -> WorkerInfo:
         own, legacy = (
             [shard.spec for cache in each.values() for shard in cache.shards]
