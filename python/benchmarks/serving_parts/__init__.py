@@ -1,1 +1,1 @@
-"""The parts of serving.py. connector_cost.py shares its processes."""
+"""The parts of serving.py. connector_cost.py and fleet_serving.py share its processes."""
