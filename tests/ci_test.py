@@ -64,6 +64,7 @@ class Checkout(unittest.TestCase):
     def setUp(self):
         self.home = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory(suffix=" x")))
         self.root = self.home / "checkout"
+        self.commit_time = 1_700_000_000
         for name in matching(RUNNER, all_files()):
             (self.root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, self.root / name)
@@ -95,7 +96,9 @@ class Checkout(unittest.TestCase):
         environment = self.variables(**variables)
         return subprocess.check_output(command, cwd=self.root, env=environment, text=True).strip()
 
-    def commit(self, *changed, **variables):
+    def commit(self, *changed, hours_later=24, **variables):
+        self.commit_time += hours_later * 3600
+        variables.setdefault("GIT_COMMITTER_DATE", f"{self.commit_time} +0000")
         for name in changed:
             self.write(name, os.urandom(8).hex())
         self.git("add", "--all")
@@ -149,6 +152,13 @@ class PlainRunTest(Checkout):
         self.assertEqual(self.ci(), (0, ["tests", "sglang"]))
         self.assertEqual(self.ci(), (0, ["tests", "timed"]))
         self.assertNotIn("put off:", self.output)
+
+    def test_the_last_commit_of_a_change_does_not_push_out_the_suites_of_its_first(self):
+        self.commit("node/a")
+        self.commit("vllm/a", hours_later=3)
+        self.commit("sglang/a", hours_later=2)
+        self.assertEqual(self.ci(), (0, ["tests", "vllm"]))
+        self.assertIn("to run what was put off: .ci/run sglang timed\n", self.output)
 
     def test_the_step_that_passed_longest_ago_fills_the_time(self):
         order = ["sglang", "timed", "vllm"]
@@ -321,6 +331,12 @@ class ReleaseTest(Checkout):
         self.assertIn("not recorded: sglang", self.output)
         self.assertEqual(self.ci("release"), (0, ["tests", "sglang"]))
 
+    def test_a_record_of_a_newer_checkout_counts(self):
+        self.ci("release")
+        (record,) = self.home.glob(".cache/terrace/checks/vllm/*.json")
+        record.write_text(json.dumps(json.loads(record.read_text()) | {"new_field": 1}))
+        self.assertEqual(self.ci("release"), (0, []))
+
     def test_a_damaged_record_repeats_its_step(self):
         self.ci("release")
         (record,) = self.home.glob(".cache/terrace/checks/vllm/*.json")
@@ -405,6 +421,12 @@ class BudgetTest(unittest.TestCase):
         self.assertTrue(plan.still_fits(changed, [build], 55, 40))
         self.assertTrue(plan.still_fits(plan.Standing(step), [build], 30, 40))
         self.assertFalse(plan.still_fits(plan.Standing(step), [build], 31, 40))
+
+    def test_a_guess_counts_twice_also_when_its_step_is_about_to_start(self):
+        step = Step("old", Level.LONG, "", (), (), minutes=10, needs=frozenset(), estimated=True)
+        changed = plan.Standing(step, has_changed=True)
+        self.assertTrue(plan.still_fits(changed, [], 45, 40))
+        self.assertFalse(plan.still_fits(changed, [], 46, 40))
 
 
 @functools.cache

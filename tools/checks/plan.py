@@ -36,7 +36,7 @@ class Standing:
     last_pass: Record | None = None
     failure: Record | None = None  # that no pass has made up for
     has_changed: bool = False  # its subject
-    change_age: float = math.inf  # the commits since the last change of its subject
+    change_age: float = math.inf  # of its subject's last change: see history.change_ages
 
     @property
     def reason(self) -> Reason:
@@ -45,6 +45,23 @@ class Standing:
         if self.failure:
             return Reason.FAILED
         return Reason.CHANGED if self.has_changed else Reason.SPARE_TIME
+
+    @property
+    def is_guess(self) -> bool:
+        """Whether nothing confirms the minutes of this long step."""
+        return self.step.level == Level.LONG and self.step.estimated and not self.last_pass
+
+    @property
+    def minutes(self) -> float:
+        return self.step.minutes * (_ESTIMATE_FACTOR if self.is_guess else 1)
+
+    def warm_minutes(self, built: Iterable[Build]) -> float:
+        """Of the step, and of those of its builds that the run has not made yet."""
+        return self.minutes + sum(build.warm_minutes for build in self.step.needs.difference(built))
+
+    def cold_minutes(self, built: Iterable[Build]) -> float:
+        """The same, if no cache has those builds."""
+        return self.minutes + sum(build.cold_minutes for build in self.step.needs.difference(built))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,7 +75,7 @@ def standing_of(
     step: Step, hashes: Hashes, records: Sequence[Record], change_ages: Mapping[str, int]
 ) -> Standing:
     """records: the step's, the oldest first. change_ages: by file that differs from the last
-    release, the commits since its last change."""
+    release, the age of its last change."""
     passes = [record for record in records if record.outcome == Outcome.PASSED]
     present = next((record for record in records if record.inputs == hashes.inputs), None)
     # Neither a pass of an older commit nor one of chosen tests makes up for a failure.
@@ -92,16 +109,6 @@ def _urgency(standing: Standing, commit: str) -> tuple[object, ...]:
     return standing.reason, standing.has_passed, last_pass_time, lot
 
 
-def warm_minutes(step: Step, built: Iterable[Build]) -> float:
-    """Of the step, and of those of its builds that the run has not made yet."""
-    return step.minutes + sum(build.warm_minutes for build in step.needs.difference(built))
-
-
-def cold_minutes(step: Step, built: Iterable[Build]) -> float:
-    """The same, if no cache has those builds."""
-    return step.minutes + sum(build.cold_minutes for build in step.needs.difference(built))
-
-
 def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str) -> Plan:
     """Takes the level always, and then each step that still fits, the most urgent first."""
     chosen = []
@@ -110,15 +117,12 @@ def make_plan(standings: Iterable[Standing], budget_minutes: float, commit: str)
     total = 0.0
     for standing in sorted(standings, key=lambda each: _urgency(each, commit)):
         step = standing.step
-        minutes = warm_minutes(step, built)
-        is_guess = step.level == Level.LONG and step.estimated and not standing.last_pass
-        if is_guess:
-            minutes += (_ESTIMATE_FACTOR - 1) * step.minutes
+        minutes = standing.warm_minutes(built)
         if standing.reason == Reason.ALWAYS:
             obstacle = ""
         elif step.known_failure:
             obstacle = f"it is known to fail: {step.known_failure}"
-        elif is_guess and standing.reason == Reason.SPARE_TIME:
+        elif standing.is_guess and standing.reason == Reason.SPARE_TIME:
             continue
         elif total + minutes > budget_minutes * _PLANNED_SHARE:
             obstacle = f"its {minutes:.0f} minutes do not fit"
@@ -139,7 +143,7 @@ def still_fits(
     """Whether a chosen step may start. Compiling or a slow machine may have used up its time."""
     if standing.reason == Reason.ALWAYS:
         return True
-    if elapsed_minutes + cold_minutes(standing.step, built) > budget_minutes + COMPILING_MINUTES:
+    if elapsed_minutes + standing.cold_minutes(built) > budget_minutes + COMPILING_MINUTES:
         return False
     is_due = standing.reason != Reason.SPARE_TIME
-    return is_due or elapsed_minutes + warm_minutes(standing.step, built) <= budget_minutes
+    return is_due or elapsed_minutes + standing.warm_minutes(built) <= budget_minutes

@@ -40,6 +40,14 @@ class Record:
     is_filtered: bool = False  # a variable may have chosen only some tests
 
 
+def _parse_record(text: str) -> Record:
+    """Ignores the fields that a newer checkout has added."""
+    stored = json.loads(text)
+    names = (field.name for field in dataclasses.fields(Record))
+    known = {name: stored[name] for name in names if name in stored}
+    return Record(**known | {"outcome": Outcome(known["outcome"])})
+
+
 def _write(path: pathlib.Path, value: object) -> None:
     """Another run never reads half of the file."""
     partial = path.with_suffix(f".{os.getpid()}")
@@ -67,8 +75,7 @@ class Records:
         found = []
         for path in (self._folder / step).glob("*.json"):
             try:
-                fields = json.loads(path.read_text())
-                found.append(Record(**fields | {"outcome": Outcome(fields["outcome"])}))
+                found.append(_parse_record(path.read_text()))
             except FileNotFoundError:
                 continue  # another run has deleted it
             except (KeyError, TypeError, ValueError):

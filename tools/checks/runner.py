@@ -12,7 +12,7 @@ from dev.source_graph import ROOT
 
 from checks import reports
 from checks.inputs import Snapshot, has_test_filter
-from checks.plan import COMPILING_MINUTES, Plan, Reason, Standing, cold_minutes, still_fits
+from checks.plan import COMPILING_MINUTES, Plan, Reason, Standing, still_fits
 from checks.process import run_command
 from checks.records import Outcome, Record, Records
 from checks.release import audit
@@ -82,7 +82,7 @@ class Runner:
     def run_step(self, standing: Standing, minutes_left: float | None = None) -> None:
         """minutes_left: until the end of the run, if it has a budget."""
         step = standing.step
-        expected_minutes = cold_minutes(step, self._built)
+        expected_minutes = standing.cold_minutes(self._built)
         limit_minutes = minutes_left or max(_LIMIT_FACTOR * expected_minutes, _LEAST_LIMIT_MINUTES)
         seed = _seed_for(standing)
         with_seed = f", TERRACE_SEED={seed}" if "$seed" in step.command else ""
