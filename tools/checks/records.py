@@ -45,7 +45,8 @@ def _parse_record(text: str) -> Record:
     stored = json.loads(text)
     names = (field.name for field in dataclasses.fields(Record))
     known = {name: stored[name] for name in names if name in stored}
-    return Record(**known | {"outcome": Outcome(known["outcome"])})
+    known["outcome"] = Outcome(known["outcome"])
+    return Record(**known)
 
 
 def _write(path: pathlib.Path, value: object) -> None:
