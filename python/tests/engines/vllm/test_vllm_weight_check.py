@@ -18,6 +18,7 @@ from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
 from model_free.stepper import Stepper, fix_timers
 from terrace.engines.identity.weights import WeightSamples
+from terrace.engines.vllm_connector.worker import worker
 from vllm_checks import PATIENT, forked, vllm_log
 from vllm_reuse import random_tokens
 
@@ -49,9 +50,10 @@ def close_briefly(gate):
 
 
 @contextlib.contextmanager
-def started(node, errors=0):
+def started(node, errors=0, **arguments):
     transfer = terrace([node], **PATIENT)
-    with Stepper(Model((None,)), transfer, [node], blocks=300, max_model_len=4096) as engine:
+    arguments |= {"blocks": 300, "max_model_len": 4096}
+    with Stepper(Model((None,)), transfer, [node], **arguments) as engine:
         Patterns(engine)
         engine.serve(engine.request([1]))  # so that it knows its weights
         engine.drain()
@@ -154,6 +156,27 @@ def test_weights_that_only_move_end_no_saves(own_node, gate):
         replace_weights(engine, factor=1)
         compute_prompt(engine)
     assert is_stored(own_node)
+
+
+@forked
+def test_the_step_after_a_move_is_checked_too(own_node, gate):
+    with vllm_log() as log, started(own_node, max_num_batched_tokens=STORED_TOKENS // 2) as engine:
+        replace_weights(engine, factor=1)
+        compute_prompt(engine)
+        negate_weights(engine)
+        engine.step()
+        assert last_metadata(engine).prepares_saves
+        assert not last_metadata(engine).identify
+        negate_weights(engine)
+    assert any("stores nothing until the prefix cache is reset" in line for line in log), log
+    assert not is_stored(own_node)
+
+
+@forked
+def test_a_worker_that_cannot_open_its_caches_keeps_no_thread(own_node, monkeypatch):
+    monkeypatch.setattr(worker, "open_caches", lambda *_: 1 / 0)
+    with Stepper(Model((None,)), terrace([own_node]), [own_node], blocks=300, max_model_len=4096):
+        assert "terrace-weights" not in {thread.name for thread in threading.enumerate()}
 
 
 @forked

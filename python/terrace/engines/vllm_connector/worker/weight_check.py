@@ -34,7 +34,7 @@ class WeightCheck:
         self.newest = self._submit(lambda: True)  # its result: whether the check has passed
 
     def fail(self, *, other_bytes: bool) -> None:
-        """Until reset(). other_bytes=False: the weights may only have moved."""
+        """Until reset(). other_bytes=False: the weights may only have moved, so checks go on."""
         self.has_failed = True
         if other_bytes:
             self.has_seen_other_bytes = True
@@ -45,11 +45,11 @@ class WeightCheck:
 
     def _compare(self, samples: WeightSamples) -> bool:
         try:
-            if not self.has_failed and samples.were_written():
+            if not self.has_seen_other_bytes and samples.were_written():
                 self.fail(other_bytes=True)
         except Exception as error:
             self._error = error
-            self.fail(other_bytes=False)
+            self.fail(other_bytes=True)
         return not self.has_failed
 
     def if_passed(self, call: Callable[[], T]) -> futures.Future[T | None]:

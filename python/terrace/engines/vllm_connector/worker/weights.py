@@ -45,9 +45,10 @@ class Weights:
     def look(self) -> None:
         """Begins a check. The engine must not sleep. The model must not run, because offloaded
         layers then have other parameters."""
-        if not self.changed and self._samples.were_moved():
+        if not self.check.has_seen_other_bytes and self._samples.were_moved():
             moved = WeightSamples(self._models, self._moving)
             self.check.fail(other_bytes=not moved.have_bytes_of(self._samples))
+            self._samples = moved
         self.check.begin(self._samples)
 
     def identify(self, cache_empty: bool) -> str:

@@ -6,6 +6,7 @@ stream. Only a load by layer waits for the nodes.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import logging
 import time
@@ -67,14 +68,17 @@ class WorkerSide:
 
     def register(self, config: Any, caches: Any, tensors: dict[str, Any]) -> None:
         """Takes the engine's caches, by layer. Raises OptionError."""
-        with self._features.off_if_it_fails(CACHE):
+        with self._features.off_if_it_fails(CACHE), contextlib.ExitStack() as unless_open:
             engine = Worker(config, caches, self._features)
             self._place = engine.place
-            self._weights, self._adapters = Weights(engine), Adapters(engine)
+            self._weights = Weights(engine)
+            unless_open.callback(self._weights.check.close)
+            self._adapters = Adapters(engine)
             late_layers = engine.draft_layers()
             self._caches = open_caches(
                 self._options, self._features, engine, tensors, self._weights.at_start
             )
+            unless_open.pop_all()
             self.loads.open(self._caches, late_layers, self._weights.check)
             self._saves.open(self._caches, self._weights.check)
             self._info = self._caches.info()
@@ -131,7 +135,7 @@ class WorkerSide:
         with self._guard:
             read()
             return
-        self._weights.check.fail(other_bytes=False)
+        self._weights.check.fail(other_bytes=True)
         self._features.turn_off("the connector cannot read the model's weights", CACHE)
 
     def _begin_check(self) -> None:
