@@ -106,6 +106,20 @@ def test_earlier_progress_does_not_prolong_the_wait_for_a_frozen_node(slow):
     assert result.bytes > 0
 
 
+def ratio_after_ten_loads(client, block_bytes):
+    """Of the estimated to the measured time. The estimate follows the last parts of a load, so
+    other jobs on the machine scatter it."""
+    prompt = Prompt(client, block_bytes, runs=40, run_blocks=4, tail=2)
+    ratios = []
+    for _ in range(10):
+        result = prompt.load(deadline=60).wait().check()
+        (line,) = (each for each in client.rates().splitlines() if b" dram " in each)
+        rate, delay = map(float, line.split()[4:6])
+        ratios.append((delay + result.bytes / rate) / result.elapsed)
+    print("estimated / measured:", *(f"{each:.2f}" for each in ratios))
+    return statistics.median(ratios[-5:])
+
+
 @pytest.mark.timed
 @pytest.mark.parametrize("data_path", ["shm", "tcp"])
 def test_ten_loads_show_their_rate(data_path):
@@ -113,12 +127,5 @@ def test_ten_loads_show_their_rate(data_path):
         LocalNode("--dram-bytes", "1GiB") as node,
         terrace.Client(node.endpoint, device="cpu", data_path=data_path) as client,
     ):
-        prompt = Prompt(client, 2 * MIB, runs=40, run_blocks=4, tail=2)
-        ratios = []
-        for _ in range(10):
-            result = prompt.load(deadline=60).wait().check()
-            (line,) = (each for each in client.rates().splitlines() if b" dram " in each)
-            rate, delay = map(float, line.split()[4:6])
-            ratios.append((delay + result.bytes / rate) / result.elapsed)
+        assert 0.7 < ratio_after_ten_loads(client, 2 * MIB) < 1.3
         assert (client.statistics()["bytes_from_views"] > 0) == (data_path == "shm")
-    assert 0.7 < statistics.median(ratios[-5:]) < 1.3, ratios

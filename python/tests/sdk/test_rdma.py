@@ -14,6 +14,7 @@ import rdma_links
 import stand_in
 import terrace
 from engines.lmcache.test_lmcache_connector import Driver
+from sdk.test_load_progress import ratio_after_ten_loads
 from support.waiting import until
 from terrace.engines.engine_client import EngineClient
 from terrace.engines.lmcache import TerraceConnector
@@ -95,6 +96,16 @@ def test_a_worker_of_vllm_loads_layer_by_layer(device, fault):
                 links.after_first_layer(load, layers)
         links.check_load(load.wait().check().bytes)
         assert client.statistics()["bytes_gpu_direct"] == (2 * len(stored) if driver else 0)
+
+
+@pytest.mark.timed
+def test_ten_loads_show_their_rate():
+    with (
+        LocalNode("--rdma", "true", "--shm", "false", "--dram-bytes", "128MiB") as node,
+        terrace.Client(node.endpoint, deadline=60, device="cpu", **rdma_links.OVER_RDMA) as client,
+    ):
+        assert 0.7 < ratio_after_ten_loads(client, 256 << 10) < 1.3
+        assert [each.data_path for each in client.nodes()] == ["rdma"]
 
 
 def test_the_doctor_wants_unlimited_locked_memory_for_cards(tmp_path):
