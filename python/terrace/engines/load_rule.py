@@ -18,6 +18,8 @@ IDLE_LOSS_SHARE = 0.08
 ESTIMATE_MARGIN = 2
 # A healthy node may need so long for any load.
 WAIT_SECONDS_MIN = 0.05
+# However busy the GPU is, a request waits only so long for a slow disk.
+PREFETCH_SECONDS_MAX = 120
 
 
 @dataclass(frozen=True)
@@ -26,6 +28,7 @@ class OtherRequests:
 
     computing: int = 0  # that run on the GPU, or wait for it
     loading: int = 0  # that have a load in flight
+    prefetching: int = 0  # that wait for a slow disk
 
     def __bool__(self) -> bool:
         return bool(self.computing or self.loading)
@@ -68,3 +71,16 @@ def plain_load_limits(
         return None
     link_seconds = max(max(gpu_price, 1) * compute_seconds, healthy_seconds)
     return LoadLimits(compute_seconds, link_seconds, healthy_seconds)
+
+
+def prefetch_wait_seconds(
+    memory_seconds: float, disk_seconds: float, compute_seconds: float, others: OtherRequests
+) -> float:
+    """How long a request may wait while its node reads tokens from a slow disk to DRAM. It holds no
+    GPU memory meanwhile. The times are those to load the tokens from each tier, and to compute."""
+    if not others.computing or plain_load_limits(memory_seconds, compute_seconds, others) is None:
+        return 0
+    # Without a cache, it would wait so long behind as many requests of its own size.
+    requests = 1 + others.computing + others.loading + others.prefetching
+    seconds = min(requests * compute_seconds, PREFETCH_SECONDS_MAX)
+    return seconds if disk_seconds <= seconds else 0

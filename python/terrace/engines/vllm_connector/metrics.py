@@ -29,6 +29,7 @@ COUNTERS = {
     "loads_late": "Loads that missed their deadline, or that the computed front overtook.",
     "loads_shared": "Times that a request waited for another request's load of its prefix.",
     "blocks_prefetched": "KV blocks of waiting requests that the nodes were to bring to DRAM.",
+    "prefetch_waits": "Requests that let later ones pass while a slow disk read their hits.",
     "splits_without_blocks": "Loads with a jump that lacked free blocks for some of their tokens.",
     "blocks_saved": "KV blocks stored on the nodes, also those that were there already.",
     "blocks_save_failed": "KV blocks that a node did not take.",

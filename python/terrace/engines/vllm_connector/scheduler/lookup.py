@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -99,6 +100,13 @@ class Answer:
         """For each block of the first group: 1 if a load reads it from NVMe or the shared tier."""
         return self.tiers.translate(_IS_ON_DISK)
 
+    def disk_blocks(self, begin: int) -> int:
+        """Of the first group's blocks of the hit, behind the first `begin` tokens."""
+        if not self.hit_tokens:
+            return 0
+        size = self.block_tokens
+        return self.on_disk.count(1, begin // size, self.hit_tokens // size)
+
     def in_memory(self, begin: int) -> int:
         """The longest hit that has no block on a disk behind the first `begin` tokens."""
         size = self.block_tokens
@@ -140,6 +148,7 @@ class Lookup:
     is_released: bool = False  # no load follows, so the leases end
     is_cancelled: bool = False  # nor does a save
     is_prefetched: bool = False
+    prefetch_end: threading.Event | None = None
 
     def decides(self, local_tokens: int) -> bool:
         """Whether the answer is there, or cannot add to the tokens of vLLM's own cache."""

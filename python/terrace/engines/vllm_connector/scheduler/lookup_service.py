@@ -90,10 +90,20 @@ class LookupService:
             while lookup.leases:
                 self._client.release(lookup.leases.pop())
 
-    def prefetch(self, question: Question, answer: Answer, begin: int) -> None:
-        """The hit behind the first `begin` tokens."""
-        if (search := self._search_again(question, answer)) is not None:
-            self._tasks.follow(prefetch(search, answer, begin, self._options.form))
+    def prefetch(self, question: Question, answer: Answer, begin: int) -> threading.Event:
+        """The hit behind the first `begin` tokens. The event is set at the end, also a bad one."""
+        end = threading.Event()
+        search = self._search_again(question, answer)
+
+        def steps() -> Asks[None]:
+            try:
+                if search is not None:
+                    yield from prefetch(search, answer, begin, self._options.form)
+            finally:
+                end.set()
+
+        self._tasks.follow(steps())
+        return end
 
     def replace_checkpoints(self, question: Question, answer: Answer, tokens: int) -> None:
         """The request has a checkpoint after so many tokens."""

@@ -20,9 +20,10 @@ from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
 from terrace.engines.vllm_connector.scheduler import ways
 from terrace.engines.vllm_connector.scheduler.admission import Admission
+from terrace.engines.vllm_connector.scheduler.disk_hits import DiskHits
 from terrace.engines.vllm_connector.scheduler.jumps import Jumps
 from terrace.engines.vllm_connector.scheduler.loads_in_flight import LoadsInFlight
-from terrace.engines.vllm_connector.scheduler.lookup import Answer, Lookup
+from terrace.engines.vllm_connector.scheduler.lookup import Lookup
 from terrace.engines.vllm_connector.scheduler.offers import Offers
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
@@ -38,7 +39,7 @@ class Wait(enum.Enum):
     """Why the connector has no answer for vLLM yet."""
 
     IN_LINE = enum.auto()  # the request keeps its turn
-    ASIDE = enum.auto()  # it waits for another request or engine, so later ones may pass
+    ASIDE = enum.auto()  # it waits for another request, an engine or a disk, so later ones may pass
 
 
 class Planner:
@@ -56,6 +57,7 @@ class Planner:
         self._features, self._statistics = features, statistics
         self._lookups, self._offers, self._jumps = lookups, offers, jumps
         self._loads = LoadsInFlight(engine.hash_tokens, resumes_anywhere=engine.keeps_prefix)
+        self._disk_hits = DiskHits(lookups, statistics)
         self._admission = Admission(
             engine.all_rules, engine.blocks.usable, engine.step_tokens * engine.steps_in_flight,
             engine.draft_tokens,
@@ -90,8 +92,9 @@ class Planner:
         """Keeps the answers for the head of the queue fresh."""
         for queue in self._queue.queues():
             tokens_left = _HEAD_STEPS * self._engine.step_tokens
+            requests_min = _HEAD_REQUESTS_MIN + len(self._disk_hits.waiting)
             for number, vllm_request in enumerate(itertools.islice(queue, _HEAD_REQUESTS_MAX)):
-                if number >= _HEAD_REQUESTS_MIN and tokens_left <= 0:
+                if number >= requests_min and tokens_left <= 0:
                     break
                 tokens_left -= vllm_request.num_tokens
                 state = states.get(vllm.id_of(vllm_request))
@@ -101,8 +104,8 @@ class Planner:
                     and self._is_looked_up_early(state)
                 ):
                     lookup = self._lookups.current(state)
-                    if prefetches and not lookup.is_prefetched and lookup.answer is not None:
-                        self._prefetch(state, lookup, lookup.answer)
+                    if prefetches:
+                        self._prefetch(state, lookup)
 
     def _is_looked_up_early(self, state: RequestState) -> bool:
         """The others ask when vLLM does: their question depends on its own hit, or on the time."""
@@ -112,17 +115,10 @@ class Planner:
         is_due = prefill is None or time.monotonic() >= prefill.ask_at
         return is_due and self.may_load(state) and not state.reuses_documents
 
-    def _prefetch(self, state: RequestState, lookup: Lookup, answer: Answer) -> None:
+    def _prefetch(self, state: RequestState, lookup: Lookup) -> None:
         """The request waits anyway, so its load need not wait for a disk too."""
-        lookup.is_prefetched = True
-        if not answer.hit_tokens:
-            return
-        size = answer.block_tokens
-        if 1 in (slow := answer.on_disk[: answer.hit_tokens // size]):
-            begin = self._queue.cached_tokens(state.request.theirs)
-            if blocks := slow[begin // size :].count(1):
-                self._statistics.add("blocks_prefetched", blocks)
-                self._lookups.service.prefetch(lookup.question, answer, begin)
+        if not lookup.is_prefetched and lookup.answer and lookup.answer.disk_blocks(0):
+            self._disk_hits.prefetch(lookup, self._queue.cached_tokens(state.request.theirs))
 
     # When vLLM asks.
 
@@ -204,16 +200,14 @@ class Planner:
         is_late = now - state.load.waits_since > self._options.common.find_deadline
         return Wait.ASIDE if is_late else Wait.IN_LINE
 
-    def _with_way(self, state: RequestState, offer: Offer) -> Offer:
+    def _with_way(self, state: RequestState, offer: Offer, others: OtherRequests) -> Offer:
         prompt, engine, stored = state.request.num_tokens, self._engine, offer.answer.hit_tokens
         back = ways.next_back(offer.answer, offer.begin, prompt, engine.resume.alignment)
         has_all = back.start < stored < back.stop + engine.resume.alignment  # but a partial block
         is_forced = self._options.layerwise and needs.BY_LAYER in self._features
-        others = OtherRequests()
         if is_forced:  # the batch waits for such a load, so a longer one spares the GPU nothing
             offer = replace(offer, end_max=min(offer.end, offer.end_max))
-        elif stored > offer.begin:
-            others = self._others(state, stored)
+            others = OtherRequests()
         is_final = is_forced and offer.end >= stored and self._may_load_by_layer(state, offer)
         if back and has_all and not is_final:
             offer = ways.before_jump(offer, others)
@@ -234,18 +228,22 @@ class Planner:
         is_plain = offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
         return needs.BY_LAYER in self._features and has_rest and is_plain
 
-    def _others(self, own: RequestState, hit_tokens: int) -> OtherRequests:
+    def _others(self, own: RequestState, offer: Offer) -> OtherRequests:
         """Waiting requests with the same hit do not count, because they gain what this one does."""
-        hashes = hit_tokens // self._engine.hash_tokens
+        if offer.answer.hit_tokens <= offer.begin:
+            return OtherRequests()
+        prefetching = self._disk_hits.waiting.keys() - {own.request.request_id}
+        hashes = offer.answer.hit_tokens // self._engine.hash_tokens
         last = slice(hashes - 1, hashes)
         head = itertools.islice(itertools.chain(*self._queue.queues()), _HEAD_REQUESTS_MAX)
         waiting = sum(
             not other.num_computed_tokens
+            and other.request_id not in prefetching
             and other.block_hashes[last] != own.request.block_hashes[last]
             for other in map(vllm.Request, head)
         )
-        jumps = sum(1 for _ in self._jumps.backs())
-        return OtherRequests(self._queue.running() + waiting, len(self._loads) + jumps)
+        loading = len(self._loads) + sum(1 for _ in self._jumps.backs())
+        return OtherRequests(self._queue.running() + waiting, loading, len(prefetching))
 
     def admit(self, state: RequestState, offer: Offer) -> Offer | Wait:
         """Whether the request may begin now. Also chooses how it loads."""
@@ -256,7 +254,10 @@ class Planner:
             self._statistics.add("loads_shared", state.load.followed is None)
             state.load.followed = -1, ""
             return Wait.ASIDE if self._engine.shares_steps else Wait.IN_LINE
-        offer = self._with_way(state, offer)
+        others = self._others(state, offer)
+        offer = self._with_way(state, offer, others)
+        if self._disk_hits.waits(state, offer, others):
+            return Wait.ASIDE
         tokens = offer.end - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
         # After a failed load, vLLM's queue has the request before the loads that it would wait for.
@@ -312,6 +313,7 @@ class Planner:
 
     def begin_run(self, state: RequestState) -> None:
         """Without a load of this connector, or after it."""
+        self._disk_hits.remove(state.request.request_id)
         if state.foreign is not None:
             state.foreign.allocations += 1
             state.load.had_turn = True
@@ -346,6 +348,7 @@ class Planner:
         if self._loads.remove(state.request.request_id) and state.load.is_in_flight:
             self._abandoned.add(state.request.request_id)
         self._jumps.remove(state.request.request_id)
+        self._disk_hits.remove(state.request.request_id)
         self._lookups.remove(state)
 
     def without_loads(self, reset: Callable[[], bool]) -> bool:

@@ -6,7 +6,7 @@ from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.scheduler.prompt_probe import Asks
 
-_DEADLINE_SECONDS = 5.0
+_DEADLINE_SECONDS = 4.0  # so that it ends before its answer is renewed
 
 
 def prefetch(search: PrefixSearch, answer: Answer, begin: int, form: str) -> Asks[None]:

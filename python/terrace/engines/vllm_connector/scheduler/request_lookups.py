@@ -50,8 +50,13 @@ class RequestLookups:
             return self._replace(state, self._ask(state, tokens_max, loads=True))
         is_old = time.monotonic() - lookup.question.asked > FRESH_SECONDS
         if is_old and lookup.answer is not None and own.renewal is None:
-            own.renewal = self._ask(state, tokens_max, loads=True)
+            self.renew(state, lookup)
         return lookup
+
+    def renew(self, state: RequestState, current: Lookup) -> Lookup:
+        """For a request without a renewal. Returns the new lookup."""
+        state.lookups.renewal = self._ask(state, current.question.tokens_max, loads=True)
+        return state.lookups.renewal
 
     def _holds(self, lookup: Lookup, tokens_max: int) -> bool:
         question = lookup.question

@@ -1,0 +1,118 @@
+"""A hit on a slow disk of a real node, beside running answers. The tests hold its prefetch back."""
+
+import threading
+from unittest import mock
+
+import pytest
+from engines.vllm.test_vllm_jumps import MODELS, PREFILL, PROMPT, STORED, TOKEN_SECONDS, Rig, tokens
+from model_free.stepper import fix_timers
+from terrace.engines.vllm_connector.scheduler import disk_hits
+from terrace.local_node import LocalNode
+
+OTHER_PROMPT = tokens("other", len(PROMPT))
+ANSWERS = 8
+DISK_RATIO = 6  # the time to load, in times that to compute
+
+
+class SlowDisk:
+    def __init__(self, rig, monkeypatch):
+        self.rig = rig
+        self.now = 0
+        self.prefetches = []  # the arguments and the event of each
+        self._real_prefetch = rig.side._service.prefetch
+        rig.side._service.prefetch = self._hold_prefetch
+        monkeypatch.setattr(disk_hits, "time", mock.Mock(monotonic=lambda: self.now))
+        self.answers = [rig.add(rig.request([number], STORED)) for number in range(ANSWERS)]
+        rig.until(lambda: all(each.num_output_tokens for each in self.answers))
+        rig.prefill_tokens = 0
+
+    def _hold_prefetch(self, *arguments):
+        self.prefetches.append((arguments, threading.Event()))
+        return self.prefetches[-1][1]
+
+    def ask(self, prompt=PROMPT):
+        """Returns a request that waits for its prefetch."""
+        rig = self.rig
+        rate = rig._model.token_bytes() / TOKEN_SECONDS / DISK_RATIO
+        rig.link.tell_rate([rig.node], 1000 * rate, nvme=rate)
+        waits = rig.counters["prefetch_waits"]
+        request = rig.add(rig.request(prompt, 1))
+        rig.until(lambda: request.num_computed_tokens or rig.counters["prefetch_waits"] > waits)
+        assert not request.num_computed_tokens
+        return request
+
+    def end_prefetches(self, *, reads):
+        for arguments, end in self.prefetches:
+            if reads:
+                assert self._real_prefetch(*arguments).wait(60)
+            end.set()
+
+    def end_answers(self):
+        for request in self.answers:
+            self.rig.abort(request)
+
+
+@pytest.fixture
+def disk(request, tmp_path, monkeypatch):
+    fix_timers(monkeypatch)
+    model = getattr(request, "param", "dense")
+    tiers = ("--dram-bytes", "64MiB", "--data-directory", str(tmp_path), "--nvme-bytes", "64MiB")
+    with LocalNode(*tiers) as node:
+        with Rig(node, model) as rig:
+            rig.store(PROMPT, OTHER_PROMPT)
+        node.stop()
+        node.start()
+        with Rig(node, model) as rig:
+            disk = SlowDisk(rig, monkeypatch)
+            yield disk
+            disk.end_answers()
+            rig.drain()
+            assert not rig.side._planner._disk_hits.waiting
+
+
+@pytest.mark.parametrize("disk", MODELS, indirect=True)
+def test_it_takes_neither_blocks_nor_the_gpu_and_later_requests_pass(disk):
+    rig = disk.rig
+    hit = disk.ask()
+    miss = rig.add(rig.request(tokens("miss", 100), 1))
+    rig.until(miss.is_finished)
+    assert rig.blocks_in_use() < 100
+    disk.end_prefetches(reads=True)
+    rig.until(hit.is_finished)
+    assert rig.ways() == {"plain"}
+    assert rig.prefill_tokens == 100 + len(PROMPT) - STORED
+
+
+def test_waiting_requests_do_not_leave_the_gpu_idle(disk):
+    hits = [disk.ask(), disk.ask(OTHER_PROMPT)]
+    disk.end_answers()
+    disk.rig.step()
+    assert hits[0].num_computed_tokens
+    disk.rig.until(hits[1].is_finished)
+
+
+def test_a_prefetch_that_brings_nothing_ends_the_wait(disk):
+    hit = disk.ask()
+    for _ in range(10):
+        disk.end_prefetches(reads=False)
+        disk.rig.step()
+    assert hit.num_computed_tokens
+
+
+def test_it_waits_no_longer_than_behind_as_many_prefills(disk):
+    hit = disk.ask()
+    disk.now = ANSWERS * PREFILL
+    disk.rig.step()
+    assert not hit.num_computed_tokens
+    disk.now = (ANSWERS + 2) * PREFILL
+    disk.rig.step()
+    assert hit.num_computed_tokens
+
+
+def test_an_aborted_request_ends_its_prefetches(disk):
+    disk.rig.abort(disk.ask())
+    count = len(disk.prefetches)
+    disk.end_prefetches(reads=False)
+    for _ in range(10):
+        disk.rig.step()
+    assert len(disk.prefetches) == count > 0
