@@ -7,7 +7,7 @@ docs/design/fleet-benchmark.md has the method and its limits.
     tools/build release terraced terrace-controller terrace_shared test_drivers
     python=$(tools/engine-environment vllm)
     $python python/benchmarks/fleet_serving.py agentic_v6_512_dense.kvt.zst
-    $python python/benchmarks/fleet_serving.py TRACE --users 12 --events restart new-replica
+    $python python/benchmarks/fleet_serving.py TRACE --events restart new-replica
     $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg
     $python python/benchmarks/fleet_serving.py half-misses --users 4 16"""
 
@@ -19,12 +19,14 @@ import pathlib
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
 from typing import TextIO
 
 import bench_report
 from fleet_parts import caches
-from fleet_parts.case import EVENTS, GENERATED, NO_REUSE, Case
+from fleet_parts.case import COLD_REPLICAS, EVENTS, GENERATED, NO_REUSE, Case
 from fleet_parts.chart import Point, chart
+from fleet_parts.demand import Sizes, sizes_for
 from fleet_parts.figures import Figures, medians_of
 from fleet_parts.hosts import HOSTS
 from fleet_parts.python_clock import PythonClock
@@ -33,22 +35,27 @@ from fleet_parts.run import run
 from fleet_parts.sessions import read_sessions
 from fleet_parts.shared_clock import preload
 from fleet_parts.targets import Runs, judge, judged_caches
+from fleet_parts.traffic import traffic_demand
 from serving_parts.processes import apart, import_engine
 
-_DEFAULTS_OF_TRACES = {"replicas": 2, "users": [28], "seconds": 600}
-_DEFAULTS_OF_GENERATED = {"replicas": 1, "users": [16], "seconds": 60}
+_DEFAULTS_OF_TRACES = {"replicas": 2, "fill": 1}
+_DEFAULTS_OF_GENERATED = {"replicas": 1, "fill": 0}
+_SIZES_OF_GENERATED = Sizes(users=16, seconds=60)
 _LOAD_COUNTERS = ("loads_plain", "loads_with_jump", "loads_late")
-_HEAD = """\
-                     tokens    p90 of tokens  computed  written               in  Terrace's loads
-  cache        seed  /s/GPU first, s gap, ms     / new       GB  answers  flight  plain jump late"""
+_HEAD = (
+    "                       tokens/s/GPU    p90 of tokens  computed  written               in"
+    "  Terrace's loads\n"
+    "  cache        seed    mean     raw first, s gap, ms     / new       GB  answers  flight"
+    "  plain jump late"
+)
 
 
 def line_of(case: Case, cache: str, seed: int, figures: Figures) -> str:
     written_gb = figures.counters.get("blocks_written", 0) * case.host.block_bytes / 1e9
     line = (
-        f"  {cache:14}{seed:3}{figures.throughput:8.0f}{figures.first_token_p90:9.2f}"
-        f"{1e3 * figures.between_tokens_p90:8.0f}{figures.computed:10.3f}"
-        f"{written_gb:9.0f}{figures.requests:9}{figures.in_flight:8.0f}"
+        f"  {cache:14}{seed:3}{figures.throughput:8.0f}{figures.raw_throughput:8.0f}"
+        f"{figures.first_token_p90:9.2f}{1e3 * figures.between_tokens_p90:8.0f}"
+        f"{figures.computed:10.3f}{written_gb:9.0f}{figures.requests:9}{figures.in_flight:8.0f}"
     )
     loads = [figures.counters.get(name, 0) for name in _LOAD_COUNTERS]
     return f"{line}  {''.join(f'{count:5.0f}' for count in loads)}" if any(loads) else line
@@ -69,7 +76,7 @@ def run_case(case: Case, options: argparse.Namespace, clock: PythonClock, output
 
 def check_options(options: argparse.Namespace) -> None:
     """Raises Unmeasurable or OSError."""
-    if options.replicas < 2 and {"restart", "new-replica"} & set(options.events):
+    if options.replicas < 2 and set(COLD_REPLICAS) & set(options.events):
         raise bench_report.Unmeasurable("a restart or a new replica needs --replicas 2 or more")
     if not 0 <= options.fill <= 1:
         raise bench_report.Unmeasurable(f"--fill is {options.fill}; give a share from 0 to 1")
@@ -90,11 +97,36 @@ def check_trace(path: pathlib.Path) -> None:
         raise bench_report.Unmeasurable(f"zstd cannot unpack {path}") from None
 
 
+def default_sizes(traffic: str, model: str, event: str) -> Sizes:
+    if traffic in GENERATED:
+        return _SIZES_OF_GENERATED
+    return sizes_for(traffic_demand(traffic, HOSTS[model]), has_cold_replica=event in COLD_REPLICAS)
+
+
+def cases_of(options: argparse.Namespace) -> Iterator[Case]:
+    for model, router, event in itertools.product(options.models, options.routers, options.events):
+        sizes = default_sizes(options.traffic, model, event)
+        for users in options.users or [sizes.users]:
+            yield Case(
+                traffic=options.traffic,
+                model=model,
+                router=router,
+                event=event,
+                replicas=options.replicas,
+                users=users,
+                seconds=options.seconds or sizes.seconds,
+                fill=options.fill,
+                has_bucket=options.bucket,
+                node_options=options.node_options,
+            )
+
+
 def measure(options: argparse.Namespace) -> bench_report.Report:
     preload()
     defaults = _DEFAULTS_OF_GENERATED if options.traffic in GENERATED else _DEFAULTS_OF_TRACES
     for name, value in defaults.items():
-        setattr(options, name, getattr(options, name) or value)
+        if getattr(options, name) is None:
+            setattr(options, name, value)
     check_options(options)
     clock = PythonClock()
     import_engine()
@@ -102,28 +134,15 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
     output = sys.stderr if options.json else sys.stdout
     panels: dict[str, dict[str, list[Point]]] = {}
     print(_HEAD, file=output)
-    cases = itertools.product(options.models, options.routers, options.events, options.users)
-    for model, router, event, users in cases:
-        case = Case(
-            traffic=options.traffic,
-            model=model,
-            router=router,
-            event=event,
-            replicas=options.replicas,
-            users=users,
-            seconds=options.seconds,
-            fill=options.fill,
-            has_bucket=options.bucket,
-            node_options=options.node_options,
-        )
-        panel = f"{model}, {router}" + ("" if event == "none" else f", {event}")
-        title = panel if case.traffic == NO_REUSE else f"{panel}, {users} users"
+    for case in cases_of(options):
+        panel = f"{case.model}, {case.router}" + ("" if case.event == "none" else f", {case.event}")
+        title = panel if case.traffic == NO_REUSE else f"{panel}, {case.users} users"
         print(title, file=output, flush=True)
         runs = run_case(case, options, clock, output)
         judge(report, title, case, runs)
         for cache, own in runs.items():
             medians = medians_of(own)
-            point = Point(users, medians["first_token_p90"], medians["throughput"])
+            point = Point(case.users, medians["first_token_p90"], medians["throughput"])
             panels.setdefault(panel, {}).setdefault(cache, []).append(point)
             for name, value in medians.items() if options.json else ():
                 report.figures[f"{title}, {cache}: {name}"] = value
@@ -133,7 +152,9 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
 
 
 def default_of(option: str) -> str:
-    return f"[{_DEFAULTS_OF_TRACES[option]}; without a trace {_DEFAULTS_OF_GENERATED[option]}]"
+    of_traces = _DEFAULTS_OF_TRACES.get(option, "by the trace and the model")
+    of_generated = _DEFAULTS_OF_GENERATED | _SIZES_OF_GENERATED._asdict()
+    return f"[{of_traces}; without a trace {of_generated[option]}]"
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -149,7 +170,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--users", nargs="+", type=positive, help=f"for each replica {default_of('users')}")
     add("--replicas", type=positive, help=f"each has a host {default_of('replicas')}")
     add("--seconds", type=positive, help=f"of simulated time to measure {default_of('seconds')}")
-    add("--fill", type=float, default=1, help="of the drives, before a trace [%(default)s]")
+    add("--fill", type=float, help=f"of the drives at the start {default_of('fill')}")
     add("--bucket", action="store_true", help="add it below the drives of Terrace and of vLLM")
     add("--seed", type=int, default=1, help="of the first round [%(default)s]")
     add("--node-options", type=shlex.split, default=[], help="of terraced: '--policy lru'")

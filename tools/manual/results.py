@@ -11,7 +11,7 @@ OUTPUT = ROOT / "tools/bench/measurements.md"
 IMAGES = ROOT / "docs/images"
 # The benchmarks and studies that the page quotes.
 SOURCES = (
-    "serving", "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
+    "mooncake", "lmcache", "vllm", "fetch-tcp", "fetch-tls", "fetch-shm", "fetch-rdma",
     "fetch-nvme", "put-dram", "put-nvme", "small-shm", "engine-shapes", "host", "sglang-hit",
     "split-loads", "eviction-chats", "eviction-agents", "cluster-hits",
     "node-loss", "hot-cold-hits", "quality", "document-speed", "document-quality", "semantic-prose",

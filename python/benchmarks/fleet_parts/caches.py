@@ -36,6 +36,8 @@ class Hardware:
 class Cache(contextlib.ExitStack):
     """Of a whole fleet. This base moves no bytes: it is no cache, or the unlimited one."""
 
+    is_lru = True  # old prompts that never return then equal free room, so a run leaves them out
+
     def __init__(self, hardware: Hardware, transfer: dict[str, Any] | None = None) -> None:
         super().__init__()
         self._hardware = hardware

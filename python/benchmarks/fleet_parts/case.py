@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from fleet_parts.hosts import HOSTS, Host
 
 # They meet the first host when the measurement begins.
-EVENTS = ("none", "restart", "new-replica", "slow-drive", "frozen-node")
+COLD_REPLICAS = ("restart", "new-replica")
+FAULTS = ("slow-drive", "frozen-node")
+EVENTS = ("none", *COLD_REPLICAS, *FAULTS)
 HITS = "hits"
 HALF_MISSES = "half-misses"
 NO_REUSE = "no-reuse"
@@ -24,7 +26,7 @@ class Case:
     replicas: int
     users: int  # for each replica
     seconds: float  # of the measurement
-    fill: float  # the share of the drives that ended sessions of a trace have filled before
+    fill: float  # the share of the drives that old prompts have filled before
     has_bucket: bool
     node_options: Sequence[str]
 

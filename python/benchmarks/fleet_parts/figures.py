@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 import bench_report
 
+from fleet_parts.demand import Demand
 from fleet_parts.replica import Request
 
 _QUANTILE = 0.9
@@ -17,7 +18,9 @@ _QUANTILE = 0.9
 @dataclass(frozen=True)
 class Figures:
     requests: int  # that were answered
-    throughput: float  # their tokens of prompts and answers, for each second and GPU
+    # Tokens of prompts and answers, for each second and GPU. In the long run, both are equal.
+    raw_throughput: float  # of the answered requests, which may be cheap or costly by chance
+    throughput: float  # of as many mean turns as need the same time of the GPUs
     first_token_p90: float  # a request that still waits counts with its wait so far
     first_token_mean: float
     between_tokens_p90: float  # of the answers' means
@@ -28,29 +31,37 @@ class Figures:
 
 
 def figures_of(
-    requests: Sequence[Request], begin: float, end: float, gpus: int, counters: Mapping[str, float]
+    requests: Sequence[Request],
+    begin: float,
+    end: float,
+    *,
+    gpus: int,
+    demand: Demand,
+    counters: Mapping[str, float],
 ) -> Figures:
     """Of the time from `begin` to `end`. Raises Unmeasurable if that is too short."""
     answered = [each for each in requests if (each.answered or 0) > begin]
     waited = [each for each in requests if (each.first_token or end) > begin]
-    if not (answered and waited):
+    if not (answered and waited and counters["new_tokens"]):
         raise bench_report.Unmeasurable(
             f"no request was served in {end - begin:.0f} s; raise --seconds"
         )
     tokens = sum(each.turn.prompt_tokens + each.turn.answer_tokens for each in answered)
-    computed = sum(each.computed_tokens for each in answered)
+    mean_turns = counters["needed_seconds"] / demand.needed_seconds
+    gpu_seconds = (end - begin) * gpus
     first_tokens = [(each.first_token or end) - each.sent for each in waited]
     between_tokens = list(map(_between_tokens, answered))
     stays = [max(each.answered or end, begin) - max(each.sent, begin) for each in requests]
     return Figures(
         requests=len(answered),
-        throughput=tokens / (end - begin) / gpus,
+        raw_throughput=tokens / gpu_seconds,
+        throughput=mean_turns * demand.tokens / gpu_seconds,
         first_token_p90=_p90(first_tokens),
         first_token_mean=statistics.fmean(first_tokens),
         between_tokens_p90=_p90(between_tokens),
         between_tokens_mean=statistics.fmean(between_tokens),
         in_flight=sum(stays) / (end - begin),
-        computed=computed / sum(each.new_tokens for each in answered),
+        computed=counters["computed_tokens"] / counters["new_tokens"],
         counters=dict(counters),
     )
 

@@ -72,12 +72,13 @@ class Host:
 
     def seconds(self, chunks: Iterable[range]) -> float:
         """Of a step that computes these positions of its requests."""
-        seconds = self.step_seconds
-        for chunk in chunks:
-            position = (chunk.start + chunk.stop) / 2
-            seconds += len(chunk) * (self.token_seconds + self.pair_seconds * position)
-            seconds += self.context_seconds * chunk.stop
-        return seconds
+        return self.step_seconds + sum(map(self.chunk_seconds, chunks))
+
+    def chunk_seconds(self, chunk: range) -> float:
+        """What these positions of one request add to a step."""
+        position = (chunk.start + chunk.stop) / 2
+        computing = len(chunk) * (self.token_seconds + self.pair_seconds * position)
+        return computing + self.context_seconds * chunk.stop
 
 
 HOSTS = {

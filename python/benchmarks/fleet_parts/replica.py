@@ -27,12 +27,11 @@ class Request:
     """Times are in seconds."""
 
     turn: Turn
-    new_tokens: int  # that no earlier prompt had
+    known_tokens: int  # that an earlier prompt had, or that this request has reached
     sent: float
     on_answer: Callback
     first_token: float | None = None
     answered: float | None = None
-    computed_tokens: int = 0
 
 
 class CacheHooks:
@@ -86,12 +85,13 @@ class Replica:
         self._engine = engine
         self._hooks = hooks
         self._pipeline = Pipeline()
-        self.counters: collections.Counter[str] = engine.counters  # of its connector
+        self.counters: collections.Counter[str] = engine.counters  # with its connector's
         self._arrived: list[Request] = []
         self._requests: dict[str, tuple[Request, Any]] = {}  # with vLLM's, by id
         self._step_ends: collections.deque[float] = collections.deque()
         self._running: list[Any] = []  # vLLM's requests of the last step
         self._step_seconds = 0.0
+        self._needed_seconds = 0.0  # of the last step; see demand.py
         self._steady_steps = 0
         self._is_idle = True
 
@@ -132,6 +132,7 @@ class Replica:
             yield self._events.now + self._step_seconds
             if self._running:
                 self._hooks.count_step()
+                self.counters["needed_seconds"] += self._needed_seconds
         for request in self._running:
             request.max_tokens -= steps
         if self._step_ends:
@@ -145,11 +146,13 @@ class Replica:
         scheduled = self._engine.begin_step().output.num_scheduled_tokens
         running = []
         chunks = []
+        self._needed_seconds = 0.0
         for name, tokens in scheduled.items():
             request, theirs = self._requests[name]
             running.append(theirs)
             chunks.append(range(theirs.num_computed_tokens - tokens, theirs.num_computed_tokens))
-            request.computed_tokens += tokens if tokens > 1 else 0
+            self._count_chunk(request, chunks[-1])
+        self.counters["needed_seconds"] += self._needed_seconds
         costs = self._engine.take_costs()
         launched = self._pipeline.launch(
             self._events.now, costs["scheduler"], costs["worker"], computes=bool(chunks)
@@ -163,6 +166,15 @@ class Replica:
         self._steady_steps = self._steady_steps + 1 if is_steady else 0
         self._hooks.has_news = False
         self._running = running
+
+    def _count_chunk(self, request: Request, chunk: range) -> None:
+        new = range(request.known_tokens, chunk.stop)
+        if len(chunk) > 1:
+            self.counters["computed_tokens"] += len(chunk)
+            self.counters["new_tokens"] += len(new)
+        if new:
+            request.known_tokens = new.stop
+            self._needed_seconds += self._host.chunk_seconds(new)
 
     def _admit(self, request: Request) -> None:
         turn = request.turn

@@ -16,7 +16,7 @@ from fleet_parts.links import HostLinks
 from fleet_parts.python_clock import PythonClock
 from fleet_parts.replica import Replica
 from fleet_parts.routers import Router
-from fleet_parts.traffic import start_traffic
+from fleet_parts.traffic import fill_drives, start_traffic, traffic_demand
 from fleet_parts.users import Users
 
 _RESTART_SECONDS = 180
@@ -25,8 +25,7 @@ _SLOW_DRIVE_FACTOR = 20
 
 def _open_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
     """The imports need vLLM."""
-    from serving_parts import unlimited
-
+    from fleet_parts import unlimited
     from fleet_parts.terrace_cache import TerraceCache
     from fleet_parts.vllm_caches import VllmCache
 
@@ -51,6 +50,8 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
         router = Router(case.router, replicas[case.first_replica : case.replicas])
         clock.follow(events)
         gc.freeze()
+        if not cache.is_lru:
+            fill_drives(case, Users(events, Router(case.router, router.replicas)))
         users = Users(events, router)
         events.run_for(start_traffic(case, users, seed))
 
@@ -70,7 +71,9 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
     if counted["unexpected_errors"]:
         raise bench_report.Unmeasurable(f"the connector has had unexpected errors: {counted}")
     counted -= counted_before
-    return figures_of(users.requests, began, events.now, host.gpus * case.replicas, counted)
+    gpus = host.gpus * case.replicas
+    demand = traffic_demand(case.traffic, host)
+    return figures_of(users.requests, began, events.now, gpus=gpus, demand=demand, counters=counted)
 
 
 def _counters(replicas: Sequence[Replica], cache: caches.Cache) -> collections.Counter[str]:

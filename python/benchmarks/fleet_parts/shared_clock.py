@@ -18,7 +18,11 @@ _CONTROL_THREADS = (
     *("grpc", "event_eng", "default-exe"),
     *("heartbeat", "controller-link", "merge-reports", "store-members"),
 )
-_OTHER_THREADS = ("timer", "rocksdb", "lifeg", "resolver-exe", "metrics", "file-watch")
+_OTHER_THREADS = (
+    *("timer", "rocksdb", "lifeg", "resolver-exe", "MHD"),
+    *("metrics", "file-watch", "dram-memory", "index-build", "index-files"),
+    *("namespaces", "purges", "reuse-stats"),
+)
 _SETTLES_PER_SEARCH = 500  # for new threads
 
 

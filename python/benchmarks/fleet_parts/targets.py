@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import GENERATED, NO_REUSE, Case
+from fleet_parts.case import COLD_REPLICAS, FAULTS, GENERATED, NO_REUSE, Case
 from fleet_parts.figures import Figures, medians_of
 
 _THROUGHPUT_MIN = 0.99
@@ -16,17 +16,18 @@ _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
 _COLD_REPLICA_LATENCY_MAX = 0.1
 _NO_REUSE_LATENCY_MAX = 1.01
-_FAULTS = ("slow-drive", "frozen-node")
 
 Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
 
 
 def judged_caches(case: Case) -> list[str]:
-    """The caches that the case's targets compare."""
+    """The caches that the case's targets compare, and the ceiling for a cold replica."""
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
     usual = [caches.TERRACE, caches.OWN_DRIVES, caches.SHARED_DRIVES]
-    return [*usual, caches.NONE] if case.event in _FAULTS else usual
+    if case.event in COLD_REPLICAS:
+        return [*usual, caches.UNLIMITED]
+    return [*usual, caches.NONE] if case.event in FAULTS else usual
 
 
 def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> None:
@@ -56,7 +57,7 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
     if event == "slow-drive" and best is not None:
         report.at_least(*ratio("throughput", best), _SLOW_DRIVE_THROUGHPUT_MIN)
-    if event in _FAULTS and caches.NONE in runs:
+    if event in FAULTS and caches.NONE in runs:
         report.at_most(*ratio("first_token_p90", caches.NONE), 1)
-    if event in ("restart", "new-replica") and caches.OWN_DRIVES in runs:
+    if event in COLD_REPLICAS and caches.OWN_DRIVES in runs:
         report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)

@@ -25,7 +25,7 @@ from fleet_parts.replica import CacheHooks, start_engine
 from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_cluster import Cluster
 from fleet_parts.terrace_loads import SimulatedLoads
-from fleet_parts.terrace_rates import Rates
+from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
 
 # These only save the benchmark's own time and memory.
 _CONNECTOR_OPTIONS = {"head_groups": 1, "load_ring_mib": 8}
@@ -68,7 +68,7 @@ class _Connector(CacheHooks):
         hosts = {node.id: endpoints.index(node.endpoint) for node in side._client.nodes()}
         self._links = {node: hardware.links[number] for node, number in hosts.items()}
         self._rates = Rates(endpoints)
-        self._loads = SimulatedLoads(
+        self.loads = SimulatedLoads(
             hardware,
             clock,
             worker_client,
@@ -121,36 +121,44 @@ class _Connector(CacheHooks):
         # As if that thread always held the GIL. It delays the next step.
         self._engine.costs["worker"] += self._check_time.take()
         self.has_news |= bool(metadata.loads or self._side._jumps.loads)
-        return self._loads.begin_step(begins, seconds)
+        return self.loads.begin_step(begins, seconds)
 
     def count_step(self) -> None:
         self._side._timer.end_step(time.monotonic())
         self._side._timer.begin_step((), time.monotonic())
 
-    def _prefetch(self, question: Any, answer: Any, begin: int) -> None:
+    def _prefetch(self, question: Any, answer: Any, begin: int) -> threading.Event:
         """The node promotes what the simulated drive has read by the deadline or by the load."""
+        has_ended = threading.Event()
         if self._hardware.has_bucket:  # the answer does not say which link the node would use
-            return
+            has_ended.set()
+            return has_ended
         host = self._hardware.host
         events = self._hardware.events
         name = question.hashes[-1]
         self._end_prefetch(name)
+        blocks = range(begin // BLOCK_TOKENS, answer.hit_tokens // BLOCK_TOKENS)
+        on_disk = [block for block in blocks if answer.on_disk[block]]
 
         def end() -> None:
             if self._prefetches.get(name) is not end:
                 return
             del self._prefetches[name]
-            unread = round(read.cancel() / host.block_bytes) * BLOCK_TOKENS
-            if answer.hit_tokens - unread > begin:
+            unread = round(read.cancel() / size * len(on_disk))
+            tokens = on_disk[-unread] * BLOCK_TOKENS if unread else answer.hit_tokens
+            if tokens > begin:
                 self._clock.publish()
-                part = replace(answer, hit_tokens=answer.hit_tokens - unread)
+                part = replace(answer, hit_tokens=tokens)
                 self._real_prefetch(question, part, begin)
                 self._clock.settle()
+            has_ended.set()
+            self._note_news()
 
-        size = host.hit_bytes(answer.sources(begin, answer.hit_tokens)["disk"])
+        size = host.hit_bytes(len(on_disk) * BLOCK_TOKENS)
         read = Transfer({self._links.get(answer.holder, self._own).drive: size}, end)
         self._prefetches[name] = end
         events.at(events.now + prefetch._DEADLINE_SECONDS, end)
+        return has_ended
 
     def _end_prefetch(self, name: bytes) -> None:
         if name in self._prefetches:
@@ -168,12 +176,15 @@ def _check_connections(client: terrace.Client, own_endpoint: str, count: int) ->
 
 
 class TerraceCache(Cache):
+    is_lru = False
+
     def __init__(
         self, hardware: Hardware, options: dict[str, Any], node_options: Sequence[str]
     ) -> None:
         """The options are those that differ from the defaults."""
         super().__init__(hardware)
         self._options = options if hardware.host.is_detailed else _CONNECTOR_OPTIONS | options
+        self._connectors: list[_Connector] = []
         # One worker with tiny blocks stands for all ranks.
         byte_share = hardware.host.gpus / hardware.host.scale
         adapter_options._BYTES_PER_SECOND *= byte_share
@@ -190,10 +201,15 @@ class TerraceCache(Cache):
         clock.enter_host(host)
         engine = start_engine(self._hardware.host, rig.terrace(nodes, **self._options))
         endpoints = [node.endpoint for node in nodes]
-        return engine, _Connector(self._hardware, clock, engine, host, endpoints)
+        self._connectors.append(_Connector(self._hardware, clock, engine, host, endpoints))
+        return engine, self._connectors[-1]
 
     def counters(self) -> collections.Counter[str]:
-        return self._cluster.counters()
+        counters = self._cluster.counters()
+        for tier in SIMULATED_TIERS:
+            size = sum(each.loads.bytes_from(tier) for each in self._connectors)
+            counters[f"blocks_from_{tier}"] = size // self._hardware.host.block_bytes
+        return counters
 
     def freeze(self, host: int) -> None:
         self._cluster.freeze(host)

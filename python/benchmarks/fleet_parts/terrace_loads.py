@@ -98,6 +98,10 @@ class SimulatedLoads:
         self._by_layer.clear()
         return seconds
 
+    def bytes_from(self, tier: str) -> int:
+        """Simulated ones, so far. Loads by layer do not count."""
+        return sum(size for (_, its), size in self._delivered.items() if its == tier)
+
     def _seconds_alone(self, result: terrace.Result, node: int) -> float:
         host = self._hardware.host
         rate = host.pcie_rate if node == self._host else NETWORK_RATE

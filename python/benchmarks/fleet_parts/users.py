@@ -9,10 +9,9 @@ from dataclasses import replace
 import bench_report
 
 from fleet_parts.events import Callback, Events, Process
-from fleet_parts.hosts import BLOCK_TOKENS
 from fleet_parts.replica import Request
 from fleet_parts.routers import Router
-from fleet_parts.sessions import ANSWER_TOKENS_MIN, LAST_TOKENS, Session, Turn
+from fleet_parts.sessions import ANSWER_TOKENS_MIN, SeenBlocks, Session, Turn
 
 _STALL_SECONDS = 600  # far more than an idle replica needs for the longest prompt
 
@@ -22,7 +21,7 @@ class Users:
         self._events = events
         self._router = router
         self.requests: list[Request] = []
-        self.seen_blocks: set[int] = set()
+        self._seen = SeenBlocks()
 
     def run_past(self, turns: Iterable[Turn], *, keeps_homes: bool) -> None:
         """Computes the prompts with the shortest answers. Turn n belongs to user n. Raises
@@ -60,8 +59,6 @@ class Users:
             self._router.end_session(user)
 
     def _send(self, user: int, turn: Turn, on_answer: Callback) -> None:
-        new_blocks = set(turn.blocks) - self.seen_blocks
-        self.seen_blocks |= new_blocks
-        new_tokens = len(new_blocks) * BLOCK_TOKENS + LAST_TOKENS
-        self.requests.append(Request(turn, new_tokens, self._events.now, on_answer))
+        known_tokens = turn.prompt_tokens - self._seen.add(turn)
+        self.requests.append(Request(turn, known_tokens, self._events.now, on_answer))
         self._router.route(user).send(self.requests[-1])

@@ -1,1 +1,1 @@
-"""The parts of serving.py. connector_cost.py and fleet_serving.py share its processes."""
+"""Parts for benchmarks of an engine without a model: processes, a simple GPU, and arrivals."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 BLOCK_TOKENS = 64
 _EMPTY_STEP_SECONDS = 0.001
@@ -32,11 +32,6 @@ class Gpu:
 
     def load_seconds(self, tokens: int, has_checkpoint: bool) -> float:
         return (tokens * self.token_bytes + has_checkpoint * self.window_bytes) / self.link_rate
-
-    def with_slow_tier(self, ratio: float) -> Gpu:
-        """Loading a prompt of 16k tokens takes so many times as long as computing it."""
-        now = self.load_seconds(16 << 10, True) / self.seconds([(16 << 10,) * 2])
-        return replace(self, link_rate=self.link_rate * now / ratio)
 
 
 GPUS = {

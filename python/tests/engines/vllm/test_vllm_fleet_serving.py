@@ -6,6 +6,7 @@ import pathlib
 import random
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
@@ -32,14 +33,70 @@ def generated_trace():
         yield "\t".join(map(str, fields))
 
 
+def measure(traffic, case):
+    options = f"{case} --models 8b --rounds 1 --json".split()
+    report = json.loads(subprocess.check_output([sys.executable, BENCHMARK, traffic, *options]))
+    return {name.rpartition(", ")[2]: value for name, value in report["figures"].items()}
+
+
 def test_busy_replicas_compute_no_stored_token_and_copy_no_conversation(tmp_path):
     trace = tmp_path / "generated.kvt"
     trace.write_text("\n".join(generated_trace()))
-    case = "--models 8b --routers in-turn --users 16 --seconds 100 --fill 0 --rounds 1 --json"
-    command = [sys.executable, BENCHMARK, trace, *case.split(), "--caches", "terrace", "unlimited"]
-    report = json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout)
-    figures = {name.rpartition(", ")[2]: value for name, value in report["figures"].items()}
+    case = "--routers in-turn --users 16 --seconds 200 --fill 0 --caches terrace unlimited"
+    figures = measure(trace, case)
     assert figures["terrace: loads_plain"] > 30, figures
     assert figures["terrace: controller_reports"] > 0, figures
     assert figures["terrace: computed"] <= 1.03 * figures["unlimited: computed"], figures
     assert 0 < figures["terrace: blocks_written"] <= 1.1 * figures["terrace: blocks_saved"], figures
+
+
+def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
+    figures = measure("half-misses", "--users 4 --caches none unlimited")
+    for cache in "none", "unlimited":
+        raw = figures[f"{cache}: raw_throughput"]
+        assert figures[f"{cache}: throughput"] == pytest.approx(raw, rel=0.03), figures
+    assert figures["none: computed"] == pytest.approx((20_497 + 4113) / (17 + 4113), rel=0.03)
+    assert figures["unlimited: computed"] == pytest.approx(1)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "named"),
+    [
+        ("hits --events restart", "needs --replicas 2"),
+        ("hits --fill 1.5", "a share from 0 to 1"),
+        ("hits --chart missing/chart.svg", "does not exist"),
+        ("hit", "is no file, and none of hits"),
+    ],
+)
+def test_wrong_options_are_named(arguments, named):
+    command = [sys.executable, BENCHMARK, *arguments.split()]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, named in done.stderr) == (2, True), done.stderr
+
+
+@pytest.fixture
+def parts(monkeypatch):
+    monkeypatch.syspath_prepend(BENCHMARK.parent)
+
+
+def test_an_id_behind_another_prefix_is_another_block(parts, tmp_path):
+    from fleet_parts.sessions import SeenBlocks, read_sessions
+
+    trace = tmp_path / "edited.kvt"
+    trace.write_text("0\t0\t0\t1\t2048\t9\t1-4\n5\t0\t1\t1\t2048\t9\t1,9,3,4\n")
+    (session,) = read_sessions(trace)
+    assert [tokens // BLOCK_TOKENS for tokens in map(SeenBlocks().add, session)] == [4, 3]
+
+
+def test_an_engine_that_never_answers_ends_the_run(parts):
+    from bench_report import Unmeasurable
+    from fleet_parts.events import Events
+    from fleet_parts.routers import Router
+    from fleet_parts.sessions import Turn
+    from fleet_parts.users import Users
+
+    events = Events()
+    events.start(itertools.count())  # as its empty steps
+    users = Users(events, Router("sticky", [mock.Mock()]))
+    with pytest.raises(Unmeasurable, match="gave no answer in 600 s"):
+        users.run_past([Turn([1], 2, 0)], keeps_homes=False)
