@@ -64,7 +64,6 @@ class Checkout(unittest.TestCase):
     def setUp(self):
         self.home = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory(suffix=" x")))
         self.root = self.home / "checkout"
-        self.commit_time = 1_700_000_000
         for name in matching(RUNNER, all_files()):
             (self.root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / name, self.root / name)
@@ -96,9 +95,7 @@ class Checkout(unittest.TestCase):
         environment = self.variables(**variables)
         return subprocess.check_output(command, cwd=self.root, env=environment, text=True).strip()
 
-    def commit(self, *changed, hours_later=24, **variables):
-        self.commit_time += hours_later * 3600
-        variables.setdefault("GIT_COMMITTER_DATE", f"{self.commit_time} +0000")
+    def commit(self, *changed, **variables):
         for name in changed:
             self.write(name, os.urandom(8).hex())
         self.git("add", "--all")
@@ -153,12 +150,12 @@ class PlainRunTest(Checkout):
         self.assertEqual(self.ci(), (0, ["tests", "timed"]))
         self.assertNotIn("put off:", self.output)
 
-    def test_the_last_commit_of_a_change_does_not_push_out_the_suites_of_its_first(self):
-        self.commit("node/a")
-        self.commit("vllm/a", hours_later=3)
-        self.commit("sglang/a", hours_later=2)
+    def test_commits_of_the_manual_do_not_push_out_the_suite_of_their_code(self):
+        self.write_table(ROWS | {"manual": 'level = "release"\ninputs = ["*.md"]\nminutes = 20'})
+        for name in "node/a", "vllm/a", "README.md", "docs/chart.svg":
+            self.commit(name)
         self.assertEqual(self.ci(), (0, ["tests", "vllm"]))
-        self.assertIn("to run what was put off: .ci/run sglang timed\n", self.output)
+        self.assertIn("to run what was put off: .ci/run manual timed\n", self.output)
 
     def test_the_step_that_passed_longest_ago_fills_the_time(self):
         order = ["sglang", "timed", "vllm"]
@@ -340,8 +337,9 @@ class ReleaseTest(Checkout):
     def test_a_damaged_record_repeats_its_step(self):
         self.ci("release")
         (record,) = self.home.glob(".cache/terrace/checks/vllm/*.json")
-        record.write_text("{")
-        self.assertEqual(self.ci("release"), (0, ["vllm"]))
+        for text in "{", json.dumps(json.loads(record.read_text()) | {"end_time": "noon"}):
+            record.write_text(text)
+            self.assertEqual(self.ci("release"), (0, ["vllm"]))
 
 
 class ProcessTest(Checkout):

@@ -11,6 +11,7 @@ import pathlib
 import shutil
 import sys
 import tempfile
+import typing
 from collections.abc import Sequence
 
 from checks import reports
@@ -43,10 +44,8 @@ class Record:
 def _parse_record(text: str) -> Record:
     """Ignores the fields that a newer checkout has added."""
     stored = json.loads(text)
-    names = (field.name for field in dataclasses.fields(Record))
-    known = {name: stored[name] for name in names if name in stored}
-    known["outcome"] = Outcome(known["outcome"])
-    return Record(**known)
+    types = typing.get_type_hints(Record)
+    return Record(**{name: kind(stored[name]) for name, kind in types.items() if name in stored})
 
 
 def _write(path: pathlib.Path, value: object) -> None:

@@ -1,6 +1,5 @@
 """What git knows of the checkout's past. In a clone without history, every file has changed."""
 
-import math
 import os
 import subprocess
 from typing import NamedTuple
@@ -8,9 +7,7 @@ from typing import NamedTuple
 from dev.source_graph import ROOT, has_git, list_files
 
 _RELEASES = ROOT / "tests/released/commits.txt"
-_COMMIT_MARK = "//"  # no file's name begins so
-# Commits within this time are one change: its last commits often touch only the manual or a test.
-_CHANGE_SECONDS = 4 * 3600
+_COMMIT_MARK = "//"  # no file's name contains it
 
 
 class Commit(NamedTuple):
@@ -51,22 +48,30 @@ def _differing_from(commit: str) -> set[str] | None:
     return set(filter(None, (changed + untracked).split("\0")))
 
 
+def _files_of(commits: str) -> list[list[str]]:
+    """Of each commit, the newest first."""
+    options = "-z", "--name-only", "--no-renames", "--no-show-signature"
+    log = _git("log", *options, f"--format={_COMMIT_MARK}%n", commits) or ""
+    words = (each.split("\0") for each in log.split(_COMMIT_MARK)[1:])
+    return [[name for word in each if (name := word.strip("\n"))] for each in words]
+
+
+def _is_of_manual(name: str) -> bool:
+    return name.endswith(".md") or name.startswith("docs/")
+
+
 def change_ages(commit: str) -> dict[str, int]:
-    """For each file that differs from the commit: 0 if its change is not committed, 1 if the newest
-    change has it, 2 if the change before has, and so on. If git lacks the commit, all differ."""
+    """For each file that differs from the commit: 0 if its change is not committed, 1 if HEAD has
+    changed it, 2 if the commit before has, and so on. A commit of the manual alone has the age of
+    the code before it, which it describes. If git lacks the commit, all files differ."""
     differing = _differing_from(commit)
-    commits = "HEAD" if differing is None else f"{commit}..HEAD"
     ages = dict.fromkeys(_differing_from("HEAD") or (), 0)
-    log = _git("log", "-z", "--name-only", "--no-renames", f"--format={_COMMIT_MARK}%ct", commits)
-    age = 0
-    change_begin = math.inf
-    for word in (log or "").split("\0"):
-        name = word.strip("\n")
-        if not name.startswith(_COMMIT_MARK):
+    age = 1
+    for names in _files_of("HEAD" if differing is None else f"{commit}..HEAD"):
+        for name in names:
             ages.setdefault(name, age)
-        elif (time := int(name.removeprefix(_COMMIT_MARK))) < change_begin:
+        if not all(map(_is_of_manual, names)):
             age += 1
-            change_begin = time - _CHANGE_SECONDS
     return {
         name: ages.get(name, age) for name in (list_files() if differing is None else differing)
     }
