@@ -12,8 +12,6 @@ import bench_report
 from fleet_parts.demand import Demand
 from fleet_parts.replica import Request
 
-_QUANTILE = 0.9
-
 
 @dataclass(frozen=True)
 class Figures:
@@ -22,6 +20,7 @@ class Figures:
     raw_throughput: float  # of the answered requests, which may be cheap or costly by chance
     throughput: float  # of as many mean turns as need the same time of the GPUs
     first_token_p90: float  # a request that still waits counts with its wait so far
+    first_token_p99: float
     first_token_mean: float
     between_tokens_p90: float  # of the answers' means
     between_tokens_mean: float
@@ -56,9 +55,10 @@ def figures_of(
         requests=len(answered),
         raw_throughput=tokens / gpu_seconds,
         throughput=mean_turns * demand.tokens / gpu_seconds,
-        first_token_p90=_p90(first_tokens),
+        first_token_p90=_percentile(first_tokens, 90),
+        first_token_p99=_percentile(first_tokens, 99),
         first_token_mean=statistics.fmean(first_tokens),
-        between_tokens_p90=_p90(between_tokens),
+        between_tokens_p90=_percentile(between_tokens, 90),
         between_tokens_mean=statistics.fmean(between_tokens),
         in_flight=sum(stays) / (end - begin),
         computed=counters["computed_tokens"] / counters["new_tokens"],
@@ -77,6 +77,6 @@ def _between_tokens(request: Request) -> float:
     return (request.answered - request.first_token) / (request.turn.answer_tokens - 1)
 
 
-def _p90(values: Iterable[float]) -> float:
+def _percentile(values: Iterable[float], percent: int) -> float:
     ordered = sorted(values)
-    return ordered[math.ceil(_QUANTILE * len(ordered)) - 1]
+    return ordered[math.ceil(percent * len(ordered) / 100) - 1]
