@@ -19,7 +19,7 @@ ESTIMATE_MARGIN = 2
 # A healthy node may need so long for any load.
 WAIT_SECONDS_MIN = 0.05
 # However busy the GPU is, a request waits only so long for a slow disk.
-PREFETCH_SECONDS_MAX = 120
+PREFETCH_SECONDS_MAX = 300
 
 
 @dataclass(frozen=True)
@@ -74,13 +74,12 @@ def plain_load_limits(
 
 
 def prefetch_wait_seconds(
-    memory_seconds: float, disk_seconds: float, compute_seconds: float, others: OtherRequests
+    memory_seconds: float, compute_seconds: float, others: OtherRequests
 ) -> float:
     """How long a request may wait while its node reads tokens from a slow disk to DRAM. It holds no
-    GPU memory meanwhile. The times are those to load the tokens from each tier, and to compute."""
+    GPU memory meanwhile. `memory_seconds`: to load them from there."""
     if not others.computing or plain_load_limits(memory_seconds, compute_seconds, others) is None:
         return 0
     # Without a cache, it would wait so long behind as many requests of its own size.
     requests = 1 + others.computing + others.loading + others.prefetching
-    seconds = min(requests * compute_seconds, PREFETCH_SECONDS_MAX)
-    return seconds if disk_seconds <= seconds else 0
+    return min(requests * compute_seconds, PREFETCH_SECONDS_MAX)

@@ -31,19 +31,18 @@ def test_a_hit_that_takes_a_second_to_compute(load, computing, loading, waits):
 
 
 @pytest.mark.parametrize(
-    ("memory", "disk", "compute", "others", "seconds"),
+    ("memory", "compute", "others", "seconds"),
     [
-        (0.1, 6, 1, (9, 0, 0), 10),
-        (0.1, 6, 1, (1, 3, 5), 10),
-        (0.1, 6, 1, (0, 3, 9), 0),  # the GPU would be idle
-        (0.1, 6, 1, (4, 0, 0), 0),  # the wait would be in vain
-        (5, 6, 1, (9, 0, 0), 0),  # the network is as slow
-        (0.1, 6, 1, (500, 0, 0), 120),
-        (0, 0, 0, (9, 0, 0), 0),
+        (0.1, 1, (9, 0, 0), 10),
+        (0.1, 1, (1, 3, 5), 10),
+        (0.1, 1, (0, 3, 9), 0),  # the GPU would be idle
+        (5, 1, (9, 0, 0), 0),  # the network is slow too
+        (0.1, 1, (500, 0, 0), 300),
+        (0, 0, (9, 0, 0), 0),  # as with always_load, or after a handover
     ],
 )
-def test_the_wait_for_a_slow_disk(memory, disk, compute, others, seconds):
-    assert prefetch_wait_seconds(memory, disk, compute, OtherRequests(*others)) == seconds
+def test_the_wait_for_a_slow_disk(memory, compute, others, seconds):
+    assert prefetch_wait_seconds(memory, compute, OtherRequests(*others)) == seconds
 
 
 def test_an_engine_that_has_not_shown_its_speed_loads_within_the_usual_deadline():

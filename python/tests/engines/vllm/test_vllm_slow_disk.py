@@ -6,10 +6,13 @@ from unittest import mock
 import pytest
 from engines.vllm.test_vllm_jumps import MODELS, PREFILL, PROMPT, STORED, TOKEN_SECONDS, Rig, tokens
 from model_free.stepper import fix_timers
+from terrace._library import KEY_BYTES
 from terrace.engines.vllm_connector.scheduler import disk_hits
 from terrace.local_node import LocalNode
+from terrace.namespace import Namespace
 
 OTHER_PROMPT = tokens("other", len(PROMPT))
+SHORT_PROMPT = tokens("short", len(PROMPT) // 2)
 ANSWERS = 8
 DISK_RATIO = 6  # the time to load, in times that to compute
 
@@ -30,14 +33,18 @@ class SlowDisk:
         self.prefetches.append((arguments, threading.Event()))
         return self.prefetches[-1][1]
 
-    def ask(self, prompt=PROMPT):
-        """Returns a request that waits for its prefetch."""
+    def send(self, prompt=PROMPT, disk_ratio=DISK_RATIO, memory_ratio=0.01):
+        """Returns a request that has begun, or waits for its prefetch."""
         rig = self.rig
-        rate = rig._model.token_bytes() / TOKEN_SECONDS / DISK_RATIO
-        rig.link.tell_rate([rig.node], 1000 * rate, nvme=rate)
+        rate = rig._model.token_bytes() / TOKEN_SECONDS
+        rig.link.tell_rate([rig.node], rate / memory_ratio, nvme=rate / disk_ratio)
         waits = rig.counters["prefetch_waits"]
         request = rig.add(rig.request(prompt, 1))
         rig.until(lambda: request.num_computed_tokens or rig.counters["prefetch_waits"] > waits)
+        return request
+
+    def ask(self, *arguments):
+        request = self.send(*arguments)
         assert not request.num_computed_tokens
         return request
 
@@ -59,7 +66,7 @@ def disk(request, tmp_path, monkeypatch):
     tiers = ("--dram-bytes", "64MiB", "--data-directory", str(tmp_path), "--nvme-bytes", "64MiB")
     with LocalNode(*tiers) as node:
         with Rig(node, model) as rig:
-            rig.store(PROMPT, OTHER_PROMPT)
+            rig.store(PROMPT, OTHER_PROMPT, SHORT_PROMPT)
         node.stop()
         node.start()
         with Rig(node, model) as rig:
@@ -83,6 +90,47 @@ def test_it_takes_neither_blocks_nor_the_gpu_and_later_requests_pass(disk):
     assert rig.prefill_tokens == 100 + len(PROMPT) - STORED
 
 
+def test_prefetches_that_end_early_add_up(disk, monkeypatch):
+    rig = disk.rig
+    assert len(rig.side._service.groups[0].shards) == 8
+    whole = Namespace.prefetch_chunks
+
+    def first_keys(namespace, keys, **options):
+        count = len(keys) // KEY_BYTES * len(disk.prefetches) // 4
+        return whole(namespace, keys[: count * KEY_BYTES], **options)
+
+    monkeypatch.setattr(Namespace, "prefetch_chunks", first_keys)
+    hit = disk.ask()
+    rig.until(lambda: disk.end_prefetches(reads=True) or hit.num_computed_tokens)
+    rig.until(hit.is_finished)
+    assert len(disk.prefetches) == 4
+    assert rig.prefill_tokens == len(PROMPT) - STORED
+
+
+def test_only_the_two_smallest_hits_of_a_disk_prefetch(disk):
+    for prompt in SHORT_PROMPT, PROMPT, OTHER_PROMPT:
+        disk.now += 0.1
+        last = disk.ask(prompt)
+    prefetched = {question.hashes[0] for (question, *_), _ in disk.prefetches}
+    assert len(prefetched) == 2
+    assert last.block_hashes[0] not in prefetched
+    disk.rig.until(lambda: disk.end_prefetches(reads=True) or last.is_finished())
+    assert disk.rig.ways() == {"plain"}
+
+
+@pytest.mark.parametrize(("disk_ratio", "memory_ratio"), [(0.1, 0.01), (6, 6), (100, 0.01)])
+def test_no_request_waits_for_a_fast_disk_a_slow_network_or_in_vain(disk, disk_ratio, memory_ratio):
+    assert disk.send(PROMPT, disk_ratio, memory_ratio).num_computed_tokens
+    assert not disk.rig.counters["prefetch_waits"]
+
+
+@pytest.mark.parametrize(("seconds", "waits"), [(1, False), (10, True)])
+def test_only_a_long_wait_overrules_the_estimate_of_a_disk(disk, seconds, waits):
+    disk.ask()
+    disk.now = seconds
+    assert (not disk.send(OTHER_PROMPT, 0.1).num_computed_tokens) == waits
+
+
 def test_waiting_requests_do_not_leave_the_gpu_idle(disk):
     hits = [disk.ask(), disk.ask(OTHER_PROMPT)]
     disk.end_answers()
@@ -101,6 +149,8 @@ def test_a_prefetch_that_brings_nothing_ends_the_wait(disk):
 
 def test_it_waits_no_longer_than_behind_as_many_prefills(disk):
     hit = disk.ask()
+    disk.rig.abort(disk.answers[0])
+    disk.rig.abort(disk.answers[1])
     disk.now = ANSWERS * PREFILL
     disk.rig.step()
     assert not hit.num_computed_tokens

@@ -12,20 +12,29 @@ from dataclasses import dataclass
 
 from terrace.engines.load_rule import OtherRequests, prefetch_wait_seconds
 from terrace.engines.vllm_connector.metrics import Statistics
-from terrace.engines.vllm_connector.scheduler.lookup import Lookup
+from terrace.engines.vllm_connector.scheduler.lookup import FRESH_SECONDS, Disk, Lookup
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
 
 _WAITING_MAX = 32  # their leases hold the nodes' memory, and vLLM visits each one in each step
+# Of one disk. One runs while the other's answer is renewed. More would all end late.
+_PREFETCHES_MAX = 2
 
 
-@dataclass
+@dataclass(eq=False)
 class _Wait:
+    disk: Disk
     began: float
-    compute_seconds: float  # of the tokens that were on a disk then
+    compute_seconds: float  # of the tokens that were on the disk then
+    seconds_max: float = 0
+    blocks: int = 0  # that are still on the disk
     renewal: Lookup | None = None  # it shows what the last prefetch has brought
-    disk_blocks: int = 0  # before that prefetch
+    blocks_before_renewal: int = 0  # on the disk, of the whole hit
     has_stalled: bool = False
+
+    def shows_slow_disk(self, now: float) -> bool:
+        """Prefetches give the disk's estimate no samples."""
+        return now - self.began > max(self.compute_seconds, FRESH_SECONDS)
 
 
 class DiskHits:
@@ -33,13 +42,19 @@ class DiskHits:
         self._lookups = lookups
         self._statistics = statistics
         self._waits: dict[str, _Wait] = {}  # by request, also those that have ended
-        self.waiting: dict[str, int] = {}  # the node, by request
+        self.waiting: set[str] = set()  # requests
+
+    def wants_prefetch(self, lookup: Lookup) -> bool:
+        """For a request that waits anyway. It leaves a slow disk to those that wait for that."""
+        answer = lookup.answer
+        if answer is None or lookup.is_prefetched or not answer.disk_blocks(0):
+            return False
+        return not self._waits_for(answer.disk)
 
     def prefetch(self, lookup: Lookup, local_tokens: int) -> None:
-        """Once for a lookup with an answer. `local_tokens`: of vLLM's own cache."""
+        """For a lookup with an answer. `local_tokens`: of vLLM's own cache."""
         answer = lookup.answer
-        if answer is None or lookup.is_prefetched:
-            return
+        assert answer is not None
         lookup.is_prefetched = True
         if blocks := answer.disk_blocks(local_tokens):
             self._statistics.add("blocks_prefetched", blocks)
@@ -51,7 +66,7 @@ class DiskHits:
         name = state.request.request_id
         lookup = state.lookups.current
         answer = offer.answer
-        self.waiting.pop(name, None)
+        self.waiting.discard(name)
         # vLLM keeps the blocks of an earlier load reserved, and a begun answer must go on.
         has_begun = state.load.had_turn or state.request.num_output_tokens
         if has_begun or lookup is None or lookup.answer is not answer:
@@ -59,28 +74,63 @@ class DiskHits:
         blocks = answer.disk_blocks(offer.begin)
         if not blocks or len(self.waiting) >= _WAITING_MAX:
             return False
-        memory_seconds, disk_seconds = (blocks * each for each in answer.choice.block_seconds)
-        compute_seconds = blocks * answer.block_tokens * answer.choice.token_seconds
-        # Prefetches do not show in the disk's estimate, but a waiting request does show a slow one.
-        is_slow = disk_seconds > compute_seconds or answer.holder in self.waiting.values()
-        if not (is_slow or offer.end < answer.hit_tokens or name in self._waits):
+        if (wait := self._waits.get(name) or self._begin_wait(name, offer, others)) is None:
             return False
-        now = time.monotonic()
-        wait = self._waits.get(name) or _Wait(now, compute_seconds)
-        wait.has_stalled |= lookup is wait.renewal and answer.disk_blocks(0) >= wait.disk_blocks
-        limit = prefetch_wait_seconds(memory_seconds, disk_seconds, wait.compute_seconds, others)
-        if wait.has_stalled or now >= wait.began + limit:
+        wait.blocks = blocks
+        if lookup is wait.renewal and answer.disk_blocks(0) >= wait.blocks_before_renewal:
+            wait.renewal = None
+            for each in (wait, *self._waits_for(wait.disk)):
+                each.has_stalled = True
+        seconds = prefetch_wait_seconds(_memory_seconds(offer), wait.compute_seconds, others)
+        wait.seconds_max = max(wait.seconds_max, seconds)
+        if not seconds or wait.has_stalled or time.monotonic() > wait.began + wait.seconds_max:
             return False
-        self._statistics.add("prefetch_waits", name not in self._waits)
-        self._waits[name] = wait
-        self.waiting[name] = answer.holder
-        self.prefetch(lookup, offer.begin)
-        has_ended = lookup.prefetch_end is not None and lookup.prefetch_end.is_set()
-        if has_ended and state.lookups.renewal is None:
-            wait.disk_blocks = answer.disk_blocks(0)
-            wait.renewal = self._lookups.renew(state, lookup)
+        self._follow_prefetch(state, lookup, offer, wait)
+        self.waiting.add(name)
         return True
 
     def remove(self, request_id: str) -> None:
         self._waits.pop(request_id, None)
-        self.waiting.pop(request_id, None)
+        self.waiting.discard(request_id)
+
+    def _waits_for(self, disk: Disk) -> list[_Wait]:
+        return [wait for name in self.waiting if (wait := self._waits[name]).disk == disk]
+
+    def _begin_wait(self, name: str, offer: Offer, others: OtherRequests) -> _Wait | None:
+        """None: the disk is fast, or too slow even for the longest wait."""
+        now = time.monotonic()
+        answer = offer.answer
+        blocks = answer.disk_blocks(offer.begin)
+        _, block_seconds = answer.choice.block_seconds
+        disk_seconds = blocks * block_seconds
+        compute_seconds = blocks * answer.block_tokens * answer.choice.token_seconds
+        is_slow = (
+            disk_seconds > compute_seconds
+            or offer.end < answer.hit_tokens
+            or any(each.shows_slow_disk(now) for each in self._waits_for(answer.disk))
+        )
+        seconds_max = prefetch_wait_seconds(_memory_seconds(offer), compute_seconds, others)
+        if not is_slow or disk_seconds >= seconds_max:
+            return None
+        self._statistics.add("prefetch_waits")
+        self._waits[name] = _Wait(answer.disk, now, compute_seconds)
+        return self._waits[name]
+
+    def _follow_prefetch(
+        self, state: RequestState, lookup: Lookup, offer: Offer, wait: _Wait
+    ) -> None:
+        """The smallest hits of a disk go first. After a prefetch, a new answer shows the rest."""
+        if lookup.prefetch_end is None:
+            rank = wait.blocks, wait.began
+            ahead = sum((each.blocks, each.began) < rank for each in self._waits_for(wait.disk))
+            if ahead < _PREFETCHES_MAX:
+                self.prefetch(lookup, offer.begin)
+        elif lookup.prefetch_end.is_set() and state.lookups.renewal is None:
+            wait.blocks_before_renewal = offer.answer.disk_blocks(0)
+            wait.renewal = self._lookups.renew(state, lookup)
+
+
+def _memory_seconds(offer: Offer) -> float:
+    """To load the blocks that are on a disk, once they are in DRAM."""
+    block_seconds, _ = offer.answer.choice.block_seconds
+    return offer.answer.disk_blocks(offer.begin) * block_seconds

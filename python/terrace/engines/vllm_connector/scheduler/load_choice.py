@@ -7,15 +7,18 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 import terrace
+from terrace._abi import KEY_INFO
 from terrace._library import KEY_BYTES
 from terrace.engines.options import Options
 from terrace.engines.vllm_connector.scheduler.group_namespace import GroupNamespace
 from terrace.engines.vllm_connector.scheduler.lookup import Answer, Choice, OverlapPlan, Question
 from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.scheduler.prompt_probe import either
+from terrace.operation import TIERS
 
 _TRIAL_BLOCKS = 4
 _TRIAL_SECONDS, _TRIAL_SECONDS_MAX = 1.0, 60.0
+_DRAM = 1 << TIERS.index("dram")
 
 
 class LoadChoice:
@@ -61,6 +64,9 @@ class LoadChoice:
             some = found.without(not_fast)
             seconds = lead.namespace.estimate(keys, [some], other_bytes=others).load_seconds
         memory, disk = seconds / (fast or 1), (total - seconds) / (blocks - fast or 1)
+        if not fast:  # a prefetch may bring them there
+            prefetched = lead.namespace.estimate(keys, [_in_dram(found)], other_bytes=others)
+            memory = prefetched.load_seconds / blocks
         choice = Choice(
             estimate.compute_seconds / tokens, None, None,
             (memory * (1 - checkpoint), disk * (1 - checkpoint)), total * checkpoint, stretches,
@@ -87,6 +93,16 @@ class LoadChoice:
         self._trial_at = now + self._trial_seconds
         self._trial_seconds = min(2 * self._trial_seconds, _TRIAL_SECONDS_MAX)
         return _TRIAL_BLOCKS
+
+
+def _in_dram(found: terrace.Result) -> terrace.Result:
+    """The result of a lookup, as if its objects were in DRAM."""
+    result = found.first(len(found.codes))
+    result.packed_infos = b"".join(
+        KEY_INFO.pack(code, tiers and _DRAM, size, 0)
+        for code, tiers, size, _ in KEY_INFO.iter_unpack(found.packed_infos)
+    )
+    return result
 
 
 def _keys_of_holders(search: PrefixSearch, runs: bytes, blocks: int) -> bytes:

@@ -7,18 +7,27 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import terrace
 from terrace.engines.late_nodes import holder_of
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.scheduler.restorable import restorable_tokens
 from terrace.engines.vllm_internals.groups import GroupRule
-from terrace.operation import TIERS_OF_MASK
+from terrace.operation import TIERS, TIERS_OF_MASK
 
 # An answer is renewed after this time. The nodes keep what it has found twice as long.
 FRESH_SECONDS = 5.0
 LEASE_SECONDS = 2 * FRESH_SECONDS
 _IS_ON_DISK = bytes(bool(tiers) and tiers[0] not in ("hbm", "dram") for tiers in TIERS_OF_MASK)
+_ONLY_SHARED = 1 << TIERS.index("shared")
+
+
+class Disk(NamedTuple):
+    """A node's drives, or its way to the shared tier."""
+
+    node: int
+    is_shared: bool
 
 
 @dataclass(frozen=True)
@@ -132,6 +141,11 @@ class Answer:
     @property
     def holder(self) -> int:
         return holder_of(self.place)
+
+    @property
+    def disk(self) -> Disk:
+        """The slowest one that a load would read."""
+        return Disk(self.holder, _ONLY_SHARED in self.tiers)
 
 
 @dataclass(eq=False)

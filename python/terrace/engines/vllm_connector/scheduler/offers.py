@@ -66,11 +66,14 @@ class Offers:
         spared = max(0, stored - end)
         return Offer(best, local, end, spared, limits, is_legacy, bool(overlap), end_max=end_max)
 
+    def avoids(self, node: int) -> bool:
+        """Whether no request may wait for any tier of the node."""
+        return self._late_nodes.avoids(node, time.monotonic())
+
     def _end_without_late_tiers(self, answer: Answer, local: int) -> int:
-        now = time.monotonic()
-        if self._late_nodes.avoids(answer.holder, now):
+        if self.avoids(answer.holder):
             return 0
-        avoids_disks = self._late_disks.avoids(answer.holder, now)
+        avoids_disks = self._late_disks.avoids(answer.holder, time.monotonic())
         if avoids_disks and answer.hit_tokens > local and 1 in answer.on_disk:
             return min(answer.hit_tokens, answer.in_memory(local))
         return answer.hit_tokens

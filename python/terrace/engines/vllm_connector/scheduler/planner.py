@@ -104,8 +104,8 @@ class Planner:
                     and self._is_looked_up_early(state)
                 ):
                     lookup = self._lookups.current(state)
-                    if prefetches:
-                        self._prefetch(state, lookup)
+                    if prefetches and self._disk_hits.wants_prefetch(lookup):
+                        self._disk_hits.prefetch(lookup, self._queue.cached_tokens(vllm_request))
 
     def _is_looked_up_early(self, state: RequestState) -> bool:
         """The others ask when vLLM does: their question depends on its own hit, or on the time."""
@@ -114,11 +114,6 @@ class Planner:
         prefill = state.remote_prefill
         is_due = prefill is None or time.monotonic() >= prefill.ask_at
         return is_due and self.may_load(state) and not state.reuses_documents
-
-    def _prefetch(self, state: RequestState, lookup: Lookup) -> None:
-        """The request waits anyway, so its load need not wait for a disk too."""
-        if not lookup.is_prefetched and lookup.answer and lookup.answer.disk_blocks(0):
-            self._disk_hits.prefetch(lookup, self._queue.cached_tokens(state.request.theirs))
 
     # When vLLM asks.
 
@@ -232,7 +227,7 @@ class Planner:
         """Waiting requests with the same hit do not count, because they gain what this one does."""
         if offer.answer.hit_tokens <= offer.begin:
             return OtherRequests()
-        prefetching = self._disk_hits.waiting.keys() - {own.request.request_id}
+        prefetching = self._disk_hits.waiting - {own.request.request_id}
         hashes = offer.answer.hit_tokens // self._engine.hash_tokens
         last = slice(hashes - 1, hashes)
         head = itertools.islice(itertools.chain(*self._queue.queues()), _HEAD_REQUESTS_MAX)
@@ -256,7 +251,9 @@ class Planner:
             return Wait.ASIDE if self._engine.shares_steps else Wait.IN_LINE
         others = self._others(state, offer)
         offer = self._with_way(state, offer, others)
-        if self._disk_hits.waits(state, offer, others):
+        # The other waiting requests may be unable to use the GPU.
+        may_wait = self._queue.running() and not self._offers.avoids(offer.answer.holder)
+        if self._disk_hits.waits(state, offer, others if may_wait else OtherRequests()):
             return Wait.ASIDE
         tokens = offer.end - offer.begin
         waits_for_load = tokens > 0 and not offer.by_layer
