@@ -279,6 +279,20 @@ def test_a_request_limits_its_load_and_its_saves(own_node):
             )
 
 
+def test_a_long_prefill_with_windows_resumes_at_a_checkpoint_after_a_preemption(own_node):
+    with engine_on(own_node, "hybrid", blocks=9000, max_model_len=1 << 16) as engine:
+        Patterns(engine)
+        request = engine.add(engine.request(tokens(1, 60_000), 1))
+        engine.until(lambda: request.num_computed_tokens > 50_000)
+        engine.end_step()
+        engine.scheduler.running.remove(request)
+        engine.scheduler._preempt_request(request, time.monotonic())
+        engine.forget()
+        engine.prefill_tokens = 0
+        engine.drain()
+        assert engine.prefill_tokens == 60_000 - (32 << 10)
+
+
 def test_a_waiting_request_finds_its_hit_in_dram_and_vllm_learns_the_tier(tmp_path):
     disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
     prompts = [tokens(number, 1029) for number in range(2)]

@@ -17,6 +17,9 @@ from terrace.engines.vllm_internals.blocks import NULL_BLOCK, Block, BlockPool, 
 from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule
 
 _PARTIAL_BLOCK_SECONDS = 600  # only the same prompt can use it
+# The checkpoints of a long prefill are so many tokens apart, and so many of the widest windows.
+_PREFILL_CHECKPOINT_TOKENS = 32 << 10
+_PREFILL_CHECKPOINT_WINDOWS = 32
 
 
 @dataclass(frozen=True)
@@ -147,7 +150,8 @@ class SaveRules:
         shared = before([request.branch])
         if every := resume.interval // size:
             shared |= {i for i in range(first, stop) if i % every >= every - rule.trailing}
-        own = before(resume.of_prompt(request.num_prompt_tokens)) - shared
+        points = *resume.of_prompt(request.num_prompt_tokens), *self._prefill_checkpoints(state)
+        own = before(points) - shared
         saves = []
         for places, is_checkpoint in ((shared, False), (own, True)):
             for _, stretch in itertools.groupby(enumerate(sorted(places)), lambda p: p[1] - p[0]):
@@ -158,6 +162,14 @@ class SaveRules:
                         replace(save, retention=_of_checkpoint(state)) if is_checkpoint else save
                     )
         return saves
+
+    def _prefill_checkpoints(self, state: RequestState) -> range:
+        """vLLM preempts its newest request, and a prefill without a checkpoint begins again."""
+        if self._states:  # vLLM offers none at these points
+            return range(0)
+        widest = max(rule.trailing * rule.block_tokens for rule in self._windows)
+        spacing = max(_PREFILL_CHECKPOINT_TOKENS, _PREFILL_CHECKPOINT_WINDOWS * widest)
+        return range((state.saves.start or 0) + spacing, state.request.num_prompt_tokens, spacing)
 
     def _answer_windows(self, state: RequestState, end: int) -> list[tuple[GroupRule, range]]:
         """Without the blocks that the window at the end of the prompt has."""
