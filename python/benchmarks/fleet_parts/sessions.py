@@ -102,8 +102,8 @@ def _turn(request: cluster_hits.Request, pause_seconds: float) -> Turn:
 
 def deal(sessions: Sequence[Session], users: int, seed: int) -> list[Iterator[Session]]:
     """Each user's endless sessions, which do not depend on how fast the others are served. When the
-    trace is used up, it repeats with other blocks. The longer a session lasts, the more likely it is
-    a first one."""
+    trace is used up, it repeats with other blocks. The longer a session lasts, the more likely it
+    is a first one."""
     draw = random.Random(seed)
     by_lot = sorted(sessions, key=lambda each: draw.expovariate(sum(turn.seconds for turn in each)))
     later = by_lot[users:]

@@ -29,6 +29,7 @@ class OtherRequests:
     computing: int = 0  # that run on the GPU, or wait for it
     loading: int = 0  # that have a load in flight
     prefetching: int = 0  # that wait for a slow disk
+    were_running: bool = False  # a moment ago, so further ones will probably come
 
     def __bool__(self) -> bool:
         return bool(self.computing or self.loading)
@@ -56,14 +57,14 @@ def plain_load_limits(
         return NO_LIMITS
     healthy_seconds = ESTIMATE_MARGIN * load_seconds
     is_brief = healthy_seconds <= WAIT_SECONDS_MIN and load_seconds <= compute_seconds
+    is_fast = load_seconds <= FAST_LOAD_SHARE * compute_seconds
     if not others:
         # The GPU costs nothing, so the request waits only if a failure would cost it little.
         loss_seconds = IDLE_LOSS_SHARE * compute_seconds
-        if healthy_seconds > loss_seconds and not is_brief:
+        if healthy_seconds > loss_seconds and not (is_brief or (is_fast and others.were_running)):
             return None
         seconds = max(loss_seconds - load_seconds, healthy_seconds)
         return LoadLimits(seconds, seconds, healthy_seconds)
-    is_fast = load_seconds <= FAST_LOAD_SHARE * compute_seconds
     # Computing delays each request that needs the GPU, and loading each one that needs the link.
     gpu_price = min((1 + others.computing) / (1 + others.loading), GPU_PRICE_MAX)
     spares_gpu = others.computing > 0 and load_seconds <= gpu_price * compute_seconds

@@ -25,7 +25,7 @@ from model_free.stepper import Stepper, fix_timers
 from several_nodes import alone
 from simulated_link import Link, Timeline
 from terrace.engines import features
-from terrace.engines.vllm_connector.scheduler import jumps
+from terrace.engines.vllm_connector.scheduler import jumps, planner
 from terrace.engines.vllm_internals import needs
 from terrace.local_node import LocalNode
 from vllm.config import KVEventsConfig
@@ -389,6 +389,19 @@ def test_a_jump_keeps_its_place_before_a_later_miss(own_node, policy):
         assert rig.ways() == {"with_jump"}
         seconds = [rig.time.first_tokens[each.request_id] - began for each in (hit, miss)]
         assert seconds[0] < PREFILL / 2 + prefill_seconds(5 * STEP) < seconds[1]
+
+
+def test_an_engine_that_was_busy_a_moment_ago_jumps_only_over_a_slow_link(own_node, monkeypatch):
+    monkeypatch.setattr(planner, "_BUSY_SECONDS", math.inf)
+    with stored_on(own_node) as rig:
+        rig.set_link(0.1)
+        rig.ask(PROMPT)
+        assert rig.ways() == {"with_jump"}
+        rig.ask(tokens(2, 10), tokens(3, 10))
+        for ratio, way in (0.1, "plain"), (1, "with_jump"):
+            rig.set_link(ratio)
+            rig.ask(PROMPT)
+            assert rig.ways() == {way}
 
 
 def test_a_front_takes_no_time_from_waiting_prefills_unless_the_link_is_too_slow(own_node):

@@ -23,7 +23,6 @@ from terrace.engines.vllm_connector.scheduler.admission import Admission
 from terrace.engines.vllm_connector.scheduler.disk_hits import DiskHits
 from terrace.engines.vllm_connector.scheduler.jumps import Jumps
 from terrace.engines.vllm_connector.scheduler.loads_in_flight import LoadsInFlight
-from terrace.engines.vllm_connector.scheduler.lookup import Lookup
 from terrace.engines.vllm_connector.scheduler.offers import Offers
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
@@ -33,6 +32,7 @@ from terrace.engines.vllm_internals import scheduler as vllm
 # The head of a queue: its first requests, and further ones until they fill two steps.
 _HEAD_REQUESTS_MIN, _HEAD_REQUESTS_MAX, _HEAD_STEPS = 8, 64, 2
 _ANSWER_TOKENS = 16  # that each running request can still add while a load begins
+_BUSY_SECONDS = 1.0  # for which an engine counts as busy after a step with several requests
 
 
 class Wait(enum.Enum):
@@ -65,6 +65,7 @@ class Planner:
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.all_rules)
         self._abandoned: set[str] = set()  # requests that have ended before their loads
         self._followers = 0  # in this step: requests that wait for another one's load
+        self._busy_until = 0.0
         self.layers_wait = False  # as WorkerMetadata.layers_wait, on all workers
 
     @property
@@ -238,7 +239,9 @@ class Planner:
             for other in map(vllm.Request, head)
         )
         loading = len(self._loads) + sum(1 for _ in self._jumps.backs())
-        return OtherRequests(self._queue.running() + waiting, loading, len(prefetching))
+        computing = self._queue.running() + waiting
+        were_running = time.monotonic() < self._busy_until
+        return OtherRequests(computing, loading, len(prefetching), were_running)
 
     def admit(self, state: RequestState, offer: Offer) -> Offer | Wait:
         """Whether the request may begin now. Also chooses how it loads."""
@@ -339,6 +342,8 @@ class Planner:
         self._lookups.end_step()
         self._admission.end_step(step.scheduled)
         self._followers = 0
+        if len(step.scheduled) > 1:
+            self._busy_until = time.monotonic() + _BUSY_SECONDS
 
     def remove(self, state: RequestState) -> None:
         self._admission.remove(state.request.request_id)
