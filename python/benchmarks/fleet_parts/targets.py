@@ -52,7 +52,7 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
         report.at_most(*ratio("computed", best), _COMPUTED_MAX)
     if event == "none" and case.traffic not in GENERATED:
-        written = [each.counters.get("blocks_written", 0) for each in runs[caches.TERRACE]]
+        written = [each.counters.get("blocks_to_write", 0) for each in runs[caches.TERRACE]]
         saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]
         report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
     if event == "slow-drive" and best is not None:

@@ -96,6 +96,7 @@ class Cluster(contextlib.ExitStack):
                 continue
             metrics = scrape(self.nodes[host].metrics_port)
             for name, metric, route in (
+                ("blocks_stored", "puts_committed", []),  # with copies
                 ("blocks_written", "demotions", [links.drive]),
                 ("blocks_to_bucket", "shared_publishes", [links.sending, links.bucket]),
             ):
@@ -112,7 +113,10 @@ class Cluster(contextlib.ExitStack):
             controller_reports=int(metrics.total("terrace_controller_reports_total")),
             cluster_views=int(metrics.total("terrace_controller_cluster_epoch")),
         )
-        return sum(self._written, of_controller)
+        counters = sum(self._written, of_controller)
+        # A node writes a checkpoint minutes after its save, so that write counts with the save.
+        counters["blocks_to_write"] = max(counters["blocks_stored"], counters["blocks_written"])
+        return counters
 
     def freeze(self, host: int) -> None:
         self._frozen.add(host)
