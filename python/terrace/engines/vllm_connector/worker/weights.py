@@ -32,6 +32,7 @@ class Weights:
         # What the models were given since the start. Some kernels keep weights in a packed form
         # that is no parameter.
         self._given: dict[str, str] = {}
+        self._samples: WeightSamples
         self.at_start = self._current = self._digest()
         self.check = WeightCheck()
         self.mixed = False  # the engine's cache may hold KV of earlier weights
