@@ -253,7 +253,8 @@ class TryTest(CliCase):
     def test_displacing(self):
         engine = self.serve(has_reset=False)
         self.assertGreater(self.attempt(engine)["displaced_tokens"], engine.capacity)
-        engine = self.serve(has_reset=False, capacity=1 << 28, context=128)
+        # Too large to displace even if the first token seems to take only a microsecond.
+        engine = self.serve(has_reset=False, capacity=1 << 36, context=128)
         self.assertRegex(self.refusal(engine.url, "--yes"), r"DEV_MODE=1.*--displace-tokens \d+")
 
     def test_a_refused_reset(self):
