@@ -1,5 +1,6 @@
 #include "transport/tls/tls_credentials.h"
 
+#include <openssl/crypto.h>
 #include <openssl/err.h>
 #include <openssl/pem.h>
 #include <openssl/ssl.h>
@@ -20,6 +21,12 @@ constexpr size_t kReadAheadBytes = 64u << 10;
 // AES-128 first, because it is faster and strong enough.
 constexpr char kCiphers[] =
     "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
+
+// gRPC's threads and those of an open client outlive main(), so OpenSSL must not free its state at
+// exit. Only the first call of OpenSSL in a process can say so.
+[[gnu::constructor]] void keep_openssl_at_exit() {
+  OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, nullptr);
+}
 
 struct FreeOpenssl {
   void operator()(BIO* bio) const { BIO_free(bio); }

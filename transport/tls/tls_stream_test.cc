@@ -7,6 +7,7 @@
 #include <sys/socket.h>
 
 #include <array>
+#include <cstdlib>
 #include <fstream>
 
 #include "base/system/handle.h"
@@ -201,6 +202,21 @@ TEST_F(TlsStreamTest, a_trial_finds_what_every_client_would_refuse) {
             "TLS: F has a type of key that TLS 1.3 cannot use");
   EXPECT_TRUE(trial(self_signed(curve + "prime256v1 -addext extendedKeyUsage=clientAuth"))
                   .ends_with("certificate purpose"));
+}
+
+bool loads_credentials() {
+  return TlsCredentials::load({}, Side::client).ok();
+}
+
+TEST(TlsDeathTest, openssl_still_works_while_the_process_exits) {
+  GTEST_FLAG_SET(death_test_style, "threadsafe");  // a new process, which has not used OpenSSL
+  const auto use_before_and_at_exit = [] {
+    // Handlers run in reverse order, so this one would follow that of OpenSSL.
+    ASSERT_EQ(std::atexit([] { std::_Exit(loads_credentials() ? 0 : 1); }), 0);
+    ASSERT_TRUE(loads_credentials());
+    std::exit(1);  // NOLINT(concurrency-mt-unsafe)
+  };
+  EXPECT_EXIT(use_before_and_at_exit(), ::testing::ExitedWithCode(0), "");
 }
 }  // namespace
 }  // namespace terrace
