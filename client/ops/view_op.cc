@@ -16,8 +16,9 @@ Status malformed_answer(const std::string& what) {
   return error(StatusCode::kInternal, "node's reply to a view: " + what);
 }
 
-Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operations* operations,
+Status read_views(const std::vector<ChunkKey>& keys, Tier tier, Operations* operations,
                   uint32_t node, const Message& message, Completion* out) {
+  const bool device_wanted = tier == Tier::hbm;
   proto::ViewReply reply;
   if (!reply.ParseFromArray(message.body.data(), static_cast<int>(message.body.size()))) {
     return malformed_answer("does not parse");
@@ -56,7 +57,11 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
       out->views.back().sections = held.sections();
       out->views.back().offset = reply.views(next).offset();
       out->views.back().object_bytes = reply.views(next).object_bytes();
-      for (const SectionSpec& section : held.specs) out->bytes += section.bytes;
+      const Tier source = reply.views(next).from_shared() ? Tier::shared : tier;
+      for (const SectionSpec& section : held.specs) {
+        out->bytes += section.bytes;
+        out->tier_bytes[static_cast<size_t>(source)] += section.bytes;
+      }
       shown.emplace_back(i, std::move(held));
     } else {
       const std::string said = reply.outcome().message();
@@ -73,8 +78,7 @@ Status read_views(const std::vector<ChunkKey>& keys, bool device_wanted, Operati
 std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, ByteRange range,
                                     bool announced) {
   auto request = std::make_shared<proto::ViewRequest>();
-  const bool device = tier == Tier::hbm;
-  request->set_device(device);
+  request->set_device(tier == Tier::hbm);
   request->set_range_offset(range.offset);
   request->set_range_bytes(range.bytes);
   // An older node would read the whole object for each range.
@@ -91,9 +95,9 @@ std::unique_ptr<ClientOp> make_view(std::span<const ChunkKey> keys, Tier tier, B
     return *request;
   };
   const std::vector<ChunkKey> copies(keys.begin(), keys.end());
-  parts.read = [copies, device](Operations* operations, uint32_t node, const Message& message,
-                                Completion* out) {
-    return read_views(copies, device, operations, node, message, out);
+  parts.read = [copies, tier](Operations* operations, uint32_t node, const Message& message,
+                              Completion* out) {
+    return read_views(copies, tier, operations, node, message, out);
   };
   parts.give_up = [count = keys.size()](StatusCode code, Completion* out) {
     out->key_codes.assign(count, code);

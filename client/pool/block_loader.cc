@@ -395,9 +395,9 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
       progress.failed(part->pass, read.chunk, said.code() == read.code ? said : Status(read.code));
     }
   }
-  progress.add_bytes(*part, bytes);
+  const TierBytes by_tier = progress.add_bytes(*part, bytes);
   if (bytes > 0) extend_deadlines(*part, bytes);
-  if (is_view(part->step) && bytes > 0) count_viewed(*part, bytes);
+  if (is_view(part->step) && bytes > 0) count_viewed(*part, by_tier);
   --part->load->parts;
   acquirer_.release(*part);
   const std::vector<ChunkKey> useless = part->resolver->take_useless();
@@ -436,17 +436,19 @@ void BlockLoader::extend_deadlines(const Part& part, uint64_t bytes) {
   }
 }
 
-/// The parts in flight share the bus, so each one counts with all bytes that its tier has delivered
-/// meanwhile. The time at the gate is the engine's.
-void BlockLoader::count_viewed(const Part& part, uint64_t bytes) {
-  parts_.counters->bytes_from_views.add(bytes);
-  const auto tier = static_cast<size_t>(tier_of_view(part.step));
-  viewed_[tier] += bytes;
+/// The parts in flight share the bus, so each one counts with all bytes that its tiers have
+/// delivered meanwhile. The time at the gate is the engine's.
+void BlockLoader::count_viewed(const Part& part, const TierBytes& bytes) {
+  TierBytes delivered{};
+  for (size_t tier = 0; tier < kTierCount; ++tier) {
+    if (bytes[tier] == 0) continue;
+    parts_.counters->bytes_from_views.add(bytes[tier]);
+    viewed_[tier] += bytes[tier];
+    const uint64_t before = std::max(part.viewed_before[tier], part.load->viewed_before[tier]);
+    delivered[tier] = viewed_[tier] - before;
+  }
   const uint32_t node = parts_.submitter->holder_of(part.reads[0].first.key);
   if (node == kNoSlot) return;
-  const uint64_t before = std::max(part.viewed_before[tier], part.load->viewed_before[tier]);
-  TierBytes delivered{};
-  delivered[tier] = viewed_[tier] - before;
   const Nanos now = clock_.now();
   parts_.measurements->add_load(node, delivered, false,
                                 now - std::max(part.began, part.load->opened), now);

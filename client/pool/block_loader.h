@@ -109,7 +109,7 @@ class BlockLoader {
   std::optional<LoadStep> next_step(Part* part, size_t index) const;
   Source source_of(const Part& part) const;
   void extend_deadlines(const Part& part, uint64_t bytes);
-  void count_viewed(const Part& part, uint64_t bytes);
+  void count_viewed(const Part& part, const TierBytes& bytes);
 
   const Parts parts_;
   const SystemClock clock_;

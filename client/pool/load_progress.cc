@@ -1,6 +1,7 @@
 #include "client/pool/load_progress.h"
 
 #include <algorithm>
+#include <cmath>
 #include <numeric>
 #include <utility>
 
@@ -123,20 +124,20 @@ void LoadProgress::move_on(const LoadPart& part, uint32_t chunk, LoadStep step) 
   end_chunk(part.pass);
 }
 
-/// A fetch also reads proofs, and chunks that fail later. So its tiers give only the proportions.
-void LoadProgress::add_bytes(const LoadPart& part, uint64_t bytes) {
+/// An answer also has proofs, other ranges, and chunks that fail later. So its tiers give only the
+/// proportions.
+TierBytes LoadProgress::add_bytes(const LoadPart& part, uint64_t bytes) {
   result_.bytes += bytes;
-  if (is_view(part.step)) {
-    result_.tier_bytes[static_cast<size_t>(tier_of_view(part.step))] += bytes;
-    return;
+  const TierBytes& answered = part.answer.tier_bytes;
+  uint64_t rest = std::accumulate(answered.begin(), answered.end(), uint64_t{0});
+  TierBytes added{};
+  for (size_t tier = 0; rest > 0; rest -= answered[tier++]) {
+    const double share = static_cast<double>(answered[tier]) / static_cast<double>(rest);
+    added[tier] = static_cast<uint64_t>(std::llround(share * static_cast<double>(bytes)));
+    result_.tier_bytes[tier] += added[tier];
+    bytes -= added[tier];
   }
-  const auto& fetched = part.answer.tier_bytes;
-  uint64_t rest = std::accumulate(fetched.begin(), fetched.end(), uint64_t{0});
-  for (size_t tier = 0; rest > 0; rest -= fetched[tier++]) {
-    const uint64_t share = bytes * fetched[tier] / rest;
-    result_.tier_bytes[tier] += share;
-    bytes -= share;
-  }
+  return added;
 }
 
 void LoadProgress::fail_waiting(const Status& why) {

@@ -6,6 +6,7 @@
 #include <array>
 #include <deque>
 
+#include "client/plan/rates.h"
 #include "client/pool/load_part.h"
 
 namespace terrace {
@@ -40,8 +41,8 @@ class LoadProgress {
   void arrived(const LoadPart& part) { end_chunk(part.pass); }
   void move_on(const LoadPart& part, uint32_t chunk, LoadStep step);
   void failed(size_t pass, uint32_t chunk, const Status& why);
-  /// Counts loaded bytes, in the tiers from which the part was read.
-  void add_bytes(const LoadPart& part, uint64_t bytes);
+  /// Counts loaded bytes, in the tiers from which the part was read. Returns those shares.
+  TierBytes add_bytes(const LoadPart& part, uint64_t bytes);
   /// All chunks that wait for a part fail.
   void fail_waiting(const Status& why);
 

@@ -86,6 +86,7 @@ Status ObjectReads::open_shared(NamespaceId ns, const ChunkKey& key, uint64_t ow
     if (id == kNoEntry) return op->done(StatusCode::kNotFound);
     const Status opened = open_local(id, owner, reader, op);
     if (!opened.ok()) return op->done(opened);
+    reader->tier_ = Tier::shared;
     reader->loaded_from_ = Tier::shared;
   };
   TERRACE_ASSIGN_OR_RETURN(reader->waits_, store_.shared_loader->load(ns, key, loaded));

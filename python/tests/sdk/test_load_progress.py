@@ -1,12 +1,13 @@
 """What a load's progress means for its deadline and for the measured rates, in real time."""
 
 import statistics
+import subprocess
 
 import pytest
 import terrace
 from slow_link import SlowLink
 from support.waiting import until
-from terrace import Status
+from terrace import Status, programs
 from terrace.buffers import Held
 from terrace.local_node import LocalNode
 
@@ -18,7 +19,9 @@ DEADLINE = 0.5
 class Prompt:
     """Stored blocks in runs and a tail, and room for several loads of them."""
 
-    def __init__(self, client, block_bytes, *, runs, run_blocks, tail=0, loads=1, node=None):
+    def __init__(
+        self, client, block_bytes, *, runs, run_blocks, tail=0, loads=1, node=None, **save
+    ):
         layers = [terrace.Layer.opaque(block_bytes // 16)]
         ns = client.namespace("any", terrace.Fingerprint("any", tokens_per_chunk=16, layers=layers))
         ns.open_runs(run_blocks)
@@ -30,7 +33,7 @@ class Prompt:
         plane = terrace.Plane(address, block_bytes, block_bytes, loads * self._blocks, 0)
         self._shards = terrace.Shards([terrace.Shard(ns, b"", terrace.Pool([plane]))])
         self._objects = [run_blocks] * runs + [0] * tail
-        client.save_named(self._batches(0), deadline=60, in_parts=True).wait().check()
+        client.save_named(self._batches(0), deadline=60, in_parts=True, **save).wait().check()
 
     def _batches(self, number):
         names = terrace.Names.of([b"%d" % each for each in range(len(self._objects))])
@@ -129,3 +132,22 @@ def test_ten_loads_show_their_rate(data_path):
     ):
         assert 0.7 < ratio_after_ten_loads(client, 2 * MIB) < 1.3
         assert (client.statistics()["bytes_from_views"] > 0) == (data_path == "shm")
+
+
+@pytest.mark.parametrize("data_path", ["shm", "tcp"])
+def test_a_load_from_the_shared_tier_measures_only_that_tier(data_path, tmp_path):
+    shared = ("--shared-directory", str(tmp_path), "--shared-bytes-max", "1GiB")
+    with (
+        LocalNode("--dram-bytes", "64MiB", *shared) as node,
+        terrace.Client(node.endpoint, device="cpu", data_path=data_path) as client,
+    ):
+        prompt = Prompt(client, 32 << 10, runs=8, run_blocks=2, durability="shared")
+        drain = [programs.path_of("terrace"), "--node", node.endpoint, "tier", "drain", "dram"]
+        subprocess.run(drain, check=True, capture_output=True)
+        first = prompt.load(deadline=60).wait().check()
+        assert first.tier_bytes["shared"] == first.bytes > 0
+        assert b" shared " in client.rates()
+        assert b" dram " not in client.rates()
+        assert (client.statistics()["bytes_from_views"] > 0) == (data_path == "shm")
+        second = prompt.load(deadline=60).wait().check()
+        assert second.tier_bytes["dram"] == second.bytes

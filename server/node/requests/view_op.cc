@@ -159,6 +159,7 @@ Status ViewOp::show(Item* item, proto::ViewReply* reply) {
   view->set_id(grant.id);
   view->set_generation(grant.counter_value);
   view->set_word(pack_pieces(*board));
+  view->set_from_shared(item->tier == Tier::shared);
   describe_view(reader, view);
   reply_bytes_ += pieces.size() + view->crcs().size() + view->sections().size() + 128;
   view->set_pieces(std::move(pieces));
