@@ -16,7 +16,7 @@ from fleet_parts.replica import Request
 @dataclass(frozen=True)
 class Figures:
     requests: int  # that were answered
-    # Tokens of prompts and answers, for each second and GPU. In the long run, both are equal.
+    # Tokens of prompts and answers, for each second and GPU.
     raw_throughput: float  # of the answered requests, which may be cheap or costly by chance
     throughput: float  # of as many mean turns as need the same time of the GPUs
     first_token_p90: float  # a request that still waits counts with its wait so far

@@ -35,8 +35,8 @@ class Audit:
         self._known.update(new)
         for group in filter(None, (engine.attention, engine.states)):
             keys = group.stored.keys_of_all_shards(new, engine.salt) if new else b""
-            for number, each in enumerate(new * SHARDS):
-                self._hashes[keys[32 * number : 32 * number + 32]] = each
+            for number in range(len(new) * SHARDS):
+                self._hashes[keys[32 * number : 32 * number + 32]] = new[number // SHARDS]
 
     def list_node(self, running: Iterable[Sequence[bytes]]) -> None:
         """A prompt that is being computed has no checkpoint yet, and needs none."""

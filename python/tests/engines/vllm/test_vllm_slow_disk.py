@@ -14,6 +14,7 @@ from terrace.namespace import Namespace
 OTHER_PROMPT = tokens("other", len(PROMPT))
 SHORT_PROMPT = tokens("short", len(PROMPT) // 2)
 ANSWERS = 8
+PLACES = 12  # in the batch
 DISK_RATIO = 6  # the time to load, in times that to compute
 
 
@@ -54,6 +55,11 @@ class SlowDisk:
                 assert self._real_prefetch(*arguments).wait(60)
             end.set()
 
+    def fill_batch(self):
+        rig = self.rig
+        self.answers += [rig.add(rig.request([n], STORED)) for n in range(ANSWERS, PLACES)]
+        rig.until(lambda: len(rig.scheduler.running) == PLACES)
+
     def end_answers(self):
         for request in self.answers:
             self.rig.abort(request)
@@ -69,7 +75,7 @@ def disk(request, tmp_path, monkeypatch):
             rig.store(PROMPT, OTHER_PROMPT, SHORT_PROMPT)
         node.stop()
         node.start()
-        with Rig(node, model) as rig:
+        with Rig(node, model, max_num_seqs=PLACES) as rig:
             disk = SlowDisk(rig, monkeypatch)
             yield disk
             disk.end_answers()
@@ -105,6 +111,28 @@ def test_prefetches_that_end_early_add_up(disk, monkeypatch):
     rig.until(hit.is_finished)
     assert len(disk.prefetches) == 4
     assert rig.prefill_tokens == len(PROMPT) - STORED
+
+
+def test_prefetches_go_on_while_the_batch_is_full(disk):
+    rig = disk.rig
+    hits = []
+    for prompt in SHORT_PROMPT, PROMPT, OTHER_PROMPT:
+        disk.now += 0.1
+        hits.append(disk.ask(prompt))
+    disk.fill_batch()
+    rig.until(lambda: disk.end_prefetches(reads=True) or not rig.side._planner._disk_hits.waiting)
+    assert not any(each.num_computed_tokens for each in hits)
+    disk.end_answers()
+    rig.until(lambda: all(each.is_finished() for each in hits))
+    assert rig.ways() == {"plain"}
+
+
+def test_a_wait_ends_in_time_while_the_batch_is_full(disk):
+    disk.ask()
+    disk.fill_batch()
+    disk.now = (ANSWERS + 2) * PREFILL
+    disk.rig.step()
+    assert not disk.rig.side._planner._disk_hits.waiting
 
 
 def test_only_the_two_smallest_hits_of_a_disk_prefetch(disk):

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from terrace.engines.load_rule import OtherRequests, prefetch_wait_seconds
 from terrace.engines.vllm_connector.metrics import Statistics
-from terrace.engines.vllm_connector.scheduler.lookup import FRESH_SECONDS, Disk, Lookup
+from terrace.engines.vllm_connector.scheduler.lookup import FRESH_SECONDS, Answer, Disk, Lookup
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import Offer, RequestState
 
@@ -23,10 +23,12 @@ _PREFETCHES_MAX = 2
 
 @dataclass(eq=False)
 class _Wait:
+    state: RequestState
     disk: Disk
     began: float
     compute_seconds: float  # of the tokens that were on the disk then
     seconds_max: float = 0
+    local_tokens: int = 0  # of vLLM's own cache, when it last asked
     blocks: int = 0  # that are still on the disk
     renewal: Lookup | None = None  # it shows what the last prefetch has brought
     blocks_before_renewal: int = 0  # on the disk, of the whole hit
@@ -35,6 +37,9 @@ class _Wait:
     def shows_slow_disk(self, now: float) -> bool:
         """Prefetches give the disk's estimate no samples."""
         return now - self.began > max(self.compute_seconds, FRESH_SECONDS)
+
+    def is_over(self, now: float) -> bool:
+        return self.has_stalled or not self.blocks or now > self.began + self.seconds_max
 
 
 class DiskHits:
@@ -74,20 +79,30 @@ class DiskHits:
         blocks = answer.disk_blocks(offer.begin)
         if not blocks or len(self.waiting) >= _WAITING_MAX:
             return False
-        if (wait := self._waits.get(name) or self._begin_wait(name, offer, others)) is None:
+        if (wait := self._waits.get(name) or self._begin_wait(state, offer, others)) is None:
             return False
         wait.blocks = blocks
-        if lookup is wait.renewal and answer.disk_blocks(0) >= wait.blocks_before_renewal:
-            wait.renewal = None
-            for each in (wait, *self._waits_for(wait.disk)):
-                each.has_stalled = True
+        wait.local_tokens = offer.begin
         seconds = prefetch_wait_seconds(_memory_seconds(offer), wait.compute_seconds, others)
         wait.seconds_max = max(wait.seconds_max, seconds)
-        if not seconds or wait.has_stalled or time.monotonic() > wait.began + wait.seconds_max:
+        if not seconds or wait.is_over(time.monotonic()):
             return False
-        self._follow_prefetch(state, lookup, offer, wait)
         self.waiting.add(name)
         return True
+
+    def advance(self) -> None:
+        """Call it in each step. vLLM asks about no request while its batch or its cache is full."""
+        now = time.monotonic()
+        for name in sorted(self.waiting):
+            wait = self._waits[name]
+            lookup = self._lookups.current(wait.state, wait.local_tokens)
+            answer = lookup.answer
+            if answer is not None:
+                self._note_progress(wait, lookup, answer)
+            if wait.is_over(now):
+                self.waiting.remove(name)
+            elif answer is not None:
+                self._follow_prefetch(wait, lookup, answer)
 
     def remove(self, request_id: str) -> None:
         self._waits.pop(request_id, None)
@@ -96,7 +111,7 @@ class DiskHits:
     def _waits_for(self, disk: Disk) -> list[_Wait]:
         return [wait for name in self.waiting if (wait := self._waits[name]).disk == disk]
 
-    def _begin_wait(self, name: str, offer: Offer, others: OtherRequests) -> _Wait | None:
+    def _begin_wait(self, state: RequestState, offer: Offer, others: OtherRequests) -> _Wait | None:
         """None: the disk is fast, or too slow even for the longest wait."""
         now = time.monotonic()
         answer = offer.answer
@@ -113,21 +128,27 @@ class DiskHits:
         if not is_slow or disk_seconds >= seconds_max:
             return None
         self._statistics.add("prefetch_waits")
-        self._waits[name] = _Wait(answer.disk, now, compute_seconds)
-        return self._waits[name]
+        wait = _Wait(state, answer.disk, now, compute_seconds)
+        self._waits[state.request.request_id] = wait
+        return wait
 
-    def _follow_prefetch(
-        self, state: RequestState, lookup: Lookup, offer: Offer, wait: _Wait
-    ) -> None:
+    def _note_progress(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
+        wait.blocks = answer.disk_blocks(wait.local_tokens)
+        if lookup is wait.renewal and answer.disk_blocks(0) >= wait.blocks_before_renewal:
+            wait.renewal = None
+            for each in self._waits_for(wait.disk):
+                each.has_stalled = True
+
+    def _follow_prefetch(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
         """The smallest hits of a disk go first. After a prefetch, a new answer shows the rest."""
         if lookup.prefetch_end is None:
             rank = wait.blocks, wait.began
             ahead = sum((each.blocks, each.began) < rank for each in self._waits_for(wait.disk))
             if ahead < _PREFETCHES_MAX:
-                self.prefetch(lookup, offer.begin)
-        elif lookup.prefetch_end.is_set() and state.lookups.renewal is None:
-            wait.blocks_before_renewal = offer.answer.disk_blocks(0)
-            wait.renewal = self._lookups.renew(state, lookup)
+                self.prefetch(lookup, wait.local_tokens)
+        elif lookup.prefetch_end.is_set() and wait.state.lookups.renewal is None:
+            wait.blocks_before_renewal = answer.disk_blocks(0)
+            wait.renewal = self._lookups.renew(wait.state, lookup)
 
 
 def _memory_seconds(offer: Offer) -> float:

@@ -35,7 +35,9 @@ class GroupNamespace:
         return self.namespace.raw_keys(salt.names(hashes, shard))
 
     def keys_of_all_shards(self, hashes: Sequence[bytes], salt: KeySalt) -> bytes:
-        return b"".join(self.keys(hashes, salt, shard) for shard in self.shards)
+        """Block after block, so a prefetch that ends early has brought whole blocks."""
+        by_block = zip(*(salt.names(hashes, shard) for shard in self.shards), strict=True)
+        return self.namespace.raw_keys([name for names in by_block for name in names])
 
 
 def open_namespaces(

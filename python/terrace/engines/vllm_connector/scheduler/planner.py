@@ -91,6 +91,8 @@ class Planner:
 
     def look_ahead(self, states: Mapping[str, RequestState], *, prefetches: bool) -> None:
         """Keeps the answers for the head of the queue fresh."""
+        if prefetches:
+            self._disk_hits.advance()
         for queue in self._queue.queues():
             tokens_left = _HEAD_STEPS * self._engine.step_tokens
             requests_min = _HEAD_REQUESTS_MIN + len(self._disk_hits.waiting)

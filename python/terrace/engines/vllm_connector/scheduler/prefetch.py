@@ -2,19 +2,11 @@
 
 from __future__ import annotations
 
-from terrace.engines.vllm_connector.metadata import KeySalt
-from terrace.engines.vllm_connector.scheduler.group_namespace import GroupNamespace
 from terrace.engines.vllm_connector.scheduler.lookup import Answer
 from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.scheduler.prompt_probe import Asks
 
 _DEADLINE_SECONDS = 4.0  # so that it ends before its answer is renewed
-
-
-def _keys_by_block(group: GroupNamespace, hashes: list[bytes], salt: KeySalt) -> bytes:
-    """A node reads them in order, so a prefetch that ends early has brought whole blocks."""
-    by_block = zip(*(salt.names(hashes, shard) for shard in group.shards), strict=True)
-    return group.namespace.raw_keys([name for names in by_block for name in names])
 
 
 def prefetch(search: PrefixSearch, answer: Answer, begin: int, form: str) -> Asks[None]:
@@ -35,7 +27,7 @@ def prefetch(search: PrefixSearch, answer: Answer, begin: int, form: str) -> Ask
                 singles += hashes[max(first, run * size) : min(end, (run + 1) * size)]
         for namespace, wanted in ((group.namespace.runs, runs), (group.namespace, singles)):
             if namespace is not None and wanted:
-                keys = _keys_by_block(group, wanted, search.probe.salt)
+                keys = group.keys_of_all_shards(wanted, search.probe.salt)
                 operations.append(
                     namespace.prefetch_chunks(keys, form=form, deadline=_DEADLINE_SECONDS)
                 )
