@@ -74,8 +74,9 @@ def block_ids(text: str) -> Iterator[int]:
         yield from range(int(first), int(last or first) + 1)
 
 
-def read_trace(path: pathlib.Path, count: int) -> Trace:
-    """The first requests of a file in the format .kvt (docs/reference/traces.md)."""
+def read_trace(path: pathlib.Path, count: int, *, block_tokens: int | None = None) -> Trace:
+    """The first requests of a file in the format .kvt (docs/reference/traces.md). With
+    `block_tokens`, blocks of another size raise ValueError."""
     data = path.read_bytes()
     if path.suffix == ".zst":
         data = subprocess.run(["zstd", "-dc"], input=data, capture_output=True, check=True).stdout
@@ -94,6 +95,8 @@ def read_trace(path: pathlib.Path, count: int) -> Trace:
             requests.append(Request(float(time_s), *tags, *lengths, blocks))
         except (ValueError, ZeroDivisionError) as error:
             raise ValueError(f"{path}:{number}: not a line of a .kvt trace: {error}") from None
+        if block_tokens not in (None, tokens):
+            raise ValueError(f"{path} has blocks of {tokens} tokens, not {block_tokens}")
         if len(requests) == count:
             break
     if not any(request.blocks for request in requests):

@@ -103,6 +103,13 @@ def default_sizes(traffic: str, model: str, event: str) -> Sizes:
     return sizes_for(traffic_demand(traffic, HOSTS[model]), has_cold_replica=event in COLD_REPLICAS)
 
 
+def warn_if_short(case: Case) -> None:
+    usual = default_sizes(case.traffic, case.model, case.event).seconds
+    if case.seconds < usual:
+        warning = f"--seconds is below this case's {usual}, so chance may decide the targets"
+        print(warning, file=sys.stderr)
+
+
 def cases_of(options: argparse.Namespace) -> Iterator[Case]:
     for model, router, event in itertools.product(options.models, options.routers, options.events):
         sizes = default_sizes(options.traffic, model, event)
@@ -138,6 +145,7 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
         panel = f"{case.model}, {case.router}" + ("" if case.event == "none" else f", {case.event}")
         title = panel if case.traffic == NO_REUSE else f"{panel}, {case.users} users"
         print(title, file=output, flush=True)
+        warn_if_short(case)
         runs = run_case(case, options, clock, output)
         judge(report, title, case, runs)
         for cache, own in runs.items():

@@ -57,9 +57,7 @@ class SeenBlocks:
 @functools.cache
 def read_sessions(path: pathlib.Path) -> list[Session]:
     """Raises ValueError or OSError for a bad trace."""
-    trace = cluster_hits.read_trace(path, 0)
-    if trace.block_tokens != BLOCK_TOKENS:
-        raise ValueError(f"{path} has blocks of {trace.block_tokens} tokens, not {BLOCK_TOKENS}")
+    trace = cluster_hits.read_trace(path, 0, block_tokens=BLOCK_TOKENS)
     _chain_ids(trace.requests)
     by_session = collections.defaultdict(list)
     for request in sorted(trace.requests, key=lambda each: each.time_s):
