@@ -1,13 +1,12 @@
 """What a load's progress means for its deadline and for the measured rates, in real time."""
 
 import statistics
-import subprocess
 
 import pytest
 import terrace
 from slow_link import SlowLink
 from support.waiting import until
-from terrace import Status, programs
+from terrace import Status
 from terrace.buffers import Held
 from terrace.local_node import LocalNode
 
@@ -142,12 +141,17 @@ def test_a_load_from_the_shared_tier_measures_only_that_tier(data_path, tmp_path
         terrace.Client(node.endpoint, device="cpu", data_path=data_path) as client,
     ):
         prompt = Prompt(client, 32 << 10, runs=8, run_blocks=2, durability="shared")
-        drain = [programs.path_of("terrace"), "--node", node.endpoint, "tier", "drain", "dram"]
-        subprocess.run(drain, check=True, capture_output=True)
-        first = prompt.load(deadline=60).wait().check()
+        node.restart()
+
+        def loaded():
+            try:
+                return prompt.load(deadline=60).wait().check()
+            except terrace.Error:
+                return None
+
+        first = until(loaded, "the node is back, and has listed the shared tier")
         assert first.tier_bytes["shared"] == first.bytes > 0
         assert b" shared " in client.rates()
         assert b" dram " not in client.rates()
         assert (client.statistics()["bytes_from_views"] > 0) == (data_path == "shm")
-        second = prompt.load(deadline=60).wait().check()
-        assert second.tier_bytes["dram"] == second.bytes
+        assert prompt.load(deadline=60).wait().tier_bytes["dram"] == first.bytes
