@@ -60,6 +60,7 @@ def plain_load_limits(
     is_fast = load_seconds <= FAST_LOAD_SHARE * compute_seconds
     if not others:
         # The GPU costs nothing, so the request waits only if a failure would cost it little.
+        # But a front would delay the requests that will probably come.
         loss_seconds = IDLE_LOSS_SHARE * compute_seconds
         if healthy_seconds > loss_seconds and not (is_brief or (is_fast and others.were_running)):
             return None

@@ -404,6 +404,20 @@ def test_an_engine_that_was_busy_a_moment_ago_jumps_only_over_a_slow_link(own_no
             assert rig.ways() == {way}
 
 
+@pytest.mark.parametrize("moment", [0, 0.2])
+def test_a_silent_node_delays_a_briefly_idle_engine_by_less_than_a_prefill(
+    own_node, monkeypatch, moment
+):
+    monkeypatch.setattr(planner, "_BUSY_SECONDS", math.inf)
+    with stored_on(own_node) as rig:
+        rig.ask(tokens(2, 10), tokens(3, 10))
+        rig.set_link(0.24)
+        rig.link.stalls_at = rig.time.now + moment * PREFILL
+        (seconds,) = rig.ask(PROMPT)
+        assert "plain" in rig.ways()
+        assert PREFILL < seconds < 1.75 * PREFILL
+
+
 def test_a_front_takes_no_time_from_waiting_prefills_unless_the_link_is_too_slow(own_node):
     with stored_on(own_node) as rig:
         for seed, (ratio, way) in enumerate([(0.5, "plain"), (10, "with_jump")]):

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 from engines.vllm.test_vllm_jumps import MODELS, PREFILL, PROMPT, STORED, TOKEN_SECONDS, Rig, tokens
+from model_free.engine import Model
 from model_free.stepper import fix_timers
 from terrace._library import KEY_BYTES
 from terrace.engines.vllm_connector.scheduler import disk_hits
@@ -49,11 +50,23 @@ class SlowDisk:
         assert not request.num_computed_tokens
         return request
 
+    def ask_all(self, prompts):
+        requests = []
+        for prompt in prompts:
+            self.now += 0.01
+            requests.append(self.ask(prompt))
+        return requests
+
     def end_prefetches(self, *, reads):
         for arguments, end in self.prefetches:
-            if reads:
+            if reads and not end.is_set():
                 assert self._real_prefetch(*arguments).wait(60)
             end.set()
+
+    def read_for(self, *, steps):
+        for _ in range(steps):
+            self.end_prefetches(reads=True)
+            self.rig.step()
 
     def fill_batch(self):
         rig = self.rig
@@ -113,32 +126,51 @@ def test_prefetches_that_end_early_add_up(disk, monkeypatch):
     assert rig.prefill_tokens == len(PROMPT) - STORED
 
 
-def test_prefetches_go_on_while_the_batch_is_full(disk):
+def test_two_prefetches_go_on_while_the_batch_is_full(disk):
     rig = disk.rig
-    hits = []
-    for prompt in SHORT_PROMPT, PROMPT, OTHER_PROMPT:
-        disk.now += 0.1
-        hits.append(disk.ask(prompt))
+    hits = disk.ask_all([SHORT_PROMPT, PROMPT, OTHER_PROMPT])
     disk.fill_batch()
-    rig.until(lambda: disk.end_prefetches(reads=True) or not rig.side._planner._disk_hits.waiting)
-    assert not any(each.num_computed_tokens for each in hits)
-    disk.end_answers()
-    rig.until(lambda: all(each.is_finished() for each in hits))
-    assert rig.ways() == {"plain"}
+    disk.read_for(steps=10)
+    answers = [rig.side._states[each.request_id].lookups.current.answer for each in hits]
+    assert [each.disk_blocks(0) > 0 for each in answers] == [False, False, True]
+
+
+@pytest.mark.parametrize("head_bytes", [16, 32])
+def test_a_full_dram_is_no_stalled_disk(tmp_path, monkeypatch, head_bytes):
+    """The DRAM holds three hits, or one."""
+    fix_timers(monkeypatch)
+    monkeypatch.setitem(MODELS, "large", Model((None, None), head_bytes=head_bytes))
+    prompts = [tokens(number, len(PROMPT)) for number in range(6)]
+    drive = ("--data-directory", str(tmp_path), "--nvme-bytes", "256MiB")
+    with LocalNode("--dram-bytes", "128MiB", *drive) as node:
+        with Rig(node, "large") as rig:
+            rig.store(*prompts)
+        node.stop()
+    with (
+        LocalNode("--dram-bytes", "16MiB", *drive) as node,
+        Rig(node, "large", max_num_seqs=PLACES) as rig,
+    ):
+        disk = SlowDisk(rig, monkeypatch)
+        hits = disk.ask_all(prompts)
+        disk.fill_batch()
+        disk.read_for(steps=30)
+        rig.abort(disk.answers.pop())
+        rig.until(lambda: disk.end_prefetches(reads=True) or all(h.is_finished() for h in hits))
+        assert rig.prefill_tokens == len(hits) * (len(PROMPT) - STORED)
+        disk.end_answers()
+        rig.drain()
 
 
 def test_a_wait_ends_in_time_while_the_batch_is_full(disk):
     disk.ask()
     disk.fill_batch()
-    disk.now = (ANSWERS + 2) * PREFILL
+    disk.now = (PLACES + 2) * PREFILL
     disk.rig.step()
     assert not disk.rig.side._planner._disk_hits.waiting
 
 
 def test_only_the_two_smallest_hits_of_a_disk_prefetch(disk):
-    for prompt in SHORT_PROMPT, PROMPT, OTHER_PROMPT:
-        disk.now += 0.1
-        last = disk.ask(prompt)
+    *_, last = disk.ask_all([SHORT_PROMPT, PROMPT, OTHER_PROMPT])
     prefetched = {question.hashes[0] for (question, *_), _ in disk.prefetches}
     assert len(prefetched) == 2
     assert last.block_hashes[0] not in prefetched

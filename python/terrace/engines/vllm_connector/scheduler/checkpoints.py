@@ -14,7 +14,7 @@ from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
 from terrace.engines.vllm_connector.scheduler.prompt_probe import Asks
 
 # A turn has two checkpoints, at the ends of its prompt and of its answer, and a scan meets each at
-# most twice. Earlier turns have reported the others.
+# most twice. Earlier turns have reported the others, except some inside a long prefill.
 _WINDOWS = 4
 _KV_PER_CHECKPOINT = 8  # between two that stay, full attention has so many times their bytes
 

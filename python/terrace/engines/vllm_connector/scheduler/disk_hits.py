@@ -18,6 +18,7 @@ from terrace.engines.vllm_connector.scheduler.request_state import Offer, Reques
 
 _WAITING_MAX = 32  # their leases hold the nodes' memory, and vLLM visits each one in each step
 # Of one disk. One runs while the other's answer is renewed. More would all end late.
+# One that has ended counts until vLLM asks about its request, so they do not fill the DRAM.
 _PREFETCHES_MAX = 2
 
 
@@ -32,14 +33,15 @@ class _Wait:
     blocks: int = 0  # that are still on the disk
     renewal: Lookup | None = None  # it shows what the last prefetch has brought
     blocks_before_renewal: int = 0  # on the disk, of the whole hit
+    may_lack_dram: bool = False  # during the last prefetch, which then proves no stall
     has_stalled: bool = False
 
     def shows_slow_disk(self, now: float) -> bool:
         """Prefetches give the disk's estimate no samples."""
-        return now - self.began > max(self.compute_seconds, FRESH_SECONDS)
+        return self.blocks > 0 and now - self.began > max(self.compute_seconds, FRESH_SECONDS)
 
     def is_over(self, now: float) -> bool:
-        return self.has_stalled or not self.blocks or now > self.began + self.seconds_max
+        return self.has_stalled or now > self.began + self.seconds_max
 
 
 class DiskHits:
@@ -77,15 +79,17 @@ class DiskHits:
         if has_begun or lookup is None or lookup.answer is not answer:
             return False
         blocks = answer.disk_blocks(offer.begin)
-        if not blocks or len(self.waiting) >= _WAITING_MAX:
-            return False
-        if (wait := self._waits.get(name) or self._begin_wait(state, offer, others)) is None:
+        may_wait = blocks > 0 and len(self.waiting) < _WAITING_MAX
+        wait = self._waits.get(name)
+        if wait is None and may_wait:
+            wait = self._begin_wait(state, offer, others)
+        if wait is None:
             return False
         wait.blocks = blocks
         wait.local_tokens = offer.begin
         seconds = prefetch_wait_seconds(_memory_seconds(offer), wait.compute_seconds, others)
         wait.seconds_max = max(wait.seconds_max, seconds)
-        if not seconds or wait.is_over(time.monotonic()):
+        if not (may_wait and seconds) or wait.is_over(time.monotonic()):
             return False
         self.waiting.add(name)
         return True
@@ -101,7 +105,7 @@ class DiskHits:
                 self._note_progress(wait, lookup, answer)
             if wait.is_over(now):
                 self.waiting.remove(name)
-            elif answer is not None:
+            elif answer is not None and wait.blocks:
                 self._follow_prefetch(wait, lookup, answer)
 
     def remove(self, request_id: str) -> None:
@@ -134,10 +138,18 @@ class DiskHits:
 
     def _note_progress(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
         wait.blocks = answer.disk_blocks(wait.local_tokens)
-        if lookup is wait.renewal and answer.disk_blocks(0) >= wait.blocks_before_renewal:
-            wait.renewal = None
+        wait.may_lack_dram |= self._has_prefetched_hit(wait.disk)
+        if lookup is not wait.renewal:
+            return
+        if answer.disk_blocks(0) >= wait.blocks_before_renewal and not wait.may_lack_dram:
             for each in self._waits_for(wait.disk):
                 each.has_stalled = True
+        wait.renewal = None
+        wait.may_lack_dram = self._has_prefetched_hit(wait.disk)
+
+    def _has_prefetched_hit(self, disk: Disk) -> bool:
+        """Such a hit holds DRAM until its load has ended."""
+        return any(wait.disk == disk and not wait.blocks for wait in self._waits.values())
 
     def _follow_prefetch(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
         """The smallest hits of a disk go first. After a prefetch, a new answer shows the rest."""
