@@ -50,6 +50,12 @@ def test_busy_replicas_compute_no_stored_token_and_copy_no_conversation(tmp_path
     assert 0 < figures["terrace: blocks_written"] <= 1.1 * figures["terrace: blocks_saved"], figures
 
 
+def test_a_frozen_node_is_no_worse_than_no_cache():
+    figures = measure("hits", "--users 4 --events frozen-node --caches terrace none")
+    assert figures["terrace: lookups_failed"] > 50, figures
+    assert figures["terrace: throughput"] >= 0.95 * figures["none: throughput"], figures
+
+
 def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
     figures = measure("half-misses", "--users 4 --caches none unlimited")
     for cache in "none", "unlimited":
