@@ -412,8 +412,7 @@ void BlockLoader::end_part(Part* part, const Status& placed) {
 BlockLoader::Source BlockLoader::source_of(const Part& part) const {
   Source source{.tier = Tier::dram};
   if (!part.batch->sources.empty()) source.node = part.batch->sources[part.reads[0].chunk];
-  if (is_view(part.step)) source.tier = tier_of_view(part.step);
-  for (const Tier tier : {Tier::nvme, Tier::shared}) {
+  for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, Tier::shared}) {
     if (part.answer.tier_bytes[static_cast<size_t>(tier)] > 0) source.tier = tier;
   }
   return source;

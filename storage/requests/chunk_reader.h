@@ -64,6 +64,11 @@ class ChunkReader {
     header_only_ = for_view_ = true;
     wants_transient_ = from_nvme;
   }
+  /// As want_view(false), but the store also refuses an object that only the shared tier has.
+  void want_device_view() {
+    want_view(false);
+    for_device_ = true;
+  }
   /// Logical bytes of the object.
   struct Range {
     uint64_t offset = 0, bytes = 0;
@@ -95,6 +100,7 @@ class ChunkReader {
   Tier tier_ = Tier::dram;
   bool header_only_ = false;
   bool for_view_ = false;
+  bool for_device_ = false;
   bool wants_transient_ = false;
   std::shared_ptr<const ArenaSpace> transient_;
   Range wanted_range_, range_;
@@ -107,8 +113,7 @@ class ChunkReader {
   uint64_t owner_ = 0;            // of its staging buffers
   KeptObject kept_;               // all of its bytes, unless they were too many
   uint64_t bytes_staged_ = 0;
-  bool counted_ = false;           // its reads counted as a hit for promotion
-  ReaderGroup* group_ = nullptr;   // null: it was opened in DRAM, or for the header only
-  Tier loaded_from_ = Tier::dram;  // shared: this reader loaded it into DRAM
+  bool counted_ = false;          // its reads counted as a hit for promotion
+  ReaderGroup* group_ = nullptr;  // null: it was opened in DRAM, or for the header only
 };
 }  // namespace terrace

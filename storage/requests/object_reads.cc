@@ -60,6 +60,10 @@ Status ObjectReads::open_reader(NamespaceId ns, const ChunkKey& key, uint64_t ow
                    "object " + key.hex() + " lies on an nvme device that does not answer");
     }
   }
+  // The load would end in DRAM, and the client's next request would count it as a hit there.
+  if (reader->for_device_ && store_.shared->has(ns, key)) {
+    return error(StatusCode::kFailedPrecondition, "only the shared tier has it: fetch it");
+  }
   return open_shared(ns, key, owner, reader, op);
 }
 
@@ -87,7 +91,6 @@ Status ObjectReads::open_shared(NamespaceId ns, const ChunkKey& key, uint64_t ow
     const Status opened = open_local(id, owner, reader, op);
     if (!opened.ok()) return op->done(opened);
     reader->tier_ = Tier::shared;
-    reader->loaded_from_ = Tier::shared;
   };
   TERRACE_ASSIGN_OR_RETURN(reader->waits_, store_.shared_loader->load(ns, key, loaded));
   return ok_status();
@@ -252,7 +255,7 @@ bool ObjectReads::read_resident(ChunkReader* reader, uint32_t section, uint32_t 
   }
   if (!in_dram) return reader->read_whole() && read_kept(reader, run, into);
   space->memory(range.offset, range.bytes, &into->pieces_);
-  into->tier_ = reader->loaded_from_;
+  into->tier_ = reader->tier_ == Tier::shared ? Tier::shared : Tier::dram;
   store_.metrics.reads[kDram].add();
   store_.metrics.read_bytes[kDram].add(range.bytes);
   return true;

@@ -79,11 +79,16 @@ StatusOr<std::unique_ptr<ViewOp>> ViewOp::create(NodeContext* context, Session* 
   op->device_ = request.device();
   op->joined_ = request.joined();
   op->range_ = {request.range_offset(), request.range_bytes()};
-  const bool of_range = request.range_from_nvme() && request.joined() && !request.device();
   for (const ChunkKey& key : keys) {
     op->items_.push_back({key, std::make_unique<ChunkReader>(), StatusCode::kOk});
-    op->items_.back().reader->want_view(request.from_nvme() && !request.device());
-    if (of_range) op->items_.back().reader->want_view_of(op->range_);
+    ChunkReader& reader = *op->items_.back().reader;
+    if (request.device()) {
+      reader.want_device_view();
+    } else if (request.range_from_nvme() && request.joined()) {
+      reader.want_view_of(op->range_);
+    } else {
+      reader.want_view(request.from_nvme());
+    }
   }
   return op;
 }

@@ -91,6 +91,27 @@ TEST(DeviceViewTest, is_for_the_tenant_of_the_memory_over_shared_memory) {
   asks(with_device(shared), StatusCode::kFailedPrecondition, StatusCode::kFailedPrecondition);
 }
 
+TEST(DeviceViewTest, loads_nothing_from_the_shared_tier) {
+  const ScratchDirectory shared;
+  const auto flags = with_hbm({"--shared-directory", shared.path(), "--shared-bytes-max", "1GiB"});
+  {
+    const NodeProcess writer(flags);
+    TestClient client(with_device(writer));
+    ASSERT_EQ(client.put("a", kDeviceObjectBytes, Durability::shared), StatusCode::kOk);
+  }
+  const NodeProcess node(flags);
+  TestClient client(with_device(node));
+  const auto viewed = [&] { return device_view(&client, {"a"}).key_codes.at(0); };
+  for (int i = 0; i < 3000 && viewed() == StatusCode::kNotFound; ++i) nap();
+  EXPECT_EQ(viewed(), StatusCode::kFailedPrecondition);
+  const std::vector<ChunkKey> keys = {client.key("a")};
+  const auto op = client.sdk().view(client.ns(), keys, {});
+  ASSERT_TRUE(op.ok());
+  const auto done = client.sdk().wait(*op, std::chrono::seconds(30));
+  ASSERT_TRUE(done.ok());
+  EXPECT_EQ(done->tier_bytes[static_cast<size_t>(Tier::shared)], kDeviceObjectBytes);
+}
+
 TEST(DeviceViewTest, a_resize_waits_until_the_engine_lets_go_and_the_next_view_lies_elsewhere) {
   NodeProcess node(with_hbm());
   TestClient client(with_device(node));

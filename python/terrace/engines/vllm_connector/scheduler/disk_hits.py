@@ -97,12 +97,20 @@ class DiskHits:
     def advance(self) -> None:
         """Call it in each step. vLLM asks about no request while its batch or its cache is full."""
         now = time.monotonic()
+        # A prefetched hit holds DRAM until its load has ended.
+        with_hits = {wait.disk for wait in self._waits.values() if not wait.blocks}
         for name in sorted(self.waiting):
             wait = self._waits[name]
             lookup = self._lookups.current(wait.state, wait.local_tokens)
             answer = lookup.answer
             if answer is not None:
-                self._note_progress(wait, lookup, answer)
+                wait.blocks = answer.disk_blocks(wait.local_tokens)
+                if not wait.blocks:
+                    with_hits.add(wait.disk)
+                wait.may_lack_dram |= wait.disk in with_hits
+                if lookup is wait.renewal:
+                    self._check_progress(wait, answer)
+                    wait.may_lack_dram = wait.disk in with_hits
             if wait.is_over(now):
                 self.waiting.remove(name)
             elif answer is not None and wait.blocks:
@@ -136,20 +144,11 @@ class DiskHits:
         self._waits[state.request.request_id] = wait
         return wait
 
-    def _note_progress(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
-        wait.blocks = answer.disk_blocks(wait.local_tokens)
-        wait.may_lack_dram |= self._has_prefetched_hit(wait.disk)
-        if lookup is not wait.renewal:
-            return
-        if answer.disk_blocks(0) >= wait.blocks_before_renewal and not wait.may_lack_dram:
+    def _check_progress(self, wait: _Wait, renewed: Answer) -> None:
+        wait.renewal = None
+        if renewed.disk_blocks(0) >= wait.blocks_before_renewal and not wait.may_lack_dram:
             for each in self._waits_for(wait.disk):
                 each.has_stalled = True
-        wait.renewal = None
-        wait.may_lack_dram = self._has_prefetched_hit(wait.disk)
-
-    def _has_prefetched_hit(self, disk: Disk) -> bool:
-        """Such a hit holds DRAM until its load has ended."""
-        return any(wait.disk == disk and not wait.blocks for wait in self._waits.values())
 
     def _follow_prefetch(self, wait: _Wait, lookup: Lookup, answer: Answer) -> None:
         """The smallest hits of a disk go first. After a prefetch, a new answer shows the rest."""
