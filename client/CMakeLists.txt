@@ -14,7 +14,8 @@ terrace_library(client
           pool/block_loader.cc pool/block_map.cc pool/block_saver.cc pool/acquire.cc pool/place.cc
           pool/resolve.cc pool/copy_queue.cc pool/object_puts.cc pool/load_progress.cc
           pool/open_device.cc pool/pool_thread.cc pool/pool_transfers.cc pool/device_checksums.cc
-          pool/gpu_direct.cc named/named_batches.cc pool/run_batches.cc pool/slot_ring.cc
+          pool/gpu_direct.cc named/named_batches.cc
+          named/named_positions.cc pool/run_batches.cc pool/slot_ring.cc
           pool/view_mappings.cc
           ranked/blocking_call.cc ranked/page_bounds.cc ranked/rank_layout.cc ranked/tables.cc
           session/fork_check.cc session/lease_ids.cc session/node_set.cc session/session.cc

@@ -60,6 +60,8 @@ struct BlockBatch {
   Scores scores{};  // of a save
   /// In their order. The other keys are single chunks. Each key of a run gets the run's code.
   std::span<const ChunkRun> runs{};
+  /// Of a save: none, or PutItem::position of each key. A run has that of its last key.
+  std::span<const PromptPosition> positions{};
 };
 
 /// The engine's work that the device must finish before it touches the blocks. On the device "cpu"

@@ -17,6 +17,7 @@
 #include "base/geometry.h"
 #include "base/identity.h"
 #include "base/node_id.h"
+#include "base/prompt_position.h"
 #include "base/region.h"
 #include "base/retention.h"
 #include "base/status.h"
@@ -209,6 +210,8 @@ struct PutItem {
   /// For a copy: that of the object's description. A node refuses the copy with kAborted if a
   /// purge that selects the object has come since.
   std::optional<uint64_t> purge_stamp{};
+  /// Ignored if the object exists already. Client::save_named() derives it from the names.
+  PromptPosition position{};
 };
 
 struct PutOptions : OpOptions {

@@ -13,6 +13,7 @@ install(TARGETS terrace terrace-evaluation terraced terrace-controller terrace-i
 # The headers that engines include, and all that those include. tests/sdk_headers.py compares.
 set(TERRACE_SDK_HEADERS
   base/check.h base/chunk_key.h base/cold_key.h base/geometry.h base/identity.h base/limits.h base/node_id.h
+  base/prompt_position.h
   base/region.h base/retention.h base/status.h base/events/event_cursor.h base/events/tier_change.h
   proto/index_limits.h client/index.h
   client/documents.h client/events.h client/planned_blocks.h client/ranked.h client/ranked_types.h

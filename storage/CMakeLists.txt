@@ -65,10 +65,10 @@ terrace_library(storage_policy
           policy/learned/return_model.cc policy/learned/reuse_learner.cc
           policy/guard/policy_guard.cc policy/guard/shadow_caches.cc
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
-          policy/learned_policy.cc policy/lru_lists.cc policy/lru_policy.cc
+          policy/prefix_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
-          policy/growing_prompts.cc policy/prompt_units.cc
-          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/value_policy.cc
+          policy/prompt_units.cc policy/requested_units.cc policy/segments.cc
+          policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/victim_walk.cc
           policy/write_budget.cc
   DEPS terrace::base)
 terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy
@@ -77,7 +77,7 @@ terrace_test(policy/learned/popularity_model_test OPTIMIZED DEPS terrace::storag
              LABELS one_thread)
 terrace_test(policy/guard/policy_guard_test UNSANITIZED DEPS terrace::tier_sim LABELS extended)
 terrace_test(policy/guard/shadow_caches_test OPTIMIZED DEPS terrace::tier_sim LABELS one_thread)
-foreach(test guard/shadow_feed_test whole_prompts_test
+foreach(test guard/shadow_feed_test prompt_units_test whole_prompts_test
              learned_policy_test policy_test quota_plan_test reuse_model_test reuse_stats_test
              value_policy_stats_test value_policy_test write_budget_test)
   terrace_test(policy/${test} DEPS terrace::storage_policy LABELS one_thread)
@@ -86,6 +86,7 @@ endforeach()
 # The tiers, on top of the media.
 terrace_library(storage
   SOURCES chunk_store.cc store.cc catalog/object_catalog.cc catalog/object_io.cc
+          catalog/object_catalog_spares.cc
           catalog/object_reachable.cc catalog/purge_guard.cc catalog/tier_prices.cc dram/arena.cc
           dram/arena_evictable.cc dram/arena_memory.cc dram/arena_overwriting.cc
           dram/arena_recovery.cc
@@ -96,6 +97,7 @@ terrace_library(storage
           nvme/nvme_trim.cc placement/eviction_guard.cc placement/evictor.cc
           placement/first_use_verifier.cc placement/namespace_quota.cc placement/nvme_write_admission.cc
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
+          placement/segment_devices.cc placement/spare_copies.cc
           placement/whole_read.cc placement/checkpoints.cc placement/retention_table.cc
           placement/shared_publisher.cc placement/shared_write_back.cc placement/slab_balancer.cc
           placement/slab_registry.cc placement/write_back.cc recovery/nvme_recovery.cc

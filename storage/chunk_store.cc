@@ -206,7 +206,14 @@ void ChunkStore::replaced(NamespaceId ns, std::span<const ChunkKey> keys) {
 }
 
 ShadowGains ChunkStore::requested(const PromptUse& prompt, size_t found) {
-  if (PolicyLearning* const learning = store_.policy->learning()) learning->requested(prompt);
+  std::vector<uint32_t> objects;
+  if (prompt.whole) {
+    objects.reserve(prompt.names.size());
+    for (const uint64_t name : prompt.names) objects.push_back(store_.index.find_by_name(name));
+  }
+  PromptUse with_objects = prompt;
+  with_objects.objects = objects;
+  store_.policy->requested(with_objects);
   if (prompt.optional) return {};  // no use, so none in the shadow caches either
   return store_.guard->requested(prompt, found);
 }
@@ -219,6 +226,14 @@ std::optional<LearnedParameters> ChunkStore::learned_parameters() const {
 bool ChunkStore::adopt_parameters(const LearnedParameters& parameters) {
   PolicyLearning* const learning = store_.policy->learning();
   return learning != nullptr && learning->learner().adopt(parameters);
+}
+
+double ChunkStore::learned_lead() const {
+  return store_.guard->lead();
+}
+
+void ChunkStore::set_fleet_lead(double lead) {
+  store_.guard->set_fleet_lead(lead);
 }
 
 void ChunkStore::count_miss(NamespaceId ns, const ChunkKey& key) {
@@ -443,7 +458,7 @@ double ChunkStore::price(NamespaceId ns, uint32_t victims) const {
 }
 
 bool ChunkStore::evicts_in_lru_order() const {
-  return store_.config.policy == PolicyKind::lru || store_.metrics.lru_order.get() != 0;
+  return store_.config.policy != PolicyKind::value && store_.metrics.learned_order.get() == 0;
 }
 
 bool ChunkStore::hbm_works() const {

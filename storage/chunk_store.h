@@ -177,6 +177,9 @@ class ChunkStore {
   /// Makes the eviction policy continue with these parameters. False: it cannot use them, and
   /// nothing changes.
   bool adopt_parameters(const LearnedParameters& parameters);
+  /// As lead() and set_fleet_lead() of storage/policy/guard/policy_guard.h.
+  double learned_lead() const;
+  void set_fleet_lead(double lead);
   /// kNotFound: the object does not exist, was erased, or only the shared tier has it.
   StatusOr<Pin> pin(NamespaceId ns, const ChunkKey& key);
   struct Listed {

@@ -33,7 +33,9 @@
 #include "storage/placement/shared_write_back.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
+#include "storage/placement/spare_copies.h"
 #include "storage/placement/write_back.h"
+#include "storage/policy/prompt_units.h"
 #include "storage/recovery/dram_recovery.h"
 #include "storage/recovery/nvme_recovery.h"
 #include "storage/requests/object_reads.h"
@@ -71,6 +73,7 @@ struct Store::Owned {
   RetentionTable retention;  // outlives the puts, which reserve pinned bytes
   Puts puts;
   Relocator relocator;
+  SpareCopies spares;
   SharedLoader shared_loader;
   SharedPublisher shared_publisher;
   SlabBalancer balancer;
@@ -90,7 +93,7 @@ struct Store::Owned {
 };
 
 Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferPool buffers)
-    : parts(setup->config, setup->loop),
+    : parts(setup->config, setup->loop, setup->devices.empty() ? Tier::dram : Tier::nvme),
       arena(std::move(its_arena)),
       nvme(setup->devices, parts.loop, parts.config, &parts.metrics),
       staging(std::make_unique<Staging>(parts.loop, std::move(buffers), parts.config.device_timeout,
@@ -102,10 +105,12 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       shared(std::make_unique<SharedTier>(parts, std::move(setup->shared))),
       evictor(parts),
       reclaimer(parts),
-      guard(parts),
+      guard({parts.policy->learning(), &parts.index, &parts.metrics, &parts.loop->clock()}),
       first_use(parts),
       quota(parts),
-      admission(parts),
+      admission({parts.policy.get(), &parts.metrics, &parts.loop->clock(),
+                 [this](const std::vector<uint32_t>& ids) { write_back.write_admitted(ids); }},
+                parts.config.nvme_write_budget_gib_per_day * kGiB),
       nvme_writer({&nvme, &rows, &parts.metrics, &parts.loop->clock(),
                    parts.config.flush_before_acknowledge,
                    [this](Task task) { parts.later(std::move(task)); },
@@ -114,6 +119,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       retention(parts),
       puts(parts),
       relocator(parts),
+      spares({parts.loop, &parts.index, &parts.policy->units(), &nvme, &catalog, &relocator}),
       shared_loader(parts),
       shared_publisher(parts),
       balancer(parts),
@@ -164,14 +170,11 @@ Store::Store(std::unique_ptr<Owned> owned) : owned_(std::move(owned)) {
   StoreParts& parts = owned_->parts;
   parts.update_gauges = [this] { update_gauges(); };
   parts.space_changed = [reclaimer = parts.reclaimer] { reclaimer->kick(); };
-  if (PolicyLearning* const prompts = parts.policy->learning()) {
-    prompts->on_reach([&parts](uint32_t id, bool unreachable) {
-      Counter& bytes = parts.metrics.unreachable_bytes;
-      if (!unreachable) return bytes.sub(parts.index[id].stored_bytes());
-      bytes.add(parts.index[id].stored_bytes());
-      parts.space_changed();
-    });
-  }
+  parts.policy->units().on_reach([&parts](uint32_t id, bool unreachable) {
+    Counter& bytes = parts.metrics.unreachable_bytes;
+    if (!unreachable) return bytes.sub(parts.index[id].stored_bytes());
+    bytes.add(parts.index[id].stored_bytes());
+  });
   subscribe();
 }
 
@@ -188,6 +191,7 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->reclaimer);
   catalog.subscribe(&owned_->guard);
   catalog.subscribe(&owned_->quota);
+  catalog.subscribe(&owned_->spares);
 }
 
 /// The store may not have been closed. The destructor starts nothing and waits for nothing; it
@@ -201,6 +205,7 @@ Store::~Store() {
   parts.purger.stop();
   parts.retention.stop();
   parts.checkpoints.stop();
+  parts.spares.stop();
   parts.puts.stop();
   parts.balancer.stop();
   parts.registry.stop();
@@ -286,7 +291,7 @@ Status Store::recover(const RetainedSlabs& retained) {
       TERRACE_RETURN_IF_ERROR(parts.metadata->set_kept_after(owned_->catalog.last_generation()));
     }
   }
-  if (PolicyHistory* const history = parts.policy->history()) history->recall_over();
+  parts.policy->history()->recall_over();
   return ok_status();
 }
 
@@ -300,6 +305,7 @@ void Store::start() {
   owned_->reclaimer.kick();
   owned_->scrubber.start();
   owned_->retention.start();
+  owned_->spares.start();
   owned_->trimmer.start();
   owned_->reuse_stats.start();
   owned_->single_flight.start();
@@ -341,6 +347,7 @@ void Store::stop_background() {
   owned_->purger.stop();
   owned_->retention.stop();
   owned_->checkpoints.stop();
+  owned_->spares.stop();
   owned_->reuse_stats.stop();
   owned_->single_flight.stop();
   owned_->sweeper.stop();
@@ -354,7 +361,7 @@ bool Store::idle() const {
          parts.shared->idle() && parts.shared_write_back.idle() && parts.hbm->idle() &&
          parts.write_back.idle() && parts.promoter.idle() && parts.scrubber.idle() &&
          parts.admin.idle() && parts.trimmer.idle() && parts.reuse_stats.idle() &&
-         parts.parts.callback_ops.outstanding() == 0;
+         parts.spares.idle() && parts.parts.callback_ops.outstanding() == 0;
 }
 
 /// Waits until no part of the store has work in progress, and checks this every millisecond.

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "client/named/named_positions.h"
+
 namespace terrace {
 namespace {
 
@@ -42,6 +44,7 @@ Status NamedBatches::check(std::span<const NamedBlocks> named) {
 
 Status NamedBatches::add(const OpenedNamespaces& namespaces, std::string_view tenant,
                          const NamedBlocks& named) {
+  const std::vector<PromptPosition>& positions = positions_.emplace_back(positions_of(named));
   for (const NamedShard& shard : named.shards) {
     TERRACE_ASSIGN_OR_RETURN(const auto ns, namespaces.find(shard.ns));
     TERRACE_RETURN_IF_ERROR(check_inner_runs(named, namespaces.runs_of(shard.ns).info.get()));
@@ -74,7 +77,8 @@ Status NamedBatches::add(const OpenedNamespaces& namespaces, std::string_view te
                         .exact_first = named.exact_first,
                         .exact_last = named.exact_last,
                         .scores = {shard.scores, shard.score_heads, shard.score_tokens},
-                        .runs = own.runs});
+                        .runs = own.runs,
+                        .positions = positions});
     further_shards_.push_back(&shard != named.shards.data());
   }
   return ok_status();

@@ -32,6 +32,7 @@ class NamedBatches {
     std::vector<ChunkRun> runs;
   };
   std::deque<Values> values_;
+  std::deque<std::vector<PromptPosition>> positions_;  // shared by the shards
   std::vector<BlockBatch> batches_;
   std::vector<bool> further_shards_;
 };

@@ -41,6 +41,7 @@ std::span<const std::byte> describe_part(const SavedChunk& chunk, bool cold, Put
   if (cold) {
     item->key = cold_key(chunk.key);
     item->parent = chunk.key;
+    item->position = {};  // it follows its hot part
     item->raw_key = {};
   }
   return bytes;
@@ -96,7 +97,8 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
             .raw_key = chunk.raw_key,
             .recompute_us = chunk.recompute_us,
             .retention = *chunk.retention,
-            .parent = chunk.parent};
+            .parent = chunk.parent,
+            .position = chunk.position};
     std::span<const std::byte> bytes = chunk.slot;
     if (chunk.cold_bytes > 0) {
       bytes = describe_part(chunk, cold, &item);

@@ -25,6 +25,7 @@ struct SavedChunk {
   uint64_t recompute_us = 0;
   std::shared_ptr<const Retention> retention;
   std::optional<ChunkKey> parent;
+  PromptPosition position;
   // In a coded namespace:
   std::shared_ptr<const NamespaceInfo> coded;
   KvForm form = KvForm::exact;

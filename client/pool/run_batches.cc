@@ -8,10 +8,11 @@ namespace terrace {
 namespace {
 
 Status check_descriptions(const BlockBatch& batch, const NamespaceInfo& ns) {
-  for (const size_t count : {batch.raw_keys.size(), batch.recompute_us.size()}) {
+  for (const size_t count :
+       {batch.raw_keys.size(), batch.recompute_us.size(), batch.positions.size()}) {
     if (count == 0 || count == batch.keys.size()) continue;
     return error(StatusCode::kInvalidArgument,
-                 "save: " + std::to_string(count) + " raw keys or times for " +
+                 "save: " + std::to_string(count) + " raw keys, times or positions for " +
                      std::to_string(batch.keys.size()) + " keys; give none, or one for each");
   }
   if (ns.codec != nullptr)
@@ -87,6 +88,7 @@ BlockBatch part_of(const BlockBatch& batch, size_t first, size_t end) {
   part.block_ids = cut(batch.block_ids);
   part.raw_keys = cut(batch.raw_keys);
   part.recompute_us = cut(batch.recompute_us);
+  part.positions = cut(batch.positions);
   part.scores.values = cut(batch.scores.values);
   if (batch.parent && first > 0) part.parent = batch.keys[first - 1];
   part.exact_first -= static_cast<uint32_t>(std::min<size_t>(batch.exact_first, first));
@@ -146,6 +148,7 @@ void RunBatches::add_runs(BlockBatch batch, const OpenedNamespaces::Listed& ns,
     exact_first += first < batch.exact_first ? 1 : 0;
     exact_last += keys - end < batch.exact_last ? 1 : 0;
     if (!batch.raw_keys.empty()) own.raw_keys.push_back(batch.raw_keys[end - 1]);
+    if (!batch.positions.empty()) own.positions.push_back(batch.positions[end - 1]);
     if (!batch.recompute_us.empty()) {
       const auto times = batch.recompute_us.subspan(first, end - first);
       own.recompute_us.push_back(std::reduce(times.begin(), times.end()));
@@ -157,6 +160,7 @@ void RunBatches::add_runs(BlockBatch batch, const OpenedNamespaces::Listed& ns,
   batch.block_ids = own.block_ids;
   batch.raw_keys = own.raw_keys;
   batch.recompute_us = own.recompute_us;
+  batch.positions = own.positions;
   batch.exact_first = exact_first;
   batch.exact_last = exact_last;
   if (use == Use::save) batch.scores = scores_of_runs(batch.scores, *ns.info, &own.scores);

@@ -60,6 +60,7 @@ class RunBatches {
     std::vector<uint32_t> block_ids;
     std::vector<std::string_view> raw_keys;
     std::vector<uint64_t> recompute_us;
+    std::vector<PromptPosition> positions;
     std::vector<float> scores;
   };
   void add_single(const BlockBatch& batch);

@@ -113,6 +113,9 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
     pack_retention(from.retention, item.request->mutable_retention());
   }
   if (from.parent) item.request->set_parent(pack_keys({&*from.parent, 1}));
+  item.request->set_unit_kind(static_cast<uint32_t>(from.position.kind));
+  item.request->set_unit(from.position.unit);
+  item.request->set_unit_before(from.position.before);
   item.request->set_copy(options.copy);
   item.request->set_replace(options.replace);
   if (from.purge_stamp) item.request->set_purge_stamp(*from.purge_stamp);

@@ -4,6 +4,7 @@
 #include <optional>
 
 #include "base/chunk_key.h"
+#include "base/prompt_position.h"
 #include "storage/format/retention_record.h"
 
 namespace terrace {
@@ -19,6 +20,7 @@ struct ObjectFacts {
   uint32_t sections = 0;
   uint32_t worth = 0;  // packed: storage/format/object_hints.h
   std::optional<RetentionRecord> kept;
+  PromptPosition position;
   bool found_again = false;  // recovered from an earlier run
 };
 

@@ -7,9 +7,11 @@
 
 #include "base/check.h"
 #include "base/cold_key.h"
+#include "storage/catalog/object_io.h"
 #include "storage/format/object_hints.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
+#include "storage/policy/prompt_units.h"
 
 namespace terrace {
 namespace {
@@ -45,6 +47,8 @@ ObjectWorth ObjectCatalog::worth_of(const ObjectFacts& facts) const {
   worth.recompute_s = static_cast<double>(said.recompute_us) * 1e-6;
   worth.importance = said.importance;
   if (facts.kept) worth.weight = weight_of(facts.kept->priority);
+  worth.position = facts.position;
+  worth.generation = facts.generation;
   return worth;
 }
 
@@ -62,8 +66,8 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
   store_.usage.add(facts.ns, &NamespaceUsage::objects, 1);
   store_.usage.stored(facts.ns, facts.generation);
   if (!facts.found_again) store_.usage.used(facts.ns, store_.loop->now());
-  if (PolicyHistory* const history = facts.found_again ? store_.policy->history() : nullptr) {
-    history->known_again(id, worth_of(facts), store_.loop->now());
+  if (facts.found_again) {
+    store_.policy->history()->known_again(id, worth_of(facts), store_.loop->now());
   } else {
     store_.policy->known(id, worth_of(facts), store_.loop->now());
   }
@@ -73,7 +77,8 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
 }
 
 uint32_t ObjectCatalog::publish_in_dram(const ObjectHeader& header, uint64_t header_bytes,
-                                        const std::shared_ptr<ArenaSpace>& space) {
+                                        const std::shared_ptr<ArenaSpace>& space,
+                                        const PromptPosition& position) {
   const uint32_t old = index_.find(header.ns, header.key);
   const bool retained = old != kNoEntry && index_[old].retained;
   if (old != kNoEntry) unlink(old, false, nullptr);
@@ -92,6 +97,7 @@ uint32_t ObjectCatalog::publish_in_dram(const ObjectHeader& header, uint64_t hea
   ObjectHints hints = hints_of(header);
   facts.worth = hints.worth;
   facts.kept = std::move(hints.kept);
+  facts.position = position;
   if (retained) {
     if (!facts.kept) facts.kept.emplace();
     facts.kept->pinned = true;
@@ -114,6 +120,11 @@ void ObjectCatalog::link(uint32_t id, uint32_t parent) {
     has_pairs_ = true;
   }
   store_.policy->follows(id, parent);
+}
+
+PromptPosition ObjectCatalog::position_of(uint32_t id) const {
+  const PromptUnits& units = store_.policy->units();
+  return units.position(units.of(id));
 }
 
 std::optional<uint32_t> ObjectCatalog::other_part(uint32_t id, bool cold) const {
@@ -196,6 +207,9 @@ void ObjectCatalog::release_if_unused(uint32_t id) {
   if (entry.has(IndexEntry::row_pending)) return;
   const bool withhold = removals_[id].withhold;
   removals_.erase(id);
+  retire_spare(id);
+  if (withhold) withhold_replaced_copy(id);
+  free_replaced_copy(id);
   const std::span<const Extent> held = index_.extents(id);
   const std::vector<Extent> extents(held.begin(), held.end());
   const uint64_t bytes = entry.stored_bytes();
@@ -241,7 +255,7 @@ void ObjectCatalog::log_removal(uint32_t id, Tier tier, RemovalReason reason, bo
                                 double price) {
   const IndexEntry& entry = index_[id];
   const Nanos now = store_.loop->now();
-  const double value = store_.policy->value(id, now);
+  const double value = store_.policy->value_in(tier, id, now);
   Removal gone;
   gone.key = entry.key;
   gone.ns = entry.ns;
@@ -334,42 +348,53 @@ void ObjectCatalog::remove_nvme_copy(uint32_t id, Then then) {
   store_.metrics.objects[kNvme].sub();
   report_copy(id, Tier::nvme);
   pin(id);
+  retire_spare(id);
   store_.rows->erase(entry.ns, entry.key, entry.generation,
                      [this, id, then = std::move(then)](const Status& result) {
                        index_[id].clear(IndexEntry::persisting);
+                       if (!result.ok()) withhold_replaced_copy(id);
                        settle(id);
                        then(result);
                        unpin(id);
                      });
 }
 
-void ObjectCatalog::replace_nvme_copy(uint32_t id, const NvmeCopy& copy) {
+void ObjectCatalog::replace_nvme_copy(uint32_t id, const NvmeCopy& copy, bool keep_old) {
   IndexEntry& entry = index_[id];
   const std::span<const Extent> held = index_.extents(id);
   const std::vector<Extent> old(held.begin(), held.end());
   TERRACE_CHECK(!old.empty() && entry.pins > 0);
   index_.set_extents(id, copy.space->extents());
   copy.space->keep();
-  entry.header_crc = copy.header_crc;
+  const uint32_t old_crc = std::exchange(entry.header_crc, copy.header_crc);
   entry.set(IndexEntry::durable);
   relist(id);
   const auto removal = removals_.find(id);
   if (removal != removals_.end() && removal->second.withhold) {
     store_.nvme->withhold(old);  // the object was quarantined meanwhile
+  } else if (keep_old) {
+    attach_spare(id, {old, old_crc});
   } else {
     replaced_.emplace(id, old);
   }
 }
 
 void ObjectCatalog::withhold_replaced_copy(uint32_t id) {
-  const auto old = replaced_.extract(id);
-  if (!old.empty()) store_.nvme->withhold(old.mapped());
+  while (const auto old = replaced_.extract(id)) store_.nvme->withhold(old.mapped());
 }
 
 void ObjectCatalog::free_replaced_copy(uint32_t id) {
   if (replaced_.empty()) return;
-  const auto old = replaced_.extract(id);
-  if (!old.empty()) store_.nvme->free(old.mapped(), index_[id].stored_bytes());
+  while (const auto old = replaced_.extract(id)) {
+    store_.nvme->free(old.mapped(), index_[id].stored_bytes());
+  }
+}
+
+MetadataRow ObjectCatalog::current_row(uint32_t id, const RetentionRecord* kept) const {
+  MetadataRow row = row_of(index_[id], index_.extents(id), kept);
+  row.position = position_of(id);
+  if (const SpareCopy* const spare = spare_of(id)) row.spare = *spare;
+  return row;
 }
 
 void ObjectCatalog::count_stay(uint32_t id) {

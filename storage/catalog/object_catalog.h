@@ -20,6 +20,7 @@
 #include "storage/dram/arena.h"
 #include "storage/format/object_format.h"
 #include "storage/format/retention_record.h"
+#include "storage/index/metadata_store.h"
 #include "storage/nvme/nvme_space.h"
 
 namespace terrace {
@@ -39,7 +40,8 @@ class ObjectCatalog {
   /// Writes `header` in front of the data in `space` and makes the object visible. It replaces an
   /// existing object of the same name, which was unreadable when the new one was started.
   uint32_t publish_in_dram(const ObjectHeader& header, uint64_t header_bytes,
-                           const std::shared_ptr<ArenaSpace>& space);
+                           const std::shared_ptr<ArenaSpace>& space,
+                           const PromptPosition& position = {});
   void touch(uint32_t id);
   /// Sets whether another node has the object too. Then the policy values it less.
   void set_copy(uint32_t id, bool copy);
@@ -64,6 +66,8 @@ class ObjectCatalog {
 
   /// As EvictionPolicy::follows(). If `id` has the parent's cold_key(), it is its cold part.
   void link(uint32_t id, uint32_t parent);
+  /// Unknown if the object has no unit.
+  PromptPosition position_of(uint32_t id) const;
   /// Nullopt: `id` is not the other part of a pair, or this part is gone.
   std::optional<uint32_t> hot_part_of(uint32_t id) const { return other_part(id, false); }
   std::optional<uint32_t> cold_part_of(uint32_t id) const { return other_part(id, true); }
@@ -80,13 +84,28 @@ class ObjectCatalog {
   void remove_nvme_copy(uint32_t id, Then then);
   /// Replaces the NVMe copy; the row already names the new one. The old space is freed when the
   /// object's last pin is released, because reads may still use it. The caller has pinned the
-  /// object.
-  void replace_nvme_copy(uint32_t id, const NvmeCopy& copy);
+  /// object. `keep_old`: the old copy becomes the spare copy instead.
+  void replace_nvme_copy(uint32_t id, const NvmeCopy& copy, bool keep_old);
   /// True from replace_nvme_copy() until the object's last pin is released.
   bool nvme_copy_replaced(uint32_t id) const { return replaced_.contains(id); }
   /// Does not reuse the space of the replaced copy before a restart, because a row may still name
   /// it.
   void withhold_replaced_copy(uint32_t id);
+  /// The row of an object on NVMe. `kept`: as in row_of().
+  MetadataRow current_row(uint32_t id, const RetentionRecord* kept) const;
+
+  // Spare copies (object_catalog_spares.cc).
+
+  /// Null if the object has none.
+  const SpareCopy* spare_of(uint32_t id) const;
+  uint64_t spare_bytes() const { return store_.metrics.spare_bytes.get(); }
+  /// The catalog becomes the owner of the extents. Retires an earlier spare copy.
+  void attach_spare(uint32_t id, SpareCopy spare);
+  /// The spare copy counts as a replaced one. The caller has pinned the object, and writes or
+  /// deletes its row before it unpins it.
+  void retire_spare(uint32_t id);
+  /// Objects whose device does not answer use their spare copies, unless they are in use.
+  void switch_to_spares();
 
   /// Tells the tiers whether eviction may take the object's copies. Call it after a change of the
   /// object's pins, retention or copies.
@@ -130,8 +149,9 @@ class ObjectCatalog {
   StoreParts& store_;
   Index& index_;
   std::vector<CatalogObserver*> observers_;
-  std::unordered_map<uint32_t, PendingRemoval> removals_;       // of unlinked objects, by id
-  std::unordered_map<uint32_t, std::vector<Extent>> replaced_;  // replaced NVMe copies, by id
+  std::unordered_map<uint32_t, PendingRemoval> removals_;            // of unlinked objects, by id
+  std::unordered_multimap<uint32_t, std::vector<Extent>> replaced_;  // NVMe copies, by id
+  std::unordered_map<uint32_t, SpareCopy> spares_;                   // by id
   uint64_t generation_ = 0;
   bool has_pairs_ = false;  // until then an eviction needs no search for a cold part
   FaultLog quarantines_;

@@ -61,11 +61,11 @@ inline Status closing() {
 /// does not work, so callers need not check whether it exists. Thread-confined, except for
 /// `metrics`.
 struct StoreParts {
-  StoreParts(const StoreConfig& store_config, Loop* its_loop)
+  StoreParts(const StoreConfig& store_config, Loop* its_loop, Tier lowest)
       : config(store_config),
         loop(its_loop),
         removals(store_config.departures_bytes),
-        policy(make_policy(store_config.policy)) {}
+        policy(make_policy(store_config.policy, lowest)) {}
 
   bool closing() const { return gate.closed(); }
   void defer(Op* op, Status result) { loop->defer(op, std::move(result)); }

@@ -13,7 +13,7 @@ double TierPrices::least_value(Tier tier, uint32_t list) const {
   double least = 0;
   uint32_t looked = 0;
   store_.policy->walk(tier, list, now, [&](uint32_t id) {
-    least = store_.policy->value(id, now);
+    least = store_.policy->value_in(tier, id, now);
     // After many pinned objects, the value of the next one is a good estimate.
     const bool pinned = store_.index[id].pins > 0;
     // A few objects without a value do not make room for a whole prompt.

@@ -134,7 +134,8 @@ std::shared_ptr<HbmSpace> HbmTier::room_for_all(uint32_t id) {
     const Nanos now = store_.loop->now();
     store_.policy->walk(Tier::hbm, kList, now, [&](uint32_t victim) {
       const bool enough = won >= goal || seen++ == 4 * kVictimsMax || victims.size() == kVictimsMax;
-      if (enough || !store_.prices->worth(id, Tier::hbm, store_.policy->value(victim, now))) {
+      if (enough ||
+          !store_.prices->worth(id, Tier::hbm, store_.policy->value_in(Tier::hbm, victim, now))) {
         return EvictionPolicy::Visit::stop;
       }
       // Dropping a copy that is being read or viewed frees no space.

@@ -11,7 +11,11 @@
 namespace terrace {
 
 uint64_t Index::hash_of(NamespaceId ns, const ChunkKey& key) {
-  uint64_t z = ChunkKeyHash()(key) + (uint64_t{static_cast<uint32_t>(ns)} << 32);
+  return hash_of(block_name(ns, key));
+}
+
+uint64_t Index::hash_of(uint64_t name) {
+  uint64_t z = name;
   z = (z ^ (z >> 30)) * 0xBF58476D1CE4E5B9u;  // raw object keys may not be uniform
   z = (z ^ (z >> 27)) * 0x94D049BB133111EBu;
   return z ^ (z >> 31);
@@ -32,6 +36,15 @@ uint32_t Index::find(NamespaceId ns, const ChunkKey& key) const {
     id = entry.chain;
   }
   return kNoEntry;
+}
+
+uint32_t Index::find_by_name(uint64_t name) const {
+  if (buckets_used_ == 0) return kNoEntry;
+  uint32_t id = buckets_[bucket_of(hash_of(name))] - 1;
+  while (id != kNoEntry && block_name(entries_[id].ns, entries_[id].key) != name) {
+    id = entries_[id].chain;
+  }
+  return id;
 }
 
 void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
@@ -62,12 +75,26 @@ void Index::prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const {
   }
 }
 
+/// Buckets split in their order, so the entries of the next ones can load meanwhile.
+void Index::prefetch_splits(uint32_t bucket) const {
+  constexpr uint32_t kDepth = 3;  // entries of a chain
+  constexpr uint32_t kSplitsPerEntry = 2;
+  for (uint32_t depth = 0; depth < kDepth; ++depth) {
+    uint32_t id = buckets_[(bucket + (kDepth - depth) * kSplitsPerEntry) & mask_] - 1;
+    for (uint32_t step = 0; step < depth && id != kNoEntry; ++step) id = entries_[id].chain;
+    if (id == kNoEntry) continue;
+    prefetch_line(&entries_[id].key);
+    prefetch_line(&entries_[id].chain);
+  }
+}
+
 void Index::split_one() {
   buckets_.grow_to(buckets_used_ + 1);
   if (buckets_used_ == 2 * mask_ + 2) mask_ = 2 * mask_ + 1;
   const uint32_t fresh = buckets_used_++;
   if (fresh == 0) return;
   const uint32_t old = fresh & mask_;
+  prefetch_splits(old);
   uint32_t id = buckets_[old] - 1;
   buckets_[old] = 0;
   while (id != kNoEntry) {

@@ -13,6 +13,7 @@
 #include "base/chunked_array.h"
 #include "base/limits.h"
 #include "storage/allocator/extent_map.h"
+#include "storage/index/block_name.h"
 
 namespace terrace {
 
@@ -74,6 +75,8 @@ class Index {
  public:
   /// kNoEntry if there is none.
   uint32_t find(NamespaceId ns, const ChunkKey& key) const;
+  /// An object with this block_name(); kNoEntry if there is none.
+  uint32_t find_by_name(uint64_t name) const;
   /// Loads what find() will read for these keys into the CPU's cache. The cache misses of all keys
   /// then overlap.
   void prefetch(NamespaceId ns, std::span<const ChunkKey> keys) const;
@@ -102,7 +105,9 @@ class Index {
 
  private:
   static uint64_t hash_of(NamespaceId ns, const ChunkKey& key);
+  static uint64_t hash_of(uint64_t name);
   uint32_t bucket_of(uint64_t hash) const;
+  void prefetch_splits(uint32_t bucket) const;
   void split_one();
 
   ChunkedArray<IndexEntry> entries_;

@@ -8,8 +8,7 @@
 #include <map>
 
 #include "base/system/prng.h"
-#include "storage/policy/learned_policy.h"
-#include "storage/policy/value_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -69,10 +68,9 @@ TEST(IndexTest, extents_of_all_sizes_come_back) {
 }
 
 /// Memory of the index and the policy for an object.
-template <class Policy>
-uint64_t cold_object_bytes() {
+uint64_t cold_object_bytes(PolicyKind kind) {
   Index index;
-  Policy policy;
+  PrefixPolicy policy(kind);
   Prng prng(7);
   constexpr uint32_t kObjects = 1'000'000;
   for (uint32_t i = 0; i < kObjects; ++i) {
@@ -90,8 +88,8 @@ uint64_t cold_object_bytes() {
 }
 
 TEST(IndexTest, a_cold_object_costs_little_memory) {
-  const uint64_t value = cold_object_bytes<ValuePolicy>();
-  const uint64_t learned = cold_object_bytes<LearnedPolicy>();
+  const uint64_t value = cold_object_bytes(PolicyKind::value);
+  const uint64_t learned = cold_object_bytes(PolicyKind::learned);
   RecordProperty("value_bytes", static_cast<int>(value));
   RecordProperty("learned_bytes", static_cast<int>(learned));
   EXPECT_LT(value, 200u);

@@ -8,14 +8,16 @@
 namespace terrace {
 namespace {
 
-// Layout: version u8, flags u8, extents u8, reserved u8, six numbers, the extents, the worth
-// (version 4), a retention record (version 3, and version 4 if the retention is not the default),
-// CRC32C. docs/reference/formats.md specifies it.
+// Layout: version u8, flags u8, extents u8, reserved u8, six numbers, the extents, the position
+// (version 5), the worth (from version 4), a retention record (from version 3, if the retention is
+// not the default), CRC32C. docs/reference/formats.md specifies it.
 constexpr uint8_t kRowVersion = 1;
 // As version 1, with extents on other devices than device 0.
 constexpr uint8_t kVersionWithDevice = 2;
-constexpr uint8_t kVersionKept = 3;   // a retention record follows the extents
-constexpr uint8_t kVersionWorth = 4;  // a worth follows the extents, then retention if any
+constexpr uint8_t kVersionKept = 3;      // a retention record follows the extents
+constexpr uint8_t kVersionWorth = 4;     // a worth follows the extents, then retention if any
+constexpr uint8_t kVersionPosition = 5;  // position and spare copy, then as version 4
+constexpr size_t kPositionBytes = 1 + 8 + 8 + 2;  // with the number of spare extents
 constexpr uint8_t kExtentsComplete = 1;
 constexpr size_t kRowFixedBytes = 4 + 3 * 8 + 3 * 4;
 constexpr size_t kRowExtentBytes = 8;
@@ -26,9 +28,16 @@ static_assert(kRowExtentsMax * kRowExtentBytes <= kVariableMax, "a row is at mos
 static_assert(kWorthRecordBytes + kRetentionRecordMax + 2 * kRowExtentBytes <= kVariableMax,
               "a header lies in the first extents");
 
+bool has_prompt_fields(const MetadataRow& row) {
+  return row.position.known() || row.spare;
+}
+
 /// They come on top of kRowBytesMax.
 size_t further_bytes(const MetadataRow& row) {
-  return row.kept ? row.kept->further_bytes() : 0;
+  const size_t of_position = has_prompt_fields(row) ? kPositionBytes : 0;
+  const size_t of_spare =
+      row.spare ? kRowCrcBytes + row.spare->extents.size() * kRowExtentBytes : 0;
+  return (row.kept ? row.kept->further_bytes() : 0) + of_position + of_spare;
 }
 
 uint32_t row_crc(std::string_view key, std::string_view value) {
@@ -46,25 +55,60 @@ Status damaged_row(const std::string& what) {
 }
 
 uint8_t version_of(const MetadataRow& row) {
+  if (has_prompt_fields(row)) return kVersionPosition;
   if (row.worth != 0) return kVersionWorth;
   if (row.kept && !row.kept->plain()) return kVersionKept;
   return at_first_device(row) ? kRowVersion : kVersionWithDevice;
 }
 
+void encode_prompt_fields(const MetadataRow& row, ByteWriter* out) {
+  out->u8(static_cast<uint8_t>(row.position.kind));
+  out->u64(row.position.unit);
+  out->u64(row.position.before);
+  out->u16(static_cast<uint16_t>(row.spare ? row.spare->extents.size() : 0));
+  if (!row.spare) return;
+  out->u32(row.spare->header_crc);
+  for (const Extent& extent : row.spare->extents) {
+    out->u32(extent.block);
+    out->u32(extent.packed());
+  }
+}
+
+Status decode_prompt_fields(std::string_view bytes, MetadataRow* row) {
+  ByteReader in(bytes);
+  row->position.kind = UnitKind{in.u8()};
+  row->position.unit = in.u64();
+  row->position.before = in.u64();
+  const uint16_t extents = in.u16();
+  if (extents > 0) row->spare.emplace().header_crc = in.u32();
+  for (uint16_t i = 0; i < extents && in.ok(); ++i) {
+    const uint32_t block = in.u32();
+    row->spare->extents.push_back(Extent::unpack(block, in.u32()));
+  }
+  const bool good = in.ok() && has_prompt_fields(*row) && row->position.kind <= kLastUnitKind;
+  return good ? ok_status() : damaged_row("its position or its spare copy");
+}
+
 std::string encode_hints(const MetadataRow& row) {
   ByteWriter out;
-  if (row.worth != 0) out.u32(row.worth);
+  if (has_prompt_fields(row)) encode_prompt_fields(row, &out);
+  if (version_of(row) >= kVersionWorth) out.u32(row.worth);
   if (row.kept && !row.kept->plain()) out.raw(encode_retention(*row.kept));
   return out.take();
 }
 
 /// Default values are never written, because a row without hints has an older version. So they are
 /// rejected here.
-Status decode_hints(std::string_view bytes, bool worth, MetadataRow* row) {
-  if (worth) {
+Status decode_hints(std::string_view bytes, uint8_t version, MetadataRow* row) {
+  if (version == kVersionPosition) {
+    TERRACE_RETURN_IF_ERROR(decode_prompt_fields(bytes, row));
+    bytes.remove_prefix(further_bytes(*row));
+  }
+  if (version >= kVersionWorth) {
     ByteReader in(bytes);
     row->worth = in.u32();
-    if (!in.ok() || row->worth == 0 || !unpack_worth(row->worth)) return damaged_row("its worth");
+    const bool is_default = version == kVersionWorth && row->worth == 0;
+    if (!in.ok() || is_default || !unpack_worth(row->worth)) return damaged_row("its worth");
     bytes.remove_prefix(kWorthRecordBytes);
     if (bytes.empty()) return ok_status();
   }
@@ -123,7 +167,7 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   }
   ByteReader in(value.substr(0, body));
   const uint8_t version = in.u8();
-  if (version < kRowVersion || version > kVersionWorth) {
+  if (version < kRowVersion || version > kVersionPosition) {
     return damaged_row("version " + std::to_string(version));
   }
   const uint8_t flags = in.u8();
@@ -156,8 +200,8 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
     return damaged_row("devices of another version");
   }
   if (hints) {
-    TERRACE_RETURN_IF_ERROR(decode_hints(value.substr(plain_bytes, body - plain_bytes),
-                                         version == kVersionWorth, &row));
+    TERRACE_RETURN_IF_ERROR(
+        decode_hints(value.substr(plain_bytes, body - plain_bytes), version, &row));
   }
   if (key.size() + value.size() > kRowBytesMax + further_bytes(row)) {
     return damaged_row(std::to_string(value.size()) + " bytes");

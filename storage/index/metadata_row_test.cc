@@ -61,6 +61,24 @@ TEST(MetadataRow, a_device_that_is_not_the_first_makes_another_version) {
   EXPECT_EQ(*back, row);
 }
 
+TEST(MetadataRow, a_position_makes_another_version) {
+  MetadataRow row = example(1);
+  row.position = {UnitKind::run, 0x11, 0x22};
+  EXPECT_EQ(hex(encode_row(row)).substr(0, 2), "05");
+  EXPECT_EQ(hex(encode_row(row)).substr(96, 38), "02110000000000000022000000000000000000");
+  const std::string key = row_key(row.ns, row.key);
+  for (const uint32_t worth : {0U, pack_worth({.recompute_us = 7})}) {
+    row.worth = worth;
+    const StatusOr<MetadataRow> back = decode_row(key, encode_row(row));
+    ASSERT_TRUE(back.ok()) << back.status().to_string();
+    EXPECT_EQ(*back, row);
+    row.kept.emplace().pinned = true;
+    row.spare = {example(20).extents, 5};
+  }
+  row.position.kind = UnitKind{4};
+  EXPECT_EQ(decode_row(key, encode_row(row)).status().code(), StatusCode::kDataLoss);
+}
+
 TEST(MetadataRow, round_trip_within_the_limit) {
   for (size_t extents = 0; extents <= kRowExtentsMax; ++extents) {
     const MetadataRow row = example(extents);

@@ -14,6 +14,7 @@
 #include "base/chunk_key.h"
 #include "base/loop/loop.h"
 #include "base/loop/op.h"
+#include "base/prompt_position.h"
 #include "base/status.h"
 #include "storage/allocator/extent_map.h"
 #include "storage/format/object_hints.h"
@@ -24,8 +25,16 @@ class Env;
 
 namespace terrace {
 
+/// A second copy of an object, on another device.
+struct SpareCopy {
+  std::vector<Extent> extents;  // all of them
+  uint32_t header_crc = 0;
+  bool operator==(const SpareCopy&) const = default;
+};
+
 /// What the node must know of a durable object without reading its header. At most 160 bytes
-/// encoded. Extents that do not fit are in the header only (`extents_complete` is false).
+/// encoded, without position and spare copy. Extents that do not fit are in the header only
+/// (`extents_complete` is false).
 struct MetadataRow {
   ChunkKey key;
   NamespaceId ns{};
@@ -39,6 +48,8 @@ struct MetadataRow {
   std::vector<Extent> extents;  // the first extents, in object order; enough to read the header
   std::optional<RetentionRecord> kept;  // its current retention; empty if that is the default
   uint32_t worth = 0;                   // as the client gave it, packed: object_hints.h
+  PromptPosition position;
+  std::optional<SpareCopy> spare;
   bool operator==(const MetadataRow&) const = default;
 };
 inline constexpr size_t kRowKeyBytes = 36;

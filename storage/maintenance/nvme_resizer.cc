@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/system/log.h"
+#include "storage/catalog/object_catalog.h"
 #include "storage/maintenance/index_pass.h"
 #include "storage/maintenance/trimmer.h"
 #include "storage/nvme/nvme_tier.h"
@@ -97,6 +98,11 @@ void NvmeResizer::call_off(const Status& why) {
   end(why);
 }
 
+bool NvmeResizer::has_barred_spare(uint32_t id) const {
+  const SpareCopy* const spare = store_.catalog->spare_of(id);
+  return spare != nullptr && store_.nvme->barred(spare->extents);
+}
+
 /// Starts to move the next objects out of the space that will be removed. True: that space is
 /// empty, and no trim runs.
 bool NvmeResizer::emptied() {
@@ -104,11 +110,13 @@ bool NvmeResizer::emptied() {
   const bool through = step_through_objects(
       store_, moving_.get(), kRunningMax,
       [this](uint32_t id) {
+        if (has_barred_spare(id)) return true;
         const IndexEntry& entry = store_.index[id];
         return entry.has(IndexEntry::on_nvme) && entry.first_extent.device == pass_->device_index &&
                store_.nvme->barred(store_.index.extents(id));
       },
       [this](uint32_t id, std::function<void(Status)> then) {
+        if (has_barred_spare(id)) return store_.relocator->drop_spare(id, std::move(then));
         const uint64_t bytes = ExtentMap::allocated_bytes(store_.index[id].stored_bytes());
         if (bytes <= store_.nvme->object_bytes_max())
           return store_.relocator->relocate(id, std::move(then));

@@ -39,6 +39,7 @@ class NvmeResizer {
   struct Change;
   void look();
   void look_at_change();
+  bool has_barred_spare(uint32_t id) const;
   bool emptied();
   void change_device();
   void changed(const Status& result);

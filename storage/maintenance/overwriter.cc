@@ -55,6 +55,7 @@ void Overwriter::end(const Status& result) {
 }
 
 void Overwriter::begin(Phase phase) {
+  spare_done_ = kNoEntry;
   phase_ = phase;
   next_ = range_ = 0;
   round_ = {{0, ~uint64_t{0}}};
@@ -88,10 +89,12 @@ void Overwriter::step_objects() {
     if (!entry.has(IndexEntry::used)) continue;
     if (entry.has(IndexEntry::unlinked) || store_.catalog->nvme_copy_replaced(id)) return wait();
     if (phase_ == Phase::releases || !entry.has(IndexEntry::on_nvme)) continue;
-    const std::span<const Extent> extents = store_.index.extents(id);
+    const SpareCopy* const spare = store_.catalog->spare_of(id);
+    const bool of_spare = spare != nullptr && std::exchange(spare_done_, id) != id;
+    const std::span<const Extent> extents = of_spare ? spare->extents : store_.index.extents(id);
     const uint64_t allocated = NvmeMap::bytes_of(extents);
     if (allocated <= entry.stored_bytes()) continue;
-    ++next_;
+    if (!of_spare) ++next_;
     store_.catalog->pin(id);
     return write(extents, entry.stored_bytes(), allocated - entry.stored_bytes(),
                  {nullptr, [catalog = store_.catalog, id](void*) { catalog->unpin(id); }});

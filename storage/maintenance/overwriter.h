@@ -54,10 +54,11 @@ class Overwriter {
   StoreParts& store_;
   std::function<void(Status)> then_;  // empty: no pass runs
   Phase phase_ = Phase::releases;
-  uint64_t next_ = 0;            // index id, or block of the device
-  std::vector<Device> devices_;  // that are left; the last one is the current one
-  std::vector<Blocks> round_;    // what the present round on that device covers
-  size_t range_ = 0;             // of `round_`
+  uint64_t next_ = 0;               // index id, or block of the device
+  uint32_t spare_done_ = kNoEntry;  // the object whose spare copy was overwritten last
+  std::vector<Device> devices_;     // that are left; the last one is the current one
+  std::vector<Blocks> round_;       // what the present round on that device covers
+  size_t range_ = 0;                // of `round_`
   std::shared_ptr<SectorMemory> zeros_;
   uint64_t written_bytes_ = 0;
   Timer timer_{[this] { step(); }};

@@ -11,6 +11,7 @@
 namespace terrace {
 namespace {
 constexpr Nanos kStepEvery = milliseconds(1);
+constexpr uint64_t kObjectsPerPatience = uint64_t{1} << 21;
 constexpr Nanos kLookEvery = milliseconds(10);
 /// The longest time between two runs that is taken into account, so that no clock overflows.
 constexpr int64_t kLongestDownS = int64_t{10} * 365 * 24 * 3600;
@@ -26,8 +27,7 @@ ReuseStatsRecorder::~ReuseStatsRecorder() {
 }
 
 bool ReuseStatsRecorder::wanted() const {
-  return store_.config.uses_period.count() > 0 && !store_.config.data_directory.empty() &&
-         store_.policy->history() != nullptr;
+  return store_.config.uses_period.count() > 0 && !store_.config.data_directory.empty();
 }
 
 void ReuseStatsRecorder::recall() {
@@ -71,9 +71,14 @@ void ReuseStatsRecorder::stop() {
   if (!scan_ && !writing_) begin();
 }
 
+Nanos ReuseStatsRecorder::patience() const {
+  const auto further = static_cast<int64_t>(store_.index.count() / kObjectsPerPatience);
+  return store_.config.uses_patience * (1 + further);
+}
+
 /// Limits the time of a write that close() waits for.
 void ReuseStatsRecorder::watch() {
-  until_ = store_.loop->now() + store_.config.uses_patience;
+  until_ = store_.loop->now() + patience();
   store_.loop->arm(&timer_, store_.loop->now() + kLookEvery);
 }
 
@@ -84,8 +89,8 @@ void ReuseStatsRecorder::give_up() {
   store_.metrics.uses_write_failures.add();
   log_warning(
       "event=uses_given_up patience_ms={}: a write of {}/{} does not end; it stays as it was",
-      std::chrono::duration_cast<milliseconds>(store_.config.uses_patience).count(),
-      store_.config.data_directory, kReuseStatsFile);
+      std::chrono::duration_cast<milliseconds>(patience()).count(), store_.config.data_directory,
+      kReuseStatsFile);
 }
 
 void ReuseStatsRecorder::begin() {

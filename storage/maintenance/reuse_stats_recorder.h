@@ -24,8 +24,8 @@ class ReuseStatsRecorder {
   /// Writes the statistics every config.uses_period from now on.
   void start();
   /// Writes the statistics once more, and then stops. If a write takes longer than
-  /// config.uses_patience, for example on a disk that hangs, it is given up. The old file then
-  /// stays intact.
+  /// config.uses_patience for each two million objects, for example on a disk that hangs, it is
+  /// given up. The old file then stays intact.
   void stop();
   /// True if no scan or write runs or is about to start.
   bool idle() const { return !scan_ && !writing_ && !last_; }
@@ -35,6 +35,7 @@ class ReuseStatsRecorder {
   void arm();
   void begin();
   void tick();
+  Nanos patience() const;
   void watch();
   void give_up();
   void write(ReuseStats memory);

@@ -4,7 +4,7 @@
 #include <cstdint>
 #include <memory>
 
-#include "base/recent_failure.h"
+#include "base/loop/recent_failure.h"
 #include "base/system/log.h"
 #include "storage/device/sector_memory.h"
 #include "storage/nvme/nvme_tier.h"

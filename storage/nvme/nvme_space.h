@@ -75,6 +75,7 @@ class NvmeMap {
     hold(*extents, true);
     return std::make_shared<NvmeSpace>(this, std::move(*extents), bytes);
   }
+  bool has_room(uint64_t bytes) { return map_.has_room(bytes); }
   /// Allocates contiguous space for several objects, one extent each. Together they may take at
   /// most 1 MiB. Empty if there is no such run.
   NvmeSpaces allocate_together(std::span<const uint64_t> sizes) {

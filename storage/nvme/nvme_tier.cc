@@ -73,8 +73,14 @@ bool NvmeTier::readable(const Unit& unit) const {
   return unit.queue != nullptr && !unit.fenced && unit.queue->healthy();
 }
 
+bool NvmeTier::serves_all() const {
+  return std::ranges::all_of(units_,
+                             [this](const auto& unit) { return !there(*unit) || readable(*unit); });
+}
+
 bool NvmeTier::accepts(const Unit& unit) const {
-  return readable(unit) && !unit.draining && loop_->now() >= unit.rests_until;
+  const bool rests = unit.rests_until != Nanos(0) && loop_->now() < unit.rests_until;
+  return readable(unit) && !unit.draining && !rests;
 }
 
 /// If no device accepts new objects, one that is slow, failed or hangs is used anyway, because it
@@ -142,8 +148,29 @@ std::shared_ptr<NvmeSpace> NvmeTier::allocate(uint64_t bytes, const DeviceIndexe
   return nullptr;
 }
 
-NvmeSpaces NvmeTier::allocate_together(std::span<const uint64_t> sizes) {
+std::shared_ptr<NvmeSpace> NvmeTier::allocate_on(std::optional<uint16_t> device, uint64_t bytes) {
+  if (!device || !can_take(*device, bytes)) return allocate(bytes);
+  return unit_of(*device)->map->allocate(bytes);
+}
+
+bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
+  look_for_slow();
+  const Unit* const unit = unit_of(device_index);
+  if (unit == nullptr || !usable(*unit)) return false;
+  if (unit->map->has_room(bytes)) return true;
+  return free_bytes() < capacity_bytes() / kFullShare && unit->map->fits_after_eviction(bytes);
+}
+
+std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {
+  const std::vector<Unit*> best = choose(0, avoid);
+  if (best.empty()) return std::nullopt;
+  return best.front()->given.device_index;
+}
+
+NvmeSpaces NvmeTier::allocate_together(std::span<const uint64_t> sizes,
+                                       std::optional<uint16_t> device) {
   for (Unit* const unit : choose(kMiB, {})) {
+    if (device && unit->given.device_index != device) continue;
     auto spaces = unit->map->allocate_together(sizes);
     if (!spaces.empty()) return spaces;
   }

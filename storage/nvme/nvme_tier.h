@@ -6,6 +6,7 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <vector>
@@ -38,8 +39,18 @@ class NvmeTier {
   /// Allocates space for an object on the best device that has enough, except those in `avoid`.
   /// Null if there is none.
   std::shared_ptr<NvmeSpace> allocate(uint64_t bytes, const DeviceIndexes& avoid = {});
+  /// The same on `device`, if it is given and can_take() the object. Null then asks for eviction
+  /// there.
+  std::shared_ptr<NvmeSpace> allocate_on(std::optional<uint16_t> device, uint64_t bytes);
+  /// Whether the device accepts an object of `bytes`, and has room. In a full tier it is enough
+  /// that eviction can make the room.
+  bool can_take(uint16_t device_index, uint64_t bytes);
+  /// The device with the most free space and the shortest queue; nullopt: none accepts objects.
+  std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
+  bool has_several_devices() const { return units_.size() > 1; }
   /// Contiguous space for several objects, as NvmeMap::allocate_together. Empty if there is none.
-  NvmeSpaces allocate_together(std::span<const uint64_t> sizes);
+  /// `device`: only there.
+  NvmeSpaces allocate_together(std::span<const uint64_t> sizes, std::optional<uint16_t> device);
   /// For recovery. As ExtentMap::claim; all extents must be on one device. Extents on a missing
   /// device are accepted without a check.
   Status claim(std::span<const Extent> extents, uint64_t bytes);
@@ -76,6 +87,8 @@ class NvmeTier {
             IoPriority priority = IoPriority::foreground);
   /// True if objects in these extents can be read.
   bool serves(std::span<const Extent> extents) const;
+  /// True if every device can be read that was there at the start.
+  bool serves_all() const;
   /// Bit i is set if the i-th device can be read.
   uint32_t readable_devices() const;
   /// True if the node has an NVMe tier.
@@ -146,6 +159,7 @@ class NvmeTier {
   static constexpr Nanos kProbePeriod = seconds(1);
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
+  static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
   struct Unit;
 
   /// Devices that may store an object of `bytes`, best first.

@@ -1,25 +1,33 @@
 // Compares what this node's cache hits with what an LRU cache of its size would hit, and one of
-// twice its size. If a learned policy does worse than LRU, the node evicts in LRU order until the
-// policy leads again (storage/policy/guard/policy_guard.h). Thread-confined.
+// twice its size. Objects leave the node in LRU order, except while the learned order
+// leads (storage/policy/guard/policy_guard.h). Thread-confined.
 #pragma once
 #include "storage/catalog/catalog_observer.h"
-#include "storage/catalog/store_parts.h"
+#include "storage/index/index.h"
 #include "storage/policy/guard/policy_guard.h"
 #include "storage/policy/guard/shadow_feed.h"
 #include "storage/types/shadow_gains.h"
+#include "storage/types/store_metrics.h"
 
 namespace terrace {
 
 class EvictionGuard final : public CatalogObserver {
  public:
-  explicit EvictionGuard(StoreParts& store)
-      : store_(store),
-        shadows_(store.policy->learning() != nullptr ? &store.policy->learning()->learner()
-                                                     : nullptr) {}
+  /// All outlive the guard.
+  struct Parts {
+    PolicyLearning* learning;  // null: the policy has only one order
+    const Index* index;
+    StoreMetrics* metrics;
+    const Clock* clock;
+  };
+  explicit EvictionGuard(const Parts& parts);
   /// As ChunkStore::requested(). The policy already knows of the request.
   ShadowGains requested(const PromptUse& prompt, size_t found);
   /// The store had no room for a put.
   void refused(uint64_t name, uint64_t bytes);
+  // As in PolicyGuard.
+  double lead() const { return guard_.lead(); }
+  void set_fleet_lead(double lead) { guard_.set_fleet_lead(lead); }
 
   void object_added(uint32_t id, const ObjectFacts& facts) override;
   void object_evicted(uint32_t id) override { evicted_ = id; }
@@ -28,9 +36,9 @@ class EvictionGuard final : public CatalogObserver {
  private:
   bool caused_gap(const PromptUse& prompt, size_t found) const;
   void judge(const SampledHits& hits);
-  double now_s() const { return std::chrono::duration<double>(store_.loop->now()).count(); }
+  double now_s() const { return std::chrono::duration<double>(parts_.clock->now()).count(); }
 
-  StoreParts& store_;
+  const Parts parts_;
   ShadowFeed shadows_;
   PolicyGuard guard_;
   uint32_t evicted_ = kNoEntry;  // it will be unlinked next

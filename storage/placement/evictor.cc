@@ -10,6 +10,7 @@
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/write_back.h"
+#include "storage/policy/prompt_units.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -67,15 +68,13 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
                         Unwritten unwritten) const {
   if (victims_max == 0) return {};
   const double nvme_price = demotion_price(unwritten != Unwritten::drop);
-  const PolicyLearning* const prompts = store_.policy->learning();
+  const PromptUnits& units = store_.policy->units();
   std::vector<EvictCandidate> candidates;
   uint64_t found = 0;
   uint64_t free = 0;  // unpinned candidates
   store_.policy->walk(tier, list, store_.loop->now(), [&](uint32_t id) {
     using Visit = EvictionPolicy::Visit;
-    const bool goes_too = prompts != nullptr &&
-                          (prompts->unreachable(id) ||
-                           (!candidates.empty() && prompts->same_unit(id, candidates.back().id)));
+    const bool goes_too = !candidates.empty() && units.same_unit(id, candidates.back().id);
     if (found >= need && !goes_too) return Visit::stop;
     const EvictCandidate& its =
         candidates.emplace_back(tier == Tier::dram   ? dram_candidate(id, nvme_price)
@@ -85,6 +84,8 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
       const bool later =
           unwritten == Unwritten::pass_over && its.may_demote && !its.has_slower_copy;
       found += later ? 0 : its.bytes;
+      // The next puts would pass over the same objects again, so make room for some of them.
+      if (later && free >= kPassedFreely) need += its.bytes / kPassedPerVictim;
       ++free;
     }
     if (free >= std::min<uint64_t>(victims_max, kScanMax) || candidates.size() - free >= kPinnedMax)
@@ -97,20 +98,16 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
 /// Removes the last copy on this node.
 void Evictor::evict(uint32_t id, std::function<void(Status)> gone) {
   const IndexEntry& entry = store_.index[id];
-  PolicyLearning* const prompts = store_.policy->learning();
-  if (prompts != nullptr && !store_.shared->has(entry.ns, entry.key)) {
-    store_.policy->left(Tier::dram, id);
-    store_.policy->left(Tier::nvme, id);
-    prompts->lost(id);
-    full_until_ = store_.loop->now() + seconds(60);
-  }
+  PromptUnits& units = store_.policy->units();
+  if (!store_.shared->has(entry.ns, entry.key)) units.lose(units.of(id));
   store_.catalog->evict(id, std::move(gone));
 }
 
 /// The price of the space that evicting these objects frees: the highest of their values.
-double Evictor::price_of(const std::vector<uint32_t>& ids) const {
+double Evictor::price_of(Tier tier, const std::vector<uint32_t>& ids) const {
   double most = 0;
-  for (uint32_t id : ids) most = std::max(most, store_.policy->value(id, store_.loop->now()));
+  for (uint32_t id : ids)
+    most = std::max(most, store_.policy->value_in(tier, id, store_.loop->now()));
   return most;
 }
 
@@ -122,7 +119,7 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
 }
 
 void Evictor::carry_out_in_dram(const EvictPlan& victims) {
-  const double price = price_of(victims.drop), nvme_price = demotion_price(true);
+  const double price = price_of(Tier::dram, victims.drop), nvme_price = demotion_price(true);
   for (uint32_t id : victims.drop) {
     count_from_dram(id, RemovalReason::evicted, price);
     if (store_.index[id].has(IndexEntry::on_nvme)) {
@@ -146,26 +143,6 @@ uint64_t Evictor::evict_dram(DomainId domain, uint64_t need, Unwritten unwritten
       plan(Tier::dram, static_cast<uint32_t>(domain), need, victims_max, unwritten);
   carry_out_in_dram(victims);
   return victims.dropped_bytes;
-}
-
-bool Evictor::evict_unreachable() {
-  constexpr uint32_t kAtOnce = 512;
-  const Counter& bytes = store_.metrics.unreachable_bytes;
-  if (bytes.get() == 0 || store_.loop->now() >= full_until_) return false;
-  const Nanos until = full_until_;
-  const uint64_t evictions =
-      store_.metrics.evictions[kDram].get() + store_.metrics.evictions[kNvme].get();
-  if (store_.rows->failure().ok() && leaving_nvme_.rows < kScanMax) {
-    for (const auto& [value, list] : store_.prices->nvme_lists()) {
-      for (const uint32_t id : plan(Tier::nvme, list, 0, kAtOnce).drop)
-        drop_from_nvme(id, RemovalReason::evicted, 0, nullptr);
-    }
-  }
-  std::vector<uint32_t> domains;
-  for (const auto& [domain, holding] : store_.arena->holdings()) domains.push_back(domain);
-  for (const uint32_t domain : domains) carry_out_in_dram(plan(Tier::dram, domain, 0, kAtOnce));
-  full_until_ = until;  // these objects did not leave for lack of space
-  return store_.metrics.evictions[kDram].get() + store_.metrics.evictions[kNvme].get() > evictions;
 }
 
 void Evictor::evict_from_dram(std::span<const uint32_t> ids) {
@@ -195,15 +172,18 @@ void Evictor::evict_surplus_from_dram(uint64_t objects) {
   }
 }
 
-uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max) {
+uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
+                             std::optional<uint16_t> device) {
   // Space is free again only when the row of its object is deleted.
   if (!store_.rows->failure().ok()) return 0;
   EvictPlan victims;
-  for (const auto& [value, list] : store_.prices->nvme_lists(whole)) {
+  std::vector<TierPrices::ListPrice> lists = store_.prices->nvme_lists(whole);
+  std::ranges::stable_partition(lists, [device](const auto& each) { return each.list == device; });
+  for (const auto& [value, list] : lists) {
     victims = plan(Tier::nvme, list, need, victims_max);
     if (!victims.drop.empty()) break;
   }
-  const double price = price_of(victims.drop);
+  const double price = price_of(Tier::nvme, victims.drop);
   uint64_t won = 0;
   for (uint32_t id : victims.drop)
     won += drop_from_nvme(id, RemovalReason::evicted, price, nullptr);
@@ -212,7 +192,7 @@ uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max
 
 uint64_t Evictor::evict_from_namespace(NamespaceId ns, uint64_t need) {
   const EvictPlan victims = plan(kQuotaLists, static_cast<uint32_t>(ns), need, kScanMax);
-  const double price = price_of(victims.drop);
+  const double price = price_of(kQuotaLists, victims.drop);
   for (const uint32_t id : victims.drop) drop_from_node(id, RemovalReason::quota, price);
   return victims.dropped_bytes;
 }

@@ -26,15 +26,13 @@ class Evictor final : public CatalogObserver {
   /// Evicts whole units of the domain and returns the bytes that are free at once.
   uint64_t evict_dram(DomainId domain, uint64_t need, Unwritten unwritten,
                       uint64_t victims_max = ~uint64_t{0});
-  /// Evicts the objects that no prefix reaches, if the node has been full lately. Otherwise they
-  /// stay, because an engine can compute the gap before them. True: more may follow.
-  bool evict_unreachable();
   /// Evicts so many objects, from the domains with the most objects first.
   void evict_surplus_from_dram(uint64_t objects);
   /// Returns the bytes that are free when the rows of the evicted objects are deleted. `whole`: the
   /// size of the object that waits for space, so that eviction chooses a device where it then fits;
-  /// 0: no object waits.
-  uint64_t evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max);
+  /// 0: no object waits. `device`: that object wants this one.
+  uint64_t evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
+                      std::optional<uint16_t> device = std::nullopt);
   /// Removes these objects from DRAM, whatever their value. They are dropped, or written to NVMe
   /// first. Objects in use stay.
   void evict_from_dram(std::span<const uint32_t> ids);
@@ -60,8 +58,10 @@ class Evictor final : public CatalogObserver {
   const Leaving& leaving_nvme() const { return leaving_nvme_; }
 
  private:
-  static constexpr uint32_t kScanMax = 4096;     // unpinned candidates per step
-  static constexpr uint32_t kPinnedMax = 32768;  // skipped per step: leases pin many
+  static constexpr uint32_t kScanMax = 4096;       // unpinned candidates per step
+  static constexpr uint32_t kPinnedMax = 32768;    // skipped per step: leases pin many
+  static constexpr uint32_t kPassedFreely = 64;    // unwritten candidates of one step
+  static constexpr uint32_t kPassedPerVictim = 8;  // further ones that cost one more victim
 
   /// `nvme_price`: an object of a lower value is not demoted. Below 0: no object is demoted.
   EvictCandidate dram_candidate(uint32_t id, double nvme_price) const;
@@ -70,12 +70,11 @@ class Evictor final : public CatalogObserver {
   /// The price for dram_candidate(). Below 0 if objects may not be demoted, or cannot be now.
   double demotion_price(bool may_demote) const;
   /// Plans the eviction from one list, in the policy's order. Ends with the unit that completes
-  /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax. With a
-  /// `need` of 0 it takes only unreachable objects.
+  /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
                  Unwritten unwritten = Unwritten::drop) const;
   void evict(uint32_t id, std::function<void(Status)> gone);
-  double price_of(const std::vector<uint32_t>& ids) const;
+  double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
   void carry_out_in_dram(const EvictPlan& victims);
   /// Counts and logs that an object leaves DRAM.
   void count_from_dram(uint32_t id, RemovalReason reason, double price);
@@ -86,6 +85,5 @@ class Evictor final : public CatalogObserver {
                           std::function<void(Status)> gone);
   StoreParts& store_;
   Leaving leaving_nvme_;
-  Nanos full_until_{0};
 };
 }  // namespace terrace

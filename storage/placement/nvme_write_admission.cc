@@ -1,34 +1,38 @@
 #include "storage/placement/nvme_write_admission.h"
 
 #include <algorithm>
+#include <utility>
 
-#include "storage/catalog/tier_prices.h"
+#include "storage/policy/segments.h"
 
 namespace terrace {
 
-NvmeWriteAdmission::NvmeWriteAdmission(StoreParts& store)
-    : store_(store),
-      budget_(store.config.nvme_write_budget_gib_per_day * kGiB, store.loop->now()) {}
+NvmeWriteAdmission::NvmeWriteAdmission(Parts parts, uint64_t bytes_per_day)
+    : parts_(std::move(parts)), budget_(bytes_per_day, parts_.clock->now()) {}
 
 void NvmeWriteAdmission::update() {
   if (!budget_.limited()) return;
-  const uint64_t written = store_.metrics.write_bytes[static_cast<size_t>(Tier::nvme)].get();
-  budget_.spend(written - seen_bytes_, store_.loop->now());
-  store_.metrics.budget_spent_bytes.add(written - seen_bytes_);
+  StoreMetrics& metrics = *parts_.metrics;
+  const Nanos now = parts_.clock->now();
+  const uint64_t written = metrics.write_bytes[static_cast<size_t>(Tier::nvme)].get();
+  budget_.spend(written - seen_bytes_, now);
+  metrics.budget_spent_bytes.add(written - seen_bytes_);
   seen_bytes_ = written;
-  const double left = std::max(0.0, budget_.left(store_.loop->now()));
-  store_.metrics.budget_left_permille.set(static_cast<uint64_t>(left * 1000));
+  const double left = std::max(0.0, budget_.left(now));
+  metrics.budget_left_permille.set(static_cast<uint64_t>(left * 1000));
 }
 
 bool NvmeWriteAdmission::admits(uint32_t id, double price) {
-  if (!store_.prices->worth(id, Tier::nvme, price)) return false;
+  const Nanos now = parts_.clock->now();
+  if (!parts_.policy->worth(id, Tier::nvme, price, now)) return false;
   update();
-  const Nanos now = store_.loop->now();
-  if (budget_.limited() && !budget_.admits(store_.policy->value(id, now), price, now)) {
-    store_.metrics.budget_refused.add();
+  if (!budget_admits(&budget_, parts_.policy, id, price, now)) {
+    parts_.metrics->budget_refused.add();
     return false;
   }
-  if (PolicyLearning* const learning = store_.policy->learning()) learning->admitted(id);
+  std::vector<uint32_t> others = parts_.policy->admit(id);
+  std::erase(others, id);
+  if (!others.empty()) parts_.admitted_later(others);
   return true;
 }
 }  // namespace terrace

@@ -20,10 +20,11 @@ struct NvmeWriter::Job {
   Nanos since{0};                  // when it began to wait for space
 };
 
-std::shared_ptr<EarlyWrite> NvmeWriter::begin_early(const std::shared_ptr<ArenaSpace>& source) {
+std::shared_ptr<EarlyWrite> NvmeWriter::begin_early(const std::shared_ptr<ArenaSpace>& source,
+                                                    std::optional<uint16_t> device) {
   if (!waiting_.empty() || !parts_.rows->failure().ok()) return nullptr;
   auto early = std::make_shared<EarlyWrite>();
-  early->space = parts_.nvme->allocate(source->bytes());
+  early->space = parts_.nvme->allocate_on(device, source->bytes());
   if (early->space == nullptr) return nullptr;
   parts_.needs_space();
   early->source = source;
@@ -67,7 +68,8 @@ void NvmeWriter::start(NvmeWriteSpec spec) {
     early->idle = [this, job] { write(job); };
     return;
   }
-  if (waiting_.empty()) job->space = parts_.nvme->allocate(job->spec.source->bytes());
+  if (waiting_.empty())
+    job->space = parts_.nvme->allocate_on(job->spec.device, job->spec.source->bytes());
   if (job->space != nullptr) return write(job);
   if (too_large(*job)) {
     parts_.later([this, job] { refuse(job); });
@@ -88,7 +90,7 @@ bool NvmeWriter::retry() {
   const size_t before = waiting_.size();
   while (!waiting_.empty()) {
     const std::shared_ptr<Job> job = waiting_.front();
-    job->space = parts_.nvme->allocate(job->spec.source->bytes());
+    job->space = parts_.nvme->allocate_on(job->spec.device, job->spec.source->bytes());
     if (job->space == nullptr && !too_large(*job)) break;
     waiting_.pop_front();
     if (job->space == nullptr) {
@@ -132,6 +134,10 @@ uint64_t NvmeWriter::wanted_bytes(size_t writes) const {
   for (auto job = waiting_.begin(); job != waiting_.end() && writes-- > 0; ++job)
     bytes += (*job)->spec.source->bytes();
   return bytes;
+}
+
+std::optional<uint16_t> NvmeWriter::wanted_device() const {
+  return waiting_.empty() ? std::nullopt : waiting_.front()->spec.device;
 }
 
 void NvmeWriter::write(const std::shared_ptr<Job>& job) {
@@ -220,6 +226,7 @@ void NvmeWriter::put_row(const std::shared_ptr<Job>& job) {
   const ObjectHints hints = hints_of(spec.header);
   row.kept = spec.kept ? spec.kept : hints.kept;
   row.worth = hints.worth;
+  row.position = spec.position;
   set_extents(&row, job->space->extents());
   parts_.rows->put(std::move(row), spec.durable, [this, job](const Status& result) {
     if (!result.ok()) {

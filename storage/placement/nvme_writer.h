@@ -7,6 +7,7 @@
 #include <memory>
 #include <vector>
 
+#include "base/prompt_position.h"
 #include "storage/dram/arena.h"
 #include "storage/format/object_format.h"
 #include "storage/format/retention_record.h"
@@ -45,6 +46,8 @@ struct NvmeWriteSpec {
   /// space of the new one is withheld until a restart.
   bool has_row = false;
   std::optional<RetentionRecord> kept;  // the current retention; nullopt: as in the header
+  PromptPosition position;
+  std::optional<uint16_t> device;  // as in NvmeTier::allocate_on()
   /// Called just before the row is queued; false stops the write. Empty: always wanted. This keeps
   /// an object that was erased meanwhile from overwriting the row of a newer object of the same
   /// name. Rows are written in the order in which they are queued, so a row that was queued before
@@ -76,7 +79,8 @@ class NvmeWriter {
   void start(NvmeWriteSpec spec);
   /// Allocates space on a device for the data of `source`. write_early() writes it piece by piece,
   /// before start(). Null if there is no space now, or other writes wait for it.
-  std::shared_ptr<EarlyWrite> begin_early(const std::shared_ptr<ArenaSpace>& source);
+  std::shared_ptr<EarlyWrite> begin_early(const std::shared_ptr<ArenaSpace>& source,
+                                          std::optional<uint16_t> device);
   /// Writes [offset, offset + bytes) of the source, which is complete and does not change any more.
   /// Both are multiples of 4 KiB.
   void write_early(const std::shared_ptr<EarlyWrite>& early, uint64_t offset, uint64_t bytes);
@@ -87,6 +91,8 @@ class NvmeWriter {
   void give_up_first();
   /// Bytes that the first so many waiting writes need; 0 if none waits.
   uint64_t wanted_bytes(size_t writes = 1) const;
+  /// The device on which the first waiting write needs them; nullopt: on any.
+  std::optional<uint16_t> wanted_device() const;
   bool idle() const { return running_ == 0; }
 
  private:

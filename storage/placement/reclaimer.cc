@@ -33,12 +33,11 @@ void Reclaimer::kick() {
 
 void Reclaimer::step() {
   kicked_ = false;
-  const bool more_unreachable = store_.evictor->evict_unreachable();
   const bool more_dram = step_dram();
   const bool more_nvme = step_nvme();
   store_.update_gauges();
   tell_prices();
-  if (more_unreachable || more_dram || more_nvme) kick();
+  if (more_dram || more_nvme) kick();
 }
 
 void Reclaimer::tell_prices() {
@@ -172,6 +171,7 @@ bool Reclaimer::step_nvme() {
   const Evictor::Leaving& leaving = store_.evictor->leaving_nvme();
   if (store_.nvme_writer->retry()) nvme_goal_ = 0;
   const uint64_t wanted = store_.nvme_writer->wanted_bytes();
+  const std::optional<uint16_t> device = store_.nvme_writer->wanted_device();
   const uint64_t free = store_.nvme->free_bytes() + leaving.bytes;
   const uint64_t mark = store_.config.watermark(store_.nvme->capacity_bytes());
   uint64_t need = free < mark ? mark - free : 0;
@@ -181,10 +181,12 @@ bool Reclaimer::step_nvme() {
     nvme_goal_ = std::max(wanted, 2 * nvme_goal_);
     const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kBatchWrites),
                                         store_.nvme->capacity_bytes() / kBurstShare);
-    need = std::max({need, nvme_goal_, for_batch});
+    // The rest of the segment will come to the same device.
+    const uint64_t for_segment = device ? mark / store_.metrics.device_count.get() : 0;
+    need = std::max({need, nvme_goal_, for_batch, for_segment});
   }
   if (leaving.rows >= kRowsMax) return false;
-  uint64_t won = need > 0 ? store_.evictor->evict_nvme(need, wanted, kRowsMax) : 0;
+  uint64_t won = need > 0 ? store_.evictor->evict_nvme(need, wanted, kRowsMax, device) : 0;
   if (const uint64_t surplus = surplus_objects(); surplus > 0) {
     const uint64_t gone = store_.evictor->evict_nvme(~uint64_t{0}, 0, surplus);
     won += gone;

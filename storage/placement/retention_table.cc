@@ -193,7 +193,7 @@ void RetentionTable::write_row(uint32_t id, std::function<void(Status)> then) {
     return;
   }
   store_.catalog->pin(id);
-  store_.rows->put(row_of(entry, store_.index.extents(id), find(id)), true,
+  store_.rows->put(store_.catalog->current_row(id, find(id)), true,
                    [this, id, then = std::move(then)](const Status& result) {
                      store_.catalog->unpin(id);
                      then(result);

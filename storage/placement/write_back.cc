@@ -46,6 +46,18 @@ void WriteBack::write_through(uint32_t id) {
   }
 }
 
+void WriteBack::write_admitted(const std::vector<uint32_t>& ids) {
+  if (!store_.config.write_through) return;
+  std::vector<Item> items;
+  items.reserve(ids.size());
+  for (const uint32_t id : ids) items.push_back({id, store_.index[id].generation});
+  store_.later([this, items = std::move(items)] {
+    for (const Item& item : items) {
+      if (store_.index.same(item.id, item.generation) != nullptr) write_back(item.id, false);
+    }
+  });
+}
+
 bool WriteBack::behind(Nanos since) const {
   return !queue_.empty() && store_.loop->now() - caught_up_ >= since;
 }
@@ -190,8 +202,8 @@ void WriteBack::make_durable(uint32_t id, Then then) {
 /// A row is written only after its data was flushed, so making the row durable is enough.
 void WriteBack::put_durable_row(uint32_t id, Then then) {
   store_.catalog->pin(id);
-  store_.rows->put(row_of(store_.index[id], store_.index.extents(id), store_.retention->find(id)),
-                   true, [this, id, then = std::move(then)](const Status& result) {
+  store_.rows->put(store_.catalog->current_row(id, store_.retention->find(id)), true,
+                   [this, id, then = std::move(then)](const Status& result) {
                      IndexEntry& entry = store_.index[id];
                      const bool there =
                          entry.has(IndexEntry::on_nvme) && !entry.has(IndexEntry::unlinked);
@@ -240,8 +252,13 @@ size_t WriteBack::batch_size() const {
 bool WriteBack::start_batch(size_t count) {
   auto batch = std::make_shared<Batch>();
   std::vector<uint64_t> sizes;
+  std::optional<uint16_t> device;
   for (; count > 0; --count) {
     const Item item = queue_.front();
+    if (const std::optional<uint16_t> its = device_for(store_, item.id)) {
+      if (device && its != device) break;
+      device = its;
+    }
     queue_.pop_front();
     if (!still_wanted(item)) continue;
     const std::shared_ptr<ArenaSpace>& space = store_.dram_copy(item.id);
@@ -257,7 +274,7 @@ bool WriteBack::start_batch(size_t count) {
   NvmeSpaces spaces;
   // Writes that wait for space come first.
   const bool room = store_.nvme_writer->wanted_bytes() == 0 && store_.rows->failure().ok();
-  if (sizes.size() > 1 && room) spaces = store_.nvme->allocate_together(sizes);
+  if (sizes.size() > 1 && room) spaces = store_.nvme->allocate_together(sizes, device);
   if (spaces.empty()) {
     for (const Batch::One& one : batch->objects) {
       start_write(one.id, false, IoPriority::background);
@@ -357,6 +374,7 @@ void WriteBack::put_rows(const std::shared_ptr<Batch>& batch) {
       continue;
     }
     MetadataRow row = row_of(entry, one.space->extents(), store_.retention->find(one.id));
+    row.position = store_.catalog->position_of(one.id);
     row.header_crc = one.header_crc;
     store_.rows->put(
         std::move(row), false,

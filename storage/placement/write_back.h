@@ -27,6 +27,8 @@ class WriteBack final : public CatalogObserver {
   void write_back(uint32_t id, bool urgent);
   /// The same for a new object, not urgent, if its value justifies the write.
   void write_through(uint32_t id);
+  /// The same on a later turn, for objects that NVMe has admitted after their puts.
+  void write_admitted(const std::vector<uint32_t>& ids);
   /// Makes the object durable. `then(OK)`: it survives a power cut. kNotFound: it was removed
   /// meanwhile. Other errors: as NvmeWriteSpec::done or Relocator::relocate.
   void make_durable(uint32_t id, Then then);

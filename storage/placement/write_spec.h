@@ -1,11 +1,19 @@
 // Describes the write of an object's verified DRAM copy to NVMe.
 #pragma once
+#include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
 #include "storage/catalog/store_parts.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/retention_table.h"
+#include "storage/placement/segment_devices.h"
 
 namespace terrace {
+
+/// As choose_segment_device(), for an object in the index.
+inline std::optional<uint16_t> device_for(const StoreParts& store, uint32_t id) {
+  return choose_segment_device(store.policy->deciding_unit(id), store.index[id].stored_bytes(),
+                               &store.policy->units(), store.nvme);
+}
 
 /// The caller sets `done`. kDataLoss: the object's header is damaged.
 inline StatusOr<NvmeWriteSpec> write_spec_of(const StoreParts& store, uint32_t id, bool durable,
@@ -20,6 +28,8 @@ inline StatusOr<NvmeWriteSpec> write_spec_of(const StoreParts& store, uint32_t i
   spec.durable = durable;
   if (const RetentionRecord* const kept = store.retention->find(id); kept != nullptr)
     spec.kept = *kept;
+  spec.position = store.catalog->position_of(id);
+  spec.device = device_for(store, id);
   spec.priority = priority;
   spec.wanted = [&store, id] { return !store.index[id].has(IndexEntry::unlinked); };
   return spec;

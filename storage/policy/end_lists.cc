@@ -1,5 +1,7 @@
 #include "storage/policy/end_lists.h"
 
+#include <algorithm>
+
 namespace terrace {
 
 EndLists::List& EndLists::at(uint32_t list) {
@@ -29,11 +31,25 @@ void EndLists::leave(uint32_t list, uint32_t id) {
   lists_.erase(list);
 }
 
-void EndLists::put_end(uint32_t list, const End& end) {
+ScoreHeap<EndLists::End>& EndLists::heap_of(List* list, uint16_t number) {
+  const auto found = std::ranges::find(list->heaps, number, &Heap::number);
+  if (found != list->heaps.end()) return found->ends;
+  list->heaps.push_back({number, {}});
+  return list->heaps.back().ends;
+}
+
+void EndLists::put_end(uint32_t list, const Rank& rank) {
   List& there = at(list);
-  if (is_end(end.id)) return there.ends.change(places_[end.id] - 1, end, &places_);
-  remove(&there, end.id);
-  there.ends.add(end, &places_);
+  const uint32_t id = rank.end.id;
+  ScoreHeap<End>& ends = heap_of(&there, rank.heap);
+  if (is_end(id) && heap_number(id) == rank.heap)
+    return ends.change(places_[id] - 1, rank.end, &places_);
+  remove(&there, id);
+  if (heap_number(id) != rank.heap) {
+    heaps_.grow_to(id + 1);
+    heaps_[id] = rank.heap;
+  }
+  ends.add(rank.end, &places_);
 }
 
 void EndLists::put_inner(uint32_t list, uint32_t id) {
@@ -46,7 +62,7 @@ void EndLists::put_inner(uint32_t list, uint32_t id) {
 }
 
 void EndLists::remove(List* list, uint32_t id) {
-  if (is_end(id)) return list->ends.remove(places_[id] - 1, &places_);
+  if (is_end(id)) return heap_of(list, heap_number(id)).remove(places_[id] - 1, &places_);
   if (places_[id] == 0) return;
   const uint32_t at = places_[id] - kInner;
   const uint32_t last = list->inner[--list->inner_size];
@@ -56,9 +72,10 @@ void EndLists::remove(List* list, uint32_t id) {
 }
 
 uint64_t EndLists::memory_bytes() const {
-  uint64_t bytes = places_.memory_bytes();
+  uint64_t bytes = places_.memory_bytes() + heaps_.memory_bytes();
   for (const auto& [number, list] : lists_) {
-    bytes += list.ends.memory_bytes() + list.inner.memory_bytes();
+    bytes += list.inner.memory_bytes();
+    for (const Heap& heap : list.heaps) bytes += heap.ends.memory_bytes();
   }
   return bytes;
 }

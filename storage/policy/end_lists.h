@@ -3,13 +3,14 @@
 #pragma once
 #include <cstdint>
 #include <unordered_map>
+#include <vector>
 
 #include "base/clock.h"
 #include "storage/policy/score_heap.h"
 
 namespace terrace {
 
-/// Uses 20 bytes for each end, and 8 for each other copy.
+/// Uses 22 bytes for each end, and 10 for each other copy.
 class EndLists {
  public:
   /// Of ends with the same score, the least recently used one is first. There are many: objects of
@@ -23,16 +24,28 @@ class EndLists {
       return last_use != other.last_use ? last_use < other.last_use : id < other.id;
     }
   };
+  /// In this heap the score is the value. Any other has one class of objects without scores. They
+  /// leave in LRU order, so their places do not change with time.
+  static constexpr uint16_t kByScore = 0;
+  struct Rank {
+    uint16_t heap = kByScore;
+    End end;
+    double value = 0;  // compares ends of different heaps
+  };
+  struct Heap {
+    uint16_t number = 0;
+    ScoreHeap<End> ends;
+  };
   struct List {
     uint64_t size = 0;  // copies, also those that have no place yet
-    ScoreHeap<End> ends;
+    std::vector<Heap> heaps;
     ChunkedArray<uint32_t, 512> inner;  // copies that other objects need, in no order
     uint32_t inner_size = 0;
   };
   /// A new copy. It has no place until put_end() or put_inner().
   void enter(uint32_t list, uint32_t id);
   void leave(uint32_t list, uint32_t id);
-  void put_end(uint32_t list, const End& end);
+  void put_end(uint32_t list, const Rank& rank);
   void put_inner(uint32_t list, uint32_t id);
   bool is_end(uint32_t id) const {
     return id < places_.size() && places_[id] != 0 && places_[id] < kInner;
@@ -44,10 +57,13 @@ class EndLists {
  private:
   static constexpr uint32_t kInner = uint32_t{1} << 31;
   List& at(uint32_t list);
+  static ScoreHeap<End>& heap_of(List* list, uint16_t number);
+  uint16_t heap_number(uint32_t id) const { return id < heaps_.size() ? heaps_[id] : kByScore; }
   void remove(List* list, uint32_t id);
 
   std::unordered_map<uint32_t, List> lists_;  // those that have copies
-  HeapPlaces places_;                         // in `ends`, or kInner + the place in `inner`
+  HeapPlaces places_;                         // in a heap, or kInner + the place in `inner`
+  ChunkedArray<uint16_t> heaps_;              // of each end; kByScore beyond its size
   /// The list that was used last: most calls are for the same one.
   uint32_t last_ = 0;
   List* last_list_ = nullptr;

@@ -16,12 +16,14 @@
 
 #include "base/chunk_key.h"
 #include "base/clock.h"
+#include "base/prompt_position.h"
 #include "storage/policy/learned/learned_parameters.h"
 #include "storage/policy/learned/prompt_use.h"
 #include "storage/policy/reuse_stats.h"
 
 namespace terrace {
 
+class PromptUnits;
 class ReuseLearner;
 
 /// The policy orders no copies in the shared tier. Its place has a list for each namespace with a
@@ -37,6 +39,8 @@ struct ObjectWorth {
   double recompute_s = 0;  // seconds to compute it again; 0: unknown, estimated from the size
   float importance = 1;    // 0 to 1
   float weight = 1;        // factor of its priority (base/retention.h)
+  PromptPosition position{};
+  uint64_t generation = 0;  // orders recovered objects whose last use is unknown
 };
 
 /// What a policy knows of an object, for administrators.
@@ -47,32 +51,17 @@ struct PolicyFacts {
   double density = 0;              // seconds to recompute x weight, per byte; 0: not used
   std::optional<uint32_t> parent;  // the object that it follows
   /// By tier: the objects in it or in a faster tier that follow this one. They keep it there.
+  /// The units behind its unit count as one.
   std::array<uint32_t, kTierCount> children{};
 };
 
 /// The part of a policy that learns from requests.
 class PolicyLearning {
  public:
-  /// A request asked for these blocks, whether the store has them or not. Call it once for each
-  /// request, before or after its blocks are used.
-  virtual void requested(const PromptUse& prompt) = 0;
   /// The store had no room for the object with this name.
   virtual void refused(uint64_t name, Nanos now) = 0;
-  /// Eviction takes the last copy of `id`. Call it before forgotten().
-  virtual void lost(uint32_t id) = 0;
-  /// `id` is new, and eviction has taken the object with the name `parent`, which it follows.
-  virtual void follows_lost(uint32_t id, uint64_t parent) = 0;
-  /// The store has begun to write `id` to NVMe. All that a prefix needs with it is then worth a
-  /// write too.
-  virtual void admitted(uint32_t id) = 0;
-  /// Whether no prefix reaches the object, because one before it or another shard is missing.
-  virtual bool unreachable(uint32_t id) const = 0;
-  /// Whether the objects are shards or groups of one run. A walk visits them one after the other.
-  virtual bool same_unit(uint32_t id, uint32_t other) const = 0;
-  /// Calls `listener` whenever unreachable() changes, also inside forgotten(). It must not call the
-  /// policy.
-  virtual void on_reach(std::function<void(uint32_t id, bool unreachable)> listener) = 0;
-  /// False: the policy evicts in LRU order from now on, and learns on.
+  /// False: objects leave the node in LRU order from now on. The policy learns on, and faster tiers
+  /// keep the learned order.
   virtual void trust(bool learned) = 0;
   virtual ReuseLearner& learner() = 0;
 
@@ -108,6 +97,12 @@ class EvictionPolicy {
   enum class Visit : uint8_t { taken, passed, stop };
 
   virtual ~EvictionPolicy() = default;
+  /// A request asked for these blocks, whether the store has them or not. Call it once for each
+  /// request, before or after its blocks are used.
+  virtual void requested(const PromptUse& prompt) = 0;
+  /// The position of a put of the object with this name. A recent request that has missed the
+  /// object adds what the put does not state.
+  virtual PromptPosition position_of_put(uint64_t name, const PromptPosition& stated) = 0;
   /// `id` is a new object of the store, used now.
   virtual void known(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
   /// `id` was removed from the store; it must have left all tiers before. The id may be used again.
@@ -115,10 +110,10 @@ class EvictionPolicy {
   /// `id` was used. Uses within a short time count as one.
   virtual void used(uint32_t id, Nanos now) = 0;
   /// Multiplies the weight that known() gave `id`. This is not a use. LRU ignores it.
-  virtual void reweigh(uint32_t /*id*/, float /*factor*/) {}
+  virtual void reweigh(uint32_t id, float factor) = 0;
   /// A replaced object has a lower value, and may leave before the objects that follow it. Only the
   /// learned policy does that.
-  virtual void set_replaced(uint32_t /*id*/, bool /*replaced*/) {}
+  virtual void set_replaced(uint32_t id, bool replaced) = 0;
   /// Each user of `id` uses `parent` before it, so `id` is useless in a tier without `parent`. The
   /// last call counts. A call that would create a cycle is ignored. kNoEntry: `id` follows none.
   virtual void follows(uint32_t id, uint32_t parent) = 0;
@@ -133,18 +128,29 @@ class EvictionPolicy {
   /// The seconds of recomputation that holding one byte of `id` for one second is expected to save.
   /// Comparable only with values of the same policy.
   virtual double value(uint32_t id, Nanos now) const = 0;
+  /// The same by the order of `tier`. value() is that of the tier from which objects leave the
+  /// node.
+  virtual double value_in(Tier tier, uint32_t id, Nanos now) const = 0;
   /// Whether `id` should get a copy in `tier`, where an object of the value `price` would be
   /// evicted for it. 0: no object would be.
   virtual bool worth(uint32_t id, Tier tier, double price, Nanos now) const = 0;
+  /// The store will write `id` to NVMe, so all that a prefix needs with it is worth a write too.
+  /// Returns what admit_segment() returns.
+  virtual std::vector<uint32_t> admit(uint32_t id) = 0;
+  /// The unit with which NVMe admits and places `id`; kNoEntry: none. A cold part that engines load
+  /// has that of its hot part. A replaced checkpoint has none.
+  virtual uint32_t deciding_unit(uint32_t id) const = 0;
+  virtual PromptUnits& units() = 0;
   virtual PolicyFacts facts(uint32_t id, Nanos now) const = 0;
   /// Number of copies in a list of a tier.
   virtual uint64_t size(Tier tier, uint32_t list) const = 0;
   /// Memory of the policy's own records.
   virtual uint64_t memory_bytes() const = 0;
 
-  // Null: the policy has no such part.
-  virtual PolicyLearning* learning() { return nullptr; }
-  virtual PolicyHistory* history() { return nullptr; }
+  /// Null: the policy does not learn from requests.
+  virtual PolicyLearning* learning() = 0;
+  /// Never null.
+  virtual PolicyHistory* history() = 0;
 };
 
 /// The objects that leave a list next if none is in use: at most `count`, which is above 0.

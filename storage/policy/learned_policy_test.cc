@@ -1,8 +1,8 @@
 // Goal: the policy learns from requests which objects return, knows the order of a prompt's objects
 // from the request alone, evicts the least valuable end at any time, and values objects as
-// ValuePolicy does if no request is seen. What it learned survives a restart. Method: requests of
+// `value` does if no request is seen. What it learned survives a restart. Method: requests of
 // two kinds, random lives of objects, and two policies one after the other.
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 #include <gtest/gtest.h>
 
@@ -10,7 +10,6 @@
 #include <deque>
 
 #include "base/system/prng.h"
-#include "storage/policy/value_policy.h"
 
 namespace terrace {
 namespace {
@@ -35,7 +34,7 @@ class TwoKindsOfPrompts {
       ask(policy, first, i % 2);
       for (uint32_t id = first; id < first + kChain; ++id) {
         ObjectWorth worth = same_worth(id);
-        if (id % 8 == 0) worth.recompute_s *= 2;
+        if (id % 8 == 0) worth.recompute_s *= longer;
         policy->known(id, worth, now);
         policy->entered(Tier::dram, kDomain, id);
       }
@@ -48,6 +47,7 @@ class TwoKindsOfPrompts {
       for (uint32_t id = back; id < back + kChain; ++id) policy->used(id, now);
     }
   }
+  double longer = 2;
   Nanos now = seconds(1000);
   std::array<uint32_t, 2> last{};  // the last new object of each kind
 
@@ -59,14 +59,14 @@ class TwoKindsOfPrompts {
     prompt.time_s = std::chrono::duration<double>(now).count();
     prompt.category = kind;
     prompt.names = names;
-    policy->learning()->requested(prompt);
+    policy->requested(prompt);
   }
   uint32_t next_ = 0;
   std::deque<std::pair<Nanos, uint32_t>> returning_;
 };
 
 TEST(LearnedPolicyTest, what_returns_is_worth_more) {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   TwoKindsOfPrompts prompts;
   prompts.serve(&policy, 2000);
   const double returns = policy.value(prompts.last[1], prompts.now + seconds(20));
@@ -81,7 +81,7 @@ TEST(LearnedPolicyTest, what_returns_is_worth_more) {
 }
 
 TEST(LearnedPolicyTest, the_request_says_which_object_follows_which) {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   const std::vector<uint64_t> names = {11, 12, 13, 14};
   PromptUse prompt;
   prompt.time_s = 5;
@@ -100,8 +100,9 @@ TEST(LearnedPolicyTest, the_request_says_which_object_follows_which) {
 }
 
 TEST(LearnedPolicyTest, evicts_in_lru_order_while_it_is_not_trusted) {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   TwoKindsOfPrompts prompts;
+  prompts.longer = 1;  // what clients state counts in both orders
   prompts.serve(&policy, 2000);
   const auto walk_out_of_order = [&] {  // visits that come after an object with a later use
     uint32_t out_of_order = 0;
@@ -126,7 +127,7 @@ TEST(LearnedPolicyTest, evicts_in_lru_order_while_it_is_not_trusted) {
 }
 
 TEST(LearnedPolicyTest, of_objects_with_equal_prospects_the_oldest_leaves) {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   Nanos now = seconds(10);
   for (uint32_t id = 0; id < 100; ++id) {
     now += microseconds(10);
@@ -143,8 +144,8 @@ TEST(LearnedPolicyTest, of_objects_with_equal_prospects_the_oldest_leaves) {
 }
 
 TEST(LearnedPolicyTest, without_requests_it_values_objects_as_value_does) {
-  LearnedPolicy learned;
-  ValuePolicy value;
+  PrefixPolicy learned;
+  PrefixPolicy value(PolicyKind::value);
   Prng prng(5);
   Nanos now = seconds(10);
   for (uint32_t id = 0; id < 500; ++id) {
@@ -164,7 +165,7 @@ TEST(LearnedPolicyTest, without_requests_it_values_objects_as_value_does) {
 }
 
 /// The value of the next object to leave, relative to the least value of all ends.
-double excess_of_next(const LearnedPolicy& policy, uint32_t ids, Nanos now) {
+double excess_of_next(const PrefixPolicy& policy, uint32_t ids, Nanos now) {
   double least = 1e300;
   for (uint32_t id = 0; id < ids; ++id) least = std::min(least, policy.value(id, now));
   double next = 0;
@@ -179,7 +180,7 @@ TEST(LearnedPolicyTest, the_least_valuable_leaves_first_whatever_the_time) {
   constexpr uint32_t kIds = 300;
   for (uint64_t seed = 1; seed <= 5; ++seed) {
     Prng prng(seed);
-    LearnedPolicy policy;
+    PrefixPolicy policy;
     Nanos now = seconds(1);
     for (uint32_t id = 0; id < kIds; ++id) {
       ObjectWorth worth = same_worth(id);
@@ -201,13 +202,13 @@ TEST(LearnedPolicyTest, the_least_valuable_leaves_first_whatever_the_time) {
 }
 
 TEST(LearnedPolicyTest, what_it_learned_survives_a_restart) {
-  LearnedPolicy before;
+  PrefixPolicy before;
   TwoKindsOfPrompts prompts;
   prompts.serve(&before, 2000);
   UseScan scan(prompts.now);
   std::optional<ReuseStats> memory;
   while (!memory) memory = before.remember_step(&scan);
-  LearnedPolicy after;
+  PrefixPolicy after;
   ASSERT_TRUE(after.recall(*memory, prompts.now));  // the clock goes on
   for (const uint32_t id : prompts.last) after.known_again(id, same_worth(id), prompts.now);
   after.recall_over();
@@ -215,21 +216,21 @@ TEST(LearnedPolicyTest, what_it_learned_survives_a_restart) {
   const double returns = after.value(prompts.last[1], prompts.now);
   EXPECT_NEAR(returns / before.value(prompts.last[1], prompts.now), 1, 0.3);
   EXPECT_GT(returns, 5 * after.value(prompts.last[0], prompts.now));
-  LearnedPolicy refuses;
+  PrefixPolicy refuses;
   memory->learned->weights.pop_back();
   EXPECT_FALSE(refuses.recall(*memory, prompts.now));
-  EXPECT_EQ(refuses.learner().parameters(), LearnedPolicy().learner().parameters());
+  EXPECT_EQ(refuses.learner().parameters(), PrefixPolicy().learner().parameters());
 }
 
 TEST(LearnedPolicyTest, takes_over_what_others_learned) {
-  LearnedPolicy one;
+  PrefixPolicy one;
   TwoKindsOfPrompts prompts;
   prompts.serve(&one, 2000);
-  LearnedPolicy other;
+  PrefixPolicy other;
   ASSERT_TRUE(other.learner().adopt(one.learner().parameters()));
   EXPECT_EQ(other.learner().parameters(), one.learner().parameters());
   EXPECT_FALSE(other.learner().adopt({}));
-  EXPECT_EQ(ValuePolicy().learning(), nullptr);
+  EXPECT_EQ(PrefixPolicy(PolicyKind::value).learning(), nullptr);
 }
 }  // namespace
 }  // namespace terrace

@@ -2,9 +2,7 @@
 
 #include <string>
 
-#include "storage/policy/learned_policy.h"
-#include "storage/policy/lru_policy.h"
-#include "storage/policy/value_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 
@@ -28,9 +26,7 @@ StatusOr<PolicyKind> policy_kind_of(std::string_view name) {
                "policy '" + std::string(name) + "' is none of learned, value, lru");
 }
 
-std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind) {
-  if (kind == PolicyKind::lru) return std::make_unique<LruPolicy>();
-  if (kind == PolicyKind::value) return std::make_unique<ValuePolicy>();
-  return std::make_unique<LearnedPolicy>();
+std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind, Tier lowest) {
+  return std::make_unique<PrefixPolicy>(kind, lowest);
 }
 }  // namespace terrace

@@ -12,9 +12,9 @@ namespace terrace {
 
 /// Which object a full tier evicts first, and which objects it admits.
 enum class PolicyKind : uint8_t {
-  value,    // least recomputation saved per byte first (storage/policy/value_policy.h)
+  value,    // least recomputation saved per byte first
   lru,      // least recently used first; admits all objects
-  learned,  // as value, but learns from requests (storage/policy/learned_policy.h)
+  learned,  // as value, but learns from requests
 };
 inline constexpr std::array kPolicyKinds = {PolicyKind::learned, PolicyKind::value,
                                             PolicyKind::lru};
@@ -25,5 +25,6 @@ inline constexpr PolicyKind kDefaultPolicy = PolicyKind::learned;
 const char* name_of(PolicyKind kind);
 /// kInvalidArgument names the valid policies.
 StatusOr<PolicyKind> policy_kind_of(std::string_view name);
-std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind);
+/// `lowest`: the tier from which objects leave the node.
+std::unique_ptr<EvictionPolicy> make_policy(PolicyKind kind, Tier lowest = Tier::dram);
 }  // namespace terrace

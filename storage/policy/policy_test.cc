@@ -10,7 +10,7 @@
 
 #include "base/system/prng.h"
 #include "storage/policy/evict_plan.h"
-#include "storage/policy/lru_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -27,7 +27,7 @@ std::vector<uint32_t> order_of(const EvictionPolicy& policy, Tier tier, uint32_t
 TEST(LruTest, follows_a_list) {
   for (uint64_t seed = 1; seed <= 200; ++seed) {
     Prng prng(seed);
-    LruPolicy lru;
+    PrefixPolicy lru(PolicyKind::lru);
     std::map<uint32_t, std::list<uint32_t>> models;  // by list; oldest first
     const uint64_t ids = 1 + prng.below(40);
     for (uint32_t id = 0; id < ids; ++id) lru.known(id, {}, Nanos(0));
@@ -39,6 +39,7 @@ TEST(LruTest, follows_a_list) {
       switch (prng.below(3)) {
         case 0:
           if (it != model.end()) break;
+          lru.used(id, Nanos(0));
           lru.entered(Tier::nvme, list, id);
           model.push_back(id);
           break;
@@ -59,7 +60,7 @@ TEST(LruTest, follows_a_list) {
 }
 
 TEST(LruTest, values_the_younger_more) {
-  LruPolicy lru;
+  PrefixPolicy lru(PolicyKind::lru);
   lru.known(1, {}, seconds(1));
   lru.known(2, {}, seconds(5));
   EXPECT_LT(lru.value(1, seconds(9)), lru.value(2, seconds(9)));

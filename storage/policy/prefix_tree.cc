@@ -36,25 +36,27 @@ bool PrefixTree::leads_to(uint32_t from, uint32_t to) const {
   return false;
 }
 
-bool PrefixTree::follow(uint32_t id, uint32_t parent) {
-  if (parent_of(id) == parent || leads_to(parent, id)) return false;
-  set_parent(id, &nodes_[id], parent);
+bool PrefixTree::follow(uint32_t id, uint32_t parent, bool keeps) {
+  if (parent_of(id) == parent && (nodes_[id].keeps == 1) == keeps) return false;
+  if (keeps && leads_to(parent, id)) return false;
+  set_parent(id, &nodes_[id], parent, keeps);
   return true;
 }
 
 void PrefixTree::follow_too(uint32_t id, uint32_t parent) {
   seconds_.grow_to(id + 1);
-  set_parent(id, &seconds_[id], parent);
+  set_parent(id, &seconds_[id], parent, true);
 }
 
-void PrefixTree::set_parent(uint32_t id, Node* node, uint32_t parent) {
-  const uint32_t before = parent_in(*node);
+void PrefixTree::set_parent(uint32_t id, Node* node, uint32_t parent, bool keeps) {
+  const uint32_t before = kept_by(*node);
   const size_t from = fastest(id);
   if (before != kNoEntry) count(before, from, kTierCount, false);
   node->parent = parent;
+  node->keeps = keeps ? 1 : 0;
   if (parent == kNoEntry) return;
   node->parent_life = nodes_[parent].life;
-  count(parent, from, kTierCount, true);
+  if (keeps) count(parent, from, kTierCount, true);
 }
 
 /// The fastest tier that has a copy of the object, apart from `without`; kTierCount if none has.
@@ -114,9 +116,12 @@ uint64_t PrefixTree::memory_bytes() const {
 
 uint32_t PlannedLeaves::release(uint32_t parent) {
   if (parent == kNoEntry) return kNoEntry;
-  const uint32_t children = tree_.children(tier_, parent);
-  const bool bare = children == 1 || ++taken_[parent] == children;
-  const bool here = tree_.has(tier_, parent) && tree_.list_of(tier_, parent) == list_;
-  return bare && here ? parent : kNoEntry;
+  const bool bare = ++taken_[parent] == tree_.children(tier_, parent);
+  return bare && tree_.is_in(tier_, list_, parent) ? parent : kNoEntry;
+}
+
+bool PlannedLeaves::is_bare(uint32_t id) const {
+  const auto taken = taken_.find(id);
+  return tree_.children(tier_, id) == (taken == taken_.end() ? 0 : taken->second);
 }
 }  // namespace terrace

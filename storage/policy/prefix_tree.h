@@ -23,8 +23,9 @@ class PrefixTree {
   void remove(uint32_t id);
   /// `id` follows `parent` from now on. False: it did before, or this would create a cycle; then
   /// nothing changes. Cycles of more than 16 objects are not found. They only cost their objects
-  /// the position in the order. `parent` kNoEntry: `id` follows none.
-  bool follow(uint32_t id, uint32_t parent);
+  /// the position in the order. `parent` kNoEntry: `id` follows none. Without `keeps`, only
+  /// parent_of() knows of the link.
+  bool follow(uint32_t id, uint32_t parent, bool keeps = true);
   /// The same for a second object that `id` needs. Does not look for cycles.
   void follow_too(uint32_t id, uint32_t parent);
   /// `tier` has a copy of `id` from now on, in `list`.
@@ -37,8 +38,10 @@ class PrefixTree {
   uint32_t second_parent_of(uint32_t id) const {
     return id < seconds_.size() ? parent_in(seconds_[id]) : kNoEntry;
   }
+  uint32_t kept_parent_of(uint32_t id) const { return kept_by(nodes_[id]); }
+  /// Those that the object keeps in their tiers.
   std::array<uint32_t, 2> parents_of(uint32_t id) const {
-    return {parent_of(id), second_parent_of(id)};
+    return {kept_parent_of(id), second_parent_of(id)};
   }
   /// Whether `tier` or a faster one has a copy.
   bool within(Tier tier, uint32_t id) const { return fastest(id) <= static_cast<size_t>(tier); }
@@ -49,6 +52,9 @@ class PrefixTree {
   /// The copy must exist.
   uint32_t list_of(Tier tier, uint32_t id) const {
     return copies_[static_cast<size_t>(tier)][id].list;
+  }
+  bool is_in(Tier tier, uint32_t list, uint32_t id) const {
+    return has(tier, id) && list_of(tier, id) == list;
   }
   /// The number of objects in `tier` or in a faster one that follow `id`.
   uint32_t children(Tier tier, uint32_t id) const {
@@ -61,8 +67,9 @@ class PrefixTree {
  private:
   struct Node {
     uint32_t parent = kNoEntry;
-    uint16_t parent_life = 0;  // `life` of the parent when it was set
-    uint16_t life = 0;         // number of earlier objects with this id
+    uint16_t keeps : 1 = 0;
+    uint16_t parent_life : 15 = 0;  // `life` of the parent when it was set
+    uint16_t life : 15 = 0;         // number of earlier objects with this id
   };
   struct Copy {
     uint32_t list = 0;
@@ -70,7 +77,8 @@ class PrefixTree {
     uint32_t here : 1 = 0;
   };
   uint32_t parent_in(const Node& node) const;
-  void set_parent(uint32_t id, Node* node, uint32_t parent);
+  uint32_t kept_by(const Node& node) const { return node.keeps == 1 ? parent_in(node) : kNoEntry; }
+  void set_parent(uint32_t id, Node* node, uint32_t parent, bool keeps);
   bool leads_to(uint32_t from, uint32_t to) const;
   size_t fastest(uint32_t id, size_t without = kTierCount) const;
   void count(uint32_t parent, size_t from, size_t to, bool add);
@@ -87,9 +95,11 @@ class PlannedLeaves {
       : tree_(tree), tier_(tier), list_(list) {}
   /// `id` will leave. Returns the object that it follows, if that one is in the same list and all
   /// objects that follow it will leave; otherwise kNoEntry.
-  uint32_t take(uint32_t id) { return release(tree_.parent_of(id)); }
+  uint32_t take(uint32_t id) { return release(tree_.kept_parent_of(id)); }
   /// The same for its second parent.
   uint32_t take_too(uint32_t id) { return release(tree_.second_parent_of(id)); }
+  /// Whether all objects that follow `id` will leave.
+  bool is_bare(uint32_t id) const;
 
  private:
   uint32_t release(uint32_t parent);

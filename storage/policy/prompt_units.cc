@@ -1,139 +1,437 @@
 #include "storage/policy/prompt_units.h"
 
-#include <utility>
+#include <algorithm>
 #include <vector>
 
+#include "base/system/prefetch.h"
+
 namespace terrace {
+namespace {
+constexpr uint16_t kMembersMax = 1024;     // of a unit; also of its puts
+constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for each conversation
+/// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
+constexpr uint32_t kBranchesOfShared = 4;
+constexpr size_t kUnitsBehindGapMax = 4096;  // that one loss marks
+constexpr size_t kLossesRemembered = 1024;
+constexpr uint64_t kNameSpread = 0x9E3779B97F4A7C15;
+}  // namespace
 
-void PromptUnits::begin_unit(uint32_t id, Role role) {
-  nodes_.grow_to(id + 1);
-  Node& node = nodes_[id];
-  if (std::exchange(node.role, role) == Role::none) node.next = node.previous = id;
+PromptUnits::PromptUnits(const PrefixTree& copies, Tier lowest,
+                         std::function<void(uint32_t id)> changed)
+    : copies_(copies), lowest_(lowest), changed_(std::move(changed)) {
+  buckets_.grow_to(slots_.count());
 }
 
-void PromptUnits::add(uint32_t id, Role role) {
-  begin_unit(id, role);
-  nodes_[id].named = true;
+// The table of names.
+
+uint32_t& PromptUnits::bucket_of(uint64_t name) {
+  return buckets_[slots_.of(name * kNameSpread >> 32)].first;
 }
 
-void PromptUnits::leave_unit(uint32_t id) {
-  const Node& node = nodes_[id];
-  nodes_[node.previous].next = node.next;
-  nodes_[node.next].previous = node.previous;
+void PromptUnits::split_bucket() {
+  buckets_.grow_to(slots_.count() + 1);
+  uint32_t unit = std::exchange(buckets_[slots_.split()].first, kNoEntry);
+  while (unit != kNoEntry) {
+    Unit& its = units_[unit];
+    const uint32_t next = its.chain;
+    its.chain = std::exchange(bucket_of(its.name), unit);
+    unit = next;
+  }
 }
 
-void PromptUnits::join(uint32_t id, uint32_t member) {
-  if (id == member) return;
-  leave_unit(id);
-  nodes_[id].previous = member;
-  nodes_[id].next = nodes_[member].next;
-  nodes_[nodes_[member].next].previous = id;
-  nodes_[member].next = id;
+uint32_t PromptUnits::find(uint64_t name) {
+  uint32_t unit = bucket_of(name);
+  while (unit != kNoEntry && units_[unit].name != name) unit = units_[unit].chain;
+  return unit;
 }
 
-void PromptUnits::follows(uint32_t id, uint32_t parent) {
-  // The parent may get its role later, when the node learns of its request.
-  if (nodes_.size() == 0) return;
-  nodes_.grow_to(std::max(id, parent) + 1);
-  nodes_[parent].child = id;
-  if (nodes_[id].named || role(parent) == Role::none) return;
-  begin_unit(id, role(parent) == Role::checkpoint ? Role::checkpoint : Role::prefix);
-  if (unreachable(parent) && role(id) != Role::checkpoint) return make_unreachable(id);
-  make_reachable(id);
+void PromptUnits::prefetch(std::span<const uint64_t> names) {
+  for (const uint64_t name : names) prefetch_line(&bucket_of(name));
+  for (const uint64_t name : names) {
+    if (bucket_of(name) != kNoEntry) prefetch_line(&units_[bucket_of(name)]);
+  }
+  for (const uint64_t name : names) {
+    if (bucket_of(name) == kNoEntry) continue;
+    const Unit& head = units_[bucket_of(name)];
+    if (head.name != name && head.chain != kNoEntry) prefetch_line(&units_[head.chain]);
+    if (head.name == name && head.members > 0) prefetch_line(&members_[head.first_member]);
+  }
 }
 
-void PromptUnits::follows_lost(uint32_t id) {
-  if (named(id)) return;
-  begin_unit(id, Role::prefix);
-  make_unreachable(id);
+uint32_t PromptUnits::find_or_add(uint64_t name) {
+  if (const uint32_t found = find(name); found != kNoEntry) return found;
+  if (free_ == kNoEntry) {
+    free_ = units_end_++;
+    units_.grow_to(units_end_);
+    split_bucket();
+  }
+  const uint32_t unit = free_;
+  free_ = units_[unit].chain;
+  units_[unit].name = name;
+  units_[unit].chain = std::exchange(bucket_of(name), unit);
+  return unit;
 }
 
-uint32_t PromptUnits::child(uint32_t id) const {
-  const uint32_t last = id < nodes_.size() ? nodes_[id].child : kNoEntry;
-  return last != kNoEntry && tree_.within(Tier::nvme, last) && tree_.parent_of(last) == id
-             ? last
-             : kNoEntry;
+bool PromptUnits::is_vacant(uint32_t unit) const {
+  return units_[unit].members == 0 && units_[unit].reserved == 0;
 }
 
-void PromptUnits::stands_at(uint32_t checkpoint, uint32_t end) {
-  nodes_[checkpoint].partner = end;
-  nodes_[end].partner = checkpoint;
+void PromptUnits::free_if_unused(uint32_t unit) {
+  while (unit != kNoEntry && is_vacant(unit) && units_[unit].first_child == kNoEntry) {
+    if (units_[unit].is_remembered) return;
+    const uint32_t parent = leave_parent(unit);
+    uint32_t* link = &bucket_of(units_[unit].name);
+    while (*link != unit) link = &units_[*link].chain;
+    *link = units_[unit].chain;
+    units_[unit] = {};
+    units_[unit].chain = std::exchange(free_, unit);
+    unit = parent;
+  }
 }
 
-uint32_t PromptUnits::partner(uint32_t id) const {
-  const uint32_t other = id < nodes_.size() ? nodes_[id].partner : kNoEntry;
-  return other != kNoEntry && nodes_[other].partner == id ? other : kNoEntry;
+// The tree.
+
+/// A block of a window can end where a run ends. The run then says what the unit follows.
+uint32_t PromptUnits::unit_at(const PromptPosition& position) {
+  const uint32_t unit = find_or_add(position.unit);
+  Unit& its = units_[unit];
+  const bool becomes_run = its.kind == UnitKind::block && position.kind == UnitKind::run;
+  if (its.kind == UnitKind::none || becomes_run) its.kind = position.kind;
+  const bool takes_parent = becomes_run || (its.parent == kNoEntry && its.kind == position.kind);
+  if (takes_parent && position.before != 0) set_parent(unit, find_or_add(position.before));
+  return unit;
 }
 
-/// Whether the object is in a tail, and its prompt has grown by a run since.
-bool PromptUnits::superseded(uint32_t id) const {
-  constexpr int kTailMax = 1024;  // the tree may have cycles
-  for (int steps = 0; role(id) == Role::hybrid_tail && steps < kTailMax; ++steps) {
-    const uint32_t parent = tree_.parent_of(id);
-    if (parent == kNoEntry || child(parent) != id) return true;
-    id = parent;
+bool PromptUnits::leads_to(uint32_t from, uint32_t to) const {
+  if (units_[to].first_child == kNoEntry) return from == to;
+  while (from != kNoEntry && from != to) from = parent(from);
+  return from == to;
+}
+
+void PromptUnits::set_parent(uint32_t unit, uint32_t parent) {
+  if (units_[unit].parent == parent || leads_to(parent, unit)) return;
+  const uint32_t former = leave_parent(unit);
+  Unit& its = units_[unit];
+  Unit& before = units_[parent];
+  its.parent = parent;
+  its.next_sibling = std::exchange(before.first_child, unit);
+  if (its.next_sibling != kNoEntry) units_[its.next_sibling].previous_sibling = unit;
+  its.segment.continues = before.segment.is_open || is_checkpoint(unit);
+  change(parent);
+  set_unreachable_from(unit, is_behind_gap(unit));
+  free_if_unused(former);
+}
+
+/// Returns that parent.
+uint32_t PromptUnits::leave_parent(uint32_t unit) {
+  Unit& its = units_[unit];
+  const uint32_t parent = std::exchange(its.parent, kNoEntry);
+  if (parent == kNoEntry) return parent;
+  const uint32_t next = std::exchange(its.next_sibling, kNoEntry);
+  const uint32_t previous = std::exchange(its.previous_sibling, kNoEntry);
+  if (next != kNoEntry) units_[next].previous_sibling = previous;
+  if (previous == kNoEntry) {
+    units_[parent].first_child = next;
+  } else {
+    units_[previous].next_sibling = next;
+  }
+  change(parent);
+  return parent;
+}
+
+void PromptUnits::adopt(uint32_t unit, uint64_t before) {
+  const uint32_t stated = units_[unit].parent;
+  if (stated != kNoEntry && !is_vacant(stated)) return;
+  if (has(before)) set_parent(unit, find(before));
+}
+
+bool PromptUnits::has(uint64_t name) {
+  const uint32_t unit = find(name);
+  return unit != kNoEntry && !is_vacant(unit);
+}
+
+std::vector<uint32_t> PromptUnits::checkpoints_at(uint32_t unit) const {
+  std::vector<uint32_t> checkpoints;
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    if (is_checkpoint(child)) checkpoints.push_back(child);
+    child = units_[child].next_sibling;
+  }
+  return checkpoints;
+}
+
+PromptPosition PromptUnits::position(uint32_t unit) const {
+  if (unit == kNoEntry) return {};
+  const Unit& its = units_[unit];
+  return {its.kind, its.name, its.parent == kNoEntry ? 0 : units_[its.parent].name};
+}
+
+bool PromptUnits::is_shared(uint32_t unit) const {
+  return has_branches(unit, kBranchesOfShared);
+}
+
+bool PromptUnits::has_branches(uint32_t unit, uint32_t count) const {
+  uint32_t branches = 0;
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    if (!is_checkpoint(child) && ++branches == count) return true;
+    child = units_[child].next_sibling;
   }
   return false;
 }
 
-void PromptUnits::set_unreachable(uint32_t id, bool unreachable) {
-  if (this->unreachable(id) == unreachable) return;
-  nodes_.grow_to(id + 1);
-  nodes_[id].unreachable = unreachable;
+bool PromptUnits::keeps_parent(uint32_t child, Tier tier, uint32_t list) const {
+  const Unit& its = units_[child];
+  if (tier == lowest_ && its.puts > 0) return true;
+  if (its.unreachable) return false;
+  if (tier != kQuotaLists) {
+    const auto within = std::span(its.copies).first(static_cast<size_t>(tier) + 1);
+    return std::ranges::any_of(within, [](uint16_t copies) { return copies > 0; });
+  }
+  // Tails and checkpoints have namespaces of their own, so the quota of the runs cannot take them.
+  for (uint32_t id = first(child); id != kNoEntry; id = next(id)) {
+    if (copies_.is_in(tier, list, id)) return true;
+  }
+  return false;
+}
+
+bool PromptUnits::is_needed(uint32_t unit, Tier tier, uint32_t list,
+                            const std::unordered_set<uint32_t>* leaving) const {
+  if (tier == lowest_ && units_[unit].puts > 0) return true;
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    const bool leaves = leaving != nullptr && leaving->contains(child) && units_[child].puts == 0;
+    if (!leaves && keeps_parent(child, tier, list)) return true;
+    child = units_[child].next_sibling;
+  }
+  return child != kNoEntry && tier == lowest_;
+}
+
+void PromptUnits::change(uint32_t unit) const {
+  if (unit == kNoEntry) return;
+  for (uint32_t id = first(unit); id != kNoEntry; id = next(id)) changed_(id);
+}
+
+// Puts.
+
+uint32_t PromptUnits::reserve(const PromptPosition& position) {
+  if (!position.known()) return kNoEntry;
+  const uint32_t unit = unit_at(position);
+  Unit& its = units_[unit];
+  if (its.reserved == kMembersMax) return kNoEntry;
+  const bool is_same_request = its.parent != kNoEntry && segment(its.parent).is_open;
+  if (is_vacant(unit)) {
+    its.segment = {.is_open = true, .continues = is_same_request || is_checkpoint(unit)};
+  }
+  ++its.reserved;
+  revive_prefix(unit);
+  // A late rank of the same request does not bring back the shards that the unit has lost.
+  if (!is_same_request && !is_behind_gap(unit)) set_unreachable_from(unit, false);
+  return unit;
+}
+
+void PromptUnits::release(uint32_t unit) {
+  if (unit == kNoEntry) return;
+  --units_[unit].reserved;
+  free_if_unused(unit);
+}
+
+void PromptUnits::begin_put(uint32_t unit) {
+  if (unit == kNoEntry || units_[unit].puts++ > 0) return;
+  with_puts_.insert(unit);
+  change(unit);
+  change(parent(unit));
+}
+
+void PromptUnits::end_put(uint32_t unit) {
+  if (unit == kNoEntry || --units_[unit].puts > 0) return;
+  with_puts_.erase(unit);
+  change(unit);
+  change(parent(unit));
+}
+
+std::unordered_set<uint32_t> PromptUnits::prefixes_of_puts() const {
+  std::unordered_set<uint32_t> prefixes;
+  for (uint32_t unit : with_puts_) {
+    while (unit != kNoEntry && prefixes.insert(unit).second) unit = parent(unit);
+  }
+  return prefixes;
+}
+
+std::vector<uint32_t> PromptUnits::ends_before_puts() const {
+  const auto is_gap = [this](uint32_t unit) {
+    if (unit == kNoEntry || units_[unit].puts > 0) return false;
+    return units_[unit].unreachable || units_[unit].members == 0;
+  };
+  std::vector<uint32_t> ends;
+  for (const uint32_t put : with_puts_) {
+    uint32_t unit = parent(put);
+    if (!is_gap(unit)) continue;
+    while (is_gap(unit)) unit = parent(unit);
+    if (unit != kNoEntry && units_[unit].puts == 0) ends.push_back(unit);
+  }
+  return ends;
+}
+
+// Objects.
+
+void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t bytes) {
+  if (!position.known() || of(id) != kNoEntry) return;
+  const uint32_t unit = unit_at(position);
+  Unit& its = units_[unit];
+  if (its.members == kMembersMax) return;
+  members_.grow_to(id + 1);
+  uint32_t& link = its.members == 0 ? its.first_member : members_[its.first_member].next;
+  members_[id] = {unit, link};
+  link = id;
+  ++its.members;
+  if (its.parent != kNoEntry && !is_checkpoint(unit)) segment(its.parent).grows = false;
+  its.sectors += static_cast<uint32_t>(bytes / kSectorBytes);
+  for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, kQuotaLists}) {
+    if (copies_.has(tier, id)) count_copy(tier, id, true);
+  }
+  if (its.unreachable && on_reach_) on_reach_(id, true);
   changed_(id);
 }
 
-/// Of several objects that follow one, it finds only the last. The others are forks. Eviction takes
-/// them before the object that they follow.
-void PromptUnits::make_unreachable(uint32_t id) {
-  std::vector<uint32_t> units{id};
-  while (!units.empty()) {
-    const uint32_t unit = units.back();
-    units.pop_back();
-    if (unit != id && unreachable(unit)) continue;
-    each_member(unit, [&](uint32_t member) {
-      set_unreachable(member, true);
-      if (role(member) == Role::checkpoint) return;
-      const uint32_t checkpoint = partner(member);
-      const bool loses_it = checkpoint != kNoEntry && !superseded(member);
-      for (const uint32_t behind : {child(member), loses_it ? checkpoint : kNoEntry}) {
-        if (behind != kNoEntry && !unreachable(behind)) units.push_back(behind);
-      }
-    });
+void PromptUnits::unlink_member(uint32_t id) {
+  uint32_t* link = &units_[of(id)].first_member;
+  while (*link != id) link = &members_[*link].next;
+  *link = next(id);
+}
+
+void PromptUnits::leave(uint32_t id) {
+  const uint32_t unit = of(id);
+  if (unit == kNoEntry) return;
+  for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, kQuotaLists}) {
+    if (copies_.has(tier, id)) count_copy(tier, id, false);
+  }
+  if (unreachable(id) && on_reach_) on_reach_(id, false);
+  unlink_member(id);
+  members_[id] = {};
+  if (--units_[unit].members == 0) units_[unit].sectors = 0;
+  changed_(id);
+  free_if_unused(unit);
+}
+
+void PromptUnits::make_first(uint32_t id) {
+  unlink_member(id);
+  members_[id].next = std::exchange(units_[of(id)].first_member, id);
+}
+
+void PromptUnits::count_copy(Tier tier, uint32_t id, bool has_it) {
+  if (of(id) == kNoEntry) return;
+  Unit& its = units_[of(id)];
+  if (tier == kQuotaLists) return change(its.parent);
+  if (tier == Tier::nvme && has_it && !its.segment.device) {
+    const uint32_t list = copies_.list_of(tier, id);  // a device, or that of pinned objects
+    if (list <= UINT8_MAX) its.segment.device = static_cast<uint8_t>(list);
+  }
+  uint16_t& copies = its.copies[static_cast<size_t>(tier)];
+  const bool had_copies = copies > 0;
+  copies = static_cast<uint16_t>(has_it ? copies + 1 : copies - 1);
+  if (had_copies != (copies > 0)) change(its.parent);
+}
+
+void PromptUnits::note_time(uint32_t unit, Nanos time) {
+  units_[unit].last_use = std::max(units_[unit].last_use, time);
+}
+
+void PromptUnits::use(uint32_t unit, Nanos time) {
+  note_time(unit, time);
+  SegmentState& state = segment(unit);
+  state.is_open = false;
+  state.grows = false;
+  if (state.admission == Admission::refused) state.admission = Admission::undecided;
+  set_unreachable(unit, false);
+}
+
+// Gaps.
+
+/// One request computes a shared prefix again for all others, so its loss is no gap.
+bool PromptUnits::is_behind_gap(uint32_t unit) const {
+  const uint32_t before = parent(unit);
+  return before != kNoEntry && units_[before].unreachable && !is_shared(before);
+}
+
+void PromptUnits::set_unreachable(uint32_t unit, bool unreachable) {
+  if (units_[unit].unreachable == unreachable) return;
+  units_[unit].unreachable = unreachable;
+  units_[unit].lacks_checkpoint = false;
+  change(unit);
+  change(parent(unit));
+  for (uint32_t id = first(unit); id != kNoEntry && on_reach_; id = next(id)) {
+    on_reach_(id, unreachable);
   }
 }
 
-/// Whether neither a checkpoint nor a reachable run follows the unit.
-bool PromptUnits::leads_nowhere(uint32_t id) const {
-  bool nowhere = true;
-  each_member(id, [&](uint32_t member) {
-    const uint32_t last = child(member), dead = last != kNoEntry && unreachable(last) ? 1 : 0;
-    nowhere &= tree_.children(Tier::nvme, member) <= dead;
-    nowhere &= partner(member) == kNoEntry || unreachable(partner(member));
-  });
-  return nowhere;
-}
-
-void PromptUnits::lose(uint32_t id) {
-  if (role(id) == Role::none) return;
-  make_unreachable(id);
-  if (role(id) != Role::checkpoint) return end_at(tree_.parent_of(id));
-  end_at(partner(id));
-  end_at(tree_.second_parent_of(id));
-}
-
-void PromptUnits::end_at(uint32_t id) {
-  while ((role(id) == Role::hybrid_prefix || role(id) == Role::hybrid_tail) && !unreachable(id) &&
-         leads_nowhere(id)) {
-    make_unreachable(id);
-    id = tree_.parent_of(id);
+/// Of the unit and of those behind it.
+void PromptUnits::set_unreachable_from(uint32_t unit, bool unreachable) {
+  if (units_[unit].unreachable == unreachable) return;
+  std::vector<uint32_t> found{unit};
+  for (size_t i = 0; i < found.size(); ++i) {
+    set_unreachable(found[i], unreachable);
+    if (unreachable && is_shared(found[i])) continue;
+    for (uint32_t child = units_[found[i]].first_child;
+         child != kNoEntry && found.size() < kUnitsBehindGapMax;
+         child = units_[child].next_sibling) {
+      if (units_[child].unreachable != unreachable) found.push_back(child);
+    }
   }
 }
 
-void PromptUnits::remove(uint32_t id) {
-  if (id >= nodes_.size()) return;
-  make_reachable(id);
-  if (role(id) != Role::none) leave_unit(id);
-  nodes_[id] = {.life = static_cast<uint16_t>(nodes_[id].life + 1)};
+bool PromptUnits::leads_nowhere(uint32_t unit) const {
+  const Unit& its = units_[unit];
+  if (its.reserved > 0 || its.segment.grows) return false;
+  uint32_t child = its.first_child;
+  while (child != kNoEntry && (units_[child].unreachable || is_vacant(child)))
+    child = units_[child].next_sibling;
+  return child == kNoEntry;
+}
+
+/// The runs before a put may have been unreachable only because no checkpoint followed them.
+void PromptUnits::revive_prefix(uint32_t unit) {
+  uint32_t first = unit;
+  for (size_t seen = 0; is_behind_gap(first); ++seen) {
+    first = parent(first);
+    if (!units_[first].lacks_checkpoint || seen == kUnitsBehindGapMax) return;
+  }
+  if (first == unit) return;
+  for (; unit != parent(first); unit = parent(unit)) set_unreachable(unit, false);
+}
+
+void PromptUnits::remember_loss(uint32_t unit) {
+  if (units_[unit].is_remembered || is_checkpoint(unit)) return;
+  units_[unit].is_remembered = true;
+  lost_.push_back(unit);
+  if (lost_.size() <= kLossesRemembered) return;
+  units_[lost_.front()].is_remembered = false;
+  free_if_unused(lost_.front());
+  lost_.pop_front();
+}
+
+void PromptUnits::lose(uint32_t unit) {
+  if (unit == kNoEntry) return;
+  remember_loss(unit);
+  units_[unit].lacks_checkpoint = false;
+  if (units_[unit].unreachable) return;
+  set_unreachable_from(unit, true);
+  if (!is_checkpoint(unit)) return;
+  // A model with windows or states cannot use the runs behind its last checkpoint.
+  for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
+    if (last_use(run) > last_use(unit)) break;  // that request will save another one
+    if (units_[run].unreachable) break;
+    set_unreachable(run, true);
+    units_[run].lacks_checkpoint = true;
+  }
+}
+
+void PromptUnits::expect_child(uint32_t unit) {
+  const uint32_t newest = units_[unit].first_child;
+  segment(unit).grows = newest == kNoEntry || is_vacant(newest);
+}
+
+uint64_t PromptUnits::memory_bytes() const {
+  return units_.memory_bytes() + members_.memory_bytes() + buckets_.memory_bytes();
 }
 }  // namespace terrace

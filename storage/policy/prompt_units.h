@@ -1,94 +1,180 @@
-// The objects of prompts that are of use only together. A *unit* is a run with all its shards and
-// KV cache groups. If one of its objects is lost, no prefix reaches the others, or the units behind
-// them. Objects are named by their ids. Thread-confined.
+// The tree of the units that puts have stated (base/prompt_position.h), with the objects of each.
+// A unit exists while it has an object, a put or a child. So its parts may arrive in any order, and
+// a gap that is filled again connects the units on both sides. The units that were lost last
+// also stay, so that their prompts' next puts are known to lie behind a gap.
+//
+// `id` is always the index id of an object, and `unit` the number of a unit. Thread-confined.
 #pragma once
+#include <array>
 #include <cstdint>
+#include <deque>
 #include <functional>
+#include <optional>
+#include <span>
+#include <unordered_set>
+#include <utility>
+#include <vector>
 
 #include "base/chunked_array.h"
+#include "base/prompt_position.h"
+#include "storage/policy/learned/growing_slots.h"
 #include "storage/policy/prefix_tree.h"
 
 namespace terrace {
 
-/// Uses 24 bytes per object after the first add().
+enum class Admission : uint8_t { undecided, admitted, refused };
+
+/// What a unit knows of its segment. segments.h has the rules.
+struct SegmentState {
+  std::optional<uint8_t> device{};
+  Admission admission = Admission::undecided;  // to NVMe
+  bool is_open : 1 = false;                    // no request has used the unit since its put
+  bool continues : 1 = false;                  // it is in the segment of its parent
+  bool grows : 1 = false;                      // its request has more units, and none has come
+};
+
+/// Uses 68 bytes for each unit, and 8 for each object after the first join().
 class PromptUnits {
  public:
-  enum class Role : uint8_t {
-    none,    // the object belongs to no known prompt
-    prefix,  // a prompt needs it and all objects before it
-    /// The same in a model with windows or states, where a prefix also needs a checkpoint.
-    hybrid_prefix,
-    hybrid_tail,  // a single block behind its runs, which a later run may replace
-    checkpoint,   // of a window or a state, which does not need the objects that it follows
-  };
-  /// `tree` outlives this object. `changed` is called when unreachable() of an object has changed.
-  PromptUnits(const PrefixTree& tree, std::function<void(uint32_t id)> changed)
-      : tree_(tree), changed_(std::move(changed)) {}
-
-  /// An object without a role becomes a unit of its own.
-  void add(uint32_t id, Role role);
-  /// Moves `id` into the unit of `member`. Both have a role.
-  void join(uint32_t id, uint32_t member);
-  /// `id` follows `parent` in the tree from now on. If no request has named it, it takes the role
-  /// of the parent, and is unreachable if the parent is.
-  void follows(uint32_t id, uint32_t parent);
-  /// The object that `id` follows was evicted. Does nothing if a request has named `id`, because
-  /// that tells whether another node has it.
-  void follows_lost(uint32_t id);
-  /// The checkpoint has the state at the end of the run or block `end`.
-  void stands_at(uint32_t checkpoint, uint32_t end);
-  /// Eviction takes the last copy of `id`, which has left all tiers. remove() follows.
-  void lose(uint32_t id);
-  void remove(uint32_t id);
-  /// Of the unit of `id`, and of the units behind it.
-  void make_unreachable(uint32_t id);
-  /// Nothing more will follow `id`. In a hybrid model, all behind the last checkpoint is
-  /// unreachable.
-  void end_at(uint32_t id);
-  /// Of this object alone.
-  void make_reachable(uint32_t id) { set_unreachable(id, false); }
-
-  Role role(uint32_t id) const { return id < nodes_.size() ? nodes_[id].role : Role::none; }
-  bool named(uint32_t id) const { return id < nodes_.size() && nodes_[id].named; }
-  bool unreachable(uint32_t id) const { return id < nodes_.size() && nodes_[id].unreachable; }
-  /// The next object of the unit, in a circle.
-  uint32_t next(uint32_t id) const { return role(id) == Role::none ? id : nodes_[id].next; }
-  /// The object that began to follow `id` last; kNoEntry: none does.
-  uint32_t child(uint32_t id) const;
-  /// The other object of stands_at(); kNoEntry: there is none.
-  uint32_t partner(uint32_t id) const;
-  /// Changes when the id is given to another object.
-  uint16_t life(uint32_t id) const { return nodes_[id].life; }
-  /// `visit` may not change the members of the unit.
-  template <class Visit>
-  void each_member(uint32_t id, const Visit& visit) const {
-    uint32_t member = id;
-    do {
-      visit(member);
-      member = next(member);
-    } while (member != id);
+  /// `copies` outlives this object. `lowest`: the tier from which objects leave the node.
+  /// `changed`: is_needed() or unreachable() may have changed for this object.
+  PromptUnits(const PrefixTree& copies, Tier lowest, std::function<void(uint32_t id)> changed);
+  /// Calls `listener` whenever unreachable() changes. It must not call this object.
+  void on_reach(std::function<void(uint32_t id, bool unreachable)> listener) {
+    on_reach_ = std::move(listener);
   }
-  uint64_t memory_bytes() const { return nodes_.memory_bytes(); }
+
+  // Puts. All four accept kNoEntry, which reserve() returns for an unknown position.
+
+  /// Returns the unit of a new put. It exists until release().
+  uint32_t reserve(const PromptPosition& position);
+  void release(uint32_t unit);
+  /// Between these two calls, the unit and all before it stay on the node.
+  void begin_put(uint32_t unit);
+  void end_put(uint32_t unit);
+  /// The units that stay for that reason.
+  std::unordered_set<uint32_t> prefixes_of_puts() const;
+  /// Of these, the ones that is_needed() does not know, because a gap lies before the put.
+  std::vector<uint32_t> ends_before_puts() const;
+
+  // Objects.
+
+  /// Does nothing if the position is unknown, the object has a unit, or the unit is full.
+  void join(uint32_t id, const PromptPosition& position, uint64_t bytes);
+  /// Loads what join() will read for the units with these names into the CPU's cache.
+  void prefetch(std::span<const uint64_t> names);
+  void leave(uint32_t id);
+  /// The tier has got or lost its copy of the object.
+  void count_copy(Tier tier, uint32_t id, bool has_it);
+  /// Makes the object the first() of its unit.
+  void make_first(uint32_t id);
+  /// kNoEntry: the object has no unit.
+  uint32_t of(uint32_t id) const { return id < members_.size() ? members_[id].unit : kNoEntry; }
+  bool same_unit(uint32_t id, uint32_t other) const {
+    return of(id) != kNoEntry && of(id) == of(other);
+  }
+  /// The objects of a unit; kNoEntry: there is no further one.
+  uint32_t first(uint32_t unit) const { return units_[unit].first_member; }
+  uint32_t next(uint32_t id) const { return members_[id].next; }
+  /// Whether no prefix reaches the object, because the node has lost a part of its prompt.
+  bool unreachable(uint32_t id) const { return of(id) != kNoEntry && units_[of(id)].unreachable; }
+
+  // Units.
+
+  /// The unit follows the one with the name `before`, if the node has that one and lacks the
+  /// stated one.
+  void adopt(uint32_t unit, uint64_t before);
+  /// The node has evicted or refused an object of the unit. Accepts kNoEntry.
+  void lose(uint32_t unit);
+  /// A request has used the unit, so a prefix reaches it, and its segment is complete.
+  void use(uint32_t unit, Nanos time);
+  /// Sets SegmentState::grows, unless the unit has a child.
+  void expect_child(uint32_t unit);
+  /// As use(), but only for last_use().
+  void note_time(uint32_t unit, Nanos time);
+  Nanos last_use(uint32_t unit) const { return units_[unit].last_use; }
+  uint32_t parent(uint32_t unit) const { return units_[unit].parent; }
+  /// Accepts kNoEntry.
+  PromptPosition position(uint32_t unit) const;
+  /// Of all objects that have joined it since it was empty.
+  uint64_t bytes(uint32_t unit) const { return uint64_t{units_[unit].sectors} * kSectorBytes; }
+  bool is_checkpoint(uint32_t unit) const { return units_[unit].kind == UnitKind::checkpoint; }
+  /// Whether several conversations branch behind the unit.
+  bool is_shared(uint32_t unit) const;
+  /// Whether at least so many runs or blocks follow it directly.
+  bool has_branches(uint32_t unit, uint32_t count) const;
+  /// The checkpoints among its newest children.
+  std::vector<uint32_t> checkpoints_at(uint32_t unit) const;
+  /// Whether the unit with this name has an object or a put.
+  bool has(uint64_t name);
+  /// Whether a put or a child keeps the unit in this list. The children in `leaving` do not.
+  bool is_needed(uint32_t unit, Tier tier, uint32_t list,
+                 const std::unordered_set<uint32_t>* leaving = nullptr) const;
+  SegmentState& segment(uint32_t unit) { return units_[unit].segment; }
+  const SegmentState& segment(uint32_t unit) const { return units_[unit].segment; }
+  Tier lowest_tier() const { return lowest_; }
+  uint64_t memory_bytes() const;
 
  private:
-  struct Node {
-    uint32_t next = 0;
-    uint32_t previous = 0;
-    uint32_t child = kNoEntry;
-    uint32_t partner = kNoEntry;  // by stands_at(), in both directions
-    uint16_t life = 0;
-    Role role = Role::none;
-    bool named = false;  // by a request
-    bool unreachable = false;
+  static constexpr size_t kLocalTiers = 3;
+  struct alignas(64) Unit {  // one cache line
+    uint64_t name = 0;
+    Nanos last_use = Nanos::min();
+    uint32_t chain = kNoEntry;  // the next unit of its bucket, or the next free one
+    uint32_t parent = kNoEntry;
+    uint32_t first_child = kNoEntry;  // the newest
+    uint32_t next_sibling = kNoEntry;
+    uint32_t previous_sibling = kNoEntry;
+    uint32_t first_member = kNoEntry;
+    uint32_t sectors = 0;
+    uint16_t members = 0;
+    uint16_t reserved = 0;
+    uint16_t puts = 0;
+    std::array<uint16_t, kLocalTiers> copies{};
+    UnitKind kind = UnitKind::none;  // none: only a child has named it
+    bool unreachable : 1 = false;
+    bool lacks_checkpoint : 1 = false;  // the only reason why it is unreachable
+    bool is_remembered : 1 = false;     // it is in lost_
+    SegmentState segment;
   };
-  void begin_unit(uint32_t id, Role role);
-  void leave_unit(uint32_t id);
-  void set_unreachable(uint32_t id, bool unreachable);
-  bool superseded(uint32_t id) const;
-  bool leads_nowhere(uint32_t id) const;
+  struct Member {
+    uint32_t unit = kNoEntry;
+    uint32_t next = kNoEntry;
+  };
+  struct Bucket {
+    uint32_t first = kNoEntry;
+  };
+  uint32_t& bucket_of(uint64_t name);
+  void split_bucket();
+  uint32_t find(uint64_t name);
+  uint32_t find_or_add(uint64_t name);
+  uint32_t unit_at(const PromptPosition& position);
+  bool is_vacant(uint32_t unit) const;
+  void free_if_unused(uint32_t unit);
+  bool leads_to(uint32_t from, uint32_t to) const;
+  void set_parent(uint32_t unit, uint32_t parent);
+  uint32_t leave_parent(uint32_t unit);
+  void unlink_member(uint32_t id);
+  bool keeps_parent(uint32_t child, Tier tier, uint32_t list) const;
+  bool is_behind_gap(uint32_t unit) const;
+  void revive_prefix(uint32_t unit);
+  void remember_loss(uint32_t unit);
+  bool leads_nowhere(uint32_t unit) const;
+  void set_unreachable(uint32_t unit, bool unreachable);
+  void set_unreachable_from(uint32_t unit, bool unreachable);
+  void change(uint32_t unit) const;
 
-  const PrefixTree& tree_;
+  const PrefixTree& copies_;
+  const Tier lowest_;
   const std::function<void(uint32_t id)> changed_;
-  ChunkedArray<Node, 4096> nodes_;
+  std::function<void(uint32_t id, bool unreachable)> on_reach_;
+  ChunkedArray<Unit, 1024> units_;
+  ChunkedArray<Member> members_;  // by id
+  ChunkedArray<Bucket, 1024> buckets_;
+  GrowingSlots slots_{1};
+  uint32_t units_end_ = 0;
+  uint32_t free_ = kNoEntry;
+  std::unordered_set<uint32_t> with_puts_;
+  std::deque<uint32_t> lost_;  // the oldest first
 };
 }  // namespace terrace

@@ -15,7 +15,7 @@
 namespace terrace {
 
 struct ReuseStats {
-  static constexpr size_t kObjectsMax = size_t{1} << 20;
+  static constexpr size_t kObjectsMax = size_t{1} << 26;
   static constexpr size_t kModelNumbersMax = 4096;
   static constexpr size_t kLearnedNumbersMax = 16384;
   struct Object {

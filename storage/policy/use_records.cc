@@ -11,6 +11,7 @@ namespace terrace {
 namespace {
 constexpr Nanos kOneUse = milliseconds(100);  // a fetch and the touch after it are one use
 constexpr float kMostWeight = 8;
+constexpr size_t kRecordsPerBucket = 4;
 
 double record_seconds(Nanos time) {
   return std::chrono::duration<double>(time).count();
@@ -23,7 +24,7 @@ UseRecords::UseRecords(std::unique_ptr<ReuseModel> model, size_t ghosts)
 
 double UseRecords::rate(uint32_t id, Nanos now) const {
   const Object& object = objects_[id];
-  return model_->rate(object.history, record_seconds(now - object.last_use));
+  return model_->rate(object.history, record_seconds(std::max(now - object.last_use, Nanos(0))));
 }
 
 UseRecords::Object& UseRecords::add(uint32_t id, const ObjectWorth& worth, Nanos now) {
@@ -44,7 +45,7 @@ void UseRecords::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
   Object& object = add(id, worth, now);
   Ghost& ghost = ghost_of(worth.name);
   if (ghost.name != worth.name || ghost.history.uses == 0) return model_->first_use();
-  const double gap_s = record_seconds(now - ghost.last_use);
+  const double gap_s = record_seconds(std::max(now - ghost.last_use, Nanos(0)));
   model_->used_again(ghost.history, gap_s);
   object.history = ghost.history;
   object.history.use_again(gap_s);
@@ -67,26 +68,42 @@ void UseRecords::forgotten(uint32_t id) {
   object.history = {0, 0};
 }
 
-void UseRecords::describe(uint32_t id, PolicyFacts* facts) const {
-  const Object& object = objects_[id];
-  facts->last_use = object.last_use;
-  facts->uses = object.history.uses;
-  facts->density = object.density;
-}
-
 uint64_t UseRecords::memory_bytes() const {
   return objects_.memory_bytes() + ghosts_.size() * sizeof(Ghost);
 }
 
 // Over a restart.
 
+/// Recovery reads the rows in the order of their keys, whose first byte is the lowest of a name.
+/// So it goes through neighbouring buckets, and few searches miss the CPU's cache.
+size_t UseRecords::Recalled::bucket_of(uint64_t name) const {
+  const uint64_t first_bytes = __builtin_bswap32(static_cast<uint32_t>(name));
+  return first_bytes * (begins.size() - 1) >> 32;
+}
+
+void UseRecords::Recalled::build_buckets() {
+  begins.resize(memory.objects.size() / kRecordsPerBucket + 2);
+  for (const ReuseStats::Object& object : memory.objects) ++begins[bucket_of(object.name)];
+  std::partial_sum(begins.begin(), begins.end(), begins.begin());
+  std::vector<ReuseStats::Object> grouped(memory.objects.size());
+  for (const ReuseStats::Object& object : memory.objects) {
+    grouped[--begins[bucket_of(object.name)]] = object;
+  }
+  memory.objects = std::move(grouped);
+  // Invented keys can all be in one bucket.
+  for (size_t bucket = 0; bucket + 1 < begins.size(); ++bucket) {
+    std::ranges::sort(records_of(bucket), {}, &ReuseStats::Object::name);
+  }
+}
+
+std::span<ReuseStats::Object> UseRecords::Recalled::records_of(size_t bucket) {
+  return std::span(memory.objects).subspan(begins[bucket], begins[bucket + 1] - begins[bucket]);
+}
+
 ReuseStats::Object* UseRecords::Recalled::find(uint64_t name) {
-  const auto begin = memory.objects.begin();
-  const uint64_t bits = name >> kShift;
-  const auto found =
-      std::lower_bound(begin + begins[bits], begin + begins[bits + 1], name,
-                       [](const ReuseStats::Object& a, uint64_t b) { return a.name < b; });
-  const bool it = found != memory.objects.end() && found->name == name && found->history.uses > 0;
+  const std::span<ReuseStats::Object> records = records_of(bucket_of(name));
+  const auto found = std::ranges::lower_bound(records, name, {}, &ReuseStats::Object::name);
+  const bool it = found != records.end() && found->name == name && found->history.uses > 0;
   return it ? &*found : nullptr;
 }
 
@@ -98,34 +115,40 @@ bool UseRecords::recall(ReuseStats memory, Nanos taken) {
   for (const ReuseStats::Object& object : memory.objects) {
     recalled.oldest = std::min<Nanos>(recalled.oldest, taken - milliseconds(object.age_ms));
   }
-  std::sort(memory.objects.begin(), memory.objects.end(),
-            [](const auto& a, const auto& b) { return a.name < b.name; });
-  recalled.begins.resize((size_t{1} << (64 - Recalled::kShift)) + 1);
-  for (const ReuseStats::Object& object : memory.objects) {
-    ++recalled.begins[(object.name >> Recalled::kShift) + 1];
-  }
-  std::partial_sum(recalled.begins.begin(), recalled.begins.end(), recalled.begins.begin());
   recalled.memory = std::move(memory);
+  recalled.build_buckets();
   recalled_ = std::move(recalled);
   return true;
 }
 
-void UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
-  if (!recalled_) return known(id, worth, now);
-  Object& object = add(id, worth, now);
-  if (ReuseStats::Object* const found = recalled_->find(worth.name); found != nullptr) {
+bool UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
+  if (!recovery_began_) recovery_began_ = now;
+  Object& object = add(id, worth, *recovery_began_);
+  if (ReuseStats::Object* const found = recalled_ ? recalled_->find(worth.name) : nullptr) {
     object.history = std::exchange(found->history, {0, 0});
     object.outlook = found->outlook;
     object.last_use = recalled_->taken - milliseconds(found->age_ms);
-  } else if (recalled_->memory.left_out > 0) {
+    return true;
+  }
+  if (recalled_ && recalled_->memory.left_out > 0) {
     object.last_use = recalled_->oldest;  // left out, but counted by the model
-  } else {
+  } else if (!worth.position.known()) {
     model_->first_use();  // it is newer than the statistics
   }
+  // In the order of their puts, such objects leave prompt by prompt. In that of their keys, every
+  // prompt would lose some. The lower half of a generation counts the puts of one run of the node.
+  object.last_use += Nanos(static_cast<uint32_t>(worth.generation));
+  return false;
 }
 
-std::vector<uint32_t> UseRecords::recall_over() {
-  if (!recalled_) return {};
+void UseRecords::copy_uses(uint32_t id, uint32_t other) {
+  objects_[id].last_use = objects_[other].last_use;
+  objects_[id].history = objects_[other].history;
+  objects_[id].outlook = objects_[other].outlook;
+}
+
+void UseRecords::recall_over() {
+  if (!recalled_) return;
   for (const ReuseStats::Object& object : recalled_->memory.objects) {
     if (object.history.uses == 0) continue;
     const Nanos last_use = recalled_->taken - milliseconds(object.age_ms);
@@ -134,18 +157,10 @@ std::vector<uint32_t> UseRecords::recall_over() {
     if (!younger) ghost = {object.name, last_use, object.history};
   }
   recalled_.reset();
-  std::vector<std::pair<Nanos, uint32_t>> uses;
-  for (uint32_t id = 0; id < objects_.size(); ++id) {
-    if (objects_[id].history.uses > 0) uses.emplace_back(objects_[id].last_use, id);
-  }
-  std::sort(uses.begin(), uses.end());
-  std::vector<uint32_t> ids;
-  ids.reserve(uses.size());
-  for (const auto& [last_use, id] : uses) ids.push_back(id);
-  return ids;
 }
 
-std::optional<ReuseStats> UseRecords::remember_step(UseScan* scan) const {
+std::optional<ReuseStats> UseRecords::remember_step(
+    UseScan* scan, const std::function<bool(uint32_t id)>& is_implied) const {
   for (size_t looked = 0; looked < kRememberedPerStep; ++looked, ++scan->next) {
     if (scan->next < ghosts_.size()) {
       const Ghost& ghost = ghosts_[scan->next];
@@ -158,7 +173,7 @@ std::optional<ReuseStats> UseRecords::remember_step(UseScan* scan) const {
       return scan->take(model_->counts());
     }
     const Object& object = objects_[static_cast<uint32_t>(id)];
-    if (object.history.uses == 0) continue;
+    if (object.history.uses == 0 || is_implied(static_cast<uint32_t>(id))) continue;
     // The model of documents is not saved. After a restart, their own uses give their values.
     const Outlook outlook = PopularityModel::rates(object.outlook) ? Outlook() : object.outlook;
     scan->add({object.name, 0, object.history, outlook}, object.last_use);

@@ -1,6 +1,7 @@
 // What policies know of each object: its worth, and when it was used. Remembers the uses of removed
 // objects, and passes them to the next run. Thread-confined.
 #pragma once
+#include <functional>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -18,7 +19,7 @@ class UseRecords {
     uint64_t name = 0;
     float density = 0;         // seconds to recompute x importance x weight, per byte
     UseHistory history{0, 0};  // no uses: the id is free
-    Outlook outlook;           // set by LearnedPolicy
+    Outlook outlook;           // set by PrefixPolicy
   };
 
   /// `model` null: a GapHistogram. `ghosts`: slots for removed objects, a power of two.
@@ -31,16 +32,10 @@ class UseRecords {
   bool is(uint32_t id, uint64_t name) const {
     return id < objects_.size() && objects_[id].history.uses > 0 && objects_[id].name == name;
   }
-  /// Whether an object of this name was used at `time` or later, and has been removed since.
-  bool removed_since(uint64_t name, Nanos time) const {
-    const Ghost& ghost = ghosts_[name & (ghosts_.size() - 1)];
-    return ghost.name == name && ghost.last_use >= time;
-  }
   /// All ids are below this.
   uint32_t ids_end() const { return objects_.size(); }
   /// Expected uses per second of holding the object, as its own uses suggest.
   double rate(uint32_t id, Nanos now) const;
-  void describe(uint32_t id, PolicyFacts* facts) const;
   uint64_t memory_bytes() const;
 
   // As the functions of EvictionPolicy and PolicyHistory.
@@ -50,10 +45,14 @@ class UseRecords {
   void reweigh(uint32_t id, float factor) { objects_[id].density *= factor; }
   void forgotten(uint32_t id);
   bool recall(ReuseStats memory, Nanos taken);
-  void known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
-  /// Returns the objects in the order of their last use, or nothing if recall() did not succeed.
-  std::vector<uint32_t> recall_over();
-  std::optional<ReuseStats> remember_step(UseScan* scan) const;
+  /// Returns whether the statistics had the object.
+  bool known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
+  /// Gives `id` the uses and the outlook of `other`.
+  void copy_uses(uint32_t id, uint32_t other);
+  void recall_over();
+  /// Leaves out the objects for which `is_implied` is true.
+  std::optional<ReuseStats> remember_step(UseScan* scan,
+                                          const std::function<bool(uint32_t id)>& is_implied) const;
 
  private:
   /// An object that was removed from the store. If it is added again, it continues its history.
@@ -65,12 +64,13 @@ class UseRecords {
   static constexpr size_t kRememberedPerStep = 8192;  // objects per remember_step()
   /// The statistics of an earlier run, until recall_over().
   struct Recalled {
-    /// Names are hashes, so only a few objects share the first 18 bits.
-    static constexpr unsigned kShift = 64 - 18;
     ReuseStats::Object* find(uint64_t name);  // null if no unused record has the name
-    /// Index of the first object by name >> kShift, and the end.
-    std::vector<uint32_t> begins;
-    /// Sorted by name. Records of recovered objects have no uses any more.
+    size_t bucket_of(uint64_t name) const;
+    std::span<ReuseStats::Object> records_of(size_t bucket);
+    /// Groups `memory.objects` by bucket.
+    void build_buckets();
+    std::vector<uint32_t> begins;  // of each bucket in `memory.objects`, and the end
+    /// Records of recovered objects have no uses any more.
     ReuseStats memory;
     Nanos taken{0};
     Nanos oldest{0};  // earliest last use
@@ -83,5 +83,6 @@ class UseRecords {
   ChunkedArray<Object> objects_;
   std::vector<Ghost> ghosts_;
   std::optional<Recalled> recalled_;
+  std::optional<Nanos> recovery_began_;
 };
 }  // namespace terrace

@@ -8,7 +8,7 @@
 
 #include "base/system/prng.h"
 #include "storage/policy/policy_kind.h"
-#include "storage/policy/value_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -50,14 +50,14 @@ struct Earlier {
       now += milliseconds(1 + prng.below(20'000));
     }
   }
-  ValuePolicy policy;
+  PrefixPolicy policy{PolicyKind::value};
   Nanos now = seconds(5000);
 };
 
 TEST(ValueMemoryTest, objects_found_again_are_valued_and_ordered_as_before) {
   for (uint64_t seed = 1; seed <= 10; ++seed) {
     Earlier before(seed);
-    ValuePolicy after;
+    PrefixPolicy after{PolicyKind::value};
     // The machine was restarted: its clock is new, and the objects were used before its zero.
     const Nanos now = seconds(3);
     const Nanos down = seconds(120);
@@ -92,7 +92,7 @@ TEST(ValueMemoryTest, objects_found_again_are_valued_and_ordered_as_before) {
 TEST(ValueMemoryTest, an_object_that_comes_again_later_is_not_new) {
   Earlier before(1);
   const uint32_t uses = before.policy.facts(0, before.now).uses;
-  ValuePolicy after;
+  PrefixPolicy after{PolicyKind::value};
   const Nanos now = seconds(1);
   ASSERT_TRUE(after.recall(memory_of(before.policy, before.now), now - seconds(60)));
   after.recall_over();  // no object was recovered
@@ -101,7 +101,7 @@ TEST(ValueMemoryTest, an_object_that_comes_again_later_is_not_new) {
 }
 
 TEST(ValueMemoryTest, what_left_the_store_is_remembered_too) {
-  ValuePolicy before;
+  PrefixPolicy before{PolicyKind::value};
   before.known(3, worth(77), seconds(10));
   before.used(3, seconds(20));
   before.forgotten(3);
@@ -113,9 +113,9 @@ TEST(ValueMemoryTest, what_left_the_store_is_remembered_too) {
 }
 
 TEST(ValueMemoryTest, being_found_again_is_no_use) {
-  ValuePolicy before;
+  PrefixPolicy before{PolicyKind::value};
   before.known(0, worth(1), seconds(10));
-  ValuePolicy after;
+  PrefixPolicy after{PolicyKind::value};
   ASSERT_TRUE(after.recall(memory_of(before, seconds(10)), seconds(-100)));
   after.known_again(0, worth(1), seconds(5));
   after.entered(Tier::nvme, kOnlyList, 0);
@@ -127,12 +127,12 @@ TEST(ValueMemoryTest, being_found_again_is_no_use) {
 }
 
 TEST(ValueMemoryTest, what_nobody_remembers_is_new_or_older_than_all_that_are_remembered) {
-  ValuePolicy before;
+  PrefixPolicy before{PolicyKind::value};
   before.known(0, worth(1), seconds(10));
   before.known(1, worth(2), seconds(20));
   ReuseStats memory = memory_of(before, seconds(30));
   for (const uint64_t left_out : {0u, 1u}) {
-    ValuePolicy after;
+    PrefixPolicy after{PolicyKind::value};
     memory.left_out = left_out;
     ASSERT_TRUE(after.recall(memory, seconds(100)));
     after.known_again(5, worth(9), seconds(100));
@@ -143,7 +143,7 @@ TEST(ValueMemoryTest, what_nobody_remembers_is_new_or_older_than_all_that_are_re
 }
 
 TEST(ValueMemoryTest, without_a_memory_found_again_is_new) {
-  ValuePolicy policy;
+  PrefixPolicy policy{PolicyKind::value};
   policy.known_again(0, worth(1), seconds(5));
   policy.recall_over();
   EXPECT_EQ(policy.facts(0, seconds(5)).last_use, seconds(5));
@@ -184,10 +184,6 @@ TEST(ValueMemoryTest, a_million_objects_used_alike_are_remembered) {
   GapHistogram other;
   EXPECT_TRUE(other.restore(counts));
   EXPECT_EQ(other.counts(), counts);
-}
-
-TEST(ValueMemoryTest, the_least_recently_used_remembers_nothing) {
-  EXPECT_EQ(make_policy(PolicyKind::lru)->history(), nullptr);
 }
 }  // namespace
 }  // namespace terrace

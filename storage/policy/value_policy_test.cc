@@ -2,8 +2,6 @@
 // that follow it. A walk visits every copy once, whatever is pinned. The counts are correct after
 // any order of calls. Method: constructed cases, and random operations on many objects compared
 // with a simple model.
-#include "storage/policy/value_policy.h"
-
 #include <gtest/gtest.h>
 
 #include <algorithm>
@@ -11,7 +9,7 @@
 #include <set>
 
 #include "base/system/prng.h"
-#include "storage/policy/policy_kind.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -52,7 +50,10 @@ class ValuePolicyTest : public ::testing::Test {
     policy_.known(id, worth(id, recompute_s, importance), now_);
     policy_.entered(Tier::dram, kList, id);
   }
-  ValuePolicy policy_{std::make_unique<FixedRates>()};
+  bool needed(Tier tier, uint32_t id) const {
+    return policy_.facts(id, now_).children[static_cast<size_t>(tier)] > 0;
+  }
+  PrefixPolicy policy_{PolicyKind::value, Tier::dram, std::make_unique<FixedRates>()};
   Nanos now_ = seconds(100);
 };
 
@@ -86,8 +87,8 @@ TEST_F(ValuePolicyTest, a_parent_outlives_what_follows_it) {
   policy_.follows(2, 1);
   add(3, 1000.0);
   EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{2, 1, 0, 3}));
-  EXPECT_TRUE(policy_.needed(Tier::dram, 0));
-  EXPECT_FALSE(policy_.needed(Tier::dram, 2));
+  EXPECT_TRUE(needed(Tier::dram, 0));
+  EXPECT_FALSE(needed(Tier::dram, 2));
   policy_.left(Tier::dram, 2);
   EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{1, 0, 3}));
 }
@@ -99,10 +100,10 @@ TEST_F(ValuePolicyTest, a_slower_tier_keeps_the_parents_of_what_is_in_a_faster_o
   policy_.follows(1, 0);  // in DRAM only
   policy_.known(2, worth(2, 0.5), now_);
   policy_.entered(Tier::nvme, kList, 2);
-  EXPECT_TRUE(policy_.needed(Tier::nvme, 0));
+  EXPECT_TRUE(needed(Tier::nvme, 0));
   EXPECT_EQ(walk(policy_, Tier::nvme, now_).front(), 2u);
   policy_.left(Tier::dram, 1);
-  EXPECT_FALSE(policy_.needed(Tier::nvme, 0));
+  EXPECT_FALSE(needed(Tier::nvme, 0));
   EXPECT_EQ(walk(policy_, Tier::nvme, now_).front(), 0u);
 }
 
@@ -154,7 +155,7 @@ TEST_F(ValuePolicyTest, an_id_that_comes_again_is_nobodys_parent) {
   policy_.left(Tier::dram, 0);
   policy_.forgotten(0);
   add(0, 0.5);  // another object
-  EXPECT_FALSE(policy_.needed(Tier::dram, 0));
+  EXPECT_FALSE(needed(Tier::dram, 0));
   policy_.left(Tier::dram, 1);
   EXPECT_EQ(walk(policy_, Tier::dram, now_), (std::vector<uint32_t>{0}));
 }
@@ -272,42 +273,6 @@ TEST_P(PolicyLifeTest, counts_stay_right_over_random_lives) {
 }
 INSTANTIATE_TEST_SUITE_P(Policies, PolicyLifeTest,
                          ::testing::Values(PolicyKind::value, PolicyKind::learned));
-
-TEST(PassedParentsTest, a_search_asks_for_each_object_once_until_its_answer_changes) {
-  LruLists lists;
-  for (uint32_t id = 0; id < 300; ++id) lists.push_youngest(id, kList);
-  uint32_t leaf = 200;
-  uint64_t asked = 0;
-  const auto search = [&] {
-    return lists.oldest_not(kList, 256, [&](uint32_t id) { return ++asked, id != leaf; });
-  };
-  for (int i = 0; i < 1000; ++i) ASSERT_EQ(search(), 200U);
-  EXPECT_EQ(asked, 200U + 1000);
-  leaf = 150;
-  lists.ask_again(leaf);
-  EXPECT_EQ(search(), 150U);
-  EXPECT_EQ(asked, 200U + 1000 + 1);
-}
-
-TEST(PassedParentsTest, a_search_finds_what_a_scan_from_the_oldest_finds) {
-  constexpr uint32_t kLimit = 6;
-  LruLists lists;
-  std::array<bool, 20> passes{};
-  Prng prng(1);
-  for (int i = 0; i < 20'000; ++i) {
-    const auto id = static_cast<uint32_t>(prng.below(passes.size()));
-    const uint64_t action = prng.below(5);
-    if (action < 2 && !lists.contains(id)) lists.push_youngest(id, kList);
-    if (action == 2) prng.chance(50) ? lists.remove(id) : lists.touch(id);
-    if (action == 3) passes[id] = prng.chance(80);
-    if (action == 3 && !passes[id]) lists.ask_again(id);
-    uint32_t want = lists.oldest(kList);
-    for (uint32_t seen = 1; want != kNoEntry && passes[want]; ++seen) {
-      want = seen == kLimit ? kNoEntry : lists.younger(want);
-    }
-    ASSERT_EQ(lists.oldest_not(kList, kLimit, [&](uint32_t each) { return passes[each]; }), want);
-  }
-}
 
 TEST_F(ValuePolicyTest, a_parent_that_a_walk_has_passed_leaves_once_it_has_no_child) {
   for (uint32_t id = 0; id < 4; ++id) add(id, id == 0 ? 1.0 : 100.0 * id);

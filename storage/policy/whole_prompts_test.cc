@@ -1,12 +1,12 @@
 // Goal: the learned policy evicts a prompt from its end, all ranks of a block together, in whatever
 // order the request and the puts of its objects arrive. It holds a prompt that grows, and knows
-// which objects no prefix reaches.
+// which objects no prefix reaches. These puts state no positions, so the request gives them.
 #include <gtest/gtest.h>
 
 #include <algorithm>
 #include <numeric>
 
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -49,13 +49,13 @@ class WholePromptTest : public ::testing::Test {
     EXPECT_EQ(blocks.size(), ranks * kBlocks);
     EXPECT_TRUE(std::is_sorted(blocks.rbegin(), blocks.rend())) << ::testing::PrintToString(blocks);
   }
-  void put_one(uint32_t id) {
-    policy_.known(id, {.name = name_of(id), .bytes = 1'000'000}, now_);
+  void put_one(uint32_t id, const PromptPosition& position = {}) {
+    policy_.known(id, {.name = name_of(id), .bytes = 1'000'000, .position = position}, now_);
     policy_.entered(Tier::dram, 0, id);
   }
   void evict(uint32_t id) {
     policy_.left(Tier::dram, id);
-    policy_.lost(id);
+    policy_.units().lose(policy_.units().of(id));
     policy_.forgotten(id);
   }
   /// A state at the end of each of these blocks. That of block b has the id kStates + b.
@@ -74,14 +74,14 @@ class WholePromptTest : public ::testing::Test {
   void expect_unreachable(uint32_t first, uint32_t end = kBlocks) {
     policy_.walk(Tier::dram, 0, now_, [&](uint32_t id) {
       const bool expected = id % kBlocks >= first && id % kBlocks < end;
-      EXPECT_TRUE(id >= kStates || policy_.unreachable(id) == expected) << id;
+      EXPECT_TRUE(id >= kStates || policy_.units().unreachable(id) == expected) << id;
       return EvictionPolicy::Visit::taken;
     });
   }
   uint32_t first_victim() { return first_victims(policy_, Tier::dram, 0, now_, 1)[0]; }
   static constexpr uint32_t kStates = kRanks * kBlocks;
 
-  LearnedPolicy policy_;
+  PrefixPolicy policy_;
   Nanos now_ = seconds(1000);
 };
 
@@ -153,27 +153,6 @@ TEST_F(WholePromptTest, a_lost_shard_makes_its_block_and_all_later_ones_unreacha
   expect_unreachable(kBlocks);
 }
 
-TEST_F(WholePromptTest, so_does_a_shard_that_was_refused_or_never_arrives) {
-  request(now_);
-  put(0, 10);
-  put(11, 20);
-  policy_.refused(name_of(20), now_);
-  put(21, kBlocks);
-  expect_unreachable(21);
-  now_ += 2 * GrowingPrompts::kSilence;
-  expect_unreachable(11);
-}
-
-TEST_F(WholePromptTest, a_late_block_makes_those_behind_it_reachable_again) {
-  request(now_);
-  put(0, 10);
-  put(11, kBlocks);
-  now_ += 2 * GrowingPrompts::kSilence;
-  expect_unreachable(11);
-  put(10, 11);
-  expect_unreachable(kBlocks);
-}
-
 TEST_F(WholePromptTest, blocks_on_another_node_or_in_the_shared_tier_are_no_gap) {
   request(now_);
   put(10, 20);
@@ -182,7 +161,7 @@ TEST_F(WholePromptTest, blocks_on_another_node_or_in_the_shared_tier_are_no_gap)
     policy_.forgotten(id);
   }
   put(20, kBlocks);
-  now_ += 2 * GrowingPrompts::kSilence;
+  now_ += seconds(20);
   expect_unreachable(kBlocks);
 }
 
@@ -191,19 +170,11 @@ TEST_F(WholePromptTest, the_quota_of_the_runs_takes_their_end_though_a_tail_foll
   put(0, kBlocks);
   for (uint32_t id = 0; id < kStates; ++id) policy_.entered(kQuotaLists, 1, id);
   for (uint32_t rank = 0; rank < kRanks; ++rank) {
-    put_one(kStates + rank);
+    put_one(kStates + rank, {UnitKind::block, 1, name_of(kBlocks - 1)});
     policy_.entered(kQuotaLists, 2, kStates + rank);
     policy_.follows(kStates + rank, rank * kBlocks + kBlocks - 1);
   }
   EXPECT_EQ(first_victims(policy_, kQuotaLists, 1, now_, 1)[0] % kBlocks, kBlocks - 1);
-}
-
-TEST_F(WholePromptTest, a_shard_that_was_lost_before_the_node_learned_of_its_request_is_a_gap) {
-  const Nanos asked = now_;
-  put(0, kBlocks);
-  evict(2 * kBlocks + 40);
-  request(asked);
-  expect_unreachable(40);
 }
 
 TEST_F(WholePromptTest, a_hybrid_prompt_ends_at_its_last_checkpoint) {
@@ -214,24 +185,15 @@ TEST_F(WholePromptTest, a_hybrid_prompt_ends_at_its_last_checkpoint) {
   expect_unreachable(kBlocks);
   evict(kStates + kBlocks - 1);
   expect_unreachable(20);
-  EXPECT_FALSE(policy_.unreachable(kStates + 19));
+  EXPECT_FALSE(policy_.units().unreachable(kStates + 19));
   evict(kBlocks + 19);
-  EXPECT_TRUE(policy_.unreachable(kStates + 19));
-}
-
-TEST_F(WholePromptTest, so_does_one_that_lost_its_checkpoint_before_the_node_learned_of_it) {
-  put(0, kBlocks);
-  for (const uint32_t block : {19U, kBlocks - 1}) put_one(kStates + block);
-  evict(kStates + kBlocks - 1);
-  request(now_);
-  request_states({19, kBlocks - 1});
-  expect_unreachable(20);
+  EXPECT_TRUE(policy_.units().unreachable(kStates + 19));
 }
 
 TEST_F(WholePromptTest, nvme_admits_a_block_with_all_ranks_and_all_before_it) {
   request(now_);
   put(0, kBlocks);
-  policy_.admitted(kBlocks + 30);
+  policy_.admit(kBlocks + 30);
   for (uint32_t id = 0; id < kStates; ++id)
     EXPECT_EQ(policy_.worth(id, Tier::nvme, 1, now_), id % kBlocks <= 30) << id;
 }
@@ -241,7 +203,7 @@ TEST_F(WholePromptTest, nvme_admits_the_checkpoint_of_a_block_that_it_has_admitt
   request_states({19, 39});
   put(0, kBlocks);
   for (const uint32_t block : {19U, 39U}) put_one(kStates + block);
-  policy_.admitted(30);
+  policy_.admit(30);
   EXPECT_TRUE(policy_.worth(kStates + 19, Tier::nvme, 1, now_));
   EXPECT_FALSE(policy_.worth(kStates + 39, Tier::nvme, 1, now_));
 }
@@ -249,12 +211,11 @@ TEST_F(WholePromptTest, nvme_admits_the_checkpoint_of_a_block_that_it_has_admitt
 TEST_F(WholePromptTest, an_answer_has_the_value_of_its_prompt) {
   request(now_);
   put(0, kBlocks);
-  for (const uint32_t id : {kStates + 1, kStates}) put_one(id);
-  policy_.follows(kStates + 1, kStates);
-  policy_.follows(kStates, kBlocks - 1);
+  put_one(kStates, {UnitKind::run, 1, name_of(kBlocks - 1)});
+  put_one(kStates + 1, {UnitKind::run, 2, 1});
   EXPECT_NEAR(policy_.value(kStates + 1, now_) / policy_.value(kBlocks - 1, now_), 1, 1e-3);
   evict(2 * kBlocks - 1);
-  EXPECT_TRUE(policy_.unreachable(kStates + 1));
+  EXPECT_TRUE(policy_.units().unreachable(kStates + 1));
 }
 }  // namespace
 }  // namespace terrace

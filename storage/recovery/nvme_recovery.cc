@@ -6,6 +6,7 @@
 #include <utility>
 #include <vector>
 
+#include "base/cold_key.h"
 #include "base/system/log.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
@@ -14,10 +15,12 @@
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/nvme/staging.h"
+#include "storage/policy/prompt_units.h"
 
 namespace terrace {
 namespace {
 constexpr uint64_t kGenerationsPerRun = uint64_t{1} << 32;  // enough for a whole run
+constexpr size_t kRowsPerBatch = 64;
 constexpr size_t kReportEvery = 1'000'000;
 
 /// Waits for one device operation by running the loop, which has no other work yet.
@@ -44,11 +47,13 @@ Status NvmeRecovery::run() {
   TERRACE_RETURN_IF_ERROR(store_.metadata->recover(
       [this](MetadataRow row) {
         if (++seen_ % kReportEvery == 0) log_info("recovery rows={}", seen_);
+        choose_copy(&row);
         // The header of an object on a missing device cannot be read, so the row is used without
         // its other extents.
         const bool away = !row.extents.empty() && store_.nvme->missing(row.extents[0].device);
         if (row.extents_complete || away) {
-          take(row);
+          batch_.push_back(std::move(row));
+          if (batch_.size() == kRowsPerBatch) take_batch();
         } else {
           incomplete_.push_back(std::move(row));  // the header on the device has the other extents
         }
@@ -57,6 +62,7 @@ Status NvmeRecovery::run() {
         store_.metrics.recovery_dropped_rows.add();
         rows_log_.warning("recovery dropped an undecodable row: why=\"{}\"", why);
       }));
+  take_batch();
   for (MetadataRow& row : incomplete_) {
     StatusOr<std::vector<Extent>> extents = extents_from_header(row);
     if (extents.status().code() == StatusCode::kDataLoss) {
@@ -96,6 +102,33 @@ Status NvmeRecovery::check_shape(const MetadataRow& row) const {
   return ok_status();
 }
 
+/// Takes the spare copy if only its device is there. Forgets a spare copy whose device is not.
+void NvmeRecovery::choose_copy(MetadataRow* row) const {
+  if (!row->spare) return;
+  if (!store_.nvme->serves(row->spare->extents)) return row->spare.reset();
+  if (store_.nvme->serves(row->extents)) return;
+  row->extents = std::move(row->spare->extents);
+  row->extents_complete = true;
+  row->header_crc = row->spare->header_crc;
+  row->spare.reset();
+}
+
+/// Each row goes to random places in memory. In a batch, their cache misses overlap.
+void NvmeRecovery::take_batch() {
+  if (batch_.empty()) return;
+  std::vector<ChunkKey> keys;
+  std::vector<uint64_t> units;
+  for (const MetadataRow& row : batch_) {
+    keys.push_back(row.key);
+    keys.push_back(cold_key(row.key));
+    if (row.position.known()) units.push_back(row.position.unit);
+  }
+  store_.index.prefetch(batch_.front().ns, keys);  // rows come in the order of their namespaces
+  store_.policy->units().prefetch(units);
+  for (const MetadataRow& row : batch_) take(row);
+  batch_.clear();
+}
+
 void NvmeRecovery::take(const MetadataRow& row) {
   highest_namespace_ = std::max(highest_namespace_, static_cast<uint32_t>(row.ns));
   if (const Status shape = check_shape(row); !shape.ok()) return drop(row, shape);
@@ -115,6 +148,7 @@ void NvmeRecovery::take(const MetadataRow& row) {
   facts.sections = row.sections;
   facts.kept = row.kept;
   facts.worth = row.worth;
+  facts.position = row.position;
   facts.found_again = true;
   const uint32_t id = store_.catalog->publish(facts);
   IndexEntry& entry = store_.index[id];
@@ -123,7 +157,10 @@ void NvmeRecovery::take(const MetadataRow& row) {
   entry.set(IndexEntry::on_nvme);
   // A row is written only after its data was flushed, and every recovered row is durable.
   entry.set(IndexEntry::durable);
-  store_.catalog->update_hold(id);
+  if (row.spare && store_.nvme->claim(row.spare->extents, row.stored_bytes).ok()) {
+    store_.catalog->attach_spare(id, *row.spare);
+  }
+  if (entry.retained) store_.catalog->update_hold(id);
   if (store_.nvme->missing(row.extents[0].device)) {
     // The object is in no list of the policy, because its removal would not free usable space.
     store_.metrics.device_missing_objects.add();

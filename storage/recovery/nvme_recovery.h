@@ -22,6 +22,8 @@ class NvmeRecovery {
   uint32_t highest_namespace() const { return highest_namespace_; }
 
  private:
+  void choose_copy(MetadataRow* row) const;
+  void take_batch();
   void take(const MetadataRow& row);
   void drop(const MetadataRow& row, const Status& why);
   /// Reads the header of a row that could not hold all extents.
@@ -32,6 +34,7 @@ class NvmeRecovery {
   uint32_t highest_namespace_ = 0;
   uint64_t seen_ = 0;
   /// Rows that could not hold all extents.
+  std::vector<MetadataRow> batch_;
   std::vector<MetadataRow> incomplete_;
   FaultLog rows_log_;
   FaultLog drops_log_;

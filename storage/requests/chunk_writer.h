@@ -7,6 +7,7 @@
 #include <vector>
 
 #include "base/chunk_key.h"
+#include "base/prompt_position.h"
 #include "base/retention.h"
 #include "storage/format/object_format.h"
 #include "storage/format/object_hints.h"
@@ -26,6 +27,7 @@ struct PutSpec {
   WorthHint worth;  // of a duplicate: ignored, like `retention`
   Retention retention;
   std::optional<ChunkKey> parent;  // the block before it in its prompt
+  PromptPosition position;         // no other tenant or model may have these names
   /// Another node has the object too, so eviction prefers it. A put without this, also a duplicate,
   /// makes it an original. So does a restart.
   bool copy = false;

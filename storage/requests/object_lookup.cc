@@ -2,6 +2,7 @@
 
 #include <algorithm>
 
+#include "storage/catalog/object_catalog.h"
 #include "storage/catalog/purge_guard.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/retention_table.h"
@@ -63,6 +64,7 @@ std::optional<ObjectTraits> describe_object(const StoreParts& store, NamespaceId
     out.parent = store.index[*parent].key;
   const ObjectInfo info = info_of(store, id);
   out.durability = (info.tiers & mask_of(Tier::shared)) != 0 ? Durability::shared : info.durability;
+  out.position = store.catalog->position_of(id);
   out.value = store.policy->value(id, now);
   out.purge_stamp = store.purges->stamp(ns);
   return out;

@@ -3,6 +3,7 @@
 #include <optional>
 
 #include "base/chunk_key.h"
+#include "base/prompt_position.h"
 #include "base/retention.h"
 #include "storage/format/object_hints.h"
 
@@ -11,7 +12,8 @@ namespace terrace {
 struct ObjectTraits {
   WorthHint worth;
   Retention retention;             // as it is now: the TTL is the time that is left
-  std::optional<ChunkKey> parent;  // nullopt: none, not on this node, or the policy is LRU
+  std::optional<ChunkKey> parent;  // nullopt: none, or not on this node
+  PromptPosition position;
   Durability durability = Durability::memory;
   double value = 0;          // EvictionPolicy::value
   uint64_t purge_stamp = 0;  // base/purge/purge_rules.h

@@ -21,9 +21,11 @@
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/reclaimer.h"
 #include "storage/placement/retention_table.h"
+#include "storage/placement/segment_devices.h"
 #include "storage/placement/shared_publisher.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/write_back.h"
+#include "storage/policy/prompt_units.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -158,16 +160,38 @@ Status Puts::take_space(const std::shared_ptr<Put>& put) {
     return quota;
   }
   const DomainId domain = store_.domains.of(spec.ns);
+  put->spec.position = store_.policy->position_of_put(block_name(spec.ns, spec.key), spec.position);
+  put->prompt_unit = store_.policy->units().reserve(spec.position);
+  hold_prefix(put.get(), true);
   auto space = spaces_.take(domain, put->stored_bytes, spec.patience > Nanos(0));
+  // A put that waits holds nothing. A prompt that does not fit must lose its end, so that the
+  // first units get all their shards.
+  hold_prefix(put.get(), space != nullptr);
   const auto later = [this, put](std::shared_ptr<ArenaSpace> its) {
     space_came(put, std::move(its));
   };
-  if (space == nullptr && !spaces_.wait(put.get(), domain, put->stored_bytes, spec.patience, later))
-    return no_room(*put);
+  if (space == nullptr &&
+      !spaces_.wait(put.get(), domain, put->stored_bytes, spec.patience, later)) {
+    Status refusal = no_room(*put);
+    forget(*put);
+    return refusal;
+  }
   put->reserved = reserve(*put);
   lines_[{spec.ns, spec.key}].first = put;
   if (space != nullptr) space_came(put, std::move(space));
   return ok_status();
+}
+
+void Puts::hold_prefix(Put* put, bool holds) {
+  if (std::exchange(put->holds_prefix, holds) == holds) return;
+  PromptUnits& units = store_.policy->units();
+  if (!holds) return units.end_put(put->prompt_unit);
+  units.begin_put(put->prompt_unit);
+}
+
+std::optional<uint16_t> Puts::device_for(const Put& put) {
+  return choose_segment_device(put.prompt_unit, put.stored_bytes, &store_.policy->units(),
+                               store_.nvme);
 }
 
 void Puts::space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpace> space) {
@@ -177,12 +201,14 @@ void Puts::space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpac
     return over(put);
   }
   put->space = std::move(space);
+  hold_prefix(put.get(), true);
   clear_padding(*put->space, ObjectLayout(put->header_bytes, put->header));
   if (op != nullptr) store_.defer(op, ok_status());
 }
 
 void Puts::count_refusal(const Put& put) {
   store_.metrics.puts_refused_space.add();
+  store_.policy->units().lose(put.prompt_unit);
   store_.guard->refused(block_name(put.spec.ns, put.spec.key), put.stored_bytes);
 }
 
@@ -228,6 +254,8 @@ void Puts::forget(Put& put) {
     bytes_in_flight_ -= put.stored_bytes;
   }
   put.counted = false;
+  hold_prefix(&put, false);
+  store_.policy->units().release(std::exchange(put.prompt_unit, kNoEntry));
   put.reserved.reset();
   put.space.reset();
   put.early.reset();
@@ -437,7 +465,7 @@ Status Puts::landed(ChunkWriter* writer, uint32_t section, uint32_t first_unit,
   // An object that arrives at once takes one request to the device, together with its header.
   const bool first_part = put.missing > 0 && put.missing + crcs.size() == put.landed.size();
   if (first_part && put.spec.durability == Durability::nvme) {
-    put.early = store_.nvme_writer->begin_early(put.space);
+    put.early = store_.nvme_writer->begin_early(put.space, device_for(put));
   }
   if (put.early != nullptr) write_landed(put, layout, range.offset, range.bytes);
   return ok_status();
@@ -479,6 +507,8 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
   spec.logical_bytes = put->logical_bytes;
   spec.source = put->space;
   spec.early = std::move(put->early);
+  spec.position = put->spec.position;
+  spec.device = device_for(*put);
   spec.durable = true;
   spec.header_unused = true;
   spec.priority = IoPriority::foreground;
@@ -541,7 +571,8 @@ void Puts::keep_here(const std::shared_ptr<Put>& put, const Status& why) {
 uint32_t Puts::make_visible(const std::shared_ptr<Put>& put) {
   put->header.extents.clear();  // only the header on NVMe has them
   put->reserved.reset();
-  const uint32_t id = store_.catalog->publish_in_dram(put->header, put->header_bytes, put->space);
+  const uint32_t id = store_.catalog->publish_in_dram(put->header, put->header_bytes, put->space,
+                                                      put->spec.position);
   store_.catalog->set_copy(id, put->spec.copy);
   link_to_prompt(put->spec, id);
   store_.metrics.writes[kDram].add();
@@ -561,7 +592,6 @@ void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
   }
   if (!spec.parent || *spec.parent == spec.key) return;
   const auto runs = runs_of_.find(spec.ns);
-  std::optional<uint64_t> evicted;  // its name
   for (const NamespaceId ns : {spec.ns, runs == runs_of_.end() ? spec.ns : runs->second}) {
     const uint32_t parent = store_.index.find(ns, *spec.parent);
     if (parent != kNoEntry) return store_.catalog->link(id, parent);
@@ -570,16 +600,8 @@ void Puts::link_to_prompt(const PutSpec& spec, uint32_t id) {
       if (children.size() < kEarlyChildrenMax) children.push_back({spec.ns, spec.key});
       return;
     }
-    if (store_.shared->has(ns, *spec.parent)) return;
-    const Removal* const gone = store_.removals.newest(ns, *spec.parent);
-    if (gone != nullptr && gone->reason == RemovalReason::evicted)
-      evicted = block_name(ns, *spec.parent);
     if (runs == runs_of_.end()) break;
   }
-  // A checkpoint does not need the block before it, and a copy's parent may be on its way.
-  PolicyLearning* const prompts = store_.policy->learning();
-  if (evicted && prompts != nullptr && !spec.copy && spec.retention.type != kCheckpointType)
-    prompts->follows_lost(id, *evicted);
 }
 
 /// A purge may come while a commit waits for a disk. The put then counts as the earlier of the two.

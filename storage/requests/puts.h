@@ -30,8 +30,10 @@ struct Put {
   std::shared_ptr<EarlyWrite> early;  // for durability nvme, if the device had space
   std::vector<bool> landed;           // by unit of the object
   uint32_t missing = 0;
-  Op* op = nullptr;      // of open_writer or commit, while it runs
-  bool counted = false;  // included in in_flight()
+  uint32_t prompt_unit = kNoEntry;  // PromptUnits::reserve()
+  bool holds_prefix = false;        // PromptUnits::begin_put()
+  Op* op = nullptr;                 // of open_writer or commit, while it runs
+  bool counted = false;             // included in in_flight()
   bool committing = false;
 };
 
@@ -75,6 +77,8 @@ class Puts {
   std::shared_ptr<void> reserve(const Put& put);
   /// OK: the put is the first of its line. Its Op completes when it has its space, or gets none.
   Status take_space(const std::shared_ptr<Put>& put);
+  void hold_prefix(Put* put, bool holds);
+  std::optional<uint16_t> device_for(const Put& put);
   void space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpace> space);
   /// Counts the refusal.
   Status no_room(const Put& put);

@@ -59,7 +59,7 @@ void SpaceQueue::serve() {
     // A later put may have less patience than the first one.
     const auto is_due = [now](const Waiter& each) { return now >= each.drops_at; };
     const bool may_drop = overloaded() || std::ranges::any_of(waiters, is_due);
-    std::vector<std::pair<Then, std::shared_ptr<ArenaSpace>>> over;
+    std::vector<Then> refused;
     uint64_t too_large = store_.closing() ? 0 : ~uint64_t{0};
     waiters.remove_if([&, domain = domain](Waiter& each) {
       std::shared_ptr<ArenaSpace> space;
@@ -70,10 +70,14 @@ void SpaceQueue::serve() {
           too_large = store_.arena->fits_after_eviction(domain, each.bytes) ? 0 : each.bytes;
       }
       if (space == nullptr && now < each.ends_at && !store_.closing()) return false;
-      over.emplace_back(std::move(each.then), std::move(space));
+      if (space == nullptr) {
+        refused.push_back(std::move(each.then));
+      } else {
+        each.then(std::move(space));  // at once, so that the next put cannot evict its prefix
+      }
       return true;
     });
-    for (auto& [then, space] : over) then(std::move(space));
+    for (const Then& then : refused) then(nullptr);
   }
   std::erase_if(waiting_, [](const auto& each) { return each.second.empty(); });
   if (!waiting_.empty()) store_.loop->arm(&timer_, now + kRetryPeriod);

@@ -14,7 +14,7 @@ namespace terrace {
 
 class SpaceQueue {
  public:
-  /// Null: there is no space.
+  /// Null: there is no space. With space, it must not call the queue.
   using Then = std::function<void(std::shared_ptr<ArenaSpace>)>;
   explicit SpaceQueue(StoreParts& store) : store_(store), timer_([this] { serve(); }) {}
   void stop() { store_.loop->disarm(&timer_); }

@@ -70,6 +70,7 @@ struct StoreMetrics {
   Counter device_count;
   Counter device_misses;           // lookups of objects on a missing or fenced device
   Counter device_missing_objects;  // objects on devices that were missing at the start
+  Counter spare_bytes;             // current, of second copies on NVMe
   Counter device_retries;          // objects that one device refused and another one stored
   Counter nvme_too_large;          // objects larger than any device
   Counter budget_spent_bytes, budget_refused;    // of the NVMe write budget
@@ -94,7 +95,9 @@ struct StoreMetrics {
   // size, and of one of twice its size.
   Counter sampled_blocks, sampled_hits, sampled_lru_hits, sampled_twice_hits;
   Counter evicted_from_node_bytes;      // of objects that eviction took from their last tier
-  Counter lru_order, lru_order_begins;  // 1 while the learned policy is not trusted; how often
+  Counter lru_order, lru_order_begins;  // 1 since the learned order has lost hits; how often
+  Counter learned_order;                // 1 while objects leave the node in that order
+  Counter learned_hits_permille;        // of LRU's hits, lately, in shadow caches
   // Reuse statistics: objects with statistics of an earlier run, and files that could not be used.
   Counter uses_recalled, uses_refused, uses_writes, uses_write_failures;
   // DRAM contents of an earlier run: recovered at the start, verified before first use.

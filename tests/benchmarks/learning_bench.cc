@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/system/prng.h"
 #include "storage/policy/guard/policy_guard.h"
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -51,7 +51,7 @@ class LearningNode {
   static uint64_t name_of(uint32_t id) { return Prng(id).next(); }
   void learn() {
     policy_.requested({.time_s = std::chrono::duration<double>(now_).count(), .names = names_});
-    guard_.add(shadows_.used(names_, names_.size()), now_);
+    guard_.add(shadows_.used(names_, names_.size()));
   }
   void grow(std::vector<uint32_t>* blocks, size_t count) {
     for (; count > 0; --count) {
@@ -65,7 +65,7 @@ class LearningNode {
   double per_block(Nanos time) const {
     return std::chrono::duration<double, std::micro>(time).count() / static_cast<double>(served_);
   }
-  LearnedPolicy policy_;
+  PrefixPolicy policy_;
   ShadowCaches shadows_;
   PolicyGuard guard_;
   Prng random_{3};

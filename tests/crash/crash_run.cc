@@ -35,6 +35,15 @@ NamespaceId namespace_of(uint64_t number) {
   return NamespaceId{static_cast<uint32_t>(1 + number % 3)};
 }
 
+/// The objects of the first tenant are the two shards of a tree of prompts. Most of them branch
+/// behind a prefix, which gets spare copies.
+PromptPosition position_of(uint64_t number) {
+  if (namespace_of(number) == NamespaceId{3}) return {};
+  const uint64_t unit = 1 + number / 3;
+  const uint64_t before = unit % 7 == 0 ? unit - 1 : std::min<uint64_t>(unit - 1, 3);
+  return {unit % 7 == 0 ? UnitKind::checkpoint : UnitKind::run, unit, before};
+}
+
 class CrashRun {
  public:
   explicit CrashRun(const CrashOptions& options)
@@ -85,6 +94,7 @@ class CrashRun {
     // slabs.
     if (options_.warm && prng_.chance(60)) world_.clock.advance(seconds(11));
     result_.taken_back += world_.store->metrics().warm_objects.get();
+    if (world_.store->metrics().spare_bytes.get() > 0) ++result_.starts_with_spares;
     check(life);
     if (prng_.chance(50)) take_all_slabs();
     const bool sudden = prng_.chance(90);  // otherwise no operation runs at the end of the life
@@ -181,6 +191,7 @@ class CrashRun {
         ++result_.wrong;
         result_.failure = where;
       }
+      if (got.ok() && !has_its_position(number)) result_.failure = "another position: " + where;
       // A full tier evicts objects at once, even during this check.
       if (promise == Promise::remembered && !got.ok() && !something_went()) {
         ++result_.lost;
@@ -204,6 +215,13 @@ class CrashRun {
       // The promise about an absent object ends here: later lives do not check it.
       if (!got.ok()) promise = Promise::none;
     }
+  }
+
+  /// An object that a warm restart has found only in DRAM has none.
+  bool has_its_position(uint64_t number) const {
+    const auto traits = world_.store->describe(namespace_of(number), object_of(number).key);
+    if (!traits || (options_.warm && !traits->position.known())) return true;
+    return traits->position == position_of(number);
   }
 
   StoreDriver& driver_for(uint64_t number) {
@@ -303,9 +321,9 @@ class CrashRun {
       w.erasing =
           first && prng_.chance(25) && world_.store->erase(driver.ns, w.object.key, &w.erased).ok();
       if (w.erasing) promises_[w.object.number] = Promise::none;
-      w.started =
-          world_.store->open_writer(driver.spec_of(w.object, w.durability), &w.writer, &w.opened)
-              .ok();
+      PutSpec spec = driver.spec_of(w.object, w.durability);
+      spec.position = position_of(w.object.number);
+      w.started = world_.store->open_writer(spec, &w.writer, &w.opened).ok();
     }
     world_.driver->until([&] {
       bool over = true;

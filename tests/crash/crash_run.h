@@ -44,7 +44,8 @@ struct CrashResult {
   uint64_t starts_cut = 0;      // starts that a cut interrupted
   uint64_t impaired_lives = 0;  // lives in which a device was missing or failed
   uint64_t came_back = 0;       // objects that were readable again after their device was missing
-  uint64_t failed_checks = 0;   // recovered objects that were found damaged
+  uint64_t starts_with_spares = 0;
+  uint64_t failed_checks = 0;  // recovered objects that were found damaged
 };
 
 CrashResult run_lives(const CrashOptions& options);

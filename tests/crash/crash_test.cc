@@ -44,10 +44,12 @@ TEST(CrashTest, with_several_devices_one_may_die_at_any_point) {
         run_lives({.seed = seed, .lives = 40, .devices = devices, .impaired = true});
     ASSERT_EQ(result.failure, "") << "seed " << seed;
     all.impaired_lives += result.impaired_lives;
+    all.starts_with_spares += result.starts_with_spares;
     all.came_back += result.came_back;
     all.acknowledged += result.acknowledged;
   }
   EXPECT_GE(all.impaired_lives, part_of_run(500));
+  EXPECT_GE(all.starts_with_spares, part_of_run(100));
   EXPECT_GE(all.came_back, part_of_run(100));
   EXPECT_GE(all.acknowledged, part_of_run(1000));
 }

@@ -251,8 +251,7 @@ TEST_F(UseRecorderTest, switched_off_it_neither_writes_nor_reads) {
   world_.config.policy = PolicyKind::lru;
   start();
   EXPECT_EQ(metrics().uses_refused.get(), 0u);
-  world_.stop();
-  EXPECT_EQ(std::filesystem::last_write_time(file()), written);
+  EXPECT_GT(metrics().uses_recalled.get(), 0u) << "lru needs the last uses too";
 }
 
 TEST_F(UseRecorderTest, without_a_data_directory_there_is_no_file) {

@@ -1,5 +1,6 @@
 """A full node keeps only whole prefixes with all their shards, and refuses no save. The oracle is a
-listing of its objects. With `lru`, which has no units, the same listing must show fragments."""
+listing of its objects. These puts state no positions. Without the lookups that give them, the same
+listing must show fragments."""
 
 import hashlib
 import random
@@ -18,10 +19,11 @@ def keys_of(prompt, shard, blocks):
     return hashlib.shake_128(b"%d %d" % (prompt, shard)).digest(32 * blocks)
 
 
-def serve(client, namespace, prompt, blocks):
+def serve(client, namespace, prompt, blocks, counted):
     """Yields after each step. The ranks save on their own, in any order."""
     keys = [keys_of(prompt, shard, blocks) for shard in range(SHARDS)]
-    found = client.lookup_prompt([terrace.Part(namespace, each) for each in keys]).wait().check()
+    parts = [terrace.Part(namespace, each) for each in keys]
+    found = client.lookup_prompt(parts, counted=counted).wait().check()
     data = [bytearray(OBJECT_BYTES)] * STEP
     for first in range(0, blocks, STEP):
         end = min(first + STEP, blocks)
@@ -46,9 +48,9 @@ def fragments(node, namespace, lengths):
     return (len(stored) - whole) / len(stored)
 
 
-@pytest.mark.parametrize("policy", ["learned", "lru"])
+@pytest.mark.parametrize(("policy", "counted"), [("learned", True), ("lru", True), ("lru", False)])
 @pytest.mark.parametrize("has_nvme", [False, True])
-def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy):
+def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy, counted):
     disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "64MiB") if has_nvme else ()
     lengths = [random.Random(prompt).randint(4, 20) for prompt in range(60)]
     with (
@@ -57,12 +59,12 @@ def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy):
     ):
         namespace = client.namespace("kv", terrace.Fingerprint("model", tokens_per_chunk=256))
         for first in range(0, len(lengths), 2):
-            running = [serve(client, namespace, i, lengths[i]) for i in (first, first + 1)]
+            running = [serve(client, namespace, i, lengths[i], counted) for i in (first, first + 1)]
             while running := [each for each in running if next(each, "ended") is None]:
                 pass
         assert scrape(node.metrics_port).total("terrace_storage_puts_refused_total") == 0
         assert len(keys_on(node, namespace)) < SHARDS * sum(lengths) / 2
-        if policy == "lru":
+        if not counted:
             assert fragments(node, namespace, lengths) > 0
         else:
             until(lambda: fragments(node, namespace, lengths) == 0, "no fragment is left")

@@ -162,12 +162,14 @@ Status answer_exchange(const proto::ExchangeRequest& request, ParameterExchange*
   }
   NodeReport report = report_of(request);
   const ParameterVersion began_with = report.began_with;
+  const std::string node = report.node;
   TERRACE_ASSIGN_OR_RETURN(const ParameterExchange::Answer answer,
                            exchange->exchange(std::move(report), kExchangeTimeout));
   reply->set_format(kParametersFormat);
   reply->set_beginning_wanted(answer.beginning_wanted);
   reply->set_leader(answer.leader);
   if (answer.newest == nullptr) return ok_status();
+  reply->set_learned_lead(exchange->pool_lead(node, request.learned_lead()));
   *reply->mutable_version() = to_message(answer.newest->version);
   if (answer.newest->version != began_with && answer.newest->version.number > 0) {
     *reply->mutable_values() = to_message(answer.newest->values);

@@ -17,6 +17,7 @@ struct NodeRecord {
   uint64_t clipped = 0;      // of them, those that would have counted too much
   uint64_t refused = 0;
   std::string refusal;  // the latest
+  double lead = 0;      // as in ExchangeRequest.learned_lead
 };
 
 class NodeTable {

@@ -5,6 +5,7 @@
 
 #include "base/system/prng.h"
 #include "base/system/thread_name.h"
+#include "server/controller/exchange/fleet_lead.h"
 #include "server/controller/parameters/parameter_changes.h"
 #include "server/controller/parameters/parameter_message.h"
 
@@ -70,6 +71,17 @@ StatusOr<ParameterExchange::Answer> ParameterExchange::exchange(NodeReport repor
     nodes_.seen(node, clock_->now()).version = result->newest->version;
   }
   return result;
+}
+
+double ParameterExchange::pool_lead(const std::string& node, double lead) {
+  const std::lock_guard lock(mutex_);
+  const Nanos now = clock_->now();
+  nodes_.seen(node, now).lead = lead;
+  if (now >= fleet_lead_until_) {
+    fleet_lead_ = fleet_lead(nodes_.all(), now);
+    fleet_lead_until_ = now + merge_period_;
+  }
+  return fleet_lead_;
 }
 
 ParameterExchange::Overview ParameterExchange::overview() const {

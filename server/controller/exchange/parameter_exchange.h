@@ -47,6 +47,8 @@ class ParameterExchange {
   /// `timeout`. Errors as FleetParameters::merge(), and kUnavailable: no controller leads, or the
   /// store does not answer.
   StatusOr<Answer> exchange(NodeReport report, Nanos timeout);
+  /// Thread-safe. Takes the lead of a node, and returns that of all nodes (fleet_lead.h).
+  double pool_lead(const std::string& node, double lead);
   /// Thread-safe.
   Overview overview() const;
   /// Callers that wait, and later ones, get kUnavailable. Waits for a running call of the store.
@@ -93,6 +95,8 @@ class ParameterExchange {
   Newest newest_;             // null: nothing is loaded
   uint64_t newest_term_ = 0;  // in which it was the newest
   NodeTable nodes_;
+  double fleet_lead_ = 0;
+  Nanos fleet_lead_until_{0};
   uint64_t store_failures_ = 0;
   Status store_status_ = error(StatusCode::kUnavailable, "the store has not answered yet");
   Nanos store_answered_at_;

@@ -33,6 +33,8 @@ void count_store(const StoreMetrics& m, Counters* out) {
   (*out)["evictions_nvme"] = m.evictions[static_cast<size_t>(Tier::nvme)].get();
   (*out)["promotions"] = m.promotions.get();
   (*out)["lru_order"] = m.lru_order.get();
+  (*out)["learned_order"] = m.learned_order.get();
+  (*out)["learned_hits_permille"] = m.learned_hits_permille.get();
   (*out)["slabs_populating"] = m.slabs_populating.get();
   (*out)["warm_slabs"] = m.warm_slabs.get();
   (*out)["warm_objects"] = m.warm_objects.get();

@@ -87,7 +87,8 @@ proto::ExplainReply explain_reply(const NodeContext& context, NamespaceId ns, co
   out.set_namespace_pinned_bytes_max(context.pinned_quota());
   add_removals(explanation, &out);
   out.set_policy(name_of(context.config->store.policy));
-  out.set_lru_order(context.store->metrics().lru_order.get() != 0);
+  const bool learns = context.config->store.policy == PolicyKind::learned;
+  out.set_lru_order(learns && context.store->evicts_in_lru_order());
   for (size_t t = 0; t < kTierCount; ++t) {
     if (!explanation.prices[t]) continue;
     (*out.mutable_prices())[name_of(static_cast<Tier>(t))] = *explanation.prices[t];

@@ -115,8 +115,16 @@ Status ControllerLink::exchange(const LearnedParameters& sent) {
   *request.mutable_began_with() = to_message(beginning_.version);
   const LearnedParameters changes = changes_between(beginning_.values, sent);
   if (!behind && has_changes(changes)) *request.mutable_changes() = to_message(changes);
+  const auto lead = on_loop([](const NodeLearner& learner) { return learner.lead(); });
+  request.set_learned_lead(lead.value_or(0));
   proto::ExchangeReply reply;
-  TERRACE_RETURN_IF_ERROR(controller_->exchange(request, &reply));
+  const Status answered = controller_->exchange(request, &reply);
+  // Without an answer, only the node's own evidence counts.
+  on_loop([pooled = answered.ok() ? reply.learned_lead() : 0](const NodeLearner& learner) {
+    learner.set_fleet_lead(pooled);
+    return true;
+  });
+  TERRACE_RETURN_IF_ERROR(answered);
   if (reply.beginning_wanted()) {
     *request.mutable_beginning() = to_message(beginning_.values);
     reply.Clear();

@@ -31,6 +31,9 @@ struct ControllerLinkMetrics {
 struct NodeLearner {
   std::function<std::optional<LearnedParameters>()> learned;  // nullopt: the policy does not learn
   std::function<bool(const LearnedParameters&)> adopt;
+  // As in ChunkStore.
+  std::function<double()> lead = [] { return 0.0; };
+  std::function<void(double)> set_fleet_lead = [](double) {};
 };
 
 class ControllerLink {

@@ -25,6 +25,8 @@ StatusOr<std::unique_ptr<ControllerLink>> open_controller_link(const NodeConfig&
   NodeLearner learner;
   learner.learned = [store] { return store->learned_parameters(); };
   learner.adopt = [store](const LearnedParameters& all) { return store->adopt_parameters(all); };
+  learner.lead = [store] { return store->learned_lead(); };
+  learner.set_fleet_lead = [store](double lead) { store->set_fleet_lead(lead); };
   return std::make_unique<ControllerLink>(
       ControllerLink::Options{name, config.controller_period, config.store.data_directory},
       std::move(controller), std::move(learner), loop);

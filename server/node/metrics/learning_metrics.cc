@@ -48,6 +48,9 @@ void add_learning(const PromptObserver::Metrics& metrics, const StoreMetrics& st
                {{"cache", "lru"}});
   out->counter("terrace_storage_sampled_hits_total", hits, store.sampled_twice_hits,
                {{"cache", "lru_twice"}});
+  out->gauge("terrace_storage_learned_order",
+             "1 while objects leave the node in the learned order, because that leads over LRU.",
+             store.learned_order);
   out->gauge("terrace_storage_lru_order",
              "1 while the node evicts in LRU order, because its learned policy had fewer hits.",
              store.lru_order);

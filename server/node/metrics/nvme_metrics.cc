@@ -68,5 +68,8 @@ void add_nvme_devices(const StoreMetrics& m, MetricSink* out) {
                "Small objects that shared a write with other objects.", m.write_batched_objects);
   out->gauge("terrace_storage_device_missing_objects",
              "Objects on devices that were missing at start.", m.device_missing_objects);
+  out->gauge("terrace_storage_spare_bytes",
+             "Bytes of the second NVMe copies of prefixes that many conversations share.",
+             m.spare_bytes);
 }
 }  // namespace terrace

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/bytes.h"
 #include "base/limits.h"
 #include "proto/request_fragments.h"
 #include "proto/retention_hints.h"
@@ -33,6 +34,24 @@ StatusOr<std::vector<SectionSpec>> sections_for(const Namespace& ns, const std::
   if (sections.empty()) return bad("a raw object needs a section table");
   TERRACE_RETURN_IF_ERROR(ns.check_sections(sections));
   return sections;
+}
+
+/// Engines name blocks by their tokens alone. The prompts of two tenants or models stay apart.
+uint64_t scoped_unit(uint64_t unit, const Namespace& ns) {
+  if (unit == 0) return 0;
+  ByteWriter scoped;
+  scoped.u64(unit);
+  scoped.text(ns.tenant);
+  scoped.text(ns.fingerprint.model_id);
+  scoped.text(ns.fingerprint.weights_digest);
+  return ChunkKeyHash()(sha256(scoped.take())) | 1;
+}
+
+PromptPosition position_of(const proto::PutRequest& request, const Namespace& ns) {
+  const uint32_t kind = request.unit_kind();
+  if (kind == 0 || kind > static_cast<uint32_t>(kLastUnitKind) || request.unit() == 0) return {};
+  return {static_cast<UnitKind>(kind), scoped_unit(request.unit(), ns),
+          scoped_unit(request.unit_before(), ns)};
 }
 }  // namespace
 
@@ -72,6 +91,7 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
   op->spec_.durability = static_cast<Durability>(request.durability());
   TERRACE_ASSIGN_OR_RETURN(const auto parent, view_keys(request.parent(), 1));
   if (!parent.empty()) op->spec_.parent = parent[0];
+  op->spec_.position = position_of(request, *ns);
   op->spec_.copy = request.copy();
   op->spec_.replace = request.replace();
   op->spec_.patience =

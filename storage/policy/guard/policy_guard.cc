@@ -2,57 +2,82 @@
 
 #include <algorithm>
 #include <cmath>
-#include <numeric>
 
 namespace terrace {
 namespace {
-constexpr double kCertain = 5;          // standard deviations
-constexpr uint64_t kAskedLeast = 2000;  // in a window; fewer decide nothing
+constexpr uint64_t kWindow = 4096;  // requests, after which one counts 1 / e
+constexpr double kKept = 1 - 1.0 / kWindow;
+// In standard deviations.
+constexpr double kLeadToBegin = 3;
+constexpr double kLeadToBeginWithFleet = 0.5;
+constexpr double kLeadToGoOn = 0.5;
+constexpr double kLeadToGoOnWithFleet = -1.5;
+constexpr double kLossToEnd = 4;
+// As shares of LRU's hits. A smaller gain does not pay for the risk that the traffic shifts.
+constexpr double kGainToBegin = 0.01;
+constexpr double kGainToGoOn = kGainToBegin / 2;
+// In requests.
+constexpr uint64_t kWaitShortest = kWindow / 8;
+constexpr uint64_t kWaitLongest = 16 * kWindow;
+constexpr uint64_t kSoon = 2 * kWindow;
 }  // namespace
 
-bool PolicyGuard::Lead::certain() const {
-  return hits > kCertain * std::sqrt(squares);
+void PolicyGuard::Lead::add(double difference, double kept) {
+  hits = kept * hits + difference;
+  squares = kept * kept * squares + difference * difference;
 }
 
-void PolicyGuard::count_asked(uint32_t asked, Nanos now) {
-  const int64_t slice = now / (kWindow / int{kSlices});
-  if (slice_ < 0) slice_ = slice;
-  for (size_t passed = 0; slice_ < slice && passed < kSlices; ++passed) {
-    asked_[static_cast<size_t>(++slice_) % kSlices] = 0;
-  }
-  slice_ = std::max(slice_, slice);
-  asked_[static_cast<size_t>(slice_) % kSlices] += asked;
+double PolicyGuard::Lead::deviations() const {
+  return hits / std::sqrt(std::max(squares, 1.0));
 }
 
-void PolicyGuard::lose(Nanos now) {
-  const bool soon = losses_ > 0 && now - since_ < 6 * kWindow;
-  wait_ = soon ? std::min(2 * wait_, kWaitLongest) : kWindow;
-  trusted_ = false;
-  since_ = checked_ = now;
+double PolicyGuard::gain() const {
+  return learned_.hits / std::max(lru_hits_, 1.0);
+}
+
+bool PolicyGuard::has_earned_trust() const {
+  const double needed = fleet_lead_ > kLeadToBegin ? kLeadToBeginWithFleet : kLeadToBegin;
+  return requests_ >= wait_ && lead() > needed && gain() >= kGainToBegin;
+}
+
+/// A node of a large fleet needs a while for evidence of its own.
+bool PolicyGuard::has_lead_ended() const {
+  if (fleet_lead_ > kLeadToGoOn && requests_ < kWindow / 2) return lead() < kLeadToGoOnWithFleet;
+  return lead() < kLeadToGoOn || gain() < kGainToGoOn;
+}
+
+void PolicyGuard::set_trusted(bool trusted) {
+  trusted_ = trusted;
+  requests_ = 0;
+  lru_ = {};
+}
+
+/// The traffic has changed, so the earlier lead proves nothing.
+void PolicyGuard::lose() {
+  wait_ = std::clamp(requests_ < kSoon ? 2 * wait_ : 0, kWaitShortest, kWaitLongest);
   ++losses_;
   learned_ = {};
+  lru_hits_ = 0;
+  set_trusted(false);
 }
 
-bool PolicyGuard::add(const SampledHits& hits, Nanos now) {
-  count_asked(hits.asked, now);
+bool PolicyGuard::add(const SampledHits& hits) {
+  if (hits.asked == 0) return trusted_;
+  ++requests_;
   const double lru = hits.lru;
-  if (trusted_) {
-    lru_.add(lru - hits.real);
-    if (lru_.hits <= 0) lru_ = {};
-    const uint64_t asked = std::accumulate(asked_.begin(), asked_.end(), uint64_t{0});
-    const double point = kPoint * static_cast<double>(std::max(asked, kAskedLeast));
-    if (lru_.hits >= point && lru_.certain()) lose(now);
+  learned_.add(hits.learned - lru, kKept);
+  lru_hits_ = kKept * lru_hits_ + lru;
+  if (!trusted_) {
+    if (has_earned_trust()) set_trusted(true);
     return trusted_;
   }
-  learned_.add(hits.learned - lru);
-  if (now - checked_ < wait_) return false;
-  if (learned_.certain()) {
-    trusted_ = true;
-    since_ = now;
-    lru_ = {};
+  lru_.add(lru - hits.real, 1);
+  if (lru_.hits <= 0) lru_ = {};
+  if (lru_.deviations() > kLossToEnd) {
+    lose();
+  } else if (has_lead_ended()) {
+    set_trusted(false);
   }
-  learned_ = {};
-  checked_ = now;
   return trusted_;
 }
 }  // namespace terrace

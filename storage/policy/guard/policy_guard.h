@@ -1,55 +1,51 @@
-// Decides whether a node evicts in the order of its learned policy, or in LRU order because the
-// policy does worse. It compares hits on the same sample of references. Pure: no I/O, no clock;
-// times are of one clock that never goes back. Thread-confined.
+// Decides whether objects leave a node in LRU order or in the learned order. It compares hits on
+// the same sample of references. Pure: no I/O, no clock. Thread-confined.
 //
-// The policy loses its trust when the cache has lost a point against LRU: as many hits as 1 % of
-// what is asked for in ten minutes, however short the time in which it lost them, and more than
-// chance explains. It gets the trust back when a shadow cache with the learned policy has led over
-// ten minutes. If it then fails again soon, it must lead for twice as long the next time.
+// LRU order holds until a shadow cache with the learned order leads by more than chance explains.
+// It returns when that lead ends, or when the real cache falls behind LRU. If that happens again
+// soon, the learned order must lead for twice as long the next time.
 #pragma once
-#include <array>
 #include <cstdint>
 
-#include "base/clock.h"
 #include "storage/policy/guard/shadow_caches.h"
 
 namespace terrace {
 
 class PolicyGuard {
  public:
-  static constexpr Nanos kWindow = seconds(600);
-  static constexpr double kPoint = 0.01;
-  static constexpr Nanos kWaitLongest = seconds(4 * 3600);
-
-  /// Adds a request. Returns whether the learned policy is trusted from now on.
-  bool add(const SampledHits& hits, Nanos now);
+  /// Adds a request. Returns whether the learned order holds from now on.
+  bool add(const SampledHits& hits);
   bool trusted() const { return trusted_; }
-  /// How often the policy has lost its trust.
+  /// How often the learned order has ended because the real cache fell behind LRU.
   uint64_t losses() const { return losses_; }
+  /// Of the learned order in the last few thousand requests, in standard deviations.
+  double lead() const { return learned_.deviations(); }
+  /// Its further hits in these requests, as a share of LRU's hits; may be below 0.
+  double gain() const;
+  /// As lead(), of all nodes together. If that is beyond chance, a smaller own lead is enough.
+  void set_fleet_lead(double lead) { fleet_lead_ = lead; }
 
  private:
-  /// Hits of one cache minus those of another, since a moment.
+  /// Hits of one cache minus those of another.
   struct Lead {
     double hits = 0;
     double squares = 0;  // by request, because a request hits or misses as a whole
-    void add(double difference) {
-      hits += difference;
-      squares += difference * difference;
-    }
-    bool certain() const;
+    /// `kept`: the share of the earlier requests that still counts.
+    void add(double difference, double kept);
+    double deviations() const;
   };
-  void count_asked(uint32_t asked, Nanos now);
-  void lose(Nanos now);
+  bool has_earned_trust() const;
+  bool has_lead_ended() const;
+  void set_trusted(bool trusted);
+  void lose();
 
-  static constexpr size_t kSlices = 10;
-  std::array<uint64_t, kSlices> asked_{};  // by slice of the window
-  int64_t slice_ = -1;                     // the number of the newest one, since the clock's epoch
-  bool trusted_ = true;
-  Nanos since_{0};  // when that changed
-  Nanos wait_ = kWindow;
-  Lead lru_;      // before the real cache, since LRU last began to lead
-  Lead learned_;  // before LRU, in shadow caches, since the last check
-  Nanos checked_{0};
+  bool trusted_ = false;
+  Lead learned_;         // over LRU, in shadow caches
+  double lru_hits_ = 0;  // in the same requests
+  Lead lru_;             // over the real cache, since LRU last began to lead
+  double fleet_lead_ = 0;
+  uint64_t requests_ = 0;  // since the order has changed
+  uint64_t wait_ = 0;      // requests in LRU order, at least
   uint64_t losses_ = 0;
 };
 }  // namespace terrace

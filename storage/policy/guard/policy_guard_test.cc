@@ -83,6 +83,7 @@ class GuardedCache {
       : cache_(capacity, PolicyKind::learned, false),
         shadows_(&cache_.policy().learning()->learner()) {
     shadows_.resize(capacity);
+    cache_.policy().learning()->trust(false);
   }
   size_t serve(const BlockRequest& request) {
     const size_t found = prefix_hits(cache_, request);
@@ -91,8 +92,7 @@ class GuardedCache {
     for (const uint32_t block : request.blocks) names_.push_back(name_of_block(block));
     const SampledHits hits = shadows_.used(names_, found);
     for (const uint64_t name : names_) shadows_.stored(name, 1);
-    cache_.policy().learning()->trust(
-        guard_.add(hits, Nanos(static_cast<int64_t>(request.time_s * 1e9))));
+    cache_.policy().learning()->trust(guard_.add(hits));
     return found;
   }
   const PolicyGuard& guard() const { return guard_; }
@@ -162,45 +162,58 @@ TEST(PolicyGuard, bounds_the_cost_of_misleading_features) {
   EXPECT_GT(worst_unguarded, 5) << "the trace does not mislead, so this test shows nothing";
 }
 
-/// One request per second of 10 blocks. Of the hits of the first cache, `lost` are no hits of the
-/// second one, in requests of their own.
-bool run_guard(PolicyGuard* guard, Nanos* now, Nanos length, uint32_t SampledHits::*more,
-               uint32_t percent) {
+/// Requests of 10 blocks. In `percent` of them, one cache hits twice as much as the others.
+bool run_guard(PolicyGuard* guard, int requests, uint32_t SampledHits::*more, uint32_t percent) {
   Prng random(3);
-  for (const Nanos end = *now + length; *now < end; *now += seconds(1)) {
+  for (; requests > 0; --requests) {
     SampledHits hits{.asked = 10, .real = 5, .lru = 5, .twice = 5, .learned = 5};
     if (random.chance(percent)) hits.*more += 5;
-    guard->add(hits, *now);
+    guard->add(hits);
   }
   return guard->trusted();
 }
 
+TEST(PolicyGuard, trusts_the_learned_order_only_while_it_leads) {
+  PolicyGuard guard;
+  EXPECT_FALSE(run_guard(&guard, 1000, &SampledHits::learned, 0));
+  EXPECT_TRUE(run_guard(&guard, 20'000, &SampledHits::learned, 20));
+  EXPECT_NEAR(guard.gain(), 0.2, 0.02);
+  EXPECT_FALSE(run_guard(&guard, 20'000, &SampledHits::learned, 0));
+  EXPECT_EQ(guard.losses(), 0U);
+}
+
 TEST(PolicyGuard, distrusts_a_policy_that_is_behind_and_returns_when_it_leads) {
   PolicyGuard guard;
-  Nanos now = seconds(1'000'000);
-  EXPECT_TRUE(run_guard(&guard, &now, seconds(7200), &SampledHits::real, 10));
-  EXPECT_FALSE(run_guard(&guard, &now, seconds(180), &SampledHits::lru, 50));
+  EXPECT_TRUE(run_guard(&guard, 7200, &SampledHits::learned, 20));
+  EXPECT_FALSE(run_guard(&guard, 50, &SampledHits::lru, 50));
   EXPECT_EQ(guard.losses(), 1U);
-  EXPECT_FALSE(run_guard(&guard, &now, seconds(7200), &SampledHits::lru, 10));
-  EXPECT_TRUE(run_guard(&guard, &now, seconds(1200), &SampledHits::learned, 20));
+  EXPECT_TRUE(run_guard(&guard, 600, &SampledHits::learned, 20));
   // It fails again at once, so it must lead for twice as long.
-  EXPECT_FALSE(run_guard(&guard, &now, seconds(180), &SampledHits::lru, 50));
-  EXPECT_FALSE(run_guard(&guard, &now, seconds(900), &SampledHits::learned, 20));
-  EXPECT_TRUE(run_guard(&guard, &now, seconds(400), &SampledHits::learned, 20));
+  EXPECT_FALSE(run_guard(&guard, 50, &SampledHits::lru, 50));
+  EXPECT_FALSE(run_guard(&guard, 900, &SampledHits::learned, 20));
+  EXPECT_TRUE(run_guard(&guard, 400, &SampledHits::learned, 20));
 }
 
 TEST(PolicyGuard, ignores_chance_and_small_samples) {
   Prng random(5);
   PolicyGuard guard;
-  for (int second = 0; second < 50'000; ++second) {  // equal policies that hit different requests
+  for (int request = 0; request < 50'000; ++request) {  // equal orders that hit different requests
     SampledHits hits{.asked = 50};
-    hits.real = random.chance(50) ? 50 : 0;
-    hits.lru = random.chance(50) ? 50 : 0;
-    ASSERT_TRUE(guard.add(hits, seconds(second))) << second;
+    hits.learned = random.chance(50) ? 50 : 0;
+    hits.lru = hits.real = random.chance(50) ? 50 : 0;
+    ASSERT_FALSE(guard.add(hits)) << request;
   }
   PolicyGuard idle;
-  EXPECT_TRUE(idle.add({.asked = 10, .real = 0, .lru = 10}, seconds(0)));
+  EXPECT_FALSE(idle.add({.asked = 10, .learned = 10}));
 }
 
+TEST(PolicyGuard, the_lead_of_the_fleet_helps_an_own_lead_but_does_not_replace_it) {
+  PolicyGuard alone;
+  EXPECT_FALSE(run_guard(&alone, 4, &SampledHits::learned, 100));
+  PolicyGuard guard;
+  guard.set_fleet_lead(1e9);
+  EXPECT_FALSE(run_guard(&guard, 100, &SampledHits::learned, 0));
+  EXPECT_TRUE(run_guard(&guard, 4, &SampledHits::learned, 100));
+}
 }  // namespace
 }  // namespace terrace

@@ -8,7 +8,7 @@
 #include <unordered_map>
 #include <vector>
 
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 
@@ -35,7 +35,7 @@ class ShadowLearned {
   uint32_t next_victim(Nanos time);
 
   ReuseLearner* const learner_;
-  LearnedPolicy policy_;
+  PrefixPolicy policy_;
   std::vector<Item> items_;  // by id
   std::vector<uint32_t> free_ids_;
   std::vector<std::pair<double, uint32_t>> victims_;  // values and ids, the lowest value last

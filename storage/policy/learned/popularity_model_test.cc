@@ -8,7 +8,7 @@
 #include <cmath>
 #include <map>
 
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 
 namespace terrace {
 namespace {
@@ -46,7 +46,7 @@ class PopularityTest : public ::testing::Test {
     return std::exp(sum / static_cast<double>(count));
   }
 
-  LearnedPolicy policy_;
+  PrefixPolicy policy_;
   std::map<uint64_t, uint32_t> ids_;
   Prng random_{1};
   double now_s_ = 0;
@@ -132,7 +132,7 @@ TEST_F(PopularityTest, saved_statistics_have_the_uses_and_only_released_classes)
   EXPECT_EQ(saved->learned->weights.size(), 1376u);
   EXPECT_EQ(saved->learned->gaps.size(), 4000u);
 
-  LearnedPolicy next;
+  PrefixPolicy next;
   ASSERT_TRUE(next.recall(*saved, now()));
   const uint64_t name = 7;
   next.requested({.time_s = now_s_ + 1, .names = {&name, 1}});

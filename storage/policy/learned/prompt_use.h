@@ -5,6 +5,7 @@
 
 #include "base/chunk_key.h"
 #include "base/cold_key.h"
+#include "storage/index/block_name.h"
 
 namespace terrace {
 
@@ -43,16 +44,10 @@ struct PromptUse {
   bool optional = false;  // with `cold`: the request loads few of them, or none
   PartKind kind = PartKind::runs;
   uint64_t first_token = 0;  // of names[0], in a tail or among the checkpoints
+  /// The index id of each name, or kNoEntry. Empty: as far as the learner remembers them.
+  std::span<const uint32_t> objects{};
 };
 
-/// The name of an object in PromptUse::names and ObjectWorth::name. Saved statistics contain it, so
-/// it must not change.
-inline uint64_t block_name(NamespaceId ns, uint64_t key_hash) {
-  return key_hash ^ static_cast<uint64_t>(ns);
-}
-inline uint64_t block_name(NamespaceId ns, const ChunkKey& key) {
-  return block_name(ns, ChunkKeyHash()(key));
-}
 /// The name of a chunk's cold part from that of its hot part, and the reverse.
 inline uint64_t other_part_name(uint64_t name) {
   return name ^ ChunkKeyHash()(cold_key(ChunkKey()));

@@ -254,7 +254,8 @@ ReuseLearner::Facts ReuseLearner::facts_of(const KnownBlock* block, double time_
           block->object,
           block->before,
           block->moved == 1,
-          block->uses};
+          block->uses,
+          block->ended == 1};
 }
 
 Outlook ReuseLearner::outlook(uint64_t name, double time_s) {

@@ -52,6 +52,7 @@ class ReuseLearner {
     uint64_t before = 0;                      // the name of the block before it; 0: none
     bool moved = false;                       // as in KnownBlock
     uint16_t uses = 0;                        // as in KnownBlock
+    bool ended = false;                       // as in KnownBlock
   };
   Facts facts(uint64_t name, double time_s) { return facts_of(known_.find(name), time_s); }
   /// The store has the block as `object`. Its request may come later.

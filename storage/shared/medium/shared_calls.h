@@ -15,8 +15,8 @@
 #include <vector>
 
 #include "base/loop/loop.h"
+#include "base/loop/recent_failure.h"
 #include "base/loop/workers.h"
-#include "base/recent_failure.h"
 #include "base/system/log.h"
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_metrics.h"

@@ -1,5 +1,5 @@
-// Goal: a node whose learned policy does worse than LRU evicts in LRU order, and says so in a
-// metric, in its status and in its report about an object. Method: the test teaches a policy that
+// Goal: a node whose learned policy would do worse than LRU evicts in LRU order, and says so
+// in its status and in its report about an object. Method: the test teaches a policy that
 // short prompts never return and long ones do, and starts a real node with what it learned. There,
 // only short prompts return.
 #include <grpcpp/grpcpp.h>
@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "proto/tiers.grpc.pb.h"
 #include "storage/maintenance/reuse_stats_file.h"
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 #include "tests/e2e/harness.h"
 
 namespace terrace::e2e {
@@ -21,7 +21,7 @@ constexpr uint64_t kPromptBlockBytes = 64 << 10;
 
 /// What a policy has learned from 6 hours with a request per second.
 ReuseStats misleading_stats() {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   Nanos now = seconds(1000);
   uint64_t next_name = 1;
   std::deque<uint64_t> returning;  // the first names of long prompts
@@ -61,22 +61,25 @@ class EvictionOrderTest : public ::testing::Test {
     for (size_t i = 0; i < blocks; ++i) keys.push_back(client_->key(std::to_string(next_key_++)));
     return keys;
   }
-  /// Looks the prompt up, and stores what is missing.
-  void serve(const std::vector<ChunkKey>& keys) {
+  /// Looks the prompt up, and stores what is missing. Returns the hits.
+  size_t serve(const std::vector<ChunkKey>& keys) {
     const auto looked_up = wait(client_->sdk().lookup(client_->ns(), keys, {}));
-    ASSERT_EQ(looked_up.keys.size(), keys.size());
+    EXPECT_EQ(looked_up.keys.size(), keys.size());
     const SectionSpec section{SectionKind::raw, Codec::identity, 0, kPromptBlockBytes};
     const Fragment whole{0, client_->region(), 0, kPromptBlockBytes};
     std::vector<PutItem> items;
     for (size_t i = 0; i < keys.size(); ++i) {
-      if (looked_up.keys[i].code == StatusCode::kOk) continue;
+      if (looked_up.keys.at(i).code == StatusCode::kOk) continue;
       PutItem item;
       item.key = keys[i];
       item.sections = {&section, 1};
       item.fragments = {&whole, 1};
       items.push_back(item);
     }
-    if (!items.empty()) wait(client_->sdk().put(client_->ns(), items, {}));
+    PutOptions options;
+    options.durability = Durability::nvme;  // a slow disk must not cost hits
+    if (!items.empty()) wait(client_->sdk().put(client_->ns(), items, options));
+    return keys.size() - items.size();
   }
   Completion wait(const StatusOr<OpId>& op) {
     EXPECT_TRUE(op.ok()) << op.status().to_string();
@@ -102,20 +105,20 @@ class EvictionOrderTest : public ::testing::Test {
   uint64_t next_key_ = 0;
 };
 
-TEST_F(EvictionOrderTest, a_node_that_was_misled_says_that_it_evicts_in_lru_order) {
+TEST_F(EvictionOrderTest,
+       a_node_that_was_misled_loses_no_hit_and_says_that_it_evicts_in_lru_order) {
   std::deque<std::vector<ChunkKey>> returning;
-  const SystemClock clock;
-  const Nanos give_up = clock.now() + seconds(60);
-  EXPECT_EQ(node_->counter("lru_order"), 0U);
-  while (node_->counter("lru_order") == 0 && clock.now() < give_up) {
+  for (int round = 0; round < 150; ++round) {
     returning.push_back(prompt(kShortPrompt));
     serve(returning.back());
     serve(prompt(kLongPrompt));
-    if (returning.size() < 40) continue;  // 1,280 blocks later; there is room for about 2,000
-    serve(returning.front());
+    if (returning.size() < 30) continue;  // 1,200 blocks later; there is room for about 1,800
+    EXPECT_EQ(serve(returning.front()), kShortPrompt) << round;
     returning.pop_front();
   }
-  EXPECT_EQ(node_->counter("lru_order"), 1U);
+  EXPECT_GT(node_->counter("evictions_nvme"), 0U);
+  EXPECT_EQ(node_->counter("learned_order"), 0U);
+  EXPECT_LT(node_->counter("learned_hits_permille"), 1000U) << "it was not misled";
   const std::vector<ChunkKey> newest = prompt(kShortPrompt);
   serve(newest);
   const proto::ExplainReply said = explain(newest.front());

@@ -165,6 +165,12 @@ class DocumentsTest : public testing::DramStoreTest {
 TEST_F(DocumentsTest, a_popular_document_stays_while_its_neighbours_leave) {
   begin(PolicyKind::learned);
   uint32_t neighbour = 1;
+  // The learned order earns its place with requests that LRU misses.
+  for (uint32_t i = 0; store_->metrics().learned_order.get() == 0; ++i, neighbour += 3) {
+    ASSERT_LT(i, 2000U);
+    ask({i % 40 < 4 ? 0 : neighbour, neighbour + 1, neighbour + 2});
+  }
+  found_ = 0;
   for (uint32_t i = 0; i < 200; ++i, neighbour += 3) {
     DocumentPath request = {neighbour, neighbour + 1, neighbour + 2};
     request.insert(request.begin() + i % 4, 0);
@@ -178,7 +184,7 @@ TEST_F(DocumentsTest, a_popular_document_stays_while_its_neighbours_leave) {
   const uint64_t before = evictions();
   for (uint32_t i = 0; i < 40; ++i, neighbour += 3) ask({neighbour, neighbour + 1, neighbour + 2});
   EXPECT_GT(evictions() - before, store_->tier_use(Tier::dram).objects);
-  EXPECT_EQ(found_, 199 * kChunks);
+  EXPECT_EQ(found_, 200 * kChunks);
   EXPECT_EQ(prefix_of(chunks_of({0})), kChunks);
 }
 
@@ -213,7 +219,7 @@ TEST_F(DocumentsTest, a_knowledge_tree_leaves_from_its_leaves) {
 }
 
 TEST_F(DocumentsTest, shuffled_documents_hit_more_often_than_with_lru) {
-  const std::vector<DocumentPath> requests = zipf_requests(1000, 1000, 4);
+  const std::vector<DocumentPath> requests = zipf_requests(2000, 1000, 4);
   std::map<std::string, double> percent;
   for (const PolicyKind policy : {PolicyKind::lru, PolicyKind::learned}) {
     begin(policy);

@@ -7,7 +7,7 @@
 #include <bit>
 
 #include "base/cold_key.h"
-#include "storage/policy/learned_policy.h"
+#include "storage/policy/prefix_policy.h"
 #include "tests/sim/hbm_fixture.h"
 
 namespace terrace {
@@ -155,7 +155,7 @@ class HotColdTest : public testing::HbmFixture {
 /// The order in which a prompt of three blocks leaves. Part 2i is a hot one, and 2i + 1 its cold
 /// one.
 std::vector<uint32_t> order_of_parts(float cold_importance) {
-  LearnedPolicy policy;
+  PrefixPolicy policy;
   for (const uint32_t id : {0U, 2U, 4U, 1U, 3U, 5U}) {
     const bool cold = id % 2 == 1;
     const uint64_t block = id / 2;

@@ -39,6 +39,18 @@ Json to_json(const proto::NodeStatusReply& status) {
       {"effective_config", status.effective_config()}};
 }
 
+/// Empty for a policy with only one order.
+std::string order_text(const proto::NodeStatusReply& status) {
+  if (counter_of(status, "lru_order") != 0) {
+    return "in LRU order for now, because the learned policy had fewer hits";
+  }
+  const auto permille = static_cast<double>(counter_of(status, "learned_hits_permille"));
+  if (permille == 0) return "";
+  const std::string hits = fixed(permille / 10, 1) + " % of LRU's hits";
+  if (counter_of(status, "learned_order") != 0) return "in the learned order, which has " + hits;
+  return "in LRU order; the learned order would have " + hits;
+}
+
 /// What clients could load, and what they could have loaded from a larger cache.
 std::string hits_text(const proto::NodeStatusReply& status, const std::string& window) {
   const auto blocks = [&](const char* which) {
@@ -64,9 +76,7 @@ void print_text(const proto::NodeStatusReply& status, const std::string& node, b
   facts.add({"hits, 15 min", hits_text(status, "15m")});
   facts.add({"hits, 1 h", hits_text(status, "1h")});
   facts.add({"hits, 1 day", hits_text(status, "1d")});
-  if (counter_of(status, "lru_order") != 0) {
-    facts.add({"eviction", "in LRU order for now, because the learned policy had fewer hits"});
-  }
+  if (const std::string order = order_text(status); !order.empty()) facts.add({"eviction", order});
   Table tiers({"tier", "used", "capacity", "full", "objects"});
   for (const auto& tier : status.tiers()) {
     const double full = tier.capacity_bytes() == 0

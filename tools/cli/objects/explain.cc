@@ -130,7 +130,7 @@ void print_here(const proto::ExplainReply& said) {
                             said.policy() + ")"},
               true);
   if (said.lru_order()) {
-    facts.add({"order", "LRU for now, because the " + said.policy() + " policy had fewer hits"});
+    facts.add({"order", "LRU for now, until the " + said.policy() + " policy leads"});
   }
   if (said.policy() != "lru") {
     facts.add({"expected uses", number(said.uses_per_s()) + " per second"});

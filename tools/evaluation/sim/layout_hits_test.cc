@@ -43,10 +43,10 @@ class Cache {
     std::ranges::transform(objects, names.begin(), [this](uint32_t id) { return name(id); });
     const uint32_t each = runs > 0 ? run_ : 1;
     const size_t lead = runs > 0 ? runs : names.size();
-    policy_->learning()->requested({request.time_s, request.category, request.turn, request.session,
-                                    request.input_tokens, request.output_tokens,
-                                    request.block_tokens * each, std::span(names).first(lead), true,
-                                    static_cast<uint32_t>(hit / each), lead < names.size()});
+    policy_->requested({request.time_s, request.category, request.turn, request.session,
+                        request.input_tokens, request.output_tokens, request.block_tokens * each,
+                        std::span(names).first(lead), true, static_cast<uint32_t>(hit / each),
+                        lead < names.size()});
     if (lead < names.size()) learn_tail(request.time_s, names, lead);
     const Nanos now(static_cast<int64_t>(request.time_s * 1e9));
     for (size_t i = 0; i < objects.size(); ++i) {
@@ -69,7 +69,7 @@ class Cache {
     tail.names = names.subspan(lead);
     tail.places = places;
     tail.whole = true;
-    policy_->learning()->requested(tail);
+    policy_->requested(tail);
   }
   void use(uint32_t id, Nanos now) {
     if (has_[id]) return policy_->used(id, now);

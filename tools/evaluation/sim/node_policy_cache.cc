@@ -23,7 +23,7 @@ void learn_request(const BlockRequest& request, EvictionPolicy* policy) {
   prompt.output_tokens = request.output_tokens;
   prompt.block_tokens = request.block_tokens;
   prompt.names = names;
-  policy->learning()->requested(prompt);
+  policy->requested(prompt);
 }
 
 void NodePolicyCache::begin(const BlockRequest& request, size_t used) {

@@ -6,7 +6,7 @@
 #include <unordered_set>
 
 #include "storage/index/index.h"
-#include "storage/policy/write_budget.h"
+#include "storage/policy/segments.h"
 
 namespace terrace {
 
@@ -61,7 +61,8 @@ class TierSim::Core {
            shards();
   }
   uint32_t id_of(uint64_t block);
-  void store(uint32_t id, const TraceRequest& request, size_t place);
+  void store(uint32_t id, const TraceRequest& request, size_t place,
+             const PromptPosition& position = {});
   void use(uint32_t id);
   bool full(Tier tier) const;
   bool worth_it(uint32_t id, Tier tier);
@@ -126,8 +127,7 @@ size_t TierSim::Core::look_up(const TraceRequest& request, const std::vector<uin
 
 void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<uint32_t>& ids,
                                 size_t hit) {
-  PolicyLearning* const learning = policy_->learning();
-  if (learning == nullptr) return;
+  if (policy_->learning() == nullptr) return;
   std::vector<uint64_t> names;
   names.reserve(ids.size());
   for (const uint32_t id : ids) names.push_back(name_of(id));
@@ -143,13 +143,13 @@ void TierSim::Core::tell_policy(const TraceRequest& request, const std::vector<u
   prompt.whole = options_.shards > 0;
   prompt.usable = prompt.whole ? static_cast<uint32_t>(hit) : 0;
   prompt.has_more_parts = shards() > 1;
-  learning->requested(prompt);
+  policy_->requested(prompt);
   std::vector<uint32_t> places(prompt.has_more_parts ? ids.size() : 0);
   std::iota(places.begin(), places.end(), 0);
   prompt.places = places;
   for (uint32_t shard = 1; shard < shards() && !ids.empty(); ++shard) {
     for (size_t i = 0; i < ids.size(); ++i) names[i] = name_of(ids[i] + shard);
-    learning->requested(prompt);
+    policy_->requested(prompt);
   }
 }
 
@@ -181,15 +181,16 @@ void TierSim::Core::serve_as_node(const TraceRequest& request, const std::vector
   for (const uint32_t first : std::span(ids).first(hit)) {
     for (uint32_t id = first; id < first + shards(); ++id) blocks_[id].pinned_by = 0;
   }
+  PromptUnits& units = policy_->units();
   for (size_t i = hit; i < ids.size(); ++i) {
-    for (uint32_t shard = 0; shard < shards(); ++shard) {
-      const uint32_t id = ids[i] + shard;
-      if (blocks_[id].stored()) continue;
-      store(id, request, i);
-      if (i > 0 && ids[i - 1] != ids[i] && blocks_[id].stored() &&
-          blocks_[ids[i - 1] + shard].stored())
-        policy_->follows(id, ids[i - 1] + shard);
+    const PromptPosition position{UnitKind::run, name_of(ids[i]), i > 0 ? name_of(ids[i - 1]) : 0};
+    const uint32_t unit = units.reserve(position);
+    units.begin_put(unit);
+    for (uint32_t id = ids[i]; id < ids[i] + shards(); ++id) {
+      if (!blocks_[id].stored()) store(id, request, i, position);
     }
+    units.end_put(unit);
+    units.release(unit);
   }
 }
 
@@ -209,8 +210,10 @@ void TierSim::Core::serve_last_to_first(const TraceRequest& request, std::vector
   }
 }
 
-void TierSim::Core::store(uint32_t id, const TraceRequest& request, size_t place) {
+void TierSim::Core::store(uint32_t id, const TraceRequest& request, size_t place,
+                          const PromptPosition& position) {
   ObjectWorth worth;
+  worth.position = position;
   worth.name = name_of(id);
   worth.bytes = block_bytes();
   worth.recompute_s = options_.saving.recompute_s(position_of(place), tokens_of(request, place));
@@ -247,8 +250,8 @@ bool TierSim::Core::worth_it(uint32_t id, Tier tier) {
     if (!policy_->worth(id, tier, price, now_)) return false;
   }
   if (tier != Tier::nvme) return true;
-  if (budget_.limited() && !budget_.admits(policy_->value(id, now_), price, now_)) return false;
-  if (PolicyLearning* const prompts = policy_->learning()) prompts->admitted(id);
+  if (!budget_admits(&budget_, policy_.get(), id, price, now_)) return false;
+  policy_->admit(id);
   return true;
 }
 
@@ -269,13 +272,12 @@ uint32_t TierSim::Core::victim(Tier tier) {
 void TierSim::Core::plan_victims(Tier tier) {
   Victims& victims = victims_[static_cast<size_t>(tier)];
   victims = {};
-  const PolicyLearning* const prompts = policy_->learning();
+  const PromptUnits& units = policy_->units();
   policy_->walk(tier, kList, now_, [&](uint32_t id) {
     if (blocks_[id].pinned_by == counts.requests) return EvictionPolicy::Visit::passed;
     const bool enough = options_.shards == 0
                             ? victims.ids.size() == kVictims
-                            : !victims.ids.empty() && (prompts == nullptr ||
-                                                       !prompts->same_unit(id, victims.ids.back()));
+                            : !victims.ids.empty() && !units.same_unit(id, victims.ids.back());
     if (enough) return EvictionPolicy::Visit::stop;
     victims.ids.push_back(id);
     return EvictionPolicy::Visit::taken;
@@ -315,12 +317,13 @@ void TierSim::Core::drop(Tier tier, uint32_t id) {
     policy_->left(Tier::nvme, id);
     block = {};
   }
-  if (PolicyLearning* const prompts = policy_->learning()) prompts->lost(id);
+  policy_->units().lose(policy_->units().of(id));
   policy_->forgotten(id);
 }
 
 TierSim::TierSim(PolicyKind policy, const TierSimOptions& options)
-    : core_(std::make_unique<Core>(make_policy(policy), options)) {}
+    : core_(std::make_unique<Core>(
+          make_policy(policy, options.nvme_blocks > 0 ? Tier::nvme : Tier::dram), options)) {}
 TierSim::~TierSim() = default;
 
 void TierSim::run(std::span<const TraceRequest> requests) {

@@ -1,19 +1,19 @@
-// Evicts the objects first that save the least recomputation for their bytes. It learns from
-// requests which objects will be used again, and when (learned/reuse_learner.h). The node, its
-// guard and the simulator all run this class.
+// Evicts prompts from their ends, and the end with the lowest value first. The node, its guard and
+// the simulator all run this class.
 // Value = expected uses per second x seconds to recompute x importance / bytes.
 //
-// An object is valued by the last request that asked for it. Engines need not ask: the value of an
-// object that no request asked for follows from its own uses (reuse_model.h), as with ValuePolicy.
+// The kind of the policy says where the expected uses come from:
+// - learned: from the last request that asked for the object (learned/reuse_learner.h). Without
+//   such a request, as with `value`. In LRU order, from the time since its last use.
+// - value: from the object's own uses (reuse_model.h). Similar objects leave in LRU order.
+// - lru: from the time since its last use, and the other factors are 1.
 //
-// A request and the puts of its blocks may arrive in any order. The objects of one block on all
-// ranks have the same value, a little below that of the block before. They are admitted to NVMe
-// together, and leave together (prompt_units.h). Objects that no prefix reaches leave
-// first, and those of a prompt that still grows leave last (growing_prompts.h).
+// Objects in units (prompt_units.h) have the last use of their unit, and leave with it. Other
+// objects only know which one they follow (prefix_tree.h). Objects that no prefix reaches leave
+// first.
 //
-// Only the end of a prefix may leave (prefix_tree.h). The ends of each list are in a heap by value.
-// The value of an object changes with its age, in steps. The policy looks at it again after each.
-// Thread-confined.
+// The ends of each list are in heaps. A learned value changes with the age, in steps. The policy
+// looks at it again after each. Thread-confined.
 #pragma once
 #include <array>
 #include <utility>
@@ -21,40 +21,39 @@
 
 #include "storage/policy/end_lists.h"
 #include "storage/policy/eviction_policy.h"
-#include "storage/policy/growing_prompts.h"
 #include "storage/policy/learned/reuse_learner.h"
+#include "storage/policy/policy_kind.h"
 #include "storage/policy/prefix_tree.h"
+#include "storage/policy/prompt_units.h"
+#include "storage/policy/requested_units.h"
 #include "storage/policy/use_records.h"
 
 namespace terrace {
 
-class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
+class PrefixPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
  public:
-  LearnedPolicy();
+  /// `lowest`: as in make_policy(). `model`: as in UseRecords.
+  explicit PrefixPolicy(PolicyKind kind = PolicyKind::learned, Tier lowest = Tier::dram,
+                        std::unique_ptr<ReuseModel> model = nullptr);
   /// For a shadow cache. It gives values, but has no tiers, requests or history. It reads what the
   /// learner of another policy expects, which outlives it.
-  explicit LearnedPolicy(ReuseLearner* other) : records_(nullptr, 1), learner_(other) {}
+  explicit PrefixPolicy(ReuseLearner* other) : records_(nullptr, 1), learner_(other) {}
 
   PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }
-  void requested(const PromptUse& prompt) override;
   void refused(uint64_t name, Nanos now) override;
-  void lost(uint32_t id) override { units_.lose(id); }
-  void follows_lost(uint32_t id, uint64_t parent) override;
-  void admitted(uint32_t id) override;
-  bool unreachable(uint32_t id) const override { return units_.unreachable(id); }
-  bool same_unit(uint32_t id, uint32_t other) const override;
-  void on_reach(std::function<void(uint32_t, bool)> listener) override {
-    on_reach_ = std::move(listener);
-  }
   void trust(bool learned) override;
   ReuseLearner& learner() override { return *own_learner_; }
 
-  PolicyHistory* history() override { return own_learner_ != nullptr ? this : nullptr; }
+  PolicyHistory* history() override { return this; }
   bool recall(ReuseStats memory, Nanos taken) override;
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override;
-  void recall_over() override { records_.recall_over(); }
+  void recall_over() override;
   std::optional<ReuseStats> remember_step(UseScan* scan) const override;
 
+  void requested(const PromptUse& prompt) override;
+  PromptPosition position_of_put(uint64_t name, const PromptPosition& stated) override {
+    return requested_units_.position_of_put(name, stated);
+  }
   void known(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void forgotten(uint32_t id) override;
   void used(uint32_t id, Nanos now) override;
@@ -65,8 +64,12 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   void left(Tier tier, uint32_t id) override;
   void walk(Tier tier, uint32_t list, Nanos now,
             const std::function<Visit(uint32_t id)>& visit) const override;
-  double value(uint32_t id, Nanos now) const override;
+  double value(uint32_t id, Nanos now) const override { return value_in(lowest_, id, now); }
+  double value_in(Tier tier, uint32_t id, Nanos now) const override;
   bool worth(uint32_t id, Tier tier, double price, Nanos now) const override;
+  std::vector<uint32_t> admit(uint32_t id) override;
+  uint32_t deciding_unit(uint32_t id) const override;
+  PromptUnits& units() override { return units_; }
   PolicyFacts facts(uint32_t id, Nanos now) const override;
   uint64_t size(Tier tier, uint32_t list) const override;
   uint64_t memory_bytes() const override;
@@ -99,27 +102,34 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   struct Flags {
     bool changed : 1 = false;  // the object is in changed_
     bool replaced : 1 = false;
-    bool admitted : 1 = false;  // NVMe has it or needs it
+    bool admitted : 1 = false;  // NVMe has it or needs it; only without a unit
+    bool stated : 1 = false;    // it came with its position, so its row has that too
+    bool recalled : 1 = false;  // the statistics of the last run had it
   };
   static constexpr size_t kOrphans = 4096;
-  static constexpr float kStrandedScore = -2;  // below all others
-  static constexpr float kHeldScore = 1e30F;   // above all others
   const EndLists& lists(Tier tier) const { return lists_[static_cast<size_t>(tier)]; }
+  bool is_shadow() const { return learner_ != own_learner_.get(); }
+  bool is_in_lru_order(Tier tier) const;
+  Nanos time_of_use(Nanos now);
+  Nanos last_use_of(uint32_t id) const;
   double rate(uint32_t id, Nanos now) const;
-  double score_of(Tier tier, uint32_t id) const;
-  void add_to_prompt(const PromptUse& part, Nanos asked);
+  bool is_growing(uint32_t id) const;
+  EndLists::Rank rank_of(Tier tier, uint32_t id) const;
+  void add(uint32_t id, const ObjectWorth& worth);
+  void leave_unit(uint32_t id);
+  void join_new(uint32_t id, const ReuseLearner::Facts& its);
+  void find_objects(const PromptUse& prompt);
+  void note_request(const PromptUse& prompt, size_t index, Nanos asked);
   void inherit_outlook(uint32_t id, uint32_t parent);
-  bool is_admitted(uint32_t id) const { return id < flags_.size() && flags_[id].admitted; }
-  bool completes_admitted(uint32_t id) const;
-  void reach_changed(uint32_t id);
-  void tie_to_run(uint32_t checkpoint, uint32_t run);
+  bool is_admitted(uint32_t id) const;
+  bool is_needed(Tier tier, uint32_t id) const;
+  bool is_implied(uint32_t id) const;
   ReuseLearner::Facts learned_facts(uint32_t id, Nanos now);
-  void remember_more();
   InPrompt in_prompt(uint32_t id) const {
     return id < in_prompt_.size() ? in_prompt_[id] : InPrompt();
   }
   void expect(uint32_t id, const ReuseLearner::Facts& its, bool fetch_due);
-  void link(uint32_t id, uint64_t parent_name);
+  void link(uint32_t id, uint64_t parent_name, uint32_t neighbour = kNoEntry);
   void relink(uint32_t id, uint32_t parent);
   Part part(uint32_t id) const { return id < parts_.size() ? parts_[id] : Part(); }
   std::optional<uint32_t> hot_part_of(uint32_t id) const;
@@ -134,28 +144,22 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   float density_of(uint32_t id) const;
   void change(uint32_t id);
   void change_with_relatives(uint32_t id);
+  void limit_changed();
   void place_changed() const;
   void place(uint32_t id) const;
   void look_again_later(uint32_t id, float score) const;
   void look_again() const;
-  bool walk_ends(Tier tier, uint32_t list, const std::function<Visit(uint32_t id)>& visit,
-                 std::vector<uint32_t>* risen, std::vector<uint32_t>* shown) const;
-  void walk_inner(const EndLists::List& there, const std::function<Visit(uint32_t id)>& visit,
-                  std::vector<uint32_t> shown) const;
 
+  const PolicyKind kind_ = PolicyKind::learned;
+  const Tier lowest_ = Tier::dram;
   UseRecords records_;
   PrefixTree tree_;
   std::unique_ptr<ReuseLearner> own_learner_;
-  ReuseLearner* learner_;             // that one, or another policy's
+  ReuseLearner* learner_;             // that one, or another policy's; null: it does not learn
   ChunkedArray<InPrompt> in_prompt_;  // by id; empty while all are 0
   ChunkedArray<Part> parts_;          // by id; empty until the first cold part
-  std::function<void(uint32_t, bool)> on_reach_;
-  PromptUnits units_{tree_, [this](uint32_t id) { reach_changed(id); }};
-  /// A walk releases the prompts that have stopped growing.
-  mutable GrowingPrompts growing_{
-      &units_,
-      {[this](uint32_t id) { change(id); },
-       [this](uint32_t checkpoint, uint32_t run) { tie_to_run(checkpoint, run); }}};
+  PromptUnits units_{tree_, lowest_, [this](uint32_t id) { change(id); }};
+  RequestedUnits requested_units_{&units_};
   std::vector<uint32_t> ids_;  // of the current request's names
   /// Clients that report whole prompts also copy prefixes, which arrive after their children. For
   /// other clients no orphan waits, because a block with a child is always worth a write to NVMe.
@@ -171,7 +175,9 @@ class LearnedPolicy final : public EvictionPolicy, public PolicyLearning, public
   mutable HeapPlaces due_places_;
   mutable Nanos now_{0};
   mutable size_t looks_ = 0;  // that the policy may take in the next walk
+  Nanos newest_use_ = Nanos::min();
   bool trusted_ = true;
+  bool is_recovering_ = false;      // recall_over() will place all objects
   mutable uint32_t revisited_ = 0;  // the next object of which a walk looks at the value
   mutable bool hurries_ = false;    // not all have a new place since trust()
   mutable uint32_t walks_ = 0;      // in progress: the order must not change

@@ -1,0 +1,161 @@
+"""A restart, a dead drive, a write budget and a burst leave prompts whole. Real nodes get the calls
+of the vLLM connector, and each of eight ranks saves its own shard. A hit needs all shards, and in
+a hybrid model the checkpoint at its end."""
+
+import contextlib
+import time
+
+import pytest
+import terrace
+from support.metrics import scrape
+from support.waiting import until
+from terrace.buffers import Held
+from terrace.local_node import LocalNode
+
+SHARDS, RUN_BLOCKS, BLOCK_TOKENS, BLOCK_BYTES = 8, 2, 128, 14 << 10  # a run takes 256 KiB
+RUNS_MAX = 64
+CHECKPOINT = terrace.Retention(type="checkpoint")
+each_model = pytest.mark.parametrize("hybrid", [False, True], ids=["dense", "hybrid"])
+
+
+def runs(name, count):
+    return [f"{name}/{run}".encode() for run in range(count)]
+
+
+class Engine:
+    def __init__(self, client, hybrid):
+        self.client = client
+        self.memory = Held()
+        memory = bytearray(RUNS_MAX * RUN_BLOCKS * BLOCK_BYTES)
+        self.address, _ = self.memory.address_of(memory, writable=True)
+        self.attention = self.group("attention")
+        self.attention[0].namespace.open_runs(RUN_BLOCKS)
+        self.states = self.group("states") if hybrid else []
+
+    def group(self, name):
+        layers = [terrace.Layer.opaque(BLOCK_BYTES // BLOCK_TOKENS)]
+        model = terrace.Fingerprint("model", tokens_per_chunk=BLOCK_TOKENS, layers=layers)
+        namespace = self.client.namespace(name, model)
+        blocks = RUNS_MAX * RUN_BLOCKS
+        pool = terrace.Pool([terrace.Plane(self.address, BLOCK_BYTES, BLOCK_BYTES, blocks, 0)])
+        return [terrace.Shard(namespace, b"%d" % rank, pool) for rank in range(SHARDS)]
+
+    def found(self, shards, names, counted=False):
+        part = terrace.NamedPart(terrace.Shards(shards), terrace.Names.of(names))
+        answer = self.client.lookup_named([part], counted=counted).wait().check()
+        return [code == terrace.Status.OK for code in answer.codes]
+
+    def hit(self, prompt, counted=False):
+        blocks = [name for run in prompt for name in (run + b"-", run)]
+        hit = [*self.found(self.attention, blocks, counted)[1::2], False].index(False)
+        if self.states:
+            resumes = [True, *self.found(self.states, prompt)]
+            hit = max(end for end in range(hit + 1) if resumes[end])
+        return hit
+
+    def hits(self, prompts):
+        return sum(map(self.hit, prompts)) / sum(map(len, prompts))
+
+    def batches(self, prompt, hit, rank):
+        new = prompt[hit:]
+        yield terrace.NamedBlocks(
+            terrace.Shards([self.attention[rank]]), terrace.Names.of(new), [RUN_BLOCKS] * len(new),
+            range(RUN_BLOCKS * len(new)), parent=prompt[hit - 1] if hit else None,
+        )  # fmt: skip
+        if self.states:
+            shards, names = terrace.Shards([self.states[rank]]), terrace.Names.of(new[-1:])
+            yield terrace.NamedBlocks(shards, names, [0], [0], retention=CHECKPOINT)
+
+    def serve(self, *prompts, **options):
+        """All saves run at once."""
+        hits = [self.hit(prompt, counted=True) for prompt in prompts]
+        saves = [
+            self.client.save_named(list(self.batches(prompt, hit, rank)), **options)
+            for prompt, hit in zip(prompts, hits, strict=True)
+            for rank in range(SHARDS)
+        ]
+        for save in saves:
+            save.wait().check()
+
+
+@contextlib.contextmanager
+def engine_of(node, hybrid):
+    rings = {"load_ring_bytes": 4 << 20, "save_ring_bytes": 32 << 20}
+    with terrace.Client(node.endpoint, device="cpu", deadline=60, **rings) as client:
+        yield Engine(client, hybrid)
+
+
+def node_with_drives(folder, count, mib, *options):
+    drives = ",".join(str(folder / f"drive{drive}") for drive in range(count))
+    return LocalNode(
+        "--dram-bytes", "32MiB", "--data-directory", str(folder / "data"), "--data-file", drives,
+        "--nvme-bytes", f"{mib}MiB", "--checkpoint-write-delay-s", "0", *options,
+    )  # fmt: skip
+
+
+def metric(node, name):
+    return scrape(node.metrics_port).total(f"terrace_storage_{name}")
+
+
+@each_model
+@pytest.mark.parametrize("shared_runs", [0, 2])
+def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, shared_runs):
+    prompts = [runs("system", shared_runs) + runs(talk, 4) for talk in range(64)]
+    with node_with_drives(tmp_path, 8, 64) as node:
+        with engine_of(node, hybrid) as engine:
+            for prompt in [each[:-2] for each in prompts] + prompts:
+                engine.serve(prompt)
+        assert node.stop() == 0
+        (tmp_path / "drive0").unlink()  # it got the first prompt
+        node.start()
+        with engine_of(node, hybrid) as engine:
+            assert 0.8 <= engine.hits(prompts) < 1
+
+
+@each_model
+@pytest.mark.parametrize(
+    ("policy", "end"), [("learned", "stop"), ("learned", "kill"), ("lru", "stop")]
+)
+def test_after_a_restart_the_oldest_prompts_leave_whole(tmp_path, hybrid, policy, end):
+    prompts = [runs(talk, 8) for talk in range(36)]
+    with node_with_drives(tmp_path, 1, 64, "--policy", policy) as node:
+        with engine_of(node, hybrid) as engine:
+            for prompt in prompts[:28]:
+                engine.serve(prompt, durability="nvme")
+        getattr(node, end)()
+        node.start()
+        with engine_of(node, hybrid) as engine:
+            for prompt in prompts[28:]:
+                engine.serve(prompt, durability="nvme")
+            assert engine.hits(prompts[:4]) == 0
+            assert engine.hits(prompts[10:]) == 1
+
+
+@each_model
+def test_a_write_budget_buys_whole_segments(tmp_path, hybrid):
+    prompts = [runs(talk, 37) for talk in range(12)]
+    with node_with_drives(tmp_path, 1, 256, "--nvme-write-budget-gib-per-day", "1") as node:
+        with engine_of(node, hybrid) as engine:
+            for prompt in prompts:
+                engine.serve(prompt)
+        assert metric(node, "nvme_budget_refused_total") > 0
+
+        def is_idle():
+            before = metric(node, "demotions_total")
+            time.sleep(0.5)
+            return metric(node, "demotions_total") == before
+
+        until(is_idle, "the writes have ended")
+        node.restart()
+        with engine_of(node, hybrid) as engine:
+            usable = sum(hit + hybrid for hit in map(engine.hit, prompts) if hit)
+        assert SHARDS * usable == metric(node, "recovered_objects") > 0
+
+
+@pytest.mark.parametrize("count", [1, 4, 16])
+def test_a_burst_of_twice_the_dram_leaves_it_full_of_prefixes(count):
+    fitting = 32  # runs
+    prompts = [runs(talk, 2 * fitting // count) for talk in range(count)]
+    with LocalNode("--dram-bytes", "8MiB") as node, engine_of(node, hybrid=False) as engine:
+        engine.serve(*prompts)
+        assert sum(map(engine.hit, prompts)) >= fitting - 2  # the watermark, and a begun unit

@@ -1,0 +1,55 @@
+// Keeps a second NVMe copy of each prefix that many conversations share, on another device. Without
+// it, one dead device would cost all of these conversations their next hit. Thread-confined.
+#pragma once
+#include <cstdint>
+#include <deque>
+
+#include "base/loop/loop.h"
+#include "storage/catalog/catalog_observer.h"
+
+namespace terrace {
+
+class Index;
+class NvmeTier;
+class ObjectCatalog;
+class PromptUnits;
+class Relocator;
+
+class SpareCopies final : public CatalogObserver {
+ public:
+  /// All outlive the object.
+  struct Parts {
+    Loop* loop;
+    Index* index;
+    const PromptUnits* units;
+    const NvmeTier* nvme;
+    ObjectCatalog* catalog;
+    Relocator* relocator;
+  };
+  explicit SpareCopies(const Parts& parts) : parts_(parts) {}
+  void start();
+  void stop();
+  bool idle() const { return running_ == 0; }
+
+  /// Each new conversation behind a shared prefix asks for the copies that the prefix lacks.
+  void object_added(uint32_t id, const ObjectFacts& facts) override;
+
+ private:
+  struct Wanted {
+    uint32_t id = 0;
+    uint64_t generation = 0;
+  };
+  bool lacks_spare(uint32_t id) const;
+  bool has_room() const;
+  void want(uint32_t unit);
+  void write_next();
+  void switch_from_dead_devices();
+
+  const Parts parts_;
+  std::deque<Wanted> wanted_;  // the objects of one prefix, in its order
+  uint32_t running_ = 0;
+  bool is_started_ = false;
+  Timer writes_{[this] { write_next(); }};
+  Timer checks_{[this] { switch_from_dead_devices(); }};
+};
+}  // namespace terrace

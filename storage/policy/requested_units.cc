@@ -1,0 +1,79 @@
+#include "storage/policy/requested_units.h"
+
+#include <algorithm>
+
+namespace terrace {
+
+void RequestedUnits::join(const PromptUse& part, std::span<const uint32_t> ids) {
+  if (part.places.empty()) return join_first_part(part, ids);
+  if (!part.cold && part.kind != PartKind::other) join_other_part(part, ids);
+}
+
+PromptPosition RequestedUnits::position_of_put(uint64_t name, const PromptPosition& stated) {
+  if (!stated.known()) return missed_at(name);
+  if (stated.kind != UnitKind::block) return stated;
+  // A window or a state where prompts branch is saved as plain blocks, so that nothing replaces it.
+  const PromptPosition missed = missed_at(name);
+  if (missed.kind != UnitKind::checkpoint) return stated;
+  const bool is_inside_run = !units_->has(stated.unit) && units_->has(missed.before);
+  return {UnitKind::checkpoint, ~stated.unit, is_inside_run ? missed.before : stated.unit};
+}
+
+PromptPosition RequestedUnits::missed_at(uint64_t name) const {
+  const std::unique_ptr<Chunk>& chunk = missed_[name % kSets / kSetsPerChunk];
+  if (chunk == nullptr) return {};
+  const Set& set = (*chunk)[name % kSetsPerChunk];
+  const auto found = std::ranges::find(set, name, &Missed::name);
+  return found == set.end() ? PromptPosition() : found->position;
+}
+
+void RequestedUnits::note_missed(uint64_t name, const PromptPosition& position) {
+  std::unique_ptr<Chunk>& chunk = missed_[name % kSets / kSetsPerChunk];
+  if (chunk == nullptr) {
+    chunk = std::make_unique<Chunk>();
+    ++chunks_;
+  }
+  Set& set = (*chunk)[name % kSetsPerChunk];
+  std::shift_right(set.begin(), set.end(), 1);
+  set.front() = {name, position};
+}
+
+/// Returns the position that the object has afterwards.
+PromptPosition RequestedUnits::join_one(uint32_t id, uint64_t name,
+                                        const PromptPosition& position) {
+  if (id == kNoEntry) {
+    note_missed(name, position);
+    return position;
+  }
+  units_->join(id, position, 0);
+  const uint32_t unit = units_->of(id);
+  if (unit == kNoEntry) return position;
+  units_->adopt(unit, position.before);
+  return units_->position(unit);
+}
+
+void RequestedUnits::join_first_part(const PromptUse& part, std::span<const uint32_t> ids) {
+  runs_.clear();
+  if (part.kind != PartKind::runs) return;
+  for (size_t i = 0; i < ids.size(); ++i) {
+    const uint64_t before = runs_.empty() ? 0 : runs_.back().unit;
+    runs_.push_back(join_one(ids[i], part.names[i], {UnitKind::run, part.names[i], before}));
+  }
+}
+
+void RequestedUnits::join_other_part(const PromptUse& part, std::span<const uint32_t> ids) {
+  const bool is_tail = part.kind == PartKind::tail;
+  uint64_t before = 0;
+  for (size_t i = 0; i < ids.size() && part.places[i] < runs_.size(); ++i) {
+    const PromptPosition& run = runs_[part.places[i]];
+    if (part.kind == PartKind::runs) {
+      join_one(ids[i], part.names[i], run);
+      continue;
+    }
+    // Only its own name tells a tail or a checkpoint from those of other prompts behind that run.
+    const UnitKind kind = is_tail ? UnitKind::block : UnitKind::checkpoint;
+    if (i == 0 || !is_tail) before = run.unit;
+    before = join_one(ids[i], part.names[i], {kind, part.names[i], before}).unit;
+  }
+}
+}  // namespace terrace

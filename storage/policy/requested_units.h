@@ -1,0 +1,47 @@
+// Gives units to the objects that a request names, if their puts state none. Such objects are
+// copies, or come from an earlier release or from a client that saves by keys. Thread-confined.
+#pragma once
+#include <array>
+#include <cstdint>
+#include <memory>
+#include <span>
+#include <vector>
+
+#include "storage/policy/learned/prompt_use.h"
+#include "storage/policy/prompt_units.h"
+
+namespace terrace {
+
+class RequestedUnits {
+ public:
+  /// `units` outlives this object.
+  explicit RequestedUnits(PromptUnits* units) : units_(units) {}
+  /// Takes each part of a whole prompt, the first part first. `ids`: the object of each name, or
+  /// kNoEntry.
+  void join(const PromptUse& part, std::span<const uint32_t> ids);
+  /// As in EvictionPolicy.
+  PromptPosition position_of_put(uint64_t name, const PromptPosition& stated);
+  uint64_t memory_bytes() const { return chunks_ * sizeof(Chunk); }
+
+ private:
+  struct Missed {
+    uint64_t name = 0;
+    PromptPosition position;
+  };
+  static constexpr size_t kWays = 4;
+  static constexpr uint32_t kSets = 1 << 16;
+  static constexpr uint32_t kSetsPerChunk = 256;
+  using Set = std::array<Missed, kWays>;  // the newest first
+  using Chunk = std::array<Set, kSetsPerChunk>;
+  void join_first_part(const PromptUse& part, std::span<const uint32_t> ids);
+  void join_other_part(const PromptUse& part, std::span<const uint32_t> ids);
+  PromptPosition join_one(uint32_t id, uint64_t name, const PromptPosition& position);
+  PromptPosition missed_at(uint64_t name) const;
+  void note_missed(uint64_t name, const PromptPosition& position);
+
+  PromptUnits* const units_;
+  std::vector<PromptPosition> runs_;  // of the current request; empty: it joins nothing
+  std::array<std::unique_ptr<Chunk>, kSets / kSetsPerChunk> missed_;  // by name; null until used
+  uint64_t chunks_ = 0;
+};
+}  // namespace terrace
