@@ -234,7 +234,8 @@ void ObjectCatalog::quarantine(uint32_t id, Tier tier) {
                        static_cast<uint32_t>(entry.ns), entry.generation, name_of(tier));
   for (CatalogObserver* const observer : observers_) observer->object_damaged(id);
   const bool in_dram = entry.resident != kNoEntry;
-  const bool other = tier == Tier::dram ? entry.has(IndexEntry::on_nvme) : in_dram;
+  const bool has_spare = has_readable_spare(id) && !entry.has(IndexEntry::persisting);
+  const bool other = tier == Tier::dram ? entry.has(IndexEntry::on_nvme) : in_dram || has_spare;
   log_removal(id, tier, RemovalReason::quarantined, !other);
   if (tier == Tier::dram) {
     if (in_dram) store_.dram_copies.of(entry)->withhold();
@@ -243,6 +244,8 @@ void ObjectCatalog::quarantine(uint32_t id, Tier tier) {
     } else {
       unlink(id, true, nullptr);
     }
+  } else if (has_spare) {
+    fall_back_to_spare(id);
   } else if (in_dram && !entry.has(IndexEntry::persisting)) {
     rewrite_nvme_copy(id);
   } else {
@@ -369,6 +372,8 @@ void ObjectCatalog::replace_nvme_copy(uint32_t id, const NvmeCopy& copy, bool ke
   const uint32_t old_crc = std::exchange(entry.header_crc, copy.header_crc);
   entry.set(IndexEntry::durable);
   relist(id);
+  const SpareCopy* const spare = spare_of(id);
+  if (spare != nullptr && spare->extents[0].device == entry.first_extent.device) retire_spare(id);
   const auto removal = removals_.find(id);
   if (removal != removals_.end() && removal->second.withhold) {
     store_.nvme->withhold(old);  // the object was quarantined meanwhile

@@ -143,6 +143,9 @@ class ObjectCatalog {
   void row_gone(uint32_t id, const Status& result);
   void release_if_unused(uint32_t id);
   void free_replaced_copy(uint32_t id);
+  bool has_readable_spare(uint32_t id) const;
+  void swap_with_spare(uint32_t id);
+  void fall_back_to_spare(uint32_t id);
   void rewrite_nvme_copy(uint32_t id);
   ObjectWorth worth_of(const ObjectFacts& facts) const;
 

@@ -25,19 +25,34 @@ void ObjectCatalog::retire_spare(uint32_t id) {
   replaced_.emplace(id, std::move(spare.mapped().extents));
 }
 
+bool ObjectCatalog::has_readable_spare(uint32_t id) const {
+  const SpareCopy* const spare = spare_of(id);
+  return spare != nullptr && store_.nvme->serves(spare->extents);
+}
+
+void ObjectCatalog::swap_with_spare(uint32_t id) {
+  SpareCopy& spare = spares_.at(id);
+  const std::span<const Extent> extents = index_.extents(id);
+  SpareCopy first{{extents.begin(), extents.end()}, index_[id].header_crc};
+  index_.set_extents(id, spare.extents);
+  index_[id].header_crc = spare.header_crc;
+  spare = std::move(first);
+  store_.nvme->hold(spare.extents, true);
+  update_hold(id);
+  relist(id);
+}
+
+/// The first copy is damaged. Its space is withheld, so the row may go on naming it.
+void ObjectCatalog::fall_back_to_spare(uint32_t id) {
+  swap_with_spare(id);
+  retire_spare(id);
+  withhold_replaced_copy(id);
+}
+
 void ObjectCatalog::switch_to_spares() {
-  for (auto& [id, spare] : spares_) {
-    IndexEntry& entry = index_[id];
-    if (entry.pins > 0 || entry.has(IndexEntry::unlinked)) continue;
-    const std::span<const Extent> extents = index_.extents(id);
-    if (store_.nvme->serves(extents) || !store_.nvme->serves(spare.extents)) continue;
-    SpareCopy dead{{extents.begin(), extents.end()}, entry.header_crc};
-    index_.set_extents(id, spare.extents);
-    entry.header_crc = spare.header_crc;
-    spare = std::move(dead);
-    store_.nvme->hold(spare.extents, true);
-    update_hold(id);
-    relist(id);
+  for (const auto& [id, spare] : spares_) {
+    if (index_[id].pins > 0 || index_[id].has(IndexEntry::unlinked)) continue;
+    if (!store_.nvme->serves(index_.extents(id)) && has_readable_spare(id)) swap_with_spare(id);
   }
 }
 }  // namespace terrace

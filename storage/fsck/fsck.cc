@@ -209,6 +209,8 @@ Status Fsck::check_object(Found* found, uint64_t** count) {
 }
 
 void Fsck::check_row(const MetadataRow& row) {
+  const bool has_spare = row.spare && disks_.of(row.spare->extents) != nullptr;
+  if (has_spare && disks_.of(row.extents) == nullptr) return check_row(row_of_spare(row));
   if (disks_.missing(row.extents)) {
     ++report_.rows_missing_device;
     return;

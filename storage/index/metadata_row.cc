@@ -119,6 +119,14 @@ Status decode_hints(std::string_view bytes, uint8_t version, MetadataRow* row) {
 }
 }  // namespace
 
+MetadataRow row_of_spare(MetadataRow row) {
+  row.extents = std::move(row.spare->extents);
+  row.extents_complete = true;
+  row.header_crc = row.spare->header_crc;
+  row.spare.reset();
+  return row;
+}
+
 std::string row_key(NamespaceId ns, const ChunkKey& key) {
   std::string out;
   out.reserve(kRowKeyBytes);

@@ -52,6 +52,8 @@ struct MetadataRow {
   std::optional<SpareCopy> spare;
   bool operator==(const MetadataRow&) const = default;
 };
+/// The row as if its spare copy, which must exist, were the only one.
+MetadataRow row_of_spare(MetadataRow row);
 inline constexpr size_t kRowKeyBytes = 36;
 inline constexpr size_t kRowExtentsMax = 10;
 /// The key of a row: namespace as u32be ‖ digest.

@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/system/log.h"
+#include "storage/catalog/object_catalog.h"
 #include "storage/hbm/hbm_tier.h"
 #include "storage/index/row_queue.h"
 #include "storage/maintenance/index_pass.h"
@@ -141,13 +142,21 @@ Status StoreAdmin::undrain_device(uint16_t device) {
 }
 
 bool StoreAdmin::empty_step(EmptyPass* pass) {
+  const auto has_spare_there = [this, pass](uint32_t id) {
+    const SpareCopy* const spare = store_.catalog->spare_of(id);
+    return spare != nullptr && spare->extents[0].device == pass->device_index;
+  };
   return step_through_objects(
       store_, pass, EmptyPass::kRunningMax,
-      [this, pass](uint32_t id) {
+      [this, pass, has_spare_there](uint32_t id) {
+        if (has_spare_there(id)) return true;
         const IndexEntry& entry = store_.index[id];
         return entry.has(IndexEntry::on_nvme) && entry.first_extent.device == pass->device_index;
       },
-      [this](uint32_t id, Then then) { store_.relocator->relocate(id, std::move(then)); });
+      [this, has_spare_there](uint32_t id, Then then) {
+        if (has_spare_there(id)) return store_.relocator->drop_spare(id, std::move(then));
+        store_.relocator->relocate(id, std::move(then));
+      });
 }
 
 Status StoreAdmin::trim(std::shared_ptr<TrimPass> pass) {

@@ -95,11 +95,23 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
   return plan_eviction(candidates, ~uint64_t{0});
 }
 
+/// Whether the object's unit has objects of another namespace.
+bool Evictor::spans_namespaces(uint32_t id) const {
+  const PromptUnits& units = store_.policy->units();
+  if (units.of(id) == kNoEntry) return false;
+  for (uint32_t other = units.first(units.of(id)); other != kNoEntry; other = units.next(other)) {
+    if (store_.index[other].ns != store_.index[id].ns) return true;
+  }
+  return false;
+}
+
 /// Removes the last copy on this node.
-void Evictor::evict(uint32_t id, std::function<void(Status)> gone) {
+void Evictor::evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone) {
   const IndexEntry& entry = store_.index[id];
   PromptUnits& units = store_.policy->units();
-  if (!store_.shared->has(entry.ns, entry.key)) units.lose(units.of(id));
+  // Two deployments of a model share their units, and the quota of one must not harm the other.
+  const bool has_other_users = reason == RemovalReason::quota && spans_namespaces(id);
+  if (!has_other_users && !store_.shared->has(entry.ns, entry.key)) units.lose(units.of(id));
   store_.catalog->evict(id, std::move(gone));
 }
 
@@ -131,7 +143,7 @@ void Evictor::carry_out_in_dram(const EvictPlan& victims) {
            store_.admission->admits(id, nvme_price))) {
         store_.metrics.evictions_undemoted.add();
       }
-      evict(id, nullptr);
+      evict(id, RemovalReason::evicted, nullptr);
     }
   }
   for (uint32_t id : victims.demote) store_.write_back->write_back(id, true);
@@ -207,7 +219,7 @@ void Evictor::drop_from_node(uint32_t id, RemovalReason reason, double price,
     drop_from_nvme(id, reason, price, std::move(gone));
   } else {
     count_from_dram(id, reason, price);
-    evict(id, std::move(gone));
+    evict(id, reason, std::move(gone));
   }
 }
 
@@ -232,7 +244,7 @@ uint64_t Evictor::drop_from_nvme(uint32_t id, RemovalReason reason, double price
   store_.metrics.evicted_bytes[kNvme].add(bytes);
   leaving_nvme_.bytes += bytes;
   ++leaving_nvme_.rows;
-  evict(id, [this, bytes, gone = std::move(gone)](const Status& result) {
+  evict(id, reason, [this, bytes, gone = std::move(gone)](const Status& result) {
     leaving_nvme_.bytes -= bytes;
     --leaving_nvme_.rows;
     store_.space_changed();

@@ -73,7 +73,8 @@ class Evictor final : public CatalogObserver {
   /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
                  Unwritten unwritten = Unwritten::drop) const;
-  void evict(uint32_t id, std::function<void(Status)> gone);
+  bool spans_namespaces(uint32_t id) const;
+  void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
   void carry_out_in_dram(const EvictPlan& victims);
   /// Counts and logs that an object leaves DRAM.

@@ -15,8 +15,9 @@
 
 namespace terrace {
 namespace {
-constexpr uint64_t kBurstShare = 8;  // bursts keep at most an eighth of a tier free
-constexpr size_t kBatchWrites = 8;   // that wait for space, and share one eviction
+constexpr uint64_t kBurstShare = 8;              // bursts keep at most an eighth of a tier free
+constexpr size_t kBatchWrites = 8;               // that wait for space, and share one eviction
+constexpr uint64_t kSegmentBytesMin = 4 * kMiB;  // so that small objects find room for batches
 constexpr Nanos kBurstMemory = seconds(10);
 }  // namespace
 
@@ -182,7 +183,8 @@ bool Reclaimer::step_nvme() {
     const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kBatchWrites),
                                         store_.nvme->capacity_bytes() / kBurstShare);
     // The rest of the segment will come to the same device.
-    const uint64_t for_segment = device ? mark / store_.metrics.device_count.get() : 0;
+    const uint64_t share = mark / store_.metrics.device_count.get();
+    const uint64_t for_segment = device ? std::max(share, std::min(mark, kSegmentBytesMin)) : 0;
     need = std::max({need, nvme_goal_, for_batch, for_segment});
   }
   if (leaving.rows >= kRowsMax) return false;

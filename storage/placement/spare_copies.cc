@@ -30,8 +30,7 @@ bool SpareCopies::lacks_spare(uint32_t id) const {
   if (!entry.has(IndexEntry::on_nvme) || !parts_.nvme->serves({&entry.first_extent, 1}))
     return false;
   const SpareCopy* const spare = parts_.catalog->spare_of(id);
-  return spare == nullptr || spare->extents[0].device == entry.first_extent.device ||
-         !parts_.nvme->serves(spare->extents);
+  return spare == nullptr || !parts_.nvme->serves(spare->extents);
 }
 
 bool SpareCopies::has_room() const {

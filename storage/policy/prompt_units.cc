@@ -13,6 +13,7 @@ constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for ea
 constexpr uint32_t kBranchesOfShared = 4;
 constexpr size_t kUnitsBehindGapMax = 4096;  // that one loss marks
 constexpr size_t kLossesRemembered = 1024;
+constexpr Nanos kOneRequest = seconds(60);  // from its lookup to its load
 constexpr uint64_t kNameSpread = 0x9E3779B97F4A7C15;
 }  // namespace
 
@@ -117,6 +118,11 @@ void PromptUnits::set_parent(uint32_t unit, uint32_t parent) {
   its.next_sibling = std::exchange(before.first_child, unit);
   if (its.next_sibling != kNoEntry) units_[its.next_sibling].previous_sibling = unit;
   its.segment.continues = before.segment.is_open || is_checkpoint(unit);
+  its.is_hybrid = its.is_hybrid || before.is_hybrid || is_checkpoint(unit);
+  for (uint32_t run = parent; its.is_hybrid && run != kNoEntry && !units_[run].is_hybrid;
+       run = units_[run].parent) {
+    units_[run].is_hybrid = true;
+  }
   change(parent);
   set_unreachable_from(unit, is_behind_gap(unit));
   free_if_unused(former);
@@ -225,8 +231,7 @@ uint32_t PromptUnits::reserve(const PromptPosition& position) {
   }
   ++its.reserved;
   revive_prefix(unit);
-  // A late rank of the same request does not bring back the shards that the unit has lost.
-  if (!is_same_request && !is_behind_gap(unit)) set_unreachable_from(unit, false);
+  reconnect(unit);
   return unit;
 }
 
@@ -341,7 +346,6 @@ void PromptUnits::use(uint32_t unit, Nanos time) {
   note_time(unit, time);
   SegmentState& state = segment(unit);
   state.is_open = false;
-  state.grows = false;
   if (state.admission == Admission::refused) state.admission = Admission::undecided;
   set_unreachable(unit, false);
 }
@@ -389,6 +393,10 @@ bool PromptUnits::leads_nowhere(uint32_t unit) const {
   return child == kNoEntry;
 }
 
+void PromptUnits::reconnect(uint32_t unit) {
+  if (!is_behind_gap(unit)) set_unreachable_from(unit, false);
+}
+
 /// The runs before a put may have been unreachable only because no checkpoint followed them.
 void PromptUnits::revive_prefix(uint32_t unit) {
   uint32_t first = unit;
@@ -416,10 +424,10 @@ void PromptUnits::lose(uint32_t unit) {
   units_[unit].lacks_checkpoint = false;
   if (units_[unit].unreachable) return;
   set_unreachable_from(unit, true);
-  if (!is_checkpoint(unit)) return;
+  if (!units_[unit].is_hybrid) return;
   // A model with windows or states cannot use the runs behind its last checkpoint.
   for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
-    if (last_use(run) > last_use(unit)) break;  // that request will save another one
+    if (last_use(run) > last_use(unit) + kOneRequest) break;  // later requests had a use for it
     if (units_[run].unreachable) break;
     set_unreachable(run, true);
     units_[run].lacks_checkpoint = true;

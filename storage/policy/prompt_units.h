@@ -86,6 +86,8 @@ class PromptUnits {
   void adopt(uint32_t unit, uint64_t before);
   /// The node has evicted or refused an object of the unit. Accepts kNoEntry.
   void lose(uint32_t unit);
+  /// Makes the unit and those behind it reachable, if its parent is.
+  void reconnect(uint32_t unit);
   /// A request has used the unit, so a prefix reaches it, and its segment is complete.
   void use(uint32_t unit, Nanos time);
   /// Sets SegmentState::grows, unless the unit has a child.
@@ -133,6 +135,7 @@ class PromptUnits {
     std::array<uint16_t, kLocalTiers> copies{};
     UnitKind kind = UnitKind::none;  // none: only a child has named it
     bool unreachable : 1 = false;
+    bool is_hybrid : 1 = false;         // a checkpoint has followed it, or a unit of its prompt
     bool lacks_checkpoint : 1 = false;  // the only reason why it is unreachable
     bool is_remembered : 1 = false;     // it is in lost_
     SegmentState segment;

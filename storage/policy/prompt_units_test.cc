@@ -152,7 +152,6 @@ TEST_P(StatedPromptTest, a_filled_gap_connects_both_sides_again) {
   evict(2);
   EXPECT_TRUE(units().unreachable(4 * kShards));
   EXPECT_EQ(order(), (Names{3, 4, 10, 1}));
-  policy_->used(kShards, now_);
   put(2, 2, 1);
   EXPECT_EQ(order(), (Names{10, 4, 3, 2, 1}));
 }

@@ -106,11 +106,7 @@ Status NvmeRecovery::check_shape(const MetadataRow& row) const {
 void NvmeRecovery::choose_copy(MetadataRow* row) const {
   if (!row->spare) return;
   if (!store_.nvme->serves(row->spare->extents)) return row->spare.reset();
-  if (store_.nvme->serves(row->extents)) return;
-  row->extents = std::move(row->spare->extents);
-  row->extents_complete = true;
-  row->header_crc = row->spare->header_crc;
-  row->spare.reset();
+  if (!store_.nvme->serves(row->extents)) *row = row_of_spare(*row);
 }
 
 /// Each row goes to random places in memory. In a batch, their cache misses overlap.

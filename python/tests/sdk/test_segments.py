@@ -3,12 +3,14 @@ of the vLLM connector, and each of eight ranks saves its own shard. A hit needs 
 a hybrid model the checkpoint at its end."""
 
 import contextlib
+import subprocess
 import time
 
 import pytest
 import terrace
 from support.metrics import scrape
 from support.waiting import until
+from terrace import programs
 from terrace.buffers import Held
 from terrace.local_node import LocalNode
 
@@ -23,12 +25,12 @@ def runs(name, count):
 
 
 class Engine:
-    def __init__(self, client, hybrid):
+    def __init__(self, client, hybrid, name="attention"):
         self.client = client
         self.memory = Held()
         memory = bytearray(RUNS_MAX * RUN_BLOCKS * BLOCK_BYTES)
         self.address, _ = self.memory.address_of(memory, writable=True)
-        self.attention = self.group("attention")
+        self.attention = self.group(name)
         self.attention[0].namespace.open_runs(RUN_BLOCKS)
         self.states = self.group("states") if hybrid else []
 
@@ -150,6 +152,52 @@ def test_a_write_budget_buys_whole_segments(tmp_path, hybrid):
         with engine_of(node, hybrid) as engine:
             usable = sum(hit + hybrid for hit in map(engine.hit, prompts) if hit)
         assert SHARDS * usable == metric(node, "recovered_objects") > 0
+
+
+def share_a_prefix(node):
+    with engine_of(node, hybrid=False) as engine:
+        for talk in range(12):
+            engine.serve(runs("system", 2) + runs(talk, 1), durability="nvme")
+    until(lambda: metric(node, "spare_bytes") == 512 << 10, "the prefix has spare copies")
+
+
+def cli(*words):
+    subprocess.run([programs.path_of("terrace"), *map(str, words)], check=True)
+
+
+@pytest.mark.parametrize("drive", [0, 1])
+def test_an_emptied_drive_keeps_no_spare_copy(tmp_path, drive):
+    with node_with_drives(tmp_path, 2, 64) as node:
+        share_a_prefix(node)
+        cli("--node", node.endpoint, "tier", "drain", "nvme", "--device", drive, "--empty")
+        assert metric(node, "spare_bytes") == 0
+        assert metric(node, 'used_bytes{tier="nvme"}') == (2 + 12) * (256 << 10)
+
+
+@pytest.mark.parametrize("drive", [0, 1])
+def test_fsck_accepts_a_store_that_lives_on_its_spare_copies(tmp_path, drive):
+    with node_with_drives(tmp_path, 2, 64) as node:
+        share_a_prefix(node)
+    (tmp_path / f"drive{drive}").unlink()
+    with (
+        node_with_drives(tmp_path, 2, 64, "--forget-missing-devices=true") as node,
+        engine_of(node, hybrid=False) as engine,
+    ):
+        assert engine.hit(runs("system", 2)) == 2
+    cli("fsck", tmp_path / "data", "--data-file", f"{tmp_path}/drive0,{tmp_path}/drive1")
+
+
+def test_the_quota_of_one_deployment_leaves_the_prompts_of_another_reachable():
+    with (
+        LocalNode("--dram-bytes", "32MiB", "--namespace-bytes-max", "4MiB") as node,
+        engine_of(node, hybrid=False) as first,
+    ):
+        second = Engine(first.client, hybrid=False, name="second")
+        for engine in (first, second):
+            engine.serve(runs("both", 7))
+        first.serve(runs("first", 15))
+        assert first.hit(runs("both", 7)) < second.hit(runs("both", 7))
+        assert metric(node, "unreachable_bytes") == 0
 
 
 @pytest.mark.parametrize("count", [1, 4, 16])

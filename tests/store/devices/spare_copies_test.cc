@@ -56,6 +56,16 @@ TEST_P(SpareCopiesTest, the_prefix_survives_a_device_that_dies_in_use) {
   EXPECT_TRUE(has_prefix());
 }
 
+TEST_P(SpareCopiesTest, a_damaged_copy_costs_one_read) {
+  ASSERT_TRUE(world_.start().ok());
+  const TestObject object(1);
+  world_.device_at(world_.places().at(object.key))
+      .fail(0, error(StatusCode::kDataLoss, "bad block"), false);
+  EXPECT_FALSE(world_.driver->get(object).ok());
+  EXPECT_EQ(world_.store->metrics().quarantined_objects.get(), 1U);
+  EXPECT_TRUE(has_prefix());
+}
+
 TEST_P(SpareCopiesTest, an_erase_frees_both_copies) {
   ASSERT_TRUE(world_.start().ok());
   EXPECT_GT(spare_bytes(), 0U);
