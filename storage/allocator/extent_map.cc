@@ -107,9 +107,9 @@ uint32_t rest_blocks(uint64_t rest_bytes, uint64_t waste_divisor) {
   constexpr uint64_t kBlock = ExtentMap::kBlockBytes;
   for (uint32_t k = kTopClass; k > 0; --k) {
     const uint64_t step = kBlock << k;
-    const uint64_t rounded = (rest_bytes + step - 1) / step * step;
+    const uint64_t rounded = (rest_bytes + step - 1) & ~(step - 1);
     const uint64_t waste = rounded - rest_bytes;
-    if (waste <= rest_bytes / waste_divisor || waste < kBlock) {
+    if (waste * waste_divisor <= rest_bytes || waste < kBlock) {
       return static_cast<uint32_t>(rounded / kBlock);
     }
   }

@@ -96,6 +96,14 @@ class NvmeMap {
     }
     return out;
   }
+  /// The same wherever there is room. Empty unless all fit.
+  NvmeSpaces allocate_each(std::span<const uint64_t> sizes) {
+    NvmeSpaces out;
+    for (const uint64_t bytes : sizes) {
+      if (out.emplace_back(allocate(bytes)) == nullptr) return {};
+    }
+    return out;
+  }
   /// As ExtentMap::claim.
   Status claim(std::span<const Extent> extents, uint64_t bytes) {
     TERRACE_RETURN_IF_ERROR(map_.claim(extents, bytes));

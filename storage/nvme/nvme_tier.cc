@@ -1,6 +1,7 @@
 #include "storage/nvme/nvme_tier.h"
 
 #include <algorithm>
+#include <numeric>
 #include <string>
 #include <utility>
 
@@ -169,9 +170,11 @@ std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {
 
 NvmeSpaces NvmeTier::allocate_together(std::span<const uint64_t> sizes,
                                        std::optional<uint16_t> device) {
-  for (Unit* const unit : choose(kMiB, {})) {
+  for (Unit* const unit : choose(std::reduce(sizes.begin(), sizes.end()), {})) {
     if (device && unit->given.device_index != device) continue;
     auto spaces = unit->map->allocate_together(sizes);
+    // Eviction by units leaves small holes. The objects still share their job and their flush.
+    if (spaces.empty()) spaces = unit->map->allocate_each(sizes);
     if (!spaces.empty()) return spaces;
   }
   return {};

@@ -48,7 +48,7 @@ class NvmeTier {
   /// The device with the most free space and the shortest queue; nullopt: none accepts objects.
   std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
   bool has_several_devices() const { return units_.size() > 1; }
-  /// Contiguous space for several objects, as NvmeMap::allocate_together. Empty if there is none.
+  /// Space for several objects on one device, contiguous if possible. Empty if there is none.
   /// `device`: only there.
   NvmeSpaces allocate_together(std::span<const uint64_t> sizes, std::optional<uint16_t> device);
   /// For recovery. As ExtentMap::claim; all extents must be on one device. Extents on a missing

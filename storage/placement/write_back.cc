@@ -217,7 +217,7 @@ void WriteBack::put_durable_row(uint32_t id, Then then) {
 // a flush and a turn of the metadata thread. A device writes 1 MiB in about the time of a few such
 // writes.
 
-/// Objects that are stored next to each other on one device.
+/// Objects that are stored on one device, if possible next to each other.
 struct WriteBack::Batch {
   struct One {
     uint32_t id = 0;
@@ -287,7 +287,7 @@ bool WriteBack::start_batch(size_t count) {
   return true;
 }
 
-/// Copies the objects into one buffer, next to each other as on the device.
+/// Copies the objects into one buffer, each with the size of its space.
 void WriteBack::gather(Batch* batch) {
   if (batch_memory_.empty()) {
     batch->memory = std::make_shared<SectorMemory>(kBatchBytes);
@@ -295,13 +295,12 @@ void WriteBack::gather(Batch* batch) {
     batch->memory = std::move(batch_memory_.back());
     batch_memory_.pop_back();
   }
-  const uint64_t begin = batch->objects[0].space->extents()[0].offset();
+  std::byte* at = batch->memory->span().data();
   std::vector<iovec> data;
   for (Batch::One& one : batch->objects) {
     const ArenaSpace& source = *store_.dram_copy(one.id);
     const uint64_t header_bytes = uint64_t{store_.index[one.id].header_blocks} * kSectorBytes;
     one.header.extents = one.space->extents();
-    std::byte* at = batch->memory->span().data() + (one.space->extents()[0].offset() - begin);
     encode(one.header, {at, header_bytes});
     one.header_crc = header_crc_of({at, header_bytes});
     at += header_bytes;
@@ -312,7 +311,9 @@ void WriteBack::gather(Batch* batch) {
       at += run.iov_len;
     }
     // The buffer still has the bytes of an earlier batch.
-    std::memset(at, 0, one.space->extents()[0].bytes() - source.bytes());
+    const uint64_t padding = NvmeMap::bytes_of(one.header.extents) - source.bytes();
+    std::memset(at, 0, padding);
+    at += padding;
   }
 }
 
@@ -320,13 +321,21 @@ void WriteBack::write_batch(const std::shared_ptr<Batch>& batch) {
   ++running_;
   for (const Batch::One& one : batch->objects) begin(one.id);
   gather(batch.get());
-  const Extent& first = batch->objects.front().space->extents()[0];
-  const Extent& last = batch->objects.back().space->extents()[0];
+  std::vector<Extent> runs;
+  for (const Batch::One& one : batch->objects) {
+    for (const Extent& extent : one.space->extents()) {
+      if (!runs.empty() && runs.back().offset() + runs.back().bytes() == extent.offset()) {
+        runs.back().blocks += extent.blocks;
+      } else {
+        runs.push_back(extent);
+      }
+    }
+  }
   TransferSpec transfer;
   transfer.kind = IoKind::write;
   transfer.priority = IoPriority::background;
-  const uint64_t bytes = last.offset() + last.bytes() - first.offset();
-  transfer.pieces = {{first.offset(), batch->memory->span().first(bytes), first.device}};
+  const iovec memory{batch->memory->span().data(), NvmeMap::bytes_of(runs)};
+  add_pieces(runs, 0, {&memory, 1}, &transfer.pieces);
   transfer.holds = {batch->memory};
   for (const Batch::One& one : batch->objects) transfer.holds.push_back(one.space);
   transfer.done = [this, batch](const Status& result) {

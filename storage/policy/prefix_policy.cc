@@ -129,6 +129,8 @@ void PrefixPolicy::trust(bool learned) {
 }
 
 bool PrefixPolicy::is_growing(uint32_t id) const {
+  // Engines also ask for sequences of documents that they never store.
+  if (PopularityModel::rates(records_[id].outlook)) return false;
   const uint32_t unit = units_.of(id);
   return unit != kNoEntry && units_.segment(unit).grows && now_ - last_use_of(id) < kSilence;
 }
@@ -497,7 +499,8 @@ bool PrefixPolicy::worth(uint32_t id, Tier tier, double price, Nanos now) const 
   if (is_in_lru_order(tier)) return !replaced(id);
   // On NVMe a child that is only in DRAM does not count, because it may not be worth a write.
   const bool prices_write = tier == Tier::nvme && kind_ == PolicyKind::learned;
-  if (tier == Tier::nvme && is_admitted(id)) return true;
+  const bool follows_admission = prices_write || deciding_unit(id) != kNoEntry;
+  if (tier == Tier::nvme && follows_admission && is_admitted(id)) return true;
   if (!prices_write && is_needed(tier, id)) return true;
   return value_in(tier, id, now) > price * (prices_write ? kWriteWorth : 1);
 }

@@ -1,7 +1,6 @@
 #include "storage/policy/victim_walk.h"
 
 #include <algorithm>
-#include <cmath>
 #include <tuple>
 #include <utility>
 
@@ -12,6 +11,23 @@ constexpr size_t kRisenMax = 1024;    // objects in one walk
 constexpr uint32_t kRestStep = 4096;  // needed objects that are sorted together
 }  // namespace
 
+const EndLists::End* VictimWalk::Cursor::next() {
+  const ScoreHeap<EndLists::End>& ends = heap_->ends;
+  if (ends.size() == 0) return nullptr;
+  if (!at_) return &ends[at_.emplace(0)];
+  const auto is_later = [&ends](uint32_t a, uint32_t b) { return ends[b] < ends[a]; };
+  for (const uint32_t below : {2 * *at_ + 1, 2 * *at_ + 2}) {
+    if (below >= ends.size()) break;
+    frontier_.push_back(below);
+    std::ranges::push_heap(frontier_, is_later);
+  }
+  if (frontier_.empty()) return nullptr;
+  std::ranges::pop_heap(frontier_, is_later);
+  at_ = frontier_.back();
+  frontier_.pop_back();
+  return &ends[*at_];
+}
+
 bool VictimWalk::Next::operator<(const Next& other) const {
   return std::tie(value, end.last_use, end.id) >
          std::tie(other.value, other.end.last_use, other.end.id);
@@ -21,23 +37,24 @@ VictimWalk::VictimWalk(Parts parts, Tier tier, uint32_t list)
     : parts_(std::move(parts)), tier_(tier), list_(list), planned_(parts_.tree, tier, list) {}
 
 void VictimWalk::run(const Visitor& visit) {
-  for (const EndLists::Heap& heap : parts_.lists.find(list_)->heaps) push_from(heap, 0);
+  for (const EndLists::Heap& heap : parts_.lists.find(list_)->heaps) cursors_.emplace_back(&heap);
+  for (Cursor& cursor : cursors_) push_from(&cursor);
   if (tier_ == parts_.units.lowest_tier()) {
     for (const uint32_t unit : parts_.units.ends_before_puts()) passed_units_.insert(unit);
   }
   if (visit_ends(visit)) visit_inner(visit);
 }
 
-void VictimWalk::push_from(const EndLists::Heap& heap, uint32_t at) {
-  if (at >= heap.ends.size()) return;
-  const EndLists::End& end = heap.ends[at];
-  double value = end.score;
-  if (heap.number != EndLists::kByScore) {
-    // An outdated place must not hide the ends below it.
-    const EndLists::Rank rank = parts_.rank_of(end.id);
-    if (rank.heap == heap.number && rank.end.last_use == end.last_use) value = rank.value;
+void VictimWalk::push_from(Cursor* cursor) {
+  const EndLists::End* const end = cursor->next();
+  if (end == nullptr) return;
+  double value = end->score;
+  if (cursor->number() != EndLists::kByScore) {
+    // An outdated place must not hide the ends behind it.
+    const EndLists::Rank rank = parts_.rank_of(end->id);
+    if (rank.heap == cursor->number() && rank.end.last_use == end->last_use) value = rank.value;
   }
-  next_.push({value, end, &heap, at});
+  next_.push({value, *end, cursor});
 }
 
 VictimWalk::Next VictimWalk::current(uint32_t id) const {
@@ -61,14 +78,12 @@ bool VictimWalk::visit_ends(const Visitor& visit) {
     next_.pop();
     const uint32_t unit = parts_.units.of(its.end.id);
     const bool is_done = taken_units_.contains(unit) || passed_units_.contains(unit);
-    if (!is_done && (its.heap == nullptr || !has_risen(its))) {
+    if (!is_done && (its.cursor == nullptr || !has_risen(its))) {
       const bool goes_on = unit == kNoEntry ? visit_object(its.end.id, visit) != Visit::stop
                                             : visit_unit(unit, visit);
       if (!goes_on) return false;
     }
-    if (its.heap == nullptr) continue;
-    push_from(*its.heap, 2 * its.at + 1);
-    push_from(*its.heap, 2 * its.at + 2);
+    if (its.cursor != nullptr) push_from(its.cursor);
   }
   return true;
 }

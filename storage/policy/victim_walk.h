@@ -3,6 +3,7 @@
 #pragma once
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <queue>
 #include <unordered_set>
 #include <vector>
@@ -35,15 +36,27 @@ class VictimWalk {
   const std::vector<uint32_t>& risen() const { return risen_; }
 
  private:
+  /// Goes through a heap in its order.
+  class Cursor {
+   public:
+    explicit Cursor(const EndLists::Heap* heap) : heap_(heap) {}
+    uint16_t number() const { return heap_->number; }
+    /// Null: there is no further one.
+    const EndLists::End* next();
+
+   private:
+    const EndLists::Heap* heap_;
+    std::optional<uint32_t> at_;      // the place of the last end
+    std::vector<uint32_t> frontier_;  // places, as a heap
+  };
   struct Next {
     double value = 0;
     EndLists::End end;
-    const EndLists::Heap* heap = nullptr;  // null: `value` is up to date
-    uint32_t at = 0;                       // in `heap`
+    Cursor* cursor = nullptr;  // that it came from; null: `value` is up to date
     /// Reversed, so that the first victim is on top.
     bool operator<(const Next& other) const;
   };
-  void push_from(const EndLists::Heap& heap, uint32_t at);
+  void push_from(Cursor* cursor);
   Next current(uint32_t id) const;
   bool has_risen(const Next& listed);
   void push_if_end(uint32_t id);
@@ -57,6 +70,7 @@ class VictimWalk {
   const Tier tier_;
   const uint32_t list_;
   PlannedLeaves planned_;
+  std::vector<Cursor> cursors_;
   std::priority_queue<Next> next_;
   std::unordered_set<uint32_t> taken_units_;
   std::unordered_set<uint32_t> passed_units_;

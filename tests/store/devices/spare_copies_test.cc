@@ -59,8 +59,11 @@ TEST_P(SpareCopiesTest, the_prefix_survives_a_device_that_dies_in_use) {
 TEST_P(SpareCopiesTest, a_damaged_copy_costs_one_read) {
   ASSERT_TRUE(world_.start().ok());
   const TestObject object(1);
-  world_.device_at(world_.places().at(object.key))
-      .fail(0, error(StatusCode::kDataLoss, "bad block"), false);
+  const auto damage = [&](const MetadataRow& row) {
+    if (row.key == object.key)
+      world_.device_at(row.extents[0].device).flip_bit(row.extents[0].offset(), 0);
+  };
+  ASSERT_TRUE(world_.metadata->recover(damage, [](std::string_view, const Status&) {}).ok());
   EXPECT_FALSE(world_.driver->get(object).ok());
   EXPECT_EQ(world_.store->metrics().quarantined_objects.get(), 1U);
   EXPECT_TRUE(has_prefix());

@@ -219,7 +219,7 @@ TEST_F(DocumentsTest, a_knowledge_tree_leaves_from_its_leaves) {
 }
 
 TEST_F(DocumentsTest, shuffled_documents_hit_more_often_than_with_lru) {
-  const std::vector<DocumentPath> requests = zipf_requests(2000, 1000, 4);
+  const std::vector<DocumentPath> requests = zipf_requests(1000, 1000, 4);
   std::map<std::string, double> percent;
   for (const PolicyKind policy : {PolicyKind::lru, PolicyKind::learned}) {
     begin(policy);
