@@ -190,7 +190,8 @@ uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max
   if (!store_.rows->failure().ok()) return 0;
   EvictPlan victims;
   std::vector<TierPrices::ListPrice> lists = store_.prices->nvme_lists(whole);
-  std::ranges::stable_partition(lists, [device](const auto& each) { return each.list == device; });
+  std::stable_partition(lists.begin(), lists.end(),
+                        [device](const auto& each) { return each.list == device; });
   for (const auto& [value, list] : lists) {
     victims = plan(Tier::nvme, list, need, victims_max);
     if (!victims.drop.empty()) break;

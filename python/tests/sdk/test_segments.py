@@ -162,7 +162,12 @@ def share_a_prefix(node):
 
 
 def cli(*words):
-    subprocess.run([programs.path_of("terrace"), *map(str, words)], check=True)
+    return subprocess.check_output([programs.path_of("terrace"), *map(str, words)], text=True)
+
+
+def test_the_status_of_a_new_node_shows_lru_order():
+    with LocalNode("--dram-bytes", "8MiB") as node:
+        assert "in LRU order; the learned" in cli("--node", node.endpoint, "node", "status")
 
 
 @pytest.mark.parametrize("drive", [0, 1])
