@@ -225,7 +225,9 @@ void SimDevice::time_out_before(Nanos limit) {
     pending_.erase(pending_.begin(), rest);
   }
   if (loop_ != nullptr && !pending_.empty() && !timeout_.armed()) {
-    loop_->arm(&timeout_, loop_->now() + io_timeout_);
+    // As on a real device, each operation has its own deadline.
+    const Nanos oldest = hanging_ && disk_->powered() ? pending_.front().since : loop_->now();
+    loop_->arm(&timeout_, oldest + io_timeout_);
   }
   for (Op* op : ops) op->done(error(StatusCode::kDeadlineExceeded, "the simulated device hangs"));
 }

@@ -56,7 +56,7 @@ TEST_P(SpareCopiesTest, the_prefix_survives_a_device_that_dies_in_use) {
   EXPECT_TRUE(has_prefix());
 }
 
-TEST_P(SpareCopiesTest, a_damaged_copy_costs_one_read) {
+TEST_P(SpareCopiesTest, a_damaged_copy_costs_no_read) {
   ASSERT_TRUE(world_.start().ok());
   const TestObject object(1);
   const auto damage = [&](const MetadataRow& row) {
@@ -64,7 +64,7 @@ TEST_P(SpareCopiesTest, a_damaged_copy_costs_one_read) {
       world_.device_at(row.extents[0].device).flip_bit(row.extents[0].offset(), 0);
   };
   ASSERT_TRUE(world_.metadata->recover(damage, [](std::string_view, const Status&) {}).ok());
-  EXPECT_FALSE(world_.driver->get(object).ok());
+  EXPECT_TRUE(world_.driver->get(object).ok());
   EXPECT_EQ(world_.store->metrics().quarantined_objects.get(), 1U);
   EXPECT_TRUE(has_prefix());
 }
