@@ -58,9 +58,9 @@ double lru_value(Nanos last_use, Nanos now) {
   return 1 / (1 + seconds_of(std::max(now - last_use, Nanos(0))));
 }
 
-/// The nearest power of two, relative to the default density.
+/// Relative to the default density, rounded down.
 int octave_of(double density) {
-  const int octave = std::ilogb(std::numbers::sqrt2 * density / kRecomputeSecondsPerByte);
+  const int octave = std::ilogb(density / kRecomputeSecondsPerByte);
   return std::clamp(octave, -kWeightOctavesMax, kWeightOctavesMax);
 }
 
@@ -149,7 +149,8 @@ EndLists::Rank PrefixPolicy::rank_of(Tier tier, uint32_t id) const {
     return by_score(is_growing(id) ? kGrowingScore : static_cast<float>(value_in(tier, id, now_)));
   }
   if (replaced(id)) return by_score(kReplacedScore);
-  const int octave = kind_ == PolicyKind::lru ? 0 : octave_of(density_of(id));
+  // Rounded to the nearest, so that all densities near the default are in one order.
+  const int octave = kind_ == PolicyKind::lru ? 0 : octave_of(std::numbers::sqrt2 * density_of(id));
   const double density = std::ldexp(kRecomputeSecondsPerByte, octave);
   return {heap_of_class(octave), end, density * lru_value(end.last_use, now_)};
 }
