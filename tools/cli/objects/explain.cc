@@ -123,7 +123,7 @@ void print_here(const proto::ExplainReply& said) {
   }
   std::printf("%s", copies.text().c_str());
   if (said.sections() == 0) return;  // only the shared tier has it
-  const bool lru = said.policy() == "lru" || said.lru_order();
+  const bool lru = said.policy() == "lru";
   Table facts({"value", number(said.value()) +
                             (lru ? ", higher for a later use ("
                                  : " s of recomputing saved per byte and second (") +
