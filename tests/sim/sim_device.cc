@@ -225,9 +225,11 @@ void SimDevice::time_out_before(Nanos limit) {
     pending_.erase(pending_.begin(), rest);
   }
   if (loop_ != nullptr && !pending_.empty() && !timeout_.armed()) {
-    // As on a real device, each operation has its own deadline.
+    // As on a real device, each operation has its own deadline. The timers that the store has for
+    // operations without one, such as discards, come first.
+    constexpr Nanos kLag = milliseconds(500);
     const Nanos oldest = hanging_ && disk_->powered() ? pending_.front().since : loop_->now();
-    loop_->arm(&timeout_, oldest + io_timeout_);
+    loop_->arm(&timeout_, oldest + io_timeout_ + kLag);
   }
   for (Op* op : ops) op->done(error(StatusCode::kDeadlineExceeded, "the simulated device hangs"));
 }
