@@ -67,7 +67,8 @@ terrace_library(storage_policy
           policy/guard/shadow_feed.cc policy/guard/shadow_learned.cc policy/guard/shadow_lru.cc
           policy/prefix_policy.cc
           policy/policy_kind.cc policy/prefix_tree.cc
-          policy/prompt_units.cc policy/requested_units.cc policy/segments.cc
+          policy/prompt_units.cc policy/prompt_units_gaps.cc
+          policy/requested_units.cc policy/segments.cc
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/victim_walk.cc
           policy/write_budget.cc
   DEPS terrace::base)

@@ -1,5 +1,6 @@
 #include "storage/store.h"
 
+#include <functional>
 #include <string>
 #include <utility>
 
@@ -35,6 +36,7 @@
 #include "storage/placement/slab_registry.h"
 #include "storage/placement/spare_copies.h"
 #include "storage/placement/write_back.h"
+#include "storage/placement/write_spec.h"
 #include "storage/policy/prompt_units.h"
 #include "storage/recovery/dram_recovery.h"
 #include "storage/recovery/nvme_recovery.h"
@@ -103,13 +105,19 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       prices(parts),
       hbm(std::make_unique<HbmTier>(parts, std::move(setup->accelerator))),
       shared(std::make_unique<SharedTier>(parts, std::move(setup->shared))),
-      evictor(parts),
+      evictor({&parts.index, &parts.dram_copies, parts.policy.get(), &catalog, arena.get(), &nvme,
+               &rows, shared.get(), &prices, &admission, &write_back, &parts.metrics,
+               &parts.loop->clock(), &parts.gate, std::bind_front(&StoreParts::later, &parts),
+               [this] { reclaimer.kick(); }}),
       reclaimer(parts),
       guard({parts.policy->learning(), &parts.index, &parts.metrics, &parts.loop->clock()}),
       first_use(parts),
       quota(parts),
       admission({parts.policy.get(), &parts.metrics, &parts.loop->clock(),
-                 [this](const std::vector<uint32_t>& ids) { write_back.write_admitted(ids); }},
+                 [this] { return prices.nvme(); },
+                 [this](const std::vector<uint32_t>& ids) {
+                   if (parts.config.write_through) write_back.write_admitted(ids);
+                 }},
                 parts.config.nvme_write_budget_gib_per_day * kGiB),
       nvme_writer({&nvme, &rows, &parts.metrics, &parts.loop->clock(),
                    parts.config.flush_before_acknowledge,
@@ -124,7 +132,12 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
       shared_publisher(parts),
       balancer(parts),
       registry(parts, [this](uint32_t slab) { reclaimer.slab_replaced(slab); }),
-      write_back(parts),
+      write_back({&parts.index, &parts.dram_copies, &catalog, &retention, arena.get(), &nvme, &rows,
+                  &admission, &nvme_writer, &first_use, &relocator, &parts.metrics,
+                  &parts.loop->clock(), parts.config.flush_before_acknowledge,
+                  std::bind_front(write_spec_of, std::cref(parts)),
+                  std::bind_front(device_for, std::cref(parts)),
+                  std::bind_front(&StoreParts::later, &parts), [this] { reclaimer.kick(); }}),
       checkpoints(parts),
       shared_write_back(parts),
       sweeper(parts),
@@ -151,7 +164,6 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.guard = &guard;
   parts.first_use = &first_use;
   parts.quota = &quota;
-  parts.admission = &admission;
   parts.nvme_writer = &nvme_writer;
   parts.promoter = &promoter;
   parts.puts = &puts;
@@ -291,7 +303,7 @@ Status Store::recover(const RetainedSlabs& retained) {
       TERRACE_RETURN_IF_ERROR(parts.metadata->set_kept_after(owned_->catalog.last_generation()));
     }
   }
-  parts.policy->history()->recall_over();
+  parts.policy->recall_over();
   return ok_status();
 }
 
@@ -374,7 +386,11 @@ class Store::Closing {
     store_->stop_background();
     parts.promoter.stop();
     const bool keep = parts.parts.config.demote_on_close && parts.nvme.works();
-    if (keep) parts.write_back.write_back_all();
+    if (keep) {
+      const bool has_room = parts.prices.nvme() == 0;
+      parts.write_back.write_back_all(
+          [&](uint32_t id) { return has_room || !parts.checkpoints.replaced(id); });
+    }
     loop()->arm(&timer_, loop()->now());
   }
 

@@ -89,14 +89,6 @@ std::pair<uint32_t, uint32_t> longest_run(uint64_t bits, uint32_t wanted) {
   return {best_at, std::min(best, wanted)};
 }
 
-void append(std::vector<Extent>* out, uint64_t block, uint32_t blocks) {
-  if (!out->empty() && uint64_t{out->back().block} + out->back().blocks == block) {
-    out->back().blocks += blocks;
-  } else {
-    out->push_back({static_cast<uint32_t>(block), blocks});
-  }
-}
-
 /// The part of the rest that rounding may waste. A coarser rounding needs fewer extents.
 constexpr uint64_t kWasteDivisor = 64;
 constexpr uint64_t kWasteDivisorOfFirstRelease = 8;  // cac9cbe
@@ -254,7 +246,7 @@ bool ExtentMap::take_run(uint32_t mibs, std::vector<Extent>* out) {
       first_block_ + best_region * kRegionBlocks + uint64_t{best.first} * kSlotBlocks;
   const Extent extent{static_cast<uint32_t>(block), best.second * kSlotBlocks};
   TERRACE_CHECK(mark(extent, true));
-  append(out, extent.block, extent.blocks);
+  append_extent(out, extent);
   return true;
 }
 
@@ -270,7 +262,7 @@ bool ExtentMap::take(uint32_t block_class, std::vector<Extent>* out) {
         first_block_ + region * kRegionBlocks + uint64_t{slot} * kSlotBlocks + in_slot;
     const Extent extent{static_cast<uint32_t>(block), uint32_t{1} << block_class};
     TERRACE_CHECK(mark(extent, true));
-    append(out, extent.block, extent.blocks);
+    append_extent(out, extent);
     return true;
   }
   return false;

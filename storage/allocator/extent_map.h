@@ -34,6 +34,15 @@ struct Extent {
   bool operator==(const Extent&) const = default;
 };
 
+/// Lengthens the last extent instead if `next` begins where it ends. Both are on one device.
+inline void append_extent(std::vector<Extent>* extents, const Extent& next) {
+  if (!extents->empty() && uint64_t{extents->back().block} + extents->back().blocks == next.block) {
+    extents->back().blocks += next.blocks;
+  } else {
+    extents->push_back(next);
+  }
+}
+
 class ExtentMap {
  public:
   static constexpr uint32_t kBlockBytes = 4096;

@@ -67,7 +67,7 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
   store_.usage.stored(facts.ns, facts.generation);
   if (!facts.found_again) store_.usage.used(facts.ns, store_.loop->now());
   if (facts.found_again) {
-    store_.policy->history()->known_again(id, worth_of(facts), store_.loop->now());
+    store_.policy->known_again(id, worth_of(facts), store_.loop->now());
   } else {
     store_.policy->known(id, worth_of(facts), store_.loop->now());
   }

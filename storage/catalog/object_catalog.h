@@ -98,6 +98,7 @@ class ObjectCatalog {
 
   /// Null if the object has none.
   const SpareCopy* spare_of(uint32_t id) const;
+  bool has_readable_spare(uint32_t id) const;
   uint64_t spare_bytes() const { return store_.metrics.spare_bytes.get(); }
   /// The catalog becomes the owner of the extents. Retires an earlier spare copy.
   void attach_spare(uint32_t id, SpareCopy spare);
@@ -143,7 +144,6 @@ class ObjectCatalog {
   void row_gone(uint32_t id, const Status& result);
   void release_if_unused(uint32_t id);
   void free_replaced_copy(uint32_t id);
-  bool has_readable_spare(uint32_t id) const;
   void swap_with_spare(uint32_t id);
   void fall_back_to_spare(uint32_t id);
   void rewrite_nvme_copy(uint32_t id);

@@ -32,7 +32,6 @@ class IoThreads;
 class MetadataStore;
 class NamespaceQuota;
 class NvmeTier;
-class NvmeWriteAdmission;
 class NvmeWriter;
 class ObjectCatalog;
 class Promoter;
@@ -111,7 +110,6 @@ struct StoreParts {
   EvictionGuard* guard = nullptr;
   FirstUseVerifier* first_use = nullptr;
   NamespaceQuota* quota = nullptr;
-  NvmeWriteAdmission* admission = nullptr;
   NvmeWriter* nvme_writer = nullptr;
   Promoter* promoter = nullptr;
   Puts* puts = nullptr;

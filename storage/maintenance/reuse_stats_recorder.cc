@@ -40,7 +40,7 @@ void ReuseStatsRecorder::recall() {
     const size_t objects = file->memory.objects.size();
     // If the wall clock was set back since then, the node counts as down for no time.
     const int64_t down_s = std::clamp<int64_t>(unix_seconds() - file->taken_s, 0, kLongestDownS);
-    if (store_.policy->history()->recall(std::move(file->memory), begin - seconds(down_s))) {
+    if (store_.policy->recall(std::move(file->memory), begin - seconds(down_s))) {
       store_.metrics.uses_recalled.set(objects);
       log_info("event=uses_recalled objects={} age_s={}", objects, down_s);
       return;
@@ -107,7 +107,7 @@ void ReuseStatsRecorder::tick() {
     return;
   }
   if (!scan_) return begin();
-  std::optional<ReuseStats> memory = store_.policy->history()->remember_step(&*scan_);
+  std::optional<ReuseStats> memory = store_.policy->remember_step(&*scan_);
   if (!memory) {
     store_.loop->arm(&timer_, store_.loop->now() + (stopped_ ? Nanos(0) : kStepEvery));
     return;

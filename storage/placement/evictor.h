@@ -3,19 +3,54 @@
 #pragma once
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <span>
+#include <utility>
 #include <vector>
 
+#include "base/loop/gate.h"
+#include "base/loop/loop.h"
 #include "storage/catalog/catalog_observer.h"
-#include "storage/catalog/store_parts.h"
+#include "storage/catalog/dram_copies.h"
 #include "storage/dram/arena.h"
+#include "storage/index/index.h"
 #include "storage/policy/evict_plan.h"
+#include "storage/policy/eviction_policy.h"
+#include "storage/types/removal_log.h"
+#include "storage/types/store_metrics.h"
 
 namespace terrace {
 
+class NvmeTier;
+class NvmeWriteAdmission;
+class ObjectCatalog;
+class RowQueue;
+class SharedTier;
+class TierPrices;
+class WriteBack;
+
 class Evictor final : public CatalogObserver {
  public:
-  explicit Evictor(StoreParts& store) : store_(store) {}
+  /// All outlive the object. The functions are those of StoreParts.
+  struct Parts {
+    Index* index;
+    const DramCopies* dram_copies;
+    EvictionPolicy* policy;
+    ObjectCatalog* catalog;
+    const Arena* arena;
+    const NvmeTier* nvme;
+    const RowQueue* rows;
+    const SharedTier* shared;
+    const TierPrices* prices;
+    NvmeWriteAdmission* admission;
+    WriteBack* write_back;
+    StoreMetrics* metrics;
+    const Clock* clock;
+    const Gate* gate;
+    std::function<void(Task)> later;
+    Task space_changed;
+  };
+  explicit Evictor(Parts parts) : parts_(std::move(parts)), index_(*parts_.index) {}
 
   /// What becomes of a victim that only DRAM has, and that is worth a write to NVMe.
   enum class Unwritten : uint8_t {
@@ -63,16 +98,22 @@ class Evictor final : public CatalogObserver {
   static constexpr uint32_t kPassedFreely = 64;    // unwritten candidates of one step
   static constexpr uint32_t kPassedPerVictim = 8;  // further ones that cost one more victim
 
-  /// `nvme_price`: an object of a lower value is not demoted. Below 0: no object is demoted.
-  EvictCandidate dram_candidate(uint32_t id, double nvme_price) const;
+  /// Of the victims of one plan.
+  struct Demotion {
+    bool is_possible = false;
+    std::optional<double> price{};  // for NvmeWriteAdmission::admits()
+  };
+
+  Demotion demotion(bool is_wanted) const;
+  EvictCandidate dram_candidate(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate nvme_candidate(uint32_t id) const;
   EvictCandidate quota_candidate(uint32_t id) const;
-  /// The price for dram_candidate(). Below 0 if objects may not be demoted, or cannot be now.
-  double demotion_price(bool may_demote) const;
   /// Plans the eviction from one list, in the policy's order. Ends with the unit that completes
   /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
                  Unwritten unwritten = Unwritten::drop) const;
+  EvictPlan plan_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
+                      std::optional<uint16_t> device) const;
   bool spans_namespaces(uint32_t id) const;
   void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
@@ -84,7 +125,9 @@ class Evictor final : public CatalogObserver {
   /// Returns the bytes that are free when `gone` runs.
   uint64_t drop_from_nvme(uint32_t id, RemovalReason reason, double price,
                           std::function<void(Status)> gone);
-  StoreParts& store_;
+
+  const Parts parts_;
+  Index& index_;
   Leaving leaving_nvme_;
 };
 }  // namespace terrace

@@ -1,6 +1,7 @@
 #include "storage/placement/nvme_write_admission.h"
 
 #include <algorithm>
+#include <limits>
 #include <utility>
 
 #include "storage/policy/segments.h"
@@ -22,13 +23,17 @@ void NvmeWriteAdmission::update() {
   metrics.budget_left_permille.set(static_cast<uint64_t>(left * 1000));
 }
 
-bool NvmeWriteAdmission::admits(uint32_t id, double price) {
+bool NvmeWriteAdmission::admits(uint32_t id, std::optional<double>* price) {
   const Nanos now = parts_.clock->now();
-  if (!parts_.policy->worth(id, Tier::nvme, price, now)) return false;
-  update();
-  if (!budget_admits(&budget_, parts_.policy, id, price, now)) {
-    parts_.metrics->budget_refused.add();
-    return false;
+  constexpr double kAnyPrice = std::numeric_limits<double>::infinity();
+  if (budget_.limited() || !parts_.policy->worth(id, Tier::nvme, kAnyPrice, now)) {
+    if (!*price) *price = parts_.price();
+    if (!parts_.policy->worth(id, Tier::nvme, **price, now)) return false;
+    update();
+    if (!budget_admits(&budget_, parts_.policy, id, **price, now)) {
+      parts_.metrics->budget_refused.add();
+      return false;
+    }
   }
   std::vector<uint32_t> others = parts_.policy->admit(id);
   std::erase(others, id);

@@ -29,8 +29,7 @@ bool SpareCopies::lacks_spare(uint32_t id) const {
   const IndexEntry& entry = (*parts_.index)[id];
   if (!entry.has(IndexEntry::on_nvme) || !parts_.nvme->serves({&entry.first_extent, 1}))
     return false;
-  const SpareCopy* const spare = parts_.catalog->spare_of(id);
-  return spare == nullptr || !parts_.nvme->serves(spare->extents);
+  return !parts_.catalog->has_readable_spare(id);
 }
 
 bool SpareCopies::has_room() const {

@@ -1,5 +1,6 @@
 #include "storage/placement/write_back.h"
 
+#include <algorithm>
 #include <cstring>
 #include <string>
 #include <utility>
@@ -7,26 +8,23 @@
 #include "base/check.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
-#include "storage/catalog/tier_prices.h"
 #include "storage/device/sector_memory.h"
 #include "storage/dram/arena.h"
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
-#include "storage/placement/checkpoints.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/relocator.h"
 #include "storage/placement/retention_table.h"
-#include "storage/placement/write_spec.h"
 
 namespace terrace {
 
 void WriteBack::write_back(uint32_t id, bool urgent) {
-  IndexEntry& entry = store_.index[id];
+  IndexEntry& entry = index_[id];
   const bool under_way = entry.has(IndexEntry::on_nvme) || entry.has(IndexEntry::persisting);
-  if (!store_.nvme->present() || under_way || entry.queued || entry.resident == kNoEntry) return;
-  if (queue_.empty()) caught_up_ = store_.loop->now();
+  if (!parts_.nvme->present() || under_way || entry.queued || entry.resident == kNoEntry) return;
+  if (queue_.empty()) caught_up_ = parts_.clock->now();
   entry.queued = true;  // the queue holds every object at most once
   const Item item{id, entry.generation};
   if (urgent) {
@@ -38,45 +36,45 @@ void WriteBack::write_back(uint32_t id, bool urgent) {
 }
 
 void WriteBack::write_through(uint32_t id) {
-  if (!store_.nvme->present()) return;
-  if (store_.admission->admits(id, store_.prices->nvme())) {
+  if (!parts_.nvme->present()) return;
+  if (std::optional<double> price; parts_.admission->admits(id, &price)) {
     write_back(id, false);
   } else {
-    store_.metrics.demotions_unworthy.add();
+    parts_.metrics->demotions_unworthy.add();
   }
 }
 
 void WriteBack::write_admitted(const std::vector<uint32_t>& ids) {
-  if (!store_.config.write_through) return;
   std::vector<Item> items;
   items.reserve(ids.size());
-  for (const uint32_t id : ids) items.push_back({id, store_.index[id].generation});
-  store_.later([this, items = std::move(items)] {
+  for (const uint32_t id : ids) items.push_back({id, index_[id].generation});
+  parts_.later([this, items = std::move(items)] {
     for (const Item& item : items) {
-      if (store_.index.same(item.id, item.generation) != nullptr) write_back(item.id, false);
+      if (index_.same(item.id, item.generation) != nullptr) write_back(item.id, false);
     }
   });
 }
 
 bool WriteBack::behind(Nanos since) const {
-  return !queue_.empty() && store_.loop->now() - caught_up_ >= since;
+  return !queue_.empty() && parts_.clock->now() - caught_up_ >= since;
 }
 
-void WriteBack::write_back_all() {
-  const bool has_room = store_.prices->nvme() == 0;
-  for (uint32_t id = 0; id < store_.index.ids_end(); ++id) {
-    const IndexEntry& entry = store_.index[id];
+void WriteBack::write_back_all(const std::function<bool(uint32_t id)>& is_wanted) {
+  for (uint32_t id = 0; id < index_.ids_end(); ++id) {
+    const IndexEntry& entry = index_[id];
     if (!entry.has(IndexEntry::used) || entry.has(IndexEntry::unlinked)) continue;
-    if (!store_.checkpoints->replaced(id) || entry.retained || has_room) write_back(id, false);
+    if (entry.retained || is_wanted(id)) write_back(id, false);
   }
 }
 
 /// Long objects wait for a common flush, so as many again keep the device busy. Each job pins its
-/// object, which a small DRAM cannot afford.
+/// objects. If the device stalls, a small DRAM must still have room for whole prompts.
 uint64_t WriteBack::jobs_max_for(const Item& item) const {
-  const uint64_t bytes = store_.index[item.id].stored_bytes(), twice = 2 * jobs_max();
-  const bool affordable = twice * bytes <= store_.arena->capacity_bytes() / 4;
-  return bytes > kUnbatchedBytesMax && affordable ? twice : jobs_max();
+  const uint64_t affordable = parts_.arena->capacity_bytes() / kPinnedShare;
+  if (small(item)) return writing_bytes_ < affordable ? jobs_max() : 0;
+  const uint64_t bytes = index_[item.id].stored_bytes();
+  const uint64_t twice = 2 * jobs_max();
+  return bytes > kUnbatchedBytesMax && twice * bytes <= affordable ? twice : jobs_max();
 }
 
 void WriteBack::pump() {
@@ -95,7 +93,7 @@ void WriteBack::pump() {
 
 void WriteBack::pump_later() {
   if (std::exchange(pump_pending_, true)) return;
-  store_.later([this] {
+  parts_.later([this] {
     pump_pending_ = false;
     pump();
   });
@@ -103,7 +101,7 @@ void WriteBack::pump_later() {
 
 /// Called when the item has left the queue. True if the object still has to be written.
 bool WriteBack::still_wanted(const Item& item) {
-  IndexEntry* const entry = store_.index.same(item.id, item.generation);
+  IndexEntry* const entry = index_.same(item.id, item.generation);
   if (entry == nullptr) return false;
   entry->queued = false;
   const bool under_way = entry->has(IndexEntry::on_nvme) || entry->has(IndexEntry::persisting);
@@ -112,33 +110,33 @@ bool WriteBack::still_wanted(const Item& item) {
 
 /// Pins the object and marks it as being written, until written().
 void WriteBack::begin(uint32_t id) {
-  ++writing_;
-  store_.catalog->pin(id);
-  store_.index[id].set(IndexEntry::persisting);
+  writing_bytes_ += index_[id].stored_bytes();
+  parts_.catalog->pin(id);
+  index_[id].set(IndexEntry::persisting);
 }
 
 void WriteBack::start_write(uint32_t id, bool durable, IoPriority priority) {
   ++running_;
   begin(id);
-  if (store_.dram_copy(id)->verified()) return write(id, durable, priority);
-  store_.first_use->verify(id, durable, [this, id, durable, priority](const Status& result) {
+  if (parts_.dram_copies->of(index_[id])->verified()) return write(id, durable, priority);
+  parts_.first_use->verify(id, durable, [this, id, durable, priority](const Status& result) {
     if (!result.ok()) return write_done(id, result);
     write(id, durable, priority);
   });
 }
 
 void WriteBack::write(uint32_t id, bool durable, IoPriority priority) {
-  StatusOr<NvmeWriteSpec> spec = write_spec_of(store_, id, durable, priority);
+  StatusOr<NvmeWriteSpec> spec = parts_.write_spec_of(id, durable, priority);
   if (!spec.ok()) {
-    store_.metrics.crc_failures_dram.add();
-    store_.later([this, id, why = spec.status()] {
-      store_.catalog->quarantine(id, Tier::dram);
+    parts_.metrics->crc_failures_dram.add();
+    parts_.later([this, id, why = spec.status()] {
+      parts_.catalog->quarantine(id, Tier::dram);
       write_done(id, why);
     });
     return;
   }
   spec->done = [this, id](StatusOr<NvmeCopy> result) { write_done(id, std::move(result)); };
-  store_.nvme_writer->start(std::move(*spec));
+  parts_.nvme_writer->start(std::move(*spec));
 }
 
 void WriteBack::write_done(uint32_t id, StatusOr<NvmeCopy> result) {
@@ -147,17 +145,17 @@ void WriteBack::write_done(uint32_t id, StatusOr<NvmeCopy> result) {
 }
 
 void WriteBack::written(uint32_t id, StatusOr<NvmeCopy> result) {
-  --writing_;
-  IndexEntry& entry = store_.index[id];
+  IndexEntry& entry = index_[id];
+  writing_bytes_ -= entry.stored_bytes();
   entry.clear(IndexEntry::persisting);
   if (result.ok()) {
-    store_.catalog->attach_nvme(id, *result);
-    store_.metrics.demotions.add();
-  } else if (store_.rows->failure().ok()) {  // else the object is not to blame
+    parts_.catalog->attach_nvme(id, *result);
+    parts_.metrics->demotions.add();
+  } else if (parts_.rows->failure().ok()) {  // else the object is not to blame
     entry.set(IndexEntry::write_failed);
   }
   const auto node = waiting_.extract(id);
-  store_.catalog->settle(id);
+  parts_.catalog->settle(id);
   if (!node.empty()) {
     for (const std::function<void(Status)>& then : node.mapped()) {
       if (!result.ok() || entry.has(IndexEntry::unlinked)) {
@@ -167,8 +165,8 @@ void WriteBack::written(uint32_t id, StatusOr<NvmeCopy> result) {
       }
     }
   }
-  store_.catalog->unpin(id);
-  store_.space_changed();
+  parts_.catalog->unpin(id);
+  parts_.space_changed();
   pump();
 }
 
@@ -180,18 +178,18 @@ void WriteBack::object_unlinked(uint32_t id) {
   const auto node = waiting_.extract(id);
   if (node.empty()) return;
   for (Then& then : node.mapped()) {
-    store_.later([then = std::move(then)] { then(StatusCode::kNotFound); });
+    parts_.later([then = std::move(then)] { then(StatusCode::kNotFound); });
   }
 }
 
 void WriteBack::make_durable(uint32_t id, Then then) {
-  IndexEntry& entry = store_.index[id];
-  if (entry.has(IndexEntry::on_nvme) && !store_.nvme->serves({&entry.first_extent, 1})) {
+  IndexEntry& entry = index_[id];
+  if (entry.has(IndexEntry::on_nvme) && !parts_.nvme->serves({&entry.first_extent, 1})) {
     // The device may never answer again, so write the object to another one.
-    return store_.relocator->relocate(id, std::move(then));
+    return parts_.relocator->relocate(id, std::move(then));
   }
   if (entry.has(IndexEntry::durable)) {
-    store_.later([then = std::move(then)] { then(ok_status()); });
+    parts_.later([then = std::move(then)] { then(ok_status()); });
     return;
   }
   if (entry.has(IndexEntry::on_nvme)) return put_durable_row(id, std::move(then));
@@ -201,15 +199,15 @@ void WriteBack::make_durable(uint32_t id, Then then) {
 
 /// A row is written only after its data was flushed, so making the row durable is enough.
 void WriteBack::put_durable_row(uint32_t id, Then then) {
-  store_.catalog->pin(id);
-  store_.rows->put(store_.catalog->current_row(id, store_.retention->find(id)), true,
+  parts_.catalog->pin(id);
+  parts_.rows->put(parts_.catalog->current_row(id, parts_.retention->find(id)), true,
                    [this, id, then = std::move(then)](const Status& result) {
-                     IndexEntry& entry = store_.index[id];
+                     IndexEntry& entry = index_[id];
                      const bool there =
                          entry.has(IndexEntry::on_nvme) && !entry.has(IndexEntry::unlinked);
                      if (result.ok() && there) entry.set(IndexEntry::durable);
                      then(result.ok() && !there ? Status(StatusCode::kNotFound) : result);
-                     store_.catalog->unpin(id);
+                     parts_.catalog->unpin(id);
                    });
 }
 
@@ -230,7 +228,7 @@ struct WriteBack::Batch {
 };
 
 bool WriteBack::small(const Item& item) const {
-  const IndexEntry& entry = store_.index[item.id];
+  const IndexEntry& entry = index_[item.id];
   return entry.generation == item.generation && entry.stored_bytes() <= kSmallBytes;
 }
 
@@ -240,7 +238,7 @@ size_t WriteBack::batch_size() const {
   size_t count = 0;
   for (const Item& item : queue_) {
     if (!small(item)) return count;  // a batch cannot skip a large object
-    const uint64_t more = ExtentMap::allocated_bytes(store_.index[item.id].stored_bytes());
+    const uint64_t more = ExtentMap::allocated_bytes(index_[item.id].stored_bytes());
     if (bytes + more > kBatchBytes) return count;
     bytes += more;
     ++count;
@@ -255,15 +253,15 @@ bool WriteBack::start_batch(size_t count) {
   std::optional<uint16_t> device;
   for (; count > 0; --count) {
     const Item item = queue_.front();
-    if (const std::optional<uint16_t> its = device_for(store_, item.id)) {
+    if (const std::optional<uint16_t> its = parts_.device_for(item.id)) {
       if (device && its != device) break;
       device = its;
     }
     queue_.pop_front();
     if (!still_wanted(item)) continue;
-    const std::shared_ptr<ArenaSpace>& space = store_.dram_copy(item.id);
+    const std::shared_ptr<ArenaSpace>& space = parts_.dram_copies->of(index_[item.id]);
     StatusOr<ObjectHeader> header = StatusCode::kUnavailable;
-    if (space->verified()) header = read_arena_header(*space, store_.index[item.id]);
+    if (space->verified()) header = read_arena_header(*space, index_[item.id]);
     if (!header.ok()) {
       start_write(item.id, false, IoPriority::background);  // verifies the object first
       continue;
@@ -273,8 +271,8 @@ bool WriteBack::start_batch(size_t count) {
   }
   NvmeSpaces spaces;
   // Writes that wait for space come first.
-  const bool room = store_.nvme_writer->wanted_bytes() == 0 && store_.rows->failure().ok();
-  if (sizes.size() > 1 && room) spaces = store_.nvme->allocate_together(sizes, device);
+  const bool room = parts_.nvme_writer->wanted_bytes() == 0 && parts_.rows->failure().ok();
+  if (sizes.size() > 1 && room) spaces = parts_.nvme->allocate_together(sizes, device);
   if (spaces.empty()) {
     for (const Batch::One& one : batch->objects) {
       start_write(one.id, false, IoPriority::background);
@@ -282,7 +280,7 @@ bool WriteBack::start_batch(size_t count) {
     return false;
   }
   for (size_t i = 0; i < spaces.size(); ++i) batch->objects[i].space = std::move(spaces[i]);
-  store_.space_changed();
+  parts_.space_changed();
   write_batch(batch);
   return true;
 }
@@ -298,8 +296,8 @@ void WriteBack::gather(Batch* batch) {
   std::byte* at = batch->memory->span().data();
   std::vector<iovec> data;
   for (Batch::One& one : batch->objects) {
-    const ArenaSpace& source = *store_.dram_copy(one.id);
-    const uint64_t header_bytes = uint64_t{store_.index[one.id].header_blocks} * kSectorBytes;
+    const ArenaSpace& source = *parts_.dram_copies->of(index_[one.id]);
+    const uint64_t header_bytes = uint64_t{index_[one.id].header_blocks} * kSectorBytes;
     one.header.extents = one.space->extents();
     encode(one.header, {at, header_bytes});
     one.header_crc = header_crc_of({at, header_bytes});
@@ -323,13 +321,7 @@ void WriteBack::write_batch(const std::shared_ptr<Batch>& batch) {
   gather(batch.get());
   std::vector<Extent> runs;
   for (const Batch::One& one : batch->objects) {
-    for (const Extent& extent : one.space->extents()) {
-      if (!runs.empty() && runs.back().offset() + runs.back().bytes() == extent.offset()) {
-        runs.back().blocks += extent.blocks;
-      } else {
-        runs.push_back(extent);
-      }
-    }
+    for (const Extent& extent : one.space->extents()) append_extent(&runs, extent);
   }
   TransferSpec transfer;
   transfer.kind = IoKind::write;
@@ -344,13 +336,13 @@ void WriteBack::write_batch(const std::shared_ptr<Batch>& batch) {
       batch_memory_.push_back(std::move(batch->memory));
     }
     if (!result.ok()) return batch_failed(batch, result);
-    if (!store_.config.flush_before_acknowledge) return put_rows(batch);
-    store_.nvme->sync(*batch->objects[0].space, [this, batch](const Status& synced) {
+    if (!parts_.flush) return put_rows(batch);
+    parts_.nvme->sync(*batch->objects[0].space, [this, batch](const Status& synced) {
       if (!synced.ok()) return batch_failed(batch, synced);
       put_rows(batch);
     });
   };
-  store_.nvme->transfer(std::move(transfer));
+  parts_.nvme->transfer(std::move(transfer));
 }
 
 /// Writes each object on its own. It may go to another device, or fail alone.
@@ -358,7 +350,7 @@ void WriteBack::batch_failed(const std::shared_ptr<Batch>& batch, const Status& 
   --running_;
   for (Batch::One& one : batch->objects) {
     if (why.code() == StatusCode::kDataLoss) {  // a medium error: the space is not used again
-      store_.nvme->withhold(one.space->extents());
+      parts_.nvme->withhold(one.space->extents());
       one.space->keep();
     }
     one.space.reset();
@@ -369,23 +361,23 @@ void WriteBack::batch_failed(const std::shared_ptr<Batch>& batch, const Status& 
 }
 
 void WriteBack::put_rows(const std::shared_ptr<Batch>& batch) {
-  store_.metrics.write_batches.add();
-  store_.metrics.write_batched_objects.add(batch->objects.size());
+  parts_.metrics->write_batches.add();
+  parts_.metrics->write_batched_objects.add(batch->objects.size());
   for (Batch::One& one : batch->objects) {
-    IndexEntry& entry = store_.index[one.id];
+    IndexEntry& entry = index_[one.id];
     if (entry.has(IndexEntry::unlinked)) {
-      store_.later([this, id = one.id] { written(id, StatusCode::kNotFound); });
+      parts_.later([this, id = one.id] { written(id, StatusCode::kNotFound); });
       continue;
     }
-    if (const Status failure = store_.rows->failure(); !failure.ok()) {
+    if (const Status failure = parts_.rows->failure(); !failure.ok()) {
       // Without a row the space is free at once.
-      store_.later([this, id = one.id, failure] { written(id, failure); });
+      parts_.later([this, id = one.id, failure] { written(id, failure); });
       continue;
     }
-    MetadataRow row = row_of(entry, one.space->extents(), store_.retention->find(one.id));
-    row.position = store_.catalog->position_of(one.id);
+    MetadataRow row = row_of(entry, one.space->extents(), parts_.retention->find(one.id));
+    row.position = parts_.catalog->position_of(one.id);
     row.header_crc = one.header_crc;
-    store_.rows->put(
+    parts_.rows->put(
         std::move(row), false,
         [this, id = one.id, space = one.space, crc = one.header_crc, generation = entry.generation](
             const Status& result) { row_put(id, generation, space, crc, result); });
@@ -400,11 +392,11 @@ void WriteBack::put_rows(const std::shared_ptr<Batch>& batch) {
 void WriteBack::row_put(uint32_t id, uint64_t generation, const std::shared_ptr<NvmeSpace>& space,
                         uint32_t header_crc, const Status& result) {
   if (result.ok()) return written(id, NvmeCopy{space, header_crc, false});
-  const IndexEntry& entry = store_.index[id];
-  store_.rows->erase(entry.ns, entry.key, generation,
+  const IndexEntry& entry = index_[id];
+  parts_.rows->erase(entry.ns, entry.key, generation,
                      [this, id, space, result](const Status& gone) {
                        if (!gone.ok()) {
-                         store_.nvme->withhold(space->extents());
+                         parts_.nvme->withhold(space->extents());
                          space->keep();
                        }
                        written(id, result);

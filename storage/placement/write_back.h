@@ -5,22 +5,52 @@
 #include <deque>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <unordered_map>
+#include <utility>
 #include <vector>
 
 #include "base/limits.h"
 #include "storage/catalog/catalog_observer.h"
-#include "storage/catalog/store_parts.h"
+#include "storage/catalog/dram_copies.h"
+#include "storage/index/index.h"
 #include "storage/placement/nvme_writer.h"
 
 namespace terrace {
 
+class Arena;
+class FirstUseVerifier;
+class NvmeWriteAdmission;
+class ObjectCatalog;
+class Relocator;
+class RetentionTable;
 class SectorMemory;
 
 class WriteBack final : public CatalogObserver {
  public:
   using Then = std::function<void(Status)>;
-  explicit WriteBack(StoreParts& store) : store_(store) {}
+  /// All outlive the object. The functions are those of write_spec.h and StoreParts.
+  struct Parts {
+    Index* index;
+    const DramCopies* dram_copies;
+    ObjectCatalog* catalog;
+    const RetentionTable* retention;
+    const Arena* arena;
+    NvmeTier* nvme;
+    RowQueue* rows;
+    NvmeWriteAdmission* admission;
+    NvmeWriter* nvme_writer;
+    FirstUseVerifier* first_use;
+    Relocator* relocator;
+    StoreMetrics* metrics;
+    const Clock* clock;
+    bool flush;  // as StoreConfig::flush_before_acknowledge
+    std::function<StatusOr<NvmeWriteSpec>(uint32_t id, bool durable, IoPriority)> write_spec_of;
+    std::function<std::optional<uint16_t>(uint32_t id)> device_for;
+    std::function<void(Task)> later;
+    Task space_changed;
+  };
+  explicit WriteBack(Parts parts) : parts_(std::move(parts)), index_(*parts_.index) {}
 
   /// Queues an object that is only in DRAM for writing to NVMe. Does nothing if the object is
   /// already queued, being written or on NVMe. `urgent`: puts it at the head of the queue.
@@ -35,11 +65,11 @@ class WriteBack final : public CatalogObserver {
   /// Called when the object's NVMe copy was removed for good. Writes the object again if a caller
   /// of make_durable() waits for it.
   void resume(uint32_t id);
-  /// Queues every object that is only in DRAM, once. For closing the store.
-  void write_back_all();
+  /// Queues every object that is only in DRAM, if it is wanted or pinned. For closing the store.
+  void write_back_all(const std::function<bool(uint32_t id)>& is_wanted);
   /// True if the queue has not been empty for so long: the device is slower than the puts.
   bool behind(Nanos since = milliseconds(200)) const;
-  bool idle() const { return writing_ == 0 && queue_.empty(); }
+  bool idle() const { return writing_bytes_ == 0 && queue_.empty(); }
 
   void nvme_copy_lost(uint32_t id) override { write_back(id, true); }
   void object_unlinked(uint32_t id) override;
@@ -48,13 +78,14 @@ class WriteBack final : public CatalogObserver {
   static constexpr uint32_t kJobsPerDevice = 8;  // a job is an object or a batch of small ones
   static constexpr uint64_t kSmallBytes = 256 * kKiB;
   static constexpr uint64_t kBatchBytes = kMiB;
+  static constexpr uint64_t kPinnedShare = 4;  // writes may pin 1 / this of DRAM
   struct Item {
     uint32_t id = 0;
     uint64_t generation = 0;
   };
   struct Batch;
 
-  uint64_t jobs_max() const { return kJobsPerDevice * store_.metrics.device_count.get(); }
+  uint64_t jobs_max() const { return kJobsPerDevice * parts_.metrics->device_count.get(); }
   uint64_t jobs_max_for(const Item& item) const;
   void pump();
   void pump_later();
@@ -78,11 +109,12 @@ class WriteBack final : public CatalogObserver {
   void row_put(uint32_t id, uint64_t generation, const std::shared_ptr<NvmeSpace>& space,
                uint32_t header_crc, const Status& result);
 
-  StoreParts& store_;
+  const Parts parts_;
+  Index& index_;
   std::deque<Item> queue_;
-  Nanos caught_up_{0};    // when the queue was last empty
-  uint32_t running_ = 0;  // running jobs
-  uint32_t writing_ = 0;  // their objects, until the rows are written
+  Nanos caught_up_{0};          // when the queue was last empty
+  uint32_t running_ = 0;        // running jobs
+  uint64_t writing_bytes_ = 0;  // of their objects, until the rows are written
   std::vector<std::shared_ptr<SectorMemory>> batch_memory_;  // of finished batches, for reuse
   bool pump_pending_ = false;
   std::unordered_map<uint32_t, std::vector<Then>> waiting_;  // callers of make_durable(), by object

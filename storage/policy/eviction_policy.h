@@ -89,7 +89,7 @@ class PolicyHistory {
   ~PolicyHistory() = default;
 };
 
-class EvictionPolicy {
+class EvictionPolicy : public PolicyHistory {
  public:
   /// What the visitor did with an object. taken: it will leave the tier, so the object that it
   /// follows may be next. passed: it stays, and so does the object that it follows. stop: ends the
@@ -149,8 +149,6 @@ class EvictionPolicy {
 
   /// Null: the policy does not learn from requests.
   virtual PolicyLearning* learning() = 0;
-  /// Never null.
-  virtual PolicyHistory* history() = 0;
 };
 
 /// The objects that leave a list next if none is in use: at most `count`, which is above 0.

@@ -193,7 +193,9 @@ void PrefixPolicy::join_new(uint32_t id, const ReuseLearner::Facts& its) {
   if (its.uses > 0) units_.make_first(id);  // the learner knows the unit by this object
   if (its.uses > 0 && !its.ended) units_.expect_child(unit);
   const uint32_t before = units_.parent(unit);
-  if (before != kNoEntry) inherit_outlook(id, units_.first(before));
+  if (before == kNoEntry) return;
+  if (!units_.is_checkpoint(unit)) units_.segment(before).grows = false;
+  inherit_outlook(id, units_.first(before));
 }
 
 void PrefixPolicy::requested(const PromptUse& prompt) {

@@ -30,7 +30,7 @@
 
 namespace terrace {
 
-class PrefixPolicy final : public EvictionPolicy, public PolicyLearning, public PolicyHistory {
+class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
  public:
   /// `lowest`: as in make_policy(). `model`: as in UseRecords.
   explicit PrefixPolicy(PolicyKind kind = PolicyKind::learned, Tier lowest = Tier::dram,
@@ -44,7 +44,6 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning, public 
   void trust(bool learned) override;
   ReuseLearner& learner() override { return *own_learner_; }
 
-  PolicyHistory* history() override { return this; }
   bool recall(ReuseStats memory, Nanos taken) override;
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void recall_over() override;

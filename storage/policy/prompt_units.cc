@@ -11,9 +11,6 @@ constexpr uint16_t kMembersMax = 1024;     // of a unit; also of its puts
 constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for each conversation
 /// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
 constexpr uint32_t kBranchesOfShared = 4;
-constexpr size_t kUnitsBehindGapMax = 4096;  // that one loss marks
-constexpr size_t kLossesRemembered = 1024;
-constexpr Nanos kOneRequest = seconds(60);  // from its lookup to its load
 constexpr uint64_t kNameSpread = 0x9E3779B97F4A7C15;
 }  // namespace
 
@@ -124,7 +121,7 @@ void PromptUnits::set_parent(uint32_t unit, uint32_t parent) {
     units_[run].is_hybrid = true;
   }
   change(parent);
-  set_unreachable_from(unit, is_behind_gap(unit));
+  set_unreachable_from(unit, is_behind_gap(unit) || is_torn(unit));
   free_if_unused(former);
 }
 
@@ -148,7 +145,8 @@ uint32_t PromptUnits::leave_parent(uint32_t unit) {
 void PromptUnits::adopt(uint32_t unit, uint64_t before) {
   const uint32_t stated = units_[unit].parent;
   if (stated != kNoEntry && !is_vacant(stated)) return;
-  if (has(before)) set_parent(unit, find(before));
+  const uint32_t found = find(before);
+  if (found != kNoEntry && !is_vacant(found)) set_parent(unit, found);
 }
 
 bool PromptUnits::has(uint64_t name) {
@@ -205,9 +203,10 @@ bool PromptUnits::is_needed(uint32_t unit, Tier tier, uint32_t list,
                             const std::unordered_set<uint32_t>* leaving) const {
   if (tier == lowest_ && units_[unit].puts > 0) return true;
   uint32_t child = units_[unit].first_child;
-  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax;) {
     const bool leaves = leaving != nullptr && leaving->contains(child) && units_[child].puts == 0;
     if (!leaves && keeps_parent(child, tier, list)) return true;
+    if (tier != lowest_ || !units_[child].is_remembered) ++seen;  // lost_ limits the others
     child = units_[child].next_sibling;
   }
   return child != kNoEntry && tier == lowest_;
@@ -220,7 +219,7 @@ void PromptUnits::change(uint32_t unit) const {
 
 // Puts.
 
-uint32_t PromptUnits::reserve(const PromptPosition& position) {
+uint32_t PromptUnits::reserve(const PromptPosition& position, uint64_t name, Nanos now) {
   if (!position.known()) return kNoEntry;
   const uint32_t unit = unit_at(position);
   Unit& its = units_[unit];
@@ -230,6 +229,8 @@ uint32_t PromptUnits::reserve(const PromptPosition& position) {
     its.segment = {.is_open = true, .continues = is_same_request || is_checkpoint(unit)};
   }
   ++its.reserved;
+  note_time(unit, now);
+  note_put(unit, name, now);
   revive_prefix(unit);
   reconnect(unit);
   return unit;
@@ -253,6 +254,17 @@ void PromptUnits::end_put(uint32_t unit) {
   with_puts_.erase(unit);
   change(unit);
   change(parent(unit));
+}
+
+bool PromptUnits::is_next_to_put(uint32_t unit) const {
+  if (unit == kNoEntry) return false;
+  if (units_[unit].puts > 0) return true;
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    if (units_[child].puts > 0) return true;
+    child = units_[child].next_sibling;
+  }
+  return false;
 }
 
 std::unordered_set<uint32_t> PromptUnits::prefixes_of_puts() const {
@@ -290,7 +302,6 @@ void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t byt
   members_[id] = {unit, link};
   link = id;
   ++its.members;
-  if (its.parent != kNoEntry && !is_checkpoint(unit)) segment(its.parent).grows = false;
   its.sectors += static_cast<uint32_t>(bytes / kSectorBytes);
   for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, kQuotaLists}) {
     if (copies_.has(tier, id)) count_copy(tier, id, true);
@@ -347,91 +358,8 @@ void PromptUnits::use(uint32_t unit, Nanos time) {
   SegmentState& state = segment(unit);
   state.is_open = false;
   if (state.admission == Admission::refused) state.admission = Admission::undecided;
+  if (is_torn(unit)) torn_.erase(unit);
   set_unreachable(unit, false);
-}
-
-// Gaps.
-
-/// One request computes a shared prefix again for all others, so its loss is no gap.
-bool PromptUnits::is_behind_gap(uint32_t unit) const {
-  const uint32_t before = parent(unit);
-  return before != kNoEntry && units_[before].unreachable && !is_shared(before);
-}
-
-void PromptUnits::set_unreachable(uint32_t unit, bool unreachable) {
-  if (units_[unit].unreachable == unreachable) return;
-  units_[unit].unreachable = unreachable;
-  units_[unit].lacks_checkpoint = false;
-  change(unit);
-  change(parent(unit));
-  for (uint32_t id = first(unit); id != kNoEntry && on_reach_; id = next(id)) {
-    on_reach_(id, unreachable);
-  }
-}
-
-/// Of the unit and of those behind it.
-void PromptUnits::set_unreachable_from(uint32_t unit, bool unreachable) {
-  if (units_[unit].unreachable == unreachable) return;
-  std::vector<uint32_t> found{unit};
-  for (size_t i = 0; i < found.size(); ++i) {
-    set_unreachable(found[i], unreachable);
-    if (unreachable && is_shared(found[i])) continue;
-    for (uint32_t child = units_[found[i]].first_child;
-         child != kNoEntry && found.size() < kUnitsBehindGapMax;
-         child = units_[child].next_sibling) {
-      if (units_[child].unreachable != unreachable) found.push_back(child);
-    }
-  }
-}
-
-bool PromptUnits::leads_nowhere(uint32_t unit) const {
-  const Unit& its = units_[unit];
-  if (its.reserved > 0 || its.segment.grows) return false;
-  uint32_t child = its.first_child;
-  while (child != kNoEntry && (units_[child].unreachable || is_vacant(child)))
-    child = units_[child].next_sibling;
-  return child == kNoEntry;
-}
-
-void PromptUnits::reconnect(uint32_t unit) {
-  if (!is_behind_gap(unit)) set_unreachable_from(unit, false);
-}
-
-/// The runs before a put may have been unreachable only because no checkpoint followed them.
-void PromptUnits::revive_prefix(uint32_t unit) {
-  uint32_t first = unit;
-  for (size_t seen = 0; is_behind_gap(first); ++seen) {
-    first = parent(first);
-    if (!units_[first].lacks_checkpoint || seen == kUnitsBehindGapMax) return;
-  }
-  if (first == unit) return;
-  for (; unit != parent(first); unit = parent(unit)) set_unreachable(unit, false);
-}
-
-void PromptUnits::remember_loss(uint32_t unit) {
-  if (units_[unit].is_remembered || is_checkpoint(unit)) return;
-  units_[unit].is_remembered = true;
-  lost_.push_back(unit);
-  if (lost_.size() <= kLossesRemembered) return;
-  units_[lost_.front()].is_remembered = false;
-  free_if_unused(lost_.front());
-  lost_.pop_front();
-}
-
-void PromptUnits::lose(uint32_t unit) {
-  if (unit == kNoEntry) return;
-  remember_loss(unit);
-  units_[unit].lacks_checkpoint = false;
-  if (units_[unit].unreachable) return;
-  set_unreachable_from(unit, true);
-  if (!units_[unit].is_hybrid) return;
-  // A model with windows or states cannot use the runs behind its last checkpoint.
-  for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
-    if (last_use(run) > last_use(unit) + kOneRequest) break;  // later requests had a use for it
-    if (units_[run].unreachable) break;
-    set_unreachable(run, true);
-    units_[run].lacks_checkpoint = true;
-  }
 }
 
 void PromptUnits::expect_child(uint32_t unit) {

@@ -11,6 +11,7 @@
 #include <functional>
 #include <optional>
 #include <span>
+#include <unordered_map>
 #include <unordered_set>
 #include <utility>
 #include <vector>
@@ -44,17 +45,19 @@ class PromptUnits {
     on_reach_ = std::move(listener);
   }
 
-  // Puts. All four accept kNoEntry, which reserve() returns for an unknown position.
+  // Puts. All accept kNoEntry, which reserve() returns for an unknown position.
 
-  /// Returns the unit of a new put. It exists until release().
-  uint32_t reserve(const PromptPosition& position);
+  /// Returns the unit of a new put. It exists until release(). `name`: the object's block_name().
+  uint32_t reserve(const PromptPosition& position, uint64_t name, Nanos now);
   void release(uint32_t unit);
   /// Between these two calls, the unit and all before it stay on the node.
   void begin_put(uint32_t unit);
   void end_put(uint32_t unit);
   /// The units that stay for that reason.
   std::unordered_set<uint32_t> prefixes_of_puts() const;
-  /// Of these, the ones that is_needed() does not know, because a gap lies before the put.
+  /// Whether the unit or a child has such a put. It is much faster than prefixes_of_puts().
+  bool is_next_to_put(uint32_t unit) const;
+  /// The units that stay, but that is_needed() does not know, because a gap lies before the put.
   std::vector<uint32_t> ends_before_puts() const;
 
   // Objects.
@@ -84,9 +87,9 @@ class PromptUnits {
   /// The unit follows the one with the name `before`, if the node has that one and lacks the
   /// stated one.
   void adopt(uint32_t unit, uint64_t before);
-  /// The node has evicted or refused an object of the unit. Accepts kNoEntry.
-  void lose(uint32_t unit);
-  /// Makes the unit and those behind it reachable, if its parent is.
+  /// The node has evicted or refused the unit's object with this name. Accepts kNoEntry.
+  void lose(uint32_t unit, uint64_t name, Nanos now);
+  /// Makes the unit and those behind it reachable, if its parent is and its save has lost nothing.
   void reconnect(uint32_t unit);
   /// A request has used the unit, so a prefix reaches it, and its segment is complete.
   void use(uint32_t unit, Nanos time);
@@ -147,6 +150,11 @@ class PromptUnits {
   struct Bucket {
     uint32_t first = kNoEntry;
   };
+  /// A save of a unit that has lost objects before all ranks may have put theirs.
+  struct TornSave {
+    Nanos since{0};
+    std::vector<uint64_t> lost_names{};
+  };
   uint32_t& bucket_of(uint64_t name);
   void split_bucket();
   uint32_t find(uint64_t name);
@@ -160,6 +168,8 @@ class PromptUnits {
   void unlink_member(uint32_t id);
   bool keeps_parent(uint32_t child, Tier tier, uint32_t list) const;
   bool is_behind_gap(uint32_t unit) const;
+  bool is_torn(uint32_t unit) const { return units_[unit].is_remembered && torn_.contains(unit); }
+  void note_put(uint32_t unit, uint64_t name, Nanos now);
   void revive_prefix(uint32_t unit);
   void remember_loss(uint32_t unit);
   bool leads_nowhere(uint32_t unit) const;
@@ -178,6 +188,7 @@ class PromptUnits {
   uint32_t units_end_ = 0;
   uint32_t free_ = kNoEntry;
   std::unordered_set<uint32_t> with_puts_;
-  std::deque<uint32_t> lost_;  // the oldest first
+  std::deque<uint32_t> lost_;                    // the oldest first
+  std::unordered_map<uint32_t, TornSave> torn_;  // of units in lost_
 };
 }  // namespace terrace

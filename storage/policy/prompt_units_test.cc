@@ -34,7 +34,7 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
     return {.name = Prng(id).next(), .bytes = kObjectBytes, .position = position, .generation = id};
   }
   void put_shard(uint32_t id, const PromptPosition& position) {
-    const uint32_t reserved = units().reserve(position);
+    const uint32_t reserved = units().reserve(position, Prng(id).next(), now_);
     policy_->known(id, worth_of(id, position), now_ += milliseconds(1));
     policy_->entered(tier_, 0, id);
     units().release(reserved);
@@ -53,9 +53,12 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
     policy_->forgotten(id);
     stored_.erase(id);
   }
+  void evict_shard(uint32_t id) {
+    units().lose(units().of(id), Prng(id).next(), now_);
+    remove(id);
+  }
   void evict(uint32_t name) {
-    units().lose(unit(name));
-    for (uint32_t shard = 0; shard < kShards; ++shard) remove(name * kShards + shard);
+    for (uint32_t shard = 0; shard < kShards; ++shard) evict_shard(name * kShards + shard);
   }
   /// A unit occurs twice if its shards do not leave together.
   Names order() {
@@ -68,19 +71,19 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
   ReuseStats statistics() {
     UseScan scan(now_);
     std::optional<ReuseStats> stats;
-    while (!stats) stats = policy_->history()->remember_step(&scan);
+    while (!stats) stats = policy_->remember_step(&scan);
     return *stats;
   }
   void restart(ReuseStats stats, Nanos taken) {
     start();
-    ASSERT_TRUE(policy_->history()->recall(std::move(stats), taken));
+    ASSERT_TRUE(policy_->recall(std::move(stats), taken));
     std::map<uint64_t, uint32_t> by_key;
     for (const auto& [id, position] : stored_) by_key[Prng(id).next()] = id;
     for (const auto& [key, id] : by_key) {
-      policy_->history()->known_again(id, worth_of(id, stored_[id]), now_);
+      policy_->known_again(id, worth_of(id, stored_[id]), now_);
       policy_->entered(tier_, 0, id);
     }
-    policy_->history()->recall_over();
+    policy_->recall_over();
   }
   void expect_children_first() {
     std::set<uint64_t> gone;
@@ -137,7 +140,7 @@ TEST_P(StatedPromptTest, a_restart_keeps_the_last_uses_with_one_record_for_each_
 TEST_P(StatedPromptTest, a_put_keeps_its_whole_prefix) {
   put(1, 3);
   put(5, 6);
-  const uint32_t next = units().reserve({UnitKind::run, 4, 3});
+  const uint32_t next = units().reserve({UnitKind::run, 4, 3}, 0, now_);
   units().begin_put(next);
   EXPECT_EQ(order(), (Names{6, 5}));
   units().end_put(next);
@@ -156,12 +159,43 @@ TEST_P(StatedPromptTest, a_filled_gap_connects_both_sides_again) {
   EXPECT_EQ(order(), (Names{10, 4, 3, 2, 1}));
 }
 
+TEST_P(StatedPromptTest, slower_ranks_do_not_hide_the_loss_of_a_shard) {
+  put(1, 1);
+  for (const auto& [name, kind] : {std::pair(2U, UnitKind::run), {3U, UnitKind::checkpoint}}) {
+    const PromptPosition position{kind, name, 1};
+    const uint32_t first = name * kShards;
+    put_shard(first, position);
+    evict_shard(first);
+    for (uint32_t shard = 1; shard < kShards; ++shard) put_shard(first + shard, position);
+    EXPECT_TRUE(units().unreachable(first + 1));
+    put_shard(first, position);
+    EXPECT_FALSE(units().unreachable(first + 1));
+  }
+}
+
+TEST_P(StatedPromptTest, a_refused_checkpoint_leaves_its_runs_unreachable) {
+  put(1, 2);
+  const uint32_t checkpoint = units().reserve({UnitKind::checkpoint, 3, 2}, 0, now_);
+  units().lose(checkpoint, 0, now_);
+  units().release(checkpoint);
+  EXPECT_TRUE(units().unreachable(kShards));
+}
+
+TEST_P(StatedPromptTest, a_prefix_is_an_end_when_all_its_many_conversations_have_left) {
+  put(1, 1);
+  for (uint32_t name = 10; name < 210; ++name) put(name, name, 1);
+  now_ += seconds(100);
+  put(2, 2);
+  for (uint32_t name = 10; name < 210; ++name) evict(name);
+  EXPECT_EQ(order(), (Names{1, 2}));
+}
+
 TEST_P(StatedPromptTest, what_comes_behind_an_evicted_end_leaves_before_the_prefix) {
   put(1, 3);
   evict(3);
   put(4, 4, 3);
   EXPECT_EQ(order(), (Names{4, 2, 1}));
-  units().begin_put(units().reserve({UnitKind::run, 5, 4}));
+  units().begin_put(units().reserve({UnitKind::run, 5, 4}, 0, now_));
   EXPECT_EQ(order(), Names{4});
 }
 

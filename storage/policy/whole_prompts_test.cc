@@ -55,7 +55,7 @@ class WholePromptTest : public ::testing::Test {
   }
   void evict(uint32_t id) {
     policy_.left(Tier::dram, id);
-    policy_.units().lose(policy_.units().of(id));
+    policy_.units().lose(policy_.units().of(id), name_of(id), now_);
     policy_.forgotten(id);
   }
   /// A state at the end of each of these blocks. That of block b has the id kStates + b.

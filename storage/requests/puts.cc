@@ -160,8 +160,9 @@ Status Puts::take_space(const std::shared_ptr<Put>& put) {
     return quota;
   }
   const DomainId domain = store_.domains.of(spec.ns);
-  put->spec.position = store_.policy->position_of_put(block_name(spec.ns, spec.key), spec.position);
-  put->prompt_unit = store_.policy->units().reserve(spec.position);
+  const uint64_t name = block_name(spec.ns, spec.key);
+  put->spec.position = store_.policy->position_of_put(name, spec.position);
+  put->prompt_unit = store_.policy->units().reserve(spec.position, name, store_.loop->now());
   hold_prefix(put.get(), true);
   auto space = spaces_.take(domain, put->stored_bytes, spec.patience > Nanos(0));
   // A put that waits holds nothing. A prompt that does not fit must lose its end, so that the
@@ -208,8 +209,9 @@ void Puts::space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpac
 
 void Puts::count_refusal(const Put& put) {
   store_.metrics.puts_refused_space.add();
-  store_.policy->units().lose(put.prompt_unit);
-  store_.guard->refused(block_name(put.spec.ns, put.spec.key), put.stored_bytes);
+  const uint64_t name = block_name(put.spec.ns, put.spec.key);
+  store_.policy->units().lose(put.prompt_unit, name, store_.loop->now());
+  store_.guard->refused(name, put.stored_bytes);
 }
 
 void Puts::over(const std::shared_ptr<Put>& put) {

@@ -20,13 +20,13 @@ namespace {
 void try_recall(PolicyKind kind, const ReuseStats& memory, Nanos taken, Nanos now) {
   const std::unique_ptr<EvictionPolicy> made = make_policy(kind);
   EvictionPolicy& policy = *made;
-  if (!policy.history()->recall(memory, taken)) return;
+  if (!policy.recall(memory, taken)) return;
   for (uint32_t id = 0; id < 8; ++id) {
     const uint64_t name = id < memory.objects.size() ? memory.objects[id].name : id;
-    policy.history()->known_again(id, {.name = name, .bytes = 4096, .recompute_s = 0.01}, now);
+    policy.known_again(id, {.name = name, .bytes = 4096, .recompute_s = 0.01}, now);
     policy.entered(Tier::nvme, 0, id);
   }
-  policy.history()->recall_over();
+  policy.recall_over();
   for (uint32_t id = 0; id < 8; ++id) {
     TERRACE_CHECK(std::isfinite(policy.value(id, now)) && policy.value(id, now) >= 0);
     policy.used(id, now + seconds(id));

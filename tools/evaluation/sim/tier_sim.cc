@@ -184,13 +184,14 @@ void TierSim::Core::serve_as_node(const TraceRequest& request, const std::vector
   PromptUnits& units = policy_->units();
   for (size_t i = hit; i < ids.size(); ++i) {
     const PromptPosition position{UnitKind::run, name_of(ids[i]), i > 0 ? name_of(ids[i - 1]) : 0};
-    const uint32_t unit = units.reserve(position);
-    units.begin_put(unit);
     for (uint32_t id = ids[i]; id < ids[i] + shards(); ++id) {
-      if (!blocks_[id].stored()) store(id, request, i, position);
+      if (blocks_[id].stored()) continue;
+      const uint32_t unit = units.reserve(position, name_of(id), now_);
+      units.begin_put(unit);
+      store(id, request, i, position);
+      units.end_put(unit);
+      units.release(unit);
     }
-    units.end_put(unit);
-    units.release(unit);
   }
 }
 
@@ -317,7 +318,7 @@ void TierSim::Core::drop(Tier tier, uint32_t id) {
     policy_->left(Tier::nvme, id);
     block = {};
   }
-  policy_->units().lose(policy_->units().of(id));
+  policy_->units().lose(policy_->units().of(id), name_of(id), now_);
   policy_->forgotten(id);
 }
 

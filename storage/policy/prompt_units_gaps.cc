@@ -1,0 +1,113 @@
+// Finds the units that no prefix reaches after a loss, and after its repair.
+#include <algorithm>
+#include <vector>
+
+#include "storage/policy/prompt_units.h"
+
+namespace terrace {
+namespace {
+constexpr size_t kUnitsBehindGapMax = 4096;  // that one loss marks
+constexpr size_t kLossesRemembered = 1024;
+constexpr Nanos kOneRequest = seconds(60);  // from its lookup to its load
+constexpr Nanos kOneSave = seconds(10);     // from the first rank's put of a unit to the last one's
+constexpr size_t kLostNamesMax = 64;        // of a unit
+}  // namespace
+
+/// One request computes a shared prefix again for all others, so its loss is no gap.
+bool PromptUnits::is_behind_gap(uint32_t unit) const {
+  const uint32_t before = parent(unit);
+  return before != kNoEntry && units_[before].unreachable && !is_shared(before);
+}
+
+void PromptUnits::set_unreachable(uint32_t unit, bool unreachable) {
+  if (units_[unit].unreachable == unreachable) return;
+  units_[unit].unreachable = unreachable;
+  units_[unit].lacks_checkpoint = false;
+  change(unit);
+  change(parent(unit));
+  for (uint32_t id = first(unit); id != kNoEntry && on_reach_; id = next(id)) {
+    on_reach_(id, unreachable);
+  }
+}
+
+/// Of the unit and of those behind it.
+void PromptUnits::set_unreachable_from(uint32_t unit, bool unreachable) {
+  if (units_[unit].unreachable == unreachable) return;
+  std::vector<uint32_t> found{unit};
+  for (size_t i = 0; i < found.size(); ++i) {
+    set_unreachable(found[i], unreachable);
+    if (unreachable && is_shared(found[i])) continue;
+    for (uint32_t child = units_[found[i]].first_child;
+         child != kNoEntry && found.size() < kUnitsBehindGapMax;
+         child = units_[child].next_sibling) {
+      if (units_[child].unreachable != unreachable && !is_torn(child)) found.push_back(child);
+    }
+  }
+}
+
+bool PromptUnits::leads_nowhere(uint32_t unit) const {
+  const Unit& its = units_[unit];
+  if (its.reserved > 0 || its.segment.grows) return false;
+  uint32_t child = its.first_child;
+  while (child != kNoEntry && (units_[child].unreachable || is_vacant(child)))
+    child = units_[child].next_sibling;
+  return child == kNoEntry;
+}
+
+void PromptUnits::reconnect(uint32_t unit) {
+  if (!is_behind_gap(unit) && !is_torn(unit)) set_unreachable_from(unit, false);
+}
+
+/// The put of a lost object begins a new save of its unit. Another one comes from a slower rank,
+/// and does not make the unit whole.
+void PromptUnits::note_put(uint32_t unit, uint64_t name, Nanos now) {
+  if (!is_torn(unit)) return;
+  const TornSave& save = torn_.at(unit);
+  const bool was_lost = std::ranges::find(save.lost_names, name) != save.lost_names.end();
+  if (was_lost || now - save.since >= kOneSave) torn_.erase(unit);
+}
+
+/// The runs before a put may have been unreachable only because no checkpoint followed them.
+void PromptUnits::revive_prefix(uint32_t unit) {
+  uint32_t first = unit;
+  for (size_t seen = 0; is_behind_gap(first); ++seen) {
+    first = parent(first);
+    if (!units_[first].lacks_checkpoint || seen == kUnitsBehindGapMax) return;
+  }
+  if (first == unit || is_torn(unit)) return;
+  for (; unit != parent(first); unit = parent(unit)) set_unreachable(unit, false);
+}
+
+void PromptUnits::remember_loss(uint32_t unit) {
+  if (units_[unit].is_remembered) return;
+  units_[unit].is_remembered = true;
+  lost_.push_back(unit);
+  if (lost_.size() <= kLossesRemembered) return;
+  units_[lost_.front()].is_remembered = false;
+  torn_.erase(lost_.front());
+  free_if_unused(lost_.front());
+  lost_.pop_front();
+}
+
+void PromptUnits::lose(uint32_t unit, uint64_t name, Nanos now) {
+  if (unit == kNoEntry) return;
+  const bool is_being_saved = segment(unit).is_open && last_use(unit) > now - kOneSave;
+  if (is_being_saved || !is_checkpoint(unit)) remember_loss(unit);
+  if (is_being_saved) {
+    TornSave& save = torn_.try_emplace(unit, TornSave{now}).first->second;
+    if (save.lost_names.size() < kLostNamesMax) save.lost_names.push_back(name);
+  }
+  units_[unit].lacks_checkpoint = false;
+  if (units_[unit].unreachable) return;
+  set_unreachable_from(unit, true);
+  if (!units_[unit].is_hybrid) return;
+  // A model with windows or states cannot use the runs behind its last checkpoint.
+  for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
+    if (last_use(run) > last_use(unit) + kOneRequest) break;  // later requests had a use for it
+    if (units_[run].unreachable) break;
+    set_unreachable(run, true);
+    units_[run].lacks_checkpoint = true;
+  }
+}
+
+}  // namespace terrace
