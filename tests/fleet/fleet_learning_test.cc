@@ -108,10 +108,13 @@ struct LinkedLearner {
         ControllerLink::Options{"node-" + std::to_string(number), milliseconds(20), ""},
         std::make_unique<RemoteController>(config, split_list(config.controller)),
         NodeLearner{[this] { return std::optional(learner.parameters()); },
-                    [this](const LearnedParameters& all) { return learner.adopt(all); }},
+                    [this](const LearnedParameters& all) { return learner.adopt(all); },
+                    [this] { return lead; }, [this](double pooled) { fleet_lead = pooled; }},
         loop);
   }
   ReuseLearner learner;
+  double lead = 0;
+  double fleet_lead = 0;
   std::unique_ptr<ControllerLink> link;
 };
 
@@ -162,6 +165,29 @@ TEST(FleetLearning, nodes_learn_together_what_one_learns_that_sees_all_requests)
   std::printf("hits: one learner %d, fleet %d, one node alone %d\n", by_one, by_fleet, by_one_node);
   EXPECT_GE(by_fleet, 0.99 * by_one);
   EXPECT_GE(by_fleet, 1.03 * by_one_node) << "the same node without the fleet";
+}
+
+TEST(FleetLearning, nodes_have_the_pooled_lead_while_the_controller_answers) {
+  const e2e::ScratchDirectory scratch;
+  std::optional<e2e::ControllerProcess> controller;
+  controller.emplace(scratch.path(), std::vector<std::string>{"--merge-period-ms", "0"});
+  const SystemClock clock;
+  auto loop = Loop::create({}, &clock);
+  ASSERT_TRUE(loop.ok());
+  std::vector<std::unique_ptr<LinkedLearner>> nodes;
+  for (size_t i = 0; i < 4; ++i) {
+    nodes.push_back(std::make_unique<LinkedLearner>(i, controller->endpoint(), loop->get()));
+    nodes.back()->lead = 2;
+  }
+  const auto all_get = [&](double lead) {
+    return e2e::holds_within(std::chrono::seconds(60), [&] {
+      (*loop)->turn(milliseconds(5));
+      return std::ranges::all_of(nodes, [&](const auto& node) { return node->fleet_lead == lead; });
+    });
+  };
+  EXPECT_TRUE(all_get(4)) << "four times the evidence has half the standard deviation";
+  controller.reset();
+  EXPECT_TRUE(all_get(0));
 }
 }  // namespace
 }  // namespace terrace

@@ -10,6 +10,7 @@ constexpr double kKept = 1 - 1.0 / kWindow;
 // In standard deviations.
 constexpr double kLeadToBegin = 3;
 constexpr double kLeadToBeginWithFleet = 0.5;
+constexpr double kLeadToFollowFleet = -1;
 constexpr double kLeadToGoOn = 0.5;
 constexpr double kLeadToGoOnWithFleet = -1.5;
 constexpr double kLossToEnd = 4;
@@ -17,6 +18,7 @@ constexpr double kLossToEnd = 4;
 constexpr double kGainToBegin = 0.01;
 constexpr double kGainToGoOn = kGainToBegin / 2;
 // In requests.
+constexpr uint64_t kRequestsOnFleetLead = kWindow / 2;
 constexpr uint64_t kWaitShortest = kWindow / 8;
 constexpr uint64_t kWaitLongest = 16 * kWindow;
 constexpr uint64_t kSoon = 2 * kWindow;
@@ -36,18 +38,24 @@ double PolicyGuard::gain() const {
 }
 
 bool PolicyGuard::has_earned_trust() const {
+  // A new node of a large fleet sees few requests. It follows the fleet, unless they contradict it.
+  const bool is_new = !has_changed_ && requests_ < kRequestsOnFleetLead;
+  const bool agrees = learned_.squares > 0 && lead() > kLeadToFollowFleet;
+  if (is_new && agrees && fleet_lead_ > kLeadToBegin) return true;
   const double needed = fleet_lead_ > kLeadToBegin ? kLeadToBeginWithFleet : kLeadToBegin;
   return requests_ >= wait_ && lead() > needed && gain() >= kGainToBegin;
 }
 
 /// A node of a large fleet needs a while for evidence of its own.
 bool PolicyGuard::has_lead_ended() const {
-  if (fleet_lead_ > kLeadToGoOn && requests_ < kWindow / 2) return lead() < kLeadToGoOnWithFleet;
+  if (fleet_lead_ > kLeadToGoOn && requests_ < kRequestsOnFleetLead)
+    return lead() < kLeadToGoOnWithFleet;
   return lead() < kLeadToGoOn || gain() < kGainToGoOn;
 }
 
 void PolicyGuard::set_trusted(bool trusted) {
   trusted_ = trusted;
+  has_changed_ = true;
   requests_ = 0;
   lru_ = {};
 }

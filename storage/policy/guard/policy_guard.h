@@ -40,9 +40,10 @@ class PolicyGuard {
   void lose();
 
   bool trusted_ = false;
-  Lead learned_;         // over LRU, in shadow caches
-  double lru_hits_ = 0;  // in the same requests
-  Lead lru_;             // over the real cache, since LRU last began to lead
+  bool has_changed_ = false;  // the order, since the start
+  Lead learned_;              // over LRU, in shadow caches
+  double lru_hits_ = 0;       // in the same requests
+  Lead lru_;                  // over the real cache, since LRU last began to lead
   double fleet_lead_ = 0;
   uint64_t requests_ = 0;  // since the order has changed
   uint64_t wait_ = 0;      // requests in LRU order, at least

@@ -215,5 +215,14 @@ TEST(PolicyGuard, the_lead_of_the_fleet_helps_an_own_lead_but_does_not_replace_i
   EXPECT_FALSE(run_guard(&guard, 100, &SampledHits::learned, 0));
   EXPECT_TRUE(run_guard(&guard, 4, &SampledHits::learned, 100));
 }
+
+TEST(PolicyGuard, a_new_node_follows_the_fleet_until_its_own_requests_tell) {
+  PolicyGuard guard;
+  guard.set_fleet_lead(4);
+  EXPECT_FALSE(run_guard(&guard, 9, &SampledHits::lru, 100));
+  EXPECT_TRUE(run_guard(&guard, 8, &SampledHits::learned, 100));
+  EXPECT_LT(guard.lead(), 0);
+  EXPECT_FALSE(run_guard(&guard, 2100, &SampledHits::learned, 0));
+}
 }  // namespace
 }  // namespace terrace
