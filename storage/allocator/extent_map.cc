@@ -14,15 +14,18 @@ namespace {
 
 constexpr size_t kRunCandidates = 64;  // regions that are searched for a long run of whole MiBs
 
+/// From the bits at which aligned holes of class `k` (< 6) start, those of class `k` + 1.
+uint64_t merged_holes(uint64_t holes, uint32_t k) {
+  static constexpr uint64_t kStarts[] = {0x5555555555555555u, 0x1111111111111111u,
+                                         0x0101010101010101u, 0x0001000100010001u,
+                                         0x0000000100000001u, 0x0000000000000001u};
+  return holes & holes >> (uint32_t{1} << k) & kStarts[k];
+}
+
 /// The bits at which aligned holes of class `k` (< 6) start, in a word whose free blocks are
 /// `free`.
 uint64_t holes_in_word(uint64_t free, uint32_t k) {
-  constexpr uint64_t kStarts[] = {~uint64_t{0},        0x5555555555555555u, 0x1111111111111111u,
-                                  0x0101010101010101u, 0x0001000100010001u, 0x0000000100000001u};
-  for (uint32_t level = 0; level < k; ++level) {
-    free &= free >> (uint32_t{1} << level);
-    free &= kStarts[level + 1];
-  }
+  for (uint32_t level = 0; level < k; ++level) free = merged_holes(free, level);
   return free;
 }
 
@@ -33,12 +36,12 @@ uint8_t level_of(const uint64_t* used) {
   if (low && high) return 9;
   if (low || high) return 8;
   if (~(used[0] & used[1] & used[2] & used[3]) == 0) return 0;
+  if (std::count(used, used + kSlotWords, 0) > 0) return 7;
   uint32_t best = 0;
   for (uint32_t w = 0; w < kSlotWords; ++w) {
-    if (used[w] == 0) return 7;
-    uint32_t k = 6;
-    while (k > 0 && holes_in_word(~used[w], k - 1) == 0) --k;
-    best = std::max(best, k);
+    uint32_t level = 0;
+    for (uint64_t holes = ~used[w]; holes != 0; ++level) holes = merged_holes(holes, level);
+    best = std::max(best, level);
   }
   return static_cast<uint8_t>(best);
 }
@@ -185,6 +188,11 @@ StatusOr<std::vector<Extent>> ExtentMap::allocate(uint64_t bytes) {
 
 bool ExtentMap::has_room(uint64_t bytes) {
   if (allocated_bytes(bytes) > free_bytes()) return false;
+  if (const size_t region = first_region(kTopClass + 1, run_cursor_); region < regions_.size()) {
+    const auto empty_slots =
+        static_cast<uint64_t>(std::popcount(regions_[region].slots_at[kTopClass + 1]));
+    if (allocated_bytes(bytes) <= empty_slots * kSlotBlocks * kBlockBytes) return true;
+  }
   const StatusOr<std::vector<Extent>> extents = allocate(bytes);
   if (extents.ok()) free(*extents, bytes);
   return extents.ok();

@@ -62,16 +62,16 @@ uint32_t ObjectCatalog::publish(const ObjectFacts& facts) {
   entry.header_blocks = static_cast<uint16_t>(facts.header_bytes / kSectorBytes);
   entry.sections = static_cast<uint16_t>(facts.sections);
   entry.worth = facts.worth;
-  store_.usage.add(facts.ns, &NamespaceUsage::bytes, facts.stored_bytes);
-  store_.usage.add(facts.ns, &NamespaceUsage::objects, 1);
-  store_.usage.stored(facts.ns, facts.generation);
-  if (!facts.found_again) store_.usage.used(facts.ns, store_.loop->now());
+  store_.usage.stored(facts.ns, facts.stored_bytes, facts.generation);
   if (facts.found_again) {
-    store_.policy->known_again(id, worth_of(facts), store_.loop->now());
+    if (!recovery_began_) recovery_began_ = store_.loop->now();
+    store_.policy->known_again(id, worth_of(facts), *recovery_began_);
+    pair_again(store_, id);
   } else {
-    store_.policy->known(id, worth_of(facts), store_.loop->now());
+    const Nanos now = store_.loop->now();
+    store_.usage.used(facts.ns, now);
+    store_.policy->known(id, worth_of(facts), now);
   }
-  if (facts.found_again) pair_again(store_, id);
   for (CatalogObserver* const observer : observers_) observer->object_added(id, facts);
   return id;
 }

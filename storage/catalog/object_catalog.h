@@ -156,6 +156,7 @@ class ObjectCatalog {
   std::unordered_multimap<uint32_t, std::vector<Extent>> replaced_;  // NVMe copies, by id
   std::unordered_map<uint32_t, SpareCopy> spares_;                   // by id
   uint64_t generation_ = 0;
+  std::optional<Nanos> recovery_began_;
   bool has_pairs_ = false;  // until then an eviction needs no search for a cold part
   FaultLog quarantines_;
 };

@@ -27,6 +27,15 @@ uint32_t Index::bucket_of(uint64_t hash) const {
   return wide < buckets_used_ ? wide : low & mask_;
 }
 
+void Index::reserve(uint32_t count) {
+  if (buckets_used_ > 0 || count == 0) return;
+  entries_.reserve(count);
+  buckets_used_ = std::bit_ceil(count);
+  mask_ = buckets_used_ - 1;
+  buckets_.reserve(buckets_used_);
+  buckets_.grow_to(buckets_used_);
+}
+
 uint32_t Index::find(NamespaceId ns, const ChunkKey& key) const {
   if (buckets_used_ == 0) return kNoEntry;
   uint32_t id = buckets_[bucket_of(hash_of(ns, key))] - 1;  // 0 - 1 is kNoEntry

@@ -73,6 +73,8 @@ static_assert(sizeof(IndexEntry) <= 96, "the memory budget of a cold object");
 
 class Index {
  public:
+  /// Prepares a new index for about so many entries, so that inserting them splits no bucket.
+  void reserve(uint32_t count);
   /// kNoEntry if there is none.
   uint32_t find(NamespaceId ns, const ChunkKey& key) const;
   /// An object with this block_name(); kNoEntry if there is none.

@@ -25,6 +25,7 @@ TEST(IndexTest, follows_a_map) {
   for (uint64_t seed = 1; seed <= 50; ++seed) {
     Prng prng(seed);
     Index index;
+    index.reserve(static_cast<uint32_t>(seed % 2 * seed));
     std::map<Name, uint32_t> model;
     const uint64_t variety = 2 + prng.below(200);
     for (int step = 0; step < 3000; ++step) {
@@ -49,6 +50,19 @@ TEST(IndexTest, follows_a_map) {
       ASSERT_EQ(index.find(NamespaceId{name.first}, name.second), id) << "seed " << seed;
     }
   }
+}
+
+TEST(IndexTest, grows_beyond_its_reserved_memory) {
+  constexpr uint32_t kReserved = 50'000;
+  Index index;
+  index.reserve(kReserved);
+  Prng prng(1);
+  std::vector<ChunkKey> keys(size_t{2} * kReserved);
+  for (ChunkKey& key : keys) {
+    prng.fill(key.digest);
+    index.insert(NamespaceId{1}, key);
+  }
+  for (uint32_t id = 0; id < keys.size(); ++id) ASSERT_EQ(index.find(NamespaceId{1}, keys[id]), id);
 }
 
 TEST(IndexTest, extents_of_all_sizes_come_back) {

@@ -7,6 +7,7 @@
 #include <rocksdb/version.h>
 #include <rocksdb/write_batch.h>
 
+#include <algorithm>
 #include <array>
 #include <cstdarg>
 #include <cstdio>
@@ -287,6 +288,19 @@ Status MetadataDb::each(
     TERRACE_RETURN_IF_ERROR(visit(key, at->value().ToStringView()));
   }
   return from(at->status());
+}
+
+uint64_t MetadataDb::estimated_rows() const {
+  const std::shared_lock lock(mutex_);
+  rocksdb::TablePropertiesCollection tables;
+  if (db_ == nullptr || !db_->GetPropertiesOfAllTables(&tables).ok()) return 0;
+  uint64_t entries = 0;
+  uint64_t deleted = 0;  // each deletion is an entry, and hides another one
+  for (const auto& [path, table] : tables) {
+    entries += table->num_entries;
+    deleted += 2 * table->num_deletions;
+  }
+  return entries - std::min(entries, deleted);
 }
 
 uint64_t MetadataDb::memory_bytes() const {

@@ -66,6 +66,8 @@ class MetadataDb {
               const std::function<Status(std::string_view key, std::string_view value)>& visit);
   /// 0 while the database is being reopened.
   uint64_t memory_bytes() const;
+  /// As MetadataStore::estimated_rows.
+  uint64_t estimated_rows() const;
   /// As MetadataStore::log_repairs.
   uint64_t log_repairs() const { return commits_.repairs(); }
 

@@ -1,4 +1,5 @@
 #include <algorithm>
+#include <span>
 #include <string>
 
 #include "base/bytes.h"
@@ -61,6 +62,21 @@ uint8_t version_of(const MetadataRow& row) {
   return at_first_device(row) ? kRowVersion : kVersionWithDevice;
 }
 
+void encode_extents(std::span<const Extent> extents, ByteWriter* out) {
+  for (const Extent& extent : extents) {
+    out->u32(extent.block);
+    out->u32(extent.packed());
+  }
+}
+
+void decode_extents(ByteReader* in, size_t count, std::vector<Extent>* extents) {
+  extents->clear();
+  while (extents->size() < count && in->ok()) {
+    const uint32_t block = in->u32();
+    extents->push_back(Extent::unpack(block, in->u32()));
+  }
+}
+
 void encode_prompt_fields(const MetadataRow& row, ByteWriter* out) {
   out->u8(static_cast<uint8_t>(row.position.kind));
   out->u64(row.position.unit);
@@ -68,10 +84,7 @@ void encode_prompt_fields(const MetadataRow& row, ByteWriter* out) {
   out->u16(static_cast<uint16_t>(row.spare ? row.spare->extents.size() : 0));
   if (!row.spare) return;
   out->u32(row.spare->header_crc);
-  for (const Extent& extent : row.spare->extents) {
-    out->u32(extent.block);
-    out->u32(extent.packed());
-  }
+  encode_extents(row.spare->extents, out);
 }
 
 Status decode_prompt_fields(std::string_view bytes, MetadataRow* row) {
@@ -80,10 +93,9 @@ Status decode_prompt_fields(std::string_view bytes, MetadataRow* row) {
   row->position.unit = in.u64();
   row->position.before = in.u64();
   const uint16_t extents = in.u16();
-  if (extents > 0) row->spare.emplace().header_crc = in.u32();
-  for (uint16_t i = 0; i < extents && in.ok(); ++i) {
-    const uint32_t block = in.u32();
-    row->spare->extents.push_back(Extent::unpack(block, in.u32()));
+  if (extents > 0) {
+    row->spare.emplace().header_crc = in.u32();
+    decode_extents(&in, extents, &row->spare->extents);
   }
   const bool good = in.ok() && has_prompt_fields(*row) && row->position.kind <= kLastUnitKind;
   return good ? ok_status() : damaged_row("its position or its spare copy");
@@ -142,6 +154,7 @@ std::string encode_row(const MetadataRow& row) {
   const size_t count = std::min({row.extents.size(), kRowExtentsMax, room});
   const bool complete = row.extents_complete && count == row.extents.size();
   ByteWriter out;
+  out.reserve(kRowBytesMax);
   out.u8(version_of(row));
   out.u8(complete ? kExtentsComplete : 0);
   out.u8(static_cast<uint8_t>(count));
@@ -152,18 +165,21 @@ std::string encode_row(const MetadataRow& row) {
   out.u32(row.sections);
   out.u32(row.header_crc);
   out.u32(row.header_bytes);
-  for (size_t i = 0; i < count; ++i) {
-    out.u32(row.extents[i].block);
-    out.u32(row.extents[i].packed());
-  }
+  encode_extents(std::span(row.extents).first(count), &out);
   out.raw(hints);
   std::string value = out.take();
   ByteWriter crc;
   crc.u32(row_crc(row_key(row.ns, row.key), value));
-  return value + crc.take();
+  return std::move(value) + crc.take();
 }
 
 StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
+  MetadataRow row;
+  TERRACE_RETURN_IF_ERROR(decode_row(key, value, &row));
+  return row;
+}
+
+Status decode_row(std::string_view key, std::string_view value, MetadataRow* into) {
   if (key.size() != kRowKeyBytes)
     return damaged_row("key of " + std::to_string(key.size()) + " bytes");
   if (value.size() < kRowFixedBytes + kRowCrcBytes) {
@@ -188,7 +204,11 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   if (extents > kRowExtentsMax || !fits) {
     return damaged_row(std::to_string(extents) + " extents in " + std::to_string(body) + " bytes");
   }
-  MetadataRow row;
+  MetadataRow& row = *into;
+  row.kept.reset();
+  row.worth = 0;
+  row.position = {};
+  row.spare.reset();
   uint32_t id = 0;
   for (size_t i = 0; i < 4; ++i) id = id << 8 | static_cast<unsigned char>(key[i]);
   row.ns = static_cast<NamespaceId>(id);
@@ -200,10 +220,7 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   row.sections = in.u32();
   row.header_crc = in.u32();
   row.header_bytes = in.u32();
-  for (uint8_t i = 0; i < extents; ++i) {
-    const uint32_t block = in.u32();
-    row.extents.push_back(Extent::unpack(block, in.u32()));
-  }
+  decode_extents(&in, extents, &row.extents);
   if (!hints && at_first_device(row) != (version == kRowVersion)) {
     return damaged_row("devices of another version");
   }
@@ -214,6 +231,6 @@ StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value) {
   if (key.size() + value.size() > kRowBytesMax + further_bytes(row)) {
     return damaged_row(std::to_string(value.size()) + " bytes");
   }
-  return row;
+  return ok_status();
 }
 }  // namespace terrace

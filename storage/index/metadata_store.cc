@@ -241,18 +241,22 @@ MetadataStore::MetadataStore(MetadataStore&& other) noexcept : core_(std::move(o
 MetadataStore::~MetadataStore() = default;
 
 Status MetadataStore::recover(
-    const std::function<void(MetadataRow)>& visit,
+    const std::function<void(const MetadataRow&)>& visit,
     const std::function<void(std::string_view key, const Status& why)>& bad) {
-  return core_->db().each(MetadataDb::Family::rows, {},
-                          [&](std::string_view key, std::string_view value) {
-                            StatusOr<MetadataRow> row = decode_row(key, value);
-                            if (row.ok()) {
-                              visit(std::move(*row));
-                            } else {
-                              bad(key, row.status());
-                            }
-                            return ok_status();
-                          });
+  MetadataRow row;
+  const auto decode = [&](std::string_view key, std::string_view value) {
+    if (const Status decoded = decode_row(key, value, &row); decoded.ok()) {
+      visit(row);
+    } else {
+      bad(key, decoded);
+    }
+    return ok_status();
+  };
+  return core_->db().each(MetadataDb::Family::rows, {}, decode);
+}
+
+uint64_t MetadataStore::estimated_rows() const {
+  return core_->db().estimated_rows();
 }
 
 StatusOr<std::vector<NamespaceRow>> MetadataStore::namespaces() {

@@ -64,6 +64,8 @@ std::string row_key(NamespaceId ns, const ChunkKey& key);
 std::string encode_row(const MetadataRow& row);
 /// kDataLoss: wrong length, version, checksum or counts.
 StatusOr<MetadataRow> decode_row(std::string_view key, std::string_view value);
+/// The same into a row whose memory is used again. After an error its contents are undefined.
+Status decode_row(std::string_view key, std::string_view value, MetadataRow* into);
 
 struct NamespaceRow {
   NamespaceId id{};
@@ -99,8 +101,10 @@ class MetadataStore {
 
   /// Visits every row. Runs on the calling thread and must be called before any other operation
   /// starts. Rows that cannot be decoded are passed to `bad`, with the bytes of their key.
-  Status recover(const std::function<void(MetadataRow)>& visit,
+  Status recover(const std::function<void(const MetadataRow&)>& visit,
                  const std::function<void(std::string_view key, const Status& why)>& bad);
+  /// About as many as recover() visits; 0: unknown. Blocks.
+  uint64_t estimated_rows() const;
   StatusOr<std::vector<NamespaceRow>> namespaces();
   /// Reserves `count` generations and returns the highest one reserved before: the caller may use
   /// result + 1 .. result + count. Durable on return. Any thread.

@@ -32,17 +32,18 @@ uint32_t NvmeTier::readable_devices() const {
 }
 
 void NvmeTier::update_gauges() {
-  for (const DeviceStatus& each : status()) {
-    NvmeDeviceMetrics& counts = metrics_->devices[unit_of(each.device_index)->index];
-    counts.capacity_bytes.set(each.bytes);
-    counts.used_bytes.set(each.used);
-    counts.health.set(static_cast<uint64_t>(each.health));
-    const double days = static_cast<double>((loop_->now() - opened_).count()) * 1e-9 / 86'400;
+  const double days = static_cast<double>((loop_->now() - opened_).count()) * 1e-9 / 86'400;
+  for (const auto& unit : units_) {
+    NvmeDeviceMetrics& counts = metrics_->devices[unit->index];
+    const uint64_t bytes = there(*unit) ? unit->map->capacity_bytes() : 0;
+    counts.capacity_bytes.set(bytes);
+    counts.used_bytes.set(there(*unit) ? unit->map->used_bytes() : 0);
+    counts.health.set(static_cast<uint64_t>(health_of(*unit)));
     if (days <= 0) continue;
-    const double a_day = static_cast<double>(each.written_bytes) / days;
+    const double a_day = static_cast<double>(counts.write_bytes.get()) / days;
     counts.written_per_day.set(static_cast<uint64_t>(std::min(a_day, 1e18)));
-    if (each.bytes == 0) continue;
-    const double milli = 1000 * a_day / static_cast<double>(each.bytes);
+    if (bytes == 0) continue;
+    const double milli = 1000 * a_day / static_cast<double>(bytes);
     counts.drive_writes_milli.set(static_cast<uint64_t>(std::min(milli, 1e18)));
   }
 }

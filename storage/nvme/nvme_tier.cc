@@ -97,7 +97,7 @@ DeviceHealth NvmeTier::health_of(const Unit& unit) const {
   if (!there(unit)) return DeviceHealth::missing;
   if (!readable(unit)) return DeviceHealth::fenced;
   if (unit.draining) return DeviceHealth::draining;
-  if (loop_->now() >= unit.rests_until) return DeviceHealth::ok;
+  if (accepts(unit)) return DeviceHealth::ok;
   return unit.rests_slow ? DeviceHealth::slow : DeviceHealth::fenced;
 }
 
@@ -150,6 +150,7 @@ std::shared_ptr<NvmeSpace> NvmeTier::allocate(uint64_t bytes, const DeviceIndexe
 }
 
 std::shared_ptr<NvmeSpace> NvmeTier::allocate_on(std::optional<uint16_t> device, uint64_t bytes) {
+  if (units_.size() == 1) return usable(*units_[0]) ? units_[0]->map->allocate(bytes) : nullptr;
   if (!device || !can_take(*device, bytes)) return allocate(bytes);
   return unit_of(*device)->map->allocate(bytes);
 }

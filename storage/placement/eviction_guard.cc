@@ -74,7 +74,8 @@ void EvictionGuard::judge(const SampledHits& hits) {
 }
 
 void EvictionGuard::object_added(uint32_t /*id*/, const ObjectFacts& facts) {
-  shadows_.stored(block_name(facts.ns, facts.key), facts.stored_bytes, now_s());
+  const uint64_t name = block_name(facts.ns, facts.key);
+  if (shadows_.follows(name)) shadows_.stored(name, facts.stored_bytes, now_s());
 }
 
 void EvictionGuard::object_unlinked(uint32_t id) {

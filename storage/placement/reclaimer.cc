@@ -19,6 +19,7 @@ constexpr uint64_t kBurstShare = 8;              // bursts keep at most an eight
 constexpr size_t kBatchWrites = 8;               // that wait for space, and share one eviction
 constexpr uint64_t kSegmentBytesMin = 4 * kMiB;  // so that small objects find room for batches
 constexpr Nanos kBurstMemory = seconds(10);
+constexpr Nanos kPricesDelay = seconds(1);  // of the gauges; each price takes a walk
 }  // namespace
 
 void Reclaimer::slab_replaced(uint32_t slab) {
@@ -37,7 +38,7 @@ void Reclaimer::step() {
   const bool more_dram = step_dram();
   const bool more_nvme = step_nvme();
   store_.update_gauges();
-  tell_prices();
+  if (!next_prices_.armed()) store_.loop->arm(&next_prices_, store_.loop->now() + kPricesDelay);
   if (more_dram || more_nvme) kick();
 }
 

@@ -18,6 +18,7 @@ namespace terrace {
 class Reclaimer final : public CatalogObserver {
  public:
   explicit Reclaimer(StoreParts& store) : store_(store) {}
+  ~Reclaimer() { store_.loop->disarm(&next_prices_); }
 
   /// Allocates arena space for the domain, and evicts objects of the domain if necessary. Null if
   /// objects must be written to NVMe first; the writes have then begun. Null also if the object
@@ -41,8 +42,8 @@ class Reclaimer final : public CatalogObserver {
   uint64_t surplus_objects() const;
   /// Checks the watermarks on a later turn.
   void kick();
-  void object_added(uint32_t /*id*/, const ObjectFacts& /*facts*/) override {
-    if (surplus_objects() > 0) kick();
+  void object_added(uint32_t /*id*/, const ObjectFacts& facts) override {
+    if (!facts.found_again && surplus_objects() > 0) kick();
   }
   /// The slab has new memory, or was added or removed.
   void slab_replaced(uint32_t slab);
@@ -64,6 +65,7 @@ class Reclaimer final : public CatalogObserver {
 
   StoreParts& store_;
   bool kicked_ = false;
+  Timer next_prices_{[this] { tell_prices(); }};
   /// By domain: an allocation of this size failed. Eviction goes on until one succeeds.
   struct Wanted {
     uint64_t bytes = 0;

@@ -77,8 +77,11 @@ class PolicyHistory {
   /// of this clock, and may be negative. False: the statistics are not from this policy, and
   /// nothing changes.
   virtual bool recall(ReuseStats memory, Nanos taken) = 0;
+  /// A hint that about so many calls of known_again() follow.
+  virtual void reserve(uint32_t objects) = 0;
   /// `id` is an object that an earlier run had, too. This is not a use: its uses are those in the
   /// statistics. Without a successful recall() this is the same as EvictionPolicy::known().
+  /// `now` is the same for all objects.
   virtual void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
   virtual void recall_over() = 0;
   /// Collects the statistics for a later run in bounded steps of well under a millisecond. Returns

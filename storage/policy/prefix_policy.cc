@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/recompute_cost.h"
+#include "base/system/prefetch.h"
 #include "storage/policy/segments.h"
 #include "storage/policy/victim_walk.h"
 
@@ -558,6 +559,11 @@ bool PrefixPolicy::recall(ReuseStats memory, Nanos taken) {
   return true;
 }
 
+void PrefixPolicy::reserve(uint32_t objects) {
+  records_.reserve(objects);
+  units_.reserve_memory(objects);
+}
+
 void PrefixPolicy::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
   now_ = std::max(now_, now);
   is_recovering_ = true;
@@ -568,17 +574,40 @@ void PrefixPolicy::known_again(uint32_t id, const ObjectWorth& worth, Nanos now)
   if (recalled && units_.of(id) != kNoEntry) units_.make_first(id);
 }
 
-void PrefixPolicy::recall_over() {
-  records_.recall_over();
-  is_recovering_ = false;
+/// The statistics have one object of a unit. Recovery gives the others random ids, so this loads
+/// their units and records some objects ahead.
+void PrefixPolicy::share_recalled_uses() {
+  constexpr uint32_t kAhead = 8;
   for (uint32_t id = 0; id < records_.ids_end(); ++id) {
+    units_.prefetch_unit_of(id + 2 * kAhead);
+    if (const uint32_t soon = units_.of(id + kAhead); soon != kNoEntry) {
+      prefetch_line(&records_[units_.first(soon)]);
+      prefetch_line(&flags_[units_.first(soon)]);
+    }
     const uint32_t unit = units_.of(id);
     if (unit == kNoEntry) continue;
     const uint32_t first = units_.first(unit);
     if (!flags_[id].recalled && flags_[first].recalled) records_.copy_uses(id, first);
     units_.note_time(unit, records_[id].last_use);
   }
-  for (uint32_t id = 0; id < records_.ids_end(); ++id) place(id);
+}
+
+void PrefixPolicy::recall_over() {
+  records_.recall_over();
+  is_recovering_ = false;
+  share_recalled_uses();
+  // Most objects are only on NVMe, inside a prompt. They need no look at their units.
+  const std::vector<bool> is_inner = units_.inner_units(Tier::nvme);
+  for (uint32_t id = 0; id < records_.ids_end(); ++id) {
+    const uint32_t unit = units_.of(id);
+    const bool is_only_on_nvme =
+        tree_.has(Tier::nvme, id) && !tree_.has(Tier::dram, id) && !tree_.has(kQuotaLists, id);
+    if (unit != kNoEntry && is_inner[unit] && is_only_on_nvme && !part(id).cold && !replaced(id)) {
+      lists_[static_cast<size_t>(Tier::nvme)].put_inner(tree_.list_of(Tier::nvme, id), id);
+    } else {
+      place(id);
+    }
+  }
 }
 
 /// Whether the next run finds the object's uses with the first object of its unit.

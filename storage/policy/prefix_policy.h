@@ -45,6 +45,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   ReuseLearner& learner() override { return *own_learner_; }
 
   bool recall(ReuseStats memory, Nanos taken) override;
+  void reserve(uint32_t objects) override;
   void known_again(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void recall_over() override;
   std::optional<ReuseStats> remember_step(UseScan* scan) const override;
@@ -122,6 +123,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   void inherit_outlook(uint32_t id, uint32_t parent);
   bool is_admitted(uint32_t id) const;
   bool is_needed(Tier tier, uint32_t id) const;
+  void share_recalled_uses();
   bool is_implied(uint32_t id) const;
   ReuseLearner::Facts learned_facts(uint32_t id, Nanos now);
   InPrompt in_prompt(uint32_t id) const {

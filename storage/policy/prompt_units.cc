@@ -56,6 +56,15 @@ void PromptUnits::prefetch(std::span<const uint64_t> names) {
   }
 }
 
+void PromptUnits::prefetch_unit_of(uint32_t id) const {
+  if (of(id) != kNoEntry) prefetch_line(&units_[of(id)]);
+}
+
+void PromptUnits::reserve_memory(uint32_t objects) {
+  members_.reserve(objects);
+  units_.reserve(objects);
+}
+
 uint32_t PromptUnits::find_or_add(uint64_t name) {
   if (const uint32_t found = find(name); found != kNoEntry) return found;
   if (free_ == kNoEntry) {
@@ -210,6 +219,14 @@ bool PromptUnits::is_needed(uint32_t unit, Tier tier, uint32_t list,
     child = units_[child].next_sibling;
   }
   return child != kNoEntry && tier == lowest_;
+}
+
+std::vector<bool> PromptUnits::inner_units(Tier tier) const {
+  std::vector<bool> is_inner(units_end_);
+  for (uint32_t unit = 0; unit < units_end_; ++unit) {
+    is_inner[unit] = !units_[unit].unreachable && is_needed(unit, tier, 0);
+  }
+  return is_inner;
 }
 
 void PromptUnits::change(uint32_t unit) const {

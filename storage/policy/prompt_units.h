@@ -66,6 +66,10 @@ class PromptUnits {
   void join(uint32_t id, const PromptPosition& position, uint64_t bytes);
   /// Loads what join() will read for the units with these names into the CPU's cache.
   void prefetch(std::span<const uint64_t> names);
+  /// The same for the object's unit, if the object exists and has one.
+  void prefetch_unit_of(uint32_t id) const;
+  /// As ChunkedArray::reserve().
+  void reserve_memory(uint32_t objects);
   void leave(uint32_t id);
   /// The tier has got or lost its copy of the object.
   void count_copy(Tier tier, uint32_t id, bool has_it);
@@ -115,6 +119,8 @@ class PromptUnits {
   /// Whether a put or a child keeps the unit in this list. The children in `leaving` do not.
   bool is_needed(uint32_t unit, Tier tier, uint32_t list,
                  const std::unordered_set<uint32_t>* leaving = nullptr) const;
+  /// By unit: whether it is reachable and is_needed(). `tier` is not kQuotaLists.
+  std::vector<bool> inner_units(Tier tier) const;
   SegmentState& segment(uint32_t unit) { return units_[unit].segment; }
   const SegmentState& segment(uint32_t unit) const { return units_[unit].segment; }
   Tier lowest_tier() const { return lowest_; }

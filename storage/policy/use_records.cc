@@ -122,8 +122,7 @@ bool UseRecords::recall(ReuseStats memory, Nanos taken) {
 }
 
 bool UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
-  if (!recovery_began_) recovery_began_ = now;
-  Object& object = add(id, worth, *recovery_began_);
+  Object& object = add(id, worth, now);
   if (ReuseStats::Object* const found = recalled_ ? recalled_->find(worth.name) : nullptr) {
     object.history = std::exchange(found->history, {0, 0});
     object.outlook = found->outlook;

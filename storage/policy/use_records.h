@@ -44,6 +44,7 @@ class UseRecords {
   void used(uint32_t id, Nanos now);
   void reweigh(uint32_t id, float factor) { objects_[id].density *= factor; }
   void forgotten(uint32_t id);
+  void reserve(uint32_t objects) { objects_.reserve(objects); }
   bool recall(ReuseStats memory, Nanos taken);
   /// Returns whether the statistics had the object.
   bool known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
@@ -83,6 +84,5 @@ class UseRecords {
   ChunkedArray<Object> objects_;
   std::vector<Ghost> ghosts_;
   std::optional<Recalled> recalled_;
-  std::optional<Nanos> recovery_began_;
 };
 }  // namespace terrace

@@ -21,6 +21,7 @@ namespace terrace {
 namespace {
 constexpr uint64_t kGenerationsPerRun = uint64_t{1} << 32;  // enough for a whole run
 constexpr size_t kRowsPerBatch = 64;
+constexpr uint64_t kReservedRowsMax = uint64_t{1} << 28;  // the tables grow for further ones
 constexpr size_t kReportEvery = 1'000'000;
 
 /// Waits for one device operation by running the loop, which has no other work yet.
@@ -44,20 +45,13 @@ Status NvmeRecovery::run() {
   TERRACE_ASSIGN_OR_RETURN(const uint64_t generation,
                            store_.metadata->reserve_generations(kGenerationsPerRun));
   store_.catalog->set_last_generation(generation);
+  const auto rows =
+      static_cast<uint32_t>(std::min(store_.metadata->estimated_rows(), kReservedRowsMax));
+  store_.index.reserve(rows);
+  store_.policy->reserve(rows);
+  batch_.resize(kRowsPerBatch);
   TERRACE_RETURN_IF_ERROR(store_.metadata->recover(
-      [this](MetadataRow row) {
-        if (++seen_ % kReportEvery == 0) log_info("recovery rows={}", seen_);
-        choose_copy(&row);
-        // The header of an object on a missing device cannot be read, so the row is used without
-        // its other extents.
-        const bool away = !row.extents.empty() && store_.nvme->missing(row.extents[0].device);
-        if (row.extents_complete || away) {
-          batch_.push_back(std::move(row));
-          if (batch_.size() == kRowsPerBatch) take_batch();
-        } else {
-          incomplete_.push_back(std::move(row));  // the header on the device has the other extents
-        }
-      },
+      [this](const MetadataRow& row) { add_to_batch(row); },
       [this](std::string_view, const Status& why) {
         store_.metrics.recovery_dropped_rows.add();
         rows_log_.warning("recovery dropped an undecodable row: why=\"{}\"", why);
@@ -109,20 +103,33 @@ void NvmeRecovery::choose_copy(MetadataRow* row) const {
   if (!store_.nvme->serves(row->extents)) *row = row_of_spare(*row);
 }
 
+void NvmeRecovery::add_to_batch(const MetadataRow& stored) {
+  if (++seen_ % kReportEvery == 0) log_info("recovery rows={}", seen_);
+  MetadataRow& row = batch_[batch_rows_];
+  row = stored;
+  choose_copy(&row);
+  // The header of an object on a missing device cannot be read, so the row is used without its
+  // other extents.
+  const bool away = !row.extents.empty() && store_.nvme->missing(row.extents[0].device);
+  if (!row.extents_complete && !away) return incomplete_.push_back(row);
+  if (++batch_rows_ == kRowsPerBatch) take_batch();
+}
+
 /// Each row goes to random places in memory. In a batch, their cache misses overlap.
 void NvmeRecovery::take_batch() {
-  if (batch_.empty()) return;
+  const std::span rows(batch_.data(), std::exchange(batch_rows_, 0));
   std::vector<ChunkKey> keys;
   std::vector<uint64_t> units;
-  for (const MetadataRow& row : batch_) {
+  keys.reserve(2 * rows.size());
+  units.reserve(rows.size());
+  for (const MetadataRow& row : rows) {
     keys.push_back(row.key);
     keys.push_back(cold_key(row.key));
     if (row.position.known()) units.push_back(row.position.unit);
   }
   store_.index.prefetch(batch_.front().ns, keys);  // rows come in the order of their namespaces
   store_.policy->units().prefetch(units);
-  for (const MetadataRow& row : batch_) take(row);
-  batch_.clear();
+  for (const MetadataRow& row : rows) take(row);
 }
 
 void NvmeRecovery::take(const MetadataRow& row) {

@@ -23,6 +23,7 @@ class NvmeRecovery {
 
  private:
   void choose_copy(MetadataRow* row) const;
+  void add_to_batch(const MetadataRow& stored);
   void take_batch();
   void take(const MetadataRow& row);
   void drop(const MetadataRow& row, const Status& why);
@@ -33,9 +34,9 @@ class NvmeRecovery {
   StoreParts& store_;
   uint32_t highest_namespace_ = 0;
   uint64_t seen_ = 0;
-  /// Rows that could not hold all extents.
-  std::vector<MetadataRow> batch_;
-  std::vector<MetadataRow> incomplete_;
+  std::vector<MetadataRow> batch_;  // later batches use the rows' memory again
+  size_t batch_rows_ = 0;
+  std::vector<MetadataRow> incomplete_;  // the headers on the device have their other extents
   FaultLog rows_log_;
   FaultLog drops_log_;
 };

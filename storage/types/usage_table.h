@@ -44,16 +44,15 @@ class UsageTable {
     const auto it = domains_.find(domain);
     return it == domains_.end() ? none : it->second;
   }
-  void add(NamespaceId ns, Field field, uint64_t amount) {
-    Entry& entry = namespaces_[ns];
-    entry.usage.*field += amount;
-    if (entry.domain != nullptr) entry.domain->usage.*field += amount;
-  }
+  void add(NamespaceId ns, Field field, uint64_t amount) { namespaces_[ns].add(field, amount); }
   void remove(NamespaceId ns, Field field, uint64_t amount) { add(ns, field, 0 - amount); }
   void used(NamespaceId ns, Nanos now) { namespaces_[ns].usage.last_use = now; }
-  void stored(NamespaceId ns, uint64_t generation) {
-    uint64_t& newest = namespaces_[ns].usage.newest;
-    newest = std::max(newest, generation);
+  /// Counts a new object.
+  void stored(NamespaceId ns, uint64_t bytes, uint64_t generation) {
+    Entry& entry = namespaces_[ns];
+    entry.add(&NamespaceUsage::bytes, bytes);
+    entry.add(&NamespaceUsage::objects, 1);
+    entry.usage.newest = std::max(entry.usage.newest, generation);
   }
   /// The namespace counts in this domain from now on. Later calls are ignored.
   void assign(NamespaceId ns, DomainId domain) {
@@ -75,6 +74,10 @@ class UsageTable {
 
  private:
   struct Entry {
+    void add(Field field, uint64_t amount) {
+      usage.*field += amount;
+      if (domain != nullptr) domain->usage.*field += amount;
+    }
     NamespaceUsage usage;
     Domain* domain = nullptr;
   };

@@ -17,6 +17,7 @@ class ShadowFeed {
   /// `learner`: as in ShadowCaches.
   explicit ShadowFeed(ReuseLearner* learner) : shadows_(learner) {}
   void resize(uint64_t bytes) { shadows_.resize(bytes); }
+  bool follows(uint64_t name) const { return shadows_.follows(name); }
   uint64_t one_in() const { return shadows_.one_in(); }
 
   void stored(uint64_t name, uint64_t bytes, double time_s) {
