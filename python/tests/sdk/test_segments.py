@@ -179,6 +179,21 @@ def test_an_emptied_drive_keeps_no_spare_copy(tmp_path, drive):
         assert metric(node, 'used_bytes{tier="nvme"}') == (2 + 12) * (256 << 10)
 
 
+def test_smaller_drives_keep_the_shared_prefix(tmp_path):
+    with node_with_drives(tmp_path, 2, 128) as node:
+        with engine_of(node, hybrid=False) as engine:
+            for talk in range(36):  # so the prefix and its spare copies lie in the upper halves
+                engine.serve(runs(f"old{talk}", 16), durability="nvme")
+        share_a_prefix(node)
+        for drive in (0, 1):
+            cli("--node", node.endpoint, "tier", "resize", "nvme", "64MiB", "--device", drive)
+        node.restart()
+        assert metric(node, "recovery_dropped_rows_total") == 0
+        with engine_of(node, hybrid=False) as engine:
+            assert engine.hit(runs("system", 2)) == 2
+    cli("fsck", tmp_path / "data", "--data-file", f"{tmp_path}/drive0,{tmp_path}/drive1")
+
+
 @pytest.mark.parametrize("drive", [0, 1])
 def test_fsck_accepts_a_store_that_lives_on_its_spare_copies(tmp_path, drive):
     with node_with_drives(tmp_path, 2, 64) as node:

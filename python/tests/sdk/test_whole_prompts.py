@@ -4,6 +4,8 @@ listing must show fragments."""
 
 import hashlib
 import random
+import shutil
+import tempfile
 
 import pytest
 import terrace
@@ -48,10 +50,19 @@ def fragments(node, namespace, lengths):
     return (len(stored) - whole) / len(stored)
 
 
+@pytest.fixture
+def folder(tmp_path):
+    """In memory if there is room. A drive that stalls leaves fragments until the node needs their
+    space, which stalled_device_test.cc covers."""
+    has_room = shutil.disk_usage("/dev/shm").free > 1 << 30
+    with tempfile.TemporaryDirectory(dir="/dev/shm" if has_room else tmp_path) as path:
+        yield path
+
+
 @pytest.mark.parametrize(("policy", "counted"), [("learned", True), ("lru", True), ("lru", False)])
 @pytest.mark.parametrize("has_nvme", [False, True])
-def test_a_full_node_has_no_fragments(tmp_path, has_nvme, policy, counted):
-    disk = ("--data-directory", str(tmp_path), "--nvme-bytes", "64MiB") if has_nvme else ()
+def test_a_full_node_has_no_fragments(folder, has_nvme, policy, counted):
+    disk = ("--data-directory", folder, "--nvme-bytes", "64MiB") if has_nvme else ()
     lengths = [random.Random(prompt).randint(4, 20) for prompt in range(60)]
     with (
         LocalNode("--dram-bytes", "8MiB", "--policy", policy, *disk) as node,
