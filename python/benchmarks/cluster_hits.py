@@ -129,7 +129,7 @@ class Engine:
         # All objects have the same bytes, so all operations can share their memory.
         self._source = [bytearray(OBJECT_BYTES) for _ in range(KEYS_MAX)]
         self._target = [bytearray(OBJECT_BYTES) for _ in range(KEYS_MAX)]
-        self.hit_tokens = 0
+        self.hits: list[tuple[Request, int]] = []  # in tokens
         self.failed_puts = 0
 
     def serve(self, requests: Sequence[Request]) -> None:
@@ -177,7 +177,7 @@ class Engine:
 
     def _count_hits(self, served: Served) -> None:
         loaded = [[code for load in its for code in load.wait().codes] for its in served.loads]
-        self.hit_tokens += self._tokens * min(map(leading, loaded))
+        self.hits.append((served.request, self._tokens * min(map(leading, loaded))))
         if lease := served.lookup.wait().lease:
             self._client.release(lease)
 
@@ -250,6 +250,12 @@ def replay(engine: Engine, trace: Trace, at_a_time: int, speed: float) -> float:
     return (requests[-1].time_s - requests[0].time_s) / (time.monotonic() - begin)
 
 
+def hit_percent(engine: Engine, requests: Sequence[Request]) -> float:
+    counted = set(map(id, requests))
+    hits = sum(tokens for request, tokens in engine.hits if id(request) in counted)
+    return 100 * hits / max(sum(request.input_tokens for request in requests), 1)
+
+
 def measure(setup: Setup, trace: Trace, options: argparse.Namespace) -> dict[str, Any]:
     with contextlib.ExitStack() as stack:
         nodes = start_nodes(stack, setup, options)
@@ -265,7 +271,8 @@ def measure(setup: Setup, trace: Trace, options: argparse.Namespace) -> dict[str
     tokens = sum(request.input_tokens for request in trace.requests)
     objects, written = each("storage_objects"), each("server_put_bytes_total")
     return dataclasses.asdict(setup) | {
-        "hit_percent": 100 * engine.hit_tokens / tokens,
+        "hit_percent": hit_percent(engine, trace.requests),
+        "second_half": hit_percent(engine, trace.requests[len(trace.requests) // 2 :]),
         "counted_percent": 100 * sum(each("server_requested_tokens_total found")) / tokens,
         "blocks": sum(objects) // options.ranks,
         "fullest": max(objects) * len(nodes) / max(sum(objects), 1),
@@ -296,6 +303,7 @@ def print_report(runs: Sequence[dict[str, Any]], verdict: dict[str, Any], nodes:
         cells = {name: f"{v:.2f}" if isinstance(v, float) else str(v) for name, v in run.items()}
         print("  ".join(cell.rjust(max(len(name), 7)) for name, cell in cells.items()))
     print("\nhit_percent: tokens loaded as a prefix; counted_percent: what the nodes' metrics say")
+    print("second_half: hit_percent of the later requests, when the guards have more evidence")
     for count, share in verdict["shares"].items():
         print(f"{count} at a time: {nodes} nodes keep {share:.2f} of the lead (target {SHARE_MIN})")
     print(f"guards that switched to LRU: {verdict['guard_switches']} (target 0)")

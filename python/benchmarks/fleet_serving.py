@@ -125,6 +125,7 @@ def cases_of(options: argparse.Namespace) -> Iterator[Case]:
                 fill=options.fill,
                 has_bucket=options.bucket,
                 node_options=options.node_options,
+                drives=options.drives,
             )
 
 
@@ -179,6 +180,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--replicas", type=positive, help=f"each has a host {default_of('replicas')}")
     add("--seconds", type=positive, help=f"of simulated time to measure {default_of('seconds')}")
     add("--fill", type=float, help=f"of the drives at the start {default_of('fill')}")
+    add("--drives", type=positive, default=1, help="of a node; more can enlarge all caches [1]")
     add("--bucket", action="store_true", help="add it below the drives of Terrace and of vLLM")
     add("--seed", type=int, default=1, help="of the first round [%(default)s]")
     add("--node-options", type=shlex.split, default=[], help="of terraced: '--policy lru'")

@@ -29,11 +29,12 @@ class Case:
     fill: float  # the share of the drives that old prompts have filled before
     has_bucket: bool
     node_options: Sequence[str]
+    drives: int = 1  # of each host
 
     @property
     def host(self) -> Host:
         """Without reuse, the connector's CPU time is all that differs from an engine alone."""
-        host = HOSTS[self.model]
+        host = HOSTS[self.model].with_drives(self.drives)
         return host.in_detail() if self.traffic == NO_REUSE else host
 
     @property

@@ -19,6 +19,7 @@ OBJECT_BYTES = TINY_BLOCK_BYTES + (4 << 10)  # on a node, with a header that a r
 DRIVE_RATE = 6e9
 NETWORK_RATE = 10e9
 BUCKET_RATE = 2e9  # for one host
+_DATA_FILE_STEP_MIB = 64
 _VLLM_BLOCK_TOKENS = 16  # its default
 
 
@@ -42,6 +43,12 @@ class Host:
     # The connector then takes its true CPU time: the engine plans every step, and has vLLM's
     # default blocks and the weights of all layers. The tiers' sizes do not hold.
     is_detailed: bool = False
+    drives: int = 1  # they share data_file_mib and DRIVE_RATE
+
+    def with_drives(self, drives: int) -> Host:
+        step_mib = drives * _DATA_FILE_STEP_MIB
+        rounded_mib = -(-self.data_file_mib // step_mib) * step_mib
+        return replace(self, drives=drives, data_file_mib=rounded_mib)
 
     def in_detail(self) -> Host:
         return replace(self, is_detailed=True)

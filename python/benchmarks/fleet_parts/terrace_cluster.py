@@ -60,11 +60,14 @@ class Cluster(contextlib.ExitStack):
         sizes = self._hardware.host
         tiers = {"dram": sizes.dram_mib << 20, "nvme": sizes.data_file_mib << 20}
         name = f"node-{host}"
+        files = [str(self._folder / f"{name}-drive-{drive}") for drive in range(sizes.drives)]
         self.clock.enter_host(host)
         node = self._start_server(
             *("--node-id", name, "--failure-domain", name),
             *("--data-directory", str(self._folder / name)),
-            *(f"--{tier}-bytes={size >> 20}MiB" for tier, size in tiers.items()),
+            *("--data-file", ",".join(files)),
+            f"--dram-bytes={sizes.dram_mib}MiB",
+            f"--nvme-bytes={sizes.data_file_mib // sizes.drives}MiB",
             *options,
         )
         metrics = scrape(node.metrics_port)
