@@ -4,6 +4,7 @@
 #include "storage/index/index.h"
 
 #include <gtest/gtest.h>
+#include <sys/resource.h>
 
 #include <map>
 
@@ -63,6 +64,24 @@ TEST(IndexTest, grows_beyond_its_reserved_memory) {
     index.insert(NamespaceId{1}, key);
   }
   for (uint32_t id = 0; id < keys.size(); ++id) ASSERT_EQ(index.find(NamespaceId{1}, keys[id]), id);
+}
+
+/// After a start, the first new object has a high id, and the first copy in DRAM.
+TEST(IndexTest, a_table_by_id_reaches_a_high_id_without_touching_its_pages) {
+  constexpr uint32_t kId = 30'000'000;
+  const auto page_faults = [] {
+    rusage usage{};
+    ::getrusage(RUSAGE_THREAD, &usage);
+    return usage.ru_minflt;
+  };
+  const auto before = page_faults();
+  ChunkedArray<uint32_t> table;
+  table.grow_to(kId + 1);
+  EXPECT_LT(page_faults() - before, 10'000) << "of 29,000 pages; sanitizers touch some";
+  EXPECT_EQ(table[kId], 0U);
+  ChunkedArray<IndexEntry> entries;
+  entries.grow_to(40'000);
+  EXPECT_EQ(entries[20'000].chain, kNoEntry);
 }
 
 TEST(IndexTest, extents_of_all_sizes_come_back) {

@@ -32,7 +32,7 @@ void WriteBack::write_back(uint32_t id, bool urgent) {
   } else {
     queue_.push_back(item);
   }
-  pump();
+  pump_soon();
 }
 
 void WriteBack::write_through(uint32_t id) {
@@ -89,6 +89,12 @@ void WriteBack::pump() {
     queue_.pop_front();
     if (still_wanted(item)) start_write(item.id, false, IoPriority::background);
   }
+}
+
+/// For each object. While small ones wait for a full batch, one look at them in a turn is enough.
+void WriteBack::pump_soon() {
+  if (running_ > 0 && !queue_.empty() && small(queue_.front())) return pump_later();
+  pump();
 }
 
 void WriteBack::pump_later() {
@@ -167,7 +173,7 @@ void WriteBack::written(uint32_t id, StatusOr<NvmeCopy> result) {
   }
   parts_.catalog->unpin(id);
   parts_.space_changed();
-  pump();
+  pump_soon();
 }
 
 void WriteBack::resume(uint32_t id) {

@@ -88,6 +88,7 @@ class WriteBack final : public CatalogObserver {
   uint64_t jobs_max() const { return kJobsPerDevice * parts_.metrics->device_count.get(); }
   uint64_t jobs_max_for(const Item& item) const;
   void pump();
+  void pump_soon();
   void pump_later();
   bool still_wanted(const Item& item);
   void begin(uint32_t id);

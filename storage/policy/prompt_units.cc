@@ -62,6 +62,7 @@ void PromptUnits::prefetch_unit_of(uint32_t id) const {
 
 void PromptUnits::reserve_memory(uint32_t objects) {
   members_.reserve(objects);
+  members_.grow_to(objects);  // after rows without positions, the first put would wait for this
   units_.reserve(objects);
 }
 
