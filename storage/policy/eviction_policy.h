@@ -104,7 +104,7 @@ class EvictionPolicy : public PolicyHistory {
   /// request, before or after its blocks are used.
   virtual void requested(const PromptUse& prompt) = 0;
   /// The position of a put of the object with this name. A recent request that has missed the
-  /// object adds what the put does not state.
+  /// object adds what the put does not state. Call it once, before PromptUnits::reserve().
   virtual PromptPosition position_of_put(uint64_t name, const PromptPosition& stated) = 0;
   /// `id` is a new object of the store, used now.
   virtual void known(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;

@@ -206,7 +206,7 @@ void PrefixPolicy::requested(const PromptUse& prompt) {
   const auto asked = std::chrono::round<Nanos>(std::chrono::duration<double>(prompt.time_s));
   now_ = std::max(now_, asked);
   find_objects(prompt);
-  if (prompt.whole) requested_units_.join(prompt, ids_);
+  if (prompt.whole) requested_units_.join(prompt, ids_, asked);
   for (size_t i = 0; i < ids_.size(); ++i) {
     if (ids_[i] != kNoEntry) note_request(prompt, i, asked);
   }
@@ -232,7 +232,10 @@ void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos ask
   const bool uses = !overtook && !prompt.optional;
   if (uses) records_.used(id, asked);
   if (uses && unit != kNoEntry) units_.use(unit, asked);
-  if (overtook && unit != kNoEntry) units_.reconnect(unit);
+  if (overtook && unit != kNoEntry) {
+    units_.note_miss(units_.position(unit).unit, asked);
+    units_.reconnect(unit);
+  }
   const bool is_before_miss = index + 1 < ids_.size() && ids_[index + 1] == kNoEntry;
   if (unit != kNoEntry && prompt.places.empty()) units_.segment(unit).grows = is_before_miss;
   const ReuseLearner::Facts its = learned_facts(id, asked);

@@ -47,6 +47,9 @@ class PromptUnits {
 
   // Puts. All accept kNoEntry, which reserve() returns for an unknown position.
 
+  /// A request has missed an object of the unit with this name, and the object's put has come. That
+  /// is a new save of the unit, to which losses before the request do not matter.
+  void note_miss(uint64_t name, Nanos asked);
   /// Returns the unit of a new put. It exists until release(). `name`: the object's block_name().
   uint32_t reserve(const PromptPosition& position, uint64_t name, Nanos now);
   void release(uint32_t unit);

@@ -67,6 +67,19 @@ void PromptUnits::note_put(uint32_t unit, uint64_t name, Nanos now) {
   if (was_lost || now - save.since >= kOneSave) torn_.erase(unit);
 }
 
+void PromptUnits::note_miss(uint64_t name, Nanos asked) {
+  const uint32_t unit = torn_.empty() ? kNoEntry : find(name);
+  if (unit == kNoEntry) return;
+  const auto begin_anew = [&](uint32_t each) {
+    if (!is_torn(each) || asked <= torn_.at(each).since) return;
+    torn_.erase(each);
+    if (!is_vacant(each)) reconnect(each);
+  };
+  begin_anew(unit);
+  // A request need not name the checkpoint that it will save.
+  for (const uint32_t checkpoint : checkpoints_at(unit)) begin_anew(checkpoint);
+}
+
 /// The runs before a put may have been unreachable only because no checkpoint followed them.
 void PromptUnits::revive_prefix(uint32_t unit) {
   uint32_t first = unit;
@@ -74,8 +87,10 @@ void PromptUnits::revive_prefix(uint32_t unit) {
     first = parent(first);
     if (!units_[first].lacks_checkpoint || seen == kUnitsBehindGapMax) return;
   }
-  if (first == unit || is_torn(unit)) return;
-  for (; unit != parent(first); unit = parent(unit)) set_unreachable(unit, false);
+  if (is_torn(unit)) return;
+  for (uint32_t run = parent(unit); run != parent(first); run = parent(run)) {
+    set_unreachable(run, false);
+  }
 }
 
 void PromptUnits::remember_loss(uint32_t unit) {
@@ -109,5 +124,4 @@ void PromptUnits::lose(uint32_t unit, uint64_t name, Nanos now) {
     units_[run].lacks_checkpoint = true;
   }
 }
-
 }  // namespace terrace

@@ -34,6 +34,7 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
     return {.name = Prng(id).next(), .bytes = kObjectBytes, .position = position, .generation = id};
   }
   void put_shard(uint32_t id, const PromptPosition& position) {
+    policy_->position_of_put(Prng(id).next(), position);
     const uint32_t reserved = units().reserve(position, Prng(id).next(), now_);
     policy_->known(id, worth_of(id, position), now_ += milliseconds(1));
     policy_->entered(tier_, 0, id);
@@ -171,6 +172,47 @@ TEST_P(StatedPromptTest, slower_ranks_do_not_hide_the_loss_of_a_shard) {
     put_shard(first, position);
     EXPECT_FALSE(units().unreachable(first + 1));
   }
+}
+
+TEST_P(StatedPromptTest, only_a_request_after_the_loss_begins_a_new_save) {
+  const PromptPosition position{UnitKind::run, 1, 0};
+  const PromptPosition checkpoint{UnitKind::checkpoint, 2, 1};
+  const auto miss = [this](uint32_t id) {
+    const uint64_t name = Prng(id).next();
+    now_ += milliseconds(1);
+    PromptUse use{.time_s = std::chrono::duration<double>(now_).count(), .names = {&name, 1}};
+    use.objects = {&kNoEntry, 1};
+    use.whole = true;
+    policy_->requested(use);
+  };
+  miss(1);
+  put_shard(0, position);
+  put_shard(10, checkpoint);
+  evict_shard(10);
+  evict_shard(0);
+  put_shard(1, position);
+  EXPECT_TRUE(units().unreachable(1));
+  miss(2);
+  put_shard(2, position);
+  EXPECT_FALSE(units().unreachable(2));
+  put_shard(11, checkpoint);
+  EXPECT_FALSE(units().unreachable(11));
+}
+
+TEST_P(StatedPromptTest, a_new_save_may_overtake_its_request) {
+  const PromptPosition position{UnitKind::run, 1, 0};
+  put_shard(0, position);
+  evict_shard(0);
+  now_ += milliseconds(1);
+  const uint32_t id = 1;
+  const uint64_t name = Prng(id).next();
+  PromptUse use{.time_s = std::chrono::duration<double>(now_).count(), .names = {&name, 1}};
+  use.objects = {&id, 1};
+  use.whole = true;
+  put_shard(id, position);
+  EXPECT_TRUE(units().unreachable(id));
+  policy_->requested(use);
+  EXPECT_FALSE(units().unreachable(id));
 }
 
 TEST_P(StatedPromptTest, a_refused_checkpoint_leaves_its_runs_unreachable) {

@@ -4,27 +4,34 @@
 
 namespace terrace {
 
-void RequestedUnits::join(const PromptUse& part, std::span<const uint32_t> ids) {
+void RequestedUnits::join(const PromptUse& part, std::span<const uint32_t> ids, Nanos asked) {
+  asked_ = asked;
   if (part.places.empty()) return join_first_part(part, ids);
   if (!part.cold && part.kind != PartKind::other) join_other_part(part, ids);
 }
 
 PromptPosition RequestedUnits::position_of_put(uint64_t name, const PromptPosition& stated) {
-  if (!stated.known()) return missed_at(name);
+  const Missed missed = find_missed(name);
+  const PromptPosition position = combine(stated, missed.position);
+  units_->note_miss(position.unit, missed.asked);
+  return position;
+}
+
+PromptPosition RequestedUnits::combine(const PromptPosition& stated, const PromptPosition& missed) {
+  if (!stated.known()) return missed;
   if (stated.kind != UnitKind::block) return stated;
   // A window or a state where prompts branch is saved as plain blocks, so that nothing replaces it.
-  const PromptPosition missed = missed_at(name);
   if (missed.kind != UnitKind::checkpoint) return stated;
   const bool is_inside_run = !units_->has(stated.unit) && units_->has(missed.before);
   return {UnitKind::checkpoint, ~stated.unit, is_inside_run ? missed.before : stated.unit};
 }
 
-PromptPosition RequestedUnits::missed_at(uint64_t name) const {
+RequestedUnits::Missed RequestedUnits::find_missed(uint64_t name) const {
   const std::unique_ptr<Chunk>& chunk = missed_[name % kSets / kSetsPerChunk];
   if (chunk == nullptr) return {};
   const Set& set = (*chunk)[name % kSetsPerChunk];
   const auto found = std::ranges::find(set, name, &Missed::name);
-  return found == set.end() ? PromptPosition() : found->position;
+  return found == set.end() ? Missed() : *found;
 }
 
 void RequestedUnits::note_missed(uint64_t name, const PromptPosition& position) {
@@ -35,7 +42,7 @@ void RequestedUnits::note_missed(uint64_t name, const PromptPosition& position) 
   }
   Set& set = (*chunk)[name % kSetsPerChunk];
   std::shift_right(set.begin(), set.end(), 1);
-  set.front() = {name, position};
+  set.front() = {name, position, asked_};
 }
 
 /// Returns the position that the object has afterwards.

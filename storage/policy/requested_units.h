@@ -18,7 +18,7 @@ class RequestedUnits {
   explicit RequestedUnits(PromptUnits* units) : units_(units) {}
   /// Takes each part of a whole prompt, the first part first. `ids`: the object of each name, or
   /// kNoEntry.
-  void join(const PromptUse& part, std::span<const uint32_t> ids);
+  void join(const PromptUse& part, std::span<const uint32_t> ids, Nanos asked);
   /// As in EvictionPolicy.
   PromptPosition position_of_put(uint64_t name, const PromptPosition& stated);
   uint64_t memory_bytes() const { return chunks_ * sizeof(Chunk); }
@@ -27,6 +27,7 @@ class RequestedUnits {
   struct Missed {
     uint64_t name = 0;
     PromptPosition position;
+    Nanos asked = Nanos::min();
   };
   static constexpr size_t kWays = 4;
   static constexpr uint32_t kSets = 1 << 16;
@@ -36,10 +37,12 @@ class RequestedUnits {
   void join_first_part(const PromptUse& part, std::span<const uint32_t> ids);
   void join_other_part(const PromptUse& part, std::span<const uint32_t> ids);
   PromptPosition join_one(uint32_t id, uint64_t name, const PromptPosition& position);
-  PromptPosition missed_at(uint64_t name) const;
+  PromptPosition combine(const PromptPosition& stated, const PromptPosition& missed);
+  Missed find_missed(uint64_t name) const;
   void note_missed(uint64_t name, const PromptPosition& position);
 
   PromptUnits* const units_;
+  Nanos asked_{0};                    // of the current request
   std::vector<PromptPosition> runs_;  // of the current request; empty: it joins nothing
   std::array<std::unique_ptr<Chunk>, kSets / kSetsPerChunk> missed_;  // by name; null until used
   uint64_t chunks_ = 0;
