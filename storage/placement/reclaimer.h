@@ -18,7 +18,7 @@ namespace terrace {
 class Reclaimer final : public CatalogObserver {
  public:
   explicit Reclaimer(StoreParts& store) : store_(store) {}
-  ~Reclaimer() { store_.loop->disarm(&next_prices_); }
+  ~Reclaimer() override { store_.loop->disarm(&next_prices_); }
 
   /// Allocates arena space for the domain, and evicts objects of the domain if necessary. Null if
   /// objects must be written to NVMe first; the writes have then begun. Null also if the object
