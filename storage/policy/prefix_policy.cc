@@ -653,11 +653,11 @@ void PrefixPolicy::make_cold(uint32_t id) {
 }
 
 void PrefixPolicy::pair(uint32_t cold, uint32_t hot) {
-  if (part(hot).cold_part == cold) return set_needed(cold, parts_[cold].needed);
+  if (part(hot).cold_part.get() == cold) return set_needed(cold, parts_[cold].needed);
   unpair(cold);
   unpair(hot);
   parts_.grow_to(std::max(cold, hot) + 1);
-  parts_[hot].cold_part = cold;
+  parts_[hot].cold_part = OptionalId(cold);
   parts_[cold].cold = true;
   tree_.follow_too(cold, hot);
   change(hot);
@@ -668,7 +668,7 @@ void PrefixPolicy::pair(uint32_t cold, uint32_t hot) {
 /// The object is no part from now on. The cold part of a hot part is then stranded.
 void PrefixPolicy::unpair(uint32_t id) {
   if (id >= parts_.size()) return;
-  const uint32_t cold = parts_[id].cold ? id : parts_[id].cold_part;
+  const uint32_t cold = parts_[id].cold ? id : parts_[id].cold_part.get();
   parts_[id] = {};
   const uint32_t hot = cold == kNoEntry ? kNoEntry : tree_.second_parent_of(cold);
   if (hot == kNoEntry) return;
@@ -683,7 +683,7 @@ void PrefixPolicy::set_needed(uint32_t cold, bool needed) {
   if (!hot) return;
   parts_[cold].needed = needed;
   const uint32_t before = needed ? tree_.parent_of(*hot) : kNoEntry;
-  relink(cold, before == kNoEntry ? kNoEntry : part(before).cold_part);
+  relink(cold, before == kNoEntry ? kNoEntry : part(before).cold_part.get());
   change(cold);
 }
 
@@ -702,7 +702,7 @@ float PrefixPolicy::density_of(uint32_t id) const {
 /// The object has entered or left a tier.
 void PrefixPolicy::change_with_relatives(uint32_t id) {
   for (const uint32_t each :
-       {id, tree_.kept_parent_of(id), tree_.second_parent_of(id), part(id).cold_part}) {
+       {id, tree_.kept_parent_of(id), tree_.second_parent_of(id), part(id).cold_part.get()}) {
     if (each != kNoEntry) change(each);
   }
   limit_changed();

@@ -19,6 +19,7 @@
 #include <utility>
 #include <vector>
 
+#include "storage/index/optional_id.h"
 #include "storage/policy/end_lists.h"
 #include "storage/policy/eviction_policy.h"
 #include "storage/policy/learned/reuse_learner.h"
@@ -95,7 +96,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   };
   /// Of a hot or a cold part. The hot part is the second parent of the cold one.
   struct Part {
-    uint32_t cold_part = kNoEntry;  // of a hot part
+    OptionalId cold_part;  // of a hot part
     bool cold = false;
     bool needed = false;  // of a cold part: the users of its hot part load it too
   };

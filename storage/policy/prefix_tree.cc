@@ -9,8 +9,8 @@ constexpr uint32_t kCircleMax = 16;
 
 void PrefixTree::add(uint32_t id) {
   nodes_.grow_to(id + 1);
-  nodes_[id].parent = kNoEntry;
-  if (id < seconds_.size()) seconds_[id].parent = kNoEntry;
+  nodes_[id].parent = {};
+  if (id < seconds_.size()) seconds_[id].parent = {};
 }
 
 void PrefixTree::remove(uint32_t id) {
@@ -23,8 +23,9 @@ void PrefixTree::remove(uint32_t id) {
 }
 
 uint32_t PrefixTree::parent_in(const Node& node) const {
-  const bool none = node.parent == kNoEntry || nodes_[node.parent].life != node.parent_life;
-  return none ? kNoEntry : node.parent;
+  const uint32_t parent = node.parent.get();
+  const bool none = parent == kNoEntry || nodes_[parent].life != node.parent_life;
+  return none ? kNoEntry : parent;
 }
 
 /// Whether `to` is `from` or one of its nearest ancestors. Then it cannot follow `from`.
@@ -52,7 +53,7 @@ void PrefixTree::set_parent(uint32_t id, Node* node, uint32_t parent, bool keeps
   const uint32_t before = kept_by(*node);
   const size_t from = fastest(id);
   if (before != kNoEntry) count(before, from, kTierCount, false);
-  node->parent = parent;
+  node->parent = OptionalId(parent);
   node->keeps = keeps ? 1 : 0;
   if (parent == kNoEntry) return;
   node->parent_life = nodes_[parent].life;

@@ -9,6 +9,7 @@
 #include "base/chunk_key.h"
 #include "base/chunked_array.h"
 #include "storage/index/index.h"
+#include "storage/index/optional_id.h"
 #include "storage/policy/eviction_policy.h"
 
 namespace terrace {
@@ -66,7 +67,7 @@ class PrefixTree {
 
  private:
   struct Node {
-    uint32_t parent = kNoEntry;
+    OptionalId parent;
     uint16_t keeps : 1 = 0;
     uint16_t parent_life : 15 = 0;  // `life` of the parent when it was set
     uint16_t life : 15 = 0;         // number of earlier objects with this id
