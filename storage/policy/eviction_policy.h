@@ -104,8 +104,12 @@ class EvictionPolicy : public PolicyHistory {
   /// request, before or after its blocks are used.
   virtual void requested(const PromptUse& prompt) = 0;
   /// The position of a put of the object with this name. A recent request that has missed the
-  /// object adds what the put does not state. Call it once, before PromptUnits::reserve().
+  /// object adds what the put does not state.
   virtual PromptPosition position_of_put(uint64_t name, const PromptPosition& stated) = 0;
+  /// As PromptUnits::reserve(). If a request has asked for the object since its unit lost one, the
+  /// put begins a new save. `queued` finds those that requested() has not got yet; may be empty.
+  virtual uint32_t reserve_unit(const PromptPosition& position, uint64_t name, Nanos now,
+                                const QueuedRequestSearch& queued) = 0;
   /// `id` is a new object of the store, used now.
   virtual void known(uint32_t id, const ObjectWorth& worth, Nanos now) = 0;
   /// `id` was removed from the store; it must have left all tiers before. The id may be used again.

@@ -164,10 +164,30 @@ void PrefixPolicy::add(uint32_t id, const ObjectWorth& worth) {
   units_.join(id, worth.position, worth.bytes);
 }
 
+/// The object with this name is put into that unit.
+void PrefixPolicy::end_torn_saves(uint64_t unit_name, uint64_t name,
+                                  const QueuedRequestSearch& queued) {
+  const std::optional<Nanos> since = units_.torn_since(unit_name);
+  if (!since) return;
+  std::optional<Nanos> asked = queued ? queued(name, *since) : std::nullopt;
+  if (!asked) asked = requested_units_.time_of_miss(name);
+  if (asked) units_.note_miss(unit_name, *asked);
+}
+
+uint32_t PrefixPolicy::reserve_unit(const PromptPosition& position, uint64_t name, Nanos now,
+                                    const QueuedRequestSearch& queued) {
+  end_torn_saves(position.unit, name, queued);
+  return units_.reserve(position, name, now);
+}
+
 void PrefixPolicy::known(uint32_t id, const ObjectWorth& worth, Nanos now) {
   records_.known(id, worth, time_of_use(now));
   add(id, worth);
-  if (!worth.position.known()) units_.join(id, position_of_put(worth.name, {}), worth.bytes);
+  if (!worth.position.known()) {
+    const PromptPosition missed = position_of_put(worth.name, {});
+    end_torn_saves(missed.unit, worth.name, nullptr);
+    units_.join(id, missed, worth.bytes);
+  }
   if (own_learner_ != nullptr && objects_ > kObjectsPerBlock * learner_->size()) learner_->grow();
   const ReuseLearner::Facts its = learned_facts(id, now);
   expect(id, its, false);

@@ -55,6 +55,8 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   PromptPosition position_of_put(uint64_t name, const PromptPosition& stated) override {
     return requested_units_.position_of_put(name, stated);
   }
+  uint32_t reserve_unit(const PromptPosition& position, uint64_t name, Nanos now,
+                        const QueuedRequestSearch& queued) override;
   void known(uint32_t id, const ObjectWorth& worth, Nanos now) override;
   void forgotten(uint32_t id) override;
   void used(uint32_t id, Nanos now) override;
@@ -117,6 +119,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   bool is_growing(uint32_t id) const;
   EndLists::Rank rank_of(Tier tier, uint32_t id) const;
   void add(uint32_t id, const ObjectWorth& worth);
+  void end_torn_saves(uint64_t unit_name, uint64_t name, const QueuedRequestSearch& queued);
   void leave_unit(uint32_t id);
   void join_new(uint32_t id, const ReuseLearner::Facts& its);
   void find_objects(const PromptUse& prompt);

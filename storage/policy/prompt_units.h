@@ -47,6 +47,8 @@ class PromptUnits {
 
   // Puts. All accept kNoEntry, which reserve() returns for an unknown position.
 
+  /// The first loss of a running save, of the unit with this name or of its checkpoints.
+  std::optional<Nanos> torn_since(uint64_t name);
   /// A request has missed an object of the unit with this name, and the object's put has come. That
   /// is a new save of the unit, to which losses before the request do not matter.
   void note_miss(uint64_t name, Nanos asked);
@@ -178,6 +180,7 @@ class PromptUnits {
   bool keeps_parent(uint32_t child, Tier tier, uint32_t list) const;
   bool is_behind_gap(uint32_t unit) const;
   bool is_torn(uint32_t unit) const { return units_[unit].is_remembered && torn_.contains(unit); }
+  std::vector<uint32_t> torn_units_at(uint64_t name);
   void note_put(uint32_t unit, uint64_t name, Nanos now);
   void revive_prefix(uint32_t unit);
   void remember_loss(uint32_t unit);

@@ -67,17 +67,33 @@ void PromptUnits::note_put(uint32_t unit, uint64_t name, Nanos now) {
   if (was_lost || now - save.since >= kOneSave) torn_.erase(unit);
 }
 
-void PromptUnits::note_miss(uint64_t name, Nanos asked) {
+/// Of the unit with this name and its checkpoints, the unit first. A request need not name the
+/// checkpoint that it will save.
+std::vector<uint32_t> PromptUnits::torn_units_at(uint64_t name) {
   const uint32_t unit = torn_.empty() ? kNoEntry : find(name);
-  if (unit == kNoEntry) return;
-  const auto begin_anew = [&](uint32_t each) {
-    if (!is_torn(each) || asked <= torn_.at(each).since) return;
-    torn_.erase(each);
-    if (!is_vacant(each)) reconnect(each);
-  };
-  begin_anew(unit);
-  // A request need not name the checkpoint that it will save.
-  for (const uint32_t checkpoint : checkpoints_at(unit)) begin_anew(checkpoint);
+  if (unit == kNoEntry) return {};
+  std::vector<uint32_t> torn;
+  if (is_torn(unit)) torn.push_back(unit);
+  for (const uint32_t checkpoint : checkpoints_at(unit)) {
+    if (is_torn(checkpoint)) torn.push_back(checkpoint);
+  }
+  return torn;
+}
+
+std::optional<Nanos> PromptUnits::torn_since(uint64_t name) {
+  std::optional<Nanos> first;
+  for (const uint32_t unit : torn_units_at(name)) {
+    first = std::min(first.value_or(Nanos::max()), torn_.at(unit).since);
+  }
+  return first;
+}
+
+void PromptUnits::note_miss(uint64_t name, Nanos asked) {
+  for (const uint32_t unit : torn_units_at(name)) {
+    if (asked <= torn_.at(unit).since) continue;
+    torn_.erase(unit);
+    if (!is_vacant(unit)) reconnect(unit);
+  }
 }
 
 /// The runs before a put may have been unreachable only because no checkpoint followed them.

@@ -30,12 +30,15 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
   }
   PromptUnits& units() { return policy_->units(); }
   uint32_t unit(uint32_t name) { return units().of(name * kShards); }
-  static ObjectWorth worth_of(uint32_t id, const PromptPosition& position) {
-    return {.name = Prng(id).next(), .bytes = kObjectBytes, .position = position, .generation = id};
+  ObjectWorth worth_of(uint32_t id, const PromptPosition& position) const {
+    return {.name = Prng(id).next(),
+            .bytes = kObjectBytes,
+            .position = position,
+            .generation = generations_.at(id)};
   }
   void put_shard(uint32_t id, const PromptPosition& position) {
-    policy_->position_of_put(Prng(id).next(), position);
-    const uint32_t reserved = units().reserve(position, Prng(id).next(), now_);
+    generations_[id] = ++last_generation_;
+    const uint32_t reserved = policy_->reserve_unit(position, Prng(id).next(), now_, queued_);
     policy_->known(id, worth_of(id, position), now_ += milliseconds(1));
     policy_->entered(tier_, 0, id);
     units().release(reserved);
@@ -78,6 +81,16 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
   void restart(ReuseStats stats, Nanos taken) {
     start();
     ASSERT_TRUE(policy_->recall(std::move(stats), taken));
+    recover();
+  }
+  /// As after a kill of a node that has never saved its statistics.
+  void restart_without_statistics() {
+    start();
+    recover();
+    now_ += seconds(1);
+  }
+  void recover() {
+    last_generation_ = ((last_generation_ >> 32) + 1) << 32;
     std::map<uint64_t, uint32_t> by_key;
     for (const auto& [id, position] : stored_) by_key[Prng(id).next()] = id;
     for (const auto& [key, id] : by_key) {
@@ -97,6 +110,9 @@ class StatedPromptTest : public ::testing::TestWithParam<PolicyKind> {
 
   std::unique_ptr<EvictionPolicy> policy_;
   std::map<uint32_t, PromptPosition> stored_;
+  std::map<uint32_t, uint64_t> generations_;
+  uint64_t last_generation_ = 0;
+  QueuedRequestSearch queued_;
   Tier tier_ = Tier::nvme;
   Nanos now_ = seconds(1000);
 };
@@ -136,6 +152,27 @@ TEST_P(StatedPromptTest, a_restart_keeps_the_last_uses_with_one_record_for_each_
   restart(stats, taken);
   now_ += seconds(1);
   EXPECT_EQ(order(), (Names{3, 2, 1, 6, 5, 4, 8, 7, 10, 9}));
+}
+
+TEST_P(StatedPromptTest, the_order_after_a_kill_survives_further_restarts) {
+  put(7, 9);  // so that the order of the ids is another one
+  put(1, 3);
+  put(4, 6);
+  restart_without_statistics();
+  for (int restarts = 0; restarts < 3; ++restarts) {
+    EXPECT_EQ(order(), (Names{9, 8, 7, 3, 2, 1, 6, 5, 4})) << restarts;
+    restart(statistics(), now_);
+    now_ += seconds(1);
+  }
+}
+
+TEST_P(StatedPromptTest, after_two_kills_the_prompts_of_the_earlier_run_leave_first) {
+  put(1, 3);
+  put(4, 6);
+  restart_without_statistics();
+  put(7, 8);
+  restart_without_statistics();
+  EXPECT_EQ(order(), (Names{3, 2, 1, 6, 5, 4, 8, 7}));
 }
 
 TEST_P(StatedPromptTest, a_put_keeps_its_whole_prefix) {
@@ -213,6 +250,22 @@ TEST_P(StatedPromptTest, a_new_save_may_overtake_its_request) {
   EXPECT_TRUE(units().unreachable(id));
   policy_->requested(use);
   EXPECT_FALSE(units().unreachable(id));
+}
+
+TEST_P(StatedPromptTest, a_request_that_waits_to_be_learned_begins_a_new_save) {
+  const PromptPosition position{UnitKind::run, 1, 0};
+  put_shard(0, position);
+  evict_shard(0);
+  const Nanos lost = now_;
+  now_ += milliseconds(1);
+  queued_ = [lost, asked = now_](uint64_t name, Nanos since) {
+    EXPECT_EQ(since, lost);
+    return name == Prng(2).next() ? std::optional(asked) : std::nullopt;
+  };
+  put_shard(1, position);
+  EXPECT_TRUE(units().unreachable(1));
+  put_shard(2, position);
+  EXPECT_FALSE(units().unreachable(2));
 }
 
 TEST_P(StatedPromptTest, a_refused_checkpoint_leaves_its_runs_unreachable) {

@@ -11,36 +11,30 @@ void RequestedUnits::join(const PromptUse& part, std::span<const uint32_t> ids, 
 }
 
 PromptPosition RequestedUnits::position_of_put(uint64_t name, const PromptPosition& stated) {
-  const Missed missed = find_missed(name);
-  const PromptPosition position = combine(stated, missed.position);
-  units_->note_miss(position.unit, missed.asked);
-  return position;
-}
-
-PromptPosition RequestedUnits::combine(const PromptPosition& stated, const PromptPosition& missed) {
+  if (stated.known() && stated.kind != UnitKind::block) return stated;
+  const PromptPosition missed = find_missed(name).position;
   if (!stated.known()) return missed;
-  if (stated.kind != UnitKind::block) return stated;
   // A window or a state where prompts branch is saved as plain blocks, so that nothing replaces it.
   if (missed.kind != UnitKind::checkpoint) return stated;
   const bool is_inside_run = !units_->has(stated.unit) && units_->has(missed.before);
   return {UnitKind::checkpoint, ~stated.unit, is_inside_run ? missed.before : stated.unit};
 }
 
+std::optional<Nanos> RequestedUnits::time_of_miss(uint64_t name) const {
+  const Missed missed = find_missed(name);
+  return missed.position.known() ? std::optional(missed.asked) : std::nullopt;
+}
+
 RequestedUnits::Missed RequestedUnits::find_missed(uint64_t name) const {
-  const std::unique_ptr<Chunk>& chunk = missed_[name % kSets / kSetsPerChunk];
-  if (chunk == nullptr) return {};
-  const Set& set = (*chunk)[name % kSetsPerChunk];
+  if (missed_.size() == 0) return {};
+  const Set& set = missed_[name % kSets];
   const auto found = std::ranges::find(set, name, &Missed::name);
   return found == set.end() ? Missed() : *found;
 }
 
 void RequestedUnits::note_missed(uint64_t name, const PromptPosition& position) {
-  std::unique_ptr<Chunk>& chunk = missed_[name % kSets / kSetsPerChunk];
-  if (chunk == nullptr) {
-    chunk = std::make_unique<Chunk>();
-    ++chunks_;
-  }
-  Set& set = (*chunk)[name % kSetsPerChunk];
+  missed_.grow_to(kSets);
+  Set& set = missed_[name % kSets];
   std::shift_right(set.begin(), set.end(), 1);
   set.front() = {name, position, asked_};
 }

@@ -3,10 +3,11 @@
 #pragma once
 #include <array>
 #include <cstdint>
-#include <memory>
+#include <optional>
 #include <span>
 #include <vector>
 
+#include "base/chunked_array.h"
 #include "storage/policy/learned/prompt_use.h"
 #include "storage/policy/prompt_units.h"
 
@@ -21,30 +22,28 @@ class RequestedUnits {
   void join(const PromptUse& part, std::span<const uint32_t> ids, Nanos asked);
   /// As in EvictionPolicy.
   PromptPosition position_of_put(uint64_t name, const PromptPosition& stated);
-  uint64_t memory_bytes() const { return chunks_ * sizeof(Chunk); }
+  /// Of the last request that has missed the object with this name, if that was recently.
+  std::optional<Nanos> time_of_miss(uint64_t name) const;
+  uint64_t memory_bytes() const { return missed_.memory_bytes(); }
 
  private:
   struct Missed {
     uint64_t name = 0;
     PromptPosition position;
-    Nanos asked = Nanos::min();
+    Nanos asked{0};
   };
   static constexpr size_t kWays = 4;
   static constexpr uint32_t kSets = 1 << 16;
-  static constexpr uint32_t kSetsPerChunk = 256;
   using Set = std::array<Missed, kWays>;  // the newest first
-  using Chunk = std::array<Set, kSetsPerChunk>;
   void join_first_part(const PromptUse& part, std::span<const uint32_t> ids);
   void join_other_part(const PromptUse& part, std::span<const uint32_t> ids);
   PromptPosition join_one(uint32_t id, uint64_t name, const PromptPosition& position);
-  PromptPosition combine(const PromptPosition& stated, const PromptPosition& missed);
   Missed find_missed(uint64_t name) const;
   void note_missed(uint64_t name, const PromptPosition& position);
 
   PromptUnits* const units_;
   Nanos asked_{0};                    // of the current request
   std::vector<PromptPosition> runs_;  // of the current request; empty: it joins nothing
-  std::array<std::unique_ptr<Chunk>, kSets / kSetsPerChunk> missed_;  // by name; null until used
-  uint64_t chunks_ = 0;
+  ChunkedArray<Set> missed_;          // by name; empty until the first miss
 };
 }  // namespace terrace

@@ -107,6 +107,11 @@ ReuseStats::Object* UseRecords::Recalled::find(uint64_t name) {
   return it ? &*found : nullptr;
 }
 
+void UseRecords::reserve(uint32_t objects) {
+  objects_.reserve(objects);
+  put_order_.reserve(objects);
+}
+
 bool UseRecords::recall(ReuseStats memory, Nanos taken) {
   if (!model_->restore(memory.model)) return false;
   Recalled recalled;
@@ -123,6 +128,7 @@ bool UseRecords::recall(ReuseStats memory, Nanos taken) {
 
 bool UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
   Object& object = add(id, worth, now);
+  put_order_.add(id, worth.generation);
   if (ReuseStats::Object* const found = recalled_ ? recalled_->find(worth.name) : nullptr) {
     object.history = std::exchange(found->history, {0, 0});
     object.outlook = found->outlook;
@@ -134,9 +140,6 @@ bool UseRecords::known_again(uint32_t id, const ObjectWorth& worth, Nanos now) {
   } else if (!worth.position.known()) {
     model_->first_use();  // it is newer than the statistics
   }
-  // In the order of their puts, such objects leave prompt by prompt. In that of their keys, every
-  // prompt would lose some. The lower half of a generation counts the puts of one run of the node.
-  object.last_use += Nanos(static_cast<uint32_t>(worth.generation));
   return false;
 }
 
@@ -147,6 +150,8 @@ void UseRecords::copy_uses(uint32_t id, uint32_t other) {
 }
 
 void UseRecords::recall_over() {
+  put_order_.each_offset([this](uint32_t id, Nanos offset) { objects_[id].last_use += offset; });
+  put_order_ = {};
   if (!recalled_) return;
   for (const ReuseStats::Object& object : recalled_->memory.objects) {
     if (object.history.uses == 0) continue;

@@ -8,6 +8,7 @@
 
 #include "base/chunked_array.h"
 #include "storage/policy/eviction_policy.h"
+#include "storage/policy/put_order.h"
 #include "storage/policy/reuse_model.h"
 
 namespace terrace {
@@ -44,7 +45,7 @@ class UseRecords {
   void used(uint32_t id, Nanos now);
   void reweigh(uint32_t id, float factor) { objects_[id].density *= factor; }
   void forgotten(uint32_t id);
-  void reserve(uint32_t objects) { objects_.reserve(objects); }
+  void reserve(uint32_t objects);
   bool recall(ReuseStats memory, Nanos taken);
   /// Returns whether the statistics had the object.
   bool known_again(uint32_t id, const ObjectWorth& worth, Nanos now);
@@ -84,5 +85,6 @@ class UseRecords {
   ChunkedArray<Object> objects_;
   std::vector<Ghost> ghosts_;
   std::optional<Recalled> recalled_;
+  PutOrder put_order_;  // until recall_over()
 };
 }  // namespace terrace

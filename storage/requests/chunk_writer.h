@@ -11,6 +11,7 @@
 #include "base/retention.h"
 #include "storage/format/object_format.h"
 #include "storage/format/object_hints.h"
+#include "storage/policy/learned/prompt_use.h"
 
 namespace terrace {
 
@@ -26,8 +27,9 @@ struct PutSpec {
   Durability durability = Durability::memory;
   WorthHint worth;  // of a duplicate: ignored, like `retention`
   Retention retention;
-  std::optional<ChunkKey> parent;  // the block before it in its prompt
-  PromptPosition position;         // no other tenant or model may have these names
+  std::optional<ChunkKey> parent;       // the block before it in its prompt
+  PromptPosition position;              // no other tenant or model may have these names
+  QueuedRequestSearch queued_requests;  // may be empty; valid until the writer is destroyed
   /// Another node has the object too, so eviction prefers it. A put without this, also a duplicate,
   /// makes it an original. So does a restart.
   bool copy = false;

@@ -162,7 +162,8 @@ Status Puts::take_space(const std::shared_ptr<Put>& put) {
   const DomainId domain = store_.domains.of(spec.ns);
   const uint64_t name = block_name(spec.ns, spec.key);
   put->spec.position = store_.policy->position_of_put(name, spec.position);
-  put->prompt_unit = store_.policy->units().reserve(spec.position, name, store_.loop->now());
+  put->prompt_unit =
+      store_.policy->reserve_unit(spec.position, name, store_.loop->now(), spec.queued_requests);
   hold_prefix(put.get(), true);
   auto space = spaces_.take(domain, put->stored_bytes, spec.patience > Nanos(0));
   // A put that waits holds nothing. A prompt that does not fit must lose its end, so that the

@@ -220,6 +220,35 @@ def test_the_quota_of_one_deployment_leaves_the_prompts_of_another_reachable():
         assert metric(node, "unreachable_bytes") == 0
 
 
+def test_another_deployment_saves_an_evicted_prompt_before_the_node_has_learned_its_request():
+    def learned_requests():
+        return scrape(node.metrics_port).total("terrace_server_learned_requests_total")
+
+    def saved_before_learning(attempt):
+        prompt = runs(f"both{attempt}", 4)
+        first.serve(prompt)
+        first.serve(runs(f"other{attempt}", 32))
+        assert first.hit(prompt) == 0
+        requests = 1 + attempt * (3 + backlog) + 1
+        until(lambda: learned_requests() == requests, "the node has learned all requests")
+        lookups = [first.client.lookup_named([long_prompt]) for _ in range(backlog)]
+        for lookup in lookups:
+            lookup.wait().check()
+        second.serve(prompt)
+        unreachable_bytes = metric(node, "unreachable_bytes")
+        has_waited = learned_requests() <= requests + backlog
+        assert second.hit(prompt) == len(prompt)
+        assert unreachable_bytes == 0
+        return has_waited
+
+    backlog = 24  # requests, which take the node longer to learn than a save takes
+    with LocalNode("--dram-bytes", "8MiB") as node, engine_of(node, hybrid=False) as first:
+        second = Engine(first.client, hybrid=False, name="second")
+        names = terrace.Names.of(runs("long", 2048))
+        long_prompt = terrace.NamedPart(terrace.Shards(first.attention), names)
+        assert any(saved_before_learning(attempt) for attempt in range(10))
+
+
 @pytest.mark.parametrize("count", [1, 4, 16])
 def test_a_burst_of_twice_the_dram_leaves_it_full_of_prefixes(count):
     fitting = 32  # runs

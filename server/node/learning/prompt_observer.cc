@@ -85,6 +85,12 @@ void PromptObserver::used(AskedPrompt prompt) {
   enqueue(std::move(prompt), loop_->now());
 }
 
+std::optional<Nanos> PromptObserver::queued_request_of(uint64_t name, Nanos since) const {
+  const std::optional<double> time_s = queue_.last_request_of(name, prompt_seconds(since));
+  if (!time_s) return std::nullopt;
+  return std::chrono::round<Nanos>(std::chrono::duration<double>(*time_s));
+}
+
 void PromptObserver::enqueue(AskedPrompt prompt, Nanos now) {
   prompt.use.time_s = prompt_seconds(now);
   queue_.push(std::move(prompt));

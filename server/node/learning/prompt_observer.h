@@ -5,6 +5,7 @@
 #pragma once
 #include <array>
 #include <deque>
+#include <optional>
 #include <span>
 
 #include "base/loop/counter.h"
@@ -52,6 +53,8 @@ class PromptObserver {
   void answered(NamespaceId ns, const ChunkKey& key, uint32_t tokens) {
     tags_.add_output(block_name(ns, key), tokens);
   }
+  /// As QueuedRequestSearch.
+  std::optional<Nanos> queued_request_of(uint64_t name, Nanos since) const;
   const Metrics& metrics() const { return metrics_; }
   RequestLog& log() { return log_; }
   AccessLog& accesses() { return accesses_; }

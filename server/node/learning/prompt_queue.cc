@@ -1,5 +1,7 @@
 #include "server/node/learning/prompt_queue.h"
 
+#include <algorithm>
+
 namespace terrace {
 
 std::span<uint64_t> PromptQueue::room_for(size_t blocks) {
@@ -15,5 +17,14 @@ std::span<uint64_t> PromptQueue::room_for(size_t blocks) {
   }
   if (blocks <= all.size() - used_to) return all.subspan(used_to, blocks);
   return blocks <= used_from ? all.first(blocks) : std::span<uint64_t>();
+}
+
+std::optional<double> PromptQueue::last_request_of(uint64_t name, double since_s) const {
+  for (auto prompt = prompts_.rbegin(); prompt != prompts_.rend(); ++prompt) {
+    const PromptUse& use = prompt->use;
+    if (use.time_s <= since_s) break;
+    if (use.whole && std::ranges::find(use.names, name) != use.names.end()) return use.time_s;
+  }
+  return std::nullopt;
 }
 }  // namespace terrace

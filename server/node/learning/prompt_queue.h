@@ -4,6 +4,7 @@
 #pragma once
 #include <cstddef>
 #include <deque>
+#include <optional>
 #include <span>
 #include <utility>
 #include <vector>
@@ -25,6 +26,10 @@ class PromptQueue {
     blocks_ += prompt.use.names.size();
     prompts_.push_back(std::move(prompt));
   }
+
+  /// The time of the newest whole prompt after `since_s` that has this name. It reads the names of
+  /// all such prompts.
+  std::optional<double> last_request_of(uint64_t name, double since_s) const;
 
   bool empty() const { return prompts_.empty(); }
   /// The oldest request. Its names are valid until pop().

@@ -19,6 +19,27 @@ bool push_prompt(PromptQueue* queue, size_t blocks, uint64_t first_name) {
   return true;
 }
 
+TEST(PromptQueue, finds_the_newest_whole_prompt_with_a_name_after_a_time) {
+  PromptQueue queue(100);
+  const auto push = [&queue](double time_s, uint64_t name, bool whole) {
+    const std::span<uint64_t> names = queue.room_for(2);
+    names[0] = 1;
+    names[1] = name;
+    AskedPrompt prompt;
+    prompt.use.time_s = time_s;
+    prompt.use.names = names;
+    prompt.use.whole = whole;
+    queue.push(prompt);
+  };
+  push(10, 7, true);
+  push(11, 8, true);
+  push(12, 9, false);  // a rank may look its own objects up before it puts them
+  EXPECT_EQ(queue.last_request_of(1, 0), 11);
+  EXPECT_EQ(queue.last_request_of(7, 9), 10);
+  EXPECT_EQ(queue.last_request_of(7, 10), std::nullopt);
+  EXPECT_EQ(queue.last_request_of(9, 0), std::nullopt);
+}
+
 TEST(PromptQueue, returns_whole_requests_in_order_however_full_it_is) {
   PromptQueue queue(100);
   Prng random(7);

@@ -92,6 +92,9 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
   TERRACE_ASSIGN_OR_RETURN(const auto parent, view_keys(request.parent(), 1));
   if (!parent.empty()) op->spec_.parent = parent[0];
   op->spec_.position = position_of(request, *ns);
+  op->spec_.queued_requests = [prompts = context->prompts](uint64_t name, Nanos since) {
+    return prompts->queued_request_of(name, since);
+  };
   op->spec_.copy = request.copy();
   op->spec_.replace = request.replace();
   op->spec_.patience =

@@ -1,9 +1,12 @@
 // A request for the blocks of a prompt, as the learned policy sees it. Pure functions.
 #pragma once
 #include <cstdint>
+#include <functional>
+#include <optional>
 #include <span>
 
 #include "base/chunk_key.h"
+#include "base/clock.h"
 #include "base/cold_key.h"
 #include "storage/index/block_name.h"
 
@@ -52,4 +55,8 @@ struct PromptUse {
 inline uint64_t other_part_name(uint64_t name) {
   return name ^ ChunkKeyHash()(cold_key(ChunkKey()));
 }
+
+/// Returns the time of the newest request after `since` that names the object, of the requests that
+/// wait to be learned.
+using QueuedRequestSearch = std::function<std::optional<Nanos>(uint64_t name, Nanos since)>;
 }  // namespace terrace
