@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include <algorithm>
+#include <array>
 #include <utility>
 
 #include "base/check.h"
@@ -14,6 +15,9 @@
 namespace terrace {
 
 namespace {
+
+/// Of run(). A burst of tasks then delays I/O and timers by a few milliseconds at most.
+constexpr size_t kDeferredPerTurnMax = 64;
 
 /// Requests a short scheduler time slice, so that the thread runs sooner on a shared core. Needs
 /// Linux 6.12; older kernels ignore it.
@@ -39,19 +43,27 @@ Timer::~Timer() {
   TERRACE_CHECK(!armed());
 }
 
-/// Always polls the mailbox's eventfd, so that a post ends a waiting turn.
+/// Always waits for the mailbox's eventfd, so that a post ends a waiting turn. io_uring reads it in
+/// the same request, which saves a system call.
 class Loop::Wake final : public IoOp {
  public:
-  explicit Wake(Loop* loop) : loop_(loop) {}
-  void arm() { loop_->poll_readable(loop_->mailbox_.event_fd(), this); }
-  void io_done(int32_t) override {
-    loop_->mailbox_.clear_event();
+  explicit Wake(Loop* loop) : loop_(loop), reads_(loop->kind() == LoopKind::io_uring) {}
+  void arm() {
+    const int event = loop_->mailbox_.event_fd();
+    if (reads_) return loop_->read(event, count_, 0, this);
+    loop_->poll_readable(event, this);
+  }
+  void io_done(int32_t result) override {
+    if (!reads_) loop_->mailbox_.clear_event();
+    if (result < 0) reads_ = false;  // older kernels do not wait for a non-blocking descriptor
     if (!closing) arm();
   }
   bool closing = false;
 
  private:
   Loop* const loop_;
+  bool reads_;
+  std::array<std::byte, sizeof(uint64_t)> count_{};
 };
 
 StatusOr<std::unique_ptr<Loop>> Loop::create(const Options& options, const Clock* clock) {
@@ -88,7 +100,7 @@ void Loop::run() {
   while (!stopping_.load(std::memory_order_acquire)) {
     const bool polling = poll_for_ > Nanos(0) && now() - last_completion_ < poll_for_;
     if (mailbox_.run() > 0 && poll_for_ > Nanos(0)) last_completion_ = now();
-    run_deferred();
+    run_deferred(kDeferredPerTurnMax);
     // One system call sends what the tasks have queued, and sleeps.
     run_events(polling ? Nanos(0) : seconds(1));
   }
@@ -101,7 +113,7 @@ void Loop::stop() {
 
 size_t Loop::turn(Nanos wait_max) {
   size_t ran = wake_->closing ? 0 : mailbox_.run();
-  ran += run_deferred();
+  ran += run_deferred(deferred_.size());
   // The caller may wait for what these tasks did.
   return ran + run_events(ran > 0 ? Nanos(0) : wait_max);
 }
@@ -120,16 +132,15 @@ size_t Loop::run_events(Nanos wait_max) {
   return completed + run_timers();
 }
 
-size_t Loop::run_deferred() {
-  std::vector<Deferred> now = std::exchange(deferred_, {});
-  for (Deferred& item : now) {
+/// The tasks that these tasks defer wait for the next turn.
+size_t Loop::run_deferred(size_t tasks_max) {
+  const size_t due = std::min(deferred_.size(), tasks_max);
+  size_t ran = 0;
+  for (; ran < due && !deferred_.empty(); ++ran) {
+    Deferred item = std::move(deferred_.front());
+    deferred_.pop_front();
     if (item.op != nullptr) item.op->done(std::move(item.result));
     if (item.task) item.task();
-  }
-  const size_t ran = now.size();
-  if (deferred_.empty()) {  // keeps the allocation
-    now.clear();
-    deferred_.swap(now);
   }
   return ran;
 }

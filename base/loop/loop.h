@@ -9,6 +9,7 @@
 
 #include <cstddef>
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <map>
 #include <memory>
@@ -60,7 +61,8 @@ class Loop {
   static StatusOr<std::unique_ptr<Loop>> create(const Options& options, const Clock* clock);
   ~Loop();
 
-  /// Runs turns until stop(). The calling thread becomes the loop thread.
+  /// Runs turns until stop(). The calling thread becomes the loop thread. A burst of deferred tasks
+  /// is spread over several turns, in their order.
   void run();
   /// One turn: submits requests, waits at most `wait_max` (less if a timer or a deferred task is
   /// due), and runs the callbacks. Returns the number of callbacks that ran.
@@ -125,7 +127,7 @@ class Loop {
   void start(const IoRequest& request, IoOp* op);
   int buffer_of(std::span<const std::byte> memory) const;
   size_t run_events(Nanos wait_max);
-  size_t run_deferred();
+  size_t run_deferred(size_t tasks_max);
   size_t run_timers();
   void heap_swap(size_t a, size_t b);
   void heap_up(size_t index);
@@ -150,7 +152,7 @@ class Loop {
     Status result;
     Task task;
   };
-  std::vector<Deferred> deferred_;
+  std::deque<Deferred> deferred_;
   std::atomic<bool> stopping_{false};
 };
 }  // namespace terrace

@@ -13,6 +13,7 @@
 #include <future>
 #include <thread>
 
+#include "base/loop/period.h"
 #include "base/loop/recorded_result.h"
 #include "base/system/cpu.h"
 #include "base/system/handle.h"
@@ -178,6 +179,43 @@ TEST_P(LoopTest, deferred_runs_on_the_next_turn) {
   EXPECT_TRUE(op.result.ok());
   loop_->turn(seconds(1));
   EXPECT_EQ(op.result.code(), StatusCode::kNotFound);
+}
+
+TEST_P(LoopTest, a_burst_of_deferred_tasks_keeps_its_order_and_lets_io_complete) {
+  constexpr int kTasks = 1000;
+  int ran = 0;
+  int ran_before_io = -1;
+  RecordedResult readable;
+  ASSERT_EQ(::write(fds[0], "x", 1), 1);
+  loop_->poll_readable(fds[1], &readable);
+  for (int task = 0; task < kTasks; ++task) {
+    loop_->defer([&, task] {
+      if (readable.runs > 0 && ran_before_io < 0) ran_before_io = ran;
+      EXPECT_EQ(ran++, task);
+      if (ran == kTasks) loop_->stop();
+    });
+  }
+  loop_->run();
+  EXPECT_EQ(ran, kTasks);
+  EXPECT_GT(ran_before_io, 0);
+  EXPECT_LT(ran_before_io, kTasks / 4);
+}
+
+TEST_P(LoopTest, turns_that_never_wait_and_submit_nothing_still_complete_io) {
+  RecordedResult readable;
+  loop_->poll_readable(fds[1], &readable);
+  loop_->turn(Nanos(0));
+  ASSERT_EQ(readable.runs, 0);
+  ASSERT_EQ(::write(fds[0], "x", 1), 1);
+  loop_->turn(Nanos(0));
+  EXPECT_EQ(readable.runs, 1);
+  turn_until([&] { return readable.runs == 1; });
+}
+
+TEST(PeriodTest, periods_that_divide_each_other_start_together) {
+  EXPECT_EQ(next_period_start(milliseconds(1800), milliseconds(250)), seconds(2));
+  EXPECT_EQ(next_period_start(milliseconds(1001), seconds(1)), seconds(2));
+  EXPECT_EQ(next_period_start(seconds(2), seconds(1)), seconds(3));
 }
 
 INSTANTIATE_TEST_SUITE_P(EveryBackEnd, LoopTest,

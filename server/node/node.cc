@@ -1,5 +1,6 @@
 #include "server/node/node.h"
 
+#include "base/loop/period.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"
 #include "base/system/prng.h"
@@ -192,7 +193,7 @@ void Node::Core::each_second() {
   FaultLog::write_due();
   if (metadata != nullptr) problems.note_index_repairs(metadata->log_repairs());
   if (!context.draining) (void)problems.update();
-  loop->arm(&second_timer, loop->now() + seconds(1));
+  loop->arm(&second_timer, next_period_start(loop->now(), seconds(1)));
 }
 
 Status Node::Core::open_data_directory() {

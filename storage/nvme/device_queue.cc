@@ -6,6 +6,7 @@
 
 #include "base/check.h"
 #include "base/loop/io_threads.h"
+#include "base/loop/period.h"
 
 namespace terrace {
 
@@ -251,9 +252,8 @@ void DeviceQueue::sync(std::function<void(Status)> done, IoPriority priority) {
 
 /// The objects of one sync then also share a commit of the index, and the next eviction.
 void DeviceQueue::sync_if_due() {
-  constexpr size_t kSharersMax = 8;
   if (sync_running_ || sync_waiting_.empty()) return;
-  if (long_writes_ > 0 && sync_waiting_.size() < kSharersMax && loop_->now() < sync_by_)
+  if (long_writes_ > 0 && sync_waiting_.size() < kLongWritesPerFlush && loop_->now() < sync_by_)
     return loop_->arm(&sync_timer_, sync_by_);
   loop_->disarm(&sync_timer_);
   sync_by_ = Nanos::max();
@@ -298,6 +298,6 @@ void DeviceQueue::expire() {
 }
 
 void DeviceQueue::arm_expiry() {
-  if (!expiry_.armed()) loop_->arm(&expiry_, loop_->now() + timeout_ / 4);
+  if (!expiry_.armed()) loop_->arm(&expiry_, next_period_start(loop_->now(), timeout_ / 4));
 }
 }  // namespace terrace

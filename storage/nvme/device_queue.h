@@ -20,6 +20,9 @@ namespace terrace {
 /// Of a transfer. The way over a thread would take too large a share of its time.
 inline constexpr uint64_t kUnbatchedBytesMax = 2 * kMiB;
 
+/// So many long writes in the background share a flush of their device.
+inline constexpr size_t kLongWritesPerFlush = 16;
+
 enum class IoKind : uint8_t { read = 0, write = 1 };
 /// `foreground`: loads and puts that a client waits for. They start before the background requests:
 /// promotion, write-back and scrubbing.

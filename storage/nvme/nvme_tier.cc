@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/loop/period.h"
 #include "storage/device/sector_memory.h"
 #include "storage/nvme/nvme_device_state.h"
 
@@ -30,7 +31,7 @@ NvmeTier::NvmeTier(const std::vector<NvmeDevice>& devices, Loop* loop, const Sto
     units_.push_back(std::move(unit));
   }
   metrics->device_count.set(units_.size());
-  if (present()) loop->arm(&prober_, loop->now() + kProbePeriod);
+  if (present()) loop->arm(&prober_, next_period_start(loop->now(), kProbePeriod));
 }
 
 NvmeTier::~NvmeTier() {
@@ -150,7 +151,6 @@ std::shared_ptr<NvmeSpace> NvmeTier::allocate(uint64_t bytes, const DeviceIndexe
 }
 
 std::shared_ptr<NvmeSpace> NvmeTier::allocate_on(std::optional<uint16_t> device, uint64_t bytes) {
-  if (units_.size() == 1) return usable(*units_[0]) ? units_[0]->map->allocate(bytes) : nullptr;
   if (!device || !can_take(*device, bytes)) return allocate(bytes);
   return unit_of(*device)->map->allocate(bytes);
 }
@@ -324,7 +324,7 @@ void NvmeTier::count_errors(Unit* unit, IoKind kind, uint32_t errors, const Stat
 
 void NvmeTier::probe() {
   if (stopped_) return;
-  loop_->arm(&prober_, loop_->now() + kProbePeriod);
+  loop_->arm(&prober_, next_period_start(loop_->now(), kProbePeriod));
   for (const auto& unit : units_) {
     const bool asks = unit->fenced || (there(*unit) && unit->queue->hanging() > 0);
     if (asks && !unit->probing) probe(unit.get());

@@ -4,6 +4,7 @@
 #include <array>
 #include <vector>
 
+#include "base/loop/period.h"
 #include "base/system/machine_memory.h"
 #include "storage/catalog/tier_prices.h"
 #include "storage/hbm/hbm_tier.h"
@@ -16,10 +17,9 @@
 namespace terrace {
 namespace {
 constexpr uint64_t kBurstShare = 8;              // bursts keep at most an eighth of a tier free
-constexpr size_t kBatchWrites = 8;               // that wait for space, and share one eviction
 constexpr uint64_t kSegmentBytesMin = 4 * kMiB;  // so that small objects find room for batches
 constexpr Nanos kBurstMemory = seconds(10);
-constexpr Nanos kPricesDelay = seconds(1);  // of the gauges; each price takes a walk
+constexpr Nanos kPricesPeriod = seconds(1);  // of the gauges; each price takes a walk
 }  // namespace
 
 void Reclaimer::slab_replaced(uint32_t slab) {
@@ -38,7 +38,8 @@ void Reclaimer::step() {
   const bool more_dram = step_dram();
   const bool more_nvme = step_nvme();
   store_.update_gauges();
-  if (!next_prices_.armed()) store_.loop->arm(&next_prices_, store_.loop->now() + kPricesDelay);
+  if (!next_prices_.armed())
+    store_.loop->arm(&next_prices_, next_period_start(store_.loop->now(), kPricesPeriod));
   if (more_dram || more_nvme) kick();
 }
 
@@ -181,7 +182,7 @@ bool Reclaimer::step_nvme() {
     nvme_goal_ = 0;
   } else if (leaving.bytes == 0) {
     nvme_goal_ = std::max(wanted, 2 * nvme_goal_);
-    const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kBatchWrites),
+    const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kLongWritesPerFlush),
                                         store_.nvme->capacity_bytes() / kBurstShare);
     // The rest of the segment will come to the same device.
     const uint64_t share = mark / store_.metrics.device_count.get();

@@ -1,5 +1,6 @@
 #include "storage/placement/spare_copies.h"
 
+#include "base/loop/period.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/relocator.h"
@@ -76,7 +77,7 @@ void SpareCopies::write_next() {
 }
 
 void SpareCopies::switch_from_dead_devices() {
-  parts_.loop->arm(&checks_, parts_.loop->now() + kSpareCheckPeriod);
+  parts_.loop->arm(&checks_, next_period_start(parts_.loop->now(), kSpareCheckPeriod));
   if (!parts_.nvme->serves_all()) parts_.catalog->switch_to_spares();
 }
 }  // namespace terrace

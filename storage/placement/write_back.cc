@@ -67,14 +67,12 @@ void WriteBack::write_back_all(const std::function<bool(uint32_t id)>& is_wanted
   }
 }
 
-/// Long objects wait for a common flush, so as many again keep the device busy. Each job pins its
-/// objects. If the device stalls, a small DRAM must still have room for whole prompts.
+/// Each job pins its objects. If the device stalls, a small DRAM must still have room for whole
+/// prompts. Long objects wait for a common flush, so as many again keep the device busy.
 uint64_t WriteBack::jobs_max_for(const Item& item) const {
-  const uint64_t affordable = parts_.arena->capacity_bytes() / kPinnedShare;
-  if (small(item)) return writing_bytes_ < affordable ? jobs_max() : 0;
-  const uint64_t bytes = index_[item.id].stored_bytes();
-  const uint64_t twice = 2 * jobs_max();
-  return bytes > kUnbatchedBytesMax && twice * bytes <= affordable ? twice : jobs_max();
+  if (writing_bytes_ >= parts_.arena->capacity_bytes() / kPinnedShare) return 0;
+  if (index_[item.id].stored_bytes() <= kUnbatchedBytesMax) return jobs_max();
+  return 2 * kLongWritesPerFlush * parts_.metrics->device_count.get();
 }
 
 void WriteBack::pump() {

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "base/check.h"
+#include "base/loop/period.h"
 #include "transport/shm/shm_listener.h"
 
 namespace terrace {
@@ -27,7 +28,7 @@ class ShmTransport::Core final : public ShmPeer::Host, public ShmListener::Host 
     shared.handler = handler;
     shared.options = options;
     shared.exporter = exporter;
-    loop->arm(&tick_, loop->now() + interval_);
+    loop->arm(&tick_, next_period_start(loop->now(), interval_));
   }
   ~Core() { TERRACE_CHECK(closed_); }
 
@@ -157,7 +158,7 @@ void ShmTransport::Core::reap() {
 }
 
 void ShmTransport::Core::tick() {
-  shared.loop->arm(&tick_, shared.loop->now() + interval_);
+  shared.loop->arm(&tick_, next_period_start(shared.loop->now(), interval_));
   listener_.tick();
   for (const auto& [id, peer] : peers_) peer->tick();
 }

@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "base/loop/period.h"
+
 namespace terrace {
 namespace {
 constexpr size_t kReportingLinksMax = 16'384;
@@ -12,7 +14,7 @@ constexpr double kDelaysOfSlow = 1.5, kDelaysMax = 4;
 }  // namespace
 
 LinkReports::Records& LinkReports::records_of(const Link& link) {
-  if (!timer_.armed()) loop_->arm(&timer_, loop_->now() + kLinksPollPeriod);
+  if (!timer_.armed()) loop_->arm(&timer_, next_period_start(loop_->now(), kLinksPollPeriod));
   if (links_.size() >= kReportingLinksMax && !links_.contains(link)) return unkept_ = {};
   return links_[link];
 }
@@ -111,6 +113,6 @@ void LinkReports::count_slow_links() {
       static_cast<uint64_t>(std::ranges::count_if(links_, [now](const auto& each) {
         return each.second.loads.health(now) >= LinkHealth::slow;
       })));
-  if (!links_.empty()) loop_->arm(&timer_, now + kLinksPollPeriod);
+  if (!links_.empty()) loop_->arm(&timer_, next_period_start(now, kLinksPollPeriod));
 }
 }  // namespace terrace

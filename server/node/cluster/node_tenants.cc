@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "base/loop/period.h"
 #include "proto/controller.pb.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/learning/remote_controller.h"
@@ -66,7 +67,7 @@ Status NodeTenants::sync(RemoteController* controller) {
 }
 
 void NodeTenants::apply() {
-  parts_.loop->arm(&timer_, parts_.loop->now() + kTenantsPollPeriod);
+  parts_.loop->arm(&timer_, next_period_start(parts_.loop->now(), kTenantsPollPeriod));
   const auto renew = [](auto& applied, const auto& now) {
     return std::exchange(applied, now) != now;
   };

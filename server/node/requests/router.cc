@@ -1,6 +1,7 @@
 #include "server/node/requests/router.h"
 
 #include "base/limits.h"
+#include "base/loop/period.h"
 #include "base/system/log.h"
 #include "base/system/prng.h"
 #include "proto/data.pb.h"
@@ -147,7 +148,7 @@ StatusOr<Secret> Router::open_session(const SessionCaller& caller) {
 }
 
 void Router::end_revoked_sessions() {
-  context_->loop->arm(&token_timer_, context_->loop->now() + kTokenCheckPeriod);
+  context_->loop->arm(&token_timer_, next_period_start(context_->loop->now(), kTokenCheckPeriod));
   if (context_->store->stale_slabs() == 0) revocations_.renewed();
   if (!revocations_.follow(context_->credentials->tokens())) return;
   std::vector<Key> revoked;

@@ -78,6 +78,22 @@ TEST_P(StalledDeviceTest, the_store_knows_the_fragments_of_prompts_that_do_not_f
   EXPECT_GT(read(kPrompts).prefix_units, 0U);
 }
 
+TEST_P(StalledDeviceTest, writes_of_long_objects_leave_room_for_new_ones) {
+  constexpr uint64_t kObjects = 24;  // three times the DRAM
+  const auto long_object = [](uint64_t number) {
+    return testing::TestObject(number, {kMiB - kSectorBytes});
+  };
+  for (uint64_t number = 1; number <= kObjects; ++number) {
+    const PutSpec spec = world_.driver->spec_of(long_object(number), Durability::memory);
+    EXPECT_TRUE(world_.driver->put(long_object(number), spec).ok()) << number;
+    world_.wait(milliseconds(100));
+  }
+  end_stall();
+  for (uint64_t number = kObjects - 3; number <= kObjects; ++number) {
+    EXPECT_TRUE(world_.driver->get(long_object(number)).ok()) << number;
+  }
+}
+
 INSTANTIATE_TEST_SUITE_P(Policies, StalledDeviceTest,
                          ::testing::Values(PolicyKind::learned, PolicyKind::lru));
 }  // namespace
