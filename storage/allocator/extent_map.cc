@@ -29,6 +29,26 @@ uint64_t holes_in_word(uint64_t free, uint32_t k) {
   return free;
 }
 
+/// Calls `visit` with each word of a bitmap that has some of the bits [first, end), and their mask.
+template <class Visit>
+void each_word(uint32_t first, uint32_t end, Visit visit) {
+  const uint64_t head = ~uint64_t{0} << (first % 64);
+  const uint64_t tail = ~uint64_t{0} >> (63 - (end - 1) % 64);
+  const uint32_t last = (end - 1) / 64;
+  if (first / 64 == last) return visit(last, head & tail);
+  visit(first / 64, head);
+  for (uint32_t word = first / 64 + 1; word < last; ++word) visit(word, ~uint64_t{0});
+  visit(last, tail);
+}
+
+bool all_bits_are(const uint64_t* bitmap, uint32_t first, uint32_t end, bool set) {
+  const uint64_t wanted = set ? ~uint64_t{0} : 0;
+  uint64_t others = 0;
+  each_word(first, end,
+            [&](uint32_t word, uint64_t mask) { others |= (bitmap[word] ^ wanted) & mask; });
+  return others == 0;
+}
+
 /// Class of the largest hole of a slot, plus 1; 0 if the slot is full.
 uint8_t level_of(const uint64_t* used) {
   const bool low = (used[0] | used[1]) == 0;
@@ -332,53 +352,56 @@ Extent ExtentMap::free_run(uint64_t from, uint32_t most) const {
 /// Sets or clears the bits of an extent. If a bit already has the new value, returns false and
 /// changes nothing.
 bool ExtentMap::mark(const Extent& extent, bool used) {
-  const auto each_word = [&](auto&& visit) {
-    uint64_t at = extent.block - first_block_;
-    const uint64_t end = at + extent.blocks;
-    while (at < end) {
-      const uint64_t bits = std::min<uint64_t>(64 - at % 64, end - at);
-      const uint64_t mask = (bits == 64 ? ~uint64_t{0} : (uint64_t{1} << bits) - 1) << (at % 64);
-      Region& region = regions_[static_cast<size_t>(at / kRegionBlocks)];
-      if (!visit(region, static_cast<size_t>(at % kRegionBlocks / 64), mask, bits)) return false;
-      at += bits;
+  const uint64_t begin = extent.block - first_block_;
+  const uint64_t end = begin + extent.blocks;
+  const auto each_region = [begin, end](auto&& visit) {
+    for (uint64_t at = begin; at < end;) {
+      const auto first = static_cast<uint32_t>(at % kRegionBlocks);
+      const auto count = static_cast<uint32_t>(std::min<uint64_t>(kRegionBlocks - first, end - at));
+      visit(static_cast<size_t>(at / kRegionBlocks), first, first + count);
+      at += count;
     }
-    return true;
   };
-  const bool can = each_word([&](Region& region, size_t word, uint64_t mask, uint64_t) {
-    const uint64_t now = region.used ? region.used[word] : 0;
-    return used ? (now & mask) == 0 : (now & mask) == mask;
+  bool can = true;
+  each_region([&](size_t region, uint32_t first, uint32_t after) {
+    const uint64_t* const bitmap = regions_[region].used.get();
+    can = can && (bitmap == nullptr ? used : all_bits_are(bitmap, first, after, !used));
   });
   if (!can) return false;
-  each_word([&](Region& region, size_t word, uint64_t mask, uint64_t blocks) {
-    if (!region.used) region.used = std::make_unique<uint64_t[]>(kRegionSlots * kSlotWords);
-    region.used[word] = used ? region.used[word] | mask : region.used[word] & ~mask;
-    if (static_cast<size_t>(&region - regions_.data()) >= bar_) {
-      barred_used_ = used ? barred_used_ + blocks : barred_used_ - blocks;
-    } else {
-      free_blocks_ = used ? free_blocks_ - blocks : free_blocks_ + blocks;
-    }
-    return true;
-  });
-  const uint64_t first_slot = (extent.block - first_block_) / kSlotBlocks;
-  const uint64_t last_slot = (extent.block - first_block_ + extent.blocks - 1) / kSlotBlocks;
-  for (uint64_t r = first_slot / kRegionSlots; r <= last_slot / kRegionSlots; ++r) {
-    const uint64_t base = r * kRegionSlots;
-    refresh(static_cast<size_t>(r), static_cast<uint32_t>(std::max(first_slot, base) - base),
-            static_cast<uint32_t>(std::min(last_slot, base + kRegionSlots - 1) - base));
-  }
+  each_region(
+      [&](size_t region, uint32_t first, uint32_t after) { mark_in(region, first, after, used); });
   return true;
+}
+
+/// The blocks [first, end) of the region all have the other state.
+void ExtentMap::mark_in(size_t region, uint32_t first, uint32_t end, bool used) {
+  std::unique_ptr<uint64_t[]>& bitmap = regions_[region].used;
+  if (!bitmap) bitmap = std::move(spare_bitmap_);
+  if (!bitmap) bitmap = std::make_unique<uint64_t[]>(kRegionSlots * kSlotWords);
+  each_word(first, end, [&bitmap](uint32_t word, uint64_t mask) { bitmap[word] ^= mask; });
+  const uint32_t blocks = end - first;
+  if (region >= bar_) {
+    barred_used_ = used ? barred_used_ + blocks : barred_used_ - blocks;
+  } else {
+    free_blocks_ = used ? free_blocks_ - blocks : free_blocks_ + blocks;
+  }
+  refresh(region, first / kSlotBlocks, (end - 1) / kSlotBlocks);
 }
 
 /// Recomputes the levels of these slots.
 void ExtentMap::refresh(size_t region, uint32_t first_slot, uint32_t last_slot) {
   Region& home = regions_[region];
+  bool changes_lists = false;
   for (uint32_t s = first_slot; s <= last_slot; ++s) {
     const uint8_t level = home.used ? level_of(home.slot(s)) : kTopClass + 1;
-    home.slots_at[home.level[s]] &= ~(uint64_t{1} << s);
+    uint64_t& former = home.slots_at[home.level[s]];
+    former &= ~(uint64_t{1} << s);
+    changes_lists |= former == 0 || home.slots_at[level] == 0;
     home.slots_at[level] |= uint64_t{1} << s;
     home.level[s] = level;
   }
-  list(region);
-  if (home.slots_at[kTopClass + 1] == ~uint64_t{0}) home.used.reset();
+  if (changes_lists) list(region);
+  const bool is_empty = home.slots_at[kTopClass + 1] == ~uint64_t{0};
+  if (is_empty && home.used) spare_bitmap_ = std::move(home.used);
 }
 }  // namespace terrace

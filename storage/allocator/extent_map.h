@@ -10,6 +10,7 @@
 #include <array>
 #include <cstddef>
 #include <cstdint>
+#include <memory>
 #include <span>
 #include <vector>
 
@@ -118,6 +119,7 @@ class ExtentMap {
   bool take_or_split(uint32_t block_class, size_t extents_max, std::vector<Extent>* out);
   size_t first_region(size_t level, size_t from) const;
   bool mark(const Extent& extent, bool used);
+  void mark_in(size_t region, uint32_t first, uint32_t end, bool used);
   void refresh(size_t region, uint32_t first_slot, uint32_t last_slot);
   void list(size_t region);
   uint64_t used_blocks(const Region& region) const;
@@ -131,6 +133,7 @@ class ExtentMap {
   uint64_t barred_used_ = 0;  // used blocks beyond the limit
   size_t run_cursor_ = 0;     // region at which the search for a run of whole MiBs continues
   std::vector<Region> regions_;
+  std::unique_ptr<uint64_t[]> spare_bitmap_;  // of the region that became empty last; may be null
   /// bit per region: it has a slot of this level
   std::array<std::vector<uint64_t>, kLevels> regions_at_;
 };

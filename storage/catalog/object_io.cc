@@ -28,7 +28,7 @@ void add_pieces(std::span<const Extent> extents, uint64_t offset, std::span<cons
 }
 
 StoredSizes stored_sizes(const ObjectHeader& header) {
-  const uint64_t data = ObjectLayout(0, header).stored_bytes();
+  const uint64_t data = ObjectLayout::data_bytes_of(header);
   uint64_t bytes = kSectorBytes;
   for (uint64_t last = 0; last != bytes;) {
     last = bytes;
@@ -118,7 +118,7 @@ void clear_padding(const ArenaSpace& space, const ObjectLayout& layout) {
 ArenaCheck::ArenaCheck(ObjectHeader header, std::shared_ptr<ArenaSpace> space)
     : header_(std::move(header)),
       space_(std::move(space)),
-      layout_(space_->bytes() - ObjectLayout(0, header_).stored_bytes(), header_) {}
+      layout_(space_->bytes() - ObjectLayout::data_bytes_of(header_), header_) {}
 
 Status ArenaCheck::step(uint64_t bytes, Counter* verified) {
   for (uint64_t done = 0; done < bytes && !over();) {

@@ -8,6 +8,7 @@
 #include "base/check.h"
 #include "base/limits.h"
 #include "base/system/crc32c.h"
+#include "storage/format/extent_encoding.h"
 
 namespace terrace {
 namespace {
@@ -44,6 +45,18 @@ struct Counts {
            uint64_t{extents} * kExtentBytes + raw_key_bytes + user_meta_bytes + optional_bytes;
   }
 };
+
+/// Sets only what used() needs.
+Counts counts_of(const ObjectHeader& shape, size_t extents) {
+  Counts c;
+  c.sections = static_cast<uint32_t>(shape.sections.size());
+  for (const SectionSpec& section : shape.sections) c.units += units_of(section.bytes);
+  c.extents = static_cast<uint32_t>(extents);
+  c.raw_key_bytes = static_cast<uint32_t>(shape.raw_key.size());
+  c.user_meta_bytes = static_cast<uint32_t>(shape.user_meta.size());
+  c.optional_bytes = static_cast<uint32_t>(shape.optional_fields.size());
+  return c;
+}
 
 Status damaged_header(std::string_view what, uint64_t value) {
   return error(StatusCode::kDataLoss,
@@ -154,14 +167,7 @@ Status read_sections(ByteReader* in, const Counts& counts, ObjectHeader* out) {
 }  // namespace
 
 uint64_t header_bytes(const ObjectHeader& shape, size_t extents_max) {
-  Counts c;
-  c.sections = static_cast<uint32_t>(shape.sections.size());
-  for (const SectionSpec& section : shape.sections) c.units += units_of(section.bytes);
-  c.extents = static_cast<uint32_t>(extents_max);
-  c.raw_key_bytes = static_cast<uint32_t>(shape.raw_key.size());
-  c.user_meta_bytes = static_cast<uint32_t>(shape.user_meta.size());
-  c.optional_bytes = static_cast<uint32_t>(shape.optional_fields.size());
-  return (c.used() + kSectorBytes - 1) / kSectorBytes * kSectorBytes;
+  return (counts_of(shape, extents_max).used() + kSectorBytes - 1) / kSectorBytes * kSectorBytes;
 }
 
 size_t extents_max_of(uint64_t stored_bytes) {
@@ -175,12 +181,12 @@ void encode(const ObjectHeader& header, std::span<std::byte> into) {
   TERRACE_CHECK(header.raw_key.size() <= kRawKeyBytesMax);
   TERRACE_CHECK(header.user_meta.size() <= kUserMetaBytesMax);
   TERRACE_CHECK(header.optional_fields.size() <= ObjectHeader::kOptionalBytesMax);
-  uint32_t units = 0;
-  for (const SectionSpec& section : header.sections) units += units_of(section.bytes);
+  const Counts counts = counts_of(header, header.extents.size());
+  const uint32_t units = counts.units;
   TERRACE_CHECK(header.unit_crcs.size() == units);
 
   ByteWriter out;
-  out.reserve(into.size());
+  out.reserve(counts.used());
   out.u32(ObjectHeader::kMagic);
   out.u16(header.version);
   out.u16(kFixedBytes);
@@ -201,17 +207,13 @@ void encode(const ObjectHeader& header, std::span<std::byte> into) {
   out.u32(0);  // the CRC
   out.u32(0);  // reserved
   for (const SectionSpec& section : header.sections) {
-    out.u8(static_cast<uint8_t>(section.kind));
-    out.u8(static_cast<uint8_t>(section.codec));
-    out.u16(section.layer);
-    out.u32(0);  // reserved
+    const auto kind = static_cast<uint8_t>(section.kind);
+    const auto codec = static_cast<uint8_t>(section.codec);
+    out.u64(kind | uint64_t{codec} << 8 | uint64_t{section.layer} << 16);  // 4 bytes are reserved
     out.u64(section.bytes);
   }
   out.raw(header.unit_crcs.data(), units * kCrcBytes);
-  for (const Extent& extent : header.extents) {
-    out.u32(extent.block);
-    out.u32(extent.packed());
-  }
+  encode_extents(header.extents, &out);
   out.raw(header.raw_key);
   out.raw(header.user_meta);
   out.raw(header.optional_fields);
@@ -277,10 +279,7 @@ StatusOr<ObjectHeader> decode_object_header(std::span<const std::byte> bytes,
   out.unit_crcs.resize(counts.units);
   in.raw(out.unit_crcs.data(), counts.units * sizeof(uint32_t));
   out.extents.reserve(counts.extents);
-  for (uint32_t i = 0; i < counts.extents; ++i) {
-    const uint32_t block = in.u32();
-    out.extents.push_back(Extent::unpack(block, in.u32()));
-  }
+  decode_extents(&in, counts.extents, &out.extents);
   out.raw_key = in.raw(counts.raw_key_bytes);
   out.user_meta = in.raw(counts.user_meta_bytes);
   out.optional_fields = in.raw(counts.optional_bytes);

@@ -71,13 +71,21 @@ class ObjectLayout {
  public:
   /// Uses the version and the sections of `header`. `header_bytes`: its size on the medium.
   ObjectLayout(uint64_t header_bytes, const ObjectHeader& header);
+  /// As stored_bytes(), without the header.
+  static uint64_t data_bytes_of(const ObjectHeader& header);
   uint64_t stored_bytes() const { return stored_bytes_; }  // header and padding included
   uint64_t logical_bytes() const { return logical_bytes_; }
   uint32_t sections() const { return static_cast<uint32_t>(places_.size()); }
   uint64_t section_offset(uint32_t section) const { return places_[section].stored; }
   /// Where the padding after `section` begins and ends. Most sections have none.
-  uint64_t section_end(uint32_t section) const;
-  uint64_t padding_end(uint32_t section) const;
+  uint64_t section_end(uint32_t section) const {
+    const uint64_t logical_end =
+        section + 1 < places_.size() ? places_[section + 1].logical : logical_bytes_;
+    return places_[section].stored + (logical_end - places_[section].logical);
+  }
+  uint64_t padding_end(uint32_t section) const {
+    return section + 1 < places_.size() ? places_[section + 1].stored : stored_bytes_;
+  }
   uint64_t logical_offset(uint32_t section) const { return places_[section].logical; }
   /// The section that holds logical byte `logical_offset` (< logical_bytes).
   uint32_t section_at(uint64_t logical_offset) const;
@@ -97,7 +105,9 @@ class ObjectLayout {
   /// For messages: its section, and its number there.
   std::string unit_name(uint32_t unit) const;
   /// Whether the next section follows this one without padding.
-  bool joins_next(uint32_t section) const;
+  bool joins_next(uint32_t section) const {
+    return section + 1 < places_.size() && section_end(section) == padding_end(section);
+  }
   /// Bytes of the stored object.
   struct StoredRange {
     uint64_t offset = 0;

@@ -36,14 +36,12 @@ ObjectLayout::ObjectLayout(uint64_t header_bytes, const ObjectHeader& header)
   stored_bytes_ = round_up(stored_bytes_, kSectorBytes);
 }
 
-uint64_t ObjectLayout::section_end(uint32_t section) const {
-  const uint64_t logical_end =
-      section + 1 < places_.size() ? places_[section + 1].logical : logical_bytes_;
-  return places_[section].stored + (logical_end - places_[section].logical);
-}
-
-uint64_t ObjectLayout::padding_end(uint32_t section) const {
-  return section + 1 < places_.size() ? places_[section + 1].stored : stored_bytes_;
+uint64_t ObjectLayout::data_bytes_of(const ObjectHeader& header) {
+  uint64_t bytes = 0;
+  for (const SectionSpec& section : header.sections) {
+    bytes = round_up(bytes, alignment_of(header.version, section.bytes)) + section.bytes;
+  }
+  return round_up(bytes, kSectorBytes);
 }
 
 uint32_t ObjectLayout::section_at(uint64_t logical_offset) const {
@@ -91,10 +89,6 @@ std::string ObjectLayout::unit_name(uint32_t unit) const {
   const uint32_t section = section_of_unit(unit);
   return "section " + std::to_string(section) + " unit " +
          std::to_string(unit - first_unit(section));
-}
-
-bool ObjectLayout::joins_next(uint32_t section) const {
-  return section + 1 < places_.size() && section_end(section) == padding_end(section);
 }
 
 ObjectLayout::StoredRange ObjectLayout::run_of_units(uint32_t section, uint32_t first,

@@ -4,6 +4,7 @@
 
 #include "base/bytes.h"
 #include "base/system/crc32c.h"
+#include "storage/format/extent_encoding.h"
 #include "storage/index/metadata_store.h"
 
 namespace terrace {
@@ -60,21 +61,6 @@ uint8_t version_of(const MetadataRow& row) {
   if (row.worth != 0) return kVersionWorth;
   if (row.kept && !row.kept->plain()) return kVersionKept;
   return at_first_device(row) ? kRowVersion : kVersionWithDevice;
-}
-
-void encode_extents(std::span<const Extent> extents, ByteWriter* out) {
-  for (const Extent& extent : extents) {
-    out->u32(extent.block);
-    out->u32(extent.packed());
-  }
-}
-
-void decode_extents(ByteReader* in, size_t count, std::vector<Extent>* extents) {
-  extents->clear();
-  while (extents->size() < count && in->ok()) {
-    const uint32_t block = in->u32();
-    extents->push_back(Extent::unpack(block, in->u32()));
-  }
 }
 
 void encode_prompt_fields(const MetadataRow& row, ByteWriter* out) {

@@ -58,6 +58,6 @@ class ChunkWriter {
   friend class Puts;
   Puts* puts_ = nullptr;  // null: it was never opened
   std::shared_ptr<Put> put_;
-  std::optional<ObjectLayout> layout_;
+  const ObjectLayout* layout_ = nullptr;  // of the put
 };
 }  // namespace terrace

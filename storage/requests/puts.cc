@@ -77,7 +77,7 @@ Status Puts::open_writer(PutSpec spec, ChunkWriter* writer, Op* op) {
   TERRACE_CHECK(writer->puts_ == nullptr);
   TERRACE_ASSIGN_OR_RETURN(writer->put_, open(std::move(spec), op));
   writer->puts_ = this;
-  writer->layout_.emplace(writer->put_->header_bytes, writer->put_->header);
+  writer->layout_ = &*writer->put_->layout;
   return ok_status();
 }
 
@@ -109,18 +109,16 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
   put->header.ns = put->spec.ns;
   put->header.raw_key = put->spec.raw_key;
   put->header.user_meta = put->spec.user_meta;
-  put->header.sections = put->spec.sections;
+  put->header.sections = std::move(put->spec.sections);
   set_hints(&put->header, retention_of(*put, 0),  // only the size of the record matters here
             pack_worth(put->spec.worth));
-  put->logical_bytes = total_bytes(put->spec.sections);
-  uint32_t units = 0;
-  for (const SectionSpec& section : put->spec.sections) units += units_of(section.bytes);
-  put->header.unit_crcs.resize(units);
-  put->landed.resize(units);
-  put->missing = units;
-  const StoredSizes sizes = stored_sizes(put->header);
-  put->header_bytes = sizes.header_bytes;
-  put->stored_bytes = sizes.stored_bytes;
+  put->header_bytes = stored_sizes(put->header).header_bytes;
+  const ObjectLayout& layout = put->layout.emplace(put->header_bytes, put->header);
+  put->stored_bytes = layout.stored_bytes();
+  put->logical_bytes = layout.logical_bytes();
+  put->header.unit_crcs.resize(layout.units());
+  put->landed.resize(layout.units());
+  put->missing = layout.units();
 
   if (const uint32_t id = readable(put->spec); id != kNoEntry) {
     answer_duplicate(put, id);
@@ -204,7 +202,7 @@ void Puts::space_came(const std::shared_ptr<Put>& put, std::shared_ptr<ArenaSpac
   }
   put->space = std::move(space);
   hold_prefix(put.get(), true);
-  clear_padding(*put->space, ObjectLayout(put->header_bytes, put->header));
+  clear_padding(*put->space, *put->layout);
   if (op != nullptr) store_.defer(op, ok_status());
 }
 

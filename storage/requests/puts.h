@@ -3,6 +3,7 @@
 #include <cstdint>
 #include <list>
 #include <memory>
+#include <optional>
 #include <unordered_map>
 #include <vector>
 
@@ -17,11 +18,12 @@ namespace terrace {
 /// One put, from its admission to its commit. The writer and the running steps share it, so that
 /// the writer can be destroyed at any time.
 struct Put {
-  PutSpec spec;
+  PutSpec spec;             // without its sections, which are in the header
   bool has_source = false;  // it is a copy from another node
   /// Of its tenant when it began, because that decides the size of the header.
   std::chrono::seconds max_age{0};
   ObjectHeader header;
+  std::optional<ObjectLayout> layout;
   uint64_t header_bytes = 0;
   uint64_t stored_bytes = 0;
   uint64_t logical_bytes = 0;

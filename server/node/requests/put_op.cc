@@ -185,14 +185,15 @@ void PutOp::source_ready(const proto::PutSource& source) {
   }
   const auto crcs = unpack_words(source.crcs(), kBodyBytesMax / sizeof(uint32_t));
   if (!crcs.ok()) return fail(crcs.status());
+  const uint64_t part_max = group_bytes_max();
   size_t next = 0;
   for (uint32_t s = source.first(); s < end; ++s) {
     if (announced_[s]) return fail(bad("section " + std::to_string(s) + " announced twice"));
     announced_[s] = true;
     --sections_left_;
     const uint64_t bytes = spec_.sections[s].bytes;
-    for (uint64_t at = 0; at < bytes; at += group_bytes_max()) {
-      const uint64_t part = std::min(group_bytes_max(), bytes - at);
+    for (uint64_t at = 0; at < bytes; at += part_max) {
+      const uint64_t part = std::min(part_max, bytes - at);
       const size_t units = units_touched(at, part);
       if (next + units > crcs->size()) {
         return fail(bad(std::to_string(crcs->size()) + " CRCs are too few for the sections"));
@@ -214,6 +215,10 @@ void PutOp::add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
                      last->object_end == writer_.layout().logical_offset(section) + offset &&
                      offset == 0 && writer_.layout().joins_next(section - 1);
   Group& group = joins ? waiting_.back() : waiting_.emplace_back(Group{section, offset});
+  if (!joins) {
+    const uint64_t bytes_max = std::min(logical_bytes_, group_bytes_max());
+    group.crcs.reserve(units_touched(0, bytes_max));
+  }
   group.bytes += bytes;
   group.object_end = writer_.layout().logical_offset(section) + offset + bytes;
   group.crcs.insert(group.crcs.end(), crcs.begin(), crcs.end());
