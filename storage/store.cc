@@ -325,6 +325,7 @@ void Store::start() {
   owned_->shared_write_back.start();
   owned_->sweeper.start();
   update_gauges();
+  owned_->guard.start();
 }
 
 void Store::update_gauges() {

@@ -18,11 +18,21 @@ EvictionGuard::EvictionGuard(const Parts& parts)
   parts.metrics->learned_hits_permille.set(kPermille);
 }
 
-ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
-  StoreMetrics& metrics = *parts_.metrics;
-  // The larger tier has the copies of the other one, too.
+/// The larger tier has the copies of the other one, too.
+void EvictionGuard::resize_shadows() {
+  const StoreMetrics& metrics = *parts_.metrics;
   shadows_.resize(
       std::max(metrics.capacity_bytes[kDram].get(), metrics.capacity_bytes[kNvme].get()));
+}
+
+void EvictionGuard::start() {
+  resize_shadows();
+  shadows_.pass_until(now_s());
+}
+
+ShadowGains EvictionGuard::requested(const PromptUse& prompt, size_t found) {
+  StoreMetrics& metrics = *parts_.metrics;
+  resize_shadows();
   const SampledHits hits = shadows_.requested(prompt, found, caused_gap(prompt, found));
   metrics.sampled_blocks.add(hits.asked);
   metrics.sampled_hits.add(hits.real);

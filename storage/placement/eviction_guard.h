@@ -21,6 +21,9 @@ class EvictionGuard final : public CatalogObserver {
     const Clock* clock;
   };
   explicit EvictionGuard(const Parts& parts);
+  /// Puts the recovered objects into the shadow caches, so that the first request does not wait for
+  /// that. The metrics must have the capacities of the tiers.
+  void start();
   /// As ChunkStore::requested(). The policy already knows of the request.
   ShadowGains requested(const PromptUse& prompt, size_t found);
   /// The store had no room for a put.
@@ -34,6 +37,7 @@ class EvictionGuard final : public CatalogObserver {
   void object_unlinked(uint32_t id) override;
 
  private:
+  void resize_shadows();
   bool caused_gap(const PromptUse& prompt, size_t found) const;
   void judge(const SampledHits& hits);
   double now_s() const { return std::chrono::duration<double>(parts_.clock->now()).count(); }

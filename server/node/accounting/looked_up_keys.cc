@@ -6,19 +6,19 @@ namespace terrace {
 namespace {
 
 struct KeyPlace {
-  size_t set = 0;
+  uint32_t set = 0;
   uint32_t tag = 0;
 };
 
 /// Keys are digests, so their bits are uniform.
 KeyPlace place_of(NamespaceId ns, uint64_t hash, size_t sets) {
   const uint32_t tag = static_cast<uint32_t>(hash >> 32) ^ static_cast<uint32_t>(ns);
-  return {static_cast<size_t>(hash % sets), std::max(tag, uint32_t{1})};
+  return {static_cast<uint32_t>(hash % sets), std::max(tag, uint32_t{1})};
 }
 }  // namespace
 
 void LookedUpKeys::add(NamespaceId ns, uint64_t key_hash) {
-  if (sets_.empty()) sets_.resize(set_count_);
+  sets_.grow_to(static_cast<uint32_t>(set_count_));
   const KeyPlace place = place_of(ns, key_hash, set_count_);
   auto& tags = sets_[place.set].tags;
   // Moves the newer ones back by one, up to the key's former place or the last one.
@@ -28,14 +28,14 @@ void LookedUpKeys::add(NamespaceId ns, uint64_t key_hash) {
 }
 
 bool LookedUpKeys::contains(NamespaceId ns, const ChunkKey& key) const {
-  if (sets_.empty()) return false;
+  if (sets_.size() == 0) return false;
   const KeyPlace place = place_of(ns, ChunkKeyHash()(key), set_count_);
   const auto& tags = sets_[place.set].tags;
   return std::find(tags.begin(), tags.end(), place.tag) != tags.end();
 }
 
 void LookedUpKeys::remove(NamespaceId ns, const ChunkKey& key) {
-  if (sets_.empty()) return;
+  if (sets_.size() == 0) return;
   const KeyPlace place = place_of(ns, ChunkKeyHash()(key), set_count_);
   auto& tags = sets_[place.set].tags;
   const auto last = std::remove(tags.begin(), tags.end(), place.tag);

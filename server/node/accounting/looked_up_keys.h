@@ -4,9 +4,9 @@
 #pragma once
 #include <array>
 #include <cstdint>
-#include <vector>
 
 #include "base/chunk_key.h"
+#include "base/chunked_array.h"
 
 namespace terrace {
 
@@ -25,6 +25,6 @@ class LookedUpKeys {
     std::array<uint32_t, 16> tags{};
   };
   const size_t set_count_;
-  std::vector<Set> sets_;  // empty until the first key
+  ChunkedArray<Set, 256> sets_;  // empty until the first key
 };
 }  // namespace terrace

@@ -17,8 +17,12 @@ void ShadowFeed::pass_oldest() {
   shadows_.set_held(change.name, change.kind == Change::Kind::stored);
 }
 
+void ShadowFeed::pass_until(double time_s) {
+  while (!waiting_.empty() && waiting_.front().time_s <= time_s) pass_oldest();
+}
+
 SampledHits ShadowFeed::requested(const PromptUse& prompt, size_t found, bool own_gap) {
-  while (!waiting_.empty() && waiting_.front().time_s <= prompt.time_s) pass_oldest();
+  pass_until(prompt.time_s);
   const SampledHits hits = shadows_.used(prompt.names, found, prompt.usable, own_gap);
   return prompt.places.empty() && passed_s_ <= prompt.time_s ? hits : SampledHits();
 }

@@ -31,6 +31,8 @@ class ShadowFeed {
   void evicted(uint64_t name, double time_s) { add({time_s, name, 0, Change::Kind::evicted}); }
   /// It removed the object for another reason.
   void removed(uint64_t name, double time_s) { add({time_s, name, 0, Change::Kind::removed}); }
+  /// Passes the changes up to this time to the shadow caches. No earlier request may follow.
+  void pass_until(double time_s);
   /// As ShadowCaches::used(), at the time of the request. Counts nothing for its further parts, or
   /// if more than kWaitingMax changes came after it.
   SampledHits requested(const PromptUse& prompt, size_t found, bool own_gap = false);
