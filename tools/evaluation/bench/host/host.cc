@@ -23,6 +23,9 @@ constexpr HostRow kHostRows[] = {
     {HostPath::Kind::save, "save", "save with full tiers", 0.35, 0.12, 0.5},
     {HostPath::Kind::lookup, "lookup", "lookup of 128k tokens", 0.1, 0.04, 1.1}};
 
+/// What a save costs without any write to a drive.
+constexpr const char* kFloorName = "save with full DRAM alone";
+
 double seconds_in(const RoleCosts& costs, ThreadRole role) {
   return costs[static_cast<size_t>(role)].seconds;
 }
@@ -43,18 +46,23 @@ class HostBench {
   Status measure(const HostRow& row) {
     const bool compares = !options_.baseline.empty();
     const std::string name = row.name, old_name = name + ", baseline";
-    HostPath ours, baseline;
+    const bool has_floor = row.kind == HostPath::Kind::save;
+    HostPath ours, baseline, floor;
     TERRACE_RETURN_IF_ERROR(ours.set_up(row.kind, options_, false));
     if (compares) TERRACE_RETURN_IF_ERROR(baseline.set_up(row.kind, options_, true));
+    if (has_floor)
+      TERRACE_RETURN_IF_ERROR(floor.set_up(HostPath::Kind::save_to_dram, options_, false));
     report_.bytes_verified += ours.bytes_compared();
     std::vector<double> shares;
     for (uint32_t i = 0; i < options_.rounds; ++i) {
       TERRACE_ASSIGN_OR_RETURN(const double loop, add_round(name, &ours));
+      if (has_floor) TERRACE_RETURN_IF_ERROR(add_round(kFloorName, &floor).status());
       if (!compares) continue;
       TERRACE_ASSIGN_OR_RETURN(const double old_loop, add_round(old_name, &baseline));
       shares.push_back(ratio_of(loop, old_loop));
     }
     add_medians(name, row.kind);
+    if (has_floor) add_medians(kFloorName, HostPath::Kind::save_to_dram);
     if (!compares) return ok_status();
     add_medians(old_name, row.kind);
     report_.at_most(name + ": node loop / baseline", median(shares),

@@ -42,6 +42,8 @@ Status HostPath::start_node(const BenchOptions& options, bool baseline) {
                 "--scrub-period-s", "0"};
   if (kind_ == Kind::nvme || kind_ == Kind::save) {
     node.nvme_bytes = (kind_ == Kind::nvme ? 2048 : 1280) * kMiB;
+  }
+  if (kind_ == Kind::nvme || saves()) {
     // Every block is written to NVMe, and the oldest prompt stays there.
     node.flags.insert(node.flags.end(), {"--policy", "lru", "--promote-hits", "0"});
   }
@@ -55,17 +57,18 @@ Status HostPath::start_node(const BenchOptions& options, bool baseline) {
 }
 
 Status HostPath::store_prompts() {
-  const bool overflows = node_.options().nvme_bytes > 0;
+  const bool has_nvme = node_.options().nvme_bytes > 0;
+  const bool overflows = has_nvme || saves();
   const uint32_t count = kind_ == Kind::lookup ? kHostRanks : overflows ? 5 : 1;
   for (uint32_t i = 0; i < count; ++i) {
     prompts_.push_back(rank_.new_prompt());
     TERRACE_RETURN_IF_ERROR(
-        rank_.save(prompts_.back(), overflows ? Durability::nvme : Durability::memory, true));
+        rank_.save(prompts_.back(), has_nvme ? Durability::nvme : Durability::memory, true));
   }
   // The first loads let the client pin the node's slabs.
   for (const EngineRank::Prompt& prompt : std::span(prompts_).last(std::min(count, 3u)))
     TERRACE_RETURN_IF_ERROR(rank_.load(prompt).status());
-  return rank_.compare(kind_ == Kind::save ? prompts_.back() : prompts_.front());
+  return rank_.compare(saves() ? prompts_.back() : prompts_.front());
 }
 
 Status HostPath::load() {
@@ -94,8 +97,8 @@ StatusOr<double> HostPath::work() {
   }
   const int prompts = kind_ == Kind::views ? 32 : 2;
   for (int i = 0; i < prompts; ++i) {
-    TERRACE_RETURN_IF_ERROR(
-        kind_ == Kind::save ? rank_.save(rank_.new_prompt(), Durability::memory, false) : load());
+    TERRACE_RETURN_IF_ERROR(saves() ? rank_.save(rank_.new_prompt(), Durability::memory, false)
+                                    : load());
   }
   if (kind_ == Kind::save) TERRACE_RETURN_IF_ERROR(wait_for_write_back());
   return prompts * static_cast<double>(shape_.prompt_bytes()) / 1e9;

@@ -12,7 +12,8 @@ inline constexpr uint32_t kHostRanks = 8;
 
 class HostPath {
  public:
-  enum class Kind : uint8_t { views, tcp, nvme, save, lookup };
+  /// `save_to_dram`: as `save`, but the node has no NVMe tier.
+  enum class Kind : uint8_t { views, tcp, nvme, save, save_to_dram, lookup };
 
   /// `baseline`: the node is the program of --baseline. Before 0.3.0, ranks stored single blocks.
   Status set_up(Kind kind, const BenchOptions& options, bool baseline);
@@ -22,6 +23,7 @@ class HostPath {
   uint64_t bytes_compared() const { return shape_.prompt_bytes(); }
 
  private:
+  bool saves() const { return kind_ == Kind::save || kind_ == Kind::save_to_dram; }
   Status start_node(const BenchOptions& options, bool baseline);
   Status store_prompts();
   Status load();
