@@ -7,6 +7,7 @@ import collections
 import ctypes
 import types
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 import terrace
@@ -26,6 +27,16 @@ RUN_BYTES = SHARDS * (RUN_BLOCKS * BLOCK_BYTES + HEADER_BYTES)
 _DEADLINE_SECONDS = 30
 _CHECKPOINT = terrace.Retention(type="checkpoint")
 _T = TypeVar("_T")
+
+
+@dataclass(frozen=True)
+class Sizes:
+    block_bytes: int = BLOCK_BYTES
+    state_bytes: int = STATE_BYTES
+    step_blocks: int = STEP_BLOCKS  # that one save takes
+
+
+_DEFAULT_SIZES = Sizes()
 
 
 def _finish(task: Asks[_T]) -> _T:
@@ -59,15 +70,17 @@ class Group:
 
 
 class Engine:
-    def __init__(self, client: terrace.Client, hybrid: bool) -> None:
+    def __init__(self, client: terrace.Client, hybrid: bool, sizes: Sizes = _DEFAULT_SIZES) -> None:
         self._client, self.salt = client, KeySalt()
-        self.attention = Group(client, GroupRule(0, BLOCK_TOKENS, full=True), BLOCK_BYTES)
+        self._step_blocks = sizes.step_blocks
+        self.attention = Group(client, GroupRule(0, BLOCK_TOKENS, full=True), sizes.block_bytes)
         state = GroupRule(1, BLOCK_TOKENS, trailing=1, state=True)
-        self.states = Group(client, state, STATE_BYTES) if hybrid else None
+        self.states = Group(client, state, sizes.state_bytes) if hybrid else None
         self.counts = collections.Counter[str]()
 
-    def serve(self, hashes: Sequence[bytes]) -> Iterator[None]:
-        """Yields after each step."""
+    def _search(
+        self, hashes: Sequence[bytes], *, counted: bool, lease: float
+    ) -> tuple[PromptProbe, PrefixSearch]:
         tokens = len(hashes) * BLOCK_TOKENS
         question = Question(hashes, tokens + 1, tokens, "", lambda: self.salt)
         common = types.SimpleNamespace(find_deadline=_DEADLINE_SECONDS)
@@ -75,17 +88,28 @@ class Engine:
         probe = PromptProbe(self._client, options, question, self.salt)
         groups = [group.stored for group in (self.attention, self.states) if group]
         search = PrefixSearch(probe, groups, hashes, BLOCK_TOKENS, ResumeRule(BLOCK_TOKENS))
-        _finish(search.find(tokens, tokens + 1, counted=True, lease=LEASE_SECONDS))
-        _finish(search.find_checkpoint(tokens, LEASE_SECONDS))
+        _finish(search.find(tokens, tokens + 1, counted=counted, lease=lease))
+        _finish(search.find_checkpoint(tokens, lease))
+        return probe, search
+
+    def stored_blocks(self, hashes: Sequence[bytes]) -> int:
+        """Of the prefix that a request would hit. This is no use of it."""
+        _, search = self._search(hashes, counted=False, lease=0)
+        return search.answer(len(hashes) * BLOCK_TOKENS).hit_tokens // BLOCK_TOKENS
+
+    def serve(self, hashes: Sequence[bytes]) -> Iterator[None]:
+        """Yields after each step."""
+        tokens = len(hashes) * BLOCK_TOKENS
+        probe, search = self._search(hashes, counted=True, lease=LEASE_SECONDS)
         answer = search.answer(tokens)
         hit, branch = answer.hit_tokens // BLOCK_TOKENS, answer.attended_tokens // BLOCK_TOKENS
         self._load(hashes, hit, answer.runs, answer.place)
         for lease in probe.leases:
             self._client.release(lease)
         self.counts.update(asked=len(hashes), hit=hit)
-        for begin in range(hit - hit % RUN_BLOCKS, len(hashes), STEP_BLOCKS):
+        for begin in range(hit - hit % RUN_BLOCKS, len(hashes), self._step_blocks):
             yield
-            end = min(begin + STEP_BLOCKS, len(hashes))
+            end = min(begin + self._step_blocks, len(hashes))
             batches = self._attention_of(hashes, begin, end, answer.runs, answer.place)
             if self.states:
                 batches += self._states_of(
