@@ -23,7 +23,7 @@ from dataclasses import dataclass
 
 import bench_report
 import terrace
-from large_node_parts.measured_node import MeasuredNode, StartCosts
+from large_node_parts.measured_node import MeasuredNode
 from terrace import programs
 from whole_prompts_parts.engine import RUN_BLOCKS, SHARDS, Engine, Sizes
 
@@ -35,9 +35,11 @@ _OBJECTS_MIN = 100_000  # so that most prompts have left DRAM
 _NEW_SHARE = 0.01  # of the capacity, after each start
 _SAMPLED_PROMPTS = 500  # after each start, at least
 _OLDEST_SHARE = 0.05  # of the stored prompts, which the new data may evict
+_DISPLACED_MIN = 0.8  # of the new objects; the node evicts a little ahead
+_EVICTIONS = 'evictions_total{tier="nvme"}'
 _PROGRESS_STEPS = 10
 
-_HITS_MIN = 0.98  # of those without a restart
+_HITS_MIN = 0.98  # of the sample, and after a start of those without it
 _TURN_MS_MAX = 10
 _START_CPU_MAX = 0.5  # of the baseline's
 _MEMORY_MAX = 1.0  # the same
@@ -45,7 +47,9 @@ _MEMORY_MAX = 1.0  # the same
 
 @dataclass(frozen=True)
 class Round:
-    start: StartCosts
+    objects: int
+    start_cpu_seconds: float
+    memory_mib: float  # after the new data
     longest_turn_ms: float
     hit_share: float
 
@@ -68,15 +72,18 @@ class Subject:
                 self._save_new(engine, self._capacity * step // _PROGRESS_STEPS - self._saved)
                 print(f"{self.name}: {self._saved} of {self._capacity} prompts", file=sys.stderr)
             self.hit_share_without_restart = self._hits_after_new_data(engine)
-        if not self._node.metric('evictions_total{tier="nvme"}'):
-            raise bench_report.Unmeasurable(f"{self.name}: the drive was too slow to become full")
         self._node.kill()
 
     def add_round(self) -> None:
-        start = self._node.start()
+        node = self._node
+        node.start()
+        cpu_seconds = node.cpu_seconds()
+        objects = int(node.metric("recovered_objects"))
         with self._engine() as engine:
             hit_share = self._hits_after_new_data(engine)
-        self.rounds.append(Round(start, self._node.longest_turn_ms(), hit_share))
+        self.rounds.append(
+            Round(objects, cpu_seconds, node.memory_mib(), node.longest_turn_ms(), hit_share)
+        )
         self._node.stop()
         print(f"{self.name}: {self.rounds[-1]}", file=sys.stderr)
 
@@ -98,10 +105,21 @@ class Subject:
             self._saved += 1
         self._node.wait_for_writes()
 
+    def _displace(self, engine: Engine, prompts: int) -> None:
+        """A node that evicts nothing would keep all its hits."""
+        before = self._node.metric(_EVICTIONS)
+        self._save_new(engine, prompts)
+        evicted = self._node.metric(_EVICTIONS) - before
+        if engine.counts["refused"] or evicted < _DISPLACED_MIN * prompts * _PROMPT_OBJECTS:
+            raise bench_report.Unmeasurable(
+                f"{self.name}: {prompts} new prompts have displaced only {evicted:.0f} objects,"
+                f" and the node has refused {engine.counts['refused']}; the drive may be too slow"
+            )
+
     def _hits_after_new_data(self, engine: Engine) -> float:
         """Of a sample of the older prompts, of all ages. The engine also loads one of them."""
         end = self._saved
-        self._save_new(engine, max(1, round(_NEW_SHARE * self._capacity)))
+        self._displace(engine, max(1, round(_NEW_SHARE * self._capacity)))
         first = self._saved - round((1 - _OLDEST_SHARE) * self._capacity)
         sample = range(first, end, max(1, (end - first) // _SAMPLED_PROMPTS))
         hit_blocks = sum(engine.stored_blocks(_hashes_of(number)) for number in sample)
@@ -121,29 +139,30 @@ def _serve(engine: Engine, prompt: int) -> None:
 
 
 def _add_figures(report: bench_report.Report, subject: Subject) -> None:
-    starts = [each.start for each in subject.rounds]
+    rounds = subject.rounds
     figures = {
-        "million objects": statistics.median(each.objects for each in starts) / 1e6,
-        "CPU time of a start (s)": statistics.median(each.cpu_seconds for each in starts),
-        "anonymous memory (MiB)": statistics.median(each.memory_mib for each in starts),
-        "longest turn (ms)": statistics.median(each.longest_turn_ms for each in subject.rounds),
+        "million objects": statistics.median(each.objects for each in rounds) / 1e6,
+        "CPU time of a start (s)": statistics.median(each.start_cpu_seconds for each in rounds),
+        "anonymous memory (MiB)": statistics.median(each.memory_mib for each in rounds),
+        "longest turn (ms)": statistics.median(each.longest_turn_ms for each in rounds),
         "hits without a restart (%)": 100 * subject.hit_share_without_restart,
-        "hits after a start, fewest (%)": 100 * min(each.hit_share for each in subject.rounds),
+        "hits after a start, fewest (%)": 100 * min(each.hit_share for each in rounds),
     }
     report.figures |= {f"{subject.name}: {what}": value for what, value in figures.items()}
 
 
 def _add_targets(report: bench_report.Report, ours: Subject, baseline: Subject | None) -> None:
-    if ours.hit_share_without_restart == 0:
-        raise bench_report.Unmeasurable(f"{ours.name}: no prompt hit before the first restart")
+    if ours.hit_share_without_restart < _HITS_MIN:
+        share = ours.hit_share_without_restart
+        raise bench_report.Unmeasurable(f"{ours.name}: only {share:.1%} hit without a restart")
     kept = min(each.hit_share for each in ours.rounds) / ours.hit_share_without_restart
     report.at_least(f"{ours.name}: hits after a start / without it", kept, _HITS_MIN)
     longest = max(each.longest_turn_ms for each in ours.rounds)
     report.at_most(f"{ours.name}: longest turn of all rounds (ms)", longest, _TURN_MS_MAX)
     if baseline is None:
         return
-    pairs = [(a.start, b.start) for a, b in zip(ours.rounds, baseline.rounds, strict=True)]
-    cpu = statistics.median(own.cpu_seconds / old.cpu_seconds for own, old in pairs)
+    pairs = list(zip(ours.rounds, baseline.rounds, strict=True))
+    cpu = statistics.median(own.start_cpu_seconds / old.start_cpu_seconds for own, old in pairs)
     report.at_most(f"{ours.name}: CPU time of a start / baseline", cpu, _START_CPU_MAX)
     memory = statistics.median(own.memory_mib / old.memory_mib for own, old in pairs)
     report.at_most(f"{ours.name}: memory / baseline", memory, _MEMORY_MAX)

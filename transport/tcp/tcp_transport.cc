@@ -7,7 +7,6 @@
 
 #include "base/check.h"
 #include "base/limits.h"
-#include "base/loop/period.h"
 #include "transport/frames/socket_address.h"
 #include "transport/tcp/tcp_listener.h"
 #include "transport/tcp/tcp_peer.h"
@@ -30,7 +29,7 @@ class TcpTransport::Core final : public TcpPeer::Host, public TcpListener::Host 
         interval_(tcp_tick_interval(options)),
         tick_([this] { tick(); }),
         listener_(&shared_, this) {
-    loop->arm(&tick_, next_period_start(loop->now(), interval_));
+    loop->arm(&tick_, loop->now() + interval_);
   }
   ~Core() { TERRACE_CHECK(closed_); }
 
@@ -185,7 +184,7 @@ void TcpTransport::Core::reap() {
 }
 
 void TcpTransport::Core::tick() {
-  shared_.loop->arm(&tick_, next_period_start(shared_.loop->now(), interval_));
+  shared_.loop->arm(&tick_, shared_.loop->now() + interval_);
   listener_.tick(interval_);
   for (const auto& [id, entry] : peers_) entry.peer->tick(interval_);
 }

@@ -8,7 +8,6 @@ import re
 import struct
 import subprocess
 import time
-from dataclasses import dataclass
 from unittest import mock
 
 import bench_report
@@ -21,13 +20,6 @@ _DRAM = "128MiB"
 _READY_SECONDS = 1800  # enough for 30 million objects
 _SETTLE_SECONDS = 0.3
 _TURN_TIMES = struct.Struct("qq")  # of turn_times.c
-
-
-@dataclass(frozen=True)
-class StartCosts:
-    cpu_seconds: float
-    memory_mib: float  # anonymous, so without the DRAM tier
-    objects: int
 
 
 class MeasuredNode:
@@ -75,20 +67,25 @@ class MeasuredNode:
     def kill(self) -> None:
         self._node.kill()
 
-    def start(self) -> StartCosts:
+    def start(self) -> None:
         """After stop() or kill(). longest_turn_ms() begins again."""
         self._turn_times.write_bytes(bytes(_TURN_TIMES.size))
         with mock.patch.dict(os.environ, self._environment):
             self._node.start()
-        process = pathlib.Path(f"/proc/{self._node.process.pid}")
-        fields = (process / "stat").read_text().rpartition(")")[2].split()
+
+    def cpu_seconds(self) -> float:
+        """Of all threads, since the start."""
+        fields = self._process_file("stat").rpartition(")")[2].split()
         user_ticks, system_ticks = map(int, fields[11:13])
-        (memory_kib,) = re.findall(r"RssAnon:\s*(\d+)", (process / "status").read_text())
-        return StartCosts(
-            cpu_seconds=(user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK"),
-            memory_mib=int(memory_kib) / 1024,
-            objects=int(self.metric("recovered_objects")),
-        )
+        return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
+
+    def memory_mib(self) -> float:
+        """Anonymous memory, so without the DRAM tier."""
+        (kib,) = re.findall(r"RssAnon:\s*(\d+)", self._process_file("status"))
+        return int(kib) / 1024
+
+    def _process_file(self, name: str) -> str:
+        return pathlib.Path(f"/proc/{self._node.process.pid}/{name}").read_text()
 
     def longest_turn_ms(self) -> float:
         """In CPU time, since the start."""

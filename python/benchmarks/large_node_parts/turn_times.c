@@ -1,10 +1,12 @@
 // For LD_PRELOAD: measures the turns of a node's loop, which is the main thread of the process. A
-// turn lasts from one call into io_uring to the next. The file that TERRACE_TURN_TIMES names has
-// the struct below, and its reader resets it.
+// turn ends where the loop asks io_uring for completions. The first one begins where the node
+// prints that it is ready. The file that TERRACE_TURN_TIMES names has the struct below.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <liburing.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <time.h>
@@ -17,9 +19,11 @@ struct TurnTimes {
 
 static volatile struct TurnTimes* times;
 static __thread int is_main_thread;
-static int (*real_wait)(void*, void*, unsigned, void*, void*);
-static int (*real_get_events)(void*);
-static int (*real_submit)(void*);
+static int64_t turn_began_ns;  // 0: the node is not ready
+
+#define ORIGINAL(function)               \
+  static __typeof__(function)* original; \
+  if (original == NULL) original = dlsym(RTLD_NEXT, #function)
 
 __attribute__((constructor)) static void begin(void) {
   const int file = open(getenv("TERRACE_TURN_TIMES"), O_RDWR | O_CLOEXEC);
@@ -27,35 +31,46 @@ __attribute__((constructor)) static void begin(void) {
   if (times == MAP_FAILED) abort();
   close(file);
   is_main_thread = 1;
-  real_wait = dlsym(RTLD_NEXT, "io_uring_submit_and_wait_timeout");
-  real_get_events = dlsym(RTLD_NEXT, "io_uring_submit_and_get_events");
-  real_submit = dlsym(RTLD_NEXT, "io_uring_submit");
+}
+
+static int64_t thread_cpu_ns(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
+  return now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
 static void end_turn(void) {
-  static int64_t began_ns;
-  if (!is_main_thread) return;
-  struct timespec now;
-  clock_gettime(CLOCK_THREAD_CPUTIME_ID, &now);
-  const int64_t now_ns = now.tv_sec * 1000000000 + now.tv_nsec;
-  const int64_t turn_ns = began_ns == 0 ? 0 : now_ns - began_ns;
+  if (!is_main_thread || turn_began_ns == 0) return;
+  const int64_t now_ns = thread_cpu_ns();
+  const int64_t turn_ns = now_ns - turn_began_ns;
   if (turn_ns > times->longest_cpu_ns) times->longest_cpu_ns = turn_ns;
   ++times->turns;
-  began_ns = now_ns;
+  turn_began_ns = now_ns;
 }
 
-int io_uring_submit_and_wait_timeout(void* ring, void* first, unsigned count, void* timeout,
-                                     void* signals) {
-  end_turn();
-  return real_wait(ring, first, count, timeout, signals);
+int fflush(FILE* stream) {
+  ORIGINAL(fflush);
+  if (is_main_thread && stream == stdout && turn_began_ns == 0) turn_began_ns = thread_cpu_ns();
+  return original(stream);
 }
 
-int io_uring_submit_and_get_events(void* ring) {
+int io_uring_submit_and_wait_timeout(struct io_uring* ring, struct io_uring_cqe** first,
+                                     unsigned count, struct __kernel_timespec* timeout,
+                                     sigset_t* signals) {
+  ORIGINAL(io_uring_submit_and_wait_timeout);
   end_turn();
-  return real_get_events(ring);
+  return original(ring, first, count, timeout, signals);
 }
 
-int io_uring_submit(void* ring) {
+int io_uring_submit_and_get_events(struct io_uring* ring) {
+  ORIGINAL(io_uring_submit_and_get_events);
   end_turn();
-  return real_submit(ring);
+  return original(ring);
+}
+
+// With requests, the loop only empties its full queue in the middle of a turn.
+int io_uring_submit(struct io_uring* ring) {
+  ORIGINAL(io_uring_submit);
+  if (io_uring_sq_ready(ring) == 0) end_turn();
+  return original(ring);
 }

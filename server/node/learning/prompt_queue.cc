@@ -20,9 +20,13 @@ std::span<uint64_t> PromptQueue::room_for(size_t blocks) {
 }
 
 std::optional<double> PromptQueue::last_request_of(uint64_t name, double since_s) const {
+  // Each put of a slower rank searches in vain, so one search must be short.
+  constexpr size_t kNamesSearchedMax = size_t{1} << 16;
+  size_t searched = 0;
   for (auto prompt = prompts_.rbegin(); prompt != prompts_.rend(); ++prompt) {
     const PromptUse& use = prompt->use;
-    if (use.time_s <= since_s) break;
+    if (use.time_s <= since_s || searched >= kNamesSearchedMax) break;
+    searched += use.names.size();
     if (use.whole && std::ranges::find(use.names, name) != use.names.end()) return use.time_s;
   }
   return std::nullopt;

@@ -27,8 +27,8 @@ class PromptQueue {
     prompts_.push_back(std::move(prompt));
   }
 
-  /// The time of the newest whole prompt after `since_s` that has this name. It reads the names of
-  /// all such prompts.
+  /// The time of the newest whole prompt after `since_s` that has this name. It searches only the
+  /// requests with the newest 65,536 names.
   std::optional<double> last_request_of(uint64_t name, double since_s) const;
 
   bool empty() const { return prompts_.empty(); }
