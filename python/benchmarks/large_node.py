@@ -57,12 +57,13 @@ class Round:
 class Subject:
     """A node, and the numbers of the prompts that it has got."""
 
-    def __init__(self, name: str, node: MeasuredNode, hybrid: bool) -> None:
+    def __init__(self, name: str, node: MeasuredNode, *, hybrid: bool, is_baseline: bool) -> None:
         self.name = name
         self.rounds: list[Round] = []
         self.hit_share_without_restart = 0.0
         self._node = node
         self._hybrid = hybrid
+        self._is_baseline = is_baseline
         self._saved = 0
         self._capacity = node.capacity_objects // _PROMPT_OBJECTS  # in prompts
 
@@ -106,9 +107,12 @@ class Subject:
         self._node.wait_for_writes()
 
     def _displace(self, engine: Engine, prompts: int) -> None:
-        """A node that evicts nothing would keep all its hits."""
+        """A node that evicts nothing would keep all its hits. The baseline's hits are not judged,
+        and its policy may refuse to write new data."""
         before = self._node.metric(_EVICTIONS)
         self._save_new(engine, prompts)
+        if self._is_baseline:
+            return
         evicted = self._node.metric(_EVICTIONS) - before
         if engine.counts["refused"] or evicted < _DISPLACED_MIN * prompts * _PROMPT_OBJECTS:
             raise bench_report.Unmeasurable(
@@ -179,7 +183,9 @@ def _measure_model(report: bench_report.Report, model: str, options: argparse.Na
             folder = stack.enter_context(tempfile.TemporaryDirectory(dir=options.folder))
             node = MeasuredNode(pathlib.Path(folder), options.objects, program)
             stack.callback(node.kill)
-            subjects.append(Subject(name, node, hybrid=model == "hybrid"))
+            subjects.append(
+                Subject(name, node, hybrid=model == "hybrid", is_baseline=name != model)
+            )
             subjects[-1].fill()
         for _ in range(options.rounds):
             for subject in subjects:
