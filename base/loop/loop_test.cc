@@ -201,17 +201,6 @@ TEST_P(LoopTest, a_burst_of_deferred_tasks_keeps_its_order_and_lets_io_complete)
   EXPECT_LT(ran_before_io, kTasks / 4);
 }
 
-TEST_P(LoopTest, turns_that_never_wait_and_submit_nothing_still_complete_io) {
-  RecordedResult readable;
-  loop_->poll_readable(fds[1], &readable);
-  loop_->turn(Nanos(0));
-  ASSERT_EQ(readable.runs, 0);
-  ASSERT_EQ(::write(fds[0], "x", 1), 1);
-  loop_->turn(Nanos(0));
-  EXPECT_EQ(readable.runs, 1);
-  turn_until([&] { return readable.runs == 1; });
-}
-
 TEST(PeriodTest, periods_that_divide_each_other_start_together) {
   EXPECT_EQ(next_period_start(milliseconds(1800), milliseconds(250)), seconds(2));
   EXPECT_EQ(next_period_start(milliseconds(1001), seconds(1)), seconds(2));

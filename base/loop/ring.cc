@@ -79,10 +79,10 @@ void prepare(const IoRequest& request, io_uring_sqe* sqe) {
 StatusOr<std::unique_ptr<Ring>> Ring::open(uint32_t entries) {
   auto ring = std::unique_ptr<Ring>(new Ring);
   // One thread submits, and completions are delivered when that thread requests them; this saves
-  // interrupts. A flag shows that some wait. The ring is created disabled, because another thread
-  // may run the loop than the one that created it.
+  // interrupts. The ring is created disabled, because another thread may run the loop than the one
+  // that created it.
   const unsigned wanted = IORING_SETUP_SINGLE_ISSUER | IORING_SETUP_DEFER_TASKRUN |
-                          IORING_SETUP_TASKRUN_FLAG | IORING_SETUP_R_DISABLED | IORING_SETUP_CLAMP;
+                          IORING_SETUP_R_DISABLED | IORING_SETUP_CLAMP;
   ring->enabled_ = false;
   int rc = io_uring_queue_init(entries, &ring->ring_, wanted);
   if (rc == -EINVAL) {
@@ -200,11 +200,9 @@ void Ring::wait(Nanos wait_max) {
     __kernel_timespec time = to_timespec(wait_max);
     io_uring_cqe* first = nullptr;
     rc = io_uring_submit_and_wait_timeout(&ring_, &first, 1, &time, nullptr);
-  } else if (io_uring_sq_ready(&ring_) > 0) {
+  } else {
     // With deferred task running, the kernel produces completions only when they are requested.
     rc = io_uring_submit_and_get_events(&ring_);
-  } else {
-    rc = io_uring_submit(&ring_);  // makes no system call unless completions wait
   }
   TERRACE_CHECK(rc >= 0 || rc == -ETIME || passes(rc));
 }
@@ -233,8 +231,7 @@ size_t Ring::run_completed() {
 /// False if the ring holds no completion.
 bool Ring::take_result(Result* out) {
   io_uring_cqe* cqe = nullptr;
-  // A peek into an empty ring would ask the kernel, which is for the next turn to do.
-  if (io_uring_cq_ready(&ring_) == 0 || io_uring_peek_cqe(&ring_, &cqe) != 0) return false;
+  if (io_uring_peek_cqe(&ring_, &cqe) != 0) return false;
   *out = {cqe->user_data, cqe->res, cqe->flags};
   io_uring_cqe_seen(&ring_, cqe);
   return true;

@@ -67,10 +67,3 @@ int io_uring_submit_and_get_events(struct io_uring* ring) {
   end_turn();
   return original(ring);
 }
-
-// With requests, the loop only empties its full queue in the middle of a turn.
-int io_uring_submit(struct io_uring* ring) {
-  ORIGINAL(io_uring_submit);
-  if (io_uring_sq_ready(ring) == 0) end_turn();
-  return original(ring);
-}
