@@ -18,6 +18,7 @@ namespace terrace {
 namespace {
 constexpr uint64_t kBurstShare = 8;              // bursts keep at most an eighth of a tier free
 constexpr uint64_t kSegmentBytesMin = 4 * kMiB;  // so that small objects find room for batches
+constexpr uint64_t kObjectsPerStep = 128;  // that the watermark of NVMe evicts in one turn, about
 constexpr Nanos kBurstMemory = seconds(10);
 constexpr Nanos kPricesPeriod = seconds(1);  // of the gauges; each price takes a walk
 }  // namespace
@@ -177,9 +178,12 @@ bool Reclaimer::step_nvme() {
   const std::optional<uint16_t> device = store_.nvme_writer->wanted_device();
   const uint64_t free = store_.nvme->free_bytes() + leaving.bytes;
   const uint64_t mark = store_.config.watermark(store_.nvme->capacity_bytes());
-  uint64_t need = free < mark ? mark - free : 0;
+  const uint64_t below_mark = free < mark ? mark - free : 0;
+  uint64_t need = below_mark;
   if (wanted == 0) {
     nvme_goal_ = 0;
+    const uint64_t objects = std::max<uint64_t>(store_.metrics.objects[kNvme].get(), 1);
+    need = std::min(need, kObjectsPerStep * (store_.nvme->used_bytes() / objects));
   } else if (leaving.bytes == 0) {
     nvme_goal_ = std::max(wanted, 2 * nvme_goal_);
     const uint64_t for_batch = std::min(store_.nvme_writer->wanted_bytes(kLongWritesPerFlush),
@@ -198,7 +202,8 @@ bool Reclaimer::step_nvme() {
     const bool only_in_dram = gone == 0 && leaving.rows == 0 && store_.rows->failure().ok();
     if (only_in_dram) store_.evictor->evict_surplus_from_dram(surplus);
   }
-  if (wanted == 0 || won > 0 || leaving.bytes > 0) return false;
+  if (wanted == 0) return need < below_mark && won > 0;
+  if (won > 0 || leaving.bytes > 0) return false;
   store_.nvme_writer->give_up_first();
   nvme_goal_ = 0;
   return store_.nvme_writer->wanted_bytes() > 0;

@@ -388,7 +388,7 @@ void WriteBack::put_rows(const std::shared_ptr<Batch>& batch) {
   }
   batch->objects.clear();
   --running_;
-  pump();
+  pump_later();  // a flush ends several batches in one turn
 }
 
 /// A row that failed may have been written or not. Its space is free only when the row is certainly

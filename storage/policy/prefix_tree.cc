@@ -18,7 +18,9 @@ void PrefixTree::remove(uint32_t id) {
   for (ChunkedArray<Copy>& copies : copies_) {
     if (id >= copies.size()) continue;
     TERRACE_CHECK(!copies[id].here);
-    copies[id].children = 0;  // their parent was removed
+    // Their parent was removed. Most entries of a small tier are in memory that nothing has
+    // written.
+    if (copies[id].children > 0) copies[id].children = 0;
   }
 }
 
