@@ -6,13 +6,9 @@
 namespace terrace {
 
 ListOp::ListOp(NodeContext* context, Session* session, uint64_t tag)
-    : Operation(context, session, OpKind::list, OpPriority::load, tag), opened_(this) {
-  session->list_began();
-}
+    : Operation(context, session, OpKind::list, OpPriority::load, tag), opened_(this) {}
 
-ListOp::~ListOp() {
-  session_->list_ended();
-}
+ListOp::~ListOp() = default;
 
 StatusOr<std::unique_ptr<ListOp>> ListOp::create(NodeContext* context, Session* session,
                                                  uint64_t tag, const proto::ListRequest& request) {
@@ -37,6 +33,7 @@ StatusOr<std::unique_ptr<ListOp>> ListOp::create(NodeContext* context, Session* 
 }
 
 void ListOp::start() {
+  session_->list_began();
   arm_deadline(0);
   wait_for_turn();
 }
@@ -71,6 +68,7 @@ void ListOp::next() {
   }
   body_.mutable_outcome()->set_code(static_cast<int32_t>(cancelled_));
   reply(MessageKind::list_reply, body_);
+  session_->list_ended();
   finished(cancelled_);
 }
 

@@ -60,13 +60,10 @@ PutOp::PutOp(NodeContext* context, Session* session, OpPriority priority, uint64
       opened_(this),
       committed_(this),
       flow_(context->pacer, priority, session->tenant(), session->peer(), [this] { pump(); }),
-      retry_([this] { pump(); }) {
-  session->put_began();
-}
+      retry_([this] { pump(); }) {}
 
 PutOp::~PutOp() {
   TERRACE_CHECK(busy_ == 0);
-  session_->put_ended();
   context_->loop->disarm(&retry_);
 }
 
@@ -150,6 +147,7 @@ uint64_t PutOp::group_bytes_max() const {
 }
 
 void PutOp::start() {
+  session_->put_began();
   arm_deadline(deadline_ms_);
   const uint32_t share =
       std::max(kSessionPutsMin, context_->config->store.puts_in_flight_max / kSessionShare);
@@ -405,6 +403,7 @@ void PutOp::end(const Status& result) {
     *body.mutable_outcome() = outcome;
     reply(MessageKind::put_admission, body);
   }
+  session_->put_ended();  // the client's next put may come before this object is destroyed
   finished(result.code());
 }
 }  // namespace terrace
