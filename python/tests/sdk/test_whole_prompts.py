@@ -59,9 +59,24 @@ def folder(tmp_path):
         yield path
 
 
-@pytest.mark.parametrize(("policy", "counted"), [("learned", True), ("lru", True), ("lru", False)])
+def delay_learning(namespace):
+    """The node learns from these lookups first, and slowly, because they come so fast."""
+    for lookup in range(120):
+        namespace.lookup(random.Random(lookup).randbytes(32 * 500)).wait().check()
+
+
+@pytest.mark.parametrize(
+    ("policy", "counted", "is_busy"),
+    [
+        ("learned", True, False),
+        ("learned", True, True),
+        ("lru", True, False),
+        ("lru", True, True),
+        ("lru", False, False),
+    ],
+)
 @pytest.mark.parametrize("has_nvme", [False, True])
-def test_a_full_node_has_no_fragments(folder, has_nvme, policy, counted):
+def test_a_full_node_has_no_fragments(folder, has_nvme, policy, counted, is_busy):
     disk = ("--data-directory", folder, "--nvme-bytes", "64MiB") if has_nvme else ()
     lengths = [random.Random(prompt).randint(4, 20) for prompt in range(60)]
     with (
@@ -70,6 +85,8 @@ def test_a_full_node_has_no_fragments(folder, has_nvme, policy, counted):
     ):
         namespace = client.namespace("kv", terrace.Fingerprint("model", tokens_per_chunk=256))
         for first in range(0, len(lengths), 2):
+            if is_busy and first == len(lengths) - 6:
+                delay_learning(namespace)
             running = [serve(client, namespace, i, lengths[i], counted) for i in (first, first + 1)]
             while running := [each for each in running if next(each, "ended") is None]:
                 pass

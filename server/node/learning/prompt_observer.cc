@@ -15,6 +15,8 @@ constexpr Nanos kNewBlocksPeriod = std::chrono::hours(24);
 /// what is learned late is of less use.
 constexpr size_t kLookedUpMax = size_t{1} << 16;
 constexpr size_t kObjectsPerSlice = 256;  // of the other parts of a prompt
+/// That one put may have to learn. 512 puts then work off a full queue.
+constexpr size_t kNamesPerPut = 512;
 constexpr size_t kRecentPutsMax = size_t{1} << 16;
 constexpr double kPutOvertakesSeconds = 1;  // a prompt's message, from another session
 
@@ -101,7 +103,16 @@ void PromptObserver::arm(Nanos pause) {
   loop_->arm(&next_step_, loop_->now() + std::clamp(pause, kPauseShortest, kPauseLongest));
 }
 
+void PromptObserver::catch_up() {
+  if (!queue_.has_whole_prompt()) return;
+  const Nanos cpu = thread_cpu_time();
+  size_t names = 0;
+  while (names < kNamesPerPut && queue_.has_whole_prompt()) names += learn_next();
+  metrics_.worked_ns.add(static_cast<uint64_t>((thread_cpu_time() - cpu).count()));
+}
+
 void PromptObserver::step() {
+  if (queue_.empty()) return;  // puts have worked it off
   const Nanos begin = loop_->now();
   const Nanos cpu = thread_cpu_time();
   const auto worked = static_cast<double>((cpu - cpu_then_).count());
@@ -115,18 +126,22 @@ void PromptObserver::step() {
   if (!queue_.empty()) arm(background_pause(paused_ - begin, rate_.high(begin) ? 1 : busy));
 }
 
-void PromptObserver::learn_next() {
+/// Returns the number of names that it has learned.
+size_t PromptObserver::learn_next() {
   const AskedPrompt& whole = queue_.front();
+  const size_t before = done_.names;
   if (done_.blocks == 0) {
     learn_first_part(whole);
   } else {
     learn_other_part(whole);
   }
-  if (done_.names < whole.use.names.size()) return;
+  const size_t learned = done_.names - before;
+  if (done_.names < whole.use.names.size()) return learned;
   metrics_.prompts.add();
   metrics_.blocks.add(done_.names);
   done_ = {};
   queue_.pop();
+  return learned;
 }
 
 void PromptObserver::learn_first_part(const AskedPrompt& whole) {

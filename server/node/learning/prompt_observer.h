@@ -53,6 +53,9 @@ class PromptObserver {
   void answered(NamespaceId ns, const ChunkKey& key, uint32_t tokens) {
     tags_.add_output(block_name(ns, key), tokens);
   }
+  /// Call it before a put that states no position, because only its request gives it one. Learns
+  /// some of the waiting requests at once, so that the put's prompt is known before it is evicted.
+  void catch_up();
   /// As QueuedRequestSearch.
   std::optional<Nanos> queued_request_of(uint64_t name, Nanos since) const;
   const Metrics& metrics() const { return metrics_; }
@@ -62,7 +65,7 @@ class PromptObserver {
  private:
   void step();
   void enqueue(AskedPrompt prompt, Nanos now);
-  void learn_next();
+  size_t learn_next();
   void learn_first_part(const AskedPrompt& whole);
   void learn_other_part(const AskedPrompt& whole);
   double count_new(const AskedPrompt& prompt);

@@ -24,6 +24,7 @@ class PromptQueue {
   /// `prompt.use.names` is what room_for() returned, with all names set.
   void push(AskedPrompt prompt) {
     blocks_ += prompt.use.names.size();
+    whole_prompts_ += prompt.use.whole ? 1 : 0;
     prompts_.push_back(std::move(prompt));
   }
 
@@ -32,10 +33,12 @@ class PromptQueue {
   std::optional<double> last_request_of(uint64_t name, double since_s) const;
 
   bool empty() const { return prompts_.empty(); }
+  bool has_whole_prompt() const { return whole_prompts_ > 0; }
   /// The oldest request. Its names are valid until pop().
   const AskedPrompt& front() const { return prompts_.front(); }
   void pop() {
     blocks_ -= front().use.names.size();
+    whole_prompts_ -= front().use.whole ? 1 : 0;
     prompts_.pop_front();
   }
   /// Of all waiting requests together.
@@ -45,5 +48,6 @@ class PromptQueue {
   std::vector<uint64_t> names_;  // a ring; the names of a request are never divided
   std::deque<AskedPrompt> prompts_;
   size_t blocks_ = 0;
+  size_t whole_prompts_ = 0;
 };
 }  // namespace terrace

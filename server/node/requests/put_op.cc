@@ -156,6 +156,7 @@ void PutOp::start() {
         error(StatusCode::kResourceExhausted,
               "put: " + std::to_string(share) + " puts of this session in flight, the limit"));
   }
+  if (!spec_.position.known()) context_->prompts->catch_up();
   ++busy_;
   const Status started = context_->store->open_writer(spec_, &writer_, &opened_);
   if (!started.ok()) {
