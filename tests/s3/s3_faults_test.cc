@@ -168,6 +168,19 @@ TEST_F(S3Faults, a_busy_server_gets_the_time_that_it_needs) {
   EXPECT_LT(proxy_->requests() - before, 12U);  // the client lowers its rate
 }
 
+TEST_F(S3Faults, a_retry_that_meets_the_deadline_keeps_the_earlier_error) {
+  // The request has 3 s, so a retry after this time has less than the patience of 2 s.
+  const Nanos throttled_until = clock_.now() + milliseconds(1100);
+  auto requests = std::make_shared<std::atomic<int>>(0);
+  proxy_->choose([this, throttled_until, requests](const std::string&) {
+    const bool is_first = ++*requests == 1;
+    return is_first || clock_.now() < throttled_until ? Fault::slow_down : Fault::hang;
+  });
+  const Status failed = medium_->facts("objects/x").status();
+  EXPECT_EQ(failed.code(), StatusCode::kUnavailable) << failed.to_string();
+  EXPECT_NE(failed.message().find("503"), std::string::npos);
+}
+
 TEST_F(S3Faults, a_wrong_region_is_an_error_of_the_configuration) {
   always(Fault::wrong_region);
   const uint64_t before = proxy_->requests();
