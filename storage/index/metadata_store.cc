@@ -60,14 +60,15 @@ struct Answers {
   bool posted = false;                        // guarded by mutex: a task is in the mailbox
 };
 
-void deliver(const std::shared_ptr<Answers>& answers) {
+/// A commit has thousands of results. The loop spreads deferred operations over several turns.
+void deliver(const std::shared_ptr<Answers>& answers, Loop* loop) {
   std::vector<std::pair<Op*, Status>> ready;
   {
     const std::lock_guard lock(answers->mutex);
     ready.swap(answers->ready);
     answers->posted = false;
   }
-  for (auto& [op, result] : ready) op->done(std::move(result));
+  for (auto& [op, result] : ready) loop->defer(op, std::move(result));
 }
 }  // namespace
 
@@ -212,7 +213,7 @@ class MetadataStore::Core {
     unposted_ = false;
     if (answers_->posted || answers_->ready.empty()) return;
     const std::shared_ptr<Answers> answers = answers_;
-    answers_->posted = loop_->post([answers] { deliver(answers); }).ok();
+    answers_->posted = loop_->post([answers, loop = loop_] { deliver(answers, loop); }).ok();
     unposted_ = !answers_->posted;
   }
 

@@ -6,6 +6,7 @@
 #include <gtest/gtest.h>
 #include <rocksdb/db.h>
 
+#include <algorithm>
 #include <deque>
 #include <map>
 #include <string>
@@ -82,6 +83,28 @@ TEST(MetadataStore, one_sync_serves_a_group) {
   const uint64_t after = world.env.files().syncs();
   ASSERT_TRUE(world.put(row(9999, 1), false).ok());
   EXPECT_EQ(world.env.files().syncs(), after) << "nobody asked";
+}
+
+TEST(MetadataStore, the_results_of_a_large_commit_take_several_turns) {
+  MetadataWorld world(4);
+  ASSERT_EQ(world.open().to_string(), "OK");
+  std::deque<Waiting> ops(2000);
+  for (size_t i = 0; i < ops.size(); ++i) {
+    ASSERT_TRUE(world.store->put(row(i, 1), true, &ops[i]).ok());
+  }
+  world.store.reset();  // so all results wait for the loop
+  size_t done = 0;
+  size_t most_in_a_turn = 0;
+  Timer each_turn([&] {
+    const size_t before = done;
+    while (done < ops.size() && ops[done].calls == 1) ++done;
+    most_in_a_turn = std::max(most_in_a_turn, done - before);
+    if (done == ops.size()) return world.loop->stop();
+    world.loop->arm(&each_turn, world.loop->now());
+  });
+  world.loop->arm(&each_turn, world.loop->now());
+  world.loop->run();
+  EXPECT_LT(most_in_a_turn, ops.size() / 10);
 }
 
 TEST(MetadataStore, the_queue_is_bounded_and_a_full_mailbox_loses_no_answer) {
