@@ -114,11 +114,11 @@ class Loop {
   /// Arming an armed timer moves its deadline.
   void arm(Timer* timer, Nanos at);
   void disarm(Timer* timer);
-  /// Completes `op` with `result` on the next turn. For calls that know the result at once, because
+  /// Completes `op` with `result` on a later turn. For calls that know the result at once, because
   /// an operation must not complete before the call that starts it has returned. The queue has at
   /// most one entry per operation.
   void defer(Op* op, Status result);
-  /// Runs `task` on the next turn.
+  /// Runs `task` on a later turn, after the tasks that were deferred before it.
   void defer(Task task);
 
  private:

@@ -358,6 +358,7 @@ void Node::Core::drain() {
   context.draining = true;
   const Nanos until = loop->now() + config.drain_timeout;
   while (counters.operations_in_flight.get() > 0 && loop->now() < until) loop->turn(kTurn);
+  loop->turn(Nanos(0));  // sends the last replies
   // Engines that read device memory get the same grace period as clients whose views are revoked.
   store->call_device_back();
   const Nanos grace = loop->now() + config.view_grace;

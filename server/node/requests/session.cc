@@ -52,13 +52,10 @@ Operation::Operation(NodeContext* context, Session* session, OpKind kind, OpPrio
       priority_(priority),
       tag_(tag),
       started_(context->loop->now()),
-      deadline_([this] { cancel(StatusCode::kDeadlineExceeded); }) {
-  context_->counters->operations_in_flight.add();
-}
+      deadline_([this] { cancel(StatusCode::kDeadlineExceeded); }) {}
 
 Operation::~Operation() {
   context_->loop->disarm(&deadline_);
-  context_->counters->operations_in_flight.sub();
 }
 
 void Operation::arm_deadline(uint32_t deadline_ms) {
@@ -155,7 +152,7 @@ Status Session::start(std::unique_ptr<Operation> operation) {
   const OpPriority priority = operation->priority();
   const uint64_t in_flight = context_->counters->operations_in_flight.get();
   const uint64_t limit = operations_max(priority, context_->config->operations_in_flight_max);
-  if (operations_.size() >= kOperationsPerSessionMax || in_flight > limit) {
+  if (operations_.size() >= kOperationsPerSessionMax || in_flight >= limit) {
     context_->counters->overload_refusals[static_cast<size_t>(priority)].add();
     return error(StatusCode::kResourceExhausted,
                  "overloaded: " + std::to_string(operations_.size()) +
@@ -166,6 +163,7 @@ Status Session::start(std::unique_ptr<Operation> operation) {
   }
   Operation* started = operation.get();
   operations_.emplace(started->tag(), std::move(operation));
+  context_->counters->operations_in_flight.add();
   started->start();
   return ok_status();
 }
@@ -178,7 +176,8 @@ Operation* Session::find_operation(uint64_t tag) {
 void Session::operation_finished(uint64_t tag) {
   const auto found = operations_.find(tag);
   TERRACE_CHECK(found != operations_.end());
-  // The operation is still on the stack, so it is destroyed on the next turn.
+  context_->counters->operations_in_flight.sub();
+  // The operation is still on the stack, so it is destroyed on a later turn.
   std::shared_ptr<Operation> gone = std::move(found->second);
   operations_.erase(found);
   context_->loop->defer([this, gone = std::move(gone)]() mutable {
