@@ -1,18 +1,21 @@
 #include "storage/allocator/extent_map.h"
 
 #include <algorithm>
+#include <array>
 #include <bit>
 #include <memory>
 #include <string>
 #include <utility>
 
 #include "base/check.h"
+#include "base/system/prefetch.h"
 #include "storage/allocator/extent_region.h"
 
 namespace terrace {
 namespace {
 
-constexpr size_t kRunCandidates = 64;  // regions that are searched for a long run of whole MiBs
+constexpr size_t kRunCandidates = 64;   // regions that are searched for a long run of whole MiBs
+constexpr uint32_t kClassesInWord = 6;  // whose holes are smaller than a word of the bitmap
 
 /// From the bits at which aligned holes of class `k` (< 6) start, those of class `k` + 1.
 uint64_t merged_holes(uint64_t holes, uint32_t k) {
@@ -57,13 +60,14 @@ uint8_t level_of(const uint64_t* used) {
   if (low || high) return 8;
   if (~(used[0] & used[1] & used[2] & used[3]) == 0) return 0;
   if (std::count(used, used + kSlotWords, 0) > 0) return 7;
-  uint32_t best = 0;
-  for (uint32_t w = 0; w < kSlotWords; ++w) {
-    uint32_t level = 0;
-    for (uint64_t holes = ~used[w]; holes != 0; ++level) holes = merged_holes(holes, level);
-    best = std::max(best, level);
+  // The same steps for every slot, because a CPU cannot predict where a search would end.
+  std::array<uint64_t, kSlotWords> holes{~used[0], ~used[1], ~used[2], ~used[3]};
+  uint32_t level = 1;
+  for (uint32_t k = 0; k + 1 < kClassesInWord; ++k) {
+    for (uint64_t& each : holes) each = merged_holes(each, k);
+    level += (holes[0] | holes[1] | holes[2] | holes[3]) != 0 ? 1 : 0;
   }
-  return static_cast<uint8_t>(best);
+  return static_cast<uint8_t>(level);
 }
 
 /// The block of the slot at which to put an extent of class `k`: in the smallest hole that is large
@@ -120,7 +124,8 @@ constexpr uint64_t kWasteDivisorOfFirstRelease = 8;  // cac9cbe
 /// rounding that wastes at most this part of it, or less than one block.
 uint32_t rest_blocks(uint64_t rest_bytes, uint64_t waste_divisor) {
   constexpr uint64_t kBlock = ExtentMap::kBlockBytes;
-  for (uint32_t k = kTopClass; k > 0; --k) {
+  const bool may_waste_block = rest_bytes >= waste_divisor * kBlock;
+  for (uint32_t k = kTopClass; k > 0 && may_waste_block; --k) {
     const uint64_t step = kBlock << k;
     const uint64_t rounded = (rest_bytes + step - 1) & ~(step - 1);
     const uint64_t waste = rounded - rest_bytes;
@@ -238,6 +243,13 @@ Status ExtentMap::claim(std::span<const Extent> extents, uint64_t bytes) {
                                             (inside ? " are taken" : " lie outside"));
   }
   return ok_status();
+}
+
+void ExtentMap::prefetch_claim(const Extent& extent) const {
+  const uint64_t block = extent.block - first_block_;
+  if (block >= blocks_) return;
+  const Region& region = regions_[block / kRegionBlocks];
+  if (region.used) prefetch_line(&region.used[block % kRegionBlocks / 64]);
 }
 
 void ExtentMap::free(std::span<const Extent> extents, uint64_t bytes) {

@@ -67,6 +67,8 @@ class ExtentMap {
   /// if a block is already used or outside the map, or if the extents are not as large as
   /// allocate(bytes) would have made them, in this build or in release cac9cbe.
   Status claim(std::span<const Extent> extents, uint64_t bytes);
+  /// Loads what claim() will read for this extent into the CPU's cache. Accepts any extent.
+  void prefetch_claim(const Extent& extent) const;
   /// Frees the extents of one allocate() or claim() of `bytes`.
   void free(std::span<const Extent> extents, uint64_t bytes);
 

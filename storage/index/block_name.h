@@ -3,6 +3,7 @@
 #include <cstdint>
 
 #include "base/chunk_key.h"
+#include "base/cold_key.h"
 
 namespace terrace {
 
@@ -13,5 +14,10 @@ inline uint64_t block_name(NamespaceId ns, uint64_t key_hash) {
 }
 inline uint64_t block_name(NamespaceId ns, const ChunkKey& key) {
   return block_name(ns, ChunkKeyHash()(key));
+}
+
+/// The name of a chunk's cold part from that of its hot part, and the reverse.
+inline uint64_t other_part_name(uint64_t name) {
+  return name ^ ChunkKeyHash()(cold_key(ChunkKey()));
 }
 }  // namespace terrace

@@ -9,13 +9,17 @@
 #include "base/system/prefetch.h"
 
 namespace terrace {
+namespace {
+const uint64_t kOtherPartMask = other_part_name(0);
+}  // namespace
 
 uint64_t Index::hash_of(NamespaceId ns, const ChunkKey& key) {
   return hash_of(block_name(ns, key));
 }
 
+/// The two parts of a chunk share a bucket, because a search for one usually follows the other.
 uint64_t Index::hash_of(uint64_t name) {
-  uint64_t z = name;
+  uint64_t z = std::min(name, name ^ kOtherPartMask);
   z = (z ^ (z >> 30)) * 0xBF58476D1CE4E5B9u;  // raw object keys may not be uniform
   z = (z ^ (z >> 27)) * 0x94D049BB133111EBu;
   return z ^ (z >> 31);

@@ -3,6 +3,7 @@
 #include <rocksdb/cache.h>
 #include <rocksdb/db.h>
 #include <rocksdb/env.h>
+#include <rocksdb/perf_level.h>
 #include <rocksdb/table.h>
 #include <rocksdb/version.h>
 #include <rocksdb/write_batch.h>
@@ -278,6 +279,8 @@ Status MetadataDb::each(
   rocksdb::ReadOptions options;
   options.fill_cache = false;
   options.readahead_size = kReadAheadBytes;
+  options.ignore_range_deletions = true;                // the index has none
+  rocksdb::SetPerfLevel(rocksdb::PerfLevel::kDisable);  // nothing reads this thread's counters
   const std::unique_ptr<rocksdb::Iterator> at(db_->NewIterator(options));
   const std::string first = full_key(family, prefix);
   for (at->Seek(first); at->Valid(); at->Next()) {

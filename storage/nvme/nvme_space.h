@@ -111,6 +111,7 @@ class NvmeMap {
     touch(extents);
     return ok_status();
   }
+  void prefetch_claim(const Extent& extent) const { map_.prefetch_claim(extent); }
   void free(std::span<const Extent> extents, uint64_t bytes) {
     hold(extents, false);
     map_.free(extents, bytes);

@@ -193,6 +193,11 @@ Status NvmeTier::claim(std::span<const Extent> extents, uint64_t bytes) {
   return there(*unit) ? unit->map->claim(extents, bytes) : ok_status();
 }
 
+void NvmeTier::prefetch_claim(const Extent& extent) {
+  const Unit* const unit = unit_of({&extent, 1});
+  if (unit != nullptr && there(*unit)) unit->map->prefetch_claim(extent);
+}
+
 void NvmeTier::free(std::span<const Extent> extents, uint64_t bytes) {
   Unit* const unit = unit_of(extents);
   if (unit != nullptr && there(*unit)) unit->map->free(extents, bytes);

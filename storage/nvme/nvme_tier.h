@@ -54,6 +54,8 @@ class NvmeTier {
   /// For recovery. As ExtentMap::claim; all extents must be on one device. Extents on a missing
   /// device are accepted without a check.
   Status claim(std::span<const Extent> extents, uint64_t bytes);
+  /// As ExtentMap::prefetch_claim.
+  void prefetch_claim(const Extent& extent);
   void free(std::span<const Extent> extents, uint64_t bytes);
   /// As NvmeMap::withhold.
   void withhold(std::span<const Extent> extents);

@@ -169,8 +169,8 @@ void PrefixPolicy::end_torn_saves(uint64_t unit_name, uint64_t name,
                                   const QueuedRequestSearch& queued) {
   const std::optional<Nanos> since = units_.torn_since(unit_name);
   if (!since) return;
-  std::optional<Nanos> asked = queued ? queued(name, *since) : std::nullopt;
-  if (!asked) asked = requested_units_.time_of_miss(name);
+  std::optional<Nanos> asked = requested_units_.time_of_miss(name);
+  if (asked <= since && queued) asked = queued(name, *since);
   if (asked) units_.note_miss(unit_name, *asked);
 }
 

@@ -11,6 +11,7 @@ constexpr uint16_t kMembersMax = 1024;     // of a unit; also of its puts
 constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for each conversation
 /// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
 constexpr uint32_t kBranchesOfShared = 4;
+constexpr uint32_t kBucketsPerUnit = 2;  // each further unit of a bucket costs a cache miss
 constexpr uint64_t kNameSpread = 0x9E3779B97F4A7C15;
 }  // namespace
 
@@ -52,7 +53,10 @@ void PromptUnits::prefetch(std::span<const uint64_t> names) {
     if (bucket_of(name) == kNoEntry) continue;
     const Unit& head = units_[bucket_of(name)];
     if (head.name != name && head.chain != kNoEntry) prefetch_line(&units_[head.chain]);
-    if (head.name == name && head.members > 0) prefetch_line(&members_[head.first_member]);
+  }
+  for (const uint64_t name : names) {
+    const uint32_t unit = find(name);
+    if (unit != kNoEntry && first(unit) != kNoEntry) prefetch_line(&members_[first(unit)]);
   }
 }
 
@@ -62,7 +66,6 @@ void PromptUnits::prefetch_unit_of(uint32_t id) const {
 
 void PromptUnits::reserve_memory(uint32_t objects) {
   members_.reserve(objects);
-  members_.grow_to(objects);  // after rows without positions, the first put would wait for this
   units_.reserve(objects);
 }
 
@@ -71,7 +74,7 @@ uint32_t PromptUnits::find_or_add(uint64_t name) {
   if (free_ == kNoEntry) {
     free_ = units_end_++;
     units_.grow_to(units_end_);
-    split_bucket();
+    for (uint32_t added = 0; added < kBucketsPerUnit; ++added) split_bucket();
   }
   const uint32_t unit = free_;
   free_ = units_[unit].chain;
@@ -316,9 +319,9 @@ void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t byt
   Unit& its = units_[unit];
   if (its.members == kMembersMax) return;
   members_.grow_to(id + 1);
-  uint32_t& link = its.members == 0 ? its.first_member : members_[its.first_member].next;
-  members_[id] = {unit, link};
-  link = id;
+  OptionalId& link = its.members == 0 ? its.first_member : members_[first(unit)].next;
+  members_[id] = {OptionalId(unit), link};
+  link = OptionalId(id);
   ++its.members;
   its.sectors += static_cast<uint32_t>(bytes / kSectorBytes);
   for (const Tier tier : {Tier::hbm, Tier::dram, Tier::nvme, kQuotaLists}) {
@@ -329,9 +332,9 @@ void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t byt
 }
 
 void PromptUnits::unlink_member(uint32_t id) {
-  uint32_t* link = &units_[of(id)].first_member;
-  while (*link != id) link = &members_[*link].next;
-  *link = next(id);
+  OptionalId* link = &units_[of(id)].first_member;
+  while (link->get() != id) link = &members_[link->get()].next;
+  *link = members_[id].next;
 }
 
 void PromptUnits::leave(uint32_t id) {
@@ -350,7 +353,7 @@ void PromptUnits::leave(uint32_t id) {
 
 void PromptUnits::make_first(uint32_t id) {
   unlink_member(id);
-  members_[id].next = std::exchange(units_[of(id)].first_member, id);
+  members_[id].next = std::exchange(units_[of(id)].first_member, OptionalId(id));
 }
 
 void PromptUnits::count_copy(Tier tier, uint32_t id, bool has_it) {

@@ -18,6 +18,7 @@
 
 #include "base/chunked_array.h"
 #include "base/prompt_position.h"
+#include "storage/index/optional_id.h"
 #include "storage/policy/learned/growing_slots.h"
 #include "storage/policy/prefix_tree.h"
 
@@ -34,7 +35,7 @@ struct SegmentState {
   bool grows : 1 = false;                      // its request has more units, and none has come
 };
 
-/// Uses 68 bytes for each unit, and 8 for each object after the first join().
+/// Uses 72 bytes for each unit, and 8 for each object after the first join().
 class PromptUnits {
  public:
   /// `copies` outlives this object. `lowest`: the tier from which objects leave the node.
@@ -81,13 +82,15 @@ class PromptUnits {
   /// Makes the object the first() of its unit.
   void make_first(uint32_t id);
   /// kNoEntry: the object has no unit.
-  uint32_t of(uint32_t id) const { return id < members_.size() ? members_[id].unit : kNoEntry; }
+  uint32_t of(uint32_t id) const {
+    return id < members_.size() ? members_[id].unit.get() : kNoEntry;
+  }
   bool same_unit(uint32_t id, uint32_t other) const {
     return of(id) != kNoEntry && of(id) == of(other);
   }
   /// The objects of a unit; kNoEntry: there is no further one.
-  uint32_t first(uint32_t unit) const { return units_[unit].first_member; }
-  uint32_t next(uint32_t id) const { return members_[id].next; }
+  uint32_t first(uint32_t unit) const { return units_[unit].first_member.get(); }
+  uint32_t next(uint32_t id) const { return members_[id].next.get(); }
   /// Whether no prefix reaches the object, because the node has lost a part of its prompt.
   bool unreachable(uint32_t id) const { return of(id) != kNoEntry && units_[of(id)].unreachable; }
 
@@ -141,7 +144,7 @@ class PromptUnits {
     uint32_t first_child = kNoEntry;  // the newest
     uint32_t next_sibling = kNoEntry;
     uint32_t previous_sibling = kNoEntry;
-    uint32_t first_member = kNoEntry;
+    OptionalId first_member;
     uint32_t sectors = 0;
     uint16_t members = 0;
     uint16_t reserved = 0;
@@ -155,8 +158,8 @@ class PromptUnits {
     SegmentState segment;
   };
   struct Member {
-    uint32_t unit = kNoEntry;
-    uint32_t next = kNoEntry;
+    OptionalId unit;
+    OptionalId next;
   };
   struct Bucket {
     uint32_t first = kNoEntry;

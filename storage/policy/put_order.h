@@ -11,6 +11,9 @@
 
 namespace terrace {
 
+/// That each start of a node reserves. They are enough for its whole run.
+inline constexpr uint64_t kGenerationsPerRun = uint64_t{1} << 32;
+
 /// Uses 8 bytes for each object.
 class PutOrder {
  public:
@@ -50,10 +53,9 @@ class PutOrder {
     uint64_t last = 0;
     uint64_t puts_before = 0;  // of the earlier runs
   };
-  /// The lower half of a generation counts the puts of one run.
-  static uint32_t run_of(uint64_t generation) { return static_cast<uint32_t>(generation >> 32); }
+  static uint64_t run_of(uint64_t generation) { return generation / kGenerationsPerRun; }
 
   std::vector<uint64_t> generations_;  // by id
-  std::map<uint32_t, Run> runs_;
+  std::map<uint64_t, Run> runs_;
 };
 }  // namespace terrace

@@ -6,7 +6,6 @@
 #include <utility>
 #include <vector>
 
-#include "base/cold_key.h"
 #include "base/system/log.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/catalog/object_io.h"
@@ -16,10 +15,10 @@
 #include "storage/nvme/nvme_tier.h"
 #include "storage/nvme/staging.h"
 #include "storage/policy/prompt_units.h"
+#include "storage/policy/put_order.h"
 
 namespace terrace {
 namespace {
-constexpr uint64_t kGenerationsPerRun = uint64_t{1} << 32;  // enough for a whole run
 constexpr size_t kRowsPerBatch = 64;
 constexpr uint64_t kReservedRowsMax = uint64_t{1} << 28;  // the tables grow for further ones
 constexpr size_t kReportEvery = 1'000'000;
@@ -120,11 +119,11 @@ void NvmeRecovery::take_batch() {
   const std::span rows(batch_.data(), std::exchange(batch_rows_, 0));
   std::vector<ChunkKey> keys;
   std::vector<uint64_t> units;
-  keys.reserve(2 * rows.size());
+  keys.reserve(rows.size());
   units.reserve(rows.size());
   for (const MetadataRow& row : rows) {
     keys.push_back(row.key);
-    keys.push_back(cold_key(row.key));
+    if (!row.extents.empty()) store_.nvme->prefetch_claim(row.extents.front());
     if (row.position.known()) units.push_back(row.position.unit);
   }
   store_.index.prefetch(batch_.front().ns, keys);  // rows come in the order of their namespaces
@@ -135,9 +134,6 @@ void NvmeRecovery::take_batch() {
 void NvmeRecovery::take(const MetadataRow& row) {
   highest_namespace_ = std::max(highest_namespace_, static_cast<uint32_t>(row.ns));
   if (const Status shape = check_shape(row); !shape.ok()) return drop(row, shape);
-  if (store_.index.find(row.ns, row.key) != kNoEntry) {
-    return drop(row, error(StatusCode::kDataLoss, "two rows of one name"));
-  }
   if (const Status claimed = store_.nvme->claim(row.extents, row.stored_bytes); !claimed.ok()) {
     return drop(row, claimed);
   }

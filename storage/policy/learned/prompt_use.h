@@ -7,7 +7,6 @@
 
 #include "base/chunk_key.h"
 #include "base/clock.h"
-#include "base/cold_key.h"
 #include "storage/index/block_name.h"
 
 namespace terrace {
@@ -50,11 +49,6 @@ struct PromptUse {
   /// The index id of each name, or kNoEntry. Empty: as far as the learner remembers them.
   std::span<const uint32_t> objects{};
 };
-
-/// The name of a chunk's cold part from that of its hot part, and the reverse.
-inline uint64_t other_part_name(uint64_t name) {
-  return name ^ ChunkKeyHash()(cold_key(ChunkKey()));
-}
 
 /// Returns the time of the newest request after `since` that names the object, of the requests that
 /// wait to be learned.
