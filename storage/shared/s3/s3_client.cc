@@ -194,13 +194,14 @@ StatusOr<HttpAnswer> S3Client::call(const S3Request& request, Nanos until) {
   Status earlier;
   for (int attempt = 0;; ++attempt) {
     if (attempt > 0) metrics_.retries.fetch_add(1, std::memory_order_relaxed);
-    const bool is_short_retry = attempt > 0 && until - clock_->now() < options_.patience;
+    const bool is_short = until - clock_->now() < options_.patience;
     Retry retry;
     StatusOr<HttpAnswer> answer = once(request, until, &retry);
     if (answer.ok()) return answer;
     // A short retry does not show that the server is silent, and its error would hide the cause.
     const bool is_late = answer.status().code() == StatusCode::kDeadlineExceeded;
-    if (is_short_retry && is_late && !request.once_silent) return earlier;
+    const bool has_failed_before = earlier.code() == StatusCode::kUnavailable;
+    if (is_short && is_late && has_failed_before && !request.once_silent) return earlier;
     earlier = answer.status();
     if (!retry.busy) ++failures;
     const Nanos pause = pause_before(attempt, retry);

@@ -58,7 +58,7 @@ class S3Client {
   /// not hold), kOutOfRange (416), kPermissionDenied (403), kResourceExhausted (quota, 507),
   /// kFailedPrecondition (wrong configuration: redirect, no such bucket, certificate), kUnavailable
   /// (the server fails, or sends an invalid answer), kDeadlineExceeded (no answer: the server may
-  /// still execute the request).
+  /// still execute the request). Without `once_silent`, it may also do so after another error.
   StatusOr<HttpAnswer> call(const S3Request& request, Nanos until);
 
   const S3Place& place() const { return place_; }
