@@ -94,7 +94,7 @@ class MetadataStore {
   /// for a tool that neither puts nor erases rows.
   static StatusOr<std::unique_ptr<MetadataStore>> open(const Options& options, Loop* loop);
   /// Commits all accepted changes, then closes. Must run on the loop's thread. Results that were
-  /// not yet delivered arrive in the loop's next turn.
+  /// not yet delivered arrive in later turns of the loop.
   virtual ~MetadataStore();
   MetadataStore(const MetadataStore&) = delete;
   MetadataStore& operator=(const MetadataStore&) = delete;

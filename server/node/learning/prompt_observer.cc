@@ -5,7 +5,8 @@
 
 namespace terrace {
 namespace {
-constexpr Nanos kStepLongest = microseconds(100);  // and the rest of a first part or a slice
+constexpr Nanos kStepLongest = microseconds(100);       // and the rest of a first part or a slice
+constexpr Nanos kHurriedStepLongest = milliseconds(1);  // the same, while tasks wait
 constexpr Nanos kPauseShortest = microseconds(200);
 constexpr Nanos kPauseLongest = milliseconds(100);
 constexpr Nanos kUpdatePeriod = seconds(10);
@@ -15,8 +16,6 @@ constexpr Nanos kNewBlocksPeriod = std::chrono::hours(24);
 /// what is learned late is of less use.
 constexpr size_t kLookedUpMax = size_t{1} << 16;
 constexpr size_t kObjectsPerSlice = 256;  // of the other parts of a prompt
-/// That one put may have to learn. 512 puts then work off a full queue.
-constexpr size_t kNamesPerPut = 512;
 constexpr size_t kRecentPutsMax = size_t{1} << 16;
 constexpr double kPutOvertakesSeconds = 1;  // a prompt's message, from another session
 
@@ -99,49 +98,49 @@ void PromptObserver::enqueue(AskedPrompt prompt, Nanos now) {
   if (!next_step_.armed()) arm(kPauseShortest);
 }
 
+void PromptObserver::after_learning(Task task) {
+  waiting_.push_back({metrics_.prompts.get() + queue_.size(), std::move(task)});
+  loop_->arm(&next_step_, loop_->now());
+}
+
 void PromptObserver::arm(Nanos pause) {
   loop_->arm(&next_step_, loop_->now() + std::clamp(pause, kPauseShortest, kPauseLongest));
 }
 
-void PromptObserver::catch_up() {
-  if (!queue_.has_whole_prompt()) return;
-  const Nanos cpu = thread_cpu_time();
-  size_t names = 0;
-  while (names < kNamesPerPut && queue_.has_whole_prompt()) names += learn_next();
-  metrics_.worked_ns.add(static_cast<uint64_t>((thread_cpu_time() - cpu).count()));
-}
-
 void PromptObserver::step() {
-  if (queue_.empty()) return;  // puts have worked it off
   const Nanos begin = loop_->now();
   const Nanos cpu = thread_cpu_time();
   const auto worked = static_cast<double>((cpu - cpu_then_).count());
   const double busy = worked / static_cast<double>(std::max<int64_t>(1, (begin - paused_).count()));
   do {
-    learn_next();
+    work_once();
     paused_ = loop_->now();
-  } while (!queue_.empty() && paused_ - begin < kStepLongest);
+  } while (has_work() && paused_ - begin < (waiting_.empty() ? kStepLongest : kHurriedStepLongest));
   cpu_then_ = thread_cpu_time();
   metrics_.worked_ns.add(static_cast<uint64_t>((cpu_then_ - cpu).count()));
+  if (!waiting_.empty()) return loop_->arm(&next_step_, paused_);
   if (!queue_.empty()) arm(background_pause(paused_ - begin, rate_.high(begin) ? 1 : busy));
 }
 
-/// Returns the number of names that it has learned.
-size_t PromptObserver::learn_next() {
+void PromptObserver::work_once() {
+  if (waiting_.empty() || waiting_.front().prompts > metrics_.prompts.get()) return learn_next();
+  const Task task = std::move(waiting_.front().task);
+  waiting_.pop_front();
+  task();
+}
+
+void PromptObserver::learn_next() {
   const AskedPrompt& whole = queue_.front();
-  const size_t before = done_.names;
   if (done_.blocks == 0) {
     learn_first_part(whole);
   } else {
     learn_other_part(whole);
   }
-  const size_t learned = done_.names - before;
-  if (done_.names < whole.use.names.size()) return learned;
+  if (done_.names < whole.use.names.size()) return;
   metrics_.prompts.add();
   metrics_.blocks.add(done_.names);
   done_ = {};
   queue_.pop();
-  return learned;
 }
 
 void PromptObserver::learn_first_part(const AskedPrompt& whole) {

@@ -53,9 +53,11 @@ class PromptObserver {
   void answered(NamespaceId ns, const ChunkKey& key, uint32_t tokens) {
     tags_.add_output(block_name(ns, key), tokens);
   }
-  /// Call it before a put that states no position, because only its request gives it one. Learns
-  /// some of the waiting requests at once, so that the put's prompt is known before it is evicted.
-  void catch_up();
+  /// Whether the node has yet to learn from a whole prompt, or a task of after_learning() waits.
+  bool is_behind() const { return queue_.has_whole_prompt() || !waiting_.empty(); }
+  /// Runs `task` on a later turn, when the node has learned from all requests that wait now. The
+  /// node makes no pauses until then. Tasks keep their order. The caller limits their number.
+  void after_learning(Task task);
   /// As QueuedRequestSearch.
   std::optional<Nanos> queued_request_of(uint64_t name, Nanos since) const;
   const Metrics& metrics() const { return metrics_; }
@@ -65,7 +67,9 @@ class PromptObserver {
  private:
   void step();
   void enqueue(AskedPrompt prompt, Nanos now);
-  size_t learn_next();
+  bool has_work() const { return !queue_.empty() || !waiting_.empty(); }
+  void work_once();
+  void learn_next();
   void learn_first_part(const AskedPrompt& whole);
   void learn_other_part(const AskedPrompt& whole);
   double count_new(const AskedPrompt& prompt);
@@ -84,6 +88,11 @@ class PromptObserver {
     size_t in_part = 0;
     uint64_t last_run = 0;  // the name that the last part with runs ended with
   } done_;
+  struct WaitingTask {
+    uint64_t prompts = 0;  // it runs when Metrics::prompts has reached this
+    Task task;
+  };
+  std::deque<WaitingTask> waiting_;
   struct RecentPut {
     double time_s = 0;
     uint64_t name = 0;

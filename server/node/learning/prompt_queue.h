@@ -33,6 +33,7 @@ class PromptQueue {
   std::optional<double> last_request_of(uint64_t name, double since_s) const;
 
   bool empty() const { return prompts_.empty(); }
+  size_t size() const { return prompts_.size(); }
   bool has_whole_prompt() const { return whole_prompts_ > 0; }
   /// The oldest request. Its names are valid until pop().
   const AskedPrompt& front() const { return prompts_.front(); }

@@ -129,6 +129,21 @@ TEST_F(PromptUsedTest, puts_that_overtake_their_message_are_no_hits_of_other_cac
   expect_no_hits_in_any_cache(64);
 }
 
+TEST_F(PromptUsedTest, a_task_runs_after_the_earlier_requests_and_in_its_order) {
+  std::vector<uint64_t> learned;  // when each task ran
+  const auto note = [&] { learned.push_back(observer_->metrics().prompts.get()); };
+  EXPECT_FALSE(observer_->is_behind());
+  for (uint64_t request = 0; request < 6; ++request) {
+    ASSERT_TRUE(send(message_of({{1, 8 * request, 4}, {1, 8 * request + 4, 4}})).ok());
+    if (request == 1 || request == 3) observer_->after_learning(note);
+  }
+  EXPECT_TRUE(observer_->is_behind());
+  EXPECT_TRUE(learned.empty());
+  pass(Nanos(0));
+  EXPECT_EQ(learned, (std::vector<uint64_t>{2, 4}));
+  EXPECT_FALSE(observer_->is_behind());
+}
+
 TEST_F(PromptUsedTest, all_ranks_and_groups_of_a_long_prompt_are_one_request) {
   proto::PromptUsed message =
       message_of({{1, 0, 1000}, {1, 1000, 1000}, {9, 2000, 10}, {2, 3000, 250}}, 600);

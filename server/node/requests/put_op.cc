@@ -156,7 +156,16 @@ void PutOp::start() {
         error(StatusCode::kResourceExhausted,
               "put: " + std::to_string(share) + " puts of this session in flight, the limit"));
   }
-  if (!spec_.position.known()) context_->prompts->catch_up();
+  if (spec_.position.known() || !context_->prompts->is_behind()) return open();
+  // Only its request gives this put a position. Without one, its prompt would leave in fragments.
+  ++busy_;
+  context_->prompts->after_learning([this] {
+    --busy_;
+    failure_.ok() ? open() : end(failure_);
+  });
+}
+
+void PutOp::open() {
   ++busy_;
   const Status started = context_->store->open_writer(spec_, &writer_, &opened_);
   if (!started.ok()) {

@@ -59,6 +59,7 @@ class PutOp final : public Operation {
     PutOp* const owner;
   };
   PutOp(NodeContext* context, Session* session, OpPriority priority, uint64_t tag);
+  void open();
   void opened(Status result);
   void add_to_groups(uint32_t section, uint64_t offset, uint64_t bytes,
                      std::span<const uint32_t> crcs);
