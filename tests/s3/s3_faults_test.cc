@@ -170,7 +170,7 @@ TEST_F(S3Faults, a_busy_server_gets_the_time_that_it_needs) {
 
 TEST_F(S3Faults, a_retry_that_meets_the_deadline_keeps_the_earlier_error) {
   // The request has 3 s, so a retry after this time has less than the patience of 2 s.
-  const Nanos throttled_until = clock_.now() + milliseconds(1100);
+  const Nanos throttled_until = clock_.now() + milliseconds(1500);
   auto requests = std::make_shared<std::atomic<int>>(0);
   proxy_->choose([this, throttled_until, requests](const std::string&) {
     const bool is_first = ++*requests == 1;
