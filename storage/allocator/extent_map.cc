@@ -73,10 +73,10 @@ uint8_t level_of(const uint64_t* used) {
 /// The block of the slot at which to put an extent of class `k`: in the smallest hole that is large
 /// enough.
 uint32_t best_hole(const uint64_t* used, uint32_t k) {
-  for (uint32_t c = k; c < 6; ++c) {
+  for (uint32_t c = k; c < kClassesInWord; ++c) {
     for (uint32_t w = 0; w < kSlotWords; ++w) {
       uint64_t holes = holes_in_word(~used[w], c);
-      if (c < 5) {
+      if (c + 1 < kClassesInWord) {
         const uint64_t larger = holes_in_word(~used[w], c + 1);
         holes &= ~(larger | larger << (uint32_t{1} << c));
       } else if (used[w] == 0) {
@@ -85,12 +85,12 @@ uint32_t best_hole(const uint64_t* used, uint32_t k) {
       if (holes != 0) return w * 64 + static_cast<uint32_t>(std::countr_zero(holes));
     }
   }
-  if (k <= 6) {
+  if (k <= kClassesInWord) {
     for (uint32_t w = 0; w < kSlotWords; ++w) {
       if (used[w] == 0 && used[w ^ 1] != 0) return w * 64;
     }
   }
-  if (k <= 7) {
+  if (k <= kClassesInWord + 1) {
     const bool low = (used[0] | used[1]) == 0;
     const bool high = (used[2] | used[3]) == 0;
     if (low != high) return low ? 0 : 128;

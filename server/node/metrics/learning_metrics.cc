@@ -32,7 +32,8 @@ void add_learning(const PromptObserver::Metrics& metrics, const StoreMetrics& st
   out->counter("terrace_server_learned_blocks_total",
                "Keys that the eviction policy has learned from.", metrics.blocks);
   out->add_counter("terrace_server_learning_seconds_total",
-                   "CPU time that the eviction policy took to learn.",
+                   "CPU time that the eviction policy took to learn, and to open the puts that "
+                   "waited for it.",
                    static_cast<double>(metrics.worked_ns.get()) * 1e-9, {});
   out->counter("terrace_server_learning_skipped_requests_total",
                "Lookups that the eviction policy skipped because the node was busy.",
