@@ -38,7 +38,8 @@ terrace_binary(terrace-evaluation
           bench/plan/plan.cc bench/plan/plan_figures.cc bench/plan/plan_sweep.cc
           bench/small/latency.cc bench/small/small.cc bench/small/object_batches.cc
           main.cc
-          replay/advise.cc replay/content_worker.cc replay/replay.cc replay/replay_driver.cc
+          replay/advise.cc replay/advise_host.cc
+          replay/content_worker.cc replay/replay.cc replay/replay_driver.cc
           replay/replay_report.cc replay/sim.cc replay/sim_capacity.cc replay/sim_cluster.cc replay/sim_generate.cc
           replay/trace_option.cc
   DEPS terrace::demos terrace::evaluation_parts terrace::filled_store terrace::tier_sim)

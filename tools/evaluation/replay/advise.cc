@@ -5,6 +5,7 @@
 #include "base/system/cpu.h"
 #include "tools/cli/output.h"
 #include "tools/evaluation/commands.h"
+#include "tools/evaluation/replay/advise_host.h"
 #include "tools/evaluation/replay/trace_option.h"
 #include "tools/evaluation/sim/engine_memory.h"
 #include "tools/evaluation/sim/stored_form.h"
@@ -21,6 +22,7 @@ struct AdviseArguments {
   AdviceOptions options;
   double engine_bytes = 40.0 * (1 << 30);
   EngineMemory engine;
+  HostQuestion question;
 };
 
 /// The requests as the engines see them, with the hits of the advised tiers or without.
@@ -174,17 +176,38 @@ void AdviceReport::print() const {
   if (!has_answers_) std::puts("  for prompts only: the trace has no lengths of answers");
 }
 
+/// With the options that both questions have.
+HostQuestion host_question_of(const AdviseArguments& arguments, const LoadedTrace& trace) {
+  HostQuestion question = arguments.question;
+  question.host.model = arguments.options.saving;
+  question.host.block_tokens = trace.block_tokens;
+  question.host.gpu_bytes = arguments.engine_bytes;
+  question.host.step_tokens = arguments.engine.prefill_tokens;
+  question.goal_s = arguments.options.goal_s;
+  question.percentile = arguments.options.percentile;
+  question.seed = arguments.seed;
+  return question;
+}
+
 int run_advise(AdviseArguments* arguments, const Globals& globals) {
   const StatusOr<PolicyKind> policy = policy_kind_of(arguments->policy);
   if (!policy.ok()) return report_failure(globals, "advise", policy.status());
   const StatusOr<StoredForm> form = stored_form(arguments->form);
   if (!form.ok()) return report_failure(globals, "advise", form.status());
+  const SimulatedHost& host = arguments->question.host;
+  if (host.nvme_bytes > 0 && host.dram_bytes == 0) {
+    return report_failure(globals, "advise",
+                          error(StatusCode::kInvalidArgument, "--host-nvme needs --host-dram"));
+  }
   const StatusOr<LoadedTrace> trace = arguments->trace.load(arguments->seed);
   if (!trace.ok()) return report_failure(globals, "advise", trace.status());
   if (unique_blocks(trace->requests) == 0) {
     return report_failure(
         globals, "advise",
         error(StatusCode::kInvalidArgument, "trace '" + arguments->trace.name + "' has no blocks"));
+  }
+  if (host.dram_bytes > 0) {
+    return advise_host(host_question_of(*arguments, *trace), *trace, globals);
   }
   AdviceOptions& options = arguments->options;
   options.policy = *policy;
@@ -223,6 +246,11 @@ void add_engine(Command command, AdviseArguments* arguments) {
       .range(1.0, 1e9)
       .show_default();
   command
+      .add_option("--attention-tokens", &arguments->options.saving.position_scale_tokens,
+                  "The position at which a token takes twice as long to compute")
+      .range(1.0, 1e12)
+      .show_default();
+  command
       .add_size("--kv-bytes-per-token", &arguments->options.saving.kv_bytes_per_token,
                 "Bytes of KV of one token")
       .range(1.0, 1e9)
@@ -248,10 +276,11 @@ void add_advise(Command app, Invocation* invocation) {
       "advise", "Find the cheapest sizes of DRAM and NVMe, and the number of engines, for a trace");
   auto arguments = std::make_shared<AdviseArguments>();
   arguments->trace.add_to(command);
-  command.add_option("--seed", &arguments->seed, "Seed of a generated trace").show_default();
+  command.add_option("--seed", &arguments->seed, "Seed of a generated trace, and of the users")
+      .show_default();
   command
       .add_duration("--goal", &arguments->options.goal_s,
-                    "Goal for the time to first token, if no engine is busy")
+                    "Goal for the time to first token. Only with --host-dram do engines get busy")
       .range(0.0, 1e6)
       .show_default();
   command
@@ -259,19 +288,25 @@ void add_advise(Command app, Invocation* invocation) {
                   "Percentage of the requests that must reach the goal")
       .range(1.0, 100.0)
       .show_default();
-  command.add_option("--policy", &arguments->policy, "Eviction policy of the nodes").show_default();
+  const Option of_host = arguments->question.add_to(command);
+  command.add_option("--policy", &arguments->policy, "Eviction policy of the nodes")
+      .excludes(of_host)
+      .show_default();
   command.add_option("--form", &arguments->form, "The engines' encoding: plain, exact or hot")
+      .excludes(of_host)
       .show_default();
   command
       .add_size("--write-budget", &arguments->options.write_budget,
                 "Bytes that all nodes together may write to nvme in a day. 0: no limit")
+      .excludes(of_host)
       .range(0.0, 1e18);
   add_prices(command, &arguments->options.prices);
   add_engine(command, arguments.get());
-  command.footer(
-      examples("  terrace advise --trace generated --goal 2s\n"
-               "  terrace advise --trace conversation.jsonl.gz --goal 800ms --write-budget 20TiB\n"
-               "  terrace advise --trace agents.kvt --dram-price 3.5 --nvme-price 0.1 --json\n"));
+  command.footer(examples(
+      "  terrace advise --trace generated --goal 2s\n"
+      "  terrace advise --trace conversation.jsonl.gz --goal 800ms --write-budget 20TiB\n"
+      "  terrace advise --trace agents.kvt --dram-price 3.5 --nvme-price 0.1 --json\n"
+      "  terrace advise --trace agents.kvt --goal 10s --host-dram 128GiB --host-nvme 4TB\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {
       return run_advise(arguments.get(), globals);

@@ -1,0 +1,123 @@
+#include "tools/evaluation/sim/host_caches.h"
+
+#include <algorithm>
+#include <ranges>
+#include <utility>
+
+namespace terrace {
+
+void HostCaches::LruSet::use(uint64_t block) {
+  const auto [place, is_new] = places_.try_emplace(block);
+  if (is_new) {
+    place->second = order_.insert(order_.end(), block);
+  } else {
+    order_.splice(order_.end(), order_, place->second);
+  }
+}
+
+bool HostCaches::LruSet::erase(uint64_t block) {
+  const auto place = places_.extract(block);
+  if (!place.empty()) order_.erase(place.mapped());
+  return !place.empty();
+}
+
+uint64_t HostCaches::LruSet::pop_oldest() {
+  const uint64_t block = order_.front();
+  erase(block);
+  return block;
+}
+
+bool HostCaches::fits(Blocks prompt, uint64_t answer_blocks) const {
+  const auto is_held = [this](uint64_t block) { return held_.contains(block); };
+  const auto others =
+      static_cast<uint64_t>(prompt.end() - std::ranges::partition_point(prompt, is_held));
+  return used_gpu_blocks() + others + answer_blocks <= sizes_.gpu;
+}
+
+HostCaches::Hit HostCaches::admit(Blocks prompt, uint64_t answer_blocks) {
+  Hit hit;
+  bool has_missed = false;
+  for (const uint64_t block : prompt) {
+    const bool was_cached = cached_.erase(block);
+    const bool is_on_gpu = was_cached || next_victims_.erase(block) || held_.contains(block);
+    Held& held = held_[block];
+    ++held.requests;
+    held.is_claimed |= was_cached && takes_claims();
+    if (has_missed) continue;
+    if (is_on_gpu) {
+      ++hit.gpu;
+    } else if (dram_.has(block) || claimed_.has(block)) {
+      ++hit.dram;
+    } else if (nvme_.has(block)) {
+      ++hit.nvme;
+    } else {
+      has_missed = true;
+    }
+  }
+  answer_blocks_ += answer_blocks;
+  make_room_on_gpu();
+  return hit;
+}
+
+void HostCaches::release(Blocks prompt, uint64_t answer_blocks) {
+  for (const uint64_t block : std::views::reverse(prompt)) {
+    if (--held_.at(block).requests > 0) continue;
+    held_.erase(block);
+    cached_.use(block);
+  }
+  answer_blocks_ -= answer_blocks;
+  make_room_on_gpu();
+}
+
+void HostCaches::save(Blocks prompt) {
+  for (const uint64_t block : std::views::reverse(prompt)) {
+    if (!held_.at(block).is_claimed) store(block);
+  }
+  if (!takes_claims()) return;
+  for (const uint64_t block : prompt) {
+    held_.at(block).is_claimed = true;
+    if (dram_.erase(block)) claimed_.use(block);
+  }
+}
+
+void HostCaches::end_claims() {
+  if (!takes_claims()) return;
+  while (cached_.size() > 0) {
+    const uint64_t block = cached_.pop_oldest();
+    next_victims_.use(block);
+    store(block);
+  }
+  for (auto& [block, held] : held_) {
+    if (std::exchange(held.is_claimed, false)) store(block);
+  }
+}
+
+void HostCaches::store(uint64_t block) {
+  claimed_.erase(block);
+  dram_.use(block);
+  if (dram_.size() + claimed_.size() > sizes_.dram) {
+    (claimed_.size() > 0 ? claimed_ : dram_).pop_oldest();
+  }
+  if (sizes_.nvme == 0) return;
+  if (!nvme_.has(block)) ++nvme_writes_;
+  nvme_.use(block);
+  if (nvme_.size() > sizes_.nvme) nvme_.pop_oldest();
+}
+
+uint64_t HostCaches::empty_gpu_blocks() const {
+  const uint64_t taken = used_gpu_blocks() + next_victims_.size() + cached_.size();
+  return sizes_.gpu - std::min(taken, sizes_.gpu);
+}
+
+void HostCaches::make_room_on_gpu() {
+  while (true) {
+    while (cached_.size() > 0 && empty_gpu_blocks() + next_victims_.size() <= sizes_.margin) {
+      const uint64_t block = cached_.pop_oldest();
+      next_victims_.use(block);
+      if (takes_claims()) store(block);
+    }
+    if (used_gpu_blocks() + next_victims_.size() + cached_.size() <= sizes_.gpu) return;
+    next_victims_.pop_oldest();
+  }
+}
+}  // namespace terrace
