@@ -9,6 +9,10 @@ namespace {
 /// So many keep the slots aligned.
 constexpr uint64_t kTailBytes = 16;
 
+bool is_in_memory(const KeyInfo& info) {
+  return (info.tiers & (mask_of(Tier::hbm) | mask_of(Tier::dram))) != 0;
+}
+
 /// The bytes of a part for a range of its chunk. Those of all passes add up to the part.
 ByteRange range_in_part(const ChunkCodec& codec, const ChunkCodec::Starts& starts,
                         uint64_t part_bytes, ByteRange range) {
@@ -74,10 +78,13 @@ LoadStep Resolver::found(LoadStep step, const KeyInfo& info, ChunkRead* read) {
     if (info.code != StatusCode::kOk || info.bytes == codec.chunk_bytes()) return source_of(chunk);
     if (info.bytes != codec.hot_bytes() || info.bytes > codec.chunk_bytes()) refuse(read);
     chunks_[chunk].coded = true;
+    chunks_[chunk].is_in_memory = is_in_memory(info);
     if (exact() || chunk < exact_first_ || chunks_.size() - chunk <= exact_last_)
       return LoadStep::find_cold;
   } else if (info.code != StatusCode::kOk) {
     lose_cold(info.code, read);
+  } else if (!exact() && chunks_[chunk].is_in_memory && !is_in_memory(info)) {
+    lose_cold(StatusCode::kNotFound, read);  // the whole load would wait for a disk
   } else if (info.bytes < codec.cold_head_bytes() ||
              codec.hot_bytes() + info.bytes >= codec.chunk_bytes()) {
     lose_cold(StatusCode::kDataLoss, read);  // a client stores only parts that save bytes

@@ -41,6 +41,7 @@ class Resolver {
   struct Chunk {
     bool coded = false;
     bool fault_counted = false;
+    bool is_in_memory = false;                   // its hot part
     uint64_t cold_bytes = 0;                     // 0: it is decoded without
     ChunkCodec::Starts hot_starts, cold_starts;  // only for a load in ranges
   };

@@ -79,6 +79,27 @@ def test_exact_gives_the_saved_bits_and_hot_their_leading_ones(node, device, pat
         assert counted(pool, "chunks_coded", "chunks_exact", "chunks_hot") == (12, 29, 19)
 
 
+def test_a_hot_part_in_dram_waits_for_no_cold_part_on_nvme(tmp_path):
+    blocks = 200  # DRAM holds their hot parts, and less than half of the cold ones
+    tiers = "--dram-bytes", "4MiB", "--data-directory", str(tmp_path), "--nvme-bytes", "64MiB"
+    with LocalNode(*tiers) as node, pool_on(node.endpoint, "sunk", blocks, "cpu") as pool:
+        keys, bits = pool.keys(blocks), computed(3, blocks)
+        pool.save(keys, bits, "nvme", form="hot").check()
+        pool.namespace.prefetch_chunks(keys, form="hot").wait().check()
+
+        def in_dram(some):
+            return ["dram" in info.tiers for info in pool.namespace.lookup(some).wait().infos]
+
+        has_cold = in_dram(terrace.cold_keys(keys))
+        assert all(in_dram(keys))
+        assert not all(has_cold)
+        result, loaded = pool.load(keys, form="hot", exact_ends=(1, blocks))
+        assert result.check().tier_bytes["nvme"] == 0
+        assert [np.array_equal(a, b) for a, b in zip(loaded, bits, strict=True)] == has_cold
+        assert counted(pool, "cold_missing") == (has_cold.count(False),)
+        assert np.array_equal(pool.load(keys)[1], bits)
+
+
 def test_a_load_has_more_keys_than_one_request(node):
     with pool_on(node.endpoint, "long", 600, device="cpu", load_ring_bytes=64 << 20) as pool:
         keys, bits = pool.keys(600), computed(2, 600)
