@@ -135,6 +135,15 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.path }} of {{ $labels.instance }} is {{ $labels.health }}."
+      # Drives for mixed use are rated for 3, and those for reading for 1: set your own rating.
+      - alert: TerraceDriveWears
+        expr: >
+          increase(terrace_storage_device_written_bytes_total[1d])
+            / (terrace_storage_device_capacity_bytes > 0) > 3
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.path }} of {{ $labels.instance }} gets {{ $value | humanize }} drive writes a day."
       - alert: TerraceDamagedData
         expr: increase(terrace_storage_quarantined_objects_total[1h]) > 0
         labels: {severity: warning}

@@ -355,3 +355,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace-index, instance: i}
             exp_annotations: {summary: "The index service i does not answer, so its scopes miss."}
+
+  - name: a drive wears by the writes of the last day
+    interval: 5m
+    input_series:
+      - {series: 'terrace_storage_device_capacity_bytes{job="terrace", instance="a", path="/busy"}', values: "288x320"}
+      - {series: 'terrace_storage_device_written_bytes_total{job="terrace", instance="a", path="/busy"}', values: "0+9x320"}
+      - {series: 'terrace_storage_device_capacity_bytes{job="terrace", instance="a", path="/burst"}', values: "288x320"}
+      - {series: 'terrace_storage_device_written_bytes_total{job="terrace", instance="a", path="/burst"}', values: "0x280 0+18x39"}
+      - {series: 'terrace_storage_device_capacity_bytes{job="terrace", instance="a", path="/missing"}', values: "0x320"}
+      - {series: 'terrace_storage_device_written_bytes_total{job="terrace", instance="a", path="/missing"}', values: "0+1x320"}
+    alert_rule_test:
+      - alertname: TerraceDriveWears
+        eval_time: 26h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: terrace, instance: a, path: /busy}
+            exp_annotations: {summary: "/busy of a gets 9 drive writes a day."}

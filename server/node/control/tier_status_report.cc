@@ -200,6 +200,8 @@ proto::TierStatusReply tier_status_reply(const NodeContext& context,
     to->set_capacity_bytes(device.bytes);
     to->set_used_bytes(device.used);
     to->set_written_bytes(device.written_bytes);
+    const uint64_t milli = m.devices[device.device_index].drive_writes_milli.get();
+    to->set_drive_writes_per_day(1e-3 * static_cast<double>(milli));
     to->set_trimmed_bytes(device.trimmed_bytes);
     to->set_health(name_of(device.health));
   }

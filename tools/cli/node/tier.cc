@@ -90,16 +90,21 @@ Json to_json(const DeviceOfTier& device) {
           {"capacity_bytes", device.capacity_bytes()},
           {"used_bytes", device.used_bytes()},
           {"written_bytes", device.written_bytes()},
+          {"drive_writes_per_day",
+           device.has_drive_writes_per_day() ? Json(device.drive_writes_per_day()) : Json()},
           {"trimmed_bytes", device.trimmed_bytes()},
           {"health", device.health()}};
 }
 
 void print_devices(const proto::TierStatusReply& status) {
   if (status.devices().empty()) return;
-  Table devices({"nvme device", "used", "capacity", "written", "health", "path"});
+  Table devices(
+      {"nvme device", "used", "capacity", "written", "drive writes/day", "health", "path"});
   for (const DeviceOfTier& device : status.devices()) {
+    const std::string wear =
+        device.has_drive_writes_per_day() ? fixed(device.drive_writes_per_day(), 1) : "-";
     devices.add({std::to_string(device.place()), human_bytes(device.used_bytes()),
-                 human_bytes(device.capacity_bytes()), human_bytes(device.written_bytes()),
+                 human_bytes(device.capacity_bytes()), human_bytes(device.written_bytes()), wear,
                  device.health(), device.path()});
   }
   std::printf("%s", devices.text().c_str());
