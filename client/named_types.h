@@ -46,6 +46,9 @@ struct NamedPart {
   Names names{};          // of each block
   uint32_t trailing = 0;  // as in GroupKeys
   uint32_t first = 0;     // the prompt's blocks before them; only with `trailing`
+  /// Its first blocks, which the engine holds under its claims. The nodes count them as hits, and
+  /// the client asks for no single blocks in place of their runs.
+  uint32_t claimed = 0;
 };
 
 /// Blocks of one KV cache group, by the objects that hold them: runs and single blocks.
@@ -63,5 +66,6 @@ struct NamedBlocks {
   PromptPlace place{};
   KvForm form = KvForm::exact;
   uint32_t exact_first = 0, exact_last = 0;
+  std::optional<uint64_t> claim_stamp{};
 };
 }  // namespace terrace

@@ -54,14 +54,16 @@ struct BlockBatch {
   // Only in a coded namespace:
   KvForm form = KvForm::exact;
   /// A load in KvForm::hot also takes the cold parts of so many first and last keys, if they are
-  /// there. Attention needs the first block and the last 64 tokens of a prompt most. A save gives
-  /// the first ones the worth of KvForm::exact.
+  /// there. With a hot part in memory, it takes none from a disk. Attention needs the first block
+  /// and the last 64 tokens of a prompt most. A save gives the first ones the worth of
+  /// KvForm::exact.
   uint32_t exact_first = 0, exact_last = 0;
   Scores scores{};  // of a save
   /// In their order. The other keys are single chunks. Each key of a run gets the run's code.
   std::span<const ChunkRun> runs{};
   /// Of a save: none, or PutItem::position of each key. A run has that of its last key.
   std::span<const PromptPosition> positions{};
+  std::optional<uint64_t> claim_stamp{};  // of a save; as in PutItem
 };
 
 /// The engine's work that the device must finish before it touches the blocks. On the device "cpu"

@@ -255,6 +255,12 @@ class Client {
   /// the type kCheckpointType then have a lower value, unless a client uses them again.
   /// A hint: it reports no errors.
   void report_replaced(NamespaceId ns, std::span<const ChunkKey> keys);
+  /// Tells the nodes that the engine's GPU holds these chunks or runs of a prompt, with all their
+  /// shards. Give the keys of one shard, in prefix order, and only if the prompt's lookup had a
+  /// Completion::claim_stamp. A full node then evicts them first, until their next use and for at
+  /// most 120 s. Before the engine drops them, it must touch() them, look them up, and save the
+  /// missing ones with that stamp. A hint: it reports no errors.
+  void claim(NamespaceId ns, std::span<const ChunkKey> keys);
 
   // Blocks of a paged KV cache in the memory of ClientConfig::device, which may be a GPU. These are
   // submitting calls for any number of keys, and need no registered memory. The completion has one

@@ -212,6 +212,9 @@ struct PutItem {
   std::optional<uint64_t> purge_stamp{};
   /// Ignored if the object exists already. Client::save_named() derives it from the names.
   PromptPosition position{};
+  /// For the second save of a claimed object: Completion::claim_stamp. A node refuses the put with
+  /// kAborted if a purge that selects the object has come since, or a maximum age.
+  std::optional<uint64_t> claim_stamp{};
 };
 
 struct PutOptions : OpOptions {
@@ -305,6 +308,8 @@ struct Completion {
   PromptPlace place{};                            // lookup, match_prefix, lookup_prompt
   std::vector<ObjectDescription> descriptions{};  // describe: one per key
   std::vector<bool> runs{};  // lookup_prompt: [i]: the prompt's run i is stored as a run
+  /// lookup_prompt, if it is counted. Present: the prompt's home node asks for Client::claim().
+  std::optional<uint64_t> claim_stamp{};
 };
 
 struct ClientStatistics {  // totals since open

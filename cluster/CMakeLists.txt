@@ -1,7 +1,8 @@
 terrace_library(cluster
-  SOURCES candidates.cc cluster_view.cc copy_prices.cc link_health.cc membership.cc placement.cc
-          prompt_heat.cc prompt_index.cc prompt_search.cc tenant_rules.cc
+  SOURCES candidates.cc claim_rule.cc cluster_view.cc copy_prices.cc link_health.cc membership.cc
+          placement.cc prompt_heat.cc prompt_index.cc prompt_search.cc tenant_rules.cc
   DEPS terrace::base)
+terrace_test(claim_rule_test DEPS terrace::cluster LABELS one_thread)
 terrace_test(copy_prices_test DEPS terrace::cluster LABELS one_thread)
 terrace_test(link_health_test DEPS terrace::cluster LABELS one_thread)
 terrace_test(tenant_rules_test DEPS terrace::cluster LABELS one_thread)

@@ -22,6 +22,7 @@
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
 #include "storage/policy/learned/reuse_learner.h"
+#include "storage/policy/prompt_units.h"
 #include "storage/requests/object_lookup.h"
 #include "storage/requests/object_reads.h"
 #include "storage/requests/object_removal.h"
@@ -193,6 +194,28 @@ void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
     }
     if (id != kNoEntry && behind != kNoEntry && id != behind) store_.policy->follows(behind, id);
     behind = id;
+  }
+}
+
+std::optional<uint64_t> ChunkStore::claim_stamp(NamespaceId ns) const {
+  const bool has_lower_tier = store_.nvme->present() || store_.shared->present();
+  if (has_lower_tier || store_.purges->max_age(ns).count() > 0) return std::nullopt;
+  return store_.purges->stamp(ns);
+}
+
+void ChunkStore::claim(NamespaceId ns, std::span<const ChunkKey> keys) {
+  constexpr size_t kSystemPromptShare = 4;  // it is at most 1 / this of a prompt
+  if (!claim_stamp(ns)) return;
+  PromptUnits& units = store_.policy->units();
+  for (size_t end = keys.size(); end > 0; --end) {
+    const uint32_t id = store_.index.find(ns, keys[end - 1]);
+    const uint32_t unit = id == kNoEntry ? kNoEntry : units.of(id);
+    if (unit == kNoEntry || store_.index[id].retained) continue;
+    // A conversation forks near its end. The other branches of a system prompt may all be claimed.
+    const bool is_near_beginning = end * kSystemPromptShare <= keys.size();
+    if (is_near_beginning ? units.has_branches(unit, 2) : units.is_shared(unit)) return;
+    units.claim(unit);
+    store_.metrics.claimed_units.add();
   }
 }
 

@@ -59,6 +59,7 @@ StatusOr<NamedBlocks> read_named_blocks(const terrace_named_blocks* given) {
   TERRACE_ASSIGN_OR_RETURN(to.form, form_of(from.form));
   to.exact_first = from.exact_first;
   to.exact_last = from.exact_last;
+  if (from.claim_stamp != nullptr) to.claim_stamp = *from.claim_stamp;
   return to;
 }
 
@@ -79,7 +80,8 @@ StatusOr<OpId> lookup_named(Client* client, std::span<const terrace_named_part* 
   for (const terrace_named_part* each : given) {
     TERRACE_ASSIGN_OR_RETURN(const terrace_named_part from, read(each));
     TERRACE_ASSIGN_OR_RETURN(Names names, read_names(from.names));
-    parts.push_back({read_shards(from.names, 0), std::move(names), from.trailing, from.first});
+    parts.push_back(
+        {read_shards(from.names, 0), std::move(names), from.trailing, from.first, from.claimed});
   }
   return client->lookup_named(std::move(parts), options);
 }

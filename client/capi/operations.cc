@@ -357,6 +357,9 @@ void terrace_report_replaced(terrace_client* client, uint32_t ns, const uint8_t*
                              size_t count) {
   client->client->report_replaced(NamespaceId{ns}, capi::keys_of(keys, count));
 }
+void terrace_claim(terrace_client* client, uint32_t ns, const uint8_t* keys, size_t count) {
+  client->client->claim(NamespaceId{ns}, capi::keys_of(keys, count));
+}
 void terrace_release(terrace_client* client, uint64_t lease) {
   client->client->release(terrace::LeaseId{lease});
 }

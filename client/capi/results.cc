@@ -92,6 +92,7 @@ terrace_result* make_result(Completion completion) {
   result->runs.assign(from.runs.begin(), from.runs.end());
   shown.runs = result->runs.data();
   shown.run_count = result->runs.size();
+  shown.claim_stamp = from.claim_stamp ? &*from.claim_stamp : nullptr;
   shown.lease = static_cast<uint64_t>(from.lease);
   for (const ObjectEntry& entry : from.entries) result->entries.push_back(entry_of(entry));
   shown.entries = result->entries.data();

@@ -288,6 +288,9 @@ TERRACE_API void terrace_report_output(terrace_client* client, uint32_t ns, cons
 /* Client::report_replaced(): their conversation has a later checkpoint than these objects. */
 TERRACE_API void terrace_report_replaced(terrace_client* client, uint32_t ns, const uint8_t* keys,
                                          size_t count);
+/* Client::claim(): the engine's GPU holds these objects, and will save them again. */
+TERRACE_API void terrace_claim(terrace_client* client, uint32_t ns, const uint8_t* keys,
+                               size_t count);
 /* Ends a lease. */
 TERRACE_API void terrace_release(terrace_client* client, uint64_t lease);
 /* Requests an early end. The operation still completes once. */
@@ -376,6 +379,7 @@ typedef struct {
   terrace_place place; /* lookup, match */
   const uint8_t* runs; /* lookup_prompt: [i] != 0: the prompt's run i is stored as a run */
   size_t run_count;
+  const uint64_t* claim_stamp; /* lookup_prompt: for terrace_claim(); NULL: claim nothing */
 } terrace_result;
 
 /* The client owns the descriptor. */

@@ -37,6 +37,7 @@ typedef struct {
   terrace_names names; /* of each block */
   uint32_t trailing;
   uint32_t first;
+  uint32_t claimed; /* its first blocks, which the engine holds under terrace_claim() */
 } terrace_named_part;
 #define TERRACE_NAMED_PART_INIT \
   { .size = sizeof(terrace_named_part) }
@@ -54,6 +55,7 @@ typedef struct {
   size_t parent_bytes;
   const terrace_retention* retention; /* or NULL */
   terrace_place place;
+  const uint64_t* claim_stamp; /* of a second save: that of the prompt's lookup; else NULL */
 } terrace_named_blocks;
 #define TERRACE_NAMED_BLOCKS_INIT \
   { .size = sizeof(terrace_named_blocks) }

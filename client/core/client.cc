@@ -287,7 +287,11 @@ void Client::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
 }
 void Client::report_replaced(NamespaceId ns, std::span<const ChunkKey> keys) {
   for (size_t at = 0; at < keys.size(); at += kKeysPerRequestMax)
-    core_->submitter.touch(ns, keys.subspan(at), true);
+    core_->submitter.touch(ns, keys.subspan(at), KeyHint::replaced);
+}
+void Client::claim(NamespaceId ns, std::span<const ChunkKey> keys) {
+  for (size_t at = 0; at < keys.size(); at += kKeysPerRequestMax)
+    core_->submitter.touch(ns, keys.subspan(at), KeyHint::claimed);
 }
 void Client::report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) {
   core_->submitter.report_output(ns, last, tokens);

@@ -78,7 +78,8 @@ Status NamedBatches::add(const OpenedNamespaces& namespaces, std::string_view te
                         .exact_last = named.exact_last,
                         .scores = {shard.scores, shard.score_heads, shard.score_tokens},
                         .runs = own.runs,
-                        .positions = positions});
+                        .positions = positions,
+                        .claim_stamp = named.claim_stamp});
     further_shards_.push_back(&shard != named.shards.data());
   }
   return ok_status();

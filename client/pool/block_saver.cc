@@ -32,7 +32,7 @@ StatusOr<BlockSaver::Batch> BlockSaver::checked(const BlockBatch& batch, size_t 
                           batch.recompute_us.empty() ? 0 : batch.recompute_us[i], retention,
                           batch.parent && i > 0 ? batch.keys[i - 1] : batch.parent,
                           batch.positions.empty() ? PromptPosition() : batch.positions[i],
-                          ns->codec != nullptr ? ns : nullptr,
+                          batch.claim_stamp, ns->codec != nullptr ? ns : nullptr,
                           i < batch.exact_first ? KvForm::exact : batch.form});
     if (ns->shape->raw()) own.chunks.back().sections = own.blocks.shape()->sections;
   }

@@ -98,7 +98,8 @@ StatusOr<OpId> ObjectPuts::put(const Group& group, bool cold, const OpOptions& g
             .recompute_us = chunk.recompute_us,
             .retention = *chunk.retention,
             .parent = chunk.parent,
-            .position = chunk.position};
+            .position = chunk.position,
+            .claim_stamp = chunk.claim_stamp};
     std::span<const std::byte> bytes = chunk.slot;
     if (chunk.cold_bytes > 0) {
       bytes = describe_part(chunk, cold, &item);

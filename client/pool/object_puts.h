@@ -26,6 +26,7 @@ struct SavedChunk {
   std::shared_ptr<const Retention> retention;
   std::optional<ChunkKey> parent;
   PromptPosition position;
+  std::optional<uint64_t> claim_stamp;
   // In a coded namespace:
   std::shared_ptr<const NamespaceInfo> coded;
   KvForm form = KvForm::exact;

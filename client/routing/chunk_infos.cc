@@ -82,7 +82,8 @@ ChunkInfos chunk_infos(std::span<const SearchPart> parts, std::span<const KeyInf
     // Parts that need only their last blocks do not count.
     if (&part != &lead && (part.trailing > 0 || part.tail)) continue;
     const auto chunks = std::span(out.infos).last(own.size());
-    const auto found = std::find_if_not(chunks.begin(), chunks.end(), is_found) - chunks.begin();
+    const auto found =
+        std::ranges::find_if_not(chunks.subspan(part.claimed), is_found) - chunks.begin();
     usable = std::min(usable, lead.keys_for(part, static_cast<size_t>(found)));
   }
   out.usable = static_cast<uint32_t>(usable);

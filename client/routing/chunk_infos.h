@@ -11,6 +11,7 @@ struct ChunkInfos {
   /// One for each key of the parts that are not cold: can the chunk be loaded, and from where?
   std::vector<KeyInfo> infos;
   uint32_t usable = 0;       // blocks of the first part, from the first one on, that all parts have
+                             // or that the engine has claimed
   uint32_t coded = 0;        // of these, those that the engine decodes
   uint64_t bytes_saved = 0;  // by decoding the usable blocks of all parts
   uint64_t cold_missing = 0;  // chunks that count as missing because only their hot part is there

@@ -131,6 +131,7 @@ void ClusterSearch::send_more(uint32_t node) {
     request->set_uncounted(true);
     request->set_prompt(prompts_ && piece.part == 0 && nodes_.slots.size() > 1);
     request->set_request(query_.request);
+    if (query_.request) request->set_client(context_.client_number);
     if (const size_t next = piece.first + piece.count; next < part.keys.size()) {
       request->set_next(pack_keys({&part.keys[next], 1}));
     } else if (part.next) {
@@ -231,6 +232,7 @@ void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& fact
     answer.pressure = {its.has_room(), its.turnover()};
     if (its.has_price()) answer.pressure->price = its.price();
   }
+  if (piece.first == 0 && facts.has_claim_stamp()) asked->claim_stamp = facts.claim_stamp();
   if (piece.first == 0) answer.copies = std::max(facts.copies(), 1u);
   if (answer.hot == piece.first) answer.hot += std::min(facts.hot(), piece.count);
   const int hints = std::min(facts.hint_positions_size(), facts.hint_holders_size());
@@ -412,6 +414,11 @@ void ClusterSearch::explain_missing_keys() {
     infos_[i].code = owner.code();
     status_.update(owner);
   }
+}
+
+std::optional<uint64_t> ClusterSearch::claim_stamp(uint32_t node) const {
+  const auto found = asked_.find(node);
+  return found == asked_.end() ? std::nullopt : found->second.claim_stamp;
 }
 
 bool ClusterSearch::holds(uint32_t node, size_t key) const {

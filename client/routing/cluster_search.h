@@ -29,6 +29,7 @@ struct SearchPart {
   /// For prompt_runs.h. If it is set, `keys` are zero until a search needs them.
   std::function<ChunkKey(size_t)> derive{};
   bool further_shard = false;  // it has the same blocks as the part before
+  size_t claimed = 0;          // as in NamedPart; at most all its keys
 
   /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
   size_t keys_for(const SearchPart& lead, size_t blocks) const;
@@ -71,6 +72,8 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   const std::vector<uint32_t>& holders() const { return holders_; }
   /// Whether the node said that it has the key in a tier of its own.
   bool holds(uint32_t node, size_t key) const;
+  /// PromptFacts::claim_stamp of the node, for the first part.
+  std::optional<uint64_t> claim_stamp(uint32_t node) const;
   /// One lease for the keys on their holders. The caller must release it.
   LeaseId lease() const { return lease_; }
 
@@ -84,6 +87,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   struct Asked {
     std::vector<KeyInfo> infos;  // of the keys that it was asked for
     NodeAnswer answer;
+    std::optional<uint64_t> claim_stamp;
     std::vector<LeaseId> leases;
     size_t wanted = 0;  // pieces, from the first one on
     size_t sent = 0;

@@ -42,7 +42,8 @@ std::vector<SearchPart> PromptRuns::next_search() {
   if (++searches_ == 1) {
     parts = ask_for_runs();
   } else if (searches_ == 2) {
-    parts = ask_for_chunks(0, std::min(depth() + 1, stored_.size()));
+    const size_t claimed = run_chunks(0) == 0 ? 0 : parts_[0].claimed / run_chunks(0);
+    parts = ask_for_chunks(claimed, std::min(std::max(depth(), claimed) + 1, stored_.size()));
   } else if (complete(asked_runs_ - 1)) {
     parts = ask_for_chunks(asked_runs_, stored_.size());
   }

@@ -162,7 +162,7 @@ class RoutedLookup final : public RoutedOp {
     name_holders(searches_, &out.place);
     if (match_) chunks.usable = out.longest;
     // The library's own lookups ask for sizes. Their keys are no prompt.
-    if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out.place);
+    if (search.status().ok() && options_.observer == nullptr) place(search, chunks, &out);
     out.keys = merge_shards(runs_.parts(), std::move(out.keys));
     finish(std::move(out));
   }
@@ -189,7 +189,7 @@ class RoutedLookup final : public RoutedOp {
     return std::span(searches_).first(runs_.has_single_run() ? searches_.size() : 1);
   }
 
-  void place(const ClusterSearch& search, const ChunkInfos& chunks, PromptPlace* out) {
+  void place(const ClusterSearch& search, const ChunkInfos& chunks, Completion* out) {
     const NodeList& nodes = search.nodes();
     const SearchPart& lead = search.parts()[0];
     if (lead.block_tokens == 0) {
@@ -203,20 +203,22 @@ class RoutedLookup final : public RoutedOp {
     const PromptPlan plan =
         plan_prompt(nodes.candidates, lead.keys, search.lead(), seed, home_by_chunks(seed));
     if (!plan.home) return;
-    out->home = nodes.candidates[*plan.home].id;
+    const NodeId home_id = nodes.candidates[*plan.home].id;
+    out->place.home = home_id;
+    out->claim_stamp = search.claim_stamp(*plan.home);
     for (const SearchPart& part : search.parts()) {
       context().places->set_home(part.keys, nodes.slots[*plan.home]);
     }
     for (const HintToSend& hint : plan.hints) {
       operations().send_holder_hint(lead.ns, nodes.slots[hint.owner],
-                                    {&lead.keys[hint.position], 1}, out->home);
+                                    {&lead.keys[hint.position], 1}, home_id);
     }
     if (options_.uncounted) return;
     report(search, *plan.home, chunks);
     if (!context().copy) return;
     for (const PrefixCopy& copy : plan.copies) ask_for(search, copy);
     for (const auto& single : lasting().subspan(1)) {
-      const auto home = index_of(single->nodes().candidates, out->home);
+      const auto home = index_of(single->nodes().candidates, home_id);
       if (home && single->status().ok()) ask_for(*single, {*home, single->lead().prefix()});
     }
   }
@@ -272,6 +274,7 @@ class RoutedLookup final : public RoutedOp {
     uint32_t here = 0;
     // Single chunks in place of a run count as here, because the home gets a copy.
     const auto is_here = [&](uint32_t key) {
+      if (key < runs_.parts()[0].claimed / run_chunks) return true;
       return search.holds(node, key) || (run_chunks > 1 && !runs_.stored()[key]);
     };
     while (here < std::min<size_t>(message.usable(), lead.keys.size()) && is_here(here)) ++here;
@@ -281,6 +284,7 @@ class RoutedLookup final : public RoutedOp {
       const int tier = std::countr_zero(runs_.infos()[block * run_chunks].tiers);
       if (tier < message.found_size()) message.set_found(tier, message.found(tier) + 1);
     }
+    message.set_client(context().client_number);
     message.set_prompt_tokens(options_.prompt_tokens);
     message.mutable_tags()->set_type(options_.type);
     message.mutable_tags()->set_turn(options_.turn);

@@ -59,7 +59,7 @@ void RoutedOps::close(std::function<void()> idle) {
 }
 
 void RoutedOps::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts,
-                      bool replaced) const {
+                      KeyHint hint) const {
   const NodeList nodes = context_.nodes->list();
   std::vector<KeyPlace> places = context_.places->find(keys);
   for (size_t i = 0; i < keys.size() && !prompts; ++i) {
@@ -73,7 +73,9 @@ void RoutedOps::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool promp
     }
     if (its.empty()) continue;
     proto::TouchKeys body;
-    *(replaced ? body.mutable_replaced() : body.mutable_keys()) = pack_keys(its);
+    if (hint == KeyHint::used) body.set_keys(pack_keys(its));
+    if (hint == KeyHint::replaced) body.set_replaced(pack_keys(its));
+    if (hint == KeyHint::claimed) body.set_claimed(pack_keys(its));
     context_.operations->send_hint(ns, slot, MessageKind::touch_keys, &body);
   }
 }

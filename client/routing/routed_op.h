@@ -13,6 +13,9 @@
 
 namespace terrace {
 
+/// What a client tells the nodes of some keys.
+enum class KeyHint : uint8_t { used, replaced, claimed };
+
 /// All outlive the operations.
 struct RoutingContext {
   Operations* operations = nullptr;
@@ -20,6 +23,7 @@ struct RoutingContext {
   KeyPlaces* places = nullptr;
   Nanos patience{0};                  // ClientConfig::node_patience
   std::function<void(CopyJob)> copy;  // empty: the client makes no copies
+  uint64_t client_number = 0;         // PromptUsed::client
 };
 
 /// In a cluster that is too large to ask all nodes, tells the keys' hint owners that `holder` has
@@ -60,9 +64,9 @@ class RoutedOps {
   /// Cancels all operations. `idle` runs once when none is left.
   void close(std::function<void()> idle);
 
-  /// As Client::touch() or report_replaced(), and Client::report_output(). The messages may get
-  /// lost.
-  void touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts, bool replaced) const;
+  /// As Client::touch(), report_replaced() or claim(), and Client::report_output(). The messages
+  /// may get lost.
+  void touch(NamespaceId ns, std::span<const ChunkKey> keys, bool prompts, KeyHint hint) const;
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens) const;
 
  private:

@@ -3,6 +3,7 @@
 #include <unistd.h>
 
 #include "base/system/cpu.h"
+#include "base/system/prng.h"
 #include "base/system/thread_name.h"
 #include "client/plan/saved_rates.h"
 #include "client/transport_config.h"
@@ -108,8 +109,10 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
                            &tables_.views, &tables_.measurements, slabs, io_threads->get()});
     ClientTransports transports(loop_, &operations, tables_.config.data_path, *transport_options);
     operations.bind(&transports);
+    uint64_t client_number = 0;
+    secure_random(std::as_writable_bytes(std::span(&client_number, 1)));
     RoutedOps routed({&operations, &tables_.nodes, &tables_.places, tables_.config.node_patience,
-                      std::move(copy)});
+                      std::move(copy), client_number});
     tables_.nodes.start({loop_, &transports, &tables_.namespaces, &tables_.counters, &operations});
     routed_ = &routed;
     operations_ = &operations;

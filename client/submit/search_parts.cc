@@ -35,6 +35,7 @@ StatusOr<std::vector<SearchPart>> search_parts(const OpenedNamespaces& namespace
       SearchPart& its = own.emplace_back(
           SearchPart{shard.ns, std::vector<ChunkKey>(names->size()), part.trailing});
       its.first = part.first;
+      its.claimed = std::min<size_t>(part.claimed, names->size());
       its.further_shard = &shard != part.shards.data();
       its.derive = [ns, tenant, names, suffix = shard.suffix](size_t i) {
         return *ns->raw_key(tenant, std::string((*names)[i]) + suffix);

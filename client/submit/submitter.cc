@@ -487,13 +487,13 @@ void Submitter::release_right(const ComputeRight& right) {
   (void)loop_.post([this, right] { loop_.operations().grants().release_right(right); });
 }
 
-void Submitter::touch(NamespaceId ns, std::span<const ChunkKey> keys, bool replaced) {
+void Submitter::touch(NamespaceId ns, std::span<const ChunkKey> keys, KeyHint hint) {
   if (keys.empty() || !loop_.check_usable().ok()) return;
   const auto some = keys.first(std::min<size_t>(keys.size(), kKeysPerRequestMax));
   // If the loop is overloaded, the order of eviction stays as it was.
-  (void)loop_.post([this, ns, replaced, used = std::vector(some.begin(), some.end())] {
+  (void)loop_.post([this, ns, hint, used = std::vector(some.begin(), some.end())] {
     const StatusOr<Info> its = tables_.namespaces.find(ns);
-    if (its.ok()) loop_.routed().touch(ns, used, (*its)->tokens_per_chunk > 0, replaced);
+    if (its.ok()) loop_.routed().touch(ns, used, (*its)->tokens_per_chunk > 0, hint);
   });
 }
 

@@ -43,7 +43,7 @@ class Submitter {
   Status source_ready(OpId put, uint32_t item, uint32_t first, uint32_t count);
   void cancel(OpId op);
   void release(LeaseId lease);
-  void touch(NamespaceId ns, std::span<const ChunkKey> keys, bool replaced = false);
+  void touch(NamespaceId ns, std::span<const ChunkKey> keys, KeyHint hint = KeyHint::used);
   void report_output(NamespaceId ns, const ChunkKey& last, uint32_t tokens);
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   void release_views(std::span<const ViewId> views);

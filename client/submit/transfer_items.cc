@@ -119,6 +119,10 @@ StatusOr<ClientPut::Item> put_item(const NamespaceInfo& ns, const PutItem& from,
   item.request->set_copy(options.copy);
   item.request->set_replace(options.replace);
   if (from.purge_stamp) item.request->set_purge_stamp(*from.purge_stamp);
+  if (from.claim_stamp) {
+    item.request->set_purge_stamp(*from.claim_stamp);
+    item.request->set_second_save(true);
+  }
   item.readable = ClientPut::readable_spans(item.map);
   TERRACE_RETURN_IF_ERROR(check_body("put", item.request->ByteSizeLong()));
   return item;

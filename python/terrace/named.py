@@ -78,6 +78,7 @@ class NamedPart:
     suffix: bytes = b""
     trailing: int = 0  # a prefix needs only its last so many blocks; 0: all
     first: int = 0  # the prompt's blocks before these; only with `trailing`
+    claimed: int = 0  # its first blocks, which the engine holds under Namespace.claim()
 
 
 @dataclass(frozen=True)
@@ -98,14 +99,19 @@ class NamedBlocks:
     place: Place | None = None
     form: str = "exact"
     exact_ends: tuple[int, int] = (0, 0)
+    # Of a second save: Result.claim_stamp. A later purge or a max_age then aborts the save.
+    claim_stamp: int | None = None
 
 
 def pack_parts(parts: Sequence[NamedPart]) -> Any:
     """An array of pointers that keeps alive what it points to."""
     for part in parts:
-        _check_numbers(trailing=part.trailing, first=part.first)
+        _check_numbers(trailing=part.trailing, first=part.first, claimed=part.claimed)
     size = ctypes.sizeof(_abi.NamedPart)
-    packed = [_abi.NamedPart(size, _names(part), part.trailing, part.first) for part in parts]
+    packed = [
+        _abi.NamedPart(size, _names(part), part.trailing, part.first, part.claimed)
+        for part in parts
+    ]
     return (ctypes.POINTER(_abi.NamedPart) * len(packed))(*map(ctypes.pointer, packed))
 
 
@@ -134,13 +140,16 @@ def _batch(batch: NamedBlocks) -> _abi.NamedBlocks:
                 f"and {scores.tokens} tokens"
             )
     _check_numbers(skipped=batch.skipped, exact_ends=min(batch.exact_ends))
+    stamp = batch.claim_stamp
+    if stamp is not None and not 0 <= stamp < 1 << 64:
+        raise ValueError(f"claim_stamp is {stamp}; it must be the Result.claim_stamp of a lookup")
     return _abi.NamedBlocks(
         ctypes.sizeof(_abi.NamedBlocks), _names(batch), _pack_numbers(batch.run_blocks),
         _pack_numbers(batch.ids), len(batch.ids), batch.skipped,
         number_of("form", batch.form, FORMS), *batch.exact_ends, batch.parent,
         len(batch.parent or b""),
         None if batch.retention is None else ctypes.pointer(batch.retention.to_c()),
-        pack_place(batch.place),
+        pack_place(batch.place), None if stamp is None else ctypes.pointer(ctypes.c_uint64(stamp)),
     )  # fmt: skip
 
 

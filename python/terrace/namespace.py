@@ -304,6 +304,13 @@ class Namespace:
         type "checkpoint" then have a lower value. A hint."""
         self.client._call("report_replaced", self.id, keys, count_keys(keys))
 
+    def claim(self, keys: bytes) -> None:
+        """The engine's GPU holds these chunks or runs of a prompt, with all their shards. Give the
+        keys of one shard in prefix order, and only after a lookup with a Result.claim_stamp. A full
+        node then evicts them first, until their next use and for at most 120 s. Before the engine
+        drops them, it must touch() them, and save the missing ones with that stamp. A hint."""
+        self.client._call("claim", self.id, keys, count_keys(keys))
+
     def _submit(self, name: str, held: Held | None, *arguments: object) -> Operation:
         return self.client._submit(name, held, self.id, *arguments)
 

@@ -79,6 +79,8 @@ class Result:
         self.elapsed: float = from_.elapsed_ns / 1e9  # seconds
         place = bytes(from_.place)
         self.place = Place(place) if any(place) else None  # lookup, match, lookup_prompt
+        # lookup_prompt, if it is counted. Not None: the prompt's node asks for Namespace.claim().
+        self.claim_stamp: int | None = from_.claim_stamp[0] if from_.claim_stamp else None
 
     @property
     def ok(self) -> bool:

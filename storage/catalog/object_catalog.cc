@@ -149,7 +149,11 @@ void ObjectCatalog::unpin(uint32_t id) {
 }
 
 void ObjectCatalog::evict(uint32_t id, Then gone) {
-  store_.metrics.evicted_from_node_bytes.add(index_[id].stored_bytes());
+  if (store_.policy->units().is_claimed(id, store_.loop->now())) {
+    store_.metrics.claimed_evictions.add();
+  } else {
+    store_.metrics.evicted_from_node_bytes.add(index_[id].stored_bytes());
+  }
   for (CatalogObserver* const observer : observers_) observer->object_evicted(id);
   unlink(id, false, std::move(gone));
 }

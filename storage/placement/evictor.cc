@@ -118,8 +118,10 @@ void Evictor::evict(uint32_t id, RemovalReason reason, std::function<void(Status
   PromptUnits& units = parts_.policy->units();
   // Two deployments of a model share their units, and the quota of one must not harm the other.
   const bool has_other_users = reason == RemovalReason::quota && spans_namespaces(id);
-  if (!has_other_users && !parts_.shared->has(entry.ns, entry.key)) {
-    units.lose(units.of(id), block_name(entry.ns, entry.key), parts_.clock->now());
+  const Nanos now = parts_.clock->now();
+  const bool is_elsewhere = units.is_claimed(id, now) || parts_.shared->has(entry.ns, entry.key);
+  if (!has_other_users && !is_elsewhere) {
+    units.lose(units.of(id), block_name(entry.ns, entry.key), now);
   }
   parts_.catalog->evict(id, std::move(gone));
 }

@@ -33,6 +33,7 @@ constexpr double kFetchDueSeconds = 60;           // from a request until its fe
 // Scores outside the range of values.
 constexpr float kStrandedScore = -2;
 constexpr float kReplacedScore = -1;
+constexpr float kClaimedScore = -0.5;
 constexpr float kGrowingScore = 1e30F;
 /// A prompt has stopped growing when no object has arrived for so long.
 constexpr Nanos kSilence = seconds(10);
@@ -115,7 +116,7 @@ double PrefixPolicy::rate(uint32_t id, Nanos now) const {
 }
 
 double PrefixPolicy::value_in(Tier tier, uint32_t id, Nanos now) const {
-  if (units_.unreachable(id)) return 0;
+  if (units_.unreachable(id) || units_.is_claimed(id, now)) return 0;
   if (kind_ == PolicyKind::lru) return lru_value(last_use_of(id), now);
   const double density = (replaced(id) ? kReplacedWorth : 1) * density_of(id);
   if (is_in_lru_order(tier)) return density * lru_value(last_use_of(id), now);
@@ -142,6 +143,7 @@ EndLists::Rank PrefixPolicy::rank_of(Tier tier, uint32_t id) const {
     return EndLists::Rank{EndLists::kByScore, {score, end.id, end.last_use}, score};
   };
   if (units_.unreachable(id) || stranded(tier, id)) return by_score(kStrandedScore);
+  if (units_.is_claimed(id, now_)) return by_score(kClaimedScore);
   if (kind_ == PolicyKind::value) {
     const size_t use_class = GapHistogram::class_of(records_[id].history);
     return {heap_of_class(octave_of(density_of(id)), use_class), end, value_in(tier, id, now_)};
@@ -428,7 +430,8 @@ void PrefixPolicy::place_changed() const {
 }
 
 bool PrefixPolicy::loose(Tier tier, uint32_t id) const {
-  return replaced(id) || units_.unreachable(id) || stranded(tier, id);
+  return replaced(id) || units_.unreachable(id) || units_.is_claimed(id, now_) ||
+         stranded(tier, id);
 }
 
 bool PrefixPolicy::is_needed(Tier tier, uint32_t id) const {

@@ -10,7 +10,7 @@
 //
 // Objects in units (prompt_units.h) have the last use of their unit, and leave with it. Other
 // objects only know which one they follow (prefix_tree.h). Objects that no prefix reaches leave
-// first.
+// first, then those that an engine has claimed.
 //
 // The ends of each list are in heaps. A learned value changes with the age, in steps. The policy
 // looks at it again after each. Thread-confined.

@@ -12,6 +12,9 @@ constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for ea
 /// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
 constexpr uint32_t kBranchesOfShared = 4;
 constexpr uint32_t kBucketsPerUnit = 2;  // each further unit of a bucket costs a cache miss
+/// From the last use. A full node evicts a claimed unit within seconds, so no engine renews a
+/// claim.
+constexpr Nanos kClaimLifetime = seconds(120);
 constexpr uint64_t kNameSpread = 0x9E3779B97F4A7C15;
 }  // namespace
 
@@ -250,6 +253,7 @@ uint32_t PromptUnits::reserve(const PromptPosition& position, uint64_t name, Nan
     its.segment = {.is_open = true, .continues = is_same_request || is_checkpoint(unit)};
   }
   ++its.reserved;
+  set_claimed(unit, false);
   note_time(unit, now);
   note_put(unit, name, now);
   revive_prefix(unit);
@@ -346,7 +350,10 @@ void PromptUnits::leave(uint32_t id) {
   if (unreachable(id) && on_reach_) on_reach_(id, false);
   unlink_member(id);
   members_[id] = {};
-  if (--units_[unit].members == 0) units_[unit].sectors = 0;
+  if (--units_[unit].members == 0) {
+    units_[unit].sectors = 0;
+    units_[unit].is_claimed = false;
+  }
   changed_(id);
   free_if_unused(unit);
 }
@@ -381,6 +388,18 @@ void PromptUnits::use(uint32_t unit, Nanos time) {
   if (state.admission == Admission::refused) state.admission = Admission::undecided;
   if (is_torn(unit)) torn_.erase(unit);
   set_unreachable(unit, false);
+  set_claimed(unit, false);
+}
+
+void PromptUnits::set_claimed(uint32_t unit, bool is_claimed) {
+  if (units_[unit].is_claimed == is_claimed) return;
+  units_[unit].is_claimed = is_claimed;
+  change(unit);
+}
+
+bool PromptUnits::is_claimed(uint32_t id, Nanos now) const {
+  const uint32_t unit = of(id);
+  return unit != kNoEntry && units_[unit].is_claimed && last_use(unit) > now - kClaimLifetime;
 }
 
 void PromptUnits::expect_child(uint32_t unit) {

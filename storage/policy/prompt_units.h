@@ -39,7 +39,7 @@ struct SegmentState {
 class PromptUnits {
  public:
   /// `copies` outlives this object. `lowest`: the tier from which objects leave the node.
-  /// `changed`: is_needed() or unreachable() may have changed for this object.
+  /// `changed`: is_needed(), is_claimed() or unreachable() may have changed for this object.
   PromptUnits(const PrefixTree& copies, Tier lowest, std::function<void(uint32_t id)> changed);
   /// Calls `listener` whenever unreachable() changes. It must not call this object.
   void on_reach(std::function<void(uint32_t id, bool unreachable)> listener) {
@@ -93,6 +93,8 @@ class PromptUnits {
   uint32_t next(uint32_t id) const { return members_[id].next.get(); }
   /// Whether no prefix reaches the object, because the node has lost a part of its prompt.
   bool unreachable(uint32_t id) const { return of(id) != kNoEntry && units_[of(id)].unreachable; }
+  /// Whether an engine has claimed its unit, and the claim has not expired.
+  bool is_claimed(uint32_t id, Nanos now) const;
 
   // Units.
 
@@ -105,6 +107,10 @@ class PromptUnits {
   void reconnect(uint32_t unit);
   /// A request has used the unit, so a prefix reaches it, and its segment is complete.
   void use(uint32_t unit, Nanos time);
+  /// An engine holds the unit, and saves it again before it drops it. So the unit may leave before
+  /// those behind it, which stay reachable. Its next use or put ends the claim. So does a time
+  /// without one, because the engine may have died.
+  void claim(uint32_t unit) { set_claimed(unit, true); }
   /// Sets SegmentState::grows, unless the unit has a child.
   void expect_child(uint32_t unit);
   /// As use(), but only for last_use().
@@ -155,6 +161,7 @@ class PromptUnits {
     bool is_hybrid : 1 = false;         // a checkpoint has followed it, or a unit of its prompt
     bool lacks_checkpoint : 1 = false;  // the only reason why it is unreachable
     bool is_remembered : 1 = false;     // it is in lost_
+    bool is_claimed : 1 = false;
     SegmentState segment;
   };
   struct Member {
@@ -190,6 +197,7 @@ class PromptUnits {
   bool leads_nowhere(uint32_t unit) const;
   void set_unreachable(uint32_t unit, bool unreachable);
   void set_unreachable_from(uint32_t unit, bool unreachable);
+  void set_claimed(uint32_t unit, bool is_claimed);
   void change(uint32_t unit) const;
 
   const PrefixTree& copies_;

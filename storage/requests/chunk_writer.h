@@ -35,6 +35,8 @@ struct PutSpec {
   bool copy = false;
   /// Of a copy: ObjectTraits::purge_stamp of its source. A purge that has come since refuses it.
   std::optional<uint64_t> purge_stamp;
+  /// An engine saves a claimed object again. Its age is unknown, so a maximum age refuses it.
+  bool is_second_save = false;
   /// The put is no duplicate: it replaces the object with its key. The new object has the pin and
   /// the durability of that one and of its other part (base/cold_key.h), if they are stronger.
   bool replace = false;

@@ -64,6 +64,9 @@ RetentionRecord Puts::retention_of(const Put& put, int64_t now_s) {
 }
 
 Status Puts::check_not_purged(const PutSpec& spec) const {
+  if (spec.is_second_save && store_.purges->max_age(spec.ns).count() > 0) {
+    return error(StatusCode::kAborted, "put: the tenant has got a max_age since the first save");
+  }
   const RetentionRecord tags = retention_record_of(spec.retention, 0);
   if (!store_.purges->forbids(spec.ns, tags, spec.purge_stamp.value_or(0))) return ok_status();
   return error(StatusCode::kAborted, "put: a purge has selected the object meanwhile");

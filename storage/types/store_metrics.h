@@ -78,6 +78,7 @@ struct StoreMetrics {
   Counter write_batches, write_batched_objects;  // several small objects in one write to NVMe
   Counter promotions, promotions_abandoned, demotions, erases, evictions_undemoted;
   Counter checkpoints_replaced;
+  Counter claimed_units, claimed_evictions;         // the second counts objects
   Counter puts_delayed;                             // that had to wait for space in DRAM
   Counter unreachable_bytes;                        // current, of objects that no prefix reaches
   Counter pinned_bytes;                             // current, as the limits of pins count them
@@ -94,7 +95,7 @@ struct StoreMetrics {
   // Of a sample of the blocks that requests asked for: hits of this store, of an LRU cache of its
   // size, and of one of twice its size.
   Counter sampled_blocks, sampled_hits, sampled_lru_hits, sampled_twice_hits;
-  Counter evicted_from_node_bytes;      // of objects that eviction took from their last tier
+  Counter evicted_from_node_bytes;      // of unclaimed objects that eviction took from the node
   Counter lru_order, lru_order_begins;  // 1 since the learned order has lost hits; how often
   Counter learned_order;                // 1 while objects leave the node in that order
   Counter learned_hits_permille;        // of LRU's hits, lately, in shadow caches

@@ -7,6 +7,7 @@ terrace_test(chunk_store_race_test DEPS terrace::storage terrace::sim LABELS uni
 terrace_test(chunk_store_takeover_test DEPS terrace::storage LABELS uninstrumented)
 terrace_test(device_unreachable_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(eviction/checkpoints_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
+terrace_test(eviction/claims_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(eviction/copy_and_parent_test DEPS terrace::storage)
 terrace_test(eviction/documents_test OPTIMIZED DEPS terrace::storage terrace::cache_policies
              terrace::trace

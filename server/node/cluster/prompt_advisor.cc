@@ -1,6 +1,7 @@
 #include "server/node/cluster/prompt_advisor.h"
 
 #include <algorithm>
+#include <cstring>
 #include <utility>
 
 #include "base/bytes.h"
@@ -12,6 +13,13 @@ namespace {
 constexpr char kHintsFile[] = "HINTS";
 constexpr size_t kPromptIndexEntries = size_t{1} << 18;  // at most 48 MiB
 constexpr Nanos kPriceLifetime = milliseconds(100);
+
+std::vector<uint64_t> names_of(NamespaceId ns, std::span<const ChunkKey> keys) {
+  std::vector<uint64_t> names;
+  names.reserve(keys.size());
+  for (const ChunkKey& key : keys) names.push_back(block_name(ns, key));
+  return names;
+}
 }  // namespace
 
 PromptAdvisor::PromptAdvisor(const ChunkStore* store, const Loop* loop, std::string data_directory)
@@ -39,9 +47,7 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
                              std::span<const uint64_t> held, const proto::LookupRequest& request,
                              proto::PromptFacts* facts) {
   TERRACE_ASSIGN_OR_RETURN(const auto next, view_keys(request.next(), 1));
-  std::vector<uint64_t> names;
-  names.reserve(keys.size());
-  for (const ChunkKey& key : keys) names.push_back(block_name(ns, key));
+  const std::vector<uint64_t> names = names_of(ns, keys);
   size_t depth = held.size();
   while (depth > 0 && held[depth - 1] == 0) --depth;
   if (depth > 0) {
@@ -55,11 +61,43 @@ Status PromptAdvisor::advise(NamespaceId ns, std::span<const ChunkKey> keys,
   }
   facts->set_copies(1);
   if (view_ != nullptr) add_heat(ns, names, held, request.request(), facts);
-  const ChunkStore::TierUse use = own_use();
-  const auto capacity = static_cast<double>(std::max<uint64_t>(use.capacity, 1));
-  facts->set_fill(static_cast<float>(std::min(1.0, static_cast<double>(use.used) / capacity)));
+  facts->set_fill(static_cast<float>(fill()));
   add_pressure(ns, keys.size() - depth, facts);
   return ok_status();
+}
+
+double PromptAdvisor::fill() const {
+  const ChunkStore::TierUse use = own_use();
+  const auto capacity = static_cast<double>(std::max<uint64_t>(use.capacity, 1));
+  return std::min(1.0, static_cast<double>(use.used) / capacity);
+}
+
+void PromptAdvisor::note_request(NamespaceId ns, uint64_t engine, const proto::PromptUsed& prompt) {
+  if (!store_->claim_stamp(ns)) return;
+  const std::string& packed = prompt.parts(0).names();
+  std::vector<uint64_t> names(packed.size() / sizeof(uint64_t));
+  for (size_t i = 0; i < names.size(); ++i) {
+    uint64_t key_hash = 0;
+    std::memcpy(&key_hash, packed.data() + i * sizeof(key_hash), sizeof(key_hash));
+    names[i] = block_name(ns, key_hash);
+  }
+  claim_rule_.requested({ns, engine, names}, prompt.usable());
+}
+
+void PromptAdvisor::note_search(NamespaceId ns, uint64_t engine, std::span<const ChunkKey> keys) {
+  if (store_->claim_stamp(ns)) claim_rule_.searched({ns, engine, names_of(ns, keys)});
+}
+
+std::optional<uint64_t> PromptAdvisor::claim_stamp(NamespaceId ns) {
+  if (!claim_rule_.claims_pay(ns)) return std::nullopt;
+  note_evictions();
+  if (pressure_.at(fill(), loop_->now()).has_room) return std::nullopt;
+  return store_->claim_stamp(ns);
+}
+
+void PromptAdvisor::forget(NamespaceId ns) {
+  objects_per_block_.erase(ns);
+  claim_rule_.forget(ns);
 }
 
 void PromptAdvisor::note_evictions() {

@@ -1,12 +1,14 @@
 // What a node tells the clients that search several nodes for a prompt: forks, hints, heat, its
-// fill and its pressure. Loop thread only.
+// fill, its pressure, and whether to claim the prompt. Loop thread only.
 #pragma once
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 #include <unordered_map>
 #include <vector>
 
+#include "cluster/claim_rule.h"
 #include "cluster/pressure.h"
 #include "cluster/prompt_heat.h"
 #include "cluster/prompt_index.h"
@@ -30,7 +32,12 @@ class PromptAdvisor {
   void add_hints(NamespaceId ns, std::span<const ChunkKey> keys, NodeId holder);
   /// Notes how many objects a block of the namespace has on all ranks and in all groups.
   void note_parts(NamespaceId ns, const proto::PromptUsed& prompt);
-  void forget(NamespaceId ns) { objects_per_block_.erase(ns); }
+  /// As ClaimRule::requested() and searched(). The prompt has a part.
+  void note_request(NamespaceId ns, uint64_t engine, const proto::PromptUsed& prompt);
+  void note_search(NamespaceId ns, uint64_t engine, std::span<const ChunkKey> keys);
+  /// PromptFacts::claim_stamp. Nullopt: engines should claim nothing.
+  std::optional<uint64_t> claim_stamp(NamespaceId ns);
+  void forget(NamespaceId ns);
   /// The view says how many copies a prefix is worth.
   void follow(std::shared_ptr<const ClusterView> view) { view_ = std::move(view); }
 
@@ -43,6 +50,7 @@ class PromptAdvisor {
 
  private:
   uint64_t objects_per_block(NamespaceId ns) const;
+  double fill() const;
   void add_heat(NamespaceId ns, std::span<const uint64_t> names, std::span<const uint64_t> held,
                 bool counts, proto::PromptFacts* facts);
   void add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts);
@@ -53,6 +61,7 @@ class PromptAdvisor {
   PromptIndex index_;
   PromptHeat heat_;
   PressureMeter pressure_;
+  ClaimRule claim_rule_;
   uint64_t evicted_bytes_ = 0;  // that the meter knows of
   // The price of one victim serves many lookups.
   NamespaceId priced_ns_{};

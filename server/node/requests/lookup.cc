@@ -7,6 +7,7 @@
 #include "base/prefix_rule.h"
 #include "proto/outcome.h"
 #include "server/node/cluster/link_reports.h"
+#include "server/node/cluster/node_purges.h"
 #include "server/node/cluster/prompt_advisor.h"
 #include "server/node/learning/prompt_observer.h"
 
@@ -92,6 +93,12 @@ void pin_present(NodeContext* context, NamespaceId ns, std::span<const ChunkKey>
   }
 }
 
+/// A node that may have missed a purge would refuse the second save.
+void offer_claim(NodeContext* context, NamespaceId ns, proto::LookupReply* reply) {
+  const std::optional<uint64_t> stamp = context->advisor->claim_stamp(ns);
+  if (stamp && context->purges->informed()) reply->mutable_prompt()->set_claim_stamp(*stamp);
+}
+
 Status fill(NodeContext* context, Session* session, const proto::LookupRequest& request,
             proto::LookupReply* reply) {
   TERRACE_ASSIGN_OR_RETURN(const Namespace* ns, session->opened_namespace(request.namespace_id()));
@@ -106,6 +113,11 @@ Status fill(NodeContext* context, Session* session, const proto::LookupRequest& 
     const LinkReports::Verdict link = context->reports->verdict(session->link());
     reply->mutable_prompt()->set_link(static_cast<uint32_t>(link.health));
     reply->mutable_prompt()->set_timely_bytes(link.timely_bytes);
+  }
+  if (request.request()) {
+    const uint64_t engine = session->client_number(request.client());
+    if (request.prompt()) context->advisor->note_search(ns->id, engine, keys);
+    offer_claim(context, ns->id, reply);
   }
   if (!request.uncounted()) {
     found.usable = static_cast<uint32_t>(leading(present));

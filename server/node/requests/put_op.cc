@@ -93,6 +93,7 @@ StatusOr<std::unique_ptr<PutOp>> PutOp::create(NodeContext* context, Session* se
     return prompts->queued_request_of(name, since);
   };
   op->spec_.copy = request.copy();
+  op->spec_.is_second_save = request.second_save();
   op->spec_.replace = request.replace();
   op->spec_.patience =
       request.deadline_ms() == 0

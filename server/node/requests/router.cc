@@ -72,7 +72,9 @@ Status take_prompt_used(NodeContext* context, Session* session, const Message& m
   TERRACE_RETURN_IF_ERROR(prompt_used(prompt, tokens_of, &session->account(), context->prompts));
   if (prompt.parts().empty()) return ok_status();
   const Namespace* ns = session->find_namespace(prompt.parts(0).namespace_id());
-  if (ns != nullptr) context->advisor->note_parts(ns->id, prompt);
+  if (ns == nullptr) return ok_status();
+  context->advisor->note_parts(ns->id, prompt);
+  context->advisor->note_request(ns->id, session->client_number(prompt.client()), prompt);
   return ok_status();
 }
 
@@ -82,6 +84,26 @@ Status take_hints(NodeContext* context, const Session* session, const Message& m
   TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(hints.keys(), kKeysPerRequestMax));
   const Namespace* ns = session->find_namespace(hints.namespace_id());
   if (ns != nullptr) context->advisor->add_hints(ns->id, keys, NodeId{hints.holder()});
+  return ok_status();
+}
+
+/// Keys of a namespace that this session has not opened are ignored, because the message is only a
+/// hint.
+Status take_touch(NodeContext* context, const Session* session, const Message& message) {
+  proto::TouchKeys request;
+  TERRACE_RETURN_IF_ERROR(parse(message, &request));
+  TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(request.keys(), kKeysPerRequestMax));
+  const Namespace* ns = session->find_namespace(request.namespace_id());
+  if (ns == nullptr) return ok_status();
+  context->store->touch(ns->id, keys);
+  TERRACE_ASSIGN_OR_RETURN(const auto old, view_keys(request.replaced(), kKeysPerRequestMax));
+  context->store->replaced(ns->id, old);
+  TERRACE_ASSIGN_OR_RETURN(const auto claimed, view_keys(request.claimed(), kKeysPerRequestMax));
+  context->store->claim(ns->id, claimed);
+  TERRACE_ASSIGN_OR_RETURN(const auto answered, view_keys(request.answered(), 1));
+  for (const ChunkKey& key : answered) {
+    context->prompts->answered(ns->id, key, request.output_tokens());
+  }
   return ok_status();
 }
 
@@ -370,23 +392,8 @@ Status Router::dispatch_quick(Session* session, const Message& message) {
       if (put != nullptr) put->source_ready(source);
       return ok_status();
     }
-    case MessageKind::touch_keys: {
-      proto::TouchKeys request;
-      TERRACE_RETURN_IF_ERROR(parse(message, &request));
-      TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(request.keys(), kKeysPerRequestMax));
-      // Keys of a namespace that this session has not opened are ignored, because the message is
-      // only a hint.
-      const Namespace* ns = session->find_namespace(request.namespace_id());
-      if (ns == nullptr) return ok_status();
-      context_->store->touch(ns->id, keys);
-      TERRACE_ASSIGN_OR_RETURN(const auto old, view_keys(request.replaced(), kKeysPerRequestMax));
-      context_->store->replaced(ns->id, old);
-      TERRACE_ASSIGN_OR_RETURN(const auto answered, view_keys(request.answered(), 1));
-      for (const ChunkKey& key : answered) {
-        context_->prompts->answered(ns->id, key, request.output_tokens());
-      }
-      return ok_status();
-    }
+    case MessageKind::touch_keys:
+      return take_touch(context_, session, message);
     case MessageKind::cancel_request:
       if (Operation* operation = session->find_operation(message.tag)) {
         operation->cancel(StatusCode::kCancelled);

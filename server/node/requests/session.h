@@ -142,6 +142,10 @@ class Session {
   const std::pair<std::string, std::string>& link() const { return link_; }
   const Secret& secret() const { return secret_; }
   PeerId peer() const { return peer_; }
+  /// Tells the clients apart. `stated`: PromptUsed::client, which earlier releases leave out.
+  uint64_t client_number(uint64_t stated) const {
+    return stated != 0 ? stated : static_cast<uint64_t>(peer_);
+  }
   bool connected() const { return connected_; }
   /// Whether the secret was used. It opens one connection, even if that has ended.
   bool was_connected() const { return was_connected_; }
