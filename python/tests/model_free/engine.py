@@ -115,6 +115,7 @@ class Engine:
         self.block_tokens = config.cache_config.block_size
         self.costs, self.counters = collections.Counter(), collections.Counter()
         self.workers = []
+        self._is_stopping = False
         self.caches = self._plan_caches(model, blocks)
         size, hashed = core.resolve_kv_cache_block_sizes(self.caches, config)
         self.scheduler = config.scheduler_config.get_scheduler_cls()(
@@ -191,6 +192,17 @@ class Engine:
             return result
 
         setattr(connector, hook, timed_with_wait if hook == "get_num_new_matched_tokens" else timed)
+
+    def is_running(self):
+        """As vLLM's EngineCoreProc has it, which the connector knows by this and the next name."""
+        return not self._is_stopping
+
+    def _handle_shutdown(self):
+        self._is_stopping = True
+
+    def begin_stop(self):
+        """As after a signal. vLLM steps on while the scheduler has requests."""
+        self._handle_shutdown()
 
     def __enter__(self):
         return self

@@ -84,5 +84,5 @@ class GroupCache:
         return terrace.NamedBlocks(
             shards, blocks.hashes, blocks.run_blocks, blocks.ids, save.salt.digest,
             parent=blocks.parent, retention=save.retention, place=save.place,
-            form=self.shards[0].form, exact_ends=blocks.exact_ends,
+            form=self.shards[0].form, exact_ends=blocks.exact_ends, claim_stamp=save.claim_stamp,
         )  # fmt: skip

@@ -159,6 +159,7 @@ class Save:
     place: terrace.Place | None  # all ranks store on the node that it names
     block_hashes: Sequence[bytes] = ()  # of each block, while the workers store layer inputs
     computed_step: int = 0  # that has completed the blocks
+    claim_stamp: int | None = None  # of a second save
 
 
 @dataclass

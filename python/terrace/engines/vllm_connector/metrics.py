@@ -37,6 +37,11 @@ COUNTERS = {
     "blocks_save_repeated": "Dropped KV blocks that the engine sent again.",
     "blocks_save_abandoned": "KV blocks that were dropped three times, or that vLLM evicted or "
     "reset while they waited for room in staging_mib.",
+    "prompts_claimed": "Prompts that a full node may evict first, because vLLM's cache has them.",
+    "blocks_second_save": "Claimed KV blocks that the engine sent again, because no node had them.",
+    "blocks_second_save_late": "Claimed KV blocks that vLLM evicted or reset before their second "
+    "save.",
+    "second_save_waits": "Requests that waited for the second save of their prefix.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
     "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",
     "device_fallbacks": "Fast paths of the GPU that a worker cannot take. The engine's log and "
@@ -50,7 +55,8 @@ COUNTERS = {
     "blocks_saved_as_parts": "Saved blocks that the engine encoded as a hot and a cold part.",
     "blocks_loaded_from_parts": "Loaded blocks that the engine decoded exactly from both parts.",
     "blocks_loaded_hot": "Loaded blocks that the engine decoded from their hot part alone.",
-    "cold_parts_missing": "Cold parts that were evicted before their load.",
+    "cold_parts_missing": "Cold parts that were evicted before their load, or that a `hot` load "
+    "left on a disk.",
     "cold_parts_foreign": "Cold parts that were truncated or did not match their hot part.",
     "tokens_computed_beside_loads": "Tokens that the engine computed while the rest of their "
     "prompt was loaded.",

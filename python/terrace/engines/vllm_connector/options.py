@@ -35,6 +35,7 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "host_node": (lambda value: isinstance(value, str), "a node's id or HOST:PORT"),
     "layerwise": adapters.FLAG,
     "always_load": adapters.FLAG,
+    "claims": adapters.FLAG,
     "side_pass": adapters.FLAG,
     "allow_untested_release": adapters.FLAG,
     "layer_inputs": (lambda value: type(value) is bool or value == "auto", 'true, false or "auto"'),
@@ -97,6 +98,8 @@ class Options:
     head_groups: int = 8
     access: str = "both"  # or only "store", or only "load"
     allow_untested_release: bool = False  # True: it gets all features whose names it has
+    # False: a full node keeps its copies of the prompts that vLLM's own cache has.
+    claims: bool = True
 
     @property
     def approximate(self) -> bool:
@@ -132,7 +135,10 @@ class Options:
         features = Features()
         for off, why, names in (
             (self.access == "store", "access is store", needs.OF_LOADS),
-            (self.access == "load", "access is load", (needs.SAVES,)),
+            (self.access == "load", "access is load", (needs.SAVES, needs.CLAIMS)),
+            (not self.claims, "claims is false", (needs.CLAIMS,)),
+            (self.kv_form != "plain", f"kv_form is {self.kv_form}", (needs.CLAIMS,)),
+            (bool(self.side_pass), "side_pass is true", (needs.CLAIMS,)),
             (self.head_groups == 1, "head_groups is 1", (needs.SIZES,)),
             (self.side_pass is False, "side_pass is false", needs.OF_SIDE_PASS),
             (not self.side_pass, "side_pass is not set", (needs.BESIDE, needs.INPUTS)),

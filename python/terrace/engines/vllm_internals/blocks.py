@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bisect
+import itertools
 import operator
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
@@ -77,6 +78,15 @@ class BlockPool:
         """`blocks`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks(blocks[::-1])
 
+    def next_victims(self, count: int) -> Iterable[int]:
+        """The ids of the free blocks that vLLM allocates next, in that order."""
+        free = self._pool.free_block_queue.iter_blocks_after(None)
+        return map(_id_of, itertools.islice(free, count))
+
+    def evict_first(self, blocks: Sequence[Block]) -> None:
+        """Those that are free go before vLLM's other cached blocks, the last one first."""
+        self._pool.deprioritize_blocks(blocks[::-1])
+
     def hold_tables(self, tables: Iterable[Table]) -> list[Table]:
         """Returns the arguments for free()."""
         held = _without_placeholders(tables)
@@ -107,6 +117,10 @@ class BlockPool:
         finally:
             for blocks in held:
                 self.hold(blocks)
+
+    @staticmethod
+    def is_free(block: Block) -> bool:
+        return bool(block.ref_cnt == 0)
 
     @staticmethod
     def has_one_user(block: Block) -> bool:

@@ -26,6 +26,7 @@ ADAPTERS = "KV of LoRA adapters"
 MEDIA = "KV of images, audio and video"
 RUNS = "runs of blocks"
 SAVES = "saves"
+CLAIMS = "claims of cached prompts"
 SIZES = "sharing between tensor-parallel sizes"
 ORDER = "the order of admission during loads"
 RESETS = "resets while saves hold blocks"
@@ -35,7 +36,7 @@ ISOLATION = "saves beside a prefill engine of another identity"
 _SIDE_PASS = "side passes"  # stands for the next three
 OF_SIDE_PASS = (BESIDE, INPUTS, DOCUMENTS)
 OF_CONNECTOR = (LOADS, JUMPS, *OF_SIDE_PASS, BY_LAYER, CODED, EVENTS, ADAPTERS, RUNS, SIZES)
-OF_LOADS = (LOADS, JUMPS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS)
+OF_LOADS = (LOADS, JUMPS, BY_LAYER, BESIDE, DOCUMENTS, EVENTS, CLAIMS)
 # These replace methods of vLLM, write to its objects, or rely on how it takes a step back.
 _OF_TESTED_RELEASES = (
     JUMPS,
@@ -47,6 +48,7 @@ _OF_TESTED_RELEASES = (
     GIVEN_WEIGHTS,
     CHECKPOINTS,
     ISOLATION,
+    CLAIMS,
 )
 _TESTED_VERSIONS = ("0.30.0", "0.31.0", "0.32.0", "0.33.0", "0.34.0", "0.35.0", "0.36.0")
 
@@ -165,6 +167,7 @@ _NEEDS = {
     + behind(_UTILS, "generate_block_hash_extra_keys maybe_convert_block_hash")
     + behind(_LORA, "adapter_id name")
     + "config.kv_events_config",
+    CLAIMS: behind("manager.block_pool.", "deprioritize_blocks free_block_queue.iter_blocks_after"),
     MEDIA: _MEDIA,
     ADAPTERS: behind(_LORA, "lora_int_id lora_path")
     + behind("adapters.", "list_adapters _load_adapter"),
@@ -197,7 +200,7 @@ def restrict_untested_release(features: Features, log: logging.Logger, *, allowe
 def probe(features: Features, **roots: Any) -> None:
     """For the connector. `roots`: the objects that this process has."""
     if release() < (0, 36):  # earlier ones have some of the names, with other meanings
-        features.turn_off("it needs vLLM 0.36 or later", JUMPS)
+        features.turn_off("it needs vLLM 0.36 or later", JUMPS, CLAIMS)
     features.probe("vLLM", _NEEDS, **roots)
     features.turn_off(features.off.get(LOADS, ""), *OF_LOADS, chosen=LOADS in features.chosen)
     features.turn_off(features.off.pop(_SIDE_PASS, ""), *OF_SIDE_PASS)

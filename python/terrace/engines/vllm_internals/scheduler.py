@@ -263,6 +263,8 @@ class Scheduler:
 
         self._config, groups = config, caches.kv_cache_groups
         self._scheduler: Any = scheduler
+        # None in the process of the caller, which has no loop that could step before it stops.
+        self._core: Any = find_in_callers("self", "_handle_shutdown", "is_running")
         self.queue = WaitingQueue(scheduler, manager, keeps_order=needs.ORDER in features)
         self.prefills = RunningPrefills(scheduler, manager)
         self.blocks = BlockPool(manager)
@@ -307,6 +309,7 @@ class Scheduler:
                 "the model has sliding windows, state layers or several KV cache groups",
                 *(needs.BY_LAYER, *needs.OF_SIDE_PASS),
             )
+        features.turn_off(self._claim_refusal(), needs.CLAIMS, chosen=True)
         if needs.BY_LAYER in features:
             features.turn_off(_layer_refusal(config, scheduler), needs.BY_LAYER)
 
@@ -374,6 +377,10 @@ class Scheduler:
     def is_paused(self) -> bool:
         return bool(self._scheduler.pause_state.name != "UNPAUSED")
 
+    def is_stopping(self) -> bool:
+        """It has got a signal to stop, and steps on while a request or the connector has work."""
+        return self._core is not None and not self._core.is_running()
+
     def is_frozen(self) -> bool:
         """It is paused, and its running requests do not go on either."""
         return bool(self._scheduler.pause_state.name == "PAUSED_ALL")
@@ -389,6 +396,19 @@ class Scheduler:
             lookahead_tokens(self._config),
             tails and attention == {(True, alignment)},
         )
+
+    def _claim_refusal(self) -> str:
+        """A second save brings back only the blocks of full attention."""
+        if not self.caches_prefixes:
+            return "vLLM caches no prefixes"
+        if self.beside_others:
+            return "another connector may need the stored KV"
+        whole = [rule for rule in self.rules if not rule.trailing]
+        if not (whole and all(rule.full for rule in whole)):
+            return "vLLM does not keep whole prompts of this model"
+        if len(whole) < len(self.rules) and self.resume.interval:
+            return "the stored runs have periodic checkpoints"
+        return ""
 
     def _check_rules(self) -> None:
         if not self.rules:

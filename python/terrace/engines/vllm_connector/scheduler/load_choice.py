@@ -47,17 +47,19 @@ class LoadChoice:
         fills_gaps = question.may_overlap and len(answer.missing) == 1
         end = stretches[-1].stop // size if stretches else 0
         missing = missing if fills_gaps else bytes(stored) + missing[stored:end]
+        asked = range(min(question.claimed_tokens // size, stored), len(missing))
+        missing = missing[asked.start :]
         if not (blocks := missing.count(0)):
             return Choice()
-        found = found.first(len(missing)).without(missing)
-        keys = _keys_of_holders(search, answer.runs, len(missing))
+        found = found.part(asked.start, asked.stop).without(missing)
+        keys = _keys_of_holders(search, answer.runs, asked)
         others, checkpoint = _other_bytes(search.groups, blocks)
         deadline = self._options.load_seconds(int(blocks * lead.shard_bytes * (1 + others)))
         estimate = lead.namespace.estimate(
             keys, [found], prompt_tokens=tokens, deadline=deadline, other_bytes=others
         )
         # The blocks in memory and those on a disk each have a mean time.
-        not_fast = either(missing, answer.on_disk[: len(missing)])
+        not_fast = either(missing, answer.on_disk[asked.start : asked.stop])
         fast, total = not_fast.count(0), estimate.load_seconds
         seconds = total if fast else 0
         if 0 < fast < blocks:
@@ -79,10 +81,11 @@ class LoadChoice:
             is_fast = self.by_layer and total < estimate.compute_seconds / 4
             if (planned.compute_seconds and not is_fast) or 1 in missing[: planned.load]:
                 choice = replace(choice, overlap=OverlapPlan(planned, found, inputs_found))
-        if not estimate.compute_seconds or estimate.load >= stored:
+        if not estimate.compute_seconds or asked.start + estimate.load >= stored:
             self._trial_seconds = _TRIAL_SECONDS
             return choice
-        return replace(choice, worth_tokens=max(estimate.load, self._trial()) * size)
+        worth_blocks = asked.start + max(estimate.load, self._trial())
+        return replace(choice, worth_tokens=worth_blocks * size)
 
     def _trial(self) -> int:
         """The blocks to load although it seems slow: a few now and then, less and less often. So
@@ -105,20 +108,21 @@ def _in_dram(found: terrace.Result) -> terrace.Result:
     return result
 
 
-def _keys_of_holders(search: PrefixSearch, runs: bytes, blocks: int) -> bytes:
-    """For each of the first blocks, the key of its object. The client knows their nodes by them."""
+def _keys_of_holders(search: PrefixSearch, runs: bytes, blocks: range) -> bytes:
+    """For each of the blocks, the key of its object. The client knows their nodes by them."""
     lead = search.groups[0]
     hashes, size = search.hashes_of(lead.rule), lead.run_blocks
     names: list[bytes] = []
     counts: list[int] = []
-    for run, first in enumerate(range(0, blocks, size)):
+    first_run, skipped = divmod(blocks.start, size)
+    for run, first in enumerate(range(first_run * size, blocks.stop, size), first_run):
         is_stored = size > 1 and runs[run : run + 1] == b"\1"
         own = hashes[first + size - 1 : first + size] if is_stored else hashes[first : first + size]
         names += own
         counts += [size] if is_stored else [1] * len(own)
     keys = lead.keys(names, search.probe.salt, lead.shards[0])
     repeated = (keys[i * KEY_BYTES : (i + 1) * KEY_BYTES] * n for i, n in enumerate(counts))
-    return b"".join(repeated)[: blocks * KEY_BYTES]
+    return b"".join(repeated)[skipped * KEY_BYTES :][: len(blocks) * KEY_BYTES]
 
 
 def _other_bytes(groups: Sequence[GroupNamespace], blocks: int) -> tuple[float, float]:

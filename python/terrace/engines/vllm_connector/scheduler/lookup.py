@@ -44,6 +44,7 @@ class Question:
     may_overlap: bool = False  # extra passes can compute beside its load
     compares: bool = True  # False: load all, also if computing seems faster
     partial_index: int | None = None  # this hash is that of a partial block of a prefill engine
+    claimed_tokens: int = 0  # the first ones, which count as found for full attention
     asked: float = field(default_factory=time.monotonic)
 
 
@@ -89,6 +90,7 @@ class Answer:
     hit_tokens: int = 0  # hit(tokens_max), so that the scheduler does not search
     attended_tokens: int = 0  # the same for attended()
     exact_hashes: int = 0  # of an engine in `hot`: so many first hashes are stored as exact
+    claim_stamp: int | None = None  # as in terrace.Result
     choice: Choice = Choice()
     legacy: Answer | None = None  # the same under the legacy identity, if that has more
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import terrace
+from terrace._library import KEYS_PER_REQUEST_MAX
 from terrace.engines.features import Refusal
 from terrace.engines.host_watch import is_on_this_host
 from terrace.engines.prompts import has_several_nodes
@@ -121,6 +122,40 @@ class LookupService:
                 key = lead.keys([hashes.at(stored - stored % size)], salt, lead.shards[0])
                 holder.report_output(key, tokens)
 
+    def claim(self, hashes: BlockHashes, tokens: int, salt: KeySalt) -> None:
+        """vLLM's cache holds the first so many tokens, which are whole runs."""
+        self._send_hint(terrace.Namespace.claim, self.groups[0], hashes, range(tokens), salt)
+
+    def end_claim(self, hashes: BlockHashes, tokens: range, checkpoint: int, salt: KeySalt) -> None:
+        """The nodes take these runs for just used, and the checkpoint after so many tokens too.
+        Otherwise that would leave long before them."""
+        self._send_hint(terrace.Namespace.touch, self.groups[0], hashes, tokens, salt)
+        for group in (each for each in self.groups if each.rule.trailing):
+            begin = max(0, checkpoint - group.rule.trailing * group.rule.block_tokens)
+            self._send_hint(terrace.Namespace.touch, group, hashes, range(begin, checkpoint), salt)
+
+    def _send_hint(
+        self,
+        hint: Callable[[terrace.Namespace, bytes], None],
+        group: GroupNamespace,
+        hashes: BlockHashes,
+        tokens: range,
+        salt: KeySalt,
+    ) -> None:
+        """The nodes apply a hint for one shard to all."""
+        names = hashes.between(
+            tokens.start, tokens.stop, group.rule.block_tokens * group.run_blocks
+        )
+
+        def send() -> None:
+            for first in range(0, len(names), KEYS_PER_REQUEST_MAX):
+                some = names[first : first + KEYS_PER_REQUEST_MAX]
+                hint(
+                    group.namespace.runs or group.namespace, group.keys(some, salt, group.shards[0])
+                )
+
+        self._tasks.add(send)
+
     def _search_again(self, question: Question, answer: Answer) -> PrefixSearch | None:
         if not self.groups or answer.place is None or (salt := question.salt()) is None:
             return None
@@ -205,6 +240,8 @@ class LookupService:
             sample = Sample(lead, both, is_prefix=False, has_all_shards=False)
             if 0 not in (yield from legacy_probe.ask([sample]))[0].codes:
                 return answer
+        legacy_probe.claimed_tokens = 0
+        question = replace(question, claimed_tokens=0)
         question = replace(question, counted=False, may_jump=False, may_overlap=False)
         legacy = yield from self._find(question, legacy_probe, self._legacy_groups, tell_bound)
         return replace(answer, legacy=legacy) if legacy.hit_tokens > answer.hit_tokens else answer

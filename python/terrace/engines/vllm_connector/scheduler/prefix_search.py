@@ -71,6 +71,7 @@ class PrefixSearch:
             self.lead.tier_masks if self.lead else b"", self.probe.place,
             failed=self.probe.failure is not None, tail=self._tail,
             hit_tokens=max(restorable_tokens(missing, limit), self._tail), attended_tokens=attended,
+            claim_stamp=self.probe.claim_stamp,
         )  # fmt: skip
 
     def find(
@@ -116,9 +117,15 @@ class PrefixSearch:
             (found,) = yield from self.probe.ask(
                 [Sample(lead, hashes[:blocks], has_all_shards=False)]
             )
-            if 1 in (missing := missing_of(found)):
+            if 1 in (missing := self._missing_of(lead.rule, found)):
                 break
         return restorable_tokens({lead.rule: missing}, limit)
+
+    def _missing_of(self, rule: GroupRule, found: terrace.Result) -> bytes:
+        """A lookup for full attention begins at the first block. vLLM has the claimed ones."""
+        missing = missing_of(found)
+        claimed = min(len(missing), self.probe.claimed_tokens // rule.block_tokens * rule.full)
+        return bytes(claimed) + missing[claimed:]
 
     def find_stretches(self, limit: int, lease: float) -> Asks[list[range]]:
         """After find_checkpoint(): the longest stretches of stored tokens, also behind gaps."""
@@ -236,6 +243,7 @@ class PrefixSearch:
             self._missing[group.rule][blocks.start : blocks.stop] = bytes(len(blocks))
         for (group, blocks), found in zip(wanted, results, strict=True):
             missing, part = self._missing[group.rule], slice(blocks.start, blocks.stop)
-            missing[part] = either(missing[part], missing_of(found).ljust(len(blocks), b"\1"))
+            lacking = self._missing_of(group.rule, found).ljust(len(blocks), b"\1")
+            missing[part] = either(missing[part], lacking)
             if group is self.groups[0] and len(found.codes) == len(missing):
                 self.lead = found

@@ -62,6 +62,8 @@ class PromptProbe:
         self._client, self._options, self._question = client, options, question
         self.salt = salt
         self.place: terrace.Place | None = None
+        self.claimed_tokens = question.claimed_tokens
+        self.claim_stamp: int | None = None
         self.leases: list[int] = []
         self.failure: terrace.Result | None = None  # the first result with an error
 
@@ -83,6 +85,8 @@ class PromptProbe:
             self.leases += [result.lease] if result.lease else []
             if result.status not in (terrace.Status.OK, terrace.Status.NOT_FOUND):
                 self.failure = self.failure or result
+            if counted and not results:
+                self.claim_stamp = result.claim_stamp
             if not results and samples[0].is_prefix and samples[0].first == 0:
                 self.place = result.place or self.place
             self.place, end = self.place or result.place, 0
@@ -96,7 +100,8 @@ class PromptProbe:
         shards = group.all_shards if sample.has_all_shards else group.first_shard
         names = terrace.Names.of(sample.hashes[: _library.PROMPT_KEYS_MAX // len(shards.shards)])
         trailing = group.rule.trailing if sample.is_prefix else 1
-        return terrace.NamedPart(shards, names, self.salt.digest, trailing, sample.first)
+        claimed = 0 if trailing else self.claimed_tokens // group.rule.block_tokens
+        return terrace.NamedPart(shards, names, self.salt.digest, trailing, sample.first, claimed)
 
 
 def _within_limits(parts: Sequence[terrace.NamedPart]) -> list[list[terrace.NamedPart]]:

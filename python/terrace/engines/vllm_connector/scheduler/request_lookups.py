@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import time
+from collections.abc import Callable
 
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
@@ -27,7 +28,10 @@ class RequestLookups:
         identity: EngineIdentity,
         statistics: Statistics,
         find_deadline: float,
+        claimed_tokens: Callable[[RequestState], int] = lambda _: 0,
     ) -> None:
+        """`claimed_tokens`: as ClaimTable.tokens_of()."""
+        self._claimed_tokens = claimed_tokens
         self.service, self._identity, self._statistics = service, identity, statistics
         self._patience = find_deadline + _PATIENCE_SECONDS
         self.jumps = self.overlaps = False  # vLLM, or extra passes, can compute beside a load
@@ -45,7 +49,7 @@ class RequestLookups:
         if own.renewal is not None and own.renewal.answer is not None:
             self._replace(state, own.renewal)
         lookup = own.current
-        if lookup is None or not self._holds(lookup, tokens_max):
+        if lookup is None or not self._holds(lookup, tokens_max, own.claimed_max):
             self.release(state)
             return self._replace(state, self._ask(state, tokens_max, loads=True))
         is_old = time.monotonic() - lookup.question.asked > FRESH_SECONDS
@@ -58,9 +62,10 @@ class RequestLookups:
         state.lookups.renewal = self._ask(state, current.question.tokens_max, loads=True)
         return state.lookups.renewal
 
-    def _holds(self, lookup: Lookup, tokens_max: int) -> bool:
+    def _holds(self, lookup: Lookup, tokens_max: int, claimed_max: int) -> bool:
         question = lookup.question
         is_same = question.weights_digest == self._identity.weights_digest
+        is_same &= question.claimed_tokens <= claimed_max
         return is_same and question.tokens_max == tokens_max and not lookup.is_released
 
     def _replace(self, state: RequestState, lookup: Lookup) -> Lookup:
@@ -86,6 +91,7 @@ class RequestLookups:
             may_overlap=loads and self.overlaps and request.is_text,
             compares=prefill is None,  # a prefill would stall the other requests of decode
             partial_index=partial.index if partial and not partial.whole else None,
+            claimed_tokens=min(self._claimed_tokens(state), own.claimed_max),
         )  # fmt: skip
         lookup = self.service.ask(question)
         if own.first is None:

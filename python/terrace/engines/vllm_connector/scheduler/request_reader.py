@@ -42,6 +42,7 @@ class RequestReader:
             options, documents=documents, foreign=self._handover.foreign(request),
             remote_prefill=self._handover.remote_prefill(request, by_layer=by_layer),
         )  # fmt: skip
+        state.saves.is_handed_over = gives
         saved = options.max_offload_tokens
         if gives and (saved is None or saved >= request.num_prompt_tokens - 1):
             state.saves.partial = self._handover.partial_block(request)

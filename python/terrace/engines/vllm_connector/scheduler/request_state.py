@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import sys
 from dataclasses import dataclass, field
 
 import terrace
@@ -79,6 +80,7 @@ class LookupState:
     first: Lookup | None = None  # the one that tells the nodes of the request
     place: terrace.Place | None = None  # by the last answer that had one
     failure_counted: Lookup | None = None
+    claimed_max: int = sys.maxsize  # for Question.claimed_tokens. ClaimPlanner writes it
 
 
 @dataclass
@@ -94,6 +96,7 @@ class LoadState:
     followed: tuple[int, str] | None = None
     may_jump: bool = True  # False: vLLM has preempted it during a jump
     resumes: bool = False  # after a jump: vLLM's own cache has its hit
+    second_save_deadline: float | None = None  # of its wait for one. ClaimPlanner writes it
 
 
 @dataclass
@@ -111,6 +114,10 @@ class SaveState:
     partial: PartialBlock | None = None  # in prefill: the one that it hands over
     partial_end: int = 0  # once that block is planned
     is_suspect: bool = False  # vLLM has gone on with it after a bad step
+    is_handed_over: bool = False  # another engine decodes it
+    # Only of a second save:
+    claim_stamp: int | None = None
+    is_next_victim: bool = False  # vLLM was about to evict the blocks
 
     def rewind(self, tokens: int) -> None:
         """The saves from this token on are planned again."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.metrics import Statistics
-from terrace.engines.vllm_connector.scheduler.acceptance import Acceptance
+from terrace.engines.vllm_connector.scheduler.acceptance import Acceptance, AwaitedStep
 from terrace.engines.vllm_connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm_connector.scheduler.request_state import RequestState
 from terrace.engines.vllm_connector.scheduler.save_queue import SaveQueue
@@ -109,8 +109,11 @@ class SavePlanner:
         if saves:
             state.saves.has_saves = True
             self._lookups.ask_for_saves(state)
-            awaited = self._acceptance.await_step(state, self.step, tokens)
-            self.queue.add(saves, state, salt, awaited, due_step)
+            self.queue.add(saves, state, salt, self.await_step(state, tokens), due_step)
+
+    def await_step(self, state: RequestState, tokens: range) -> AwaitedStep:
+        """The step that is being planned, with these tokens of the request."""
+        return self._acceptance.await_step(state, self.step, tokens)
 
     def take_verdicts(self) -> None:
         """After vLLM has taken an output, and before plan() for the next step."""

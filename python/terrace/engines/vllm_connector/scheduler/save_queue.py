@@ -4,8 +4,9 @@ A save holds its blocks from vLLM's allocator until every worker's device has re
 vLLM could give a freed block to another request, and zero or overwrite it during the gather. The
 store would then hold wrong KV with valid checksums.
 
-Saves that can wait hold nothing: those of blocks that vLLM had before the request, and dropped
-ones. They form the backlog, and are sent only if vLLM's own cache still has their blocks then.
+Saves that can wait hold nothing: those of blocks that vLLM had before the request, dropped ones,
+and second saves. They form the backlog, and are sent only if vLLM's own cache still has their
+blocks then.
 
 A held block makes a reset of vLLM's cache fail, unless the connector wraps that call. Where it does
 not, all cached blocks go through the backlog, and the workers read them before their step ends.
@@ -51,6 +52,10 @@ class _Entry:
     attempts: int = 0
     is_checked: bool = False  # against the answer of the request's lookup
 
+    @property
+    def is_second(self) -> bool:
+        return self.state.saves.claim_stamp is not None
+
     def keys(self) -> list[_Key]:
         digest, group, blocks = self.salt.digest, self.save.rule.group, self.save.run_blocks
         return [(digest, group, blocks, hash_) for hash_ in self.save.hashes]
@@ -91,6 +96,7 @@ class SaveQueue:
         self.ring_shares: Mapping[int, float] = {}  # of a block, by group
         self.names_each_block = False  # for layer inputs
         self.waits_for_answer = False  # in the last step
+        self.spare_blocks = 0  # free ones that second saves may still take in this step
         self._held: list[_Entry] = []
         self._backlog: deque[_Entry] = deque()
         self._due_step = 0
@@ -149,6 +155,23 @@ class SaveQueue:
         while len(self._backlog) > _BACKLOG_MAX:
             self._abandon(self._backlog.popleft())
 
+    def add_cached(
+        self,
+        save: NewSave,
+        marks: list[object],
+        state: RequestState,
+        salt: KeySalt,
+        awaited: AwaitedStep,
+    ) -> None:
+        """For a second save. `marks`: of its blocks, when vLLM accepted `awaited`."""
+        self._backlog.append(_Entry(save, state, salt, awaited, marks))
+        self.hurry()
+
+    def states(self) -> set[RequestState]:
+        """Those with saves that have not ended."""
+        sent = (batch.entries for batch in self._in_flight.values())
+        return {entry.state for entry in itertools.chain(self._held, self._backlog, *sent)}
+
     @staticmethod
     def lazy_step(step: int) -> int:
         """For add(): the step for saves that nothing waits for."""
@@ -201,10 +224,21 @@ class SaveQueue:
             elif used and used + self._share_of(entry) > _BACKLOG_SHARE:
                 self._backlog.appendleft(parts[0])
                 return
-            elif are_unchanged(entry.save.blocks, entry.marks or ()):
-                self._add_to(batch, parts[0])
-            else:
+            elif not are_unchanged(entry.save.blocks, entry.marks or ()):
                 self._abandon(parts[0])
+            elif entry.is_second and not self._take_spare_blocks(entry):
+                self._backlog.appendleft(parts[0])
+                return
+            else:
+                self._add_to(batch, parts[0])
+
+    def _take_spare_blocks(self, entry: _Entry) -> bool:
+        """False: vLLM may need the free blocks that the save would hold."""
+        free = sum(map(self._pool.is_free, entry.save.blocks))
+        if free > self.spare_blocks:
+            return False
+        self.spare_blocks -= free
+        return True
 
     def _missing_parts(self, entry: _Entry) -> list[_Entry] | None:
         """Those that the nodes lack and that no other save brings, each small enough for one save.
@@ -244,6 +278,8 @@ class SaveQueue:
         self._batch_of.update(dict.fromkeys(keys, batch))
         if entry.attempts:
             self._statistics.add("blocks_save_repeated", len(entry.save.blocks))
+        elif entry.is_second:
+            self._statistics.add("blocks_second_save", len(entry.save.blocks))
 
     def _message(self, entry: _Entry) -> Save:
         save, state, size = entry.save, entry.state, entry.save.rule.block_tokens
@@ -262,7 +298,8 @@ class SaveQueue:
             each = state.hashes.between(places.start * size, places.stop * size, size, saves=True)
         answer, _ = self._answer_of(state) or (Answer(), None)
         place = answer.place or state.lookups.place
-        return Save(entry.salt, blocks, save.retention, place, each, entry.awaited.number)
+        stamp = state.saves.claim_stamp
+        return Save(entry.salt, blocks, save.retention, place, each, entry.awaited.number, stamp)
 
     def gathered(self, step: int) -> None:
         """All devices have read the saves up to this step."""
@@ -276,6 +313,8 @@ class SaveQueue:
             for entry in reversed(batch.entries):  # vLLM reuses the end of a prefix first
                 entry.marks = marks_of(entry.save.blocks)
                 self._pool.free(entry.save.blocks)
+                if entry.state.saves.is_next_victim:
+                    self._pool.evict_first(entry.save.blocks)
 
     def take_result(self, result: SaveResult, workers: int) -> None:
         """Of one of so many workers."""
@@ -310,8 +349,12 @@ class SaveQueue:
                 del self._batch_of[key]
 
     def _abandon(self, entry: _Entry) -> None:
-        """Unchecked blocks are nearly always stored already."""
-        self._statistics.add("blocks_save_abandoned", len(entry.save.blocks) * entry.is_checked)
+        """Unchecked blocks are nearly always stored already, unless they were claimed."""
+        blocks = len(entry.save.blocks)
+        if entry.is_second:
+            self._statistics.add("blocks_second_save_late", blocks)
+        else:
+            self._statistics.add("blocks_save_abandoned", blocks * entry.is_checked)
 
     def drop_rejected(self) -> None:
         """Drops the saves of steps that vLLM has not accepted."""
@@ -324,6 +367,10 @@ class SaveQueue:
             entry.is_checked = True  # so that they count as abandoned
         if own:
             self._drop(own.__contains__)
+
+    def drop_backlog(self, state: RequestState) -> None:
+        """Drops the saves of this state that hold no blocks."""
+        self._drop(lambda entry: entry.state is state and entry.marks is not None)
 
     def drop_unsent(self) -> None:
         """Drops the saves that wait, and repeats none that was sent."""

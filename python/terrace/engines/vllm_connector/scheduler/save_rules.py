@@ -116,19 +116,31 @@ class SaveRules:
             saves += self._of_window(state, rule, tables[rule.group], end)
         return saves
 
+    def common_run_tokens(self) -> int:
+        """The objects of all groups with full attention end at its multiples."""
+        return math.lcm(*(rule.block_tokens * self.runs.blocks_of(rule) for rule in self._whole))
+
+    def of_runs(self, state: RequestState, tables: Sequence[Table], end: int) -> list[NewSave]:
+        """All blocks of those groups up to `end`, which is such a multiple."""
+        return [self._runs(state, rule, tables[rule.group], range(end)) for rule in self._whole]
+
+    def _runs(self, state: RequestState, rule: GroupRule, table: Table, tokens: range) -> NewSave:
+        run_blocks, size = self.runs.blocks_of(rule), rule.block_tokens
+        return NewSave(
+            rule, tokens.start // size, list(table[tokens.start // size : tokens.stop // size]),
+            state.hashes.between(tokens.start, tokens.stop, run_blocks * size, saves=True),
+            state.options.retention, run_blocks,
+            state.hashes.at(tokens.start) if tokens.start else None,
+        )  # fmt: skip
+
     def _in_runs(
         self, state: RequestState, rule: GroupRule, table: Table, end: int
     ) -> list[NewSave]:
-        begin, size, hashes = state.saves.planned_runs, self.runs.tokens, state.hashes
+        begin, size = state.saves.planned_runs, self.runs.tokens
         first, last = begin - begin % size, end - end % size
         if last <= first:
             return _singles(state, rule, table, begin, end)
-        runs = NewSave(
-            rule, first // rule.block_tokens,
-            list(table[first // rule.block_tokens : last // rule.block_tokens]),
-            hashes.between(first, last, size, saves=True), state.options.retention,
-            size // rule.block_tokens, hashes.at(first) if first else None,
-        )  # fmt: skip
+        runs = self._runs(state, rule, table, range(first, last))
         saves = [runs, *_singles(state, rule, table, last, end)]
         # A prompt that branches inside a run does not find that run.
         branch = state.request.branch if self._windows or self._states else 0

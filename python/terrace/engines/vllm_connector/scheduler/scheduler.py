@@ -29,6 +29,8 @@ from terrace.engines.vllm_connector.metadata import (
 )
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.options import Options
+from terrace.engines.vllm_connector.scheduler.claim_planner import ClaimPlanner
+from terrace.engines.vllm_connector.scheduler.claim_table import ClaimTable
 from terrace.engines.vllm_connector.scheduler.engine_identity import EngineIdentity
 from terrace.engines.vllm_connector.scheduler.handover import Handover
 from terrace.engines.vllm_connector.scheduler.jumps import Jumps
@@ -85,8 +87,13 @@ class SchedulerSide:
         self._service = LookupService(
             self._client, self._tasks, options, engine.hash_tokens, resume
         )
+        claims = ClaimTable()
         self._lookups = RequestLookups(
-            self._service, self._identity, statistics, options.common.find_deadline
+            self._service,
+            self._identity,
+            statistics,
+            options.common.find_deadline,
+            claims.tokens_of,
         )
         offers = Offers(
             self._identity, statistics, tails=resume.tails, marks_branches=engine.adds_checkpoints
@@ -96,6 +103,7 @@ class SchedulerSide:
             engine, options, features, self._lookups, offers, self._jumps, statistics
         )
         self._saves = SavePlanner(engine, resume, self._lookups, statistics)
+        self._claims = ClaimPlanner(engine, claims, self._lookups, self._saves, statistics)
         self._unverified = UnverifiedBlocks(
             engine.blocks, self._rules[0].block_tokens, engine.hash_tokens
         )
@@ -140,6 +148,8 @@ class SchedulerSide:
     def close(self) -> None:
         if self._saves.queue.has_unsent_saves:
             log.warning("Terrace: the engine stops before the step that would save its newest KV")
+        if tokens := self._claims.clear():
+            log.warning("Terrace: the engine stops before it has saved %d claimed tokens", tokens)
         if self.events is not None:
             self.events.close()
         self._watcher.close()
@@ -178,6 +188,8 @@ class SchedulerSide:
     def needs_steps(self) -> bool:
         """The first step brings the workers' features, which the log should have at the start."""
         if self._metadata.step == 1 or self._workers_busy or self._jumps.loads:
+            return True
+        if self._claims.needs_steps():
             return True
         publishes = self.events is not None and self.events.has_events()
         return publishes or self._saves.queue.needs_steps(self._engine.is_paused)
@@ -283,6 +295,8 @@ class SchedulerSide:
         needs_weights |= state.awaits_foreign_transfer
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
+        if self._claims.waits_for_second_save(state, local, may_load=loads and not has_documents):
+            return Wait.ASIDE
         if not loads:
             knows = self._identity.current
             return self._planner.offer_nothing(state, local) if knows else Offer.nothing(local)
@@ -309,6 +323,7 @@ class SchedulerSide:
             return
         if state.documents is not None:
             self._watcher.remove(state.documents)
+        self._claims.note_allocation(state)
         prefill, state.remote_prefill = state.remote_prefill, None
         self._last_work_step = self._metadata.step
         if not tokens:
@@ -373,6 +388,8 @@ class SchedulerSide:
             saves.stop(state, is_preempted=True)
         saves.take_verdicts()
         self._jumps.send(metadata, step)
+        if not (self._identity.current and needs.SAVES in self.features):
+            self._claims.clear()
         if CACHE not in self.features:
             return metadata
         # A full batch leaves extra passes a quarter, so that they make progress.
@@ -393,6 +410,7 @@ class SchedulerSide:
             if self.events is not None:
                 self.events.begin_step()
             self._visit_due_requests(step, metadata)
+            self._claims.end_step(step, self._states)
             self._watcher.watch()
             if self._engine.queue.length() and self._may_look_ahead(has_documents=False):
                 self._planner.look_ahead(self._states, prefetches=True)
@@ -424,6 +442,8 @@ class SchedulerSide:
                 tokens = range(before, before + scheduled)
                 offered = step.states.get(request_id, ())
                 metadata.prepares_saves |= self._saves.plan(state, salt, tokens, offered)
+                if state.request.num_prompt_tokens - 1 in tokens and needs.CLAIMS in self.features:
+                    self._claims.plan(state, salt, tokens)
 
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
@@ -569,6 +589,7 @@ class SchedulerSide:
                     self._saves.plan_end(state, salt)
                     self._ends.replace_checkpoints(state)
         self._saves.stop(state, is_preempted=False)
+        self._claims.note_end()
         self._planner.remove(state)
         with self._guard:
             response = self.documents.response(state.documents) if state.documents else {}
