@@ -9,6 +9,7 @@ docs/design/fleet-benchmark.md has the method and its limits.
     $python python/benchmarks/fleet_serving.py agentic_v6_512_dense.kvt.zst
     $python python/benchmarks/fleet_serving.py TRACE --events restart new-replica
     $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg
+    $python python/benchmarks/fleet_serving.py TRACE --drives 0 --users 12 20 --latency-bound 20
     $python python/benchmarks/fleet_serving.py half-misses --users 4 16"""
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from typing import TextIO
 
 import bench_report
 from fleet_parts import caches
+from fleet_parts.capacity import users_at
 from fleet_parts.case import COLD_REPLICAS, EVENTS, GENERATED, NO_REUSE, Case
 from fleet_parts.chart import Point, chart
 from fleet_parts.demand import Sizes, sizes_for
@@ -34,13 +36,14 @@ from fleet_parts.routers import POLICIES
 from fleet_parts.run import run
 from fleet_parts.sessions import read_sessions
 from fleet_parts.shared_clock import preload
-from fleet_parts.targets import Runs, judge, judged_caches
+from fleet_parts.targets import Runs, judge, judge_users, judged_caches
 from fleet_parts.traffic import traffic_demand
 from serving_parts.processes import apart, import_engine
 
 _DEFAULTS_OF_TRACES = {"replicas": 2, "fill": 1}
 _DEFAULTS_OF_GENERATED = {"replicas": 1, "fill": 0}
 _SIZES_OF_GENERATED = Sizes(users=16, seconds=60)
+_DRAM_MAX = 100  # GPU caches
 _LOAD_COUNTERS = ("loads_plain", "loads_with_jump", "loads_late")
 _HEAD = (
     "                       tokens/s/GPU    p90 of tokens  computed  written               in"
@@ -80,6 +83,13 @@ def check_options(options: argparse.Namespace) -> None:
         raise bench_report.Unmeasurable("a restart or a new replica needs --replicas 2 or more")
     if not 0 <= options.fill <= 1:
         raise bench_report.Unmeasurable(f"--fill is {options.fill}; give a share from 0 to 1")
+    if options.drives < 0 or not (options.dram is None or 0 < options.dram <= _DRAM_MAX):
+        limits = f"--drives must be 0 or more, and --dram above 0 and at most {_DRAM_MAX}"
+        raise bench_report.Unmeasurable(limits)
+    if not options.drives and {caches.OWN_DRIVES, caches.SHARED_DRIVES} & set(options.caches or ()):
+        raise bench_report.Unmeasurable("vLLM's caches with drives need --drives 1 or more")
+    if options.latency_bound is not None and len(options.users or ()) < 2:
+        raise bench_report.Unmeasurable("--latency-bound needs two or more numbers of --users")
     if options.chart and not options.chart.parent.is_dir():
         raise bench_report.Unmeasurable(f"the folder of --chart {options.chart} does not exist")
     if options.traffic not in GENERATED:
@@ -126,7 +136,20 @@ def cases_of(options: argparse.Namespace) -> Iterator[Case]:
                 has_bucket=options.bucket,
                 node_options=options.node_options,
                 drives=options.drives,
+                dram=options.dram,
+                warm_seconds=options.warm_seconds,
             )
+
+
+def users_at_bound(seconds: float, points: dict[str, list[Point]]) -> dict[str, float]:
+    """By cache. Leaves out those whose points do not lie on both sides of the bound."""
+    users = {}
+    for cache, own in points.items():
+        if (count := users_at(seconds, own)) is None:
+            print(f"{cache} does not cross the bound: give other --users", file=sys.stderr)
+        else:
+            users[cache] = count
+    return users
 
 
 def measure(options: argparse.Namespace) -> bench_report.Report:
@@ -155,6 +178,8 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
             panels.setdefault(panel, {}).setdefault(cache, []).append(point)
             for name, value in medians.items() if options.json else ():
                 report.figures[f"{title}, {cache}: {name}"] = value
+        if options.latency_bound is not None and case.users == options.users[-1]:
+            judge_users(report, panel, case, users_at_bound(options.latency_bound, panels[panel]))
         if options.chart:
             options.chart.write_text(chart(panels))
     return report
@@ -180,11 +205,14 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--replicas", type=positive, help=f"each has a host {default_of('replicas')}")
     add("--seconds", type=positive, help=f"of simulated time to measure {default_of('seconds')}")
     add("--fill", type=float, help=f"of the drives at the start {default_of('fill')}")
-    add("--drives", type=positive, default=1, help="of a node; more can enlarge all caches [1]")
+    add("--warm-seconds", type=positive, help="of a trace before that [a quarter of --seconds]")
+    add("--drives", type=int, default=1, help="of a node, or 0; more can enlarge all caches [1]")
+    add("--dram", type=float, metavar="TIMES", help="of a host, in GPU caches [by the model]")
     add("--bucket", action="store_true", help="add it below the drives of Terrace and of vLLM")
     add("--seed", type=int, default=1, help="of the first round [%(default)s]")
     add("--node-options", type=shlex.split, default=[], help="of terraced: '--policy lru'")
     add("--counters", action="store_true", help="print the connectors' own counters")
+    add("--latency-bound", type=float, metavar="SECONDS", help="find the users at this p90")
     add("--chart", type=pathlib.Path, metavar="FILE", help="throughput against latency, as SVG")
 
 

@@ -15,6 +15,7 @@ from fleet_parts.replica import CacheHooks, start_engine
 
 TERRACE = "terrace"
 ALWAYS_LOAD = "always-load"
+NO_CLAIMS = "no-claims"
 NONE = "none"
 UNLIMITED = "unlimited"
 DRAM = "dram"
@@ -22,7 +23,13 @@ LAZY_DRAM = "lazy-dram"
 OWN_DRIVES = "own-drives"
 SHARED_DRIVES = "shared-drives"
 OF_VLLM = (DRAM, LAZY_DRAM, OWN_DRIVES, SHARED_DRIVES)
-NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED)
+# With the connector's options.
+OF_TERRACE: dict[str, dict[str, Any]] = {
+    TERRACE: {},
+    ALWAYS_LOAD: {"always_load": True},
+    NO_CLAIMS: {"claims": False},
+}
+NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS)
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from fleet_parts.hosts import HOSTS, Host
 
 # They meet the first host when the measurement begins.
-COLD_REPLICAS = ("restart", "new-replica")
+RESTARTS = ("restart", "kill")
+COLD_REPLICAS = (*RESTARTS, "new-replica")
 FAULTS = ("slow-drive", "frozen-node")
 EVENTS = ("none", *COLD_REPLICAS, *FAULTS)
 HITS = "hits"
@@ -30,11 +31,15 @@ class Case:
     has_bucket: bool
     node_options: Sequence[str]
     drives: int = 1  # of each host
+    dram: float | None = None  # of each host, in times vLLM's KV cache; None: that of the model
+    warm_seconds: float | None = None  # before the measurement; None: by the traffic
 
     @property
     def host(self) -> Host:
         """Without reuse, the connector's CPU time is all that differs from an engine alone."""
         host = HOSTS[self.model].with_drives(self.drives)
+        if self.dram is not None:
+            host = host.with_dram(self.dram)
         return host.in_detail() if self.traffic == NO_REUSE else host
 
     @property

@@ -17,7 +17,17 @@ _TOP = 45
 _BOTTOM = 285
 _LINE_HEIGHT = 18
 _THROUGHPUT_LINES = 4
-_PALETTE = ("#0072b2", "#56b4e9", "#000000", "#cc79a7", "#009e73", "#e69f00", "#d55e00", "#999999")
+_PALETTE = (
+    "#0072b2",
+    "#56b4e9",
+    "#000000",
+    "#cc79a7",
+    "#009e73",
+    "#e69f00",
+    "#d55e00",
+    "#999999",
+    "#882255",
+)
 _COLORS = dict(zip(caches.NAMES, _PALETTE, strict=True))
 
 

@@ -20,6 +20,8 @@ DRIVE_RATE = 6e9
 NETWORK_RATE = 10e9
 BUCKET_RATE = 2e9  # for one host
 _DATA_FILE_STEP_MIB = 64
+_SLAB_MIB = 64
+_SMALL_DRAM_STEP_MIB = 2
 _VLLM_BLOCK_TOKENS = 16  # its default
 
 
@@ -43,12 +45,20 @@ class Host:
     # The connector then takes its true CPU time: the engine plans every step, and has vLLM's
     # default blocks and the weights of all layers. The tiers' sizes do not hold.
     is_detailed: bool = False
-    drives: int = 1  # they share data_file_mib and DRIVE_RATE
+    drives: int = 1  # they share data_file_mib and DRIVE_RATE. 0: it has DRAM alone
 
     def with_drives(self, drives: int) -> Host:
+        if not drives:
+            return replace(self, drives=0, data_file_mib=0)
         step_mib = drives * _DATA_FILE_STEP_MIB
         rounded_mib = -(-self.data_file_mib // step_mib) * step_mib
         return replace(self, drives=drives, data_file_mib=rounded_mib)
+
+    def with_dram(self, caches: float) -> Host:
+        """So many times vLLM's KV cache, or the nearest size that a node can have."""
+        mib = caches * self.cache_bytes / self.block_bytes * OBJECT_BYTES / (1 << 20)
+        step_mib = _SLAB_MIB if mib > _SLAB_MIB else _SMALL_DRAM_STEP_MIB
+        return replace(self, dram_mib=max(1, round(mib / step_mib)) * step_mib)
 
     def in_detail(self) -> Host:
         return replace(self, is_detailed=True)
@@ -73,6 +83,10 @@ class Host:
     @property
     def drive_blocks(self) -> int:
         return (self.data_file_mib << 20) // OBJECT_BYTES
+
+    @property
+    def lowest_tier_blocks(self) -> int:
+        return self.drive_blocks or self.dram_blocks
 
     def hit_bytes(self, tokens: int) -> int:
         return (tokens + sum(min(tokens, window) for window in self.windows)) * self.token_bytes

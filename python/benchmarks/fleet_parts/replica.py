@@ -101,6 +101,15 @@ class Replica:
 
     def send(self, request: Request) -> None:
         self._arrived.append(request)
+        self._wake()
+
+    def stop(self) -> None:
+        """As after a signal, with the time to finish its requests."""
+        self._engine.begin_stop()
+        self._hooks.has_news = True
+        self._wake()
+
+    def _wake(self) -> None:
         if self._is_idle:
             self._is_idle = False
             self._events.start(self._run())

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import Case
+from fleet_parts.case import RESTARTS, Case
 from fleet_parts.events import Events
 from fleet_parts.figures import Figures, figures_of
 from fleet_parts.links import HostLinks
@@ -29,9 +29,8 @@ def _open_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cach
     from fleet_parts.terrace_cache import TerraceCache
     from fleet_parts.vllm_caches import VllmCache
 
-    if name in (caches.TERRACE, caches.ALWAYS_LOAD):
-        options = {"always_load": True} if name == caches.ALWAYS_LOAD else {}
-        return TerraceCache(hardware, options, case.node_options)
+    if name in caches.OF_TERRACE:
+        return TerraceCache(hardware, caches.OF_TERRACE[name], case.node_options)
     if name in caches.OF_VLLM:
         return VllmCache(hardware, name)
     return caches.Cache(hardware, unlimited.TRANSFER if name == caches.UNLIMITED else None)
@@ -45,7 +44,7 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
     hardware = caches.Hardware(events, host, links, case.has_bucket)
     with _open_cache(cache_name, hardware, case) as cache:
         # The engine that follows a restart starts now, and stays idle until then.
-        numbers = [*range(case.replicas), *([0] if case.event == "restart" else [])]
+        numbers = [*range(case.replicas), *([0] if case.event in RESTARTS else [])]
         replicas = [Replica(events, host, *cache.start_engine(number)) for number in numbers]
         router = Router(case.router, replicas[case.first_replica : case.replicas])
         clock.follow(events)
@@ -53,11 +52,14 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
         if not cache.is_lru:
             fill_drives(case, Users(events, Router(case.router, router.replicas)))
         users = Users(events, router)
-        events.run_for(start_traffic(case, users, seed))
+        usual_warm_seconds = start_traffic(case, users, seed)
+        events.run_for(case.warm_seconds or usual_warm_seconds)
 
         began = events.now
         counted_before = _counters(replicas, cache)
         if case.event == "restart":
+            replicas[0].stop()
+        if case.event in RESTARTS:
             del router.replicas[0]
             events.at(began + _RESTART_SECONDS, lambda: router.replicas.append(replicas[-1]))
         elif case.event == "new-replica":

@@ -16,6 +16,9 @@ _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
 _COLD_REPLICA_LATENCY_MAX = 0.1
 _NO_REUSE_LATENCY_MAX = 1.01
+_USERS_MIN = 1.3  # with DRAM alone
+_LARGE_FLEET_USERS_MIN = 1.15
+_LARGE_FLEET_REPLICAS = 8
 
 Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
 
@@ -24,7 +27,8 @@ def judged_caches(case: Case) -> list[str]:
     """The caches that the case's targets compare, and the ceiling for a cold replica."""
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
-    usual = [caches.TERRACE, caches.OWN_DRIVES, caches.SHARED_DRIVES]
+    peers = [caches.OWN_DRIVES, caches.SHARED_DRIVES] if case.drives else [caches.DRAM]
+    usual = [caches.TERRACE, *peers]
     if case.event in COLD_REPLICAS:
         return [*usual, caches.UNLIMITED]
     return [*usual, caches.NONE] if case.event in FAULTS else usual
@@ -51,7 +55,7 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
     if event == "none" and best is not None:
         report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
         report.at_most(*ratio("computed", best), _COMPUTED_MAX)
-    if event == "none" and case.traffic not in GENERATED:
+    if event == "none" and case.traffic not in GENERATED and case.drives:
         written = [each.counters.get("blocks_to_write", 0) for each in runs[caches.TERRACE]]
         saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]
         report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
@@ -61,3 +65,16 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         report.at_most(*ratio("first_token_p90", caches.NONE), 1)
     if event in COLD_REPLICAS and caches.OWN_DRIVES in runs:
         report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)
+
+
+def judge_users(
+    report: bench_report.Report, title: str, case: Case, users: Mapping[str, float]
+) -> None:
+    """`users`: at the latency bound, by cache."""
+    for cache, count in users.items():
+        report.figures[f"{title}, {cache}: users"] = count
+    peers = [users[name] for name in caches.OF_VLLM if name in users]
+    if peers and caches.TERRACE in users and not case.drives:
+        is_large = case.replicas >= _LARGE_FLEET_REPLICAS
+        least = _LARGE_FLEET_USERS_MIN if is_large else _USERS_MIN
+        report.at_least(f"{title}: users / vLLM's", users[caches.TERRACE] / max(peers), least)

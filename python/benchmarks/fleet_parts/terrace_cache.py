@@ -116,11 +116,12 @@ class _Connector(CacheHooks):
             home = self._links.get(int.from_bytes((save.place or b"")[:8], "little"), self._own)
             for link in self._own.route_to(home):
                 link.add(None, len(save.blocks.ids) * self._hardware.host.block_bytes)
-        if metadata.has_work or self._has_waiting:
+        has_claim_work = self._side._claims.is_busy
+        if metadata.has_work or self._has_waiting or has_claim_work:
             self._clock.settle()
         # As if that thread always held the GIL. It delays the next step.
         self._engine.costs["worker"] += self._check_time.take()
-        self.has_news |= bool(metadata.loads or self._side._jumps.loads)
+        self.has_news |= bool(metadata.loads or self._side._jumps.loads or has_claim_work)
         return self.loads.begin_step(begins, seconds)
 
     def count_step(self) -> None:

@@ -60,24 +60,32 @@ class Cluster(contextlib.ExitStack):
         sizes = self._hardware.host
         tiers = {"dram": sizes.dram_mib << 20, "nvme": sizes.data_file_mib << 20}
         name = f"node-{host}"
-        files = [str(self._folder / f"{name}-drive-{drive}") for drive in range(sizes.drives)]
         self.clock.enter_host(host)
         node = self._start_server(
             *("--node-id", name, "--failure-domain", name),
-            *("--data-directory", str(self._folder / name)),
-            *("--data-file", ",".join(files)),
             f"--dram-bytes={sizes.dram_mib}MiB",
-            f"--nvme-bytes={sizes.data_file_mib // sizes.drives}MiB",
+            *self._drive_options(name),
             *options,
         )
         metrics = scrape(node.metrics_port)
         for tier, size in tiers.items():
             capacity = metrics.value(f'terrace_storage_capacity_bytes{{tier="{tier}"}}')
-            if abs(capacity / size - 1) > _CAPACITY_TOLERANCE:
+            if abs(capacity - size) > _CAPACITY_TOLERANCE * size:
                 raise bench_report.Unmeasurable(
                     f"a node has {capacity:.0f} bytes of {tier}, but vLLM's tiers have {size}"
                 )
         return node
+
+    def _drive_options(self, name: str) -> list[str]:
+        sizes = self._hardware.host
+        if not sizes.drives:
+            return []
+        files = [str(self._folder / f"{name}-drive-{drive}") for drive in range(sizes.drives)]
+        return [
+            *("--data-directory", str(self._folder / name)),
+            *("--data-file", ",".join(files)),
+            f"--nvme-bytes={sizes.data_file_mib // sizes.drives}MiB",
+        ]
 
     def _let_heartbeats_pass(self) -> Process:
         """After a longer leap of the clock, the controller would take the nodes for silent."""
@@ -100,6 +108,7 @@ class Cluster(contextlib.ExitStack):
             metrics = scrape(self.nodes[host].metrics_port)
             for name, metric, route in (
                 ("blocks_stored", "puts_committed", []),  # with copies
+                ("blocks_evicted_as_claimed", "claimed_evictions", []),
                 ("blocks_written", "demotions", [links.drive]),
                 ("blocks_to_bucket", "shared_publishes", [links.sending, links.bucket]),
             ):

@@ -49,7 +49,7 @@ def traffic_demand(traffic: str, host: Host) -> Demand:
 
 def fill_drives(case: Case, users: Users) -> None:
     """With long prompts that never return. All other traffic has no negative ids."""
-    blocks = case.fill * case.host.drive_blocks * (case.replicas - case.first_replica)
+    blocks = case.fill * case.host.lowest_tier_blocks * (case.replicas - case.first_replica)
     length = PROMPT_TOKENS_MAX // BLOCK_TOKENS
     prompts = (range(end - length, end) for end in range(0, -round(blocks), -length))
     users.run_past((Turn(each, 0, 0) for each in prompts), keeps_homes=False)

@@ -71,6 +71,8 @@ def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
         ("hits --events restart", "needs --replicas 2"),
         ("hits --fill 1.5", "a share from 0 to 1"),
         ("hits --chart missing/chart.svg", "does not exist"),
+        ("hits --drives 0 --caches own-drives", "need --drives 1"),
+        ("hits --latency-bound 5", "two or more numbers"),
         ("hit", "is no file, and none of hits"),
     ],
 )
@@ -106,3 +108,13 @@ def test_an_engine_that_never_answers_ends_the_run(parts):
     users = Users(events, Router("sticky", [mock.Mock()]))
     with pytest.raises(Unmeasurable, match="gave no answer in 600 s"):
         users.run_past([Turn([1], 2, 0)], keeps_homes=False)
+
+
+def test_the_users_at_a_bound_lie_at_the_first_crossing(parts):
+    from fleet_parts.capacity import users_at
+    from fleet_parts.chart import Point
+
+    points = [Point(30, 1, 0), Point(10, 2, 0), Point(20, 8, 0), Point(40, 50, 0)]
+    assert users_at(4, points) == pytest.approx(15)
+    assert users_at(1.5, points) is None
+    assert users_at(60, points) is None
