@@ -62,6 +62,7 @@ nav:
       - design/ordering.md
       - design/placement.md
       - design/eviction.md
+      - design/claims.md
       - design/loading.md
       - design/connector.md
       - design/fleet-benchmark.md
