@@ -200,7 +200,7 @@ void ChunkStore::touch(NamespaceId ns, std::span<const ChunkKey> keys) {
 std::optional<uint64_t> ChunkStore::claim_stamp(NamespaceId ns) const {
   const bool has_lower_tier = store_.nvme->present() || store_.shared->present();
   if (has_lower_tier || store_.purges->max_age(ns).count() > 0) return std::nullopt;
-  return store_.purges->stamp(ns);
+  return std::max(store_.purges->stamp(ns), store_.purges->second_save_stamp_min());
 }
 
 void ChunkStore::claim(NamespaceId ns, std::span<const ChunkKey> keys) {

@@ -14,6 +14,8 @@ uint64_t lagging_stamp() {
 }
 }  // namespace
 
+PurgeGuard::PurgeGuard() : stamp_after_start_(lagging_stamp() + 1) {}
+
 const NamespaceOwner* PurgeGuard::owner_of(NamespaceId ns) const {
   const auto found = owners_.find(ns);
   return found == owners_.end() ? nullptr : &found->second;

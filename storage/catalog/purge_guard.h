@@ -17,6 +17,8 @@ class PurgeGuard {
  public:
   using MaxAges = std::map<std::string, std::chrono::seconds>;  // by tenant
 
+  PurgeGuard();
+
   /// No purge selects the objects of a namespace without an owner.
   void set_owner(NamespaceId ns, const NamespaceOwner& owner) { owners_.try_emplace(ns, owner); }
   void forget_owner(NamespaceId ns) { owners_.erase(ns); }
@@ -33,6 +35,9 @@ class PurgeGuard {
   uint64_t stamp(NamespaceId ns) const;
   /// For a put that begins now, and has no stamp of its own. `copy`: as in PutSpec.
   uint64_t stamp_of_put(NamespaceId ns, bool copy) const;
+  /// The lowest stamp of a second save. Without a controller, a store that takes claims has
+  /// forgotten the purges before its start.
+  uint64_t second_save_stamp_min() const { return hears_all_ ? 0 : stamp_after_start_; }
   /// Whether a purge that is newer than `stamp` selects the object.
   bool forbids(NamespaceId ns, const RetentionRecord& kept, uint64_t stamp) const;
   /// Of the namespace's tenant. 0: no limit.
@@ -44,5 +49,6 @@ class PurgeGuard {
  private:
   std::unordered_map<NamespaceId, NamespaceOwner> owners_;
   bool hears_all_ = false;
+  uint64_t stamp_after_start_;
 };
 }  // namespace terrace

@@ -67,6 +67,10 @@ Status Puts::check_not_purged(const PutSpec& spec) const {
   if (spec.is_second_save && store_.purges->max_age(spec.ns).count() > 0) {
     return error(StatusCode::kAborted, "put: the tenant has got a max_age since the first save");
   }
+  if (spec.is_second_save && spec.purge_stamp < store_.purges->second_save_stamp_min()) {
+    return error(StatusCode::kAborted,
+                 "put: the node has started since the first save, and may have missed a purge");
+  }
   const RetentionRecord tags = retention_record_of(spec.retention, 0);
   if (!store_.purges->forbids(spec.ns, tags, spec.purge_stamp.value_or(0))) return ok_status();
   return error(StatusCode::kAborted, "put: a purge has selected the object meanwhile");

@@ -108,6 +108,21 @@ class SimTest(unittest.TestCase):
         self.assertEqual(hot["no_cache"]["dram_bytes"], plain["no_cache"]["dram_bytes"] * 5.5 / 16)
         self.assertEqual(hot["engine_memory"]["no_cache"], plain["engine_memory"]["no_cache"])
 
+    def test_advice_for_a_host_has_its_users_and_the_life_of_its_drives(self):
+        host = ("advise", "--trace", self.trace, "--goal", "5s", "--host-dram")
+        answer = json.loads(terrace(*host, "64GiB", "--host-nvme", "1TB", "--json").stdout)
+        own = answer["host"]
+        self.assertGreaterEqual(own["users"], answer["no_cache"]["users"])
+        self.assertLessEqual(own["first_token_s"], 5)
+        years = 5 * 1e12 / own["nvme_written_bytes_per_day"]
+        self.assertAlmostEqual(own["drive_years"] / years, 1, places=6)
+        for arguments, says in (((*host, "128"), "give a unit"),
+                                ((*host, "64GiB", "--engine-memory", "1MiB"), "--context"),
+                                ((*host[:-1], "--host-nvme", "1TB"), "need --host-dram")):
+            done = terrace(*arguments)
+            self.assertEqual(done.returncode, 2, arguments)
+            self.assertIn(says, done.stderr)
+
     def test_refusals_say_what_to_write(self):
         for arguments, says in (((), "--trace"),
                                 (("--trace", self.trace, "--capacity", "many"), "0% to 100%"),

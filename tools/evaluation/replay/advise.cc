@@ -195,10 +195,8 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
   const StatusOr<StoredForm> form = stored_form(arguments->form);
   if (!form.ok()) return report_failure(globals, "advise", form.status());
   const SimulatedHost& host = arguments->question.host;
-  if (host.nvme_bytes > 0 && host.dram_bytes == 0) {
-    return report_failure(globals, "advise",
-                          error(StatusCode::kInvalidArgument, "--host-nvme needs --host-dram"));
-  }
+  const Status usage = arguments->question.check();
+  if (!usage.ok()) return report_failure(globals, "advise", usage);
   const StatusOr<LoadedTrace> trace = arguments->trace.load(arguments->seed);
   if (!trace.ok()) return report_failure(globals, "advise", trace.status());
   if (unique_blocks(trace->requests) == 0) {

@@ -1,5 +1,6 @@
 #include "tools/evaluation/replay/advise_host.h"
 
+#include <algorithm>
 #include <cstdio>
 #include <optional>
 #include <string>
@@ -18,8 +19,8 @@ struct HostAnswer {
   std::optional<double> drive_years{};
 };
 
-HostAnswer answer_of(const HostQuestion& question, const LoadedTrace& trace, Progress* progress) {
-  const std::vector<UserSession> sessions = sessions_of(trace.requests);
+HostAnswer answer_of(const HostQuestion& question, std::span<const UserSession> sessions,
+                     Progress* progress) {
   const auto served_by = [&](const SimulatedHost& host, uint64_t searches_done) {
     const auto simulate = [&](uint32_t users) {
       progress->show(searches_done, "simulating " + human_count(users) + " users");
@@ -31,7 +32,7 @@ HostAnswer answer_of(const HostQuestion& question, const LoadedTrace& trace, Pro
   without_node.dram_bytes = 0;
   without_node.nvme_bytes = 0;
   HostAnswer answer{served_by(question.host, 0), served_by(without_node, 1)};
-  if (answer.with_node.nvme_bytes_per_day == 0) return answer;
+  if (answer.with_node.users == 0 || answer.with_node.nvme_bytes_per_day == 0) return answer;
   const double writes = answer.with_node.nvme_bytes_per_day / question.host.nvme_bytes;
   answer.drive_writes_per_day = writes;
   answer.drive_years = kRatedYears * question.rated_drive_writes_per_day / writes;
@@ -56,7 +57,7 @@ Json json_of_answer(const HostQuestion& question, const HostAnswer& answer) {
 }
 
 void print_answer(const HostQuestion& question, const HostAnswer& answer) {
-  const std::string percentile = fixed(question.percentile, 0) + "% of answers begin within, s";
+  const std::string percentile = fixed(question.percentile, 1) + "% of answers begin within, s";
   Table table({"", "users", percentile, "tokens/s", "hit tokens"});
   const auto add = [&table](const std::string& name, const HostFigures& figures) {
     const std::string at_least = figures.users == kHostUsersMax ? "at least " : "";
@@ -79,6 +80,22 @@ void print_answer(const HostQuestion& question, const HostAnswer& answer) {
       fixed(*answer.drive_writes_per_day, 1).c_str(),
       fixed(question.rated_drive_writes_per_day, 1).c_str(), fixed(*answer.drive_years, 1).c_str());
 }
+
+Status check_sizes(const SimulatedHost& host, std::span<const UserSession> sessions) {
+  const double gpu_bytes = gpu_bytes_min(sessions, host);
+  if (host.gpu_bytes < gpu_bytes) {
+    return error(StatusCode::kInvalidArgument,
+                 "the longest prompt and its answer need an --engine-memory of " +
+                     human_bytes(static_cast<uint64_t>(gpu_bytes)) + "; or lower --context");
+  }
+  const double block_bytes = host.block_tokens * host.model.kv_bytes_per_token;
+  if (host.dram_bytes >= block_bytes && (host.nvme_bytes == 0 || host.nvme_bytes >= block_bytes)) {
+    return ok_status();
+  }
+  return error(StatusCode::kInvalidArgument, "--host-dram and --host-nvme must hold a block of " +
+                                                 human_bytes(static_cast<uint64_t>(block_bytes)) +
+                                                 "; give a unit, as in 128GiB");
+}
 }  // namespace
 
 Option HostQuestion::add_to(Command command) {
@@ -87,43 +104,47 @@ Option HostQuestion::add_to(Command command) {
           .add_size("--host-dram", &host.dram_bytes,
                     "DRAM of the node of one engine. Finds the users that they serve, not sizes")
           .range(1.0, 1e15);
-  command.add_size("--host-nvme", &host.nvme_bytes, "With --host-dram: the drives of that node")
-      .range(0.0, 1e18);
-  command
-      .add_option("--drive-endurance", &rated_drive_writes_per_day,
-                  "With --host-nvme: the drive writes a day that the vendor states for five years")
-      .range(1e-3, 1e3)
-      .show_default();
-  command
-      .add_option("--context", &host.context_tokens, "With --host-dram: tokens of a prompt at most")
-      .range(uint64_t{1}, uint64_t{1} << 32)
-      .show_default();
-  command
-      .add_duration("--weights-time", &host.weights_s,
-                    "With --host-dram: the time in which an iteration reads the weights")
-      .range(1e-3, 1e3)
-      .show_default();
-  command
-      .add_size("--memory-bandwidth", &host.memory_bytes_per_s,
-                "With --host-dram: bytes a second that the GPUs of the engine read together")
-      .range(1e6, 1e18)
-      .show_default();
+  details = {
+      command.add_size("--host-nvme", &host.nvme_bytes, "With --host-dram: the drives of that node")
+          .range(0.0, 1e18),
+      command
+          .add_option("--drive-endurance", &rated_drive_writes_per_day,
+                      "With --host-nvme: the drive writes a day that the vendor states for 5 years")
+          .range(1e-3, 1e3)
+          .show_default(),
+      command
+          .add_option("--context", &host.context_tokens,
+                      "With --host-dram: tokens of a prompt at most")
+          .range(uint64_t{1}, uint64_t{1} << 32)
+          .show_default(),
+      command
+          .add_duration("--weights-time", &host.weights_s,
+                        "With --host-dram: the time in which an iteration reads the weights")
+          .range(1e-3, 1e3)
+          .show_default(),
+      command
+          .add_size("--memory-bandwidth", &host.memory_bytes_per_s,
+                    "With --host-dram: bytes a second that the GPUs of the engine read together")
+          .range(1e6, 1e18)
+          .show_default()};
   return asks;
 }
 
+Status HostQuestion::check() const {
+  if (host.dram_bytes > 0 || std::ranges::none_of(details, &Option::given)) return ok_status();
+  return error(StatusCode::kInvalidArgument,
+               "--host-nvme, --drive-endurance, --context, --weights-time and --memory-bandwidth "
+               "need --host-dram");
+}
+
 int advise_host(const HostQuestion& question, const LoadedTrace& trace, const Globals& globals) {
-  const SimulatedHost& host = question.host;
-  const double bytes_min = 2 * host.block_tokens * host.model.kv_bytes_per_token;
-  if (host.gpu_bytes < bytes_min) {
-    return report_failure(globals, "advise",
-                          error(StatusCode::kInvalidArgument,
-                                "--engine-memory holds no two blocks of the trace; give at least " +
-                                    human_bytes(static_cast<uint64_t>(bytes_min))));
-  }
+  const std::vector<UserSession> sessions = sessions_of(trace.requests);
+  const Status sizes = check_sizes(question.host, sessions);
+  if (!sizes.ok()) return report_failure(globals, "advise", sizes);
   HostAnswer answer;
   {
     Progress progress("advise", 2, !globals.json);
-    answer = answer_of(question, trace, &progress);
+    answer = answer_of(question, sessions, &progress);
   }
   globals.json ? print_json(json_of_answer(question, answer)) : print_answer(question, answer);
   return answer.with_node.users > 0 ? kExitOk : kExitNo;

@@ -1,6 +1,7 @@
 // `terrace advise --host-dram`: how many users one host serves, and how long its drives last.
 #pragma once
 #include <cstdint>
+#include <vector>
 
 #include "tools/cli/options.h"
 #include "tools/evaluation/commands.h"
@@ -15,10 +16,13 @@ struct HostQuestion {
   double goal_s = 0;
   double percentile = 0;
   uint64_t seed = 0;
+  std::vector<Option> details{};  // the options that need --host-dram
 
   /// Adds the options that only this question has. This object must exist until the parse has
   /// ended. Returns the option that asks it.
   Option add_to(Command command);
+  /// kInvalidArgument: the command line has one of the details, but does not ask the question.
+  Status check() const;
 };
 
 /// Prints the answer, and returns the exit code. The trace has a block.

@@ -23,6 +23,30 @@ constexpr double kMarginPrompts = 2.5;
 constexpr double kSecondsPerDay = 86'400;
 constexpr uint32_t kUsersPerStep = 32;  // the search ends at steps of 1 / this of the users
 
+/// Each block costs time, so the caches take several small blocks of a trace as one.
+uint64_t ids_per_block(const SimulatedHost& host) {
+  constexpr uint64_t kBlockTokensMin = 256;
+  return (kBlockTokensMin + host.block_tokens - 1) / host.block_tokens;
+}
+
+uint64_t block_tokens_of(const SimulatedHost& host) {
+  return ids_per_block(host) * host.block_tokens;
+}
+
+uint64_t blocks_of(const TraceRequest& request, const SimulatedHost& host) {
+  const uint64_t ids = std::min(request.block_ids.size(), host.context_tokens / host.block_tokens);
+  return ids / ids_per_block(host);
+}
+
+uint64_t longest_prompt_blocks(std::span<const UserSession> sessions, const SimulatedHost& host) {
+  uint64_t longest = 0;
+  for (const UserSession& session : sessions) {
+    for (const UserTurn& turn : session)
+      longest = std::max(longest, blocks_of(*turn.request, host));
+  }
+  return longest;
+}
+
 class HostSim {
  public:
   HostSim(std::span<const UserSession> sessions, const SimulatedHost& host, uint64_t seed)
@@ -44,15 +68,13 @@ class HostSim {
     uint64_t answer_blocks = 0;
     uint64_t computed_tokens = 0;
     double loaded_s = 0;  // when its hit has arrived
+    bool has_ended = false;
   };
   using Arrival = std::pair<double, uint32_t>;  // of a user
 
-  uint64_t blocks_in(double bytes) const {
-    return static_cast<uint64_t>(bytes / host_.model.kv_bytes_per_token / host_.block_tokens);
-  }
-  uint64_t prompt_blocks_max() const {
-    return std::clamp<uint64_t>(host_.context_tokens / host_.block_tokens, 1,
-                                blocks_in(host_.gpu_bytes) - 1);
+  uint64_t blocks_in(double bytes) const { return static_cast<uint64_t>(bytes / block_bytes()); }
+  double block_bytes() const {
+    return static_cast<double>(block_tokens_) * host_.model.kv_bytes_per_token;
   }
   HostCaches::Sizes cache_sizes() const;
   User next_session();
@@ -64,6 +86,7 @@ class HostSim {
 
   const std::span<const UserSession> sessions_;
   const SimulatedHost& host_;
+  const uint64_t block_tokens_ = block_tokens_of(host_);
   Prng prng_;
   HostCaches caches_;
   std::vector<size_t> order_;  // of the sessions
@@ -81,12 +104,7 @@ class HostSim {
 };
 
 HostCaches::Sizes HostSim::cache_sizes() const {
-  uint64_t longest = 0;
-  for (const UserSession& session : sessions_) {
-    for (const UserTurn& turn : session)
-      longest = std::max(longest, turn.request->block_ids.size());
-  }
-  const auto blocks = static_cast<double>(std::min(longest, prompt_blocks_max()));
+  const auto blocks = static_cast<double>(longest_prompt_blocks(sessions_, host_));
   return {blocks_in(host_.gpu_bytes), blocks_in(host_.dram_bytes), blocks_in(host_.nvme_bytes),
           static_cast<uint64_t>(kMarginPrompts * blocks)};
 }
@@ -104,14 +122,17 @@ HostSim::Request HostSim::next_request(uint32_t user, double sent_s) {
   Request request{user, sent_s, turn.pause_s};
   const std::span<const uint64_t> ids = turn.request->block_ids;
   uint64_t name = Prng(its.lap).next();  // an engine's names cover the whole prefix
-  for (const uint64_t id : ids.first(std::min(ids.size(), prompt_blocks_max()))) {
-    name = Prng(name ^ id).next();
-    request.blocks.push_back(name);
+  const uint64_t stride = ids_per_block(host_);
+  for (size_t i = 0; i < blocks_of(*turn.request, host_) * stride; ++i) {
+    name = Prng(name ^ ids[i]).next();
+    if ((i + 1) % stride == 0) request.blocks.push_back(name);
   }
-  request.prompt_tokens = request.blocks.size() * host_.block_tokens + 1;
-  const uint64_t room = (blocks_in(host_.gpu_bytes) - request.blocks.size()) * host_.block_tokens;
+  const uint64_t whole_tokens = request.blocks.size() * block_tokens_;
+  const uint64_t tokens = std::min(ids.size() * host_.block_tokens, host_.context_tokens);
+  request.prompt_tokens = std::max(tokens, whole_tokens + 1);
+  const uint64_t room = (blocks_in(host_.gpu_bytes) - request.blocks.size()) * block_tokens_;
   request.answer_tokens = std::clamp<uint64_t>(turn.request->output_tokens, 1, room);
-  request.answer_blocks = (request.answer_tokens - 1) / host_.block_tokens + 1;
+  request.answer_blocks = (request.answer_tokens - 1) / block_tokens_ + 1;
   return request;
 }
 
@@ -126,12 +147,12 @@ void HostSim::admit_waiting() {
     if (!caches_.fits(request.blocks, request.answer_blocks)) return caches_.end_claims();
     const HostCaches::Hit hit = caches_.admit(request.blocks, request.answer_blocks);
     const auto load_s = [this](uint64_t blocks, Tier tier) {
-      const auto tokens = static_cast<double>(blocks * host_.block_tokens);
+      const auto tokens = static_cast<double>(blocks * block_tokens_);
       const SavingModel& model = host_.model;
       return tokens * model.kv_bytes_per_token / model.bytes_per_s[static_cast<size_t>(tier)];
     };
     request.loaded_s = now_s_ + load_s(hit.dram, Tier::dram) + load_s(hit.nvme, Tier::nvme);
-    request.computed_tokens = (hit.gpu + hit.dram + hit.nvme) * host_.block_tokens;
+    request.computed_tokens = (hit.gpu + hit.dram + hit.nvme) * block_tokens_;
     admitted_tokens_ += static_cast<double>(request.prompt_tokens);
     hit_tokens_ += static_cast<double>(request.computed_tokens);
     due_tokens += request.prompt_tokens - request.computed_tokens;
@@ -158,10 +179,9 @@ void HostSim::step() {
   }
   now_s_ += seconds;
   for (const auto& [request, tokens] : chunks) end_chunk(request, tokens);
-  std::erase_if(running_, [](const Request& each) { return each.blocks.empty(); });
+  std::erase_if(running_, [](const Request& each) { return each.has_ended; });
 }
 
-/// A request that has ended has no blocks.
 void HostSim::end_chunk(Request* request, uint64_t tokens) {
   request->computed_tokens += tokens;
   if (request->computed_tokens == request->prompt_tokens) {
@@ -171,7 +191,7 @@ void HostSim::end_chunk(Request* request, uint64_t tokens) {
   if (request->computed_tokens + 1 < request->prompt_tokens + request->answer_tokens) return;
   answered_tokens_ += static_cast<double>(request->prompt_tokens + request->answer_tokens);
   caches_.release(request->blocks, request->answer_blocks);
-  request->blocks.clear();
+  request->has_ended = true;
   arrivals_.emplace(now_s_ + request->pause_s, request->user);
 }
 
@@ -207,13 +227,17 @@ HostFigures HostSim::run(uint32_t users, double percentile) {
   if (first_tokens_s_.empty()) first_tokens_s_.push_back(now_s_ - began_s);
   std::ranges::sort(first_tokens_s_);
   const double rank = percentile / 100 * static_cast<double>(first_tokens_s_.size() - 1);
-  const double block_bytes = host_.block_tokens * host_.model.kv_bytes_per_token;
-  const double written_bytes = static_cast<double>(caches_.nvme_writes() - written) * block_bytes;
+  const double written_bytes = static_cast<double>(caches_.nvme_writes() - written) * block_bytes();
   const double seconds = now_s_ - began_s;
   return {users, first_tokens_s_[static_cast<size_t>(rank)], answered_tokens_ / seconds,
           hit_tokens_ / std::max(admitted_tokens_, 1.0), written_bytes / seconds * kSecondsPerDay};
 }
 }  // namespace
+
+double gpu_bytes_min(std::span<const UserSession> sessions, const SimulatedHost& host) {
+  const uint64_t tokens = (longest_prompt_blocks(sessions, host) + 1) * block_tokens_of(host);
+  return static_cast<double>(tokens) * host.model.kv_bytes_per_token;
+}
 
 HostFigures simulate_host(std::span<const UserSession> sessions, const SimulatedHost& host,
                           uint32_t users, double percentile, uint64_t seed) {

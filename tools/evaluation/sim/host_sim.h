@@ -12,8 +12,8 @@ namespace terrace {
 
 struct SimulatedHost {
   SavingModel model;
-  uint32_t block_tokens = 512;
-  double gpu_bytes = 0;  // for KV; at least two blocks
+  uint32_t block_tokens = 512;  // of the trace
+  double gpu_bytes = 0;         // for KV; at least gpu_bytes_min()
   double dram_bytes = 0;
   double nvme_bytes = 0;
   uint64_t context_tokens = 131'072;   // a longer prompt loses its end
@@ -30,6 +30,9 @@ struct HostFigures {
   double hit_share = 0;      // of the prompts' tokens, with the hits on the GPUs
   double nvme_bytes_per_day = 0;
 };
+
+/// For the longest prompt within the context, and one block of its answer.
+double gpu_bytes_min(std::span<const UserSession> sessions, const SimulatedHost& host);
 
 /// `sessions`: at least one. `users`: at least 1.
 HostFigures simulate_host(std::span<const UserSession> sessions, const SimulatedHost& host,

@@ -8,8 +8,8 @@
 
 namespace terrace {
 namespace {
-constexpr uint32_t kBlockTokens = 100;
-constexpr uint64_t kDocumentBlocks = 10;
+constexpr uint32_t kBlockTokens = 50;  // the caches take six as one
+constexpr uint64_t kDocumentBlocks = 24;
 constexpr double kDocumentBytes = kDocumentBlocks * kBlockTokens;  // a token has one byte
 constexpr double kPauseSeconds = 100;
 
@@ -17,7 +17,7 @@ class HostSimTest : public ::testing::Test {
  protected:
   HostSimTest() {
     host_.model = {
-        .prefill_tokens_per_s = 1000, .position_scale_tokens = 1e18, .kv_bytes_per_token = 1};
+        .prefill_tokens_per_s = 1200, .position_scale_tokens = 1e18, .kv_bytes_per_token = 1};
     host_.block_tokens = kBlockTokens;
     host_.gpu_bytes = 10 * kDocumentBytes;
   }
@@ -49,7 +49,7 @@ TEST_F(HostSimTest, the_gpus_cache_serves_as_many_users_as_it_holds) {
   const HostFigures missing = simulate(20);
   EXPECT_LT(missing.hit_share, 0.01);
   EXPECT_NEAR(missing.first_token_s, 1, 0.1);
-  EXPECT_NEAR(missing.tokens_per_s, 20 * 1002 / (kPauseSeconds + 1), 2);
+  EXPECT_NEAR(missing.tokens_per_s, 20 * 1202 / (kPauseSeconds + 1), 2);
 }
 
 TEST_F(HostSimTest, dram_alone_adds_to_the_gpus_cache_but_nvme_repeats_it) {
@@ -73,10 +73,12 @@ TEST_F(HostSimTest, the_drives_get_each_new_block_once) {
   EXPECT_NEAR(simulate(10).nvme_bytes_per_day / kDocumentBytes / sessions_per_day, 1, 0.05);
 }
 
-TEST_F(HostSimTest, a_prompt_longer_than_the_gpus_cache_loses_its_end) {
+TEST_F(HostSimTest, a_prompt_longer_than_the_context_loses_its_end) {
   make_sessions(3, 1);
-  host_.gpu_bytes = 2 * kBlockTokens;
-  EXPECT_NEAR(simulate(1).first_token_s, 0.1, 0.01);
+  host_.context_tokens = 700;
+  host_.gpu_bytes = gpu_bytes_min(sessions_, host_);
+  EXPECT_EQ(host_.gpu_bytes, 900);
+  EXPECT_NEAR(simulate(1).first_token_s, 700.0 / 1200, 0.01);
 }
 
 TEST(MostUsers, finds_the_last_count_within_the_goal) {

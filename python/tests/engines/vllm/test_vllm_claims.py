@@ -218,15 +218,44 @@ def test_a_stop_waits_for_second_saves_only_until_its_deadline(node, monkeypatch
         assert engine.counters["blocks_second_save_late"] > DOCUMENT_BLOCKS
 
 
-@pytest.mark.parametrize("selection", [(), ("--session", "customer")])
-def test_a_purge_bars_the_second_saves(node, selection):
+@pytest.mark.parametrize(
+    ("selection", "restarts"), [((), False), (("--session", "customer"), False), ((), True)]
+)
+def test_a_purge_bars_the_second_saves(node, selection, restarts):
     with engine_on(node) as engine:
         warm_up(engine, session_id="customer")
         command(node, "purge", "--tenant", "default", *selection, "--yes")
+        if restarts:
+            node.restart()
+            scheduler = engine.connector._scheduler._client
+            worker = engine.workers[0].connector._worker._caches.client
+            until(lambda: scheduler.nodes()[0].up and worker.nodes()[0].up, "both have the node")
         sent = engine.counters["blocks_second_save"]
         evict_from_vllm(engine)
         assert engine.counters["blocks_second_save"] > sent + 5 * DOCUMENT_BLOCKS
         assert stored_bytes(node) == 0
+
+
+def test_a_request_after_a_purge_stores_its_claimed_prefix(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        command(node, "purge", "--tenant", "default", "--yes")
+        prompt = document(DOCUMENTS - 3) + tokens(99, 256)
+        assert computed(engine, prompt, params={"terrace": {"pin": True}}) == 256
+        assert of_node(node, "pinned_bytes") >= stored_bytes(node) > 0
+        with engine_on(node) as other:
+            assert computed(other, prompt) == 0
+
+
+def test_second_saves_end_although_two_steps_would_take_most_of_the_cache(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        engine.connector._scheduler._claims._step_blocks = CACHE_BLOCKS - DOCUMENT_BLOCKS // 4
+        engine.add(engine.request(tokens(5, QUESTION_TOKENS), 2))
+        for _ in range(500):
+            engine.step()
+        assert not engine.scheduler.has_requests()
+        assert computed(engine, document(DOCUMENTS - 1)) == 0
 
 
 def test_a_new_max_age_bars_the_second_saves(tmp_path):

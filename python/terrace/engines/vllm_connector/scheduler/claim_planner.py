@@ -59,6 +59,10 @@ class ClaimPlanner:
         self._margin_blocks = 0
         self._safe_blocks = 0  # vLLM can allocate so many before it evicts a claim that is unsaved
 
+    def open(self) -> None:
+        """After the save rules have got the workers' runs."""
+        self._table.run_tokens = self._saves.rules.common_run_tokens()
+
     @property
     def is_busy(self) -> bool:
         """Whether the next steps have work for it."""
@@ -72,18 +76,21 @@ class ClaimPlanner:
 
     # A request waits, and then runs.
 
-    def waits_for_second_save(self, state: RequestState, local: int, *, may_load: bool) -> bool:
+    def take_local_hit(self, state: RequestState, local: int, *, may_load: bool) -> bool:
         """vLLM's own hit is `local` tokens. It is shorter than the claimed prefix if vLLM has
-        evicted the windows, or the first blocks after their second save."""
-        if may_load and self._is_worth_waiting(state, local):
-            if state.load.second_save_deadline is None:
-                state.load.second_save_deadline = time.monotonic() + _WAIT_SECONDS
-                self._statistics.add("second_save_waits")
-            if time.monotonic() < state.load.second_save_deadline:
-                self._end_claims(self._table.of_request(state))
-                return True
-        state.lookups.claimed_max = local
-        return False
+        evicted the windows, or the first blocks after their second save. Returns whether the
+        request must wait for that save. Otherwise its lookups rely only on the hit."""
+        own = state.load
+        is_worth_it = may_load and self._is_worth_waiting(state, local)
+        if is_worth_it and own.second_save_deadline == math.inf:
+            own.second_save_deadline = time.monotonic() + _WAIT_SECONDS
+            self._statistics.add("second_save_waits")
+        own.waits_for_second_save = is_worth_it and time.monotonic() < own.second_save_deadline
+        if own.waits_for_second_save:
+            self._end_claims(self._table.of_request(state))
+        else:
+            state.lookups.claimed_max = local
+        return own.waits_for_second_save
 
     def _is_worth_waiting(self, state: RequestState, local: int) -> bool:
         end = self._table.tokens_of(state)
@@ -102,11 +109,10 @@ class ClaimPlanner:
     def plan(self, state: RequestState, salt: KeySalt, scheduled: range) -> None:
         """For the step that completes the request's prompt, after SavePlanner.plan()."""
         lookup = state.lookups.first
-        answer = lookup and lookup.answer
-        if lookup is None or (answer and answer.claim_stamp is None) or not _may_claim(state):
-            self._end_claims(self._table.of_request(state))
+        is_refused = lookup is None or (lookup.answer is not None and _stamp_of(state) is None)
+        if is_refused and not self._table.tokens_of(state):
             return
-        size = self._table.run_tokens = self._saves.rules.common_run_tokens()
+        size = self._table.run_tokens
         end = min(state.request.num_prompt_tokens, state.saves.planned) // size * size
         if not end:
             return
@@ -127,7 +133,7 @@ class ClaimPlanner:
         if not (self._table or self.is_busy):
             return
         free = self._pool.free_count()
-        waiting = self._waiting_requests()
+        waiting = self._waiting_requests(states)
         next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting else 0
         # vLLM then allocates the blocks of the next request that ends, before any save could run.
         lacks_blocks = next_wanted + self._step_blocks > free
@@ -144,13 +150,20 @@ class ClaimPlanner:
         self._save_next_victims(sum(self._new_blocks_of(each, states) for each in waiting))
         if not may_claim:
             self._end_claims(list(self._table))
-        needed = self._step_blocks + (0 if lacks_blocks else next_wanted)
+        needed = self._step_blocks if waiting or self._engine.queue.running() else 0
+        needed += 0 if lacks_blocks else next_wanted
         self._saves.queue.spare_blocks = max(0, free - needed)
 
-    def _waiting_requests(self) -> list[vllm.Request]:
+    def _waiting_requests(self, states: Mapping[str, RequestState]) -> list[vllm.Request]:
+        """Those that need blocks next."""
+
+        def needs_blocks(request: vllm.Request) -> bool:
+            state = states.get(request.request_id)
+            waits_for_save = state is not None and state.load.waits_for_second_save
+            return not (request.num_computed_tokens or waits_for_save)
+
         waiting = map(vllm.Request, itertools.chain(*self._engine.queue.queues()))
-        without_blocks = (each for each in waiting if not each.num_computed_tokens)
-        return list(itertools.islice(without_blocks, _WAITING_REQUESTS))
+        return list(itertools.islice(filter(needs_blocks, waiting), _WAITING_REQUESTS))
 
     def _new_blocks_of(self, request: vllm.Request, states: Mapping[str, RequestState]) -> int:
         """vLLM evicts nothing for a claimed prefix."""
@@ -163,16 +176,20 @@ class ClaimPlanner:
         planned = self._planned
         self._planned = []
         for claim in planned:
-            answer = claim.state.lookups.first and claim.state.lookups.first.answer
+            lookup = claim.state.lookups.first
+            is_asking = lookup is not None and lookup.answer is None
             if claim.awaited.verdict is Verdict.REJECTED:
                 continue
-            if claim.awaited.verdict is Verdict.PENDING or not answer or claim.state in saving:
+            if claim.awaited.verdict is Verdict.PENDING or is_asking or claim.state in saving:
                 self._planned.append(claim)
-            elif may_claim and answer.claim_stamp is not None:
-                claim.stamp = answer.claim_stamp
+                continue
+            claim.stamp = _stamp_of(claim.state)
+            if may_claim and claim.stamp is not None:
                 self._begin(claim)
-            else:
-                self._end_claims(self._table.of_request(claim.state))
+            elif self._table.tokens_of(claim.state):
+                # Its first save has left that prefix out. The prefix gets this request's retention.
+                self._table.add(claim)
+                self._save_again(claim, is_next_victim=False)
 
     def _begin(self, claim: Claim) -> None:
         # The lookup of a second save may have found runs that this claim would expose.
@@ -245,8 +262,12 @@ class ClaimPlanner:
         return tokens
 
 
-def _may_claim(state: RequestState) -> bool:
-    """A second save would renew a time to live. Another engine is about to load a handover."""
+def _stamp_of(state: RequestState) -> int | None:
+    """None: the request's prompt is not claimed. A second save would renew a time to live, and
+    another engine is about to load a handover."""
     retention = state.options.retention
     has_promise = retention is not None and bool(retention.pin or retention.ttl)
-    return not (has_promise or state.request.may_grow or state.saves.is_handed_over)
+    if has_promise or state.request.may_grow or state.saves.is_handed_over:
+        return None
+    answer = state.lookups.first and state.lookups.first.answer
+    return answer.claim_stamp if answer else None

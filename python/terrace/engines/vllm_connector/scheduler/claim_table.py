@@ -28,7 +28,7 @@ class Claim:
     block_ids: list[int]  # of the last block of each run, in one group
     saves: list[tuple[NewSave, list[object]]]  # of each group, with marks_of() its blocks
     first: int = 0  # the runs that later claims have taken over
-    stamp: int = 0  # as terrace.Result.claim_stamp
+    stamp: int | None = None  # as in terrace.Result. None: no node is told of the claim
 
     @property
     def is_evicted(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import sys
 from dataclasses import dataclass, field
 
@@ -96,7 +97,9 @@ class LoadState:
     followed: tuple[int, str] | None = None
     may_jump: bool = True  # False: vLLM has preempted it during a jump
     resumes: bool = False  # after a jump: vLLM's own cache has its hit
-    second_save_deadline: float | None = None  # of its wait for one. ClaimPlanner writes it
+    # ClaimPlanner writes these two.
+    waits_for_second_save: bool = False
+    second_save_deadline: float = math.inf
 
 
 @dataclass

@@ -214,31 +214,44 @@ class SaveQueue:
 
     def _send_backlog(self, batch: _Batch) -> None:
         in_flight = sum(each.share for each in self._in_flight.values())
+        passed: list[_Entry] = []  # second saves that wait for spare blocks
         while self._backlog:
             entry, used = self._backlog[0], in_flight + batch.share
+            if entry.is_checked and not self._objects_to_hold(entry):
+                passed.append(self._backlog.popleft())
+                continue
             if (parts := self._missing_parts(entry)) is None:
-                return
+                break
             self._backlog.popleft()
             if len(parts) != 1 or parts[0].save is not entry.save:
                 self._backlog.extendleft(reversed(parts))
             elif used and used + self._share_of(entry) > _BACKLOG_SHARE:
                 self._backlog.appendleft(parts[0])
-                return
-            elif not are_unchanged(entry.save.blocks, entry.marks or ()):
-                self._abandon(parts[0])
-            elif entry.is_second and not self._take_spare_blocks(entry):
-                self._backlog.appendleft(parts[0])
-                return
+                break
+            elif are_unchanged(entry.save.blocks, entry.marks or ()):
+                self._send_from_cache(parts[0], batch)
             else:
-                self._add_to(batch, parts[0])
+                self._abandon(parts[0])
+        self._backlog.extendleft(reversed(passed))
 
-    def _take_spare_blocks(self, entry: _Entry) -> bool:
-        """False: vLLM may need the free blocks that the save would hold."""
-        free = sum(map(self._pool.is_free, entry.save.blocks))
-        if free > self.spare_blocks:
-            return False
-        self.spare_blocks -= free
-        return True
+    def _objects_to_hold(self, entry: _Entry) -> int:
+        """Its first objects that may go now. vLLM may need the free blocks of the others."""
+        save = entry.save
+        if not entry.is_second:
+            return len(save.hashes)
+        free = itertools.compress(itertools.count(), map(self._pool.is_free, save.blocks))
+        first_needed = next(itertools.islice(free, self.spare_blocks, None), len(save.blocks))
+        return first_needed // save.run_blocks
+
+    def _send_from_cache(self, entry: _Entry, batch: _Batch) -> None:
+        count, save = self._objects_to_hold(entry), entry.save
+        if count < len(save.hashes):
+            self._backlog.appendleft(entry.part(save.part(count, len(save.hashes))))
+        if count:
+            part = entry.part(save.part(0, count))
+            free = sum(map(self._pool.is_free, part.save.blocks))
+            self.spare_blocks = max(0, self.spare_blocks - free)
+            self._add_to(batch, part)
 
     def _missing_parts(self, entry: _Entry) -> list[_Entry] | None:
         """Those that the nodes lack and that no other save brings, each small enough for one save.

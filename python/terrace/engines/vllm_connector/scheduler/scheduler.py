@@ -295,7 +295,7 @@ class SchedulerSide:
         needs_weights |= state.awaits_foreign_transfer
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
-        if self._claims.waits_for_second_save(state, local, may_load=loads and not has_documents):
+        if self._claims.take_local_hit(state, local, may_load=loads and not has_documents):
             return Wait.ASIDE
         if not loads:
             knows = self._identity.current
@@ -560,6 +560,7 @@ class SchedulerSide:
     def _open(self, workers: list[WorkerInfo]) -> None:
         self._opened = True
         runs = self._saves.rules.runs = RunRule.agreed(workers, self._rules, self.features)
+        self._claims.open()
         if needs.JUMPS in self.features:
             self.features.turn_off(self._engine.prefills.refusal(), needs.JUMPS)
         if needs.JUMPS in self.features:
