@@ -205,7 +205,7 @@ def test_an_engine_that_stops_in_order_saves_what_only_it_has(node, model, is_or
             engine.begin_stop()
     assert any("claimed tokens" in line for line in log) != is_orderly
     with engine_on(node, model, access="load") as successor:
-        lost = sum(computed(successor, document(DOCUMENTS - 1 - age)) for age in range(7))
+        lost = sum(computed(successor, document(DOCUMENTS - 1 - age)) for age in range(9))
     assert (lost == 0) == is_orderly
 
 
@@ -242,7 +242,7 @@ def test_a_request_after_a_purge_stores_its_claimed_prefix(node):
         command(node, "purge", "--tenant", "default", "--yes")
         prompt = document(DOCUMENTS - 3) + tokens(99, 256)
         assert computed(engine, prompt, params={"terrace": {"pin": True}}) == 256
-        assert of_node(node, "pinned_bytes") >= stored_bytes(node) > 0
+        assert of_node(node, "pinned_bytes") > DOCUMENT_TOKENS * MODELS["dense"].token_bytes()
         with engine_on(node) as other:
             assert computed(other, prompt) == 0
 
@@ -297,7 +297,8 @@ def test_a_reset_during_second_saves_succeeds_and_counts_the_loss(node):
     with engine_on(node) as engine:
         warm_up(engine)
         sent = engine.counters["blocks_second_save"]
-        engine.add(engine.request(document(300), 2))
+        for number in range(4):
+            engine.add(engine.request(document(300 + number), 2))
         engine.until(lambda: engine.counters["blocks_second_save"] > sent)
         assert engine.scheduler.reset_prefix_cache(reset_running_requests=True)
         engine.drain()

@@ -69,6 +69,11 @@ class ClaimPlanner:
         return bool(self._planned or self._second_saves)
 
     def needs_steps(self) -> bool:
+        """The save queue asks for those of the saves."""
+        if self._planned and not (
+            self._saves.queue.has_saves_in_flight or self._engine.is_paused()
+        ):
+            return True
         return len(self._table) > len(self._second_saves) and self._engine.is_stopping()
 
     def _blocks_of(self, tokens: int) -> int:
