@@ -2,6 +2,7 @@
 weights and faults of the node. The oracle is the same engine without a connector."""
 
 import itertools
+import threading
 
 import pytest
 import vllm_engine
@@ -21,6 +22,7 @@ SIZES = {"num_gpu_blocks_override": 175, "max_num_batched_tokens": 256}
 AT_ONCE = 2
 ANSWER_TOKENS = 7  # the answer needs a further block
 LAST_BLOCK = 17 * vllm_engine.BLOCK_TOKENS  # the tokens before it
+FROZEN_SECONDS = 1
 GROUPS_MAX = 40  # until a second save is under way
 
 
@@ -49,12 +51,16 @@ def answers(engine, numbers, after_step=lambda: None):
 class Traffic:
     """Asks the prompts in turn, and compares each answer with the oracle."""
 
-    def __init__(self, engine, oracles):
+    def __init__(self, engine, node, oracles):
         self._engine = engine
+        self._node = node
         self._scheduler = scheduler_of(engine)
         self._oracles = list(oracles)  # first that of the present weights
         self._groups = itertools.cycle(groups())
         self._trouble = None
+        self._is_frozen = False
+        self._queue = self._scheduler.connector._scheduler._saves.queue
+        self._send_saves, self._queue.send = self._queue.send, self._send
 
     def ask(self, count):
         for group in itertools.islice(self._groups, count):
@@ -70,18 +76,29 @@ class Traffic:
                 return self.ask(len(groups()))
         pytest.fail(f"no second save was under way for {trouble}")
 
+    def _send(self, step):
+        """A frozen node keeps the save under way. Otherwise it can end within its step."""
+        saves = self._send_saves(step)
+        is_second = any(each.claim_stamp is not None for each in saves)
+        needs_block = any(each.num_computed_tokens < LAST_BLOCK for each in self._scheduler.running)
+        if self._trouble and is_second and needs_block:
+            self._node.freeze()
+            self._is_frozen = True
+        return saves
+
     def _after_step(self):
-        batches = self._scheduler.connector._scheduler._saves.queue._in_flight.values()
-        is_under_way = any(entry.is_second for each in batches for entry in each.entries)
-        if self._trouble and is_under_way and self._scheduler.running:
-            trouble, self._trouble = self._trouble, None
-            trouble()
+        if not self._is_frozen:
+            return
+        trouble, self._trouble, self._is_frozen = self._trouble, None, False
+        batches = self._queue._in_flight.values()
+        assert any(entry.is_second for each in batches for entry in each.entries)
+        thaw = threading.Timer(FROZEN_SECONDS, self._node.thaw)
+        thaw.start()
+        trouble()
+        thaw.join()
 
     def preempt(self):
         pool, requests = self._scheduler.kv_cache_manager.block_pool, self._scheduler.running[:]
-        if all(each.num_computed_tokens >= LAST_BLOCK for each in requests):
-            self._trouble = self.preempt  # they may need no further block
-            return
         taken = []
         while not any(each.num_preemptions for each in requests):
             taken += pool.get_new_blocks(pool.get_num_free_blocks())
@@ -112,9 +129,10 @@ def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window):
             update_weights(alone)
     assert oracles[0] != oracles[1]
 
-    tiers = "--dram-bytes", "8MiB", "--policy", "lru"
+    # The windows take room in both caches.
+    tiers = "--dram-bytes", "12MiB" if window else "8MiB", "--policy", "lru"
     with LocalNode(*tiers) as node, engine_on(node, model, **SIZES) as engine:
-        traffic = Traffic(engine, oracles)
+        traffic = Traffic(engine, node, oracles)
         traffic.during_a_second_save(traffic.preempt)
         traffic.update_weights()
         traffic.during_a_second_save(traffic.reset)
