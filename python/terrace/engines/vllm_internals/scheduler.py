@@ -381,6 +381,10 @@ class Scheduler:
         """It has got a signal to stop, and steps on while a request or the connector has work."""
         return self._core is not None and not self._core.is_running()
 
+    def has_time_to_stop(self) -> bool:
+        """By default vLLM's server kills its engine right after the signal to stop."""
+        return self._core is not None and self._config.shutdown_timeout > 0
+
     def is_frozen(self) -> bool:
         """It is paused, and its running requests do not go on either."""
         return bool(self._scheduler.pause_state.name == "PAUSED_ALL")

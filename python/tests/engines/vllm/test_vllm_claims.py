@@ -54,9 +54,10 @@ def node():
 
 
 @contextlib.contextmanager
-def engine_on(node, model="dense", **options):
+def engine_on(node, model="dense", shutdown_timeout=0, **options):
     transfer = terrace([node], **PATIENT, store_deadline=10, head_groups=2, **options)
     sizes = dict(blocks=CACHE_BLOCKS, block_size=BLOCK, max_num_batched_tokens=512)
+    sizes["shutdown_timeout"] = shutdown_timeout
     with Stepper(MODELS[model], transfer, [node], max_model_len=16384, **sizes) as engine:
         Patterns(engine)
         yield engine
@@ -207,6 +208,14 @@ def test_an_engine_that_stops_in_order_saves_what_only_it_has(node, model, is_or
     with engine_on(node, model, access="load") as successor:
         lost = sum(computed(successor, document(DOCUMENTS - 1 - age)) for age in range(9))
     assert (lost == 0) == is_orderly
+
+
+@pytest.mark.parametrize(("seconds", "warnings"), [(0, 1), (30, 0)])
+def test_the_first_claim_warns_if_vllm_leaves_no_time_to_stop(node, seconds, warnings):
+    with vllm_log() as log, engine_on(node, shutdown_timeout=seconds) as engine:
+        warm_up(engine)
+        assert engine.counters["prompts_claimed"] > 1
+    assert sum("--shutdown-timeout" in line for line in log) == warnings
 
 
 def test_a_stop_waits_for_second_saves_only_until_its_deadline(node, monkeypatch):

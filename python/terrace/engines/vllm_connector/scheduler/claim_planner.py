@@ -7,6 +7,7 @@ reasons. All methods run on the scheduler's thread.
 from __future__ import annotations
 
 import itertools
+import logging
 import math
 import sys
 import time
@@ -26,6 +27,8 @@ from terrace.engines.vllm_connector.scheduler.save_planner import SavePlanner
 from terrace.engines.vllm_internals import scheduler as vllm
 from terrace.engines.vllm_internals.blocks import ids_of, marks_of
 
+log = logging.getLogger(f"vllm.{__name__}")
+
 _STOP_SECONDS = 20.0  # for the second saves of an engine that stops
 _WAIT_SECONDS = 5.0  # of a request, for the second save of its prefix
 _WAITING_REQUESTS = 8  # whose blocks vLLM may allocate next
@@ -33,6 +36,11 @@ _WAITING_REQUESTS = 8  # whose blocks vLLM may allocate next
 # still allocate so many of the longest prompts before it evicts the claimed one.
 _PROMPTS_AHEAD = 2
 _SEARCHES_PER_MARGIN = 8
+_NO_TIME_TO_STOP = (
+    "Terrace: a full node now evicts the prompts that vLLM's cache holds, and this engine has no "
+    "time to save them again when it stops. Give vllm serve --shutdown-timeout 30, or set the "
+    "option claims to false"
+)
 
 
 class ClaimPlanner:
@@ -56,6 +64,7 @@ class ClaimPlanner:
         # Each has a state of its own, because its request may still run.
         self._second_saves: dict[Claim, RequestState] = {}
         self._stop_deadline = math.inf
+        self._has_claimed = False
         self._margin_blocks = 0
         self._safe_blocks = 0  # vLLM can allocate so many before it evicts a claim that is unsaved
 
@@ -204,6 +213,9 @@ class ClaimPlanner:
         size = self._table.run_tokens
         self._lookups.service.claim(claim.state.hashes, len(claim.hashes) * size, claim.salt)
         self._statistics.add("prompts_claimed")
+        if not (self._has_claimed or self._engine.has_time_to_stop()):
+            log.warning(_NO_TIME_TO_STOP)
+        self._has_claimed = True
         longest = max(len(each.hashes) for each in self._table) * size
         self._margin_blocks = _PROMPTS_AHEAD * self._blocks_of(longest) + self._step_blocks
         if len(self._table) == 1 or not claim.state.request.is_running:
