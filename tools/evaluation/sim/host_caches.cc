@@ -1,7 +1,6 @@
 #include "tools/evaluation/sim/host_caches.h"
 
 #include <algorithm>
-#include <ranges>
 #include <utility>
 
 namespace terrace {
@@ -60,7 +59,8 @@ HostCaches::Hit HostCaches::admit(Blocks prompt, uint64_t answer_blocks) {
 }
 
 void HostCaches::release(Blocks prompt, uint64_t answer_blocks) {
-  for (const uint64_t block : std::views::reverse(prompt)) {
+  for (size_t end = prompt.size(); end > 0; --end) {
+    const uint64_t block = prompt[end - 1];
     if (--held_.at(block).requests > 0) continue;
     held_.erase(block);
     cached_.use(block);
@@ -70,7 +70,8 @@ void HostCaches::release(Blocks prompt, uint64_t answer_blocks) {
 }
 
 void HostCaches::save(Blocks prompt) {
-  for (const uint64_t block : std::views::reverse(prompt)) {
+  for (size_t end = prompt.size(); end > 0; --end) {
+    const uint64_t block = prompt[end - 1];
     if (!held_.at(block).is_claimed) store(block);
   }
   if (!takes_claims()) return;
