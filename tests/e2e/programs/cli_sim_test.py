@@ -110,15 +110,15 @@ class SimTest(unittest.TestCase):
 
     def test_advice_for_a_host_has_its_users_and_the_life_of_its_drives(self):
         host = ("advise", "--trace", self.trace, "--goal", "5s", "--host-dram")
-        answer = json.loads(terrace(*host, "64GiB", "--host-nvme", "1TB", "--json").stdout)
+        answer = json.loads(terrace(*host, "64GiB", "--host-nvme", "1TiB", "--json").stdout)
         own = answer["host"]
         self.assertGreaterEqual(own["users"], answer["no_cache"]["users"])
         self.assertLessEqual(own["first_token_s"], 5)
-        years = 5 * 1e12 / own["nvme_written_bytes_per_day"]
+        years = 5 * 2**40 / own["nvme_written_bytes_per_day"]
         self.assertAlmostEqual(own["drive_years"] / years, 1, places=6)
         for arguments, says in (((*host, "128"), "give a unit"),
                                 ((*host, "64GiB", "--engine-memory", "1MiB"), "--context"),
-                                ((*host[:-1], "--host-nvme", "1TB"), "need --host-dram")):
+                                ((*host[:-1], "--host-nvme", "1TiB"), "need --host-dram")):
             done = terrace(*arguments)
             self.assertEqual(done.returncode, 2, arguments)
             self.assertIn(says, done.stderr)
