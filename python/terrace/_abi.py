@@ -185,7 +185,7 @@ class Result(Structure):
         ("place", Place),
         ("runs", c_void_p),
         ("run_count", c_size_t),
-        ("claim_stamp", POINTER(c_uint64)),
+        ("claim_stamp", c_void_p),
     ]
 
 
@@ -442,7 +442,7 @@ class NamedBlocks(Structure):
         ("parent_bytes", c_size_t),
         ("retention", POINTER(Retention)),
         ("place", Place),
-        ("claim_stamp", POINTER(c_uint64)),
+        ("claim_stamp", c_char_p),
     ]
 
 
@@ -578,8 +578,8 @@ FUNCTIONS: dict[str, Any] = {
     "terrace_list": (c_int32, [c_void_p, c_uint32, c_char_p, c_uint32, POINTER(Options), c_void_p]),
     "terrace_touch": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
     "terrace_report_output": (None, [c_void_p, c_uint32, c_char_p, c_uint32]),
-    "terrace_claim": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
     "terrace_report_replaced": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
+    "terrace_claim": (None, [c_void_p, c_uint32, c_char_p, c_size_t]),
     "terrace_release": (None, [c_void_p, c_uint64]),
     "terrace_cancel": (None, [c_void_p, c_uint64]),
     "terrace_estimate": (
