@@ -149,7 +149,7 @@ def _batch(batch: NamedBlocks) -> _abi.NamedBlocks:
         number_of("form", batch.form, FORMS), *batch.exact_ends, batch.parent,
         len(batch.parent or b""),
         None if batch.retention is None else ctypes.pointer(batch.retention.to_c()),
-        pack_place(batch.place), None if stamp is None else ctypes.pointer(ctypes.c_uint64(stamp)),
+        pack_place(batch.place), None if stamp is None else bytes(ctypes.c_uint64(stamp)),
     )  # fmt: skip
 
 

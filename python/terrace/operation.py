@@ -80,7 +80,8 @@ class Result:
         place = bytes(from_.place)
         self.place = Place(place) if any(place) else None  # lookup, match, lookup_prompt
         # lookup_prompt, if it is counted. Not None: the prompt's node asks for Namespace.claim().
-        self.claim_stamp: int | None = from_.claim_stamp[0] if from_.claim_stamp else None
+        stamp = from_.claim_stamp
+        self.claim_stamp: int | None = ctypes.c_uint64.from_address(stamp).value if stamp else None
 
     @property
     def ok(self) -> bool:
