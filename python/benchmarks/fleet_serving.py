@@ -88,6 +88,8 @@ def check_options(options: argparse.Namespace) -> None:
         raise bench_report.Unmeasurable(limits)
     if not options.drives and {caches.OWN_DRIVES, caches.SHARED_DRIVES} & set(options.caches or ()):
         raise bench_report.Unmeasurable("vLLM's caches with drives need --drives 1 or more")
+    if options.drives and caches.ONE_NODE in (options.caches or ()):
+        raise bench_report.Unmeasurable(f"the cache {caches.ONE_NODE} needs --drives 0")
     if options.latency_bound is not None and len(options.users or ()) < 2:
         raise bench_report.Unmeasurable("--latency-bound needs two or more numbers of --users")
     if options.chart and not options.chart.parent.is_dir():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from fleet_parts.events import Events
@@ -16,6 +16,7 @@ from fleet_parts.replica import CacheHooks, start_engine
 TERRACE = "terrace"
 ALWAYS_LOAD = "always-load"
 NO_CLAIMS = "no-claims"
+ONE_NODE = "one-node"
 NONE = "none"
 UNLIMITED = "unlimited"
 DRAM = "dram"
@@ -28,8 +29,9 @@ OF_TERRACE: dict[str, dict[str, Any]] = {
     TERRACE: {},
     ALWAYS_LOAD: {"always_load": True},
     NO_CLAIMS: {"claims": False},
+    ONE_NODE: {},
 }
-NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS)
+NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE)
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,11 @@ class Hardware:
     host: Host  # all are alike
     links: Sequence[HostLinks]  # by host
     has_bucket: bool
+
+    def as_one_host(self, replica: int) -> Hardware:
+        """That has the DRAM of all hosts, and the PCIe of this replica."""
+        host = replace(self.host, dram_mib=self.host.dram_mib * len(self.links))
+        return replace(self, host=host, links=[self.links[replica]])
 
 
 class Cache(contextlib.ExitStack):

@@ -8,9 +8,10 @@ from collections.abc import Hashable
 
 from fleet_parts.replica import Replica
 
-POLICIES = ("sticky", "balancing", "in-turn")
+POLICIES = ("sticky", "balancing", "in-turn", "uneven")
 _SESSION_MARGIN = 2  # a session moves to a replica with so many sessions fewer, such as a new one
 _LOAD_MARGIN = 3  # under "balancing", a session moves to a replica with so many requests fewer
+_UNEVEN_SESSIONS = 2  # under "uneven", every second replica has so many times the sessions
 
 
 class Router:
@@ -30,12 +31,17 @@ class Router:
     def _choose(self, home: Replica | None) -> Replica:
         if self._policy == "in-turn":
             return self.replicas[next(self._turns) % len(self.replicas)]
-        if self._policy == "sticky":
-            weights = collections.Counter(self._homes.values())
-            margin = _SESSION_MARGIN
-        else:
-            weights = collections.Counter({each: each.load for each in self.replicas})
+        if self._policy == "balancing":
+            weights = {each: float(each.load) for each in self.replicas}
             margin = _LOAD_MARGIN
+        else:
+            weights = self._weighted_sessions()
+            margin = _SESSION_MARGIN
         lightest = min(self.replicas, key=weights.__getitem__)
         stays = home in self.replicas and weights[home] < weights[lightest] + margin
         return home if stays else lightest
+
+    def _weighted_sessions(self) -> dict[Replica, float]:
+        sessions = collections.Counter(self._homes.values())
+        shares = itertools.cycle([_UNEVEN_SESSIONS, 1] if self._policy == "uneven" else [1])
+        return {each: sessions[each] / next(shares) for each in self.replicas}

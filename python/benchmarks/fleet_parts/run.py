@@ -30,7 +30,9 @@ def _open_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cach
     from fleet_parts.vllm_caches import VllmCache
 
     if name in caches.OF_TERRACE:
-        return TerraceCache(hardware, caches.OF_TERRACE[name], case.node_options)
+        options = caches.OF_TERRACE[name]
+        has_one_node = name == caches.ONE_NODE
+        return TerraceCache(hardware, options, case.node_options, has_one_node=has_one_node)
     if name in caches.OF_VLLM:
         return VllmCache(hardware, name)
     return caches.Cache(hardware, unlimited.TRANSFER if name == caches.UNLIMITED else None)

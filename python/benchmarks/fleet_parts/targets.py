@@ -12,6 +12,7 @@ from fleet_parts.figures import Figures, medians_of
 
 _THROUGHPUT_MIN = 0.99
 _SLOW_DRIVE_THROUGHPUT_MIN = 0.9
+_POOL_THROUGHPUT_MIN = 0.97  # of one node with the DRAM of all
 _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
 _COLD_REPLICA_LATENCY_MAX = 0.1
@@ -55,6 +56,8 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
     if event == "none" and best is not None:
         report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
         report.at_most(*ratio("computed", best), _COMPUTED_MAX)
+    if event == "none" and caches.ONE_NODE in runs:
+        report.at_least(*ratio("throughput", caches.ONE_NODE), _POOL_THROUGHPUT_MIN)
     if event == "none" and case.traffic not in GENERATED and case.drives:
         written = [each.counters.get("blocks_to_write", 0) for each in runs[caches.TERRACE]]
         saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]

@@ -180,10 +180,17 @@ class TerraceCache(Cache):
     is_lru = False
 
     def __init__(
-        self, hardware: Hardware, options: dict[str, Any], node_options: Sequence[str]
+        self,
+        hardware: Hardware,
+        options: dict[str, Any],
+        node_options: Sequence[str],
+        *,
+        has_one_node: bool,
     ) -> None:
-        """The options are those that differ from the defaults."""
+        """The options are those that differ from the defaults. `has_one_node`: all replicas share
+        one host, as data-parallel ranks do."""
         super().__init__(hardware)
+        self._has_one_node = has_one_node
         self._options = options if hardware.host.is_detailed else _CONNECTOR_OPTIONS | options
         self._connectors: list[_Connector] = []
         # One worker with tiny blocks stands for all ranks.
@@ -191,18 +198,23 @@ class TerraceCache(Cache):
         adapter_options._BYTES_PER_SECOND *= byte_share
         worker_loads._PROGRESS_BYTES *= byte_share
         with contextlib.ExitStack() as stack:
-            self._cluster = stack.enter_context(Cluster(hardware))
+            of_nodes = hardware.as_one_host(0) if has_one_node else hardware
+            self._cluster = stack.enter_context(Cluster(of_nodes))
             self._cluster.start(node_options)
             self.push(stack.pop_all())
 
     def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
         """The engine ends with the process, because its shutdown would wait for the clock."""
+        hardware = self._hardware
+        if self._has_one_node:
+            hardware = hardware.as_one_host(host)
+            host = 0
         clock = self._cluster.clock
         nodes = self._cluster.nodes
         clock.enter_host(host)
         engine = start_engine(self._hardware.host, rig.terrace(nodes, **self._options))
         endpoints = [node.endpoint for node in nodes]
-        self._connectors.append(_Connector(self._hardware, clock, engine, host, endpoints))
+        self._connectors.append(_Connector(hardware, clock, engine, host, endpoints))
         return engine, self._connectors[-1]
 
     def counters(self) -> collections.Counter[str]:
