@@ -27,6 +27,7 @@ terrace_library(node
   DEPS terrace::base terrace::proto terrace::transport terrace::storage terrace::service
        terrace::controller terrace::index_service)
 terrace_binary(terraced COLD_SOURCES main.cc DEPS terrace::node)
+terrace_test(shutdown_step_test DEPS terrace::node)
 terrace_test(accounting/accounting_test DEPS terrace::node)
 terrace_test(events/event_logs_test DEPS terrace::node)
 terrace_test(events/node_events_test DEPS terrace::node terrace::sim LABELS uninstrumented)

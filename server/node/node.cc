@@ -400,7 +400,8 @@ void Node::Core::shut_down() {
   pacer.reset();
   if (advisor != nullptr) advisor->save_hints();
   prompts.reset();
-  close_part(store.get(), loop.get(), "store");
+  // Much of a large DRAM tier may be unwritten.
+  close_part(store.get(), loop.get(), "store", [this] { return store->metrics().demotions.get(); });
   events.reset();
   store.reset();
   metadata.reset();

@@ -1,9 +1,12 @@
 // Waits for one asynchronous step of the node's shutdown. Loop thread only.
 #pragma once
 #include <atomic>
+#include <cstdint>
 #include <cstdlib>
+#include <functional>
 #include <memory>
 #include <thread>
+#include <utility>
 
 #include "base/loop/loop.h"
 #include "base/system/log.h"
@@ -15,13 +18,22 @@ namespace terrace {
 /// An asynchronous step of the shutdown. wait() turns the loop until it is done.
 class ShutdownStep final : public Op {
  public:
+  /// Returns a number that changes while the step works.
+  using Progress = std::function<uint64_t()>;
+
   void done(Status result) override {
     if (!result.ok()) log_warning("event=shutdown_step error=\"{}\"", result.to_string());
     finished_ = true;
   }
-  bool wait(Loop* loop, Nanos timeout) {
-    const Nanos until = loop->now() + timeout;
-    while (!finished_ && loop->now() < until) loop->turn(milliseconds(10));
+  /// False: the step has made no progress for the `timeout`. `progress` may be empty.
+  bool wait(Loop* loop, Nanos timeout, const Progress& progress = nullptr) {
+    Nanos until = loop->now() + timeout;
+    uint64_t seen = 0;
+    while (!finished_ && loop->now() < until) {
+      loop->turn(milliseconds(10));
+      const uint64_t before = std::exchange(seen, progress ? progress() : 0);
+      if (seen != before) until = loop->now() + timeout;
+    }
     return finished_;
   }
 
@@ -33,12 +45,13 @@ class ShutdownStep final : public Op {
 /// memory that would be freed next. Then the process exits here, which is always safe for stored
 /// data.
 template <class Part>
-void close_part(Part* part, Loop* loop, const char* name) {
+void close_part(Part* part, Loop* loop, const char* name,
+                const ShutdownStep::Progress& progress = nullptr) {
   constexpr Nanos kCloseTimeout = seconds(30);
   if (part == nullptr) return;
   ShutdownStep closed;
   part->close(&closed);
-  if (closed.wait(loop, kCloseTimeout)) return;
+  if (closed.wait(loop, kCloseTimeout, progress)) return;
   log_error("event=shutdown_stuck step={}", name);
   std::_Exit(1);
 }
