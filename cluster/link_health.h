@@ -4,7 +4,7 @@
 #include <cstdint>
 
 #include "base/clock.h"
-#include "cluster/decaying_sum.h"
+#include "base/decaying_sum.h"
 
 namespace terrace {
 

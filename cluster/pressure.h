@@ -6,7 +6,7 @@
 #include <optional>
 
 #include "base/clock.h"
-#include "cluster/decaying_sum.h"
+#include "base/decaying_sum.h"
 
 namespace terrace {
 

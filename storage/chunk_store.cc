@@ -19,6 +19,7 @@
 #include "storage/placement/evictor.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/namespace_quota.h"
+#include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
 #include "storage/policy/learned/reuse_learner.h"
@@ -238,7 +239,12 @@ ShadowGains ChunkStore::requested(const PromptUse& prompt, size_t found) {
   with_objects.objects = objects;
   store_.policy->requested(with_objects);
   if (prompt.optional) return {};  // no use, so none in the shadow caches either
-  return store_.guard->requested(prompt, found);
+  const ShadowGains gains = store_.guard->requested(prompt, found);
+  if (prompt.places.empty()) {
+    const size_t hits = std::min(std::max<size_t>(found, prompt.usable), prompt.names.size());
+    store_.admission->requested(static_cast<double>(prompt.names.size() - hits), gains.lru);
+  }
+  return gains;
 }
 
 std::optional<LearnedParameters> ChunkStore::learned_parameters() const {

@@ -118,7 +118,9 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
                  [this](const std::vector<uint32_t>& ids) {
                    if (parts.config.write_through) write_back.write_admitted(ids);
                  }},
-                parts.config.nvme_write_budget_gib_per_day * kGiB),
+                parts.config.nvme_write_budget_gib_per_day * kGiB,
+                // The shared tier copies from NVMe, and the shadow caches do not count its hits.
+                parts.config.has_shared() ? 0 : parts.config.write_filter_loss_permille),
       nvme_writer({&nvme, &rows, &parts.metrics, &parts.loop->clock(),
                    parts.config.flush_before_acknowledge,
                    [this](Task task) { parts.later(std::move(task)); },
@@ -162,6 +164,7 @@ Store::Owned::Owned(StoreSetup* setup, std::unique_ptr<Arena> its_arena, BufferP
   parts.evictor = &evictor;
   parts.reclaimer = &reclaimer;
   parts.guard = &guard;
+  parts.admission = &admission;
   parts.first_use = &first_use;
   parts.quota = &quota;
   parts.nvme_writer = &nvme_writer;

@@ -32,6 +32,7 @@ class IoThreads;
 class MetadataStore;
 class NamespaceQuota;
 class NvmeTier;
+class NvmeWriteAdmission;
 class NvmeWriter;
 class ObjectCatalog;
 class Promoter;
@@ -108,6 +109,7 @@ struct StoreParts {
   Checkpoints* checkpoints = nullptr;  // storage/placement/
   Evictor* evictor = nullptr;
   EvictionGuard* guard = nullptr;
+  NvmeWriteAdmission* admission = nullptr;
   FirstUseVerifier* first_use = nullptr;
   NamespaceQuota* quota = nullptr;
   NvmeWriter* nvme_writer = nullptr;

@@ -62,7 +62,7 @@ void Checkpoints::write_due() {
     const Waiting next = waiting_.front();
     waiting_.pop_front();
     if (store_.index.same(next.id, next.generation) != nullptr && !replaced(next.id))
-      store_.write_back->write_through(next.id);
+      store_.write_back->write_or_defer(next.id);
   }
   arm();
 }

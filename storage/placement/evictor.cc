@@ -20,6 +20,10 @@ Evictor::Demotion Evictor::demotion(bool is_wanted) const {
   return {is_wanted && parts_.nvme->works() && parts_.rows->failure().ok()};
 }
 
+bool Evictor::wants_write(uint32_t id, Demotion* to_nvme) const {
+  return !parts_.admission->skips(id) && parts_.admission->admits(id, &to_nvme->price);
+}
+
 EvictCandidate Evictor::dram_candidate(uint32_t id, Demotion* to_nvme) const {
   const IndexEntry& entry = index_[id];
   EvictCandidate candidate;
@@ -34,7 +38,7 @@ EvictCandidate Evictor::dram_candidate(uint32_t id, Demotion* to_nvme) const {
   candidate.has_slower_copy = slower || shared;
   candidate.may_demote = to_nvme->is_possible && !candidate.pinned && !candidate.has_slower_copy &&
                          !entry.has(IndexEntry::on_nvme) && !entry.has(IndexEntry::write_failed) &&
-                         (entry.queued || parts_.admission->admits(id, &to_nvme->price));
+                         (entry.queued || wants_write(id, to_nvme));
   if (entry.retained && !entry.has(IndexEntry::on_nvme)) {
     // A pinned object stays on this node. It is demoted to NVMe whatever its value. If that is
     // impossible, it stays in DRAM.
@@ -151,8 +155,10 @@ void Evictor::carry_out_in_dram(const EvictPlan& victims) {
       const IndexEntry& entry = index_[id];
       if (parts_.nvme->present() && !parts_.shared->has(entry.ns, entry.key) &&
           (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme.is_possible ||
-           parts_.admission->admits(id, &to_nvme.price))) {
+           wants_write(id, &to_nvme))) {
         parts_.metrics->evictions_undemoted.add();
+      } else if (parts_.admission->skips(id)) {
+        parts_.metrics->demotions_skipped.add();
       }
       evict(id, RemovalReason::evicted, nullptr);
     }

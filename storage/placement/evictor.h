@@ -105,6 +105,7 @@ class Evictor final : public CatalogObserver {
   };
 
   Demotion demotion(bool is_wanted) const;
+  bool wants_write(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate dram_candidate(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate nvme_candidate(uint32_t id) const;
   EvictCandidate quota_candidate(uint32_t id) const;

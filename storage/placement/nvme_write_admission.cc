@@ -7,9 +7,40 @@
 #include "storage/policy/segments.h"
 
 namespace terrace {
+namespace {
+/// The first filling costs one drive write. Until then, clients also take the node for one with
+/// room, so a skipped prompt may return to another node, and its loss would not count.
+constexpr double kFillMin = 0.9;
+}  // namespace
 
-NvmeWriteAdmission::NvmeWriteAdmission(Parts parts, uint64_t bytes_per_day)
-    : parts_(std::move(parts)), budget_(bytes_per_day, parts_.clock->now()) {}
+NvmeWriteAdmission::NvmeWriteAdmission(Parts parts, uint64_t bytes_per_day, uint32_t loss_permille)
+    : parts_(std::move(parts)),
+      budget_(bytes_per_day, parts_.clock->now()),
+      filter_(loss_permille) {}
+
+void NvmeWriteAdmission::requested(double computed_blocks, double lost_blocks) {
+  const uint64_t all_saved = parts_.metrics->write_bytes[kDram].get();
+  const auto saved = static_cast<double>(all_saved - std::exchange(saved_bytes_, all_saved));
+  const auto capacity = static_cast<double>(parts_.metrics->capacity_bytes[kNvme].get());
+  const auto used = static_cast<double>(parts_.metrics->used_bytes[kNvme].get());
+  if (used <= kFillMin * capacity) return filter_.reset();
+  filter_.add({computed_blocks, lost_blocks, saved / capacity}, parts_.clock->now());
+}
+
+bool NvmeWriteAdmission::is_less_likely(uint32_t id, double chance) const {
+  if (filter_.chance_min() == 0) return false;
+  const PolicyLearning* const learning = parts_.policy->learning();
+  if (learning == nullptr) return false;
+  return learning->return_chance(id, parts_.clock->now()).value_or(1) < chance;
+}
+
+bool NvmeWriteAdmission::defers(uint32_t id) const {
+  return is_less_likely(id, WriteFilter::kChanceMax);
+}
+
+bool NvmeWriteAdmission::skips(uint32_t id) const {
+  return is_less_likely(id, filter_.chance_min());
+}
 
 void NvmeWriteAdmission::update() {
   if (!budget_.limited()) return;

@@ -44,6 +44,11 @@ void WriteBack::write_through(uint32_t id) {
   }
 }
 
+void WriteBack::write_or_defer(uint32_t id) {
+  if (parts_.admission->defers(id)) return parts_.metrics->demotions_deferred.add();
+  write_through(id);
+}
+
 void WriteBack::write_admitted(const std::vector<uint32_t>& ids) {
   std::vector<Item> items;
   items.reserve(ids.size());

@@ -57,6 +57,8 @@ class WriteBack final : public CatalogObserver {
   void write_back(uint32_t id, bool urgent);
   /// The same for a new object, not urgent, if its value justifies the write.
   void write_through(uint32_t id);
+  /// The same for a block of an engine's prompt. One that seldom returns waits in DRAM instead.
+  void write_or_defer(uint32_t id);
   /// The same on a later turn, for objects that NVMe has admitted after their puts.
   void write_admitted(const std::vector<uint32_t>& ids);
   /// Makes the object durable. `then(OK)`: it survives a power cut. kNotFound: it was removed

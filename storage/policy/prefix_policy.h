@@ -43,6 +43,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   PolicyLearning* learning() override { return own_learner_ != nullptr ? this : nullptr; }
   void refused(uint64_t name, Nanos now) override;
   void trust(bool learned) override;
+  std::optional<double> return_chance(uint32_t id, Nanos now) const override;
   ReuseLearner& learner() override { return *own_learner_; }
 
   bool recall(ReuseStats memory, Nanos taken) override;

@@ -109,6 +109,7 @@ StatusOr<std::shared_ptr<Put>> Puts::open(PutSpec spec, Op* op) {
   }
   auto put = std::make_shared<Put>();
   put->spec = std::move(spec);
+  put->states_position = put->spec.position.known();
   put->op = op;
   put->has_source = has_source;
   put->max_age = store_.purges->max_age(put->spec.ns);
@@ -628,7 +629,12 @@ void Puts::publish(const std::shared_ptr<Put>& put, const NvmeCopy* copy) {
   if (put->spec.retention.type == kCheckpointType) {
     store_.checkpoints->add(id);
   } else if (copy == nullptr && store_.config.write_through) {
-    store_.write_back->write_through(id);
+    // Other puts may be of ingested documents, which no request has had a chance to use.
+    if (put->states_position) {
+      store_.write_back->write_or_defer(id);
+    } else {
+      store_.write_back->write_through(id);
+    }
   }
   over(put);
 }

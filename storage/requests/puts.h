@@ -33,6 +33,7 @@ struct Put {
   std::vector<bool> landed;           // by unit of the object
   uint32_t missing = 0;
   uint32_t prompt_unit = kNoEntry;  // PromptUnits::reserve()
+  bool states_position = false;     // its client has given spec.position
   bool holds_prefix = false;        // PromptUnits::begin_put()
   Op* op = nullptr;                 // of open_writer or commit, while it runs
   bool counted = false;             // included in in_flight()

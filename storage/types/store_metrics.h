@@ -83,6 +83,7 @@ struct StoreMetrics {
   Counter unreachable_bytes;                        // current, of objects that no prefix reaches
   Counter pinned_bytes;                             // current, as the limits of pins count them
   Counter promotions_unworthy, demotions_unworthy;  // not made: value below the price
+  Counter demotions_deferred, demotions_skipped;    // by the write filter
   /// By tier: the value of the object that eviction would remove next
   /// (storage/policy/eviction_policy.h), times 1e18; 0 while the tier has free space. For DRAM the
   /// highest of all tenants.

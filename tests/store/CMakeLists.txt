@@ -15,6 +15,8 @@ terrace_test(eviction/documents_test OPTIMIZED DEPS terrace::storage terrace::ca
 terrace_test(eviction/eviction_order_test DEPS terrace::storage)
 terrace_test(eviction/hot_cold_test OPTIMIZED DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(eviction/waiting_puts_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
+terrace_test(eviction/write_filter_store_test OPTIMIZED DEPS terrace::storage terrace::sim
+             LABELS uninstrumented)
 terrace_test(explain_test DEPS terrace::storage)
 terrace_test(fsck_test DEPS terrace::storage LABELS uninstrumented)
 terrace_test(hbm_partial_test DEPS terrace::storage terrace::sim LABELS uninstrumented)

@@ -15,6 +15,8 @@ _SLOW_DRIVE_THROUGHPUT_MIN = 0.9
 _POOL_THROUGHPUT_MIN = 0.97  # of one node with the DRAM of all
 _COMPUTED_MAX = 1.03
 _WRITES_MAX = 1.1
+_FILTERED_WRITES_MAX = 0.6
+_FILTER_SECONDS = 2400  # until a node's write filter has its full effect
 _COLD_REPLICA_LATENCY_MAX = 0.1
 _NO_REUSE_LATENCY_MAX = 1.01
 _USERS_MIN = 1.3  # with DRAM alone
@@ -61,7 +63,9 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
     if event == "none" and case.traffic not in GENERATED and case.drives:
         written = [each.counters.get("blocks_to_write", 0) for each in runs[caches.TERRACE]]
         saved = [each.counters.get("blocks_saved", 1) for each in runs[caches.TERRACE]]
-        report.at_most(f"{title}: written / saved", report.ratio(written, saved), _WRITES_MAX)
+        is_filtered = (case.warm_seconds or 0) >= _FILTER_SECONDS
+        most = _FILTERED_WRITES_MAX if is_filtered else _WRITES_MAX
+        report.at_most(f"{title}: written / saved", report.ratio(written, saved), most)
     if event == "slow-drive" and best is not None:
         report.at_least(*ratio("throughput", best), _SLOW_DRIVE_THROUGHPUT_MIN)
     if event in FAULTS and caches.NONE in runs:

@@ -109,6 +109,7 @@ class Cluster(contextlib.ExitStack):
             for name, metric, route in (
                 ("blocks_stored", "puts_committed", []),  # with copies
                 ("blocks_evicted_as_claimed", "claimed_evictions", []),
+                ("blocks_skipped", "demotions_skipped", []),
                 ("blocks_written", "demotions", [links.drive]),
                 ("blocks_to_bucket", "shared_publishes", [links.sending, links.bucket]),
             ):
@@ -127,7 +128,8 @@ class Cluster(contextlib.ExitStack):
         )
         counters = sum(self._written, of_controller)
         # A node writes a checkpoint minutes after its save, so that write counts with the save.
-        counters["blocks_to_write"] = max(counters["blocks_stored"], counters["blocks_written"])
+        kept = counters["blocks_stored"] - counters["blocks_skipped"]
+        counters["blocks_to_write"] = max(kept, counters["blocks_written"])
         return counters
 
     def freeze(self, host: int) -> None:

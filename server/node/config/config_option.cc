@@ -80,6 +80,10 @@ std::vector<Option> nvme_options(StoreConfig* s) {
       bytes("nvme-write-budget-gib-per-day",
             "Write budget of all devices together, for endurance. 0: none",
             &s->nvme_write_budget_gib_per_day, kGiB),
+      number(
+          "write-filter-loss-permille",
+          "Further computing, in thousandths, that may pay for fewer writes. 0: write every save",
+          &s->write_filter_loss_permille),
       boolean("forget-missing-devices", "At start, drop the objects of devices that are missing",
               &s->forget_missing_devices),
       duration("checkpoint-write-delay-s",

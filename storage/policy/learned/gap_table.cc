@@ -32,6 +32,12 @@ const std::array<double, GapTable::kBins>& edges() {
   }();
   return all;
 }
+
+/// The middle of a chance_class().
+double chance_of(Outlook outlook) {
+  const double share = (outlook.chance + 0.5) / GapTable::kChances;
+  return 1 / (1 + std::exp(-(2 * share - 1) * ReturnModel::kLogitMax));
+}
 }  // namespace
 
 GapTable::GapTable() : classes_(kClasses), rates_(kClasses * kChances * kBins) {
@@ -85,6 +91,12 @@ double GapTable::share_before(uint8_t its_class, double age_s) const {
   return classes_[its_class].before[bin_of(age_s)];
 }
 
+double GapTable::chance_after(Outlook outlook, double age_s) const {
+  const double chance = chance_of(outlook);
+  const double used = chance * share_before(outlook.gap_class, age_s);
+  return std::max(chance - used, 0.0) / (1 - used);
+}
+
 void GapTable::rebuild_next() {
   for (size_t tried = 0; tried < kClasses; ++tried) {
     const size_t its_class = next_class_;
@@ -113,8 +125,7 @@ void GapTable::rebuild_class(size_t its_class) {
 void GapTable::rebuild_rates(Outlook outlook) const {
   const Class& its = classes_[outlook.gap_class];
   its.rated.set(outlook.chance);
-  const double share = (outlook.chance + 0.5) / kChances;
-  const double chance = 1 / (1 + std::exp(-(2 * share - 1) * ReturnModel::kLogitMax));
+  const double chance = chance_of(outlook);
   float* const rates = rates_of(outlook);
   Gaps used{};
   Gaps held{};

@@ -30,6 +30,8 @@ class GapTable {
   void add(uint8_t its_class, double gap_s, double blocks);
   /// P(gap < age | used again).
   double share_before(uint8_t its_class, double age_s) const;
+  /// P(used again | no use for `age_s`).
+  double chance_after(Outlook outlook, double age_s) const;
   /// The expected uses per second of holding a block, for the best time to hold it: its Gittins
   /// index (Gittins, 1979). It looks ahead: a user reads an answer before the next question, and
   /// until then the chance of a use in the next second rises.

@@ -13,6 +13,7 @@
 #include <array>
 #include <cstdint>
 #include <deque>
+#include <optional>
 #include <span>
 #include <vector>
 
@@ -66,6 +67,12 @@ class ReuseLearner {
   double rate(const Outlook& outlook, double age_s) const {
     if (PopularityModel::rates(outlook)) return popularity_.rate(outlook, age_s);
     return outlook.known() ? gaps_.rate(outlook, age_s) : 0;
+  }
+  /// The probability that such a block is still used again. Nullopt: the outlook is unknown, or
+  /// that of a document.
+  std::optional<double> return_chance(const Outlook& outlook, double age_s) const {
+    if (!outlook.known() || PopularityModel::rates(outlook)) return std::nullopt;
+    return gaps_.chance_after(outlook, age_s);
   }
 
   LearnedParameters parameters() const;
