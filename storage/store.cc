@@ -393,7 +393,8 @@ class Store::Closing {
     if (keep) {
       const bool has_room = parts.prices.nvme() == 0;
       parts.write_back.write_back_all(
-          [&](uint32_t id) { return has_room || !parts.checkpoints.replaced(id); });
+          [&](uint32_t id) { return has_room || !parts.checkpoints.replaced(id); },
+          [&](uint32_t id) { return parts.parts.policy->admit(id); });
     }
     loop()->arm(&timer_, loop()->now());
   }

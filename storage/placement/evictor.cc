@@ -21,7 +21,9 @@ Evictor::Demotion Evictor::demotion(bool is_wanted) const {
 }
 
 bool Evictor::wants_write(uint32_t id, Demotion* to_nvme) const {
-  return !parts_.admission->skips(id) && parts_.admission->admits(id, &to_nvme->price);
+  const bool is_skipped = to_nvme->may_skip && parts_.admission->skips(id);
+  to_nvme->has_skipped |= is_skipped;
+  return !is_skipped && parts_.admission->admits(id, &to_nvme->price);
 }
 
 EvictCandidate Evictor::dram_candidate(uint32_t id, Demotion* to_nvme) const {
@@ -103,6 +105,12 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
       return Visit::stop;
     return its.pinned ? Visit::passed : Visit::taken;
   });
+  if (to_nvme.has_skipped) {
+    // A later victim may have admitted the segment of a skipped one.
+    for (EvictCandidate& its : candidates) {
+      if (!its.pinned && !its.may_demote) its = dram_candidate(its.id, &to_nvme);
+    }
+  }
   return plan_eviction(candidates, ~uint64_t{0});
 }
 
@@ -174,8 +182,9 @@ uint64_t Evictor::evict_dram(DomainId domain, uint64_t need, Unwritten unwritten
   return victims.dropped_bytes;
 }
 
-void Evictor::evict_from_dram(std::span<const uint32_t> ids) {
-  Demotion to_nvme = demotion(!parts_.write_back->behind());
+void Evictor::evict_from_dram(std::span<const uint32_t> ids, bool may_wait) {
+  Demotion to_nvme = demotion(may_wait || !parts_.write_back->behind());
+  to_nvme.may_skip = false;  // they may be in the middle of their prompts
   std::vector<EvictCandidate> candidates;
   for (uint32_t id : ids) {
     // The space of an unlinked object is freed when its last user is done.

@@ -69,8 +69,9 @@ class Evictor final : public CatalogObserver {
   uint64_t evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
                       std::optional<uint16_t> device = std::nullopt);
   /// Removes these objects from DRAM, whatever their value. They are dropped, or written to NVMe
-  /// first. Objects in use stay.
-  void evict_from_dram(std::span<const uint32_t> ids);
+  /// first. Objects in use stay. `may_wait`: no put needs the space, so none is dropped only
+  /// because the device is slow.
+  void evict_from_dram(std::span<const uint32_t> ids, bool may_wait);
   /// Removes the object from NVMe and thereby from this node, whatever its value. `then` runs on a
   /// later turn, when the space is free or withheld. kFailedPrecondition: the object is in use or
   /// pinned, and stays.
@@ -102,6 +103,8 @@ class Evictor final : public CatalogObserver {
   struct Demotion {
     bool is_possible = false;
     std::optional<double> price{};  // for NvmeWriteAdmission::admits()
+    bool may_skip = true;           // the write filter applies
+    bool has_skipped = false;
   };
 
   Demotion demotion(bool is_wanted) const;

@@ -66,9 +66,13 @@ bool NvmeWriteAdmission::admits(uint32_t id, std::optional<double>* price) {
       return false;
     }
   }
+  admit(id);
+  return true;
+}
+
+void NvmeWriteAdmission::admit(uint32_t id) {
   std::vector<uint32_t> others = parts_.policy->admit(id);
   std::erase(others, id);
   if (!others.empty()) parts_.admitted_later(others);
-  return true;
 }
 }  // namespace terrace

@@ -38,6 +38,8 @@ class NvmeWriteAdmission {
   /// Finding NVMe's price takes a walk on each device. So the first call that needs it sets
   /// `price`, and the caller passes that on for the other objects of one decision.
   bool admits(uint32_t id, std::optional<double>* price);
+  /// For an object that is written in any case. Admits all that a prefix needs with it.
+  void admit(uint32_t id);
   /// Charges the bytes written since the last call to the budget.
   void update();
   /// Tells the write filter of a request. The arguments are as in WriteFilter::Request.

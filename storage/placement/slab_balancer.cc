@@ -217,7 +217,7 @@ void SlabBalancer::empty(Move* move) {
     std::erase_if(ids, [this](uint32_t id) { return relocate(id); });
     std::erase_if(ids, [this](uint32_t id) { return !is_in_dram(store_.index[id]); });
   }
-  store_.evictor->evict_from_dram(ids);
+  store_.evictor->evict_from_dram(ids, move->to == kNoDomain);
   const size_t gone = before - store_.arena->spaces_in(move->slab).size();
   move->next = end - std::min(gone, end);
   move->progress |= gone > 0;

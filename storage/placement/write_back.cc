@@ -45,7 +45,8 @@ void WriteBack::write_through(uint32_t id) {
 }
 
 void WriteBack::write_or_defer(uint32_t id) {
-  if (parts_.admission->defers(id)) return parts_.metrics->demotions_deferred.add();
+  const bool is_deferred = !index_[id].retained && parts_.admission->defers(id);
+  if (is_deferred) return parts_.metrics->demotions_deferred.add();
   write_through(id);
 }
 
@@ -64,11 +65,17 @@ bool WriteBack::behind(Nanos since) const {
   return !queue_.empty() && parts_.clock->now() - caught_up_ >= since;
 }
 
-void WriteBack::write_back_all(const std::function<bool(uint32_t id)>& is_wanted) {
+void WriteBack::write_back_all(const std::function<bool(uint32_t id)>& is_wanted,
+                               const std::function<std::vector<uint32_t>(uint32_t id)>& admit) {
+  const auto may_write = [&](uint32_t id) { return index_[id].retained || is_wanted(id); };
   for (uint32_t id = 0; id < index_.ids_end(); ++id) {
     const IndexEntry& entry = index_[id];
     if (!entry.has(IndexEntry::used) || entry.has(IndexEntry::unlinked)) continue;
-    if (entry.retained || is_wanted(id)) write_back(id, false);
+    if (entry.has(IndexEntry::on_nvme) || !may_write(id)) continue;
+    for (const uint32_t before : admit(id)) {
+      if (may_write(before)) write_back(before, false);
+    }
+    write_back(id, false);
   }
 }
 
@@ -202,6 +209,7 @@ void WriteBack::make_durable(uint32_t id, Then then) {
     return;
   }
   if (entry.has(IndexEntry::on_nvme)) return put_durable_row(id, std::move(then));
+  parts_.admission->admit(id);
   waiting_[id].push_back(std::move(then));
   if (!entry.has(IndexEntry::persisting)) start_write(id, true, IoPriority::foreground);
 }

@@ -68,7 +68,9 @@ class WriteBack final : public CatalogObserver {
   /// of make_durable() waits for it.
   void resume(uint32_t id);
   /// Queues every object that is only in DRAM, if it is wanted or pinned. For closing the store.
-  void write_back_all(const std::function<bool(uint32_t id)>& is_wanted);
+  /// `admit` is EvictionPolicy::admit(). With it a prefix goes first, so a kill leaves whole ones.
+  void write_back_all(const std::function<bool(uint32_t id)>& is_wanted,
+                      const std::function<std::vector<uint32_t>(uint32_t id)>& admit);
   /// True if the queue has not been empty for so long: the device is slower than the puts.
   bool behind(Nanos since = milliseconds(200)) const;
   bool idle() const { return writing_bytes_ == 0 && queue_.empty(); }

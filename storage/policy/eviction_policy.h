@@ -64,8 +64,8 @@ class PolicyLearning {
   /// keep the learned order.
   virtual void trust(bool learned) = 0;
   /// The probability that a request uses the object again. Nullopt: that must not decide its write
-  /// to NVMe. Its segment is admitted, it has no position or a high value, it is of a
-  /// document, or NVMe is in the learned order, whose price already decides.
+  /// to NVMe. Its segment is admitted, it is replaced or unreachable, it has no position or a high
+  /// value, it is of a document, or NVMe is in the learned order, whose price already decides.
   virtual std::optional<double> return_chance(uint32_t id, Nanos now) const = 0;
   virtual ReuseLearner& learner() = 0;
 

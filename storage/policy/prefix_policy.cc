@@ -285,7 +285,8 @@ bool PrefixPolicy::is_admitted(uint32_t id) const {
 
 std::optional<double> PrefixPolicy::return_chance(uint32_t id, Nanos now) const {
   const bool has_high_value = octave_of(std::numbers::sqrt2 * density_of(id)) > 0;
-  if (trusted_ || !flags_[id].stated || has_high_value || is_admitted(id)) return std::nullopt;
+  const bool is_decided = is_admitted(id) || replaced(id) || units_.unreachable(id);
+  if (trusted_ || !flags_[id].stated || has_high_value || is_decided) return std::nullopt;
   const double age_s = std::max(seconds_of(now - last_use_of(id)), 0.0);
   return learner_->return_chance(records_[id].outlook, age_s);
 }

@@ -14,7 +14,7 @@ constexpr Nanos kWarmUp = seconds(600);
 constexpr double kDebtMax = 4;
 constexpr double kRatedWritesPerDay = 1;  // of the weakest drives for servers
 /// When all prompts suddenly return, the node loses so many times its share for one pause.
-constexpr double kChancePerLossShare = 15;
+constexpr double kChancePerLossShare = 10;
 constexpr double kPermille = 1000;
 }  // namespace
 

@@ -63,7 +63,7 @@ TEST_F(WriteFilterTest, wrong_predictions_lose_no_more) {
 
 TEST_F(WriteFilterTest, it_stops_when_prompts_begin_to_return_and_resumes_after_a_bounded_time) {
   run(kHour, never);
-  EXPECT_DOUBLE_EQ(filter_.chance_min(), 0.15);
+  EXPECT_DOUBLE_EQ(filter_.chance_min(), 0.1);
   run(2 * kPauseSeconds, always);
   EXPECT_EQ(filter_.chance_min(), 0);
   EXPECT_EQ(run(kHour, always).skipped, 0);

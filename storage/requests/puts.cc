@@ -18,6 +18,7 @@
 #include "storage/placement/eviction_guard.h"
 #include "storage/placement/first_use_verifier.h"
 #include "storage/placement/namespace_quota.h"
+#include "storage/placement/nvme_write_admission.h"
 #include "storage/placement/nvme_writer.h"
 #include "storage/placement/reclaimer.h"
 #include "storage/placement/retention_table.h"
@@ -623,7 +624,10 @@ bool Puts::undo_if_purged(const PutSpec& spec, uint32_t id) {
 
 void Puts::publish(const std::shared_ptr<Put>& put, const NvmeCopy* copy) {
   const uint32_t id = make_visible(put);
-  if (copy != nullptr) store_.catalog->attach_nvme(id, *copy);
+  if (copy != nullptr) {
+    store_.admission->admit(id);
+    store_.catalog->attach_nvme(id, *copy);
+  }
   store_.metrics.puts_committed.add();
   if (undo_if_purged(put->spec, id)) return over(put);
   if (put->spec.retention.type == kCheckpointType) {

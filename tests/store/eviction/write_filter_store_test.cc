@@ -7,6 +7,7 @@
 #include <functional>
 #include <vector>
 
+#include "storage/maintenance/store_admin.h"
 #include "tests/sim/store_world.h"
 
 namespace terrace {
@@ -53,6 +54,13 @@ class WriteFilterStoreTest : public ::testing::Test {
       count += found && (found->tiers & mask_of(tier)) != 0 ? 1u : 0u;
     }
     return count;
+  }
+  bool is_whole(uint64_t prompt) {
+    for (uint64_t i = 0; i < kTurnObjects; ++i) {
+      const TestObject each = object(unit_of(prompt, i / kShards), i % kShards);
+      if (!world_.store->find(world_.driver->ns, each.key)) return false;
+    }
+    return true;
   }
   /// Waits for the writes, which need a real thread.
   uint64_t written_objects(uint64_t prompt) {
@@ -117,6 +125,14 @@ class WriteFilterStoreTest : public ::testing::Test {
     counts.written_objects = metrics().demotions.get() - written;
     return counts;
   }
+  static std::vector<Change> promises() {
+    return {
+        [](PutSpec* spec) { spec->durability = Durability::nvme; },
+        [](PutSpec* spec) { spec->retention.priority = RetentionPriority::high; },
+        [](PutSpec* spec) { spec->retention.pin = true; },
+        [](PutSpec* spec) { spec->position = {}; },  // as documents, and saves of earlier releases
+    };
+  }
   const StoreMetrics& metrics() { return world_.store->metrics(); }
 
   StoreWorld world_{7};
@@ -142,13 +158,8 @@ TEST_F(WriteFilterStoreTest, prompts_that_never_return_are_not_written_and_the_o
 
 TEST_F(WriteFilterStoreTest, what_is_likely_to_return_or_was_promised_does_not_wait_in_dram) {
   start();
-  const std::vector<Change> promises = {
-      [](PutSpec* spec) { spec->durability = Durability::nvme; },
-      [](PutSpec* spec) { spec->retention.priority = RetentionPriority::high; },
-      [](PutSpec* spec) { spec->position = {}; },  // as documents, and saves of earlier releases
-  };
   uint64_t prompt = 1'000'000;
-  for (const Change& promise : promises) {
+  for (const Change& promise : promises()) {
     serve(++prompt, kOnce, 1, promise);
     EXPECT_TRUE(world_.driver->until([&] {
       return objects_in(Tier::nvme, prompt) == kTurnObjects;
@@ -160,12 +171,37 @@ TEST_F(WriteFilterStoreTest, what_is_likely_to_return_or_was_promised_does_not_w
 
 TEST_F(WriteFilterStoreTest, a_next_turn_that_is_written_takes_its_prefix_along) {
   start();
-  constexpr uint64_t kPrompt = 1'000'000;
-  serve(kPrompt, kOnce, 1);
-  ASSERT_EQ(objects_in(Tier::nvme, kPrompt), 0u);
-  const Change high = [](PutSpec* spec) { spec->retention.priority = RetentionPriority::high; };
-  EXPECT_EQ(serve(kPrompt, kOnce, 2, high), kUnits);
-  EXPECT_EQ(written_objects(kPrompt), kTurnObjects);
+  uint64_t prompt = 1'000'000;
+  for (const Change& promise : promises()) {
+    serve(++prompt, kOnce, 1);
+    ASSERT_EQ(objects_in(Tier::nvme, prompt), 0u);
+    EXPECT_EQ(serve(prompt, kOnce, 2, promise), kUnits);
+    EXPECT_EQ(written_objects(prompt), kTurnObjects) << prompt;
+  }
+}
+
+TEST_F(WriteFilterStoreTest, a_smaller_dram_writes_what_has_waited) {
+  world_.config.slab_bytes = 4 * kMiB;
+  world_.config.dram_bytes = 8 * kMiB;
+  start();
+  constexpr uint64_t kFirst = 1'000'000;
+  constexpr uint64_t kPrompts = 20;
+  for (uint64_t i = 0; i < kPrompts; ++i) serve(kFirst + i, kOnce, 1);
+  const auto stored_prompts = [&] {
+    uint64_t count = 0;
+    for (uint64_t i = 0; i < kPrompts; ++i) count += is_whole(kFirst + i) ? 1u : 0u;
+    return count;
+  };
+  const uint64_t before = stored_prompts();
+  ASSERT_GT(before, 4u);
+  const auto pass = std::make_shared<ResizePass>();
+  pass->tier = Tier::dram;
+  pass->target = 4 * kMiB;
+  ASSERT_TRUE(world_.store->admin().resize(pass).ok());
+  ASSERT_TRUE(world_.driver->until([&] { return pass->over; }));
+  EXPECT_EQ(metrics().capacity_bytes[kDram].get(), 4 * kMiB);
+  // The watermark of the smaller tier evicts in the usual way.
+  EXPECT_GE(stored_prompts() + 2, before);
 }
 
 TEST_F(WriteFilterStoreTest, an_orderly_stop_writes_what_has_waited) {

@@ -43,7 +43,7 @@ spec:
         {{- with .Values.node.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "terrace.pod" (list . .Values.node.seccompProfile) | nindent 6 }}
-      terminationGracePeriodSeconds: 120  # drain_timeout_ms, three steps of up to 30 s, a reserve
+      terminationGracePeriodSeconds: 120  # drain_timeout_ms, and the write-back of DRAM
       {{- with .Values.node.priorityClassName }}
       priorityClassName: {{ quote . }}
       {{- end }}
