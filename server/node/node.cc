@@ -1,9 +1,13 @@
 #include "server/node/node.h"
 
+#include <atomic>
+#include <thread>
+
 #include "base/loop/period.h"
 #include "base/system/cpu.h"
 #include "base/system/log.h"
 #include "base/system/prng.h"
+#include "base/system/thread_name.h"
 #include "server/node/cluster/heartbeat_link.h"
 #include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/node_purges.h"
@@ -42,6 +46,18 @@ namespace terrace {
 namespace {
 
 constexpr Nanos kTurn = milliseconds(10);
+
+/// Turns the loop meanwhile, because running gRPC calls wait for it.
+void close_control(std::unique_ptr<ControlServer>* control, Loop* loop) {
+  std::atomic<bool> closed{false};
+  std::thread closer([control, &closed] {
+    name_this_thread("close-control");
+    control->reset();
+    closed.store(true);
+  });
+  while (!closed.load()) loop->turn(milliseconds(10));
+  closer.join();
+}
 }  // namespace
 
 /// Never destroyed, because a hanging call of the shared tier may use it after the node has ended.

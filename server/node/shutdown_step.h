@@ -1,17 +1,12 @@
 // Waits for one asynchronous step of the node's shutdown. Loop thread only.
 #pragma once
-#include <atomic>
 #include <cstdint>
 #include <cstdlib>
 #include <functional>
-#include <memory>
-#include <thread>
 #include <utility>
 
 #include "base/loop/loop.h"
 #include "base/system/log.h"
-#include "base/system/thread_name.h"
-#include "server/node/control/control_service.h"
 
 namespace terrace {
 
@@ -54,17 +49,5 @@ void close_part(Part* part, Loop* loop, const char* name,
   if (closed.wait(loop, kCloseTimeout, progress)) return;
   log_error("event=shutdown_stuck step={}", name);
   std::_Exit(1);
-}
-
-/// Turns the loop meanwhile, because running gRPC calls wait for it.
-inline void close_control(std::unique_ptr<ControlServer>* control, Loop* loop) {
-  std::atomic<bool> closed{false};
-  std::thread closer([control, &closed] {
-    name_this_thread("close-control");
-    control->reset();
-    closed.store(true);
-  });
-  while (!closed.load()) loop->turn(milliseconds(10));
-  closer.join();
 }
 }  // namespace terrace

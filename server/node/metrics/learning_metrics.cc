@@ -57,5 +57,12 @@ void add_learning(const PromptObserver::Metrics& metrics, const StoreMetrics& st
              store.lru_order);
   out->counter("terrace_storage_lru_order_begins_total",
                "Times that the node switched to LRU order.", store.lru_order_begins);
+  out->counter(
+      "terrace_storage_demotions_deferred_total",
+      "New objects that wait in DRAM without a write, because their prompts seldom return.",
+      store.demotions_deferred);
+  out->counter("terrace_storage_demotions_skipped_total",
+               "Objects that left DRAM without a write, to save the drives' wear.",
+               store.demotions_skipped);
 }
 }  // namespace terrace
