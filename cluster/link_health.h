@@ -4,7 +4,7 @@
 #include <cstdint>
 
 #include "base/clock.h"
-#include "base/decaying_sum.h"
+#include "base/loop/decaying_sum.h"
 
 namespace terrace {
 

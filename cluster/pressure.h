@@ -6,7 +6,7 @@
 #include <optional>
 
 #include "base/clock.h"
-#include "base/decaying_sum.h"
+#include "base/loop/decaying_sum.h"
 
 namespace terrace {
 

@@ -70,9 +70,9 @@ terrace_library(storage_policy
           policy/prompt_units.cc policy/prompt_units_gaps.cc
           policy/requested_units.cc policy/segments.cc
           policy/reuse_model.cc policy/reuse_stats.cc policy/use_records.cc policy/victim_walk.cc
-          policy/write_budget.cc policy/write_filter.cc
+          policy/write_budget.cc policy/guard/write_filter.cc
   DEPS terrace::base)
-terrace_test(policy/write_filter_test DEPS terrace::storage_policy LABELS one_thread)
+terrace_test(policy/guard/write_filter_test DEPS terrace::storage_policy LABELS one_thread)
 terrace_test(policy/learned/reuse_learner_test OPTIMIZED DEPS terrace::storage_policy
              LABELS one_thread)
 terrace_test(policy/learned/popularity_model_test OPTIMIZED DEPS terrace::storage_policy

@@ -8,8 +8,8 @@
 
 #include "base/clock.h"
 #include "storage/policy/eviction_policy.h"
+#include "storage/policy/guard/write_filter.h"
 #include "storage/policy/write_budget.h"
-#include "storage/policy/write_filter.h"
 #include "storage/types/store_metrics.h"
 
 namespace terrace {

@@ -5,7 +5,7 @@
 #include <utility>
 #include <vector>
 
-#include "base/decaying_sum.h"
+#include "base/loop/decaying_sum.h"
 #include "server/node/requests/session.h"
 #include "server/service/server_credentials.h"
 

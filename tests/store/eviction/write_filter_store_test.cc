@@ -46,9 +46,9 @@ class WriteFilterStoreTest : public ::testing::Test {
   static TestObject object(uint64_t unit, uint64_t shard) {
     return TestObject(unit * kShards + shard, {60'000});
   }
-  uint64_t objects_in(Tier tier, uint64_t prompt) {
+  uint64_t objects_in(Tier tier, uint64_t prompt, uint64_t turns = 1) {
     uint64_t count = 0;
-    for (uint64_t i = 0; i < kTurnObjects; ++i) {
+    for (uint64_t i = 0; i < turns * kTurnObjects; ++i) {
       const TestObject each = object(unit_of(prompt, i / kShards), i % kShards);
       const auto found = world_.store->find(world_.driver->ns, each.key);
       count += found && (found->tiers & mask_of(tier)) != 0 ? 1u : 0u;
@@ -62,12 +62,14 @@ class WriteFilterStoreTest : public ::testing::Test {
     }
     return true;
   }
-  /// Waits for the writes, which need a real thread.
-  uint64_t written_objects(uint64_t prompt) {
-    for (int turn = 0; turn < 20'000 && objects_in(Tier::nvme, prompt) < kTurnObjects; ++turn) {
+  /// A write ends when a real thread has stored its row.
+  void wait_for_writes(uint64_t prompt, uint64_t turns) {
+    constexpr int kLoopTurnsMax = 50'000;
+    for (int i = 0; i < kLoopTurnsMax; ++i) {
+      if (objects_in(Tier::nvme, prompt, turns) == turns * kTurnObjects) return;
       world_.turn();
     }
-    return objects_in(Tier::nvme, prompt);
+    FAIL() << "prompt " << prompt << " was not deferred, but NVMe lacks it";
   }
   /// Returns the units that the store had.
   uint64_t look_up(uint64_t prompt, uint32_t category, uint64_t units) {
@@ -97,6 +99,7 @@ class WriteFilterStoreTest : public ::testing::Test {
     return hits;
   }
   uint64_t serve(uint64_t prompt, uint32_t category, uint64_t turns, const Change& change = {}) {
+    const uint64_t deferred = metrics().demotions_deferred.get();
     const uint64_t hits = look_up(prompt, category, turns * kUnits);
     for (uint64_t i = hits * kShards; i < turns * kTurnObjects; ++i) {
       const uint64_t unit = unit_of(prompt, i / kShards);
@@ -107,7 +110,7 @@ class WriteFilterStoreTest : public ::testing::Test {
       const Status done = world_.driver->put(each, spec);
       EXPECT_TRUE(done.ok() || done.code() == StatusCode::kAlreadyExists) << done.to_string();
     }
-    for (int turn = 0; turn < 10; ++turn) world_.turn();
+    if (metrics().demotions_deferred.get() == deferred) wait_for_writes(prompt, turns);
     return hits;
   }
   /// Each round has a new conversation, the second turn of an earlier one, and a single question.
@@ -115,7 +118,8 @@ class WriteFilterStoreTest : public ::testing::Test {
     Counts counts;
     const uint64_t written = metrics().demotions.get();
     for (const uint64_t end = round_ + rounds; round_ < end; ++round_) {
-      world_.clock.advance(seconds(12));
+      world_.clock.advance(seconds(36));
+      if (HasFailure()) break;
       serve(2 * round_, kReturning, 1);
       if (round_ >= kPauseRounds) {
         counts.hit_units += serve(2 * (round_ - kPauseRounds), kReturning, 2);
@@ -166,7 +170,7 @@ TEST_F(WriteFilterStoreTest, what_is_likely_to_return_or_was_promised_does_not_w
     })) << prompt;
   }
   serve(++prompt, kReturning, 1);
-  EXPECT_EQ(written_objects(prompt), kTurnObjects);
+  EXPECT_EQ(objects_in(Tier::nvme, prompt), kTurnObjects);
 }
 
 TEST_F(WriteFilterStoreTest, a_next_turn_that_is_written_takes_its_prefix_along) {
@@ -176,7 +180,7 @@ TEST_F(WriteFilterStoreTest, a_next_turn_that_is_written_takes_its_prefix_along)
     serve(++prompt, kOnce, 1);
     ASSERT_EQ(objects_in(Tier::nvme, prompt), 0u);
     EXPECT_EQ(serve(prompt, kOnce, 2, promise), kUnits);
-    EXPECT_EQ(written_objects(prompt), kTurnObjects) << prompt;
+    EXPECT_EQ(objects_in(Tier::nvme, prompt), kTurnObjects) << prompt;
   }
 }
 

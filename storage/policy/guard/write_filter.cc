@@ -1,4 +1,4 @@
-#include "storage/policy/write_filter.h"
+#include "storage/policy/guard/write_filter.h"
 
 #include <algorithm>
 #include <chrono>
@@ -10,8 +10,10 @@ using Seconds = std::chrono::duration<double>;
 
 /// Until then the rates are uncertain, and the policy has seen only short pauses.
 constexpr Nanos kWarmUp = seconds(600);
-/// In full balances. A loss may have another cause, and must not stop the filter for ever.
-constexpr double kDebtMax = 4;
+/// The limit takes so long to rise to its maximum. A loss shows only after the prompt's stay in
+/// DRAM and its user's pause. A quicker limit swings between its extremes, which loses more for
+/// less.
+constexpr Nanos kRise = std::chrono::hours(2);
 constexpr double kRatedWritesPerDay = 1;  // of the weakest drives for servers
 /// When all prompts suddenly return, the node loses so many times its share for one pause.
 constexpr double kChancePerLossShare = 10;
@@ -29,10 +31,11 @@ void WriteFilter::add(const Request& request, Nanos now) {
   const double loss_share = loss_permille_ / kPermille;
   // The sums have reached this share of their steady values.
   const double grown = 1 - std::exp(-age / kMemory);
-  // Losses show only after a pause, so the limit takes kMemory to rise to its maximum.
-  const double full_balance = loss_share * computed_blocks_.at(now) / grown;
+  const double computed_in_rise = Seconds(kRise) / kMemory * computed_blocks_.at(now) / grown;
+  const double full_balance = loss_share * computed_in_rise;
   balance_blocks_ += loss_share * request.computed_blocks - request.lost_blocks;
-  balance_blocks_ = std::clamp(balance_blocks_, -kDebtMax * full_balance, full_balance);
+  // A loss may have another cause, and must not stop the filter for ever.
+  balance_blocks_ = std::clamp(balance_blocks_, -full_balance, full_balance);
 
   const double memories_per_day = Seconds(std::chrono::days(1)) / kMemory;
   const double writes_per_day = memories_per_day * saved_share_.at(now) / grown;
