@@ -72,6 +72,7 @@ def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
         ("hits --fill 1.5", "a share from 0 to 1"),
         ("hits --chart missing/chart.svg", "does not exist"),
         ("hits --drives 0 --caches own-drives", "need --drives 1"),
+        ("hits --caches one-node", "needs --drives 0"),
         ("hits --latency-bound 5", "two or more numbers"),
         ("hit", "is no file, and none of hits"),
     ],
@@ -118,3 +119,12 @@ def test_the_users_at_a_bound_lie_at_the_first_crossing(parts):
     assert users_at(4, points) == pytest.approx(15)
     assert users_at(1.5, points) is None
     assert users_at(60, points) is None
+
+
+def test_the_uneven_router_keeps_twice_the_sessions_on_every_second_replica(parts):
+    from fleet_parts.routers import Router
+
+    router = Router("uneven", [mock.Mock() for _ in range(4)])
+    homes = [router.route(session) for session in range(60)]
+    assert list(map(homes.count, router.replicas)) == [20, 10, 20, 10]
+    assert [router.route(session) for session in range(60)] == homes
