@@ -109,7 +109,9 @@ class SimTest(unittest.TestCase):
         self.assertEqual(hot["engine_memory"]["no_cache"], plain["engine_memory"]["no_cache"])
 
     def test_advice_for_a_host_has_its_users_and_the_life_of_its_drives(self):
-        host = ("advise", "--trace", self.trace, "--goal", "5s", "--host-dram")
+        # A slow engine has few iterations to simulate, which matters under a sanitizer.
+        host = ("advise", "--trace", self.trace, "--goal", "5s", "--weights-time", "500ms",
+                "--host-dram")
         answer = json.loads(terrace(*host, "64GiB", "--host-nvme", "1TiB", "--json").stdout)
         own = answer["host"]
         self.assertGreaterEqual(own["users"], answer["no_cache"]["users"])
