@@ -10,6 +10,7 @@ import socket
 import ssl
 import subprocess
 import threading
+import time
 import unittest
 
 from cli_harness import PROGRAMS, CliCase
@@ -256,6 +257,10 @@ class TryTest(CliCase):
         # Too large to displace even if the first token seems to take only a microsecond.
         engine = self.serve(has_reset=False, capacity=1 << 36, context=128)
         self.assertRegex(self.refusal(engine.url, "--yes"), r"DEV_MODE=1.*--displace-tokens \d+")
+
+    def test_the_first_token_has_all_of_the_servers_time(self):
+        engine = self.serve(on_load=lambda: time.sleep(0.05))
+        self.assertGreaterEqual(self.attempt(engine)["second"]["first_token_s"], 0.05)
 
     def test_a_refused_reset(self):
         engine = self.serve(refusals=1000)

@@ -11,7 +11,6 @@ namespace {
 constexpr size_t kWebReplyBytesMax = size_t{32} << 20;
 
 struct ArrivingReply {
-  CURL* handle = nullptr;
   Nanos began = SystemClock().now();
   WebReply reply;
 };
@@ -20,13 +19,25 @@ size_t take_reply_bytes(char* bytes, size_t /*one*/, size_t count, void* context
   auto* const arriving = static_cast<ArrivingReply*>(context);
   WebReply& reply = arriving->reply;
   if (reply.body.size() + count > kWebReplyBytesMax) return 0;
-  curl_off_t connect_us = 0;  // only some requests need a new connection
-  curl_easy_getinfo(arriving->handle, CURLINFO_PRETRANSFER_TIME_T, &connect_us);
   reply.body.append(bytes, count);
   reply.line_times.insert(reply.line_times.end(),
                           static_cast<size_t>(std::count(bytes, bytes + count, '\n')),
-                          SystemClock().now() - arriving->began - microseconds(connect_us));
+                          SystemClock().now() - arriving->began);
   return count;
+}
+
+/// Only some requests need a new connection, so the times leave it out. libcurl takes its own
+/// time of the transfer's start after it has sent the request, when the server may have answered.
+void begin_times_when_connected([[maybe_unused]] CURL* handle,
+                                [[maybe_unused]] ArrivingReply* arriving) {
+#if CURL_AT_LEAST_VERSION(7, 80, 0)
+  const curl_prereq_callback connected = [](void* context, char*, char*, int, int) {
+    static_cast<ArrivingReply*>(context)->began = SystemClock().now();
+    return CURL_PREREQFUNC_OK;
+  };
+  curl_easy_setopt(handle, CURLOPT_PREREQFUNCTION, connected);
+  curl_easy_setopt(handle, CURLOPT_PREREQDATA, arriving);
+#endif
 }
 
 Status status_of_transfer(CURLcode code, const std::string& what) {
@@ -63,7 +74,7 @@ StatusOr<WebReply> WebClient::call(const std::string& path, const std::optional<
   }
   std::array<char, CURL_ERROR_SIZE> problem{};
   ArrivingReply arriving;
-  arriving.handle = handle;
+  begin_times_when_connected(handle, &arriving);
   curl_easy_setopt(handle, CURLOPT_URL, url.c_str());
   curl_easy_setopt(handle, CURLOPT_PROXY, "");
   curl_easy_setopt(handle, CURLOPT_NOSIGNAL, 1L);
