@@ -15,6 +15,7 @@ from cluster_rig import Cluster, Engine
 from coded_pool import TOKENS, CodedPool, computed
 from several_nodes import each_key
 from support.waiting import until
+from terrace.local_node import LocalNode
 
 pytestmark = pytest.mark.thorough
 
@@ -81,15 +82,26 @@ def save_every_kind(client, durability):
     runs = [(each_key(keys)[begin + 3], begin) for begin in (0, 4)]
     plain.save(keys, plain.bits, durability, retention=SECRET, runs=runs).check()
     coded = CodedPool(client, "coded", 4)
-    keys = coded.keys(4, durability)
-    coded.save(keys, computed(len(durability), 4), durability, retention=SECRET).check()
-    marks = [MARK]
-    for node in client.nodes():
-        for entry in coded.namespace.list(node=node.id).wait().entries:
+    bits = computed(len(durability), 4)
+    coded.save(coded.keys(4, durability), bits, durability, retention=SECRET).check()
+    return [MARK, *marks_of_parts(bits)]
+
+
+def marks_of_parts(bits):
+    """Bytes of each hot and cold part. They come from an empty node, because a full one may evict
+    a new object at once."""
+    marks = []
+    with contextlib.ExitStack() as stack:
+        node = LocalNode("--dram-bytes", "8MiB")
+        stack.callback(node.kill)
+        client = stack.enter_context(terrace.Client(node.endpoint, device="cpu"))
+        coded = CodedPool(client, "coded", len(bits))
+        coded.save(coded.keys(len(bits)), bits).check()
+        for entry in coded.namespace.list().wait().entries:
             part = bytearray(coded.namespace.lookup(entry.key).wait().infos[0].bytes)
             coded.namespace.fetch(entry.key, [part]).wait().check()
             marks.append(bytes(part[len(part) // 2 :][:32]))
-    assert len(marks) > 8, "hot and cold parts"
+    assert len(marks) == 2 * len(bits), "hot and cold parts"
     return marks
 
 
@@ -119,6 +131,7 @@ def test_busy_nodes_keep_no_byte_of_any_kind_of_object(tiers):
         tiers.grow()
     engine, client = Engine(tiers, 20 << 10), tiers.client(device="cpu")
     marks = save_every_kind(client, "nvme")
+    assert all(tiers.media_with([mark]) for mark in marks)
     engine.turn(range(400))  # some of them are evicted, and their space is used again
     marks += save_every_kind(client, "shared") + save_every_kind(client, "memory")
     media = " ".join(tiers.media_with(marks))
