@@ -152,20 +152,22 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
   parts_.metrics->evicted_bytes[kDram].add(parts_.dram_copies->of(index_[id])->allocated_bytes());
 }
 
-void Evictor::carry_out_in_dram(const EvictPlan& victims) {
+void Evictor::carry_out_in_dram(const EvictPlan& victims, bool may_skip) {
   const double price = price_of(Tier::dram, victims.drop);
   Demotion to_nvme = demotion(true);
+  to_nvme.may_skip = may_skip;
   for (uint32_t id : victims.drop) {
     count_from_dram(id, RemovalReason::evicted, price);
     if (index_[id].has(IndexEntry::on_nvme)) {
       parts_.catalog->drop_dram(id);
     } else {
       const IndexEntry& entry = index_[id];
+      to_nvme.has_skipped = false;
       if (parts_.nvme->present() && !parts_.shared->has(entry.ns, entry.key) &&
           (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme.is_possible ||
            wants_write(id, &to_nvme))) {
         parts_.metrics->evictions_undemoted.add();
-      } else if (parts_.admission->skips(id)) {
+      } else if (to_nvme.has_skipped) {
         parts_.metrics->demotions_skipped.add();
       }
       evict(id, RemovalReason::evicted, nullptr);
@@ -178,7 +180,7 @@ uint64_t Evictor::evict_dram(DomainId domain, uint64_t need, Unwritten unwritten
                              uint64_t victims_max) {
   const EvictPlan victims =
       plan(Tier::dram, static_cast<uint32_t>(domain), need, victims_max, unwritten);
-  carry_out_in_dram(victims);
+  carry_out_in_dram(victims, /*may_skip=*/true);
   return victims.dropped_bytes;
 }
 
@@ -192,7 +194,7 @@ void Evictor::evict_from_dram(std::span<const uint32_t> ids, bool may_wait) {
       candidates.push_back(dram_candidate(id, &to_nvme));
     }
   }
-  carry_out_in_dram(plan_eviction(candidates, ~uint64_t{0}));
+  carry_out_in_dram(plan_eviction(candidates, ~uint64_t{0}), to_nvme.may_skip);
 }
 
 void Evictor::evict_surplus_from_dram(uint64_t objects) {

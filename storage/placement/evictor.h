@@ -121,7 +121,7 @@ class Evictor final : public CatalogObserver {
   bool spans_namespaces(uint32_t id) const;
   void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
-  void carry_out_in_dram(const EvictPlan& victims);
+  void carry_out_in_dram(const EvictPlan& victims, bool may_skip);
   /// Counts and logs that an object leaves DRAM.
   void count_from_dram(uint32_t id, RemovalReason reason, double price);
   void drop_from_node(uint32_t id, RemovalReason reason, double price,

@@ -8,8 +8,7 @@
 
 namespace terrace {
 namespace {
-/// The first filling costs one drive write. Until then, clients also take the node for one with
-/// room, so a skipped prompt may return to another node, and its loss would not count.
+/// Of NVMe. Its first filling costs only one drive write.
 constexpr double kFillMin = 0.9;
 }  // namespace
 

@@ -66,6 +66,9 @@ int octave_of(double density) {
   return std::clamp(octave, -kWeightOctavesMax, kWeightOctavesMax);
 }
 
+/// Rounded to the nearest, so that all densities near the default are in one order.
+int nearest_octave_of(double density) { return octave_of(std::numbers::sqrt2 * density); }
+
 uint16_t heap_of_class(int octave, size_t use_class = 0) {
   const size_t first = EndLists::kByScore + 1 + use_class * (2 * kWeightOctavesMax + 1);
   return static_cast<uint16_t>(first + static_cast<size_t>(kWeightOctavesMax + octave));
@@ -152,8 +155,7 @@ EndLists::Rank PrefixPolicy::rank_of(Tier tier, uint32_t id) const {
     return by_score(is_growing(id) ? kGrowingScore : static_cast<float>(value_in(tier, id, now_)));
   }
   if (replaced(id)) return by_score(kReplacedScore);
-  // Rounded to the nearest, so that all densities near the default are in one order.
-  const int octave = kind_ == PolicyKind::lru ? 0 : octave_of(std::numbers::sqrt2 * density_of(id));
+  const int octave = kind_ == PolicyKind::lru ? 0 : nearest_octave_of(density_of(id));
   const double density = std::ldexp(kRecomputeSecondsPerByte, octave);
   return {heap_of_class(octave), end, density * lru_value(end.last_use, now_)};
 }
@@ -284,9 +286,8 @@ bool PrefixPolicy::is_admitted(uint32_t id) const {
 }
 
 std::optional<double> PrefixPolicy::return_chance(uint32_t id, Nanos now) const {
-  const bool has_high_value = octave_of(std::numbers::sqrt2 * density_of(id)) > 0;
-  const bool is_decided = is_admitted(id) || replaced(id) || units_.unreachable(id);
-  if (trusted_ || !flags_[id].stated || has_high_value || is_decided) return std::nullopt;
+  if (trusted_ || !flags_[id].stated || nearest_octave_of(density_of(id)) > 0) return std::nullopt;
+  if (replaced(id) || units_.unreachable(id) || is_admitted(id)) return std::nullopt;
   const double age_s = std::max(seconds_of(now - last_use_of(id)), 0.0);
   return learner_->return_chance(records_[id].outlook, age_s);
 }

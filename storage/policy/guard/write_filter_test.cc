@@ -78,6 +78,13 @@ TEST_F(WriteFilterTest, it_stops_when_prompts_begin_to_return_and_resumes_after_
   EXPECT_GT(filter_.chance_min(), 0);
 }
 
+TEST_F(WriteFilterTest, it_skips_nothing_until_it_has_made_up_for_a_burst_of_losses) {
+  run(3 * kHour, never);
+  filter_.add({.lost_blocks = kHour}, now_);
+  EXPECT_EQ(run(kHour, never).skipped, 0);
+  EXPECT_GT(run(2 * kHour, never).skipped, 0);
+}
+
 TEST_F(WriteFilterTest, it_waits_ten_minutes_after_its_start_and_after_a_reset) {
   for (int round = 0; round < 2; ++round) {
     EXPECT_EQ(run(600, never).skipped, 0);
