@@ -42,6 +42,8 @@ COUNTERS = {
     "blocks_second_save_late": "Claimed KV blocks that vLLM evicted or reset before their second "
     "save.",
     "second_save_waits": "Requests that waited for the second save of their prefix.",
+    "second_save_block_waits": "Times that a request waited for the second saves of the blocks "
+    "that it takes; see second_save_wait.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
     "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",
     "device_fallbacks": "Fast paths of the GPU that a worker cannot take. The engine's log and "

@@ -15,11 +15,11 @@ from terrace.engines.vllm_internals.identity import release
 if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)
 
-from model_free.engine import Model, terrace
+from model_free.engine import Engine, Model, terrace
 from model_free.patterns import Patterns
 from model_free.stepper import Stepper, fix_timers
 from support.metrics import scrape
-from support.waiting import until
+from support.waiting import step_until, until
 from terrace import programs
 from terrace.engines.vllm_connector.scheduler import claim_planner
 from terrace.local_node import LocalNode
@@ -315,3 +315,42 @@ def test_a_reset_during_second_saves_succeeds_and_counts_the_loss(node):
         assert engine.blocks_in_use() == 0
         warm_up(engine)
         assert cycle(engine) == 0
+
+
+def burst_of_documents(engine):
+    """More than vLLM's cache holds, each with another length of its answer. Returns the tokens of
+    the documents that the engine computes."""
+    before = engine.prefill_tokens
+    for number in reversed(range(DOCUMENTS)):
+        prompt = document(number) + tokens(None, QUESTION_TOKENS)
+        engine.add(engine.request(prompt, 40 + 3 * number))
+    engine.drain()
+    return engine.prefill_tokens - before - DOCUMENTS * QUESTION_TOKENS
+
+
+@both_models
+def test_requests_that_wait_for_second_saves_lose_nothing_when_vllm_lacks_blocks(model):
+    lost = {}
+    for seconds in (0, 300):
+        with LocalNode(*NODE) as node, engine_on(node, model, second_save_wait=seconds) as engine:
+            warm_up(engine)
+            lost[seconds] = burst_of_documents(engine) + cycle(engine)
+            assert (engine.counters["second_save_block_waits"] > 0) == (seconds > 0)
+    assert lost[0] > DOCUMENT_TOKENS
+    assert lost[300] == 0
+
+
+def test_a_request_waits_for_the_second_saves_to_a_frozen_node_only_until_its_deadline(node):
+    with engine_on(node, second_save_wait=0.2) as engine:
+        warm_up(engine)
+        waits = engine.counters["second_save_block_waits"]
+        prompt = tokens(6, 6 * DOCUMENT_TOKENS)
+        request = engine.add(engine.request(prompt, 2, params={"max_offload_tokens": 0}))
+        engine.until(lambda: engine.counters["second_save_block_waits"] > waits)
+        node.freeze()
+        assert request.request_id not in engine.first_step
+        # The stepper's own steps would wait for the frozen node.
+        step_until(request.is_finished, lambda: Engine.step(engine), "the request has its answer")
+        node.thaw()
+        engine.drain()
+        assert engine.counters["blocks_second_save_late"] > 0

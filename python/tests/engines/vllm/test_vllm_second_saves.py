@@ -118,9 +118,9 @@ def groups():
     return [range(first, first + AT_ONCE) for first in range(0, len(PROMPTS), AT_ONCE)]
 
 
-@pytest.mark.parametrize("window", [None, 64])
+@pytest.mark.parametrize(("window", "wait"), [(None, 0), (64, 0), (None, 30)])
 @forked
-def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window):
+def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window, wait):
     model = vllm_engine.write_model(tmp_path, window=window, layers=4, kv_heads=4 if window else 2)
     oracles = []
     with engine_on(None, model, **SIZES) as alone:
@@ -131,7 +131,8 @@ def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window):
 
     # The windows take room in both caches.
     tiers = "--dram-bytes", "12MiB" if window else "8MiB", "--policy", "lru"
-    with LocalNode(*tiers) as node, engine_on(node, model, **SIZES) as engine:
+    options = {"second_save_wait": wait}
+    with LocalNode(*tiers) as node, engine_on(node, model, options, **SIZES) as engine:
         traffic = Traffic(engine, node, oracles)
         traffic.during_a_second_save(traffic.preempt)
         traffic.update_weights()

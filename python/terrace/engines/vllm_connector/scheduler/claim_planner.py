@@ -35,6 +35,7 @@ _WAITING_REQUESTS = 8  # whose blocks vLLM may allocate next
 # A load takes the blocks of a whole prompt in one step. So a second save begins while vLLM can
 # still allocate so many of the longest prompts before it evicts the claimed one.
 _PROMPTS_AHEAD = 2
+_PROMPTS_AHEAD_WITH_WAITS = 1  # a late save then costs a short wait, and no loss
 _SEARCHES_PER_MARGIN = 8
 _NO_TIME_TO_STOP = (
     "Terrace: a full node now evicts the prompts that vLLM's cache holds, and this engine has no "
@@ -51,13 +52,18 @@ class ClaimPlanner:
         lookups: RequestLookups,
         saves: SavePlanner,
         statistics: Statistics,
+        *,
+        block_wait_seconds: float,
     ) -> None:
+        """`block_wait_seconds`: the option second_save_wait."""
         self._engine = engine
         self._pool = engine.blocks
         self._table = table
         self._lookups = lookups
         self._saves = saves
         self._statistics = statistics
+        self._block_wait_seconds = block_wait_seconds
+        self._prompts_ahead = _PROMPTS_AHEAD_WITH_WAITS if block_wait_seconds else _PROMPTS_AHEAD
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.rules if rule.full)
         self._step_blocks = self._blocks_of(engine.step_tokens * engine.steps_in_flight)
         self._planned: list[Claim] = []  # they wait for their first saves
@@ -112,6 +118,32 @@ class ClaimPlanner:
             end = min(end, lookup.answer.hit_tokens)
         return end - local >= max(local, self._engine.step_tokens)
 
+    def waits_for_blocks(self, state: RequestState, local: int) -> bool:
+        """Whether the request must wait, because it would take blocks whose second save has not
+        ended. vLLM's own hit is `local` tokens."""
+        own = state.load
+        if not self._block_wait_seconds or own.had_turn:
+            return False
+        victims = self._victims_of(state, local)
+        if not victims:
+            own.blocks_deadline = math.inf
+            return False
+        self._end_claims(victims, are_next_victims=True)
+        if own.blocks_deadline == math.inf:
+            own.blocks_deadline = time.monotonic() + self._block_wait_seconds
+            self._statistics.add("second_save_block_waits")
+        return time.monotonic() < own.blocks_deadline
+
+    def _victims_of(self, state: RequestState, local: int) -> list[Claim]:
+        """The other claims that vLLM would evict for the request. A short request has none,
+        because second saves leave the blocks of the next steps alone."""
+        blocks = self._blocks_of(state.request.num_tokens - local)
+        if not (self._table and self._step_blocks < blocks <= self._pool.free_count()):
+            return []
+        own = self._table.of_request(state)
+        claims = self._table.of_blocks(self._pool.next_victims(blocks))
+        return [claim for claim in claims if claim not in own]
+
     def note_allocation(self, state: RequestState) -> None:
         """vLLM has given the request its first blocks."""
         self._safe_blocks -= self._blocks_of(state.request.num_tokens)
@@ -148,9 +180,10 @@ class ClaimPlanner:
             return
         free = self._pool.free_count()
         waiting = self._waiting_requests(states)
-        next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting else 0
+        may_wait = self._block_wait_seconds > 0
+        next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting and not may_wait else 0
         # vLLM then allocates the blocks of the next request that ends, before any save could run.
-        lacks_blocks = next_wanted + self._step_blocks > free
+        lacks_blocks = not may_wait and next_wanted + self._step_blocks > free
         if is_stopping := self._engine.is_stopping():
             self._stop_deadline = min(self._stop_deadline, time.monotonic() + _STOP_SECONDS)
         may_claim = not (lacks_blocks or is_stopping)
@@ -217,7 +250,7 @@ class ClaimPlanner:
             log.warning(_NO_TIME_TO_STOP)
         self._has_claimed = True
         longest = max(len(each.hashes) for each in self._table) * size
-        self._margin_blocks = _PROMPTS_AHEAD * self._blocks_of(longest) + self._step_blocks
+        self._margin_blocks = self._prompts_ahead * self._blocks_of(longest) + self._step_blocks
         if len(self._table) == 1 or not claim.state.request.is_running:
             self._safe_blocks = 0
 

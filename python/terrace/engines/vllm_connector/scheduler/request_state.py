@@ -97,9 +97,10 @@ class LoadState:
     followed: tuple[int, str] | None = None
     may_jump: bool = True  # False: vLLM has preempted it during a jump
     resumes: bool = False  # after a jump: vLLM's own cache has its hit
-    # ClaimPlanner writes these two.
+    # ClaimPlanner writes these three.
     waits_for_second_save: bool = False
     second_save_deadline: float = math.inf
+    blocks_deadline: float = math.inf  # of its wait for the second saves of other prompts
 
 
 @dataclass

@@ -103,7 +103,10 @@ class SchedulerSide:
             engine, options, features, self._lookups, offers, self._jumps, statistics
         )
         self._saves = SavePlanner(engine, resume, self._lookups, statistics)
-        self._claims = ClaimPlanner(engine, claims, self._lookups, self._saves, statistics)
+        self._claims = ClaimPlanner(
+            engine, claims, self._lookups, self._saves, statistics,
+            block_wait_seconds=options.second_save_wait,
+        )  # fmt: skip
         self._unverified = UnverifiedBlocks(
             engine.blocks, self._rules[0].block_tokens, engine.hash_tokens
         )
@@ -271,6 +274,8 @@ class SchedulerSide:
             return 0, False
         with self._guard:
             offer = self._offer(state, local)
+            if isinstance(offer, Offer) and self._claims.waits_for_blocks(state, local):
+                offer = Wait.IN_LINE
             if isinstance(offer, Offer):
                 offer = self._planner.admit(state, offer)
             if isinstance(offer, Wait):
