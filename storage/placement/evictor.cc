@@ -152,24 +152,31 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
   parts_.metrics->evicted_bytes[kDram].add(parts_.dram_copies->of(index_[id])->allocated_bytes());
 }
 
+void Evictor::count_unwritten(uint32_t id, Demotion* to_nvme) {
+  const IndexEntry& entry = index_[id];
+  if (entry.has(IndexEntry::on_nvme) || parts_.shared->has(entry.ns, entry.key)) return;
+  to_nvme->has_skipped = false;
+  if (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme->is_possible ||
+      wants_write(id, to_nvme)) {
+    parts_.metrics->evictions_undemoted.add();
+  } else if (to_nvme->has_skipped) {
+    parts_.metrics->demotions_skipped.add();
+  }
+}
+
 void Evictor::carry_out_in_dram(const EvictPlan& victims, bool may_skip) {
   const double price = price_of(Tier::dram, victims.drop);
-  Demotion to_nvme = demotion(true);
-  to_nvme.may_skip = may_skip;
+  if (parts_.nvme->present()) {
+    Demotion to_nvme = demotion(true);
+    to_nvme.may_skip = may_skip;
+    // Before any leaves, because the loss of one shard makes the others worthless.
+    for (uint32_t id : victims.drop) count_unwritten(id, &to_nvme);
+  }
   for (uint32_t id : victims.drop) {
     count_from_dram(id, RemovalReason::evicted, price);
     if (index_[id].has(IndexEntry::on_nvme)) {
       parts_.catalog->drop_dram(id);
     } else {
-      const IndexEntry& entry = index_[id];
-      to_nvme.has_skipped = false;
-      if (parts_.nvme->present() && !parts_.shared->has(entry.ns, entry.key) &&
-          (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme.is_possible ||
-           wants_write(id, &to_nvme))) {
-        parts_.metrics->evictions_undemoted.add();
-      } else if (to_nvme.has_skipped) {
-        parts_.metrics->demotions_skipped.add();
-      }
       evict(id, RemovalReason::evicted, nullptr);
     }
   }

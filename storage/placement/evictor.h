@@ -121,6 +121,8 @@ class Evictor final : public CatalogObserver {
   bool spans_namespaces(uint32_t id) const;
   void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
+  /// Counts why NVMe has no copy of a victim that leaves DRAM.
+  void count_unwritten(uint32_t id, Demotion* to_nvme);
   void carry_out_in_dram(const EvictPlan& victims, bool may_skip);
   /// Counts and logs that an object leaves DRAM.
   void count_from_dram(uint32_t id, RemovalReason reason, double price);

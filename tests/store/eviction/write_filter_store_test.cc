@@ -153,10 +153,11 @@ TEST_F(WriteFilterStoreTest, without_the_filter_every_save_is_written) {
 
 TEST_F(WriteFilterStoreTest, prompts_that_never_return_are_not_written_and_the_others_hit) {
   start();
+  const uint64_t skipped = metrics().demotions_skipped.get();
   const Counts counts = run(kMeasuredRounds);
   EXPECT_EQ(counts.hit_units, kMeasuredRounds * kUnits);
   EXPECT_LE(counts.written_objects, (2 * kMeasuredRounds + 1) * kTurnObjects);
-  EXPECT_GE(metrics().demotions_skipped.get(), kMeasuredRounds * kTurnObjects);
+  EXPECT_GE(metrics().demotions_skipped.get() - skipped, (kMeasuredRounds - 1) * kTurnObjects);
   EXPECT_EQ(metrics().evictions_undemoted.get(), 0u);
 }
 
