@@ -340,17 +340,21 @@ def test_requests_that_wait_for_second_saves_lose_nothing_when_vllm_lacks_blocks
     assert lost[300] == 0
 
 
-def test_a_request_waits_for_the_second_saves_to_a_frozen_node_only_until_its_deadline(node):
-    with engine_on(node, second_save_wait=0.2) as engine:
+def test_a_queue_waits_for_the_second_saves_to_a_frozen_node_only_once(node, monkeypatch):
+    monkeypatch.setattr(claim_planner, "_NO_WAITS_SECONDS", 3000)
+    with engine_on(node, second_save_wait=2) as engine:
         warm_up(engine)
         waits = engine.counters["second_save_block_waits"]
-        prompt = tokens(6, 6 * DOCUMENT_TOKENS)
-        request = engine.add(engine.request(prompt, 2, params={"max_offload_tokens": 0}))
+        queue = [
+            engine.add(engine.request(prompt, 2, params={"max_offload_tokens": 0}))
+            for prompt in (tokens(6 + each, (5 + each) * DOCUMENT_TOKENS) for each in range(3))
+        ]
         engine.until(lambda: engine.counters["second_save_block_waits"] > waits)
         node.freeze()
-        assert request.request_id not in engine.first_step
+        assert queue[0].request_id not in engine.first_step
         # The stepper's own steps would wait for the frozen node.
-        step_until(request.is_finished, lambda: Engine.step(engine), "the request has its answer")
+        step_until(queue[-1].is_finished, lambda: Engine.step(engine), "all have their answers")
         node.thaw()
         engine.drain()
+        assert engine.counters["second_save_block_waits"] == waits + 1
         assert engine.counters["blocks_second_save_late"] > 0

@@ -31,6 +31,9 @@ log = logging.getLogger(f"vllm.{__name__}")
 
 _STOP_SECONDS = 20.0  # for the second saves of an engine that stops
 _WAIT_SECONDS = 5.0  # of a request, for the second save of its prefix
+# After a wait for blocks has reached its deadline, no request waits for so long. Otherwise the
+# waits for a frozen node would add up along the queue.
+_NO_WAITS_SECONDS = 60.0
 _WAITING_REQUESTS = 8  # whose blocks vLLM may allocate next
 # A load takes the blocks of a whole prompt in one step. So a second save begins while vLLM can
 # still allocate so many of the longest prompts before it evicts the claimed one.
@@ -63,6 +66,7 @@ class ClaimPlanner:
         self._saves = saves
         self._statistics = statistics
         self._block_wait_seconds = block_wait_seconds
+        self._waits_resume = -math.inf
         self._prompts_ahead = _PROMPTS_AHEAD_WITH_WAITS if block_wait_seconds else _PROMPTS_AHEAD
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.rules if rule.full)
         self._step_blocks = self._blocks_of(engine.step_tokens * engine.steps_in_flight)
@@ -122,7 +126,7 @@ class ClaimPlanner:
         """Whether the request must wait, because it would take blocks whose second save has not
         ended. vLLM's own hit is `local` tokens."""
         own = state.load
-        if not self._block_wait_seconds or own.had_turn:
+        if own.had_turn or not self._may_wait():
             return False
         victims = self._victims_of(state, local)
         if not victims:
@@ -132,7 +136,14 @@ class ClaimPlanner:
         if own.blocks_deadline == math.inf:
             own.blocks_deadline = time.monotonic() + self._block_wait_seconds
             self._statistics.add("second_save_block_waits")
-        return time.monotonic() < own.blocks_deadline
+        if time.monotonic() < own.blocks_deadline:
+            return True
+        own.blocks_deadline = math.inf
+        self._waits_resume = time.monotonic() + _NO_WAITS_SECONDS
+        return False
+
+    def _may_wait(self) -> bool:
+        return self._block_wait_seconds > 0 and time.monotonic() >= self._waits_resume
 
     def _victims_of(self, state: RequestState, local: int) -> list[Claim]:
         """The other claims that vLLM would evict for the request. A short request has none,
@@ -147,6 +158,7 @@ class ClaimPlanner:
     def note_allocation(self, state: RequestState) -> None:
         """vLLM has given the request its first blocks."""
         self._safe_blocks -= self._blocks_of(state.request.num_tokens)
+        state.load.blocks_deadline = math.inf
 
     def note_end(self) -> None:
         """vLLM is about to put the blocks of a request behind the free ones."""
@@ -180,7 +192,7 @@ class ClaimPlanner:
             return
         free = self._pool.free_count()
         waiting = self._waiting_requests(states)
-        may_wait = self._block_wait_seconds > 0
+        may_wait = self._may_wait()
         next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting and not may_wait else 0
         # vLLM then allocates the blocks of the next request that ends, before any save could run.
         lacks_blocks = not may_wait and next_wanted + self._step_blocks > free
