@@ -1,5 +1,7 @@
 #include "storage/placement/spare_copies.h"
 
+#include <utility>
+
 #include "base/loop/period.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/nvme/nvme_tier.h"
@@ -12,11 +14,12 @@ constexpr uint32_t kBranchesForSpare = 8;
 constexpr uint64_t kSpareShare = 32;  // spare copies take about 1 / this of the tier at most
 constexpr uint32_t kSpareWritesMax = 8;
 constexpr Nanos kSpareCheckPeriod = seconds(1);
+constexpr Nanos kRetryTime = seconds(120);  // longer than the rest of a slow device
 }  // namespace
 
 void SpareCopies::start() {
   is_started_ = parts_.nvme->has_several_devices();
-  if (is_started_) switch_from_dead_devices();
+  if (is_started_) check();
 }
 
 void SpareCopies::stop() {
@@ -48,6 +51,7 @@ void SpareCopies::object_added(uint32_t id, const ObjectFacts& /*facts*/) {
     for (const uint32_t checkpoint : units.checkpoints_at(unit)) want(checkpoint);
     want(unit);
   }
+  retries_end_ = parts_.loop->now() + kRetryTime;
   if (!wanted_.empty()) parts_.loop->arm(&writes_, parts_.loop->now());
 }
 
@@ -60,24 +64,31 @@ void SpareCopies::want(uint32_t unit) {
   }
 }
 
-/// After a failure, the next conversation asks again.
 void SpareCopies::write_next() {
   if (!has_room()) wanted_.clear();
-  while (!wanted_.empty() && running_ < kSpareWritesMax) {
+  while (!wanted_.empty() && !has_failed_ && running_ < kSpareWritesMax) {
     const Wanted next = wanted_.front();
     wanted_.pop_front();
     if (parts_.index->same(next.id, next.generation) == nullptr || !lacks_spare(next.id)) continue;
     ++running_;
-    parts_.relocator->duplicate(next.id, [this](const Status& result) {
+    parts_.relocator->duplicate(next.id, [this, next](const Status& result) {
       --running_;
-      if (!result.ok()) wanted_.clear();
+      if (!result.ok() && is_started_) {
+        has_failed_ = true;
+        wanted_.push_front(next);
+      }
       write_next();
     });
   }
 }
 
-void SpareCopies::switch_from_dead_devices() {
+/// Switches from dead devices, and repeats failed writes. When the retries have ended, the next
+/// conversation asks again.
+void SpareCopies::check() {
   parts_.loop->arm(&checks_, next_period_start(parts_.loop->now(), kSpareCheckPeriod));
   if (!parts_.nvme->serves_all()) parts_.catalog->switch_to_spares();
+  if (!std::exchange(has_failed_, false)) return;
+  if (parts_.loop->now() >= retries_end_) wanted_.clear();
+  write_next();
 }
 }  // namespace terrace

@@ -43,13 +43,15 @@ class SpareCopies final : public CatalogObserver {
   bool has_room() const;
   void want(uint32_t unit);
   void write_next();
-  void switch_from_dead_devices();
+  void check();
 
   const Parts parts_;
   std::deque<Wanted> wanted_;  // the objects of one prefix, in its order
   uint32_t running_ = 0;
+  bool has_failed_ = false;  // a write, since the last check
+  Nanos retries_end_{};
   bool is_started_ = false;
   Timer writes_{[this] { write_next(); }};
-  Timer checks_{[this] { switch_from_dead_devices(); }};
+  Timer checks_{[this] { check(); }};
 };
 }  // namespace terrace

@@ -154,10 +154,11 @@ def test_a_write_budget_buys_whole_segments(tmp_path, hybrid):
         assert SHARDS * usable == metric(node, "recovered_objects") > 0
 
 
-def share_a_prefix(node):
+def share_a_prefix(node, after_the_requests=lambda: None):
     with engine_of(node, hybrid=False) as engine:
         for talk in range(12):
             engine.serve(runs("system", 2) + runs(talk, 1), durability="nvme")
+    after_the_requests()
     until(lambda: metric(node, "spare_bytes") == 512 << 10, "the prefix has spare copies")
 
 
@@ -177,6 +178,17 @@ def test_an_emptied_drive_keeps_no_spare_copy(tmp_path, drive):
         cli("--node", node.endpoint, "tier", "drain", "nvme", "--device", drive, "--empty")
         assert metric(node, "spare_bytes") == 0
         assert metric(node, 'used_bytes{tier="nvme"}') == (2 + 12) * (256 << 10)
+
+
+def test_the_spare_copies_wait_for_a_drive_that_takes_no_objects(tmp_path):
+    def undo():
+        assert metric(node, "spare_bytes") == 0
+        cli(*drain, "--undo")
+
+    with node_with_drives(tmp_path, 2, 64) as node:
+        drain = "--node", node.endpoint, "tier", "drain", "nvme", "--device", 1
+        cli(*drain)
+        share_a_prefix(node, undo)
 
 
 def test_smaller_drives_keep_the_shared_prefix(tmp_path):
