@@ -67,7 +67,9 @@ int octave_of(double density) {
 }
 
 /// Rounded to the nearest, so that all densities near the default are in one order.
-int nearest_octave_of(double density) { return octave_of(std::numbers::sqrt2 * density); }
+int nearest_octave_of(double density) {
+  return octave_of(std::numbers::sqrt2 * density);
+}
 
 uint16_t heap_of_class(int octave, size_t use_class = 0) {
   const size_t first = EndLists::kByScore + 1 + use_class * (2 * kWeightOctavesMax + 1);
