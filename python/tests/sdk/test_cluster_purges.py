@@ -91,10 +91,10 @@ def marks_of_parts(bits):
     """Bytes of each hot and cold part. They come from an empty node, because a full one may evict
     a new object at once."""
     marks = []
-    with contextlib.ExitStack() as stack:
-        node = LocalNode("--dram-bytes", "8MiB")
-        stack.callback(node.kill)
-        client = stack.enter_context(terrace.Client(node.endpoint, device="cpu"))
+    with (
+        LocalNode("--dram-bytes", "8MiB") as node,
+        terrace.Client(node.endpoint, device="cpu") as client,
+    ):
         coded = CodedPool(client, "coded", len(bits))
         coded.save(coded.keys(len(bits)), bits).check()
         for entry in coded.namespace.list().wait().entries:
