@@ -76,6 +76,10 @@ class Handover:
         self._options, self._block_tokens = options, partial_block_tokens
         self.beside_others = False  # in a MultiConnector
 
+    def may_concern(self, request: Request) -> bool:
+        """False: this engine prefills and decodes the request, and no method has a result."""
+        return bool(self._options.role or request.kv_transfer_params)
+
     def gives(self, request: Request) -> bool:
         """Whether another engine decodes the request."""
         return self._options.role == "prefill" or bool(_parameters(request).get("do_remote_decode"))

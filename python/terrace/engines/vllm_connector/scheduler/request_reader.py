@@ -30,18 +30,20 @@ class RequestReader:
         self._handover, self._documents, self._warnings = handover, documents, Warnings(log)
 
     def read(self, request: Request, *, by_layer: bool) -> RequestState:
-        handed = self._handover.media(request) if request.has_media else ()
-        gives, options = self._handover.gives(request), RequestOptions.read(request, self._warnings)
+        has_handover = self._handover.may_concern(request)
+        handed = self._handover.media(request) if has_handover and request.has_media else ()
+        gives = has_handover and self._handover.gives(request)
+        options = RequestOptions.read(request, self._warnings)
         content = ContentHashes(request, self._media, handed, hands_over=gives)
         limits = options.max_load_tokens, options.max_offload_tokens
         documents = self._documents.read(request, options.retention, limits, saves=options.saves)
         if not options.saves or self._options.access == "load":
             options = dataclasses.replace(options, max_offload_tokens=0)
-        state = RequestState(
-            request, BlockHashes(content, self._hash_tokens, hot=self._options.approximate),
-            options, documents=documents, foreign=self._handover.foreign(request),
-            remote_prefill=self._handover.remote_prefill(request, by_layer=by_layer),
-        )  # fmt: skip
+        hashes = BlockHashes(content, self._hash_tokens, hot=self._options.approximate)
+        state = RequestState(request, hashes, options, documents=documents)
+        if has_handover:
+            state.foreign = self._handover.foreign(request)
+            state.remote_prefill = self._handover.remote_prefill(request, by_layer=by_layer)
         state.saves.is_handed_over = gives
         saved = options.max_offload_tokens
         if gives and (saved is None or saved >= request.num_prompt_tokens - 1):
