@@ -67,7 +67,6 @@ class ClaimPlanner:
         self._statistics = statistics
         self._block_wait_seconds = block_wait_seconds
         self._waits_resume = -math.inf
-        self._prompts_ahead = _PROMPTS_AHEAD_WITH_WAITS if block_wait_seconds else _PROMPTS_AHEAD
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.rules if rule.full)
         self._step_blocks = self._blocks_of(engine.step_tokens * engine.steps_in_flight)
         self._planned: list[Claim] = []  # they wait for their first saves
@@ -75,7 +74,7 @@ class ClaimPlanner:
         self._second_saves: dict[Claim, RequestState] = {}
         self._stop_deadline = math.inf
         self._has_claimed = False
-        self._margin_blocks = 0
+        self._longest_blocks = 0  # of a claimed prompt
         self._safe_blocks = 0  # vLLM can allocate so many before it evicts a claim that is unsaved
 
     def open(self) -> None:
@@ -192,10 +191,11 @@ class ClaimPlanner:
             return
         free = self._pool.free_count()
         waiting = self._waiting_requests(states)
-        may_wait = self._may_wait()
-        next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting and not may_wait else 0
-        # vLLM then allocates the blocks of the next request that ends, before any save could run.
-        lacks_blocks = not may_wait and next_wanted + self._step_blocks > free
+        next_wanted, lacks_blocks = 0, False
+        if not self._may_wait():
+            next_wanted = self._blocks_of(waiting[0].num_tokens) if waiting else 0
+            # vLLM then takes the blocks of the next request that ends, before any save could run.
+            lacks_blocks = next_wanted + self._step_blocks > free
         if is_stopping := self._engine.is_stopping():
             self._stop_deadline = min(self._stop_deadline, time.monotonic() + _STOP_SECONDS)
         may_claim = not (lacks_blocks or is_stopping)
@@ -262,18 +262,17 @@ class ClaimPlanner:
             log.warning(_NO_TIME_TO_STOP)
         self._has_claimed = True
         longest = max(len(each.hashes) for each in self._table) * size
-        self._margin_blocks = self._prompts_ahead * self._blocks_of(longest) + self._step_blocks
+        self._longest_blocks = self._blocks_of(longest)
         if len(self._table) == 1 or not claim.state.request.is_running:
             self._safe_blocks = 0
 
     def _save_next_victims(self, wanted_blocks: int) -> None:
         """A search takes time for each block, so most steps leave it out."""
-        depth = max(self._margin_blocks, wanted_blocks + self._step_blocks)
+        prompts = _PROMPTS_AHEAD_WITH_WAITS if self._may_wait() else _PROMPTS_AHEAD
+        margin = prompts * self._longest_blocks + self._step_blocks
+        depth = max(margin, wanted_blocks + self._step_blocks)
         has_claims = len(self._table) > len(self._second_saves)
-        if (
-            self._safe_blocks >= depth - self._margin_blocks // _SEARCHES_PER_MARGIN
-            or not has_claims
-        ):
+        if self._safe_blocks >= depth - margin // _SEARCHES_PER_MARGIN or not has_claims:
             return
         self._safe_blocks = depth
         claims = [claim for claim in self._table if claim.is_evicted]
