@@ -20,10 +20,12 @@ Evictor::Demotion Evictor::demotion(bool is_wanted) const {
   return {is_wanted && parts_.nvme->works() && parts_.rows->failure().ok()};
 }
 
-bool Evictor::wants_write(uint32_t id, Demotion* to_nvme) const {
-  const bool is_skipped = to_nvme->may_skip && parts_.admission->skips(id);
-  to_nvme->has_skipped |= is_skipped;
-  return !is_skipped && parts_.admission->admits(id, &to_nvme->price);
+Evictor::Write Evictor::decide_write(uint32_t id, Demotion* to_nvme) const {
+  if (to_nvme->may_skip && parts_.admission->skips(id)) {
+    to_nvme->has_skipped = true;
+    return Write::skipped;
+  }
+  return parts_.admission->admits(id, &to_nvme->price) ? Write::admitted : Write::refused;
 }
 
 EvictCandidate Evictor::dram_candidate(uint32_t id, Demotion* to_nvme) const {
@@ -40,7 +42,7 @@ EvictCandidate Evictor::dram_candidate(uint32_t id, Demotion* to_nvme) const {
   candidate.has_slower_copy = slower || shared;
   candidate.may_demote = to_nvme->is_possible && !candidate.pinned && !candidate.has_slower_copy &&
                          !entry.has(IndexEntry::on_nvme) && !entry.has(IndexEntry::write_failed) &&
-                         (entry.queued || wants_write(id, to_nvme));
+                         (entry.queued || decide_write(id, to_nvme) == Write::admitted);
   if (entry.retained && !entry.has(IndexEntry::on_nvme)) {
     // A pinned object stays on this node. It is demoted to NVMe whatever its value. If that is
     // impossible, it stays in DRAM.
@@ -155,13 +157,11 @@ void Evictor::count_from_dram(uint32_t id, RemovalReason reason, double price) {
 void Evictor::count_unwritten(uint32_t id, Demotion* to_nvme) {
   const IndexEntry& entry = index_[id];
   if (entry.has(IndexEntry::on_nvme) || parts_.shared->has(entry.ns, entry.key)) return;
-  to_nvme->has_skipped = false;
-  if (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme->is_possible ||
-      wants_write(id, to_nvme)) {
-    parts_.metrics->evictions_undemoted.add();
-  } else if (to_nvme->has_skipped) {
-    parts_.metrics->demotions_skipped.add();
-  }
+  if (entry.queued || entry.has(IndexEntry::write_failed) || !to_nvme->is_possible)
+    return parts_.metrics->evictions_undemoted.add();
+  const Write write = decide_write(id, to_nvme);
+  if (write == Write::admitted) parts_.metrics->evictions_undemoted.add();
+  if (write == Write::skipped) parts_.metrics->demotions_skipped.add();
 }
 
 void Evictor::carry_out_in_dram(const EvictPlan& victims, bool may_skip) {

@@ -104,11 +104,12 @@ class Evictor final : public CatalogObserver {
     bool is_possible = false;
     std::optional<double> price{};  // for NvmeWriteAdmission::admits()
     bool may_skip = true;           // the write filter applies
-    bool has_skipped = false;
+    bool has_skipped = false;       // any victim
   };
+  enum class Write : uint8_t { admitted, refused, skipped };
 
   Demotion demotion(bool is_wanted) const;
-  bool wants_write(uint32_t id, Demotion* to_nvme) const;
+  Write decide_write(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate dram_candidate(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate nvme_candidate(uint32_t id) const;
   EvictCandidate quota_candidate(uint32_t id) const;
