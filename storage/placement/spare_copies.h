@@ -39,19 +39,31 @@ class SpareCopies final : public CatalogObserver {
     uint32_t id = 0;
     uint64_t generation = 0;
   };
+  /// A shared prefix that may lack copies.
+  struct Prefix {
+    uint32_t end = 0;  // its last unit. Another prefix gets that number when the unit is free
+    Wanted branch;     // the first object of its newest conversation
+    Nanos retries_end{};
+    bool is_due = true;
+  };
   bool lacks_spare(uint32_t id) const;
   bool has_room() const;
-  void want(uint32_t unit);
+  /// The last unit of the shared prefix that the object follows. kNoEntry: there is none.
+  uint32_t shared_prefix_of(uint32_t id) const;
+  /// Returns whether NVMe has all objects of the unit.
+  bool want(uint32_t unit);
+  /// Returns whether the prefix needs no further visit.
+  bool visit(const Prefix& prefix);
+  void visit_next();
   void write_next();
   void check();
 
   const Parts parts_;
-  std::deque<Wanted> wanted_;  // the objects of one prefix, in its order
+  std::deque<Prefix> prefixes_;  // the oldest first
+  std::deque<Wanted> wanted_;    // the objects of one prefix, in its order
   uint32_t running_ = 0;
-  bool has_failed_ = false;  // a write, since the last check
-  Nanos retries_end_{};
   bool is_started_ = false;
-  Timer writes_{[this] { write_next(); }};
+  Timer visits_{[this] { visit_next(); }};
   Timer checks_{[this] { check(); }};
 };
 }  // namespace terrace

@@ -78,5 +78,61 @@ TEST_P(SpareCopiesTest, an_erase_frees_both_copies) {
 }
 
 INSTANTIATE_TEST_SUITE_P(Devices, SpareCopiesTest, ::testing::Values(0, 1));
+
+/// The conversations stay in DRAM, and none begins after the copy has become possible.
+class LateSpareCopiesTest : public ::testing::TestWithParam<uint16_t> {
+ protected:
+  static constexpr uint64_t kFirstPrefix = 100;
+  static constexpr uint64_t kSecondPrefix = 200;
+  static constexpr uint64_t kBranches = 8;
+  void SetUp() override {
+    world_.add_device();
+    world_.config.write_through = false;
+    ASSERT_TRUE(world_.start().ok());
+  }
+  void put(uint64_t n, uint64_t parent, Durability durability) {
+    PutSpec spec = world_.driver->spec_of(TestObject(n), durability);
+    spec.position = {UnitKind::run, n, parent};
+    ASSERT_TRUE(world_.driver->put(TestObject(n), spec).ok());
+  }
+  void share(uint64_t prefix) {
+    for (uint64_t n = 1; n <= kBranches; ++n) put(prefix + n, prefix, Durability::memory);
+  }
+  void wait_and_lose_device() {
+    world_.wait(seconds(5));
+    world_.stop();
+    world_.absent = {GetParam()};
+    ASSERT_TRUE(world_.start().ok());
+  }
+  testing::StoreWorld world_{79};
+};
+
+TEST_P(LateSpareCopiesTest, a_prefix_reaches_nvme_after_its_conversations_began) {
+  put(kFirstPrefix, 0, Durability::memory);
+  share(kFirstPrefix);
+  world_.wait(seconds(30));
+  ASSERT_EQ(world_.store->tier_use(Tier::nvme).used, 0U);
+  const Status again = world_.driver->put(TestObject(kFirstPrefix), Durability::nvme);
+  ASSERT_EQ(again.code(), StatusCode::kAlreadyExists);
+  wait_and_lose_device();
+  EXPECT_TRUE(world_.driver->get(TestObject(kFirstPrefix)).ok());
+}
+
+TEST_P(LateSpareCopiesTest, a_failed_copy_does_not_cost_another_prefix_its_copy) {
+  put(kFirstPrefix, 0, Durability::nvme);
+  put(kSecondPrefix, 0, Durability::nvme);
+  const Status refusal = error(StatusCode::kUnavailable, "busy");
+  world_.device_at(0).fail(0, refusal);
+  world_.device_at(1).fail(0, refusal);
+  share(kFirstPrefix);
+  world_.wait(milliseconds(100));
+  ASSERT_EQ(world_.store->metrics().spare_bytes.get(), 0U);
+  share(kSecondPrefix);
+  wait_and_lose_device();
+  EXPECT_TRUE(world_.driver->get(TestObject(kFirstPrefix)).ok());
+  EXPECT_TRUE(world_.driver->get(TestObject(kSecondPrefix)).ok());
+}
+
+INSTANTIATE_TEST_SUITE_P(Devices, LateSpareCopiesTest, ::testing::Values(0, 1));
 }  // namespace
 }  // namespace terrace
