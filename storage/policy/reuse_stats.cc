@@ -7,6 +7,8 @@
 
 namespace terrace {
 namespace {
+constexpr uint64_t kNewObjectsMin = 4096;  // for which the second round has room
+
 uint32_t age_ms_of(Nanos age) {
   const int64_t ms = std::chrono::duration_cast<milliseconds>(age).count();
   return static_cast<uint32_t>(std::clamp<int64_t>(ms, 0, std::numeric_limits<uint32_t>::max()));
@@ -28,7 +30,7 @@ void UseScan::add(ReuseStats::Object object, Nanos last_use) {
     ++counts_[its_class];
     return;
   }
-  if (its_class > youngest_ || memory_.objects.size() >= objects_max_) return;
+  if (its_class > youngest_ || memory_.objects.size() >= collected_max_) return;
   if (its_class == youngest_) {  // only as many as fit
     if (counts_[its_class] == 0) return;
     --counts_[its_class];
@@ -43,7 +45,9 @@ bool UseScan::again() {
   youngest_ = 0;
   while (youngest_ < kAges && counts_[youngest_] <= room) room -= counts_[youngest_++];
   if (youngest_ < kAges) counts_[youngest_] = room;
-  memory_.objects.reserve(std::min<uint64_t>(total_, objects_max_));
+  // Objects are added between the rounds. A vector that grew for them would be copied in one step.
+  collected_max_ = std::min<uint64_t>(2 * total_ + kNewObjectsMin, objects_max_);
+  memory_.objects.reserve(collected_max_);
   return true;
 }
 

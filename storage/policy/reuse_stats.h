@@ -57,6 +57,7 @@ class UseScan {
   const Nanos now_;
   const size_t objects_max_;
   bool collecting_ = false;
+  size_t collected_max_ = 0;
   /// Age classes below this one are collected whole, and this one as far as `objects_max_` allows.
   size_t youngest_ = kAges;
   std::array<uint64_t, kAges> counts_{};

@@ -30,6 +30,24 @@ TEST(UseScanTest, all_are_kept_while_there_is_room) {
   EXPECT_TRUE(scan_of({}, seconds(1), 2).objects.empty());
 }
 
+TEST(UseScanTest, objects_that_arrive_between_the_rounds_copy_no_others) {
+  constexpr size_t kCounted = 10'000;
+  const auto scan_with = [](size_t further) {
+    UseScan scan(seconds(1));
+    size_t objects = kCounted;
+    do {
+      for (size_t i = 0; i < objects; ++i) scan.add({i, 0, {1, 0}, {}}, Nanos(0));
+      objects += further;
+    } while (scan.again());
+    return scan.take({});
+  };
+  const size_t capacity = scan_with(0).objects.capacity();
+  EXPECT_EQ(scan_with(kCounted).objects.size(), 2 * kCounted);
+  for (const size_t further : {size_t{1}, kCounted, 10 * kCounted}) {
+    EXPECT_EQ(scan_with(further).objects.capacity(), capacity) << further;
+  }
+}
+
 TEST(UseScanTest, ages_have_bounds) {
   const ReuseStats memory =
       scan_of({seconds(200), seconds(100) - std::chrono::hours(24 * 365)}, seconds(100), 2);
