@@ -7,8 +7,9 @@
 
 namespace terrace {
 namespace {
-constexpr uint16_t kMembersMax = 1024;     // of a unit; also of its puts
-constexpr uint32_t kChildrenSeenMax = 64;  // a system prompt has a child for each conversation
+constexpr uint16_t kMembersMax = 1024;        // of a unit; also of its puts
+constexpr uint32_t kChildrenSeenMax = 64;     // a system prompt has a child for each conversation
+constexpr size_t kCheckpointsSeenMax = 1024;  // each block of a window is one
 /// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
 constexpr uint32_t kBranchesOfShared = 4;
 constexpr uint32_t kBucketsPerUnit = 2;  // each further unit of a bucket costs a cache miss
@@ -128,8 +129,7 @@ void PromptUnits::set_parent(uint32_t unit, uint32_t parent) {
   Unit& its = units_[unit];
   Unit& before = units_[parent];
   its.parent = parent;
-  its.next_sibling = std::exchange(before.first_child, unit);
-  if (its.next_sibling != kNoEntry) units_[its.next_sibling].previous_sibling = unit;
+  join_siblings(unit);
   its.segment.continues = before.segment.is_open || is_checkpoint(unit);
   its.is_hybrid = its.is_hybrid || before.is_hybrid || is_checkpoint(unit);
   for (uint32_t run = parent; its.is_hybrid && run != kNoEntry && !units_[run].is_hybrid;
@@ -141,6 +141,23 @@ void PromptUnits::set_parent(uint32_t unit, uint32_t parent) {
   free_if_unused(former);
 }
 
+void PromptUnits::join_siblings(uint32_t unit) {
+  Unit& its = units_[unit];
+  uint32_t& head = units_[its.parent].first_child;
+  if (head == kNoEntry) {
+    head = unit;
+    its.previous_sibling = unit;
+    return;
+  }
+  const uint32_t last = std::exchange(units_[head].previous_sibling, unit);
+  its.previous_sibling = last;
+  if (is_checkpoint(unit)) {
+    units_[last].next_sibling = unit;
+  } else {
+    its.next_sibling = std::exchange(head, unit);
+  }
+}
+
 /// Returns that parent.
 uint32_t PromptUnits::leave_parent(uint32_t unit) {
   Unit& its = units_[unit];
@@ -148,12 +165,13 @@ uint32_t PromptUnits::leave_parent(uint32_t unit) {
   if (parent == kNoEntry) return parent;
   const uint32_t next = std::exchange(its.next_sibling, kNoEntry);
   const uint32_t previous = std::exchange(its.previous_sibling, kNoEntry);
-  if (next != kNoEntry) units_[next].previous_sibling = previous;
-  if (previous == kNoEntry) {
-    units_[parent].first_child = next;
+  uint32_t& head = units_[parent].first_child;
+  if (head == unit) {
+    head = next;
   } else {
     units_[previous].next_sibling = next;
   }
+  if (head != kNoEntry) units_[next != kNoEntry ? next : head].previous_sibling = previous;
   change(parent);
   return parent;
 }
@@ -172,10 +190,12 @@ bool PromptUnits::has(uint64_t name) {
 
 std::vector<uint32_t> PromptUnits::checkpoints_at(uint32_t unit) const {
   std::vector<uint32_t> checkpoints;
-  uint32_t child = units_[unit].first_child;
-  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
-    if (is_checkpoint(child)) checkpoints.push_back(child);
-    child = units_[child].next_sibling;
+  const uint32_t head = units_[unit].first_child;
+  for (uint32_t child = head; child != kNoEntry && checkpoints.size() < kCheckpointsSeenMax;) {
+    child = units_[child].previous_sibling;
+    if (!is_checkpoint(child)) break;
+    checkpoints.push_back(child);
+    if (child == head) break;
   }
   return checkpoints;
 }
@@ -289,7 +309,8 @@ bool PromptUnits::is_next_to_put(uint32_t unit) const {
     if (units_[child].puts > 0) return true;
     child = units_[child].next_sibling;
   }
-  return false;
+  const auto has_put = [this](uint32_t checkpoint) { return units_[checkpoint].puts > 0; };
+  return child != kNoEntry && std::ranges::any_of(checkpoints_at(unit), has_put);
 }
 
 std::unordered_set<uint32_t> PromptUnits::prefixes_of_puts() const {
@@ -403,8 +424,10 @@ bool PromptUnits::is_claimed(uint32_t id, Nanos now) const {
 }
 
 void PromptUnits::expect_child(uint32_t unit) {
-  const uint32_t newest = units_[unit].first_child;
-  segment(unit).grows = newest == kNoEntry || is_vacant(newest);
+  const uint32_t head = units_[unit].first_child;
+  const auto is_stored = [this](uint32_t checkpoint) { return !is_vacant(checkpoint); };
+  const bool has_child = head != kNoEntry && !is_vacant(head);
+  segment(unit).grows = !has_child && std::ranges::none_of(checkpoints_at(unit), is_stored);
 }
 
 uint64_t PromptUnits::memory_bytes() const {

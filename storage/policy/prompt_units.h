@@ -126,7 +126,7 @@ class PromptUnits {
   bool is_shared(uint32_t unit) const;
   /// Whether at least so many runs or blocks follow it directly.
   bool has_branches(uint32_t unit, uint32_t count) const;
-  /// The checkpoints among its newest children.
+  /// The checkpoints among its children, the newest first.
   std::vector<uint32_t> checkpoints_at(uint32_t unit) const;
   /// Whether the unit with this name has an object or a put.
   bool has(uint64_t name);
@@ -137,6 +137,8 @@ class PromptUnits {
   std::vector<bool> inner_units(Tier tier) const;
   SegmentState& segment(uint32_t unit) { return units_[unit].segment; }
   const SegmentState& segment(uint32_t unit) const { return units_[unit].segment; }
+  /// All numbers of units are below it. A free number is a unit without objects and children.
+  uint32_t numbers_end() const { return units_end_; }
   Tier lowest_tier() const { return lowest_; }
   uint64_t memory_bytes() const;
 
@@ -147,9 +149,11 @@ class PromptUnits {
     Nanos last_use = Nanos::min();
     uint32_t chain = kNoEntry;  // the next unit of its bucket, or the next free one
     uint32_t parent = kNoEntry;
-    uint32_t first_child = kNoEntry;  // the newest
+    /// The newest run or block. The checkpoints come last, so that no number of branches hides
+    /// them.
+    uint32_t first_child = kNoEntry;
     uint32_t next_sibling = kNoEntry;
-    uint32_t previous_sibling = kNoEntry;
+    uint32_t previous_sibling = kNoEntry;  // of the first child: the last one
     OptionalId first_member;
     uint32_t sectors = 0;
     uint16_t members = 0;
@@ -185,6 +189,7 @@ class PromptUnits {
   void free_if_unused(uint32_t unit);
   bool leads_to(uint32_t from, uint32_t to) const;
   void set_parent(uint32_t unit, uint32_t parent);
+  void join_siblings(uint32_t unit);
   uint32_t leave_parent(uint32_t unit);
   void unlink_member(uint32_t id);
   bool keeps_parent(uint32_t child, Tier tier, uint32_t list) const;

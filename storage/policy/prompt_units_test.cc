@@ -311,6 +311,30 @@ TEST_P(StatedPromptTest, the_loss_of_a_shared_prefix_leaves_its_conversations_al
   for (uint32_t name = 3; name < 9; ++name) EXPECT_FALSE(units().unreachable(name * kShards));
 }
 
+TEST_P(StatedPromptTest, a_prefix_finds_its_checkpoints_among_any_children) {
+  constexpr uint32_t kChildren = 300;
+  const auto is_checkpoint = [](uint32_t name) { return name % 3 == 0; };
+  put(1, 1);
+  Prng random(7);
+  std::set<uint32_t> children;
+  for (uint32_t step = 0; step < 5 * kChildren; ++step) {
+    // The first steps have few names, so that the list also becomes empty.
+    const auto name = static_cast<uint32_t>(2 + random.next() % std::min(2 + step / 4, kChildren));
+    if (children.erase(name) > 0) {
+      for (uint32_t shard = 0; shard < kShards; ++shard) remove(name * kShards + shard);
+    } else {
+      put(name, name, 1, is_checkpoint(name) ? UnitKind::checkpoint : UnitKind::run);
+      children.insert(name);
+    }
+    std::vector<uint32_t> expected;
+    for (const uint32_t child : children) {
+      if (is_checkpoint(child)) expected.push_back(unit(child));
+    }
+    ASSERT_TRUE(std::ranges::is_permutation(units().checkpoints_at(unit(1)), expected)) << step;
+    ASSERT_EQ(units().has_branches(unit(1), 8), children.size() - expected.size() >= 8) << step;
+  }
+}
+
 TEST_P(StatedPromptTest, positions_that_form_a_cycle_cost_only_one_link) {
   put(1, 3, 3);
   put(4, 4, 4);
