@@ -27,6 +27,13 @@ void Checkpoints::keep(uint32_t id) {
   object_unlinked(id);
 }
 
+void Checkpoints::write_now(uint32_t id) {
+  const IndexEntry& entry = store_.index[id];
+  const bool has_begun = entry.queued || entry.has(IndexEntry::persisting) ||
+                         entry.has(IndexEntry::on_nvme) || entry.has(IndexEntry::write_failed);
+  if (writes_through() && !has_begun && !replaced(id)) store_.write_back->write_through(id);
+}
+
 void Checkpoints::object_used(uint32_t id) {
   if (replaced(id)) keep(id);
 }
@@ -35,8 +42,12 @@ void Checkpoints::object_unlinked(uint32_t id) {
   if (id < states_.size()) states_[id] = State::ordinary;
 }
 
+bool Checkpoints::writes_through() const {
+  return store_.config.write_through && store_.nvme->present() && !store_.closing();
+}
+
 void Checkpoints::write_later(uint32_t id) {
-  if (!store_.config.write_through || !store_.nvme->present() || store_.closing()) return;
+  if (!writes_through()) return;
   const Nanos due = store_.loop->now() + store_.config.checkpoint_write_delay;
   // So the other half of DRAM can leave without a write.
   const uint64_t bytes =

@@ -23,6 +23,9 @@ class Checkpoints final : public CatalogObserver {
   void replace(uint32_t id);
   /// The object is an ordinary one from now on, because several conversations need it.
   void keep(uint32_t id);
+  /// Ends the delay of the object's write, because many conversations need it. Does nothing if it
+  /// is replaced, or if its write has begun.
+  void write_now(uint32_t id);
   bool replaced(uint32_t id) const { return state(id) == State::replaced; }
 
   void object_used(uint32_t id) override;
@@ -37,6 +40,7 @@ class Checkpoints final : public CatalogObserver {
     uint32_t id = 0;
   };
   State state(uint32_t id) const { return id < states_.size() ? states_[id] : State::ordinary; }
+  bool writes_through() const;
   void write_later(uint32_t id);
   bool first_is_due() const;
   void arm();

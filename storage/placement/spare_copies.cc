@@ -1,6 +1,7 @@
 #include "storage/placement/spare_copies.h"
 
 #include <algorithm>
+#include <utility>
 
 #include "base/loop/period.h"
 #include "storage/catalog/object_catalog.h"
@@ -13,9 +14,11 @@ namespace {
 constexpr uint32_t kBranchesForSpare = 8;
 constexpr uint64_t kSpareShare = 32;  // spare copies take about 1 / this of the tier at most
 constexpr uint32_t kSpareWritesMax = 8;
-constexpr size_t kPrefixesMax = 32;  // that wait for their copies
+constexpr size_t kQueuedPrefixesMax = 1024;  // the scan finds the others
+constexpr uint32_t kUnitsPerScan = 8192;
+constexpr size_t kPrefixesPerScan = 16;
 constexpr Nanos kSpareCheckPeriod = seconds(1);
-constexpr Nanos kRetryTime = seconds(120);  // longer than the rest of a slow device
+constexpr Nanos kScanPauseMax = seconds(60);
 }  // namespace
 
 void SpareCopies::start() {
@@ -42,63 +45,45 @@ bool SpareCopies::has_room() const {
   return parts_.catalog->spare_bytes() < parts_.nvme->capacity_bytes() / kSpareShare;
 }
 
-uint32_t SpareCopies::shared_prefix_of(uint32_t id) const {
-  const PromptUnits& units = *parts_.units;
-  if (units.of(id) == kNoEntry) return kNoEntry;
-  const uint32_t end = units.parent(units.of(id));
-  return end != kNoEntry && units.has_branches(end, kBranchesForSpare) ? end : kNoEntry;
-}
-
 void SpareCopies::object_added(uint32_t id, const ObjectFacts& /*facts*/) {
   const PromptUnits& units = *parts_.units;
   if (!is_started_ || units.of(id) == kNoEntry) return;
+  const uint32_t end = units.parent(units.of(id));
   const bool is_alone = units.first(units.of(id)) == id && units.next(id) == kNoEntry;
-  if (!is_alone) return;
-  const uint32_t end = shared_prefix_of(id);
-  if (end == kNoEntry || !has_room()) return;
-  auto prefix = std::ranges::find(prefixes_, end, &Prefix::end);
-  if (prefix == prefixes_.end()) {
-    if (prefixes_.size() == kPrefixesMax) prefixes_.pop_front();
-    prefix = prefixes_.emplace(prefixes_.end());
-    prefix->end = end;
-    parts_.loop->arm(&visits_, parts_.loop->now());
-  }
-  prefix->branch = {id, (*parts_.index)[id].generation};
-  prefix->retries_end = parts_.loop->now() + kRetryTime;
+  if (is_alone && end != kNoEntry) queue_prefix(end);
 }
 
-bool SpareCopies::want(uint32_t unit) {
-  bool is_on_nvme = true;
-  for (uint32_t id = parts_.units->first(unit); id != kNoEntry; id = parts_.units->next(id)) {
+void SpareCopies::queue_prefix(uint32_t end) {
+  if (!parts_.units->has_branches(end, kBranchesForSpare) || !has_room()) return;
+  if (prefixes_.size() == kQueuedPrefixesMax || std::ranges::count(prefixes_, end) > 0) return;
+  prefixes_.push_back(end);
+  parts_.loop->arm(&visits_, parts_.loop->now());
+}
+
+void SpareCopies::want(uint32_t unit) {
+  const PromptUnits& units = *parts_.units;
+  for (uint32_t id = units.first(unit); id != kNoEntry; id = units.next(id)) {
+    if (units.is_checkpoint(unit)) parts_.write_checkpoint(id);
     for (const uint32_t part : {id, parts_.catalog->cold_part_of(id).value_or(kNoEntry)}) {
-      if (part == kNoEntry) continue;
-      const IndexEntry& entry = (*parts_.index)[part];
-      is_on_nvme &= entry.has(IndexEntry::on_nvme);
-      if (lacks_spare(part)) wanted_.push_front({part, entry.generation});
+      if (part == kNoEntry || !lacks_spare(part)) continue;
+      wanted_.push_front({part, (*parts_.index)[part].generation});
     }
   }
-  return is_on_nvme;
-}
-
-bool SpareCopies::visit(const Prefix& prefix) {
-  const PromptUnits& units = *parts_.units;
-  const bool has_branch = parts_.index->same(prefix.branch.id, prefix.branch.generation) != nullptr;
-  if (!has_branch || parts_.loop->now() >= prefix.retries_end) return true;
-  bool is_on_nvme = true;
-  const uint32_t end = shared_prefix_of(prefix.branch.id);
-  for (uint32_t unit = end; unit != kNoEntry; unit = units.parent(unit)) {
-    for (const uint32_t checkpoint : units.checkpoints_at(unit)) is_on_nvme &= want(checkpoint);
-    is_on_nvme &= want(unit);
-  }
-  return is_on_nvme && wanted_.empty();
 }
 
 /// One prefix in a turn, because a visit takes time for each of its objects.
 void SpareCopies::visit_next() {
-  const auto prefix = std::ranges::find_if(prefixes_, &Prefix::is_due);
-  if (prefix == prefixes_.end() || !idle()) return;
-  prefix->is_due = false;
-  if (visit(*prefix)) prefixes_.erase(prefix);
+  if (prefixes_.empty() || !idle()) return;
+  const PromptUnits& units = *parts_.units;
+  const uint32_t end = prefixes_.front();
+  prefixes_.pop_front();
+  // Another unit may have got the number meanwhile.
+  if (units.has_branches(end, kBranchesForSpare)) {
+    for (uint32_t unit = end; unit != kNoEntry; unit = units.parent(unit)) {
+      for (const uint32_t checkpoint : units.checkpoints_at(unit)) want(checkpoint);
+      want(unit);
+    }
+  }
   write_next();
 }
 
@@ -111,18 +96,36 @@ void SpareCopies::write_next() {
     ++running_;
     parts_.relocator->duplicate(next.id, [this](const Status& result) {
       --running_;
-      if (!result.ok()) wanted_.clear();  // the prefix's next visit repeats the write
+      if (result.ok()) {
+        scan_pause_ = Nanos(0);
+      } else {
+        has_failed_ = true;
+        wanted_.clear();
+      }
       write_next();
     });
   }
-  if (is_started_ && idle()) parts_.loop->arm(&visits_, parts_.loop->now());
+  if (idle() && !prefixes_.empty()) parts_.loop->arm(&visits_, parts_.loop->now());
 }
 
-/// Switches from dead devices, and visits the prefixes again that still lack copies.
+void SpareCopies::scan() {
+  const uint32_t units = parts_.units->numbers_end();
+  for (uint32_t seen = 0; seen < std::min(units, kUnitsPerScan); ++seen) {
+    if (prefixes_.size() >= kPrefixesPerScan) return;
+    next_scanned_ %= units;
+    queue_prefix(next_scanned_++);
+  }
+}
+
 void SpareCopies::check() {
-  parts_.loop->arm(&checks_, next_period_start(parts_.loop->now(), kSpareCheckPeriod));
+  const Nanos now = parts_.loop->now();
+  parts_.loop->arm(&checks_, next_period_start(now, kSpareCheckPeriod));
   if (!parts_.nvme->serves_all()) parts_.catalog->switch_to_spares();
-  for (Prefix& prefix : prefixes_) prefix.is_due = true;
-  visit_next();
+  // An attempt may read and write before it fails, so attempts become rare while all fail.
+  if (std::exchange(has_failed_, false)) {
+    scan_resumes_ = now + scan_pause_;
+    scan_pause_ = std::clamp(2 * scan_pause_, kSpareCheckPeriod, kScanPauseMax);
+  }
+  if (now >= scan_resumes_ && has_room()) scan();
 }
 }  // namespace terrace

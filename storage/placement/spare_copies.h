@@ -1,8 +1,12 @@
 // Keeps a second NVMe copy of each prefix that many conversations share, on another device. Without
-// it, one dead device would cost all of these conversations their next hit. Thread-confined.
+// it, one dead device would cost all of these conversations their next hit. Each new conversation
+// asks for the copies that its prefix lacks. A slow scan of all units finds the prefixes whose
+// copies were not possible then, or were lost since. Thread-confined.
 #pragma once
 #include <cstdint>
 #include <deque>
+#include <functional>
+#include <utility>
 
 #include "base/loop/loop.h"
 #include "storage/catalog/catalog_observer.h"
@@ -25,13 +29,13 @@ class SpareCopies final : public CatalogObserver {
     const NvmeTier* nvme;
     ObjectCatalog* catalog;
     Relocator* relocator;
+    std::function<void(uint32_t id)> write_checkpoint;  // as Checkpoints::write_now()
   };
-  explicit SpareCopies(const Parts& parts) : parts_(parts) {}
+  explicit SpareCopies(Parts parts) : parts_(std::move(parts)) {}
   void start();
   void stop();
   bool idle() const { return running_ == 0; }
 
-  /// Each new conversation behind a shared prefix asks for the copies that the prefix lacks.
   void object_added(uint32_t id, const ObjectFacts& facts) override;
 
  private:
@@ -39,29 +43,24 @@ class SpareCopies final : public CatalogObserver {
     uint32_t id = 0;
     uint64_t generation = 0;
   };
-  /// A shared prefix that may lack copies.
-  struct Prefix {
-    uint32_t end = 0;  // its last unit. Another prefix gets that number when the unit is free
-    Wanted branch;     // the first object of its newest conversation
-    Nanos retries_end{};
-    bool is_due = true;
-  };
   bool lacks_spare(uint32_t id) const;
   bool has_room() const;
-  /// The last unit of the shared prefix that the object follows. kNoEntry: there is none.
-  uint32_t shared_prefix_of(uint32_t id) const;
-  /// Returns whether NVMe has all objects of the unit.
-  bool want(uint32_t unit);
-  /// Returns whether the prefix needs no further visit.
-  bool visit(const Prefix& prefix);
+  /// `end`: the last unit of a prefix. Does nothing if too few conversations share it.
+  void queue_prefix(uint32_t end);
+  void want(uint32_t unit);
   void visit_next();
   void write_next();
+  void scan();
   void check();
 
   const Parts parts_;
-  std::deque<Prefix> prefixes_;  // the oldest first
-  std::deque<Wanted> wanted_;    // the objects of one prefix, in its order
+  std::deque<uint32_t> prefixes_;  // the last units of those that wait for their visit
+  std::deque<Wanted> wanted_;      // the objects of one prefix, in its order
   uint32_t running_ = 0;
+  uint32_t next_scanned_ = 0;  // a unit
+  bool has_failed_ = false;    // a write, since the last check
+  Nanos scan_pause_{0};        // after the last failure
+  Nanos scan_resumes_{0};
   bool is_started_ = false;
   Timer visits_{[this] { visit_next(); }};
   Timer checks_{[this] { check(); }};

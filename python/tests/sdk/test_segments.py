@@ -191,6 +191,43 @@ def test_the_spare_copies_wait_for_a_drive_that_takes_no_objects(tmp_path):
         share_a_prefix(node, undo)
 
 
+@pytest.mark.parametrize("drive", [0, 1])
+@pytest.mark.parametrize("talks", [12, 80])
+def test_the_checkpoint_of_a_shared_prefix_survives_a_drive(tmp_path, talks, drive):
+    spare_bytes = (512 + 160) << 10  # two runs, and a state
+    with node_with_drives(tmp_path, 2, 64, "--checkpoint-write-delay-s", "300") as node:
+        drain = "--node", node.endpoint, "tier", "drain", "nvme", "--device", 1
+        cli(*drain)  # so that all conversations precede the copies
+        with engine_of(node, hybrid=True) as engine:
+            engine.serve(runs("system", 2))
+            for talk in range(talks):
+                engine.serve(runs("system", 2) + runs(talk, 1))
+        cli(*drain, "--undo")
+        until(lambda: metric(node, "spare_bytes") == spare_bytes, "the checkpoint has its copy")
+        assert node.stop() == 0
+        (tmp_path / f"drive{drive}").unlink()
+        node.start()
+        with engine_of(node, hybrid=True) as engine:
+            assert engine.hit(runs("system", 2) + runs("new", 1)) == 2
+
+
+def test_a_restarted_node_copies_the_many_prefixes_that_lack_a_spare_copy(tmp_path):
+    def drain(*words):
+        cli("--node", node.endpoint, "tier", "drain", "nvme", "--device", 1, *words)
+
+    prefixes = 40
+    with node_with_drives(tmp_path, 2, 256) as node:
+        drain()
+        with engine_of(node, hybrid=False) as engine:
+            for talk in range(8):
+                for prefix in range(prefixes):
+                    engine.serve(runs(prefix, 1) + runs(f"{prefix}-{talk}", 1), durability="nvme")
+        assert metric(node, "spare_bytes") == 0
+        node.restart()
+        drain("--undo")
+        until(lambda: metric(node, "spare_bytes") == prefixes * (256 << 10), "all have copies")
+
+
 def test_smaller_drives_keep_the_shared_prefix(tmp_path):
     with node_with_drives(tmp_path, 2, 128) as node:
         with engine_of(node, hybrid=False) as engine:
