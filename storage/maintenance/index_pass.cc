@@ -1,5 +1,7 @@
 #include "storage/maintenance/index_pass.h"
 
+#include "storage/placement/relocator.h"
+
 namespace terrace {
 
 bool step_through_objects(
@@ -10,6 +12,8 @@ bool step_through_objects(
   const uint32_t end = store.index.ids_end();
   for (uint32_t looked = 0; pass->next < end && looked < kLookMax; ++looked, ++pass->next) {
     if (pass->running >= running_max || store.closing()) return false;
+    // Until its copy ends, the object's places are not known, and it would refuse the action.
+    if (store.relocator->is_copying(pass->next)) return false;
     const IndexEntry& entry = store.index[pass->next];
     const bool visible = entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked);
     if (!visible || !wanted(pass->next)) continue;

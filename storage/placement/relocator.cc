@@ -17,7 +17,8 @@ namespace terrace {
 
 Status Relocator::check_idle(uint32_t id) const {
   const IndexEntry& entry = store_.index[id];
-  const bool writing = entry.has(IndexEntry::persisting) || entry.has(IndexEntry::row_pending);
+  const bool writing =
+      entry.has(IndexEntry::persisting) || entry.has(IndexEntry::row_pending) || is_copying(id);
   if (!entry.has(IndexEntry::on_nvme) || writing || store_.catalog->nvme_copy_replaced(id)) {
     return error(StatusCode::kFailedPrecondition, "it is being written or moved: try again");
   }
@@ -29,8 +30,14 @@ void Relocator::refuse(Then then, Status why) {
 }
 
 void Relocator::duplicate(uint32_t id, Then then) {
-  const Second second = store_.nvme->best_device({store_.index[id].first_extent.device});
-  if (second) return copy(id, second, std::move(then));
+  const IndexEntry& entry = store_.index[id];
+  NvmeTier::DeviceIndexes avoid{entry.first_extent.device};
+  while (const Second second = store_.nvme->best_device(avoid)) {
+    // Otherwise the write would fall back to the object's own device.
+    if (store_.nvme->can_take(*second, entry.stored_bytes()))
+      return copy(id, second, std::move(then));
+    avoid.push_back(*second);
+  }
   refuse(std::move(then), error(StatusCode::kResourceExhausted, "no other device takes objects"));
 }
 
@@ -46,6 +53,7 @@ void Relocator::copy(uint32_t id, Second second, Then then) {
   if (const Status idle = check_idle(id); !idle.ok()) return refuse(std::move(then), idle);
   const IndexEntry& entry = store_.index[id];
   store_.catalog->pin(id);
+  copying_.insert(id);
   const uint64_t generation = entry.generation;
   store_.promoter->promote(
       id, [this, id, second, generation, then = std::move(then)](const Status& result) {
@@ -59,6 +67,7 @@ void Relocator::copy(uint32_t id, Second second, Then then) {
           said = error(StatusCode::kFailedPrecondition, "it is being written: try again");
         }
         if (!said.ok()) {
+          copying_.erase(id);
           store_.catalog->unpin(id);
           return then(said);
         }
@@ -72,6 +81,7 @@ void Relocator::copy(uint32_t id, Second second, Then then) {
 }
 
 void Relocator::end(uint32_t id, const Then& then, const Status& result) {
+  copying_.erase(id);
   store_.index[id].clear(IndexEntry::persisting);
   store_.catalog->settle(id);
   store_.catalog->unpin(id);

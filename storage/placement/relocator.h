@@ -4,6 +4,7 @@
 #pragma once
 #include <functional>
 #include <optional>
+#include <unordered_set>
 #include <utility>
 
 #include "storage/catalog/store_parts.h"
@@ -21,6 +22,8 @@ class Relocator {
   void relocate(uint32_t id, Then then) { copy(id, std::nullopt, std::move(then)); }
   /// The same to another device, and the old copy stays as the object's spare copy.
   void duplicate(uint32_t id, Then then);
+  /// Whether relocate() or duplicate() runs for the object.
+  bool is_copying(uint32_t id) const { return copying_.contains(id); }
   /// Frees the spare copy. Errors: kFailedPrecondition as above, or that of the index.
   void drop_spare(uint32_t id, Then then);
 
@@ -36,5 +39,6 @@ class Relocator {
   void end(uint32_t id, const Then& then, const Status& result);
 
   StoreParts& store_;
+  std::unordered_set<uint32_t> copying_;
 };
 }  // namespace terrace

@@ -45,16 +45,24 @@ bool SpareCopies::has_room() const {
   return parts_.catalog->spare_bytes() < parts_.nvme->capacity_bytes() / kSpareShare;
 }
 
+bool SpareCopies::is_shared(uint32_t end) const {
+  return parts_.units->has_branches(end, kBranchesForSpare);
+}
+
 void SpareCopies::object_added(uint32_t id, const ObjectFacts& /*facts*/) {
   const PromptUnits& units = *parts_.units;
   if (!is_started_ || units.of(id) == kNoEntry) return;
   const uint32_t end = units.parent(units.of(id));
   const bool is_alone = units.first(units.of(id)) == id && units.next(id) == kNoEntry;
-  if (is_alone && end != kNoEntry) queue_prefix(end);
+  if (!is_alone || end == kNoEntry || !is_shared(end)) return;
+  for (const uint32_t checkpoint : units.checkpoints_at(end)) {
+    for (uint32_t member = units.first(checkpoint); member != kNoEntry; member = units.next(member))
+      parts_.write_checkpoint(member);
+  }
+  if (has_room()) queue_prefix(end);
 }
 
 void SpareCopies::queue_prefix(uint32_t end) {
-  if (!parts_.units->has_branches(end, kBranchesForSpare) || !has_room()) return;
   if (prefixes_.size() == kQueuedPrefixesMax || std::ranges::count(prefixes_, end) > 0) return;
   prefixes_.push_back(end);
   parts_.loop->arm(&visits_, parts_.loop->now());
@@ -63,7 +71,6 @@ void SpareCopies::queue_prefix(uint32_t end) {
 void SpareCopies::want(uint32_t unit) {
   const PromptUnits& units = *parts_.units;
   for (uint32_t id = units.first(unit); id != kNoEntry; id = units.next(id)) {
-    if (units.is_checkpoint(unit)) parts_.write_checkpoint(id);
     for (const uint32_t part : {id, parts_.catalog->cold_part_of(id).value_or(kNoEntry)}) {
       if (part == kNoEntry || !lacks_spare(part)) continue;
       wanted_.push_front({part, (*parts_.index)[part].generation});
@@ -78,7 +85,7 @@ void SpareCopies::visit_next() {
   const uint32_t end = prefixes_.front();
   prefixes_.pop_front();
   // Another unit may have got the number meanwhile.
-  if (units.has_branches(end, kBranchesForSpare)) {
+  if (is_shared(end)) {
     for (uint32_t unit = end; unit != kNoEntry; unit = units.parent(unit)) {
       for (const uint32_t checkpoint : units.checkpoints_at(unit)) want(checkpoint);
       want(unit);
@@ -112,8 +119,8 @@ void SpareCopies::scan() {
   const uint32_t units = parts_.units->numbers_end();
   for (uint32_t seen = 0; seen < std::min(units, kUnitsPerScan); ++seen) {
     if (prefixes_.size() >= kPrefixesPerScan) return;
-    next_scanned_ %= units;
-    queue_prefix(next_scanned_++);
+    last_scanned_ = (last_scanned_ + 1) % units;
+    if (is_shared(last_scanned_)) queue_prefix(last_scanned_);
   }
 }
 

@@ -45,7 +45,8 @@ class SpareCopies final : public CatalogObserver {
   };
   bool lacks_spare(uint32_t id) const;
   bool has_room() const;
-  /// `end`: the last unit of a prefix. Does nothing if too few conversations share it.
+  /// Whether enough conversations share the prefix whose last unit is `end`.
+  bool is_shared(uint32_t end) const;
   void queue_prefix(uint32_t end);
   void want(uint32_t unit);
   void visit_next();
@@ -57,7 +58,7 @@ class SpareCopies final : public CatalogObserver {
   std::deque<uint32_t> prefixes_;  // the last units of those that wait for their visit
   std::deque<Wanted> wanted_;      // the objects of one prefix, in its order
   uint32_t running_ = 0;
-  uint32_t next_scanned_ = 0;  // a unit
+  uint32_t last_scanned_ = 0;  // a unit
   bool has_failed_ = false;    // a write, since the last check
   Nanos scan_pause_{0};        // after the last failure
   Nanos scan_resumes_{0};

@@ -166,6 +166,10 @@ def cli(*words):
     return subprocess.check_output([programs.path_of("terrace"), *map(str, words)], text=True)
 
 
+def drain(node, device, *words):
+    cli("--node", node.endpoint, "tier", "drain", "nvme", "--device", device, *words)
+
+
 def test_the_status_of_a_new_node_shows_lru_order():
     with LocalNode("--dram-bytes", "8MiB") as node:
         assert "in LRU order; the learned" in cli("--node", node.endpoint, "node", "status")
@@ -183,11 +187,10 @@ def test_an_emptied_drive_keeps_no_spare_copy(tmp_path, drive):
 def test_the_spare_copies_wait_for_a_drive_that_takes_no_objects(tmp_path):
     def undo():
         assert metric(node, "spare_bytes") == 0
-        cli(*drain, "--undo")
+        drain(node, 1, "--undo")
 
     with node_with_drives(tmp_path, 2, 64) as node:
-        drain = "--node", node.endpoint, "tier", "drain", "nvme", "--device", 1
-        cli(*drain)
+        drain(node, 1)
         share_a_prefix(node, undo)
 
 
@@ -196,13 +199,12 @@ def test_the_spare_copies_wait_for_a_drive_that_takes_no_objects(tmp_path):
 def test_the_checkpoint_of_a_shared_prefix_survives_a_drive(tmp_path, talks, drive):
     spare_bytes = (512 + 160) << 10  # two runs, and a state
     with node_with_drives(tmp_path, 2, 64, "--checkpoint-write-delay-s", "300") as node:
-        drain = "--node", node.endpoint, "tier", "drain", "nvme", "--device", 1
-        cli(*drain)  # so that all conversations precede the copies
+        drain(node, 1)  # so that all conversations precede the copies
         with engine_of(node, hybrid=True) as engine:
             engine.serve(runs("system", 2))
             for talk in range(talks):
                 engine.serve(runs("system", 2) + runs(talk, 1))
-        cli(*drain, "--undo")
+        drain(node, 1, "--undo")
         until(lambda: metric(node, "spare_bytes") == spare_bytes, "the checkpoint has its copy")
         assert node.stop() == 0
         (tmp_path / f"drive{drive}").unlink()
@@ -212,20 +214,49 @@ def test_the_checkpoint_of_a_shared_prefix_survives_a_drive(tmp_path, talks, dri
 
 
 def test_a_restarted_node_copies_the_many_prefixes_that_lack_a_spare_copy(tmp_path):
-    def drain(*words):
-        cli("--node", node.endpoint, "tier", "drain", "nvme", "--device", 1, *words)
-
     prefixes = 40
     with node_with_drives(tmp_path, 2, 256) as node:
-        drain()
+        drain(node, 1)
         with engine_of(node, hybrid=False) as engine:
             for talk in range(8):
                 for prefix in range(prefixes):
                     engine.serve(runs(prefix, 1) + runs(f"{prefix}-{talk}", 1), durability="nvme")
         assert metric(node, "spare_bytes") == 0
-        node.restart()
-        drain("--undo")
+        node.restart()  # which ends the drain
         until(lambda: metric(node, "spare_bytes") == prefixes * (256 << 10), "all have copies")
+
+
+def test_a_full_second_drive_causes_no_writes_for_spare_copies(tmp_path):
+    written = 'write_bytes_total{tier="nvme"}'
+    with node_with_drives(tmp_path, 2, 64) as node, engine_of(node, hybrid=False) as engine:
+        drain(node, 0)
+        for talk in range(16):
+            engine.serve(runs(f"old{talk}", 16), durability="nvme")
+        drain(node, 0, "--undo")
+        before = metric(node, written)
+        for talk in range(20):
+            engine.serve(runs("system", 16) + runs(talk, 1), durability="nvme")
+        time.sleep(1.5)  # for a scan
+        spare_bytes = metric(node, "spare_bytes")
+        assert spare_bytes < 8 * (256 << 10)
+        assert metric(node, written) - before == (16 + 20) * (256 << 10) + spare_bytes
+
+
+def test_a_drive_becomes_empty_while_spare_copies_are_written(tmp_path):
+    with node_with_drives(tmp_path, 3, 256) as node:
+        drain(node, 1)
+        drain(node, 2)
+        with engine_of(node, hybrid=False) as engine:
+            for talk in range(8):
+                for prefix in range(5):
+                    engine.serve(runs(prefix, 16) + runs(f"{prefix}-{talk}", 1), durability="nvme")
+        node.restart()  # which ends the drains
+        until(lambda: metric(node, "spare_bytes") > 0, "the copies have begun", pause=0)
+        drain(node, 0, "--empty")
+        assert node.stop() == 0
+        (tmp_path / "drive0").unlink()
+        node.start()
+        assert metric(node, "device_missing_objects") == 0
 
 
 def test_smaller_drives_keep_the_shared_prefix(tmp_path):
