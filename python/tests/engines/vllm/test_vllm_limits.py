@@ -2,6 +2,7 @@
 device, a failing thread, long hits, and the ordering of saves on a device."""
 
 import json
+import math
 import subprocess
 import threading
 import time
@@ -235,10 +236,13 @@ def test_a_request_says_what_it_is_worth(tmp_path, own_node):
         assert store(engine, [prompt(1)], extra_args=wrong).reasons == {"length"}
         assert any("priority is 'top'" in line for line in log)
         params = {"kv_transfer_params": {"terrace": worth}}
+        began = time.monotonic()
         answer = store(engine, ONE, tokens=37, extra_args=params)
-        record = ["trace", "record", "-", "--format", "qwen", "--seconds", "3"]
+        next_turn = [{"prompt_token_ids": ONE[0]["prompt_token_ids"] + answer.tokens[0] + [5]}]
+        # A whole answer must fit into the recording, also on a busy machine.
+        seconds = max(3, math.ceil(4 * (time.monotonic() - began)))
+        record = ["trace", "record", "-", "--format", "qwen", "--seconds", str(seconds)]
         with subprocess.Popen([*cli, *record], stdout=subprocess.PIPE, text=True) as recorder:
-            next_turn = [{"prompt_token_ids": ONE[0]["prompt_token_ids"] + answer.tokens[0] + [5]}]
             while recorder.poll() is None:
                 engine.answer(next_turn, tokens=37)
                 time.sleep(0.3)
