@@ -15,8 +15,8 @@ from support.ports import free_addresses
 
 
 class ClusterPurgeTest(RunningCase):
-    def put(self, tenant, node, prefix, *options):
-        names = [f"{prefix}-{i}" for i in range(12)]
+    def put(self, tenant, node, prefix, *options, count=12):
+        names = [f"{prefix}-{i}" for i in range(count)]
         for name in names:
             (self.root / name).write_text(f"secret of {name};" * 300)
         self.admin(*self.as_engine(tenant, node), "put", "--durability", "nvme", *options, *names)
@@ -35,7 +35,8 @@ class ClusterPurgeTest(RunningCase):
             lambda: len(self.ask("--node", a, "tier", "status")["nodes"]) == 3,
             "the first node knows all three",
         )
-        self.put("chat", a, "alice", "--session", "alice", "--pin")
+        # Placement differs between runs. Of 12 objects, a node gets none in one run of 130.
+        self.put("chat", a, "alice", "--session", "alice", "--pin", count=48)
         kept = self.put("chat", a, "bob", "--session", "bob")
         other = self.put("search", a, "other", "--session", "alice")
         self.assertTrue(any("alice" in n for n in self.names("--node", c, "--scope", "named")))
