@@ -89,7 +89,7 @@ def test_an_unexpected_error_is_a_counted_miss(model, own_node, layerwise):
         side, worker = scheduler_of(engine).connector._scheduler, worker_side()
         for number, (owner, method) in enumerate(
             (
-                (side.handover, "remote_prefill"),  # on_new_request
+                (side.handover, "may_concern"),  # on_new_request
                 (side._planner, "offer"),  # get_num_new_matched_tokens
                 (side, "_load_of"),  # update_state_after_alloc
                 (side._saves, "plan"),  # build_connector_meta
