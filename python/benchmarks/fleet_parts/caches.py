@@ -16,7 +16,6 @@ from fleet_parts.replica import CacheHooks, start_engine
 TERRACE = "terrace"
 ALWAYS_LOAD = "always-load"
 NO_CLAIMS = "no-claims"
-SAVE_WAIT = "save-wait"
 ONE_NODE = "one-node"
 NONE = "none"
 UNLIMITED = "unlimited"
@@ -30,10 +29,9 @@ OF_TERRACE: dict[str, dict[str, Any]] = {
     TERRACE: {},
     ALWAYS_LOAD: {"always_load": True},
     NO_CLAIMS: {"claims": False},
-    SAVE_WAIT: {"second_save_wait": 30},
     ONE_NODE: {},
 }
-NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, SAVE_WAIT, ONE_NODE)
+NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE)
 
 
 @dataclass(frozen=True)

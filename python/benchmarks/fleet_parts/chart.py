@@ -27,7 +27,6 @@ _PALETTE = (
     "#d55e00",
     "#999999",
     "#882255",
-    "#332288",
     "#44aa99",
 )
 _COLORS = dict(zip(caches.NAMES, _PALETTE, strict=True))

@@ -87,7 +87,8 @@ class Link:
 
 class HostLinks:
     def __init__(self, events: Events, host: Host) -> None:
-        self.pcie = Link(events, host.pcie_rate)  # to the GPUs; saves use the other direction
+        self.pcie = Link(events, host.pcie_rate)  # to the GPUs
+        self.pcie_out = Link(events, host.pcie_rate)
         self.drive = Link(events, DRIVE_RATE)
         self.sending = Link(events, NETWORK_RATE)
         self.receiving = Link(events, NETWORK_RATE)

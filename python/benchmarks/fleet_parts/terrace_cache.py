@@ -26,6 +26,7 @@ from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_cluster import Cluster
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
+from fleet_parts.terrace_saves import SimulatedSaves
 
 # These only save the benchmark's own time and memory.
 _CONNECTOR_OPTIONS = {"head_groups": 1, "load_ring_mib": 8}
@@ -77,6 +78,9 @@ class _Connector(CacheHooks):
             rates=self._rates,
             on_end=self._note_news,
         )
+        SimulatedSaves(
+            hardware, clock, worker, engine.costs, own=self._own, links=self._links, poll=self._poll
+        )
         self._prefetches: dict[bytes, Callback] = {}  # what ends each, by its prompt's last hash
         self._has_waiting = False
         self._real_prefetch = side._service.prefetch
@@ -88,6 +92,12 @@ class _Connector(CacheHooks):
 
     def _note_news(self) -> None:
         self.has_news = True
+
+    def _poll(self) -> None:
+        """As vLLM does while a worker waits for its next step."""
+        self._engine.workers[0].poll()
+        self.loads.end_poll()
+        self._note_news()
 
     def _wait_for_lookup(self, holds: Callable[[], bool], seconds_max: float) -> bool:
         """The scheduler pays for the whole lookup, and not for the benchmark's way to wait."""
@@ -112,10 +122,6 @@ class _Connector(CacheHooks):
         for load in metadata.loads:
             request = self._engine.scheduler.requests[load.jump or load.request]
             self._end_prefetch(request.block_hashes[-1])
-        for save in metadata.saves:
-            home = self._links.get(int.from_bytes((save.place or b"")[:8], "little"), self._own)
-            for link in self._own.route_to(home):
-                link.add(None, len(save.blocks.ids) * self._hardware.host.block_bytes)
         has_claim_work = self._side._claims.is_busy
         if metadata.has_work or self._has_waiting or has_claim_work:
             self._clock.settle()

@@ -77,7 +77,8 @@ class SimulatedLoads:
         self._hosts = hosts
         self._rates = rates
         self._on_end = on_end
-        self._planned: list[_Load] = []  # in this step
+        self._planned: list[_Load] = []  # in this step, or in a poll
+        self._steps_end = 0.0
         self._by_layer: list[tuple[terrace.Operation, int]] = []  # in this step, with their nodes
         self._moving: list[_Load] = []
         self._ended: list[_Load] = []
@@ -91,12 +92,21 @@ class SimulatedLoads:
         """As CacheHooks.after_planning(). Only the pieces of jumps do not wait for the step."""
         layers = sum(self._seconds_alone(each.wait(), node) for each, node in self._by_layer)
         seconds = max(seconds, layers)
-        for load in self._planned:
-            start = begins if load.tag.load.jump else begins + seconds
-            self._events.at(start, functools.partial(self._start, load))
-        self._planned.clear()
+        self._steps_end = begins + seconds
+        self._start_planned(begins, self._steps_end)
         self._by_layer.clear()
         return seconds
+
+    def end_poll(self) -> None:
+        """The loads that the worker has begun since its last step wait for that step."""
+        begins = max(self._events.now, self._steps_end)
+        self._start_planned(begins, begins)
+
+    def _start_planned(self, of_pieces: float, of_others: float) -> None:
+        for load in self._planned:
+            start = of_pieces if load.tag.load.jump else of_others
+            self._events.at(start, functools.partial(self._start, load))
+        self._planned.clear()
 
     def bytes_from(self, tier: str) -> int:
         """Simulated ones, so far. Loads by layer do not count."""

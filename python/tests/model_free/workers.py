@@ -70,6 +70,11 @@ class Worker:
             for name in self.tensors:
                 self.connector.wait_for_layer_load(name)
 
+    def poll(self):
+        """vLLM does that between steps, while some transfer is under way."""
+        if self._driver.next_poll_time() is not None:
+            self._driver.poll()
+
     def execute(self, step, forward):
         """Calls forward() in place of the model. Returns the output, and None or what vLLM calls
         with it when the device has ended the step."""

@@ -171,6 +171,11 @@ class TerraceConnector(interface.Connector, interface.SupportsGroups):  # type: 
         if self._worker is not None:
             self._worker.leave_cache_alone()
 
+    def handle_preemptions(self, metadata: Any, *_: Any, **__: Any) -> None:
+        """vLLM calls it before a step writes to any block. Earlier releases pass request ids."""
+        if self._worker is not None and isinstance(metadata, ConnectorMetadata):
+            self._worker.save_evicted_blocks(metadata)
+
     def bind_connector_metadata(self, connector_metadata: ConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
         if self._worker is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from array import array
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -121,6 +122,11 @@ class Load:
     def is_lost(self) -> bool:
         return any(not blocks.run_blocks for blocks in self.blocks)
 
+    @property
+    def can_wait(self) -> bool:
+        """Whether nothing writes to its blocks until the worker has begun it."""
+        return not (self.by_layer or self.overlapped or self.is_lost)
+
 
 @dataclass(frozen=True)
 class DocumentWork:
@@ -151,6 +157,15 @@ class DocumentOutcome:
         return {"reuse": {name: value for name, value in vars(self).items() if name != "variants"}}
 
 
+class SaveOrder(enum.Enum):
+    """Why nothing overwrites the blocks of a save before the device has read them."""
+
+    HELD = enum.auto()  # the scheduler holds them
+    # vLLM has evicted them for this step, so the worker orders the writes:
+    BEFORE_STEP = enum.auto()  # it reads them before the step begins
+    BEFORE_LOADS = enum.auto()  # only loads of the step write to them, and those wait
+
+
 @dataclass(frozen=True)
 class Save:
     salt: KeySalt
@@ -160,6 +175,7 @@ class Save:
     block_hashes: Sequence[bytes] = ()  # of each block, while the workers store layer inputs
     computed_step: int = 0  # that has completed the blocks
     claim_stamp: int | None = None  # of a second save
+    order: SaveOrder = SaveOrder.HELD
 
 
 @dataclass

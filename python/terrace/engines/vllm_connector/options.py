@@ -36,7 +36,6 @@ _OWN: dict[str, tuple[Callable[[Any], bool], str]] = {
     "layerwise": adapters.FLAG,
     "always_load": adapters.FLAG,
     "claims": adapters.FLAG,
-    "second_save_wait": _SECONDS,
     "side_pass": adapters.FLAG,
     "allow_untested_release": adapters.FLAG,
     "layer_inputs": (lambda value: type(value) is bool or value == "auto", 'true, false or "auto"'),
@@ -101,9 +100,6 @@ class Options:
     allow_untested_release: bool = False  # True: it gets all features whose names it has
     # False: a full node keeps its copies of the prompts that vLLM's own cache has.
     claims: bool = True
-    # Seconds that the next request waits for the second saves of the blocks that it would take.
-    # 0: none waits, so all claims end whenever vLLM lacks blocks.
-    second_save_wait: float = 0.0
 
     @property
     def approximate(self) -> bool:
@@ -143,6 +139,7 @@ class Options:
             (not self.claims, "claims is false", (needs.CLAIMS,)),
             (self.kv_form != "plain", f"kv_form is {self.kv_form}", (needs.CLAIMS,)),
             (bool(self.side_pass), "side_pass is true", (needs.CLAIMS,)),
+            (bool(self.layerwise), "layerwise is true", (needs.CLAIMS,)),
             (self.head_groups == 1, "head_groups is 1", (needs.SIZES,)),
             (self.side_pass is False, "side_pass is false", needs.OF_SIDE_PASS),
             (not self.side_pass, "side_pass is not set", (needs.BESIDE, needs.INPUTS)),

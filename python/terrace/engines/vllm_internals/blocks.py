@@ -5,13 +5,15 @@ from __future__ import annotations
 import bisect
 import itertools
 import operator
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from terrace.engines.vllm_internals.groups import GroupRule
 
 Block: TypeAlias = Any  # vLLM's KVCacheBlock
 Table: TypeAlias = Sequence[Block]  # a request's blocks in one KV cache group
+# Blocks that vLLM has allocated, by id. Each has the entry that vLLM's own cache had for it before.
+Allocations: TypeAlias = Mapping[int, object]
 NULL_BLOCK = 0  # the id of vLLM's placeholder for a block that a request does not need
 
 _id_of = operator.attrgetter("block_id")
@@ -38,6 +40,12 @@ def are_unchanged(blocks: Iterable[Block], marks: Iterable[object]) -> bool:
     return all(map(operator.is_, map(_hash_of, blocks), marks))
 
 
+def were_unchanged(blocks: Iterable[Block], marks: Iterable[object], until: Allocations) -> bool:
+    """As are_unchanged(), just before these allocations."""
+    before = (until.get(block.block_id, block.block_hash) for block in blocks)
+    return all(map(operator.is_, before, marks))
+
+
 def _without_placeholders(tables: Iterable[Table]) -> list[Table]:
     return [[block for block in table if block.block_id != NULL_BLOCK] for table in tables]
 
@@ -46,6 +54,7 @@ class BlockPool:
     def __init__(self, manager: Any) -> None:
         self._manager, self._pool = manager, manager.block_pool
         self.usable: int = len(self._pool.blocks) - 1  # the first is a placeholder
+        self._allocations: dict[int, object] = {}
 
     def try_calls(self) -> None:
         """Makes the calls that no step can do without, so that a changed one fails at the start."""
@@ -78,14 +87,24 @@ class BlockPool:
         """`blocks`: first to last. vLLM reuses the end of a prefix first."""
         self._pool.free_blocks(blocks[::-1])
 
-    def next_victims(self, count: int) -> Iterable[int]:
-        """The ids of the free blocks that vLLM allocates next, in that order."""
-        free = self._pool.free_block_queue.iter_blocks_after(None)
-        return map(_id_of, itertools.islice(free, count))
+    def watch_allocations(self) -> None:
+        """For take_allocations(). Call it once. vLLM has no hook for this."""
+        allocate = self._pool.get_new_blocks
 
-    def evict_first(self, blocks: Sequence[Block]) -> None:
-        """Those that are free go before vLLM's other cached blocks, the last one first."""
-        self._pool.deprioritize_blocks(blocks[::-1])
+        def get_new_blocks(num_blocks: int) -> list[Block]:
+            free = self._pool.free_block_queue.iter_blocks_after(None)
+            for block in itertools.islice(free, num_blocks):
+                self._allocations.setdefault(block.block_id, block.block_hash)
+            blocks: list[Block] = allocate(num_blocks)
+            return blocks
+
+        self._pool.get_new_blocks = get_new_blocks
+
+    def take_allocations(self) -> Allocations:
+        """Those since the last call."""
+        allocations = self._allocations
+        self._allocations = {}
+        return allocations
 
     def hold_tables(self, tables: Iterable[Table]) -> list[Table]:
         """Returns the arguments for free()."""

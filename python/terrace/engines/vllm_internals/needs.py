@@ -167,7 +167,8 @@ _NEEDS = {
     + behind(_UTILS, "generate_block_hash_extra_keys maybe_convert_block_hash")
     + behind(_LORA, "adapter_id name")
     + "config.kv_events_config",
-    CLAIMS: behind("manager.block_pool.", "deprioritize_blocks free_block_queue.iter_blocks_after")
+    CLAIMS: behind("manager.block_pool.", "get_new_blocks free_block_queue.iter_blocks_after")
+    + behind(f"{_BASE}KVConnectorBase_V1.", "handle_preemptions")
     + "config.shutdown_timeout",
     MEDIA: _MEDIA,
     ADAPTERS: behind(_LORA, "lora_int_id lora_path")

@@ -193,6 +193,12 @@ class Step:
         blocks = output.kv_connector_block_state
         self.states: States = (blocks and blocks.boundary_state_offloads) or {}
 
+    def prepared_blocks(self) -> set[int]:
+        """The ids of the blocks that vLLM zeroes or copies to, before the model runs."""
+        copies = self._output.kv_cache_block_copies or ()
+        zeroed = self._output.new_block_ids_to_zero or ()
+        return {*zeroed, *(each.dst_block_id for each in copies)}
+
     def computed(self) -> dict[str, int]:
         """The tokens of each scheduled request before this step."""
         cached = self._output.scheduled_cached_reqs

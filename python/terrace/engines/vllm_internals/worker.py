@@ -14,6 +14,8 @@ from terrace.engines.features import CACHE, Features, Refusal
 from terrace.engines.vllm_internals import groups, heads, needs
 from terrace.engines.vllm_internals.ranks import Ranks
 
+_CPU_RUNNERS = "vllm.v1.worker.cpu"
+
 
 @dataclass(frozen=True)
 class Group:
@@ -72,6 +74,9 @@ class Worker:
             features.turn_off("this release of vLLM has no lora_manager", needs.ADAPTERS)
         if needs.ADAPTERS not in features:
             self._adapters = None
+        if type(worker.model_runner).__module__.startswith(_CPU_RUNNERS):
+            why = "vLLM's runner for CPUs overwrites evicted blocks before it calls the connector"
+            features.turn_off(why, needs.CLAIMS, chosen=True)
         self._watches_weights = needs.GIVEN_WEIGHTS in features
         from vllm.distributed import parallel_state
 

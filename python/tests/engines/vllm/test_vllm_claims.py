@@ -6,6 +6,8 @@ import contextlib
 import json
 import random
 import subprocess
+import threading
+from concurrent.futures import Future
 
 import pytest
 
@@ -21,6 +23,8 @@ from model_free.stepper import Stepper, fix_timers
 from support.metrics import scrape
 from support.waiting import step_until, until
 from terrace import programs
+from terrace.engines.runs import RUN_TOKENS
+from terrace.engines.vllm_connector.metadata import SaveOrder
 from terrace.engines.vllm_connector.scheduler import claim_planner
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, vllm_log
@@ -29,9 +33,12 @@ BLOCK = 16
 DOCUMENT_TOKENS = 2048
 DOCUMENT_BLOCKS = DOCUMENT_TOKENS // BLOCK
 QUESTION_TOKENS = 9
+GATHER_SECONDS = 0.05  # of a slow device
+NO_SAVES = {"max_offload_tokens": 0}
 # vLLM's cache holds 12 documents, and the node 10 or 11. So neither alone has all of a document.
 DOCUMENTS = 14
-CACHE_BLOCKS = 12 * DOCUMENT_BLOCKS
+CACHED_DOCUMENTS = 12
+CACHE_BLOCKS = CACHED_DOCUMENTS * DOCUMENT_BLOCKS
 NODE = ("--dram-bytes", "24MiB", "--policy", "lru")  # the learned order would learn the cycle
 MODELS = {
     "dense": Model((None,) * 2, head_bytes=32),
@@ -55,7 +62,7 @@ def node():
 
 @contextlib.contextmanager
 def engine_on(node, model="dense", shutdown_timeout=0, **options):
-    transfer = terrace([node], **PATIENT, store_deadline=10, head_groups=2, **options)
+    transfer = terrace([node], **PATIENT | options, store_deadline=10, head_groups=2)
     sizes = dict(blocks=CACHE_BLOCKS, block_size=BLOCK, max_num_batched_tokens=512)
     sizes["shutdown_timeout"] = shutdown_timeout
     with Stepper(MODELS[model], transfer, [node], max_model_len=16384, **sizes) as engine:
@@ -90,6 +97,16 @@ def warm_up(engine, lead=(), **more):
         cycle(engine, lead, **more)
 
 
+def fill_node(engine):
+    """With documents that vLLM has evicted, so that the node evicts all claimed ones. Returns the
+    documents that only vLLM has, the newest first."""
+    prompts = [document(DOCUMENTS + each) for each in range(DOCUMENTS)]
+    for prompt in prompts:
+        computed(engine, prompt)
+    computed(engine, document(200), params={"terrace": {"ttl": 3600}})  # which is never claimed
+    return prompts[::-1][: CACHED_DOCUMENTS - 1]
+
+
 def of_node(node, name):
     return scrape(node.metrics_port).total(f"terrace_storage_{name}")
 
@@ -107,7 +124,7 @@ def stored_bytes(node):
 def evict_from_vllm(engine):
     """With prompts that are not saved."""
     for number in range(DOCUMENTS):
-        computed(engine, document(1000 + number), params={"max_offload_tokens": 0})
+        computed(engine, document(1000 + number), params=NO_SAVES)
 
 
 @both_models
@@ -197,16 +214,30 @@ def test_a_request_whose_window_vllm_has_evicted_waits_for_the_second_save(node)
         assert engine.counters["second_save_waits"] == 1
 
 
+def test_a_request_ends_only_the_part_of_a_claim_that_it_shares(node):
+    with engine_on(node, "hybrid") as engine:
+        warm_up(engine)
+        shared = fill_node(engine)[3][: DOCUMENT_TOKENS // 2]
+        sent = engine.counters["blocks_second_save"]
+        engine.add(engine.request(shared + tokens(None, QUESTION_TOKENS), 2))
+        engine.until(lambda: engine.counters["second_save_waits"] > 0)
+        ending = engine.connector._scheduler._claims._second_saves.ending
+        assert [len(claim.hashes) * RUN_TOKENS for claim in ending] == [len(shared)]
+        engine.drain()
+        assert engine.counters["blocks_second_save"] >= sent + DOCUMENT_BLOCKS // 2
+
+
 @both_models
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_an_engine_that_stops_in_order_saves_what_only_it_has(node, model, is_orderly):
     with vllm_log() as log, engine_on(node, model) as engine:
         warm_up(engine)
+        cached = fill_node(engine)
         if is_orderly:
             engine.begin_stop()
     assert any("claimed tokens" in line for line in log) != is_orderly
     with engine_on(node, model, access="load") as successor:
-        lost = sum(computed(successor, document(DOCUMENTS - 1 - age)) for age in range(9))
+        lost = sum(computed(successor, prompt) for prompt in cached[:9])
     assert (lost == 0) == is_orderly
 
 
@@ -260,11 +291,15 @@ def test_second_saves_end_although_two_steps_would_take_most_of_the_cache(node):
     with engine_on(node) as engine:
         warm_up(engine)
         engine.connector._scheduler._claims._step_blocks = CACHE_BLOCKS - DOCUMENT_BLOCKS // 4
-        engine.add(engine.request(tokens(5, QUESTION_TOKENS), 2))
-        for _ in range(500):
+        engine.add(engine.request(tokens(5, QUESTION_TOKENS), 400))
+        engine.begin_stop()
+        sent = engine.counters["blocks_second_save"]
+        for _ in range(100):
+            engine.step()
+        assert engine.counters["blocks_second_save"] > sent + DOCUMENT_BLOCKS
+        for _ in range(400):
             engine.step()
         assert not engine.scheduler.has_requests()
-        assert computed(engine, document(DOCUMENTS - 1)) == 0
 
 
 def test_a_new_max_age_bars_the_second_saves(tmp_path):
@@ -297,8 +332,9 @@ def test_a_burst_gets_its_blocks_as_soon_as_without_claims():
 def test_blocks_that_vllm_takes_at_once_are_a_counted_loss(node):
     with engine_on(node) as engine:
         warm_up(engine)
+        cached = fill_node(engine)
         engine.pool.free_blocks(engine.pool.get_new_blocks(engine.pool.get_num_free_blocks()))
-        lost = cycle(engine)
+        lost = sum(computed(engine, prompt) for prompt in cached)
         assert 0 < engine.counters["blocks_second_save_late"] * BLOCK <= lost
 
 
@@ -317,44 +353,174 @@ def test_a_reset_during_second_saves_succeeds_and_counts_the_loss(node):
         assert cycle(engine) == 0
 
 
-def burst_of_documents(engine):
+def burst_of_documents(engine, steps_apart):
     """More than vLLM's cache holds, each with another length of its answer. Returns the tokens of
     the documents that the engine computes."""
     before = engine.prefill_tokens
     for number in reversed(range(DOCUMENTS)):
         prompt = document(number) + tokens(None, QUESTION_TOKENS)
-        engine.add(engine.request(prompt, 40 + 3 * number))
+        engine.add(engine.request(prompt, 40 + 3 * number + steps_apart * number))
+        for _ in range(steps_apart):
+            engine.step()
     engine.drain()
     return engine.prefill_tokens - before - DOCUMENTS * QUESTION_TOKENS
 
 
-@both_models
-def test_requests_that_wait_for_second_saves_lose_nothing_when_vllm_lacks_blocks(model):
+@pytest.mark.parametrize(("model", "steps_apart"), [("dense", 0), ("hybrid", 4)])
+def test_nothing_is_lost_when_vllm_lacks_blocks(model, steps_apart):
     lost = {}
-    for seconds in (0, 300):
-        with LocalNode(*NODE) as node, engine_on(node, model, second_save_wait=seconds) as engine:
+    for claims in (False, True):
+        with LocalNode(*NODE) as node, engine_on(node, model, claims=claims) as engine:
             warm_up(engine)
-            lost[seconds] = burst_of_documents(engine) + cycle(engine)
-            assert (engine.counters["second_save_block_waits"] > 0) == (seconds > 0)
-    assert lost[0] > DOCUMENT_TOKENS
-    assert lost[300] == 0
+            lost[claims] = burst_of_documents(engine, steps_apart) + cycle(engine)
+    assert lost[False] > DOCUMENT_TOKENS
+    assert lost[True] == 0
+    assert engine.counters["blocks_second_save_late"] == 0
 
 
-def test_a_queue_waits_for_the_second_saves_to_a_frozen_node_only_once(node, monkeypatch):
-    monkeypatch.setattr(claim_planner, "_NO_WAITS_SECONDS", 3000)
-    with engine_on(node, second_save_wait=2) as engine:
+def test_a_request_waits_for_a_few_claimed_runs_before_a_long_hit(node):
+    with engine_on(node, "hybrid") as engine:
         warm_up(engine)
-        waits = engine.counters["second_save_block_waits"]
-        queue = [
-            engine.add(engine.request(prompt, 2, params={"max_offload_tokens": 0}))
-            for prompt in (tokens(6 + each, (5 + each) * DOCUMENT_TOKENS) for each in range(3))
-        ]
-        engine.until(lambda: engine.counters["second_save_block_waits"] > waits)
+        assert burst_of_documents(engine, steps_apart=0) == 0
+        assert engine.counters["second_save_waits"] > 0
+
+
+def test_a_request_waits_for_the_runs_that_the_request_before_it_evicts(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        oldest = next(iter(engine.connector._scheduler._claims._table)).state.request
+        before, waits = engine.prefill_tokens, engine.counters["second_save_waits"]
+        for prompt in (document(0), document(1), oldest.prompt_token_ids[:DOCUMENT_TOKENS]):
+            engine.add(engine.request(prompt + tokens(None, QUESTION_TOKENS), 2))
+        engine.drain()
+        assert engine.prefill_tokens - before == 3 * QUESTION_TOKENS
+        assert engine.counters["second_save_waits"] > waits
+
+
+class PutOffSaves:
+    """The client gets the worker's saves of one order only in release(), as from a slow device."""
+
+    def __init__(self, engine, order):
+        self.saves = engine.workers[0].connector._worker._saves
+        self.waiting = []
+        self._order = order
+        self._submit = self.saves._submit
+        self.saves._submit = self._put_off
+
+    def _put_off(self, batches, order, size):
+        if order is not self._order:
+            return self._submit(batches, order, size)
+        self.waiting.append((start := Future(), (batches, order, size)))
+        if order is SaveOrder.BEFORE_STEP:  # the worker's thread waits for it
+            threading.Timer(GATHER_SECONDS, self.release).start()
+        return start
+
+    def release(self):
+        self._order = None
+        for start, arguments in self.waiting:
+            start.set_result(self._submit(*arguments).result())
+
+
+def expects_wrong_kv(is_canary):
+    if is_canary:
+        return pytest.raises(AssertionError, match="WRONG KV")
+    return contextlib.nullcontext()
+
+
+@pytest.mark.parametrize("is_canary", [False, True])
+def test_a_step_waits_for_the_gather_of_the_blocks_that_it_evicts(node, is_canary):
+    with expects_wrong_kv(is_canary), engine_on(node) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_STEP)
+        if is_canary:
+            slow.saves._wait_for_gathers = lambda _: None
+        computed(engine, document(100), params=NO_SAVES)
+        until(lambda: all(start.done() for start, _ in slow.waiting), "the client has the saves")
+        assert slow.waiting
+        assert cycle(engine) == 0
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_canary"), [(None, False), ("abort", False), ("refusal", False), (None, True)]
+)
+def test_a_load_waits_for_the_save_of_its_blocks_and_other_requests_run(node, fault, is_canary):
+    with expects_wrong_kv(is_canary), engine_on(node) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        if is_canary:
+            slow.saves.delays_loads = lambda _: False
+        loading = engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
+        engine.until(lambda: slow.waiting)
+        worker = engine.workers[0].connector._worker
+        if fault == "abort":
+            engine.abort(loading)
+        elif fault == "refusal":
+            worker._may_load = lambda _: False
+        other = engine.add(engine.request(document(100), 20, params=NO_SAVES))
+        engine.until(other.is_finished)
+        assert (loading.request_id in engine.first_step) == is_canary
+        slow.release()
+        engine.drain()
+        vars(worker).pop("_may_load", None)
+        assert sum(computed(engine, document(each)) for each in range(1, DOCUMENTS)) == 0
+
+
+def test_a_load_that_waits_writes_nothing_after_vllm_has_given_its_cache_back(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
+        engine.until(lambda: slow.waiting)
+        loaded = engine.counters["blocks_loaded"]
+        threading.Timer(GATHER_SECONDS, slow.release).start()
+        engine.workers[0].connector.unregister_kv_caches()
+        assert all(save.gathered for save in slow.saves)
+        engine.drain()
+        assert engine.counters["blocks_loaded"] == loaded
+        assert engine.counters["blocks_load_failed"] > 0
+
+
+def test_blocks_that_vllm_zeroes_are_read_before_the_step(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        engine.scheduler._get_new_block_ids_to_zero = lambda: list(range(CACHE_BLOCKS))
+        sent = engine.counters["blocks_second_save"]
+        assert computed(engine, document(0)) == 0
+        assert engine.counters["blocks_second_save"] > sent
+        assert not slow.waiting
+
+
+def test_blocks_that_a_step_with_an_error_has_evicted_are_never_saved(node, monkeypatch):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        request = engine.add(engine.request(document(100), 2, params=NO_SAVES))
+        engine.until(lambda: request.num_computed_tokens >= DOCUMENT_TOKENS // 2)
+        with monkeypatch.context() as patch:
+            patch.setattr(engine.connector._scheduler, "_visit_due_requests", None)
+            engine.step()
+        engine.drain()
+        assert engine.counters.pop("unexpected_errors") == 1
+        assert cycle(engine) > 0
+        assert engine.counters["blocks_second_save_late"] > 0
+
+
+def test_a_frozen_node_delays_no_step_and_a_load_only_until_its_deadline(node):
+    with engine_on(node, load_deadline=2) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        loading = engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
+        engine.until(lambda: slow.waiting)
         node.freeze()
-        assert queue[0].request_id not in engine.first_step
+        slow.release()
+        without_cache = NO_SAVES | {"max_load_tokens": 0}
+        other = engine.add(engine.request(document(100), 2, params=without_cache))
         # The stepper's own steps would wait for the frozen node.
-        step_until(queue[-1].is_finished, lambda: Engine.step(engine), "all have their answers")
+        step_until(other.is_finished, lambda: Engine.step(engine), "the other request has ended")
+        assert loading.request_id not in engine.first_step
+        step_until(loading.is_finished, lambda: Engine.step(engine), "the request has ended")
         node.thaw()
         engine.drain()
-        assert engine.counters["second_save_block_waits"] == waits + 1
         assert engine.counters["blocks_second_save_late"] > 0
+        warm_up(engine)
+        assert cycle(engine) == 0

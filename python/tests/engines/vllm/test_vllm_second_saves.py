@@ -37,14 +37,21 @@ def update_weights(engine):
 
 
 def answers(engine, numbers, after_step=lambda: None):
+    """Each request comes while the one before it answers, so that it evicts blocks meanwhile."""
     core, tokens = engine.llm.llm_engine, {}
-    for number in numbers:
-        prompt = {"prompt_token_ids": PROMPTS[number]}
-        core.add_request(str(number), prompt, sampling(max_tokens=ANSWER_TOKENS))
-    while core.has_unfinished_requests():
+
+    def step():
         for output in core.step():
             tokens[int(output.request_id)] = list(output.outputs[0].token_ids)
         after_step()
+
+    for number in numbers:
+        prompt = {"prompt_token_ids": PROMPTS[number]}
+        core.add_request(str(number), prompt, sampling(max_tokens=ANSWER_TOKENS))
+        while core.has_unfinished_requests() and not scheduler_of(engine).running:
+            step()
+    while core.has_unfinished_requests():
+        step()
     return tokens
 
 
@@ -118,9 +125,9 @@ def groups():
     return [range(first, first + AT_ONCE) for first in range(0, len(PROMPTS), AT_ONCE)]
 
 
-@pytest.mark.parametrize(("window", "wait"), [(None, 0), (64, 0), (None, 30)])
+@pytest.mark.parametrize("window", [None, 64])
 @forked
-def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window, wait):
+def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window):
     model = vllm_engine.write_model(tmp_path, window=window, layers=4, kv_heads=4 if window else 2)
     oracles = []
     with engine_on(None, model, **SIZES) as alone:
@@ -131,8 +138,7 @@ def test_second_saves_give_the_tokens_of_the_engine_alone(tmp_path, window, wait
 
     # The windows take room in both caches.
     tiers = "--dram-bytes", "12MiB" if window else "8MiB", "--policy", "lru"
-    options = {"second_save_wait": wait}
-    with LocalNode(*tiers) as node, engine_on(node, model, options, **SIZES) as engine:
+    with LocalNode(*tiers) as node, engine_on(node, model, **SIZES) as engine:
         traffic = Traffic(engine, node, oracles)
         traffic.during_a_second_save(traffic.preempt)
         traffic.update_weights()

@@ -8,7 +8,7 @@ the scheduler's thread.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from terrace.engines.vllm_connector.metadata import KeySalt
 from terrace.engines.vllm_connector.scheduler.acceptance import AwaitedStep
@@ -24,17 +24,26 @@ class Claim:
     state: RequestState
     salt: KeySalt
     awaited: AwaitedStep  # that has completed the prompt
-    hashes: list[bytes]  # of each run
-    block_ids: list[int]  # of the last block of each run, in one group
+    hashes: list[bytes]  # of each run, until its second save has ended
+    block_ids: list[tuple[int, ...]]  # of each run: of its last block in each group
     saves: list[tuple[NewSave, list[object]]]  # of each group, with marks_of() its blocks
+    unsent: int  # its first runs, whose second save has not begun
     first: int = 0  # the runs that later claims have taken over
     stamp: int | None = None  # as in terrace.Result. None: no node is told of the claim
 
     @property
-    def is_evicted(self) -> bool:
-        """Whether vLLM has evicted its last block."""
-        save, marks = self.saves[0]
-        return not are_unchanged(save.blocks[-1:], marks[-1:])
+    def is_cached(self) -> bool:
+        """Whether vLLM has evicted none of its blocks."""
+        return all(are_unchanged(save.blocks, marks) for save, marks in self.saves)
+
+    def parts(self, runs: range) -> list[tuple[NewSave, list[object]]]:
+        """As `saves`, for these runs."""
+        parts = []
+        for save, marks in self.saves:
+            objects = len(save.hashes) // len(self.block_ids)  # of a run
+            part = save.part(runs.start * objects, runs.stop * objects)
+            parts.append((part, marks[part.first : part.first + len(part.blocks)]))
+        return parts
 
 
 class ClaimTable:
@@ -42,7 +51,7 @@ class ClaimTable:
         self.run_tokens = 0  # set it before the first claim
         self._claims: dict[Claim, None] = {}
         self._by_hash: dict[bytes, Claim] = {}
-        self._by_block: dict[int, Claim] = {}
+        self._by_block: dict[int, tuple[Claim, int]] = {}  # with the number of the run
 
     def __iter__(self) -> Iterator[Claim]:
         """The oldest first. The table may change meanwhile."""
@@ -57,9 +66,14 @@ class ClaimTable:
                 self._give_up_first_run(earlier)
             if earlier.first == len(earlier.hashes):
                 del self._claims[earlier]
+        self._enter(claim)
+
+    def _enter(self, claim: Claim) -> None:
         self._claims[claim] = None
-        self._by_hash.update(dict.fromkeys(claim.hashes, claim))
-        self._by_block.update(dict.fromkeys(claim.block_ids, claim))
+        for run in range(claim.first, len(claim.hashes)):
+            self._by_hash[claim.hashes[run]] = claim
+            for block_id in claim.block_ids[run]:
+                self._by_block[block_id] = claim, run
 
     @staticmethod
     def _shares_first_run(earlier: Claim, later: Claim) -> bool:
@@ -68,17 +82,36 @@ class ClaimTable:
         return both_have_it and earlier.hashes[run] == later.hashes[run]
 
     def _give_up_first_run(self, claim: Claim) -> None:
-        if self._by_hash.get(claim.hashes[claim.first]) is claim:
-            del self._by_hash[claim.hashes[claim.first]]
-        if self._by_block.get(claim.block_ids[claim.first]) is claim:
-            del self._by_block[claim.block_ids[claim.first]]
+        self._forget(claim, claim.first)
         claim.first += 1
+
+    def _forget(self, claim: Claim, run: int) -> None:
+        if self._by_hash.get(claim.hashes[run]) is claim:
+            del self._by_hash[claim.hashes[run]]
+        for block_id in claim.block_ids[run]:
+            if self._by_block.get(block_id) == (claim, run):
+                del self._by_block[block_id]
+
+    def split(self, claim: Claim, runs: int) -> Claim:
+        """Returns a claim that has only those of its runs that lie before run number `runs`."""
+        if runs >= claim.unsent:
+            return claim
+        head = replace(claim, hashes=claim.hashes[:runs], unsent=runs)
+        claim.first = runs
+        self._enter(head)
+        return head
+
+    def shorten(self, claim: Claim, runs: int) -> None:
+        """The claim keeps only so many first runs."""
+        while len(claim.hashes) > max(runs, claim.first):
+            self._forget(claim, len(claim.hashes) - 1)
+            claim.hashes.pop()
+        if claim.first == len(claim.hashes):
+            self._claims.pop(claim, None)
 
     def remove(self, claim: Claim) -> None:
         """Does nothing if later claims have taken all its runs over."""
-        while claim.first < len(claim.hashes):
-            self._give_up_first_run(claim)
-        self._claims.pop(claim, None)
+        self.shorten(claim, 0)
 
     def tokens_of(self, state: RequestState) -> int:
         """Of the request's tokens, up to its last claimed run."""
@@ -88,13 +121,19 @@ class ClaimTable:
             runs -= 1
         return runs * self.run_tokens
 
-    def of_request(self, state: RequestState) -> list[Claim]:
-        """Those that have some of its runs, in the order of its tokens."""
-        return self._owners(self._hashes_of(state))
+    def of_request(self, state: RequestState) -> dict[Claim, int]:
+        """Those that have some of its runs, in the order of its tokens. Each has the number of the
+        run behind them."""
+        owners = enumerate(map(self._by_hash.get, self._hashes_of(state)), 1)
+        return {claim: runs for runs, claim in owners if claim is not None}
 
-    def of_blocks(self, block_ids: Iterable[int]) -> list[Claim]:
-        """Those that have some of these blocks, in their order."""
-        return list(filter(None, dict.fromkeys(map(self._by_block.get, block_ids))))
+    def first_runs_with(self, block_ids: Iterable[int]) -> dict[Claim, int]:
+        """Of each claim, its first unsent run that ends with one of these blocks."""
+        first_runs: dict[Claim, int] = {}
+        for claim, run in filter(None, map(self._by_block.get, block_ids)):
+            if run < first_runs.get(claim, claim.unsent):
+                first_runs[claim] = run
+        return first_runs
 
     def _owners(self, hashes: Iterable[bytes]) -> list[Claim]:
         return list(filter(None, dict.fromkeys(map(self._by_hash.get, hashes))))

@@ -11,7 +11,7 @@ import enum
 import itertools
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sized
 from dataclasses import replace
 
 from terrace.engines.features import Features
@@ -51,11 +51,13 @@ class Planner:
         lookups: RequestLookups,
         offers: Offers,
         jumps: Jumps,
+        claims: Sized,
         statistics: Statistics,
     ) -> None:
         self._engine, self._queue, self._options = engine, engine.queue, options
         self._features, self._statistics = features, statistics
         self._lookups, self._offers, self._jumps = lookups, offers, jumps
+        self._claims = claims
         self._loads = LoadsInFlight(engine.hash_tokens, resumes_anywhere=engine.keeps_prefix)
         self._disk_hits = DiskHits(lookups, statistics)
         self._admission = Admission(
@@ -224,7 +226,8 @@ class Planner:
         # vLLM may run fewer tokens in a full CUDA graph, whose layers do not wait.
         has_rest = state.request.num_tokens - offer.end > 1 + self._engine.draft_tokens
         is_plain = offer.end > offer.begin and not (state.reuses_documents or offer.overlaps)
-        return needs.BY_LAYER in self._features and has_rest and is_plain
+        # Such a load cannot wait for the second save of the blocks that it evicts.
+        return needs.BY_LAYER in self._features and has_rest and is_plain and not self._claims
 
     def _others(self, own: RequestState, offer: Offer) -> OtherRequests:
         """Waiting requests with the same hit do not count, because they gain what this one does."""

@@ -97,10 +97,9 @@ class LoadState:
     followed: tuple[int, str] | None = None
     may_jump: bool = True  # False: vLLM has preempted it during a jump
     resumes: bool = False  # after a jump: vLLM's own cache has its hit
-    # ClaimPlanner writes these three.
+    # ClaimPlanner writes these two.
     waits_for_second_save: bool = False
     second_save_deadline: float = math.inf
-    blocks_deadline: float = math.inf  # of its wait for the second saves of other prompts
 
 
 @dataclass
@@ -119,9 +118,7 @@ class SaveState:
     partial_end: int = 0  # once that block is planned
     is_suspect: bool = False  # vLLM has gone on with it after a bad step
     is_handed_over: bool = False  # another engine decodes it
-    # Only of a second save:
-    claim_stamp: int | None = None
-    is_next_victim: bool = False  # vLLM was about to evict the blocks
+    claim_stamp: int | None = None  # of a second save
 
     def rewind(self, tokens: int) -> None:
         """The saves from this token on are planned again."""

@@ -8,6 +8,9 @@ Saves that can wait hold nothing: those of blocks that vLLM had before the reque
 and second saves. They form the backlog, and are sent only if vLLM's own cache still has their
 blocks then.
 
+The second save of blocks that vLLM has just evicted holds nothing either. It goes with the step
+that overwrites them, and the workers read them first.
+
 A held block makes a reset of vLLM's cache fail, unless the connector wraps that call. Where it does
 not, all cached blocks go through the backlog, and the workers read them before their step ends.
 """
@@ -22,7 +25,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import terrace
-from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Save, SaveResult
+from terrace.engines.vllm_connector.metadata import (
+    GroupBlocks,
+    KeySalt,
+    Save,
+    SaveOrder,
+    SaveResult,
+)
 from terrace.engines.vllm_connector.metrics import Statistics
 from terrace.engines.vllm_connector.scheduler.acceptance import AwaitedStep, Verdict
 from terrace.engines.vllm_connector.scheduler.lookup import LEASE_SECONDS, Answer, Question
@@ -51,6 +60,7 @@ class _Entry:
     marks: list[object] | None = None  # in the backlog: vLLM's cache entries of the blocks
     attempts: int = 0
     is_checked: bool = False  # against the answer of the request's lookup
+    order: SaveOrder = SaveOrder.HELD
 
     @property
     def is_second(self) -> bool:
@@ -79,6 +89,9 @@ class _Batch:
     is_held: bool = True
     ended: float | None = None  # when the nodes had it
 
+    def held_entries(self) -> list[_Entry]:
+        return [each for each in self.entries if self.is_held and each.order is SaveOrder.HELD]
+
 
 class SaveQueue:
     def __init__(
@@ -99,6 +112,7 @@ class SaveQueue:
         self.spare_blocks = 0  # free ones that second saves may still take in this step
         self._held: list[_Entry] = []
         self._backlog: deque[_Entry] = deque()
+        self._evicted: list[_Entry] = []  # for the step that is being planned
         self._due_step = 0
         self._in_flight: dict[int, _Batch] = {}  # by step
         self._ended: deque[_Batch] = deque()
@@ -167,10 +181,23 @@ class SaveQueue:
         self._backlog.append(_Entry(save, state, salt, awaited, marks))
         self.hurry()
 
+    def add_evicted(
+        self,
+        save: NewSave,
+        order: SaveOrder,
+        state: RequestState,
+        salt: KeySalt,
+        awaited: AwaitedStep,
+    ) -> None:
+        """For a second save that must go with the next send(), and is never repeated."""
+        self._evicted.append(_Entry(save, state, salt, awaited, is_checked=True, order=order))
+        self.hurry()
+
     def states(self) -> set[RequestState]:
         """Those with saves that have not ended."""
         sent = (batch.entries for batch in self._in_flight.values())
-        return {entry.state for entry in itertools.chain(self._held, self._backlog, *sent)}
+        entries = itertools.chain(self._held, self._backlog, self._evicted, *sent)
+        return {entry.state for entry in entries}
 
     @staticmethod
     def lazy_step(step: int) -> int:
@@ -184,9 +211,11 @@ class SaveQueue:
     def send(self, step: int) -> list[Save]:
         """The saves for the step that is being planned."""
         self.waits_for_answer = False
-        if step < self._due_step or not (self._held or self._backlog):
+        if step < self._due_step or not (self._held or self._backlog or self._evicted):
             return []
         batch = _Batch()
+        while self._evicted:
+            self._add_to(batch, self._evicted.pop(0))
         held, self._held = self._held, []
         for entry in held:
             if (parts := self._missing_parts(entry)) is None:
@@ -204,7 +233,7 @@ class SaveQueue:
         return messages
 
     def _send_or_put_off(self, entry: _Entry, batch: _Batch) -> None:
-        if not batch.entries or batch.share + self._share_of(entry) <= _STEP_SHARE:
+        if not batch.share or batch.share + self._share_of(entry) <= _STEP_SHARE:
             self._add_to(batch, entry)
         elif (marks := marks_of(entry.save.blocks)) is not None:
             self._backlog.append(replace(entry, marks=marks))
@@ -284,9 +313,10 @@ class SaveQueue:
         return self.ring_shares.get(entry.save.rule.group, 0) * len(entry.save.blocks)
 
     def _add_to(self, batch: _Batch, entry: _Entry) -> None:
-        self._pool.hold(entry.save.blocks)
+        if entry.order is SaveOrder.HELD:
+            self._pool.hold(entry.save.blocks)
+            batch.share += self._share_of(entry)
         batch.entries.append(entry)
-        batch.share += self._share_of(entry)
         batch.keys += (keys := entry.keys())
         self._batch_of.update(dict.fromkeys(keys, batch))
         if entry.attempts:
@@ -307,12 +337,15 @@ class SaveQueue:
             scores=scores and scores.of_blocks(places, size),
         )  # fmt: skip
         each: Sequence[bytes] = ()
-        if self.names_each_block and is_attention and entry.marks is None:
+        if self.names_each_block and is_attention and entry.marks is None and not entry.is_second:
             each = state.hashes.between(places.start * size, places.stop * size, size, saves=True)
-        answer, _ = self._answer_of(state) or (Answer(), None)
-        place = answer.place or state.lookups.place
+        answered = self._answer_of(state) if entry.order is SaveOrder.HELD else None
+        place = (answered and answered[0].place) or state.lookups.place
         stamp = state.saves.claim_stamp
-        return Save(entry.salt, blocks, save.retention, place, each, entry.awaited.number, stamp)
+        return Save(
+            entry.salt, blocks, save.retention, place, each, entry.awaited.number, stamp,
+            entry.order,
+        )  # fmt: skip
 
     def gathered(self, step: int) -> None:
         """All devices have read the saves up to this step."""
@@ -321,13 +354,10 @@ class SaveQueue:
                 self._let_go(batch)
 
     def _let_go(self, batch: _Batch) -> None:
-        if batch.is_held:
-            batch.is_held = False
-            for entry in reversed(batch.entries):  # vLLM reuses the end of a prefix first
-                entry.marks = marks_of(entry.save.blocks)
-                self._pool.free(entry.save.blocks)
-                if entry.state.saves.is_next_victim:
-                    self._pool.evict_first(entry.save.blocks)
+        for entry in reversed(batch.held_entries()):  # vLLM reuses the end of a prefix first
+            entry.marks = marks_of(entry.save.blocks)
+            self._pool.free(entry.save.blocks)
+        batch.is_held = False
 
     def take_result(self, result: SaveResult, workers: int) -> None:
         """Of one of so many workers."""
@@ -343,7 +373,7 @@ class SaveQueue:
         for index in sorted(failed | dropped, reverse=True):
             entry = batch.entries[index]
             self._forget(batch, entry.keys())
-            if index in failed:
+            if index in failed and entry.order is SaveOrder.HELD:
                 continue
             entry.attempts += 1
             if entry.marks is None or entry.attempts >= _ATTEMPTS:
@@ -403,7 +433,7 @@ class SaveQueue:
         self._backlog = deque(itertools.filterfalse(is_dropped, self._backlog))
 
     def _holding(self) -> list[_Entry]:
-        sent = (batch.entries for batch in self._in_flight.values() if batch.is_held)
+        sent = map(_Batch.held_entries, self._in_flight.values())
         return [*self._held, *itertools.chain.from_iterable(sent)]
 
     def would_free_blocks(self) -> bool:

@@ -100,13 +100,10 @@ class SchedulerSide:
         )
         self._jumps = Jumps(engine, self._identity, statistics, self._guard, self._end_jump)
         self._planner = Planner(
-            engine, options, features, self._lookups, offers, self._jumps, statistics
+            engine, options, features, self._lookups, offers, self._jumps, claims, statistics
         )
         self._saves = SavePlanner(engine, resume, self._lookups, statistics)
-        self._claims = ClaimPlanner(
-            engine, claims, self._lookups, self._saves, statistics,
-            block_wait_seconds=options.second_save_wait,
-        )  # fmt: skip
+        self._claims = ClaimPlanner(engine, claims, self._lookups, self._saves, statistics)
         self._unverified = UnverifiedBlocks(
             engine.blocks, self._rules[0].block_tokens, engine.hash_tokens
         )
@@ -274,8 +271,6 @@ class SchedulerSide:
             return 0, False
         with self._guard:
             offer = self._offer(state, local)
-            if isinstance(offer, Offer) and self._claims.waits_for_blocks(state, local):
-                offer = Wait.IN_LINE
             if isinstance(offer, Offer):
                 offer = self._planner.admit(state, offer)
             if isinstance(offer, Wait):
@@ -300,8 +295,8 @@ class SchedulerSide:
         needs_weights |= state.awaits_foreign_transfer
         if needs_weights and not self._identity.current and CACHE in self.features:
             return Wait.IN_LINE
-        if self._claims.take_local_hit(state, local, may_load=loads and not has_documents):
-            return Wait.ASIDE
+        if wait := self._claims.take_local_hit(state, local, may_load=loads and not has_documents):
+            return wait
         if not loads:
             knows = self._identity.current
             return self._planner.offer_nothing(state, local) if knows else Offer.nothing(local)
@@ -328,7 +323,6 @@ class SchedulerSide:
             return
         if state.documents is not None:
             self._watcher.remove(state.documents)
-        self._claims.note_allocation(state)
         prefill, state.remote_prefill = state.remote_prefill, None
         self._last_work_step = self._metadata.step
         if not tokens:
@@ -393,6 +387,8 @@ class SchedulerSide:
             saves.stop(state, is_preempted=True)
         saves.take_verdicts()
         self._jumps.send(metadata, step)
+        # Not guarded: they must not reach a later step, when their blocks have other KV.
+        allocations = self._engine.blocks.take_allocations() if self._claims.has_claimed else {}
         if not (self._identity.current and needs.SAVES in self.features):
             self._claims.clear()
         if CACHE not in self.features:
@@ -415,7 +411,7 @@ class SchedulerSide:
             if self.events is not None:
                 self.events.begin_step()
             self._visit_due_requests(step, metadata)
-            self._claims.end_step(step, self._states)
+            self._claims.end_step(step, allocations, metadata.loads, self._states)
             self._watcher.watch()
             if self._engine.queue.length() and self._may_look_ahead(has_documents=False):
                 self._planner.look_ahead(self._states, prefetches=True)
@@ -595,7 +591,6 @@ class SchedulerSide:
                     self._saves.plan_end(state, salt)
                     self._ends.replace_checkpoints(state)
         self._saves.stop(state, is_preempted=False)
-        self._claims.note_end()
         self._planner.remove(state)
         with self._guard:
             response = self.documents.response(state.documents) if state.documents else {}

@@ -39,6 +39,7 @@ class Loading:
     load: Load
     ids: Sequence[int]  # the blocks of this worker
     weights_are_same: Future[bool] | None = None  # as those of its keys
+    waits_for_save: Callable[[], bool] = bool  # whether a second save still reads its blocks
     bytes: int = 0
     begun: float = field(default_factory=time.monotonic)
     operation: terrace.Operation | None = None
@@ -51,7 +52,7 @@ class Loads:
         """Gets no load before open()."""
         self._options, self._statistics = options, statistics
         self._guard, self._warnings = Guard(log, statistics.add_error), Warnings(log)
-        self._waiting: deque[Loading] = deque()  # for an operation of the client
+        self._waiting: deque[Loading] = deque()  # for an operation of the client, or for a save
         self._in_flight: set[Loading] = set()
         self._running: list[Loading] = []  # by layer, in this step
         self._layers_awaited: set[str] = set()  # in this step
@@ -73,10 +74,12 @@ class Loads:
         self._check = check
         self.unseen_layers = {name for c in caches.groups.values() for name in c.layout.plane_of}
 
-    def add(self, load: Load) -> None:
-        """The load runs beside the newest check of the weights. Its end waits for the result."""
+    def add(self, load: Load, waits_for_save: Callable[[], bool]) -> None:
+        """The load runs beside the newest check of the weights. Its end waits for the result. It
+        neither begins nor fails while waits_for_save() holds."""
         own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
-        self._waiting.append(Loading(load, sum(own, array("I")), self._check.newest))
+        ids = sum(own, array("I"))
+        self._waiting.append(Loading(load, ids, self._check.newest, waits_for_save))
 
     def fail(self, load: Load) -> None:
         """Ends a load that has not begun."""
@@ -84,12 +87,12 @@ class Loads:
         self._end(Loading(load, ids), ids)
 
     def submit(self, may_load: Callable[[Load], bool]) -> None:
-        """Starts the loads that wait. If the client has too many operations, a later step does."""
+        """Starts the loads that wait. If the client has too many operations, a later call does."""
         if not self._waiting:
             return
         waiting, self._waiting = self._waiting, deque()
         for loading in waiting:
-            if self._waiting and not loading.load.by_layer:
+            if not loading.load.by_layer and (self._waiting or loading.waits_for_save()):
                 self._waiting.append(loading)
                 continue
             with self._guard:
@@ -197,7 +200,10 @@ class Loads:
                 loading.operation.cancel()
 
     def cancel(self) -> None:
-        """Returns when the loads in flight have ended."""
+        """Returns when all loads have ended."""
+        while self._waiting:
+            loading = self._waiting.popleft()
+            self._end(loading, loading.ids)
         operations = {each: each.operation for each in self._in_flight if each.operation}
         for operation in operations.values():
             operation.cancel()

@@ -1,13 +1,14 @@
 """The connector's part in a worker: passes loads and saves to the library, and reports their ends.
 
 All methods run on the worker's thread. Under a tested release of vLLM, none waits for the engine's
-stream. Only a load by layer waits for the nodes.
+stream. Only a load by layer waits for the nodes, and only a second save for the device.
 """
 
 from __future__ import annotations
 
 import contextlib
 import copy
+import functools
 import logging
 import time
 from collections.abc import Callable
@@ -105,6 +106,11 @@ class WorkerSide:
             self._saves.wait(_CLOSE_SECONDS)
             self._caches.client.close()
 
+    def save_evicted_blocks(self, metadata: ConnectorMetadata) -> None:
+        """Before begin_step(), and before vLLM writes to any block for that step."""
+        if metadata.saves:
+            self._saves.start_evicted(metadata.step, metadata.saves, self._may_save)
+
     def begin_step(self, metadata: ConnectorMetadata) -> None:
         self._metadata = metadata
         if self._caches is None or metadata.is_quiet:
@@ -115,9 +121,12 @@ class WorkerSide:
         self.loads.cancel_pieces(metadata.cancelled)
         if pieces := [load for load in metadata.loads if load.jump]:
             for load in pieces:
-                self.loads.add(load)
+                self._add_load(load)
             self.loads.submit(self._may_load)
         self._start_saves(metadata)
+
+    def _add_load(self, load: Load) -> None:
+        self.loads.add(load, functools.partial(self._saves.delays_loads, self._metadata.step))
 
     def _start_saves(self, metadata: ConnectorMetadata) -> None:
         """Earlier steps have computed their blocks, so the gather need not wait for this step."""
@@ -166,7 +175,7 @@ class WorkerSide:
             if load.is_lost:
                 self.loads.fail(load)
             elif load.overlapped is None and not load.jump:
-                self.loads.add(load)
+                self._add_load(load)
         self.loads.submit(self._may_load)
         if self._full_graph:
             self.loads.wait_for_all_layers()
@@ -204,6 +213,8 @@ class WorkerSide:
                 loads.loaded(operation.tag, operation.wait())
         if self._is_step_open:
             self._run_extra_passes(ended_requests)
+        else:
+            loads.submit(self._may_load)
         ended, loads.finished, loads.restart = (loads.finished, loads.restart), set(), set()
         self._loaded_some |= "load_seconds" in self.statistics.data or bool(ended[0])
         self._count_totals(self._caches)
