@@ -50,7 +50,8 @@ both_models = pytest.mark.parametrize("model", MODELS)
 @pytest.fixture(autouse=True)
 def patience(monkeypatch):
     fix_timers(monkeypatch)
-    monkeypatch.setattr(claim_planner, "_WAIT_SECONDS", 300)
+    monkeypatch.setattr(claim_planner, "_WAIT_SECONDS", 600)  # beyond the stepper's patience
+    monkeypatch.setattr(claim_planner, "_IN_LINE_SECONDS", 0)
     monkeypatch.setattr(claim_planner, "_STOP_SECONDS", 300)
 
 
@@ -338,6 +339,17 @@ def test_blocks_that_vllm_takes_at_once_are_a_counted_loss(node):
         assert 0 < engine.counters["blocks_second_save_late"] * BLOCK <= lost
 
 
+def test_blocks_that_the_ring_holds_do_not_count_as_lost(node):
+    with engine_on(node, staging_mib=1) as engine:
+        warm_up(engine)
+        before = engine.counters.copy()
+        engine.scheduler._get_new_block_ids_to_zero = lambda: list(range(CACHE_BLOCKS))
+        computed(engine, document(0))
+        new = engine.counters - before
+        assert 0 < new["blocks_second_save_late"] < new["blocks_second_save"]
+        assert new["blocks_second_save_late"] == new["blocks_save_dropped"]
+
+
 def test_a_reset_during_second_saves_succeeds_and_counts_the_loss(node):
     with engine_on(node) as engine:
         warm_up(engine)
@@ -403,12 +415,12 @@ class PutOffSaves:
     def __init__(self, engine, order):
         self.saves = engine.workers[0].connector._worker._saves
         self.waiting = []
-        self._order = order
+        self.order = order  # None: later saves pass
         self._submit = self.saves._submit
         self.saves._submit = self._put_off
 
     def _put_off(self, batches, order, size):
-        if order is not self._order:
+        if order is not self.order:
             return self._submit(batches, order, size)
         self.waiting.append((start := Future(), (batches, order, size)))
         if order is SaveOrder.BEFORE_STEP:  # the worker's thread waits for it
@@ -416,7 +428,7 @@ class PutOffSaves:
         return start
 
     def release(self):
-        self._order = None
+        self.order = None
         for start, arguments in self.waiting:
             start.set_result(self._submit(*arguments).result())
 
@@ -448,7 +460,7 @@ def test_a_load_waits_for_the_save_of_its_blocks_and_other_requests_run(node, fa
         warm_up(engine)
         slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
         if is_canary:
-            slow.saves.delays_loads = lambda _: False
+            engine.workers[0].connector._worker.loads._is_delayed = lambda _: False
         loading = engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
         engine.until(lambda: slow.waiting)
         worker = engine.workers[0].connector._worker
@@ -463,6 +475,44 @@ def test_a_load_waits_for_the_save_of_its_blocks_and_other_requests_run(node, fa
         engine.drain()
         vars(worker).pop("_may_load", None)
         assert sum(computed(engine, document(each)) for each in range(1, DOCUMENTS)) == 0
+
+
+def test_a_load_that_waits_delays_no_later_load(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        first = engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
+        engine.until(lambda: slow.waiting)
+        slow.order = None
+        loaded = engine.counters["blocks_loaded"]
+        engine.until(engine.add(engine.request(document(1) + [1] * QUESTION_TOKENS, 2)).is_finished)
+        assert engine.counters["blocks_loaded"] > loaded
+        assert first.request_id not in engine.first_step
+        slow.release()
+
+
+@pytest.mark.parametrize("has_save", [True, False])
+def test_a_request_that_waits_for_a_second_save_lets_later_ones_pass(node, has_save):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        claim = list(engine.connector._scheduler._claims._table)[0 if has_save else -1]
+        prompt = claim.state.request.prompt_token_ids[:DOCUMENT_TOKENS]
+        slow = PutOffSaves(engine, SaveOrder.BEFORE_LOADS)
+        if has_save:
+            engine.add(engine.request(document(0) + tokens(1, QUESTION_TOKENS), 2))
+            engine.until(lambda: slow.waiting)
+            slow.order = None
+        else:  # as after an error, which the connector's guard has caught
+            engine.pool.evict_blocks({ids[0] for ids in claim.block_ids[-2:]})
+        waits = engine.counters["second_save_waits"]
+        waiting = engine.add(engine.request(prompt + tokens(2, 600), 2))
+        later = engine.add(engine.request(tokens(3, 20), 2))
+        engine.until(later.is_finished)
+        assert engine.counters["second_save_waits"] == waits + 1
+        if has_save:
+            assert waiting.request_id not in engine.first_step
+        slow.release()
+        engine.until(waiting.is_finished)
 
 
 def test_a_load_that_waits_writes_nothing_after_vllm_has_given_its_cache_back(node):

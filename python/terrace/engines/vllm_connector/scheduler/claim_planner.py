@@ -28,6 +28,10 @@ log = logging.getLogger(f"vllm.{__name__}")
 
 _STOP_SECONDS = 20.0  # for the second saves of an engine that stops
 _WAIT_SECONDS = 5.0  # of a request, for the second save of its prefix
+# It keeps its turn for so long, and for the steps that a save needs. A slow node must not stop the
+# queue any longer.
+_IN_LINE_SECONDS = 0.2
+_STEP_SHARE_WORTH_WAITING = 1 / 4  # of a step's tokens, in a model without windows and states
 _NO_TIME_TO_STOP = (
     "Terrace: a full node now evicts the prompts that vLLM's cache holds, and this engine has no "
     "time to save them again when it stops. Give vllm serve --shutdown-timeout 30, or set the "
@@ -87,15 +91,19 @@ class ClaimPlanner:
         own = state.load
         is_worth_it = may_load and self._is_worth_waiting(state, local)
         if not is_worth_it:
-            own.second_save_deadline = math.inf
-        elif own.second_save_deadline == math.inf:
-            own.second_save_deadline = time.monotonic() + _WAIT_SECONDS
+            own.second_save_since = None
+        elif own.second_save_since is None:
+            own.second_save_since = time.monotonic(), self._saves.step
             self._statistics.add("second_save_waits")
-        own.waits_for_second_save = is_worth_it and time.monotonic() < own.second_save_deadline
+        began, first_step = own.second_save_since or (-math.inf, 0)
+        seconds = time.monotonic() - began
+        own.waits_for_second_save = seconds < _WAIT_SECONDS
         if not own.waits_for_second_save:
             state.lookups.claimed_max = local
             return None
-        if not self._has_checkpoints:  # later requests would evict more of its prefix
+        steps = self._saves.step - first_step
+        is_early = seconds < _IN_LINE_SECONDS or steps <= self._engine.steps_in_flight
+        if is_early and not self._has_checkpoints:  # later requests would evict more of its prefix
             return Wait.IN_LINE
         for claim, runs in self._table.of_request(state).items():
             if claim not in self._second_saves.ending:  # its other runs stay claimed
@@ -111,7 +119,7 @@ class ClaimPlanner:
             return False
         if self._has_checkpoints:  # it loads all its blocks then
             return hit - local >= max(local, self._engine.step_tokens)
-        return state.request.num_tokens - local >= self._engine.step_tokens
+        return hit - local >= _STEP_SHARE_WORTH_WAITING * self._engine.step_tokens
 
     def plan(self, state: RequestState, salt: KeySalt, scheduled: range) -> None:
         """For the step that completes the request's prompt, after SavePlanner.plan()."""

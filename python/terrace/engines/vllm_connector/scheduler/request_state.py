@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import math
 import sys
 from dataclasses import dataclass, field
 
@@ -99,7 +98,7 @@ class LoadState:
     resumes: bool = False  # after a jump: vLLM's own cache has its hit
     # ClaimPlanner writes these two.
     waits_for_second_save: bool = False
-    second_save_deadline: float = math.inf
+    second_save_since: tuple[float, int] | None = None  # the time and the step
 
 
 @dataclass

@@ -190,8 +190,8 @@ class SaveQueue:
         awaited: AwaitedStep,
     ) -> None:
         """For a second save that must go with the next send(), and is never repeated."""
-        self._evicted.append(_Entry(save, state, salt, awaited, is_checked=True, order=order))
-        self.hurry()
+        for piece in self._pieces_of(save):  # the workers say only whether a whole save has arrived
+            self._evicted.append(_Entry(piece, state, salt, awaited, is_checked=True, order=order))
 
     def states(self) -> set[RequestState]:
         """Those with saves that have not ended."""
@@ -211,11 +211,12 @@ class SaveQueue:
     def send(self, step: int) -> list[Save]:
         """The saves for the step that is being planned."""
         self.waits_for_answer = False
-        if step < self._due_step or not (self._held or self._backlog or self._evicted):
+        if not (self._evicted or (step >= self._due_step and (self._held or self._backlog))):
             return []
         batch = _Batch()
-        while self._evicted:
-            self._add_to(batch, self._evicted.pop(0))
+        evicted, self._evicted = self._evicted, []
+        for entry in evicted:
+            self._add_to(batch, entry)
         held, self._held = self._held, []
         for entry in held:
             if (parts := self._missing_parts(entry)) is None:
@@ -300,14 +301,15 @@ class SaveQueue:
             if other.ended is None and entry.marks is not None and other.sent < asked:
                 return None  # the lookup may have missed it because it was lost since
             wanted[index] = other.ended is not None and other.ended < asked
-        share = self.ring_shares.get(save.rule.group, 0) * save.run_blocks
-        most = max(1, int(_SAVE_SHARE / share)) if share else len(wanted)
         checked = replace(entry, is_checked=True)
-        return [
-            checked.part(part.part(first, first + most))
-            for part in save.parts(wanted)
-            for first in range(0, len(part.hashes), most)
-        ]
+        return [checked.part(each) for part in save.parts(wanted) for each in self._pieces_of(part)]
+
+    def _pieces_of(self, save: NewSave) -> list[NewSave]:
+        """Each is small enough for one save."""
+        count = len(save.hashes)
+        share = self.ring_shares.get(save.rule.group, 0) * save.run_blocks
+        most = max(1, int(_SAVE_SHARE / share) if share else count)
+        return [save.part(first, first + most) for first in range(0, count, most)]
 
     def _share_of(self, entry: _Entry) -> float:
         return self.ring_shares.get(entry.save.rule.group, 0) * len(entry.save.blocks)

@@ -39,7 +39,7 @@ class Loading:
     load: Load
     ids: Sequence[int]  # the blocks of this worker
     weights_are_same: Future[bool] | None = None  # as those of its keys
-    waits_for_save: Callable[[], bool] = bool  # whether a second save still reads its blocks
+    step: int = 0  # that has brought it
     bytes: int = 0
     begun: float = field(default_factory=time.monotonic)
     operation: terrace.Operation | None = None
@@ -48,8 +48,12 @@ class Loading:
 
 
 class Loads:
-    def __init__(self, options: Options, statistics: Statistics) -> None:
-        """Gets no load before open()."""
+    def __init__(
+        self, options: Options, statistics: Statistics, is_delayed: Callable[[int], bool]
+    ) -> None:
+        """Gets no load before open(). The loads of a step neither begin nor fail while
+        is_delayed(step), because a save still reads their blocks."""
+        self._is_delayed = is_delayed
         self._options, self._statistics = options, statistics
         self._guard, self._warnings = Guard(log, statistics.add_error), Warnings(log)
         self._waiting: deque[Loading] = deque()  # for an operation of the client, or for a save
@@ -74,12 +78,10 @@ class Loads:
         self._check = check
         self.unseen_layers = {name for c in caches.groups.values() for name in c.layout.plane_of}
 
-    def add(self, load: Load, waits_for_save: Callable[[], bool]) -> None:
-        """The load runs beside the newest check of the weights. Its end waits for the result. It
-        neither begins nor fails while waits_for_save() holds."""
+    def add(self, load: Load, step: int) -> None:
+        """The load runs beside the newest check of the weights. Its end waits for the result."""
         own = (blocks.ids for blocks in load.blocks if blocks.group in self._caches.groups)
-        ids = sum(own, array("I"))
-        self._waiting.append(Loading(load, ids, self._check.newest, waits_for_save))
+        self._waiting.append(Loading(load, sum(own, array("I")), self._check.newest, step))
 
     def fail(self, load: Load) -> None:
         """Ends a load that has not begun."""
@@ -91,8 +93,14 @@ class Loads:
         if not self._waiting:
             return
         waiting, self._waiting = self._waiting, deque()
+        # Once for each step, so that the pieces of a jump keep their order.
+        delayed_steps = set(filter(self._is_delayed, {each.step for each in waiting}))
+        delayed = []
         for loading in waiting:
-            if not loading.load.by_layer and (self._waiting or loading.waits_for_save()):
+            if loading.step in delayed_steps and not loading.load.by_layer:
+                delayed.append(loading)
+                continue
+            if self._waiting and not loading.load.by_layer:
                 self._waiting.append(loading)
                 continue
             with self._guard:
@@ -100,6 +108,7 @@ class Loads:
                 if is_due and may_load(loading.load) and self._start(loading):
                     continue
             self._end(loading, loading.ids)
+        self._waiting += delayed
 
     def _start(self, loading: Loading) -> bool:
         """False: the load has failed."""

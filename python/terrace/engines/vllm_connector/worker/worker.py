@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import functools
 import logging
 import time
 from collections.abc import Callable
@@ -63,8 +62,8 @@ class WorkerSide:
         self._totals: dict[str, int] = {}  # of the client, when they were last counted
         self.statistics = Statistics()
         self._guard = Guard(log, self.statistics.add_error)
-        self.loads = Loads(options.common, self.statistics)
         self._saves = Saves(options.common, self.statistics)
+        self.loads = Loads(options.common, self.statistics, self._saves.delays_loads)
         self._extra_passes = ExtraPassRunner(options, features, self.statistics)
 
     def register(self, config: Any, caches: Any, tensors: dict[str, Any]) -> None:
@@ -108,7 +107,7 @@ class WorkerSide:
 
     def save_evicted_blocks(self, metadata: ConnectorMetadata) -> None:
         """Before begin_step(), and before vLLM writes to any block for that step."""
-        if metadata.saves:
+        if metadata.saves and metadata.step > self._saved_step:
             self._saves.start_evicted(metadata.step, metadata.saves, self._may_save)
 
     def begin_step(self, metadata: ConnectorMetadata) -> None:
@@ -121,12 +120,9 @@ class WorkerSide:
         self.loads.cancel_pieces(metadata.cancelled)
         if pieces := [load for load in metadata.loads if load.jump]:
             for load in pieces:
-                self._add_load(load)
+                self.loads.add(load, metadata.step)
             self.loads.submit(self._may_load)
         self._start_saves(metadata)
-
-    def _add_load(self, load: Load) -> None:
-        self.loads.add(load, functools.partial(self._saves.delays_loads, self._metadata.step))
 
     def _start_saves(self, metadata: ConnectorMetadata) -> None:
         """Earlier steps have computed their blocks, so the gather need not wait for this step."""
@@ -175,7 +171,7 @@ class WorkerSide:
             if load.is_lost:
                 self.loads.fail(load)
             elif load.overlapped is None and not load.jump:
-                self._add_load(load)
+                self.loads.add(load, metadata.step)
         self.loads.submit(self._may_load)
         if self._full_graph:
             self.loads.wait_for_all_layers()
