@@ -263,7 +263,9 @@ void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos ask
     units_.reconnect(unit);
   }
   const bool is_before_miss = index + 1 < ids_.size() && ids_[index + 1] == kNoEntry;
-  if (unit != kNoEntry && prompt.places.empty()) units_.segment(unit).grows = is_before_miss;
+  if (unit != kNoEntry && prompt.places.empty()) {
+    units_.segment(unit).grows = is_before_miss && !(overtook && units_.has_torn_child(unit));
+  }
   const ReuseLearner::Facts its = learned_facts(id, asked);
   expect(id, its, uses);
   link(id, its.before, index > 0 ? ids_[index - 1] : kNoEntry);

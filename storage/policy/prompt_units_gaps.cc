@@ -127,6 +127,7 @@ void PromptUnits::lose(uint32_t unit, uint64_t name, Nanos now) {
   if (is_being_saved) {
     TornSave& save = torn_.try_emplace(unit, TornSave{now}).first->second;
     if (save.lost_names.size() < kLostNamesMax) save.lost_names.push_back(name);
+    if (!is_checkpoint(unit) && parent(unit) != kNoEntry) segment(parent(unit)).grows = false;
   }
   units_[unit].lacks_checkpoint = false;
   if (units_[unit].unreachable) return;

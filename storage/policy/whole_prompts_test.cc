@@ -78,6 +78,26 @@ class WholePromptTest : public ::testing::Test {
       return EvictionPolicy::Visit::taken;
     });
   }
+  /// Of the first rank. Returns the unit, which the caller releases.
+  uint32_t reserve(uint32_t block) {
+    return policy_.reserve_unit(position_of(block), name_of(block), now_, nullptr);
+  }
+  static PromptPosition position_of(uint32_t block) {
+    return {UnitKind::run, name_of(block), block == 0 ? 0 : name_of(block - 1)};
+  }
+  void put_stated(uint32_t from, uint32_t to) {
+    for (uint32_t block = from; block < to; ++block) {
+      now_ += microseconds(100);
+      const uint32_t unit = reserve(block);
+      put_one(block, position_of(block));
+      policy_.units().release(unit);
+    }
+  }
+  /// It leaves after every prompt that does not grow.
+  void put_valuable_object() {
+    put_one(kStates);
+    policy_.reweigh(kStates, 1000);
+  }
   uint32_t first_victim() { return first_victims(policy_, Tier::dram, 0, now_, 1)[0]; }
   static constexpr uint32_t kStates = kRanks * kBlocks;
 
@@ -132,13 +152,43 @@ TEST_F(WholePromptTest, the_ranks_of_a_block_leave_together_whatever_their_value
 }
 
 TEST_F(WholePromptTest, a_prompt_leaves_last_while_it_grows) {
-  put_one(kStates);
-  policy_.reweigh(kStates, 1000);
+  put_valuable_object();
   request(now_);
   put(0, 20);
   EXPECT_EQ(first_victim(), kStates);
   put(20, kBlocks);
   EXPECT_EQ(first_victim() % kBlocks, kBlocks - 1);
+}
+
+TEST_F(WholePromptTest, a_prompt_does_not_wait_for_a_block_that_came_early_and_was_evicted) {
+  put_valuable_object();
+  request(now_);
+  put_stated(0, 19);
+  ASSERT_EQ(first_victim(), kStates);
+  put_stated(20, 21);
+  evict(20);
+  put_stated(19, 20);
+  EXPECT_EQ(first_victim(), 19U);
+}
+
+TEST_F(WholePromptTest, a_prompt_does_not_wait_for_a_block_that_was_refused) {
+  put_valuable_object();
+  request(now_);
+  put_stated(0, 20);
+  ASSERT_EQ(first_victim(), kStates);
+  const uint32_t unit = reserve(20);
+  policy_.units().lose(unit, name_of(20), now_);
+  policy_.units().release(unit);
+  EXPECT_EQ(first_victim(), 19U);
+}
+
+TEST_F(WholePromptTest, a_late_request_does_not_wait_for_a_block_that_was_evicted_meanwhile) {
+  put_valuable_object();
+  const Nanos asked = now_;
+  put_stated(0, 21);
+  evict(20);
+  request(asked);
+  EXPECT_EQ(first_victim(), 19U);
 }
 
 TEST_F(WholePromptTest, a_lost_shard_makes_its_block_and_all_later_ones_unreachable) {
