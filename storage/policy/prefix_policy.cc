@@ -218,7 +218,11 @@ void PrefixPolicy::join_new(uint32_t id, const ReuseLearner::Facts& its) {
     if (now - records_[other].last_use >= kStaleAfter) leave_unit(other);
   }
   if (its.uses > 0) units_.make_first(id);  // the learner knows the unit by this object
-  if (its.uses > 0 && !its.ended) units_.expect_child(unit);
+  if (its.uses > 0 && !its.ended) {
+    // The puts of a prompt end in any order, so the child may have come and gone.
+    const Nanos asked = requested_units_.time_of_miss(records_[id].name).value_or(now);
+    if (!units_.has_lost_child_since(unit, asked)) units_.expect_child(unit);
+  }
   const uint32_t before = units_.parent(unit);
   if (before == kNoEntry) return;
   if (!units_.is_checkpoint(unit)) units_.segment(before).grows = false;
@@ -264,7 +268,7 @@ void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos ask
   }
   const bool is_before_miss = index + 1 < ids_.size() && ids_[index + 1] == kNoEntry;
   if (unit != kNoEntry && prompt.places.empty()) {
-    units_.segment(unit).grows = is_before_miss && !(overtook && units_.has_torn_child(unit));
+    units_.segment(unit).grows = is_before_miss && !units_.has_lost_child_since(unit, asked);
   }
   const ReuseLearner::Facts its = learned_facts(id, asked);
   expect(id, its, uses);

@@ -427,14 +427,13 @@ void PromptUnits::expect_child(uint32_t unit) {
   const uint32_t head = units_[unit].first_child;
   const auto is_stored = [this](uint32_t checkpoint) { return !is_vacant(checkpoint); };
   const bool has_child = head != kNoEntry && !is_vacant(head);
-  segment(unit).grows =
-      !has_child && !has_torn_child(unit) && std::ranges::none_of(checkpoints_at(unit), is_stored);
+  segment(unit).grows = !has_child && std::ranges::none_of(checkpoints_at(unit), is_stored);
 }
 
-bool PromptUnits::has_torn_child(uint32_t unit) const {
+bool PromptUnits::has_lost_child_since(uint32_t unit, Nanos time) const {
   uint32_t child = units_[unit].first_child;
   for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
-    if (is_torn(child) && !is_checkpoint(child)) return true;
+    if (is_torn(child) && !is_checkpoint(child) && torn_.at(child).since >= time) return true;
     child = units_[child].next_sibling;
   }
   return false;

@@ -111,10 +111,10 @@ class PromptUnits {
   /// those behind it, which stay reachable. Its next use or put ends the claim. So does a time
   /// without one, because the engine may have died.
   void claim(uint32_t unit) { set_claimed(unit, true); }
-  /// Sets SegmentState::grows, unless a child has come. The puts of a prompt end in any order.
+  /// Sets SegmentState::grows, unless the unit has a child.
   void expect_child(uint32_t unit);
-  /// Whether a run or block behind the unit was evicted or refused during its save.
-  bool has_torn_child(uint32_t unit) const;
+  /// Whether a save has lost a run or block that follows the unit, at that time or later.
+  bool has_lost_child_since(uint32_t unit, Nanos time) const;
   /// As use(), but only for last_use().
   void note_time(uint32_t unit, Nanos time);
   Nanos last_use(uint32_t unit) const { return units_[unit].last_use; }

@@ -191,6 +191,17 @@ TEST_F(WholePromptTest, a_late_request_does_not_wait_for_a_block_that_was_evicte
   EXPECT_EQ(first_victim(), 19U);
 }
 
+TEST_F(WholePromptTest, a_prompt_waits_for_a_block_that_only_an_earlier_save_has_lost) {
+  put_valuable_object();
+  request(now_);
+  put_stated(0, 21);
+  for (uint32_t block = 20; block >= 10; --block) evict(block);
+  request(now_ += seconds(1));
+  EXPECT_EQ(first_victim(), kStates);
+  put_stated(10, 20);
+  EXPECT_EQ(first_victim(), kStates);
+}
+
 TEST_F(WholePromptTest, a_lost_shard_makes_its_block_and_all_later_ones_unreachable) {
   request(now_);
   put(0, 20);
