@@ -97,6 +97,10 @@ void Relocator::write_row(uint32_t id, const Then& then, const Status& result) {
 }
 
 void Relocator::write(uint32_t id, Second second, const Then& then) {
+  // Other copies may have taken the room while this object was read.
+  if (second && !store_.nvme->can_take(*second, store_.index[id].stored_bytes())) {
+    return end(id, then, error(StatusCode::kResourceExhausted, "the other device is full"));
+  }
   const auto written = [this, id, second, then](const StatusOr<NvmeCopy>& copy) {
     const Status said = replace(id, copy, second.has_value());
     if (!copy.ok()) return end(id, then, said);

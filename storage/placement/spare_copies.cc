@@ -52,20 +52,37 @@ bool SpareCopies::is_shared(uint32_t end) const {
 void SpareCopies::object_added(uint32_t id, const ObjectFacts& /*facts*/) {
   const PromptUnits& units = *parts_.units;
   if (!is_started_ || units.of(id) == kNoEntry) return;
-  const uint32_t end = units.parent(units.of(id));
-  const bool is_alone = units.first(units.of(id)) == id && units.next(id) == kNoEntry;
-  if (!is_alone || end == kNoEntry || !is_shared(end)) return;
-  for (const uint32_t checkpoint : units.checkpoints_at(end)) {
-    for (uint32_t member = units.first(checkpoint); member != kNoEntry; member = units.next(member))
-      parts_.write_checkpoint(member);
-  }
-  if (has_room()) queue_prefix(end);
+  const uint32_t unit = units.of(id);
+  const uint32_t end = units.parent(unit);
+  const bool is_checkpoint = units.is_checkpoint(unit);
+  const bool is_alone = units.first(unit) == id && units.next(id) == kNoEntry;
+  if (!(is_checkpoint || is_alone) || end == kNoEntry || !is_shared(end)) return;
+  if (is_checkpoint) return write_checkpoint_later(id);
+  queue({.end = end, .has_new_branch = true});
 }
 
-void SpareCopies::queue_prefix(uint32_t end) {
-  if (prefixes_.size() == kQueuedPrefixesMax || std::ranges::count(prefixes_, end) > 0) return;
-  prefixes_.push_back(end);
-  parts_.loop->arm(&visits_, parts_.loop->now());
+/// The object does not have its copy in DRAM yet.
+void SpareCopies::write_checkpoint_later(uint32_t id) {
+  parts_.later([this, id, generation = (*parts_.index)[id].generation] {
+    if (parts_.index->same(id, generation) != nullptr) parts_.write_checkpoint(id);
+  });
+}
+
+void SpareCopies::write_checkpoint(uint32_t unit) {
+  const PromptUnits& units = *parts_.units;
+  for (uint32_t id = units.first(unit); id != kNoEntry; id = units.next(id)) {
+    parts_.write_checkpoint(id);
+  }
+}
+
+void SpareCopies::queue(Prefix prefix) {
+  const auto queued = std::ranges::find(prefixes_, prefix.end, &Prefix::end);
+  if (queued != prefixes_.end()) {
+    queued->has_new_branch |= prefix.has_new_branch;
+  } else if (prefixes_.size() < kQueuedPrefixesMax) {
+    prefixes_.push_back(prefix);
+    parts_.loop->arm(&visits_, parts_.loop->now());
+  }
 }
 
 void SpareCopies::want(uint32_t unit) {
@@ -78,19 +95,23 @@ void SpareCopies::want(uint32_t unit) {
   }
 }
 
+void SpareCopies::visit(Prefix prefix) {
+  const PromptUnits& units = *parts_.units;
+  for (uint32_t unit = prefix.end; unit != kNoEntry; unit = units.parent(unit)) {
+    for (const uint32_t checkpoint : units.checkpoints_at(unit)) {
+      if (prefix.has_new_branch) write_checkpoint(checkpoint);
+      want(checkpoint);
+    }
+    want(unit);
+  }
+}
+
 /// One prefix in a turn, because a visit takes time for each of its objects.
 void SpareCopies::visit_next() {
   if (prefixes_.empty() || !idle()) return;
-  const PromptUnits& units = *parts_.units;
-  const uint32_t end = prefixes_.front();
+  const Prefix prefix = prefixes_.front();
   prefixes_.pop_front();
-  // Another unit may have got the number meanwhile.
-  if (is_shared(end)) {
-    for (uint32_t unit = end; unit != kNoEntry; unit = units.parent(unit)) {
-      for (const uint32_t checkpoint : units.checkpoints_at(unit)) want(checkpoint);
-      want(unit);
-    }
-  }
+  if (is_shared(prefix.end)) visit(prefix);  // another unit may have got the number meanwhile
   write_next();
 }
 
@@ -120,7 +141,7 @@ void SpareCopies::scan() {
   for (uint32_t seen = 0; seen < std::min(units, kUnitsPerScan); ++seen) {
     if (prefixes_.size() >= kPrefixesPerScan) return;
     last_scanned_ = (last_scanned_ + 1) % units;
-    if (is_shared(last_scanned_)) queue_prefix(last_scanned_);
+    if (is_shared(last_scanned_)) queue({.end = last_scanned_});
   }
 }
 

@@ -30,6 +30,7 @@ class SpareCopies final : public CatalogObserver {
     ObjectCatalog* catalog;
     Relocator* relocator;
     std::function<void(uint32_t id)> write_checkpoint;  // as Checkpoints::write_now()
+    std::function<void(Task)> later;                    // as StoreParts::later()
   };
   explicit SpareCopies(Parts parts) : parts_(std::move(parts)) {}
   void start();
@@ -43,11 +44,19 @@ class SpareCopies final : public CatalogObserver {
     uint32_t id = 0;
     uint64_t generation = 0;
   };
+  struct Prefix {
+    uint32_t end = 0;  // its last unit
+    /// Only then does a visit write its checkpoints. Otherwise each scan would repeat a refusal.
+    bool has_new_branch = false;
+  };
   bool lacks_spare(uint32_t id) const;
   bool has_room() const;
   /// Whether enough conversations share the prefix whose last unit is `end`.
   bool is_shared(uint32_t end) const;
-  void queue_prefix(uint32_t end);
+  void queue(Prefix prefix);
+  void write_checkpoint_later(uint32_t id);
+  void write_checkpoint(uint32_t unit);
+  void visit(Prefix prefix);
   void want(uint32_t unit);
   void visit_next();
   void write_next();
@@ -55,8 +64,8 @@ class SpareCopies final : public CatalogObserver {
   void check();
 
   const Parts parts_;
-  std::deque<uint32_t> prefixes_;  // the last units of those that wait for their visit
-  std::deque<Wanted> wanted_;      // the objects of one prefix, in its order
+  std::deque<Prefix> prefixes_;  // that wait for their visit
+  std::deque<Wanted> wanted_;    // the objects of one prefix, in its order
   uint32_t running_ = 0;
   uint32_t last_scanned_ = 0;  // a unit
   bool has_failed_ = false;    // a write, since the last check

@@ -213,6 +213,23 @@ def test_the_checkpoint_of_a_shared_prefix_survives_a_drive(tmp_path, talks, dri
             assert engine.hit(runs("system", 2) + runs("new", 1)) == 2
 
 
+@pytest.mark.parametrize("is_first", [True, False], ids=["before the branches", "after them"])
+def test_any_checkpoint_of_a_shared_prefix_gets_its_copy_without_the_delay(tmp_path, is_first):
+    shared_runs = 3 if is_first else 2
+    talks = [runs("system", shared_runs) + runs(talk, 1) for talk in range(12)]
+    prompts = [runs("system", 2), *talks] if is_first else [*talks, runs("system", 2)]
+    spare_bytes = (256 * shared_runs + 160) << 10  # the runs, and a state
+    with node_with_drives(tmp_path, 2, 64, "--checkpoint-write-delay-s", "300") as node:
+        with engine_of(node, hybrid=True) as engine:
+            for prompt in prompts:
+                engine.serve(prompt)
+        until(lambda: metric(node, "spare_bytes") == spare_bytes, "the checkpoint has its copy")
+        node.kill()
+        node.start()
+        with engine_of(node, hybrid=True) as engine:
+            assert engine.hit(runs("system", shared_runs) + runs("new", 1)) == 2
+
+
 def test_a_restarted_node_copies_the_many_prefixes_that_lack_a_spare_copy(tmp_path):
     prefixes = 40
     with node_with_drives(tmp_path, 2, 256) as node:
@@ -226,20 +243,23 @@ def test_a_restarted_node_copies_the_many_prefixes_that_lack_a_spare_copy(tmp_pa
         until(lambda: metric(node, "spare_bytes") == prefixes * (256 << 10), "all have copies")
 
 
-def test_a_full_second_drive_causes_no_writes_for_spare_copies(tmp_path):
+@pytest.mark.parametrize(("old_talks", "shared_runs", "room_runs"), [(16, 16, 8), (15, 24, 16)])
+def test_a_full_second_drive_causes_no_writes_for_spare_copies(
+    tmp_path, old_talks, shared_runs, room_runs
+):
     written = 'write_bytes_total{tier="nvme"}'
     with node_with_drives(tmp_path, 2, 64) as node, engine_of(node, hybrid=False) as engine:
         drain(node, 0)
-        for talk in range(16):
+        for talk in range(old_talks):
             engine.serve(runs(f"old{talk}", 16), durability="nvme")
         drain(node, 0, "--undo")
         before = metric(node, written)
         for talk in range(20):
-            engine.serve(runs("system", 16) + runs(talk, 1), durability="nvme")
+            engine.serve(runs("system", shared_runs) + runs(talk, 1), durability="nvme")
         time.sleep(1.5)  # for a scan
         spare_bytes = metric(node, "spare_bytes")
-        assert spare_bytes < 8 * (256 << 10)
-        assert metric(node, written) - before == (16 + 20) * (256 << 10) + spare_bytes
+        assert spare_bytes < room_runs * (256 << 10)
+        assert metric(node, written) - before == (shared_runs + 20) * (256 << 10) + spare_bytes
 
 
 def test_a_drive_becomes_empty_while_spare_copies_are_written(tmp_path):
