@@ -233,12 +233,14 @@ def test_a_request_ends_only_the_part_of_a_claim_that_it_shares(node):
 def test_an_engine_that_stops_in_order_saves_what_only_it_has(node, model, is_orderly):
     with vllm_log() as log, engine_on(node, model) as engine:
         warm_up(engine)
-        cached = fill_node(engine)
+        cached = fill_node(engine)[:9]
+        # This node is smaller than vLLM's cache, so it keeps only windows that were used lately.
+        assert sum(computed(engine, prompt) for prompt in reversed(cached)) == 0
         if is_orderly:
             engine.begin_stop()
     assert any("claimed tokens" in line for line in log) != is_orderly
     with engine_on(node, model, access="load") as successor:
-        lost = sum(computed(successor, prompt) for prompt in cached[:9])
+        lost = sum(computed(successor, prompt) for prompt in cached)
     assert (lost == 0) == is_orderly
 
 

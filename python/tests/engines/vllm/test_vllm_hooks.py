@@ -14,7 +14,7 @@ IMPLEMENTED = """requires_kv_delivery supports_transfer_polling get_required_kvc
     unregister_kv_caches bind_connector_metadata start_load_kv wait_for_layer_load save_kv_layer
     wait_for_save get_transfer_results get_block_ids_with_load_errors build_connector_worker_meta
     get_kv_connector_stats build_kv_connector_stats build_prom_metrics shutdown
-    supports_divergent_local_hybrid_hits"""
+    supports_divergent_local_hybrid_hits handle_preemptions"""
 DECLINED = {
     "the default is right": """role kv_cache_access has_unordered_loads supports_sleep_mode
         supports_lookahead_block_hashes get_loaded_kv_cache_group_ids get_finished_count
@@ -22,7 +22,7 @@ DECLINED = {
     "a newer hook replaces it": "get_finished bind_gpu_block_pool",
     "the workers' first message does this, also in a MultiConnector": """get_handshake_metadata
         set_xfer_handshake_metadata""",
-    "saves hold their blocks until the device has read them": """handle_preemptions finish_forward
+    "saves hold their blocks until the device has read them": """finish_forward
         register_finished_partial_tail""",
     "the library copies through its own rings, and keeps no state of the cache": """
         get_mem_pool_context set_host_xfer_buffer_ops on_kv_cache_ready restore_kv_caches

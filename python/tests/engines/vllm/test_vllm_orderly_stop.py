@@ -23,7 +23,7 @@ PROMPTS = [random_tokens(number, 540) for number in range(18)]
 STORED_TOKENS = 512
 SIZES = ("--num-gpu-blocks-override", "175", "--max-num-batched-tokens", "256")
 CYCLES = 5
-NEWEST = 6
+NEWEST = 9
 
 
 @forked
