@@ -15,6 +15,18 @@
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
+namespace {
+/// Whether the object leaves with the victim before it, even if that has made enough room.
+bool leaves_with(const PromptUnits& units, Tier tier, uint32_t id, const EvictCandidate& victim) {
+  if (units.same_unit(id, victim.id)) return true;
+  // A request would keep the runs behind a lost checkpoint for its whole prefill, although its
+  // engine computes them again. NVMe keeps them, because that saves their next write.
+  if (tier != Tier::dram || tier != units.lowest_tier()) return false;
+  const uint32_t unit = units.of(victim.id);
+  if (unit == kNoEntry || victim.pinned || victim.has_slower_copy) return false;
+  return units.strands_parent(unit) && units.of(id) == units.parent(unit);
+}
+}  // namespace
 
 Evictor::Demotion Evictor::demotion(bool is_wanted) const {
   return {is_wanted && parts_.nvme->works() && parts_.rows->failure().ok()};
@@ -83,7 +95,7 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
   uint64_t free = 0;  // unpinned candidates
   parts_.policy->walk(tier, list, parts_.clock->now(), [&](uint32_t id) {
     using Visit = EvictionPolicy::Visit;
-    const bool goes_too = !candidates.empty() && units.same_unit(id, candidates.back().id);
+    const bool goes_too = !candidates.empty() && leaves_with(units, tier, id, candidates.back());
     if (found >= need && !goes_too) return Visit::stop;
     EvictCandidate& its = candidates.emplace_back(tier == Tier::dram ? dram_candidate(id, &to_nvme)
                                                   : tier == Tier::nvme ? nvme_candidate(id)

@@ -115,6 +115,9 @@ class PromptUnits {
   void expect_child(uint32_t unit);
   /// Whether a save has lost a run or block that follows the unit, at that time or later.
   bool has_lost_child_since(uint32_t unit, Nanos time) const;
+  /// Whether the unit's loss makes its parent unreachable, if that has no other child. A hybrid
+  /// model cannot use the runs behind its last checkpoint.
+  bool strands_parent(uint32_t unit) const;
   /// As use(), but only for last_use().
   void note_time(uint32_t unit, Nanos time);
   Nanos last_use(uint32_t unit) const { return units_[unit].last_use; }

@@ -54,6 +54,14 @@ bool PromptUnits::leads_nowhere(uint32_t unit) const {
   return child == kNoEntry;
 }
 
+bool PromptUnits::strands_parent(uint32_t unit) const {
+  const Unit& its = units_[unit];
+  if (!its.is_hybrid || its.unreachable || its.is_claimed || its.parent == kNoEntry) return false;
+  const Unit& before = units_[its.parent];
+  if (before.reserved > 0 || before.segment.grows) return false;
+  return before.last_use <= its.last_use + kOneRequest;
+}
+
 void PromptUnits::reconnect(uint32_t unit) {
   if (!is_behind_gap(unit) && !is_torn(unit)) set_unreachable_from(unit, false);
 }

@@ -304,6 +304,18 @@ TEST_P(StatedPromptTest, runs_without_a_checkpoint_are_unreachable_until_their_p
   for (const auto& [id, position] : stored_) EXPECT_FALSE(units().unreachable(id)) << id;
 }
 
+TEST_P(StatedPromptTest, the_runs_behind_a_checkpoint_leave_before_another_checkpoint) {
+  put(1, 2);
+  put(10, 10, 2, UnitKind::checkpoint);
+  put(3, 4);
+  put(11, 11, 4, UnitKind::checkpoint);
+  now_ += seconds(1);
+  for (const uint32_t name : {1U, 2U, 3U, 4U}) {
+    for (uint32_t shard = 0; shard < kShards; ++shard) policy_->used(name * kShards + shard, now_);
+  }
+  EXPECT_EQ(order(), (Names{10, 2, 1, 11, 4, 3}));
+}
+
 TEST_P(StatedPromptTest, the_loss_of_a_shared_prefix_leaves_its_conversations_alone) {
   put(1, 2);
   for (uint32_t name = 3; name < 9; ++name) put(name, name, 2);

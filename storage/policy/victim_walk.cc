@@ -1,6 +1,7 @@
 #include "storage/policy/victim_walk.h"
 
 #include <algorithm>
+#include <limits>
 #include <tuple>
 #include <utility>
 
@@ -9,6 +10,7 @@ namespace {
 using Visit = EvictionPolicy::Visit;
 constexpr size_t kRisenMax = 1024;    // objects in one walk
 constexpr uint32_t kRestStep = 4096;  // needed objects that are sorted together
+constexpr double kFirstValue = std::numeric_limits<double>::lowest();
 }  // namespace
 
 const EndLists::End* VictimWalk::Cursor::next() {
@@ -100,9 +102,16 @@ bool VictimWalk::visit_unit(uint32_t unit, const Visitor& visit) {
   (leaves ? taken_units_ : passed_units_).insert(unit);
   const uint32_t parent = units.parent(unit);
   if (!leaves || parent == kNoEntry) return true;
+  // Otherwise one walk would take the checkpoints of many prompts, where one prompt is enough.
+  const bool is_stranded = tier_ == units.lowest_tier() && units.strands_parent(unit) &&
+                           !units.is_needed(parent, tier_, list_, &taken_units_);
   for (uint32_t id = units.first(parent); id != kNoEntry; id = units.next(id)) {
     if (!parts_.tree.is_in(tier_, list_, id) || !planned_.is_bare(id)) continue;
-    push_if_end(id);
+    if (is_stranded) {
+      next_.push({kFirstValue, current(id).end});
+    } else {
+      push_if_end(id);
+    }
     break;
   }
   return true;

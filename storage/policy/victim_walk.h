@@ -29,8 +29,9 @@ class VictimWalk {
   /// The list must have an object.
   VictimWalk(Parts parts, Tier tier, uint32_t list);
   /// Visits the ends by value, and each object that becomes an end because those after it were
-  /// taken. The objects of a unit come directly after each other. Then visits all other objects,
-  /// the least recently used first, except the prefixes of puts. Call it once.
+  /// taken. The objects of a unit come directly after each other, and then a parent that the unit
+  /// strands. Then visits all other objects, the least recently used first, except the prefixes of
+  /// puts. Call it once.
   void run(const Visitor& visit);
   /// The ends that were worth more than their places said.
   const std::vector<uint32_t>& risen() const { return risen_; }

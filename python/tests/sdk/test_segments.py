@@ -307,6 +307,19 @@ def test_fsck_accepts_a_store_that_lives_on_its_spare_copies(tmp_path, drive):
     cli("fsck", tmp_path / "data", "--data-file", f"{tmp_path}/drive0,{tmp_path}/drive1")
 
 
+@pytest.mark.parametrize("policy", ["learned", "lru"])
+def test_dram_alone_evicts_the_runs_of_a_hybrid_prompt_with_its_checkpoint(policy):
+    prompts = [runs(talk, 24) for talk in range(8)]  # each takes a fifth of DRAM
+    with (
+        LocalNode("--dram-bytes", "32MiB", "--policy", policy) as node,
+        engine_of(node, hybrid=True) as engine,
+    ):
+        for prompt in prompts:
+            engine.serve(prompt)
+            assert metric(node, "unreachable_bytes") == 0
+        assert [engine.hit(prompt) for prompt in prompts] == [0] * 3 + [24] * 5
+
+
 def test_the_quota_of_one_deployment_leaves_the_prompts_of_another_reachable():
     with (
         LocalNode("--dram-bytes", "32MiB", "--namespace-bytes-max", "4MiB") as node,
