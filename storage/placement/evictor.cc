@@ -24,7 +24,7 @@ bool leaves_with(const PromptUnits& units, Tier tier, uint32_t id, const EvictCa
   if (tier != Tier::dram || tier != units.lowest_tier()) return false;
   const uint32_t unit = units.of(victim.id);
   if (unit == kNoEntry || victim.pinned || victim.has_slower_copy) return false;
-  return units.strands_parent(unit) && units.of(id) == units.parent(unit);
+  return units.of(id) == units.parent(unit) && units.strands_parent(unit);
 }
 }  // namespace
 

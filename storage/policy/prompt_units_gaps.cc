@@ -59,7 +59,11 @@ bool PromptUnits::strands_parent(uint32_t unit) const {
   if (!its.is_hybrid || its.unreachable || its.is_claimed || its.parent == kNoEntry) return false;
   const Unit& before = units_[its.parent];
   if (before.reserved > 0 || before.segment.grows) return false;
-  return before.last_use <= its.last_use + kOneRequest;
+  if (before.last_use > its.last_use + kOneRequest) return false;
+  // A put that waits for room will need the parent.
+  uint32_t child = before.first_child;
+  while (child != kNoEntry && units_[child].reserved == 0) child = units_[child].next_sibling;
+  return child == kNoEntry;
 }
 
 void PromptUnits::reconnect(uint32_t unit) {

@@ -316,6 +316,16 @@ TEST_P(StatedPromptTest, the_runs_behind_a_checkpoint_leave_before_another_check
   EXPECT_EQ(order(), (Names{10, 2, 1, 11, 4, 3}));
 }
 
+TEST_P(StatedPromptTest, a_put_that_waits_for_room_keeps_the_runs_behind_a_lost_checkpoint) {
+  put(1, 2);
+  put(10, 10, 2, UnitKind::checkpoint);
+  EXPECT_TRUE(units().strands_parent(unit(10)));
+  const uint32_t waiting = units().reserve({UnitKind::checkpoint, 11, 2}, 0, now_);
+  EXPECT_FALSE(units().strands_parent(unit(10)));
+  units().release(waiting);
+  EXPECT_TRUE(units().strands_parent(unit(10)));
+}
+
 TEST_P(StatedPromptTest, the_loss_of_a_shared_prefix_leaves_its_conversations_alone) {
   put(1, 2);
   for (uint32_t name = 3; name < 9; ++name) put(name, name, 2);

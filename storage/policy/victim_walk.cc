@@ -103,8 +103,9 @@ bool VictimWalk::visit_unit(uint32_t unit, const Visitor& visit) {
   const uint32_t parent = units.parent(unit);
   if (!leaves || parent == kNoEntry) return true;
   // Otherwise one walk would take the checkpoints of many prompts, where one prompt is enough.
-  const bool is_stranded = tier_ == units.lowest_tier() && units.strands_parent(unit) &&
-                           !units.is_needed(parent, tier_, list_, &taken_units_);
+  const bool is_stranded = tier_ == units.lowest_tier() &&
+                           !units.is_needed(parent, tier_, list_, &taken_units_) &&
+                           units.strands_parent(unit);
   for (uint32_t id = units.first(parent); id != kNoEntry; id = units.next(id)) {
     if (!parts_.tree.is_in(tier_, list_, id) || !planned_.is_bare(id)) continue;
     if (is_stranded) {
