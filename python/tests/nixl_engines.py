@@ -102,10 +102,10 @@ class _Engine(MatrixEngine):
         """The node freezes after the lookup, and gets the signal once the load is under way."""
         loads = self._parts()[1].loads
 
-        def add(load):
+        def add(*given):
             del loads.add
             os.kill(pid, signal.SIGSTOP)
-            loads.add(load)
+            loads.add(*given)
             loads.submit = submit
 
         def submit(*given):
