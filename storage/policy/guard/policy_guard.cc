@@ -7,6 +7,8 @@ namespace terrace {
 namespace {
 constexpr uint64_t kWindow = 4096;  // requests, after which one counts 1 / e
 constexpr double kKept = 1 - 1.0 / kWindow;
+constexpr uint64_t kCorrelatedRequests = 16;
+constexpr double kRecentKept = 1 - 1.0 / kCorrelatedRequests;
 // In standard deviations.
 constexpr double kLeadToBegin = 3;
 constexpr double kLeadToBeginWithFleet = 0.5;
@@ -27,10 +29,17 @@ constexpr uint64_t kSoon = 2 * kWindow;
 void PolicyGuard::Lead::add(double difference, double kept) {
   hits = kept * hits + difference;
   squares = kept * kept * squares + difference * difference;
+  products = kept * kept * products + difference * recent;
+  recent = kRecentKept * (recent + difference);
 }
 
 double PolicyGuard::Lead::deviations() const {
   return hits / std::sqrt(std::max(squares, 1.0));
+}
+
+double PolicyGuard::Lead::correlated_deviations() const {
+  const double variance = squares + 2 * std::max(products, 0.0);
+  return hits / std::sqrt(std::max(variance, 1.0));
 }
 
 double PolicyGuard::gain() const {

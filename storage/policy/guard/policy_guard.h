@@ -19,7 +19,7 @@ class PolicyGuard {
   /// How often the learned order has ended because the real cache fell behind LRU.
   uint64_t losses() const { return losses_; }
   /// Of the learned order in the last few thousand requests, in standard deviations.
-  double lead() const { return learned_.deviations(); }
+  double lead() const { return learned_.correlated_deviations(); }
   /// Its further hits in these requests, as a share of LRU's hits; may be below 0.
   double gain() const;
   /// As lead(), of all nodes together. If that is beyond chance, a smaller own lead is enough.
@@ -29,10 +29,16 @@ class PolicyGuard {
   /// Hits of one cache minus those of another.
   struct Lead {
     double hits = 0;
-    double squares = 0;  // by request, because a request hits or misses as a whole
+    double squares = 0;   // by request, because a request hits or misses as a whole
+    double recent = 0;    // the last few differences
+    double products = 0;  // of each difference with the recent ones
     /// `kept`: the share of the earlier requests that still counts.
     void add(double difference, double kept);
+    /// As if the requests were independent.
     double deviations() const;
+    /// The turns of a conversation follow each other, and all favor the cache that has it. So they
+    /// are less evidence than as many conversations.
+    double correlated_deviations() const;
   };
   bool has_earned_trust() const;
   bool has_lead_ended() const;

@@ -207,6 +207,23 @@ TEST(PolicyGuard, ignores_chance_and_small_samples) {
   EXPECT_FALSE(idle.add({.asked = 10, .learned = 10}));
 }
 
+TEST(PolicyGuard, takes_the_turns_of_a_few_conversations_for_chance) {
+  constexpr int kConversations = 4;
+  constexpr int kTurns = 12;
+  constexpr int kOtherRequests = 100;
+  PolicyGuard in_bursts;
+  PolicyGuard spread;
+  for (int conversation = 0; conversation < kConversations; ++conversation) {
+    EXPECT_FALSE(run_guard(&in_bursts, kTurns, &SampledHits::learned, 100));
+    run_guard(&in_bursts, kOtherRequests, &SampledHits::learned, 0);
+    for (int turn = 0; turn < kTurns; ++turn) {
+      run_guard(&spread, 1, &SampledHits::learned, 100);
+      run_guard(&spread, kOtherRequests / kTurns, &SampledHits::learned, 0);
+    }
+  }
+  EXPECT_TRUE(spread.trusted());
+}
+
 TEST(PolicyGuard, the_lead_of_the_fleet_helps_an_own_lead_but_does_not_replace_it) {
   PolicyGuard alone;
   EXPECT_FALSE(run_guard(&alone, 4, &SampledHits::learned, 100));
