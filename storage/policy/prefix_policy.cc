@@ -219,9 +219,10 @@ void PrefixPolicy::join_new(uint32_t id, const ReuseLearner::Facts& its) {
   }
   if (its.uses > 0) units_.make_first(id);  // the learner knows the unit by this object
   if (its.uses > 0 && !its.ended) {
-    // The puts of a prompt end in any order, so the child may have come and gone.
-    const Nanos asked = requested_units_.time_of_miss(records_[id].name).value_or(now);
-    if (!units_.has_lost_child_since(unit, asked)) units_.expect_child(unit);
+    const auto asked = [this, id] {
+      return requested_units_.time_of_miss(records_[id].name).value_or(records_[id].last_use);
+    };
+    units_.set_grows(unit, !units_.has_child(unit), asked);
   }
   const uint32_t before = units_.parent(unit);
   if (before == kNoEntry) return;
@@ -268,7 +269,7 @@ void PrefixPolicy::note_request(const PromptUse& prompt, size_t index, Nanos ask
   }
   const bool is_before_miss = index + 1 < ids_.size() && ids_[index + 1] == kNoEntry;
   if (unit != kNoEntry && prompt.places.empty()) {
-    units_.segment(unit).grows = is_before_miss && !units_.has_lost_child_since(unit, asked);
+    units_.set_grows(unit, is_before_miss, [asked] { return asked; });
   }
   const ReuseLearner::Facts its = learned_facts(id, asked);
   expect(id, its, uses);

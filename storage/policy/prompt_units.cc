@@ -8,7 +8,6 @@
 namespace terrace {
 namespace {
 constexpr uint16_t kMembersMax = 1024;        // of a unit; also of its puts
-constexpr uint32_t kChildrenSeenMax = 64;     // a system prompt has a child for each conversation
 constexpr size_t kCheckpointsSeenMax = 1024;  // each block of a window is one
 /// One conversation has fewer: its next run, the tail of a turn, and a repeated answer.
 constexpr uint32_t kBranchesOfShared = 4;
@@ -356,6 +355,11 @@ void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t byt
   changed_(id);
 }
 
+bool PromptUnits::same_checkpoint(uint32_t id, uint32_t other) const {
+  if (of(id) == kNoEntry || of(other) == kNoEntry) return false;
+  return is_checkpoint(of(id)) && is_checkpoint(of(other)) && parent(of(id)) == parent(of(other));
+}
+
 void PromptUnits::unlink_member(uint32_t id) {
   OptionalId* link = &units_[of(id)].first_member;
   while (link->get() != id) link = &members_[link->get()].next;
@@ -423,20 +427,11 @@ bool PromptUnits::is_claimed(uint32_t id, Nanos now) const {
   return unit != kNoEntry && units_[unit].is_claimed && last_use(unit) > now - kClaimLifetime;
 }
 
-void PromptUnits::expect_child(uint32_t unit) {
+bool PromptUnits::has_child(uint32_t unit) const {
   const uint32_t head = units_[unit].first_child;
+  if (head != kNoEntry && !is_vacant(head)) return true;
   const auto is_stored = [this](uint32_t checkpoint) { return !is_vacant(checkpoint); };
-  const bool has_child = head != kNoEntry && !is_vacant(head);
-  segment(unit).grows = !has_child && std::ranges::none_of(checkpoints_at(unit), is_stored);
-}
-
-bool PromptUnits::has_lost_child_since(uint32_t unit, Nanos time) const {
-  uint32_t child = units_[unit].first_child;
-  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
-    if (is_torn(child) && !is_checkpoint(child) && torn_.at(child).since >= time) return true;
-    child = units_[child].next_sibling;
-  }
-  return false;
+  return std::ranges::any_of(checkpoints_at(unit), is_stored);
 }
 
 uint64_t PromptUnits::memory_bytes() const {

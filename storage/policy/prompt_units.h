@@ -88,6 +88,8 @@ class PromptUnits {
   bool same_unit(uint32_t id, uint32_t other) const {
     return of(id) != kNoEntry && of(id) == of(other);
   }
+  /// Whether both objects are in checkpoints that resume at one unit, as a window's blocks are.
+  bool same_checkpoint(uint32_t id, uint32_t other) const;
   /// The objects of a unit; kNoEntry: there is no further one.
   uint32_t first(uint32_t unit) const { return units_[unit].first_member.get(); }
   uint32_t next(uint32_t id) const { return members_[id].next.get(); }
@@ -111,10 +113,12 @@ class PromptUnits {
   /// those behind it, which stay reachable. Its next use or put ends the claim. So does a time
   /// without one, because the engine may have died.
   void claim(uint32_t unit) { set_claimed(unit, true); }
-  /// Sets SegmentState::grows, unless the unit has a child.
-  void expect_child(uint32_t unit);
-  /// Whether a save has lost a run or block that follows the unit, at that time or later.
-  bool has_lost_child_since(uint32_t unit, Nanos time) const;
+  /// Sets SegmentState::grows if the unit's request lacks the next unit. The puts of a prompt end
+  /// in any order, so a save may have lost that unit since the request, and none will come. Only
+  /// after such a loss does this call `asked` for the time of the request.
+  void set_grows(uint32_t unit, bool lacks_child, const std::function<Nanos()>& asked);
+  /// Whether its newest run or block, or one of its checkpoints, has an object or a put.
+  bool has_child(uint32_t unit) const;
   /// Whether the unit's loss makes its parent unreachable, if that has no other child. A hybrid
   /// model cannot use the runs behind its last checkpoint.
   bool strands_parent(uint32_t unit) const;
@@ -149,6 +153,8 @@ class PromptUnits {
 
  private:
   static constexpr size_t kLocalTiers = 3;
+  /// A system prompt has a child for each conversation.
+  static constexpr uint32_t kChildrenSeenMax = 64;
   struct alignas(64) Unit {  // one cache line
     uint64_t name = 0;
     Nanos last_use = Nanos::min();
@@ -204,6 +210,7 @@ class PromptUnits {
   void note_put(uint32_t unit, uint64_t name, Nanos now);
   void revive_prefix(uint32_t unit);
   void remember_loss(uint32_t unit);
+  bool outlives(uint32_t run, uint32_t lost) const;
   bool leads_nowhere(uint32_t unit) const;
   void set_unreachable(uint32_t unit, bool unreachable);
   void set_unreachable_from(uint32_t unit, bool unreachable);

@@ -45,10 +45,14 @@ void PromptUnits::set_unreachable_from(uint32_t unit, bool unreachable) {
   }
 }
 
+/// Whether a put, a prefill or a later request has a use for a run before the unit `lost`.
+bool PromptUnits::outlives(uint32_t run, uint32_t lost) const {
+  const Unit& its = units_[run];
+  return its.reserved > 0 || its.segment.grows || its.last_use > last_use(lost) + kOneRequest;
+}
+
 bool PromptUnits::leads_nowhere(uint32_t unit) const {
-  const Unit& its = units_[unit];
-  if (its.reserved > 0 || its.segment.grows) return false;
-  uint32_t child = its.first_child;
+  uint32_t child = units_[unit].first_child;
   while (child != kNoEntry && (units_[child].unreachable || is_vacant(child)))
     child = units_[child].next_sibling;
   return child == kNoEntry;
@@ -57,11 +61,9 @@ bool PromptUnits::leads_nowhere(uint32_t unit) const {
 bool PromptUnits::strands_parent(uint32_t unit) const {
   const Unit& its = units_[unit];
   if (!its.is_hybrid || its.unreachable || its.is_claimed || its.parent == kNoEntry) return false;
-  const Unit& before = units_[its.parent];
-  if (before.reserved > 0 || before.segment.grows) return false;
-  if (before.last_use > its.last_use + kOneRequest) return false;
+  if (outlives(its.parent, unit)) return false;
   // A put that waits for room will need the parent.
-  uint32_t child = before.first_child;
+  uint32_t child = units_[its.parent].first_child;
   while (child != kNoEntry && units_[child].reserved == 0) child = units_[child].next_sibling;
   return child == kNoEntry;
 }
@@ -121,6 +123,16 @@ void PromptUnits::revive_prefix(uint32_t unit) {
   }
 }
 
+void PromptUnits::set_grows(uint32_t unit, bool lacks_child, const std::function<Nanos()>& asked) {
+  bool grows = lacks_child;
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; grows && child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    if (is_torn(child) && !is_checkpoint(child)) grows = torn_.at(child).since < asked();
+    child = units_[child].next_sibling;
+  }
+  segment(unit).grows = grows;
+}
+
 void PromptUnits::remember_loss(uint32_t unit) {
   if (units_[unit].is_remembered) return;
   units_[unit].is_remembered = true;
@@ -147,8 +159,7 @@ void PromptUnits::lose(uint32_t unit, uint64_t name, Nanos now) {
   if (!units_[unit].is_hybrid) return;
   // A model with windows or states cannot use the runs behind its last checkpoint.
   for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
-    if (last_use(run) > last_use(unit) + kOneRequest) break;  // later requests had a use for it
-    if (units_[run].unreachable) break;
+    if (outlives(run, unit) || units_[run].unreachable) break;
     set_unreachable(run, true);
     units_[run].lacks_checkpoint = true;
   }
