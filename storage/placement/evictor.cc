@@ -15,18 +15,20 @@
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
-namespace {
-/// Whether the object leaves with the victim before it, even if that has made enough room.
-bool leaves_with(const PromptUnits& units, Tier tier, uint32_t id, const EvictCandidate& victim) {
+
+bool Evictor::leaves_with(Tier tier, uint32_t id, const EvictCandidate& victim) const {
+  const PromptUnits& units = parts_.policy->units();
   if (units.same_unit(id, victim.id)) return true;
   // A request would keep the runs behind a lost checkpoint for its whole prefill, although its
   // engine computes them again. NVMe keeps them, because that saves their next write.
   if (tier != Tier::dram || tier != units.lowest_tier()) return false;
   const uint32_t unit = units.of(victim.id);
   if (unit == kNoEntry || victim.pinned || victim.has_slower_copy) return false;
-  return units.of(id) == units.parent(unit) && units.strands_parent(unit);
+  // The window that has replaced the victim's may share its other blocks.
+  const bool is_in_window =
+      units.same_checkpoint(id, victim.id) && !parts_.policy->replaced(victim.id);
+  return (is_in_window || units.of(id) == units.parent(unit)) && units.strands_parent(unit);
 }
-}  // namespace
 
 Evictor::Demotion Evictor::demotion(bool is_wanted) const {
   return {is_wanted && parts_.nvme->works() && parts_.rows->failure().ok()};
@@ -95,8 +97,9 @@ EvictPlan Evictor::plan(Tier tier, uint32_t list, uint64_t need, uint64_t victim
   uint64_t free = 0;  // unpinned candidates
   parts_.policy->walk(tier, list, parts_.clock->now(), [&](uint32_t id) {
     using Visit = EvictionPolicy::Visit;
-    const bool goes_too = !candidates.empty() && leaves_with(units, tier, id, candidates.back());
-    if (found >= need && !goes_too) return Visit::stop;
+    const bool has_room = found >= need;
+    if (has_room && (candidates.empty() || !leaves_with(tier, id, candidates.back())))
+      return Visit::stop;
     EvictCandidate& its = candidates.emplace_back(tier == Tier::dram ? dram_candidate(id, &to_nvme)
                                                   : tier == Tier::nvme ? nvme_candidate(id)
                                                                        : quota_candidate(id));

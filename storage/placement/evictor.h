@@ -113,6 +113,8 @@ class Evictor final : public CatalogObserver {
   EvictCandidate dram_candidate(uint32_t id, Demotion* to_nvme) const;
   EvictCandidate nvme_candidate(uint32_t id) const;
   EvictCandidate quota_candidate(uint32_t id) const;
+  /// Whether the object leaves with the victim before it, even if that has made enough room.
+  bool leaves_with(Tier tier, uint32_t id, const EvictCandidate& victim) const;
   /// Plans the eviction from one list, in the policy's order. Ends with the unit that completes
   /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,

@@ -27,6 +27,7 @@ def runs(name, count):
 class Engine:
     def __init__(self, client, hybrid, name="attention"):
         self.client = client
+        self.window = 1  # a checkpoint has one block for each of so many runs
         self.memory = Held()
         memory = bytearray(RUNS_MAX * RUN_BLOCKS * BLOCK_BYTES)
         self.address, _ = self.memory.address_of(memory, writable=True)
@@ -51,8 +52,8 @@ class Engine:
         blocks = [name for run in prompt for name in (run + b"-", run)]
         hit = [*self.found(self.attention, blocks, counted)[1::2], False].index(False)
         if self.states:
-            resumes = [True, *self.found(self.states, prompt)]
-            hit = max(end for end in range(hit + 1) if resumes[end])
+            stored = self.found(self.states, prompt)
+            hit = max(end for end in range(hit + 1) if all(stored[:end][-self.window :]))
         return hit
 
     def hits(self, prompts):
@@ -65,8 +66,11 @@ class Engine:
             range(RUN_BLOCKS * len(new)), parent=prompt[hit - 1] if hit else None,
         )  # fmt: skip
         if self.states:
-            shards, names = terrace.Shards([self.states[rank]]), terrace.Names.of(new[-1:])
-            yield terrace.NamedBlocks(shards, names, [0], [0], retention=CHECKPOINT)
+            window = prompt[-self.window :] if new else []
+            shards, names = terrace.Shards([self.states[rank]]), terrace.Names.of(window)
+            yield terrace.NamedBlocks(
+                shards, names, [0] * len(window), range(len(window)), retention=CHECKPOINT
+            )
 
     def serve(self, *prompts, **options):
         """All saves run at once."""
@@ -318,6 +322,43 @@ def test_dram_alone_evicts_the_runs_of_a_hybrid_prompt_with_its_checkpoint(polic
             engine.serve(prompt)
             assert metric(node, "unreachable_bytes") == 0
         assert [engine.hit(prompt) for prompt in prompts] == [0] * 3 + [24] * 5
+
+
+@pytest.mark.parametrize("policy", ["learned", "lru"])
+def test_dram_alone_evicts_a_window_as_a_whole(policy):
+    prompts = [runs(talk, 24) for talk in range(4)]  # they leave room for a few short ones
+    with (
+        LocalNode("--dram-bytes", "32MiB", "--policy", policy) as node,
+        engine_of(node, hybrid=True) as engine,
+    ):
+        engine.window = 8
+        for prompt in prompts:
+            engine.serve(prompt)
+        for talk in range(64):
+            engine.serve(runs(f"short{talk}", 1))
+            for prompt in prompts:
+                has_runs = engine.found(engine.attention, [prompt[0] + b"-", prompt[0]])[-1]
+                assert engine.hit(prompt) == (24 if has_runs else 0)
+        assert [engine.hit(prompt) for prompt in prompts[:2]] == [0, 0]
+
+
+def test_a_replaced_window_leaves_without_the_blocks_that_the_next_one_shares():
+    prompt = runs("talk", 30)
+    replaced = prompt[16:22]
+    with LocalNode("--dram-bytes", "32MiB") as node, engine_of(node, hybrid=True) as engine:
+        engine.window = 8
+        engine.serve(prompt[:24])
+        engine.serve(prompt)
+        states = engine.states[0].namespace
+        names = [name + b"%d" % rank for name in replaced for rank in range(SHARDS)]
+        states.report_replaced(states.raw_keys(names))
+        until(lambda: metric(node, "checkpoints_replaced_total") == len(names), "the hint has come")
+        dense = Engine(engine.client, hybrid=False)
+        for talk in range(128):
+            if all(engine.found(engine.states, replaced)):
+                dense.serve(runs(talk, 1))
+        assert not all(engine.found(engine.states, replaced))
+        assert engine.hit(prompt) == len(prompt)
 
 
 def test_the_quota_of_one_deployment_leaves_the_prompts_of_another_reachable():
