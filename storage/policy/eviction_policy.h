@@ -125,7 +125,6 @@ class EvictionPolicy : public PolicyHistory {
   /// A replaced object has a lower value, and may leave before the objects that follow it. Only the
   /// learned policy does that.
   virtual void set_replaced(uint32_t id, bool replaced) = 0;
-  virtual bool replaced(uint32_t id) const = 0;
   /// Each user of `id` uses `parent` before it, so `id` is useless in a tier without `parent`. The
   /// last call counts. A call that would create a cycle is ignored. kNoEntry: `id` follows none.
   virtual void follows(uint32_t id, uint32_t parent) = 0;

@@ -63,7 +63,6 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   void used(uint32_t id, Nanos now) override;
   void reweigh(uint32_t id, float factor) override;
   void set_replaced(uint32_t id, bool replaced) override;
-  bool replaced(uint32_t id) const override { return id < flags_.size() && flags_[id].replaced; }
   void follows(uint32_t id, uint32_t parent) override;
   void entered(Tier tier, uint32_t list, uint32_t id) override;
   void left(Tier tier, uint32_t id) override;
@@ -144,6 +143,7 @@ class PrefixPolicy final : public EvictionPolicy, public PolicyLearning {
   void pair(uint32_t cold, uint32_t hot);
   void unpair(uint32_t id);
   void set_needed(uint32_t cold, bool needed);
+  bool replaced(uint32_t id) const { return id < flags_.size() && flags_[id].replaced; }
   bool stranded(Tier tier, uint32_t id) const;
   /// Whether the object is an end although others follow it.
   bool loose(Tier tier, uint32_t id) const;

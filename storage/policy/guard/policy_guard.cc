@@ -42,6 +42,11 @@ double PolicyGuard::Lead::correlated_deviations() const {
   return hits / std::sqrt(std::max(variance, 1.0));
 }
 
+/// A steady loss also looks like a correlation, and must not count less for that.
+double PolicyGuard::lead() const {
+  return learned_.hits > 0 ? learned_.correlated_deviations() : learned_.deviations();
+}
+
 double PolicyGuard::gain() const {
   return learned_.hits / std::max(lru_hits_, 1.0);
 }

@@ -19,7 +19,7 @@ class PolicyGuard {
   /// How often the learned order has ended because the real cache fell behind LRU.
   uint64_t losses() const { return losses_; }
   /// Of the learned order in the last few thousand requests, in standard deviations.
-  double lead() const { return learned_.correlated_deviations(); }
+  double lead() const;
   /// Its further hits in these requests, as a share of LRU's hits; may be below 0.
   double gain() const;
   /// As lead(), of all nodes together. If that is beyond chance, a smaller own lead is enough.
@@ -36,8 +36,8 @@ class PolicyGuard {
     void add(double difference, double kept);
     /// As if the requests were independent.
     double deviations() const;
-    /// The turns of a conversation follow each other, and all favor the cache that has it. So they
-    /// are less evidence than as many conversations.
+    /// The turns of a conversation all favor the cache that has it, so they are less evidence than
+    /// as many conversations. This allows for the turns that are only a few requests apart.
     double correlated_deviations() const;
   };
   bool has_earned_trust() const;

@@ -241,5 +241,15 @@ TEST(PolicyGuard, a_new_node_follows_the_fleet_until_its_own_requests_tell) {
   EXPECT_LT(guard.lead(), 0);
   EXPECT_FALSE(run_guard(&guard, 2100, &SampledHits::learned, 0));
 }
+
+TEST(PolicyGuard, a_few_losses_in_a_row_end_the_order_of_the_fleet) {
+  PolicyGuard guard;
+  guard.set_fleet_lead(4);
+  EXPECT_TRUE(run_guard(&guard, 1, &SampledHits::learned, 100));
+  for (int request = 0; request < 6; ++request) {
+    guard.add({.asked = 10, .real = 5, .lru = 5, .twice = 5, .learned = 0});
+  }
+  EXPECT_FALSE(guard.trusted());
+}
 }  // namespace
 }  // namespace terrace
