@@ -24,9 +24,7 @@ bool Evictor::leaves_with(Tier tier, uint32_t id, const EvictCandidate& victim) 
   if (tier != Tier::dram || tier != units.lowest_tier()) return false;
   const uint32_t unit = units.of(victim.id);
   if (unit == kNoEntry || victim.pinned || victim.has_slower_copy) return false;
-  // The window that has replaced the victim's may share its other blocks.
-  const bool is_in_window =
-      units.same_checkpoint(id, victim.id) && !parts_.policy->replaced(victim.id);
+  const bool is_in_window = units.same_last_window(id, victim.id);
   return (is_in_window || units.of(id) == units.parent(unit)) && units.strands_parent(unit);
 }
 

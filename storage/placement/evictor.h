@@ -115,8 +115,9 @@ class Evictor final : public CatalogObserver {
   EvictCandidate quota_candidate(uint32_t id) const;
   /// Whether the object leaves with the victim before it, even if that has made enough room.
   bool leaves_with(Tier tier, uint32_t id, const EvictCandidate& victim) const;
-  /// Plans the eviction from one list, in the policy's order. Ends with the unit that completes
-  /// `need` bytes, or with `victims_max` objects, or at the limits kScanMax and kPinnedMax.
+  /// Plans the eviction from one list, in the policy's order. Ends with the victim that completes
+  /// `need` bytes and what leaves_with() it, or with `victims_max` objects, or at the limits
+  /// kScanMax and kPinnedMax.
   EvictPlan plan(Tier tier, uint32_t list, uint64_t need, uint64_t victims_max,
                  Unwritten unwritten = Unwritten::drop) const;
   EvictPlan plan_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,

@@ -391,8 +391,12 @@ void PrefixPolicy::follows(uint32_t id, uint32_t parent) {
   if (tree_.parent_of(id) != parent) return;  // it would have closed a cycle
   const uint32_t unit = units_.of(id);
   const uint32_t before = units_.of(parent);
-  if (unit != kNoEntry && before != kNoEntry && !units_.is_checkpoint(unit)) {
-    units_.adopt(unit, units_.position(before).unit);
+  if (unit != kNoEntry && before != kNoEntry) {
+    if (units_.is_checkpoint(unit)) {
+      units_.follow_window(unit, before);
+    } else {
+      units_.adopt(unit, units_.position(before).unit);
+    }
   }
   if (before != kNoEntry || in_prompt(parent).depth > 0) inherit_outlook(id, parent);
   if (flags_[id].admitted && !replaced(parent)) admit(parent);

@@ -355,9 +355,13 @@ void PromptUnits::join(uint32_t id, const PromptPosition& position, uint64_t byt
   changed_(id);
 }
 
-bool PromptUnits::same_checkpoint(uint32_t id, uint32_t other) const {
+bool PromptUnits::same_last_window(uint32_t id, uint32_t other) const {
   if (of(id) == kNoEntry || of(other) == kNoEntry) return false;
-  return is_checkpoint(of(id)) && is_checkpoint(of(other)) && parent(of(id)) == parent(of(other));
+  if (!is_checkpoint(of(id)) || !is_checkpoint(of(other))) return false;
+  const uint32_t run = parent(of(id));
+  if (run == kNoEntry || run != parent(of(other))) return false;
+  const uint32_t child = first_reachable_child(run);  // runs and blocks come before checkpoints
+  return child == kNoEntry || is_checkpoint(child);
 }
 
 void PromptUnits::unlink_member(uint32_t id) {
@@ -404,6 +408,13 @@ void PromptUnits::count_copy(Tier tier, uint32_t id, bool has_it) {
 
 void PromptUnits::note_time(uint32_t unit, Nanos time) {
   units_[unit].last_use = std::max(units_[unit].last_use, time);
+}
+
+void PromptUnits::follow_window(uint32_t unit, uint32_t before) {
+  const uint32_t run = parent(before);
+  if (!segment(unit).is_open || !is_checkpoint(before)) return;
+  if (run == kNoEntry || run == parent(unit)) return;
+  for (const uint32_t block : checkpoints_at(run)) note_time(block, last_use(unit));
 }
 
 void PromptUnits::use(uint32_t unit, Nanos time) {

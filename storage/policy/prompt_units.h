@@ -88,8 +88,9 @@ class PromptUnits {
   bool same_unit(uint32_t id, uint32_t other) const {
     return of(id) != kNoEntry && of(id) == of(other);
   }
-  /// Whether both objects are in checkpoints that resume at one unit, as a window's blocks are.
-  bool same_checkpoint(uint32_t id, uint32_t other) const;
+  /// Whether both objects are in checkpoints at the end of one prompt, as a window's blocks are.
+  /// An earlier window does not count, because the next one may share its blocks.
+  bool same_last_window(uint32_t id, uint32_t other) const;
   /// The objects of a unit; kNoEntry: there is no further one.
   uint32_t first(uint32_t unit) const { return units_[unit].first_member.get(); }
   uint32_t next(uint32_t id) const { return members_[id].next.get(); }
@@ -124,6 +125,9 @@ class PromptUnits {
   bool strands_parent(uint32_t unit) const;
   /// As use(), but only for last_use().
   void note_time(uint32_t unit, Nanos time);
+  /// A put says that its checkpoint follows the unit `before`. The window of an answer shares
+  /// blocks with that of its prompt, so the earlier window gets the same last use.
+  void follow_window(uint32_t unit, uint32_t before);
   Nanos last_use(uint32_t unit) const { return units_[unit].last_use; }
   uint32_t parent(uint32_t unit) const { return units_[unit].parent; }
   /// Accepts kNoEntry.
@@ -211,7 +215,7 @@ class PromptUnits {
   void revive_prefix(uint32_t unit);
   void remember_loss(uint32_t unit);
   bool outlives(uint32_t run, uint32_t lost) const;
-  bool leads_nowhere(uint32_t unit) const;
+  uint32_t first_reachable_child(uint32_t unit) const;
   void set_unreachable(uint32_t unit, bool unreachable);
   void set_unreachable_from(uint32_t unit, bool unreachable);
   void set_claimed(uint32_t unit, bool is_claimed);

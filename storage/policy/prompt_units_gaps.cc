@@ -51,11 +51,11 @@ bool PromptUnits::outlives(uint32_t run, uint32_t lost) const {
   return its.reserved > 0 || its.segment.grows || its.last_use > last_use(lost) + kOneRequest;
 }
 
-bool PromptUnits::leads_nowhere(uint32_t unit) const {
+uint32_t PromptUnits::first_reachable_child(uint32_t unit) const {
   uint32_t child = units_[unit].first_child;
   while (child != kNoEntry && (units_[child].unreachable || is_vacant(child)))
     child = units_[child].next_sibling;
-  return child == kNoEntry;
+  return child;
 }
 
 bool PromptUnits::strands_parent(uint32_t unit) const {
@@ -158,8 +158,9 @@ void PromptUnits::lose(uint32_t unit, uint64_t name, Nanos now) {
   set_unreachable_from(unit, true);
   if (!units_[unit].is_hybrid) return;
   // A model with windows or states cannot use the runs behind its last checkpoint.
-  for (uint32_t run = parent(unit); run != kNoEntry && leads_nowhere(run); run = parent(run)) {
+  for (uint32_t run = parent(unit); run != kNoEntry; run = parent(run)) {
     if (outlives(run, unit) || units_[run].unreachable) break;
+    if (first_reachable_child(run) != kNoEntry) break;
     set_unreachable(run, true);
     units_[run].lacks_checkpoint = true;
   }

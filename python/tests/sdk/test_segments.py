@@ -59,18 +59,25 @@ class Engine:
     def hits(self, prompts):
         return sum(map(self.hit, prompts)) / sum(map(len, prompts))
 
-    def batches(self, prompt, hit, rank):
+    def batches(self, prompt, hit, rank, is_answer=False):
         new = prompt[hit:]
         yield terrace.NamedBlocks(
             terrace.Shards([self.attention[rank]]), terrace.Names.of(new), [RUN_BLOCKS] * len(new),
             range(RUN_BLOCKS * len(new)), parent=prompt[hit - 1] if hit else None,
         )  # fmt: skip
         if self.states:
-            window = prompt[-self.window :] if new else []
-            shards, names = terrace.Shards([self.states[rank]]), terrace.Names.of(window)
+            window = (new if is_answer or not new else prompt)[-self.window :]
             yield terrace.NamedBlocks(
-                shards, names, [0] * len(window), range(len(window)), retention=CHECKPOINT
-            )
+                terrace.Shards([self.states[rank]]), terrace.Names.of(window), [0] * len(window),
+                range(len(window)), parent=prompt[hit - 1] if is_answer else None,
+                retention=CHECKPOINT,
+            )  # fmt: skip
+
+    def answer(self, talk, prompt_runs):
+        """Its window leaves out the blocks that the prompt's window has."""
+        for rank in range(SHARDS):
+            batches = self.batches(talk, prompt_runs, rank, is_answer=True)
+            self.client.save_named(list(batches)).wait().check()
 
     def serve(self, *prompts, **options):
         """All saves run at once."""
@@ -342,23 +349,41 @@ def test_dram_alone_evicts_a_window_as_a_whole(policy):
         assert [engine.hit(prompt) for prompt in prompts[:2]] == [0, 0]
 
 
-def test_a_replaced_window_leaves_without_the_blocks_that_the_next_one_shares():
+@pytest.mark.parametrize("policy", ["learned", "lru"])
+def test_an_earlier_window_leaves_without_the_blocks_that_the_next_one_shares(policy):
     prompt = runs("talk", 30)
-    replaced = prompt[16:22]
-    with LocalNode("--dram-bytes", "32MiB") as node, engine_of(node, hybrid=True) as engine:
+    only_earlier = prompt[16:22]
+    with (
+        LocalNode("--dram-bytes", "32MiB", "--policy", policy) as node,
+        engine_of(node, hybrid=True) as engine,
+    ):
         engine.window = 8
         engine.serve(prompt[:24])
         engine.serve(prompt)
-        states = engine.states[0].namespace
-        names = [name + b"%d" % rank for name in replaced for rank in range(SHARDS)]
-        states.report_replaced(states.raw_keys(names))
-        until(lambda: metric(node, "checkpoints_replaced_total") == len(names), "the hint has come")
         dense = Engine(engine.client, hybrid=False)
         for talk in range(128):
-            if all(engine.found(engine.states, replaced)):
+            if all(engine.found(engine.states, only_earlier)):
                 dense.serve(runs(talk, 1))
-        assert not all(engine.found(engine.states, replaced))
+        assert not all(engine.found(engine.states, only_earlier))
         assert engine.hit(prompt) == len(prompt)
+
+
+@pytest.mark.parametrize("policy", ["learned", "lru"])
+def test_the_window_of_a_prompt_stays_as_long_as_that_of_its_answer(policy):
+    talks = [runs(talk, 22) for talk in range(4)]
+    with (
+        LocalNode("--dram-bytes", "32MiB", "--policy", policy) as node,
+        engine_of(node, hybrid=True) as engine,
+    ):
+        engine.window = 8
+        for talk in talks:
+            engine.serve(talk[:20])
+        for talk in talks:
+            engine.answer(talk, 20)
+        dense = Engine(engine.client, hybrid=False)
+        for talk in range(60):  # these take the room of two conversations
+            dense.serve(runs(f"short{talk}", 1))
+        assert [engine.hit(talk) for talk in talks] == [0, 0, 22, 22]
 
 
 def test_the_quota_of_one_deployment_leaves_the_prompts_of_another_reachable():
