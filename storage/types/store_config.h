@@ -28,7 +28,7 @@ struct StoreConfig {
   uint64_t hbm_bytes = 0;             // device memory; 0: no HBM tier
   uint64_t nvme_bytes = 0;            // size of a new data file; 0: the size that the device has
   uint64_t nvme_write_budget_gib_per_day = 0;  // all devices together; 0: no limit
-  uint32_t write_filter_loss_permille = 10;    // as in storage/policy/guard/write_filter.h
+  uint32_t write_filter_loss_permille = 0;     // as in storage/policy/guard/write_filter.h
   /// Files or block devices, comma-separated. Empty: a file in data_directory.
   std::string data_file;
   bool format_block_device = false;     // take over devices without Terrace data

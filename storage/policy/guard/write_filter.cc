@@ -15,7 +15,7 @@ constexpr Nanos kWarmUp = seconds(600);
 /// less.
 constexpr Nanos kRise = std::chrono::hours(2);
 constexpr double kRatedWritesPerDay = 1;  // of the weakest drives for servers
-/// When all prompts suddenly return, the node loses so many times its share for one pause.
+/// Of the highest limit. It bounds the share of the skipped prompts that are expected to return.
 constexpr double kChancePerLossShare = 10;
 constexpr double kPermille = 1000;
 }  // namespace

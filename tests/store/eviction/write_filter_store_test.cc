@@ -19,6 +19,7 @@ class WriteFilterStoreTest : public ::testing::Test {
  protected:
   static constexpr uint32_t kReturning = 1;  // categories
   static constexpr uint32_t kOnce = 2;
+  static constexpr uint32_t kLossPermille = 10;
   static constexpr uint64_t kUnits = 2;  // of a turn
   static constexpr uint64_t kShards = 2;
   static constexpr uint64_t kTurnObjects = kUnits * kShards;
@@ -33,7 +34,7 @@ class WriteFilterStoreTest : public ::testing::Test {
   using Change = std::function<void(PutSpec* spec)>;
 
   /// DRAM has room for about five rounds, and NVMe for about fifty.
-  void start(uint32_t loss_permille = StoreConfig().write_filter_loss_permille) {
+  void start(uint32_t loss_permille = kLossPermille) {
     world_.config.policy = PolicyKind::learned;
     world_.config.write_filter_loss_permille = loss_permille;
     world_.config.device_timeout = std::chrono::hours(24);  // the test advances the clock far
