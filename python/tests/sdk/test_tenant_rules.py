@@ -68,7 +68,7 @@ def test_a_quota_holds_over_all_nodes(cluster):
     until(lambda: used() <= quota, "the nodes have evicted")
     cluster.add()
     Engine(cluster).turn(range(200, 400))
-    until(lambda: quota * 0.7 < used() <= quota, "three nodes share the quota")
+    until(lambda: quota * 0.7 < used() <= quota, "three nodes share the quota", details=used)
 
 
 def test_status_names_the_node_whose_file_differs(cluster, tmp_path):
