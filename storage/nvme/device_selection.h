@@ -14,10 +14,12 @@ struct DeviceLoad {
   uint64_t capacity_bytes = 0;
   uint64_t queued_bytes = 0;  // of writes that run or wait
   bool accepts = true;        // false: gets no new objects
+  bool evicts_early = false;  // in a full tier, other devices keep their objects longer
 };
 
 /// The devices that may store an object of `bytes`, best first. Free space and a short queue make a
-/// device better. Devices without enough space are left out.
+/// device better. Devices without enough space are left out. One that evicts early is better only
+/// than those with much longer queues.
 std::vector<size_t> choose_devices(std::span<const DeviceLoad> devices, uint64_t bytes);
 
 /// The recent duration of a device's writes.

@@ -23,6 +23,13 @@ TEST(DeviceChoiceTest, space_and_queue_decide) {
   EXPECT_TRUE(choose_devices({}, 1).empty());
 }
 
+TEST(DeviceChoiceTest, a_device_that_evicts_early_only_relieves_a_long_queue) {
+  std::vector<DeviceLoad> loads = {{100 * kMiB, kGiB, 0, true, true}, {0, kGiB, 16 * kMiB, true}};
+  EXPECT_EQ(choose_devices(loads, 0), (std::vector<size_t>{1, 0}));
+  loads[1].queued_bytes = 128 * kMiB;
+  EXPECT_EQ(choose_devices(loads, 0), (std::vector<size_t>{0, 1}));
+}
+
 TEST(DeviceChoiceTest, devices_of_two_sizes_fill_up_together) {
   std::vector<DeviceLoad> loads = {{kGiB, kGiB, 0, true}, {3 * kGiB, 3 * kGiB, 0, true}};
   for (int i = 0; i < 2000; ++i) loads[choose_devices(loads, kMiB)[0]].free_bytes -= kMiB;

@@ -3,6 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
+#include <optional>
 
 #include "base/loop/recent_failure.h"
 #include "base/system/log.h"
@@ -30,6 +31,7 @@ struct NvmeTier::Unit {
   bool probing = false;
   Nanos rests_until{0};  // gets no new objects before this time
   bool rests_slow = false;
+  std::optional<Nanos> evicted_use;  // as in note_eviction()
   std::shared_ptr<SectorMemory> probe_memory;
   RecentFailure failure;
   FaultLog error_log;

@@ -123,8 +123,29 @@ void NvmeTier::look_for_slow() {
   }
 }
 
+void NvmeTier::note_eviction(uint16_t device_index, Nanos last_use) {
+  if (Unit* const unit = unit_of(device_index)) unit->evicted_use = last_use;
+}
+
+/// A device that has not evicted yet may have the oldest objects, unless they are all pinned.
+bool NvmeTier::evicts_early(const Unit& unit, double share) const {
+  const auto evicts = [this](const Unit& each) {
+    if (!usable(each)) return false;
+    const uint64_t capacity = each.map->capacity_bytes();
+    return each.map->held_bytes() < capacity - capacity / kFullShare;
+  };
+  if (!evicts(unit)) return true;
+  if (!unit.evicted_use) return false;
+  const Nanos now = loop_->now();
+  return std::ranges::any_of(units_, [&](const std::unique_ptr<Unit>& other) {
+    if (!evicts(*other)) return false;
+    return !other->evicted_use || now - *unit.evicted_use < share * (now - *other->evicted_use);
+  });
+}
+
 std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexes& avoid) {
   look_for_slow();
+  const bool compares_evictions = has_several_devices() && is_full();
   std::vector<DeviceLoad> loads;
   for (const auto& unit : units_) {
     DeviceLoad load;
@@ -135,6 +156,7 @@ std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexe
       load.free_bytes = unit->map->free_bytes();
       load.capacity_bytes = unit->map->capacity_bytes();
       load.queued_bytes = unit->queue->queued_write_bytes();
+      load.evicts_early = compares_evictions && evicts_early(*unit, kStayOfNewMin);
     }
     loads.push_back(load);
   }
@@ -160,7 +182,8 @@ bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
   const Unit* const unit = unit_of(device_index);
   if (unit == nullptr || !usable(*unit)) return false;
   if (unit->map->has_room(bytes)) return true;
-  return free_bytes() < capacity_bytes() / kFullShare && unit->map->fits_after_eviction(bytes);
+  if (!is_full() || !unit->map->fits_after_eviction(bytes)) return false;
+  return !evicts_early(*unit, kStayOfKnownMin);
 }
 
 std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {

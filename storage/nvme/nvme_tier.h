@@ -43,9 +43,12 @@ class NvmeTier {
   /// there.
   std::shared_ptr<NvmeSpace> allocate_on(std::optional<uint16_t> device, uint64_t bytes);
   /// Whether the device accepts an object of `bytes`, and has room. In a full tier it is enough
-  /// that eviction can make the room.
+  /// that eviction can make the room, unless another device keeps its objects far longer.
   bool can_take(uint16_t device_index, uint64_t bytes);
-  /// The device with the most free space and the shortest queue; nullopt: none accepts objects.
+  /// The device has evicted objects, of which the oldest was last used at that time.
+  void note_eviction(uint16_t device_index, Nanos last_use);
+  /// The device with the most free space and the shortest queue; nullopt: none accepts objects. A
+  /// full tier prefers the devices that evict the oldest objects.
   std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
   bool has_several_devices() const { return units_.size() > 1; }
   /// Space for several objects on one device, contiguous if possible. Empty if there is none.
@@ -162,8 +165,14 @@ class NvmeTier {
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
   static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
+  // Of the longest time for which a device keeps unused objects.
+  static constexpr double kStayOfNewMin = 0.9;    // a device with less gets no new conversations
+  static constexpr double kStayOfKnownMin = 0.6;  // its conversations move on
   struct Unit;
 
+  bool is_full() const { return free_bytes() < capacity_bytes() / kFullShare; }
+  /// Whether the device keeps unused objects for less than `share` of the time of another one.
+  bool evicts_early(const Unit& unit, double share) const;
   /// Devices that may store an object of `bytes`, best first.
   std::vector<Unit*> choose(uint64_t bytes, const DeviceIndexes& avoid);
   Unit* unit_of(uint16_t device_index) const;

@@ -8,6 +8,7 @@ import time
 
 import pytest
 import terrace
+from support.folders import folder_in_memory
 from support.metrics import scrape
 from support.waiting import until
 from terrace import programs
@@ -123,6 +124,23 @@ def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, sha
         node.start()
         with engine_of(node, hybrid) as engine:
             assert 0.8 <= engine.hits(prompts) < 1
+
+
+@each_model
+def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
+    """In memory, because a drive that stalls gets no writes for a while, and so evicts nothing."""
+    prompts = [runs(talk, 8) for talk in range(480)]  # the drives hold about 240
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+        with engine_of(node, hybrid) as engine:
+            for prompt in prompts:
+                engine.serve(prompt, durability="nvme")
+            assert engine.hits(prompts[:120]) < 0.05
+            assert engine.hits(prompts[-160:]) > 0.95
+        assert node.stop() == 0
+        (folder / "drive0").unlink()
+        node.start()
+        with engine_of(node, hybrid) as engine:
+            assert engine.hits(prompts[-160:]) > 0.75
 
 
 @each_model

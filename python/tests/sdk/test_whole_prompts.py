@@ -4,12 +4,11 @@ listing must show fragments."""
 
 import hashlib
 import random
-import shutil
-import tempfile
 
 import pytest
 import terrace
 from several_nodes import each_key, keys_on
+from support.folders import folder_in_memory
 from support.metrics import scrape
 from support.waiting import until
 from terrace.local_node import LocalNode
@@ -54,9 +53,8 @@ def fragments(node, namespace, lengths):
 def folder(tmp_path):
     """In memory if there is room. A drive that stalls leaves fragments until the node needs their
     space, which stalled_device_test.cc covers."""
-    has_room = shutil.disk_usage("/dev/shm").free > 1 << 30
-    with tempfile.TemporaryDirectory(dir="/dev/shm" if has_room else tmp_path) as path:
-        yield path
+    with folder_in_memory(tmp_path) as path:
+        yield str(path)
 
 
 def delay_learning(namespace):
