@@ -14,7 +14,7 @@ struct DeviceLoad {
   uint64_t capacity_bytes = 0;
   uint64_t queued_bytes = 0;  // of writes that run or wait
   bool accepts = true;        // false: gets no new objects
-  bool evicts_early = false;  // in a full tier, other devices keep their objects longer
+  bool evicts_early = false;  // in a full tier, another device has older objects
 };
 
 /// The devices that may store an object of `bytes`, best first. Free space and a short queue make a

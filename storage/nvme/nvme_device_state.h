@@ -3,7 +3,6 @@
 #include <cstddef>
 #include <cstdint>
 #include <memory>
-#include <optional>
 
 #include "base/loop/recent_failure.h"
 #include "base/system/log.h"
@@ -31,7 +30,8 @@ struct NvmeTier::Unit {
   bool probing = false;
   Nanos rests_until{0};  // gets no new objects before this time
   bool rests_slow = false;
-  std::optional<Nanos> evicted_use;  // as in note_eviction()
+  /// As in note_eviction(). A device that has not evicted yet may have the oldest objects.
+  Nanos evicted_use = Nanos::min();
   std::shared_ptr<SectorMemory> probe_memory;
   RecentFailure failure;
   FaultLog error_log;

@@ -1,6 +1,7 @@
 #include "storage/nvme/nvme_tier.h"
 
 #include <algorithm>
+#include <chrono>
 #include <numeric>
 #include <string>
 #include <utility>
@@ -127,25 +128,22 @@ void NvmeTier::note_eviction(uint16_t device_index, Nanos last_use) {
   if (Unit* const unit = unit_of(device_index)) unit->evicted_use = last_use;
 }
 
-/// A device that has not evicted yet may have the oldest objects, unless they are all pinned.
-bool NvmeTier::evicts_early(const Unit& unit, double share) const {
-  const auto evicts = [this](const Unit& each) {
-    if (!usable(each)) return false;
-    const uint64_t capacity = each.map->capacity_bytes();
-    return each.map->held_bytes() < capacity - capacity / kFullShare;
-  };
-  if (!evicts(unit)) return true;
-  if (!unit.evicted_use) return false;
-  const Nanos now = loop_->now();
-  return std::ranges::any_of(units_, [&](const std::unique_ptr<Unit>& other) {
-    if (!evicts(*other)) return false;
-    return !other->evicted_use || now - *unit.evicted_use < share * (now - *other->evicted_use);
-  });
+Nanos NvmeTier::oldest_evicted_use() const {
+  Nanos oldest = Nanos::max();
+  for (const auto& unit : units_) {
+    if (!usable(*unit)) continue;
+    const uint64_t capacity = unit->map->capacity_bytes();
+    const bool is_pinned = unit->map->held_bytes() > capacity - capacity / kFullShare;
+    if (!is_pinned) oldest = std::min(oldest, unit->evicted_use);
+  }
+  return oldest;
 }
 
 std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexes& avoid) {
   look_for_slow();
-  const bool compares_evictions = has_several_devices() && is_full();
+  // Only the order of the times counts, because a pause or a restart makes all ages alike.
+  std::optional<Nanos> oldest;
+  if (has_several_devices() && is_full()) oldest = oldest_evicted_use();
   std::vector<DeviceLoad> loads;
   for (const auto& unit : units_) {
     DeviceLoad load;
@@ -156,7 +154,7 @@ std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexe
       load.free_bytes = unit->map->free_bytes();
       load.capacity_bytes = unit->map->capacity_bytes();
       load.queued_bytes = unit->queue->queued_write_bytes();
-      load.evicts_early = compares_evictions && evicts_early(*unit, kStayOfNewMin);
+      load.evicts_early = oldest && unit->evicted_use != *oldest;
     }
     loads.push_back(load);
   }
@@ -183,7 +181,9 @@ bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
   if (unit == nullptr || !usable(*unit)) return false;
   if (unit->map->has_room(bytes)) return true;
   if (!is_full() || !unit->map->fits_after_eviction(bytes)) return false;
-  return !evicts_early(*unit, kStayOfKnownMin);
+  using Seconds = std::chrono::duration<double>;
+  const auto age = [this](Nanos use) { return Seconds(loop_->now()) - Seconds(use); };
+  return age(unit->evicted_use) >= kAgeShareMin * age(oldest_evicted_use());
 }
 
 std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {

@@ -48,7 +48,7 @@ class NvmeTier {
   /// The device has evicted objects, of which the oldest was last used at that time.
   void note_eviction(uint16_t device_index, Nanos last_use);
   /// The device with the most free space and the shortest queue; nullopt: none accepts objects. A
-  /// full tier prefers the devices that evict the oldest objects.
+  /// full tier prefers the device that has evicted the oldest objects.
   std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
   bool has_several_devices() const { return units_.size() > 1; }
   /// Space for several objects on one device, contiguous if possible. Empty if there is none.
@@ -165,14 +165,13 @@ class NvmeTier {
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
   static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
-  // Of the longest time for which a device keeps unused objects.
-  static constexpr double kStayOfNewMin = 0.9;    // a device with less gets no new conversations
-  static constexpr double kStayOfKnownMin = 0.6;  // its conversations move on
+  /// Conversations leave a full device whose victims have less than this share of the highest age.
+  static constexpr double kAgeShareMin = 0.6;
   struct Unit;
 
   bool is_full() const { return free_bytes() < capacity_bytes() / kFullShare; }
-  /// Whether the device keeps unused objects for less than `share` of the time of another one.
-  bool evicts_early(const Unit& unit, double share) const;
+  /// The earliest time that note_eviction() has given for a device that can evict.
+  Nanos oldest_evicted_use() const;
   /// Devices that may store an object of `bytes`, best first.
   std::vector<Unit*> choose(uint64_t bytes, const DeviceIndexes& avoid);
   Unit* unit_of(uint16_t device_index) const;

@@ -143,6 +143,19 @@ def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
             assert engine.hits(prompts[-160:]) > 0.75
 
 
+def test_full_drives_take_turns_after_a_kill_has_made_all_ages_alike(tmp_path):
+    prompts = [runs(talk, 8) for talk in range(350)]
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+        for some in prompts[:250], prompts[250:]:
+            with engine_of(node, hybrid=False) as engine:
+                for prompt in some:
+                    engine.serve(prompt, durability="nvme")
+            node.kill()
+            node.start()
+        with engine_of(node, hybrid=False) as engine:
+            assert engine.hits(prompts[-180:]) >= 0.98
+
+
 @each_model
 @pytest.mark.parametrize(
     ("policy", "end"), [("learned", "stop"), ("learned", "kill"), ("lru", "stop")]
