@@ -251,11 +251,14 @@ EvictPlan Evictor::plan_nvme(uint64_t need, uint64_t whole, uint64_t victims_max
 /// Checkpoints and unreachable objects leave out of turn, so their age says nothing of the device.
 void Evictor::note_nvme_eviction(const std::vector<uint32_t>& victims) {
   const PromptUnits& units = parts_.policy->units();
+  const Nanos now = parts_.clock->now();
   std::optional<Nanos> oldest;
   for (const uint32_t id : victims) {
     const uint32_t unit = units.of(id);
-    if (unit == kNoEntry || units.is_checkpoint(unit) || units.unreachable(id)) continue;
-    oldest = std::min(oldest.value_or(Nanos::max()), units.last_use(unit));
+    const bool has_unit = unit != kNoEntry;
+    if (has_unit && (units.is_checkpoint(unit) || units.unreachable(id))) continue;
+    const Nanos use = has_unit ? units.last_use(unit) : parts_.policy->facts(id, now).last_use;
+    oldest = std::min(oldest.value_or(Nanos::max()), use);
   }
   if (oldest) parts_.nvme->note_eviction(index_[victims.front()].first_extent.device, *oldest);
 }

@@ -143,6 +143,22 @@ def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
             assert engine.hits(prompts[-160:]) > 0.75
 
 
+def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
+    batches = [runs(f"old{batch}", 8) for batch in range(250)]
+    with (
+        folder_in_memory(tmp_path) as folder,
+        node_with_drives(folder, 8, 64) as node,
+        engine_of(node, hybrid=False) as engine,
+    ):
+        old = engine.client.namespace("old", terrace.Fingerprint("old"))
+        for names in batches:
+            old.put(old.raw_keys(names), [bytes(252 << 10)] * 8, durability="nvme").wait().check()
+        for talk in range(60):
+            engine.serve(runs(talk, 8), durability="nvme")
+        for names in batches[125:]:
+            assert set(old.lookup(old.raw_keys(names)).wait().check().codes) == {terrace.Status.OK}
+
+
 def test_full_drives_take_turns_after_a_kill_has_made_all_ages_alike(tmp_path):
     prompts = [runs(talk, 8) for talk in range(350)]
     with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
