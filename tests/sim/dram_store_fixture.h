@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include <memory>
+#include <thread>
 
 #include "base/limits.h"
 #include "storage/chunk_store.h"
@@ -22,6 +23,8 @@ class DramStoreTest : public ::testing::Test {
     ASSERT_TRUE(store.ok()) << store.status().to_string();
     store_ = std::move(*store);
     driver_ = std::make_unique<StoreDriver>(store_.get(), [this] {
+      // The driver's limit counts turns, and the populating thread needs real time.
+      if (populate_memory_) std::this_thread::sleep_for(microseconds(100));
       clock_.advance(milliseconds(1));
       loop_->turn(Nanos(0));
       return true;
