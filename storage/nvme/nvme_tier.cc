@@ -1,7 +1,6 @@
 #include "storage/nvme/nvme_tier.h"
 
 #include <algorithm>
-#include <chrono>
 #include <numeric>
 #include <string>
 #include <utility>
@@ -180,10 +179,7 @@ bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
   const Unit* const unit = unit_of(device_index);
   if (unit == nullptr || !usable(*unit)) return false;
   if (unit->map->has_room(bytes)) return true;
-  if (!is_full() || !unit->map->fits_after_eviction(bytes)) return false;
-  using Seconds = std::chrono::duration<double>;
-  const auto age = [this](Nanos use) { return Seconds(loop_->now()) - Seconds(use); };
-  return age(unit->evicted_use) >= kAgeShareMin * age(oldest_evicted_use());
+  return is_full() && unit->map->fits_after_eviction(bytes);
 }
 
 std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {

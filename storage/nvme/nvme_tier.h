@@ -43,7 +43,7 @@ class NvmeTier {
   /// there.
   std::shared_ptr<NvmeSpace> allocate_on(std::optional<uint16_t> device, uint64_t bytes);
   /// Whether the device accepts an object of `bytes`, and has room. In a full tier it is enough
-  /// that eviction can make the room, unless another device keeps its objects far longer.
+  /// that eviction can make the room.
   bool can_take(uint16_t device_index, uint64_t bytes);
   /// The device has evicted objects, of which the oldest was last used at that time.
   void note_eviction(uint16_t device_index, Nanos last_use);
@@ -165,8 +165,6 @@ class NvmeTier {
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
   static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
-  /// Conversations leave a full device whose victims have less than this share of the highest age.
-  static constexpr double kAgeShareMin = 0.6;
   struct Unit;
 
   bool is_full() const { return free_bytes() < capacity_bytes() / kFullShare; }

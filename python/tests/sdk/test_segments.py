@@ -3,6 +3,7 @@ of the vLLM connector, and each of eight ranks saves its own shard. A hit needs 
 a hybrid model the checkpoint at its end."""
 
 import contextlib
+import random
 import subprocess
 import time
 
@@ -29,6 +30,7 @@ class Engine:
     def __init__(self, client, hybrid, name="attention"):
         self.client = client
         self.window = 1  # a checkpoint has one block for each of so many runs
+        self.retention = None  # of the runs
         self.memory = Held()
         memory = bytearray(RUNS_MAX * RUN_BLOCKS * BLOCK_BYTES)
         self.address, _ = self.memory.address_of(memory, writable=True)
@@ -65,6 +67,7 @@ class Engine:
         yield terrace.NamedBlocks(
             terrace.Shards([self.attention[rank]]), terrace.Names.of(new), [RUN_BLOCKS] * len(new),
             range(RUN_BLOCKS * len(new)), parent=prompt[hit - 1] if hit else None,
+            retention=self.retention,
         )  # fmt: skip
         if self.states:
             window = (new if is_answer or not new else prompt)[-self.window :]
@@ -141,6 +144,35 @@ def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
         node.start()
         with engine_of(node, hybrid) as engine:
             assert engine.hits(prompts[-160:]) > 0.75
+
+
+def test_growing_conversations_keep_to_their_full_drives(tmp_path):
+    """Victims of a low priority are young, which is no reason to leave their drive."""
+    drives = 8
+    draw = random.Random(1)
+    turns = dict.fromkeys(range(40), 1)  # of the running conversations
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, drives, 64) as node:
+        with engine_of(node, hybrid=False) as engine:
+            for _ in range(2000):
+                talk = draw.choice(list(turns))
+                turns[talk] += 1
+                engine.retention = terrace.Retention(priority="low") if talk % 3 == 0 else None
+                engine.serve(runs(talk, 2 * turns[talk]), durability="nvme")
+                if turns[talk] == 10:
+                    turns[max(turns) + 1] = 1
+                    del turns[talk]
+            prompts = [runs(talk, 2 * count) for talk, count in turns.items()]
+            with_all_drives = engine.hits(prompts)
+        assert with_all_drives > 0.8
+        shares = []
+        for drive in range(drives):
+            assert node.stop() == 0
+            (folder / f"drive{drive}").rename(folder / "away")
+            node.start()
+            with engine_of(node, hybrid=False) as engine:
+                shares.append(engine.hits(prompts) / with_all_drives)
+            (folder / "away").rename(folder / f"drive{drive}")
+        assert 0.8 <= sum(shares) / drives < 1, shares
 
 
 def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
