@@ -1,13 +1,13 @@
 #include "storage/nvme/device_selection.h"
 
 #include <algorithm>
+#include <cmath>
 
 namespace terrace {
 namespace {
-constexpr double kQueueUnit = 8 << 20;  // this many queued bytes halve the score of a device
-constexpr double kFullScore = 0.01;     // of a device without free space
-/// Whatever its free space, which its own eviction has made.
-constexpr double kEarlyScore = kFullScore / 8;
+constexpr double kQueueUnit = 8 << 20;      // this many queued bytes halve the score of a device
+constexpr double kFullScore = 0.01;         // of a device without free space
+constexpr double kTurnoverUnit = 1.0 / 64;  // so much more turnover halves the score of a device
 constexpr double kSlowFactor = 8;
 constexpr double kSlowUs = 20'000;  // shorter writes never count as slow
 }  // namespace
@@ -21,7 +21,8 @@ std::vector<size_t> choose_devices(std::span<const DeviceLoad> devices, uint64_t
     const double share =
         static_cast<double>(each.free_bytes) / static_cast<double>(each.capacity_bytes);
     const double queue = static_cast<double>(each.queued_bytes) / kQueueUnit;
-    const double score = each.evicts_early ? kEarlyScore : share + kFullScore;
+    const double score = each.excess_turnover ? std::exp2(-*each.excess_turnover / kTurnoverUnit)
+                                              : share + kFullScore;
     scored.emplace_back(-score / (1 + queue), i);
   }
   std::sort(scored.begin(), scored.end());

@@ -3,6 +3,7 @@
 #pragma once
 #include <cstddef>
 #include <cstdint>
+#include <optional>
 #include <span>
 #include <vector>
 
@@ -14,12 +15,13 @@ struct DeviceLoad {
   uint64_t capacity_bytes = 0;
   uint64_t queued_bytes = 0;  // of writes that run or wait
   bool accepts = true;        // false: gets no new objects
-  bool evicts_early = false;  // in a full tier, another device has older objects
+  /// Only in a full tier: its writes beyond the mean of all devices, as a share of its capacity.
+  std::optional<double> excess_turnover{};
 };
 
 /// The devices that may store an object of `bytes`, best first. Free space and a short queue make a
-/// device better. Devices without enough space are left out. One that evicts early is better only
-/// than those with much longer queues.
+/// device better. Devices without enough space are left out. In a full tier, few writes count
+/// instead of free space, because a device has that from its own eviction.
 std::vector<size_t> choose_devices(std::span<const DeviceLoad> devices, uint64_t bytes);
 
 /// The recent duration of a device's writes.

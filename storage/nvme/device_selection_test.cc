@@ -23,8 +23,9 @@ TEST(DeviceChoiceTest, space_and_queue_decide) {
   EXPECT_TRUE(choose_devices({}, 1).empty());
 }
 
-TEST(DeviceChoiceTest, a_device_that_evicts_early_only_relieves_a_long_queue) {
-  std::vector<DeviceLoad> loads = {{100 * kMiB, kGiB, 0, true, true}, {0, kGiB, 16 * kMiB, true}};
+TEST(DeviceChoiceTest, a_full_device_with_more_writes_only_relieves_a_long_queue) {
+  std::vector<DeviceLoad> loads = {{100 * kMiB, kGiB, 0, true, 0.02},
+                                   {0, kGiB, 16 * kMiB, true, -0.02}};
   EXPECT_EQ(choose_devices(loads, 0), (std::vector<size_t>{1, 0}));
   loads[1].queued_bytes = 128 * kMiB;
   EXPECT_EQ(choose_devices(loads, 0), (std::vector<size_t>{0, 1}));

@@ -30,8 +30,9 @@ struct NvmeTier::Unit {
   bool probing = false;
   Nanos rests_until{0};  // gets no new objects before this time
   bool rests_slow = false;
-  /// As in note_eviction(). A device that has not evicted yet may have the oldest objects.
-  Nanos evicted_use = Nanos::min();
+  /// The bytes allocated since the start, divided by the capacity that pins leave. Unlike the age
+  /// of the victims, it depends neither on the policy nor on priorities.
+  double turnover = 0;
   std::shared_ptr<SectorMemory> probe_memory;
   RecentFailure failure;
   FaultLog error_log;

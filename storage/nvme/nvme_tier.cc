@@ -123,26 +123,40 @@ void NvmeTier::look_for_slow() {
   }
 }
 
-void NvmeTier::note_eviction(uint16_t device_index, Nanos last_use) {
-  if (Unit* const unit = unit_of(device_index)) unit->evicted_use = last_use;
+bool NvmeTier::is_pinned(const Unit& unit) {
+  const uint64_t capacity = unit.map->capacity_bytes();
+  return unit.map->held_bytes() >= capacity - capacity / kFullShare;
 }
 
-Nanos NvmeTier::oldest_evicted_use() const {
-  Nanos oldest = Nanos::max();
+double NvmeTier::mean_turnover() const {
+  double sum = 0;
+  uint32_t count = 0;
   for (const auto& unit : units_) {
-    if (!usable(*unit)) continue;
-    const uint64_t capacity = unit->map->capacity_bytes();
-    const bool is_pinned = unit->map->held_bytes() > capacity - capacity / kFullShare;
-    if (!is_pinned) oldest = std::min(oldest, unit->evicted_use);
+    if (!usable(*unit) || is_pinned(*unit)) continue;
+    sum += unit->turnover;
+    ++count;
   }
-  return oldest;
+  return count == 0 ? 0 : sum / count;
+}
+
+double NvmeTier::excess_turnover(const Unit& unit, double mean) {
+  return is_pinned(unit) ? kTurnoverSpreadMax : unit.turnover - mean;
+}
+
+void NvmeTier::add_turnover(Unit* unit, uint64_t bytes) {
+  if (is_pinned(*unit)) return;
+  // The new space is held until its write has ended.
+  const uint64_t unpinned = unit->map->capacity_bytes() - unit->map->held_bytes() + bytes;
+  unit->turnover += static_cast<double>(bytes) / static_cast<double>(unpinned);
+  for (const auto& other : units_) {
+    other->turnover = std::max(other->turnover, unit->turnover - kTurnoverSpreadMax);
+  }
 }
 
 std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexes& avoid) {
   look_for_slow();
-  // Only the order of the times counts, because a pause or a restart makes all ages alike.
-  std::optional<Nanos> oldest;
-  if (has_several_devices() && is_full()) oldest = oldest_evicted_use();
+  std::optional<double> mean;
+  if (has_several_devices() && is_full()) mean = mean_turnover();
   std::vector<DeviceLoad> loads;
   for (const auto& unit : units_) {
     DeviceLoad load;
@@ -153,7 +167,7 @@ std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexe
       load.free_bytes = unit->map->free_bytes();
       load.capacity_bytes = unit->map->capacity_bytes();
       load.queued_bytes = unit->queue->queued_write_bytes();
-      load.evicts_early = oldest && unit->evicted_use != *oldest;
+      if (mean) load.excess_turnover = excess_turnover(*unit, *mean);
     }
     loads.push_back(load);
   }
@@ -162,16 +176,22 @@ std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexe
   return out;
 }
 
+std::shared_ptr<NvmeSpace> NvmeTier::allocate_in(Unit* unit, uint64_t bytes) {
+  std::shared_ptr<NvmeSpace> space = unit->map->allocate(bytes);
+  if (space != nullptr) add_turnover(unit, bytes);
+  return space;
+}
+
 std::shared_ptr<NvmeSpace> NvmeTier::allocate(uint64_t bytes, const DeviceIndexes& avoid) {
   for (Unit* const unit : choose(bytes, avoid)) {
-    if (std::shared_ptr<NvmeSpace> space = unit->map->allocate(bytes)) return space;
+    if (std::shared_ptr<NvmeSpace> space = allocate_in(unit, bytes)) return space;
   }
   return nullptr;
 }
 
 std::shared_ptr<NvmeSpace> NvmeTier::allocate_on(std::optional<uint16_t> device, uint64_t bytes) {
   if (!device || !can_take(*device, bytes)) return allocate(bytes);
-  return unit_of(*device)->map->allocate(bytes);
+  return allocate_in(unit_of(*device), bytes);
 }
 
 bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
@@ -179,7 +199,8 @@ bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
   const Unit* const unit = unit_of(device_index);
   if (unit == nullptr || !usable(*unit)) return false;
   if (unit->map->has_room(bytes)) return true;
-  return is_full() && unit->map->fits_after_eviction(bytes);
+  if (!is_full() || !unit->map->fits_after_eviction(bytes)) return false;
+  return excess_turnover(*unit, mean_turnover()) <= kExcessTurnoverMax;
 }
 
 std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {
@@ -190,12 +211,15 @@ std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {
 
 NvmeSpaces NvmeTier::allocate_together(std::span<const uint64_t> sizes,
                                        std::optional<uint16_t> device) {
-  for (Unit* const unit : choose(std::reduce(sizes.begin(), sizes.end()), {})) {
+  const uint64_t bytes = std::reduce(sizes.begin(), sizes.end());
+  for (Unit* const unit : choose(bytes, {})) {
     if (device && unit->given.device_index != device) continue;
     auto spaces = unit->map->allocate_together(sizes);
     // Eviction by units leaves small holes. The objects still share their job and their flush.
     if (spaces.empty()) spaces = unit->map->allocate_each(sizes);
-    if (!spaces.empty()) return spaces;
+    if (spaces.empty()) continue;
+    add_turnover(unit, bytes);
+    return spaces;
   }
   return {};
 }

@@ -43,12 +43,10 @@ class NvmeTier {
   /// there.
   std::shared_ptr<NvmeSpace> allocate_on(std::optional<uint16_t> device, uint64_t bytes);
   /// Whether the device accepts an object of `bytes`, and has room. In a full tier it is enough
-  /// that eviction can make the room.
+  /// that eviction can make the room, unless the device has got far more than its share of writes.
   bool can_take(uint16_t device_index, uint64_t bytes);
-  /// The device has evicted objects, of which the oldest was last used at that time.
-  void note_eviction(uint16_t device_index, Nanos last_use);
   /// The device with the most free space and the shortest queue; nullopt: none accepts objects. A
-  /// full tier prefers the device that has evicted the oldest objects.
+  /// full tier prefers the device that has got the fewest writes for its size.
   std::optional<uint16_t> best_device(const DeviceIndexes& avoid = {});
   bool has_several_devices() const { return units_.size() > 1; }
   /// Space for several objects on one device, contiguous if possible. Empty if there is none.
@@ -165,11 +163,21 @@ class NvmeTier {
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
   static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
+  /// Conversations leave a full device whose turnover exceeds the mean by more than this.
+  static constexpr double kExcessTurnoverMax = 0.25;
+  /// A device that is further behind has only objects that are older than all of another device.
+  static constexpr double kTurnoverSpreadMax = 1;
   struct Unit;
 
   bool is_full() const { return free_bytes() < capacity_bytes() / kFullShare; }
-  /// The earliest time that note_eviction() has given for a device that can evict.
-  Nanos oldest_evicted_use() const;
+  /// Whether pins leave next to nothing of the device.
+  static bool is_pinned(const Unit& unit);
+  /// Of the devices that can evict for new objects.
+  double mean_turnover() const;
+  static double excess_turnover(const Unit& unit, double mean);
+  void add_turnover(Unit* unit, uint64_t bytes);
+  /// Null if the device has no room.
+  std::shared_ptr<NvmeSpace> allocate_in(Unit* unit, uint64_t bytes);
   /// Devices that may store an object of `bytes`, best first.
   std::vector<Unit*> choose(uint64_t bytes, const DeviceIndexes& avoid);
   Unit* unit_of(uint16_t device_index) const;

@@ -248,28 +248,12 @@ EvictPlan Evictor::plan_nvme(uint64_t need, uint64_t whole, uint64_t victims_max
   return {};
 }
 
-/// Checkpoints and unreachable objects leave out of turn, so their age says nothing of the device.
-void Evictor::note_nvme_eviction(const std::vector<uint32_t>& victims) {
-  const PromptUnits& units = parts_.policy->units();
-  const Nanos now = parts_.clock->now();
-  std::optional<Nanos> oldest;
-  for (const uint32_t id : victims) {
-    const uint32_t unit = units.of(id);
-    const bool has_unit = unit != kNoEntry;
-    if (has_unit && (units.is_checkpoint(unit) || units.unreachable(id))) continue;
-    const Nanos use = has_unit ? units.last_use(unit) : parts_.policy->facts(id, now).last_use;
-    oldest = std::min(oldest.value_or(Nanos::max()), use);
-  }
-  if (oldest) parts_.nvme->note_eviction(index_[victims.front()].first_extent.device, *oldest);
-}
-
 uint64_t Evictor::evict_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
                              std::optional<uint16_t> device) {
   // Space is free again only when the row of its object is deleted.
   if (!parts_.rows->failure().ok()) return 0;
   const EvictPlan victims = plan_nvme(need, whole, victims_max, device);
   const double price = price_of(Tier::nvme, victims.drop);
-  if (parts_.nvme->has_several_devices()) note_nvme_eviction(victims.drop);
   uint64_t won = 0;
   for (uint32_t id : victims.drop)
     won += drop_from_nvme(id, RemovalReason::evicted, price, nullptr);

@@ -122,8 +122,6 @@ class Evictor final : public CatalogObserver {
                  Unwritten unwritten = Unwritten::drop) const;
   EvictPlan plan_nvme(uint64_t need, uint64_t whole, uint64_t victims_max,
                       std::optional<uint16_t> device) const;
-  /// All victims are on one device.
-  void note_nvme_eviction(const std::vector<uint32_t>& victims);
   bool spans_namespaces(uint32_t id) const;
   void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;

@@ -161,9 +161,10 @@ def test_growing_conversations_keep_to_their_full_drives(tmp_path):
                 if turns[talk] == 10:
                     turns[max(turns) + 1] = 1
                     del turns[talk]
-            prompts = [runs(talk, 2 * count) for talk, count in turns.items()]
+            served = {talk: runs(talk, 2 * count) for talk, count in turns.items() if count > 1}
+            assert engine.hits([served[talk] for talk in served if talk % 3 != 0]) == 1
+            prompts = list(served.values())
             with_all_drives = engine.hits(prompts)
-        assert with_all_drives > 0.8
         shares = []
         for drive in range(drives):
             assert node.stop() == 0
@@ -173,6 +174,17 @@ def test_growing_conversations_keep_to_their_full_drives(tmp_path):
                 shares.append(engine.hits(prompts) / with_all_drives)
             (folder / "away").rename(folder / f"drive{drive}")
         assert 0.8 <= sum(shares) / drives < 1, shares
+
+
+def test_the_forks_of_one_prompt_leave_a_drive_that_they_would_overrun(tmp_path):
+    """An agent that edits its context forks at many depths, so no prefix counts as shared."""
+    trunk = runs("trunk", 24)
+    forks = [trunk[: 1 + fork // 2] + runs(f"fork{fork}", 12) for fork in range(40)]  # two drives
+    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+        with engine_of(node, hybrid=False) as engine:
+            for prompt in [runs(talk, 8) for talk in range(260)] + [trunk] + forks:
+                engine.serve(prompt, durability="nvme")
+            assert engine.hits(forks) == 1
 
 
 def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
