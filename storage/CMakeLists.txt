@@ -96,7 +96,7 @@ terrace_library(storage
           dram/slab_retention.cc dram/slab_walk.cc dram/slab_worker.cc format/slab_format.cc
           hbm/hbm_tier.cc hbm/hbm_transfers.cc index/index.cc nvme/device_queue.cc
           nvme/device_selection.cc nvme/nvme_tier.cc nvme/staging.cc nvme/nvme_status.cc
-          nvme/nvme_trim.cc placement/eviction_guard.cc placement/evictor.cc
+          nvme/nvme_trim.cc nvme/nvme_turnover.cc placement/eviction_guard.cc placement/evictor.cc
           placement/first_use_verifier.cc placement/namespace_quota.cc placement/nvme_write_admission.cc
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
           placement/segment_devices.cc placement/spare_copies.cc

@@ -15,7 +15,7 @@ struct DeviceLoad {
   uint64_t capacity_bytes = 0;
   uint64_t queued_bytes = 0;  // of writes that run or wait
   bool accepts = true;        // false: gets no new objects
-  /// Only in a full tier: its writes beyond the mean of all devices, as a share of its capacity.
+  /// Only in a full tier: its writes beyond those of the median device, as a share of its capacity.
   std::optional<double> excess_turnover{};
 };
 

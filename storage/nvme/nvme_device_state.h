@@ -30,8 +30,8 @@ struct NvmeTier::Unit {
   bool probing = false;
   Nanos rests_until{0};  // gets no new objects before this time
   bool rests_slow = false;
-  /// The bytes allocated since the start, divided by the capacity that pins leave. Unlike the age
-  /// of the victims, it depends neither on the policy nor on priorities.
+  /// The sum of the allocations, each as a share of the space that eviction may free. It is raised
+  /// when the device is away or far behind, so only its difference to other devices has a meaning.
   double turnover = 0;
   std::shared_ptr<SectorMemory> probe_memory;
   RecentFailure failure;

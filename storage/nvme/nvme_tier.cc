@@ -123,40 +123,10 @@ void NvmeTier::look_for_slow() {
   }
 }
 
-bool NvmeTier::is_pinned(const Unit& unit) {
-  const uint64_t capacity = unit.map->capacity_bytes();
-  return unit.map->held_bytes() >= capacity - capacity / kFullShare;
-}
-
-double NvmeTier::mean_turnover() const {
-  double sum = 0;
-  uint32_t count = 0;
-  for (const auto& unit : units_) {
-    if (!usable(*unit) || is_pinned(*unit)) continue;
-    sum += unit->turnover;
-    ++count;
-  }
-  return count == 0 ? 0 : sum / count;
-}
-
-double NvmeTier::excess_turnover(const Unit& unit, double mean) {
-  return is_pinned(unit) ? kTurnoverSpreadMax : unit.turnover - mean;
-}
-
-void NvmeTier::add_turnover(Unit* unit, uint64_t bytes) {
-  if (is_pinned(*unit)) return;
-  // The new space is held until its write has ended.
-  const uint64_t unpinned = unit->map->capacity_bytes() - unit->map->held_bytes() + bytes;
-  unit->turnover += static_cast<double>(bytes) / static_cast<double>(unpinned);
-  for (const auto& other : units_) {
-    other->turnover = std::max(other->turnover, unit->turnover - kTurnoverSpreadMax);
-  }
-}
-
 std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexes& avoid) {
   look_for_slow();
-  std::optional<double> mean;
-  if (has_several_devices() && is_full()) mean = mean_turnover();
+  std::optional<double> median;
+  if (has_several_devices() && is_full()) median = median_turnover();
   std::vector<DeviceLoad> loads;
   for (const auto& unit : units_) {
     DeviceLoad load;
@@ -167,7 +137,7 @@ std::vector<NvmeTier::Unit*> NvmeTier::choose(uint64_t bytes, const DeviceIndexe
       load.free_bytes = unit->map->free_bytes();
       load.capacity_bytes = unit->map->capacity_bytes();
       load.queued_bytes = unit->queue->queued_write_bytes();
-      if (mean) load.excess_turnover = excess_turnover(*unit, *mean);
+      if (median) load.excess_turnover = excess_turnover(*unit, *median);
     }
     loads.push_back(load);
   }
@@ -200,7 +170,7 @@ bool NvmeTier::can_take(uint16_t device_index, uint64_t bytes) {
   if (unit == nullptr || !usable(*unit)) return false;
   if (unit->map->has_room(bytes)) return true;
   if (!is_full() || !unit->map->fits_after_eviction(bytes)) return false;
-  return excess_turnover(*unit, mean_turnover()) <= kExcessTurnoverMax;
+  return excess_turnover(*unit, median_turnover()) <= kExcessTurnoverMax;
 }
 
 std::optional<uint16_t> NvmeTier::best_device(const DeviceIndexes& avoid) {

@@ -163,18 +163,18 @@ class NvmeTier {
   static constexpr Nanos kRest = seconds(10);
   static constexpr Nanos kLookPeriod = milliseconds(100);
   static constexpr uint64_t kFullShare = 32;  // the tier is full with less than 1 / this free
-  /// Conversations leave a full device whose turnover exceeds the mean by more than this.
+  /// Conversations leave a full device whose turnover exceeds the median by more than this.
   static constexpr double kExcessTurnoverMax = 0.25;
-  /// A device that is further behind has only objects that are older than all of another device.
-  static constexpr double kTurnoverSpreadMax = 1;
   struct Unit;
 
   bool is_full() const { return free_bytes() < capacity_bytes() / kFullShare; }
-  /// Whether pins leave next to nothing of the device.
-  static bool is_pinned(const Unit& unit);
-  /// Of the devices that can evict for new objects.
-  double mean_turnover() const;
-  static double excess_turnover(const Unit& unit, double mean);
+  /// Whether the device is usable, and eviction may free more than 1 / kFullShare of it.
+  bool takes_turns(const Unit& unit) const;
+  /// Of the devices that take turns.
+  double median_turnover() const;
+  /// The highest possible for a device that takes no turns.
+  double excess_turnover(const Unit& unit, double median) const;
+  /// Call it after the allocation.
   void add_turnover(Unit* unit, uint64_t bytes);
   /// Null if the device has no room.
   std::shared_ptr<NvmeSpace> allocate_in(Unit* unit, uint64_t bytes);

@@ -76,16 +76,30 @@ bool budget_admits(WriteBudget* budget, EvictionPolicy* policy, uint32_t id, dou
 }
 
 std::optional<uint8_t> segment_device(const PromptUnits& units, uint32_t unit) {
-  uint32_t placed = unit;
+  const std::optional<uint8_t> own = units.segment(unit).device;
+  return own ? own : inherited_device(units, unit);
+}
+
+std::optional<uint8_t> inherited_device(const PromptUnits& units, uint32_t unit) {
+  uint32_t placed = before_in_conversation(units, unit);
   while (placed != kNoEntry && !units.segment(placed).device) {
     placed = before_in_conversation(units, placed);
   }
   if (placed == kNoEntry) return std::nullopt;
-  const bool may_move_on = placed != unit && !units.is_checkpoint(unit);
+  const bool may_move_on = !units.is_checkpoint(unit);
   if (may_move_on && bytes_on_device(units, placed) >= kConversationBytesPerDevice) {
     return std::nullopt;
   }
   return units.segment(placed).device;
+}
+
+void move_segment(PromptUnits* units, uint32_t unit, uint8_t from, uint8_t to) {
+  unit = before_in_segment(*units, unit);
+  for (uint32_t seen = 0; unit != kNoEntry && seen < kUnitsSeenMax; ++seen) {
+    if (units->segment(unit).device != from) return;
+    units->segment(unit).device = to;
+    unit = before_in_segment(*units, unit);
+  }
 }
 
 void set_segment_device(PromptUnits* units, uint32_t unit, uint8_t device) {

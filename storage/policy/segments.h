@@ -29,6 +29,10 @@ bool budget_admits(WriteBudget* budget, EvictionPolicy* policy, uint32_t id, dou
 
 /// The device of the unit's conversation. Nullopt: the unit may go to any device.
 std::optional<uint8_t> segment_device(const PromptUnits& units, uint32_t unit);
+/// The same as if the unit had no device of its own yet.
+std::optional<uint8_t> inherited_device(const PromptUnits& units, uint32_t unit);
+/// Changes the device for the further objects of the units before this one in its segment.
+void move_segment(PromptUnits* units, uint32_t unit, uint8_t from, uint8_t to);
 /// Also for the units of its conversation before it that have no device yet.
 void set_segment_device(PromptUnits* units, uint32_t unit, uint8_t device);
 }  // namespace terrace

@@ -114,6 +114,20 @@ def metric(node, name):
     return scrape(node.metrics_port).total(f"terrace_storage_{name}")
 
 
+def of_each_drive(node, name):
+    series = scrape(node.metrics_port).series(f"terrace_storage_device_{name}")
+    return [each.value for each in series]
+
+
+def written_for(node, engine, prompts):
+    """The bytes that each drive gets for the prompts."""
+    before = of_each_drive(node, "written_bytes_total")
+    for prompt in prompts:
+        engine.serve(prompt, durability="nvme")
+    after = of_each_drive(node, "written_bytes_total")
+    return [end - begin for begin, end in zip(before, after, strict=True)]
+
+
 @each_model
 @pytest.mark.parametrize("shared_runs", [0, 2])
 def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, shared_runs):
@@ -131,13 +145,14 @@ def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, sha
 
 @each_model
 def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
-    """In memory, because a drive that stalls gets no writes for a while, and so evicts nothing."""
+    """A drive that stalls rests, and keeps its oldest prompts. In memory, that is rare."""
     prompts = [runs(talk, 8) for talk in range(480)]  # the drives hold about 240
     with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
         with engine_of(node, hybrid) as engine:
             for prompt in prompts:
                 engine.serve(prompt, durability="nvme")
-            assert engine.hits(prompts[:120]) < 0.05
+            rested = sum(count > 0 for count in of_each_drive(node, "slow_total"))
+            assert engine.hits(prompts[:120]) < 0.05 + rested / 8
             assert engine.hits(prompts[-160:]) > 0.95
         assert node.stop() == 0
         (folder / "drive0").unlink()
@@ -182,9 +197,51 @@ def test_the_forks_of_one_prompt_leave_a_drive_that_they_would_overrun(tmp_path)
     forks = [trunk[: 1 + fork // 2] + runs(f"fork{fork}", 12) for fork in range(40)]  # two drives
     with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
         with engine_of(node, hybrid=False) as engine:
-            for prompt in [runs(talk, 8) for talk in range(260)] + [trunk] + forks:
+            for prompt in [runs(talk, 8) for talk in range(260)] + [trunk]:
                 engine.serve(prompt, durability="nvme")
+            written = [written_for(node, engine, [fork]) for fork in forks]
             assert engine.hits(forks) == 1
+        # A fork moves between the saves of two ranks, and then as a whole.
+        assert max(sum(size > 0 for size in sizes) for sizes in written) <= 2
+
+
+@pytest.mark.parametrize("pinned_runs", [243, 244, 245])  # about 31/32 of the drive
+def test_a_drive_that_pins_nearly_fill_gets_few_prompts(tmp_path, pinned_runs):
+    pinned = runs("pinned", pinned_runs)
+    prompts = [runs(talk, 8) for talk in range(150)]
+    quota = ("--namespace-pinned-bytes-max", "64MiB")
+    with (
+        folder_in_memory(tmp_path) as folder,
+        node_with_drives(folder, 3, 64, *quota) as node,
+        engine_of(node, hybrid=False) as engine,
+    ):
+        drain(node, 1)
+        drain(node, 2)
+        engine.retention = terrace.Retention(pin=True)
+        for begin in range(0, pinned_runs, 16):
+            engine.serve(pinned[begin : begin + 16], durability="nvme")
+        engine.retention = None
+        drain(node, 1, "--undo")
+        drain(node, 2, "--undo")
+        written = written_for(node, engine, prompts)
+        assert written[0] < sum(written) / 8
+        assert engine.hits(prompts[-20:]) > 0.8
+
+
+def test_a_drive_that_was_away_gets_only_its_share_of_the_prompts(tmp_path):
+    prompts = [runs(talk, 8) for talk in range(500)]
+    with (
+        folder_in_memory(tmp_path) as folder,
+        node_with_drives(folder, 8, 64) as node,
+        engine_of(node, hybrid=False) as engine,
+    ):
+        written_for(node, engine, prompts[:260])
+        drain(node, 0)
+        assert written_for(node, engine, prompts[260:468])[0] == 0
+        drain(node, 0, "--undo")
+        written = written_for(node, engine, prompts[468:])
+        assert written[0] < sum(written) / 4
+        assert written[0] > 0 or of_each_drive(node, "slow_total")[0] > 0
 
 
 def test_full_drives_take_turns_with_the_objects_of_an_old_client(tmp_path):
