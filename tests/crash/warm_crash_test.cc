@@ -69,7 +69,8 @@ TEST(WarmCrashTest, the_canary_with_older_memory_is_caught) {
   const std::vector<uint64_t> seeds = seeds_of_run(5);
   uint64_t caught = 0;
   for (const uint64_t seed : seeds) {
-    const CrashResult result = run_lives({.seed = seed, .lives = 40, .warm = true, .stale = true});
+    // Slab names and threads vary for the same seed, and 40 lives can pass without a risen object.
+    const CrashResult result = run_lives({.seed = seed, .lives = 80, .warm = true, .stale = true});
     if (result.risen > 0) ++caught;
     ASSERT_EQ(result.wrong, 0u) << "even then no wrong byte; seed " << seed;
   }
