@@ -145,20 +145,23 @@ def test_a_dead_drive_costs_its_share_of_the_conversations(tmp_path, hybrid, sha
 
 @each_model
 def test_full_drives_take_turns_so_the_oldest_prompts_leave(tmp_path, hybrid):
-    """A drive that stalls rests, and keeps its oldest prompts. In memory, that is rare."""
+    """A drive that stalls rests, and keeps its oldest prompts. Such a run is repeated."""
     prompts = [runs(talk, 8) for talk in range(480)]  # the drives hold about 240
-    with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
-        with engine_of(node, hybrid) as engine:
-            for prompt in prompts:
-                engine.serve(prompt, durability="nvme")
-            rested = sum(count > 0 for count in of_each_drive(node, "slow_total"))
-            assert engine.hits(prompts[:120]) < 0.05 + rested / 8
-            assert engine.hits(prompts[-160:]) > 0.95
-        assert node.stop() == 0
-        (folder / "drive0").unlink()
-        node.start()
-        with engine_of(node, hybrid) as engine:
-            assert engine.hits(prompts[-160:]) > 0.75
+    for repeats_left in reversed(range(5)):
+        with folder_in_memory(tmp_path) as folder, node_with_drives(folder, 8, 64) as node:
+            with engine_of(node, hybrid) as engine:
+                for prompt in prompts:
+                    engine.serve(prompt, durability="nvme")
+                if repeats_left and metric(node, "device_slow_total") > 0:
+                    continue
+                assert engine.hits(prompts[:120]) < 0.05
+                assert engine.hits(prompts[-160:]) > 0.95
+            assert node.stop() == 0
+            (folder / "drive0").unlink()
+            node.start()
+            with engine_of(node, hybrid) as engine:
+                assert engine.hits(prompts[-160:]) > 0.75
+            return
 
 
 def test_growing_conversations_keep_to_their_full_drives(tmp_path):
