@@ -7,9 +7,11 @@ import json
 import os
 import select
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import weakref
 from types import TracebackType
 
 from terrace import programs
@@ -24,6 +26,15 @@ _START = (
 )
 
 
+def _reserve_port() -> socket.socket:
+    """Binds a free port without listening on it. A server can still listen there, but the kernel
+    gives the port to no other socket that asks for a free one."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    return reservation
+
+
 class LocalNode:
     """`terraced --dev` on ports that the system chooses. `options` are more of its options. It
     listens on loopback only and runs until stop() or kill(). `program` can name terrace-controller
@@ -33,7 +44,10 @@ class LocalNode:
         self._name = program
         self._options = ("--data-port", "0", *options) if program == "terraced" else options
         self._log = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (open as long as this object)
-        self.control_port = 0
+        # Otherwise another program could get the port between a stop and the next start.
+        reservation = _reserve_port()
+        weakref.finalize(self, reservation.close)
+        self.control_port: int = reservation.getsockname()[1]
         self.start()
 
     @property

@@ -3,7 +3,9 @@
 import contextlib
 import os
 import resource
+import socket
 
+import pytest
 import terrace
 from terrace.local_node import LocalNode
 
@@ -25,3 +27,16 @@ def test_a_node_serves_a_process_with_many_open_files():
         namespace.put(keys, [b"bytes"]).wait().check()
         namespace.fetch(keys, [loaded]).wait().check()
         assert loaded == b"bytes"
+
+
+@pytest.mark.parametrize("end", [LocalNode.stop, LocalNode.kill])
+def test_a_node_keeps_its_port_while_it_is_down(end):
+    with LocalNode("--dram-bytes", "64MiB") as node:
+        address = ("127.0.0.1", node.control_port)
+        end(node)
+        with socket.socket() as other, pytest.raises(OSError, match="already in use"):
+            other.bind(address)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(address)
+        node.start()
+        socket.create_connection(address).close()
