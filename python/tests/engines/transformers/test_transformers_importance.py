@@ -339,11 +339,13 @@ def test_the_reports_of_all_engines_give_an_order(model, connect):
 
 
 @pytest.fixture
-def long_context(node):
-    """A model with the layers and the rows of SmolLM2-135M, whose prefill is replaced by noise."""
+def long_context(own_node):
+    """A model with the layers and the rows of SmolLM2-135M, whose prefill is replaced by noise.
+
+    Its node is empty. A full one would evict the last bands, and the engine would compute them."""
     model = tiny(num_hidden_layers=30, num_attention_heads=2, num_key_value_heads=1, head_dim=64)
     model, kv = model.bfloat16(), torch.randn(30, 1, 8000, 2, 64).bfloat16()
-    with pytest.MonkeyPatch.context() as patch, stores(model, node.endpoint) as connect:
+    with pytest.MonkeyPatch.context() as patch, stores(model, own_node.endpoint) as connect:
         context = "terrace.engines.transformers.importance.context.Context"
         patch.setattr(f"{context}.kv", property(lambda _: kv.clone()))
         patch.setattr(f"{context}.kv_before_rope", lambda _: kv.clone())
