@@ -21,7 +21,7 @@ import unittest
 import urllib.error
 import urllib.request
 
-from support.ports import free_port
+from support.ports import free_port, reserved_port
 from support.servers import ANY_SERVICE_PORTS, Server
 from support.waiting import until
 
@@ -85,8 +85,8 @@ class Etcd:
     """A server. `peers`: the URLs of all servers of its cluster, of which it is `number`."""
 
     def __init__(self, test, *flags, trust=None, peers=None, number=0):
-        peers = peers or [f"http://127.0.0.1:{free_port()}"]
-        self.address = f"127.0.0.1:{free_port()}"
+        peers = peers or [f"http://127.0.0.1:{test.enterContext(reserved_port())}"]
+        self.address = f"127.0.0.1:{test.enterContext(reserved_port())}"
         self.url = f"{'https' if trust else 'http'}://{self.address}"
         self.test, self.trust = test, trust
         self.words = [

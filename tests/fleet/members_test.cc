@@ -13,6 +13,7 @@
 
 #include "base/system/handle.h"
 #include "tests/e2e/harness.h"
+#include "tests/e2e/reserved_port.h"
 #include "tests/fleet/controller_caller.h"
 #include "tests/fleet/server_process.h"
 
@@ -49,12 +50,8 @@ class ControllerMembers : public ::testing::Test {
  protected:
   /// On the port of the one before, if there was one.
   void start_controller(std::vector<std::string> flags = {}) {
-    flags.insert(flags.end(), {"--data-directory", data_});
-    if (controller_ != nullptr) {
-      controller_->process().end(SIGKILL);
-      const std::string endpoint = controller_->endpoint();
-      flags.insert(flags.end(), {"--control-port", endpoint.substr(endpoint.find(':') + 1)});
-    }
+    flags.insert(flags.end(), {"--data-directory", data_, "--control-port", port_.text()});
+    if (controller_ != nullptr) controller_->process().end(SIGKILL);
     controller_ = std::make_unique<ControllerProcess>(scratch_.path(), flags);
     caller_ = std::make_unique<ControllerCaller>(controller_->endpoint());
   }
@@ -76,6 +73,7 @@ class ControllerMembers : public ::testing::Test {
     return {name, host + ".invalid:7410", 1, "", "", NodeState::up};
   }
 
+  const ReservedPort port_;
   ScratchDirectory scratch_;
   const std::string data_ = scratch_.path() + "/data";
   std::unique_ptr<ControllerProcess> controller_;

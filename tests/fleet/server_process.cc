@@ -66,20 +66,19 @@ bool EtcdProcess::installed() {
   return ::access(kEtcdProgram, X_OK) == 0;
 }
 
-EtcdProcess::EtcdProcess(std::string directory)
-    : directory_(std::move(directory)), port_(*free_port()), peer_port_(*free_port()) {
+EtcdProcess::EtcdProcess(std::string directory) : directory_(std::move(directory)) {
   start();
 }
 
 EtcdConfig EtcdProcess::config() const {
   EtcdConfig config;
-  config.endpoints = "127.0.0.1:" + std::to_string(port_);
+  config.endpoints = "127.0.0.1:" + port_.text();
   return config;
 }
 
 void EtcdProcess::start() {
-  const std::string client = "http://127.0.0.1:" + std::to_string(port_);
-  const std::string peer = "http://127.0.0.1:" + std::to_string(peer_port_);
+  const std::string client = "http://127.0.0.1:" + port_.text();
+  const std::string peer = "http://127.0.0.1:" + peer_port_.text();
   process_ = std::make_unique<ServerProcess>(
       std::vector<std::string>{kEtcdProgram, "--data-dir", directory_ + "/etcd",
                                "--listen-client-urls", client, "--advertise-client-urls", client,

@@ -9,6 +9,7 @@
 #include <vector>
 
 #include "server/controller/stores/etcd_config.h"
+#include "tests/e2e/reserved_port.h"
 #include "tools/cli/child_process.h"
 
 namespace terrace::e2e {
@@ -60,8 +61,8 @@ class EtcdProcess {
 
  private:
   const std::string directory_;
-  const uint16_t port_;
-  const uint16_t peer_port_;
+  const ReservedPort port_;
+  const ReservedPort peer_port_;
   std::unique_ptr<ServerProcess> process_;
 };
 }  // namespace terrace::e2e

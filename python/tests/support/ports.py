@@ -52,6 +52,15 @@ def free_addresses(count: int) -> list[str]:
 
 
 @contextlib.contextmanager
+def reserved_port() -> Iterator[int]:
+    """Yields a port for a server that stops and starts again. No other test gets it meanwhile."""
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind((LOOPBACK, 0))
+        yield holder.getsockname()[1]
+
+
+@contextlib.contextmanager
 def closed_address() -> Iterator[str]:
     """Yields a "host:port" that refuses connections. No server can take the port meanwhile."""
     with _bound() as port:

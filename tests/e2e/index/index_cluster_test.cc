@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "tests/e2e/index/index_rig.h"
+#include "tests/e2e/reserved_port.h"
 
 namespace terrace::e2e {
 namespace {
@@ -39,7 +40,9 @@ class IndexClusterTest : public ::testing::Test {
 
 TEST_F(IndexClusterTest, scopes_spread_and_a_dead_service_costs_only_its_own) {
   const ScratchDirectory scratch;
-  std::vector<std::string> flags = {"--data-directory", scratch.path()};
+  const ReservedPort port;
+  const std::vector<std::string> flags = {"--data-directory", scratch.path(), "--control-port",
+                                          port.text()};
   std::optional<IndexProcess> mortal(flags);
   const IndexProcess other;
   const std::string dying = mortal->endpoint();
@@ -62,7 +65,6 @@ TEST_F(IndexClusterTest, scopes_spread_and_a_dead_service_costs_only_its_own) {
   }
   EXPECT_EQ(a->metric("terrace_vectors_calls_total"), -1);
 
-  flags.insert(flags.end(), {"--control-port", std::to_string(mortal->control_port())});
   mortal.reset();
   for (uint64_t i = 0; i < kScopes; ++i) {
     EXPECT_EQ(find_id(index.get(), scope(i), i),
@@ -80,16 +82,16 @@ TEST_F(IndexClusterTest, scopes_spread_and_a_dead_service_costs_only_its_own) {
 TEST_F(IndexClusterTest, clients_follow_a_node_that_names_another_service) {
   const IndexProcess before, after;
   const auto a = join("a", before.endpoint());
-  auto b = join("b", before.endpoint());
+  const ReservedPort port;
+  auto b = join("b", before.endpoint(), port.number());
   TestClient client(a->endpoint(), 1 << 20);
   const auto index = *IndexClient::open(TestClient::config(a->endpoint()), &client.sdk());
   ASSERT_TRUE(holds_within(seconds(30), [&] { return client.sdk().nodes().size() == 2; }));
   for (uint64_t i = 0; i < kScopes; ++i) ASSERT_TRUE(add_ids(index.get(), scope(i), i).ok());
 
   const double epoch = a->metric("terrace_cluster_epoch");
-  const uint16_t port = b->control_port();
   b.reset();
-  b = join("b", after.endpoint(), port);
+  b = join("b", after.endpoint(), port.number());
   ASSERT_TRUE(spread_over(index.get(), {before.endpoint(), after.endpoint()}));
   EXPECT_TRUE(
       holds_within(seconds(30), [&] { return a->metric("terrace_cluster_epoch") > epoch; }));

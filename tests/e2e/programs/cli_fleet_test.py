@@ -17,6 +17,7 @@ import urllib.error
 import urllib.request
 
 from cli_harness import PROGRAMS, CliCase, Node
+from support.ports import reserved_port
 
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -30,7 +31,8 @@ class FleetTest(CliCase):
                 digest = hashlib.sha256(tenant.encode()).hexdigest()
                 text.write(f'[[token]]\ntenant = "{tenant}"\nsha256 = "{digest}"\n')
             text.write("admin = true\n")
-        self.flags = ("--dev=false", "--config", str(config))
+        port = self.enterContext(reserved_port())
+        self.flags = ("--dev=false", "--config", str(config), "--control-port", str(port))
         self.own = Node(self.root / self.id(), *self.flags)
         self.addCleanup(lambda: self.own.stop())  # noqa: PLW0108 (a test replaces the node)
 
@@ -78,10 +80,9 @@ class FleetTest(CliCase):
             theirs = self.run_as("code", "events", "--from", begin["cursor"], "--seconds", "0.3")
             self.assertNotIn(stored["key"].encode(), theirs.stdout)
 
-            port = str(self.own.ready["control_port"])
             self.own.stop()
             self.assertEqual(line()["event"], "down")
-            self.own = Node(self.root / self.id(), *self.flags, "--control-port", port)
+            self.own = Node(self.root / self.id(), *self.flags)
             self.assertEqual([line()["event"], line()["event"]], ["up", "gap"])
 
     def test_events_refuse_a_foreign_token_and_a_wrong_cursor(self):
