@@ -120,6 +120,8 @@ class SimTest(unittest.TestCase):
         self.assertAlmostEqual(own["drive_years"] / years, 1, places=6)
         for arguments, says in (((*host, "128"), "give a unit"),
                                 ((*host, "64GiB", "--engine-memory", "1MiB"), "--context"),
+                                ((*host, "64GiB", "--iteration", "5ms"), "--host-dram"),
+                                ((*host, "64GiB", "--dram-price", "3"), "--host-dram"),
                                 ((*host[:-1], "--host-nvme", "1TiB"), "need --host-dram")):
             done = terrace(*arguments)
             self.assertEqual(done.returncode, 2, arguments)

@@ -222,22 +222,25 @@ int run_advise(AdviseArguments* arguments, const Globals& globals) {
   return report.reached() ? kExitOk : kExitNo;
 }
 
-void add_prices(Command command, CapacityPrices* prices) {
+void add_prices(Command command, CapacityPrices* prices, const Option& of_host) {
   command
       .add_option("--dram-price", &prices->dram_gib_month,
                   "Price of one GiB of DRAM for a month, in any currency")
+      .excludes(of_host)
       .range(0.0, 1e9)
       .show_default();
   command
       .add_option("--nvme-price", &prices->nvme_gib_month, "Price of one GiB of NVMe for a month")
+      .excludes(of_host)
       .range(0.0, 1e9)
       .show_default();
   command.add_option("--compute-price", &prices->compute_hour, "Price of one engine for an hour")
+      .excludes(of_host)
       .range(0.0, 1e9)
       .show_default();
 }
 
-void add_engine(Command command, AdviseArguments* arguments) {
+void add_engine(Command command, AdviseArguments* arguments, const Option& of_host) {
   command
       .add_option("--prefill-tokens-per-s", &arguments->options.saving.prefill_tokens_per_s,
                   "How fast an engine computes at the beginning of a prompt")
@@ -259,6 +262,7 @@ void add_engine(Command command, AdviseArguments* arguments) {
   command
       .add_duration("--iteration", &arguments->engine.iteration_s,
                     "Mean time of an engine's iteration")
+      .excludes(of_host)
       .range(1e-6, 1e3)
       .show_default();
   command
@@ -298,8 +302,8 @@ void add_advise(Command app, Invocation* invocation) {
                 "Bytes that all nodes together may write to nvme in a day. 0: no limit")
       .excludes(of_host)
       .range(0.0, 1e18);
-  add_prices(command, &arguments->options.prices);
-  add_engine(command, arguments.get());
+  add_prices(command, &arguments->options.prices, of_host);
+  add_engine(command, arguments.get(), of_host);
   command.footer(examples(
       "  terrace advise --trace generated --goal 2s\n"
       "  terrace advise --trace conversation.jsonl.gz --goal 800ms --write-budget 20TiB\n"

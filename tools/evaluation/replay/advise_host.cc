@@ -78,7 +78,7 @@ void print_answer(const HostQuestion& question, const HostAnswer& answer) {
       "so drives that are rated for %s last %s years.\n",
       human_bytes(static_cast<uint64_t>(answer.with_node.nvme_bytes_per_day)).c_str(),
       fixed(*answer.drive_writes_per_day, 1).c_str(),
-      fixed(question.rated_drive_writes_per_day, 1).c_str(), fixed(*answer.drive_years, 1).c_str());
+      fixed(question.rated_drive_writes_per_day, 1).c_str(), fixed(*answer.drive_years, 2).c_str());
 }
 
 Status check_sizes(const SimulatedHost& host, std::span<const UserSession> sessions) {

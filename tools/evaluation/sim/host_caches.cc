@@ -1,7 +1,6 @@
 #include "tools/evaluation/sim/host_caches.h"
 
 #include <algorithm>
-#include <utility>
 
 namespace terrace {
 
@@ -38,7 +37,7 @@ HostCaches::Hit HostCaches::admit(Blocks prompt, uint64_t answer_blocks) {
   bool has_missed = false;
   for (const uint64_t block : prompt) {
     const bool was_cached = cached_.erase(block);
-    const bool is_on_gpu = was_cached || next_victims_.erase(block) || held_.contains(block);
+    const bool is_on_gpu = was_cached || held_.contains(block);
     Held& held = held_[block];
     ++held.requests;
     held.is_claimed |= was_cached && takes_claims();
@@ -81,18 +80,6 @@ void HostCaches::save(Blocks prompt) {
   }
 }
 
-void HostCaches::end_claims() {
-  if (!takes_claims()) return;
-  while (cached_.size() > 0) {
-    const uint64_t block = cached_.pop_oldest();
-    next_victims_.use(block);
-    store(block);
-  }
-  for (auto& [block, held] : held_) {
-    if (std::exchange(held.is_claimed, false)) store(block);
-  }
-}
-
 void HostCaches::store(uint64_t block) {
   claimed_.erase(block);
   dram_.use(block);
@@ -105,20 +92,10 @@ void HostCaches::store(uint64_t block) {
   if (nvme_.size() > sizes_.nvme) nvme_.pop_oldest();
 }
 
-uint64_t HostCaches::empty_gpu_blocks() const {
-  const uint64_t taken = used_gpu_blocks() + next_victims_.size() + cached_.size();
-  return sizes_.gpu - std::min(taken, sizes_.gpu);
-}
-
 void HostCaches::make_room_on_gpu() {
-  while (true) {
-    while (cached_.size() > 0 && empty_gpu_blocks() + next_victims_.size() <= sizes_.margin) {
-      const uint64_t block = cached_.pop_oldest();
-      next_victims_.use(block);
-      if (takes_claims()) store(block);
-    }
-    if (used_gpu_blocks() + next_victims_.size() + cached_.size() <= sizes_.gpu) return;
-    next_victims_.pop_oldest();
+  while (used_gpu_blocks() + cached_.size() > sizes_.gpu) {
+    const uint64_t block = cached_.pop_oldest();
+    if (takes_claims()) store(block);
   }
 }
 }  // namespace terrace

@@ -17,7 +17,6 @@ class HostCaches {
     uint64_t gpu = 0;
     uint64_t dram = 0;
     uint64_t nvme = 0;
-    uint64_t margin = 0;  // the GPUs' next victims, which are not claimed
   };
   /// The blocks of a prompt's stored prefix, by their source.
   struct Hit {
@@ -34,8 +33,6 @@ class HostCaches {
   void release(Blocks prompt, uint64_t answer_blocks);
   /// The engine has computed the prompt of an admitted request.
   void save(Blocks prompt);
-  /// A request waits for room on the GPUs, so the engine saves all that it has claimed.
-  void end_claims();
   uint64_t nvme_writes() const { return nvme_writes_; }
 
  private:
@@ -58,16 +55,13 @@ class HostCaches {
   };
   bool takes_claims() const { return sizes_.nvme == 0 && sizes_.dram > 0; }
   uint64_t used_gpu_blocks() const { return held_.size() + answer_blocks_; }
-  uint64_t empty_gpu_blocks() const;
   void store(uint64_t block);
   void make_room_on_gpu();
 
   const Sizes sizes_;
   std::unordered_map<uint64_t, Held> held_;  // by running requests
   uint64_t answer_blocks_ = 0;
-  // The GPUs' other blocks. The first set leaves before the second one.
-  LruSet next_victims_;
-  LruSet cached_;
+  LruSet cached_;  // the GPUs' other blocks
   // Of the node. DRAM is the first two sets together.
   LruSet claimed_;
   LruSet dram_;

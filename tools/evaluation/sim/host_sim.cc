@@ -18,8 +18,6 @@ constexpr double kMeasuredSeconds = 40'000;
 constexpr size_t kMeasuredRequests = 10'000;
 constexpr size_t kWarmRequestsMax = 10 * kMeasuredRequests;  // for users who never pause
 constexpr size_t kRunningMax = 256;
-/// The connector saves a claimed prompt as a whole, two of the longest prompts ahead.
-constexpr double kMarginPrompts = 2.5;
 constexpr double kSecondsPerDay = 86'400;
 constexpr uint32_t kUsersPerStep = 32;  // the search ends at steps of 1 / this of the users
 
@@ -104,9 +102,7 @@ class HostSim {
 };
 
 HostCaches::Sizes HostSim::cache_sizes() const {
-  const auto blocks = static_cast<double>(longest_prompt_blocks(sessions_, host_));
-  return {blocks_in(host_.gpu_bytes), blocks_in(host_.dram_bytes), blocks_in(host_.nvme_bytes),
-          static_cast<uint64_t>(kMarginPrompts * blocks)};
+  return {blocks_in(host_.gpu_bytes), blocks_in(host_.dram_bytes), blocks_in(host_.nvme_bytes)};
 }
 
 HostSim::User HostSim::next_session() {
@@ -144,7 +140,7 @@ void HostSim::admit_waiting() {
   }
   while (!waiting_.empty() && due_tokens < host_.step_tokens && running_.size() < kRunningMax) {
     Request& request = waiting_.front();
-    if (!caches_.fits(request.blocks, request.answer_blocks)) return caches_.end_claims();
+    if (!caches_.fits(request.blocks, request.answer_blocks)) return;
     const HostCaches::Hit hit = caches_.admit(request.blocks, request.answer_blocks);
     const auto load_s = [this](uint64_t blocks, Tier tier) {
       const auto tokens = static_cast<double>(blocks * block_tokens_);

@@ -58,8 +58,8 @@ TEST_F(HostSimTest, dram_alone_adds_to_the_gpus_cache_but_nvme_repeats_it) {
     return most_users([this](uint32_t count) { return simulate(count); }, 0.5).users;
   };
   host_.dram_bytes = 15 * kDocumentBytes;
-  // The node also has the GPUs' next victims, which are 2.5 documents, and the running request.
-  EXPECT_NEAR(users(), 15 + 10 - 3.5, 1);
+  // The node also has the running request's document.
+  EXPECT_EQ(users(), 15U + 10 - 1);
   host_.dram_bytes = kDocumentBytes;
   host_.nvme_bytes = 15 * kDocumentBytes;
   EXPECT_EQ(users(), 15U);
