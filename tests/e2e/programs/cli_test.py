@@ -183,6 +183,16 @@ class CliTest(CliCase):
             self.assertEqual(tier["free_bytes"] + tier["used_bytes"], tier["capacity_bytes"])
         self.assertIn(b"missed because", self.run_terrace("tier", "status").stdout)
 
+    def test_tier_status_shows_the_drive_writes_a_day(self):
+        self.run_terrace("put", self.write_file("wear", 1 << 20), "--key", "wear")
+
+        def wear():
+            (device,) = self.run_json("tier", "status")["nodes"][0]["devices"]
+            return device["drive_writes_per_day"]
+
+        self.assertGreater(until(wear, "the node has a rate of its writes"), 0)
+        self.assertIn(b"drive writes/day", self.run_terrace("tier", "status").stdout)
+
     def test_tier_status_counts_objects(self):
         def counts():
             node = self.run_json("tier", "status")["nodes"][0]
