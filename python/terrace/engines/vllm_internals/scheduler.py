@@ -387,6 +387,10 @@ class Scheduler:
         """It has got a signal to stop, and steps on while a request or the connector has work."""
         return self._core is not None and not self._core.is_running()
 
+    def stays_paused(self) -> bool:
+        """No later step could do what a paused engine leaves undone at its stop."""
+        return self.is_paused() and not self.is_stopping()
+
     def has_time_to_stop(self) -> bool:
         """By default vLLM's server kills its engine right after the signal to stop."""
         return self._core is not None and self._config.shutdown_timeout > 0

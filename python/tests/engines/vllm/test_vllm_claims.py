@@ -7,6 +7,7 @@ import json
 import random
 import subprocess
 import threading
+import types
 from concurrent.futures import Future
 
 import pytest
@@ -27,6 +28,7 @@ from terrace.engines.runs import RUN_TOKENS
 from terrace.engines.vllm_connector.metadata import SaveOrder
 from terrace.engines.vllm_connector.scheduler import claim_planner
 from terrace.local_node import LocalNode
+from vllm.v1.core.sched.interface import PauseState
 from vllm_checks import PATIENT, vllm_log
 
 BLOCK = 16
@@ -142,6 +144,24 @@ def test_vllm_and_the_node_together_hold_what_neither_holds_alone(model):
     assert engine.counters["blocks_second_save_late"] == 0
 
 
+@pytest.mark.parametrize("claims", [False, True])
+def test_data_parallel_ranks_with_unequal_load_share_the_node(node, claims):
+    """Half of the node would not hold what the busy rank's cache lacks."""
+
+    def cycle_of_both():
+        lost = 0
+        for number in range(CACHED_DOCUMENTS + 6):
+            lost += computed(busy, document(number))
+            lost += computed(quiet, document(100 + number % 6))
+        return lost
+
+    with engine_on(node, claims=claims) as busy, engine_on(node, claims=claims) as quiet:
+        for _ in range(4):
+            cycle_of_both()
+        assert (cycle_of_both() == 0) == claims
+        assert (quiet.counters["prompts_claimed"] > 0) == claims
+
+
 @pytest.mark.parametrize("case", ["room", "drive", "max_age", "pin", "ttl"])
 def test_nothing_is_claimed_with(case, tmp_path):
     config = tmp_path / "node.toml"
@@ -156,6 +176,20 @@ def test_nothing_is_claimed_with(case, tmp_path):
         warm_up(engine, params=params.get(case))
         assert engine.counters["blocks_saved"] > 0
         assert engine.counters["prompts_claimed"] == of_node(node, "claimed_units_total") == 0
+
+
+def test_nothing_is_claimed_under_the_runner_for_cpus(node, monkeypatch):
+    from model_free import workers
+    from vllm.v1.worker.cpu.model_runner import CPUModelRunner
+
+    class Runner(types.SimpleNamespace):
+        __module__ = CPUModelRunner.__module__
+
+    monkeypatch.setattr(workers, "types", types.SimpleNamespace(SimpleNamespace=Runner))
+    with engine_on(node) as engine:
+        warm_up(engine)
+        assert engine.counters["blocks_saved"] > 0
+        assert engine.counters["prompts_claimed"] == 0
 
 
 def test_conversations_that_change_their_engine_are_not_claimed(node):
@@ -242,6 +276,55 @@ def test_an_engine_that_stops_in_order_saves_what_only_it_has(node, model, is_or
     with engine_on(node, model, access="load") as successor:
         lost = sum(computed(successor, prompt) for prompt in cached)
     assert (lost == 0) == is_orderly
+
+
+def refuse_a_reset(engine, **how):
+    running = engine.add(engine.request(tokens(5, QUESTION_TOKENS), 30))
+    engine.until(lambda: running.num_output_tokens)
+    assert not engine.scheduler.reset_prefix_cache(**how)
+    engine.abort(running)
+
+
+EVENTS_THAT_KEEP_THE_CACHE = {
+    "pause": lambda engine: engine.scheduler.set_pause_state(PauseState.PAUSED_NEW),
+    "full pause": lambda engine: engine.scheduler.set_pause_state(PauseState.PAUSED_ALL),
+    "refused reset": refuse_a_reset,
+    "refused reset with the connector": lambda engine: refuse_a_reset(engine, reset_connector=True),
+    "reset of the connector": lambda engine: engine.scheduler.reset_connector_cache(),
+}
+
+
+@pytest.mark.parametrize("event", EVENTS_THAT_KEEP_THE_CACHE)
+def test_a_stop_saves_the_claims_after(node, event):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        cached = fill_node(engine)[:9]
+        EVENTS_THAT_KEEP_THE_CACHE[event](engine)
+        engine.begin_stop()
+    assert engine.counters["blocks_second_save_late"] == 0
+    with engine_on(node, access="load") as successor:
+        assert sum(computed(successor, prompt) for prompt in cached) == 0
+
+
+@both_models
+def test_a_refused_reset_costs_no_hit(node, model):
+    with engine_on(node, model) as engine:
+        warm_up(engine)
+        refuse_a_reset(engine)
+        assert cycle(engine) + cycle(engine) == 0
+        assert engine.counters["blocks_second_save_late"] == 0
+
+
+def test_new_weights_end_the_claims_also_if_the_reset_is_refused(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        next(engine.workers[0].get_model().parameters()).data.neg_()
+        refuse_a_reset(engine)
+        engine.drain()
+        sent = engine.counters["blocks_second_save"]
+        evict_from_vllm(engine)
+        assert engine.counters["blocks_second_save"] == sent
+        assert engine.counters["blocks_second_save_late"] > 5 * DOCUMENT_BLOCKS
 
 
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 1), (30, 0)])
@@ -576,3 +659,66 @@ def test_a_frozen_node_delays_no_step_and_a_load_only_until_its_deadline(node):
         assert engine.counters["blocks_second_save_late"] > 0
         warm_up(engine)
         assert cycle(engine) == 0
+
+
+def sleep_and_wake(engine, requests):
+    """The device's memory has other contents afterwards."""
+    engine.scheduler.set_pause_state(PauseState.PAUSED_NEW)
+    for request in requests:
+        engine.abort(request)
+    engine.drain()
+    assert engine.scheduler.reset_prefix_cache(reset_running_requests=True)
+    for worker in engine.workers:
+        worker.connector.unregister_kv_caches()
+        for tensor in worker.tensors.values():
+            tensor.fill_(77)
+    engine.scheduler.set_pause_state(PauseState.UNPAUSED)
+
+
+def take_all_free_blocks(engine):
+    taken = engine.pool.get_new_blocks(engine.pool.get_num_free_blocks())
+    engine.step()
+    engine.step()
+    engine.pool.free_blocks(taken)
+
+
+@both_models
+def test_random_faults_give_no_wrong_kv_and_leak_no_block(node, model):
+    chance = random.Random(model)
+    conversations = [document(number) for number in range(DOCUMENTS)]
+    requests = []
+
+    def ask():
+        number = chance.randrange(DOCUMENTS)
+        if chance.random() < 0.3:
+            conversations[number] += tokens(chance.random(), chance.randrange(1, 400))
+        prompt = conversations[number] + tokens(chance.random(), QUESTION_TOKENS)
+        requests.append(engine.add(engine.request(prompt, chance.choice([1, 2, 5, 40]))))
+
+    def restart():
+        node.restart()
+        engine.threads.refresh()
+
+    every_so_many_steps = {
+        25: lambda: requests and engine.abort(chance.choice(requests)),
+        83: lambda: take_all_free_blocks(engine),
+        131: lambda: engine.scheduler.reset_prefix_cache(),  # noqa: PLW0108 (no engine yet)
+        509: lambda: sleep_and_wake(engine, requests),
+        701: restart,
+    }
+    with engine_on(node, model) as engine:
+        warm_up(engine)
+        sent = engine.counters["blocks_second_save"]
+        for step in range(1, 1500):
+            requests[:] = [each for each in requests if not each.is_finished()]
+            if chance.random() < 0.25 and len(requests) < CACHED_DOCUMENTS:
+                ask()
+            for period, fault in every_so_many_steps.items():
+                if step % period == 0:
+                    fault()
+            engine.step()
+        engine.drain()
+        for prompt in conversations:
+            computed(engine, prompt)
+        assert engine.counters["blocks_second_save"] > sent + 10 * DOCUMENT_BLOCKS
+        assert engine.blocks_in_use() == 0

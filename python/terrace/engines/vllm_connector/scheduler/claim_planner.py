@@ -71,6 +71,11 @@ class ClaimPlanner:
         """Whether the next steps have work for it."""
         return bool(self._planned or self._second_saves)
 
+    @property
+    def has_claims(self) -> bool:
+        """Also planned ones, and those that end."""
+        return bool(self._table) or self.is_busy
+
     def needs_steps(self) -> bool:
         """The save queue asks for those of the saves."""
         if self._planned and not (
@@ -143,19 +148,20 @@ class ClaimPlanner:
 
     # Each step.
 
-    def end_step(
-        self,
-        step: vllm.Step,
-        allocations: Allocations,
-        loads: Sequence[Load],
-        states: Mapping[str, RequestState],
+    def save_evicted(
+        self, step: vllm.Step, allocations: Allocations, loads: Sequence[Load]
     ) -> None:
-        """Before SaveQueue.send(). `allocations` and `loads` are those of this step."""
-        if not (self._table or self.is_busy):
+        """Before end_step(). `allocations` and `loads` are those of this step. A claim has the salt
+        of the weights that computed it, so this needs no answer on the present ones."""
+        if self._table:
+            self._second_saves.save_evicted(allocations, step, loads)
+
+    def end_step(self, states: Mapping[str, RequestState]) -> None:
+        """Before SaveQueue.send(), and only while the weights are known."""
+        if not self.has_claims:
             return
         if is_stopping := self._engine.is_stopping():
             self._stop_deadline = min(self._stop_deadline, time.monotonic() + _STOP_SECONDS)
-        self._second_saves.save_evicted(allocations, step, loads)
         if self.is_busy:
             saving = self._saves.queue.states()
             self._second_saves.finish(saving)
@@ -219,8 +225,8 @@ class ClaimPlanner:
         self._statistics.add("prompts_claimed")
 
     def clear(self) -> int:
-        """The weights may have changed, or no step follows. Returns the tokens whose second save
-        has not begun, and counts them as lost."""
+        """vLLM's cache is empty, the weights have changed, or no step follows. Returns the tokens
+        whose second save has not begun, and counts them as lost."""
         unsaved = (each for each in self._table if each not in self._second_saves.ending)
         runs = sum(len(range(each.first, each.unsent)) for each in unsaved)
         tokens = runs * self._table.run_tokens

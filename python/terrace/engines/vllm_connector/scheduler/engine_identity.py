@@ -65,11 +65,16 @@ class EngineIdentity:
         if metadata.computes or metadata.loads or metadata.documents:
             self._cache_empty = False
 
-    def take(self, messages: Sequence[WorkerMetadata]) -> None:
-        """Takes the messages of all workers on one step, in the order of the workers."""
+    def take(self, messages: Sequence[WorkerMetadata]) -> bool:
+        """Takes the messages of all workers on one step, in the order of the workers. Returns
+        whether they show a change of the weights."""
         if messages[0].step == self._asked_step:
             digests = [message.weights_digest for message in messages]
+            former = self.weights_digest
             self.weights_digest = digest_of(digests) if any(digests) else ""
             self.current, self._asked_step = True, 0
-        elif self.current and any(message.weights_changed for message in messages):
+            return self.weights_digest != former
+        has_changed = self.current and any(message.weights_changed for message in messages)
+        if has_changed:
             self.invalidate()
+        return has_changed

@@ -174,7 +174,7 @@ class SchedulerSide:
 
     def _reset_saves(self, reset: Callable[[], bool]) -> bool:
         emptied = self._saves.without_holds(reset)
-        self._identity.invalidate(cache_empty=emptied)
+        self._doubt_weights(cache_empty=emptied)
         if emptied and self.events is not None:
             self.events.repeat()
         return emptied
@@ -183,7 +183,13 @@ class SchedulerSide:
         """The weights may have changed."""
         self._saves.queue.drop_unsent()
         pool = self._engine.blocks
-        self._identity.invalidate(cache_empty=pool.is_unused() and not pool.has_cached_blocks())
+        self._doubt_weights(cache_empty=pool.is_unused() and not pool.has_cached_blocks())
+
+    def _doubt_weights(self, *, cache_empty: bool) -> None:
+        """While vLLM keeps its cache, the claims stay until the workers report other weights."""
+        self._identity.invalidate(cache_empty=cache_empty)
+        if cache_empty:
+            self._claims.clear()
 
     def needs_steps(self) -> bool:
         """The first step brings the workers' features, which the log should have at the start."""
@@ -192,7 +198,7 @@ class SchedulerSide:
         if self._claims.needs_steps():
             return True
         publishes = self.events is not None and self.events.has_events()
-        return publishes or self._saves.queue.needs_steps(self._engine.is_paused)
+        return publishes or self._saves.queue.needs_steps(self._engine.stays_paused)
 
     def would_free_blocks(self) -> bool:
         """vLLM asks before it preempts a request."""
@@ -389,7 +395,7 @@ class SchedulerSide:
         self._jumps.send(metadata, step)
         # Not guarded: they must not reach a later step, when their blocks have other KV.
         allocations = self._engine.blocks.take_allocations() if self._claims.has_claimed else {}
-        if not (self._identity.current and needs.SAVES in self.features):
+        if needs.SAVES not in self.features:
             self._claims.clear()
         if CACHE not in self.features:
             return metadata
@@ -398,7 +404,7 @@ class SchedulerSide:
         metadata.side_tokens = max(left, self._engine.step_tokens // 4, 1)
         metadata.prefills = max(step.scheduled.values(), default=0) >= self._engine.hash_tokens
         metadata.computes = bool(step.scheduled)
-        self._identity.plan(metadata, needed=self._unanswered)
+        self._identity.plan(metadata, needed=self._unanswered or self._claims.has_claims)
         self._probation.plan(metadata, step)
         threads_work = self._unanswered or saves.queue.waits_for_answer or self._workers_busy
         if not step.scheduled and (threads_work or saves.queue.has_backlog or self._jumps.loads):
@@ -411,7 +417,9 @@ class SchedulerSide:
             if self.events is not None:
                 self.events.begin_step()
             self._visit_due_requests(step, metadata)
-            self._claims.end_step(step, allocations, metadata.loads, self._states)
+            self._claims.save_evicted(step, allocations, metadata.loads)
+            if self._identity.current:
+                self._claims.end_step(self._states)
             self._watcher.watch()
             if self._engine.queue.length() and self._may_look_ahead(has_documents=False):
                 self._planner.look_ahead(self._states, prefetches=True)
@@ -519,7 +527,8 @@ class SchedulerSide:
                 queue.take_result(result, self._worker_steps.workers)
         self._workers_busy = any(message.busy for message in messages)
         self._planner.layers_wait = all(message.layers_wait for message in messages)
-        self._identity.take(messages)
+        if self._identity.take(messages):
+            self._claims.clear()
         self._take_features(messages)
         if not self._identity.current or CACHE not in self.features:
             queue.drop_unsent()
