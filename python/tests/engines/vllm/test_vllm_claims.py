@@ -344,6 +344,19 @@ def test_a_stop_waits_for_second_saves_only_until_its_deadline(node, monkeypatch
         assert engine.counters["blocks_second_save_late"] > DOCUMENT_BLOCKS
 
 
+def test_the_deadline_of_a_stop_begins_after_the_last_request(node, monkeypatch):
+    monkeypatch.setattr(claim_planner, "_STOP_SECONDS", 0)
+    with engine_on(node) as engine:
+        warm_up(engine)
+        cached = fill_node(engine)[:9]
+        running = engine.add(engine.request(tokens(5, QUESTION_TOKENS), 200))
+        engine.until(lambda: running.num_output_tokens)
+        engine.begin_stop()
+    assert engine.counters["blocks_second_save_late"] == 0
+    with engine_on(node, access="load") as successor:
+        assert sum(computed(successor, prompt) for prompt in cached) == 0
+
+
 @pytest.mark.parametrize(
     ("selection", "restarts"), [((), False), (("--session", "customer"), False), ((), True)]
 )

@@ -26,7 +26,7 @@ from terrace.engines.vllm_internals.blocks import Allocations, ids_of, marks_of
 
 log = logging.getLogger(f"vllm.{__name__}")
 
-_STOP_SECONDS = 20.0  # for the second saves of an engine that stops
+_STOP_SECONDS = 20.0  # for the second saves of an engine that stops, after its last request
 _WAIT_SECONDS = 5.0  # of a request, for the second save of its prefix
 # It keeps its turn for so long, and for the steps that a save needs. A slow node must not stop the
 # queue any longer.
@@ -161,7 +161,7 @@ class ClaimPlanner:
         if not self.has_claims:
             return
         if is_stopping := self._engine.is_stopping():
-            self._stop_deadline = min(self._stop_deadline, time.monotonic() + _STOP_SECONDS)
+            self._set_stop_deadline()
         if self.is_busy:
             saving = self._saves.queue.states()
             self._second_saves.finish(saving)
@@ -172,6 +172,13 @@ class ClaimPlanner:
             self._second_saves.drop_backlog()
         if self._second_saves.ending:
             self._saves.queue.spare_blocks = self._spare_blocks(states)
+
+    def _set_stop_deadline(self) -> None:
+        """While requests run, the second saves delay no stop, and long steps make them slow."""
+        if self._engine.queue.running() and not self._engine.is_frozen():
+            self._stop_deadline = math.inf
+        else:
+            self._stop_deadline = min(self._stop_deadline, time.monotonic() + _STOP_SECONDS)
 
     def _spare_blocks(self, states: Mapping[str, RequestState]) -> int:
         """The free blocks that neither the next steps nor the next waiting request need."""
