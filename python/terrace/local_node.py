@@ -38,7 +38,7 @@ def _reserve_port() -> socket.socket:
 class LocalNode:
     """`terraced --dev` on ports that the system chooses. `options` are more of its options. It
     listens on loopback only and runs until stop() or kill(). `program` can name terrace-controller
-    or terrace-index instead."""
+    or terrace-index instead. The control port stays reserved while the object exists."""
 
     def __init__(self, *options: str, program: str = "terraced") -> None:
         self._name = program

@@ -388,7 +388,7 @@ class Scheduler:
         return self._core is not None and not self._core.is_running()
 
     def stays_paused(self) -> bool:
-        """No later step could do what a paused engine leaves undone at its stop."""
+        """It is paused and does not stop, so its work can wait for later steps."""
         return self.is_paused() and not self.is_stopping()
 
     def has_time_to_stop(self) -> bool:

@@ -9,6 +9,7 @@ import subprocess
 import threading
 import types
 from concurrent.futures import Future
+from unittest import mock
 
 import pytest
 
@@ -325,6 +326,25 @@ def test_new_weights_end_the_claims_also_if_the_reset_is_refused(node):
         evict_from_vllm(engine)
         assert engine.counters["blocks_second_save"] == sent
         assert engine.counters["blocks_second_save_late"] > 5 * DOCUMENT_BLOCKS
+
+
+def test_claims_make_no_paused_engine_read_its_weights(node):
+    """Their update may still be under way, and no second reset need follow it."""
+    with engine_on(node) as engine:
+        warm_up(engine)
+        weights = engine.workers[0].connector._worker._weights
+        running = [engine.add(engine.request(tokens(n, QUESTION_TOKENS), 30)) for n in (5, 6)]
+        engine.until(lambda: running[1].num_output_tokens)
+        engine.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+        engine.drain()
+        with mock.patch.object(weights, "identify", wraps=weights.identify) as identify:
+            assert not engine.scheduler.reset_prefix_cache()
+            engine.abort(running[0])  # which causes an empty step
+            engine.drain()
+            assert identify.call_count == 0
+            engine.scheduler.set_pause_state(PauseState.UNPAUSED)
+            engine.drain()
+            assert identify.call_count == 1
 
 
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 1), (30, 0)])

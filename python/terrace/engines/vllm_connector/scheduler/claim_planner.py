@@ -76,11 +76,10 @@ class ClaimPlanner:
         """Also planned ones, and those that end."""
         return bool(self._table) or self.is_busy
 
-    def needs_steps(self) -> bool:
+    def needs_steps(self, *, knows_weights: bool) -> bool:
         """The save queue asks for those of the saves."""
-        if self._planned and not (
-            self._saves.queue.has_saves_in_flight or self._engine.is_paused()
-        ):
+        can_begin = knows_weights and not self._saves.queue.has_saves_in_flight
+        if self._planned and can_begin and not self._engine.is_paused():
             return True
         return len(self._table) > len(self._second_saves.ending) and self._engine.is_stopping()
 

@@ -195,7 +195,7 @@ class SchedulerSide:
         """The first step brings the workers' features, which the log should have at the start."""
         if self._metadata.step == 1 or self._workers_busy or self._jumps.loads:
             return True
-        if self._claims.needs_steps():
+        if self._claims.needs_steps(knows_weights=self._identity.current):
             return True
         publishes = self.events is not None and self.events.has_events()
         return publishes or self._saves.queue.needs_steps(self._engine.stays_paused)
@@ -404,7 +404,9 @@ class SchedulerSide:
         metadata.side_tokens = max(left, self._engine.step_tokens // 4, 1)
         metadata.prefills = max(step.scheduled.values(), default=0) >= self._engine.hash_tokens
         metadata.computes = bool(step.scheduled)
-        self._identity.plan(metadata, needed=self._unanswered or self._claims.has_claims)
+        # Only a stop lets claims ask for the weights, because an update may still be under way.
+        ends_claims = self._claims.has_claims and self._engine.is_stopping()
+        self._identity.plan(metadata, needed=self._unanswered or ends_claims)
         self._probation.plan(metadata, step)
         threads_work = self._unanswered or saves.queue.waits_for_answer or self._workers_busy
         if not step.scheduled and (threads_work or saves.queue.has_backlog or self._jumps.loads):
