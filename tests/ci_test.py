@@ -472,10 +472,10 @@ class OwnTableTest(unittest.TestCase):
     def test_a_change_gets_its_suites_within_the_budget(self):
         engines = "python/terrace/engines"
         for name, suites in {
-            f"{engines}/vllm_connector/options.py": {"defaults", "vllm-connector", "vllm-features"},
-            f"{engines}/sglang_linker/loads.py": {"sglang"},
+            f"{engines}/vllm/connector/options.py": {"defaults", "vllm-connector", "vllm-features"},
+            f"{engines}/sglang/linker/loads.py": {"sglang"},
             f"{engines}/transformers/cache.py": {"transformers"},
-            f"{engines}/lmcache.py": {"integrations"},
+            f"{engines}/lmcache/__init__.py": {"integrations"},
             "storage/allocator/extent_map.cc": {"asan-storage", "crash"},
             "transport/tcp/tcp_peer.cc": {"asan-storage", "tsan"},
             "transport/rdma/ports/port_choice.cc": {"asan-storage", "rdma"},

@@ -26,13 +26,13 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 # isort: split
 import terrace
 from terrace._library import LIBRARY
-from terrace.engines.coded_store import CodedStore
-from terrace.engines.engine_store import Contents, Memory
-from terrace.engines.layout import GroupLayout
-from terrace.engines.options import read_options
-from terrace.engines.runs import RUN_TOKENS, PageNames, blocks_per_run
-from terrace.engines.vllm_connector.group_cache import GroupCache, Shard
-from terrace.engines.vllm_connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
+from terrace.engines.core.coded_store import CodedStore
+from terrace.engines.core.engine_store import Contents, Memory
+from terrace.engines.core.layout import GroupLayout
+from terrace.engines.core.options import read_options
+from terrace.engines.core.runs import RUN_TOKENS, PageNames, blocks_per_run
+from terrace.engines.vllm.connector.group_cache import GroupCache, Shard
+from terrace.engines.vllm.connector.metadata import GroupBlocks, KeySalt, Load, NamespaceSpec, Save
 
 KIB, MIB = 1 << 10, 1 << 20
 STEP_BYTES = 256 * MIB  # of one save: what a step of 2,048 tokens of the 8B model computes

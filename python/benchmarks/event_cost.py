@@ -26,9 +26,9 @@ from bench_report import Report, Unmeasurable, positive, ready_node, run
 # isort: split
 import terrace
 from several_nodes import each_key, until
-from terrace.engines.host_blocks import Change, HostBlocks
-from terrace.engines.host_watch import HostWatch
-from terrace.engines.warnings import Warnings
+from terrace.engines.core.host_blocks import Change, HostBlocks
+from terrace.engines.core.host_watch import HostWatch
+from terrace.engines.core.warnings import Warnings
 
 TENANTS = ("none", "none again", "stopped", "reading")
 BATCH, DEPTH, BATCHES_PER_TURN = 512, 2, 16

@@ -9,7 +9,7 @@ import random
 import sys
 from unittest import mock
 
-from terrace.engines import features
+from terrace.engines.core import features
 
 
 @contextlib.contextmanager

@@ -18,7 +18,7 @@ from matrix.processes import FORK, Child
 from nixl_packages import ON_LOOPBACK, PACKAGES
 from support.ports import free_port
 from support.waiting import step_until
-from terrace.engines import vllm_plugin
+from terrace.engines.vllm import plugin as vllm_plugin
 from vllm import SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_engine import import_engine

@@ -10,8 +10,8 @@ import types
 from matrix.processes import FORK
 from sglang.srt.managers.scheduler import Scheduler
 from sglang.srt.utils import torch_memory_saver_adapter
-from terrace.engines import sglang_linker
-from terrace.engines.sglang_linker.saves import Saves
+from terrace.engines.sglang import linker as sglang_linker
+from terrace.engines.sglang.linker.saves import Saves
 
 
 class HeldSaves:

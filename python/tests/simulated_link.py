@@ -7,7 +7,7 @@ import dataclasses
 import math
 import time
 
-from terrace.engines.load_rule import NO_LIMITS
+from terrace.engines.core.load_rule import NO_LIMITS
 from vllm.v1.outputs import KVConnectorOutput
 
 _LAYERS = 50  # of a load by layer, only the first one cannot overlap the step
@@ -176,7 +176,7 @@ class Timeline:
 
 
 def _report_failure(result, transfer, *, is_late):
-    from terrace.engines.vllm_connector import metadata
+    from terrace.engines.vllm.connector import metadata
 
     failure = metadata.LoadResults({transfer.name}, {transfer.name} if is_late else set())
     message = metadata.WorkerMetadataList([metadata.WorkerMetadata((0, 0), 0, failure)])

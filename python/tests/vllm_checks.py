@@ -38,7 +38,7 @@ def forked(test):
 
 def without_jumps():
     """A context in which engines start as under vLLM 0.35 or earlier."""
-    from terrace.engines.vllm_internals.running import RunningPrefills
+    from terrace.engines.vllm.internals.running import RunningPrefills
 
     return mock.patch.object(RunningPrefills, "refusal", return_value="a test has turned it off")
 

@@ -42,8 +42,8 @@ class ModelWatch:
 @contextlib.contextmanager
 def watched_model():
     """Around the start of an engine. The watch begins before the connector sees the model."""
-    from terrace.engines.callers import find_in_callers
-    from terrace.engines.vllm_connector import TerraceConnector
+    from terrace.engines.core.callers import find_in_callers
+    from terrace.engines.vllm.connector import TerraceConnector
 
     watch, register = ModelWatch(), TerraceConnector.register_kv_caches
 

@@ -69,7 +69,7 @@ def table_options() -> set[str]:
 
 
 def connector_options() -> set[str]:
-    own = python_api.value_of("terrace.engines.vllm_connector.options", "_OWN")
+    own = python_api.value_of("terrace.engines.vllm.connector.options", "_OWN")
     assert isinstance(own, ast.Dict)
     return {ast.literal_eval(key) for key in own.keys if key} | {"ignore_options"}
 

@@ -48,7 +48,7 @@ def main() -> None:
     summary = "The commands of the Python package"
     facts = {
         "commands": dict(walk("python -m terrace", summary, parse.call_args.args[0])),
-        "adapter_options": importlib.import_module("terrace.engines.options").OPTION_NAMES,
+        "adapter_options": importlib.import_module("terrace.engines.core.options").OPTION_NAMES,
     }
     print(json.dumps(facts))
 

@@ -7,7 +7,7 @@ import time
 
 from fleet_parts.events import Events
 
-_CONNECTOR = "terrace.engines.vllm_connector"
+_CONNECTOR = "terrace.engines.vllm.connector"
 
 
 class PythonClock:

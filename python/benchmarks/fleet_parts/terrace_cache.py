@@ -13,9 +13,9 @@ from typing import Any
 import terrace
 from model_free import engine as rig
 from support.waiting import until
-from terrace.engines import options as adapter_options
-from terrace.engines.vllm_connector.scheduler import prefetch
-from terrace.engines.vllm_connector.worker import loads as worker_loads
+from terrace.engines.core import options as adapter_options
+from terrace.engines.vllm.connector.scheduler import prefetch
+from terrace.engines.vllm.connector.worker import loads as worker_loads
 
 from fleet_parts.caches import Cache, Hardware
 from fleet_parts.events import Callback

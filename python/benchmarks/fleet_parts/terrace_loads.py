@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import terrace
-from terrace.engines.late_nodes import holder_of
+from terrace.engines.core.late_nodes import holder_of
 
 from fleet_parts.caches import Hardware
 from fleet_parts.events import Callback

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import terrace
-from terrace.engines.vllm_connector.metadata import SaveOrder
+from terrace.engines.vllm.connector.metadata import SaveOrder
 
 from fleet_parts.caches import Hardware
 from fleet_parts.events import Callback

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 import terrace
-from terrace.engines.vllm_connector.metadata import KeySalt, suffix_of_shard
-from terrace.engines.vllm_connector.scheduler.checkpoints import replace_before
-from terrace.engines.vllm_connector.scheduler.group_namespace import GroupNamespace
-from terrace.engines.vllm_connector.scheduler.lookup import LEASE_SECONDS, Question
-from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm_connector.scheduler.prompt_probe import Asks, PromptProbe
-from terrace.engines.vllm_internals.groups import GroupRule, ResumeRule
+from terrace.engines.vllm.connector.metadata import KeySalt, suffix_of_shard
+from terrace.engines.vllm.connector.scheduler.checkpoints import replace_before
+from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
+from terrace.engines.vllm.connector.scheduler.lookup import LEASE_SECONDS, Question
+from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
+from terrace.engines.vllm.connector.scheduler.prompt_probe import Asks, PromptProbe
+from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
 
 SHARDS = 8
 BLOCK_TOKENS, RUN_BLOCKS, STEP_BLOCKS = 512, 4, 16

@@ -1,4 +1,9 @@
 """Adapters that let inference engines keep their KV cache in Terrace.
 
-Each adapter is a module of its own and imports its engine only when the engine imports it.
+Each engine has a folder, which imports its engine only when the engine imports it. `core` has what
+the adapters share.
 """
+
+from terrace.engines import released_paths
+
+released_paths.install()

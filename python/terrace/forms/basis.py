@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 import torch
 
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.forms import BITS, BITS_MAX, BITS_MIN
 
 _HEADER = struct.Struct("<4sIIf")  # magic, planes, width, bits

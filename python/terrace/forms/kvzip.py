@@ -20,7 +20,7 @@ import transformers
 from transformers.integrations.sdpa_attention import sdpa_attention_forward
 from transformers.masking_utils import sdpa_mask
 
-from terrace.engines.transformers_names import call_with_cache
+from terrace.engines.core.transformers_names import call_with_cache
 from terrace.forms.basis import bytes_of
 from terrace.forms.texts import encode
 from terrace.hot_cold import Scores

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 import terrace
 from terrace import Status
 from terrace._library import KEYS_PER_REQUEST_MAX
-from terrace.engines.documents.memory import KvShape
-from terrace.engines.options import Options
+from terrace.engines.core.documents.memory import KvShape
+from terrace.engines.core.options import Options
 from terrace.forms.basis import Basis, Damaged, basis_bytes
 
 VERSIONS_MAX = KEYS_PER_REQUEST_MAX  # one lookup finds all

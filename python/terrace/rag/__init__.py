@@ -13,8 +13,8 @@ import warnings
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from terrace.engines.documents.methods import ALIGNED, AMOUNT_RULE, METHODS, is_fraction
-from terrace.engines.documents.separator import SEPARATOR_RULE, is_separator, without_spaces
+from terrace.engines.core.documents.methods import ALIGNED, AMOUNT_RULE, METHODS, is_fraction
+from terrace.engines.core.documents.separator import SEPARATOR_RULE, is_separator, without_spaces
 
 SEPARATOR = "\n\n=#=\n\n"
 # What the connector reads in kv_transfer_params

@@ -17,7 +17,7 @@ from terrace._library import KEY_BYTES
 from terrace.batching import split_keys
 from terrace.client import Client
 from terrace.documents import QUALITIES, DocumentId, Documents
-from terrace.engines.warnings import Warnings
+from terrace.engines.core.warnings import Warnings
 from terrace.errors import Error, Status
 from terrace.index import Index, IndexEntry, Vector
 from terrace.operation import Operation

@@ -25,7 +25,7 @@ SAMPLE = (
 )  # fmt: skip
 # What every engine would import, but no attention backend: those ask for the GPU at their import.
 SHARED_MODULES = (
-    "cuda_layouts.worker", "terrace.engines.vllm_connector", "vllm.compilation.backends",
+    "cuda_layouts.worker", "terrace.engines.vllm.connector", "vllm.compilation.backends",
     "vllm.entrypoints.llm", "vllm.model_executor.models.transformers", "vllm.tool_parsers",
     "vllm.v1.engine.core",
 )  # fmt: skip

@@ -4,8 +4,8 @@ import dataclasses
 from unittest import mock
 
 import pytest
-from terrace.engines.vllm_connector import TerraceConnector
-from terrace.engines.vllm_connector.worker import setup as worker_setup
+from terrace.engines.vllm.connector import TerraceConnector
+from terrace.engines.vllm.connector.worker import setup as worker_setup
 
 from cuda_layouts import checks
 from cuda_layouts.engines import WrongPages

@@ -7,7 +7,7 @@ from families import jump
 from families.columns import ANSWER_TOKENS, PROMPT_TOKENS
 from families.engines import stored_bytes
 from matrix.processes import in_own_process
-from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm.internals import needs
 from terrace.local_node import LocalNode
 from vllm_reuse import random_tokens
 

@@ -6,7 +6,7 @@ import itertools
 from matrix.processes import in_own_process
 from matrix.server import Server, complete
 from oracle_cache import remembered
-from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm.internals import needs
 from terrace.evaluation.vllm_server import Router
 from vllm_checks import PATIENT
 from vllm_reuse import random_tokens

@@ -60,7 +60,7 @@ class OffloadingEngine(FamilyEngine):
 
     def __init__(self, folder, node, options=(), **arguments):
         from host_platform import vllm_offloading
-        from terrace.engines import vllm_plugin
+        from terrace.engines.vllm import plugin as vllm_plugin
 
         vllm_offloading.install()
         vllm_plugin.register()

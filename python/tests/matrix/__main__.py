@@ -19,7 +19,7 @@ import vllm_engine  # sets the environment, before vllm
 os.environ.update(VLLM_WORKER_MULTIPROC_METHOD="fork", TQDM_DISABLE="1")
 
 from oracle_cache import remembered
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 from vllm_models import WRITERS, write_eagle
 
 from matrix import plan

@@ -9,7 +9,7 @@ import time
 import terrace
 from several_nodes import alone, each_key
 from terrace.buffers import Held
-from terrace.engines.vllm_connector.metadata import DocumentWork
+from terrace.engines.vllm.connector.metadata import DocumentWork
 
 UNDER_WAY_SECONDS = 0.15  # after which the workers have begun what the scheduler has sent
 RING_FULL_SECONDS = 0.3  # far below the deadlines

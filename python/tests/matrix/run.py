@@ -12,8 +12,8 @@ import repair_reference
 import stand_in
 import torch
 from support.waiting import until
-from terrace.engines.vllm_connector.scheduler import ways
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.connector.scheduler import ways
+from terrace.engines.vllm.internals.identity import release
 from terrace.local_node import LocalNode
 from transformers import AutoModelForCausalLM
 from vllm.platforms import current_platform

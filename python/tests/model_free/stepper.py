@@ -13,7 +13,7 @@ _HANG_SECONDS = 300
 
 def fix_timers(monkeypatch):
     """A busy machine must not change the numbers of steps."""
-    from terrace.engines.vllm_connector.scheduler import planner, request_lookups
+    from terrace.engines.vllm.connector.scheduler import planner, request_lookups
 
     for name in ("_WAIT_SECONDS", "_IDLE_WAIT_SECONDS"):
         monkeypatch.setattr(request_lookups, name, 5)

@@ -7,8 +7,8 @@ import json
 import manual_examples
 import pytest
 import terrace
-from terrace.engines import vllm_plugin
-from terrace.engines.options import read_options
+from terrace.engines.core.options import read_options
+from terrace.engines.vllm import plugin as vllm_plugin
 from terrace.evaluation.vllm_server import CONNECTOR
 from terrace.hot_cold import KV_FORMS
 

@@ -2,10 +2,13 @@
 
 import ast
 import graphlib
+import importlib
 import os
 import pathlib
 import subprocess
 import sys
+
+import pytest
 
 PYTHON = pathlib.Path(__file__).parents[2]
 MODULES = {
@@ -56,3 +59,20 @@ def test_the_names_of_the_semantic_cache_load_it():
         "import terrace; terrace.semantic.cache.SemanticCache",
     ):
         assert "terrace.semantic.cache" in modules_after(code)
+
+
+@pytest.mark.parametrize(
+    ("released", "current"),
+    [
+        ("options", "core.options"),
+        ("identity.settings", "core.identity.settings"),
+        ("vllm_plugin", "vllm.plugin"),
+        ("sglang_internals", "sglang.internals"),
+    ],
+)
+def test_a_released_module_path_gives_the_module_of_today(released, current):
+    module = importlib.import_module(f"terrace.engines.{released}")
+    assert module is importlib.import_module(f"terrace.engines.{current}")
+    assert module.__spec__.name == f"terrace.engines.{current}"
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module(f"terrace.engines.{released}.absent")

@@ -12,9 +12,9 @@ import terrace
 from support.ports import closed_address
 from support.waiting import until
 from terrace.__main__ import main
-from terrace.engines.documents.dates import Dates
-from terrace.engines.documents.separator import Cutter
-from terrace.engines.documents.variants import Variant
+from terrace.engines.core.documents.dates import Dates
+from terrace.engines.core.documents.separator import Cutter
+from terrace.engines.core.documents.variants import Variant
 from terrace.rag import SEPARATOR, aligned_request, chat_request
 from terrace.rag.folder import CHARACTERS_MAX, documents_in, files_in
 from terrace.rag.generators import Generation, Generators, ingest_request

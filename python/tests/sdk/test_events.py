@@ -8,9 +8,9 @@ import pytest
 import terrace
 from several_nodes import each_key
 from support.waiting import until
-from terrace.engines.host_blocks import HostBlocks, Level
-from terrace.engines.host_watch import HostWatch
-from terrace.engines.warnings import Warnings
+from terrace.engines.core.host_blocks import HostBlocks, Level
+from terrace.engines.core.host_watch import HostWatch
+from terrace.engines.core.warnings import Warnings
 from terrace.local_node import LocalNode
 
 RAW = terrace.Fingerprint(model_id="any")

@@ -7,9 +7,9 @@ import terrace
 from several_nodes import each_key, holders, homes, options_for, running
 from support.waiting import until
 from terrace import Part, Status, _library
-from terrace.engines.engine_store import Contents, EngineStore
-from terrace.engines.options import read_options
-from terrace.engines.prompts import Prompt
+from terrace.engines.core.engine_store import Contents, EngineStore
+from terrace.engines.core.options import read_options
+from terrace.engines.core.prompts import Prompt
 
 FINGERPRINT = terrace.Fingerprint(model_id="prompts", tokens_per_chunk=16)
 PROMPTS = 20  # all are on one of three nodes once in 10**9 runs

@@ -16,9 +16,9 @@ import terrace
 from engines.lmcache.test_lmcache_connector import Driver
 from sdk.test_load_progress import ratio_after_ten_loads
 from support.waiting import until
-from terrace.engines.engine_client import EngineClient
+from terrace.engines.core.engine_client import EngineClient
+from terrace.engines.core.options import read_options
 from terrace.engines.lmcache import TerraceConnector
-from terrace.engines.options import read_options
 from terrace.local_node import LocalNode
 
 pytestmark = pytest.mark.skipif(

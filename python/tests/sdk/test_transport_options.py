@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 import terrace
-from terrace.engines.engine_client import EngineClient
-from terrace.engines.options import read_options
+from terrace.engines.core.engine_client import EngineClient
+from terrace.engines.core.options import read_options
 from terrace.local_node import LocalNode
 
 

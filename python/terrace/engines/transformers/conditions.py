@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from terrace.engines.identity.settings import digest_of, settings_of
+from terrace.engines.core.identity.settings import digest_of, settings_of
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
 
 _PLACEHOLDER = re.compile(r"(image|img|video|audio)\w*_token_(id|index)")

@@ -12,9 +12,9 @@ from typing import Any
 import torch
 import transformers
 
-from terrace.engines.callers import calls_with
+from terrace.engines.core.callers import calls_with
+from terrace.engines.core.transformers_names import CACHE_NAMES, releases
 from terrace.engines.transformers.layout import NO_TOKEN
-from terrace.engines.transformers_names import CACHE_NAMES, releases
 
 
 class NotContinued(ValueError):

@@ -12,7 +12,7 @@ from typing import Any
 import torch
 import transformers
 
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
 
 MODEL_TYPES = ("llama", "mistral", "qwen2", "qwen3")

@@ -9,8 +9,8 @@ from typing import Any
 
 import torch
 
-from terrace.engines.documents.dates import Dates
-from terrace.engines.options import read_options
+from terrace.engines.core.documents.dates import Dates
+from terrace.engines.core.options import read_options
 from terrace.engines.transformers.assembly import Assembly
 from terrace.engines.transformers.cache import Cache, kv_of
 from terrace.engines.transformers.checks import check_positions, checked_decoder, checked_tokens

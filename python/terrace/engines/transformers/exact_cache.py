@@ -8,7 +8,7 @@ from typing import Any
 import torch
 import transformers
 
-from terrace.engines.callers import calls_with
+from terrace.engines.core.callers import calls_with
 from terrace.engines.transformers.continuation import Continuation, prompts_of_generate
 
 

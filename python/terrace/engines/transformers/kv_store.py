@@ -11,7 +11,7 @@ from typing import Any
 import torch
 
 import terrace
-from terrace.engines.options import read_options
+from terrace.engines.core.options import read_options
 from terrace.engines.transformers.checks import check_positions, checked_decoder, checked_tokens
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance.cache import AttentionSwitch, budget_cache, press_cache

@@ -12,9 +12,9 @@ import torch
 import transformers
 
 import terrace
-from terrace.engines.documents.memory import CHUNK_TOKENS, chunks_of
+from terrace.engines.core.documents.memory import CHUNK_TOKENS, chunks_of
+from terrace.engines.core.transformers_names import call_with_cache
 from terrace.engines.transformers.weights import Weights
-from terrace.engines.transformers_names import call_with_cache
 
 NO_TOKEN = -1  # as padding
 _DTYPES = {torch.float32: "f32", torch.float16: "f16", torch.bfloat16: "bf16"}

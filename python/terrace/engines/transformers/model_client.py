@@ -12,13 +12,13 @@ import transformers
 
 import terrace
 from terrace import Operation
-from terrace.engines.engine_client import EngineClient
-from terrace.engines.features import OptionError
-from terrace.engines.identity.settings import digest_of
-from terrace.engines.options import Options
+from terrace.engines.core.engine_client import EngineClient
+from terrace.engines.core.features import OptionError
+from terrace.engines.core.identity.settings import digest_of
+from terrace.engines.core.options import Options
+from terrace.engines.core.transformers_names import TESTED_RELEASES, releases
+from terrace.engines.core.warnings import Warnings, with_cure
 from terrace.engines.transformers.weights import Weights
-from terrace.engines.transformers_names import TESTED_RELEASES, releases
-from terrace.engines.warnings import Warnings, with_cure
 
 AT_ONCE = 256  # lookups, and saves in flight; a client has 1,024 operations
 _SAVE_RING_BYTES = 1 << 30

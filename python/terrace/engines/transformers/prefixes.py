@@ -10,8 +10,8 @@ from collections.abc import Sequence
 import terrace
 from terrace import Status
 from terrace._library import KEY_BYTES
-from terrace.engines.documents.memory import CHUNK_TOKENS, chunks_of
-from terrace.engines.options import Options
+from terrace.engines.core.documents.memory import CHUNK_TOKENS, chunks_of
+from terrace.engines.core.options import Options
 from terrace.engines.transformers.conditions import Conditions
 from terrace.engines.transformers.continuation import Continuation
 from terrace.engines.transformers.exact_cache import ExactCache

@@ -12,12 +12,12 @@ from typing import Any
 import torch
 import transformers
 
+from terrace.engines.core.transformers_names import cache_name, call_with_cache
 from terrace.engines.transformers.checks import check_logits
 from terrace.engines.transformers.continuation import Continuation, NotContinued
 from terrace.engines.transformers.exact_cache import ExactCache
 from terrace.engines.transformers.layout import Layout, Row, States, forget_images, run
 from terrace.engines.transformers.weights import UnsupportedModel, Weights
-from terrace.engines.transformers_names import cache_name, call_with_cache
 
 _FIRST, _CACHED, _NEW, _PADDING = 6, 12, 4, 5  # tokens
 _CURE = "call generate() without this cache"

@@ -19,7 +19,7 @@ import terrace
 from terrace import Operation
 from terrace._library import KEY_BYTES
 from terrace.batching import split_keys
-from terrace.engines.options import Options
+from terrace.engines.core.options import Options
 from terrace.engines.transformers.cache import empty_kv
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.model_client import Save

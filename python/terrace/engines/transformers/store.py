@@ -12,8 +12,8 @@ import torch
 import terrace
 from terrace import DocumentId, Place, Status
 from terrace.batching import split_keys
-from terrace.engines.documents.memory import DocumentMemory
-from terrace.engines.options import Options
+from terrace.engines.core.documents.memory import DocumentMemory
+from terrace.engines.core.options import Options
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.model_client import AT_ONCE, ModelClient
 

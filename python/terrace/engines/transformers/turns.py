@@ -13,8 +13,8 @@ from typing import NamedTuple, Protocol
 
 from terrace import Namespace, Status
 from terrace._library import KEY_BYTES
-from terrace.engines.engine_client import EngineClient
-from terrace.engines.options import Options
+from terrace.engines.core.engine_client import EngineClient
+from terrace.engines.core.options import Options
 
 
 class TurnName(NamedTuple):

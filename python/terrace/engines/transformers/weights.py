@@ -8,9 +8,9 @@ from typing import Any
 import torch
 import transformers
 
-from terrace.engines.identity.settings import digest_of, settings_of
-from terrace.engines.identity.weights import WeightSamples
-from terrace.engines.transformers_names import releases
+from terrace.engines.core.identity.settings import digest_of, settings_of
+from terrace.engines.core.identity.weights import WeightSamples
+from terrace.engines.core.transformers_names import releases
 
 
 class UnsupportedModel(ValueError):

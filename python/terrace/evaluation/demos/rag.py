@@ -19,7 +19,7 @@ import time
 from dataclasses import dataclass, field
 from typing import Any
 
-from terrace.engines.documents.methods import METHODS
+from terrace.engines.core.documents.methods import METHODS
 from terrace.evaluation.demos.prefix import MODEL
 from terrace.evaluation.process_group import exit_on_signals
 from terrace.evaluation.rag_questions import PASSAGE_WORDS, SYSTEM, Question, World, filler, world

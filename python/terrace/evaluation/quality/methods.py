@@ -18,12 +18,12 @@ from typing import Any
 import torch
 
 import terrace
+from terrace.engines.core.transformers_names import call_with_cache
 from terrace.engines.transformers import KvStore
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance import Method
 from terrace.engines.transformers.importance.fetch.kvpr import Kvpr
 from terrace.engines.transformers.kv_store import CONTEXT_TOKENS_MIN
-from terrace.engines.transformers_names import call_with_cache
 from terrace.evaluation.quality import tasks
 from terrace.evaluation.quality.forms import PATIENT
 from terrace.evaluation.quality.memory import heap_bytes

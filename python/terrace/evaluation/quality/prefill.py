@@ -9,9 +9,9 @@ from typing import Any
 
 import torch
 
+from terrace.engines.core.transformers_names import CACHE_NAMES
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance.presses import rename_cache
-from terrace.engines.transformers_names import CACHE_NAMES
 from terrace.evaluation.quality.tasks import Task
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import torch
 
 import terrace
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.engines.transformers.small_store import EXACT_FIRST, EXACT_LAST, pieces_of
 from terrace.engines.transformers.store import Document, Store
 from terrace.hot_cold import Scores

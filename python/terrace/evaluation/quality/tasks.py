@@ -10,7 +10,7 @@ from typing import Any
 
 import torch
 
-from terrace.engines.transformers_names import call_with_cache
+from terrace.engines.core.transformers_names import call_with_cache
 from terrace.forms.texts import default_texts, encode, windows
 
 CONTINUATION = 64  # tokens whose prediction is compared

@@ -10,8 +10,8 @@ import zipfile
 from dataclasses import dataclass, field
 
 import pytest
-from terrace.engines.identity.checkpoint import Checkpoint, UnknownCheckpoint
-from terrace.engines.identity.settings import settings_of
+from terrace.engines.core.identity.checkpoint import Checkpoint, UnknownCheckpoint
+from terrace.engines.core.identity.settings import settings_of
 
 MIB = 1 << 20
 

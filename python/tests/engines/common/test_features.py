@@ -7,7 +7,7 @@ import types
 
 import pytest
 from conftest import ROOT
-from terrace.engines.features import CACHE, Features
+from terrace.engines.core.features import CACHE, Features
 
 
 @dataclasses.dataclass

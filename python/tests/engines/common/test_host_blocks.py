@@ -4,7 +4,7 @@ nodes have it. The reference computes that from nothing each time."""
 import random
 
 import pytest
-from terrace.engines.host_blocks import HostBlocks, Level
+from terrace.engines.core.host_blocks import HostBlocks, Level
 
 LIMIT = 40
 

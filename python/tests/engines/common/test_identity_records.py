@@ -5,7 +5,7 @@ import logging
 
 import terrace
 from support.waiting import until
-from terrace.engines.identity.records import FINGERPRINT, NAMESPACE, Identity, IdentityRecords
+from terrace.engines.core.identity.records import FINGERPRINT, NAMESPACE, Identity, IdentityRecords
 
 USUAL = {"weights": "w", "model_config": {"dtype": "bfloat16", "secret": "hunter2"}}
 

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from terrace.engines.load_rule import (
+from terrace.engines.core.load_rule import (
     LoadLimits,
     OtherRequests,
     plain_load_limits,

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from terrace.engines.prefill_timer import PrefillTimer
+from terrace.engines.core.prefill_timer import PrefillTimer
 
 STEP_TOKENS = 8192
 STEP_SECONDS = 0.006

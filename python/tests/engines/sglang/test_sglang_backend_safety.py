@@ -13,7 +13,7 @@ import sglang
 from deadlines import PATIENT
 from matrix.processes import FORK, in_own_process
 from sglang.srt.managers.scheduler import Scheduler
-from terrace.engines.sglang import TerraceHiCache
+from terrace.engines.sglang.hicache import TerraceHiCache
 from test_sglang_identity import OTHER, PROMPT, STORED, alone, folder, hit, trained  # noqa: F401
 from test_sglang_rejected_steps import spoil_step
 from test_sglang_untested_release import watch_changes

@@ -11,7 +11,7 @@ import sglang
 import torch
 from deadlines import PATIENT
 from sglang.srt.runtime_context import get_context
-from terrace.engines.sglang_internals.environment import changed_variables
+from terrace.engines.sglang.internals.environment import changed_variables
 from vllm_reuse import random_tokens
 
 HARMLESS = """

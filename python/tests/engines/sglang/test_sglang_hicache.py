@@ -36,8 +36,8 @@ from sglang.srt.mem_cache.pool_host.mla import MLATokenToKVPoolHost
 from sglang.srt.mem_cache.utils import get_hash_str
 from sglang.srt.runtime_context import get_context, get_parallel
 from support.waiting import until
-from terrace.engines.sglang import TerraceHiCache
-from terrace.engines.sglang_internals.weights import weights
+from terrace.engines.sglang.hicache import TerraceHiCache
+from terrace.engines.sglang.internals.weights import weights
 from terrace.local_node import LocalNode
 
 PAGE = 64  # tokens

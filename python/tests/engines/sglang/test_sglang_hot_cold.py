@@ -4,7 +4,7 @@ and for hot parts the largest error that their bits allow."""
 import pytest
 import terrace
 from deadlines import SHORT, waits_at_most
-from terrace.engines.options import read_options
+from terrace.engines.core.options import read_options
 from test_sglang_hicache import (
     HASHES,
     PAGE,
@@ -204,8 +204,8 @@ def test_a_missing_cold_part_is_a_miss_until_the_next_store(node, options):
 
 
 def test_pages_take_turns_in_the_ring_and_a_failed_node_is_a_miss(own_node, monkeypatch):
-    monkeypatch.setattr("terrace.engines.coded_store._RING_BYTES_MIN", 0)
-    monkeypatch.setattr("terrace.engines.coded_store._RING_PAGES", 5)
+    monkeypatch.setattr("terrace.engines.core.coded_store._RING_BYTES_MIN", 0)
+    monkeypatch.setattr("terrace.engines.core.coded_store._RING_PAGES", 5)
     with KvEngine(own_node, "hot", **SHORT) as engine:
         wait_for_hits(engine)
         for fail in (own_node.freeze, own_node.kill):

@@ -18,9 +18,9 @@ from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
 from slow_link import SlowLink
 from support.waiting import until
-from terrace.engines.sglang_linker import TerraceLinker
-from terrace.engines.sglang_linker.loads import Loads
-from terrace.engines.sglang_linker.saves import Saves
+from terrace.engines.sglang.linker import TerraceLinker
+from terrace.engines.sglang.linker.loads import Loads
+from terrace.engines.sglang.linker.saves import Saves
 from terrace.local_node import LocalNode
 from vllm_reuse import random_tokens
 
@@ -50,7 +50,7 @@ def model(tmp_path_factory):
 @pytest.fixture(autouse=True)
 def _flushes_spoil_the_pages(monkeypatch):
     """Otherwise a page that no load has written may still have the right KV."""
-    from terrace.engines import sglang_linker
+    from terrace.engines.sglang import linker as sglang_linker
 
     describe, reset, tensors = sglang_linker.groups_of, TerraceLinker.reset, []
 

@@ -15,8 +15,8 @@ from hidden_names import chosen, hide, probed_names
 from matrix.processes import FORK, in_own_process
 from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
-from terrace.engines.identity.weights import WeightSamples
-from terrace.engines.sglang import TerraceHiCache
+from terrace.engines.core.identity.weights import WeightSamples
+from terrace.engines.sglang.hicache import TerraceHiCache
 from vllm_engine import write_model
 from vllm_reuse import random_tokens
 

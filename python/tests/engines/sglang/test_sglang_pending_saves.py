@@ -23,7 +23,7 @@ from sglang.srt.platforms import current_platform
 from sglang_saves import HeldSaves, MemorySaver
 from support.ports import free_port
 from support.waiting import until
-from terrace.engines.sglang_linker import saves
+from terrace.engines.sglang.linker import saves
 from vllm_reuse import random_tokens
 
 PROMPT_TOKENS = 200

@@ -20,9 +20,9 @@ from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.runtime_context import get_context
 from slow_link import SlowLink
 from support.waiting import until
-from terrace.engines.features import Refusal
-from terrace.engines.sglang_internals import hidden_state
-from terrace.engines.sglang_linker import saves
+from terrace.engines.core.features import Refusal
+from terrace.engines.sglang.internals import hidden_state
+from terrace.engines.sglang.linker import saves
 from terrace.local_node import LocalNode
 
 TOKENS, FP8, BF16 = 8192, torch.float8_e4m3fn, torch.bfloat16

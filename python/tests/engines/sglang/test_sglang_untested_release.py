@@ -22,7 +22,7 @@ from sglang.srt.managers.scheduler import Scheduler
 from sglang.srt.mem_cache.unified_cache.unified_cache_linker import UnifiedCacheLinkerWrapper
 from sglang.srt.mem_cache.unified_radix_cache import UnifiedRadixCache
 from sglang_saves import HeldSaves, MemorySaver
-from terrace.engines.sglang_linker.loads import Loads
+from terrace.engines.sglang.linker.loads import Loads
 from vllm_reuse import random_tokens
 
 PROMPT = random_tokens(1, 300)

@@ -11,7 +11,7 @@ import torch
 import transformers
 from importance_rig import IS_OLDER, assert_close, stores, tiny
 from several_nodes import options_for, running
-from terrace.engines.documents.memory import DocumentMemory, KvShape
+from terrace.engines.core.documents.memory import DocumentMemory, KvShape
 from terrace.engines.transformers import KvStore, UnsupportedModel, model_client
 
 IMAGE = 255

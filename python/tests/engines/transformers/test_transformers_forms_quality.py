@@ -15,7 +15,7 @@ import torch
 import transformers
 from importance_rig import byte_tokenizer
 from terrace.__main__ import main
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.engines.transformers import model_client
 from terrace.engines.transformers.cache import cache_of, kv_of
 from terrace.engines.transformers.decoder import Decoder

@@ -11,7 +11,7 @@ import terrace
 import torch
 from support.waiting import until
 from terrace.batching import split_keys
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.engines.transformers import Concatenation, DocumentModel, FullPrefill
 from terrace.engines.transformers.plan import behind
 from terrace.engines.transformers.small_store import pieces_of

@@ -8,7 +8,8 @@ import pytest
 import torch
 import transformers
 from importance_rig import CONTEXT, NO_NODE, stores, tiny
-from terrace.engines import callers
+from terrace.engines.core import callers
+from terrace.engines.core.transformers_names import cache_name
 from terrace.engines.transformers import (
     KvStore,
     UnsupportedModel,
@@ -17,7 +18,6 @@ from terrace.engines.transformers import (
     layout,
     model_client,
 )
-from terrace.engines.transformers_names import cache_name
 
 PROMPT = torch.tensor([CONTEXT[:200]])
 HYBRID = dict(kind="lfm2", layer_types=["conv", "full_attention", "conv"])

@@ -1,7 +1,7 @@
 """An update of the PCA basis against Oja's rule as OjaKV states it."""
 
 import torch
-from terrace.engines.documents.memory import KvShape
+from terrace.engines.core.documents.memory import KvShape
 from terrace.forms.basis import Basis
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 import torch
-from terrace.engines.identity.weights import WeightSamples, checksums
+from terrace.engines.core.identity.weights import WeightSamples, checksums
 
 
 def model_of(*tensors):

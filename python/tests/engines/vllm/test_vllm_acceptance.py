@@ -133,7 +133,7 @@ def test_a_connector_that_does_not_wait_gives_wrong_tokens(models, own_node):
     """The canary of the other tests."""
 
     def fail():
-        from terrace.engines.vllm_connector.scheduler import acceptance
+        from terrace.engines.vllm.connector.scheduler import acceptance
 
         acceptance._verdict_on = lambda *_: acceptance.Verdict.ACCEPTED
         with start_checking("lost peer", model[0], own_node) as engine:

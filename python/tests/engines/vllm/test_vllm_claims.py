@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)
@@ -25,9 +25,9 @@ from model_free.stepper import Stepper, fix_timers
 from support.metrics import scrape
 from support.waiting import step_until, until
 from terrace import programs
-from terrace.engines.runs import RUN_TOKENS
-from terrace.engines.vllm_connector.metadata import SaveOrder
-from terrace.engines.vllm_connector.scheduler import claim_planner
+from terrace.engines.core.runs import RUN_TOKENS
+from terrace.engines.vllm.connector.metadata import SaveOrder
+from terrace.engines.vllm.connector.scheduler import claim_planner
 from terrace.local_node import LocalNode
 from vllm.v1.core.sched.interface import PauseState
 from vllm_checks import PATIENT, vllm_log

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)

@@ -164,7 +164,7 @@ def test_another_type_stays_plain(model, own_node):
 
 
 def test_each_rank_takes_the_scores_of_its_own_heads():
-    from terrace.engines.vllm_connector.scores import TokenScores
+    from terrace.engines.vllm.connector.scores import TokenScores
 
     planes = [terrace.CodedPlane(0, (2, 1, 64), (64, 64, 1), True, first_head=i) for i in range(2)]
     scores = TokenScores(4, bytes(range(12))).of_blocks([0, 1], 2)  # 2 layers of 2 heads; 3 tokens
@@ -177,7 +177,7 @@ def test_each_rank_takes_the_scores_of_its_own_heads():
     "wrong", [[1], "x", {"heads": 2, "values": "AAAA"}, {"heads": 1, "values": 1}]
 )
 def test_wrong_scores_are_ignored(wrong):
-    from terrace.engines.vllm_connector.scores import TokenScores
+    from terrace.engines.vllm.connector.scores import TokenScores
 
     said = []
     assert TokenScores.read({"kv_scores": wrong}, SimpleNamespace(log=said.append)) is None

@@ -54,7 +54,7 @@ def alone(engine, one):
 
 
 def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(model, own_node):
-    from terrace.engines.vllm_internals.scheduler import Request
+    from terrace.engines.vllm.internals.scheduler import Request
 
     with engine_on(own_node, model, OPTIONS, max_num_batched_tokens=64) as engine:
         side = scheduler_of(engine).connector._scheduler
@@ -249,7 +249,7 @@ def test_inside_a_multi_connector(model, own_node, tmp_path):
 
 
 def test_a_wrong_option_names_its_values():
-    from terrace.engines.vllm_connector.options import Options
+    from terrace.engines.vllm.connector.options import Options
 
     for name, value, wanted in (
         ("role", "both", '"decode"'),

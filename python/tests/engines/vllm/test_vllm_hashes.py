@@ -9,10 +9,10 @@ import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 import torch
-from terrace.engines.features import Features
-from terrace.engines.vllm_hashes import ContentHashes, EngineMedia
-from terrace.engines.vllm_internals import media, needs
-from terrace.engines.vllm_internals.scheduler import Request
+from terrace.engines.core.features import Features
+from terrace.engines.vllm.hashes import ContentHashes, EngineMedia
+from terrace.engines.vllm.internals import media, needs
+from terrace.engines.vllm.internals.scheduler import Request
 from vllm import SamplingParams
 from vllm.lora.request import LoRARequest
 from vllm.multimodal import inputs

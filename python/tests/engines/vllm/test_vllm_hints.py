@@ -81,7 +81,7 @@ def test_a_role_limits_an_engine_only_by_the_option(model, own_node, role, optio
 
 
 def test_a_role_that_contradicts_access_stops_the_start():
-    from terrace.engines.vllm_connector.options import Options
+    from terrace.engines.vllm.connector.options import Options
 
     with pytest.raises(ValueError, match="role prefill cannot only load"):
         Options.read({"role": "prefill", "access": "load"})

@@ -3,8 +3,8 @@
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_connector import TerraceConnector
-from terrace.engines.vllm_internals import interface
+from terrace.engines.vllm.connector import TerraceConnector
+from terrace.engines.vllm.internals import interface
 
 IMPLEMENTED = """requires_kv_delivery supports_transfer_polling get_required_kvcache_layout
     bind_kv_cache_manager set_xfer_handshake_metadata_pp_aware on_new_request may_load_async

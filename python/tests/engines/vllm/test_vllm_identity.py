@@ -63,7 +63,7 @@ HARMFUL = {
 
 def settings(folder, ignored=(), **arguments):
     """After vLLM has derived all that it derives from the arguments."""
-    from terrace.engines.vllm_internals.identity import vllm_settings
+    from terrace.engines.vllm.internals.identity import vllm_settings
     from vllm.engine.arg_utils import EngineArgs
     from vllm.model_executor.models import registry
 
@@ -284,7 +284,7 @@ def test_an_engine_with_another_environment_shares_nothing(own_node, tmp_path):
 def test_moved_experts_keep_their_keys_and_trained_ones_do_not(tmp_path, own_node, has_map):
     """vLLM balances experts only across several GPUs, so the test moves them itself. This rank has
     the first four slots of eight. `has_map`: vLLM says which expert is in which slot."""
-    from terrace.engines.vllm_connector.worker.weights import Weights
+    from terrace.engines.vllm.connector.worker.weights import Weights
     from vllm.distributed.eplb.eplb_state import EplbLayerState
     from vllm.model_executor.layers.fused_moe.runner.moe_runner import MoERunner
 

@@ -124,7 +124,7 @@ def test_an_unexpected_error_is_a_counted_miss(model, own_node, layerwise):
 def test_documents_take_no_more_than_half_of_what_vllm_has_left(monkeypatch):
     """On a GPU, vLLM leaves a margin of 1 GiB and limits torch before it makes the connector."""
     import torch
-    from terrace.engines.vllm_connector.extra_pass.device import Device
+    from terrace.engines.vllm.connector.extra_pass.device import Device
 
     monkeypatch.setattr(torch.cuda, "mem_get_info", lambda _: (3 << 30, 80 << 30))
     monkeypatch.setattr(torch.cuda, "get_per_process_memory_fraction", lambda _: 21 / 80)

@@ -13,7 +13,7 @@ from families.engines import ROUNDING, FamilyEngine, check, new_node
 from families.models import FAMILIES, write_family
 from matrix.server import Server
 from slow_link import SlowLink
-from terrace.engines.vllm_internals import needs
+from terrace.engines.vllm.internals import needs
 from vllm_checks import PATIENT, forked, worker_side
 from vllm_engine import BLOCK_TOKENS, write_model
 from vllm_models import SIZES, write_adapter, write_eagle, write_eagle3, write_state_model
@@ -149,7 +149,7 @@ def test_a_request_with_an_adapter_beside_a_batch_with_another(tmp_path):
         (right,) = link.engine.answer([short], 12, lora=other).tokens
         engine.add_request("other", short, sampling(max_tokens=12), lora_request=other)
         (request,) = link.engine.scheduler.requests.values()
-        with mock.patch("terrace.engines.load_rule.GPU_PRICE_MAX", 0):  # so that it jumps
+        with mock.patch("terrace.engines.core.load_rule.GPU_PRICE_MAX", 0):  # so that it jumps
             said, gained, _ = link.ask()
         assert (gained["loads_with_jump"], said.cached > 0) == (1, True)
         assert list(request.output_token_ids) == right

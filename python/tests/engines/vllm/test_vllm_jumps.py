@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("jumps need vLLM 0.36", allow_module_level=True)
@@ -24,9 +24,9 @@ from model_free.patterns import Patterns
 from model_free.stepper import Stepper, fix_timers
 from several_nodes import alone
 from simulated_link import Link, Timeline
-from terrace.engines import features
-from terrace.engines.vllm_connector.scheduler import jumps, planner
-from terrace.engines.vllm_internals import needs
+from terrace.engines.core import features
+from terrace.engines.vllm.connector.scheduler import jumps, planner
+from terrace.engines.vllm.internals import needs
 from terrace.local_node import LocalNode
 from vllm.config import KVEventsConfig
 from vllm.v1.core.sched.interface import PauseState
@@ -345,7 +345,7 @@ def test_a_dense_prompt_computes_only_its_gaps(own_node):
 @pytest.mark.parametrize("is_front_slow", [True, False])
 def test_the_part_of_a_prompt_in_a_slow_tier_is_computed(own_node, is_front_slow):
     """The answers say that half of the blocks are on NVMe, which is 100 times too slow."""
-    from terrace.engines.vllm_connector.scheduler.prefix_search import PrefixSearch
+    from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
     from terrace.operation import _abi
 
     half, answer = STORED // BLOCK // 2, PrefixSearch.answer

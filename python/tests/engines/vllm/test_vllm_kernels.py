@@ -13,8 +13,8 @@ import terrace
 import torch
 from conftest import ROOT
 from terrace import _abi, kernels
-from terrace.engines.documents.memory import KvShape
-from terrace.engines.documents.paged_writer import PagedWriter
+from terrace.engines.core.documents.memory import KvShape
+from terrace.engines.core.documents.paged_writer import PagedWriter
 from vllm import _custom_ops as ops
 
 DTYPES = [torch.float32, torch.float16, torch.bfloat16]

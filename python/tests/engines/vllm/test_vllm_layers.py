@@ -97,7 +97,7 @@ def test_a_preempted_request_delivers_no_token_of_its_failed_load(model, own_nod
 @pytest.mark.parametrize("safe", [True, False])
 def test_a_full_cuda_graph_waits_for_all_layers_first(model, own_node, monkeypatch, safe):
     """As in a replay, the connector gets no forward context, and no layer calls it."""
-    from terrace.engines.vllm_connector import TerraceConnector
+    from terrace.engines.vllm.connector import TerraceConnector
     from vllm.forward_context import override_forward_context
 
     assert not TerraceConnector.requires_piecewise_for_cudagraph({"layerwise": True})

@@ -109,8 +109,8 @@ def test_a_device_that_fails_the_self_test_caches_nothing(model, own_node, monke
 @pytest.mark.parametrize("order", ["LBHNC", "LBNHC", "LHBNC", "BLHNC", "BLNHC", "BHLNC"])
 def test_every_layout_of_gpus_passes_the_self_test(node, order):
     import torch
-    from terrace.engines.layout import GroupLayout
-    from terrace.engines.self_test import check_copies
+    from terrace.engines.core.layout import GroupLayout
+    from terrace.engines.core.self_test import check_copies
 
     sizes = {"L": 3, "B": 16, "H": 2, "N": 16, "C": 64}  # a block is two of the kernel's
     memory = torch.zeros([sizes[name] for name in order], dtype=torch.bfloat16)

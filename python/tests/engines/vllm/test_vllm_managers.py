@@ -9,8 +9,8 @@ import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 import vllm
-from terrace.engines.features import Refusal
-from terrace.engines.vllm_internals.groups import SUPPORTED_MANAGERS, rule_of
+from terrace.engines.core.features import Refusal
+from terrace.engines.vllm.internals.groups import SUPPORTED_MANAGERS, rule_of
 from vllm.v1.core import single_type_kv_cache_manager as managers
 
 DECLINED = {

@@ -15,8 +15,8 @@ from vllm_engine import BLOCK_TOKENS  # sets the environment
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from matrix.processes import in_own_process
 from nixl_engines import RemoteEngine, of_the_manual
-from terrace.engines.vllm_connector.options import Options
-from terrace.engines.vllm_connector.scheduler.handover import Handover
+from terrace.engines.vllm.connector.options import Options
+from terrace.engines.vllm.connector.scheduler.handover import Handover
 from terrace.local_node import LocalNode
 from vllm_models import WRITERS
 

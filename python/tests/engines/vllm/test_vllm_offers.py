@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_connector.scheduler.lookup import Answer, Choice
-from terrace.engines.vllm_connector.scheduler.offers import Offers
+from terrace.engines.vllm.connector.scheduler.lookup import Answer, Choice
+from terrace.engines.vllm.connector.scheduler.offers import Offers
 from terrace.operation import TIERS_OF_MASK
 
 BLOCK = 16

@@ -8,7 +8,7 @@ import terrace
 import vllm_engine
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("claims need vLLM 0.36", allow_module_level=True)

@@ -8,10 +8,10 @@ import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from support.waiting import until
-from terrace.engines import vllm_plugin
-from terrace.engines.features import Refusal
-from terrace.engines.vllm_hashes import ContentHashes
-from terrace.engines.vllm_internals import media
+from terrace.engines.core.features import Refusal
+from terrace.engines.vllm import plugin as vllm_plugin
+from terrace.engines.vllm.hashes import ContentHashes
+from terrace.engines.vllm.internals import media
 from vllm_checks import engine_on, scheduler_of, settle
 from vllm_engine import BLOCK_TOKENS, FULL, prompt
 from vllm_pictures import BEFORE, WHOLE, picture, write_llava

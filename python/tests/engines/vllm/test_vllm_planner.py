@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)
@@ -18,7 +18,7 @@ if release() < (0, 36):
 from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
 from model_free.stepper import Stepper, fix_timers
-from terrace.engines.vllm_connector.scheduler import request_lookups, save_queue
+from terrace.engines.vllm.connector.scheduler import request_lookups, save_queue
 from terrace.local_node import LocalNode
 from vllm.v1.core.sched.interface import PauseState
 from vllm_checks import PATIENT

@@ -15,10 +15,10 @@ from families.engines import FamilyEngine, check, new_node, slow_node
 from families.models import write_family
 from matrix.faults import wrap
 from matrix.processes import in_own_process
-from terrace.engines.features import Refusal
-from terrace.engines.vllm_internals.model_tensors import ModelTensors
-from terrace.engines.vllm_internals.ranks import MODELS_WITH_VOTES
-from terrace.engines.vllm_internals.side_pass import engine_refusal
+from terrace.engines.core.features import Refusal
+from terrace.engines.vllm.internals.model_tensors import ModelTensors
+from terrace.engines.vllm.internals.ranks import MODELS_WITH_VOTES
+from terrace.engines.vllm.internals.side_pass import engine_refusal
 from vllm_checks import forked, without_jumps, worker_side
 from vllm_models import write_longcat
 from vllm_reuse import random_tokens, sampling

@@ -6,11 +6,11 @@ import pytest
 import torch
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.late_nodes import LateNodes
-from terrace.engines.vllm_connector.scheduler.save_rules import NewSave
-from terrace.engines.vllm_connector.worker.shards import shard_sets
-from terrace.engines.vllm_internals.groups import GroupRule
-from terrace.engines.vllm_internals.heads import HeadView, Position
+from terrace.engines.core.late_nodes import LateNodes
+from terrace.engines.vllm.connector.scheduler.save_rules import NewSave
+from terrace.engines.vllm.connector.worker.shards import shard_sets
+from terrace.engines.vllm.internals.groups import GroupRule
+from terrace.engines.vllm.internals.heads import HeadView, Position
 
 
 def written(heads, ranks, context=1, head_groups=8):

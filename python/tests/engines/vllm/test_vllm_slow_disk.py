@@ -8,7 +8,7 @@ from engines.vllm.test_vllm_jumps import MODELS, PREFILL, PROMPT, STORED, TOKEN_
 from model_free.engine import Model
 from model_free.stepper import fix_timers
 from terrace._library import KEY_BYTES
-from terrace.engines.vllm_connector.scheduler import disk_hits
+from terrace.engines.vllm.connector.scheduler import disk_hits
 from terrace.local_node import LocalNode
 from terrace.namespace import Namespace
 

@@ -9,7 +9,7 @@ pytest.importorskip("vllm", reason="run it with tools/check-engines")
 import terrace
 from refusing_nodes import names_limit_and_cure, node_with_room, node_with_token
 from support.waiting import until
-from terrace.engines.features import OptionError
+from terrace.engines.core.features import OptionError
 from vllm_checks import engine_on, store, vllm_log
 from vllm_engine import FULL, prompt, write_model
 
@@ -54,7 +54,7 @@ def test_a_node_that_refuses_the_namespaces_after_the_start(model, right):
         node.freeze()
         with engine_on(node, model) as engine, vllm_log() as log:
             node.thaw()
-            with mock.patch("terrace.engines.warnings._WARNING_PERIOD", 0):
+            with mock.patch("terrace.engines.core.warnings._WARNING_PERIOD", 0):
                 until(
                     lambda: not second_hit(engine, right) and names_limit_and_cure(log),
                     "the log names the limit", 60,
@@ -64,7 +64,7 @@ def test_a_node_that_refuses_the_namespaces_after_the_start(model, right):
 @pytest.mark.parametrize("step", STEPS if LONG else STEPS[:2])
 def test_any_other_failure_costs_only_the_cache(model, right, node, step):
     error = terrace.Error(terrace.Status.INTERNAL, "as if by a node")
-    failing = mock.patch(f"terrace.engines.vllm_connector.{step}", side_effect=error)
+    failing = mock.patch(f"terrace.engines.vllm.connector.{step}", side_effect=error)
     with failing, vllm_log() as log, engine_on(node, model) as engine:
         assert second_hit(engine, right) == 0
     assert "Terrace caches nothing: as if by a node" in log

@@ -28,9 +28,10 @@ from refusing_nodes import (
     node_with_token,
 )
 from several_nodes import holders, homes, options_for, running
-from terrace.engines import vllm_plugin, vllm_tier
-from terrace.engines.engine_store import EngineStore
-from terrace.engines.vllm_internals import tier as internals
+from terrace.engines.core.engine_store import EngineStore
+from terrace.engines.vllm import plugin as vllm_plugin
+from terrace.engines.vllm import tier as vllm_tier
+from terrace.engines.vllm.internals import tier as internals
 from terrace.local_node import LocalNode
 from vllm.v1.kv_offload import base
 from vllm.v1.kv_offload import config as vllm_config

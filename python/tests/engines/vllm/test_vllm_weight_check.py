@@ -10,15 +10,15 @@ import pytest
 import vllm_engine  # noqa: F401 (sets the environment)
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
-from terrace.engines.vllm_internals.identity import release
+from terrace.engines.vllm.internals.identity import release
 
 if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)
 from model_free.engine import Model, terrace
 from model_free.patterns import Patterns
 from model_free.stepper import Stepper, fix_timers
-from terrace.engines.identity.weights import WeightSamples
-from terrace.engines.vllm_connector.worker import worker
+from terrace.engines.core.identity.weights import WeightSamples
+from terrace.engines.vllm.connector.worker import worker
 from vllm_checks import PATIENT, forked, vllm_log
 from vllm_reuse import random_tokens
 
@@ -193,7 +193,7 @@ def test_an_engine_sleeps_only_after_the_check(own_node, gate):
 def test_checks_go_on_after_the_main_thread():
     program = """if True:
         import threading
-        from terrace.engines.vllm_connector.worker.weight_check import WeightCheck
+        from terrace.engines.vllm.connector.worker.weight_check import WeightCheck
 
         def serve(check):
             threading.main_thread().join()

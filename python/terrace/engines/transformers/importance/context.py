@@ -10,10 +10,10 @@ from typing import Any
 import torch
 import transformers
 
+from terrace.engines.core.transformers_names import call_with_cache
 from terrace.engines.transformers.cache import kv_of
 from terrace.engines.transformers.decoder import Decoder
 from terrace.engines.transformers.importance.attention import causal_bias, logits_of
-from terrace.engines.transformers_names import call_with_cache
 
 # Takes a layer's number, and its attention: [KV heads, query heads of each, queries, tokens].
 Observer = Callable[[int, torch.Tensor], torch.Tensor]

@@ -10,11 +10,11 @@ from typing import Any
 
 import torch
 
+from terrace.engines.core.transformers_names import CACHE_NAMES
 from terrace.engines.transformers.importance.budgets import Budget, rows_of
 from terrace.engines.transformers.importance.context import Context
 from terrace.engines.transformers.importance.scores import Score
 from terrace.engines.transformers.importance.tables import order_of
-from terrace.engines.transformers_names import CACHE_NAMES
 
 
 def _kvpress() -> Any:

@@ -11,8 +11,8 @@ from typing import Protocol
 import torch
 
 import terrace
-from terrace.engines.options import Options
-from terrace.engines.warnings import Warnings
+from terrace.engines.core.options import Options
+from terrace.engines.core.warnings import Warnings
 
 _WAITING_BYTES_MAX = 4 << 30
 

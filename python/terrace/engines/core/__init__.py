@@ -1,0 +1,1 @@
+"""What the adapters of all engines share. It imports none of them."""

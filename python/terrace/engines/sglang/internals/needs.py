@@ -1,0 +1,114 @@
+"""The features of the adapter, and the names in SGLang that each one needs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import sglang
+
+from terrace.engines.core.features import CACHE, Features, behind
+from terrace.engines.core.releases import Release
+
+# tools/check-engines runs the newest one, and tools/check-long the oldest.
+_TESTED_VERSIONS = ("0.5.23", "1.0.1")
+
+CODED = "hot and cold parts"
+SAMPLES = "the check of the weights' contents"
+UPDATES = "the notice of SGLang's weight updates"
+ACCEPTED_STEPS = "the check that SGLang has accepted a step"
+RUNS = "runs of pages"
+BY_LAYER = "loads by layer"
+BACKGROUND_SAVES = "saves in the background"
+OF_ADAPTER = (CODED, SAMPLES, UPDATES, ACCEPTED_STEPS)
+OF_LINKER = (BY_LAYER, SAMPLES, UPDATES, RUNS)
+
+_STORAGE = "sglang.srt.mem_cache.hicache_storage:"
+_NEEDS = {
+    CACHE: behind(
+        _STORAGE,
+        """PoolName.MAMBA PoolHitPolicy.ALL_PAGES PoolHitPolicy.TRAILING_PAGES
+        PoolTransfer.name PoolTransfer.keys PoolTransfer.host_indices PoolTransfer.hit_policy
+        PoolTransferResult.restorable_prefix_pages""",
+    )
+    + behind("sglang.srt.arg_groups.arg_utils:", "namespace_of")
+    + behind("sglang.srt.runtime_context:", "get_context")
+    + behind(
+        "config.",
+        """tp_rank tp_size pp_rank pp_size attn_cp_rank attn_cp_size is_rank_replicated|is_mla_model
+        model_name""",
+    )
+    + behind(
+        "pool.", "start_layer end_layer dtype layout page_size size_per_token get_page_buffer_meta"
+    ),
+    CODED: behind("pool.", "kv_buffer layer_num page_num"),
+    SAMPLES: "pool.clear",
+}
+_OF_LINKER = (
+    behind(_STORAGE, "PoolTransfer.name PoolTransfer.keys PoolTransfer.device_indices")
+    + behind(
+        "sglang.srt.mem_cache.",
+        """radix_cache:RadixKey.from_req utils:get_storage_hash_str
+        base_prefix_cache:MatchResult.last_device_node
+        unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.publish_inserted_kv
+        base_prefix_cache:MatchResult.device_prefix_len""",
+    )
+    + behind("sglang.srt.managers.req:Req.", "rid origin_input_ids output_ids")
+    + behind(
+        "tree.",
+        """path_device_indices _all_reduce_attn_groups tree_core.is_eagle
+        tree_core.get_hash_values tree_core.get_prefix_hash_values tree_core.collect_path_info
+        tree_core.mark_external_cache_stored_path""",
+    )
+    + behind("params.", "page_size attn_tp_cache_group tp_cache_group attn_cp_rank attn_cp_size")
+)
+# The scheduler creates its queues and batches after the linker, so no probe can see those fields.
+_OF_SAVES = behind(
+    "sglang.srt.managers.",
+    """scheduler:Scheduler.request_lists req:Req.finished req:Req.finished_reason
+    schedule_batch:ScheduleBatch.forward_iter schedule_batch:ScheduleBatch.batch_is_full
+    schedule_batch:ScheduleBatch.new_tokens_required_next_decode
+    scheduler_components.inflight_steps:InflightStep.batch
+    scheduler_components.pool_stats_observer:PoolStats.full_available_size
+    scheduler_components.pool_stats_observer:PoolStats.full_evictable_size
+    scheduler_components.pool_stats_observer:PoolStats.windows""",
+)
+_OF_RETRACTION = (
+    "tree.mark_failed_linker_loads scheduler.is_generation scheduler.still_in_batch"
+    + behind(
+        "sglang.srt.managers.",
+        """scheduler_components.request_list:move req_types:FINISH_ABORT
+        scheduler_components.request_retirer:RequestRetirer.retract""",
+    )
+    + behind(
+        "sglang.srt.managers.req:Req.",
+        """session beam_group grammar input_embeds kv owner_list finished_reason finished_output
+        retracted_stain cached_tokens""",
+    )
+)
+
+
+def release() -> Release:
+    return Release("SGLang", sglang.__version__, _TESTED_VERSIONS)
+
+
+def probe(features: Features, **roots: Any) -> None:
+    features.probe("SGLang", _NEEDS, **roots)
+
+
+def missing_for_linker(**roots: Any) -> str:
+    """Which name SGLang lacks, as a reason. Empty: none."""
+    return _missing(_OF_LINKER, roots)
+
+
+def missing_for_saves() -> str:
+    return _missing(_OF_SAVES, {})
+
+
+def missing_for_retraction(**roots: Any) -> str:
+    return _missing(_OF_RETRACTION, roots)
+
+
+def _missing(names: str, roots: dict[str, Any]) -> str:
+    features = Features()
+    features.probe("SGLang", {CACHE: names}, **roots)
+    return features.why_off(CACHE)

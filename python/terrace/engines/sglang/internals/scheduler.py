@@ -1,0 +1,75 @@
+"""What the linker's saves must know of SGLang's scheduler: its steps and its need for memory."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from terrace.engines.core.callers import calls_with, find_in_callers
+from terrace.engines.core.features import Refusal
+from terrace.engines.sglang.internals import needs
+
+_INVALID_TOKEN = "NaN happened"  # SGLang's reason for a sampled token outside the vocabulary
+
+
+class SchedulerView:
+    """Only reads. Only for the scheduler's thread."""
+
+    def __init__(self) -> None:
+        """Call it while SGLang attaches the linker. Raises Refusal."""
+        self._scheduler = find_in_callers("self", "forward_ct")
+        if self._scheduler is None:
+            raise Refusal("the linker cannot find SGLang's scheduler")
+        if missing := needs.missing_for_saves():
+            raise Refusal(missing)
+
+    def step_of_insert(self) -> int:
+        """The last step that has written the pages which SGLang is inserting into its tree."""
+        for batch, _ in calls_with("batch", "result"):
+            if batch.forward_iter is not None:
+                return int(batch.forward_iter)
+        # SGLang inserts a chunk of a prompt before it has the result of that chunk's step.
+        return int(self._scheduler.forward_ct)
+
+    def last_accepted_step(self) -> int:
+        """SGLang has processed the results up to this step. Call it only between two results."""
+        for step in self._scheduler.inflight_steps:
+            return int(step.batch.forward_iter) - 1
+        return int(self._scheduler.forward_ct)
+
+    def has_requests(self) -> bool:
+        return any(self._scheduler.request_lists().values())
+
+    def admission_lacks_room(self) -> bool:
+        scheduler = self._scheduler
+        chunked = scheduler.chunked_req
+        if chunked is not None and chunked.extend_end <= chunked.prefix_len:
+            return True  # the last step had no room for its next chunk
+        if not scheduler.waiting_queue:
+            return False
+        return bool(scheduler.prefill_admission_no_token or scheduler.running_batch.batch_is_full)
+
+    def decode_lacks_room(self) -> bool:
+        """Whether SGLang would retract or abort a running request in its next decode step."""
+        scheduler = self._scheduler
+        needed = _tokens_for_decode(scheduler.running_batch)
+        if scheduler.last_batch is not scheduler.running_batch:
+            needed += _tokens_for_decode(scheduler.last_batch)
+        if not needed:
+            return False
+        pools = scheduler.pool_stats_observer.get_pool_stats()
+        room = [pools.full_available_size + pools.full_evictable_size]
+        room += [window.available_size + window.evictable_size for window in pools.windows]
+        return bool(min(room) < needed)
+
+
+def has_rejected_output(request: Any) -> bool:
+    """Whether SGLang has ended the request for an invalid token. It caches the KV all the same."""
+    reason = None if request is None else request.finished_reason
+    return getattr(reason, "matched", None) == _INVALID_TOKEN
+
+
+def _tokens_for_decode(batch: Any) -> int:
+    if batch is None:
+        return 0
+    rows = [row for row, request in enumerate(batch.reqs) if not request.finished()]
+    return int(batch.new_tokens_required_next_decode(rows)) if rows else 0

@@ -1,0 +1,249 @@
+"""SGLang's external linker: KV moves between the device and Terrace, without a cache in between.
+
+python -m sglang.launch_server ... --enable-unified-cache-external-linker
+    --unified-cache-external-linker-backend dynamic --unified-cache-external-linker-config '{
+        "linker_module_path": "terrace.engines.sglang_linker", "linker": "TerraceLinker",
+        "linker_extra_config": {"endpoints": "10.0.0.1:7410"}}'
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from terrace.engines.core.features import CACHE, Features, Refusal
+from terrace.engines.core.guard import Guard
+from terrace.engines.core.late_nodes import LateNodes
+from terrace.engines.sglang.internals import hidden_state, memory_saver, needs
+from terrace.engines.sglang.internals.device_pools import groups_of
+from terrace.engines.sglang.internals.linker import Linker, Tree, hashes_of, slots_of
+from terrace.engines.sglang.internals.retraction import Retraction
+from terrace.engines.sglang.internals.scheduler import SchedulerView
+from terrace.engines.sglang.internals.weights import weights
+from terrace.engines.sglang.linker.loads import Load, Loads
+from terrace.engines.sglang.linker.lookups import Lookups
+from terrace.engines.sglang.linker.options import LinkerOptions
+from terrace.engines.sglang.linker.rejected import rejected_pages
+from terrace.engines.sglang.linker.saves import Save, Saves
+from terrace.engines.sglang.linker.setup import Caches
+
+log = logging.getLogger("terrace")
+
+
+@dataclass(frozen=True)
+class _Publication:
+    """SGLang polls it as a future, and keeps the pages until it is done."""
+
+    save: Save
+    advance: Callable[[], None]
+
+    def done(self) -> bool:
+        if self.save.needs_pages:
+            self.advance()
+        return not self.save.needs_pages
+
+
+class TerraceLinker(Linker):  # type: ignore[misc]
+    """The scheduler of each rank has one, and calls it from its own thread.
+
+    The ranks keep equal trees, so load() and offload() return the same on all of them, and all
+    enter the same collectives. That holds after an error too.
+    """
+
+    # The mode "prefetch" takes device memory when a request arrives. A full engine has none then.
+    supported_load_modes = ("layer_wise",)
+
+    def __init__(
+        self,
+        server_args: Any,
+        params: Any,
+        *,
+        components: set[Any],
+        extra_config: Mapping[str, Any] | None = None,
+        forward_stream: Any = None,
+    ) -> None:
+        """ValueError: a wrong option or a refused token. Other failures only turn features off."""
+        options = LinkerOptions.read(extra_config or {})
+        self.forward_stream = forward_stream
+        self.pools: dict[str, object] = {}
+        self.layer_done_counter: Loads | None = None
+        self._features, self._guard = Features(), Guard(log)
+        self._retraction: Retraction | None = None
+        self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
+        self._started = False  # all loads of the current batch
+        self._unmap_hook: memory_saver.UnmapHook | None = None
+        self._rejected = rejected_pages()
+        self._rejected.note_attach()
+        self._revision = -1  # of this rank's weights, at the last save
+        self._last_offload = ""  # its last page, until the end of its insert
+        self._is_offloading = False
+        release = needs.release()
+        release.warn_of_override(options.allow_untested_release, log)
+        self._restricted = release.why_restricted(options.allow_untested_release)
+        with self._features.off_if_it_fails(CACHE):
+            hidden_state.check_engine(server_args)
+            self._open(options, params, components)
+        if not options.layerwise:
+            self._features.turn_off("layerwise is false", needs.BY_LAYER, chosen=True)
+        self._features.turn_off(self._restricted, needs.BY_LAYER)
+        if needs.BY_LAYER in self._features:
+            with self._features.off_if_it_fails(needs.BY_LAYER):
+                self._retraction = Retraction(self._tree.cache)
+        if CACHE in self._features and memory_saver.is_enabled():
+            self._features.turn_off(self._restricted, needs.BACKGROUND_SAVES)
+            if needs.BACKGROUND_SAVES in self._features:
+                with self._features.off_if_it_fails(needs.BACKGROUND_SAVES):
+                    self._unmap_hook = memory_saver.UnmapHook(self._finish_saves)
+        self._features.log(log, needs.OF_LINKER)
+
+    def _open(self, options: LinkerOptions, params: Any, components: set[Any]) -> None:
+        self._tree = tree = Tree(params)
+        scheduler = SchedulerView()
+        caches = None
+        try:
+            weights().watch(self._features, restricted=self._restricted)
+            if CACHE in self._features:
+                caches = Caches(groups_of(params, components), tree, options, self._features)
+        finally:
+            all_have_opened = tree.on_all_ranks(caches is not None)
+        if caches is None or not all_have_opened:
+            if caches is not None:
+                caches.close()
+            raise Refusal("another rank has failed to start its linker; see its log")
+        self._caches = caches
+        parts, late = (caches.client, caches.groups, options.common), LateNodes()
+        self._lookups = Lookups(
+            *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
+        )
+        self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
+        self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
+        self.pools = {group.name: group for group in caches.groups}
+        # SGLang then admits only the requests whose states fit beside those that saves lock.
+        self.publishes_inserted_kv = True
+
+    def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
+        """The numbers of pages that can be loaded. Blocks for at most find_deadline. SGLang
+        repeats a lookup on only some ranks, so it must enter no collective."""
+        with self._guard:
+            if CACHE in self._features:
+                salt = weights().salt().encode()
+                return self._lookups.find(rid, self._tree.question(transfers), salt)
+        return []
+
+    def _salt_for_save(self) -> bytes | None:
+        """A collective, because new weights on one rank change the KV of all. None: this rank
+        cannot read its weights."""
+        changed = True
+        with self._guard:
+            revision = weights().revision()
+            changed = revision != self._revision
+            self._revision = revision
+        ask_ranks = bool(self._tree.greatest(changed) or self._restricted)
+        with self._guard:
+            return weights().salt(ask_ranks=ask_ranks).encode()
+        return None
+
+    def load(self, rid: str, transfers: list[Any]) -> bool:
+        """A request that cannot be retracted waits here for all its KV. False: SGLang computes."""
+        load = None
+        with self._guard:
+            load = Load.of(self._lookups.by_id[rid], hashes_of(transfers), slots_of(transfers))
+        if self._retraction is not None and self._retraction.covers_current_request():
+            self._queued[rid] = load
+            return True
+        started = self._start([load], by_layer=False)
+        return self._tree.on_all_ranks(self._loads.finish() and started)
+
+    def cancel_queued_load(self, rid: str) -> bool:
+        is_queued = rid in self._queued
+        self._queued.pop(rid, None)
+        return is_queued
+
+    def start_layer_wise_loading(self) -> int:
+        """SGLang finishes a batch before it starts the next, so each has the number 0."""
+        queued, self._queued = self._queued, {}
+        if not queued:
+            return -1
+        self._started = self._start(list(queued.values()), by_layer=True)
+        return 0
+
+    def finish_layer_wise_loading(self, counter_index: int) -> bool:
+        return self._loads.finish() and self._started
+
+    def _start(self, loads: list[Load | None], *, by_layer: bool) -> bool:
+        with self._guard:
+            self._loads.start(list(filter(None, loads)), by_layer=by_layer)
+            return all(loads)
+        return False
+
+    def offload(self, transfers: list[Any], session_id: str | None = None) -> bool:
+        """Declines the offload of a new edge, and saves the edge as a publication instead. SGLang
+        refuses to flush its cache during an offload, but not during a publication."""
+        if CACHE in self._features:
+            self._is_offloading = True
+            with self._guard:
+                self._tree.publish_offered_edge()
+            self._is_offloading = False
+        return False
+
+    def num_completed_offloads(self) -> int:
+        return 0
+
+    def pop_completed_offload(self) -> bool:
+        return False
+
+    def publish_inserted_kv(self, transfers: list[Any]) -> _Publication | None:
+        """SGLang also calls it at the end of each insert. That may have added a window or a state
+        to an old edge where prompts branch, such as behind a system prompt. Waits for no node."""
+        last_page = hashes_of(transfers)[-1]
+        adds_checkpoint = len(transfers) > 1 and last_page != self._last_offload
+        self._last_offload = last_page if self._is_offloading else ""
+        if not (self._is_offloading or adds_checkpoint):
+            return None
+        save = self._save(transfers)
+        return None if save is None else _Publication(save, self._advance_saves)
+
+    def _save(self, transfers: list[Any]) -> Save | None:
+        """The save gets its keys now, so a later update of the weights does not change them."""
+        salt = self._salt_for_save()
+        with self._guard:
+            edge = self._tree.edge(transfers)
+            self._rejected.note(edge, is_new=self._is_offloading)
+            if salt is not None and not self._rejected.affect(edge):
+                return self._saves.add(edge, self._lookups.state_of(edge.request), salt)
+        return None
+
+    def _advance_saves(self) -> None:
+        with self._guard:
+            self._saves.advance()
+            if needs.BACKGROUND_SAVES not in self._features:
+                self._saves.wait_for_reads()
+            return
+        self._saves.cancel()  # an error must not lock SGLang's pages for ever
+
+    def _finish_saves(self) -> None:
+        # Without this feature, SGLang may have unmapped the pages already.
+        if needs.BACKGROUND_SAVES in self._features:
+            with self._guard:
+                self._saves.finish()
+        self._saves.cancel()
+
+    def reset(self) -> None:
+        """SGLang empties its cache. Blocks until the pending saves have ended."""
+        self._queued.clear()
+        self._rejected.clear()
+        if CACHE in self._features:
+            self._loads.finish()
+            self._finish_saves()
+            weights().note_flush()
+
+    def close(self) -> None:
+        if self._retraction is not None:
+            self._retraction.close()
+        if self._unmap_hook is not None:
+            self._unmap_hook.close()
+        if CACHE in self._features:
+            self._finish_saves()
+            self._caches.close()

@@ -1,0 +1,1 @@
+"""The connector and the secondary tier for vLLM."""

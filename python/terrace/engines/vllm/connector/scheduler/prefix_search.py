@@ -1,0 +1,249 @@
+"""Finds the longest prefix of a prompt that the nodes can restore. It runs on the lookup thread.
+
+Full attention needs every block, and has one key for each run. Windows and states have a key for
+each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
+states. So a long prompt is searched in stages. One shard shows where full attention ends. Then all
+shards are asked, and the windows only there. If they are missing, a scan finds earlier ones.
+"""
+
+from __future__ import annotations
+
+import heapq
+import re
+from collections.abc import Callable, Iterable, Sequence
+
+import terrace
+from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
+from terrace.engines.vllm.connector.scheduler.lookup import Answer
+from terrace.engines.vllm.connector.scheduler.prompt_probe import (
+    Asks,
+    PromptProbe,
+    Sample,
+    either,
+    merged,
+    missing_of,
+)
+from terrace.engines.vllm.connector.scheduler.restorable import restorable_tokens
+from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
+
+_KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
+_BEGINNING_TOKENS = 16 << 10
+_SCANNED_WINDOWS = 8  # the last ones that a scan has met
+_CHECKPOINTS_TRIED = 3
+_STRETCHES_MAX = 4
+
+
+class PrefixSearch:
+    """Of one list of hashes in the namespaces of one identity. Sizes are in tokens."""
+
+    def __init__(
+        self,
+        probe: PromptProbe,
+        groups: Sequence[GroupNamespace],
+        hashes: Sequence[bytes],
+        hash_tokens: int,
+        resume: ResumeRule,
+    ) -> None:
+        self.probe, self.groups, self._resume = probe, groups, resume
+        self.hashes, self.hash_tokens = hashes, hash_tokens
+        self._windows = [group for group in groups if group.rule.trailing]
+        self._missing = {
+            group.rule: bytearray(b"\1") * (len(hashes) * hash_tokens // group.rule.block_tokens)
+            for group in groups
+        }
+        self._has_asked_all = False
+        self._tail = 0
+        self._prompt_tokens = 0
+        self.lead: terrace.Result | None = None  # of the first namespace's blocks
+
+    def hashes_of(self, rule: GroupRule, blocks: range | None = None) -> Sequence[bytes]:
+        """Of these blocks of a group; by default of all."""
+        step = rule.block_tokens // self.hash_tokens
+        blocks = range(len(self._missing[rule])) if blocks is None else blocks
+        return self.hashes[(blocks.start + 1) * step - 1 : blocks.stop * step : blocks.step * step]
+
+    def answer(self, limit: int) -> Answer:
+        """What the search has found so far, for a hit of at most `limit` tokens."""
+        missing = {rule: bytes(its) for rule, its in self._missing.items()}
+        attended = restorable_tokens({r: m for r, m in missing.items() if r.full}, limit)
+        return Answer(
+            missing, self.lead.runs if self.lead else b"",
+            self.lead.tier_masks if self.lead else b"", self.probe.place,
+            failed=self.probe.failure is not None, tail=self._tail,
+            hit_tokens=max(restorable_tokens(missing, limit), self._tail), attended_tokens=attended,
+            claim_stamp=self.probe.claim_stamp,
+        )  # fmt: skip
+
+    def find(
+        self,
+        limit: int,
+        prompt_tokens: int,
+        *,
+        counted: bool,
+        lease: float,
+        tell_bound: Callable[[int], None] = lambda _: None,
+    ) -> Asks[None]:
+        """The first two stages. Calls tell_bound() if the first one shows how long a hit of whole
+        blocks can be."""
+        self._prompt_tokens = prompt_tokens
+        for rule, missing in self._missing.items():  # a block that no layer reads is not missed
+            unread = min(rule.first_read(prompt_tokens), len(missing))
+            missing[:unread] = bytes(unread)
+        whole = [
+            (group, range(len(self._missing[group.rule])))
+            for group in self.groups
+            if not group.rule.trailing
+        ]
+        lead = self.groups[0]
+        keys = sum(len(g.shards) * len(self._missing[g.rule]) // g.run_blocks for g in self.groups)
+        if keys <= _KEYS_AT_ONCE or lead.rule.trailing:
+            self._has_asked_all = True
+            windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
+        else:
+            tell_bound(end := (yield from self._end_in_one_shard(limit)))
+            if self.probe.failure is not None:
+                return
+            # The nodes also learn of the checkpoint that the request is about to store.
+            windows = self._windows_at([end, *self._resume.of_prompt(prompt_tokens)])
+        yield from self._ask(whole + windows, counted=counted, lease=lease)
+
+    def _end_in_one_shard(self, limit: int) -> Asks[int]:
+        """The scheduler waits for this, so a long prompt asks for its beginning first."""
+        lead, place = self.groups[0], self.probe.place
+        size, hashes = lead.rule.block_tokens * lead.run_blocks, self.hashes_of(lead.rule)
+        first = -(-_BEGINNING_TOKENS // size) * lead.run_blocks
+        for blocks in (first, len(hashes)) if len(hashes) > 2 * first else (len(hashes),):
+            self.probe.place = place  # the node of the beginning may not have the rest
+            (found,) = yield from self.probe.ask(
+                [Sample(lead, hashes[:blocks], has_all_shards=False)]
+            )
+            if 1 in (missing := self._missing_of(lead.rule, found)):
+                break
+        return restorable_tokens({lead.rule: missing}, limit)
+
+    def _missing_of(self, rule: GroupRule, found: terrace.Result) -> bytes:
+        """A lookup for full attention begins at the first block. vLLM has the claimed ones."""
+        missing = missing_of(found)
+        claimed = min(len(missing), self.probe.claimed_tokens // rule.block_tokens * rule.full)
+        return bytes(claimed) + missing[claimed:]
+
+    def find_stretches(self, limit: int, lease: float) -> Asks[list[range]]:
+        """After find_checkpoint(): the longest stretches of stored tokens, also behind gaps."""
+        lead, stretches, resume = self.groups[0].rule, [], self._resume
+        stored = [range(*each.span()) for each in re.finditer(b"\0+", self._missing[lead])]
+        if lead.trailing:  # the model has no other KV than its checkpoints
+            stored = [range(len(self._missing[lead]))]
+        for blocks in heapq.nlargest(_STRETCHES_MAX, stored, key=len):
+            begin = resume.aligned(blocks.start * lead.block_tokens + resume.alignment - 1)
+            end = min(limit, blocks.stop * lead.block_tokens)
+            if 0 < begin < end:
+                yield from self.find_checkpoint(end, lease, begin)
+            boundaries = {GroupRule(-1, resume.alignment): bytes(end // resume.alignment)}
+            stretches.append(range(begin, restorable_tokens(self._behind(begin) | boundaries, end)))
+        return sorted(filter(None, stretches), key=lambda each: each.start)
+
+    def _behind(self, begin: int) -> dict[GroupRule, bytes | bytearray]:
+        """What is missing once vLLM has computed the first tokens."""
+        has = {rule: 0 if rule.trailing else begin // rule.block_tokens for rule in self._missing}
+        return {rule: bytes(count) + self._missing[rule][count:] for rule, count in has.items()}
+
+    def find_checkpoint(self, limit: int, lease: float, begin: int = 0) -> Asks[None]:
+        """After find(): searches for the last checkpoint within `limit`, unless that is known. vLLM
+        computes the first `begin` tokens."""
+        if self._has_asked_all or not self._windows or self.probe.failure is not None:
+            return
+        whole = {rule: its for rule, its in self._behind(begin).items() if not rule.trailing}
+        end = self._resume.aligned(restorable_tokens(whole, limit))
+        if (known := max(begin, restorable_tokens(self._behind(begin), limit))) >= end:
+            return
+        rule, missing = yield from self.scan(known, end)
+        boundaries = GroupRule(-1, self._resume.alignment)
+        for _ in range(_CHECKPOINTS_TRIED):
+            all_there = bytes(end // boundaries.block_tokens)
+            if (end := restorable_tokens({rule: missing, boundaries: all_there}, end)) <= known:
+                return
+            yield from self._ask(self._windows_at([end]), counted=False, lease=lease)
+            if restorable_tokens(self._behind(begin), limit) >= end:
+                return
+            end -= 1
+
+    def scan(
+        self,
+        begin: int,
+        end: int,
+        choose: Callable[[list[int]], Iterable[int]] = lambda met: met[-_SCANNED_WINDOWS:],
+    ) -> Asks[tuple[GroupRule, bytearray]]:
+        """Looks for windows that end between these tokens, in one shard of the group with the
+        shortest window. It meets a block of each. `choose` gets the tokens before those blocks, and
+        returns the ones whose windows it completes. Returns that group, and for each of its blocks
+        0 if it was found."""
+        # A checkpoint need not have a window of the draft model.
+        windows = [each for each in self._windows if not each.rule.draft_window] or self._windows
+        group = min(windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
+        rule, width = group.rule, group.rule.trailing
+        missing = bytearray(b"\1") * min(end // rule.block_tokens, len(self._missing[rule]))
+        # Each window has one block whose number its width divides.
+        first = max(0, begin // rule.block_tokens // width - 1) * width
+        if not (strided := range(first, len(missing), width)):
+            return rule, missing
+        (found,) = yield from self._ask_one_shard(group, [strided])
+        size = rule.block_tokens
+        met = [block * size for block, code in zip(strided, found.codes, strict=False) if not code]
+        around = merged(
+            range(max(0, at // size - width + 1), min(at // size + width, len(missing)))
+            for at in choose(met)
+        )
+        results = yield from self._ask_one_shard(group, around)
+        for blocks, result in zip(around, results, strict=True):
+            missing[blocks.start : blocks.stop] = missing_of(result).ljust(len(blocks), b"\1")
+        return rule, missing
+
+    def find_tail(self, limit: int, lease: float) -> Asks[None]:
+        """Searches for a checkpoint inside the block behind those that full attention has."""
+        unit = self.hash_tokens
+        begin = restorable_tokens({r: m for r, m in self._missing.items() if r.full}, limit)
+        end = min(begin + self.groups[0].rule.block_tokens - 1, limit)
+        if self.probe.failure or not (hashes := self.hashes[begin // unit : end // unit]):
+            return
+        samples = [Sample(group, hashes, is_prefix=False) for group in self.groups]
+        missing = bytes(len(hashes))
+        for found in (yield from self.probe.ask(samples, lease=lease)):
+            missing = either(missing, missing_of(found).ljust(len(hashes), b"\1"))
+        if 0 in missing:
+            self._tail = begin + (missing.rfind(0) + 1) * unit
+
+    def _windows_at(self, points: Iterable[int]) -> list[tuple[GroupNamespace, range]]:
+        aligned, wanted = set(map(self._resume.aligned, points)), []
+        for group in self._windows:
+            rule = group.rule
+            ends = (min(point // rule.block_tokens, len(self._missing[rule])) for point in aligned)
+            ranges = merged(range(max(0, end - rule.trailing), end) for end in ends)
+            wanted += [(group, blocks) for blocks in ranges]
+        return wanted
+
+    def _read_part(self, rule: GroupRule, blocks: range) -> range:
+        return range(max(blocks.start, rule.first_read(self._prompt_tokens)), blocks.stop)
+
+    def _ask_one_shard(
+        self, group: GroupNamespace, ranges: Sequence[range]
+    ) -> Asks[list[terrace.Result]]:
+        hashes = (self.hashes_of(group.rule, blocks) for blocks in ranges)
+        samples = [Sample(group, each, is_prefix=False, has_all_shards=False) for each in hashes]
+        return (yield from self.probe.ask(samples))
+
+    def _ask(
+        self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float
+    ) -> Asks[None]:
+        """All namespaces of a group must be asked for the same blocks."""
+        read = ((group, self._read_part(group.rule, blocks)) for group, blocks in wanted)
+        wanted = [(group, blocks) for group, blocks in read if blocks]
+        samples = [Sample(g, self.hashes_of(g.rule, blocks), blocks.start) for g, blocks in wanted]
+        results = yield from self.probe.ask(samples, counted=counted, lease=lease)
+        for group, blocks in wanted:
+            self._missing[group.rule][blocks.start : blocks.stop] = bytes(len(blocks))
+        for (group, blocks), found in zip(wanted, results, strict=True):
+            missing, part = self._missing[group.rule], slice(blocks.start, blocks.stop)
+            lacking = self._missing_of(group.rule, found).ljust(len(blocks), b"\1")
+            missing[part] = either(missing[part], lacking)
+            if group is self.groups[0] and len(found.codes) == len(missing):
+                self.lead = found
