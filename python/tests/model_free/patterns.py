@@ -43,6 +43,28 @@ class Patterns:
         cache[ids[old:]] = right[old:].expand(-1, *cache.shape[1:])
 
 
+class PatternsOfWeights(Patterns):
+    """The KV of every rank also depends on the first parameter of all ranks."""
+
+    allows_stale_kv = False  # as vLLM's own cache gives it after a change of the weights
+
+    def _visit(self, worker, layer, ids, numbers, old):
+        weights = b"".join(_first_parameter(each).numpy().tobytes() for each in self._engine.workers)
+        try:
+            super()._visit(worker, layer, ids, numbers + zlib.crc32(weights), old)
+        except AssertionError:
+            if not self.allows_stale_kv:
+                raise
+            worker.tensors[layer].view(torch.uint8)[ids[old:]] = 0
+
+    def change_weights(self, rank):
+        _first_parameter(self._engine.workers[rank]).fill_(-1)
+
+
+def _first_parameter(worker):
+    return next(worker.get_model().parameters()).data
+
+
 def _numbers(request, size, blocks):
     tokens = np.full(blocks * size, SAMPLED_TOKEN, np.int32)
     known = request.prompt_token_ids[: len(tokens)]

@@ -20,7 +20,7 @@ if release() < (0, 36):
     pytest.skip("the engine without a model needs vLLM 0.36", allow_module_level=True)
 
 from model_free.engine import Engine, Model, terrace
-from model_free.patterns import Patterns
+from model_free.patterns import Patterns, PatternsOfWeights
 from model_free.stepper import Stepper, fix_timers
 from support.metrics import scrape
 from support.waiting import step_until, until
@@ -65,11 +65,12 @@ def node():
 
 
 @contextlib.contextmanager
-def engine_on(node, model="dense", shutdown_timeout=0, **options):
+def engine_on(node, model="dense", shutdown_timeout=0, ranks=1, **options):
     transfer = terrace([node], **PATIENT | options, store_deadline=10, head_groups=2)
     sizes = dict(blocks=CACHE_BLOCKS, block_size=BLOCK, max_num_batched_tokens=512)
-    sizes["shutdown_timeout"] = shutdown_timeout
-    with Stepper(MODELS[model], transfer, [node], max_model_len=16384, **sizes) as engine:
+    sizes |= dict(shutdown_timeout=shutdown_timeout, tensor_parallel_size=ranks)
+    longest = (CACHE_BLOCKS - 1) * BLOCK if model == "dense" else 16384
+    with Stepper(MODELS[model], transfer, [node], max_model_len=longest, **sizes) as engine:
         Patterns(engine)
         yield engine
         engine.drain()
@@ -345,6 +346,69 @@ def test_claims_make_no_paused_engine_read_its_weights(node):
             engine.scheduler.set_pause_state(PauseState.UNPAUSED)
             engine.drain()
             assert identify.call_count == 1
+
+
+def test_a_stop_keeps_no_blocks_for_a_request_that_a_paused_engine_never_admits(node):
+    with engine_on(node) as engine:
+        warm_up(engine)
+        cached = fill_node(engine)[:9]
+        engine.scheduler.set_pause_state(PauseState.PAUSED_ALL)
+        engine.drain()
+        blocks = engine.pool.get_num_free_blocks() - 68  # a step takes 64 more
+        engine.add(engine.request(tokens(77, blocks * BLOCK), 2))
+        engine.begin_stop()
+        engine.drain()
+    with engine_on(node, access="load") as successor:
+        assert [computed(successor, prompt) for prompt in cached] == [0] * len(cached)
+
+
+def test_a_stop_counts_the_second_saves_that_a_dead_node_has_not_taken(node):
+    with engine_on(node, find_deadline=1) as engine:
+        warm_up(engine)
+        cached = fill_node(engine)
+        late = engine.counters["blocks_second_save_late"]
+        node.kill()
+        engine.begin_stop()
+        engine.drain()
+        assert engine.counters["blocks_second_save_late"] - late >= 9 * DOCUMENT_BLOCKS
+        assert len(cached) >= 9
+
+
+def test_a_resumed_request_claims_no_blocks_of_edited_weights_under_the_old_keys(node):
+    prompt = document(500)
+    with engine_on(node) as engine, engine_on(node, claims=False) as unedited:
+        kv = PatternsOfWeights(engine)
+        PatternsOfWeights(unedited)
+        warm_up(engine)
+        kv.allows_stale_kv = True
+        long_prompt = tokens(77, (CACHE_BLOCKS - 130) * BLOCK - 13)
+        long = engine.add(engine.request(long_prompt, 400, params=NO_SAVES))
+        engine.until(lambda: long.num_output_tokens)
+        resumed = engine.add(engine.request([*prompt, 11], 14, params={"max_load_tokens": 0}))
+        engine.until(lambda: long.num_output_tokens > 390)
+        assert resumed.num_preemptions
+        assert not resumed.is_finished()
+        kv.change_weights(0)
+        engine.drain()
+        for number in range(DOCUMENTS):  # the node evicts its copy
+            computed(unedited, document(600 + number))
+        evict_from_vllm(engine)
+        computed(unedited, prompt[:-RUN_TOKENS])
+        assert computed(unedited, prompt) == RUN_TOKENS
+
+
+def test_no_rank_saves_stale_kv_after_an_edit_on_another_rank_and_a_refused_reset(node):
+    with engine_on(node, ranks=2) as engine:
+        kv = PatternsOfWeights(engine)
+        computed(engine, document(1))
+        kv.allows_stale_kv = True
+        kv.change_weights(1)
+        refuse_a_reset(engine)
+        assert computed(engine, document(1)) == 0
+        kv.allows_stale_kv = False
+        for right in (DOCUMENT_TOKENS, 0):
+            assert engine.scheduler.reset_prefix_cache()
+            assert computed(engine, document(1)) == right
 
 
 @pytest.mark.parametrize(("seconds", "warnings"), [(0, 1), (30, 0)])

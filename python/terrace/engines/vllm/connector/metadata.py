@@ -276,6 +276,7 @@ class WorkerMetadata:
     abilities: Abilities | None = None  # once, at the end of the probation of extra passes
     weights_digest: str = ""  # empty: the weights are those of the namespaces
     weights_changed: bool = False  # since ConnectorMetadata.identify
+    has_mixed_kv: bool = False  # the engine's cache may hold KV of its earlier weights
     features: Features | None = None  # in its first message, and when it has lost one
     rates: bytes = b""  # how fast the nodes deliver
     busy: bool = False  # it needs more steps for its extra passes

@@ -34,8 +34,8 @@ _IN_LINE_SECONDS = 0.2
 _STEP_SHARE_WORTH_WAITING = 1 / 4  # of a step's tokens, in a model without windows and states
 _NO_TIME_TO_STOP = (
     "Terrace: a full node now evicts the prompts that vLLM's cache holds, and this engine has no "
-    "time to save them again when it stops. Give vllm serve --shutdown-timeout 30, or set the "
-    "option claims to false"
+    "time to save them again when it stops. Give vllm serve a --shutdown-timeout of 20 s more "
+    "than its longest request takes, or set the option claims to false"
 )
 
 
@@ -125,25 +125,27 @@ class ClaimPlanner:
             return hit - local >= max(local, self._engine.step_tokens)
         return hit - local >= _STEP_SHARE_WORTH_WAITING * self._engine.step_tokens
 
-    def plan(self, state: RequestState, salt: KeySalt, scheduled: range) -> None:
-        """For the step that completes the request's prompt, after SavePlanner.plan()."""
+    def plan(self, state: RequestState, salt: KeySalt, scheduled: range) -> bool:
+        """For the step that completes the request's prompt, after SavePlanner.plan(). Returns
+        whether it has planned a claim."""
         lookup = state.lookups.first
         is_refused = lookup is None or (lookup.answer is not None and _stamp_of(state) is None)
         if is_refused and not self._table.tokens_of(state):
-            return
+            return False
         size = self._table.run_tokens
         end = min(state.request.num_prompt_tokens, state.saves.planned) // size * size
         if not end:
-            return
+            return False
         saves = self._saves.rules.of_runs(state, self._pool.tables(state.request.request_id), end)
         marked = [(save, marks) for save in saves if (marks := marks_of(save.blocks)) is not None]
         if len(marked) < len(saves):
-            return
+            return False
         ends = [(save, size // save.rule.block_tokens) for save in saves]
         last_blocks = list(zip(*(ids_of(save.blocks[n - 1 :: n]) for save, n in ends), strict=True))
         awaited = self._saves.await_step(state, scheduled)
         hashes = state.hashes.between(0, end, size)
         self._planned.append(Claim(state, salt, awaited, hashes, last_blocks, marked, len(hashes)))
+        return True
 
     # Each step.
 
@@ -187,6 +189,8 @@ class ClaimPlanner:
             waits_for_save = state is not None and state.load.waits_for_second_save
             return not (request.num_computed_tokens or waits_for_save)
 
+        if self._engine.is_stopping() and self._computes_no_more():
+            return self._pool.free_count()
         waiting = map(vllm.Request, itertools.chain(*self._engine.queue.queues()))
         next_request = next(filter(needs_blocks, waiting), None)
         spare = self._pool.free_count()
@@ -195,6 +199,10 @@ class ClaimPlanner:
         wanted = 0 if next_request is None else self._blocks_of(next_request.num_tokens)
         # A request that lacks blocks anyway cannot take them.
         return max(0, spare - wanted if wanted <= spare else spare)
+
+    def _computes_no_more(self) -> bool:
+        engine = self._engine
+        return engine.is_frozen() or (engine.is_paused() and not engine.queue.running())
 
     def _begin_claims(self, saving: set[RequestState], *, may_claim: bool) -> None:
         planned = self._planned

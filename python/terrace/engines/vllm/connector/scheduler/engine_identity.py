@@ -23,6 +23,8 @@ class EngineIdentity:
     def __init__(self) -> None:
         self.current = False  # `weights_digest` describes the weights that the workers have
         self.weights_digest = ""  # empty: the weights of the start
+        # On some worker. The keys cover the weights of all workers, so none of them may save then.
+        self.has_mixed_kv = False
         self._asked_step = 0  # 0: no question is under way
         self._cache_empty = True
         self._digest, self._warnings = "", Warnings(log)
@@ -72,6 +74,7 @@ class EngineIdentity:
             digests = [message.weights_digest for message in messages]
             former = self.weights_digest
             self.weights_digest = digest_of(digests) if any(digests) else ""
+            self.has_mixed_kv = any(message.has_mixed_kv for message in messages)
             self.current, self._asked_step = True, 0
             return self.weights_digest != former
         has_changed = self.current and any(message.weights_changed for message in messages)

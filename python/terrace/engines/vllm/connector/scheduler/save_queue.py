@@ -376,6 +376,8 @@ class SaveQueue:
             entry = batch.entries[index]
             self._forget(batch, entry.keys())
             if index in failed and entry.order is SaveOrder.HELD:
+                if entry.is_second:
+                    self._abandon(entry)
                 continue
             entry.attempts += 1
             if entry.marks is None or entry.attempts >= _ATTEMPTS:

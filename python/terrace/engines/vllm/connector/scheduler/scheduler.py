@@ -454,11 +454,13 @@ class SchedulerSide:
                 offered = step.states.get(request_id, ())
                 metadata.prepares_saves |= self._saves.plan(state, salt, tokens, offered)
                 if state.request.num_prompt_tokens - 1 in tokens and needs.CLAIMS in self.features:
-                    self._claims.plan(state, salt, tokens)
+                    # A resumed request may have no first save, but its second one needs that check.
+                    metadata.prepares_saves |= self._claims.plan(state, salt, tokens)
 
     def _salt_for_saves(self, state: RequestState) -> KeySalt | None:
         """None: the request must not save now."""
         is_exact = self._identity.current and not state.reuses_documents
+        is_exact &= not self._identity.has_mixed_kv
         is_exact &= not (self._probation.doubts_engine or state.saves.is_suspect)
         is_wanted = needs.SAVES in self.features and state.options.max_offload_tokens != 0
         if not (is_wanted and is_exact and state.hashes.content.may_save()):

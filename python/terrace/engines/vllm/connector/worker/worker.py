@@ -248,6 +248,7 @@ class WorkerSide:
         if self._caches is None:
             return message
         message.weights_changed = self._weights.changed
+        message.has_mixed_kv = self._weights.mixed
         message.busy = bool(self._extra_passes.jobs)
         message.layers_wait = not self.loads.unseen_layers
         message.uses_inputs = self._extra_passes.uses_inputs
