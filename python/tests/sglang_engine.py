@@ -1,7 +1,7 @@
 """A real SGLang with a tiny model of random weights, on host_platform. Start each engine in a
 process of its own: its schedulers inherit that process's changes."""
 
-from host_platform import sglang_device, sglang_layers  # noqa: F401 (before sglang)
+from host_platform import sglang_device, sglang_drafts, sglang_layers  # noqa: F401 (before sglang)
 
 # isort: split
 import gc
@@ -19,6 +19,7 @@ from vllm_models import SIZES, WRITERS
 
 if not sglang.__version__.startswith("0."):  # only dense models run with SGLang 0.5
     sglang_layers.install()
+    sglang_drafts.install()
 gc.freeze()  # each engine collects several times at its start
 os.environ["SGLANG_MAMBA_CONV_DTYPE"] = "float32"  # so that a hit rounds nothing
 

@@ -148,7 +148,7 @@ def _of_index_tenants() -> Metrics:
 
 
 def _of_connector() -> Metrics:
-    counters = constant_of("terrace.engines.vllm.connector.metrics", "COUNTERS")
+    counters = constant_of("terrace.engines.core.counters", "COUNTERS")
     return {f"vllm:terrace_{name}": Metric("counter", (), text) for name, text in counters.items()}
 
 

@@ -54,6 +54,8 @@ class _Finder(importlib.abc.MetaPathFinder):
         name, dot, below = fullname.removeprefix(_PACKAGE).partition(".")
         if not fullname.startswith(_PACKAGE) or name not in _PATHS:
             return None
+        if __name__ not in sys.modules:  # the process has changed to another release of the package
+            return None
         current = importlib.util.find_spec(_PATHS[name] + dot + below)
         if current is None:
             return None

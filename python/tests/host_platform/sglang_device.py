@@ -12,7 +12,7 @@ import torch
 
 from host_platform import nothing
 
-_MODELS = ("llama", "gemma3_causal", "deepseek_v2", "lfm2", "qwen3_next")
+_MODELS = ("llama", "llama_eagle", "gemma3_causal", "deepseek_v2", "lfm2", "qwen3_next")
 
 
 class _Absent(types.ModuleType):

@@ -1,4 +1,4 @@
-"""Lets SGLang run state layers, MLA and sliding windows on a CPU, with kernels in torch."""
+"""Lets SGLang run state layers, MLA, windows, LoRA and DP attention on a CPU, in torch."""
 
 import itertools
 
@@ -81,12 +81,25 @@ def _with_slots_of_windows(attend):
     return translating
 
 
+class _TorchWithoutPinning:
+    """Pinned memory needs the driver of a GPU."""
+
+    def __getattr__(self, name):
+        found = getattr(torch, name)
+        if name not in ("tensor", "zeros", "ones", "empty"):
+            return found
+        return lambda *given, pin_memory=False, **named: found(*given, **named)
+
+
 def install():
     from sglang.srt.arg_groups import mamba_hook
     from sglang.srt.layers.attention import hybrid_linear_attn_backend
     from sglang.srt.layers.attention.linear import gdn_backend
     from sglang.srt.layers.attention.linear.kernels.gdn_triton import TritonGDNKernel
     from sglang.srt.layers.attention.torch_native_backend import TorchNativeAttnBackend as Native
+    from sglang.srt.layers.rotary_embedding.base import RotaryEmbedding
+    from sglang.srt.lora import layers as lora_layers
+    from sglang.srt.lora.backend import torch_backend
     from sglang.srt.models import deepseek_v2, lfm2, qwen2_moe, qwen3_next, registry  # noqa: F401
 
     for module in (lfm2, gdn_backend):
@@ -98,6 +111,13 @@ def install():
     qwen3_next.RMSNormGated.forward = qwen3_next.FusedRMSNormGated.forward = gated_norm
     for name in ("_run_sdpa_forward_extend", "_run_sdpa_forward_decode"):
         setattr(Native, name, _with_slots_of_windows(getattr(Native, name)))
+    Native.get_cpu_graph_seq_len_fill_value = lambda _: 1  # for the padding of DP attention
+    rotate = RotaryEmbedding.forward_native  # an idle rank of DP attention has no tokens
+    RotaryEmbedding.forward_native = lambda own, positions, q, k, *more, **named: (
+        rotate(own, positions, q, k, *more, **named) if len(positions) else (q, k)
+    )
+    for module in (lora_layers, torch_backend):
+        module.torch = _TorchWithoutPinning()
     # torch_native reads all keys from the cache, so it can only attend to the latents.
     absorbed = deepseek_v2.AttnForwardMethod.MLA
     deepseek_v2.DeepseekV2AttentionMLA.dispatch_attn_forward_method = lambda *_: absorbed

@@ -49,7 +49,9 @@ class PatternsOfWeights(Patterns):
     allows_stale_kv = False  # as vLLM's own cache gives it after a change of the weights
 
     def _visit(self, worker, layer, ids, numbers, old):
-        weights = b"".join(_first_parameter(each).numpy().tobytes() for each in self._engine.workers)
+        weights = b"".join(
+            _first_parameter(each).numpy().tobytes() for each in self._engine.workers
+        )
         try:
             super()._visit(worker, layer, ids, numbers + zlib.crc32(weights), old)
         except AssertionError:

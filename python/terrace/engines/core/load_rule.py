@@ -75,6 +75,18 @@ def plain_load_limits(
     return LoadLimits(compute_seconds, link_seconds, healthy_seconds)
 
 
+def whole_load_seconds_max(
+    load_seconds: float, compute_seconds: float, others: OtherRequests
+) -> float | None:
+    """For a request that cannot compute beside its load: how long all its bytes may take. None: it
+    should compute. The arguments are those of plain_load_limits()."""
+    if others and (limits := plain_load_limits(load_seconds, compute_seconds, others)):
+        return limits.link_seconds
+    if load_seconds > compute_seconds:
+        return None
+    return max(compute_seconds, ESTIMATE_MARGIN * load_seconds)
+
+
 def prefetch_wait_seconds(
     memory_seconds: float, compute_seconds: float, others: OtherRequests
 ) -> float:

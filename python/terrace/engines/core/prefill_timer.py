@@ -38,6 +38,10 @@ class PrefillSpeed:
         """Of a prompt of this length."""
         return tokens * (self.token_seconds + self.pair_seconds * tokens / 2)
 
+    def seconds_of(self, positions: range) -> float:
+        """Of these tokens of a prompt."""
+        return self.seconds(positions.stop) - self.seconds(positions.start)
+
 
 @dataclass
 class _Step:
@@ -65,6 +69,11 @@ class PrefillTimer:
         self._samples: deque[_Sample] = deque(maxlen=_SAMPLES)
         self._growth = 0.0  # as _growth_of(). It belongs to the model, so it outlives its samples
 
+    @property
+    def step_seconds(self) -> float:
+        """What every step takes, also without tokens of prompts. 0: unknown."""
+        return min(self._short_steps, default=0)
+
     def begin_step(self, chunks: Iterable[range], now: float, *, is_timed: bool = True) -> None:
         """Call it for every step that the engine plans. `chunks`: the positions that it computes of
         each prompt. Not `is_timed`: the step does not run the model, or waits for other work."""
@@ -88,7 +97,7 @@ class PrefillTimer:
             return None
         # An engine that plans ahead may report a step only when it has run the next one, too. So a
         # sample has consecutive prefills, and the time by which the step before them was late.
-        step_cost = min(self._short_steps, default=0)
+        step_cost = self.step_seconds
         if not self._run:
             step.seconds += max(0, waited - step_cost)
         self._run.append(step)

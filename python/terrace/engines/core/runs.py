@@ -45,6 +45,12 @@ class PageNames:
     def __getitem__(self, page: int) -> bytes:
         return self._joined(page, page + 1)
 
+    def of_object(self, page: int, run_pages: int, runs: bytes) -> bytes:
+        """The name of the object that has this page. `runs`: as Result.runs."""
+        run = page // run_pages
+        is_run = run_pages > 1 and any(runs[run : run + 1])
+        return self[(run + 1) * run_pages - 1 if is_run else page]
+
     def part(self, shards: terrace.Shards, pages: range, trailing: int = 0) -> terrace.NamedPart:
         """For a lookup. Without `trailing`, the pages must begin with the first one."""
         names = self._names(self._joined(pages.start, pages.stop))

@@ -22,10 +22,11 @@ from terrace.engines.sglang.linker import TerraceLinker
 from terrace.engines.sglang.linker.loads import Loads
 from terrace.engines.sglang.linker.saves import Saves
 from terrace.local_node import LocalNode
+from vllm_models import write_adapter, write_eagle
 from vllm_reuse import random_tokens
 
 FIRST, MORE = random_tokens(1, 403), random_tokens(2, 30)
-PATIENT = {"find_deadline": 30, "load_deadline": 30, "store_deadline": 30}
+PATIENT = {"find_deadline": 30, "load_deadline": 30, "store_deadline": 30, "always_load": True}
 # The model, SGLang's options, and the tokens that the second turn hits.
 CASES = {
     "dense": ("dense", {}, 406),
@@ -38,6 +39,7 @@ CASES = {
     "gdn in pages on two ranks": ("gdn", {"tp_size": 2, "page_size": 64}, 384),
     "window in chunks": ("window", {"page_size": 16, "chunked_prefill_size": 32}, 400),
 }
+CASES_BY_LAYER = ("window", "state", "mla on two ranks", "gdn in pages on two ranks")
 
 
 @pytest.fixture(scope="module")
@@ -104,15 +106,19 @@ class Fault:
         self.hit_pages.value, self._kills.value, self._armed.value = 0, kills, True
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_default_options_with_a_full_node_a_kill_and_a_freeze(model, case):
+@pytest.mark.parametrize(
+    ("case", "by_layer"),
+    [*((case, False) for case in CASES), *((case, True) for case in CASES_BY_LAYER)],
+)
+def test_default_options_with_a_full_node_a_kill_and_a_freeze(model, case, by_layer):
     """A busy machine can make a lookup late, so each step repeats until it has had its hit."""
     kind, options, stored = CASES[case]
     (second,), (right,) = two_turns(model(kind), options)
 
     def serve(node):
         fault, answers = Fault(node), []
-        engine = Engine(model(kind), **options, **linker(node.endpoint))
+        way = {"layerwise": True} if by_layer else {}
+        engine = Engine(model(kind), **options, **linker(node.endpoint, **way))
 
         def hits():
             """After a miss, it stores the first turn."""
@@ -132,7 +138,7 @@ def test_default_options_with_a_full_node_a_kill_and_a_freeze(model, case):
             until(hits, "a hit")
             until(functools.partial(strikes, kills), "a load has begun")
             assert fault.hit_pages.value * options.get("page_size", 1) >= stored
-            assert (answers[-1].cached, answers[-1].retractions) == (0, 1)
+            assert (answers[-1].cached, answers[-1].retractions) == (0, by_layer)
             node.start() if kills else node.thaw()
 
     with LocalNode(*NODE) as node:
@@ -140,6 +146,67 @@ def test_default_options_with_a_full_node_a_kill_and_a_freeze(model, case):
         patient = linker(node.endpoint, **PATIENT)
         in_own_process(lambda: Engine(model(kind), **options, **patient).ask(FIRST))
         in_own_process(serve, serves=node)
+
+
+def with_eagle(folder):
+    write_eagle(folder)
+    file = folder / "config.json"
+    config = json.loads(file.read_text()) | {"architectures": ["LlamaForCausalLMEagle"]}
+    file.write_text(json.dumps(config))
+    chain = {"num_steps": 1, "eagle_topk": 1, "num_draft_tokens": 2, "algorithm": "EAGLE"}
+    options = {f"speculative_{name}": value for name, value in chain.items()}
+    return options | {"speculative_draft_model_path": str(folder)}
+
+
+def with_adapters(folder):
+    paths = {name: write_adapter(folder / name, seed) for seed, name in enumerate("ab")}
+    return {"lora_paths": paths, "lora_backend": "torch_native"}
+
+
+# The model, what gives SGLang's options, and the fields of each of two requests.
+FEATURES = {
+    "EAGLE": ("dense", with_eagle, [{}, {}]),
+    "EAGLE in pages": ("dense", lambda folder: with_eagle(folder) | {"page_size": 64}, [{}, {}]),
+    "LoRA": ("dense", with_adapters, [{"lora_path": "a"}, {"lora_path": "b"}]),
+    "DP attention": (
+        "mla",
+        lambda _: {"tp_size": 2, "attn_dp_size": 2},
+        [{"routed_dp_rank": 0}, {"routed_dp_rank": 1}],
+    ),
+}
+
+
+@pytest.mark.parametrize("feature", FEATURES)
+def test_hits_and_failed_loads_on_a_full_node_with(model, tmp_path, feature):
+    kind, options_in, requests = FEATURES[feature]
+    options = in_own_process(options_in, tmp_path)
+    prompt = FIRST + MORE
+
+    def alone():
+        engine = Engine(model(kind), **options)
+        return [engine.ask(prompt, tokens=12, **each) for each in requests]
+
+    def serve(node):
+        fault = Fault(node)
+        engine = Engine(model(kind), **options, **linker(node.endpoint, **PATIENT))
+        for each in requests:
+            engine.ask(FIRST, **each)
+        hits = [engine.ask(prompt, tokens=12, **each) for each in requests]
+        fault.arm(kills=True)
+        failed = [engine.ask(prompt, tokens=12, **each) for each in requests]
+        assert fault.hit_pages.value
+        return hits, failed
+
+    model(kind)
+    right = in_own_process(alone)
+    with LocalNode(*NODE) as node:
+        in_own_process(fill, node)
+        hits, failed = in_own_process(serve, serves=node)
+    for answers in (hits, failed):
+        assert all(each.equals(its) for each, its in zip(answers, right, strict=True))
+    assert all(each.cached >= 384 for each in hits)
+    assert [each.cached for each in failed] == [0, 0]
+    assert right[0].equals(right[1]) == (feature != "LoRA")
 
 
 def test_a_node_that_refuses_saves_costs_only_their_hits(model):
@@ -171,7 +238,7 @@ def test_the_model_computes_its_first_layer_while_the_node_dies_with_the_last(mo
                 node.kill()
 
         Loads.wait_until = kill_after_a_layer
-        engine = Engine(model(kind), **linker(endpoint, **PATIENT))
+        engine = Engine(model(kind), **linker(endpoint, layerwise=True, **PATIENT))
         engine.ask(FIRST)
         return engine.ask(second), planes.value
 
@@ -183,8 +250,8 @@ def test_the_model_computes_its_first_layer_while_the_node_dies_with_the_last(mo
     assert (answer.cached, answer.retractions) == (0, 1)
 
 
-@pytest.mark.parametrize("kind", ["window", "gdn"])
-def test_a_burst_that_exceeds_the_device_loses_only_the_hits_of_a_dead_node(model, kind):
+@pytest.mark.parametrize(("kind", "by_layer"), [("window", False), ("gdn", False), ("gdn", True)])
+def test_a_burst_that_exceeds_the_device_loses_only_the_hits_of_a_dead_node(model, kind, by_layer):
     """48 conversations need four times the device's memory. Batches mix loads from all nodes."""
     firsts = [[3 + i, *random_tokens(10 + i, 270 + 3 * i)] for i in range(48)]
     options = {"page_size": 16, "chunked_prefill_size": 256}
@@ -200,7 +267,8 @@ def test_a_burst_that_exceeds_the_device_loses_only_the_hits_of_a_dead_node(mode
             return add(saves, edge, *more)
 
         Saves.add = note_checkpoint
-        engine = Engine(model(kind), **options, **linker(**options_for(nodes), **PATIENT))
+        ours = linker(**options_for(nodes), layerwise=by_layer, **PATIENT)
+        engine = Engine(model(kind), **options, **ours)
         engine.ask_all(firsts)
         stored, healthy = list(offered), engine.ask_all(seconds)
         assert [each.cached for each in healthy] == stored
@@ -335,6 +403,26 @@ def test_weights_that_a_trainer_writes_on_one_rank_end_the_hits(model, own_node)
     assert untrained.cached == len(FIRST)
 
 
+def test_sglangs_metrics_have_the_linkers_counters(model, own_node):
+    def serve():
+        engine = Engine(model("dense"), enable_metrics=True, **linker(own_node.endpoint, **PATIENT))
+        cached = [engine.ask(FIRST).cached for _ in range(2)]
+        from prometheus_client import CollectorRegistry, multiprocess  # as SGLang's /metrics
+
+        samples = [
+            sample
+            for metric in multiprocess.MultiProcessCollector(CollectorRegistry()).collect()
+            for sample in metric.samples
+        ]
+        return cached, {each.name: each.value for each in samples}
+
+    cached, values = in_own_process(serve)
+    assert cached == [0, 402]
+    right = {"lookups": 2, "loads_plain": 1, "blocks_loaded": 402, "blocks_load_failed": 0}
+    assert {name: values[f"sglang:terrace_{name}_total"] for name in right} == right
+    assert values["sglang:terrace_blocks_saved_total"] >= len(FIRST)
+
+
 def test_each_missing_name_costs_one_feature_and_one_line(model, node, tmp_path):
     folder, notes = model("dense"), tmp_path / "notes"
 
@@ -360,7 +448,7 @@ def test_each_missing_name_costs_one_feature_and_one_line(model, node, tmp_path)
 
     assert in_own_process(run, None) == 402
     (line,), probed = json.loads(notes.read_text())
-    assert "On: the cache, loads by layer, the check of the weights' contents" in line
+    assert "On: the cache, loads beside the batch, the check of the weights' contents" in line
     assert line.endswith("the notice of SGLang's weight updates, runs of pages.")
     for name in chosen(probed, 3):
         cached = in_own_process(run, name)

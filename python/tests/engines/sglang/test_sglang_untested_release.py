@@ -118,8 +118,18 @@ def test_the_linker_hits_and_changes_nothing_of_sglang(model_and_answer, own_nod
     assert "set allow_untested_release to true" in log
 
 
-def test_the_option_restores_the_replaced_methods(model_and_answer, own_node, tmp_path, capfd):
-    changes = changed_names(model_and_answer, own_node, tmp_path, allow_untested_release=True)
+@pytest.mark.parametrize(
+    ("layerwise", "replaced"),
+    [
+        (False, {"check_hicache_events", "check_prefetch_progress", "pause"}),
+        (True, {"mark_failed_linker_loads", "pause", "_cache_breakdown_computed"}),
+    ],
+)
+def test_the_option_restores_the_replaced_methods(  # noqa: PLR0917
+    model_and_answer, own_node, tmp_path, capfd, layerwise, replaced
+):
+    options = {"allow_untested_release": True, "layerwise": layerwise, "always_load": True}
+    changes = changed_names(model_and_answer, own_node, tmp_path, **options)
     log = capfd.readouterr().err
-    assert changes >= {"mark_failed_linker_loads", "pause", "_cache_breakdown_computed"}
+    assert changes >= replaced
     assert "Because allow_untested_release is true" in log

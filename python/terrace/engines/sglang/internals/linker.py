@@ -71,18 +71,33 @@ class Tree:
         self.ranks: int = self.context_ranks * count
 
     def question(self, transfers: list[Any]) -> Question:
-        from sglang.srt.mem_cache.radix_cache import RadixKey
-        from sglang.srt.mem_cache.utils import get_storage_hash_str
-
+        """Call it while SGLang looks a request up."""
         request, match = next(calls_with("req", "result"))
         before = self._path(match.last_device_node) if match.device_prefix_len else []
-        hashes, size = before + hashes_of(transfers), self.page_tokens
-        wanted = range(len(before), len(hashes))
-        # SGLang leaves out the page with the last token, which may name a run.
+        hashes = before + hashes_of(transfers)
+        return self._completed(request, hashes, range(len(before), len(hashes)))
+
+    def question_of(self, request: Any, wanted: range) -> Question:
+        """The tree has just matched the pages before `wanted`."""
+        before = self._path(request.last_node) if wanted.start else []
+        return self._completed(request, before, wanted)
+
+    def _completed(self, request: Any, hashes: list[str], wanted: range) -> Question:
+        """`hashes`: of the first pages. The page with the last token counts too, because it may
+        name a run."""
+        from sglang.srt.mem_cache.radix_cache import RadixKey
+        from sglang.srt.mem_cache.unified_cache.components import LinkerTransferPhase
+        from sglang.srt.mem_cache.utils import get_storage_hash_str
+
+        size = self.page_tokens
         tokens = request.origin_input_ids + request.output_ids
         key = RadixKey.from_req(request, tokens, is_bigram=self.cache.tree_core.is_eagle)
         if len(rest := key[len(hashes) * size : len(key) // size * size]):
-            hashes += get_storage_hash_str(rest, hashes[-1], page_size=size)
+            hashes += get_storage_hash_str(rest, hashes[-1] if hashes else None, page_size=size)
+        transfers = (
+            component.build_external_linker_transfer(LinkerTransferPhase.LOOKUP, None, hashes)
+            for component in self.cache.components.values()
+        )
         trailing = {str(each.name): len(each.keys) for each in transfers if each.name != KV}
         return Question(request, hashes, wanted, trailing)
 
@@ -108,6 +123,19 @@ class Tree:
         numbers = torch.tensor([number], dtype=torch.int64, device="cpu")
         self.cache._all_reduce_attn_groups(numbers, torch.distributed.ReduceOp.MAX)
         return int(numbers.item())
+
+    def least(self, numbers: list[int]) -> list[int]:
+        """Of all ranks, for each of the numbers. A collective."""
+        if self.ranks == 1:
+            return numbers
+        own = torch.tensor(numbers, dtype=torch.int64, device="cpu")
+        self.cache._all_reduce_attn_groups(own, torch.distributed.ReduceOp.MIN)
+        return list(own.tolist())
+
+    def metric_labels(self) -> dict[str, object] | None:
+        """Those of SGLang's own counters of this tree. None: SGLang exports no metrics."""
+        collector = getattr(self.cache, "metrics_collector", None)
+        return None if collector is None else dict(getattr(collector, "labels", {}))
 
     def on_all_ranks(self, holds: bool) -> bool:
         """A collective."""

@@ -17,10 +17,11 @@ SAMPLES = "the check of the weights' contents"
 UPDATES = "the notice of SGLang's weight updates"
 ACCEPTED_STEPS = "the check that SGLang has accepted a step"
 RUNS = "runs of pages"
+BACKGROUND_LOADS = "loads beside the batch"
 BY_LAYER = "loads by layer"
 BACKGROUND_SAVES = "saves in the background"
 OF_ADAPTER = (CODED, SAMPLES, UPDATES, ACCEPTED_STEPS)
-OF_LINKER = (BY_LAYER, SAMPLES, UPDATES, RUNS)
+OF_LINKER = (SAMPLES, UPDATES, RUNS)  # and one way to load
 
 _STORAGE = "sglang.srt.mem_cache.hicache_storage:"
 _NEEDS = {
@@ -49,13 +50,14 @@ _OF_LINKER = (
         "sglang.srt.mem_cache.",
         """radix_cache:RadixKey.from_req utils:get_storage_hash_str
         base_prefix_cache:MatchResult.last_device_node
+        unified_cache.components:LinkerTransferPhase.LOOKUP
         unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.publish_inserted_kv
         base_prefix_cache:MatchResult.device_prefix_len""",
     )
     + behind("sglang.srt.managers.req:Req.", "rid origin_input_ids output_ids")
     + behind(
         "tree.",
-        """path_device_indices _all_reduce_attn_groups tree_core.is_eagle
+        """components path_device_indices _all_reduce_attn_groups tree_core.is_eagle
         tree_core.get_hash_values tree_core.get_prefix_hash_values tree_core.collect_path_info
         tree_core.mark_external_cache_stored_path""",
     )
@@ -71,6 +73,29 @@ _OF_SAVES = behind(
     scheduler_components.pool_stats_observer:PoolStats.full_available_size
     scheduler_components.pool_stats_observer:PoolStats.full_evictable_size
     scheduler_components.pool_stats_observer:PoolStats.windows""",
+)
+_OF_QUEUE = (
+    behind(
+        "tree.",
+        "check_hicache_events check_prefetch_progress disable lock unlock window_slots page_size",
+    )
+    + behind("scheduler.", "_prefetch_kvcache _process_input_request get_max_running_requests")
+    + behind(
+        "sglang.srt.",
+        """mem_cache.unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.prefetch
+        mem_cache.unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.prefetches
+        mem_cache.unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.pending_publications
+        session.streaming_session:is_virtual_node
+        managers.schedule_batch:ScheduleBatch.extend_lens
+        managers.schedule_batch:ScheduleBatch.prefix_lens
+        managers.scheduler_components.pool_stats_observer:PoolStats.mamba_available_size
+        managers.scheduler_components.prefill_admission:CLIP_MAX_NEW_TOKENS""",
+    )
+    + behind(
+        "sglang.srt.managers.req:Req.",
+        """init_next_round_input _compute_max_prefix_len cache_request_handle last_node seqlen
+        positional_embed_overrides sampling_params""",
+    )
 )
 _OF_RETRACTION = (
     "tree.mark_failed_linker_loads scheduler.is_generation scheduler.still_in_batch"
@@ -102,6 +127,10 @@ def missing_for_linker(**roots: Any) -> str:
 
 def missing_for_saves() -> str:
     return _missing(_OF_SAVES, {})
+
+
+def missing_for_queue(**roots: Any) -> str:
+    return _missing(_OF_QUEUE, roots)
 
 
 def missing_for_retraction(**roots: Any) -> str:

@@ -1,4 +1,4 @@
-"""What the linker's saves must know of SGLang's scheduler: its steps and its need for memory."""
+"""What the linker must know of SGLang's scheduler: its steps and its need for memory."""
 
 from __future__ import annotations
 
@@ -29,6 +29,19 @@ class SchedulerView:
                 return int(batch.forward_iter)
         # SGLang inserts a chunk of a prompt before it has the result of that chunk's step.
         return int(self._scheduler.forward_ct)
+
+    def last_step(self) -> int:
+        """That SGLang has launched."""
+        return int(self._scheduler.forward_ct)
+
+    def prefill_chunks(self) -> list[range]:
+        """The positions in its prompts that the last step computes. Call it before SGLang plans
+        the next one."""
+        batch = self._scheduler.last_batch
+        if batch is None or not (batch.forward_mode.is_extend() and batch.extend_lens):
+            return []
+        chunks = zip(batch.prefix_lens, batch.extend_lens, strict=True)
+        return [range(begin, begin + tokens) for begin, tokens in chunks if tokens > 1]
 
     def last_accepted_step(self) -> int:
         """SGLang has processed the results up to this step. Call it only between two results."""

@@ -8,6 +8,7 @@ python -m sglang.launch_server ... --enable-unified-cache-external-linker
 
 from __future__ import annotations
 
+import functools
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -16,14 +17,19 @@ from typing import Any
 from terrace.engines.core.features import CACHE, Features, Refusal
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.late_nodes import LateNodes
-from terrace.engines.sglang.internals import hidden_state, memory_saver, needs
+from terrace.engines.sglang.internals import hidden_state, identity, memory_saver, needs
 from terrace.engines.sglang.internals.device_pools import groups_of
 from terrace.engines.sglang.internals.linker import Linker, Tree, hashes_of, slots_of
+from terrace.engines.sglang.internals.queue import Queue
 from terrace.engines.sglang.internals.retraction import Retraction
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.internals.weights import weights
+from terrace.engines.sglang.linker.admission import Admission
+from terrace.engines.sglang.linker.background_loads import BackgroundLoad, BackgroundLoads
+from terrace.engines.sglang.linker.load_choice import LoadChoice
 from terrace.engines.sglang.linker.loads import Load, Loads
 from terrace.engines.sglang.linker.lookups import Lookups
+from terrace.engines.sglang.linker.metrics import counters
 from terrace.engines.sglang.linker.options import LinkerOptions
 from terrace.engines.sglang.linker.rejected import rejected_pages
 from terrace.engines.sglang.linker.saves import Save, Saves
@@ -52,8 +58,11 @@ class TerraceLinker(Linker):  # type: ignore[misc]
     enter the same collectives. That holds after an error too.
     """
 
-    # The mode "prefetch" takes device memory when a request arrives. A full engine has none then.
-    supported_load_modes = ("layer_wise",)
+    # SGLang's launch line can set these two, but the linker chooses them itself.
+    load_mode = property(
+        lambda self: "layer_wise" if self._queue is None else "prefetch", lambda *_: None
+    )
+    prefetch_async_lookup = property(lambda _: False, lambda *_: None)
 
     def __init__(
         self,
@@ -65,11 +74,13 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         forward_stream: Any = None,
     ) -> None:
         """ValueError: a wrong option or a refused token. Other failures only turn features off."""
-        options = LinkerOptions.read(extra_config or {})
+        options = LinkerOptions.read({"layerwise": _launches_by_layer(), **(extra_config or {})})
         self.forward_stream = forward_stream
         self.pools: dict[str, object] = {}
         self.layer_done_counter: Loads | None = None
-        self._features, self._guard = Features(), Guard(log)
+        self._features = Features()
+        self._guard = Guard(log, functools.partial(counters().add, "unexpected_errors"))
+        self._queue: Queue | None = None
         self._retraction: Retraction | None = None
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
@@ -85,22 +96,28 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         with self._features.off_if_it_fails(CACHE):
             hidden_state.check_engine(server_args)
             self._open(options, params, components)
-        if not options.layerwise:
-            self._features.turn_off("layerwise is false", needs.BY_LAYER, chosen=True)
-        self._features.turn_off(self._restricted, needs.BY_LAYER)
-        if needs.BY_LAYER in self._features:
-            with self._features.off_if_it_fails(needs.BY_LAYER):
-                self._retraction = Retraction(self._tree.cache)
+        # Without it, each request loads all layers before its batch begins.
+        way_to_load = needs.BY_LAYER if options.layerwise else needs.BACKGROUND_LOADS
+        self._features.turn_off(self._restricted, way_to_load)
+        if way_to_load in self._features:
+            with self._features.off_if_it_fails(way_to_load):
+                if options.layerwise:
+                    self._retraction = Retraction(self._tree.cache)
+                else:
+                    self._open_queue(options)
         if CACHE in self._features and memory_saver.is_enabled():
             self._features.turn_off(self._restricted, needs.BACKGROUND_SAVES)
             if needs.BACKGROUND_SAVES in self._features:
                 with self._features.off_if_it_fails(needs.BACKGROUND_SAVES):
                     self._unmap_hook = memory_saver.UnmapHook(self._finish_saves)
-        self._features.log(log, needs.OF_LINKER)
+        self._features.log(log, (way_to_load, *needs.OF_LINKER))
 
     def _open(self, options: LinkerOptions, params: Any, components: set[Any]) -> None:
         self._tree = tree = Tree(params)
-        scheduler = SchedulerView()
+        self._scheduler = scheduler = SchedulerView()
+        if (labels := tree.metric_labels()) is not None:
+            with self._guard:
+                counters().export(labels)
         caches = None
         try:
             weights().watch(self._features, restricted=self._restricted)
@@ -118,19 +135,37 @@ class TerraceLinker(Linker):  # type: ignore[misc]
             *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
         )
         self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
-        self._loads = self.layer_done_counter = Loads(*parts, self.forward_stream, late)
+        self._new_loads = functools.partial(Loads, *parts, self.forward_stream, late)
+        self._loads = self.layer_done_counter = self._new_loads()
         self.pools = {group.name: group for group in caches.groups}
         # SGLang then admits only the requests whose states fit beside those that saves lock.
         self.publishes_inserted_kv = True
 
+    def _open_queue(self, options: LinkerOptions) -> None:
+        queue = Queue(self._tree.cache)
+        choice = LoadChoice(self._scheduler, options, self._tree.page_tokens)
+        self._background = BackgroundLoads(choice, self._new_loads, self._guard)
+        self._admission = Admission(
+            queue, self._tree, self._scheduler, self._lookups, choice=choice,
+            loads=self._background, guard=self._guard,
+        )  # fmt: skip
+        queue.open(self._admission)
+        self._queue = queue
+
     def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
-        """The numbers of pages that can be loaded. Blocks for at most find_deadline. SGLang
-        repeats a lookup on only some ranks, so it must enter no collective."""
+        """The numbers of pages that can be loaded. Without loads beside the batch, it blocks for at
+        most find_deadline. It enters no collective, because SGLang repeats it on some ranks."""
+        if self._queue is not None:
+            return self._background.offered_lengths()
         with self._guard:
             if CACHE in self._features:
                 salt = weights().salt().encode()
                 return self._lookups.find(rid, self._tree.question(transfers), salt)
         return []
+
+    def prefetch(self, transfers: list[Any]) -> BackgroundLoad | None:
+        """None: SGLang computes."""
+        return self._background.begin(transfers)
 
     def _salt_for_save(self) -> bytes | None:
         """A collective, because new weights on one rank change the KV of all. None: this rank
@@ -234,12 +269,17 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         """SGLang empties its cache. Blocks until the pending saves have ended."""
         self._queued.clear()
         self._rejected.clear()
+        if self._queue is not None:
+            self._admission.reset()
         if CACHE in self._features:
             self._loads.finish()
             self._finish_saves()
             weights().note_flush()
 
     def close(self) -> None:
+        if self._queue is not None:
+            self._admission.reset()
+            self._queue.close()
         if self._retraction is not None:
             self._retraction.close()
         if self._unmap_hook is not None:
@@ -247,3 +287,8 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         if CACHE in self._features:
             self._finish_saves()
             self._caches.close()
+
+
+def _launches_by_layer() -> bool:
+    config = identity.all_options().get("unified_cache_external_linker_config") or {}
+    return bool(config.get("load_mode") == "layer_wise")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
+import numpy as np
 import torch
 
 import terrace
@@ -40,9 +41,22 @@ class Group:
 class Hit:
     names: PageNames  # of the whole prompt
     first: int  # the first page that the device lacks
-    runs: bytes  # Result.runs
+    ends: np.ndarray  # the pages of each prefix that can be loaded; they ascend
+    found: terrace.Result  # its first codes are those of all pages in the first group
     groups: Sequence[Group]  # with the keys under which the lookup has found it
-    place: terrace.Place | None
+    trailing: Mapping[str, int]  # as in Question
+
+    @property
+    def runs(self) -> bytes:
+        return self.found.runs
+
+    @property
+    def place(self) -> terrace.Place | None:
+        return self.found.place
+
+    def between(self, first: int, end: int) -> Hit:
+        """Behind so many pages on the device, and with no prefix beyond `end`."""
+        return replace(self, first=first, ends=self.ends[(first < self.ends) & (self.ends <= end)])
 
 
 @dataclass(eq=False)

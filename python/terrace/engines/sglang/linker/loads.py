@@ -1,9 +1,10 @@
-"""The loads of one batch of SGLang."""
+"""Loads that end together: those of one batch of SGLang, or that of one waiting request."""
 
 from __future__ import annotations
 
 import bisect
 import logging
+import math
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -15,8 +16,10 @@ import terrace
 from terrace import Status
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.late_nodes import LateNodes, holder_of
-from terrace.engines.core.options import Options
+from terrace.engines.core.options import Options, transfer_seconds
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState, handle_of
+from terrace.engines.sglang.linker.load_choice import LoadTimes
+from terrace.engines.sglang.linker.metrics import counters
 
 log = logging.getLogger("terrace")
 
@@ -72,11 +75,15 @@ class Loads:
         self._stream = handle_of(forward_stream)  # its last batch may still use the slots
         self._transfers: list[_Transfer] = []
         self._skipped_a_wait = False
+        self._is_cancelled = False
         self.num_layers = 1 + max(group.layers[-1] for group in groups)
         self.consumer_index = -1  # 0 while a batch has loads
 
-    def start(self, loads: Sequence[Load], *, by_layer: bool) -> None:
-        """Call finish() afterwards, also if this raises."""
+    def start(
+        self, loads: Sequence[Load], *, by_layer: bool, times: LoadTimes | None = None
+    ) -> None:
+        """Call finish() afterwards, also if this raises. `times`: of a load beside the batch. It
+        may outlast its deadline while the nodes deliver."""
         by_source: dict[tuple[int, int], list[Load]] = {}
         for load in loads:
             source = (holder_of(load.hit.place), id(load.hit.groups))
@@ -90,11 +97,30 @@ class Loads:
         size = sum(
             t.group.page_bytes * len(each.ids) for t in self._transfers for each in t.batches
         )
+        deadline = self._options.load_seconds(size)
+        seconds_max = 0 if times is None else transfer_seconds(size)
+        if times is not None and times.seconds_max:
+            deadline = self._options.load_deadline + times.step_seconds
+            seconds_max = times.seconds_max
+        counters().add("loads_by_layer" if by_layer else "loads_plain", len(loads))
         for transfer in self._transfers:
             transfer.operation = self._client.start(
-                self._client.load_named, transfer.batches, self._options.load_seconds(size),
-                stream=self._stream, by_layer=by_layer,
+                self._client.load_named, transfer.batches, deadline, stream=self._stream,
+                by_layer=by_layer,
+                bytes_per_second_min=math.ceil(size / seconds_max) if seconds_max else 0,
             )  # fmt: skip
+
+    def have_ended(self) -> bool:
+        """Whether finish() would return at once."""
+        self._client.poll()
+        return all(each.operation is None or each.operation.done for each in self._transfers)
+
+    def cancel(self) -> None:
+        """Requests an early end. That counts as no failure of a node."""
+        self._is_cancelled = True
+        for transfer in self._transfers:
+            if transfer.operation is not None:
+                transfer.operation.cancel()
 
     def set_consumer(self, _index: int) -> None:
         """Not every forward pass calls this, so start() and finish() set the index."""
@@ -116,6 +142,9 @@ class Loads:
         own load has succeeded may load again."""
         transfers, self._transfers, self.consumer_index = self._transfers, [], -1
         skipped, self._skipped_a_wait = self._skipped_a_wait, False
+        if self._is_cancelled:
+            _wait_without_verdict(transfers)
+            return False
         failed = {load.state for transfer in transfers for load in self._failed_of(transfer)}
         if failed or not skipped:
             for load in (load for transfer in transfers for load in transfer.loads):
@@ -128,6 +157,15 @@ class Loads:
         if transfer.operation is None:
             return transfer.loads
         result = self._client.result(transfer.operation)
+        loaded = result.codes.count(Status.OK)
+        counters().add("blocks_loaded", loaded)
+        counters().add("blocks_load_failed", len(result.codes) - loaded)
+        counters().add("bytes_loaded", loaded * transfer.group.page_bytes)
+        if transfer.group is transfer.loads[0].hit.groups[0]:
+            counters().add("load_seconds", len(transfer.loads) * result.elapsed)
+            counters().add(
+                "loads_late", len(transfer.loads) * (Status.DEADLINE_EXCEEDED in result.codes)
+            )
         if result.ok:
             self._late.in_time(transfer.node, time.monotonic())
             return []
@@ -140,3 +178,11 @@ class Loads:
             if any(result.codes[begin:end]):
                 failed.append(load)
         return failed or transfer.loads
+
+
+def _wait_without_verdict(transfers: Sequence[_Transfer]) -> None:
+    for transfer in transfers:
+        if transfer.operation is not None:
+            transfer.operation.wait()
+        for load in transfer.loads:
+            load.state.may_load = True

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 import weakref
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
 
 import numpy as np
 
@@ -17,11 +18,66 @@ from terrace.engines.core.prompts import seed_of
 from terrace.engines.core.runs import PageNames
 from terrace.engines.sglang.internals.linker import Question
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState
+from terrace.engines.sglang.linker.metrics import counters
 
 # Windows and states have no runs, so each page costs a key. A search for them goes back by so many
 # pages at first, and four times as far each time that it finds nothing.
 _SEARCH_PAGES = 512
 _LOOKUP_SECONDS_MIN = 0.001  # the client counts a deadline in milliseconds
+
+
+_Value = TypeVar("_Value")
+_Asks = Generator[terrace.Operation, None, _Value]  # it goes on when that lookup has ended
+
+
+@dataclass
+class _Budget:
+    """What the nodes may still take. The steps between two lookups of a search do not count."""
+
+    seconds: float
+
+    def __bool__(self) -> bool:
+        return self.seconds > _LOOKUP_SECONDS_MIN
+
+
+class Search:
+    """The lookups of one request, one after the other."""
+
+    def __init__(self, steps: _Asks[Hit | None]) -> None:
+        self._steps = steps
+        self.hit: Hit | None = None  # at its end
+        self._lookup: terrace.Operation | None = None
+        self._has_waited = False
+        self._go_on()
+
+    def advance(self, wait_until: float) -> bool:
+        """Returns whether it has ended. It waits only once for each lookup, until that time."""
+        while self._lookup is not None:
+            seconds = 0 if self._has_waited else max(0, wait_until - time.monotonic())
+            self._has_waited = True
+            try:
+                self._lookup.wait(seconds)
+            except TimeoutError:
+                return False
+            self._go_on()
+        return True
+
+    def finish(self) -> None:
+        while self._lookup is not None:
+            self._lookup.wait()
+            self._go_on()
+
+    def cancel(self) -> None:
+        if self._lookup is not None:
+            self._lookup.cancel()
+
+    def _go_on(self) -> None:
+        self._lookup = None
+        self._has_waited = False
+        try:
+            self._lookup = next(self._steps)
+        except StopIteration as end:
+            self.hit = end.value
 
 
 class Lookups:
@@ -48,33 +104,38 @@ class Lookups:
     def find(self, request_id: str, question: Question, salt: bytes) -> list[int]:
         """The lengths that a load can have, in pages. Blocks for at most find_deadline."""
         state = self.by_id[request_id] = self.state_of(question.request)
-        state.hit, first = None, question.wanted.start
+        state.hit = None
+        search = self.search(question, salt)
+        search.finish()
+        state.hit = search.hit
+        return [] if search.hit is None else list((search.hit.ends - search.hit.first).tolist())
+
+    def search(self, question: Question, salt: bytes) -> Search:
+        """Does not block."""
+        return Search(self._steps(question, salt))
+
+    def _steps(self, question: Question, salt: bytes) -> _Asks[Hit | None]:
+        state = self.state_of(question.request)
         if not state.may_load:
-            return []
+            return None
         names = PageNames.of(question.hashes, salt)
-        deadline = time.monotonic() + self._options.find_deadline
+        budget = _Budget(self._options.find_deadline)
         counted = self._leads and not state.counted
-        answer = self._current.find(question, names, deadline, counted=counted)
-        if answer is None:
-            return []
-        hit, usable = answer
+        counters().add("lookups")
+        hit = yield from self._current.find(question, names, budget, counted=counted)
+        if hit is None:
+            counters().add("lookups_failed")
+            return None
         state.counted = True
         state.place = hit.place
-        longest = usable.max(initial=first)
+        longest = hit.ends.max(initial=hit.first)
         may_gain = not salt and longest < question.wanted.stop
-        if self._former and may_gain and time.monotonic() + _LOOKUP_SECONDS_MIN < deadline:
+        if self._former and may_gain and budget:
             # The request's save copies such a hit to the current keys.
-            answer = self._former.find(question, names, deadline, counted=False)
-            if answer is not None and answer.ends.max(initial=first) > longest:
-                hit, usable = answer
-        if len(usable):
-            state.hit = hit
-        return list((usable - first).tolist())
-
-
-class _Answer(NamedTuple):
-    hit: Hit
-    ends: np.ndarray  # the pages of each prefix that can be loaded
+            former = yield from self._former.find(question, names, budget, counted=False)
+            if former is not None and former.ends.max(initial=hit.first) > longest:
+                hit = former
+        return hit if len(hit.ends) else None
 
 
 class _PrefixSearch:
@@ -90,44 +151,46 @@ class _PrefixSearch:
         self._several_ranks = ranks > 1
 
     def find(
-        self, question: Question, names: PageNames, deadline: float, *, counted: bool
-    ) -> _Answer | None:
+        self, question: Question, names: PageNames, budget: _Budget, *, counted: bool
+    ) -> _Asks[Hit | None]:
         """None: the lookup has failed."""
         first = question.wanted.start
         # The nodes learn which checkpoints the prompt will add from the pages at its end.
         ends = range(max(first, len(names) - _SEARCH_PAGES) + 1, len(names) + 1)
         whole = names.part(self._full.looked_up, range(len(names)))
-        found = self._ask(
-            [whole, *self._checkpoints(question, names, ends)], deadline,
+        found = yield from self._ask(
+            [whole, *self._checkpoints(question, names, ends)], budget,
             counted=counted,
             seed=seed_of(question.hashes[-1]) if self._several_ranks else 0,
         )  # fmt: skip
         if found is None:
             return None
-        hit = Hit(names, first, found.runs, self._groups, found.place)
+        hit = Hit(names, first, np.arange(0), found, self._groups, question.trailing)
         if self._late.avoids(holder_of(found.place), time.monotonic()):
-            return _Answer(hit, np.arange(0))
+            return hit
         missing = np.asarray(found.codes) != 0
         stored = first + int(np.append(missing[first : question.wanted.stop], True).argmax())
         if self._trailing:
             usable = self._restorable(question, ends, missing[len(names) :])
             usable = usable[usable <= stored]
             if not len(usable):
-                usable = self._search(question, names, min(stored, ends[0] - 1), found, deadline)
+                last = min(stored, ends[0] - 1)
+                usable = yield from self._search(question, names, last, found, budget)
         else:
             usable = np.arange(first + 1, stored + 1)
-        return _Answer(hit, usable)
+        return replace(hit, ends=usable)
 
     def _search(
         self, question: Question, names: PageNames, last: int, found: terrace.Result,
-        deadline: float,
-    ) -> np.ndarray:  # fmt: skip
+        budget: _Budget,
+    ) -> _Asks[np.ndarray]:  # fmt: skip
         """The longest prefixes of at most `last` pages that have their checkpoints."""
         step, usable = _SEARCH_PAGES, np.arange(0)
-        while last > question.wanted.start and not len(usable) and time.monotonic() < deadline:
+        while last > question.wanted.start and not len(usable) and budget:
             ends = range(max(question.wanted.start, last - step) + 1, last + 1)
             parts = self._checkpoints(question, names, ends)
-            if (more := self._ask(parts, deadline, counted=False, place=found.place)) is None:
+            more = yield from self._ask(parts, budget, counted=False, place=found.place)
+            if more is None:
                 break
             usable = self._restorable(question, ends, np.asarray(more.codes) != 0)
             last, step = ends[0] - 1, 4 * step
@@ -159,12 +222,15 @@ class _PrefixSearch:
         return usable
 
     def _ask(
-        self, parts: list[terrace.NamedPart], deadline: float, **options: object
-    ) -> terrace.Result | None:
-        seconds = deadline - time.monotonic()
-        lookup = self._client.start(self._client.lookup_named, parts, seconds, **options)
-        found = None if lookup is None else self._client.result(lookup)
-        return found if found is not None and found.ok else None
+        self, parts: list[terrace.NamedPart], budget: _Budget, **options: object
+    ) -> _Asks[terrace.Result | None]:
+        lookup = self._client.start(self._client.lookup_named, parts, budget.seconds, **options)
+        if lookup is None:
+            return None
+        yield lookup
+        found = self._client.result(lookup)
+        budget.seconds -= found.elapsed
+        return found if found.ok else None
 
 
 def _pages_for(question: Question, group: Group, ends: range) -> range:

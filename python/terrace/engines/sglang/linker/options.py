@@ -14,6 +14,7 @@ from terrace.engines.core.runs import RUN_TOKENS, RUN_TOKENS_CHECK
 _CHECKS = {
     "run_tokens": RUN_TOKENS_CHECK,
     "layerwise": adapters.FLAG,
+    "always_load": adapters.FLAG,
     "staging_mib": adapters.whole(0, adapters.MIB_MAX),
     "load_ring_mib": adapters.whole(1, adapters.MIB_MAX),
     "test_device": adapters.TEST_DEVICE,
@@ -27,7 +28,8 @@ class LinkerOptions:
     common: adapters.Options
     ignore_options: Sequence[str]
     run_tokens: int = RUN_TOKENS
-    layerwise: bool = True
+    layerwise: bool = False
+    always_load: bool = False
     staging_mib: int = 0  # 0: by the size of the KV cache
     load_ring_mib: int = 256
     test_device: str = ""

@@ -18,6 +18,7 @@ import numpy as np
 import torch
 
 import terrace
+from terrace import Status
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
@@ -25,6 +26,7 @@ from terrace.engines.core.runs import PageNames
 from terrace.engines.sglang.internals.linker import Edge
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.linker.groups import Group, RequestState, handle_of
+from terrace.engines.sglang.linker.metrics import counters
 
 _CHECKPOINT = terrace.Retention(type="checkpoint")
 # A run before the edge may still be in flight, or a full node has just dropped it. Without a pause,
@@ -137,8 +139,7 @@ class Saves:
 
     def _wait_for_operations(self) -> None:
         for save in self._open:
-            if save.operation is not None:
-                self._client.result(save.operation)
+            self._take_result(save)
         self._open.clear()
         self._sent_at.clear()
 
@@ -171,9 +172,21 @@ class Saves:
                 if found.ok:
                     self._start(save, found, now)
             elif save.operation is not None and save.operation.done:
-                self._client.result(save.operation)
-                save.operation = None
+                self._take_result(save)
         self._open = [save for save in self._open if save.lookup or save.operation]
+
+    def _take_result(self, save: Save) -> None:
+        """Blocks until its operation has ended, if it has one."""
+        if save.operation is None:
+            return
+        result = self._client.result(save.operation)
+        save.operation = None
+        stored = result.codes.count(Status.OK) + result.codes.count(Status.ALREADY_EXISTS)
+        dropped = result.codes.count(Status.CANCELLED)
+        counters().add("blocks_saved", stored)
+        counters().add("blocks_save_dropped", dropped)
+        counters().add("blocks_save_failed", len(result.codes) - stored - dropped)
+        counters().add("bytes_saved", save.size)
 
     def _drop_late(self, now: float, *, urgent: bool) -> None:
         """A slow node must not keep SGLang from using its pages again."""
@@ -189,6 +202,8 @@ class Saves:
 
     def _drop(self, save: Save, why: str) -> None:
         self._client.warn(why)
+        if save.lookup is not None:
+            counters().add("blocks_save_dropped", len(save.names) - save.first)
         save.cancel()
 
     def _start(self, save: Save, found: terrace.Result, now: float) -> None:

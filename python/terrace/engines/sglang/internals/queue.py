@@ -1,0 +1,210 @@
+"""SGLang's queue of waiting requests, and the memory that it can give them.
+
+SGLang's load mode "prefetch" would look a request up and load its hit when it arrives. This module
+lets the linker choose those moments. All ranks see the same queue, tree and memory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple, Protocol
+
+from terrace.engines.core.callers import find_in_callers
+from terrace.engines.core.features import Refusal
+from terrace.engines.sglang.internals import identity, needs
+
+Request = Any  # SGLang's Req
+
+
+class Memory(NamedTuple):
+    """Of the device. A model without windows or states has an unlimited amount of those."""
+
+    tokens: float = 0
+    window_tokens: float = 0
+    states: float = 0
+    requests: float = 0
+
+    def plus(self, other: Memory) -> Memory:
+        return Memory(*map(sum, zip(self, other, strict=True)))
+
+    def covers(self, other: Memory) -> bool:
+        return all(own >= its for own, its in zip(self, other, strict=True))
+
+
+class Gate(Protocol):
+    """SGLang's scheduler calls it on its own thread."""
+
+    def before_step(self, poll: Callable[[], None]) -> None:
+        """It must call poll(), in which SGLang adds the ended loads to its tree."""
+
+    def may_admit(self, request_id: str) -> bool:
+        """False: SGLang skips the request in this step."""
+
+    def before_flush(self, poll: Callable[[], None]) -> None:
+        """SGLang would refuse a flush only because of the loads in flight."""
+
+
+class Queue:
+    """Only for the scheduler's thread."""
+
+    def __init__(self, cache: Any) -> None:
+        """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
+        self._scheduler = find_in_callers("self", "tp_worker", "draft_worker")
+        if self._scheduler is None:
+            raise Refusal("the linker cannot find SGLang's scheduler")
+        if missing := needs.missing_for_queue(tree=cache, scheduler=self._scheduler):
+            raise Refusal(missing)
+        if identity.all_options().get("disaggregation_mode") != "null":
+            raise Refusal("with separate prefill and decode, SGLang has further queues")
+        self._cache = cache
+        self._replaced: list[tuple[Any, str]] = []
+        self._has_closed_batch = False
+
+    def open(self, gate: Gate) -> None:
+        """Replaces four methods until close()."""
+        scheduler = self._scheduler
+        poll = self._cache.check_hicache_events
+        process = scheduler._process_input_request
+
+        def process_and_settle(message: object) -> None:
+            process(message)
+            is_loading = self._cache.linker is not None and self._cache.linker.prefetches
+            if is_loading and self._may_flush():
+                gate.before_flush(poll)
+
+        self._replace(self._cache, "check_hicache_events", lambda: gate.before_step(poll))
+        self._replace(self._cache, "check_prefetch_progress", lambda its: gate.may_admit(its.rid))
+        self._replace(scheduler, "_prefetch_kvcache", lambda *_: None)
+        self._replace(scheduler, "_process_input_request", process_and_settle)
+
+    def close(self) -> None:
+        self.reopen_batch()
+        for owner, name in self._replaced:
+            delattr(owner, name)
+        self._replaced.clear()
+
+    def _replace(self, owner: Any, name: str, method: Callable[..., Any]) -> None:
+        setattr(owner, name, method)
+        self._replaced.append((owner, name))
+
+    def _may_flush(self) -> bool:
+        scheduler = self._scheduler
+        return bool(scheduler.pause_state.paused or not (scheduler.waiting_queue or self.running()))
+
+    # The requests.
+
+    def waiting(self) -> list[Request]:
+        """In the order of SGLang's last step. New requests are at the end."""
+        return list(self._scheduler.waiting_queue)
+
+    def running(self) -> list[Request]:
+        """Those that have memory, also during their prefill."""
+        lists = self._scheduler.request_lists().values()
+        return [each for its in lists for each in its if each.kv.holds_kv and not each.finished()]
+
+    def memory_holders(self) -> tuple[int, ...]:
+        """The numbers of decoding requests, steps, saves and loads. Cheap enough for each step."""
+        scheduler = self._scheduler
+        linker = self._cache.linker
+        holders = scheduler.running_batch.reqs, scheduler.inflight_steps
+        return tuple(map(len, (*holders, linker.pending_publications, linker.prefetches)))
+
+    def step_tokens(self) -> int:
+        """The most tokens of prompts that a step computes."""
+        chunk = self._scheduler.chunked_prefill_size
+        return int(chunk or self._scheduler.max_prefill_tokens)
+
+    def close_batch(self) -> None:
+        """SGLang then skips its admission, as it does when a request lacks memory."""
+        if not self._scheduler.enable_priority_preemption:  # it would preempt a request instead
+            self._scheduler.running_batch.batch_is_full = True
+            self._has_closed_batch = True
+
+    def reopen_batch(self) -> None:
+        if self._has_closed_batch:
+            self._scheduler.running_batch.batch_is_full = False
+            self._has_closed_batch = False
+
+    # Their prefixes.
+
+    def match(self, request: Request) -> int | None:
+        """The pages that the device has. None: SGLang loads nothing for this request."""
+        from sglang.srt.session.streaming_session import is_virtual_node
+
+        if self._cache.disable or request.positional_embed_overrides is not None:
+            return None
+        request.init_next_round_input(self._cache, cow_mamba=False)
+        if is_virtual_node(request.last_node):
+            return None
+        return int(request.prefix_len // self._cache.page_size)
+
+    def loadable_pages(self, request: Request) -> int:
+        """After match(): the most pages that its prefix can have."""
+        tokens = request._compute_max_prefix_len(len(request.full_untruncated_fill_ids))
+        is_eagle = self._cache.tree_core.is_eagle  # its keys are pairs of tokens
+        return int(max(0, tokens - is_eagle) // self._cache.page_size)
+
+    @contextlib.contextmanager
+    def prefix_locks(self) -> Iterator[Callable[[Request], None]]:
+        """Yields a function that keeps the prefix of a matched request until the context ends."""
+        locks = []
+        try:
+            yield lambda request: locks.append(self._cache.lock(request.last_node))
+        finally:
+            for lock in reversed(locks):
+                self._cache.unlock(lock)
+
+    def begin_load(self, request: Request) -> None:
+        """SGLang calls the linker's lookup() and prefetch(). It enters collectives."""
+        self._cache.linker.prefetch(request)
+
+    def loads_in_flight(self) -> int:
+        """Also those of aborted requests."""
+        return len(self._cache.linker.prefetches)
+
+    def load_end(self, request: Request) -> int | None:
+        """The pages of the prefix that its load brings. None: it has no load in flight."""
+        load = self._cache.linker.prefetches.get(request.cache_request_handle)
+        return None if load is None else len(load.key) // self._cache.page_size
+
+    # Their memory.
+
+    def room(self) -> Memory:
+        """What is free, or what SGLang can evict."""
+        pools = self._scheduler.pool_stats_observer.get_pool_stats()
+        windows = [each.available_size + each.evictable_size for each in pools.windows]
+        states = pools.mamba_available_size
+        return Memory(
+            tokens=pools.full_available_size + pools.full_evictable_size,
+            window_tokens=min(windows, default=float("inf")),
+            states=float("inf") if states is None else states + pools.mamba_evictable_size,
+            # The first request beyond SGLang's limit loads too, so that no row stays idle.
+            requests=self._scheduler.get_max_running_requests() + 1,
+        )
+
+    def reserve(self, running: list[Request]) -> Memory:
+        """What these requests will still take, by SGLang's estimate of their answers."""
+        page = self._cache.page_size
+        share = self._scheduler.new_token_ratio_tracker.current
+        prompts = sum(max(0, each.seqlen - each.kv.kv_allocated_len) for each in running)
+        answers = share * sum(map(_answer_tokens, running))
+        count = len(running)
+        window_tokens = min(prompts, self.step_tokens()) + count * page
+        return Memory(prompts + answers, window_tokens, states=count, requests=count)
+
+    def need(self, request: Request, cached_pages: int) -> Memory:
+        """What a waiting request takes beside a prefix of so many pages."""
+        page = self._cache.page_size
+        tokens = request.seqlen - cached_pages * page
+        windows = (self._cache.components[slot] for slot in self._cache.window_slots())
+        window = max((each.sliding_window_size for each in windows), default=0)
+        answer = _answer_tokens(request)
+        return Memory(tokens + answer + page, min(tokens, window) + page, states=1, requests=1)
+
+
+def _answer_tokens(request: Request) -> int:
+    from sglang.srt.managers.scheduler_components.prefill_admission import CLIP_MAX_NEW_TOKENS
+
+    left = request.sampling_params.max_new_tokens - len(request.output_ids)
+    return int(min(max(left, 0), CLIP_MAX_NEW_TOKENS))

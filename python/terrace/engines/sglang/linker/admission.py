@@ -1,0 +1,334 @@
+"""Decides when each waiting request is looked up, when its hit loads, and when SGLang may admit it.
+
+A load runs beside the batch, and ends in SGLang's tree. It begins when the device has room for the
+request and for all before it. Every decision follows from what all ranks share, or from a
+collective. docs/design/sglang.md has the reasons.
+"""
+
+from __future__ import annotations
+
+import bisect
+import enum
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from terrace.engines.core.guard import Guard
+from terrace.engines.core.load_rule import OtherRequests
+from terrace.engines.sglang.internals.linker import Tree
+from terrace.engines.sglang.internals.queue import Queue, Request
+from terrace.engines.sglang.internals.scheduler import SchedulerView
+from terrace.engines.sglang.internals.weights import weights
+from terrace.engines.sglang.linker.background_loads import BackgroundLoads
+from terrace.engines.sglang.linker.groups import Hit
+from terrace.engines.sglang.linker.load_choice import LoadChoice
+from terrace.engines.sglang.linker.lookups import Lookups, Search
+from terrace.engines.sglang.linker.metrics import counters
+
+_LOOKUP_WAIT_SECONDS = 0.005  # of a step; a later answer costs its request a whole step
+_SEARCHED_PAGES_PER_STEP = 1 << 15  # their hashes take about 10 ms
+_SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
+_SEARCHES_MAX = 3  # of a request whose prefix SGLang evicts again and again
+_STEPS_PER_PLAN = 64  # while only SGLang's estimate of the answers changes
+_UNKNOWN = -1
+
+
+class _Next(enum.Enum):
+    """What a request waits for."""
+
+    ADMISSION = enum.auto()
+    SEARCH = enum.auto()
+    ROOM = enum.auto()  # for its load
+    OWN_LOAD = enum.auto()
+    SHARED_LOAD = enum.auto()
+
+
+@dataclass(eq=False)
+class _Waiter:
+    """A waiting request. Lengths are in pages. Only `search` and `hit` differ between ranks."""
+
+    request: Request
+    cached: int = 0  # on the device, at the last match
+    searched_from: float = math.inf  # `hit` tells nothing of the pages before
+    searches_left: int = _SEARCHES_MAX
+    is_searching: bool = False
+    search: Search | None = None
+    hit: Hit | None = None
+    stored: int = 0  # the longest prefix that all ranks can load
+    load_end: int | None = None  # of its load in flight
+    keeps_turn: bool = False  # that load will end soon
+    has_shared: bool = False  # the load of another request
+    is_matchable: bool = True
+
+    def compute(self) -> None:
+        self.searches_left = 0
+        self.stored = 0
+
+
+class Admission:
+    """The Gate of SGLang's queue. Only for the scheduler's thread."""
+
+    def __init__(
+        self, queue: Queue, tree: Tree, scheduler: SchedulerView, lookups: Lookups, *,
+        choice: LoadChoice, loads: BackgroundLoads, guard: Guard,
+    ) -> None:  # fmt: skip
+        self._queue = queue
+        self._tree = tree
+        self._scheduler = scheduler
+        self._lookups = lookups
+        self._choice = choice
+        self._loads = loads
+        self._guard = guard
+        self._waiters: dict[str, _Waiter] = {}  # by request id
+        self._under_way: list[_Waiter] = []  # with a search or a load in flight
+        self._admissible: set[str] | None = set()  # None: all without a load, after an error
+        self._without_room: set[str] = set()
+        self._first_asked = ""  # in the last admission. Some policies do not sort the queue
+        self._has_been_asked = False
+        self._planned_for: object = None
+        self._steps_since_plan = 0
+        self._searched_pages = 0  # in this step
+
+    def before_step(self, poll: Callable[[], None]) -> None:
+        if self._queue.loads_in_flight() and self._scheduler.decode_lacks_room():
+            self._abandon_loads()
+        poll()
+        with self._guard:
+            self._step()
+            return
+        self._admissible = None
+        self._planned_for = None
+        self._queue.reopen_batch()
+
+    def may_admit(self, request_id: str) -> bool:
+        if self._admissible is None:
+            waiter = self._waiters.get(request_id)
+            return waiter is None or self._queue.load_end(waiter.request) is None
+        if not self._has_been_asked:
+            self._has_been_asked = True
+            self._first_asked = request_id
+        if request_id in self._without_room:
+            self._queue.close_batch()
+        return request_id in self._admissible
+
+    def before_flush(self, poll: Callable[[], None]) -> None:
+        self._abandon_loads()
+        poll()
+
+    def reset(self) -> None:
+        """SGLang empties its cache, so each request begins again. Blocks until no load writes."""
+        self._loads.abandon()
+        for waiter in list(self._waiters.values()):
+            self._forget(waiter)
+
+    def _abandon_loads(self) -> None:
+        """Their requests may load again."""
+        self._loads.abandon()
+        for waiter in self._under_way:
+            waiter.load_end = None
+        self._planned_for = None
+
+    def _forget(self, waiter: _Waiter) -> None:
+        del self._waiters[waiter.request.rid]
+        if waiter in self._under_way:
+            self._under_way.remove(waiter)
+        if waiter.search is not None:
+            waiter.search.cancel()
+        self._planned_for = None
+
+    def _step(self) -> None:
+        self._choice.time_steps()
+        requests = self._queue.waiting()
+        if not (requests or self._waiters):
+            return
+        self._has_been_asked = False
+        self._searched_pages = 0
+        self._steps_since_plan += 1
+        wait_until = time.monotonic() + _LOOKUP_WAIT_SECONDS
+        has_news = self._take_progress(wait_until) or self._scheduler.prefill_chunks()
+        situation = requests, self._first_asked, self._queue.memory_holders()
+        if has_news or situation != self._planned_for or self._steps_since_plan >= _STEPS_PER_PLAN:
+            self._take_queue(requests)
+            self._planned_for = situation
+            self._plan(requests)
+            if self._searched_pages and self._take_progress(
+                time.monotonic() + _LOOKUP_WAIT_SECONDS
+            ):
+                self._plan(requests)
+
+    def _take_queue(self, requests: list[Request]) -> None:
+        present = set(requests)
+        for waiter in [each for each in self._waiters.values() if each.request not in present]:
+            self._forget(waiter)
+
+    # Searches and loads in flight.
+
+    def _take_progress(self, wait_until: float) -> bool:
+        """Returns whether some request has come further. A collective."""
+        if not self._under_way:
+            return False
+        own = [self._own_progress(each, wait_until) for each in self._under_way]
+        has_news = False
+        for waiter, progress in zip(self._under_way, self._tree.least(own), strict=True):
+            if waiter.is_searching:
+                has_news |= self._take_search(waiter, progress)
+            elif waiter.load_end is not None:
+                has_news |= self._take_load(waiter, waiter.load_end, keeps_turn=bool(progress))
+        self._under_way = [w for w in self._under_way if w.is_searching or w.load_end is not None]
+        return has_news
+
+    def _own_progress(self, waiter: _Waiter, wait_until: float) -> int:
+        """Of a search the pages of its hit, or _UNKNOWN. Of a load, whether it will end soon."""
+        with self._guard:
+            if not waiter.is_searching:
+                return self._loads.ends_soon(self._lookups.state_of(waiter.request))
+            if waiter.search is not None:
+                if not waiter.search.advance(wait_until):
+                    return _UNKNOWN
+                waiter.hit = waiter.search.hit
+                return 0 if waiter.hit is None else int(waiter.hit.ends[-1])
+        return 0
+
+    def _take_search(self, waiter: _Waiter, stored: int) -> bool:
+        if stored == _UNKNOWN:
+            return False
+        waiter.is_searching = False
+        waiter.search = None
+        waiter.stored = stored
+        return True
+
+    def _take_load(self, waiter: _Waiter, end: int, *, keeps_turn: bool) -> bool:
+        if self._queue.load_end(waiter.request) is not None:
+            has_changed = keeps_turn != waiter.keeps_turn
+            waiter.keeps_turn = keeps_turn
+            return has_changed
+        waiter.load_end = None
+        waiter.stored = 0
+        waiter.searched_from = end
+        if (self._queue.match(waiter.request) or 0) < end:
+            waiter.compute()
+        return True
+
+    # The plan.
+
+    def _plan(self, requests: list[Request]) -> None:
+        """Goes through the queue as far as the memory reaches."""
+        self._steps_since_plan = 0
+        self._queue.reopen_batch()
+        ordered = sorted(requests, key=lambda each: each.rid != self._first_asked)
+        running = self._queue.running()
+        promised = self._queue.reserve(running)
+        admissible: set[str] = set()
+        waiting: set[str] = set()  # for something else than memory
+        passing_tokens_max = math.inf  # of a request that passes those
+        with self._queue.prefix_locks() as lock_prefix:
+            for request in ordered:
+                waiter = self._waiters.setdefault(request.rid, _Waiter(request))
+                self._match(waiter, lock_prefix)
+                awaited, prefix = self._next_of(waiter)
+                need = self._queue.need(request, prefix)
+                # Nothing would free memory for the first request of an idle engine.
+                is_alone = request is ordered[0] and not (
+                    running or any(self._queue.memory_holders())
+                )
+                fits = is_alone or self._queue.room().covers(promised.plus(need))
+                if awaited is _Next.ROOM and fits:
+                    awaited = self._begin_load(waiter, computing=len(running) + len(admissible))
+                    need = self._queue.need(request, waiter.load_end or waiter.cached)
+                promised = promised.plus(need)
+                new_tokens = request.seqlen - waiter.cached * self._tree.page_tokens
+                may_go = not waiting or (fits and new_tokens <= passing_tokens_max)
+                if awaited is _Next.ADMISSION and may_go:
+                    admissible.add(request.rid)  # if it does not fit, SGLang has the last word
+                elif fits or awaited is _Next.OWN_LOAD:
+                    waiting.add(request.rid)
+                    passing_tokens_max = min(passing_tokens_max, self._may_pass(waiter, awaited))
+                if not fits:
+                    break
+        self._admissible = admissible
+        # A load that is still under way lets its request go on with the next plan.
+        self._without_room = {each.rid for each in requests} - admissible - waiting
+
+    def _match(self, waiter: _Waiter, lock_prefix: Callable[[Request], None]) -> None:
+        if waiter.load_end is not None or not waiter.is_matchable:
+            return
+        cached = self._queue.match(waiter.request)
+        if cached is None:
+            waiter.is_matchable = False
+            waiter.compute()
+        else:
+            waiter.cached = cached
+            lock_prefix(waiter.request)
+
+    def _next_of(self, waiter: _Waiter) -> tuple[_Next, int]:
+        """Also the pages for which it needs no further memory. Begins its search."""
+        if waiter.load_end is not None:
+            return _Next.OWN_LOAD, waiter.load_end
+        lacks_pages = waiter.cached < waiter.searched_from and waiter.searches_left
+        if waiter.is_searching or (lacks_pages and self._needs_search(waiter)):
+            return _Next.SEARCH, waiter.cached
+        if waiter.stored <= waiter.cached or lacks_pages:
+            return _Next.ADMISSION, waiter.cached
+        shared = max((self._shared_pages(waiter, each) for each in self._under_way), default=0)
+        least = min(waiter.cached + _SHARED_TOKENS_MIN / self._tree.page_tokens, waiter.stored)
+        if shared < least:
+            return _Next.ROOM, waiter.cached
+        counters().add("loads_shared", not waiter.has_shared)
+        waiter.has_shared = True
+        return _Next.SHARED_LOAD, shared
+
+    def _needs_search(self, waiter: _Waiter) -> bool:
+        """Begins that search, unless this step has had its share of them."""
+        loadable = self._queue.loadable_pages(waiter.request)
+        if loadable <= waiter.cached:
+            return False
+        if self._searched_pages >= _SEARCHED_PAGES_PER_STEP:
+            self._planned_for = None
+            return True
+        self._searched_pages += loadable
+        waiter.searches_left -= 1
+        waiter.searched_from = waiter.cached
+        waiter.is_searching = True
+        self._under_way.append(waiter)
+        with self._guard:
+            question = self._tree.question_of(waiter.request, range(waiter.cached, loadable))
+            waiter.search = self._lookups.search(question, weights().salt().encode())
+        return True
+
+    def _shared_pages(self, waiter: _Waiter, other: _Waiter) -> int:
+        """The prefix of the waiter that the other's load will make usable."""
+        if other.load_end is None or other.hit is None or waiter.hit is None:
+            return 0
+        own = waiter.hit.names
+        its = other.hit.names
+        pages = range(min(other.load_end, self._queue.loadable_pages(waiter.request)))
+        shared = bisect.bisect(pages, False, key=lambda page: own[page] != its[page])
+        # A load has the windows and states only of its end.
+        has_checkpoints = len(waiter.hit.groups) > 1
+        return 0 if has_checkpoints and shared < other.load_end else shared
+
+    def _begin_load(self, waiter: _Waiter, computing: int) -> _Next:
+        assert waiter.hit is not None
+        others = OtherRequests(computing=computing, loading=self._queue.loads_in_flight())
+        hit = waiter.hit.between(waiter.cached, waiter.stored)
+        with self._loads.offer(self._lookups.state_of(waiter.request), hit, others):
+            self._queue.begin_load(waiter.request)
+        waiter.load_end = self._queue.load_end(waiter.request)
+        if waiter.load_end is None:
+            waiter.compute()
+            return _Next.ADMISSION
+        waiter.keeps_turn = True  # until the ranks have compared their estimates
+        if waiter not in self._under_way:
+            self._under_way.append(waiter)
+        return _Next.OWN_LOAD
+
+    def _may_pass(self, waiter: _Waiter, awaited: _Next) -> float:
+        """The new tokens of a later request that may be admitted before this one. Its prefill must
+        not cost the waiter more than the load saves."""
+        if awaited is _Next.SHARED_LOAD or (awaited is _Next.OWN_LOAD and not waiter.keeps_turn):
+            return math.inf
+        if waiter.load_end is None:
+            return 0
+        loaded_tokens = (waiter.load_end - waiter.cached) * self._tree.page_tokens
+        return min(loaded_tokens, self._queue.step_tokens())

@@ -1,0 +1,88 @@
+"""Compares loading a hit with computing it, by what this rank has measured."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+
+from terrace.engines.core.load_rule import FAST_LOAD_SHARE, OtherRequests, whole_load_seconds_max
+from terrace.engines.core.prefill_timer import PrefillSpeed, PrefillTimer
+from terrace.engines.sglang.internals.scheduler import SchedulerView
+from terrace.engines.sglang.linker.groups import Hit
+from terrace.engines.sglang.linker.metrics import counters
+from terrace.engines.sglang.linker.options import LinkerOptions
+
+_STEPS_IN_FLIGHT_MAX = 2
+# A load waits for the running step, and SGLang has planned another one when it sees its end.
+_STEPS_OF_A_LOAD = 2
+_SAMPLED_PAGES = 32  # their nodes and tiers stand for those of the hit
+
+
+@dataclass(frozen=True)
+class LoadTimes:
+    turn_seconds: float = 0  # for so long, later requests leave the GPU to this one
+    step_seconds: float = 0  # until the running step lets the device write
+    seconds_max: float = 0  # at a steady rate that is still worth it; 0: unknown
+
+
+class LoadChoice:
+    """Only for the scheduler's thread."""
+
+    def __init__(self, scheduler: SchedulerView, options: LinkerOptions, page_tokens: int) -> None:
+        self._scheduler = scheduler
+        self._options = options
+        self._page_tokens = page_tokens
+        self._timer = PrefillTimer(_STEPS_IN_FLIGHT_MAX)
+        self._speed: PrefillSpeed | None = None
+        self._last_step = scheduler.last_step()
+        self._open_steps = 0
+        self._planned_at = 0.0
+        self._running_chunks: list[range] = []
+
+    def time_steps(self) -> None:
+        """Call it whenever SGLang begins to plan a step."""
+        now = time.monotonic()
+        self._running_chunks = []
+        if (step := self._scheduler.last_step()) != self._last_step:
+            self._last_step = step
+            self._running_chunks = self._scheduler.prefill_chunks()
+            self._timer.begin_step(self._running_chunks, self._planned_at)
+            self._open_steps += 1
+        while self._open_steps > step - self._scheduler.last_accepted_step():
+            self._open_steps -= 1
+            self._speed = self._timer.end_step(now) or self._speed
+        self._planned_at = now
+
+    def times(self, hit: Hit, others: OtherRequests) -> LoadTimes | None:
+        """Of a load of the hit's longest prefix. None: the request should compute it."""
+        if self._speed is None or self._options.always_load:
+            return LoadTimes(turn_seconds=self._options.common.find_deadline)
+        speed = self._speed
+        tokens = range(hit.first * self._page_tokens, int(hit.ends[-1]) * self._page_tokens)
+        compute_seconds = speed.seconds_of(tokens)
+        load_seconds = _load_seconds(hit)
+        seconds_max = whole_load_seconds_max(load_seconds, compute_seconds, others)
+        lost_seconds = _STEPS_OF_A_LOAD * self._timer.step_seconds if others.computing else 0
+        if seconds_max is None or (1 + others.computing) * compute_seconds < lost_seconds:
+            counters().add("tokens_not_worth_loading", len(tokens))
+            return None
+        step_seconds = sum(map(speed.seconds_of, self._running_chunks))
+        fast_seconds = FAST_LOAD_SHARE * compute_seconds
+        turn_seconds = step_seconds + lost_seconds + fast_seconds
+        is_fast = load_seconds <= fast_seconds
+        return LoadTimes(turn_seconds if is_fast else 0, step_seconds, seconds_max)
+
+
+def _load_seconds(hit: Hit) -> float:
+    """With the link to itself."""
+    full, *others = hit.groups
+    pages = range(hit.first, int(hit.ends[-1]))
+    sampled = pages[:: -(-len(pages) // _SAMPLED_PAGES)]
+    size = len(pages) * full.page_bytes
+    size += sum(min(len(pages), hit.trailing[each.name]) * each.page_bytes for each in others)
+    shard = full.own.shards[0]
+    names = (hit.names.of_object(page, full.run_pages, hit.runs) for page in sampled)
+    keys = shard.namespace.raw_keys([name + hit.names.suffix + shard.suffix for name in names])
+    found = [hit.found.part(page, page + 1) for page in sampled]
+    other_bytes = size / (len(sampled) * full.page_bytes) - 1
+    return shard.namespace.estimate(keys, found, other_bytes=other_bytes).load_seconds

@@ -1,0 +1,43 @@
+"""The linker's counters in SGLang's /metrics."""
+
+from __future__ import annotations
+
+import collections
+import functools
+from collections.abc import Mapping
+from typing import Any
+
+from terrace.engines.core.counters import COUNTERS
+
+# Each is sglang:terrace_NAME. A block is a page.
+NAMES = (
+    "lookups", "lookups_failed", "blocks_loaded", "blocks_load_failed", "unexpected_errors",
+    "bytes_loaded", "load_seconds", "tokens_not_worth_loading", "loads_plain", "loads_by_layer",
+    "loads_late", "loads_shared", "blocks_saved", "blocks_save_failed", "blocks_save_dropped",
+    "bytes_saved",
+)  # fmt: skip
+
+
+class Counters:
+    """Of one rank. One for the process, so that it outlives a linker that SGLang detaches."""
+
+    def __init__(self) -> None:
+        self.totals: collections.defaultdict[str, float] = collections.defaultdict(float)
+        self._exported: dict[str, Any] = {}
+
+    def export(self, labels: Mapping[str, object]) -> None:
+        """SGLang's server collects the counters of all its processes."""
+        from prometheus_client import Counter  # after SGLang has chosen their folder
+
+        for name in NAMES:
+            if name not in self._exported:
+                counter = Counter(f"sglang:terrace_{name}", COUNTERS[name], list(labels))
+                self._exported[name] = counter.labels(**labels) if labels else counter
+
+    def add(self, name: str, count: float = 1) -> None:
+        self.totals[name] += count
+        if count and self._exported:
+            self._exported[name].inc(count)
+
+
+counters = functools.cache(Counters)

@@ -1,0 +1,333 @@
+"""Loads beside the batch, under SGLang's real scheduler without a model. Each forward pass checks
+the KV of the prefix that it finds."""
+
+from sglang_engine import linker  # before sglang
+
+# isort: split
+import random
+import time
+from unittest import mock
+
+import pytest
+import torch
+from matrix.processes import in_own_process
+from sglang.srt.managers import io_struct
+from sglang_scheduler import VOCABULARY, Scheduler
+from slow_link import SlowLink
+from support.waiting import step_until
+from terrace.engines.sglang.linker.loads import Loads
+from terrace.engines.sglang.linker.metrics import counters
+
+PATIENT = {"find_deadline": 30, "load_deadline": 30, "store_deadline": 30, "always_load": True}
+DEVICE_TOKENS = 16384
+HIT_TOKENS = 4096
+
+
+def tokens(seed, count):
+    return random.Random(seed).choices(VOCABULARY, k=count)
+
+
+HIT = tokens(0, HIT_TOKENS)
+
+
+class Engine(Scheduler):
+    def __init__(self, endpoint, kind="dense", ours=(), **theirs):
+        options = {"max_total_tokens": DEVICE_TOKENS, "chunked_prefill_size": 2048} | theirs
+        self.begun = []  # the answers' names, in the order of their first steps
+        super().__init__(kind, **options, **linker(endpoint, **PATIENT | dict(ours)))
+        self.counted = counters().totals
+
+    def on_forward(self, chunks):
+        self.begun += [name for name in chunks if name not in self.begun]
+
+    def until(self, holds):
+        step_until(holds, self.step, "the engine gets there", 120)
+
+    def steps(self, count):
+        for _ in range(count):
+            self.step()
+
+    def drain(self):
+        self.until(lambda: not self.open and self.sglang.is_fully_idle())
+        self.until(lambda: not self.cache.linker.pending_publications)
+        self.step()  # an idle SGLang checks that no memory is lost
+        assert not self.counted["unexpected_errors"]
+
+    def store(self, *prompts):
+        """Afterwards only the node has them."""
+        for prompt in prompts:
+            self.add([*prompt, 5], 1)
+            self.drain()
+        self.flush()
+        self.counted.clear()
+        self.begun.clear()
+
+    def add_loading(self, prompt):
+        """Its load does not end before the returned patch is stopped."""
+        held = mock.patch.object(Loads, "have_ended", lambda loads: loads._is_cancelled)
+        held.start()
+        answer = self.add([*prompt, 6], 2)
+        self.until(lambda: self.cache.linker.prefetches)
+        return answer, held
+
+
+def in_engine(test):
+    """Runs the test in a process of its own, with the node as its argument."""
+
+    def run(own_node):
+        in_own_process(test, serves=own_node)
+
+    run.__doc__ = test.__doc__
+    return run
+
+
+@pytest.mark.parametrize(("kind", "page"), [("dense", 1), ("dense", 64), ("window", 64)])
+def test_a_burst_on_one_prefix_loads_one_copy(own_node, kind, page):
+    def serve():
+        engine = Engine(own_node.endpoint, kind, page_size=page)
+        engine.store(HIT)
+        answers = [engine.add([*HIT, 10 + i, *tokens(1 + i, 100)], 20) for i in range(32)]
+        engine.drain()
+        assert [each.cached for each in answers] == [HIT_TOKENS] * 32
+        assert engine.counters["checked_tokens"] == 32 * HIT_TOKENS
+        assert engine.counted["loads_plain"] == 1
+        assert engine.counted["lookups"] <= 32
+
+    in_own_process(serve)
+
+
+@in_engine
+def test_conversations_behind_one_system_prompt_load_it_once(node):
+    engine = Engine(node.endpoint)
+    prompts = [HIT + tokens(1 + i, 1024) for i in range(4)]
+    engine.store(*prompts)
+    _, held = engine.add_loading(prompts[0])
+    answers = [engine.add([*prompt, 6], 2) for prompt in prompts[1:]]
+    engine.until(lambda: engine.counted["loads_shared"] == 3)
+    held.stop()
+    engine.drain()
+    assert [each.cached for each in answers] == [HIT_TOKENS + 1024] * 3
+    assert 64 * engine.counted["blocks_loaded"] == HIT_TOKENS + 4 * 1024
+
+
+@pytest.mark.parametrize("moment", ["lookup", "load"])
+def test_answers_go_on_while_a_node_is_frozen(own_node, moment):
+    def serve(node):
+        deadline = {"find_deadline": 2} if moment == "lookup" else {"load_deadline": 2}
+        engine = Engine(node.endpoint, ours=deadline)
+        engine.store(HIT)
+        running = engine.add(tokens(1, 10), 4000)
+        engine.until(lambda: running.tokens)
+        start = Loads.start
+        if moment == "lookup":
+            node.freeze()
+        else:
+            Loads.start = lambda *given, **how: (node.freeze(), start(*given, **how))
+        hit = engine.add([*HIT, 6], 2)
+        engine.until(lambda: engine.counted["lookups" if moment == "lookup" else "loads_plain"])
+        before = running.tokens
+        engine.steps(20)
+        assert (running.tokens - before, hit.tokens) == (20, 0)
+        engine.send(io_struct.AbortReq(rid=running.name))
+        engine.until(lambda: hit.end)
+        node.thaw()
+        engine.drain()
+        assert (hit.end["type"], hit.cached) == ("length", 0)
+        assert engine.counted["lookups_failed" if moment == "lookup" else "blocks_load_failed"]
+
+    in_own_process(serve, serves=own_node)
+
+
+@pytest.mark.parametrize("kind", ["dense", "window"])
+def test_a_hit_that_lacks_memory_costs_no_lookups_and_keeps_its_turn(own_node, kind):
+    def serve():
+        engine = Engine(own_node.endpoint, kind)
+        engine.store(HIT)
+        running = engine.add(tokens(1, DEVICE_TOKENS - 3000), 200)
+        engine.until(lambda: running.tokens)
+        hit = engine.add([*HIT, 6], 2)
+        small = engine.add(tokens(2, 100), 2)
+        engine.until(lambda: running.tokens >= 30)
+        with mock.patch.object(
+            engine.cache, "match_prefix", wraps=engine.cache.match_prefix
+        ) as spy:
+            engine.steps(128)
+        assert spy.call_count <= 2
+        assert (engine.counted["lookups"], engine.counted["loads_plain"]) == (2, 0)
+        assert not small.tokens
+        engine.drain()
+        assert hit.cached == HIT_TOKENS
+        assert engine.counted["lookups"] == 3
+
+    in_own_process(serve)
+
+
+@in_engine
+def test_only_short_prompts_pass_a_load_that_ends_soon(node):
+    engine = Engine(node.endpoint)
+    engine.store(HIT)
+    hit, held = engine.add_loading(HIT)
+    short = engine.add(tokens(1, 500), 2)
+    long = engine.add(tokens(2, 5000), 2)
+    engine.until(lambda: short.end)
+    engine.steps(20)
+    held.stop()
+    engine.drain()
+    assert engine.begun == [short.name, hit.name, long.name]
+
+
+@in_engine
+def test_a_long_prompt_passes_a_load_that_is_overdue(node):
+    engine = Engine(node.endpoint, ours={"find_deadline": 2})
+    engine.store(HIT)
+    hit, held = engine.add_loading(HIT)
+    long = engine.add(tokens(2, 5000), 2)
+    engine.until(lambda: long.end)
+    held.stop()
+    engine.drain()
+    assert hit.cached == HIT_TOKENS
+
+
+@in_engine
+def test_a_prefix_that_sglang_evicts_during_the_wait_is_loaded(node):
+    engine = Engine(node.endpoint)
+    engine.add([*HIT, 5], 1)
+    engine.drain()
+    large = engine.add(tokens(1, DEVICE_TOKENS - 1000), 20)
+    hit = engine.add([*HIT, 6], 2)
+    engine.drain()
+    assert engine.begun[1:] == [large.name, hit.name]
+    assert hit.cached == HIT_TOKENS
+    assert engine.counted["loads_plain"] == 1
+
+
+@pytest.mark.parametrize("event", ["pause", "abort"])
+def test_a_load_in_flight_makes_no_flush_fail(own_node, event):
+    def serve():
+        engine = Engine(own_node.endpoint)
+        engine.store(HIT)
+        hit, held = engine.add_loading(HIT)
+        pause = io_struct.PauseGenerationReqInput(mode="retract")
+        engine.send(pause if event == "pause" else io_struct.AbortReq(rid=hit.name))
+        engine.send(io_struct.FlushCacheReqInput())
+        engine.step()
+        assert engine.replies[-1].success
+        held.stop()
+        engine.send(io_struct.ContinueGenerationReqInput())
+        engine.drain()
+        assert hit.cached == (HIT_TOKENS if event == "pause" else 0)
+
+    in_own_process(serve)
+
+
+@in_engine
+def test_a_hit_that_was_found_before_new_weights_does_not_load(node):
+    engine = Engine(node.endpoint)
+    engine.store(HIT)
+    running = engine.add(tokens(1, DEVICE_TOKENS - 3000), 100)
+    engine.until(lambda: running.tokens)
+    hit = engine.add([*HIT, 6], 2)
+    waiters = engine.linker._admission._waiters
+    engine.until(lambda: hit.name in waiters and waiters[hit.name].stored)
+    with torch.no_grad():
+        for weight in engine.sglang.tp_worker.model_runner.model.parameters():
+            weight.add_(1)
+    engine.drain()
+    assert (hit.cached, engine.counted["loads_plain"]) == (0, 0)
+
+
+@in_engine
+def test_a_load_yields_its_memory_to_running_requests(node):
+    engine = Engine(node.endpoint, schedule_conservativeness=0.01)
+    engine.store(HIT)
+    running = engine.add(tokens(1, DEVICE_TOKENS - HIT_TOKENS - 400), 600)
+    engine.until(lambda: running.tokens)
+    hit, held = engine.add_loading(HIT)
+    assert running.tokens < 200
+    engine.until(lambda: running.end)
+    held.stop()
+    engine.drain()
+    assert (running.end["type"], running.tokens) == ("length", 600)
+    assert (hit.cached, engine.counted["loads_plain"]) == (HIT_TOKENS, 2)
+
+
+@pytest.mark.timed
+def test_a_link_that_is_slower_than_prefill_is_not_waited_for_again():
+    token_seconds = 5e-5
+
+    class TimedEngine(Engine):
+        def on_forward(self, chunks):
+            time.sleep(0.002 + token_seconds * sum(map(len, chunks.values())))
+
+    def serve(link):
+        engine = TimedEngine(link.endpoint, ours={"always_load": False})
+        engine.store(HIT)
+
+        def cached():
+            answer = engine.add([*HIT, 6], 2)
+            engine.drain()
+            engine.flush()
+            return answer.cached
+
+        assert cached() == HIT_TOKENS
+        link.slow_down()
+        for _ in range(4):
+            cached()
+        engine.counted.clear()
+        assert cached() == 0
+        assert engine.counted["loads_plain"] == 0
+
+    with SlowLink("--dram-bytes", "64MiB") as link:
+        link.slow_down = lambda: link.set_rate(16 / token_seconds / 4)
+        in_own_process(serve, serves=link)
+
+
+RANDOM_CASES = {
+    "dense": ("dense", {"page_size": 1, "enable_mixed_chunk": True}),
+    "longest prefix first": (
+        "dense",
+        {"schedule_policy": "lpm", "schedule_conservativeness": 0.01},
+    ),
+    "priorities": ("dense", {"enable_priority_scheduling": True, "max_running_requests": 3}),
+    "no overlap": ("dense", {"disable_overlap_schedule": True, "schedule_policy": "random"}),
+    "windows": ("window", {"page_size": 16}),
+    "few states": ("gdn", {"max_mamba_cache_size": 16}),
+}
+
+
+@pytest.mark.parametrize("case", RANDOM_CASES)
+def test_random_traffic_with_faults_ends_with_the_right_kv(own_node, case):
+    kind, options = RANDOM_CASES[case]
+
+    def serve():
+        chance = random.Random(case)
+        sizes = {"max_total_tokens": 6144, "chunked_prefill_size": 512}
+        engine = Engine(own_node.endpoint, kind, **sizes | options)
+        have_ended = Loads.have_ended
+        failed_of = Loads._failed_of
+        Loads.have_ended = lambda loads: have_ended(loads) and chance.random() < 0.3
+        Loads._failed_of = lambda loads, transfer: (
+            failed_of(loads, transfer) or (transfer.loads if chance.random() < 0.1 else [])
+        )
+        conversations = [HIT[:512] + tokens(1 + i, 1500) for i in range(12)]
+        answers = []
+        aborted = set()
+        while len(answers) < 120:
+            if chance.random() < 0.3 and len(engine.open) < 12:
+                prompt = chance.choice(conversations)[: chance.choice([600, 1100, 2000])]
+                more = {"priority": chance.choice([0, 50])} if case == "priorities" else {}
+                answers.append(engine.add(prompt, chance.choice([1, 5, 60]), **more))
+            if chance.random() < 0.02 and engine.open:
+                aborted.add(name := chance.choice(list(engine.open)))
+                engine.send(io_struct.AbortReq(rid=name))
+            if chance.random() < 0.005:
+                engine.send(io_struct.PauseGenerationReqInput(mode="retract"))
+                engine.send(io_struct.FlushCacheReqInput())
+                engine.send(io_struct.ContinueGenerationReqInput())
+            engine.step()
+        engine.drain()
+        assert all(each.success for each in engine.replies if hasattr(each, "success"))
+        assert all(each.end["type"] == "length" or each.name in aborted for each in answers)
+        assert engine.counted["loads_plain"] >= 20
+
+    in_own_process(serve)
