@@ -1,8 +1,8 @@
-"""The throughput and latency of a fleet of vLLM replicas: with Terrace, and with vLLM's own caches.
+"""The throughput and latency of a fleet of replicas: with Terrace, and with the engine's caches.
 
-vLLM's schedulers, the connectors, the nodes and the controller are real, and share one simulated
-clock. The GPUs, PCIe, drives, the network and a bucket are simulated. Each round has another seed.
-docs/design/fleet-benchmark.md has the method and its limits.
+The schedulers of vLLM or SGLang, the adapters, the nodes and the controller are real, and share one
+simulated clock. The GPUs, PCIe, drives, the network and a bucket are simulated. Each round has
+another seed. docs/design/fleet-benchmark.md has the method and its limits.
 
     tools/build release terraced terrace-controller terrace_shared test_drivers
     python=$(tools/engine-environment vllm)
@@ -10,7 +10,8 @@ docs/design/fleet-benchmark.md has the method and its limits.
     $python python/benchmarks/fleet_serving.py TRACE --events restart new-replica
     $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg
     $python python/benchmarks/fleet_serving.py TRACE --drives 0 --users 12 20 --latency-bound 20
-    $python python/benchmarks/fleet_serving.py half-misses --users 4 16"""
+    $python python/benchmarks/fleet_serving.py half-misses --users 4 16
+    $(tools/engine-environment sglang) python/benchmarks/fleet_serving.py TRACE --engine sglang"""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ from typing import TextIO
 import bench_report
 from fleet_parts import caches
 from fleet_parts.capacity import users_at
-from fleet_parts.case import COLD_REPLICAS, EVENTS, GENERATED, NO_REUSE, Case
+from fleet_parts.case import COLD_REPLICAS, EVENTS, GENERATED, NO_REUSE, SGLANG, VLLM, Case
 from fleet_parts.chart import Point, chart
 from fleet_parts.demand import Sizes, sizes_for
 from fleet_parts.figures import Figures, medians_of
@@ -38,7 +39,7 @@ from fleet_parts.sessions import read_sessions
 from fleet_parts.shared_clock import preload
 from fleet_parts.targets import Runs, judge, judge_users, judged_caches
 from fleet_parts.traffic import traffic_demand
-from serving_parts.processes import apart, import_engine
+from serving_parts.processes import apart, import_engine, import_sglang
 
 _DEFAULTS_OF_TRACES = {"replicas": 2, "fill": 1}
 _DEFAULTS_OF_GENERATED = {"replicas": 1, "fill": 0}
@@ -46,11 +47,13 @@ _SIZES_OF_GENERATED = Sizes(users=16, seconds=60)
 _DRAM_MAX = 100  # GPU caches
 _LOAD_COUNTERS = ("loads_plain", "loads_with_jump", "loads_late")
 _HEAD = (
-    "                       tokens/s/GPU    p90 of tokens  computed  written               in"
-    "  Terrace's loads\n"
-    "  cache        seed    mean     raw first, s gap, ms     / new       GB  answers  flight"
-    "  plain jump late"
+    "                       tokens/s/GPU    p90 of tokens  computed  written               in{}\n"
+    "  cache        seed    mean     raw first, s gap, ms     / new       GB  answers  flight{}"
 )
+_LAST_COLUMNS = {
+    VLLM: ("  Terrace's loads", "  plain jump late"),
+    SGLANG: ("    mean of tokens", "  first, s gap, ms"),
+}
 
 
 def line_of(case: Case, cache: str, seed: int, figures: Figures) -> str:
@@ -60,6 +63,8 @@ def line_of(case: Case, cache: str, seed: int, figures: Figures) -> str:
         f"{figures.first_token_p90:9.2f}{1e3 * figures.between_tokens_p90:8.0f}"
         f"{figures.computed:10.3f}{written_gb:9.0f}{figures.requests:9}{figures.in_flight:8.0f}"
     )
+    if case.engine == SGLANG:  # its targets are the means
+        return f"{line}{figures.first_token_mean:10.3f}{1e3 * figures.between_tokens_mean:8.1f}"
     loads = [figures.counters.get(name, 0) for name in _LOAD_COUNTERS]
     return f"{line}  {''.join(f'{count:5.0f}' for count in loads)}" if any(loads) else line
 
@@ -79,6 +84,7 @@ def run_case(case: Case, options: argparse.Namespace, clock: PythonClock, output
 
 def check_options(options: argparse.Namespace) -> None:
     """Raises Unmeasurable or OSError."""
+    check_engine(options)
     if options.replicas < 2 and set(COLD_REPLICAS) & set(options.events):
         raise bench_report.Unmeasurable("a restart or a new replica needs --replicas 2 or more")
     if not 0 <= options.fill <= 1:
@@ -96,6 +102,15 @@ def check_options(options: argparse.Namespace) -> None:
         raise bench_report.Unmeasurable(f"the folder of --chart {options.chart} does not exist")
     if options.traffic not in GENERATED:
         check_trace(pathlib.Path(options.traffic))
+
+
+def check_engine(options: argparse.Namespace) -> None:
+    own = caches.OF_ENGINES[options.engine]
+    if others := [name for name in options.caches or () if name not in own]:
+        names = ", ".join(own)
+        raise bench_report.Unmeasurable(f"{options.engine} has no cache {others[0]}, only {names}")
+    if options.engine == SGLANG and (windowed := [m for m in options.models if HOSTS[m].windows]):
+        raise bench_report.Unmeasurable(f"SGLang runs no model with windows here, as {windowed[0]}")
 
 
 def check_trace(path: pathlib.Path) -> None:
@@ -140,6 +155,8 @@ def cases_of(options: argparse.Namespace) -> Iterator[Case]:
                 drives=options.drives,
                 dram=options.dram,
                 warm_seconds=options.warm_seconds,
+                engine=options.engine,
+                page_tokens=options.page_size,
             )
 
 
@@ -162,11 +179,14 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
             setattr(options, name, value)
     check_options(options)
     clock = PythonClock()
-    import_engine()
+    if options.engine == SGLANG:
+        import_sglang()
+    else:
+        import_engine()
     report = bench_report.Report()
     output = sys.stderr if options.json else sys.stdout
     panels: dict[str, dict[str, list[Point]]] = {}
-    print(_HEAD, file=output)
+    print(_HEAD.format(*_LAST_COLUMNS[options.engine]), file=output)
     for case in cases_of(options):
         panel = f"{case.model}, {case.router}" + ("" if case.event == "none" else f", {case.event}")
         title = panel if case.traffic == NO_REUSE else f"{panel}, {case.users} users"
@@ -210,6 +230,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--warm-seconds", type=positive, help="of a trace before that [a quarter of --seconds]")
     add("--drives", type=int, default=1, help="of a node, or 0; more can enlarge all caches [1]")
     add("--dram", type=float, metavar="TIMES", help="of a host, in GPU caches [by the model]")
+    add("--engine", choices=caches.OF_ENGINES, default=VLLM, help="[%(default)s]")
+    add("--page-size", type=int, choices=(1, 16, 64), default=64, help="of SGLang [%(default)s]")
     add("--bucket", action="store_true", help="add it below the drives of Terrace and of vLLM")
     add("--seed", type=int, default=1, help="of the first round [%(default)s]")
     add("--node-options", type=shlex.split, default=[], help="of terraced: '--policy lru'")

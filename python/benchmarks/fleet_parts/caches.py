@@ -11,7 +11,7 @@ from typing import Any
 from fleet_parts.events import Events
 from fleet_parts.hosts import Host
 from fleet_parts.links import HostLinks
-from fleet_parts.replica import CacheHooks, start_engine
+from fleet_parts.replica import CacheHooks, Replica, start_engine
 
 TERRACE = "terrace"
 ALWAYS_LOAD = "always-load"
@@ -31,7 +31,24 @@ OF_TERRACE: dict[str, dict[str, Any]] = {
     NO_CLAIMS: {"claims": False},
     ONE_NODE: {},
 }
-NAMES = (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE)
+BY_LAYER = "by-layer"
+# With the linker's options.
+OF_LINKER: dict[str, dict[str, Any]] = {
+    TERRACE: {},
+    ALWAYS_LOAD: {"always_load": True},
+    BY_LAYER: {"layerwise": True},
+}
+# Of SGLang's host cache.
+WRITE_POLICIES = {
+    "write-back": "write_back",
+    "write-through": "write_through",
+    "selective": "write_through_selective",
+}
+OF_ENGINES = {
+    "vllm": (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE),
+    "sglang": (*OF_LINKER, NONE, *WRITE_POLICIES),
+}
+NAMES = tuple(dict.fromkeys(name for names in OF_ENGINES.values() for name in names))
 
 
 @dataclass(frozen=True)
@@ -57,8 +74,12 @@ class Cache(contextlib.ExitStack):
         self._hardware = hardware
         self._transfer = transfer
 
-    def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
+    def start_replica(self, host: int) -> Any:
         """Before the simulated time begins."""
+        return Replica(self._hardware.events, self._hardware.host, *self.start_engine(host))
+
+    def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
+        """Of vLLM."""
         return start_engine(self._hardware.host, self._transfer), CacheHooks()
 
     def counters(self) -> collections.Counter[str]:

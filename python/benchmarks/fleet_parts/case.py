@@ -12,6 +12,8 @@ RESTARTS = ("restart", "kill")
 COLD_REPLICAS = (*RESTARTS, "new-replica")
 FAULTS = ("slow-drive", "frozen-node")
 EVENTS = ("none", *COLD_REPLICAS, *FAULTS)
+VLLM = "vllm"
+SGLANG = "sglang"
 HITS = "hits"
 HALF_MISSES = "half-misses"
 NO_REUSE = "no-reuse"
@@ -33,6 +35,8 @@ class Case:
     drives: int = 1  # of each host
     dram: float | None = None  # of each host, in times vLLM's KV cache; None: that of the model
     warm_seconds: float | None = None  # before the measurement; None: by the traffic
+    engine: str = VLLM
+    page_tokens: int = 64  # of SGLang
 
     @property
     def host(self) -> Host:

@@ -28,6 +28,10 @@ _PALETTE = (
     "#999999",
     "#882255",
     "#44aa99",
+    "#332288",
+    "#117733",
+    "#999933",
+    "#aa4499",
 )
 _COLORS = dict(zip(caches.NAMES, _PALETTE, strict=True))
 

@@ -34,6 +34,20 @@ class Request:
     answered: float | None = None
 
 
+def count_chunk(
+    counters: collections.Counter[str], host: Host, request: Request, chunk: range
+) -> float:
+    """A step computes these positions of the request. Returns their needed time; see demand.py."""
+    new = range(request.known_tokens, chunk.stop)
+    if len(chunk) > 1:
+        counters["computed_tokens"] += len(chunk)
+        counters["new_tokens"] += len(new)
+    if not new:
+        return 0
+    request.known_tokens = new.stop
+    return host.chunk_seconds(new)
+
+
 class CacheHooks:
     """How a cache takes part in a replica's steps. This base is an engine without a cache."""
 
@@ -160,7 +174,7 @@ class Replica:
             request, theirs = self._requests[name]
             running.append(theirs)
             chunks.append(range(theirs.num_computed_tokens - tokens, theirs.num_computed_tokens))
-            self._count_chunk(request, chunks[-1])
+            self._needed_seconds += count_chunk(self.counters, self._host, request, chunks[-1])
         self.counters["needed_seconds"] += self._needed_seconds
         costs = self._engine.take_costs()
         launched = self._pipeline.launch(
@@ -175,15 +189,6 @@ class Replica:
         self._steady_steps = self._steady_steps + 1 if is_steady else 0
         self._hooks.has_news = False
         self._running = running
-
-    def _count_chunk(self, request: Request, chunk: range) -> None:
-        new = range(request.known_tokens, chunk.stop)
-        if len(chunk) > 1:
-            self.counters["computed_tokens"] += len(chunk)
-            self.counters["new_tokens"] += len(new)
-        if new:
-            request.known_tokens = new.stop
-            self._needed_seconds += self._host.chunk_seconds(new)
 
     def _admit(self, request: Request) -> None:
         turn = request.turn

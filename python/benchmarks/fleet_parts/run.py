@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import RESTARTS, Case
+from fleet_parts.case import RESTARTS, SGLANG, Case
 from fleet_parts.events import Events
 from fleet_parts.figures import Figures, figures_of
 from fleet_parts.links import HostLinks
@@ -23,7 +23,16 @@ _RESTART_SECONDS = 180
 _SLOW_DRIVE_FACTOR = 20
 
 
-def _open_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
+def _open_sglang_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
+    """The imports need SGLang."""
+    from fleet_parts.sglang_caches import LinkerCache, SglangCache
+
+    if name in caches.OF_LINKER:
+        return LinkerCache(hardware, name, case.page_tokens, case.node_options)
+    return SglangCache(hardware, name, case.page_tokens)
+
+
+def _open_vllm_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
     """The imports need vLLM."""
     from fleet_parts import unlimited
     from fleet_parts.terrace_cache import TerraceCache
@@ -44,10 +53,11 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
     host = case.host
     links = [HostLinks(events, host) for _ in range(case.replicas)]
     hardware = caches.Hardware(events, host, links, case.has_bucket)
-    with _open_cache(cache_name, hardware, case) as cache:
+    open_cache = _open_sglang_cache if case.engine == SGLANG else _open_vllm_cache
+    with open_cache(cache_name, hardware, case) as cache:
         # The engine that follows a restart starts now, and stays idle until then.
         numbers = [*range(case.replicas), *([0] if case.event in RESTARTS else [])]
-        replicas = [Replica(events, host, *cache.start_engine(number)) for number in numbers]
+        replicas = [cache.start_replica(number) for number in numbers]
         router = Router(case.router, replicas[case.first_replica : case.replicas])
         clock.follow(events)
         gc.freeze()

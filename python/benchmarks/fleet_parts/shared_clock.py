@@ -50,6 +50,14 @@ class SharedClock:
         self._all_threads = array("i")
         self._settles = 0
 
+    def watch_from_child(self) -> None:
+        """In a fork, which then waits for its own threads in place of its parent's."""
+        self.processes[0] = os.getpid()
+        self._known_threads.clear()
+        self._data_threads = array("i")
+        self._all_threads = array("i")
+        self._settles = 0
+
     def enter_host(self, number: int) -> None:
         """For the clients and nodes that start from now on."""
         os.environ["SIMULATED_HOST"] = str(number)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import COLD_REPLICAS, FAULTS, GENERATED, NO_REUSE, Case
+from fleet_parts.case import COLD_REPLICAS, FAULTS, GENERATED, NO_REUSE, SGLANG, Case
 from fleet_parts.figures import Figures, medians_of
 
 _THROUGHPUT_MIN = 0.99
@@ -19,6 +19,8 @@ _FILTERED_WRITES_MAX = 0.6
 _FILTER_SECONDS = 4800  # until a node's write filter has most of its effect
 _COLD_REPLICA_LATENCY_MAX = 0.1
 _NO_REUSE_LATENCY_MAX = 1.01
+_SGLANG_LATENCY_MAX = 1.02  # of SGLang alone, in every case
+_SGLANG_COLD_REPLICA_LATENCY_MAX = 0.2
 _USERS_MIN = 1.3  # with DRAM alone
 _LARGE_FLEET_USERS_MIN = 1.15
 _LARGE_FLEET_REPLICAS = 8
@@ -28,6 +30,9 @@ Runs = Mapping[str, Sequence[Figures]]  # by cache, one for each seed
 
 def judged_caches(case: Case) -> list[str]:
     """The caches that the case's targets compare, and the ceiling for a cold replica."""
+    if case.engine == SGLANG:
+        has_peers = case.traffic != NO_REUSE and case.event not in FAULTS
+        return [caches.TERRACE, caches.NONE, *(caches.WRITE_POLICIES if has_peers else ())]
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
     peers = [caches.OWN_DRIVES, caches.SHARED_DRIVES] if case.drives else [caches.DRAM]
@@ -47,6 +52,9 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         theirs = [getattr(each, figure) for each in runs[peer]]
         return f"{title}: {figure} / {peer}", report.ratio(ours, theirs)
 
+    if case.engine == SGLANG:
+        _judge_sglang(report, case, runs, ratio)
+        return
     if case.traffic == NO_REUSE:
         if caches.NONE in runs:
             for figure in ("first_token_mean", "between_tokens_mean"):
@@ -72,6 +80,23 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         report.at_most(*ratio("first_token_p90", caches.NONE), 1)
     if event in COLD_REPLICAS and caches.OWN_DRIVES in runs:
         report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)
+
+
+def _judge_sglang(
+    report: bench_report.Report,
+    case: Case,
+    runs: Runs,
+    ratio: Callable[[str, str], tuple[str, float]],
+) -> None:
+    for figure in ("first_token_mean", "between_tokens_mean") if caches.NONE in runs else ():
+        report.at_most(*ratio(figure, caches.NONE), _SGLANG_LATENCY_MAX)
+    medians = {name: medians_of(runs[name]) for name in caches.WRITE_POLICIES if name in runs}
+    if medians and case.event == "none":
+        best = max(medians, key=lambda name: medians[name]["throughput"])
+        report.at_least(*ratio("throughput", best), _THROUGHPUT_MIN)
+    if medians and case.event in COLD_REPLICAS:
+        best = min(medians, key=lambda name: medians[name]["first_token_p90"])
+        report.at_most(*ratio("first_token_p90", best), _SGLANG_COLD_REPLICA_LATENCY_MAX)
 
 
 def judge_users(

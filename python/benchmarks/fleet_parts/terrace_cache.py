@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-import terrace
 from model_free import engine as rig
 from support.waiting import until
 from terrace.engines.core import options as adapter_options
@@ -23,7 +22,7 @@ from fleet_parts.hosts import BLOCK_TOKENS
 from fleet_parts.links import Transfer
 from fleet_parts.replica import CacheHooks, start_engine
 from fleet_parts.shared_clock import SharedClock
-from fleet_parts.terrace_cluster import Cluster
+from fleet_parts.terrace_cluster import Cluster, check_connections
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
 from fleet_parts.terrace_saves import SimulatedSaves
@@ -65,7 +64,7 @@ class _Connector(CacheHooks):
         worker_client = worker._caches.client
         until(lambda: side._service.groups, "the scheduler has opened its namespaces")
         for client in side._client, worker_client:
-            _check_connections(client, endpoints[host], len(endpoints))
+            check_connections(client, endpoints[host], len(endpoints))
         hosts = {node.id: endpoints.index(node.endpoint) for node in side._client.nodes()}
         self._links = {node: hardware.links[number] for node, number in hosts.items()}
         self._rates = Rates(endpoints)
@@ -170,16 +169,6 @@ class _Connector(CacheHooks):
     def _end_prefetch(self, name: bytes) -> None:
         if name in self._prefetches:
             self._prefetches[name]()
-
-
-def _check_connections(client: terrace.Client, own_endpoint: str, count: int) -> None:
-    def reaches_all() -> bool:
-        return sum(node.up and node.state == "up" for node in client.nodes()) == count
-
-    until(reaches_all, "the client reaches all nodes")
-    local = [node.endpoint for node in client.nodes() if node.data_path == "shm"]
-    if local != [own_endpoint]:
-        raise RuntimeError(f"a client shares memory with {local}, but its node is {own_endpoint}")
 
 
 class TerraceCache(Cache):

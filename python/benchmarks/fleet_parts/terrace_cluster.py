@@ -9,7 +9,9 @@ import tempfile
 from collections.abc import Sequence
 
 import bench_report
+import terrace
 from support.metrics import scrape
+from support.waiting import until
 from terrace.local_node import LocalNode
 
 from fleet_parts.caches import Hardware
@@ -22,6 +24,16 @@ _WRITE_PERIOD_SECONDS = 10  # between two looks at what the nodes have written
 # These only save the benchmark's own time.
 _NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
 _BUCKET_SIZE = "8GiB"  # no run fills it
+
+
+def check_connections(client: terrace.Client, own_endpoint: str, count: int) -> None:
+    def reaches_all() -> bool:
+        return sum(node.up and node.state == "up" for node in client.nodes()) == count
+
+    until(reaches_all, "the client reaches all nodes")
+    local = [node.endpoint for node in client.nodes() if node.data_path == "shm"]
+    if local != [own_endpoint]:
+        raise RuntimeError(f"a client shares memory with {local}, but its node is {own_endpoint}")
 
 
 class Cluster(contextlib.ExitStack):

@@ -104,7 +104,7 @@ class SimulatedLoads:
 
     def _start_planned(self, of_pieces: float, of_others: float) -> None:
         for load in self._planned:
-            start = of_pieces if load.tag.load.jump else of_others
+            start = of_pieces if load.tag and load.tag.load.jump else of_others
             self._events.at(start, functools.partial(self._start, load))
         self._planned.clear()
 

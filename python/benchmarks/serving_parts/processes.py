@@ -1,13 +1,15 @@
-"""Runs each engine in a fork of one process that has imported vLLM."""
+"""Runs each engine in a fork of one process that has imported it."""
 
 from __future__ import annotations
 
+import logging
 import os
 import pickle
 import shutil
 import subprocess
 import sys
 import traceback
+import warnings
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -25,6 +27,19 @@ def import_engine() -> None:
             f"run it with the Python of `tools/engine-environment vllm`: {error}"
         ) from error
     engine.config_of()  # it imports the rest
+
+
+def import_sglang() -> None:
+    os.environ.update(SGLANG_HOST_IP="127.0.0.1", HF_HUB_OFFLINE="1", TQDM_DISABLE="1")
+    for name in ("sglang", "torch.utils.cpp_extension"):
+        logging.getLogger(name).setLevel(logging.ERROR)
+    warnings.simplefilter("ignore", UserWarning)  # of its kernels, which need a GPU
+    try:
+        import sglang_scheduler  # noqa: F401
+    except ImportError as error:
+        raise bench_report.Unmeasurable(
+            f"run it with the Python of `tools/engine-environment sglang`: {error}"
+        ) from error
 
 
 def use_package_of(commit: str) -> dict[str, Any]:

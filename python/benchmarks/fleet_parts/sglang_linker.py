@@ -1,0 +1,192 @@
+"""Puts the simulated links and the simulated time between SGLang's linker and the nodes."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import terrace
+from sglang_scheduler import Scheduler
+from terrace.engines.core import options as adapter_options
+from terrace.engines.sglang.linker.metrics import counters
+
+from fleet_parts.caches import Hardware
+from fleet_parts.hosts import BLOCK_TOKENS
+from fleet_parts.sglang_replica import SglangHooks, Timeline
+from fleet_parts.shared_clock import SharedClock
+from fleet_parts.terrace_cluster import check_connections
+from fleet_parts.terrace_loads import SimulatedLoads
+from fleet_parts.terrace_rates import Rates
+
+_LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
+_RETRY_SECONDS = 0.01  # between two looks at an operation that waits for a silent node
+
+
+class _AwaitedLoad:
+    """The linker takes it for a terrace.Operation."""
+
+    def __init__(self, load: Any, loads: SimulatedLoads, timeline: Timeline) -> None:
+        self._load = load
+        self._loads = loads
+        self._timeline = timeline
+        self._began = timeline.events.now
+        self._result: terrace.Result | None = None
+        self.cancel = load.cancel
+
+    @property
+    def done(self) -> bool:
+        return self._load.result is not None
+
+    def wait(self) -> terrace.Result:
+        if self._result is None:
+            with self._timeline.uncounted():
+                self._loads.end_poll()
+                self._timeline.wait(math.inf, lambda: self.done)
+            self._result = self._load.result
+            self._result.elapsed = self._timeline.events.now - self._began
+        return self._result
+
+
+class SimulatedLinker(SglangHooks):
+    """In a replica's process."""
+
+    def __init__(  # noqa: PLR0917 (the last two are those of Attach)
+        self,
+        hardware: Hardware,
+        clock: SharedClock,
+        host: int,
+        endpoints: Sequence[str],
+        engine: Scheduler,
+        timeline: Timeline,
+    ) -> None:
+        self._hardware = replace(hardware, events=timeline.events)
+        self._clock = clock
+        self._engine = engine
+        self._timeline = timeline
+        self._own = hardware.links[host]
+        self._client = client = engine.linker._caches.client
+        clock.watch_from_child()
+        check_connections(client, endpoints[host], len(endpoints))
+        hosts = {node.id: endpoints.index(node.endpoint) for node in client.nodes()}
+        self._links = {node: hardware.links[number] for node, number in hosts.items()}
+        adapter_options._BYTES_PER_SECOND /= hardware.host.scale
+        self._rates = Rates(endpoints)
+        self._loads = SimulatedLoads(
+            self._hardware, clock, client, host=host, hosts=hosts, rates=self._rates,
+            on_end=self._note_news,
+        )  # fmt: skip
+        self._real = {
+            name: getattr(client, name) for name in ("load_named", "lookup_named", "save_named")
+        }
+        client.load_named = self._load_named
+        client.lookup_named = self._lookup_named
+        client.save_named = self._save_named
+        client._wait = self._wait
+        self._real_sleep = time.sleep
+        time.sleep = self._sleep
+        self._leave_out_tails(engine.linker._saves)
+
+    def _note_news(self) -> None:
+        self._timeline.has_news = True
+
+    def _settle(self) -> None:
+        self._clock.publish()
+        self._clock.settle()
+
+    def _load_named(self, batches: Sequence[terrace.NamedBlocks], **options: Any) -> Any:
+        if options["by_layer"]:
+            with self._timeline.uncounted():
+                self._clock.publish()
+                operation = self._real["load_named"](batches, behind=None, **options)
+                self._clock.settle()
+                return operation
+        load = self._real["load_named"](batches, behind=None, **options)
+        return _AwaitedLoad(load, self._loads, self._timeline)
+
+    def _lookup_named(self, *given: Any, **options: Any) -> terrace.Operation:
+        self._clock.publish()
+        operation = self._real["lookup_named"](*given, **options)
+        operation.tag = self._timeline.events.now + _LOOKUP_SECONDS  # when its answer comes
+        with self._timeline.uncounted():
+            self._settle()
+        return operation
+
+    def _save_named(self, batches: Sequence[terrace.NamedBlocks], **options: Any) -> Any:
+        self._clock.publish()
+        operation = self._real["save_named"](batches, **options)
+        with self._timeline.uncounted():
+            for batch in batches:
+                home = self._links.get(
+                    int.from_bytes((batch.place or b"")[:8], "little"), self._own
+                )
+                tokens = len(batch.ids) * self._engine.cache.page_size
+                for link in self._own.route_to(home):
+                    link.add(None, tokens * self._hardware.host.token_bytes)
+            self._settle()
+        return operation
+
+    def _wait(self, operation: terrace.Operation, timeout: float | None) -> terrace.Result:
+        """The client's own waits would never end while the simulated clock stands still."""
+        if operation.done:
+            return operation.result
+        events = self._timeline.events
+        with self._timeline.uncounted():
+            end = math.inf if timeout is None else events.now + timeout
+            if isinstance(operation.tag, float):
+                self._timeline.wait(min(end, operation.tag))
+            while True:
+                self._settle()
+                self._client.poll()
+                if operation.done:
+                    return operation.result
+                if events.now >= end:
+                    raise TimeoutError
+                self._timeline.wait(min(end, events.now + _RETRY_SECONDS))
+
+    def _sleep(self, seconds: float) -> None:
+        if threading.current_thread() is not threading.main_thread():
+            self._real_sleep(seconds)
+        elif seconds:
+            with self._timeline.uncounted():
+                self._timeline.wait(self._timeline.events.now + seconds)
+                self._settle()
+
+    def _leave_out_tails(self, saves: Any) -> None:
+        """So tiny a page would take as much of a node as a whole run. No trace continues a tail."""
+        of_runs = saves._runs
+
+        def whole_runs(save: Any, group: Any, ids: Sequence[int], missing: Any) -> Any:
+            missing[len(ids) // group.run_pages * group.run_pages :] = False
+            return of_runs(save, group, ids, missing)
+
+        saves._runs = whole_runs
+
+    def before_step(self) -> None:
+        self._clock.publish()
+        if self._engine.open.keys() - {each.rid for each in self._engine.sglang.running_batch.reqs}:
+            scale = self._hardware.host.scale
+            self._client.add_rates(self._rates.text(scale, self._timeline.events.now))
+        if self.is_busy():
+            self._clock.settle()
+
+    def step_seconds(self, begins: float, seconds: float) -> float:
+        self._loads.end_poll()  # they wait only for the step before
+        return self._loads.begin_step(begins, seconds)
+
+    def after_step(self) -> None:
+        self._loads.end_poll()
+
+    def is_busy(self) -> bool:
+        admission = getattr(self._engine.linker, "_admission", None)
+        is_searching = admission and any(each.is_searching for each in admission._under_way)
+        return bool(is_searching or self._engine.cache.linker.pending_publications)
+
+    def counters(self) -> Mapping[str, float]:
+        """A block of the figures has BLOCK_TOKENS."""
+        totals = dict(counters().totals)
+        share = self._engine.cache.page_size / BLOCK_TOKENS
+        return totals | {name: totals[name] * share for name in totals if name.startswith("blocks")}
