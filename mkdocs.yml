@@ -65,6 +65,7 @@ nav:
       - design/claims.md
       - design/loading.md
       - design/connector.md
+      - design/sglang.md
       - design/fleet-benchmark.md
       - design/semantic-cache.md
   - results.md

@@ -152,10 +152,16 @@ def _of_connector() -> Metrics:
     return {f"vllm:terrace_{name}": Metric("counter", (), text) for name, text in counters.items()}
 
 
+def _of_linker() -> Metrics:
+    counters = constant_of("terrace.engines.core.counters", "COUNTERS")
+    names = constant_of("terrace.engines.sglang.linker.metrics", "NAMES")
+    return {f"sglang:terrace_{name}": Metric("counter", (), counters[name]) for name in names}
+
+
 @functools.cache
 def collect(programs: pathlib.Path) -> dict[str, Metrics | None]:
-    """By "node", "controller", "index" and "connector", and by the options that add metrics to a
-    node. None: this build lacks the option."""
+    """By "node", "controller", "index", "connector" and "linker", and by the options that add
+    metrics to a node. None: this build lacks the option."""
     with tempfile.TemporaryDirectory(prefix="terrace-manual-") as folder:
         tls = _tls_flags(folder)
         controller, member = _of_cluster(programs, tls, folder)
@@ -174,4 +180,5 @@ def collect(programs: pathlib.Path) -> dict[str, Metrics | None]:
         "controller": without(node, controller),
         "index": {name: each for name, each in index.items() if "_vectors_" in name},
         "connector": _of_connector(),
+        "linker": _of_linker(),
     }

@@ -189,7 +189,7 @@ def table_problems(pages: Pages, programs: Programs) -> Iterator[str]:
 
 def metric_problems(pages: Pages) -> Iterator[str]:
     """Each metric that a page names is in the reference, and so is each one of the sources."""
-    metric = r"\b(?:terrace_(?:server|storage|transport|cluster|vectors)|vllm:terrace)_\w*[a-z0-9]"
+    metric = r"\b(?:terrace_(?:server|storage|transport|cluster|vectors)|\w+:terrace)_\w*[a-z0-9]"
     reference = pages[ROOT / "docs/reference/metrics.md"]
     known = set(re.findall(r"(?m)^\| `([\w:]+)` \|", reference))
     for path, text in pages.items():

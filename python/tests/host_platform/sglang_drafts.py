@@ -5,7 +5,7 @@ import copy
 import torch
 
 
-def slots_between(rows, table, begins, ends, out, _width):  # noqa: PLR0917
+def slots_between(rows, table, begins, ends, out, _width):
     slots = torch.cat([table[row, a:b] for row, a, b in zip(rows, begins, ends, strict=True)])
     out[: len(slots)] = slots
 
@@ -14,13 +14,13 @@ def slots_of_drafts(rows, table, lengths, out, width, topk, steps):  # noqa: PLR
     slots_between(rows, table, lengths, lengths + topk * steps, out, width)
 
 
-def put_slots(rows, table, begins, ends, slots, _width):  # noqa: PLR0917
+def put_slots(rows, table, begins, ends, slots, _width):
     parts = slots[: int((ends - begins).sum())].split((ends - begins).tolist())
     for row, begin, part in zip(rows, begins, parts, strict=True):
         table[row, begin : begin + len(part)] = part
 
 
-def build_chain(_parents, _scores, lengths, _mask, positions, index, following, siblings, *_):  # noqa: PLR0917
+def build_chain(_parents, _scores, lengths, _mask, positions, index, following, siblings, *_):
     places = torch.arange(index.shape[1])
     positions.copy_((lengths[:, None] + places).flatten())
     index.copy_(torch.arange(index.numel()).view_as(index))

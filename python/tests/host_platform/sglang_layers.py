@@ -88,7 +88,7 @@ class _TorchWithoutPinning:
         found = getattr(torch, name)
         if name not in ("tensor", "zeros", "ones", "empty"):
             return found
-        return lambda *given, pin_memory=False, **named: found(*given, **named)
+        return lambda *given, **named: found(*given, **named | {"pin_memory": False})
 
 
 def install():

@@ -5,7 +5,7 @@ COUNTERS = {
     "lookups_failed": "Lookups without an answer in time: the engine computed the prompt.",
     "blocks_loaded": "KV blocks loaded from the nodes.",
     "blocks_load_failed": "KV blocks that were found but did not arrive: the engine computed them.",
-    "unexpected_errors": "Errors in the connector that became misses. The engine's log has them.",
+    "unexpected_errors": "Errors in the adapter that became misses. The engine's log has them.",
     "requests_without_content_keys": "Requests that were cached only in part, because no key could "
     "name the content of an input such as an image. The engine's log says why.",
     "requests_with_nans": "Requests that stopped saving, because vLLM found NaN in their logits.",
