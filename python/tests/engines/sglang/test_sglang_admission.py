@@ -4,6 +4,7 @@ the KV of the prefix that it finds."""
 from sglang_engine import linker  # before sglang
 
 # isort: split
+import itertools
 import random
 import time
 from unittest import mock
@@ -62,11 +63,11 @@ class Engine(Scheduler):
         self.counted.clear()
         self.begun.clear()
 
-    def add_loading(self, prompt):
+    def add_loading(self, prompt, **more):
         """Its load does not end before the returned patch is stopped."""
         held = mock.patch.object(Loads, "have_ended", lambda loads: loads._is_cancelled)
         held.start()
-        answer = self.add([*prompt, 6], 2)
+        answer = self.add([*prompt, 6], 2, **more)
         self.until(lambda: self.cache.linker.prefetches)
         return answer, held
 
@@ -249,6 +250,83 @@ def test_a_load_yields_its_memory_to_running_requests(node):
     engine.drain()
     assert (running.end["type"], running.tokens) == ("length", 600)
     assert (hit.cached, engine.counted["loads_plain"]) == (HIT_TOKENS, 2)
+
+
+@in_engine
+def test_a_step_begins_only_some_lookups_and_loads_of_a_burst(node):
+    engine = Engine(node.endpoint, max_total_tokens=1 << 16, max_running_requests=128)
+    prompts = [tokens(1 + i, 256) for i in range(100)]
+    engine.store(*prompts)
+    answers = [engine.add([*prompt, 6], 2) for prompt in prompts]
+    begun = [0]
+    while engine.open:
+        engine.step()
+        begun.append(engine.counted["lookups"] + engine.counted["loads_plain"])
+    assert max(after - before for before, after in itertools.pairwise(begun)) <= 32
+    assert [each.cached for each in answers] == [256] * 100
+
+
+@in_engine
+def test_a_loading_request_of_high_priority_preempts_only_once(node):
+    engine = Engine(node.endpoint, enable_priority_scheduling=True, max_running_requests=4)
+    engine.store(HIT)
+    others = [engine.add(tokens(1 + i, 300), 300, priority=0) for i in range(4)]
+    engine.until(lambda: all(each.tokens > 3 for each in others))
+    requests = list(engine.sglang.running_batch.reqs)
+    hit, held = engine.add_loading(HIT, priority=100)
+    engine.steps(40)
+    held.stop()
+    engine.drain()
+    assert hit.cached == HIT_TOKENS
+    assert sum(each.retraction_count for each in requests) == 1
+
+
+@in_engine
+def test_a_waiting_turn_of_a_streaming_session_makes_no_flush_fail(node):
+    engine = Engine(node.endpoint, max_running_requests=2)
+    engine.send(
+        io_struct.OpenSessionReqInput(capacity_of_str_len=9999, session_id="s", streaming=True)
+    )
+    session = io_struct.SessionParams(id="s")
+    engine.add(tokens(1, 1000), 3, session_params=session)
+    engine.drain()
+    others = [engine.add(tokens(2 + i, 100), 200) for i in range(2)]
+    engine.until(lambda: others[0].tokens)
+    turn = engine.add(tokens(9, 100), 3, session_params=session)
+    engine.steps(5)
+    assert not turn.tokens
+    engine.send(io_struct.PauseGenerationReqInput(mode="retract"))
+    engine.send(io_struct.FlushCacheReqInput())
+    engine.step()
+    assert engine.replies[-1].success
+
+
+@in_engine
+def test_a_request_that_lacked_the_memory_of_a_load_goes_on_after_it(node):
+    engine = Engine(node.endpoint, schedule_policy="lof")  # the longest answer first
+    engine.store(HIT)
+    running = engine.add(tokens(1, 10), 600)
+    engine.until(lambda: running.tokens)
+    _, held = engine.add_loading(HIT)
+    large = engine.add(tokens(2, 12500), 10)
+    engine.steps(5)
+    held.stop()
+    engine.until(lambda: large.tokens)
+    assert not running.end
+
+
+@pytest.mark.parametrize("policy", ["fcfs", "lpm", "random"])
+def test_misses_take_as_many_steps_as_in_sglang_alone(own_node, policy):
+    options = {"schedule_policy": policy, "max_running_requests": 8}
+
+    def steps(is_alone):
+        engine = Scheduler(**options) if is_alone else Engine(own_node.endpoint, **options)
+        for number in range(120):
+            engine.add(tokens(number, 130), 5 + number % 40)
+        step_until(lambda: not engine.open, engine.step, "all have ended", 120)
+        return engine.counters["steps"]
+
+    assert in_own_process(steps, False) <= 1.15 * in_own_process(steps, True)
 
 
 @pytest.mark.timed

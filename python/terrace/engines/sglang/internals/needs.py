@@ -77,7 +77,8 @@ _OF_SAVES = behind(
 _OF_QUEUE = (
     behind(
         "tree.",
-        "check_hicache_events check_prefetch_progress disable lock unlock window_slots page_size",
+        """check_hicache_events check_prefetch_progress disable lock unlock window_slots page_size
+        session.will_lend_record""",
     )
     + behind("scheduler.", "_prefetch_kvcache _process_input_request get_max_running_requests")
     + behind(

@@ -59,7 +59,6 @@ class Queue:
             raise Refusal("with separate prefill and decode, SGLang has further queues")
         self._cache = cache
         self._replaced: list[tuple[Any, str]] = []
-        self._has_closed_batch = False
 
     def open(self, gate: Gate) -> None:
         """Replaces four methods until close()."""
@@ -79,7 +78,6 @@ class Queue:
         self._replace(scheduler, "_process_input_request", process_and_settle)
 
     def close(self) -> None:
-        self.reopen_batch()
         for owner, name in self._replaced:
             delattr(owner, name)
         self._replaced.clear()
@@ -119,12 +117,10 @@ class Queue:
         """SGLang then skips its admission, as it does when a request lacks memory."""
         if not self._scheduler.enable_priority_preemption:  # it would preempt a request instead
             self._scheduler.running_batch.batch_is_full = True
-            self._has_closed_batch = True
 
     def reopen_batch(self) -> None:
-        if self._has_closed_batch:
-            self._scheduler.running_batch.batch_is_full = False
-            self._has_closed_batch = False
+        """Also if SGLang has closed it, because a load may have held the memory that it lacked."""
+        self._scheduler.running_batch.batch_is_full = False
 
     # Their prefixes.
 
@@ -133,6 +129,9 @@ class Queue:
         from sglang.srt.session.streaming_session import is_virtual_node
 
         if self._cache.disable or request.positional_embed_overrides is not None:
+            return None
+        # A match would lend it its session's KV, and SGLang refuses a flush while it has that.
+        if self._cache.session.will_lend_record(request):
             return None
         request.init_next_round_input(self._cache, cow_mamba=False)
         if is_virtual_node(request.last_node):
@@ -179,8 +178,7 @@ class Queue:
             tokens=pools.full_available_size + pools.full_evictable_size,
             window_tokens=min(windows, default=float("inf")),
             states=float("inf") if states is None else states + pools.mamba_evictable_size,
-            # The first request beyond SGLang's limit loads too, so that no row stays idle.
-            requests=self._scheduler.get_max_running_requests() + 1,
+            requests=self._scheduler.get_max_running_requests(),
         )
 
     def reserve(self, running: list[Request]) -> Memory:

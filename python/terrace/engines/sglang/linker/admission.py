@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.load_rule import OtherRequests
 from terrace.engines.sglang.internals.linker import Tree
-from terrace.engines.sglang.internals.queue import Queue, Request
+from terrace.engines.sglang.internals.queue import Memory, Queue, Request
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.internals.weights import weights
 from terrace.engines.sglang.linker.background_loads import BackgroundLoads
@@ -27,7 +27,11 @@ from terrace.engines.sglang.linker.lookups import Lookups, Search
 from terrace.engines.sglang.linker.metrics import counters
 
 _LOOKUP_WAIT_SECONDS = 0.005  # of a step; a later answer costs its request a whole step
-_SEARCHED_PAGES_PER_STEP = 1 << 15  # their hashes take about 10 ms
+# A step begins no further search or load beyond these. Either takes about 10 ms.
+_PAGES_PER_STEP = 1 << 15
+_BEGINNINGS_PER_STEP = 32
+# The first request beyond SGLang's limit of requests loads too, so that no place stays idle.
+_AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
 _SEARCHES_MAX = 3  # of a request whose prefix SGLang evicts again and again
 _STEPS_PER_PLAN = 64  # while only SGLang's estimate of the answers changes
@@ -38,6 +42,7 @@ class _Next(enum.Enum):
     """What a request waits for."""
 
     ADMISSION = enum.auto()
+    NEXT_STEP = enum.auto()  # to begin its search or its load
     SEARCH = enum.auto()
     ROOM = enum.auto()  # for its load
     OWN_LOAD = enum.auto()
@@ -66,6 +71,22 @@ class _Waiter:
         self.stored = 0
 
 
+@dataclass
+class _Work:
+    """The searches and loads that one step has begun."""
+
+    beginnings: int = 0
+    pages: int = 0
+
+    def take(self, pages: int) -> bool:
+        """False: the step has had its share."""
+        if self.beginnings >= _BEGINNINGS_PER_STEP or self.pages >= _PAGES_PER_STEP:
+            return False
+        self.beginnings += 1
+        self.pages += pages
+        return True
+
+
 class Admission:
     """The Gate of SGLang's queue. Only for the scheduler's thread."""
 
@@ -83,12 +104,15 @@ class Admission:
         self._waiters: dict[str, _Waiter] = {}  # by request id
         self._under_way: list[_Waiter] = []  # with a search or a load in flight
         self._admissible: set[str] | None = set()  # None: all without a load, after an error
-        self._without_room: set[str] = set()
-        self._first_asked = ""  # in the last admission. Some policies do not sort the queue
-        self._has_been_asked = False
+        self._without_room = (
+            ""  # the request at which the plan has stopped, unless it is admissible
+        )
+        # SGLang's order: it sorts the queue, but also skips requests. By id, their places.
+        self._asked: dict[str, int] = {}
+        self._asked_before: dict[str, int] = {}
         self._planned_for: object = None
         self._steps_since_plan = 0
-        self._searched_pages = 0  # in this step
+        self._work = _Work()
 
     def before_step(self, poll: Callable[[], None]) -> None:
         if self._queue.loads_in_flight() and self._scheduler.decode_lacks_room():
@@ -105,10 +129,8 @@ class Admission:
         if self._admissible is None:
             waiter = self._waiters.get(request_id)
             return waiter is None or self._queue.load_end(waiter.request) is None
-        if not self._has_been_asked:
-            self._has_been_asked = True
-            self._first_asked = request_id
-        if request_id in self._without_room:
+        self._asked[request_id] = len(self._asked)
+        if request_id == self._without_room and self._admissible <= self._asked.keys():
             self._queue.close_batch()
         return request_id in self._admissible
 
@@ -142,19 +164,18 @@ class Admission:
         requests = self._queue.waiting()
         if not (requests or self._waiters):
             return
-        self._has_been_asked = False
-        self._searched_pages = 0
+        self._asked_before = self._asked or self._asked_before
+        self._asked = {}
+        requests.sort(key=lambda each: self._asked_before.get(each.rid, math.inf))
+        self._work = _Work()
         self._steps_since_plan += 1
-        wait_until = time.monotonic() + _LOOKUP_WAIT_SECONDS
-        has_news = self._take_progress(wait_until) or self._scheduler.prefill_chunks()
-        situation = requests, self._first_asked, self._queue.memory_holders()
+        has_news = self._take_progress() or self._scheduler.prefill_chunks()
+        situation = requests, self._queue.memory_holders()
         if has_news or situation != self._planned_for or self._steps_since_plan >= _STEPS_PER_PLAN:
             self._take_queue(requests)
             self._planned_for = situation
             self._plan(requests)
-            if self._searched_pages and self._take_progress(
-                time.monotonic() + _LOOKUP_WAIT_SECONDS
-            ):
+            if self._work.beginnings and self._take_progress():
                 self._plan(requests)
 
     def _take_queue(self, requests: list[Request]) -> None:
@@ -164,10 +185,11 @@ class Admission:
 
     # Searches and loads in flight.
 
-    def _take_progress(self, wait_until: float) -> bool:
+    def _take_progress(self) -> bool:
         """Returns whether some request has come further. A collective."""
         if not self._under_way:
             return False
+        wait_until = time.monotonic() + _LOOKUP_WAIT_SECONDS
         own = [self._own_progress(each, wait_until) for each in self._under_way]
         has_news = False
         for waiter, progress in zip(self._under_way, self._tree.least(own), strict=True):
@@ -216,39 +238,39 @@ class Admission:
         """Goes through the queue as far as the memory reaches."""
         self._steps_since_plan = 0
         self._queue.reopen_batch()
-        ordered = sorted(requests, key=lambda each: each.rid != self._first_asked)
         running = self._queue.running()
         promised = self._queue.reserve(running)
         admissible: set[str] = set()
-        waiting: set[str] = set()  # for something else than memory
-        passing_tokens_max = math.inf  # of a request that passes those
+        self._admissible = admissible
+        self._without_room = ""
+        limits: list[float] = []  # of each held request: the new tokens of one that may pass it
         with self._queue.prefix_locks() as lock_prefix:
-            for request in ordered:
+            for request in requests:
                 waiter = self._waiters.setdefault(request.rid, _Waiter(request))
                 self._match(waiter, lock_prefix)
                 awaited, prefix = self._next_of(waiter)
-                need = self._queue.need(request, prefix)
+                wanted = promised.plus(self._queue.need(request, prefix))
+                room = self._queue.room()
                 # Nothing would free memory for the first request of an idle engine.
-                is_alone = request is ordered[0] and not (
-                    running or any(self._queue.memory_holders())
-                )
-                fits = is_alone or self._queue.room().covers(promised.plus(need))
+                is_idle = not (running or any(self._queue.memory_holders()))
+                fits = room.plus(_AHEAD).covers(wanted) or (is_idle and request is requests[0])
                 if awaited is _Next.ROOM and fits:
                     awaited = self._begin_load(waiter, computing=len(running) + len(admissible))
-                    need = self._queue.need(request, waiter.load_end or waiter.cached)
-                promised = promised.plus(need)
+                    prefix = waiter.load_end or waiter.cached
+                if awaited is _Next.NEXT_STEP:
+                    self._planned_for = None
+                    break
+                promised = promised.plus(self._queue.need(request, prefix))
                 new_tokens = request.seqlen - waiter.cached * self._tree.page_tokens
-                may_go = not waiting or (fits and new_tokens <= passing_tokens_max)
+                may_go = not limits or (room.covers(wanted) and new_tokens <= min(limits))
                 if awaited is _Next.ADMISSION and may_go:
                     admissible.add(request.rid)  # if it does not fit, SGLang has the last word
-                elif fits or awaited is _Next.OWN_LOAD:
-                    waiting.add(request.rid)
-                    passing_tokens_max = min(passing_tokens_max, self._may_pass(waiter, awaited))
+                elif not fits:
+                    self._without_room = request.rid
+                else:
+                    limits.append(self._may_pass(waiter, awaited))
                 if not fits:
                     break
-        self._admissible = admissible
-        # A load that is still under way lets its request go on with the next plan.
-        self._without_room = {each.rid for each in requests} - admissible - waiting
 
     def _match(self, waiter: _Waiter, lock_prefix: Callable[[Request], None]) -> None:
         if waiter.load_end is not None or not waiter.is_matchable:
@@ -265,10 +287,11 @@ class Admission:
         """Also the pages for which it needs no further memory. Begins its search."""
         if waiter.load_end is not None:
             return _Next.OWN_LOAD, waiter.load_end
-        lacks_pages = waiter.cached < waiter.searched_from and waiter.searches_left
-        if waiter.is_searching or (lacks_pages and self._needs_search(waiter)):
+        if waiter.is_searching:
             return _Next.SEARCH, waiter.cached
-        if waiter.stored <= waiter.cached or lacks_pages:
+        if waiter.cached < waiter.searched_from and waiter.searches_left:
+            return self._begin_search(waiter), waiter.cached
+        if waiter.stored <= waiter.cached:
             return _Next.ADMISSION, waiter.cached
         shared = max((self._shared_pages(waiter, each) for each in self._under_way), default=0)
         least = min(waiter.cached + _SHARED_TOKENS_MIN / self._tree.page_tokens, waiter.stored)
@@ -278,15 +301,12 @@ class Admission:
         waiter.has_shared = True
         return _Next.SHARED_LOAD, shared
 
-    def _needs_search(self, waiter: _Waiter) -> bool:
-        """Begins that search, unless this step has had its share of them."""
+    def _begin_search(self, waiter: _Waiter) -> _Next:
         loadable = self._queue.loadable_pages(waiter.request)
         if loadable <= waiter.cached:
-            return False
-        if self._searched_pages >= _SEARCHED_PAGES_PER_STEP:
-            self._planned_for = None
-            return True
-        self._searched_pages += loadable
+            return _Next.ADMISSION
+        if not self._work.take(loadable):
+            return _Next.NEXT_STEP
         waiter.searches_left -= 1
         waiter.searched_from = waiter.cached
         waiter.is_searching = True
@@ -294,7 +314,7 @@ class Admission:
         with self._guard:
             question = self._tree.question_of(waiter.request, range(waiter.cached, loadable))
             waiter.search = self._lookups.search(question, weights().salt().encode())
-        return True
+        return _Next.SEARCH
 
     def _shared_pages(self, waiter: _Waiter, other: _Waiter) -> int:
         """The prefix of the waiter that the other's load will make usable."""
@@ -302,6 +322,8 @@ class Admission:
             return 0
         own = waiter.hit.names
         its = other.hit.names
+        if waiter.cached >= other.load_end or own[waiter.cached] != its[waiter.cached]:
+            return 0
         pages = range(min(other.load_end, self._queue.loadable_pages(waiter.request)))
         shared = bisect.bisect(pages, False, key=lambda page: own[page] != its[page])
         # A load has the windows and states only of its end.
@@ -310,6 +332,8 @@ class Admission:
 
     def _begin_load(self, waiter: _Waiter, computing: int) -> _Next:
         assert waiter.hit is not None
+        if not self._work.take(waiter.stored - waiter.cached):
+            return _Next.NEXT_STEP
         others = OtherRequests(computing=computing, loading=self._queue.loads_in_flight())
         hit = waiter.hit.between(waiter.cached, waiter.stored)
         with self._loads.offer(self._lookups.state_of(waiter.request), hit, others):

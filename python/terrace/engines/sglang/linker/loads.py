@@ -76,6 +76,7 @@ class Loads:
         self._transfers: list[_Transfer] = []
         self._skipped_a_wait = False
         self._is_cancelled = False
+        self._has_estimate = False
         self.num_layers = 1 + max(group.layers[-1] for group in groups)
         self.consumer_index = -1  # 0 while a batch has loads
 
@@ -102,6 +103,7 @@ class Loads:
         if times is not None and times.seconds_max:
             deadline = self._options.load_deadline + times.step_seconds
             seconds_max = times.seconds_max
+            self._has_estimate = True
         counters().add("loads_by_layer" if by_layer else "loads_plain", len(loads))
         for transfer in self._transfers:
             transfer.operation = self._client.start(
@@ -169,7 +171,9 @@ class Loads:
         if result.ok:
             self._late.in_time(transfer.node, time.monotonic())
             return []
-        if Status.DEADLINE_EXCEEDED in result.codes:
+        # Beside the batch, the estimates take care of a node that is only slow.
+        is_only_slow = self._has_estimate and loaded > 0
+        if Status.DEADLINE_EXCEEDED in result.codes and not is_only_slow:
             pause = self._late.late(transfer.node, result.elapsed, time.monotonic())
             log.warning("Terrace: a load was late, so its node gives no hits for %.0f s", pause)
         failed, end = [], 0
