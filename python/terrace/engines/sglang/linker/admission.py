@@ -104,9 +104,7 @@ class Admission:
         self._waiters: dict[str, _Waiter] = {}  # by request id
         self._under_way: list[_Waiter] = []  # with a search or a load in flight
         self._admissible: set[str] | None = set()  # None: all without a load, after an error
-        self._without_room = (
-            ""  # the request at which the plan has stopped, unless it is admissible
-        )
+        self._without_room = ""  # the held request at which the plan has stopped
         # SGLang's order: it sorts the queue, but also skips requests. By id, their places.
         self._asked: dict[str, int] = {}
         self._asked_before: dict[str, int] = {}
