@@ -16,12 +16,19 @@ from sglang.srt.managers import io_struct
 from sglang_scheduler import VOCABULARY, Scheduler
 from slow_link import SlowLink
 from support.waiting import step_until
+from terrace.engines.sglang.linker import admission
 from terrace.engines.sglang.linker.loads import Loads
 from terrace.engines.sglang.linker.metrics import counters
 
 PATIENT = {"find_deadline": 30, "load_deadline": 30, "store_deadline": 30, "always_load": True}
 DEVICE_TOKENS = 16384
 HIT_TOKENS = 4096
+
+
+@pytest.fixture(autouse=True)
+def _steps_wait_for_lookups(monkeypatch):
+    """So that a busy machine changes no count of steps."""
+    monkeypatch.setattr(admission, "_LOOKUP_WAIT_SECONDS", 30)
 
 
 def tokens(seed, count):
@@ -112,7 +119,9 @@ def test_conversations_behind_one_system_prompt_load_it_once(node):
 
 
 @pytest.mark.parametrize("moment", ["lookup", "load"])
-def test_answers_go_on_while_a_node_is_frozen(own_node, moment):
+def test_answers_go_on_while_a_node_is_frozen(own_node, monkeypatch, moment):
+    monkeypatch.setattr(admission, "_LOOKUP_WAIT_SECONDS", 0.005)
+
     def serve(node):
         deadline = {"find_deadline": 2} if moment == "lookup" else {"load_deadline": 2}
         engine = Engine(node.endpoint, ours=deadline)
@@ -144,11 +153,11 @@ def test_a_hit_that_lacks_memory_costs_no_lookups_and_keeps_its_turn(own_node, k
     def serve():
         engine = Engine(own_node.endpoint, kind)
         engine.store(HIT)
-        running = engine.add(tokens(1, DEVICE_TOKENS - 3000), 200)
-        engine.until(lambda: running.tokens)
+        running = engine.add(tokens(1, DEVICE_TOKENS - 3000), 2000)
+        engine.until(lambda: running.tokens and not engine.cache.linker.pending_publications)
         hit = engine.add([*HIT, 6], 2)
         small = engine.add(tokens(2, 100), 2)
-        engine.until(lambda: running.tokens >= 30)
+        engine.steps(8)
         with mock.patch.object(
             engine.cache, "match_prefix", wraps=engine.cache.match_prefix
         ) as spy:
@@ -374,7 +383,8 @@ RANDOM_CASES = {
 
 
 @pytest.mark.parametrize("case", RANDOM_CASES)
-def test_random_traffic_with_faults_ends_with_the_right_kv(own_node, case):
+def test_random_traffic_with_faults_ends_with_the_right_kv(own_node, monkeypatch, case):
+    monkeypatch.setattr(admission, "_LOOKUP_WAIT_SECONDS", 0.0005)  # some answers miss their step
     kind, options = RANDOM_CASES[case]
 
     def serve():
