@@ -9,7 +9,7 @@ pytest.importorskip(
     reason="pip install --no-deps -r python/tests/requirements-vllm.txt",
     exc_type=ImportError,
 )
-from terrace.engines.vllm import plugin as vllm_plugin
+from terrace.engines import vllm_plugin  # the released path: a test runs this file with 0.2.0
 from vllm_engine import FULL, Engine, prompt, write_model
 from vllm_models import write_adapter
 
