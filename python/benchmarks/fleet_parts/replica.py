@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import functools
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,7 +15,7 @@ from fleet_parts.pipeline import Pipeline
 from fleet_parts.sessions import ANSWER_TOKENS_MAX, Turn
 
 _EMPTY_STEP_SECONDS = 0.002
-_STEADY_STEPS = 3  # after so many steps without a change, the further ones are only counted
+STEADY_STEPS = 3  # after so many steps without a change, the further ones are only counted
 _LAST_STEPS = 3  # of an answer, which the scheduler always plans
 # The scheduler plans a step at least so often: while some request waits, and otherwise.
 _WAITING_SECONDS_MAX = 0.5
@@ -46,6 +46,12 @@ def count_chunk(
         return 0
     request.known_tokens = new.stop
     return host.chunk_seconds(new)
+
+
+def repeatable_steps(step_seconds: float, tokens_left: Iterable[int], *, has_waiting: bool) -> int:
+    """How often a steady step may be counted in place of running. `tokens_left`: of each answer."""
+    seconds_max = _WAITING_SECONDS_MAX if has_waiting else _STEADY_SECONDS_MAX
+    return min([int(seconds_max / step_seconds), *(left - _LAST_STEPS for left in tokens_left)])
 
 
 class CacheHooks:
@@ -132,7 +138,7 @@ class Replica:
         has_requests: Callable[[], bool] = self._engine.scheduler.has_requests
         may_repeat = not self._host.is_detailed
         while self._arrived or self._step_ends or has_requests():
-            if self._steady_steps >= _STEADY_STEPS and self._requests and may_repeat:
+            if self._steady_steps >= STEADY_STEPS and self._requests and may_repeat:
                 yield from self._repeat_step()
             if self._arrived or has_requests():
                 self._begin_step()
@@ -146,9 +152,8 @@ class Replica:
     def _repeat_step(self) -> Process:
         """Shortens the answers in place of decoding them, so those tokens take no blocks."""
         has_waiting = len(self._running) < len(self._requests)
-        seconds_max = _WAITING_SECONDS_MAX if has_waiting else _STEADY_SECONDS_MAX
-        left = [each.max_tokens - each.num_output_tokens - _LAST_STEPS for each in self._running]
-        steps_max = min([int(seconds_max / self._step_seconds), *left])
+        left = (each.max_tokens - each.num_output_tokens for each in self._running)
+        steps_max = repeatable_steps(self._step_seconds, left, has_waiting=has_waiting)
         steps = 0
         while steps < steps_max and not (self._arrived or self._hooks.has_news):
             steps += 1

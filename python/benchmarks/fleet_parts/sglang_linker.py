@@ -15,14 +15,13 @@ from terrace.engines.core import options as adapter_options
 from terrace.engines.sglang.linker.metrics import counters
 
 from fleet_parts.caches import Hardware
-from fleet_parts.hosts import BLOCK_TOKENS
+from fleet_parts.hosts import BLOCK_TOKENS, LOOKUP_SECONDS
 from fleet_parts.sglang_replica import SglangHooks, Timeline
 from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_cluster import check_connections
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import Rates
 
-_LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
 _RETRY_SECONDS = 0.01  # between two looks at an operation that waits for a silent node
 
 
@@ -110,7 +109,7 @@ class SimulatedLinker(SglangHooks):
     def _lookup_named(self, *given: Any, **options: Any) -> terrace.Operation:
         self._clock.publish()
         operation = self._real["lookup_named"](*given, **options)
-        operation.tag = self._timeline.events.now + _LOOKUP_SECONDS  # when its answer comes
+        operation.tag = self._timeline.events.now + LOOKUP_SECONDS  # when its answer comes
         with self._timeline.uncounted():
             self._settle()
         return operation

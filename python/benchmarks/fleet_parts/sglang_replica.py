@@ -20,16 +20,11 @@ from sglang_scheduler import VOCABULARY, Answer, Scheduler
 from fleet_parts.caches import Hardware
 from fleet_parts.hosts import BLOCK_TOKENS, Host
 from fleet_parts.lockstep import Child, Parent
-from fleet_parts.replica import Request, count_chunk
+from fleet_parts.replica import STEADY_STEPS, Request, count_chunk, repeatable_steps
 from fleet_parts.sessions import LAST_TOKENS
 
 _RUNNING_REQUESTS_MAX = 256
 _POLL_SECONDS = 0.002  # between two passes of a loop that has requests, but no step
-_STEADY_STEPS = 3  # after so many steps without a change, the further ones are only counted
-_LAST_STEPS = 3  # of an answer, which the scheduler always plans
-# The scheduler plans a step at least so often: while some request waits, and otherwise.
-_WAITING_SECONDS_MAX = 0.5
-_STEADY_SECONDS_MAX = 10
 
 
 class Timeline:
@@ -140,7 +135,7 @@ class _Engine(Scheduler):
         if not self._step_ends:
             seconds = _POLL_SECONDS if self._requests or is_busy else math.inf
             timeline.wait(self._parent.now + seconds, lambda: timeline.has_news)
-        elif self._steady_steps >= _STEADY_STEPS and not (is_busy or self._host.is_detailed):
+        elif self._steady_steps >= STEADY_STEPS and not (is_busy or self._host.is_detailed):
             self._repeat_step()
         if timeline.has_news:
             self._steady_steps = 0
@@ -150,12 +145,8 @@ class _Engine(Scheduler):
         """Shortens the answers in place of decoding them, so those tokens take no memory."""
         running = self.sglang.running_batch.reqs
         has_waiting = len(running) < len(self._requests)
-        seconds_max = _WAITING_SECONDS_MAX if has_waiting else _STEADY_SECONDS_MAX
-        left = [
-            each.sampling_params.max_new_tokens - len(each.output_ids) - _LAST_STEPS
-            for each in running
-        ]
-        steps_max = min([int(seconds_max / self._step_seconds), *left])
+        left = (each.sampling_params.max_new_tokens - len(each.output_ids) for each in running)
+        steps_max = repeatable_steps(self._step_seconds, left, has_waiting=has_waiting)
         if steps_max <= 0:
             return
         began = self._parent.now

@@ -18,7 +18,7 @@ from terrace.engines.vllm.connector.worker import loads as worker_loads
 
 from fleet_parts.caches import Cache, Hardware
 from fleet_parts.events import Callback
-from fleet_parts.hosts import BLOCK_TOKENS
+from fleet_parts.hosts import BLOCK_TOKENS, LOOKUP_SECONDS
 from fleet_parts.links import Transfer
 from fleet_parts.replica import CacheHooks, start_engine
 from fleet_parts.shared_clock import SharedClock
@@ -29,7 +29,6 @@ from fleet_parts.terrace_saves import SimulatedSaves
 
 # These only save the benchmark's own time and memory.
 _CONNECTOR_OPTIONS = {"head_groups": 1, "load_ring_mib": 8}
-_LOOKUP_SECONDS = 0.0002  # an assumption for the network and the node
 
 
 class _CpuTime:
@@ -104,7 +103,7 @@ class _Connector(CacheHooks):
         self._clock.settle()
         self._engine.costs["scheduler"] -= time.thread_time() - began
         has_come = holds()
-        seconds = self._lookup_time.take() + _LOOKUP_SECONDS if has_come else seconds_max
+        seconds = self._lookup_time.take() + LOOKUP_SECONDS if has_come else seconds_max
         self._engine.costs["scheduler"] += seconds
         return has_come
 

@@ -120,9 +120,7 @@ class Tree:
 
     def greatest(self, number: int) -> int:
         """Of all ranks. A collective."""
-        numbers = torch.tensor([number], dtype=torch.int64, device="cpu")
-        self.cache._all_reduce_attn_groups(numbers, torch.distributed.ReduceOp.MAX)
-        return int(numbers.item())
+        return -self.least([-number])[0]
 
     def least(self, numbers: list[int]) -> list[int]:
         """Of all ranks, for each of the numbers. A collective."""

@@ -10,9 +10,9 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, Protocol
 
-from terrace.engines.core.callers import find_in_callers
 from terrace.engines.core.features import Refusal
 from terrace.engines.sglang.internals import identity, needs
+from terrace.engines.sglang.internals.scheduler import find_scheduler
 
 Request = Any  # SGLang's Req
 
@@ -50,9 +50,7 @@ class Queue:
 
     def __init__(self, cache: Any) -> None:
         """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
-        self._scheduler = find_in_callers("self", "tp_worker", "draft_worker")
-        if self._scheduler is None:
-            raise Refusal("the linker cannot find SGLang's scheduler")
+        self._scheduler = find_scheduler("tp_worker", "draft_worker")
         if missing := needs.missing_for_queue(tree=cache, scheduler=self._scheduler):
             raise Refusal(missing)
         if identity.all_options().get("disaggregation_mode") != "null":

@@ -12,6 +12,7 @@ from typing import Any
 from terrace.engines.core.callers import find_in_callers
 from terrace.engines.core.features import Refusal
 from terrace.engines.sglang.internals import identity, needs
+from terrace.engines.sglang.internals.scheduler import find_scheduler
 
 # With these fields, a request has state that a retraction may not take back.
 _FIELDS = ("session", "beam_group", "grammar", "input_embeds")
@@ -22,9 +23,7 @@ class Retraction:
 
     def __init__(self, cache: Any) -> None:
         """Call it while SGLang attaches the linker to `cache`, its tree. Raises Refusal."""
-        self._scheduler = find_in_callers("self", "tp_worker", "draft_worker")
-        if self._scheduler is None:
-            raise Refusal("the linker cannot find SGLang's scheduler")
+        self._scheduler = find_scheduler("tp_worker", "draft_worker")
         if missing := needs.missing_for_retraction(tree=cache, scheduler=self._scheduler):
             raise Refusal(missing)
         options = identity.all_options()

@@ -11,14 +11,20 @@ from terrace.engines.sglang.internals import needs
 _INVALID_TOKEN = "NaN happened"  # SGLang's reason for a sampled token outside the vocabulary
 
 
+def find_scheduler(*attributes: str) -> Any:
+    """The caller that has these attributes, while SGLang attaches the linker. Raises Refusal."""
+    scheduler = find_in_callers("self", *attributes)
+    if scheduler is None:
+        raise Refusal("the linker cannot find SGLang's scheduler")
+    return scheduler
+
+
 class SchedulerView:
     """Only reads. Only for the scheduler's thread."""
 
     def __init__(self) -> None:
         """Call it while SGLang attaches the linker. Raises Refusal."""
-        self._scheduler = find_in_callers("self", "forward_ct")
-        if self._scheduler is None:
-            raise Refusal("the linker cannot find SGLang's scheduler")
+        self._scheduler = find_scheduler("forward_ct")
         if missing := needs.missing_for_saves():
             raise Refusal(missing)
 

@@ -158,7 +158,7 @@ class Admission:
         self._planned_for = None
 
     def _step(self) -> None:
-        self._choice.time_steps()
+        has_prefill = self._choice.time_steps()
         requests = self._queue.waiting()
         if not (requests or self._waiters):
             return
@@ -167,7 +167,7 @@ class Admission:
         requests.sort(key=lambda each: self._asked_before.get(each.rid, math.inf))
         self._work = _Work()
         self._steps_since_plan += 1
-        has_news = self._take_progress() or self._scheduler.prefill_chunks()
+        has_news = self._take_progress() or has_prefill
         situation = requests, self._queue.memory_holders()
         if has_news or situation != self._planned_for or self._steps_since_plan >= _STEPS_PER_PLAN:
             self._take_queue(requests)
@@ -238,6 +238,8 @@ class Admission:
         self._queue.reopen_batch()
         running = self._queue.running()
         promised = self._queue.reserve(running)
+        # Nothing would free memory for the first request of an idle engine.
+        is_idle = not (running or any(self._queue.memory_holders()))
         admissible: set[str] = set()
         self._admissible = admissible
         self._without_room = ""
@@ -249,8 +251,6 @@ class Admission:
                 awaited, prefix = self._next_of(waiter)
                 wanted = promised.plus(self._queue.need(request, prefix))
                 room = self._queue.room()
-                # Nothing would free memory for the first request of an idle engine.
-                is_idle = not (running or any(self._queue.memory_holders()))
                 fits = room.plus(_AHEAD).covers(wanted) or (is_idle and request is requests[0])
                 if awaited is _Next.ROOM and fits:
                     awaited = self._begin_load(waiter, computing=len(running) + len(admissible))

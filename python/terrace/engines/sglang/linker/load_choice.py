@@ -39,8 +39,9 @@ class LoadChoice:
         self._planned_at = 0.0
         self._running_chunks: list[range] = []
 
-    def time_steps(self) -> None:
-        """Call it whenever SGLang begins to plan a step."""
+    def time_steps(self) -> bool:
+        """Call it whenever SGLang begins to plan a step. Returns whether the step since the last
+        call computes prompts."""
         now = time.monotonic()
         self._running_chunks = []
         if (step := self._scheduler.last_step()) != self._last_step:
@@ -52,6 +53,7 @@ class LoadChoice:
             self._open_steps -= 1
             self._speed = self._timer.end_step(now) or self._speed
         self._planned_at = now
+        return bool(self._running_chunks)
 
     def times(self, hit: Hit, others: OtherRequests) -> LoadTimes | None:
         """Of a load of the hit's longest prefix. None: the request should compute it."""
