@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include <cstring>
+#include <thread>
 #include <vector>
 
 #include "kernels/accelerator_contract.h"
@@ -106,6 +107,21 @@ TEST(AcceleratorTest, hostile_handles_are_refused) {
     EXPECT_FALSE(accelerator.open_slab(bad, 4096, &opened).ok()) << at;
     EXPECT_EQ(opened, nullptr);
   }
+}
+
+TEST(AcceleratorTest, a_handle_that_names_a_thread_is_refused) {
+  HostAccelerator accelerator;
+  std::unique_ptr<DeviceSlab> slab;
+  ASSERT_TRUE(accelerator.make_slab(4096, &slab).ok());
+  DeviceSlabHandle handle;
+  ASSERT_TRUE(slab->handle(&handle).ok());
+  std::thread([&] {
+    constexpr size_t kProcessOffset = 8;
+    const int64_t thread = ::gettid();
+    std::memcpy(handle.bytes.data() + kProcessOffset, &thread, sizeof thread);
+    std::unique_ptr<OpenedSlab> opened;
+    EXPECT_FALSE(accelerator.open_slab(handle, 4096, &opened).ok());
+  }).join();
 }
 }  // namespace
 }  // namespace terrace

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <csignal>
 #include <cstring>
 #include <utility>
 #include <vector>
@@ -32,6 +33,12 @@ static_assert(sizeof(Words) <= sizeof(DeviceSlabHandle::bytes));
 
 DeviceResult failed(int code, const std::string& what) {
   return {code, what + ": " + std::strerror(errno)};
+}
+
+/// /proc also answers to the id of a thread, with the files of that thread's process.
+bool is_another_process(int64_t id) {
+  const auto process = static_cast<pid_t>(id);
+  return process == id && process != ::getpid() && ::tgkill(process, process, 0) == 0;
 }
 
 /// A shared mapping; unmapped on destruction.
@@ -140,7 +147,7 @@ DeviceResult HostAccelerator::open_slab(const DeviceSlabHandle& handle, uint64_t
                                         std::unique_ptr<OpenedSlab>* out) {
   Words words;
   std::memcpy(&words, handle.bytes.data(), sizeof words);
-  if (words.magic != kMagic || words.process == ::getpid() || words.bytes != bytes) {
+  if (words.magic != kMagic || !is_another_process(words.process) || words.bytes != bytes) {
     return {kInvalidValue,
             "not the handle of another process's slab of " + std::to_string(bytes) + " bytes"};
   }
