@@ -70,6 +70,7 @@ def test_a_state_model_meets_an_event_during_a_jump(tmp_path, event):
         assert engine.pool.get_num_free_blocks() == len(engine.pool.blocks) - 1
 
 
+@pytest.mark.timed
 @forked
 def test_two_data_parallel_ranks_of_a_server(tmp_path):
     """A server hides its steps, so this link is real. The ranks of a mixture of experts step
