@@ -34,7 +34,7 @@ class Audit:
         new, engine = [each for each in prompt if each not in self._known], self._engine
         self._known.update(new)
         for group in filter(None, (engine.attention, engine.states)):
-            keys = group.stored.keys_of_all_shards(new, engine.salt) if new else b""
+            keys = group.stored.keys_of_all_shards(new, b"") if new else b""
             for number in range(len(new) * SHARDS):
                 self._hashes[keys[32 * number : 32 * number + 32]] = new[number // SHARDS]
 

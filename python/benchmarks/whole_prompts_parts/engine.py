@@ -5,19 +5,18 @@ from __future__ import annotations
 
 import collections
 import ctypes
-import types
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 import terrace
-from terrace.engines.vllm.connector.metadata import KeySalt, suffix_of_shard
-from terrace.engines.vllm.connector.scheduler.checkpoints import replace_before
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
-from terrace.engines.vllm.connector.scheduler.lookup import LEASE_SECONDS, Question
-from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm.connector.scheduler.prompt_probe import Asks, PromptProbe
-from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
+from terrace.engines.core.search.checkpoints import replace_before
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe
+from terrace.engines.core.search.rules import GroupRule, ResumeRule
+from terrace.engines.vllm.connector.metadata import suffix_of_shard
+from terrace.engines.vllm.connector.scheduler.lookup import LEASE_SECONDS
 
 SHARDS = 8
 BLOCK_TOKENS, RUN_BLOCKS, STEP_BLOCKS = 512, 4, 16
@@ -56,7 +55,8 @@ class Group:
         namespace, runs = client.namespace(f"group-{rule.group}", model), 1
         if not rule.trailing:
             namespace.open_runs(runs := RUN_BLOCKS)
-        self.stored = GroupNamespace(rule, (*range(SHARDS),), namespace, block_bytes, SHARDS, runs)
+        shards = tuple(map(suffix_of_shard, range(SHARDS)))
+        self.stored = GroupNamespace(rule, shards, namespace, block_bytes, SHARDS, runs)
         self._memory = [bytearray(1024 * block_bytes) for _ in range(2)]
         self.source, self.target = (self._shards(each, block_bytes) for each in self._memory)
 
@@ -71,7 +71,7 @@ class Group:
 
 class Engine:
     def __init__(self, client: terrace.Client, hybrid: bool, sizes: Sizes = _DEFAULT_SIZES) -> None:
-        self._client, self.salt = client, KeySalt()
+        self._client = client
         self._step_blocks = sizes.step_blocks
         self.attention = Group(client, GroupRule(0, BLOCK_TOKENS, full=True), sizes.block_bytes)
         state = GroupRule(1, BLOCK_TOKENS, trailing=1, state=True)
@@ -82,10 +82,7 @@ class Engine:
         self, hashes: Sequence[bytes], *, counted: bool, lease: float
     ) -> tuple[PromptProbe, PrefixSearch]:
         tokens = len(hashes) * BLOCK_TOKENS
-        question = Question(hashes, tokens + 1, tokens, "", lambda: self.salt)
-        common = types.SimpleNamespace(find_deadline=_DEADLINE_SECONDS)
-        options = cast(Any, types.SimpleNamespace(common=common, form="exact"))
-        probe = PromptProbe(self._client, options, question, self.salt)
+        probe = PromptProbe(self._client, PromptFacts(b"", tokens + 1), _DEADLINE_SECONDS)
         groups = [group.stored for group in (self.attention, self.states) if group]
         search = PrefixSearch(probe, groups, hashes, BLOCK_TOKENS, ResumeRule(BLOCK_TOKENS))
         _finish(search.find(tokens, tokens + 1, counted=counted, lease=lease))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import overload
 
 import terrace
 from terrace.engines.core.options import whole
@@ -23,7 +24,7 @@ def blocks_per_run(
 
 
 @dataclass(frozen=True)
-class PageNames:
+class PageNames(Sequence[bytes]):
     """The names of a prompt's pages, from its first one. They share one buffer, because a page may
     have only one token."""
 
@@ -42,14 +43,22 @@ class PageNames:
     def __len__(self) -> int:
         return len(self.data) // self.width
 
-    def __getitem__(self, page: int) -> bytes:
-        return self._joined(page, page + 1)
+    @overload
+    def __getitem__(self, pages: int) -> bytes: ...
 
-    def of_object(self, page: int, run_pages: int, runs: bytes) -> bytes:
-        """The name of the object that has this page. `runs`: as Result.runs."""
-        run = page // run_pages
-        is_run = run_pages > 1 and any(runs[run : run + 1])
-        return self[(run + 1) * run_pages - 1 if is_run else page]
+    @overload
+    def __getitem__(self, pages: slice) -> PageNames: ...
+
+    def __getitem__(self, pages: int | slice) -> bytes | PageNames:
+        chosen = range(len(self))[pages]
+        if isinstance(chosen, int):
+            return self._joined(chosen, chosen + 1)
+        if chosen.step == 1:
+            return replace(self, data=self._joined(chosen.start, chosen.stop))
+        return replace(self, data=b"".join(self._joined(page, page + 1) for page in chosen))
+
+    def packed(self) -> terrace.Names:
+        return self._names(self.data)
 
     def part(self, shards: terrace.Shards, pages: range, trailing: int = 0) -> terrace.NamedPart:
         """For a lookup. Without `trailing`, the pages must begin with the first one."""
@@ -80,3 +89,7 @@ class PageNames:
 
     def _names(self, data: bytes) -> terrace.Names:
         return terrace.Names(data, array("I", [self.width]) * (len(data) // self.width))
+
+
+def names_of(hashes: Sequence[bytes]) -> terrace.Names:
+    return hashes.packed() if isinstance(hashes, PageNames) else terrace.Names.of(hashes)

@@ -15,7 +15,7 @@ from families.engines import FamilyEngine, check, new_node
 from families.models import write_family
 from support.metrics import scrape
 from support.waiting import until
-from terrace.engines.vllm.connector.scheduler.checkpoints import staying
+from terrace.engines.core.search.checkpoints import staying
 from terrace.local_node import LocalNode
 from vllm_checks import PATIENT, before_next_load, worker_side
 from vllm_models import write_state_model

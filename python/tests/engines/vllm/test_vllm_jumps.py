@@ -345,7 +345,7 @@ def test_a_dense_prompt_computes_only_its_gaps(own_node):
 @pytest.mark.parametrize("is_front_slow", [True, False])
 def test_the_part_of_a_prompt_in_a_slow_tier_is_computed(own_node, is_front_slow):
     """The answers say that half of the blocks are on NVMe, which is 100 times too slow."""
-    from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
+    from terrace.engines.core.search.prefix_search import PrefixSearch
     from terrace.operation import _abi
 
     half, answer = STORED // BLOCK // 2, PrefixSearch.answer

@@ -7,9 +7,9 @@ import torch
 
 pytest.importorskip("vllm", reason="run it with tools/check-engines")
 from terrace.engines.core.late_nodes import LateNodes
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.connector.scheduler.save_rules import NewSave
 from terrace.engines.vllm.connector.worker.shards import shard_sets
-from terrace.engines.vllm.internals.groups import GroupRule
 from terrace.engines.vllm.internals.heads import HeadView, Position
 
 

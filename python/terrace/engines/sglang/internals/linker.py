@@ -19,6 +19,8 @@ from terrace.engines.sglang.internals.storage import KV
 
 Linker: Any = unified_cache_linker.UnifiedCacheLinker
 
+_LONG_PROMPT = range(1 << 30)  # stands for the hashes of its pages
+
 
 @dataclass(frozen=True)
 class Question:
@@ -27,7 +29,6 @@ class Question:
     request: object  # SGLang's; it stays the same for all lookups and saves
     hashes: list[str]  # of all full pages of the prompt
     wanted: range  # the pages that SGLang would load
-    trailing: dict[str, int]  # how many last pages of a window or a state a prefix needs
 
 
 @dataclass(frozen=True)
@@ -85,21 +86,31 @@ class Tree:
     def _completed(self, request: Any, hashes: list[str], wanted: range) -> Question:
         """`hashes`: of the first pages. The page with the last token counts too, because it may
         name a run."""
-        from sglang.srt.mem_cache.radix_cache import RadixKey
-        from sglang.srt.mem_cache.unified_cache.components import LinkerTransferPhase
         from sglang.srt.mem_cache.utils import get_storage_hash_str
 
         size = self.page_tokens
-        tokens = request.origin_input_ids + request.output_ids
-        key = RadixKey.from_req(request, tokens, is_bigram=self.cache.tree_core.is_eagle)
+        key = self.key_of(request)
         if len(rest := key[len(hashes) * size : len(key) // size * size]):
             hashes += get_storage_hash_str(rest, hashes[-1] if hashes else None, page_size=size)
+        return Question(request, hashes, wanted)
+
+    def key_of(self, request: Any) -> Any:
+        """Of its present tokens in the tree."""
+        from sglang.srt.mem_cache.radix_cache import RadixKey
+
+        tokens = request.origin_input_ids + request.output_ids
+        return RadixKey.from_req(request, tokens, is_bigram=self.cache.tree_core.is_eagle)
+
+    def trailing_pages(self, group: str) -> int:
+        """The last pages of this window or state that a prefix needs."""
+        from sglang.srt.mem_cache.unified_cache.components import ComponentType, LinkerTransferPhase
+
         transfers = (
-            component.build_external_linker_transfer(LinkerTransferPhase.LOOKUP, None, hashes)
-            for component in self.cache.components.values()
+            component.build_external_linker_transfer(LinkerTransferPhase.LOOKUP, None, _LONG_PROMPT)
+            for kind, component in self.cache.components.items()
+            if kind != ComponentType.FULL
         )
-        trailing = {str(each.name): len(each.keys) for each in transfers if each.name != KV}
-        return Question(request, hashes, wanted, trailing)
+        return next(len(each.keys) for each in transfers if str(each.name) == group)
 
     def edge(self, transfers: list[Any]) -> Edge:
         (node,) = next(calls_with("node_id"))

@@ -206,8 +206,8 @@ class Admission:
             if waiter.search is not None:
                 if not waiter.search.advance(wait_until):
                     return _UNKNOWN
-                waiter.hit = waiter.search.hit
-                return 0 if waiter.hit is None else int(waiter.hit.ends[-1])
+                waiter.hit = waiter.search.value
+                return 0 if waiter.hit is None else waiter.hit.end
         return 0
 
     def _take_search(self, waiter: _Waiter, stored: int) -> bool:

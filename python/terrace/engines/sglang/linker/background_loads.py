@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -73,9 +74,9 @@ class BackgroundLoads:
         """In this context, SGLang may load the hit if that is cheaper than computing it."""
         with self._guard:
             has_these_weights = hit.names.suffix == weights().salt().encode()
-            if has_these_weights and len(hit.ends) and (times := self._choice.times(hit, others)):
+            if has_these_weights and hit and (times := self._choice.times(hit, others)):
                 state.hit = hit
-                lengths = [int(end) - hit.first for end in hit.ends[-_OFFERED_LENGTHS_MAX:]]
+                lengths = sorted(itertools.islice(hit.lengths(), _OFFERED_LENGTHS_MAX))
                 self._offer = _Offer(state, lengths, times)
         try:
             yield

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-import numpy as np
 import torch
 
 import terrace
 from terrace.engines.core.runs import PageNames
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.stored import Stored
 
 
 @dataclass(frozen=True)
@@ -23,10 +25,17 @@ class Group:
     layers: list[int]  # of the model, for each plane of an object; they ascend
     page_slots: int
     page_bytes: int
-    run_pages: int  # 1: it has no runs
     own: terrace.Shards  # the one that this rank loads
-    looked_up: terrace.Shards  # on the first rank, those of all ranks
+    looked_up: GroupNamespace  # on the first rank, with the shards of all ranks
     saves: bool  # False: another rank saves the same bytes
+
+    @property
+    def run_pages(self) -> int:
+        """1: it has no runs."""
+        return self.looked_up.run_blocks
+
+    def with_runs(self, pages: int) -> Group:
+        return replace(self, looked_up=replace(self.looked_up, run_blocks=pages))
 
     def first_slots(self, slots: torch.Tensor) -> torch.Tensor:
         """Of each page."""
@@ -39,24 +48,37 @@ class Group:
 
 @dataclass(frozen=True)
 class Hit:
+    """The pages from `first` to `end` can be loaded. Without any, it is false."""
+
     names: PageNames  # of the whole prompt
+    groups: Sequence[Group]  # with the keys under which the search has found it
+    search: PrefixSearch
+    stored: Stored
     first: int  # the first page that the device lacks
-    ends: np.ndarray  # the pages of each prefix that can be loaded; they ascend
-    found: terrace.Result  # its first codes are those of all pages in the first group
-    groups: Sequence[Group]  # with the keys under which the lookup has found it
-    trailing: Mapping[str, int]  # as in Question
+    end: int
 
-    @property
-    def runs(self) -> bytes:
-        return self.found.runs
-
-    @property
-    def place(self) -> terrace.Place | None:
-        return self.found.place
+    def __bool__(self) -> bool:
+        return self.first < self.end
 
     def between(self, first: int, end: int) -> Hit:
         """Behind so many pages on the device, and with no prefix beyond `end`."""
-        return replace(self, first=first, ends=self.ends[(first < self.ends) & (self.ends <= end)])
+        return replace(self, first=first, end=self._longest(min(end, self.end)))
+
+    def lengths(self) -> Iterable[int]:
+        """Of each load that it allows, in pages. The longest is the first."""
+        if len(self.groups) == 1:
+            return range(self.end - self.first, 0, -1)
+        return (end - self.first for end in self._checkpoints())
+
+    def _checkpoints(self) -> Iterator[int]:
+        end = self.end
+        while end > self.first:
+            yield end
+            end = self._longest(end - 1)
+
+    def _longest(self, pages_max: int) -> int:
+        size = self.stored.block_tokens
+        return self.stored.restorable(pages_max * size) // size
 
 
 @dataclass(eq=False)
@@ -65,6 +87,7 @@ class RequestState:
     hit: Hit | None = None  # from its last lookup, until a load takes it
     counted: bool = False  # the nodes know of the request
     may_load: bool = True  # False from the start of a load until it has succeeded
+    claim_stamp: int | None = None  # as in terrace.Result. Admission makes it equal on all ranks
     checkpoints: dict[str, bytes] = field(default_factory=dict)  # by group: the last saved name
 
 

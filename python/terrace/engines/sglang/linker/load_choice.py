@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from terrace.engines.core.load_rule import FAST_LOAD_SHARE, OtherRequests, whole_load_seconds_max
 from terrace.engines.core.prefill_timer import PrefillSpeed, PrefillTimer
+from terrace.engines.core.search.estimates import sampled_load_seconds
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.linker.groups import Hit
 from terrace.engines.sglang.linker.metrics import counters
@@ -15,7 +16,6 @@ from terrace.engines.sglang.linker.options import LinkerOptions
 _STEPS_IN_FLIGHT_MAX = 2
 # A load waits for the running step, and SGLang has planned another one when it sees its end.
 _STEPS_OF_A_LOAD = 2
-_SAMPLED_PAGES = 32  # their nodes and tiers stand for those of the hit
 
 
 @dataclass(frozen=True)
@@ -60,9 +60,9 @@ class LoadChoice:
         if self._speed is None or self._options.always_load:
             return LoadTimes(turn_seconds=self._options.common.find_deadline)
         speed = self._speed
-        tokens = range(hit.first * self._page_tokens, int(hit.ends[-1]) * self._page_tokens)
+        tokens = range(hit.first * self._page_tokens, hit.end * self._page_tokens)
         compute_seconds = speed.seconds_of(tokens)
-        load_seconds = _load_seconds(hit)
+        load_seconds = sampled_load_seconds(hit.search, range(hit.first, hit.end))
         seconds_max = whole_load_seconds_max(load_seconds, compute_seconds, others)
         lost_seconds = _STEPS_OF_A_LOAD * self._timer.step_seconds if others.computing else 0
         if seconds_max is None or (1 + others.computing) * compute_seconds < lost_seconds:
@@ -73,18 +73,3 @@ class LoadChoice:
         turn_seconds = step_seconds + lost_seconds + fast_seconds
         is_fast = load_seconds <= fast_seconds
         return LoadTimes(turn_seconds if is_fast else 0, step_seconds, seconds_max)
-
-
-def _load_seconds(hit: Hit) -> float:
-    """With the link to itself."""
-    full, *others = hit.groups
-    pages = range(hit.first, int(hit.ends[-1]))
-    sampled = pages[:: -(-len(pages) // _SAMPLED_PAGES)]
-    size = len(pages) * full.page_bytes
-    size += sum(min(len(pages), hit.trailing[each.name]) * each.page_bytes for each in others)
-    shard = full.own.shards[0]
-    names = (hit.names.of_object(page, full.run_pages, hit.runs) for page in sampled)
-    keys = shard.namespace.raw_keys([name + hit.names.suffix + shard.suffix for name in names])
-    found = [hit.found.part(page, page + 1) for page in sampled]
-    other_bytes = size / (len(sampled) * full.page_bytes) - 1
-    return shard.namespace.estimate(keys, found, other_bytes=other_bytes).load_seconds

@@ -15,7 +15,7 @@ import torch
 import terrace
 from terrace import Status
 from terrace.engines.core.engine_client import EngineClient
-from terrace.engines.core.late_nodes import LateNodes, holder_of
+from terrace.engines.core.late_nodes import LateNodes
 from terrace.engines.core.options import Options, transfer_seconds
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState, handle_of
 from terrace.engines.sglang.linker.load_choice import LoadTimes
@@ -46,8 +46,8 @@ class Load:
     def blocks(self, group: Group) -> terrace.NamedBlocks:
         ids = group.page_numbers(group.first_slots(self.slots[group.name]))
         first = self.end - len(ids)
-        blocks = self.hit.names.blocks(group.own, first, ids, group.run_pages, self.hit.runs)
-        return replace(blocks, place=self.hit.place)
+        blocks = self.hit.names.blocks(group.own, first, ids, group.run_pages, self.hit.stored.runs)
+        return replace(blocks, place=self.hit.stored.place)
 
 
 @dataclass
@@ -87,7 +87,7 @@ class Loads:
         may outlast its deadline while the nodes deliver."""
         by_source: dict[tuple[int, int], list[Load]] = {}
         for load in loads:
-            source = (holder_of(load.hit.place), id(load.hit.groups))
+            source = (load.hit.stored.holder, id(load.hit.groups))
             by_source.setdefault(source, []).append(load)
         self._transfers = [
             _Transfer(node, group, own, [load.blocks(group) for load in own])

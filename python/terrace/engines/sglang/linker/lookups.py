@@ -1,83 +1,75 @@
-"""Finds the prefixes of a request for which the nodes have all groups."""
+"""Runs the search for a request's stored prefix, without blocking SGLang's scheduler."""
 
 from __future__ import annotations
 
 import time
 import weakref
-from collections.abc import Generator, Sequence
-from dataclasses import dataclass, replace
-from typing import TypeVar
-
-import numpy as np
+from collections.abc import Sequence
+from typing import Generic, TypeVar
 
 import terrace
 from terrace.engines.core.engine_client import EngineClient
-from terrace.engines.core.late_nodes import LateNodes, holder_of
+from terrace.engines.core.late_nodes import LateNodes
 from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
 from terrace.engines.core.runs import PageNames
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, Sample
+from terrace.engines.core.search.rules import ResumeRule
 from terrace.engines.sglang.internals.linker import Question
 from terrace.engines.sglang.linker.groups import Group, Hit, RequestState
 from terrace.engines.sglang.linker.metrics import counters
 
-# Windows and states have no runs, so each page costs a key. A search for them goes back by so many
-# pages at first, and four times as far each time that it finds nothing.
-_SEARCH_PAGES = 512
+_CHECKPOINT_REACH_TOKENS = 512  # SGLang keeps a state only at multiples of up to 256 tokens
 _LOOKUP_SECONDS_MIN = 0.001  # the client counts a deadline in milliseconds
 
-
 _Value = TypeVar("_Value")
-_Asks = Generator[terrace.Operation, None, _Value]  # it goes on when that lookup has ended
 
 
-@dataclass
-class _Budget:
-    """What the nodes may still take. The steps between two lookups of a search do not count."""
+class Task(Generic[_Value]):
+    """Lookups that follow each other."""
 
-    seconds: float
-
-    def __bool__(self) -> bool:
-        return self.seconds > _LOOKUP_SECONDS_MIN
-
-
-class Search:
-    """The lookups of one request, one after the other."""
-
-    def __init__(self, steps: _Asks[Hit | None]) -> None:
+    def __init__(self, steps: Asks[_Value]) -> None:
         self._steps = steps
-        self.hit: Hit | None = None  # at its end
-        self._lookup: terrace.Operation | None = None
+        self.value: _Value | None = None  # at its end
+        self._lookups: list[terrace.Operation] = []
         self._has_waited = False
         self._go_on()
 
     def advance(self, wait_until: float) -> bool:
         """Returns whether it has ended. It waits only once for each lookup, until that time."""
-        while self._lookup is not None:
+        while self._lookups:
             seconds = 0 if self._has_waited else max(0, wait_until - time.monotonic())
             self._has_waited = True
             try:
-                self._lookup.wait(seconds)
+                self._wait(seconds)
             except TimeoutError:
                 return False
-            self._go_on()
         return True
 
     def finish(self) -> None:
-        while self._lookup is not None:
-            self._lookup.wait()
-            self._go_on()
+        while self._lookups:
+            self._wait(None)
 
     def cancel(self) -> None:
-        if self._lookup is not None:
-            self._lookup.cancel()
+        for lookup in self._lookups:
+            lookup.cancel()
+
+    def _wait(self, seconds: float | None) -> None:
+        for lookup in self._lookups:
+            lookup.wait(seconds)
+        self._go_on()
 
     def _go_on(self) -> None:
-        self._lookup = None
+        self._lookups = []
         self._has_waited = False
         try:
-            self._lookup = next(self._steps)
+            self._lookups = next(self._steps)
         except StopIteration as end:
-            self.hit = end.value
+            self.value = end.value
+
+
+Search = Task[Hit | None]
 
 
 class Lookups:
@@ -89,10 +81,15 @@ class Lookups:
         former_groups: Sequence[Group], *, rank: int, ranks: int,
     ) -> None:  # fmt: skip
         """`former_groups` have the keys of Terrace 0.4.0. Empty: there are none."""
+        self._client = client
+        self._groups = groups
+        self._former_groups = former_groups
         self._options = options
+        self._late = late
         self._leads = rank == 0
-        self._current = _PrefixSearch(client, groups, late, ranks)
-        self._former = _PrefixSearch(client, former_groups, late, ranks) if former_groups else None
+        self._several_ranks = ranks > 1
+        self._page_tokens = groups[0].looked_up.rule.block_tokens
+        self._resume = ResumeRule(self._page_tokens, reach=_CHECKPOINT_REACH_TOKENS)
         # A state lives as long as SGLang's request does.
         self._states: weakref.WeakKeyDictionary[object, RequestState] = weakref.WeakKeyDictionary()
         self.by_id: weakref.WeakValueDictionary[str, RequestState] = weakref.WeakValueDictionary()
@@ -107,132 +104,81 @@ class Lookups:
         state.hit = None
         search = self.search(question, salt)
         search.finish()
-        state.hit = search.hit
-        return [] if search.hit is None else list((search.hit.ends - search.hit.first).tolist())
+        state.hit = search.value
+        return sorted(state.hit.lengths()) if state.hit else []
 
-    def search(self, question: Question, salt: bytes) -> Search:
-        """Does not block."""
-        return Search(self._steps(question, salt))
+    def search(self, question: Question, salt: bytes, claimed_pages: int = 0) -> Search:
+        """Does not block. The nodes count the first `claimed_pages` as hits."""
+        seed = seed_of(question.hashes[-1]) if self._several_ranks else 0
+        probe = PromptProbe(
+            self._client, PromptFacts(salt, seed=seed), self._options.find_deadline,
+            claimed_pages * self._page_tokens,
+        )  # fmt: skip
+        return Task(self._within_deadline(self._steps(question, probe), probe))
 
-    def _steps(self, question: Question, salt: bytes) -> _Asks[Hit | None]:
+    def _within_deadline(self, steps: Asks[Hit | None], probe: PromptProbe) -> Asks[Hit | None]:
+        """All lookups share one deadline. SGLang's steps between two of them do not count."""
+        try:
+            while True:
+                (lookup,) = next(steps)
+                yield [lookup]
+                elapsed = self._client.result(lookup).elapsed
+                probe.deadline = max(probe.deadline - elapsed, _LOOKUP_SECONDS_MIN)
+        except StopIteration as end:
+            hit: Hit | None = end.value
+            return hit
+        except terrace.Error as error:
+            self._client.warn(str(error))
+            counters().add("lookups_failed")
+            return None
+
+    def _steps(self, question: Question, probe: PromptProbe) -> Asks[Hit | None]:
         state = self.state_of(question.request)
         if not state.may_load:
             return None
-        names = PageNames.of(question.hashes, salt)
-        budget = _Budget(self._options.find_deadline)
-        counted = self._leads and not state.counted
+        names = PageNames.of(question.hashes, probe.salt)
         counters().add("lookups")
-        hit = yield from self._current.find(question, names, budget, counted=counted)
+        counted = self._leads and not state.counted
+        hit = yield from self._find(self._groups, names, question.wanted, probe, counted=counted)
         if hit is None:
             counters().add("lookups_failed")
             return None
+        if counted:
+            state.claim_stamp = probe.claim_stamp
         state.counted = True
-        state.place = hit.place
-        longest = hit.ends.max(initial=hit.first)
-        may_gain = not salt and longest < question.wanted.stop
-        if self._former and may_gain and budget:
-            # The request's save copies such a hit to the current keys.
-            former = yield from self._former.find(question, names, budget, counted=False)
-            if former is not None and former.ends.max(initial=hit.first) > longest:
+        state.place = hit.stored.place
+        may_gain = not probe.salt and hit.end < question.wanted.stop
+        if self._former_groups and may_gain and probe.failure is None:
+            former = yield from self._find_former(names, question.wanted, probe)
+            if former and former.end > hit.end:  # the request's save copies it to the current keys
                 hit = former
-        return hit if len(hit.ends) else None
+        is_avoided = self._late.avoids(hit.stored.holder, time.monotonic())
+        return hit if hit and not is_avoided else None
 
+    def _find_former(self, names: PageNames, wanted: range, probe: PromptProbe) -> Asks[Hit | None]:
+        """The first run comes first, so the former keys cost little once they are unused."""
+        lead = self._former_groups[0].looked_up
+        probe.place = None
+        probe.claimed_tokens = 0
+        sample = Sample(lead, names[: lead.run_blocks], has_all_shards=False)
+        (first,) = yield from probe.ask([sample])
+        if terrace.Status.OK not in first.codes:
+            return None
+        return (yield from self._find(self._former_groups, names, wanted, probe, counted=False))
 
-class _PrefixSearch:
-    """Searches under the keys of one list of groups."""
-
-    def __init__(
-        self, client: EngineClient, groups: Sequence[Group], late: LateNodes, ranks: int
-    ) -> None:
-        self._client = client
-        self._groups = groups
-        self._full, *self._trailing = groups
-        self._late = late
-        self._several_ranks = ranks > 1
-
-    def find(
-        self, question: Question, names: PageNames, budget: _Budget, *, counted: bool
-    ) -> _Asks[Hit | None]:
+    def _find(
+        self, groups: Sequence[Group], names: PageNames, wanted: range, probe: PromptProbe, *,
+        counted: bool,
+    ) -> Asks[Hit | None]:  # fmt: skip
         """None: the lookup has failed."""
-        first = question.wanted.start
-        # The nodes learn which checkpoints the prompt will add from the pages at its end.
-        ends = range(max(first, len(names) - _SEARCH_PAGES) + 1, len(names) + 1)
-        whole = names.part(self._full.looked_up, range(len(names)))
-        found = yield from self._ask(
-            [whole, *self._checkpoints(question, names, ends)], budget,
-            counted=counted,
-            seed=seed_of(question.hashes[-1]) if self._several_ranks else 0,
-        )  # fmt: skip
-        if found is None:
+        size = self._page_tokens
+        looked_up = [group.looked_up for group in groups]
+        cached = wanted.start * size
+        limit = wanted.stop * size
+        search = PrefixSearch(probe, looked_up, names, size, self._resume, cached_tokens=cached)
+        yield from search.find(limit, len(names) * size, counted=counted, lease=0)
+        if probe.failure is not None:
             return None
-        hit = Hit(names, first, np.arange(0), found, self._groups, question.trailing)
-        if self._late.avoids(holder_of(found.place), time.monotonic()):
-            return hit
-        missing = np.asarray(found.codes) != 0
-        stored = first + int(np.append(missing[first : question.wanted.stop], True).argmax())
-        if self._trailing:
-            usable = self._restorable(question, ends, missing[len(names) :])
-            usable = usable[usable <= stored]
-            if not len(usable):
-                last = min(stored, ends[0] - 1)
-                usable = yield from self._search(question, names, last, found, budget)
-        else:
-            usable = np.arange(first + 1, stored + 1)
-        return replace(hit, ends=usable)
-
-    def _search(
-        self, question: Question, names: PageNames, last: int, found: terrace.Result,
-        budget: _Budget,
-    ) -> _Asks[np.ndarray]:  # fmt: skip
-        """The longest prefixes of at most `last` pages that have their checkpoints."""
-        step, usable = _SEARCH_PAGES, np.arange(0)
-        while last > question.wanted.start and not len(usable) and budget:
-            ends = range(max(question.wanted.start, last - step) + 1, last + 1)
-            parts = self._checkpoints(question, names, ends)
-            more = yield from self._ask(parts, budget, counted=False, place=found.place)
-            if more is None:
-                break
-            usable = self._restorable(question, ends, np.asarray(more.codes) != 0)
-            last, step = ends[0] - 1, 4 * step
-        return usable
-
-    def _checkpoints(
-        self, question: Question, names: PageNames, ends: range
-    ) -> list[terrace.NamedPart]:
-        """The pages of windows and states that prefixes of these lengths need."""
-        return [
-            names.part(
-                group.looked_up,
-                _pages_for(question, group, ends),
-                trailing=question.trailing[group.name],
-            )
-            for group in self._trailing
-        ]
-
-    def _restorable(self, question: Question, ends: range, missing: np.ndarray) -> np.ndarray:
-        """Those of `ends` that have all they need. `missing`: for each page of _checkpoints()."""
-        usable = np.arange(ends.start, ends.stop)
-        for group in self._trailing:
-            pages = _pages_for(question, group, ends)
-            gaps_before: np.ndarray = np.append(0, missing[: len(pages)].cumsum())
-            behind: np.ndarray = usable - pages.start
-            begin = np.maximum(behind - question.trailing[group.name], 0)
-            usable = usable[gaps_before[behind] == gaps_before[begin]]
-            missing = missing[len(pages) :]
-        return usable
-
-    def _ask(
-        self, parts: list[terrace.NamedPart], budget: _Budget, **options: object
-    ) -> _Asks[terrace.Result | None]:
-        lookup = self._client.start(self._client.lookup_named, parts, budget.seconds, **options)
-        if lookup is None:
-            return None
-        yield lookup
-        found = self._client.result(lookup)
-        budget.seconds -= found.elapsed
-        return found if found.ok else None
-
-
-def _pages_for(question: Question, group: Group, ends: range) -> range:
-    """The device has what a window needs before the first wanted page."""
-    return range(max(question.wanted.start, ends[0] - question.trailing[group.name]), ends[-1])
+        yield from search.find_checkpoint(limit, lease=0)
+        stored = search.answer(limit)
+        return Hit(names, groups, search, stored, wanted.start, stored.hit_tokens // size)

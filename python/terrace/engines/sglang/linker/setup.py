@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import torch
@@ -16,6 +15,8 @@ from terrace.engines.core.identity.records import Identity, IdentityRecords
 from terrace.engines.core.identity.settings import digest_of, without
 from terrace.engines.core.layout import GroupLayout, device_name
 from terrace.engines.core.runs import RUN_BYTES_MAX, blocks_per_run
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.core.self_test import check_copies
 from terrace.engines.sglang.internals import identity, needs
 from terrace.engines.sglang.internals.device_pools import DeviceGroup
@@ -37,6 +38,7 @@ class Caches:
     ) -> None:
         """Blocks. Raises Refusal, OptionError and terrace.Error."""
         self._tree, self._options, self._features = tree, options, features
+        self._names = [group.name for group in groups]
         path = identity.all_options().get("model_path") or "unnamed"
         files = weights().file_digests()
         common = _identity(groups, tree, options) | {"weights": files or path}
@@ -55,7 +57,7 @@ class Caches:
         self._records: IdentityRecords | None = None
         try:
             self.groups = [self._open(each, values) for each in groups]
-            self.groups[0] = replace(self.groups[0], run_pages=self._open_runs(self.groups[0]))
+            self.groups[0] = self.groups[0].with_runs(self._open_runs(self.groups[0]))
             for group, opened in zip(groups, self.groups, strict=True):
                 self._check_copies(group, opened)
             has_former = former != values and "environment" not in values
@@ -80,16 +82,16 @@ class Caches:
         try:
             first, *others = [self._open(each, values) for each in groups]
             if run_pages > 1:
-                _namespace_of(first).open_runs(run_pages)
+                first.looked_up.namespace.open_runs(run_pages)
         except terrace.Error as error:
             log.warning("Terrace reads no KV of its earlier releases: %s", Refusal.text_of(error))
             return []
-        return [replace(first, run_pages=run_pages), *others]
+        return [first.with_runs(run_pages), *others]
 
     def _check_copies(self, group: DeviceGroup, opened: Group) -> None:
         pool = GroupLayout(group.tensors, {}).pool()
         stream = handle_of(torch.get_device_module(opened.device).current_stream(opened.device))
-        check_copies(self.client, _namespace_of(opened), pool, group.tensors, stream)
+        check_copies(self.client, opened.looked_up.namespace, pool, group.tensors, stream)
 
     def _open(self, group: DeviceGroup, values: Mapping[str, Any]) -> Group:
         tree, layout = self._tree, GroupLayout(group.tensors, {})
@@ -104,11 +106,17 @@ class Caches:
             ),
         )
         pool, device, page_bytes = layout.pool(), group.tensors[0].device, sum(layout.plane_bytes)
-        own = terrace.Shards([terrace.Shard(namespace, b"/%d" % (tree.rank % shards), pool)])
-        of_all = terrace.Shards([terrace.Shard(namespace, b"/%d" % each) for each in range(shards)])
+        suffixes = tuple(b"/%d" % each for each in range(shards))
+        own = suffixes[tree.rank % shards]
+        number = self._names.index(group.name)
+        trailing = tree.trailing_pages(group.name) if number else 0
+        rule = GroupRule(number, tree.page_tokens, trailing, full=not number)
+        looked_up = (own,) if tree.rank else suffixes
         return Group(
-            group.name, device, group.layers, group.page_slots, page_bytes, run_pages=1,
-            own=own, looked_up=own if tree.rank else of_all, saves=tree.rank < shards,
+            group.name, device, group.layers, group.page_slots, page_bytes,
+            own=terrace.Shards([terrace.Shard(namespace, own, pool)]),
+            looked_up=GroupNamespace(rule, looked_up, namespace, page_bytes, worker_shards=1),
+            saves=tree.rank < shards,
         )  # fmt: skip
 
     def _open_runs(self, group: Group) -> int:
@@ -120,12 +128,8 @@ class Caches:
             self._features.turn_off("no two pages fit into a run", needs.RUNS, chosen=True)
         else:
             with self._features.off_if_it_fails(needs.RUNS):
-                _namespace_of(group).open_runs(pages)
+                group.looked_up.namespace.open_runs(pages)
         return pages if needs.RUNS in self._features else 1
-
-
-def _namespace_of(group: Group) -> terrace.Namespace:
-    return group.own.shards[0].namespace
 
 
 def _shards(group: DeviceGroup, tree: Tree) -> int:

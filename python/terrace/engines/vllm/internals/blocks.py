@@ -8,7 +8,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from terrace.engines.vllm.internals.groups import GroupRule
+from terrace.engines.core.search.rules import GroupRule
 
 Block: TypeAlias = Any  # vLLM's KVCacheBlock
 Table: TypeAlias = Sequence[Block]  # a request's blocks in one KV cache group

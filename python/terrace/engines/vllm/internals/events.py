@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from terrace.engines.core.callers import find_in_callers
-from terrace.engines.vllm.internals.groups import GroupRule
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.internals.identity import lookahead_tokens
 from terrace.engines.vllm.internals.scheduler import Request
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
 from typing import Any
 
 from terrace.engines.core.features import Refusal
+from terrace.engines.core.search.rules import GroupRule
 
 _FAR_BLOCKS = 1 << 32  # a prefix beyond every window
 _DRAFT_WINDOW_MANAGER = "DFlashSlidingWindowManager"
@@ -19,44 +19,6 @@ SUPPORTED_MANAGERS = (
     "ChunkedLocalAttentionManager",
     "MambaManager",
 )
-
-
-@dataclass(frozen=True)
-class GroupRule:
-    """Which blocks of a group vLLM needs to continue after a prefix."""
-
-    group: int
-    block_tokens: int
-    trailing: int = 0  # the last blocks of the prefix; 0: all
-    state: bool = False  # a block is the state of a Mamba layer after its last token
-    full: bool = False  # a request keeps all its blocks
-    draft_window: int = 0  # not 0: a draft model reads only so many last tokens of a prompt
-
-    def first_read(self, prompt_tokens: int) -> int:
-        """A request with such a prompt reads no block before this one, wherever its hit ends."""
-        if not self.draft_window:
-            return 0
-        return max(0, prompt_tokens - self.draft_window) // self.block_tokens
-
-
-@dataclass(frozen=True)
-class ResumeRule:
-    """Where vLLM's own cache keeps windows and states, beside where prompts branch. In tokens."""
-
-    alignment: int  # the blocks of all groups end at its multiples
-    interval: int = 0  # between periodic checkpoints; 0: there are none
-    lookahead: int = 0  # behind a block, that its hash covers
-    tails: bool = False  # a request can also resume inside a block, after any hash
-
-    def aligned(self, tokens: int) -> int:
-        return tokens - tokens % self.alignment
-
-    def is_periodic(self, tokens: int) -> bool:
-        return self.interval > 0 and tokens % self.interval == 0
-
-    def of_prompt(self, tokens: int) -> tuple[int, int]:
-        """For the same prompt again, and for a longer one."""
-        return max(0, tokens - max(1, self.lookahead)), tokens
 
 
 def spec_of(group: Any, layer: str) -> Any:

@@ -14,9 +14,10 @@ from typing import Any
 
 from terrace.engines.core.callers import find_in_callers
 from terrace.engines.core.features import CACHE, Features, Refusal
+from terrace.engines.core.search.rules import GroupRule, ResumeRule
 from terrace.engines.vllm.internals import needs
 from terrace.engines.vllm.internals.blocks import BlockPool
-from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule, block_tokens_of, rule_of
+from terrace.engines.vllm.internals.groups import block_tokens_of, rule_of
 from terrace.engines.vllm.internals.identity import lookahead_tokens
 from terrace.engines.vllm.internals.queue import WaitingQueue
 from terrace.engines.vllm.internals.running import RunningPrefills

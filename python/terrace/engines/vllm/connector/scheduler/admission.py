@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
-from terrace.engines.vllm.internals.groups import GroupRule
+from terrace.engines.core.search.rules import GroupRule
 
 _SPARE_BLOCKS = 2  # of a group: a window begins inside a block, and the next token needs a place
 

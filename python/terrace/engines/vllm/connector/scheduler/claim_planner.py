@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from terrace.engines.vllm.connector.metadata import KeySalt, Load
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.scheduler.acceptance import Verdict
-from terrace.engines.vllm.connector.scheduler.claim_table import Claim, ClaimTable
+from terrace.engines.vllm.connector.scheduler.claimed_blocks import BlockClaim, ClaimedBlocks
 from terrace.engines.vllm.connector.scheduler.planner import Wait
 from terrace.engines.vllm.connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm.connector.scheduler.request_state import RequestState
@@ -43,7 +43,7 @@ class ClaimPlanner:
     def __init__(
         self,
         engine: vllm.Scheduler,
-        table: ClaimTable,
+        table: ClaimedBlocks,
         lookups: RequestLookups,
         saves: SavePlanner,
         statistics: Statistics,
@@ -58,7 +58,7 @@ class ClaimPlanner:
         self._blocks_per_token = sum(1 / rule.block_tokens for rule in engine.rules if rule.full)
         self._step_blocks = self._blocks_of(engine.step_tokens * engine.steps_in_flight)
         self._has_checkpoints = any(rule.trailing for rule in engine.rules)
-        self._planned: list[Claim] = []  # they wait for their first saves
+        self._planned: list[BlockClaim] = []  # they wait for their first saves
         self._stop_deadline = math.inf
         self.has_claimed = False  # from then on, the block pool has the allocations
 
@@ -144,7 +144,10 @@ class ClaimPlanner:
         last_blocks = list(zip(*(ids_of(save.blocks[n - 1 :: n]) for save, n in ends), strict=True))
         awaited = self._saves.await_step(state, scheduled)
         hashes = state.hashes.between(0, end, size)
-        self._planned.append(Claim(state, salt, awaited, hashes, last_blocks, marked, len(hashes)))
+        claim = BlockClaim(
+            state, salt, awaited, last_blocks, marked, hashes=hashes, unsent=len(hashes)
+        )
+        self._planned.append(claim)
         return True
 
     # Each step.
@@ -223,7 +226,7 @@ class ClaimPlanner:
                 self._table.add(claim)
                 self._second_saves.end(claim)
 
-    def _begin(self, claim: Claim) -> None:
+    def _begin(self, claim: BlockClaim) -> None:
         # The lookup of a second save may have found runs that this claim would expose.
         earlier = self._table.of_request(claim.state)
         if any(each in self._second_saves.ending for each in earlier) or not claim.is_cached:
@@ -234,8 +237,7 @@ class ClaimPlanner:
             if not self._engine.has_time_to_stop():
                 log.warning(_NO_TIME_TO_STOP)
         self._table.add(claim)
-        size = self._table.run_tokens
-        self._lookups.service.claim(claim.state.hashes, len(claim.hashes) * size, claim.salt)
+        self._lookups.service.claim(list(claim.hashes), claim.salt)
         self._statistics.add("prompts_claimed")
 
     def clear(self) -> int:

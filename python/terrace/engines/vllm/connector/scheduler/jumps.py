@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from terrace.engines.core.guard import Guard
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.connector.metadata import ConnectorMetadata
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.scheduler.engine_identity import EngineIdentity
@@ -26,7 +27,6 @@ from terrace.engines.vllm.connector.scheduler.run_rule import RunRule
 from terrace.engines.vllm.connector.scheduler.ways import next_back
 from terrace.engines.vllm.internals import scheduler as vllm
 from terrace.engines.vllm.internals.blocks import NULL_BLOCK, Block, Table
-from terrace.engines.vllm.internals.groups import GroupRule
 
 
 @dataclass(eq=False)

@@ -16,15 +16,15 @@ from terrace._library import KEY_BYTES
 from terrace.engines.core.features import Features
 from terrace.engines.core.host_blocks import Change, HostBlocks, Level
 from terrace.engines.core.host_watch import HostWatch
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.core.warnings import Warnings
 from terrace.engines.vllm.connector.metadata import KeySalt
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.options import Options
 from terrace.engines.vllm.connector.scheduler.block_hashes import approximate_hashes
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
 from terrace.engines.vllm.connector.scheduler.request_state import RequestState
 from terrace.engines.vllm.internals import events
-from terrace.engines.vllm.internals.groups import GroupRule
 from terrace.engines.vllm.internals.needs import EVENTS
 
 log = logging.getLogger(f"vllm.{__name__}")
@@ -115,12 +115,12 @@ class KvEventPublisher:
         hashes = request.block_hashes[: len(stored)]  # routers know vLLM's own
         if state.hashes.hot:
             stored = approximate_hashes(stored, state.hashes.exact)
-        ranks = [(group.namespace, shard) for group in groups for shard in group.shards]
-        self._watch.use([namespace for namespace, _ in ranks])
+        ranks = [(group, shard) for group in groups for shard in group.shards]
+        self._watch.use([group.namespace for group, _ in ranks])
         blocks.run_blocks = groups[0].run_blocks
         columns = []
-        for namespace, shard in ranks:
-            keys = namespace.raw_keys(salt.names(stored[step - 1 :: step], shard))
+        for group, shard in ranks:
+            keys = group.keys(stored[step - 1 :: step], salt.digest, shard)
             columns.append([keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)])
         content = functools.partial(self._vllm.content, request)
         blocks.add_prompt(hashes[step - 1 :: step], zip(*columns, strict=True), content)

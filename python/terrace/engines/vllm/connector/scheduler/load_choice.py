@@ -8,12 +8,11 @@ from dataclasses import replace
 
 import terrace
 from terrace._abi import KEY_INFO
-from terrace._library import KEY_BYTES
 from terrace.engines.core.options import Options
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
+from terrace.engines.core.search.estimates import keys_of_holders, other_bytes
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import either
 from terrace.engines.vllm.connector.scheduler.lookup import Answer, Choice, OverlapPlan, Question
-from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm.connector.scheduler.prompt_probe import either
 from terrace.operation import TIERS
 
 _TRIAL_BLOCKS = 4
@@ -52,8 +51,8 @@ class LoadChoice:
         if not (blocks := missing.count(0)):
             return Choice()
         found = found.part(asked.start, asked.stop).without(missing)
-        keys = _keys_of_holders(search, answer.runs, asked)
-        others, checkpoint = _other_bytes(search.groups, blocks)
+        keys = keys_of_holders(search, answer.runs, asked)
+        others, checkpoint = other_bytes(search.groups, blocks)
         deadline = self._options.load_seconds(int(blocks * lead.shard_bytes * (1 + others)))
         estimate = lead.namespace.estimate(
             keys, [found], prompt_tokens=tokens, deadline=deadline, other_bytes=others
@@ -106,31 +105,3 @@ def _in_dram(found: terrace.Result) -> terrace.Result:
         for code, tiers, size, _ in KEY_INFO.iter_unpack(found.packed_infos)
     )
     return result
-
-
-def _keys_of_holders(search: PrefixSearch, runs: bytes, blocks: range) -> bytes:
-    """For each of the blocks, the key of its object. The client knows their nodes by them."""
-    lead = search.groups[0]
-    hashes, size = search.hashes_of(lead.rule), lead.run_blocks
-    names: list[bytes] = []
-    counts: list[int] = []
-    first_run, skipped = divmod(blocks.start, size)
-    for run, first in enumerate(range(first_run * size, blocks.stop, size), first_run):
-        is_stored = size > 1 and runs[run : run + 1] == b"\1"
-        own = hashes[first + size - 1 : first + size] if is_stored else hashes[first : first + size]
-        names += own
-        counts += [size] if is_stored else [1] * len(own)
-    keys = lead.keys(names, search.probe.salt, lead.shards[0])
-    repeated = (keys[i * KEY_BYTES : (i + 1) * KEY_BYTES] * n for i, n in enumerate(counts))
-    return b"".join(repeated)[skipped * KEY_BYTES :][: len(blocks) * KEY_BYTES]
-
-
-def _other_bytes(groups: Sequence[GroupNamespace], blocks: int) -> tuple[float, float]:
-    """What a worker loads beside so many blocks of the first shard, in times their bytes; and the
-    share of windows and states in all that it loads."""
-    first, sizes = groups[0], [0.0, 0.0]
-    for group in groups:
-        own = blocks * first.rule.block_tokens / group.rule.block_tokens
-        size = min(own, group.rule.trailing or own) * group.worker_shards * group.shard_bytes
-        sizes[group.rule.trailing > 0] += size
-    return max(0.0, sum(sizes) / (blocks * first.shard_bytes) - 1), sizes[1] / sum(sizes)

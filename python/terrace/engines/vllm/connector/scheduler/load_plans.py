@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import terrace
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.connector.metadata import GroupBlocks, Load, OverlappedLoad
 from terrace.engines.vllm.connector.scheduler.block_hashes import BlockHashes
 from terrace.engines.vllm.connector.scheduler.handover import PartialBlock
@@ -15,7 +16,6 @@ from terrace.engines.vllm.connector.scheduler.lookup import Lookup
 from terrace.engines.vllm.connector.scheduler.request_state import Offer, RequestState
 from terrace.engines.vllm.connector.scheduler.run_rule import RunRule
 from terrace.engines.vllm.internals.blocks import NULL_BLOCK, Table, first_needed, ids_of
-from terrace.engines.vllm.internals.groups import GroupRule
 
 _EXACT_LAST_TOKENS = 64  # of a load in `hot`
 

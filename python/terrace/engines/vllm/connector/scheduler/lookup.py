@@ -5,15 +5,13 @@ from __future__ import annotations
 import functools
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 import terrace
-from terrace.engines.core.late_nodes import holder_of
+from terrace.engines.core.search.stored import Stored
 from terrace.engines.vllm.connector.metadata import KeySalt
-from terrace.engines.vllm.connector.scheduler.restorable import restorable_tokens
-from terrace.engines.vllm.internals.groups import GroupRule
 from terrace.operation import TIERS, TIERS_OF_MASK
 
 # An answer is renewed after this time. The nodes keep what it has found twice as long.
@@ -75,36 +73,17 @@ class Choice:
 
 
 @dataclass(frozen=True)
-class Answer:
-    """What the nodes have of a request. With its defaults: nothing."""
+class Answer(Stored):
+    """What the nodes have of a request, and how it should get that."""
 
-    # For each group, those with full attention first: [i] is 0 if all shards have block i, else 1.
-    # Windows and states were asked for only where the prompt can resume.
-    missing: Mapping[GroupRule, bytes] = field(default_factory=dict)
-    runs: bytes = b""  # as terrace.Result.runs
-    tiers: bytes = b""  # of each block of the first group, as terrace.Result.tier_masks
-    place: terrace.Place | None = None
     is_remote: bool = False  # the node with most of its blocks is on another host
-    failed: bool = False  # for some blocks there was no answer, so they count as missing
-    tail: int = 0  # the tokens up to a checkpoint inside a block; 0: there is none
-    hit_tokens: int = 0  # hit(tokens_max), so that the scheduler does not search
-    attended_tokens: int = 0  # the same for attended()
     exact_hashes: int = 0  # of an engine in `hot`: so many first hashes are stored as exact
-    claim_stamp: int | None = None  # as in terrace.Result
     choice: Choice = Choice()
     legacy: Answer | None = None  # the same under the legacy identity, if that has more
 
-    def restorable(self, limit: int) -> int:
-        """The longest prefix of whole blocks, within `limit` tokens, that vLLM can resume from."""
-        return restorable_tokens(self.missing, limit)
-
-    def hit(self, limit: int) -> int:
-        """The same with a partial tail."""
-        return max(self.restorable(limit), self.tail if self.tail <= limit else 0)
-
-    def attended(self, limit: int) -> int:
-        """As restorable(), for the groups with full attention alone."""
-        return restorable_tokens({r: m for r, m in self.missing.items() if r.full}, limit)
+    @staticmethod
+    def of(stored: Stored) -> Answer:
+        return Answer(**vars(stored))
 
     @functools.cached_property
     def on_disk(self) -> bytes:
@@ -134,15 +113,6 @@ class Answer:
         (memory, disk), slow = self.choice.block_seconds, self.sources(begin, end)["disk"]
         seconds = (memory * (end - begin - slow) + disk * slow) / self.block_tokens
         return seconds + self.choice.checkpoint_seconds
-
-    @property
-    def block_tokens(self) -> int:
-        """Of the first group, if `missing` has one."""
-        return next(iter(self.missing)).block_tokens
-
-    @property
-    def holder(self) -> int:
-        return holder_of(self.place)
 
     @property
     def disk(self) -> Disk:

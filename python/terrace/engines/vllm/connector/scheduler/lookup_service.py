@@ -14,23 +14,29 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import terrace
-from terrace._library import KEYS_PER_REQUEST_MAX
+from terrace.engines.core.claims import hints
 from terrace.engines.core.features import Refusal
 from terrace.engines.core.host_watch import is_on_this_host
 from terrace.engines.core.prompts import has_several_nodes
+from terrace.engines.core.search.checkpoints import replace_before
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import Asks, PromptFacts, PromptProbe, Sample
+from terrace.engines.core.search.rules import GroupRule, ResumeRule
 from terrace.engines.core.warnings import Warnings
-from terrace.engines.vllm.connector.metadata import KeySalt, NamespaceSpec, WorkerInfo
+from terrace.engines.vllm.connector.metadata import (
+    KeySalt,
+    NamespaceSpec,
+    WorkerInfo,
+    suffix_of_shard,
+)
 from terrace.engines.vllm.connector.options import Options
 from terrace.engines.vllm.connector.scheduler.block_hashes import BlockHashes, approximate_hashes
-from terrace.engines.vllm.connector.scheduler.checkpoints import replace_before
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace, open_namespaces
 from terrace.engines.vllm.connector.scheduler.load_choice import LoadChoice
 from terrace.engines.vllm.connector.scheduler.lookup import LEASE_SECONDS, Answer, Lookup, Question
+from terrace.engines.vllm.connector.scheduler.namespaces import open_namespaces
 from terrace.engines.vllm.connector.scheduler.prefetch import prefetch
-from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm.connector.scheduler.prompt_probe import Asks, PromptProbe, Sample
 from terrace.engines.vllm.connector.task_thread import TaskThread
-from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
 
 log = logging.getLogger(f"vllm.{__name__}")
 
@@ -119,47 +125,30 @@ class LookupService:
                 # The next turn asks for the last run again, but not for the blocks behind it.
                 size, holder = size * lead.run_blocks, holder.runs
             if stored >= size:
-                key = lead.keys([hashes.at(stored - stored % size)], salt, lead.shards[0])
+                key = lead.keys([hashes.at(stored - stored % size)], salt.digest, lead.shards[0])
                 holder.report_output(key, tokens)
 
-    def claim(self, hashes: BlockHashes, tokens: int, salt: KeySalt) -> None:
-        """vLLM's cache holds the first so many tokens, which are whole runs."""
-        self._send_hint(terrace.Namespace.claim, self.groups[0], hashes, range(tokens), salt)
+    def claim(self, run_hashes: Sequence[bytes], salt: KeySalt) -> None:
+        """vLLM's cache holds these first runs of a prompt."""
+        self._send(hints.at_begin(self.groups, run_hashes), salt)
 
     def end_claim(self, hashes: BlockHashes, tokens: range, checkpoint: int, salt: KeySalt) -> None:
-        """The nodes take these runs for just used, and the checkpoint after so many tokens too.
-        Otherwise that would leave long before them."""
-        self._send_hint(terrace.Namespace.touch, self.groups[0], hashes, tokens, salt)
-        for group in (each for each in self.groups if each.rule.trailing):
-            begin = max(0, checkpoint - group.rule.trailing * group.rule.block_tokens)
-            self._send_hint(terrace.Namespace.touch, group, hashes, range(begin, checkpoint), salt)
+        """As hints.at_end()."""
+        for hint in hints.at_end(self.groups, hashes.between, tokens, checkpoint):
+            self._send(hint, salt)
 
-    def _send_hint(
-        self,
-        hint: Callable[[terrace.Namespace, bytes], None],
-        group: GroupNamespace,
-        hashes: BlockHashes,
-        tokens: range,
-        salt: KeySalt,
-    ) -> None:
-        """The nodes apply a hint for one shard to all."""
-        names = hashes.between(
-            tokens.start, tokens.stop, group.rule.block_tokens * group.run_blocks
-        )
+    def _send(self, hint: hints.Hint, salt: KeySalt) -> None:
+        self._tasks.add(functools.partial(hint.send, salt.digest))
 
-        def send() -> None:
-            for first in range(0, len(names), KEYS_PER_REQUEST_MAX):
-                some = names[first : first + KEYS_PER_REQUEST_MAX]
-                hint(
-                    group.namespace.runs or group.namespace, group.keys(some, salt, group.shards[0])
-                )
-
-        self._tasks.add(send)
+    def _probe(self, question: Question, salt: bytes) -> PromptProbe:
+        facts = PromptFacts(salt, question.prompt_tokens, question.tags, self._options.form)
+        deadline = self._options.common.find_deadline
+        return PromptProbe(self._client, facts, deadline, question.claimed_tokens)
 
     def _search_again(self, question: Question, answer: Answer) -> PrefixSearch | None:
         if not self.groups or answer.place is None or (salt := question.salt()) is None:
             return None
-        probe, hashes = PromptProbe(self._client, self._options, question, salt), question.hashes
+        probe, hashes = self._probe(question, salt.digest), question.hashes
         probe.place = answer.place
         if self._options.approximate:
             hashes = approximate_hashes(hashes, answer.exact_hashes)
@@ -184,7 +173,8 @@ class LookupService:
 
     def _open_inputs(self, spec: NamespaceSpec) -> None:
         namespace = spec.open(self._client)
-        self._inputs = GroupNamespace(self.groups[0].rule, (0,), namespace, spec.block_bytes, 1)
+        shards = (suffix_of_shard(0),)
+        self._inputs = GroupNamespace(self.groups[0].rule, shards, namespace, spec.block_bytes, 1)
 
     def _answer(self, lookup: Lookup) -> Asks[None]:
         answer, probes = Answer(failed=True), list[PromptProbe]()
@@ -196,9 +186,7 @@ class LookupService:
             if (salt := lookup.question.salt()) is None:
                 answer = Answer()
                 return
-            probe = functools.partial(
-                PromptProbe, self._client, self._options, lookup.question, salt
-            )
+            probe = functools.partial(self._probe, lookup.question, salt.digest)
             probes = [probe(), probe()]  # the second is for the legacy identity
             answer = yield from self._find_under_both(lookup, *probes)
             failure = probes[0].failure
@@ -276,7 +264,7 @@ class LookupService:
             yield from search.find_checkpoint(limit, lease)
             if self._resume.tails and groups is self.groups:
                 yield from search.find_tail(limit, lease)
-        answer = search.answer(limit)
+        answer = Answer.of(search.answer(limit))
         if question.loads and question.compares and not self._options.always_load:
             answer = yield from self._with_choice(question, search, answer)
         is_remote = bool(answer.hit_tokens or answer.choice.stretches) and self._is_on_another_host(
@@ -290,7 +278,7 @@ class LookupService:
         inputs_found = None
         if question.may_overlap and self.uses_inputs and self._inputs and search.lead:
             # The prompt is a hit without them, so their lookup has its own place and errors.
-            probe = PromptProbe(self._client, self._options, question, search.probe.salt)
+            probe = self._probe(question, search.probe.salt)
             sample = Sample(self._inputs, search.hashes_of(self._inputs.rule))
             (found,) = yield from probe.ask([sample])
             inputs_found = found if found.packed_infos else None
@@ -300,7 +288,7 @@ class LookupService:
         choice = self.choice.choose(question, search, answer, inputs_found, stretches)
         if choice.worth_tokens is not None and choice.worth_tokens < answer.hit_tokens:
             yield from search.find_checkpoint(choice.worth_tokens, LEASE_SECONDS)
-            answer = search.answer(question.tokens_max)
+            answer = Answer.of(search.answer(question.tokens_max))
         return replace(answer, choice=choice)
 
     def _is_on_another_host(self, node: int) -> bool:

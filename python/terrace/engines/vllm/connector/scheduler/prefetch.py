@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import Asks
 from terrace.engines.vllm.connector.scheduler.lookup import Answer
-from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm.connector.scheduler.prompt_probe import Asks
 
 _DEADLINE_SECONDS = 4.0  # so that it ends before its answer is renewed
 

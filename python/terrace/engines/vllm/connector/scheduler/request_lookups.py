@@ -30,7 +30,7 @@ class RequestLookups:
         find_deadline: float,
         claimed_tokens: Callable[[RequestState], int] = lambda _: 0,
     ) -> None:
-        """`claimed_tokens`: as ClaimTable.tokens_of()."""
+        """`claimed_tokens`: as ClaimedBlocks.tokens_of()."""
         self._claimed_tokens = claimed_tokens
         self.service, self._identity, self._statistics = service, identity, statistics
         self._patience = find_deadline + _PATIENCE_SECONDS

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from terrace.engines.core.features import Features
+from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.connector.metadata import WorkerInfo
-from terrace.engines.vllm.internals.groups import GroupRule
 from terrace.engines.vllm.internals.needs import RUNS
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 
+from terrace.engines.core.search.rules import ResumeRule
 from terrace.engines.vllm.connector.metadata import KeySalt
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.scheduler.acceptance import Acceptance, AwaitedStep
@@ -17,7 +18,6 @@ from terrace.engines.vllm.connector.scheduler.save_queue import SaveQueue
 from terrace.engines.vllm.connector.scheduler.save_rules import NewSave, SaveRules
 from terrace.engines.vllm.internals import scheduler as vllm
 from terrace.engines.vllm.internals.blocks import Block
-from terrace.engines.vllm.internals.groups import ResumeRule
 
 
 class SavePlanner:

@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 import terrace
+from terrace.engines.core.search.rules import GroupRule, ResumeRule
 from terrace.engines.vllm.connector.scheduler.request_state import RequestState
 from terrace.engines.vllm.connector.scheduler.run_rule import RunRule
 from terrace.engines.vllm.internals.blocks import NULL_BLOCK, Block, BlockPool, Table, first_needed
-from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
 
 _PARTIAL_BLOCK_SECONDS = 600  # only the same prompt can use it
 # The checkpoints of a long prefill are so many tokens apart, and so many of the widest windows.

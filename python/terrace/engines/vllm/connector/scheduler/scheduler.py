@@ -30,7 +30,7 @@ from terrace.engines.vllm.connector.metadata import (
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.options import Options
 from terrace.engines.vllm.connector.scheduler.claim_planner import ClaimPlanner
-from terrace.engines.vllm.connector.scheduler.claim_table import ClaimTable
+from terrace.engines.vllm.connector.scheduler.claimed_blocks import ClaimedBlocks
 from terrace.engines.vllm.connector.scheduler.engine_identity import EngineIdentity
 from terrace.engines.vllm.connector.scheduler.handover import Handover
 from terrace.engines.vllm.connector.scheduler.jumps import Jumps
@@ -87,7 +87,7 @@ class SchedulerSide:
         self._service = LookupService(
             self._client, self._tasks, options, engine.hash_tokens, resume
         )
-        claims = ClaimTable()
+        claims = ClaimedBlocks()
         self._lookups = RequestLookups(
             self._service,
             self._identity,

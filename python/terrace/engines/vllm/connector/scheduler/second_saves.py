@@ -11,7 +11,7 @@ from collections.abc import Container, Iterator, Sequence
 
 from terrace.engines.vllm.connector.metadata import Load, SaveOrder
 from terrace.engines.vllm.connector.metrics import Statistics
-from terrace.engines.vllm.connector.scheduler.claim_table import Claim, ClaimTable
+from terrace.engines.vllm.connector.scheduler.claimed_blocks import BlockClaim, ClaimedBlocks
 from terrace.engines.vllm.connector.scheduler.lookup import Answer
 from terrace.engines.vllm.connector.scheduler.request_lookups import RequestLookups
 from terrace.engines.vllm.connector.scheduler.request_state import (
@@ -33,7 +33,7 @@ class SecondSaves:
     def __init__(
         self,
         engine: vllm.Scheduler,
-        table: ClaimTable,
+        table: ClaimedBlocks,
         lookups: RequestLookups,
         queue: SaveQueue,
         statistics: Statistics,
@@ -44,14 +44,14 @@ class SecondSaves:
         self._queue = queue
         self._statistics = statistics
         # Each save has a state of its own, because the claim's request may still run.
-        self.ending: dict[Claim, RequestState] = {}
-        self._evicted: dict[RequestState, tuple[Claim, int]] = {}  # with the end of its runs
+        self.ending: dict[BlockClaim, RequestState] = {}
+        self._evicted: dict[RequestState, tuple[BlockClaim, int]] = {}  # with the end of its runs
 
     def __bool__(self) -> bool:
         """Whether some save is under way."""
         return bool(self.ending or self._evicted)
 
-    def end(self, claim: Claim) -> None:
+    def end(self, claim: BlockClaim) -> None:
         """Passes the runs that the nodes lack to the backlog. Does nothing the second time."""
         if claim in self.ending:
             return
@@ -79,7 +79,7 @@ class SecondSaves:
             self._save_last_runs(claim, range(first, claim.unsent), allocations, loaded)
 
     def _save_last_runs(
-        self, claim: Claim, runs: range, allocations: Allocations, loaded: Container[int]
+        self, claim: BlockClaim, runs: range, allocations: Allocations, loaded: Container[int]
     ) -> None:
         state = _state_for(claim)
         self._evicted[state] = claim, runs.stop
@@ -92,7 +92,7 @@ class SecondSaves:
                 else:
                     self._queue.add_evicted(part, order, state, claim.salt, claim.awaited)
 
-    def _tell_nodes(self, claim: Claim, runs: range) -> None:
+    def _tell_nodes(self, claim: BlockClaim, runs: range) -> None:
         size = self._table.run_tokens
         tokens = range(runs.start * size, runs.stop * size)
         checkpoint = self._engine.resume.aligned(claim.state.request.num_prompt_tokens)
@@ -120,7 +120,7 @@ class SecondSaves:
         self._evicted.clear()
 
 
-def _state_for(claim: Claim) -> RequestState:
+def _state_for(claim: BlockClaim) -> RequestState:
     first = claim.state
     answer = (first.lookups.current and first.lookups.current.answer) or Answer()
     place = answer.place or first.lookups.place

@@ -1,17 +1,17 @@
 """Tells the nodes which checkpoints of a conversation a later one replaces, and which stay.
 
 A conversation may branch anywhere, and then resumes at the last checkpoint before the branch. So
-older checkpoints stay at growing distances. It runs on the lookup thread.
+older checkpoints stay at growing distances.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
-from terrace.engines.vllm.connector.scheduler.lookup import Answer
-from terrace.engines.vllm.connector.scheduler.prefix_search import PrefixSearch
-from terrace.engines.vllm.connector.scheduler.prompt_probe import Asks
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import Asks
+from terrace.engines.core.search.stored import Stored
 
 # A turn has two checkpoints, at the ends of its prompt and of its answer, and a scan meets each at
 # most twice. Earlier turns have reported the others, except some inside a long prefill.
@@ -40,7 +40,7 @@ def _spacing(groups: Sequence[GroupNamespace]) -> int:
     return max(1, _KV_PER_CHECKPOINT * (round(checkpoint / per_token) if per_token else widest))
 
 
-def replace_before(tokens: int, alignment: int, search: PrefixSearch, answer: Answer) -> Asks[None]:
+def replace_before(tokens: int, alignment: int, search: PrefixSearch, answer: Stored) -> Asks[None]:
     """The request with this answer has a checkpoint after so many tokens."""
     unit, aligned = search.hash_tokens, tokens - tokens % alignment
     has_full_attention = search.groups[0].rule.full

@@ -1,4 +1,4 @@
-"""Finds the longest prefix of a prompt that the nodes can restore. It runs on the lookup thread.
+"""Finds the longest prefix of a prompt that the nodes can restore.
 
 Full attention needs every block, and has one key for each run. Windows and states have a key for
 each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
@@ -13,9 +13,8 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 
 import terrace
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
-from terrace.engines.vllm.connector.scheduler.lookup import Answer
-from terrace.engines.vllm.connector.scheduler.prompt_probe import (
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prompt_probe import (
     Asks,
     PromptProbe,
     Sample,
@@ -23,11 +22,13 @@ from terrace.engines.vllm.connector.scheduler.prompt_probe import (
     merged,
     missing_of,
 )
-from terrace.engines.vllm.connector.scheduler.restorable import restorable_tokens
-from terrace.engines.vllm.internals.groups import GroupRule, ResumeRule
+from terrace.engines.core.search.rules import GroupRule, ResumeRule, restorable_tokens
+from terrace.engines.core.search.stored import Stored
 
 _KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
 _BEGINNING_TOKENS = 16 << 10
+_FIRST_SCAN_KEYS = 2048  # it begins at the end, because a block may have only one token
+_SCAN_GROWTH = 4
 _SCANNED_WINDOWS = 8  # the last ones that a scan has met
 _CHECKPOINTS_TRIED = 3
 _STRETCHES_MAX = 4
@@ -43,7 +44,11 @@ class PrefixSearch:
         hashes: Sequence[bytes],
         hash_tokens: int,
         resume: ResumeRule,
+        *,
+        cached_tokens: int = 0,
     ) -> None:
+        """`cached_tokens`: the first ones, which the engine has in all groups."""
+        self._cached_tokens = cached_tokens
         self.probe, self.groups, self._resume = probe, groups, resume
         self.hashes, self.hash_tokens = hashes, hash_tokens
         self._windows = [group for group in groups if group.rule.trailing]
@@ -62,11 +67,11 @@ class PrefixSearch:
         blocks = range(len(self._missing[rule])) if blocks is None else blocks
         return self.hashes[(blocks.start + 1) * step - 1 : blocks.stop * step : blocks.step * step]
 
-    def answer(self, limit: int) -> Answer:
+    def answer(self, limit: int) -> Stored:
         """What the search has found so far, for a hit of at most `limit` tokens."""
         missing = {rule: bytes(its) for rule, its in self._missing.items()}
         attended = restorable_tokens({r: m for r, m in missing.items() if r.full}, limit)
-        return Answer(
+        return Stored(
             missing, self.lead.runs if self.lead else b"",
             self.lead.tier_masks if self.lead else b"", self.probe.place,
             failed=self.probe.failure is not None, tail=self._tail,
@@ -81,14 +86,14 @@ class PrefixSearch:
         *,
         counted: bool,
         lease: float,
-        tell_bound: Callable[[int], None] = lambda _: None,
+        tell_bound: Callable[[int], None] | None = None,
     ) -> Asks[None]:
         """The first two stages. Calls tell_bound() if the first one shows how long a hit of whole
         blocks can be."""
         self._prompt_tokens = prompt_tokens
-        for rule, missing in self._missing.items():  # a block that no layer reads is not missed
-            unread = min(rule.first_read(prompt_tokens), len(missing))
-            missing[:unread] = bytes(unread)
+        for rule, missing in self._missing.items():
+            needless = min(self._first_needed(rule), len(missing))
+            missing[:needless] = bytes(needless)
         whole = [
             (group, range(len(self._missing[group.rule])))
             for group in self.groups
@@ -96,15 +101,19 @@ class PrefixSearch:
         ]
         lead = self.groups[0]
         keys = sum(len(g.shards) * len(self._missing[g.rule]) // g.run_blocks for g in self.groups)
-        if keys <= _KEYS_AT_ONCE or lead.rule.trailing:
+        has_first_stage = bool(self._windows or tell_bound) and not lead.rule.trailing
+        if keys <= _KEYS_AT_ONCE or not has_first_stage:
             self._has_asked_all = True
             windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
         else:
-            tell_bound(end := (yield from self._end_in_one_shard(limit)))
+            end = yield from self._end_in_one_shard(limit)
+            if tell_bound is not None:
+                tell_bound(end)
             if self.probe.failure is not None:
                 return
             # The nodes also learn of the checkpoint that the request is about to store.
-            windows = self._windows_at([end, *self._resume.of_prompt(prompt_tokens)])
+            points = [end, *self._resume.of_prompt(prompt_tokens)]
+            windows = self._windows_at(points, self._resume.reach)
         yield from self._ask(whole + windows, counted=counted, lease=lease)
 
     def _end_in_one_shard(self, limit: int) -> Asks[int]:
@@ -122,10 +131,11 @@ class PrefixSearch:
         return restorable_tokens({lead.rule: missing}, limit)
 
     def _missing_of(self, rule: GroupRule, found: terrace.Result) -> bytes:
-        """A lookup for full attention begins at the first block. vLLM has the claimed ones."""
+        """A lookup for full attention begins at the first block. The engine has some itself."""
         missing = missing_of(found)
-        claimed = min(len(missing), self.probe.claimed_tokens // rule.block_tokens * rule.full)
-        return bytes(claimed) + missing[claimed:]
+        tokens = max(self.probe.claimed_tokens, self._cached_tokens) if rule.full else 0
+        held = min(len(missing), tokens // rule.block_tokens)
+        return bytes(held) + missing[held:]
 
     def find_stretches(self, limit: int, lease: float) -> Asks[list[range]]:
         """After find_checkpoint(): the longest stretches of stored tokens, also behind gaps."""
@@ -143,29 +153,47 @@ class PrefixSearch:
         return sorted(filter(None, stretches), key=lambda each: each.start)
 
     def _behind(self, begin: int) -> dict[GroupRule, bytes | bytearray]:
-        """What is missing once vLLM has computed the first tokens."""
+        """What is missing once the engine has computed the first tokens."""
         has = {rule: 0 if rule.trailing else begin // rule.block_tokens for rule in self._missing}
         return {rule: bytes(count) + self._missing[rule][count:] for rule, count in has.items()}
 
     def find_checkpoint(self, limit: int, lease: float, begin: int = 0) -> Asks[None]:
-        """After find(): searches for the last checkpoint within `limit`, unless that is known. vLLM
-        computes the first `begin` tokens."""
-        if self._has_asked_all or not self._windows or self.probe.failure is not None:
+        """After find(): searches for the last checkpoint within `limit`, unless that is known. The
+        engine computes the first `begin` tokens."""
+        if self._has_asked_all or not self._windows:
             return
         whole = {rule: its for rule, its in self._behind(begin).items() if not rule.trailing}
         end = self._resume.aligned(restorable_tokens(whole, limit))
-        if (known := max(begin, restorable_tokens(self._behind(begin), limit))) >= end:
-            return
-        rule, missing = yield from self.scan(known, end)
+        tokens = _FIRST_SCAN_KEYS * _window_tokens(self._scanned_group())
+        while self.probe.failure is None:
+            known = max(begin, restorable_tokens(self._behind(begin), limit))
+            if known >= end:
+                return
+            scanned = range(max(known, end - tokens), end)
+            yield from self._find_checkpoint_in(scanned, limit, lease, begin)
+            end = scanned.start
+            tokens *= _SCAN_GROWTH
+
+    def _find_checkpoint_in(
+        self, tokens: range, limit: int, lease: float, begin: int
+    ) -> Asks[None]:
+        end = tokens.stop
+        rule, missing = yield from self.scan(tokens.start, end)
         boundaries = GroupRule(-1, self._resume.alignment)
         for _ in range(_CHECKPOINTS_TRIED):
             all_there = bytes(end // boundaries.block_tokens)
-            if (end := restorable_tokens({rule: missing, boundaries: all_there}, end)) <= known:
+            end = restorable_tokens({rule: missing, boundaries: all_there}, end)
+            if end <= tokens.start:
                 return
             yield from self._ask(self._windows_at([end]), counted=False, lease=lease)
             if restorable_tokens(self._behind(begin), limit) >= end:
                 return
             end -= 1
+
+    def _scanned_group(self) -> GroupNamespace:
+        # A checkpoint need not have a window of the draft model.
+        windows = [each for each in self._windows if not each.rule.draft_window] or self._windows
+        return min(windows, key=_window_tokens)
 
     def scan(
         self,
@@ -177,9 +205,7 @@ class PrefixSearch:
         shortest window. It meets a block of each. `choose` gets the tokens before those blocks, and
         returns the ones whose windows it completes. Returns that group, and for each of its blocks
         0 if it was found."""
-        # A checkpoint need not have a window of the draft model.
-        windows = [each for each in self._windows if not each.rule.draft_window] or self._windows
-        group = min(windows, key=lambda each: each.rule.trailing * each.rule.block_tokens)
+        group = self._scanned_group()
         rule, width = group.rule, group.rule.trailing
         missing = bytearray(b"\1") * min(end // rule.block_tokens, len(self._missing[rule]))
         # Each window has one block whose number its width divides.
@@ -212,17 +238,26 @@ class PrefixSearch:
         if 0 in missing:
             self._tail = begin + (missing.rfind(0) + 1) * unit
 
-    def _windows_at(self, points: Iterable[int]) -> list[tuple[GroupNamespace, range]]:
+    def _windows_at(
+        self, points: Iterable[int], reach: int = 0
+    ) -> list[tuple[GroupNamespace, range]]:
+        """Also those that end up to `reach` tokens before a point."""
         aligned, wanted = set(map(self._resume.aligned, points)), []
         for group in self._windows:
             rule = group.rule
             ends = (min(point // rule.block_tokens, len(self._missing[rule])) for point in aligned)
-            ranges = merged(range(max(0, end - rule.trailing), end) for end in ends)
+            width = rule.trailing + reach // rule.block_tokens
+            ranges = merged(range(max(0, end - width), end) for end in ends)
             wanted += [(group, blocks) for blocks in ranges]
         return wanted
 
-    def _read_part(self, rule: GroupRule, blocks: range) -> range:
-        return range(max(blocks.start, rule.first_read(self._prompt_tokens)), blocks.stop)
+    def _first_needed(self, rule: GroupRule) -> int:
+        """No layer reads the blocks before it, or the engine has their windows or states."""
+        cached = self._cached_tokens // rule.block_tokens if rule.trailing else 0
+        return max(cached, rule.first_read(self._prompt_tokens))
+
+    def _needed_part(self, rule: GroupRule, blocks: range) -> range:
+        return range(max(blocks.start, self._first_needed(rule)), blocks.stop)
 
     def _ask_one_shard(
         self, group: GroupNamespace, ranges: Sequence[range]
@@ -235,8 +270,8 @@ class PrefixSearch:
         self, wanted: Sequence[tuple[GroupNamespace, range]], *, counted: bool, lease: float
     ) -> Asks[None]:
         """All namespaces of a group must be asked for the same blocks."""
-        read = ((group, self._read_part(group.rule, blocks)) for group, blocks in wanted)
-        wanted = [(group, blocks) for group, blocks in read if blocks]
+        needed = ((group, self._needed_part(group.rule, blocks)) for group, blocks in wanted)
+        wanted = [(group, blocks) for group, blocks in needed if blocks]
         samples = [Sample(g, self.hashes_of(g.rule, blocks), blocks.start) for g, blocks in wanted]
         results = yield from self.probe.ask(samples, counted=counted, lease=lease)
         for group, blocks in wanted:
@@ -247,3 +282,7 @@ class PrefixSearch:
             missing[part] = either(missing[part], lacking)
             if group is self.groups[0] and len(found.codes) == len(missing):
                 self.lead = found
+
+
+def _window_tokens(group: GroupNamespace) -> int:
+    return group.rule.trailing * group.rule.block_tokens

@@ -1,4 +1,4 @@
-"""Asks the nodes for chosen blocks of one prompt. It runs on the lookup thread."""
+"""Asks the nodes for chosen blocks of one prompt."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from typing import TypeAlias, TypeVar
 
 import terrace
 from terrace import _library
-from terrace.engines.vllm.connector.metadata import KeySalt
-from terrace.engines.vllm.connector.options import Options
-from terrace.engines.vllm.connector.scheduler.group_namespace import GroupNamespace
-from terrace.engines.vllm.connector.scheduler.lookup import Question
+from terrace.engines.core.runs import names_of
+from terrace.engines.core.search.group_namespace import GroupNamespace
 
 _T = TypeVar("_T")
-Asks: TypeAlias = Generator[list[terrace.Operation], None, _T]  # a task of TaskThread
+# A task that waits for the nodes. Its caller resumes it when the yielded operations are done.
+Asks: TypeAlias = Generator[list[terrace.Operation], None, _T]
 
 _IS_ERROR = bytes([0] + [1] * 255)
 _SHARDS_MAX = _library.PROMPT_PARTS_MAX // 2  # of an operation; a coded one counts twice
@@ -53,16 +52,30 @@ class Sample:
     has_all_shards: bool = True  # False: only the first one
 
 
+@dataclass(frozen=True)
+class PromptFacts:
+    """What the operations of one lookup have in common. See Client.lookup_named()."""
+
+    salt: bytes
+    tokens: int = 0
+    tags: terrace.Retention | None = None
+    form: str = "exact"
+    seed: int = 0
+
+
 class PromptProbe:
-    """Holds what the operations of one lookup have in common, and what they leave behind."""
+    """Makes the operations of one lookup, and holds what they leave behind."""
 
     def __init__(
-        self, client: terrace.Client, options: Options, question: Question, salt: KeySalt
+        self, client: terrace.Client, facts: PromptFacts, deadline: float, claimed_tokens: int = 0
     ) -> None:
-        self._client, self._options, self._question = client, options, question
-        self.salt = salt
+        """`claimed_tokens`: the first ones, which count as found for full attention."""
+        self._client = client
+        self._facts = facts
+        self.salt = facts.salt
+        self.deadline = deadline  # of each further operation, in seconds
         self.place: terrace.Place | None = None
-        self.claimed_tokens = question.claimed_tokens
+        self.claimed_tokens = claimed_tokens
         self.claim_stamp: int | None = None
         self.leases: list[int] = []
         self.failure: terrace.Result | None = None  # the first result with an error
@@ -72,12 +85,13 @@ class PromptProbe:
     ) -> Asks[list[terrace.Result]]:
         """Returns a result for each sample, with a code for each hash that was asked for. A sample
         that is too long for a lookup loses its end. Raises terrace.Error."""
+        facts = self._facts
         results: list[terrace.Result] = []
         for parts in _within_limits(list(map(self._part, samples))):
             operation = self._client.lookup_named(
-                parts, prompt_tokens=self._question.prompt_tokens, tags=self._question.tags,
-                lease=lease, deadline=self._options.common.find_deadline,
-                counted=counted and not results, form=self._options.form,
+                parts, prompt_tokens=facts.tokens, tags=facts.tags, form=facts.form,
+                seed=facts.seed, lease=lease, deadline=self.deadline,
+                counted=counted and not results,
                 place=None if counted and not results else self.place,
             )  # fmt: skip
             yield [operation]
@@ -98,10 +112,10 @@ class PromptProbe:
     def _part(self, sample: Sample) -> terrace.NamedPart:
         group = sample.group
         shards = group.all_shards if sample.has_all_shards else group.first_shard
-        names = terrace.Names.of(sample.hashes[: _library.PROMPT_KEYS_MAX // len(shards.shards)])
+        names = names_of(sample.hashes[: _library.PROMPT_KEYS_MAX // len(shards.shards)])
         trailing = group.rule.trailing if sample.is_prefix else 1
         claimed = 0 if trailing else self.claimed_tokens // group.rule.block_tokens
-        return terrace.NamedPart(shards, names, self.salt.digest, trailing, sample.first, claimed)
+        return terrace.NamedPart(shards, names, self.salt, trailing, sample.first, claimed)
 
 
 def _within_limits(parts: Sequence[terrace.NamedPart]) -> list[list[terrace.NamedPart]]:

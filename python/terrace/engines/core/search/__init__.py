@@ -1,0 +1,1 @@
+"""Finds what the nodes have of a prompt, and how long its load would take."""
