@@ -109,8 +109,6 @@ def check_engine(options: argparse.Namespace) -> None:
     if others := [name for name in options.caches or () if name not in own]:
         names = ", ".join(own)
         raise bench_report.Unmeasurable(f"{options.engine} has no cache {others[0]}, only {names}")
-    if options.engine == SGLANG and (windowed := [m for m in options.models if HOSTS[m].windows]):
-        raise bench_report.Unmeasurable(f"SGLang runs no model with windows here, as {windowed[0]}")
 
 
 def check_trace(path: pathlib.Path) -> None:

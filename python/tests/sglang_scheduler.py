@@ -27,10 +27,13 @@ TOKEN_BYTES = 16  # of the model "dense"
 WINDOW_TOKENS = 128
 CONTEXT_TOKENS = 136 << 10
 _SAMPLED_TOKEN = 7
+# The layers with a window, and its tokens. With its header, a page of 512 tokens of "hybrid" takes
+# as much of a node as five pages of its layer with full attention.
+_WINDOWS = {"window": (1, WINDOW_TOKENS), "hybrid": (7, 1024)}
 
 
 def _write_model(folder, kind):
-    """`kind`: "dense", "window" or "gdn"."""
+    """`kind`: "dense", "window", "hybrid" or "gdn"."""
     sizes = dict(
         vocab_size=320, hidden_size=4, intermediate_size=4, head_dim=2, num_attention_heads=2,
         num_key_value_heads=1, max_position_embeddings=CONTEXT_TOKENS,
@@ -39,10 +42,11 @@ def _write_model(folder, kind):
     if kind == "dense":
         config = transformers.LlamaConfig(**sizes, num_hidden_layers=1)
         transformers.LlamaForCausalLM(config).save_pretrained(folder)
-    elif kind == "window":
-        layers = ["sliding_attention", "full_attention"]
+    elif kind in _WINDOWS:
+        count, window = _WINDOWS[kind]
+        layers = [*["sliding_attention"] * count, "full_attention"]
         config = transformers.Gemma3TextConfig(
-            **sizes, num_hidden_layers=2, sliding_window=WINDOW_TOKENS, layer_types=layers
+            **sizes, num_hidden_layers=len(layers), sliding_window=window, layer_types=layers
         )
         transformers.Gemma3ForCausalLM(config).save_pretrained(folder)
     else:

@@ -37,7 +37,9 @@ OF_LINKER: dict[str, dict[str, Any]] = {
     TERRACE: {},
     ALWAYS_LOAD: {"always_load": True},
     BY_LAYER: {"layerwise": True},
+    NO_CLAIMS: {"claims": False},
 }
+BACKEND = "backend"  # Terrace below SGLang's HiCache
 # Of SGLang's host cache.
 WRITE_POLICIES = {
     "write-back": "write_back",
@@ -46,7 +48,7 @@ WRITE_POLICIES = {
 }
 OF_ENGINES = {
     "vllm": (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE),
-    "sglang": (*OF_LINKER, NONE, *WRITE_POLICIES),
+    "sglang": (*OF_LINKER, BACKEND, NONE, *WRITE_POLICIES),
 }
 NAMES = tuple(dict.fromkeys(name for names in OF_ENGINES.values() for name in names))
 

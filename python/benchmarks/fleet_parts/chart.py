@@ -32,6 +32,7 @@ _PALETTE = (
     "#117733",
     "#999933",
     "#aa4499",
+    "#661100",
 )
 _COLORS = dict(zip(caches.NAMES, _PALETTE, strict=True))
 

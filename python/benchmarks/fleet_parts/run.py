@@ -12,6 +12,7 @@ from fleet_parts import caches
 from fleet_parts.case import RESTARTS, SGLANG, Case
 from fleet_parts.events import Events
 from fleet_parts.figures import Figures, figures_of
+from fleet_parts.hosts import BLOCK_TOKENS
 from fleet_parts.links import HostLinks
 from fleet_parts.python_clock import PythonClock
 from fleet_parts.replica import Replica
@@ -25,11 +26,14 @@ _SLOW_DRIVE_FACTOR = 20
 
 def _open_sglang_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
     """The imports need SGLang."""
-    from fleet_parts.sglang_caches import LinkerCache, SglangCache
+    from fleet_parts.sglang_caches import SglangCache, TerraceCache
 
-    if name in caches.OF_LINKER:
-        return LinkerCache(hardware, name, case.page_tokens, case.node_options)
-    return SglangCache(hardware, name, case.page_tokens)
+    # A node would give a tiny page that is in no run as much room as a whole block.
+    has_runs = name != caches.BACKEND and not hardware.host.windows
+    page_tokens = case.page_tokens if has_runs else BLOCK_TOKENS
+    if name in (*caches.OF_LINKER, caches.BACKEND):
+        return TerraceCache(hardware, name, page_tokens, case.node_options)
+    return SglangCache(hardware, name, page_tokens)
 
 
 def _open_vllm_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import threading
 import time
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -16,6 +18,7 @@ from terrace.engines.sglang.linker.metrics import counters
 
 from fleet_parts.caches import Hardware
 from fleet_parts.hosts import BLOCK_TOKENS, LOOKUP_SECONDS
+from fleet_parts.save_in_parts import SaveInParts, stages_of
 from fleet_parts.sglang_replica import SglangHooks, Timeline
 from fleet_parts.shared_clock import SharedClock
 from fleet_parts.terrace_cluster import check_connections
@@ -48,6 +51,31 @@ class _AwaitedLoad:
             self._result = self._load.result
             self._result.elapsed = self._timeline.events.now - self._began
         return self._result
+
+
+class _AwaitedSave:
+    """The linker takes it for the terrace.Operation of a second save."""
+
+    def __init__(self, save: SaveInParts, timeline: Timeline) -> None:
+        self._save = save
+        self._timeline = timeline
+        self.cancel = save.cancel
+
+    @property
+    def done(self) -> bool:
+        return self._save.result is not None
+
+    def wait(self, timeout: float | None = None) -> terrace.Result:
+        save = self._save
+        events = self._timeline.events
+        end = math.inf if timeout is None else events.now + timeout
+        with self._timeline.uncounted():
+            self._timeline.wait(end, lambda: bool(save.real or save.cancelled))
+        if save.real is not None:
+            return save.real.wait(None if timeout is None else max(0, end - events.now))
+        if save.cancelled is None:
+            raise TimeoutError
+        return save.cancelled
 
 
 class SimulatedLinker(SglangHooks):
@@ -115,16 +143,27 @@ class SimulatedLinker(SglangHooks):
         return operation
 
     def _save_named(self, batches: Sequence[terrace.NamedBlocks], **options: Any) -> Any:
+        """Only a second save keeps its pages for the simulated time."""
+        page_bytes = self._engine.cache.page_size * self._hardware.host.token_bytes
+        stages = functools.partial(stages_of, own=self._own, links=self._links)
+        if batches[0].claim_stamp is not None:
+            save = SaveInParts(functools.partial(self._submit, batches, options), self._note_news)
+            with self._timeline.uncounted():
+                save.start(*stages(batches, page_bytes))
+            return _AwaitedSave(save, self._timeline)
+        operation = self._submit(batches, options)
+        with self._timeline.uncounted():
+            for batch in batches:
+                is_window = batch.shards is not self._engine.linker._caches.groups[0].own
+                groups = len(self._hardware.host.windows) if is_window else 1
+                for link, size in sum(stages([batch], groups * page_bytes), Counter()).items():
+                    link.add(None, size)
+        return operation
+
+    def _submit(self, batches: Sequence[terrace.NamedBlocks], options: Mapping[str, Any]) -> Any:
         self._clock.publish()
         operation = self._real["save_named"](batches, **options)
         with self._timeline.uncounted():
-            for batch in batches:
-                home = self._links.get(
-                    int.from_bytes((batch.place or b"")[:8], "little"), self._own
-                )
-                tokens = len(batch.ids) * self._engine.cache.page_size
-                for link in self._own.route_to(home):
-                    link.add(None, tokens * self._hardware.host.token_bytes)
             self._settle()
         return operation
 
@@ -182,7 +221,9 @@ class SimulatedLinker(SglangHooks):
     def is_busy(self) -> bool:
         admission = getattr(self._engine.linker, "_admission", None)
         is_searching = admission and any(each.is_searching for each in admission._under_way)
-        return bool(is_searching or self._engine.cache.linker.pending_publications)
+        claims = self._engine.linker._claims
+        saves_again = claims is not None and claims.locks_pages
+        return bool(is_searching or saves_again or self._engine.cache.linker.pending_publications)
 
     def counters(self) -> Mapping[str, float]:
         """A block of the figures has BLOCK_TOKENS."""

@@ -24,6 +24,7 @@ from fleet_parts.replica import STEADY_STEPS, Request, count_chunk, repeatable_s
 from fleet_parts.sessions import LAST_TOKENS
 
 _RUNNING_REQUESTS_MAX = 256
+_WINDOW_SHARE = 0.8  # the default of its option swa_full_tokens_ratio
 _POLL_SECONDS = 0.002  # between two passes of a loop that has requests, but no step
 
 
@@ -89,10 +90,11 @@ class _Engine(Scheduler):
     """In the child."""
 
     def __init__(self, parent: Parent, host: Host, options: dict[str, Any]) -> None:
-        tokens = host.cache_bytes // host.token_bytes
+        # SGLang has a pool for the windows beside that for full attention.
+        tokens = int(host.cache_bytes / host.token_bytes / (1 + _WINDOW_SHARE * len(host.windows)))
         sizes = {"max_total_tokens": tokens, "max_running_requests": _RUNNING_REQUESTS_MAX}
         with contextlib.redirect_stderr(io.StringIO()):  # its progress bars
-            super().__init__(**sizes | options)
+            super().__init__("hybrid" if host.windows else "dense", **sizes | options)
         self._parent = parent
         self._host = host
         self._arrived: list[tuple[int, Request]] = []
@@ -103,20 +105,29 @@ class _Engine(Scheduler):
         self._needed_seconds = 0.0  # of the last step; see demand.py
         self._steady_steps = 0
         self._is_begun = False
+        self._is_stopping = False
 
     def serve(self, attach: Attach) -> None:
         self._time = timeline = Timeline(self._parent)
         self._hooks = attach(self, timeline)
-        self._parent.handlers.update(begin=self._begin, arrive=self._arrive, count=self._count)
+        self._parent.handlers.update(
+            begin=self._begin, arrive=self._arrive, count=self._count, stop=self._stop
+        )
         gc.freeze()
         self._parent.run_until(lambda: self._is_begun)
-        while True:
+        while self._requests or self._arrived or not self._is_stopping:
             with timeline.uncounted():
                 self._hooks.after_step()
                 self._wait_for_work()
                 self._take_arrivals()
                 self._hooks.before_step()
             self.step()
+        self.sglang.release_host_resources()
+        self._parent.run_until(bool)  # it still answers the parent
+
+    def _stop(self) -> None:
+        self._is_stopping = True
+        self._time.has_news = True
 
     def _begin(self, epoch: float) -> None:
         time.monotonic = lambda: epoch + self._parent.now
@@ -239,7 +250,8 @@ class SglangReplica:
         self.process.call("arrive", number, replace(request, on_answer=bool))
 
     def stop(self) -> None:
-        """It finishes its requests, and has nothing to save afterwards."""
+        """It finishes its requests, and then closes its cache."""
+        self.process.call("stop")
 
     def _note_first_token(self, number: int, now: float) -> None:
         self._requests[number].first_token = now

@@ -27,10 +27,10 @@ COUNTERS = {
     "blocks_save_repeated": "Dropped KV blocks that the engine sent again.",
     "blocks_save_abandoned": "KV blocks that were dropped three times, or that vLLM evicted or "
     "reset while they waited for room in staging_mib.",
-    "prompts_claimed": "Prompts that a full node may evict first, because vLLM's cache has them.",
+    "prompts_claimed": "Prompts that a full node may evict first, because the engine has them.",
     "blocks_second_save": "Claimed KV blocks that the engine sent again.",
-    "blocks_second_save_late": "Claimed KV blocks that vLLM evicted or reset, and whose second "
-    "save came too late or failed.",
+    "blocks_second_save_late": "Claimed KV blocks that the engine evicted or reset, and whose "
+    "second save came too late or failed.",
     "second_save_waits": "Requests that waited for the second save of their prefix.",
     "bytes_saved": "Bytes of KV sent to the nodes.",
     "bytes_gpu_direct": "Bytes of KV that RDMA moved to or from the GPU's memory directly.",

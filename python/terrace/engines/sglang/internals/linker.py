@@ -6,6 +6,8 @@ placement need the whole prompt, so this module reads the rest from the callers.
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +21,7 @@ from terrace.engines.sglang.internals.storage import KV
 
 Linker: Any = unified_cache_linker.UnifiedCacheLinker
 
+_INT64_MAX = (1 << 63) - 1
 _LONG_PROMPT = range(1 << 30)  # stands for the hashes of its pages
 
 
@@ -114,11 +117,35 @@ class Tree:
 
     def edge(self, transfers: list[Any]) -> Edge:
         (node,) = next(calls_with("node_id"))
-        hashes, own = self._path(node), hashes_of(transfers)
-        slots = slots_of(transfers) | {KV: self.cache.path_device_indices(node)}
-        if hashes[-1] != own[-1] or len(slots[KV]) != len(hashes) * self.page_tokens:
-            raise ValueError(f"SGLang's tree has {len(slots[KV])} tokens for {len(hashes)} pages")
-        return Edge(find_in_callers("req", "rid"), hashes, len(hashes) - len(own), slots)
+        path = self.path_to(node)
+        own = hashes_of(transfers)
+        if path.hashes[-1] != own[-1]:
+            raise ValueError("SGLang offers other pages than those of its tree's node")
+        first = len(path.hashes) - len(own)
+        slots = slots_of(transfers) | path.slots
+        return Edge(find_in_callers("req", "rid"), path.hashes, first, slots)
+
+    def path_to(self, node: Any) -> Edge:
+        """All pages up to a node, in the first group."""
+        hashes = self._path(node)
+        slots = self.cache.path_device_indices(node)
+        if len(slots) != len(hashes) * self.page_tokens:
+            raise ValueError(f"SGLang's tree has {len(slots)} tokens for {len(hashes)} pages")
+        return Edge(None, hashes, 0, {KV: slots})
+
+    def longest_path(self, key: Any) -> tuple[Any, int]:
+        """Of key_of() a request: the last node with some of its pages, and the number of all that
+        the first group has. This is no use of them."""
+        tokens, node, _ = self.cache.tree_core.match_full_device_prefix(key)
+        return node, tokens // self.page_tokens
+
+    def lock(self, node: Any) -> Callable[[], None]:
+        """SGLang keeps the path to the node until the returned function is called."""
+        return functools.partial(self.cache.unlock, self.cache.lock(node))
+
+    def is_inserting_load(self) -> bool:
+        """Whether SGLang is adding the pages of a load beside the batch."""
+        return any(caller is self.cache.linker for caller, _ in calls_with("self", "request"))
 
     def publish_offered_edge(self) -> None:
         """Call it while SGLang offers an edge for an offload. SGLang then locks the edge, passes it
@@ -140,6 +167,16 @@ class Tree:
         own = torch.tensor(numbers, dtype=torch.int64, device="cpu")
         self.cache._all_reduce_attn_groups(own, torch.distributed.ReduceOp.MIN)
         return list(own.tolist())
+
+    def of_first_rank(self, numbers: list[int | None]) -> list[int | None]:
+        """Each has 64 bits without a sign. A collective."""
+        coded = [_INT64_MAX] * (2 * len(numbers))
+        if self.rank == 0:
+            coded[::2] = (int(each is not None) for each in numbers)
+            coded[1::2] = (_INT64_MAX - (each or 0) for each in numbers)
+        coded = self.least(coded)
+        pairs = zip(coded[::2], coded[1::2], strict=True)
+        return [_INT64_MAX - each if is_given else None for is_given, each in pairs]
 
     def metric_labels(self) -> dict[str, object] | None:
         """Those of SGLang's own counters of this tree. None: SGLang exports no metrics."""

@@ -19,9 +19,10 @@ ACCEPTED_STEPS = "the check that SGLang has accepted a step"
 RUNS = "runs of pages"
 BACKGROUND_LOADS = "loads beside the batch"
 BY_LAYER = "loads by layer"
+CLAIMS = "claims of cached prompts"
 BACKGROUND_SAVES = "saves in the background"
 OF_ADAPTER = (CODED, SAMPLES, UPDATES, ACCEPTED_STEPS)
-OF_LINKER = (SAMPLES, UPDATES, RUNS)  # and one way to load
+OF_LINKER = (SAMPLES, UPDATES, RUNS, CLAIMS)  # and one way to load
 
 _STORAGE = "sglang.srt.mem_cache.hicache_storage:"
 _NEEDS = {
@@ -51,6 +52,7 @@ _OF_LINKER = (
         """radix_cache:RadixKey.from_req utils:get_storage_hash_str
         base_prefix_cache:MatchResult.last_device_node
         unified_cache.components:LinkerTransferPhase.LOOKUP
+        unified_cache.components:ComponentType.FULL
         unified_cache.unified_cache_linker:UnifiedCacheLinkerWrapper.publish_inserted_kv
         base_prefix_cache:MatchResult.device_prefix_len""",
     )
@@ -98,6 +100,17 @@ _OF_QUEUE = (
         positional_embed_overrides sampling_params""",
     )
 )
+_OF_EVICTIONS = behind(
+    "tree.",
+    """evict _evict_device_leaf tree_core.get_parent_node_id tree_core.match_full_device_prefix""",
+) + behind(
+    "sglang.srt.",
+    """mem_cache.base_prefix_cache:EvictParams.window_num_tokens
+    mem_cache.unified_cache.unified_tree_core_interface:TreePathNodeInfo.num_children
+    managers.scheduler_components.pool_stats_observer:PoolStats.full_capacity
+    managers.scheduler_components.pool_stats_observer:PoolStats.mamba_capacity
+    managers.scheduler_components.pool_stats_observer:WindowPoolStats.sub_pool""",
+)
 _OF_RETRACTION = (
     "tree.mark_failed_linker_loads scheduler.is_generation scheduler.still_in_batch"
     + behind(
@@ -132,6 +145,10 @@ def missing_for_saves() -> str:
 
 def missing_for_queue(**roots: Any) -> str:
     return _missing(_OF_QUEUE, roots)
+
+
+def missing_for_evictions(**roots: Any) -> str:
+    return _missing(_OF_EVICTIONS, roots)
 
 
 def missing_for_retraction(**roots: Any) -> str:

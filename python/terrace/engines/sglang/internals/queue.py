@@ -8,28 +8,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from terrace.engines.core.features import Refusal
 from terrace.engines.sglang.internals import identity, needs
+from terrace.engines.sglang.internals.memory import Memory, room_of
 from terrace.engines.sglang.internals.scheduler import find_scheduler
 
 Request = Any  # SGLang's Req
-
-
-class Memory(NamedTuple):
-    """Of the device. A model without windows or states has an unlimited amount of those."""
-
-    tokens: float = 0
-    window_tokens: float = 0
-    states: float = 0
-    requests: float = 0
-
-    def plus(self, other: Memory) -> Memory:
-        return Memory(*map(sum, zip(self, other, strict=True)))
-
-    def covers(self, other: Memory) -> bool:
-        return all(own >= its for own, its in zip(self, other, strict=True))
 
 
 class Gate(Protocol):
@@ -169,15 +155,8 @@ class Queue:
 
     def room(self) -> Memory:
         """What is free, or what SGLang can evict."""
-        pools = self._scheduler.pool_stats_observer.get_pool_stats()
-        windows = [each.available_size + each.evictable_size for each in pools.windows]
-        states = pools.mamba_available_size
-        return Memory(
-            tokens=pools.full_available_size + pools.full_evictable_size,
-            window_tokens=min(windows, default=float("inf")),
-            states=float("inf") if states is None else states + pools.mamba_evictable_size,
-            requests=self._scheduler.get_max_running_requests(),
-        )
+        room = room_of(self._scheduler.pool_stats_observer.get_pool_stats())
+        return room._replace(requests=self._scheduler.get_max_running_requests())
 
     def reserve(self, running: list[Request]) -> Memory:
         """What these requests will still take, by SGLang's estimate of their answers."""
@@ -193,10 +172,17 @@ class Queue:
         """What a waiting request takes beside a prefix of so many pages."""
         page = self._cache.page_size
         tokens = request.seqlen - cached_pages * page
+        window = min(tokens, self.window_tokens()) + page
+        return Memory(tokens + _answer_tokens(request) + page, window, states=1, requests=1)
+
+    def need_of_load(self, pages: int) -> Memory:
+        tokens = pages * self._cache.page_size
+        return Memory(tokens, min(tokens, self.window_tokens() + self._cache.page_size), states=1)
+
+    def window_tokens(self) -> int:
+        """Of the longest window."""
         windows = (self._cache.components[slot] for slot in self._cache.window_slots())
-        window = max((each.sliding_window_size for each in windows), default=0)
-        answer = _answer_tokens(request)
-        return Memory(tokens + answer + page, min(tokens, window) + page, states=1, requests=1)
+        return max((each.sliding_window_size for each in windows), default=0)
 
 
 def _answer_tokens(request: Request) -> int:

@@ -7,6 +7,7 @@ from typing import Any
 from terrace.engines.core.callers import calls_with, find_in_callers
 from terrace.engines.core.features import Refusal
 from terrace.engines.sglang.internals import needs
+from terrace.engines.sglang.internals.memory import room_of
 
 _INVALID_TOKEN = "NaN happened"  # SGLang's reason for a sampled token outside the vocabulary
 
@@ -75,16 +76,20 @@ class SchedulerView:
             needed += _tokens_for_decode(scheduler.last_batch)
         if not needed:
             return False
-        pools = scheduler.pool_stats_observer.get_pool_stats()
-        room = [pools.full_available_size + pools.full_evictable_size]
-        room += [window.available_size + window.evictable_size for window in pools.windows]
-        return bool(min(room) < needed)
+        room = room_of(scheduler.pool_stats_observer.get_pool_stats())
+        return min(room.tokens, room.window_tokens) < needed
 
 
 def has_rejected_output(request: Any) -> bool:
     """Whether SGLang has ended the request for an invalid token. It caches the KV all the same."""
     reason = None if request is None else request.finished_reason
     return getattr(reason, "matched", None) == _INVALID_TOKEN
+
+
+def has_left_prefill(request: Any, answered: int) -> bool:
+    """Whether SGLang has accepted its whole prompt, or has ended or retracted it. `answered`: the
+    tokens of its answer when it left the queue."""
+    return len(request.output_ids) > answered or request.finished() or not request.kv.holds_kv
 
 
 def _tokens_for_decode(batch: Any) -> int:

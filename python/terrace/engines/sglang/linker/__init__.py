@@ -19,6 +19,7 @@ from terrace.engines.core.guard import Guard
 from terrace.engines.core.late_nodes import LateNodes
 from terrace.engines.sglang.internals import hidden_state, identity, memory_saver, needs
 from terrace.engines.sglang.internals.device_pools import groups_of
+from terrace.engines.sglang.internals.evictions import Evictions
 from terrace.engines.sglang.internals.linker import Linker, Tree, hashes_of, slots_of
 from terrace.engines.sglang.internals.queue import Queue
 from terrace.engines.sglang.internals.retraction import Retraction
@@ -26,13 +27,16 @@ from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.internals.weights import weights
 from terrace.engines.sglang.linker.admission import Admission
 from terrace.engines.sglang.linker.background_loads import BackgroundLoad, BackgroundLoads
+from terrace.engines.sglang.linker.claims import Claims
 from terrace.engines.sglang.linker.load_choice import LoadChoice
 from terrace.engines.sglang.linker.loads import Load, Loads
 from terrace.engines.sglang.linker.lookups import Lookups
 from terrace.engines.sglang.linker.metrics import counters
 from terrace.engines.sglang.linker.options import LinkerOptions
 from terrace.engines.sglang.linker.rejected import rejected_pages
+from terrace.engines.sglang.linker.save_salt import SaveSalt
 from terrace.engines.sglang.linker.saves import Save, Saves
+from terrace.engines.sglang.linker.second_saves import SecondSaves
 from terrace.engines.sglang.linker.setup import Caches
 
 log = logging.getLogger("terrace")
@@ -81,13 +85,13 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._features = Features()
         self._guard = Guard(log, functools.partial(counters().add, "unexpected_errors"))
         self._queue: Queue | None = None
+        self._claims: Claims | None = None
         self._retraction: Retraction | None = None
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
         self._unmap_hook: memory_saver.UnmapHook | None = None
         self._rejected = rejected_pages()
         self._rejected.note_attach()
-        self._revision = -1  # of this rank's weights, at the last save
         self._last_offload = ""  # its last page, until the end of its insert
         self._is_offloading = False
         release = needs.release()
@@ -105,6 +109,8 @@ class TerraceLinker(Linker):  # type: ignore[misc]
                     self._retraction = Retraction(self._tree.cache)
                 else:
                     self._open_queue(options)
+        if self._queue is None:
+            self._features.turn_off("they need loads beside the batch", needs.CLAIMS, chosen=True)
         if CACHE in self._features and memory_saver.is_enabled():
             self._features.turn_off(self._restricted, needs.BACKGROUND_SAVES)
             if needs.BACKGROUND_SAVES in self._features:
@@ -135,6 +141,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
             *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
         )
         self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
+        self._salt = SaveSalt(tree, self._guard, always_asks_ranks=bool(self._restricted))
         self._new_loads = functools.partial(Loads, *parts, self.forward_stream, late)
         self._loads = self.layer_done_counter = self._new_loads()
         self.pools = {group.name: group for group in caches.groups}
@@ -145,12 +152,29 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         queue = Queue(self._tree.cache)
         choice = LoadChoice(self._scheduler, options, self._tree.page_tokens)
         self._background = BackgroundLoads(choice, self._new_loads, self._guard)
+        claims = self._open_claims(queue, options)
         self._admission = Admission(
             queue, self._tree, self._scheduler, self._lookups, choice=choice,
-            loads=self._background, guard=self._guard,
+            loads=self._background, claims=claims, guard=self._guard,
         )  # fmt: skip
         queue.open(self._admission)
         self._queue = queue
+        self._claims = claims
+
+    def _open_claims(self, queue: Queue, options: LinkerOptions) -> Claims:
+        tree = self._tree
+        groups = self._caches.groups
+        if not options.claims:
+            self._features.turn_off("claims is false", needs.CLAIMS, chosen=True)
+        self._features.turn_off(needs.missing_for_evictions(tree=tree.cache), needs.CLAIMS)
+        second_saves = SecondSaves(
+            self._caches.client, groups, options.common, tree, salt=self._salt, guard=self._guard
+        )
+        return Claims(
+            queue, tree, Evictions(tree.cache), groups, saves=self._saves,
+            second_saves=second_saves, guard=self._guard,
+            is_enabled=needs.CLAIMS in self._features,
+        )  # fmt: skip
 
     def lookup(self, rid: str, transfers: list[Any]) -> list[int]:
         """The numbers of pages that can be loaded. Without loads beside the batch, it blocks for at
@@ -166,19 +190,6 @@ class TerraceLinker(Linker):  # type: ignore[misc]
     def prefetch(self, transfers: list[Any]) -> BackgroundLoad | None:
         """None: SGLang computes."""
         return self._background.begin(transfers)
-
-    def _salt_for_save(self) -> bytes | None:
-        """A collective, because new weights on one rank change the KV of all. None: this rank
-        cannot read its weights."""
-        changed = True
-        with self._guard:
-            revision = weights().revision()
-            changed = revision != self._revision
-            self._revision = revision
-        ask_ranks = bool(self._tree.greatest(changed) or self._restricted)
-        with self._guard:
-            return weights().salt(ask_ranks=ask_ranks).encode()
-        return None
 
     def load(self, rid: str, transfers: list[Any]) -> bool:
         """A request that cannot be retracted waits here for all its KV. False: SGLang computes."""
@@ -242,13 +253,23 @@ class TerraceLinker(Linker):  # type: ignore[misc]
 
     def _save(self, transfers: list[Any]) -> Save | None:
         """The save gets its keys now, so a later update of the weights does not change them."""
-        salt = self._salt_for_save()
+        if self._salt.renew() and self._claims is not None:
+            self._claims.clear()
         with self._guard:
+            if self._is_stored_already():
+                return None
             edge = self._tree.edge(transfers)
             self._rejected.note(edge, is_new=self._is_offloading)
-            if salt is not None and not self._rejected.affect(edge):
-                return self._saves.add(edge, self._lookups.state_of(edge.request), salt)
+            if self._salt.last is not None and not self._rejected.affect(edge):
+                state = self._lookups.state_of(edge.request)
+                claimed = self._claims.pages_left_out(edge, state) if self._claims else 0
+                return self._saves.add(edge, state, self._salt.last, claimed)
         return None
+
+    def _is_stored_already(self) -> bool:
+        """SGLang also offers the edges that it has just loaded."""
+        is_loaded = self._queue is not None and self._tree.is_inserting_load()
+        return is_loaded and not self._background.has_former_keys()
 
     def _advance_saves(self) -> None:
         with self._guard:
@@ -259,6 +280,9 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._saves.cancel()  # an error must not lock SGLang's pages for ever
 
     def _finish_saves(self) -> None:
+        if self._claims is not None:
+            self._claims.release_pages()
+            self._claims.clear()
         # Without this feature, SGLang may have unmapped the pages already.
         if needs.BACKGROUND_SAVES in self._features:
             with self._guard:
@@ -280,6 +304,9 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         if self._queue is not None:
             self._admission.reset()
             self._queue.close()
+        if self._claims is not None:
+            with self._guard:
+                self._claims.close()
         if self._retraction is not None:
             self._retraction.close()
         if self._unmap_hook is not None:

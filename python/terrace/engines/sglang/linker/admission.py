@@ -12,15 +12,17 @@ import enum
 import math
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.load_rule import OtherRequests
 from terrace.engines.sglang.internals.linker import Tree
-from terrace.engines.sglang.internals.queue import Memory, Queue, Request
+from terrace.engines.sglang.internals.memory import Memory
+from terrace.engines.sglang.internals.queue import Queue, Request
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.internals.weights import weights
 from terrace.engines.sglang.linker.background_loads import BackgroundLoads
+from terrace.engines.sglang.linker.claims import Claims
 from terrace.engines.sglang.linker.groups import Hit
 from terrace.engines.sglang.linker.load_choice import LoadChoice
 from terrace.engines.sglang.linker.lookups import Lookups, Search
@@ -35,6 +37,9 @@ _AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
 _SEARCHES_MAX = 3  # of a request whose prefix SGLang evicts again and again
 _STEPS_PER_PLAN = 64  # while only SGLang's estimate of the answers changes
+# While it has claims, the linker keeps free memory for the next step, and for the one during which
+# a second save runs.
+_SPARE_STEPS = 2
 _UNKNOWN = -1
 
 
@@ -45,6 +50,7 @@ class _Next(enum.Enum):
     NEXT_STEP = enum.auto()  # to begin its search or its load
     SEARCH = enum.auto()
     ROOM = enum.auto()  # for its load
+    SECOND_SAVES = enum.auto()  # of the pages that its load will take
     OWN_LOAD = enum.auto()
     SHARED_LOAD = enum.auto()
 
@@ -65,6 +71,12 @@ class _Waiter:
     keeps_turn: bool = False  # that load will end soon
     has_shared: bool = False  # the load of another request
     is_matchable: bool = True
+    run_hashes: list[bytes] = field(default_factory=list)  # of its prompt, for a claim
+
+    def end_search(self, stored: int) -> None:
+        self.is_searching = False
+        self.search = None
+        self.stored = stored
 
     def compute(self) -> None:
         self.searches_left = 0
@@ -87,12 +99,30 @@ class _Work:
         return True
 
 
+@dataclass
+class _Plan:
+    """What the requests so far in the queue have taken."""
+
+    promised: Memory
+    computing: int  # requests, running or admissible
+    is_idle: bool  # nothing would free memory for the next request
+    for_loads: Memory = field(default_factory=Memory)  # of those that wait for second saves
+    passing_tokens: float | None = None  # the most new ones that pass; None: no request is held
+
+    def may_pass(self, new_tokens: int, *, has_room: bool) -> bool:
+        return self.passing_tokens is None or (has_room and new_tokens <= self.passing_tokens)
+
+    def hold(self, passing_tokens: float) -> None:
+        earlier = math.inf if self.passing_tokens is None else self.passing_tokens
+        self.passing_tokens = min(earlier, passing_tokens)
+
+
 class Admission:
     """The Gate of SGLang's queue. Only for the scheduler's thread."""
 
     def __init__(
         self, queue: Queue, tree: Tree, scheduler: SchedulerView, lookups: Lookups, *,
-        choice: LoadChoice, loads: BackgroundLoads, guard: Guard,
+        choice: LoadChoice, loads: BackgroundLoads, claims: Claims, guard: Guard,
     ) -> None:  # fmt: skip
         self._queue = queue
         self._tree = tree
@@ -100,6 +130,7 @@ class Admission:
         self._lookups = lookups
         self._choice = choice
         self._loads = loads
+        self._claims = claims
         self._guard = guard
         self._waiters: dict[str, _Waiter] = {}  # by request id
         self._under_way: list[_Waiter] = []  # with a search or a load in flight
@@ -113,8 +144,10 @@ class Admission:
         self._work = _Work()
 
     def before_step(self, poll: Callable[[], None]) -> None:
-        if self._queue.loads_in_flight() and self._scheduler.decode_lacks_room():
+        holds_memory = self._queue.loads_in_flight() or self._claims.locks_pages
+        if holds_memory and self._scheduler.decode_lacks_room():
             self._abandon_loads()
+            self._claims.release_pages()
         poll()
         with self._guard:
             self._step()
@@ -159,15 +192,16 @@ class Admission:
 
     def _step(self) -> None:
         has_prefill = self._choice.time_steps()
+        has_room = self._claims.advance()
         requests = self._queue.waiting()
-        if not (requests or self._waiters):
+        if not (requests or self._waiters or self._claims):
             return
         self._asked_before = self._asked or self._asked_before
         self._asked = {}
         requests.sort(key=lambda each: self._asked_before.get(each.rid, math.inf))
         self._work = _Work()
         self._steps_since_plan += 1
-        has_news = self._take_progress() or has_prefill
+        has_news = self._take_progress() or has_prefill or has_room
         situation = requests, self._queue.memory_holders()
         if has_news or situation != self._planned_for or self._steps_since_plan >= _STEPS_PER_PLAN:
             self._take_queue(requests)
@@ -180,6 +214,8 @@ class Admission:
         present = set(requests)
         for waiter in [each for each in self._waiters.values() if each.request not in present]:
             self._forget(waiter)
+            state = self._lookups.state_of(waiter.request)
+            self._claims.plan(waiter.request, state, waiter.run_hashes)
 
     # Searches and loads in flight.
 
@@ -190,13 +226,16 @@ class Admission:
         wait_until = time.monotonic() + _LOOKUP_WAIT_SECONDS
         own = [self._own_progress(each, wait_until) for each in self._under_way]
         has_news = False
+        searched = []
         for waiter, progress in zip(self._under_way, self._tree.least(own), strict=True):
-            if waiter.is_searching:
-                has_news |= self._take_search(waiter, progress)
+            if waiter.is_searching and progress != _UNKNOWN:
+                waiter.end_search(progress)
+                searched.append(self._lookups.state_of(waiter.request))
             elif waiter.load_end is not None:
                 has_news |= self._take_load(waiter, waiter.load_end, keeps_turn=bool(progress))
         self._under_way = [w for w in self._under_way if w.is_searching or w.load_end is not None]
-        return has_news
+        self._claims.agree(searched)
+        return has_news or bool(searched)
 
     def _own_progress(self, waiter: _Waiter, wait_until: float) -> int:
         """Of a search the pages of its hit, or _UNKNOWN. Of a load, whether it will end soon."""
@@ -209,14 +248,6 @@ class Admission:
                 waiter.hit = waiter.search.value
                 return 0 if waiter.hit is None else waiter.hit.end
         return 0
-
-    def _take_search(self, waiter: _Waiter, stored: int) -> bool:
-        if stored == _UNKNOWN:
-            return False
-        waiter.is_searching = False
-        waiter.search = None
-        waiter.stored = stored
-        return True
 
     def _take_load(self, waiter: _Waiter, end: int, *, keeps_turn: bool) -> bool:
         if self._queue.load_end(waiter.request) is not None:
@@ -237,38 +268,44 @@ class Admission:
         self._steps_since_plan = 0
         self._queue.reopen_batch()
         running = self._queue.running()
-        promised = self._queue.reserve(running)
-        # Nothing would free memory for the first request of an idle engine.
-        is_idle = not (running or any(self._queue.memory_holders()))
-        admissible: set[str] = set()
-        self._admissible = admissible
+        is_idle = not (running or any(self._queue.memory_holders()) or self._claims.locks_pages)
+        plan = _Plan(self._queue.reserve(running), len(running), is_idle)
+        self._admissible = set()
         self._without_room = ""
-        limits: list[float] = []  # of each held request: the new tokens of one that may pass it
         with self._queue.prefix_locks() as lock_prefix:
             for request in requests:
                 waiter = self._waiters.setdefault(request.rid, _Waiter(request))
                 self._match(waiter, lock_prefix)
-                awaited, prefix = self._next_of(waiter)
-                wanted = promised.plus(self._queue.need(request, prefix))
-                room = self._queue.room()
-                fits = room.plus(_AHEAD).covers(wanted) or (is_idle and request is requests[0])
-                if awaited is _Next.ROOM and fits:
-                    awaited = self._begin_load(waiter, computing=len(running) + len(admissible))
-                    prefix = waiter.load_end or waiter.cached
-                if awaited is _Next.NEXT_STEP:
-                    self._planned_for = None
+                if not self._plan_request(waiter, plan):
                     break
-                promised = promised.plus(self._queue.need(request, prefix))
-                new_tokens = request.seqlen - waiter.cached * self._tree.page_tokens
-                may_go = not limits or (room.covers(wanted) and new_tokens <= min(limits))
-                if awaited is _Next.ADMISSION and may_go:
-                    admissible.add(request.rid)  # if it does not fit, SGLang has the last word
-                elif not fits:
-                    self._without_room = request.rid
-                else:
-                    limits.append(self._may_pass(waiter, awaited))
-                if not fits:
-                    break
+            answers = Memory(tokens=_STEPS_PER_PLAN * len(running))
+            self._claims.make_room(plan.for_loads.plus(answers), _SPARE_STEPS)
+
+    def _plan_request(self, waiter: _Waiter, plan: _Plan) -> bool:
+        """Returns whether the plan goes on behind it."""
+        assert self._admissible is not None
+        request = waiter.request
+        awaited, prefix = self._next_of(waiter)
+        wanted = plan.promised.plus(self._queue.need(request, prefix))
+        room = self._queue.room()
+        fits = room.plus(_AHEAD).covers(wanted) or plan.is_idle
+        plan.is_idle = False
+        if awaited is _Next.ROOM and fits:
+            awaited = self._begin_load(waiter, plan)
+            prefix = waiter.load_end or waiter.cached
+        if awaited is _Next.NEXT_STEP:
+            self._planned_for = None
+            return False
+        plan.promised = plan.promised.plus(self._queue.need(request, prefix))
+        new_tokens = request.seqlen - waiter.cached * self._tree.page_tokens
+        if awaited is _Next.ADMISSION and plan.may_pass(new_tokens, has_room=room.covers(wanted)):
+            self._admissible.add(request.rid)  # if it does not fit, SGLang has the last word
+            plan.computing += 1
+        elif fits:
+            plan.hold(self._passing_tokens(waiter, awaited))
+        else:
+            self._without_room = request.rid
+        return fits
 
     def _match(self, waiter: _Waiter, lock_prefix: Callable[[Request], None]) -> None:
         if waiter.load_end is not None or not waiter.is_matchable:
@@ -311,7 +348,9 @@ class Admission:
         self._under_way.append(waiter)
         with self._guard:
             question = self._tree.question_of(waiter.request, range(waiter.cached, loadable))
-            waiter.search = self._lookups.search(question, weights().salt().encode())
+            waiter.run_hashes = self._claims.run_hashes(question.hashes)
+            claimed = self._claims.claimed_pages(question.hashes[: waiter.cached])
+            waiter.search = self._lookups.search(question, weights().salt().encode(), claimed)
         return _Next.SEARCH
 
     def _shared_pages(self, waiter: _Waiter, other: _Waiter) -> int:
@@ -328,11 +367,16 @@ class Admission:
         has_checkpoints = len(waiter.hit.groups) > 1
         return 0 if has_checkpoints and shared < other.load_end else shared
 
-    def _begin_load(self, waiter: _Waiter, computing: int) -> _Next:
+    def _begin_load(self, waiter: _Waiter, plan: _Plan) -> _Next:
         assert waiter.hit is not None
-        if not self._work.take(waiter.stored - waiter.cached):
+        pages = waiter.stored - waiter.cached
+        for_loads = plan.for_loads.plus(self._queue.need_of_load(pages))
+        if not self._claims.make_room(for_loads, steps=1):
+            plan.for_loads = for_loads
+            return _Next.SECOND_SAVES
+        if not self._work.take(pages):
             return _Next.NEXT_STEP
-        others = OtherRequests(computing=computing, loading=self._queue.loads_in_flight())
+        others = OtherRequests(computing=plan.computing, loading=self._queue.loads_in_flight())
         hit = waiter.hit.between(waiter.cached, waiter.stored)
         with self._loads.offer(self._lookups.state_of(waiter.request), hit, others):
             self._queue.begin_load(waiter.request)
@@ -345,7 +389,7 @@ class Admission:
             self._under_way.append(waiter)
         return _Next.OWN_LOAD
 
-    def _may_pass(self, waiter: _Waiter, awaited: _Next) -> float:
+    def _passing_tokens(self, waiter: _Waiter, awaited: _Next) -> float:
         """The new tokens of a later request that may be admitted before this one. Its prefill must
         not cost the waiter more than the load saves."""
         if awaited is _Next.SHARED_LOAD or (awaited is _Next.OWN_LOAD and not waiter.keeps_turn):

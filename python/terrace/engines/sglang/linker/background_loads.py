@@ -25,6 +25,7 @@ class BackgroundLoad:
 
     def __init__(self, state: RequestState, loads: Loads, turn_until: float, guard: Guard) -> None:
         self.state = state
+        self.has_former_keys = state.hit is not None and state.hit.has_former_keys
         self.turn_until = turn_until
         self._loads = loads
         self._guard = guard
@@ -106,6 +107,10 @@ class BackgroundLoads:
     def ends_soon(self, state: RequestState) -> bool:
         now = time.monotonic()
         return any(each.state is state and now < each.turn_until for each in self._open)
+
+    def has_former_keys(self) -> bool:
+        """Whether a load that has just ended may have them."""
+        return any(each.has_former_keys for each in self._open)
 
     def abandon(self) -> None:
         """Blocks until the device writes for no load."""

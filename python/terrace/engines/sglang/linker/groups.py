@@ -56,6 +56,7 @@ class Hit:
     stored: Stored
     first: int  # the first page that the device lacks
     end: int
+    has_former_keys: bool = False  # those of Terrace 0.4.0
 
     def __bool__(self) -> bool:
         return self.first < self.end
@@ -87,7 +88,7 @@ class RequestState:
     hit: Hit | None = None  # from its last lookup, until a load takes it
     counted: bool = False  # the nodes know of the request
     may_load: bool = True  # False from the start of a load until it has succeeded
-    claim_stamp: int | None = None  # as in terrace.Result. Admission makes it equal on all ranks
+    claim_stamp: int | None = None  # as in terrace.Result. Claims.agree() shares it
     checkpoints: dict[str, bytes] = field(default_factory=dict)  # by group: the last saved name
 
 

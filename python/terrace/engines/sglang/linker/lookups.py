@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import weakref
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Generic, TypeVar
 
 import terrace
@@ -151,7 +152,7 @@ class Lookups:
         if self._former_groups and may_gain and probe.failure is None:
             former = yield from self._find_former(names, question.wanted, probe)
             if former and former.end > hit.end:  # the request's save copies it to the current keys
-                hit = former
+                hit = replace(former, has_former_keys=True)
         is_avoided = self._late.avoids(hit.stored.holder, time.monotonic())
         return hit if hit and not is_avoided else None
 

@@ -7,6 +7,7 @@ import functools
 from collections.abc import Mapping
 from typing import Any
 
+from terrace import Result, Status
 from terrace.engines.core.counters import COUNTERS
 
 # Each is sglang:terrace_NAME. A block is a page.
@@ -14,7 +15,7 @@ NAMES = (
     "lookups", "lookups_failed", "blocks_loaded", "blocks_load_failed", "unexpected_errors",
     "bytes_loaded", "load_seconds", "tokens_not_worth_loading", "loads_plain", "loads_by_layer",
     "loads_late", "loads_shared", "blocks_saved", "blocks_save_failed", "blocks_save_dropped",
-    "bytes_saved",
+    "bytes_saved", "prompts_claimed", "blocks_second_save", "blocks_second_save_late",
 )  # fmt: skip
 
 
@@ -41,3 +42,14 @@ class Counters:
 
 
 counters = functools.cache(Counters)
+
+
+def count_save(result: Result, size: int) -> int:
+    """Of `size` bytes. Returns the pages that the nodes have now."""
+    stored = result.codes.count(Status.OK) + result.codes.count(Status.ALREADY_EXISTS)
+    dropped = result.codes.count(Status.CANCELLED)
+    counters().add("blocks_saved", stored)
+    counters().add("blocks_save_dropped", dropped)
+    counters().add("blocks_save_failed", len(result.codes) - stored - dropped)
+    counters().add("bytes_saved", size)
+    return stored

@@ -15,6 +15,7 @@ _CHECKS = {
     "run_tokens": RUN_TOKENS_CHECK,
     "layerwise": adapters.FLAG,
     "always_load": adapters.FLAG,
+    "claims": adapters.FLAG,
     "staging_mib": adapters.whole(0, adapters.MIB_MAX),
     "load_ring_mib": adapters.whole(1, adapters.MIB_MAX),
     "test_device": adapters.TEST_DEVICE,
@@ -30,6 +31,7 @@ class LinkerOptions:
     run_tokens: int = RUN_TOKENS
     layerwise: bool = False
     always_load: bool = False
+    claims: bool = True
     staging_mib: int = 0  # 0: by the size of the KV cache
     load_ring_mib: int = 256
     test_device: str = ""

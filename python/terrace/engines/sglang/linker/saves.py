@@ -18,7 +18,6 @@ import numpy as np
 import torch
 
 import terrace
-from terrace import Status
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
@@ -26,7 +25,7 @@ from terrace.engines.core.runs import PageNames
 from terrace.engines.sglang.internals.linker import Edge
 from terrace.engines.sglang.internals.scheduler import SchedulerView
 from terrace.engines.sglang.linker.groups import Group, RequestState, handle_of
-from terrace.engines.sglang.linker.metrics import counters
+from terrace.engines.sglang.linker.metrics import count_save, counters
 
 _CHECKPOINT = terrace.Retention(type="checkpoint")
 # A run before the edge may still be in flight, or a full node has just dropped it. Without a pause,
@@ -42,6 +41,7 @@ _IDLE_WAIT_SECONDS = 0.05
 class Save:
     names: PageNames
     first: int  # the edge's first page
+    claimed: int  # the first pages, which the node may lack
     state: RequestState
     slots: list[torch.Tensor]  # by group, in host memory after `events`
     events: list[Any]
@@ -58,6 +58,10 @@ class Save:
     @property
     def needs_pages(self) -> bool:
         return self.lookup is not None or self.reads_pages
+
+    @property
+    def has_ended(self) -> bool:
+        return self.lookup is None and (self.operation is None or self.operation.done)
 
     def cancel(self) -> None:
         """The device may go on reading until `reads_pages` is false."""
@@ -82,8 +86,9 @@ class Saves:
         self._open: list[Save] = []
         self._sent_at: OrderedDict[bytes, float] = OrderedDict()  # by the name of a run
 
-    def add(self, edge: Edge, state: RequestState, salt: bytes) -> Save | None:
-        """None: this rank saves nothing."""
+    def add(self, edge: Edge, state: RequestState, salt: bytes, claimed: int) -> Save | None:
+        """It leaves out the first `claimed` pages of the first group. None: this rank saves
+        nothing."""
         if not any(group.saves for group in self._groups):
             return None
         if len(self._open) >= _SAVES_MAX:
@@ -107,9 +112,16 @@ class Saves:
             self._client.lookup_named, parts, self._options.load_deadline, counted=False,
             place=state.place, seed=seed_of(edge.hashes[-1]) if self._several_ranks else 0,
         )  # fmt: skip
-        save = Save(names, edge.first, state, slots, events, lookup, step, time.monotonic())
+        save = Save(
+            names, edge.first, claimed, state, slots, events, lookup, step, time.monotonic()
+        )
         self._open.append(save)
         return save
+
+    def has_open(self, state: RequestState) -> bool:
+        """Whether a save of this request has not ended."""
+        self._client.poll()
+        return any(save.state is state and not save.has_ended for save in self._open)
 
     def advance(self) -> None:
         """Call it before SGLang plans a step. It blocks only if that step lacks the room for its
@@ -179,14 +191,8 @@ class Saves:
         """Blocks until its operation has ended, if it has one."""
         if save.operation is None:
             return
-        result = self._client.result(save.operation)
+        count_save(self._client.result(save.operation), save.size)
         save.operation = None
-        stored = result.codes.count(Status.OK) + result.codes.count(Status.ALREADY_EXISTS)
-        dropped = result.codes.count(Status.CANCELLED)
-        counters().add("blocks_saved", stored)
-        counters().add("blocks_save_dropped", dropped)
-        counters().add("blocks_save_failed", len(result.codes) - stored - dropped)
-        counters().add("bytes_saved", save.size)
 
     def _drop_late(self, now: float, *, urgent: bool) -> None:
         """A slow node must not keep SGLang from using its pages again."""
@@ -208,6 +214,7 @@ class Saves:
 
     def _start(self, save: Save, found: terrace.Result, now: float) -> None:
         missing, batches, size = np.asarray(found.codes) != 0, [], 0
+        missing[: save.claimed] = False
         # The node that the request's lookup has chosen expects its runs.
         place = save.state.place = save.state.place or found.place
         for group, slots in zip(self._groups, save.slots, strict=True):
