@@ -6,8 +6,8 @@ lets the linker choose those moments. All ranks see the same queue, tree and mem
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator
+import functools
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from terrace.engines.core.features import Refusal
@@ -128,15 +128,9 @@ class Queue:
         is_eagle = self._cache.tree_core.is_eagle  # its keys are pairs of tokens
         return int(max(0, tokens - is_eagle) // self._cache.page_size)
 
-    @contextlib.contextmanager
-    def prefix_locks(self) -> Iterator[Callable[[Request], None]]:
-        """Yields a function that keeps the prefix of a matched request until the context ends."""
-        locks = []
-        try:
-            yield lambda request: locks.append(self._cache.lock(request.last_node))
-        finally:
-            for lock in reversed(locks):
-                self._cache.unlock(lock)
+    def lock_prefix(self, request: Request) -> Callable[[], None]:
+        """After match(). SGLang keeps the prefix until the returned function is called."""
+        return functools.partial(self._cache.unlock, self._cache.lock(request.last_node))
 
     def begin_load(self, request: Request) -> None:
         """SGLang calls the linker's lookup() and prefetch(). It enters collectives."""

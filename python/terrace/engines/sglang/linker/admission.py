@@ -8,6 +8,7 @@ collective. docs/design/sglang.md has the reasons.
 from __future__ import annotations
 
 import bisect
+import contextlib
 import enum
 import math
 import time
@@ -37,9 +38,10 @@ _AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
 _SEARCHES_MAX = 3  # of a request whose prefix SGLang evicts again and again
 _STEPS_PER_PLAN = 64  # while only SGLang's estimate of the answers changes
-# While it has claims, the linker keeps free memory for the next step, and for the one during which
-# a second save runs.
-_SPARE_STEPS = 2
+# While it has claims, the linker keeps free memory for the steps that SGLang plans at once, and for
+# the one during which a second save runs.
+_STEPS_AT_ONCE = 2
+_SPARE_STEPS = _STEPS_AT_ONCE + 1
 _UNKNOWN = -1
 
 
@@ -49,7 +51,7 @@ class _Next(enum.Enum):
     ADMISSION = enum.auto()
     NEXT_STEP = enum.auto()  # to begin its search or its load
     SEARCH = enum.auto()
-    ROOM = enum.auto()  # for its load
+    ROOM = enum.auto()  # for its load, or for a later search
     SECOND_SAVES = enum.auto()  # of the pages that its load will take
     OWN_LOAD = enum.auto()
     SHARED_LOAD = enum.auto()
@@ -72,6 +74,9 @@ class _Waiter:
     has_shared: bool = False  # the load of another request
     is_matchable: bool = True
     run_hashes: list[bytes] = field(default_factory=list)  # of its prompt, for a claim
+
+    def needs_search(self) -> bool:
+        return self.cached < self.searched_from and self.searches_left > 0
 
     def end_search(self, stored: int) -> None:
         self.is_searching = False
@@ -272,14 +277,34 @@ class Admission:
         plan = _Plan(self._queue.reserve(running), len(running), is_idle)
         self._admissible = set()
         self._without_room = ""
-        with self._queue.prefix_locks() as lock_prefix:
-            for request in requests:
-                waiter = self._waiters.setdefault(request.rid, _Waiter(request))
-                self._match(waiter, lock_prefix)
-                if not self._plan_request(waiter, plan):
-                    break
+        with contextlib.ExitStack() as locks:
+            last = self._plan_requests(requests, plan, locks)
             answers = Memory(tokens=_STEPS_PER_PLAN * len(running))
             self._claims.make_room(plan.for_loads.plus(answers), _SPARE_STEPS)
+        if last is not None and self._claims:
+            self._hold_if_evicted(last)
+
+    def _plan_requests(
+        self, requests: list[Request], plan: _Plan, locks: contextlib.ExitStack
+    ) -> _Waiter | None:
+        """Returns the request at which it has stopped. `locks` gets the prefixes of all before."""
+        for request in requests:
+            waiter = self._waiters.setdefault(request.rid, _Waiter(request))
+            with contextlib.ExitStack() as own:
+                if self._match(waiter):
+                    own.callback(self._queue.lock_prefix(request))
+                if not self._plan_request(waiter, plan):
+                    return waiter
+                locks.push(own.pop_all())
+        return None
+
+    def _hold_if_evicted(self, waiter: _Waiter) -> None:
+        """SGLang would compute the pages that the linker has just saved again."""
+        assert self._admissible is not None
+        cached = waiter.cached
+        if self._match(waiter) and waiter.cached < cached:
+            self._admissible.discard(waiter.request.rid)
+            self._planned_for = None
 
     def _plan_request(self, waiter: _Waiter, plan: _Plan) -> bool:
         """Returns whether the plan goes on behind it."""
@@ -291,7 +316,8 @@ class Admission:
         fits = room.plus(_AHEAD).covers(wanted) or plan.is_idle
         plan.is_idle = False
         if awaited is _Next.ROOM and fits:
-            awaited = self._begin_load(waiter, plan)
+            is_known = not waiter.needs_search()
+            awaited = self._begin_load(waiter, plan) if is_known else self._begin_search(waiter)
             prefix = waiter.load_end or waiter.cached
         if awaited is _Next.NEXT_STEP:
             self._planned_for = None
@@ -307,16 +333,17 @@ class Admission:
             self._without_room = request.rid
         return fits
 
-    def _match(self, waiter: _Waiter, lock_prefix: Callable[[Request], None]) -> None:
+    def _match(self, waiter: _Waiter) -> bool:
+        """Returns whether it has matched the request's prefix anew."""
         if waiter.load_end is not None or not waiter.is_matchable:
-            return
+            return False
         cached = self._queue.match(waiter.request)
         if cached is None:
             waiter.is_matchable = False
             waiter.compute()
-        else:
-            waiter.cached = cached
-            lock_prefix(waiter.request)
+            return False
+        waiter.cached = cached
+        return True
 
     def _next_of(self, waiter: _Waiter) -> tuple[_Next, int]:
         """Also the pages for which it needs no further memory. Begins its search."""
@@ -324,8 +351,10 @@ class Admission:
             return _Next.OWN_LOAD, waiter.load_end
         if waiter.is_searching:
             return _Next.SEARCH, waiter.cached
-        if waiter.cached < waiter.searched_from and waiter.searches_left:
-            return self._begin_search(waiter), waiter.cached
+        if waiter.needs_search():
+            # A later search waits for room, because SGLang may evict more until then.
+            is_first = waiter.searches_left == _SEARCHES_MAX
+            return self._begin_search(waiter) if is_first else _Next.ROOM, waiter.cached
         if waiter.stored <= waiter.cached:
             return _Next.ADMISSION, waiter.cached
         shared = max((self._shared_pages(waiter, each) for each in self._under_way), default=0)
@@ -371,7 +400,7 @@ class Admission:
         assert waiter.hit is not None
         pages = waiter.stored - waiter.cached
         for_loads = plan.for_loads.plus(self._queue.need_of_load(pages))
-        if not self._claims.make_room(for_loads, steps=1):
+        if not self._claims.make_room(for_loads, _STEPS_AT_ONCE):
             plan.for_loads = for_loads
             return _Next.SECOND_SAVES
         if not self._work.take(pages):
