@@ -215,6 +215,8 @@ void ChunkStore::claim(NamespaceId ns, std::span<const ChunkKey> keys) {
     // A conversation forks near its end. The other branches of a system prompt may all be claimed.
     const bool is_near_beginning = end * kSystemPromptShare <= keys.size();
     if (is_near_beginning ? units.has_branches(unit, 2) : units.is_shared(unit)) return;
+    // So long a branch may belong to another engine, which would lose its hit with this prefix.
+    if (units.has_long_branch(unit, end)) return;
     units.claim(unit);
     store_.metrics.claimed_units.add();
   }

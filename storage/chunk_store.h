@@ -165,8 +165,8 @@ class ChunkStore {
   /// Those of these objects that are checkpoints get a lower value.
   void replaced(NamespaceId ns, std::span<const ChunkKey> keys);
   /// An engine holds these objects of a prompt, first to last, and will save them again. Their
-  /// units then leave first, as PromptUnits::claim() says. Pinned objects and a prefix that many
-  /// conversations share are exempt. Does nothing without claim_stamp().
+  /// units then leave first, as PromptUnits::claim() says. Pinned objects and a prefix that other
+  /// conversations need are exempt. Does nothing without claim_stamp().
   void claim(NamespaceId ns, std::span<const ChunkKey> keys);
   /// PutSpec::purge_stamp for the second save of an object that is claimed from now on. Nullopt:
   /// the store takes no claims, because it has a tier below DRAM or the tenant has a maximum age.

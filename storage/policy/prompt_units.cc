@@ -219,6 +219,32 @@ bool PromptUnits::has_branches(uint32_t unit, uint32_t count) const {
   return false;
 }
 
+bool PromptUnits::has_long_branch(uint32_t unit, size_t count) const {
+  uint32_t child = units_[unit].first_child;
+  for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+    if (stored_from(child, count) == count) return true;
+    child = units_[child].next_sibling;
+  }
+  return false;
+}
+
+/// The runs or blocks that the unit begins, as far as no gap and no claim lies before them.
+size_t PromptUnits::stored_from(uint32_t unit, size_t count_max) const {
+  const auto counts = [this](uint32_t each) {
+    return !is_vacant(each) && !is_checkpoint(each) && !units_[each].is_claimed;
+  };
+  if (!counts(unit)) return 0;
+  std::vector<uint32_t> found{unit};
+  for (size_t i = 0; i < found.size() && found.size() < count_max; ++i) {
+    uint32_t child = units_[found[i]].first_child;
+    for (uint32_t seen = 0; child != kNoEntry && seen < kChildrenSeenMax; ++seen) {
+      if (counts(child)) found.push_back(child);
+      child = units_[child].next_sibling;
+    }
+  }
+  return std::min(found.size(), count_max);
+}
+
 bool PromptUnits::keeps_parent(uint32_t child, Tier tier, uint32_t list) const {
   const Unit& its = units_[child];
   if (tier == lowest_ && its.puts > 0) return true;

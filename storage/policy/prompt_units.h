@@ -139,6 +139,8 @@ class PromptUnits {
   bool is_shared(uint32_t unit) const;
   /// Whether at least so many runs or blocks follow it directly.
   bool has_branches(uint32_t unit, uint32_t count) const;
+  /// Whether at least `count` stored and unclaimed runs or blocks follow it on one branch.
+  bool has_long_branch(uint32_t unit, size_t count) const;
   /// The checkpoints among its children, the newest first.
   std::vector<uint32_t> checkpoints_at(uint32_t unit) const;
   /// Whether the unit with this name has an object or a put.
@@ -201,6 +203,7 @@ class PromptUnits {
   uint32_t find_or_add(uint64_t name);
   uint32_t unit_at(const PromptPosition& position);
   bool is_vacant(uint32_t unit) const;
+  size_t stored_from(uint32_t unit, size_t count_max) const;
   void free_if_unused(uint32_t unit);
   bool leads_to(uint32_t from, uint32_t to) const;
   void set_parent(uint32_t unit, uint32_t parent);

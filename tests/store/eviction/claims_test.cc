@@ -116,6 +116,24 @@ TEST_P(ClaimsTest, pins_and_a_shared_prefix_are_exempt) {
   EXPECT_EQ(stored(), (Units{1, 2, 4, 7, 8}));
 }
 
+TEST_P(ClaimsTest, a_prefix_is_exempt_if_a_stored_branch_is_as_long) {
+  put({7, 8});
+  put({1, 2, 3, 4});
+  put({5, 6}, 2);
+  claim({1, 2, 5, 6});
+  put({20, 21, 22});
+  EXPECT_EQ(stored(), (Units{1, 2, 3, 4, 7}));
+}
+
+TEST_P(ClaimsTest, a_short_or_claimed_branch_exempts_no_prefix) {
+  put({1, 2, 3});
+  put({4, 5}, 2);
+  claim({1, 2, 4, 5});
+  EXPECT_EQ(store_->metrics().claimed_units.get(), 4U);
+  claim({1, 2, 3});
+  EXPECT_EQ(store_->metrics().claimed_units.get(), 7U);
+}
+
 TEST_P(ClaimsTest, a_maximum_age_ends_claims_and_refuses_second_saves) {
   EXPECT_TRUE(store_->claim_stamp(driver_->ns).has_value());
   store_->purger().guard().max_ages["tenant"] = std::chrono::hours(1);
