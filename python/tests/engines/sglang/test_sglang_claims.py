@@ -50,7 +50,9 @@ class Reader(Engine):
         """The tokens of this document that the engine computes."""
         answer = self.add([*document(number), 6], 1)
         self.drain()
-        self.until(lambda: not self.linker._claims.locks_pages and not self.linker._claims._planned)
+        self.until(
+            lambda: not self.linker._claims.locks_pages and not self.linker._claims._prefills
+        )
         return DOCUMENT_TOKENS - answer.cached
 
     def cycle(self):

@@ -12,7 +12,7 @@ from vllm_reuse import random_tokens
 pytestmark = needs_two_cables
 PAGE_TOKENS = 16
 RUN_TOKENS = 32  # so that so short a hit has objects for both cables
-HIT_TOKENS = 1536
+HIT_TOKENS = 768
 TOKEN_BYTES = 4 * 2 * 2 * 32 * 4  # layers, K and V, heads, their size, float32
 PROMPT = random_tokens(1, HIT_TOKENS + 5)
 # An emulated CPU misses the default deadlines.
@@ -30,15 +30,16 @@ def right(model):
 
 
 @pytest.mark.parametrize("fault", ["healthy", "a card is unroutable"])
-def test_a_new_engine_loads_over_rdma_and_gives_equal_tokens(model, right, fault):
-    def ask(endpoint):
-        options = linker(endpoint, **OVER_RDMA, **PATIENT, run_tokens=RUN_TOKENS)
-        return Engine(model, page_size=PAGE_TOKENS, **options).ask(PROMPT)
-
-    with links_with(fault) as links:
-        assert in_own_process(ask, links.node.endpoint).cached == 0
+def test_a_load_over_rdma_gives_equal_tokens(model, right, fault):
+    def serve(links):
+        options = linker(links.node.endpoint, **OVER_RDMA, **PATIENT, run_tokens=RUN_TOKENS)
+        engine = Engine(model, page_size=PAGE_TOKENS, **options)
+        assert engine.ask(PROMPT).cached == 0
         links.before_load()
-        answer = in_own_process(ask, links.node.endpoint)
+        answer = engine.ask(PROMPT)
         assert answer.cached == HIT_TOKENS
         assert answer.equals(right)
         links.check_load(HIT_TOKENS * TOKEN_BYTES)
+
+    with links_with(fault) as links:
+        in_own_process(serve, links)

@@ -73,7 +73,6 @@ class _Waiter:
     keeps_turn: bool = False  # that load will end soon
     has_shared: bool = False  # the load of another request
     is_matchable: bool = True
-    run_hashes: list[bytes] = field(default_factory=list)  # of its prompt, for a claim
 
     def needs_search(self) -> bool:
         return self.cached < self.searched_from and self.searches_left > 0
@@ -111,7 +110,7 @@ class _Plan:
     promised: Memory
     computing: int  # requests, running or admissible
     is_idle: bool  # nothing would free memory for the next request
-    for_loads: Memory = field(default_factory=Memory)  # of those that wait for second saves
+    for_load: Memory = field(default_factory=Memory)  # of the one that waits for second saves
     passing_tokens: float | None = None  # the most new ones that pass; None: no request is held
 
     def may_pass(self, new_tokens: int, *, has_room: bool) -> bool:
@@ -219,8 +218,7 @@ class Admission:
         present = set(requests)
         for waiter in [each for each in self._waiters.values() if each.request not in present]:
             self._forget(waiter)
-            state = self._lookups.state_of(waiter.request)
-            self._claims.plan(waiter.request, state, waiter.run_hashes)
+            self._claims.follow(waiter.request, self._lookups.state_of(waiter.request))
 
     # Searches and loads in flight.
 
@@ -264,6 +262,8 @@ class Admission:
         waiter.searched_from = end
         if (self._queue.match(waiter.request) or 0) < end:
             waiter.compute()
+        else:
+            self._claims.claim(waiter.request, self._lookups.state_of(waiter.request), end)
         return True
 
     # The plan.
@@ -280,7 +280,7 @@ class Admission:
         with contextlib.ExitStack() as locks:
             last = self._plan_requests(requests, plan, locks)
             answers = Memory(tokens=_STEPS_PER_PLAN * len(running))
-            self._claims.make_room(plan.for_loads.plus(answers), _SPARE_STEPS)
+            self._claims.make_room(plan.for_load.plus(answers), _SPARE_STEPS)
         if last is not None and self._claims:
             self._hold_if_evicted(last)
 
@@ -377,7 +377,8 @@ class Admission:
         self._under_way.append(waiter)
         with self._guard:
             question = self._tree.question_of(waiter.request, range(waiter.cached, loadable))
-            waiter.run_hashes = self._claims.run_hashes(question.hashes)
+            state = self._lookups.state_of(waiter.request)
+            state.run_hashes = self._claims.run_hashes(question.hashes)
             claimed = self._claims.claimed_pages(question.hashes[: waiter.cached])
             waiter.search = self._lookups.search(question, weights().salt().encode(), claimed)
         return _Next.SEARCH
@@ -399,9 +400,7 @@ class Admission:
     def _begin_load(self, waiter: _Waiter, plan: _Plan) -> _Next:
         assert waiter.hit is not None
         pages = waiter.stored - waiter.cached
-        for_loads = plan.for_loads.plus(self._queue.need_of_load(pages))
-        if not self._claims.make_room(for_loads, _STEPS_AT_ONCE):
-            plan.for_loads = for_loads
+        if not self._free_pages(self._queue.need_of_load(pages), plan):
             return _Next.SECOND_SAVES
         if not self._work.take(pages):
             return _Next.NEXT_STEP
@@ -417,6 +416,17 @@ class Admission:
         if waiter not in self._under_way:
             self._under_way.append(waiter)
         return _Next.OWN_LOAD
+
+    def _free_pages(self, needed: Memory, plan: _Plan) -> bool:
+        """Returns whether a load can take them now. The node holds both the load's pages and those
+        that it displaces until the load has ended, so only one load at a time displaces any."""
+        is_loading = any(each.load_end and each.keeps_turn for each in self._under_way)
+        if is_loading or any(plan.for_load):
+            return self._claims.has_room(plan.for_load.plus(needed), _STEPS_AT_ONCE)
+        if self._claims.make_room(needed, _STEPS_AT_ONCE):
+            return True
+        plan.for_load = needed
+        return False
 
     def _passing_tokens(self, waiter: _Waiter, awaited: _Next) -> float:
         """The new tokens of a later request that may be admitted before this one. Its prefill must

@@ -7,7 +7,6 @@ collective. docs/design/claims.md has the reasons.
 
 from __future__ import annotations
 
-import itertools
 import logging
 import time
 from collections.abc import Sequence
@@ -40,14 +39,14 @@ class _Claim(Claim):
     prompt_pages: int
 
 
-@dataclass(frozen=True, eq=False)
-class _Planned:
-    """It waits for its prefill and its first saves."""
+@dataclass(eq=False)
+class _Prefill:
+    """Its claim grows with its first saves, so that the node never holds a long prompt in vain."""
 
     request: Request
     state: RequestState
-    answered: int  # tokens, before that prefill
-    run_hashes: list[bytes]
+    answered: int  # tokens, before it
+    claimed_pages: int = 0
 
 
 class Claims:
@@ -67,7 +66,7 @@ class Claims:
         self._second_saves = second_saves
         self._guard = guard
         self._table = ClaimTable[_Claim]()
-        self._planned: list[_Planned] = []
+        self._prefills: list[_Prefill] = []
         self._is_watching = False
 
     def __bool__(self) -> bool:
@@ -101,45 +100,65 @@ class Claims:
             for state, stamp in zip(states, stamps, strict=True):
                 state.claim_stamp = stamp
 
-    def plan(self, request: Request, state: RequestState, run_hashes: list[bytes]) -> None:
+    def follow(self, request: Request, state: RequestState) -> None:
         """The request has left the queue."""
-        if self._is_enabled and state.claim_stamp is not None and run_hashes:
-            self._planned.append(_Planned(request, state, len(request.output_ids), run_hashes))
+        if self._may_claim(state):
+            self._prefills.append(_Prefill(request, state, len(request.output_ids)))
 
     def advance(self) -> bool:
         """Call it once in each step. Returns whether a second save has ended. A collective."""
         saves = list(self._second_saves.open)
-        due = [each for each in self._planned if has_left_prefill(each.request, each.answered)]
-        if not (saves or due):
+        prefills = list(self._prefills)
+        if not (saves or prefills):
             return False
         own = [int(self._second_saves.has_ended(save)) for save in saves]
-        own += [int(not self._saves.has_open(each.state)) for each in due]
-        ended = self._tree.least(own)
-        for save in itertools.compress(saves, ended):
-            self._second_saves.release(save)
-        for planned in itertools.compress(due, ended[len(saves) :]):
-            self._planned.remove(planned)
-            self._begin(planned)
+        for each in prefills:
+            is_over = has_left_prefill(each.request, each.answered)
+            own.append(self._saves.accepted_pages(each.state))
+            own.append(int(is_over and self._saves.have_ended(each.state)))
+        agreed = iter(self._tree.least(own))
+        for save in saves:
+            if next(agreed):
+                self._second_saves.release(save)
+        for prefill in prefills:
+            self._advance_prefill(prefill, next(agreed), has_ended=bool(next(agreed)))
         return len(self._second_saves.open) < len(saves)
 
-    def _begin(self, planned: _Planned) -> None:
-        key = self._tree.key_of(planned.request)
-        _, pages = self._tree.longest_path(key)
-        hashes = planned.run_hashes[: pages // self._run_pages]
+    def _advance_prefill(self, prefill: _Prefill, pages: int, *, has_ended: bool) -> None:
+        """A put that lands after a claim ends it, so each claim repeats the one before."""
+        if has_ended or pages > prefill.claimed_pages:
+            prefill.claimed_pages = pages
+            self.claim(prefill.request, prefill.state, pages)
+        if has_ended:
+            self._prefills.remove(prefill)
+            counters().add("prompts_claimed", pages > 0)
+
+    def claim(self, request: Request, state: RequestState, pages: int) -> None:
+        """The whole runs of its first pages, as far as the tree has them."""
+        if not self._may_claim(state):
+            return
+        key = self._tree.key_of(request)
+        _, cached = self._tree.longest_path(key)
+        hashes = state.run_hashes[: min(pages, cached) // self._run_pages]
         if not hashes:
             return
         if not self._is_watching:
             self._is_watching = True
             self._evictions.watch(self._note_eviction)
-        state = planned.state
-        prompt_pages = len(planned.request.origin_input_ids) // self._tree.page_tokens
+        prompt_pages = len(request.origin_input_ids) // self._tree.page_tokens
         claim = _Claim(state, key, prompt_pages, hashes=hashes, unsent=len(hashes))
         claim.stamp = state.claim_stamp
         self._table.add(claim)
         self._second_saves.tell_claim(hashes)
-        counters().add("prompts_claimed")
+
+    def _may_claim(self, state: RequestState) -> bool:
+        return self._is_enabled and state.claim_stamp is not None
 
     # The end of a claim.
+
+    def has_room(self, needed: Memory, steps: int) -> bool:
+        """Whether SGLang can take this memory, and that for so many steps, without a loss."""
+        return not self or self._evictions.free().covers(needed.plus(self._spare(steps)))
 
     def make_room(self, needed: Memory, steps: int) -> bool:
         """Frees this memory, and that for so many steps. False: it waits for second saves."""
@@ -152,7 +171,7 @@ class Claims:
                 break
             owners = self._owners(leaf, self._first_page_to_save(leaf, lacking))
             self._second_saves.begin(leaf.node, [self._end(*each) for each in owners.items()])
-        return not self._second_saves.open or self._evictions.free().covers(wanted)
+        return not self._second_saves.open or self.has_room(needed, steps)
 
     def _spare(self, steps: int) -> Memory:
         tokens = steps * self._queue.step_tokens()
@@ -205,7 +224,7 @@ class Claims:
 
     def clear(self) -> None:
         """The claimed runs are lost, because SGLang empties its cache or has new weights."""
-        self._planned.clear()
+        self._prefills.clear()
         for claim in self._table:
             self._second_saves.count_lost((len(claim.hashes) - claim.first) * self._run_pages)
             self._table.remove(claim)

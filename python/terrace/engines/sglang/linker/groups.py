@@ -89,6 +89,8 @@ class RequestState:
     counted: bool = False  # the nodes know of the request
     may_load: bool = True  # False from the start of a load until it has succeeded
     claim_stamp: int | None = None  # as in terrace.Result. Claims.agree() shares it
+    run_hashes: list[bytes] = field(default_factory=list)  # of its prompt, for a claim
+    accepted_pages: int = 0  # see Saves.accepted_pages()
     checkpoints: dict[str, bytes] = field(default_factory=dict)  # by group: the last saved name
 
 

@@ -8,6 +8,7 @@ SGLang has accepted the step that computed the edge.
 from __future__ import annotations
 
 import itertools
+import sys
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
@@ -78,6 +79,7 @@ class Saves:
         self._client, self._groups, self._options = client, groups, options
         self._several_ranks, self._forward_stream = several_ranks, forward_stream
         self._scheduler = scheduler
+        self._has_saves = any(group.saves for group in groups)
         # While SGLang lacks room, a save may delay a request only as long as a lookup may.
         urgent_deadline = min(options.find_deadline, options.load_deadline)
         self._urgent_options = replace(options, load_deadline=urgent_deadline)
@@ -89,7 +91,7 @@ class Saves:
     def add(self, edge: Edge, state: RequestState, salt: bytes, claimed: int) -> Save | None:
         """It leaves out the first `claimed` pages of the first group. None: this rank saves
         nothing."""
-        if not any(group.saves for group in self._groups):
+        if not self._has_saves:
             return None
         if len(self._open) >= _SAVES_MAX:
             self._client.warn(f"{_SAVES_MAX} saves are in flight")
@@ -118,10 +120,15 @@ class Saves:
         self._open.append(save)
         return save
 
-    def has_open(self, state: RequestState) -> bool:
-        """Whether a save of this request has not ended."""
+    def accepted_pages(self, state: RequestState) -> int:
+        """The first ones of a request, whose steps SGLang has accepted and whose saves have begun.
+        A rank that saves nothing sets no limit."""
+        return state.accepted_pages if self._has_saves else sys.maxsize
+
+    def have_ended(self, state: RequestState) -> bool:
+        """Those of this request."""
         self._client.poll()
-        return any(save.state is state and not save.has_ended for save in self._open)
+        return all(save.has_ended for save in self._open if save.state is state)
 
     def advance(self) -> None:
         """Call it before SGLang plans a step. It blocks only if that step lacks the room for its
@@ -215,6 +222,7 @@ class Saves:
     def _start(self, save: Save, found: terrace.Result, now: float) -> None:
         missing, batches, size = np.asarray(found.codes) != 0, [], 0
         missing[: save.claimed] = False
+        save.state.accepted_pages = max(save.state.accepted_pages, len(save.names))
         # The node that the request's lookup has chosen expects its runs.
         place = save.state.place = save.state.place or found.place
         for group, slots in zip(self._groups, save.slots, strict=True):
