@@ -17,6 +17,7 @@ from several_nodes import NODE, options_for, running
 from sglang.srt.managers.io_struct import RpcReqOutput
 from sglang.srt.managers.scheduler import Scheduler
 from slow_link import SlowLink
+from support.metrics import scrape
 from support.waiting import until
 from terrace.engines.sglang.linker import TerraceLinker
 from terrace.engines.sglang.linker.loads import Loads
@@ -455,3 +456,29 @@ def test_each_missing_name_costs_one_feature_and_one_line(model, node, tmp_path)
         (line,), _ = json.loads(notes.read_text())
         assert name[2] in line
         assert cached == (0 if "caches nothing" in line else 402), (name, line)
+
+
+@pytest.mark.parametrize(("kind", "dram"), [("dense", "6MiB"), ("mla", "13MiB")])
+def test_two_ranks_claim_and_save_again_with_the_tokens_of_sglang_alone(model, kind, dram):
+    """Neither the tree nor the node holds all documents. With MLA, only one rank saves."""
+    documents = [random_tokens(number, 257) for number in range(14)]
+    sizes = {"tp_size": 2, "page_size": 16, "max_total_tokens": 2560, "chunked_prefill_size": 64}
+
+    def cycle(engine):
+        return [engine.ask(each, tokens=2, flush=False) for each in documents]
+
+    right = in_own_process(lambda: cycle(Engine(model(kind), **sizes)))
+
+    def serve(endpoint):
+        engine = Engine(model(kind), **sizes, **linker(endpoint, **PATIENT, run_tokens=64))
+
+        def all_hit():
+            answers = cycle(engine)
+            assert all(own.equals(its) for own, its in zip(answers, right, strict=True))
+            return all(each.cached == 256 for each in answers)
+
+        until(all_hit, "the tree and the node together hold all documents")
+
+    with LocalNode("--dram-bytes", dram, "--policy", "lru") as node:
+        in_own_process(serve, node.endpoint)
+        assert scrape(node.metrics_port).total("terrace_storage_claimed_evictions_total")
