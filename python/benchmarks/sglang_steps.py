@@ -1,7 +1,8 @@
 """The time that the linker takes of SGLang's steps, with its real scheduler and no model.
 
-One case has a long hit that waits for memory while a request decodes. In the other, that hit loads
-beside eight answers. SGLang alone runs both in the same round.
+One case has a long hit that waits for memory while a request decodes. In the others, that hit
+loads beside eight answers, or a burst of 200 hits with as many tokens in all. SGLang alone runs each
+case in the same round.
 
     tools/build release terraced terrace_shared
     $(tools/engine-environment sglang) python/benchmarks/sglang_steps.py --page-sizes 1 64"""
@@ -24,6 +25,8 @@ from serving_parts.processes import apart, import_sglang
 from terrace.local_node import LocalNode
 
 _DEVICE_TOKENS = 140 << 10
+_REQUESTS_MAX = 256
+_BURST_HITS = 200
 _TURNS = 8
 _TIMED_STEPS = 128
 _SETTLING_STEPS = 16
@@ -49,8 +52,8 @@ def _seconds_of_passes(engine: Any, is_over: Callable[[], Any]) -> list[float]:
     return marks
 
 
-def _start(endpoint: str | None, kind: str, page: int, hit: list[int]) -> Any:
-    """An engine with an empty cache. The node has the hit."""
+def _start(endpoint: str | None, kind: str, page: int, hits: list[list[int]]) -> Any:
+    """An engine with an empty cache. The node has the hits."""
     from sglang_engine import linker
     from sglang_scheduler import Scheduler
 
@@ -70,9 +73,11 @@ def _start(endpoint: str | None, kind: str, page: int, hit: list[int]) -> Any:
 
     options = linker(endpoint, **_PATIENT) if endpoint else {}
     with contextlib.redirect_stderr(io.StringIO()):  # its progress bars
-        engine = Engine(kind, page_size=page, max_total_tokens=_DEVICE_TOKENS, **options)
-    stored = engine.add([*hit, 5], 1)
-    _seconds_of_passes(engine, lambda: stored.end and engine.sglang.is_fully_idle())
+        sizes = {"max_total_tokens": _DEVICE_TOKENS, "max_running_requests": _REQUESTS_MAX}
+        engine = Engine(kind, page_size=page, **sizes, **options)
+    for hit in hits:
+        engine.add([*hit, 5], 1)
+        _seconds_of_passes(engine, lambda: not engine.open and engine.sglang.is_fully_idle())
     engine.flush()
     return engine
 
@@ -82,7 +87,7 @@ def _steps_beside_a_hit(endpoint: str | None, kind: str, page: int, tokens: int)
     from sglang.srt.managers.io_struct import AbortReq
 
     hit = _tokens(1, tokens)
-    engine = _start(endpoint, kind, page, hit)
+    engine = _start(endpoint, kind, page, [hit])
     running = engine.add(_tokens(2, _DEVICE_TOKENS - tokens), _ANSWER_TOKENS)
 
     def seconds_of(steps: int) -> float:
@@ -102,16 +107,19 @@ def _steps_beside_a_hit(endpoint: str | None, kind: str, page: int, tokens: int)
     return [each / (_TURNS * _TIMED_STEPS) for each in sums]
 
 
-def _longest_pass_with_a_load(endpoint: str | None, kind: str, page: int, tokens: int) -> float:
-    """From the hit's arrival to the end of its answer, in seconds."""
-    hit = _tokens(1, tokens)
-    engine = _start(endpoint, kind, page, hit)
+def _longest_pass_with_loads(
+    endpoint: str | None, kind: str, page: int, tokens: int, count: int
+) -> float:
+    """From the arrival of so many hits to the end of their answers, in seconds."""
+    hits = [_tokens(100 + number, tokens // count) for number in range(count)]
+    engine = _start(endpoint, kind, page, hits)
     others = [engine.add(_tokens(10 + user, 100), _ANSWER_TOKENS) for user in range(8)]
     _seconds_of_passes(engine, lambda: all(each.tokens >= _SETTLING_STEPS for each in others))
-    answer = engine.add([*hit, *_tokens(2, 200)], 8)
-    marks = _seconds_of_passes(engine, lambda: answer.end)
-    if endpoint and answer.cached < tokens // page * page:
-        raise bench_report.Unmeasurable(f"the request has hit only {answer.cached} tokens")
+    answers = [engine.add([*hit, *_tokens(2, 200)], 8) for hit in hits]
+    marks = _seconds_of_passes(engine, lambda: all(each.end for each in answers))
+    cached = min(each.cached for each in answers)
+    if endpoint and cached < len(hits[0]) // page * page:
+        raise bench_report.Unmeasurable(f"a request has hit only {cached} tokens")
     return max(marks)
 
 
@@ -139,10 +147,11 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
                 report.figures[f"{title}, {name}: a step{case}, s"] = statistics.median(own)
         ratio = statistics.median(waiting / plain for plain, waiting in ours)
         report.at_most(f"{title}: a step beside a waiting hit / without", ratio, _WAITING_COST_MAX)
-        ours, alone = _rounds(_longest_pass_with_a_load, given, options.rounds)
-        report.figures[f"{title}, alone: the longest pass, s"] = statistics.median(alone)
-        longest = statistics.median(ours)
-        report.at_most(f"{title}: the longest pass with a load, s", longest, _PASS_SECONDS_MAX)
+        for case, count in (("a load", 1), ("a burst", _BURST_HITS)):
+            ours, alone = _rounds(_longest_pass_with_loads, (*given, count), options.rounds)
+            name = f"the longest pass with {case}, s"
+            report.figures[f"{title}, alone: {name}"] = statistics.median(alone)
+            report.at_most(f"{title}: {name}", statistics.median(ours), _PASS_SECONDS_MAX)
     return report
 
 

@@ -32,7 +32,8 @@ from terrace.engines.sglang.linker.metrics import counters
 _LOOKUP_WAIT_SECONDS = 0.005  # of a step; a later answer costs its request a whole step
 # A step begins no further search or load beyond these. Either takes about 10 ms.
 _PAGES_PER_STEP = 1 << 15
-_BEGINNINGS_PER_STEP = 32
+_SEARCHES_PER_STEP = 32
+_SEARCHES_OF_A_LOAD = 4  # as much time as it takes with its insert, its admission and its save
 # The first request beyond SGLang's limit of requests loads too, so that no place stays idle.
 _AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
@@ -91,14 +92,14 @@ class _Waiter:
 class _Work:
     """The searches and loads that one step has begun."""
 
-    beginnings: int = 0
+    searches: int = 0  # or as much other work
     pages: int = 0
 
-    def take(self, pages: int) -> bool:
+    def take(self, pages: int, searches: int = 1) -> bool:
         """False: the step has had its share."""
-        if self.beginnings >= _BEGINNINGS_PER_STEP or self.pages >= _PAGES_PER_STEP:
+        if self.searches >= _SEARCHES_PER_STEP or self.pages >= _PAGES_PER_STEP:
             return False
-        self.beginnings += 1
+        self.searches += searches
         self.pages += pages
         return True
 
@@ -211,7 +212,7 @@ class Admission:
             self._take_queue(requests)
             self._planned_for = situation
             self._plan(requests)
-            if self._work.beginnings and self._take_progress():
+            if self._work.searches and self._take_progress():
                 self._plan(requests)
 
     def _take_queue(self, requests: list[Request]) -> None:
@@ -402,7 +403,7 @@ class Admission:
         pages = waiter.stored - waiter.cached
         if not self._free_pages(self._queue.need_of_load(pages), plan):
             return _Next.SECOND_SAVES
-        if not self._work.take(pages):
+        if not self._work.take(pages, _SEARCHES_OF_A_LOAD):
             return _Next.NEXT_STEP
         others = OtherRequests(computing=plan.computing, loading=self._queue.loads_in_flight())
         hit = waiter.hit.between(waiter.cached, waiter.stored)
