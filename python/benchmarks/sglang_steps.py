@@ -1,8 +1,8 @@
 """The time that the linker takes of SGLang's steps, with its real scheduler and no model.
 
 One case has a long hit that waits for memory while a request decodes. In the others, that hit
-loads beside eight answers, or a burst of 200 hits with as many tokens in all. SGLang alone runs each
-case in the same round.
+loads beside eight answers, or a burst of 200 hits with as many tokens in all. SGLang alone runs
+each case in the same round.
 
     tools/build release terraced terrace_shared
     $(tools/engine-environment sglang) python/benchmarks/sglang_steps.py --page-sizes 1 64"""

@@ -46,7 +46,8 @@ class Prompt:
     def search(self, cached=0):
         """Returns the hit, and the keys that it has asked for in each lookup."""
         probe = PromptProbe(self._client, PromptFacts(b""), DEADLINE_SECONDS)
-        search = PrefixSearch(probe, self.groups, self.names, 1, ResumeRule(1), cached_tokens=cached)
+        resume = ResumeRule(1)
+        search = PrefixSearch(probe, self.groups, self.names, 1, resume, cached_tokens=cached)
         stages = search.find(PAGES, PAGES, counted=False, lease=0), search.find_checkpoint(PAGES, 0)
         keys = [len(each.wait().codes) for stage in stages for (each,) in stage]
         return search.answer(PAGES).hit_tokens, keys

@@ -39,10 +39,6 @@ _AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
 _SEARCHES_MAX = 3  # of a request whose prefix SGLang evicts again and again
 _STEPS_PER_PLAN = 64  # while only SGLang's estimate of the answers changes
-# While it has claims, the linker keeps free memory for the steps that SGLang plans at once, and for
-# the one during which a second save runs.
-_STEPS_AT_ONCE = 2
-_SPARE_STEPS = _STEPS_AT_ONCE + 1
 _UNKNOWN = -1
 
 
@@ -281,7 +277,7 @@ class Admission:
         with contextlib.ExitStack() as locks:
             last = self._plan_requests(requests, plan, locks)
             answers = Memory(tokens=_STEPS_PER_PLAN * len(running))
-            self._claims.make_room(plan.for_load.plus(answers), _SPARE_STEPS)
+            self._claims.make_room(plan.for_load.plus(answers))
         if last is not None and self._claims:
             self._hold_if_evicted(last)
 
@@ -423,8 +419,8 @@ class Admission:
         that it displaces until the load has ended, so only one load at a time displaces any."""
         is_loading = any(each.load_end and each.keeps_turn for each in self._under_way)
         if is_loading or any(plan.for_load):
-            return self._claims.has_room(plan.for_load.plus(needed), _STEPS_AT_ONCE)
-        if self._claims.make_room(needed, _STEPS_AT_ONCE):
+            return self._claims.has_room(plan.for_load.plus(needed))
+        if self._claims.make_room(needed):
             return True
         plan.for_load = needed
         return False

@@ -28,6 +28,7 @@ from terrace.engines.sglang.linker.second_saves import ClaimedRuns, SecondSaves
 log = logging.getLogger("terrace")
 
 _STOP_SECONDS = 10.0  # SGLang kills a scheduler 15 s after it has asked it to stop
+_SPARE_STEPS = 3  # SGLang plans two at once, and a second save takes a third
 _SPARE_STATES = 16
 _SPARE_SHARE_MAX = 1 / 8  # of each kind of memory
 
@@ -156,25 +157,25 @@ class Claims:
 
     # The end of a claim.
 
-    def has_room(self, needed: Memory, steps: int) -> bool:
-        """Whether SGLang can take this memory, and that for so many steps, without a loss."""
-        return not self or self._evictions.free().covers(needed.plus(self._spare(steps)))
+    def has_room(self, needed: Memory) -> bool:
+        """Whether SGLang can take this memory, and that for the next steps, without a loss."""
+        return not self or self._evictions.free().covers(needed.plus(self._spare()))
 
-    def make_room(self, needed: Memory, steps: int) -> bool:
-        """Frees this memory, and that for so many steps. False: it waits for second saves."""
+    def make_room(self, needed: Memory) -> bool:
+        """Frees this memory, and that for the next steps. False: it waits for second saves."""
         if not self:
             return True
-        wanted = needed.plus(self._spare(steps))
+        wanted = needed.plus(self._spare())
         while any(lacking := wanted.beyond(self._evictions.free().plus(self._being_saved()))):
             leaf = self._evictions.evict(lacking, self._needs_save)
             if leaf is None:
                 break
             owners = self._owners(leaf, self._first_page_to_save(leaf, lacking))
             self._second_saves.begin(leaf.node, [self._end(*each) for each in owners.items()])
-        return not self._second_saves.open or self.has_room(needed, steps)
+        return not self._second_saves.open or self.has_room(needed)
 
-    def _spare(self, steps: int) -> Memory:
-        tokens = steps * self._queue.step_tokens()
+    def _spare(self) -> Memory:
+        tokens = _SPARE_STEPS * self._queue.step_tokens()
         sizes = zip((tokens, tokens, _SPARE_STATES), self._evictions.capacity(), strict=False)
         return Memory(*(min(spare, _SPARE_SHARE_MAX * capacity) for spare, capacity in sizes))
 
