@@ -13,6 +13,8 @@ import torch
 from matrix.processes import in_own_process
 from sglang.srt.managers import io_struct
 from terrace import programs
+from terrace.engines.core.options import Options
+from terrace.engines.sglang.internals.memory import Memory
 from terrace.engines.sglang.linker import admission, claims
 from terrace.engines.sglang.linker.second_saves import SecondSaves
 from terrace.local_node import LocalNode
@@ -164,7 +166,7 @@ def test_a_load_waits_for_the_second_saves_of_its_pages_while_answers_go_on(node
 
 
 @with_node
-def test_a_prefill_waits_for_no_second_save_and_counts_what_it_evicts(node):
+def test_a_prefill_with_room_waits_for_no_second_save_and_counts_what_it_evicts(node):
     engine = Reader(node.endpoint)
     engine.warm_up()
     engine.hold_second_saves()
@@ -187,6 +189,40 @@ def test_second_saves_yield_their_pages_to_running_requests(node):
         requests.update(engine.sglang.running_batch.reqs)
     assert [each.tokens for each in answers] == [200] * 8
     assert not any(each.retraction_count for each in requests)
+
+
+@with_node
+def test_a_request_that_needs_the_pages_of_a_second_save_waits_as_for_a_lookup(node):
+    engine = Reader(node.endpoint, ours={"load_deadline": 600, "store_deadline": 1})
+    engine.warm_up()
+    engine.linker._claims._second_saves._options = Options(find_deadline=0.1, load_deadline=600)
+    node.freeze()
+    engine.linker._claims.make_room(Memory(tokens=4 * DOCUMENT_TOKENS))
+    assert engine.linker._claims.locks_pages
+    with mock.patch.object(engine.linker._lookups, "search", return_value=None):
+        large = engine.add(tokens(100, SIZES["max_total_tokens"] - 1024), 1)
+        engine.until(lambda: large.name in engine.begun)
+    node.thaw()
+    engine.drain()
+    assert engine.counted["blocks_second_save_late"]
+
+
+@with_node
+def test_a_request_that_ends_before_all_ranks_have_its_answer_begins_no_collective(node):
+    """The other ranks would not enter it."""
+    engine = Reader(node.endpoint)
+    engine.warm_up()
+    tree = engine.linker._tree
+    with mock.patch.object(tree, "least", lambda numbers: [-1] * len(numbers)):
+        answer = engine.add(document(100), 1)
+        engine.until(lambda: engine.counted["lookups"])
+    engine.send(io_struct.AbortReq(rid=answer.name))
+    with mock.patch.object(tree, "least", side_effect=lambda numbers: [-1] * len(numbers)) as least:
+        engine.step()
+        least.reset_mock()
+        engine.steps(3)
+    assert answer.end
+    assert not least.called
 
 
 @with_node
@@ -264,7 +300,9 @@ def test_random_conversations_with_slow_second_saves_get_the_right_kv(kind):
         more = {"max_mamba_cache_size": 48} if kind == "gdn" else {}
         engine = Engine(endpoint, kind, **sizes, **more)
         has_ended = SecondSaves.has_ended
-        SecondSaves.has_ended = lambda *given: has_ended(*given) and chance.random() < 0.3
+        SecondSaves.has_ended = lambda *given, **how: (
+            has_ended(*given, **how) and chance.random() < 0.3
+        )
         conversations = [tokens(0, 512) + tokens(1 + each, 2600) for each in range(60)]
         answers = []
         while len(answers) < 300:

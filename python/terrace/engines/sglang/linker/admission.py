@@ -145,13 +145,13 @@ class Admission:
         self._work = _Work()
 
     def before_step(self, poll: Callable[[], None]) -> None:
-        holds_memory = self._queue.loads_in_flight() or self._claims.locks_pages
-        if holds_memory and self._scheduler.decode_lacks_room():
+        self._yield_second_saves()
+        if self._queue.loads_in_flight() and self._scheduler.decode_lacks_room():
             self._abandon_loads()
-            self._claims.release_pages()
         poll()
         with self._guard:
             self._step()
+            self._yield_second_saves()
             return
         self._admissible = None
         self._planned_for = None
@@ -176,6 +176,11 @@ class Admission:
         for waiter in list(self._waiters.values()):
             self._forget(waiter)
 
+    def _yield_second_saves(self) -> None:
+        if self._claims.locks_pages and self._scheduler.decode_lacks_room():
+            self._claims.release_pages()
+            self._planned_for = None
+
     def _abandon_loads(self) -> None:
         """Their requests may load again."""
         self._loads.abandon()
@@ -193,7 +198,7 @@ class Admission:
 
     def _step(self) -> None:
         has_prefill = self._choice.time_steps()
-        has_room = self._claims.advance()
+        has_room = self._claims.advance(self._scheduler.admission_lacks_room)
         requests = self._queue.waiting()
         if not (requests or self._waiters or self._claims):
             return

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -97,7 +97,7 @@ class Claims:
     def agree(self, states: Sequence[RequestState]) -> None:
         """Their searches have ended. Only the first rank has asked for a claim. A collective."""
         if self._is_enabled and states:
-            stamps = self._tree.of_first_rank([state.claim_stamp for state in states])
+            stamps = self._tree.of_first_rank([state.offered_stamp for state in states])
             for state, stamp in zip(states, stamps, strict=True):
                 state.claim_stamp = stamp
 
@@ -106,13 +106,14 @@ class Claims:
         if self._may_claim(state):
             self._prefills.append(_Prefill(request, state, len(request.output_ids)))
 
-    def advance(self) -> bool:
-        """Call it once in each step. Returns whether a second save has ended. A collective."""
+    def advance(self, lacks_room: Callable[[], bool]) -> bool:
+        """Call it once in each step. Returns whether a second save has ended. A collective.
+        `lacks_room`: whether some request does."""
         saves = list(self._second_saves.open)
         prefills = list(self._prefills)
         if not (saves or prefills):
             return False
-        own = [int(self._second_saves.has_ended(save)) for save in saves]
+        own = [int(self._second_saves.has_ended(save, is_urgent=lacks_room())) for save in saves]
         for each in prefills:
             is_over = has_left_prefill(each.request, each.answered)
             own.append(self._saves.accepted_pages(each.state))

@@ -62,8 +62,9 @@ class Hit:
         return self.first < self.end
 
     def between(self, first: int, end: int) -> Hit:
-        """Behind so many pages on the device, and with no prefix beyond `end`."""
-        return replace(self, first=first, end=self._longest(min(end, self.end)))
+        """Behind so many pages on the device, and up to the `end` on which the ranks have agreed.
+        The first rank has found its checkpoint in all shards."""
+        return replace(self, first=first, end=min(end, self.end))
 
     def lengths(self) -> Iterable[int]:
         """Of each load that it allows, in pages. The longest is the first."""
@@ -88,7 +89,8 @@ class RequestState:
     hit: Hit | None = None  # from its last lookup, until a load takes it
     counted: bool = False  # the nodes know of the request
     may_load: bool = True  # False from the start of a load until it has succeeded
-    claim_stamp: int | None = None  # as in terrace.Result. Claims.agree() shares it
+    offered_stamp: int | None = None  # Result.claim_stamp, on the first rank
+    claim_stamp: int | None = None  # the same, once all ranks know it
     run_hashes: list[bytes] = field(default_factory=list)  # of its prompt, for a claim
     accepted_pages: int = 0  # see Saves.accepted_pages()
     checkpoints: dict[str, bytes] = field(default_factory=dict)  # by group: the last saved name

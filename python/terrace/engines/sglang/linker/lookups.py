@@ -145,7 +145,7 @@ class Lookups:
             counters().add("lookups_failed")
             return None
         if counted:
-            state.claim_stamp = probe.claim_stamp
+            state.offered_stamp = probe.claim_stamp
         state.counted = True
         state.place = hit.stored.place
         may_gain = not probe.salt and hit.end < question.wanted.stop

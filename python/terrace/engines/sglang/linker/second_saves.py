@@ -13,7 +13,7 @@ from terrace.engines.core.claims import hints
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.late_nodes import LateNodes, holder_of
-from terrace.engines.core.options import Options
+from terrace.engines.core.options import Options, transfer_seconds
 from terrace.engines.sglang.internals.linker import Edge, Tree
 from terrace.engines.sglang.internals.storage import KV
 from terrace.engines.sglang.linker.groups import Group, RequestState, handle_of
@@ -39,7 +39,7 @@ class SecondSave:
     operation: terrace.Operation | None = None  # None: it has ended on this rank
     node: int = 0
     began: float = 0
-    deadline: float = 0
+    is_late: bool = False
 
 
 class SecondSaves:
@@ -78,14 +78,15 @@ class SecondSaves:
     def count_lost(self, pages: int) -> None:
         counters().add("blocks_second_save_late", pages * self._group.saves)
 
-    def has_ended(self, save: SecondSave) -> bool:
-        """On this rank."""
+    def has_ended(self, save: SecondSave, *, is_urgent: bool) -> bool:
+        """On this rank. `is_urgent`: a request lacks room, and waits only as for a lookup."""
         if save.operation is None:
             return True
         self._client.poll()
         if save.operation.done:
             self._wait(save)
-        elif time.monotonic() > save.deadline:
+        elif time.monotonic() > save.began + self._seconds_max(save, is_urgent=is_urgent):
+            save.is_late = True
             save.operation.cancel()
         return save.operation is None
 
@@ -120,12 +121,17 @@ class SecondSaves:
             self._send(self._hints_at_end(path, part))
         if not self._group.saves:
             return
-        seconds = self._options.load_seconds(save.pages * self._group.page_bytes)
-        save.deadline = save.began + seconds
+        seconds = self._seconds_max(save, is_urgent=False)
         save.operation = self._client.start(
             self._client.save_named, [self._batch(path, part, salt) for part in parts], seconds,
             stream=handle_of(self._idle_stream), in_parts=True,
         )  # fmt: skip
+
+    def _seconds_max(self, save: SecondSave, *, is_urgent: bool) -> float:
+        options = self._options
+        urgent = min(options.find_deadline, options.load_deadline)
+        deadline = urgent if is_urgent else options.load_deadline
+        return deadline + transfer_seconds(save.pages * self._group.page_bytes)
 
     def _batch(self, path: Edge, part: ClaimedRuns, salt: bytes) -> terrace.NamedBlocks:
         group = self._group
@@ -166,7 +172,7 @@ class SecondSaves:
         now = time.monotonic()
         if result.ok:
             self._late.in_time(save.node, now)
-        elif now >= save.deadline:
+        elif save.is_late or terrace.Status.DEADLINE_EXCEEDED in result.codes:
             self._late.late(save.node, now - save.began, now)
 
 
