@@ -127,7 +127,7 @@ def _rounds(case: Callable[..., Any], given: tuple[Any, ...], rounds: int) -> li
     """With the linker, and alone."""
     ours, alone = [], []
     for _ in range(rounds):
-        with LocalNode("--dram-bytes", "512MiB") as node:
+        with LocalNode("--dram-bytes", "1GiB") as node:
             ours.append(apart(case, node.endpoint, *given))
         alone.append(apart(case, None, *given))
     return [ours, alone]
