@@ -187,6 +187,11 @@ class Tree:
         """A collective."""
         return not self.greatest(not holds)
 
+    def is_equal_on_all_ranks(self, number: int) -> bool:
+        """A collective."""
+        least, negated_greatest = self.least([number, -number])
+        return least == -negated_greatest
+
     def _path(self, node: Any) -> list[str]:
         core = self.cache.tree_core
         return [*core.get_prefix_hash_values(node), *core.get_hash_values(node)]

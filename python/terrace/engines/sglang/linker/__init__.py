@@ -136,6 +136,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
                 caches.close()
             raise Refusal("another rank has failed to start its linker; see its log")
         self._caches = caches
+        self._has_equal_runs = tree.is_equal_on_all_ranks(caches.groups[0].run_pages)
         parts, late = (caches.client, caches.groups, options.common), LateNodes()
         self._lookups = Lookups(
             *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
@@ -167,6 +168,8 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         if not options.claims:
             self._features.turn_off("claims is false", needs.CLAIMS, chosen=True)
         self._features.turn_off(needs.missing_for_evictions(tree=tree.cache), needs.CLAIMS)
+        if not self._has_equal_runs:
+            self._features.turn_off("some rank has failed to open its runs", needs.CLAIMS)
         second_saves = SecondSaves(
             self._caches.client, groups, options.common, tree, salt=self._salt, guard=self._guard
         )

@@ -115,9 +115,7 @@ class Claims:
             return False
         own = [int(self._second_saves.has_ended(save, is_urgent=lacks_room())) for save in saves]
         for each in prefills:
-            is_over = has_left_prefill(each.request, each.answered)
-            own.append(self._saves.accepted_pages(each.state))
-            own.append(int(is_over and self._saves.have_ended(each.state)))
+            own += self._saves.accepted_pages(each.state), int(self._has_ended(each))
         agreed = iter(self._tree.least(own))
         for save in saves:
             if next(agreed):
@@ -125,6 +123,13 @@ class Claims:
         for prefill in prefills:
             self._advance_prefill(prefill, next(agreed), has_ended=bool(next(agreed)))
         return len(self._second_saves.open) < len(saves)
+
+    def _has_ended(self, prefill: _Prefill) -> bool:
+        """With its saves on this rank. An error must not keep the rank from the collective."""
+        with self._guard:
+            is_over = has_left_prefill(prefill.request, prefill.answered)
+            return is_over and self._saves.have_ended(prefill.state)
+        return True
 
     def _advance_prefill(self, prefill: _Prefill, pages: int, *, has_ended: bool) -> None:
         """A put that lands after a claim ends it, so each claim repeats the one before."""

@@ -63,7 +63,7 @@ class Hit:
 
     def between(self, first: int, end: int) -> Hit:
         """Behind so many pages on the device, and up to the `end` on which the ranks have agreed.
-        The first rank has found its checkpoint in all shards."""
+        If a rank lacks that checkpoint, the load fails."""
         return replace(self, first=first, end=min(end, self.end))
 
     def lengths(self) -> Iterable[int]:

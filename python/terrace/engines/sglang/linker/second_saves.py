@@ -39,7 +39,6 @@ class SecondSave:
     operation: terrace.Operation | None = None  # None: it has ended on this rank
     node: int = 0
     began: float = 0
-    is_late: bool = False
 
 
 class SecondSaves:
@@ -80,15 +79,18 @@ class SecondSaves:
 
     def has_ended(self, save: SecondSave, *, is_urgent: bool) -> bool:
         """On this rank. `is_urgent`: a request lacks room, and waits only as for a lookup."""
+        with self._guard:
+            self._poll(save, is_urgent=is_urgent)
+        return save.operation is None
+
+    def _poll(self, save: SecondSave, *, is_urgent: bool) -> None:
         if save.operation is None:
-            return True
+            return
         self._client.poll()
         if save.operation.done:
             self._wait(save)
         elif time.monotonic() > save.began + self._seconds_max(save, is_urgent=is_urgent):
-            save.is_late = True
             save.operation.cancel()
-        return save.operation is None
 
     def release(self, save: SecondSave) -> None:
         """After it has ended on all ranks."""
@@ -172,7 +174,7 @@ class SecondSaves:
         now = time.monotonic()
         if result.ok:
             self._late.in_time(save.node, now)
-        elif save.is_late or terrace.Status.DEADLINE_EXCEEDED in result.codes:
+        elif now >= save.began + self._seconds_max(save, is_urgent=False):
             self._late.late(save.node, now - save.began, now)
 
 
