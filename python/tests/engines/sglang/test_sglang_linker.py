@@ -450,7 +450,7 @@ def test_each_missing_name_costs_one_feature_and_one_line(model, node, tmp_path)
     assert in_own_process(run, None) == 402
     (line,), probed = json.loads(notes.read_text())
     assert "On: the cache, loads beside the batch, the check of the weights' contents" in line
-    assert line.endswith("the notice of SGLang's weight updates, runs of pages.")
+    assert line.endswith("SGLang's weight updates, runs of pages, claims of cached prompts.")
     for name in chosen(probed, 3):
         cached = in_own_process(run, name)
         (line,), _ = json.loads(notes.read_text())
