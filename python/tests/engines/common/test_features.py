@@ -56,11 +56,11 @@ def test_the_line_is_a_warning_unless_options_have_chosen(caplog):
 @pytest.mark.parametrize("engine", ["vllm", "sglang"])
 def test_only_one_package_imports_an_engine(engine):
     importers = {
-        path.parent.name
+        path.parent
         for path in (ROOT / "python/terrace").rglob("*.py")
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, (ast.Import, ast.ImportFrom))
         for module in ([node.module] if hasattr(node, "module") else [n.name for n in node.names])
         if module.split(".")[0] == engine
     }
-    assert importers == {f"{engine}_internals"}
+    assert importers == {ROOT / f"python/terrace/engines/{engine}/internals"}
