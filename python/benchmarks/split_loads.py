@@ -3,9 +3,10 @@
 speeds: computing all, loading all, and the connector's own choice. Some requests meet a node that
 is killed or frozen at a random moment.
 
-$(tools/engine-environment vllm) python/benchmarks/split_loads.py [sweep] [inputs]
+$(tools/engine-environment vllm) python/benchmarks/split_loads.py [sweep] [inputs] [estimate]
 $(tools/engine-environment vllm) python/benchmarks/split_loads.py sweep --family Qwen3-Next
 
+`estimate` compares the connector's estimate of the prefill time after ten requests with real times.
 The link is a relay of TCP. With --rdma it is RDMA, under a node's limit on a tenant's traffic.
 Exit codes: 0 done; 1 a target was missed, or the run failed."""
 
@@ -22,6 +23,7 @@ import threading
 import time
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 from vllm_rig import (
     MODEL,
@@ -41,6 +43,8 @@ from slow_link import SlowLink
 LINKS = (0.02, 0.1, 0.3, 1, 3, 10)  # time to load a prompt, in times to compute it
 ROUNDING = 1e-3  # of log-probabilities in float32
 WATCHED = list(range(100, 200))  # tokens
+ESTIMATE_REQUESTS = 10
+ESTIMATE_ERROR_MAX = 0.3
 
 
 class RdmaLink:
@@ -227,6 +231,38 @@ def inputs(options: argparse.Namespace, targets: Targets) -> None:
             targets.check("largest error of a log-probability", bench.error, most=ROUNDING)
 
 
+def estimate(options: argparse.Namespace, targets: Targets) -> None:
+    """Every second request continues the one before, as a conversation does."""
+    draw = random.Random(options.seed)
+
+    def new_tokens(count: int) -> list[int]:
+        return draw.choices(range(200, 300), k=count)
+
+    sizes = {"max_model_len": options.tokens + 64, "max_num_batched_tokens": options.step_tokens}
+    with (
+        LocalNode("--dram-bytes", "1GiB") as node,
+        engine_on(node, options.model, {}, kv_cache_memory_bytes=256 << 20, **sizes) as engine,
+    ):
+        side = scheduler_of(engine).connector._scheduler
+        prompt: list[int] = []
+        with mock.patch.object(side, "_report_prefill", wraps=side._report_prefill) as report:
+            for number in range(ESTIMATE_REQUESTS):
+                history = prompt if number % 2 else []
+                prompt = history + new_tokens(
+                    draw.randint(options.tokens // 8, options.tokens // 2)
+                )
+                ask(engine, prompt, only=[])
+                settle(engine)
+        (speed,) = report.call_args.args
+        for tokens in (options.tokens // 4, options.tokens // 2, options.tokens):
+            times = [
+                ask(engine, new_tokens(tokens), only=[]).seconds for _ in range(options.rounds)
+            ]
+            ratio = speed.seconds(tokens) / statistics.median(times)
+            print(f"{tokens} tokens: estimated / measured {ratio:.2f}")
+            targets.check("  error of the estimate", abs(ratio - 1), most=ESTIMATE_ERROR_MAX)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
@@ -245,7 +281,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     options, targets = parser.parse_args(), Targets()
     for part in options.parts:
-        {"sweep": sweep, "inputs": inputs}[part](options, targets)
+        {"sweep": sweep, "inputs": inputs, "estimate": estimate}[part](options, targets)
     return int(targets.missed > 0)
 
 
