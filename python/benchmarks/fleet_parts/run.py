@@ -26,13 +26,13 @@ _SLOW_DRIVE_FACTOR = 20
 
 def _open_sglang_cache(name: str, hardware: caches.Hardware, case: Case) -> caches.Cache:
     """The imports need SGLang."""
-    from fleet_parts.sglang_caches import SglangCache, TerraceCache
+    from fleet_parts.sglang_caches import SglangCache, SglangOverTerrace
 
     # A node would give a tiny page that is in no run as much room as a whole block.
     has_runs = name != caches.BACKEND and not hardware.host.windows
     page_tokens = case.page_tokens if has_runs else BLOCK_TOKENS
     if name in (*caches.OF_LINKER, caches.BACKEND):
-        return TerraceCache(hardware, name, page_tokens, case.node_options)
+        return SglangOverTerrace(hardware, name, page_tokens, case.node_options)
     return SglangCache(hardware, name, page_tokens)
 
 

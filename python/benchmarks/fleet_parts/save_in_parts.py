@@ -13,6 +13,11 @@ from fleet_parts.events import Callback
 from fleet_parts.links import HostLinks, Link, Transfer
 
 
+def home_of(place: bytes | None) -> int:
+    """The id of the node that gets a prompt's saves, from a terrace_place."""
+    return int.from_bytes((place or b"")[:8], "little")
+
+
 def stages_of(
     batches: Sequence[terrace.NamedBlocks],
     block_bytes: int,
@@ -25,7 +30,7 @@ def stages_of(
     for batch in batches:
         size = len(batch.ids) * block_bytes
         gather[own.pcie_out] += size
-        home = links.get(int.from_bytes((batch.place or b"")[:8], "little"), own)
+        home = links.get(home_of(batch.place), own)
         for link in own.route_to(home):
             put[link] += size
     return gather, put

@@ -19,10 +19,11 @@ from terrace.engines.core.late_nodes import holder_of
 
 from fleet_parts.caches import Hardware
 from fleet_parts.links import HostLinks, Link, Transfer
+from fleet_parts.save_in_parts import home_of
 from fleet_parts.sglang_host_cache import HostLoads
 from fleet_parts.sglang_replica import Timeline
 from fleet_parts.shared_clock import SharedClock
-from fleet_parts.terrace_cluster import check_connections
+from fleet_parts.terrace_cluster import reach_nodes
 
 
 class SimulatedBackend(HostLoads):
@@ -44,10 +45,8 @@ class SimulatedBackend(HostLoads):
         self._backend = backend = self._controller.storage_backend
         client = backend._store.client
         clock.watch_from_child()
-        check_connections(client, endpoints[host], len(endpoints))
-        self._links = {
-            node.id: hardware.links[endpoints.index(node.endpoint)] for node in client.nodes()
-        }
+        hosts = reach_nodes(client, endpoints, host)
+        self._links = {node: hardware.links[number] for node, number in hosts.items()}
         adapter_options._BYTES_PER_SECOND /= hardware.host.scale
         self._fetches: list[terrace.Operation] = []  # of the one thread that loads
         # What the threads have moved, and the event that one waits for.
@@ -90,7 +89,7 @@ class SimulatedBackend(HostLoads):
         return collections.Counter(sizes)
 
     def _put(self, put: Callable[..., Any], keys: bytes, pages: Any, **options: Any) -> Any:
-        home = self._links.get(int.from_bytes((options["place"] or b"")[:8], "little"), self._own)
+        home = self._links.get(home_of(options["place"]), self._own)
         size = len(pages) * self._host.block_bytes
         self._moved.append((dict.fromkeys(self._own.route_to(home), size), None))
         self._counters["blocks_saved"] += len(pages)

@@ -59,7 +59,7 @@ class SglangCache(Cache):
         return replica
 
 
-class TerraceCache(SglangCache):
+class SglangOverTerrace(SglangCache):
     is_lru = False
 
     def __init__(

@@ -21,7 +21,7 @@ from fleet_parts.hosts import BLOCK_TOKENS, LOOKUP_SECONDS
 from fleet_parts.save_in_parts import SaveInParts, stages_of
 from fleet_parts.sglang_replica import SglangHooks, Timeline
 from fleet_parts.shared_clock import SharedClock
-from fleet_parts.terrace_cluster import check_connections
+from fleet_parts.terrace_cluster import reach_nodes
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import Rates
 
@@ -97,8 +97,7 @@ class SimulatedLinker(SglangHooks):
         self._own = hardware.links[host]
         self._client = client = engine.linker._caches.client
         clock.watch_from_child()
-        check_connections(client, endpoints[host], len(endpoints))
-        hosts = {node.id: endpoints.index(node.endpoint) for node in client.nodes()}
+        hosts = reach_nodes(client, endpoints, host)
         self._links = {node: hardware.links[number] for node, number in hosts.items()}
         adapter_options._BYTES_PER_SECOND /= hardware.host.scale
         self._rates = Rates(endpoints)

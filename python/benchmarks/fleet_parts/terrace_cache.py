@@ -22,7 +22,7 @@ from fleet_parts.hosts import BLOCK_TOKENS, LOOKUP_SECONDS
 from fleet_parts.links import Transfer
 from fleet_parts.replica import CacheHooks, start_engine
 from fleet_parts.shared_clock import SharedClock
-from fleet_parts.terrace_cluster import Cluster, check_connections
+from fleet_parts.terrace_cluster import Cluster, reach_nodes
 from fleet_parts.terrace_loads import SimulatedLoads
 from fleet_parts.terrace_rates import SIMULATED_TIERS, Rates
 from fleet_parts.terrace_saves import SimulatedSaves
@@ -62,9 +62,8 @@ class _Connector(CacheHooks):
         worker = engine.workers[0].connector._worker
         worker_client = worker._caches.client
         until(lambda: side._service.groups, "the scheduler has opened its namespaces")
-        for client in side._client, worker_client:
-            check_connections(client, endpoints[host], len(endpoints))
-        hosts = {node.id: endpoints.index(node.endpoint) for node in side._client.nodes()}
+        hosts = reach_nodes(side._client, endpoints, host)
+        reach_nodes(worker_client, endpoints, host)
         self._links = {node: hardware.links[number] for node, number in hosts.items()}
         self._rates = Rates(endpoints)
         self.loads = SimulatedLoads(

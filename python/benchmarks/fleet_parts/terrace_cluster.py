@@ -26,14 +26,18 @@ _NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
 _BUCKET_SIZE = "8GiB"  # no run fills it
 
 
-def check_connections(client: terrace.Client, own_endpoint: str, count: int) -> None:
+def reach_nodes(client: terrace.Client, endpoints: Sequence[str], own_host: int) -> dict[int, int]:
+    """Waits until the client reaches each host's node. Returns the hosts by their nodes' ids."""
+
     def reaches_all() -> bool:
-        return sum(node.up and node.state == "up" for node in client.nodes()) == count
+        return sum(node.up and node.state == "up" for node in client.nodes()) == len(endpoints)
 
     until(reaches_all, "the client reaches all nodes")
     local = [node.endpoint for node in client.nodes() if node.data_path == "shm"]
+    own_endpoint = endpoints[own_host]
     if local != [own_endpoint]:
         raise RuntimeError(f"a client shares memory with {local}, but its node is {own_endpoint}")
+    return {node.id: endpoints.index(node.endpoint) for node in client.nodes()}
 
 
 class Cluster(contextlib.ExitStack):
