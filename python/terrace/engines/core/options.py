@@ -83,6 +83,12 @@ class Options:
         """The deadline of a load of `size` bytes."""
         return self.load_deadline + transfer_seconds(size)
 
+    def hold_seconds(self, size: int, *, is_urgent: bool) -> float:
+        """How long a save of `size` bytes may keep the engine from using their memory again.
+        `is_urgent`: a request lacks that memory, and waits only as long as for a lookup."""
+        deadline = min(self.find_deadline, self.load_deadline) if is_urgent else self.load_deadline
+        return deadline + transfer_seconds(size)
+
     def store_seconds(self, size: int) -> float:
         """The deadline of a save of `size` bytes."""
         return self.store_deadline + transfer_seconds(size)

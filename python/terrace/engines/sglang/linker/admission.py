@@ -250,7 +250,7 @@ class Admission:
             if waiter.search is not None:
                 if not waiter.search.advance(wait_until):
                     return _UNKNOWN
-                waiter.hit = waiter.search.value
+                waiter.hit = waiter.search.hit
                 return 0 if waiter.hit is None else waiter.hit.end
         return 0
 

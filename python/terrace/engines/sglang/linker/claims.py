@@ -79,7 +79,9 @@ class Claims:
         return bool(self._second_saves.open)
 
     def run_hashes(self, hashes: Sequence[str]) -> list[bytes]:
-        """Of the whole runs of these first pages."""
+        """Of the whole runs of these first pages. Empty if claims are off."""
+        if not self._is_enabled:
+            return []
         return [each.encode() for each in hashes[self._run_pages - 1 :: self._run_pages]]
 
     def claimed_pages(self, hashes: Sequence[str]) -> int:

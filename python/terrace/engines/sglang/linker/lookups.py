@@ -6,7 +6,6 @@ import time
 import weakref
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Generic, TypeVar
 
 import terrace
 from terrace.engines.core.engine_client import EngineClient
@@ -24,15 +23,13 @@ from terrace.engines.sglang.linker.metrics import counters
 _CHECKPOINT_REACH_TOKENS = 512  # SGLang keeps a state only at multiples of up to 256 tokens
 _LOOKUP_SECONDS_MIN = 0.001  # the client counts a deadline in milliseconds
 
-_Value = TypeVar("_Value")
 
+class Search:
+    """The lookups for one request, which follow each other."""
 
-class Task(Generic[_Value]):
-    """Lookups that follow each other."""
-
-    def __init__(self, steps: Asks[_Value]) -> None:
+    def __init__(self, steps: Asks[Hit | None]) -> None:
         self._steps = steps
-        self.value: _Value | None = None  # at its end
+        self.hit: Hit | None = None  # at its end
         self._lookups: list[terrace.Operation] = []
         self._has_waited = False
         self._go_on()
@@ -67,10 +64,7 @@ class Task(Generic[_Value]):
         try:
             self._lookups = next(self._steps)
         except StopIteration as end:
-            self.value = end.value
-
-
-Search = Task[Hit | None]
+            self.hit = end.value
 
 
 class Lookups:
@@ -105,7 +99,7 @@ class Lookups:
         state.hit = None
         search = self.search(question, salt)
         search.finish()
-        state.hit = search.value
+        state.hit = search.hit
         return sorted(state.hit.lengths()) if state.hit else []
 
     def search(self, question: Question, salt: bytes, claimed_pages: int = 0) -> Search:
@@ -115,7 +109,7 @@ class Lookups:
             self._client, PromptFacts(salt, seed=seed), self._options.find_deadline,
             claimed_pages * self._page_tokens,
         )  # fmt: skip
-        return Task(self._within_deadline(self._steps(question, probe), probe))
+        return Search(self._within_deadline(self._steps(question, probe), probe))
 
     def _within_deadline(self, steps: Asks[Hit | None], probe: PromptProbe) -> Asks[Hit | None]:
         """All lookups share one deadline. SGLang's steps between two of them do not count."""

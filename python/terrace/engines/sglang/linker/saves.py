@@ -80,9 +80,6 @@ class Saves:
         self._several_ranks, self._forward_stream = several_ranks, forward_stream
         self._scheduler = scheduler
         self._has_saves = any(group.saves for group in groups)
-        # While SGLang lacks room, a save may delay a request only as long as a lookup may.
-        urgent_deadline = min(options.find_deadline, options.load_deadline)
-        self._urgent_options = replace(options, load_deadline=urgent_deadline)
         self._device = torch.get_device_module(groups[0].device)
         self._idle_stream = self._device.Stream()  # so that a gather waits for no later batch
         self._open: list[Save] = []
@@ -203,10 +200,9 @@ class Saves:
 
     def _drop_late(self, now: float, *, urgent: bool) -> None:
         """A slow node must not keep SGLang from using its pages again."""
-        options = self._urgent_options if urgent else self._options
         limit = "find_deadline while SGLang lacked room" if urgent else "load_deadline"
         for save in self._open:
-            if now <= save.waits_since + options.load_seconds(save.size):
+            if now <= save.waits_since + self._options.hold_seconds(save.size, is_urgent=urgent):
                 continue
             if save.reads_pages:
                 self._drop(save, f"a save has waited for room beyond {limit}; see staging_mib")

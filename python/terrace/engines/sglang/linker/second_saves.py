@@ -13,7 +13,7 @@ from terrace.engines.core.claims import hints
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.guard import Guard
 from terrace.engines.core.late_nodes import LateNodes, holder_of
-from terrace.engines.core.options import Options, transfer_seconds
+from terrace.engines.core.options import Options
 from terrace.engines.sglang.internals.linker import Edge, Tree
 from terrace.engines.sglang.internals.storage import KV
 from terrace.engines.sglang.linker.groups import Group, RequestState, handle_of
@@ -53,6 +53,7 @@ class SecondSaves:
         self._looked_up = [group.looked_up for group in groups]
         self._options = options
         self._tree = tree
+        self._sends_hints = tree.rank == 0
         self._salt = salt
         self._guard = guard
         self._late = LateNodes()  # a silent node must not hold the pages of one leaf after another
@@ -61,7 +62,8 @@ class SecondSaves:
 
     def tell_claim(self, run_hashes: Sequence[bytes]) -> None:
         with self._guard:
-            self._send([hints.at_begin(self._looked_up, run_hashes)])
+            if self._sends_hints and self._salt.last is not None:
+                hints.at_begin(self._looked_up, run_hashes).send(self._salt.last)
 
     def begin(self, node: object, parts: Sequence[ClaimedRuns]) -> None:
         """The path to this node of the tree has the runs. No lookup precedes the save, because it
@@ -119,8 +121,9 @@ class SecondSaves:
         is_avoided = self._late.avoids(save.node, save.began)
         if salt is None or is_avoided or rejected_pages().affect(path):
             return
-        for part in parts:
-            self._send(self._hints_at_end(path, part))
+        for part in parts if self._sends_hints else ():
+            for hint in self._hints_at_end(path, part):
+                hint.send(salt)
         if not self._group.saves:
             return
         seconds = self._seconds_max(save, is_urgent=False)
@@ -130,10 +133,7 @@ class SecondSaves:
         )  # fmt: skip
 
     def _seconds_max(self, save: SecondSave, *, is_urgent: bool) -> float:
-        options = self._options
-        urgent = min(options.find_deadline, options.load_deadline)
-        deadline = urgent if is_urgent else options.load_deadline
-        return deadline + transfer_seconds(save.pages * self._group.page_bytes)
+        return self._options.hold_seconds(save.pages * self._group.page_bytes, is_urgent=is_urgent)
 
     def _batch(self, path: Edge, part: ClaimedRuns, salt: bytes) -> terrace.NamedBlocks:
         group = self._group
@@ -158,11 +158,6 @@ class SecondSaves:
         tokens = range(part.runs.start * run, part.runs.stop * run)
         checkpoint = min(part.checkpoint, len(path.hashes)) * page
         return hints.at_end(self._looked_up, hashes, tokens, checkpoint)
-
-    def _send(self, all_hints: Sequence[hints.Hint]) -> None:
-        if self._tree.rank == 0 and self._salt.last is not None:
-            for hint in all_hints:
-                hint.send(self._salt.last)
 
     def _wait(self, save: SecondSave) -> None:
         assert save.operation is not None
