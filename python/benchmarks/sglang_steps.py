@@ -109,18 +109,20 @@ def _steps_beside_a_hit(endpoint: str | None, kind: str, page: int, tokens: int)
 
 def _longest_pass_with_loads(
     endpoint: str | None, kind: str, page: int, tokens: int, count: int
-) -> float:
-    """From the arrival of so many hits to the end of their answers, in seconds."""
+) -> tuple[float, float]:
+    """From the arrival of so many hits to their first tokens, and to the end of their answers. The
+    second time also has the saves of those answers. In seconds."""
     hits = [_tokens(100 + number, tokens // count) for number in range(count)]
     engine = _start(endpoint, kind, page, hits)
     others = [engine.add(_tokens(10 + user, 100), _ANSWER_TOKENS) for user in range(8)]
     _seconds_of_passes(engine, lambda: all(each.tokens >= _SETTLING_STEPS for each in others))
     answers = [engine.add([*hit, *_tokens(2, 200)], 8) for hit in hits]
-    marks = _seconds_of_passes(engine, lambda: all(each.end for each in answers))
+    with_loads = _seconds_of_passes(engine, lambda: all(each.tokens for each in answers))
+    later = _seconds_of_passes(engine, lambda: all(each.end for each in answers))
     cached = min(each.cached for each in answers)
     if endpoint and cached < len(hits[0]) // page * page:
         raise bench_report.Unmeasurable(f"a request has hit only {cached} tokens")
-    return max(marks)
+    return max(with_loads), max(with_loads + later)
 
 
 def _rounds(case: Callable[..., Any], given: tuple[Any, ...], rounds: int) -> list[list[Any]]:
@@ -149,9 +151,11 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
         report.at_most(f"{title}: a step beside a waiting hit / without", ratio, _WAITING_COST_MAX)
         for case, count in (("a load", 1), ("a burst", _BURST_HITS)):
             ours, alone = _rounds(_longest_pass_with_loads, (*given, count), options.rounds)
-            name = f"the longest pass with {case}, s"
-            report.figures[f"{title}, alone: {name}"] = statistics.median(alone)
-            report.at_most(f"{title}: {name}", statistics.median(ours), _PASS_SECONDS_MAX)
+            for column, end in enumerate(("its first tokens", "its end")):
+                name = f"the longest pass with {case} until {end}, s"
+                own, theirs = ([each[column] for each in rounds] for rounds in (ours, alone))
+                report.figures[f"{title}, alone: {name}"] = statistics.median(theirs)
+                report.at_most(f"{title}: {name}", statistics.median(own), _PASS_SECONDS_MAX)
     return report
 
 

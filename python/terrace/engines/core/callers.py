@@ -10,10 +10,11 @@ from typing import Any
 def calls_with(*variables: str) -> Iterator[tuple[Any, ...]]:
     """The values of these parameters in each call on this thread's stack that has them all, the
     nearest call first."""
+    wanted = set(variables)
     frame = inspect.currentframe()
     while frame is not None:
-        parameters = frame.f_code.co_varnames[: frame.f_code.co_argcount]
-        if all(variable in parameters for variable in variables):
+        code = frame.f_code
+        if wanted.issubset(code.co_varnames[: code.co_argcount]):
             yield tuple(map(frame.f_locals.get, variables))
         frame = frame.f_back
 

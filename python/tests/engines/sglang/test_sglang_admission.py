@@ -46,6 +46,20 @@ def test_a_burst_on_one_prefix_loads_one_copy(own_node, kind, page):
     in_own_process(serve)
 
 
+@pytest.mark.parametrize(("arrivals", "first_lookups"), [(20, 20), (80, 22), (300, 4)])
+def test_a_step_that_receives_many_requests_begins_fewer_lookups(own_node, arrivals, first_lookups):
+    def serve():
+        engine = Engine(own_node.endpoint)
+        answers = [engine.add(tokens(1 + i, 70), 1) for i in range(arrivals)]
+        engine.step()
+        assert engine.counted["lookups"] == first_lookups
+        engine.drain()
+        assert engine.counted["lookups"] == arrivals
+        assert all(each.tokens for each in answers)
+
+    in_own_process(serve)
+
+
 @in_engine
 def test_conversations_behind_one_system_prompt_load_it_once(node):
     engine = Engine(node.endpoint)

@@ -140,6 +140,10 @@ class Queue:
         """Also those of aborted requests."""
         return len(self._cache.linker.prefetches)
 
+    def saves_in_flight(self) -> int:
+        """The first saves that lock pages on some rank."""
+        return len(self._cache.linker.pending_publications)
+
     def load_end(self, request: Request) -> int | None:
         """The pages of the prefix that its load brings. None: it has no load in flight."""
         load = self._cache.linker.prefetches.get(request.cache_request_handle)

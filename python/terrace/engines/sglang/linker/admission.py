@@ -34,6 +34,8 @@ _LOOKUP_WAIT_SECONDS = 0.005  # of a step; a later answer costs its request a wh
 _PAGES_PER_STEP = 1 << 15
 _SEARCHES_PER_STEP = 32
 _SEARCHES_OF_A_LOAD = 4  # as much time as it takes with its insert, its admission and its save
+_ARRIVALS_OF_A_SEARCH = 8  # SGLang takes as much time to receive so many requests
+_SEARCHES_PER_STEP_MIN = 4  # however busy the step is
 # The first request beyond SGLang's limit of requests loads too, so that no place stays idle.
 _AHEAD = Memory(requests=1)
 _SHARED_TOKENS_MIN = 256  # fewer are not worth the wait for another request's load
@@ -91,6 +93,12 @@ class _Work:
     searches: int = 0  # or as much other work
     pages: int = 0
 
+    @staticmethod
+    def beside(arrivals: int, saves: int) -> _Work:
+        """Of a step that also receives so many requests, and starts so many saves."""
+        searches = max(0, arrivals) // _ARRIVALS_OF_A_SEARCH + max(0, saves)
+        return _Work(min(searches, _SEARCHES_PER_STEP - _SEARCHES_PER_STEP_MIN))
+
     def take(self, pages: int, searches: int = 1) -> bool:
         """False: the step has had its share."""
         if self.searches >= _SEARCHES_PER_STEP or self.pages >= _PAGES_PER_STEP:
@@ -143,14 +151,18 @@ class Admission:
         self._planned_for: object = None
         self._steps_since_plan = 0
         self._work = _Work()
+        self._last_waiting = 0  # requests, in the last step
+        self._last_saves = 0  # in flight, after that step's poll
 
     def before_step(self, poll: Callable[[], None]) -> None:
         self._yield_second_saves()
         if self._queue.loads_in_flight() and self._scheduler.decode_lacks_room():
             self._abandon_loads()
+        new_saves = self._queue.saves_in_flight() - self._last_saves
         poll()
+        self._last_saves = self._queue.saves_in_flight()
         with self._guard:
-            self._step()
+            self._step(new_saves)
             self._yield_second_saves()
             return
         self._admissible = None
@@ -196,16 +208,17 @@ class Admission:
             waiter.search.cancel()
         self._planned_for = None
 
-    def _step(self) -> None:
+    def _step(self, new_saves: int) -> None:
         has_prefill = self._choice.time_steps()
         has_room = self._claims.advance(self._scheduler.admission_lacks_room)
         requests = self._queue.waiting()
+        self._work = _Work.beside(len(requests) - self._last_waiting, new_saves)
+        self._last_waiting = len(requests)
         if not (requests or self._waiters or self._claims):
             return
         self._asked_before = self._asked or self._asked_before
         self._asked = {}
         requests.sort(key=lambda each: self._asked_before.get(each.rid, math.inf))
-        self._work = _Work()
         self._steps_since_plan += 1
         has_news = self._take_progress() or has_prefill or has_room
         situation = requests, self._queue.memory_holders()
@@ -213,7 +226,7 @@ class Admission:
             self._take_queue(requests)
             self._planned_for = situation
             self._plan(requests)
-            if self._work.searches and self._take_progress():
+            if self._work.pages and self._take_progress():
                 self._plan(requests)
 
     def _take_queue(self, requests: list[Request]) -> None:
