@@ -71,5 +71,6 @@ class SaveInParts:
             self.real.cancel()
         elif self.cancelled is None:
             self.transfer.cancel()
-            failure = terrace._abi.Result(code=terrace.Status.CANCELLED, message=b"", cursor=b"")
+            why = b"a save was cancelled"
+            failure = terrace._abi.Result(code=terrace.Status.CANCELLED, message=why, cursor=b"")
             self.cancelled = terrace.Result(failure)
