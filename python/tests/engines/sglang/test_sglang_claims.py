@@ -103,6 +103,24 @@ def test_the_tree_and_the_node_together_hold_what_neither_does(node, page, has_c
         assert not counted.get("prompts_claimed")
 
 
+@pytest.mark.parametrize("page", [1, 64])
+def test_a_loaded_prompt_leaves_the_tree_step_by_step(node, page):
+    def serve():
+        engine = Reader(node.endpoint, page_size=page)
+        engine.warm_up()
+        assert engine.cycle() == 0  # so the tree has only loaded documents
+        saves = engine.linker._claims._second_saves
+        with mock.patch.object(saves, "_start", wraps=saves._start) as start:
+            for number in range(16):
+                engine.add(tokens(1000 + number, 256), 1)
+                engine.drain()
+        sizes = [call.args[0].pages * page for call in start.call_args_list]
+        assert sum(sizes) >= DOCUMENT_TOKENS
+        assert max(sizes) == SIZES["chunked_prefill_size"]
+
+    in_own_process(serve)
+
+
 def test_a_model_with_windows_hits_behind_claims():
     def serve(endpoint, has_claims):
         engine = Reader(endpoint, "window", {"claims": has_claims})

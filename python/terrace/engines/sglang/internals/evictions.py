@@ -78,6 +78,12 @@ class Evictions:
             self._stops_at = None
         return None
 
+    def split(self, key: Any, pages: int) -> None:
+        """Ends a node of the tree after so many pages of this key. SGLang takes it as their use."""
+        from sglang.srt.mem_cache.base_prefix_cache import MatchPrefixParams
+
+        self._cache.match_prefix(MatchPrefixParams(key=key[: pages * self._cache.page_size]))
+
     def last_hashes(self, leaf: Leaf, first: int) -> list[str]:
         """Of the pages from `first` to the leaf's end."""
         core = self._cache.tree_core

@@ -102,10 +102,12 @@ _OF_QUEUE = (
 )
 _OF_EVICTIONS = behind(
     "tree.",
-    """evict _evict_device_leaf tree_core.get_parent_node_id tree_core.match_full_device_prefix""",
+    """evict _evict_device_leaf match_prefix tree_core.get_parent_node_id
+    tree_core.match_full_device_prefix""",
 ) + behind(
     "sglang.srt.",
     """mem_cache.base_prefix_cache:EvictParams.window_num_tokens
+    mem_cache.base_prefix_cache:MatchPrefixParams
     mem_cache.unified_cache.unified_tree_core_interface:TreePathNodeInfo.num_children
     managers.scheduler_components.pool_stats_observer:PoolStats.full_capacity
     managers.scheduler_components.pool_stats_observer:PoolStats.mamba_capacity

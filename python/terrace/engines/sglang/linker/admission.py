@@ -278,7 +278,8 @@ class Admission:
         if (self._queue.match(waiter.request) or 0) < end:
             waiter.compute()
         else:
-            self._claims.claim(waiter.request, self._lookups.state_of(waiter.request), end)
+            state = self._lookups.state_of(waiter.request)
+            self._claims.claim_load(waiter.request, state, range(waiter.cached, end))
         return True
 
     # The plan.

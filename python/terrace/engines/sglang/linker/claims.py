@@ -8,6 +8,7 @@ collective. docs/design/claims.md has the reasons.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -31,6 +32,7 @@ _STOP_SECONDS = 10.0  # SGLang kills a scheduler 15 s after it has asked it to s
 _SPARE_STEPS = 3  # SGLang plans two at once, and a second save takes a third
 _SPARE_STATES = 16
 _SPARE_SHARE_MAX = 1 / 8  # of each kind of memory
+_NODES_OF_A_LOAD_MAX = 16  # each costs a match of the prompt
 
 
 @dataclass(eq=False)
@@ -137,15 +139,31 @@ class Claims:
         """A put that lands after a claim ends it, so each claim repeats the one before."""
         if has_ended or pages > prefill.claimed_pages:
             prefill.claimed_pages = pages
-            self.claim(prefill.request, prefill.state, pages)
+            self._claim(prefill.request, prefill.state, pages)
         if has_ended:
             self._prefills.remove(prefill)
             counters().add("prompts_claimed", pages > 0)
 
-    def claim(self, request: Request, state: RequestState, pages: int) -> None:
-        """The whole runs of its first pages, as far as the tree has them."""
-        if not self._may_claim(state):
+    def claim_load(self, request: Request, state: RequestState, pages: range) -> None:
+        """SGLang has just added these pages of the request to its tree."""
+        if self._may_claim(state):
+            self._claim(request, state, pages.stop)
+            self._divide(request, pages)
+
+    def _divide(self, request: Request, pages: range) -> None:
+        """A load is one node, and SGLang evicts only whole nodes. The second save of a long one
+        would outlast the spare memory. So it gets nodes of one step, as a computed prompt has."""
+        if self._has_checkpoints:
             return
+        step_pages = self._queue.step_tokens() / self._tree.page_tokens
+        runs = math.ceil(max(step_pages, len(pages) / _NODES_OF_A_LOAD_MAX) / self._run_pages)
+        size = runs * self._run_pages
+        key = self._tree.key_of(request)
+        for end in range((pages.start // size + 1) * size, pages.stop, size):
+            self._evictions.split(key, end)
+
+    def _claim(self, request: Request, state: RequestState, pages: int) -> None:
+        """The whole runs of its first pages, as far as the tree has them."""
         key = self._tree.key_of(request)
         _, cached = self._tree.longest_path(key)
         hashes = state.run_hashes[: min(pages, cached) // self._run_pages]
