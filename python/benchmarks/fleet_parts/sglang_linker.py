@@ -111,6 +111,7 @@ class SimulatedLinker(SglangHooks):
         client.load_named = self._load_named
         client.lookup_named = self._lookup_named
         client.save_named = self._save_named
+        self._real_wait = client._wait
         client._wait = self._wait
         self._real_sleep = time.sleep
         time.sleep = self._sleep
@@ -168,6 +169,8 @@ class SimulatedLinker(SglangHooks):
 
     def _wait(self, operation: terrace.Operation, timeout: float | None) -> terrace.Result:
         """The client's own waits would never end while the simulated clock stands still."""
+        if threading.current_thread() is not threading.main_thread():
+            return self._real_wait(operation, timeout)
         if operation.done:
             return operation.result
         events = self._timeline.events

@@ -189,11 +189,12 @@ class _Engine(Scheduler):
         )
         self.counters["needed_seconds"] += self._needed_seconds
         begins = max([self._parent.now, *self._step_ends])
-        self._step_seconds = self._hooks.step_seconds(begins, self._host.seconds(chunks.values()))
+        seconds = self._host.seconds(chunks.values())
+        self._step_seconds = self._hooks.step_seconds(begins, seconds)
         self._step_ends.append(begins + self._step_seconds)
-        is_steady = list(chunks) == self._running and all(
-            len(each) == 1 for each in chunks.values()
-        )
+        is_decoding = all(len(each) == 1 for each in chunks.values())
+        waits_for_copy = self._step_seconds > seconds
+        is_steady = list(chunks) == self._running and is_decoding and not waits_for_copy
         self._steady_steps = self._steady_steps + 1 if is_steady else 0
         self._running = list(chunks)
 
