@@ -6,12 +6,14 @@ from sglang_linker_rig import Engine, tokens  # before sglang
 # isort: split
 import random
 import subprocess
+import time
 from unittest import mock
 
 import pytest
 import torch
 from matrix.processes import in_own_process
 from sglang.srt.managers import io_struct
+from support.waiting import until
 from terrace import programs
 from terrace.engines.core.options import Options
 from terrace.engines.sglang.internals.memory import Memory
@@ -308,6 +310,25 @@ def test_a_frozen_node_holds_the_pages_of_one_second_save_only_until_its_deadlin
     assert [each.end["type"] for each in answers] == ["length"] * 10
     assert engine.counted["blocks_second_save_late"]
     assert not engine.counted["blocks_second_save"]
+
+
+@with_node
+def test_a_frozen_node_gets_a_pause_although_waiting_requests_cancel_each_second_save(node):
+    engine = Reader(node.endpoint)
+    engine.warm_up()
+    saves = engine.linker._claims._second_saves
+    saves._options = Options(find_deadline=1, load_deadline=60)
+    node.freeze()
+    pauses = []
+    for claim in list(engine.linker._claims._table)[:3]:
+        last_node, _ = engine.linker._tree.longest_path(claim.key)
+        saves.begin(last_node, [engine.linker._claims._end(claim, range(len(claim.hashes)))])
+        (save,) = saves.open
+        until(lambda save=save: saves.has_ended(save, is_urgent=True), "it is cancelled")
+        saves.release(save)
+        pauses.append(saves._late.avoids(save.node, time.monotonic()))
+    node.thaw()
+    assert pauses == [False, False, True]
 
 
 @pytest.mark.parametrize("kind", ["dense", "window", "gdn"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -20,6 +21,8 @@ from terrace.engines.sglang.linker.groups import Group, RequestState, handle_of
 from terrace.engines.sglang.linker.metrics import count_save, counters
 from terrace.engines.sglang.linker.rejected import rejected_pages
 from terrace.engines.sglang.linker.save_salt import SaveSalt
+
+_CANCELLED_IN_A_ROW_MAX = 3  # a busy queue cancels some saves to a healthy node too
 
 
 @dataclass(frozen=True)
@@ -57,6 +60,7 @@ class SecondSaves:
         self._salt = salt
         self._guard = guard
         self._late = LateNodes()  # a silent node must not hold the pages of one leaf after another
+        self._cancelled_in_a_row = collections.Counter[int]()  # by node
         self._idle_stream = torch.get_device_module(self._group.device).Stream()
         self.open: list[SecondSave] = []
 
@@ -166,11 +170,19 @@ class SecondSaves:
         stored = count_save(result, save.pages * self._group.page_bytes)
         counters().add("blocks_second_save", stored)
         self.count_lost(save.pages - stored)
+        self._judge_node(save, has_succeeded=result.ok)
+
+    def _judge_node(self, save: SecondSave, *, has_succeeded: bool) -> None:
         now = time.monotonic()
-        if result.ok:
+        seconds = now - save.began
+        if has_succeeded:
+            del self._cancelled_in_a_row[save.node]
             self._late.in_time(save.node, now)
-        elif now >= save.began + self._seconds_max(save, is_urgent=False):
-            self._late.late(save.node, now - save.began, now)
+        elif seconds >= self._seconds_max(save, is_urgent=True):
+            self._cancelled_in_a_row[save.node] += 1
+            is_repeated = self._cancelled_in_a_row[save.node] >= _CANCELLED_IN_A_ROW_MAX
+            if is_repeated or seconds >= self._seconds_max(save, is_urgent=False):
+                self._late.late(save.node, seconds, now)
 
 
 def _hashes_at(path: Edge, first: int, end: int, size: int) -> list[bytes]:
