@@ -155,7 +155,11 @@ def _of_connector() -> Metrics:
 def _of_linker() -> Metrics:
     counters = constant_of("terrace.engines.core.counters", "COUNTERS")
     names = constant_of("terrace.engines.sglang.linker.metrics", "NAMES")
-    return {f"sglang:terrace_{name}": Metric("counter", (), counters[name]) for name in names}
+    own = constant_of("terrace.engines.sglang.linker.metrics", "OWN_COUNTERS")
+    meanings = {name: counters[name] for name in names} | own
+    return {
+        f"sglang:terrace_{name}": Metric("counter", (), text) for name, text in meanings.items()
+    }
 
 
 @functools.cache

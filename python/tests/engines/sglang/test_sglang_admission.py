@@ -4,6 +4,7 @@ the KV of the prefix that it finds."""
 from sglang_linker_rig import DEVICE_TOKENS, Engine, in_engine, tokens  # before sglang
 
 # isort: split
+import functools
 import itertools
 import random
 import time
@@ -49,7 +50,7 @@ def test_a_burst_on_one_prefix_loads_one_copy(own_node, kind, page):
 @pytest.mark.parametrize(("arrivals", "first_lookups"), [(20, 20), (80, 22), (300, 4)])
 def test_a_step_that_receives_many_requests_begins_fewer_lookups(own_node, arrivals, first_lookups):
     def serve():
-        engine = Engine(own_node.endpoint)
+        engine = Engine(own_node.endpoint, chunked_prefill_size=256)
         answers = [engine.add(tokens(1 + i, 70), 1) for i in range(arrivals)]
         engine.step()
         assert engine.counted["lookups"] == first_lookups
@@ -58,6 +59,25 @@ def test_a_step_that_receives_many_requests_begins_fewer_lookups(own_node, arriv
         assert all(each.tokens for each in answers)
 
     in_own_process(serve)
+
+
+@pytest.mark.parametrize("page", [1, 64])
+@pytest.mark.parametrize("prompt_tokens", [100, 330])
+def test_a_burst_of_short_misses_takes_as_few_steps_as_alone(own_node, page, prompt_tokens):
+    sizes = {"max_total_tokens": 1 << 17, "chunked_prefill_size": 8192, "max_running_requests": 256}
+
+    def steps_of(start):
+        engine = start(page_size=page, **sizes)
+        answers = [engine.add(tokens(1 + i, prompt_tokens), 4) for i in range(250)]
+        step_until(lambda: all(each.tokens for each in answers), engine.step, "all begin", 120)
+        return engine.counters["steps"], dict(getattr(engine, "counted", {}))
+
+    with_linker = functools.partial(Engine, own_node.endpoint, ours={"always_load": False})
+    alone, _ = in_own_process(steps_of, Scheduler)
+    steps, counted = in_own_process(steps_of, with_linker)
+    assert steps == alone
+    assert counted["lookups"] + counted.get("lookups_skipped", 0) == 250
+    assert ("lookups_skipped" in counted) == (prompt_tokens < 256)
 
 
 @in_engine

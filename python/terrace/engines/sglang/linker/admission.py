@@ -30,7 +30,7 @@ from terrace.engines.sglang.linker.lookups import Lookups, Search
 from terrace.engines.sglang.linker.metrics import counters
 
 _LOOKUP_WAIT_SECONDS = 0.005  # of a step; a later answer costs its request a whole step
-# A step begins no further search or load beyond these. Either takes about 10 ms.
+# A step's share of searches and loads. Either limit takes about 10 ms.
 _PAGES_PER_STEP = 1 << 15
 _SEARCHES_PER_STEP = 32
 _SEARCHES_OF_A_LOAD = 4  # as much time as it takes with its insert, its admission and its save
@@ -92,6 +92,7 @@ class _Work:
 
     searches: int = 0  # or as much other work
     pages: int = 0
+    searched_tokens: int = 0  # that their requests compute if they miss
 
     @staticmethod
     def beside(arrivals: int, saves: int) -> _Work:
@@ -99,13 +100,23 @@ class _Work:
         searches = max(0, arrivals) // _ARRIVALS_OF_A_SEARCH + max(0, saves)
         return _Work(min(searches, _SEARCHES_PER_STEP - _SEARCHES_PER_STEP_MIN))
 
-    def take(self, pages: int, searches: int = 1) -> bool:
-        """False: the step has had its share."""
-        if self.searches >= _SEARCHES_PER_STEP or self.pages >= _PAGES_PER_STEP:
-            return False
-        self.searches += searches
+    @property
+    def has_had_its_share(self) -> bool:
+        return self.searches >= _SEARCHES_PER_STEP or self.pages >= _PAGES_PER_STEP
+
+    def may_search(self, step_tokens: int) -> bool:
+        """SGLang admits no request before its search, so the searches must fill a batch."""
+        fills_batch = self.searched_tokens < step_tokens and self.pages < _PAGES_PER_STEP
+        return fills_batch or not self.has_had_its_share
+
+    def add_search(self, pages: int, tokens: int) -> None:
+        self.searches += 1
         self.pages += pages
-        return True
+        self.searched_tokens += tokens
+
+    def add_load(self, pages: int) -> None:
+        self.searches += _SEARCHES_OF_A_LOAD
+        self.pages += pages
 
 
 @dataclass
@@ -385,8 +396,14 @@ class Admission:
         loadable = self._queue.loadable_pages(waiter.request)
         if loadable <= waiter.cached:
             return _Next.ADMISSION
-        if not self._work.take(loadable):
+        tokens = (loadable - waiter.cached) * self._tree.page_tokens
+        if self._work.has_had_its_share and self._choice.is_short(tokens):
+            counters().add("lookups_skipped")
+            waiter.compute()
+            return _Next.ADMISSION
+        if not self._work.may_search(self._queue.step_tokens()):
             return _Next.NEXT_STEP
+        self._work.add_search(loadable, tokens)
         waiter.searches_left -= 1
         waiter.searched_from = waiter.cached
         waiter.is_searching = True
@@ -418,7 +435,7 @@ class Admission:
         pages = waiter.stored - waiter.cached
         if not self._free_pages(self._queue.need_of_load(pages), plan):
             return _Next.SECOND_SAVES
-        if not self._work.take(pages, _SEARCHES_OF_A_LOAD):
+        if self._work.has_had_its_share:
             return _Next.NEXT_STEP
         others = OtherRequests(computing=plan.computing, loading=self._queue.loads_in_flight())
         hit = waiter.hit.between(waiter.cached, waiter.stored)
@@ -428,6 +445,7 @@ class Admission:
         if waiter.load_end is None:
             waiter.compute()
             return _Next.ADMISSION
+        self._work.add_load(pages)
         waiter.keeps_turn = True  # until the ranks have compared their estimates
         if waiter not in self._under_way:
             self._under_way.append(waiter)

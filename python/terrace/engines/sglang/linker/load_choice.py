@@ -16,6 +16,7 @@ from terrace.engines.sglang.linker.options import LinkerOptions
 _STEPS_IN_FLIGHT_MAX = 2
 # A load waits for the running step, and SGLang has planned another one when it sees its end.
 _STEPS_OF_A_LOAD = 2
+_SHORT_TOKENS = 256  # a GPU computes them in about one step
 
 
 @dataclass(frozen=True)
@@ -54,6 +55,11 @@ class LoadChoice:
             self._speed = self._timer.end_step(now) or self._speed
         self._planned_at = now
         return bool(self._running_chunks)
+
+    def is_short(self, tokens: int) -> bool:
+        """Whether a request should compute so many tokens, and not wait a step for its lookup. The
+        answer is equal on all ranks."""
+        return tokens < _SHORT_TOKENS and not self._options.always_load
 
     def times(self, hit: Hit, others: OtherRequests) -> LoadTimes | None:
         """Of a load of the hit's longest prefix. None: the request should compute it."""

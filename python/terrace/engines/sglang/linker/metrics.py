@@ -17,6 +17,7 @@ NAMES = (
     "loads_late", "loads_shared", "blocks_saved", "blocks_save_failed", "blocks_save_dropped",
     "bytes_saved", "prompts_claimed", "blocks_second_save", "blocks_second_save_late",
 )  # fmt: skip
+OWN_COUNTERS = {"lookups_skipped": "Short prompts that a busy step computed without a lookup."}
 
 
 class Counters:
@@ -30,9 +31,10 @@ class Counters:
         """SGLang's server collects the counters of all its processes."""
         from prometheus_client import Counter  # after SGLang has chosen their folder
 
-        for name in NAMES:
+        meanings = {name: COUNTERS[name] for name in NAMES} | OWN_COUNTERS
+        for name, meaning in meanings.items():
             if name not in self._exported:
-                counter = Counter(f"sglang:terrace_{name}", COUNTERS[name], list(labels))
+                counter = Counter(f"sglang:terrace_{name}", meaning, list(labels))
                 self._exported[name] = counter.labels(**labels) if labels else counter
 
     def add(self, name: str, count: float = 1) -> None:
