@@ -110,19 +110,25 @@ def _steps_beside_a_hit(endpoint: str | None, kind: str, page: int, tokens: int)
 def _longest_pass_with_loads(
     endpoint: str | None, kind: str, page: int, tokens: int, count: int
 ) -> tuple[float, float]:
-    """From the arrival of so many hits to their first tokens, and to the end of their answers. The
-    second time also has the saves of those answers. In seconds."""
+    """From the arrival of so many hits to the end of their answers, in seconds. The first time
+    leaves out the passes in which answers end, and those after them, which start their saves."""
     hits = [_tokens(100 + number, tokens // count) for number in range(count)]
     engine = _start(endpoint, kind, page, hits)
     others = [engine.add(_tokens(10 + user, 100), _ANSWER_TOKENS) for user in range(8)]
     _seconds_of_passes(engine, lambda: all(each.tokens >= _SETTLING_STEPS for each in others))
     answers = [engine.add([*hit, *_tokens(2, 200)], 8) for hit in hits]
-    with_loads = _seconds_of_passes(engine, lambda: all(each.tokens for each in answers))
-    later = _seconds_of_passes(engine, lambda: all(each.end for each in answers))
+    ended = [0]  # answers, before each pass
+
+    def have_ended() -> bool:
+        ended.append(sum(each.end is not None for each in answers))
+        return ended[-1] == count
+
+    marks = _seconds_of_passes(engine, have_ended)
+    without_ends = [mark for i, mark in enumerate(marks) if ended[i] == ended[i + 2]]
     cached = min(each.cached for each in answers)
     if endpoint and cached < len(hits[0]) // page * page:
         raise bench_report.Unmeasurable(f"a request has hit only {cached} tokens")
-    return max(with_loads), max(with_loads + later)
+    return max(without_ends), max(marks)
 
 
 def _rounds(case: Callable[..., Any], given: tuple[Any, ...], rounds: int) -> list[list[Any]]:
@@ -151,8 +157,8 @@ def measure(options: argparse.Namespace) -> bench_report.Report:
         report.at_most(f"{title}: a step beside a waiting hit / without", ratio, _WAITING_COST_MAX)
         for case, count in (("a load", 1), ("a burst", _BURST_HITS)):
             ours, alone = _rounds(_longest_pass_with_loads, (*given, count), options.rounds)
-            for column, end in enumerate(("its first tokens", "its end")):
-                name = f"the longest pass with {case} until {end}, s"
+            for column, limit in enumerate((", in which no answer ends", "")):
+                name = f"the longest pass with {case}{limit}, s"
                 own, theirs = ([each[column] for each in rounds] for rounds in (ours, alone))
                 report.figures[f"{title}, alone: {name}"] = statistics.median(theirs)
                 report.at_most(f"{title}: {name}", statistics.median(own), _PASS_SECONDS_MAX)
