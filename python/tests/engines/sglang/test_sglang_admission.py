@@ -81,6 +81,21 @@ def test_a_burst_of_short_misses_takes_as_few_steps_as_alone(own_node, page, pro
 
 
 @in_engine
+def test_a_request_without_a_lookup_gets_one_if_sglang_evicts_its_prefix(node):
+    engine = Engine(node.endpoint)
+    engine.add([*HIT, 5], 1)
+    engine.drain()
+    admission._PAGES_PER_STEP = 1
+    engine.linker._admission._choice.is_short = lambda count: count < 256  # despite always_load
+    engine.add(tokens(1, DEVICE_TOKENS - 512), 2)
+    answer = engine.add([*HIT, *tokens(2, 100)], 500)
+    engine.drain()
+    assert engine.counted["lookups_skipped"] == 1
+    assert engine.counted["loads_plain"] == 1
+    assert answer.cached == HIT_TOKENS
+
+
+@in_engine
 def test_conversations_behind_one_system_prompt_load_it_once(node):
     engine = Engine(node.endpoint)
     prompts = [HIT + tokens(1 + i, 1024) for i in range(4)]

@@ -397,15 +397,16 @@ class Admission:
         if loadable <= waiter.cached:
             return _Next.ADMISSION
         tokens = (loadable - waiter.cached) * self._tree.page_tokens
-        if self._work.has_had_its_share and self._choice.is_short(tokens):
-            counters().add("lookups_skipped")
-            waiter.compute()
-            return _Next.ADMISSION
-        if not self._work.may_search(self._queue.step_tokens()):
+        is_skipped = self._work.has_had_its_share and self._choice.is_short(tokens)
+        if not (is_skipped or self._work.may_search(self._queue.step_tokens())):
             return _Next.NEXT_STEP
-        self._work.add_search(loadable, tokens)
         waiter.searches_left -= 1
         waiter.searched_from = waiter.cached
+        if is_skipped:  # as a miss, so it is looked up if SGLang evicts its prefix
+            counters().add("lookups_skipped")
+            waiter.end_search(0)
+            return _Next.ADMISSION
+        self._work.add_search(loadable, tokens)
         waiter.is_searching = True
         self._under_way.append(waiter)
         with self._guard:
