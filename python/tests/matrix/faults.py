@@ -85,8 +85,8 @@ class Saboteur:
             return
         assert any(any(blocks.run_blocks) for blocks in load.blocks), "the load has no run"
         for group, blocks in itertools.product(self._side._service.groups, load.blocks):
-            for shard in reversed(group.shards) if group.rule.group == blocks.group else ():
-                names = load.salt.names(blocks.hashes.unpack(), shard)
+            for suffix in reversed(group.shards) if group.rule.group == blocks.group else ():
+                names = [each + load.salt.digest + suffix for each in blocks.hashes.unpack()]
                 objects = [
                     (count > 0, group.namespace.raw_keys([name]), [name])
                     for name, count in zip(names, blocks.run_blocks, strict=True)
