@@ -17,6 +17,8 @@ const char* name_of(RetentionPriority priority);
 inline constexpr size_t kRetentionTypeBytesMax = 16;
 inline constexpr size_t kRetentionSessionBytesMax = 32;
 inline constexpr std::chrono::seconds kRetentionTtlMax = std::chrono::hours(24 * 366);
+/// Retention::type of a document for RAG. A node publishes it in the shared tier at once.
+inline constexpr const char* kDocumentType = "document";
 /// Retention::type of a sliding window or a state at the end of a turn. A node delays its write to
 /// NVMe, and Client::report_replaced() applies to it.
 inline constexpr const char* kCheckpointType = "checkpoint";
@@ -25,7 +27,7 @@ struct Retention {
   RetentionPriority priority = RetentionPriority::normal;
   /// From the commit on. Afterwards the object is a miss and its space is free again. 0: no limit.
   /// A restart does not prolong it. At most kRetentionTtlMax. An expired copy in the shared tier
-  /// stays listed until a client opens it or the sweeper removes it.
+  /// keeps its space until the next sweep.
   std::chrono::seconds ttl{0};
   /// Never evicted from its node, within the namespace's quota of pinned bytes. The TTL still ends
   /// it.

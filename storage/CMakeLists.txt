@@ -18,11 +18,16 @@ terrace_library(storage_media
           index/metadata_row.cc index/metadata_store.cc shared/medium/file_calls.cc
           shared/medium/shared_directory.cc shared/medium/shared_medium.cc shared/medium/shared_names.cc
           shared/medium/shared_object.cc shared/s3/s3_sign.cc ${s3_sources}
+          shared/segments/manifest.cc shared/segments/range_reads.cc
+          shared/segments/aligned_reads.cc
+          shared/segments/segment_catalog.cc shared/segments/segment_files.cc
+          shared/segments/segment_format.cc
   COLD_SOURCES device/data_directory.cc device/data_file_resize.cc device/device_files.cc
           device/device_list.cc device/discard_thread.cc index/namespace_file.cc
           shared/medium/s3_metrics.cc shared/medium/shared_lease.cc shared/medium/shared_owners.cc
-          shared/medium/shared_purge.cc
-          shared/medium/shared_sweep_pass.cc shared/medium/shared_verify.cc shared/s3/s3_config.cc
+          shared/passes/segment_survey.cc shared/passes/shared_erase.cc shared/passes/shared_purge.cc
+          shared/segments/eviction_order.cc shared/segments/manifest_files.cc
+          shared/passes/shared_sweep_pass.cc shared/passes/shared_verify.cc shared/s3/s3_config.cc
           ${s3_cold_sources}
   DEPS terrace::base
   PRIVATE_DEPS RocksDB::rocksdb-shared ${s3_libraries})
@@ -50,9 +55,13 @@ if(TERRACE_HAS_S3)
 endif()
 terrace_test(shared/medium/shared_directory_test DEPS terrace::storage_media)
 terrace_test(shared/medium/shared_lease_test DEPS terrace::storage_media)
-terrace_test(shared/medium/shared_purge_test DEPS terrace::storage_media)
-terrace_test(shared/medium/shared_sweep_pass_test DEPS terrace::storage_media)
-terrace_test(shared/medium/shared_verify_test DEPS terrace::storage_media)
+terrace_test(shared/passes/shared_purge_test DEPS terrace::storage_media)
+terrace_test(shared/passes/shared_sweep_pass_test DEPS terrace::storage_media)
+terrace_test(shared/passes/shared_verify_test DEPS terrace::storage_media)
+foreach(test aligned_reads_test manifest_test segment_order_test segment_catalog_test
+             segment_format_test)
+  terrace_test(shared/segments/${test} DEPS terrace::storage_media LABELS one_thread)
+endforeach()
 terrace_test(device/disk_device_test DEPS terrace::storage_media)
 
 # Who leaves, and what is worth keeping: also for the simulator.
@@ -99,22 +108,23 @@ terrace_library(storage
           nvme/nvme_trim.cc nvme/nvme_turnover.cc placement/eviction_guard.cc placement/evictor.cc
           placement/first_use_verifier.cc placement/namespace_quota.cc placement/nvme_write_admission.cc
           placement/nvme_writer.cc placement/promoter.cc placement/reclaimer.cc placement/relocator.cc
-          placement/segment_devices.cc placement/spare_copies.cc
+          publishing/growing_prompts.cc placement/segment_devices.cc placement/spare_copies.cc
           placement/whole_read.cc placement/checkpoints.cc placement/retention_table.cc
-          placement/shared_publisher.cc placement/shared_write_back.cc placement/slab_balancer.cc
+          publishing/shared_publisher.cc publishing/shared_write_back.cc placement/slab_balancer.cc
           placement/slab_registry.cc placement/write_back.cc recovery/nvme_recovery.cc
           recovery/dram_recovery.cc requests/kept_objects.cc requests/object_lookup.cc
           requests/object_reads.cc requests/object_removal.cc requests/prefetcher.cc requests/puts.cc
           requests/read_promotion.cc requests/reader_group.cc requests/shared_loader.cc
           requests/space_queue.cc
           requests/staged_read.cc requests/transient_copies.cc shared/shared_copies.cc
-          shared/shared_listing.cc shared/shared_tier.cc shared/single_flight.cc
+          shared/manifest_reader.cc shared/segment_writer.cc shared/shared_tier.cc shared/single_flight.cc
           shared/medium/shared_calls.cc shared/medium/shared_set.cc types/removal_log.cc
   COLD_SOURCES fsck/fsck.cc fsck/fsck_disks.cc maintenance/dram_resizer.cc maintenance/explain.cc
           maintenance/index_pass.cc maintenance/memory_check.cc maintenance/nvme_resizer.cc
           maintenance/object_admin.cc maintenance/reuse_stats_file.cc
           maintenance/reuse_stats_recorder.cc maintenance/scrubber.cc maintenance/store_admin.cc
           maintenance/overwriter.cc maintenance/purger.cc maintenance/trimmer.cc nvme/nvme_resize.cc
+          shared/manifest_writer.cc shared/object_file_listing.cc shared/shared_eraser.cc
           shared/shared_sweeper.cc shared/shared_verifier.cc types/store_config.cc
           types/store_metrics.cc
   DEPS terrace::base terrace::kernels terrace::storage_media terrace::storage_policy)
@@ -126,6 +136,7 @@ terrace_test(types/removal_log_test DEPS terrace::storage)
 terrace_test(nvme/device_selection_test DEPS terrace::storage)
 terrace_test(index/index_test DEPS terrace::storage LABELS one_thread)
 terrace_test(shared/medium/shared_set_test DEPS terrace::storage)
+terrace_test(publishing/growing_prompts_test DEPS terrace::storage LABELS one_thread)
 terrace_test(nvme/staging_test DEPS terrace::storage)
 terrace_test(requests/kept_objects_test DEPS terrace::storage terrace::sim LABELS uninstrumented)
 terrace_test(requests/reader_group_test DEPS terrace::storage terrace::sim LABELS uninstrumented)

@@ -24,6 +24,7 @@
 #include "storage/placement/slab_registry.h"
 #include "storage/policy/learned/reuse_learner.h"
 #include "storage/policy/prompt_units.h"
+#include "storage/publishing/shared_write_back.h"
 #include "storage/requests/object_lookup.h"
 #include "storage/requests/object_reads.h"
 #include "storage/requests/object_removal.h"
@@ -315,6 +316,10 @@ NamespaceUsage ChunkStore::usage(DomainId domain) const {
 
 bool ChunkStore::may_be_shared(NamespaceId ns) const {
   return store_.shared->may_have(ns);
+}
+
+void ChunkStore::share_all() {
+  if (store_.shared->present()) owner_->shared_write_back().drain();
 }
 
 bool ChunkStore::evict_step(EvictScan* scan) {

@@ -211,6 +211,9 @@ class ChunkStore {
   NamespaceUsage usage(DomainId domain) const;
   /// Whether the shared tier has objects of the namespace, or was not yet listed for it.
   bool may_be_shared(NamespaceId ns) const;
+  /// Publishes the objects that the shared tier lacks, in the background. For a node that is about
+  /// to leave its cluster.
+  void share_all();
   /// Evicts all objects of `namespaces` that are not pinned.
   struct EvictScan {
     std::unordered_set<NamespaceId> namespaces;

@@ -30,14 +30,14 @@
 #include "storage/placement/reclaimer.h"
 #include "storage/placement/relocator.h"
 #include "storage/placement/retention_table.h"
-#include "storage/placement/shared_publisher.h"
-#include "storage/placement/shared_write_back.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/slab_registry.h"
 #include "storage/placement/spare_copies.h"
 #include "storage/placement/write_back.h"
 #include "storage/placement/write_spec.h"
 #include "storage/policy/prompt_units.h"
+#include "storage/publishing/shared_publisher.h"
+#include "storage/publishing/shared_write_back.h"
 #include "storage/recovery/dram_recovery.h"
 #include "storage/recovery/nvme_recovery.h"
 #include "storage/requests/object_reads.h"
@@ -254,6 +254,9 @@ SingleFlight& Store::single_flight() {
 StoreAdmin& Store::admin() {
   return owned_->admin;
 }
+SharedWriteBack& Store::shared_write_back() {
+  return owned_->shared_write_back;
+}
 Purger& Store::purger() {
   return owned_->purger;
 }
@@ -369,7 +372,8 @@ void Store::stop_background() {
   owned_->reuse_stats.stop();
   owned_->single_flight.stop();
   owned_->sweeper.stop();
-  owned_->shared_write_back.stop();
+  const bool publishes = owned_->parts.config.demote_on_close;
+  publishes ? owned_->shared_write_back.finish() : owned_->shared_write_back.stop();
   owned_->shared->stop();
 }
 

@@ -60,6 +60,8 @@ class ClientOp {
   virtual void source_ready(uint32_t, uint32_t, uint32_t) {}
   /// It loads bytes into the engine's memory.
   virtual bool fetches() const { return false; }
+  /// It makes a node bring objects to its DRAM.
+  virtual bool prefetches() const { return false; }
   /// Then it ends with kFailedPrecondition unless NodeSession::reaches_device(). Before start().
   virtual bool uses_device_memory() const { return false; }
   /// A credit is free, after take_put_credit() returned false.

@@ -205,6 +205,7 @@ void Operations::finished(ClientOp* op, Completion completion) {
   live_.erase(found);
   loop()->defer([gone] {});
   measure(*op, completion);
+  if (op->prefetches()) measure_prefetch(*op, &completion);
   links_.session(op->head.node).end_use();
   if (op->on_done) {
     loop()->defer([gone, result = std::make_shared<Completion>(std::move(completion))] {
@@ -262,6 +263,13 @@ void Operations::measure(const ClientOp& op, const Completion& completion) {
     }
   }
   parts_.measurements->add_load(op.head.node, bytes, given_up, completion.elapsed, loop()->now());
+}
+
+/// The load after a prefetch finds its objects in DRAM. So only the prefetch shows the speed of the
+/// shared tier. Its bytes did not reach the client, so the completion loses them.
+void Operations::measure_prefetch(const ClientOp& op, Completion* completion) {
+  const TierBytes bytes = std::exchange(completion->tier_bytes, {});
+  parts_.measurements->add_load(op.head.node, bytes, false, completion->elapsed, loop()->now());
 }
 
 void Operations::judge_delivery(const ClientOp& op, const Completion& completion, bool given_up) {

@@ -120,6 +120,7 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   void count(const Completion& completion);
   bool waited_in_vain(const ClientOp& op, const Completion& completion);
   void measure(const ClientOp& op, const Completion& completion);
+  void measure_prefetch(const ClientOp& op, Completion* completion);
   void judge_delivery(const ClientOp& op, const Completion& completion, bool given_up);
   void report(const ClientOp::Head& head, proto::LoadReport message);
   /// Oldest first. `node`: only operations on that node.

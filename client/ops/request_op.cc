@@ -24,6 +24,9 @@ template <class Reply>
 Status read_codes(const std::vector<ChunkKey>& keys, const Message& message, Completion* out) {
   Reply reply;
   TERRACE_RETURN_IF_ERROR(parse(message, &reply));
+  if constexpr (std::is_same_v<Reply, proto::PrefetchReply>) {
+    out->tier_bytes[static_cast<size_t>(Tier::shared)] = reply.shared_bytes();
+  }
   TERRACE_RETURN_IF_ERROR(status_of(reply.outcome()));
   if (reply.codes().size() != keys.size()) {
     return error(StatusCode::kInternal, "node answered with " +

@@ -33,6 +33,7 @@ class RequestOp final : public ClientOp {
   };
   explicit RequestOp(Parts parts) : parts_(std::move(parts)) {}
   void on_message(uint32_t sub, const Message& message) override;
+  bool prefetches() const override { return parts_.request_kind == MessageKind::prefetch_request; }
 
  private:
   Status on_start(uint32_t ns) override;

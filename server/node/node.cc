@@ -289,7 +289,7 @@ Status Node::Core::open_ports() {
   context.fleet = fleet == nullptr ? nullptr : &fleet->metrics();
   if (!config.join.empty()) {
     cluster = std::make_unique<HeartbeatLink>(config, loop.get(), advisor.get(), purges.get(),
-                                              tenants.get());
+                                              tenants.get(), [this] { store->share_all(); });
   }
   context.cluster = cluster.get();
   index = open_index_service(config, credentials.get(), machine_clock());
@@ -417,7 +417,9 @@ void Node::Core::shut_down() {
   if (advisor != nullptr) advisor->save_hints();
   prompts.reset();
   // Much of a large DRAM tier may be unwritten.
-  close_part(store.get(), loop.get(), "store", [this] { return store->metrics().demotions.get(); });
+  close_part(store.get(), loop.get(), "store", [this] {
+    return store->metrics().demotions.get() + store->metrics().shared.publishes.get();
+  });
   events.reset();
   store.reset();
   metadata.reset();

@@ -36,14 +36,6 @@ void set_extents(MetadataRow* row, std::span<const Extent> extents);
 MetadataRow row_of(const IndexEntry& entry, std::span<const Extent> extents,
                    const RetentionRecord* kept);
 
-/// Sizes of an object in the arena and on the device. They depend on each other, because the header
-/// holds the extents, and their number depends on the size.
-struct StoredSizes {
-  uint64_t header_bytes = 0;
-  uint64_t stored_bytes = 0;  // header included
-};
-StoredSizes stored_sizes(const ObjectHeader& header);
-
 /// kDataLoss: the header belongs to another object, or to another version of this one.
 Status check_identity(const ObjectHeader& header, const IndexEntry& entry);
 /// Reads the header of an object in the arena. kDataLoss: it is damaged, or belongs to another

@@ -174,6 +174,16 @@ size_t extents_max_of(uint64_t stored_bytes) {
   return ExtentMap::extents_max(stored_bytes);
 }
 
+StoredSizes stored_sizes(const ObjectHeader& header) {
+  const uint64_t data = ObjectLayout::data_bytes_of(header);
+  uint64_t bytes = kSectorBytes;
+  for (uint64_t last = 0; last != bytes;) {
+    last = bytes;
+    bytes = std::max(bytes, header_bytes(header, extents_max_of(data + bytes)));
+  }
+  return {bytes, data + bytes};
+}
+
 void encode(const ObjectHeader& header, std::span<std::byte> into) {
   TERRACE_CHECK(into.size() % kSectorBytes == 0 && into.size() <= kHeaderBytesMax);
   TERRACE_CHECK(known(header.version));

@@ -130,6 +130,14 @@ class ObjectLayout {
   std::vector<Place> places_;  // by section
 };
 
+/// Sizes of an object in the arena and on the device. They depend on each other, because the header
+/// holds the extents, and their number depends on the size.
+struct StoredSizes {
+  uint64_t header_bytes = 0;
+  uint64_t stored_bytes = 0;  // header included
+};
+StoredSizes stored_sizes(const ObjectHeader& header);
+
 /// The whole sectors around some bytes of a stored object. Devices read and write whole sectors.
 struct SectorRange {
   uint64_t offset = 0;

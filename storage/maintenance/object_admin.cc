@@ -9,8 +9,8 @@
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/promoter.h"
 #include "storage/placement/retention_table.h"
-#include "storage/placement/shared_publisher.h"
 #include "storage/placement/write_back.h"
+#include "storage/publishing/shared_publisher.h"
 #include "storage/requests/object_removal.h"
 #include "storage/requests/shared_loader.h"
 #include "storage/shared/shared_tier.h"
@@ -82,7 +82,7 @@ void StoreAdmin::move_local(uint32_t id, Tier to, Then then) {
     });
   };
   if (to == Tier::nvme) return store_.write_back->make_durable(id, copied);
-  store_.shared_publisher->share(id, SharedPriority::foreground, copied);
+  store_.shared_publisher->share(id, copied);
 }
 
 void StoreAdmin::leave_faster_tiers(uint32_t id, Tier to, const Then& then) {
@@ -172,13 +172,9 @@ bool StoreAdmin::clear_step(ClearScan* scan) {
   const uint32_t end = store_.index.ids_end();
   const bool shared_too =
       store_.shared->knows(scan->ns) && (!scan->tier || *scan->tier == Tier::shared);
-  // Each removal is also a call to the shared tier.
-  const uint32_t running_max =
-      shared_too ? std::clamp(store_.config.shared_threads, 1u, ClearScan::kSharedRunningMax)
-                 : ClearScan::kRunningMax;
   uint32_t started = 0;
   for (uint32_t looked = 0; scan->next < end && looked < kLookMax; ++looked, ++scan->next) {
-    if (started == ClearScan::kStartMax || scan->running >= running_max) return false;
+    if (started == ClearScan::kStartMax || scan->running >= ClearScan::kRunningMax) return false;
     const IndexEntry& entry = store_.index[scan->next];
     const bool visible = entry.has(IndexEntry::used) && !entry.has(IndexEntry::unlinked);
     if (!visible || entry.ns != scan->ns) continue;
@@ -193,12 +189,12 @@ bool StoreAdmin::clear_step(ClearScan* scan) {
     scan->cut = scan->names.size() == ClearScan::kNamesMax;
     scan->gone_before = scan->gone;
   }
-  return clear_listed(scan, started, running_max);
+  return clear_listed(scan, started);
 }
 
-bool StoreAdmin::clear_listed(ClearScan* scan, uint32_t started, uint32_t running_max) {
+bool StoreAdmin::clear_listed(ClearScan* scan, uint32_t started) {
   while (!scan->names.empty()) {
-    if (started++ == ClearScan::kStartMax || scan->running >= running_max) return false;
+    if (started++ == ClearScan::kStartMax || scan->running >= ClearScan::kRunningMax) return false;
     const ChunkKey key = scan->names.back();
     scan->names.pop_back();
     const uint32_t id = store_.index.find(scan->ns, key);

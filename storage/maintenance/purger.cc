@@ -6,7 +6,7 @@
 #include "base/system/log.h"
 #include "storage/catalog/object_catalog.h"
 #include "storage/placement/retention_table.h"
-#include "storage/shared/medium/shared_purge.h"
+#include "storage/shared/passes/shared_purge.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -188,6 +188,7 @@ void Purger::begin_shared() {
   if (!resumes) {
     shared_pass_ =
         std::make_shared<SharedPurge>(store_.shared->medium(), in_shared_, std::move(opened));
+    known_files_ = std::make_shared<const KnownFiles>(store_.shared->catalog().files());
   }
   step_shared();
 }
@@ -199,11 +200,14 @@ void Purger::step_shared() {
   if (std::ranges::any_of(in_shared_, &Purge::overwrite) || store_.shared->medium()->copies()) {
     call.bytes = kObjectBytesMax;
   }
-  call.work = [pass = shared_pass_, clock = &store_.loop->clock(),
+  const auto changes = std::make_shared<Manifest>();
+  call.work = [pass = shared_pass_, known = known_files_, changes, clock = &store_.loop->clock(),
                time = Nanos(store_.config.shared_timeout) / 4] {
-    return pass->step(*clock, clock->now() + time);
+    Status stepped = pass->step(*clock, clock->now() + time);
+    if (pass->over()) *changes = pass->changes(*known);
+    return stepped;
   };
-  call.then = [this](const Status& result) {
+  call.then = [this, changes](const Status& result) {
     if (stopped_) return;
     // The thread of a late call may still use the pass.
     if (result.code() == StatusCode::kDeadlineExceeded) shared_pass_.reset();
@@ -215,6 +219,9 @@ void Purger::step_shared() {
       its->unowned_folder = shared_pass_->unowned_folder();
     }
     if (!shared_pass_->over()) return step_shared();
+    known_files_.reset();
+    store_.shared->record(*changes);
+    store_.shared->write_manifest(nullptr);
     // Other nodes remove copies too, which lookups must not report any more.
     store_.shared->list_again([this] { end_stage(&in_shared_, ok_status()); });
   };

@@ -15,6 +15,7 @@
 namespace terrace {
 
 class SharedPurge;
+struct SegmentIndex;
 
 class Purger {
  public:
@@ -65,6 +66,8 @@ class Purger {
   std::optional<uint32_t> next_id_;  // of the pass that erases; nullopt: none runs
   bool ages_changed_ = false;        // since that pass began
   std::shared_ptr<SharedPurge> shared_pass_;
+  using KnownFiles = std::vector<std::shared_ptr<const SegmentIndex>>;
+  std::shared_ptr<const KnownFiles> known_files_;  // when that pass began
   Nanos retry_at_{0};
   Nanos overwrite_at_{0};
   Status failure_;

@@ -99,7 +99,7 @@ class StoreAdmin {
   void clear_copy(uint32_t id, Tier tier, Then then);
   void clear_nvme_copy(uint32_t id, Then then);
   void clear_one(ClearScan* scan, const ChunkKey& key, uint64_t bytes);
-  bool clear_listed(ClearScan* scan, uint32_t started, uint32_t running_max);
+  bool clear_listed(ClearScan* scan, uint32_t started);
   void refuse(Then then, Status why);
   void explain_local(uint32_t id, Explanation* out) const;
   void resized(const ResizePass& pass);

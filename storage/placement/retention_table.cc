@@ -10,7 +10,6 @@
 #include "storage/index/row_queue.h"
 #include "storage/nvme/nvme_tier.h"
 #include "storage/placement/write_back.h"
-#include "storage/shared/shared_tier.h"
 
 namespace terrace {
 
@@ -214,7 +213,6 @@ void RetentionTable::tick() {
 /// (storage/requests/shared_loader.cc).
 void RetentionTable::expire(uint32_t id) {
   const IndexEntry& entry = store_.index[id];
-  store_.shared->expired_here(entry.ns, entry.key);
   const Tier from = entry.resident != kNoEntry ? Tier::dram : Tier::nvme;
   store_.catalog->log_removal(id, from, RemovalReason::expired, true);
   store_.catalog->unlink(id, false, nullptr);

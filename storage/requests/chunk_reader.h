@@ -86,6 +86,8 @@ class ChunkReader {
   const ObjectHeader& header() const { return *header_; }
   const ObjectLayout& layout() const { return *layout_; }
   Tier tier() const { return tier_; }
+  /// While it is being opened: the object comes from the shared tier, which queues its loads.
+  bool waits_for_shared_tier() const { return waits_ != 0; }
   /// The object is small, so opening it has read all of it from the device.
   bool read_whole() const { return kept_.lease() != nullptr; }
 

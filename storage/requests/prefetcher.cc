@@ -25,7 +25,7 @@ Status Prefetcher::prefetch(NamespaceId ns, const ChunkKey& key, Op* op) {
 
 void Prefetcher::pump(Queue* queue) {
   const uint64_t bytes_max = store_.arena->capacity_bytes() / kPartOfArena;
-  while (!queue->waiting.empty() && queue->running.size() < kRunningMax) {
+  while (!queue->waiting.empty() && queue->running.size() < queue->running_max) {
     const Wanted wanted = queue->waiting.front();
     if (!queue->running.empty() && queue->running_bytes + wanted.bytes > bytes_max) return;
     queue->waiting.pop_front();

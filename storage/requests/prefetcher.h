@@ -17,7 +17,8 @@ class Prefetcher {
   Status prefetch(NamespaceId ns, const ChunkKey& key, Op* op);
 
  private:
-  static constexpr size_t kRunningMax = 16;    // in each queue; each has one read in flight
+  static constexpr size_t kLocalRunningMax = 16;    // each has one read in flight
+  static constexpr size_t kSharedRunningMax = 256;  // many share a request, which takes long
   static constexpr uint64_t kPartOfArena = 8;  // the running objects of a queue, unless it is one
   struct Wanted {
     NamespaceId ns{};
@@ -38,8 +39,9 @@ class Prefetcher {
     ReadBuffer buffer;
   };
   struct Queue {
-    std::deque<Wanted> waiting;
-    std::list<Job> running;
+    size_t running_max = 0;
+    std::deque<Wanted> waiting{};
+    std::list<Job> running{};
     uint64_t running_bytes = 0;
   };
   void pump(Queue* queue);
@@ -49,7 +51,7 @@ class Prefetcher {
 
   StoreParts& store_;
   ObjectReads& reads_;
-  Queue local_;
-  Queue shared_;  // apart, so that a slow shared tier does not delay objects on NVMe
+  Queue local_{kLocalRunningMax};
+  Queue shared_{kSharedRunningMax};  // apart, so that this tier does not delay objects on NVMe
 };
 }  // namespace terrace

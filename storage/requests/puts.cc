@@ -23,10 +23,10 @@
 #include "storage/placement/reclaimer.h"
 #include "storage/placement/retention_table.h"
 #include "storage/placement/segment_devices.h"
-#include "storage/placement/shared_publisher.h"
 #include "storage/placement/slab_balancer.h"
 #include "storage/placement/write_back.h"
 #include "storage/policy/prompt_units.h"
+#include "storage/publishing/shared_publisher.h"
 #include "storage/shared/shared_tier.h"
 
 namespace terrace {
@@ -540,10 +540,11 @@ Status Puts::commit(ChunkWriter* writer, Op* op) {
 void Puts::commit_shared(const std::shared_ptr<Put>& put) {
   SharedSource source;
   source.ns = put->spec.ns;
-  source.header = put->header;
-  put->space->memory(put->header_bytes, put->stored_bytes - put->header_bytes, &source.data);
+  source.object.header = put->header;
+  source.object.position = put->spec.position;
+  put->space->memory(put->header_bytes, put->stored_bytes - put->header_bytes, &source.object.data);
   source.holds = {put->space};
-  const auto done = [this, put](const Status& result) {
+  source.then = [this, put](const Status& result) {
     if (result.ok()) {
       publish(put, nullptr);
       finish(put, ok_status());
@@ -557,9 +558,7 @@ void Puts::commit_shared(const std::shared_ptr<Put>& put) {
     finish(put, result);
     over(put);
   };
-  const Status started =
-      store_.shared->publish(std::move(source), SharedPriority::foreground, done);
-  if (!started.ok()) store_.later([done, started] { done(started); });
+  store_.shared->publish({std::move(source)}, SharedPriority::foreground);
 }
 
 void Puts::keep_here(const std::shared_ptr<Put>& put, const Status& why) {
@@ -682,6 +681,6 @@ void Puts::answer_duplicate(const std::shared_ptr<Put>& put, uint32_t id) {
     finish(put, evicted ? error(StatusCode::kAborted, "put: the copy was evicted: again") : result);
   };
   if (asked == Durability::nvme) return store_.write_back->make_durable(id, done);
-  store_.shared_publisher->share(id, SharedPriority::foreground, done);
+  store_.shared_publisher->share(id, done);
 }
 }  // namespace terrace

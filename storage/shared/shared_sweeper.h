@@ -4,6 +4,9 @@
 // When the medium refuses an object of this node because it is full, the sweeper makes room at
 // once. Only the refused nodes know that a quota is used up. So another node makes room itself if
 // the medium still refuses its objects after a whole period.
+//
+// Nodes can write much more than the tier's capacity in one period. So a node that writes also
+// evicts, as soon as the manifests show too many bytes.
 #pragma once
 #include <memory>
 #include <optional>
@@ -11,7 +14,8 @@
 #include "base/loop/loop.h"
 #include "base/system/log.h"
 #include "storage/catalog/store_parts.h"
-#include "storage/shared/medium/shared_sweep_pass.h"
+#include "storage/shared/passes/shared_sweep_pass.h"
+#include "storage/shared/shared_tier.h"
 
 namespace terrace {
 
@@ -25,11 +29,14 @@ class SharedSweeper {
  private:
   struct Pass;
   void begin();
-  void full();
+  void hurry(SweepNeed need);
+  void evict();
+  SweepOptions options() const;
   void claim();
   void pass(std::optional<SharedLease> lease);
   void go_on(const std::shared_ptr<Pass>& pass);
   void stepped(const std::shared_ptr<Pass>& pass, const Status& result);
+  void ended(const Pass& pass);
   void wait();
 
   StoreParts& store_;
@@ -39,6 +46,9 @@ class SharedSweeper {
   bool refused_ = false;   // the medium was full for an object since the last pass began
   bool may_hurry_ = true;  // the last pass was no attempt in vain to make room
   bool waited_ = false;    // for another node's sweeper to make room
+  bool repairs_ = false;   // a manifest was damaged since the last pass began
+  bool evicting_ = false;  // a pass that only evicts runs, perhaps beside another one
+  Nanos evicts_after_{0};
   LeaseSight seen_;
   /// Retained between the passes, and renewed by each. Null: this node is not elected.
   std::shared_ptr<SharedLease> lease_;

@@ -4,14 +4,18 @@
 #include <string>
 #include <utility>
 
-#include "base/check.h"
-#include "base/limits.h"
 #include "base/system/machine_memory.h"
 #include "storage/catalog/purge_guard.h"
-#include "storage/shared/shared_listing.h"
+#include "storage/format/object_hints.h"
 
 namespace terrace {
 namespace {
+
+constexpr int kManifestWritesPerPeriod = 4;  // at most, of changes that no put waits for
+constexpr int kStepsPerTimeout = 4;
+/// A node that has written this share of the capacity looks at once what the others have written.
+constexpr uint64_t kRefreshShare = 200;
+constexpr uint64_t kOverfullShare = 50;  // beyond the capacity
 
 SharedCalls::Options options_of(const StoreConfig& config) {
   SharedCalls::Options options;
@@ -21,35 +25,8 @@ SharedCalls::Options options_of(const StoreConfig& config) {
   return options;
 }
 
-constexpr const char* kErased = "put: the key was erased meanwhile: try again";
-constexpr size_t kErasedNamesMax = 65536;      // names in a folder
-constexpr size_t kErasedGenerationsMax = 256;  // per key; a node adds one per half grace
-
-/// Moves every copy of the key to the trash, also those of other nodes. Moves no more once `late`
-/// is set, because this erase does not apply to copies that are published later. kNotFound: there
-/// is no copy.
-Status trash_generations(SharedMedium* medium, const NamespaceDigest& ns, const ChunkKey& key,
-                         const std::atomic<bool>& late, std::vector<SharedGeneration>* moved) {
-  const std::string folder = shared_folder_path(ns, shared_folder_of(key));
-  TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
-                           medium->list(folder, kErasedNamesMax));
-  for (const std::string& name : names) {
-    const std::optional<SharedLeaf> leaf = parse_shared_leaf(name);
-    if (!leaf || leaf->key != key) continue;
-    if (late) return error(StatusCode::kAborted, "the erase was late");
-    if (moved->size() == kErasedGenerationsMax) {
-      return error(StatusCode::kResourceExhausted, "too many copies: erase it again");
-    }
-    const SharedName copy{ns, key, leaf->generation};
-    Status gone = trash_copy(medium, copy);
-    if (!gone.ok() && gone.code() != StatusCode::kNotFound) return gone;
-    moved->push_back(leaf->generation);
-  }
-  if (names.size() >= kErasedNamesMax) {
-    return error(StatusCode::kResourceExhausted,
-                 folder + " has too many names to be sure that no copy is left");
-  }
-  return moved->empty() ? Status(StatusCode::kNotFound) : medium->settle(folder);
+uint64_t known_copies_max(const StoreConfig& config) {
+  return config.objects_limit(config.shared_bytes_max, machine_memory_bytes());
 }
 }  // namespace
 
@@ -59,185 +36,175 @@ const char* name_of(SharedFailure failure) {
   return kNames[static_cast<size_t>(failure)];
 }
 
-SharedFailure failure_of(const Status& why) {
-  switch (why.code()) {
-    case StatusCode::kNotFound:
-      return SharedFailure::absent;
-    case StatusCode::kDataLoss:
-      return SharedFailure::damaged;
-    case StatusCode::kDeadlineExceeded:
-      return SharedFailure::late;
-    case StatusCode::kResourceExhausted:
-      return SharedFailure::no_space;
-    case StatusCode::kFailedPrecondition:
-      return SharedFailure::unknown;
-    default:
-      return SharedFailure::failed;
-  }
-}
-
 SharedTier::SharedTier(StoreParts& store, std::shared_ptr<SharedMedium> medium)
     : store_(store),
       medium_(std::move(medium)),
-      set_(store.config.objects_limit(store.config.shared_bytes_max, machine_memory_bytes())),
+      object_files_(known_copies_max(store.config)),
+      catalog_(known_copies_max(store.config)),
       calls_(medium_, store.loop, options_of(store.config), &store.metrics.shared),
-      bytes_max_(store.config.shared_bytes_max),
-      next_pass_([this] { begin_pass(); }) {
+      reader_({store.loop, &calls_, medium_, &catalog_, &store.metrics.shared,
+               store.config.shared_list_period, [this] { manifests_read(); },
+               [this] { need_sweep(SweepNeed::repair); }}),
+      manifests_({store.loop, &calls_, medium_, &reader_, &store.metrics.shared,
+                  Nanos(store.config.shared_list_period) / kManifestWritesPerPeriod,
+                  store.config.shared_timeout, std::bind_front(&SharedTier::refused, this)}),
+      writer_({store.loop, &calls_, medium_, &reader_, &manifests_, &store.metrics,
+               std::bind_front(&StoreParts::later, &store),
+               std::bind_front(&SharedTier::owner_writer, this),
+               std::bind_front(&SharedTier::refused, this),
+               std::bind_front(&SharedTier::file_written, this),
+               [this](const ObjectName& name) {
+                 if (on_published_) on_published_(name.ns, name.key);
+               }}),
+      eraser_({&store.loop->clock(), &calls_, medium_, &catalog_, &object_files_, &writer_,
+               Nanos(store.config.shared_timeout) / kStepsPerTimeout,
+               std::bind_front(&StoreParts::later, &store),
+               std::bind_front(&SharedTier::record, this)}),
+      listing_({store.loop, &calls_, medium_, &object_files_, &store.metrics.shared,
+                store.config.shared_list_period,
+                Nanos(store.config.shared_timeout) / kStepsPerTimeout,
+                std::bind_front(&SharedTier::owner_writer, this),
+                [this] { forget_old_namespaces(); }, [this] { update_gauges(); }}),
+      bytes_max_(store.config.shared_bytes_max) {
   if (present()) store_.metrics.shared.requests = medium_->requests();
-}
-
-SharedTier::~SharedTier() {
-  store_.loop->disarm(&next_pass_);
 }
 
 void SharedTier::start() {
   if (!present()) return;
-  stopped_ = false;
-  store_.loop->arm(&next_pass_, store_.loop->now());
+  reader_.start();
+  listing_.start();
 }
 
 void SharedTier::stop() {
-  stopped_ = true;
-  store_.loop->disarm(&next_pass_);
+  reader_.stop();
+  listing_.stop();
+  manifests_.stop();
   calls_.stop();
 }
 
 void SharedTier::know(NamespaceId ns, const NamespaceDigest& digest) {
-  if (!present() || set_.digest_of(ns) != nullptr) return;
-  set_.know(ns, digest);
-  if (!stopped_ && listing_ == nullptr) store_.loop->arm(&next_pass_, store_.loop->now());
+  if (!present() || knows(ns)) return;
+  object_files_.know(ns, digest);
+  listing_.add_namespace(ns);
 }
 
-Status SharedTier::publish(SharedSource source, SharedPriority priority, Then then) {
-  SharedMetrics& metrics = store_.metrics.shared;
-  const auto refuse = [&](SharedFailure reason, Status why) {
-    metrics.publish_failures[static_cast<size_t>(reason)].add();
-    return why;
-  };
-  const NamespaceDigest* const digest = set_.digest_of(source.ns);
-  if (digest == nullptr || calls_.fenced()) {
-    return refuse(SharedFailure::fenced,
-                  error(StatusCode::kUnavailable, "the shared tier does not answer"));
-  }
-  const ObjectName name{source.ns, source.header.key};
-  // The running erase could also remove a copy that is published now.
-  if (erasing_.contains(name)) {
-    return refuse(SharedFailure::busy, error(StatusCode::kAborted, kErased));
-  }
-  if (const auto it = publishing_.find(name); it != publishing_.end()) {
-    it->second.waiting.push_back(std::move(then));
-    return ok_status();
-  }
-  const uint64_t logical = total_bytes(source.header.sections);
-  const SharedName target{*digest, name.key, SharedGeneration::of(unix_seconds(), logical)};
-  SharedCall call;
-  call.priority = priority;
-  for (const iovec& run : source.data) call.bytes += run.iov_len;
-  const uint64_t bytes = call.bytes;
-  call.bytes += moved_bytes(logical);  // time to move it if the key is erased meanwhile
-  const Nanos since = store_.loop->now();
-  call.holds = std::move(source.holds);
-  const auto erased = std::make_shared<Erased>(false);
-  const auto shortage = std::make_shared<SharedShortage>(SharedShortage::none);
-  const uint32_t expires_s = hints_of(source.header).kept.value_or(RetentionRecord()).expires_s;
-  const uint64_t stamp = store_.purges->stamp(source.ns);
-  add_purge_stamp(&source.header, stamp);
-  call.work = [medium = medium_, target, erased, shortage, bytes, header = std::move(source.header),
-               data = std::move(source.data), write_owner = owner_writer(source.ns)] {
-    Status done = write_owner();  // first, because no purge would find a copy without the record
-    if (done.ok()) done = publish_shared(medium.get(), target, header, data);
-    if (done.code() == StatusCode::kResourceExhausted) *shortage = medium->shortage(bytes);
-    if (!*erased) return done;
-    // This thread removes the copy, because after a call that hung only this thread knows that it
-    // exists.
-    (void)trash_copy(medium.get(), target);
-    return done.ok() ? error(StatusCode::kAborted, kErased) : done;
-  };
-  call.then = [this, name, generation = target.generation, bytes, since,
-               shortage](const Status& result) {
-    const bool full = result.code() == StatusCode::kResourceExhausted &&
-                      *shortage != SharedShortage::none;  // it is the medium that refused
-    if (result.ok() || full) set_shortage(result.ok() ? SharedShortage::none : *shortage);
-    if (full && on_full_) on_full_();
-    const auto us = std::chrono::duration_cast<microseconds>(store_.loop->now() - since).count();
-    if (result.ok()) {
-      store_.metrics.writes[kShared].add();
-      store_.metrics.write_bytes[kShared].add(generation.logical_bytes());
-      store_.metrics.write_latency[kShared].record_us(static_cast<uint64_t>(us));
-    }
-    published(name, generation, bytes, result);
-  };
-  if (Status started = calls_.start(std::move(call)); !started.ok()) {
-    return refuse(SharedFailure::busy, started);
-  }
-  Publishing& publishing = publishing_[name];
-  publishing.erased = erased;
-  publishing.expires_s = expires_s;
-  publishing.purge_stamp = stamp;
-  publishing.waiting.push_back(std::move(then));
-  return ok_status();
+void SharedTier::forget(NamespaceId ns) {
+  owners_.erase(ns);
+  if (knows(ns)) forgotten_.emplace_back(store_.loop->now(), ns);
 }
 
-void SharedTier::published(const ObjectName& name, SharedGeneration generation, uint64_t bytes,
-                           const Status& said) {
-  SharedMetrics& metrics = store_.metrics.shared;
-  const Publishing state = std::move(publishing_.extract(name).mapped());
-  // The thread may have finished before the erase.
-  const Status result = said.ok() && *state.erased ? error(StatusCode::kAborted, kErased) : said;
-  const auto tell = [&] {
-    // Only the source of the first caller was damaged, so the others can try again.
-    const bool damaged = result.code() == StatusCode::kDataLoss;
-    const Status others =
-        damaged ? error(StatusCode::kAborted, "another copy was rotten: try again") : result;
-    for (size_t i = 0; i < state.waiting.size(); ++i) {
-      // After an erase no caller may keep the object, whatever else went wrong.
-      const bool gone = *state.erased && !damaged;
-      state.waiting[i](gone ? error(StatusCode::kAborted, kErased) : i == 0 ? result : others);
-    }
-    for (const std::function<void()>& erase : state.erases) erase();
-  };
-  if (result.code() == StatusCode::kAborted) return tell();
-  if (result.code() == StatusCode::kDeadlineExceeded) {
-    // The copy may still be published. Then the next listing finds it.
-    std::erase_if(late_, [](const auto& each) { return each.second.expired(); });
-    late_.emplace_back(name, state.erased);
+void SharedTier::forget_old_namespaces() {
+  constexpr int kTimeoutsOfAnyCall = 12;
+  const Nanos over = store_.loop->now() - kTimeoutsOfAnyCall * store_.config.shared_timeout;
+  for (; !forgotten_.empty() && forgotten_.front().first < over; forgotten_.pop_front()) {
+    object_files_.forget(forgotten_.front().second);
   }
-  if (!result.ok()) {
-    metrics.publish_failures[static_cast<size_t>(failure_of(result))].add();
-    publish_log_.warning("event=shared_publish key={} short_of={} error=\"{}\"", name.key,
-                         name_of(shortage_), result);
-    return tell();
-  }
-  publish_log_.over();
-  metrics.publishes.add();
-  metrics.publish_bytes.add(bytes);
-  store_.metrics.bytes_verified.add(generation.logical_bytes());
-  const FreshCopy fresh{store_.loop->now(), generation, add_to_set(name, generation),
-                        state.expires_s};
-  if (fresh_.insert_or_assign(name, fresh).second) fresh_order_.push_back(name);
-  if (fresh_order_.size() > kFreshMax) {
-    fresh_.erase(fresh_order_.front());
-    fresh_order_.pop_front();
-  }
-  if (on_published_) on_published_(name.ns, name.key);
+}
+
+bool SharedTier::may_have(NamespaceId ns) const {
+  if (!knows(ns)) return false;
+  return !reader_.has_read() || catalog_.has_namespace(*digest_of(ns)) ||
+         object_files_.may_have(ns);
+}
+
+std::vector<ChunkKey> SharedTier::keys_of(NamespaceId ns, size_t limit) const {
+  if (!knows(ns)) return {};
+  std::vector<ChunkKey> keys = catalog_.keys_of(*digest_of(ns), limit);
+  if (keys.size() == limit) return keys;
+  const std::vector<ChunkKey> more = object_files_.keys_of(ns, limit - keys.size());
+  keys.insert(keys.end(), more.begin(), more.end());
+  return keys;
+}
+
+/// A manifest that cannot be read costs only misses, so it does not delay the caller.
+void SharedTier::list_again(Task then) {
+  listing_.list_again(
+      [this, then = std::move(then)] { reader_.refresh([then](const Status&) { then(); }); });
+}
+
+void SharedTier::listed(NamespaceId ns, const ChunkKey& key, SharedGeneration generation) {
+  if (eraser_.is_erasing({ns, key})) return;
+  if (!object_files_.add(ns, key, generation)) store_.metrics.shared.listings_cut_short.add();
+}
+
+void SharedTier::record(const Manifest& changes) {
+  manifests_.add(changes);
+  reader_.apply(changes);
   update_gauges();
-  tell();
 }
 
-bool SharedTier::publishes_before(NamespaceId ns, uint64_t purge_number) const {
-  return std::ranges::any_of(publishing_, [&](const auto& each) {
-    return each.first.ns == ns && each.second.purge_stamp < purge_number;
-  });
+void SharedTier::publish(std::vector<SharedSource> sources, SharedPriority priority) {
+  for (SharedSource& source : sources) {
+    ObjectHeader& header = source.object.header;
+    const auto refuse = [&](SharedFailure reason, const Status& why) {
+      store_.metrics.shared.publish_failures[static_cast<size_t>(reason)].add();
+      store_.later([then = std::move(source.then), why] { then(why); });
+    };
+    if (!works(source.ns)) {
+      refuse(SharedFailure::fenced,
+             error(StatusCode::kUnavailable, "the shared tier does not answer"));
+    } else if (eraser_.is_erasing({source.ns, header.key})) {
+      // The running erase could also remove a copy that is published now.
+      refuse(SharedFailure::busy, erased_meanwhile());
+    } else {
+      const RetentionRecord kept = hints_of(header).kept.value_or(RetentionRecord());
+      const SegmentTags tags{*digest_of(source.ns), session_tag_of(kept.session), kept.salt_tag,
+                             store_.purges->stamp(source.ns)};
+      add_purge_stamp(&header, tags.purge_stamp);
+      writer_.add(std::move(source), tags, priority);
+    }
+  }
+  if (priority == SharedPriority::background) writer_.send_background();
 }
 
+/// It runs first, because no purge would find a copy without the record.
 std::function<Status()> SharedTier::owner_writer(NamespaceId ns) {
   const NamespaceOwner* const owner = store_.purges->owner_of(ns);
   if (owner == nullptr) return [] { return ok_status(); };
   std::shared_ptr<OwnerRecord>& record = owners_[ns];
-  if (record == nullptr) record = std::make_shared<OwnerRecord>(*set_.digest_of(ns), *owner);
+  if (record == nullptr) record = std::make_shared<OwnerRecord>(*digest_of(ns), *owner);
   return [record, medium = medium_, now = store_.loop->now()] {
     return record->write(medium.get(), now);
   };
+}
+
+void SharedTier::file_written(uint64_t bytes) {
+  forget_shortage();
+  update_gauges();
+  wants_space_ = true;
+  bytes_since_refresh_ += bytes;
+  if (bytes_since_refresh_ < bytes_max_ / kRefreshShare) return;
+  bytes_since_refresh_ = 0;
+  ++running_refreshes_;
+  manifests_.flush(
+      [this](const Status&) { reader_.refresh([this](const Status&) { --running_refreshes_; }); });
+}
+
+bool SharedTier::may_grow(uint64_t running_bytes) const {
+  const bool is_half_full = catalog_.bytes() + running_bytes > bytes_max_ / 2;
+  return !is_half_full || (running_refreshes_ == 0 && running_bytes <= bytes_max_ / kRefreshShare);
+}
+
+/// Each node that writes also evicts, so the size holds however fast the nodes write.
+void SharedTier::manifests_read() {
+  update_gauges();
+  const bool wants_space = std::exchange(wants_space_, false);
+  if (wants_space && catalog_.bytes() > bytes_max_) need_sweep(SweepNeed::over_capacity);
+}
+
+bool SharedTier::is_overfull() {
+  if (catalog_.bytes() <= bytes_max_ + bytes_max_ / kOverfullShare) return false;
+  need_sweep(SweepNeed::over_capacity);
+  return true;
+}
+
+void SharedTier::refused(SharedShortage shortage) {
+  set_shortage(shortage);
+  need_sweep(SweepNeed::full);
+}
+
+void SharedTier::need_sweep(SweepNeed need) {
+  if (on_sweep_need_) on_sweep_need_(need);
 }
 
 void SharedTier::set_shortage(SharedShortage now) {
@@ -245,92 +212,15 @@ void SharedTier::set_shortage(SharedShortage now) {
   store_.metrics.shared.shortage.set(static_cast<uint64_t>(now));
 }
 
-bool SharedTier::add_to_set(const ObjectName& name, SharedGeneration generation) {
-  const bool added = set_.add(name.ns, name.key, generation);
-  if (!added) store_.metrics.shared.listings_cut_short.add();  // as a listing that does not fit
-  return added;
-}
-
-const FreshCopy* SharedTier::fresh_copy(NamespaceId ns, const ChunkKey& key) const {
-  const auto it = fresh_.find({ns, key});
-  if (it == fresh_.end() || (it->second.in_set && !set_.find(ns, key))) return nullptr;
-  const Nanos age = store_.loop->now() - it->second.at;
-  return age < Nanos(store_.config.shared_grace) / 2 ? &it->second : nullptr;
-}
-
-Status SharedTier::look_for_fresh_copy(NamespaceId ns, const ChunkKey& key, SharedPriority priority,
-                                       std::function<void(bool there)> then) {
-  const ObjectName name{ns, key};
-  const SharedGeneration generation = fresh_.at(name).generation;
-  SharedCall call;
-  call.priority = priority;
-  call.work = [medium = medium_, copy = SharedName{*set_.digest_of(ns), key, generation}] {
-    return medium->facts(shared_path(copy)).status();
-  };
-  call.then = [this, name, generation, then = std::move(then)](const Status& result) {
-    const auto it = fresh_.find(name);
-    const bool same = it != fresh_.end() && it->second.generation == generation;
-    if (same && result.code() == StatusCode::kNotFound) {
-      fresh_.erase(it);
-      set_.remove(name.ns, name.key, generation);
-    }
-    then(same && result.ok());
-  };
-  return calls_.start(std::move(call));
-}
-
-void SharedTier::erase(NamespaceId ns, const ChunkKey& key, SharedPriority priority, Then then) {
-  const ObjectName name{ns, key};
-  ++erasing_[name];
-  fresh_.erase(name);
-  const std::optional<SharedGeneration> known = set_.find(ns, key);
-  if (known) set_.remove(ns, key, *known);
-  for (const auto& [late, flag] : late_) {
-    const std::shared_ptr<Erased> erased = flag.lock();
-    if (erased != nullptr && late == name) *erased = true;
-  }
-  const auto it = publishing_.find(name);
-  // The object existed, even if another node removes it first.
-  const bool had = known.has_value() || it != publishing_.end();
-  auto over = [then = std::move(then), had](const Status& result) {
-    then(had && result.code() == StatusCode::kNotFound ? ok_status() : result);
-  };
-  if (it == publishing_.end()) return trash_all(name, priority, std::move(over));
-  *it->second.erased = true;
-  it->second.erases.emplace_back(
-      [this, name, priority, over = std::move(over)] { trash_all(name, priority, over); });
-}
-
-void SharedTier::trash_all(const ObjectName& name, SharedPriority priority, Then then) {
-  const auto moved = std::make_shared<std::vector<SharedGeneration>>();
-  const auto late = std::make_shared<std::atomic<bool>>(false);
-  const auto over = [this, name, moved, late, then = std::move(then)](const Status& result) {
-    if (result.code() == StatusCode::kDeadlineExceeded) {
-      *late = true;  // the thread may still run
-    } else {
-      // Removed again, because a listing may have seen the copies before they were moved.
-      for (const SharedGeneration each : *moved) set_.remove(name.ns, name.key, each);
-    }
-    if (const auto it = erasing_.find(name); --it->second == 0) erasing_.erase(it);
-    update_gauges();
-    then(result);
-  };
-  SharedCall call;
-  call.priority = priority;
-  // The largest possible size, because the sizes are known only after the listing.
-  call.bytes = moved_bytes(kObjectBytesMax);
-  call.work = [medium = medium_, digest = *set_.digest_of(name.ns), key = name.key, moved, late] {
-    return trash_generations(medium.get(), digest, key, *late, moved.get());
-  };
-  call.then = over;
-  if (const Status started = calls_.start(std::move(call)); !started.ok()) {
-    store_.later([over, started] { over(started); });
-  }
+uint32_t SharedTier::load_us() const {
+  const auto time = std::chrono::duration_cast<microseconds>(reader_.request_time() + load_queue_);
+  return static_cast<uint32_t>(std::clamp<int64_t>(time.count(), 1, INT32_MAX));
 }
 
 void SharedTier::update_gauges() {
   store_.metrics.capacity_bytes[kShared].set(bytes_max_);
-  store_.metrics.used_bytes[kShared].set(set_.bytes());
-  store_.metrics.objects[kShared].set(set_.objects());
+  store_.metrics.used_bytes[kShared].set(catalog_.bytes() + object_files_.bytes());
+  store_.metrics.objects[kShared].set(catalog_.objects() + object_files_.objects());
+  store_.metrics.shared.manifests.set(reader_.manifest_count());
 }
 }  // namespace terrace

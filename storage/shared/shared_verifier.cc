@@ -52,7 +52,7 @@ void SharedVerifier::stop() {
 void SharedVerifier::tick() {
   if (pass_ == nullptr) return close_left();
   if (pass_->cancelled) return end(error(StatusCode::kCancelled, "the pass was cancelled"));
-  if (damaged_) return set_aside();
+  if (damage_.has_damage()) return set_aside();
   start_step();
 }
 
@@ -102,9 +102,9 @@ void SharedVerifier::stepped(const std::shared_ptr<SharedVerify>& verify, const 
   const uint64_t rate = std::max<uint64_t>(1, pass_->mib_per_s) * kMiB;
   pause_ = Nanos(static_cast<int64_t>(did.bytes * 1'000'000'000 / rate));
   if (!result.ok()) return end(result);
-  if (did.damaged) {
-    ++pass_->bad;
-    damaged_ = did.damaged;
+  if (did.has_damage()) {
+    pass_->bad += did.damaged_file ? did.damaged_file->objects : 1;
+    damage_ = did;
     tries_ = 0;
     return set_aside();
   }
@@ -114,9 +114,13 @@ void SharedVerifier::stepped(const std::shared_ptr<SharedVerify>& verify, const 
 }
 
 void SharedVerifier::set_aside() {
-  store_.shared->set_aside(*damaged_, [this, verify = verify_](const Status& result) {
+  const auto then = [this, verify = verify_](const Status& result) {
     if (verify == verify_) was_set_aside(result);
-  });
+  };
+  if (damage_.damaged_file) store_.shared->quarantine(*damage_.damaged_file, then);
+  if (damage_.damaged) {
+    store_.shared->remove({&*damage_.damaged, 1}, RemovalReason::quarantined, then);
+  }
 }
 
 /// Tries several times, because every node would list a damaged copy that was not moved, and every
@@ -128,7 +132,7 @@ void SharedVerifier::was_set_aside(const Status& result) {
     ++unmoved_;
     unmoved_why_ = result;
   }
-  damaged_.reset();
+  damage_ = {};
   arm(pause_);
 }
 
@@ -137,7 +141,7 @@ void SharedVerifier::end(Status result) {
   verify_->abandon();
   std::shared_ptr<SharedVerify> verify = std::move(verify_);
   if (!std::exchange(reading_, false)) let_go(std::move(verify));
-  damaged_.reset();
+  damage_ = {};
   if (unmoved_ > 0) {
     std::string text = std::to_string(unmoved_) + " damaged copies could not be moved to " +
                        kSharedQuarantine + "/: " + unmoved_why_.message();

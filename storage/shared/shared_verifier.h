@@ -4,12 +4,11 @@
 #pragma once
 #include <cstdint>
 #include <memory>
-#include <optional>
 #include <vector>
 
 #include "base/loop/loop.h"
 #include "storage/catalog/store_parts.h"
-#include "storage/shared/medium/shared_verify.h"
+#include "storage/shared/passes/shared_verify.h"
 #include "storage/types/admin_jobs.h"
 
 namespace terrace {
@@ -43,7 +42,7 @@ class SharedVerifier {
   std::shared_ptr<SharedVerify> verify_;  // reader of the pass; ended passes had others
   bool reading_ = false;                  // a call of the reader runs
   Nanos pause_{0};                        // after the last step, to stay within the rate
-  std::optional<SharedName> damaged_;     // being moved to the quarantine
+  SharedVerify::Step damage_;             // being moved to the quarantine
   int tries_ = 0;                         // attempts to move it
   uint64_t unmoved_ = 0;                  // damaged copies that could not be moved
   Status unmoved_why_;

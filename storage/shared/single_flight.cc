@@ -15,7 +15,7 @@ namespace {
 
 constexpr size_t kListMax = 65536;
 
-/// Finds the newest copy of the key in a listing of its folder.
+/// Finds the newest object file of the key, which a node of release 0.4.0 may have just written.
 StatusOr<SharedGeneration> look_for(SharedMedium* medium, const NamespaceDigest& ns,
                                     const ChunkKey& key) {
   TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
@@ -159,8 +159,8 @@ void SingleFlight::expire(Key* key) {
   }
 }
 
-/// Looks for the chunk. If there is none, claims the lease and looks again, because another node
-/// may have published the chunk in between.
+/// Claims the lease, and then looks for the chunk. Its last holder has published the chunk and a
+/// manifest before it released the lease.
 void SingleFlight::poll(const ObjectName& name, Key* key) {
   const Poll poll{.since = store_.loop->now()};
   if (const auto it = seen_.find(name); it != seen_.end()) *poll.seen = it->second;
@@ -169,23 +169,24 @@ void SingleFlight::poll(const ObjectName& name, Key* key) {
   const NamespaceDigest digest = *store_.shared->digest_of(name.ns);
   call.work = [medium = store_.shared->medium(), digest, name, poll, clock = &store_.loop->clock(),
                ttl = Nanos(store_.config.shared_generate_lease)]() -> Status {
-    for (const bool holding : {false, true}) {
-      const auto there = look_for(medium.get(), digest, name.key);
-      if (there.ok()) {
-        *poll.there = *there;
-        if (holding) release_lease(medium.get(), *poll.lease);
-        return ok_status();
-      }
-      const bool absent = there.status().code() == StatusCode::kNotFound;
-      if (holding && !absent) release_lease(medium.get(), *poll.lease);
-      if (!absent) return there.status();
-      if (holding) break;
-      TERRACE_ASSIGN_OR_RETURN(*poll.lease, claim_lease(medium.get(), lease_name(digest, name.key),
-                                                        ttl, *clock, poll.seen.get()));
+    const StatusOr<SharedLease> lease =
+        claim_lease(medium.get(), lease_name(digest, name.key), ttl, *clock, poll.seen.get());
+    if (!lease.ok() && lease.status().code() != StatusCode::kAborted) return lease.status();
+    const StatusOr<SharedGeneration> there = look_for(medium.get(), digest, name.key);
+    if (there.ok()) *poll.there = *there;
+    if (there.ok() || there.status().code() == StatusCode::kNotFound) {
+      if (lease.ok()) *poll.lease = *lease;
+      return lease.status();
     }
-    return ok_status();
+    if (lease.ok()) release_lease(medium.get(), *lease);
+    return there.status();
   };
-  call.then = [this, name, poll](const Status& result) { polled(name, poll, result); };
+  call.then = [this, name, poll](const Status& claimed) {
+    const bool has_failed = !claimed.ok() && claimed.code() != StatusCode::kAborted;
+    if (has_failed || stopped_) return polled(name, poll, claimed, claimed);
+    store_.shared->read_manifests(
+        [this, name, poll, claimed](const Status& read) { polled(name, poll, claimed, read); });
+  };
   if (!store_.shared->calls().start(std::move(call)).ok()) {
     key->poll_at = store_.loop->now() + key->pause;
     return;
@@ -194,25 +195,26 @@ void SingleFlight::poll(const ObjectName& name, Key* key) {
   ++polls_;
 }
 
-void SingleFlight::polled(const ObjectName& name, const Poll& poll, const Status& result) {
+void SingleFlight::polled(const ObjectName& name, const Poll& poll, const Status& claimed,
+                          const Status& looked) {
   --polls_;
   if (!stopped_) store_.loop->arm(&timer_, store_.loop->now());  // polls the next key
   Key& key = keys_.at(name);
   key.polling = false;
-  if (!result.ok() && result.code() != StatusCode::kAborted) return give_up(&key, result);
-  if (!result.ok()) {  // another node has the lease: poll again later
-    if (seen_.size() >= kSeenMax) seen_.clear();
-    seen_[name] = *poll.seen;
-    key.poll_at = store_.loop->now() + key.pause;
-    key.pause = std::min(kPollLongest, key.pause * 3 / 2);
-    return;
+  if (looked.ok() && poll.there->number != 0) store_.shared->listed(name.ns, name.key, *poll.there);
+  const bool is_there = store_.shared->has(name.ns, name.key);
+  if (is_there) found(&key);
+  if (!is_there && !looked.ok()) give_up(&key, looked);
+  if (claimed.ok()) {
+    seen_.erase(name);
+    return grant(name, &key, *poll.lease, poll.since);  // without waiters it releases the lease
   }
-  seen_.erase(name);
-  if (poll.there->number != 0) {
-    store_.shared->listed(name.ns, name.key, *poll.there);
-    return found(&key);
-  }
-  grant(name, &key, *poll.lease, poll.since);
+  if (is_there || !looked.ok()) return;
+  // Another node has the lease: poll again later.
+  if (seen_.size() >= kSeenMax) seen_.clear();
+  seen_[name] = *poll.seen;
+  key.poll_at = store_.loop->now() + key.pause;
+  key.pause = std::min(kPollLongest, key.pause * 3 / 2);
 }
 
 void SingleFlight::grant(const ObjectName& name, Key* key, SharedLease lease, Nanos since) {

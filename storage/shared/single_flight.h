@@ -64,7 +64,8 @@ class SingleFlight {
   void tick();
   void expire(Key* key);
   void poll(const ObjectName& name, Key* key);
-  void polled(const ObjectName& name, const Poll& poll, const Status& result);
+  void polled(const ObjectName& name, const Poll& poll, const Status& claimed,
+              const Status& looked);
   void grant(const ObjectName& name, Key* key, SharedLease lease, Nanos since);
   void renew(const ObjectName& name, Key* key);
   void give_up(Key* key, const Status& why);

@@ -13,8 +13,7 @@ namespace terrace {
 struct ClearScan : std::enable_shared_from_this<ClearScan> {
   static constexpr uint32_t kStartMax = 64;  // per step
   static constexpr uint32_t kRunningMax = 256;
-  static constexpr uint32_t kSharedRunningMax = 16;  // also at most one per thread of the tier
-  static constexpr size_t kNamesMax = 1'000'000;     // names of the shared tier per listing
+  static constexpr size_t kNamesMax = 1'000'000;  // names of the shared tier per listing
   NamespaceId ns{};
   std::optional<Tier> tier;    // nullopt: all tiers
   std::vector<ChunkKey> only;  // only these keys; empty: all keys

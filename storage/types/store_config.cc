@@ -56,6 +56,9 @@ Status validate_shared(const StoreConfig& config) {
   if (config.shared_threads == 0 || config.shared_threads > 64) {
     return bad("shared_threads", config.shared_threads, "1 to 64");
   }
+  if (config.shared_read_bytes < kSectorBytes || config.shared_read_bytes > 256 * kMiB) {
+    return bad("shared_read_bytes", config.shared_read_bytes, "4 KiB to 256 MiB");
+  }
   if (config.shared_timeout.count() < 10 || config.shared_timeout > std::chrono::minutes(10)) {
     return bad("shared_timeout_ms", static_cast<uint64_t>(config.shared_timeout.count()),
                "10 to 600000");

@@ -31,19 +31,20 @@ struct StoreConfig {
   uint32_t write_filter_loss_permille = 0;     // as in storage/policy/guard/write_filter.h
   /// Files or block devices, comma-separated. Empty: a file in data_directory.
   std::string data_file;
-  bool format_block_device = false;     // take over devices without Terrace data
-  bool forget_missing_devices = false;  // at start, drop their objects
-  uint64_t staging_bytes = 0;           // buffers for reads from NVMe; 0: staging_size() decides
-  std::string shared_directory;         // directory of the shared tier; empty: none
-  S3Config shared_s3;                   // or the bucket of the shared tier
-  uint64_t shared_bytes_max = 0;        // size of the shared tier, all nodes together
-  uint32_t shared_threads = 4;          // for calls to the shared tier, which block
+  bool format_block_device = false;       // take over devices without Terrace data
+  bool forget_missing_devices = false;    // at start, drop their objects
+  uint64_t staging_bytes = 0;             // buffers for reads from NVMe; 0: staging_size() decides
+  std::string shared_directory;           // directory of the shared tier; empty: none
+  S3Config shared_s3;                     // or the bucket of the shared tier
+  uint64_t shared_bytes_max = 0;          // size of the shared tier, all nodes together
+  uint32_t shared_threads = 16;           // for calls to the shared tier, which block
+  uint64_t shared_read_bytes = 8 * kMiB;  // of one request for a part of a prompt, at least
   std::chrono::milliseconds shared_timeout{5'000};        // deadline of a call to the shared tier
   std::chrono::milliseconds shared_list_period{10'000};   // between listings of the tier
   std::chrono::milliseconds shared_sweep_period{60'000};  // between passes of the sweeper
   /// Lease of a right to compute a chunk. The node of its holder renews it.
   std::chrono::milliseconds shared_generate_lease{10'000};
-  std::chrono::seconds shared_grace{3600};  // the sweeper leaves younger objects and trash alone
+  std::chrono::seconds shared_grace{3600};  // the sweeper leaves younger durable objects alone
   PolicyKind policy = kDefaultPolicy;
   uint32_t watermark_permille = 10;  // share of each tier that eviction keeps free; at most 20
   uint32_t promote_hits = 2;         // the NVMe read that copies an object to DRAM; 0: none

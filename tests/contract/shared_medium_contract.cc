@@ -129,6 +129,9 @@ TEST_P(SharedMediumContract, pages_have_every_name_although_names_are_removed_me
   for (size_t n = 0; n < kNames; ++n) {
     ASSERT_TRUE(one_->create(long_name + std::to_string(n), "1").ok());
   }
+  SharedRequest listing{SharedRequest::Kind::list, "trash"};
+  other_->run({&listing, 1});
+  EXPECT_EQ(listing.names.size(), kNames) << listing.result.to_string();
   const auto pages = other_->list_pages("trash");
   ASSERT_TRUE(pages.ok());
   size_t names = 0;
@@ -141,6 +144,39 @@ TEST_P(SharedMediumContract, pages_have_every_name_although_names_are_removed_me
     ASSERT_TRUE(one_->remove("trash/" + page->back()).ok());
   }
   EXPECT_EQ(names, kNames);
+}
+
+TEST_P(SharedMediumContract, each_of_many_requests_has_its_own_result) {
+  using Kind = SharedRequest::Kind;
+  constexpr size_t kReads = 40, kBytes = 70'000;
+  const std::string bytes = random_bytes(kReads * kBytes, 5);
+  ASSERT_TRUE(publish(one_.get(), "objects/f/read", bytes).ok());
+  for (const char* name : {"objects/g/a", "objects/g/b"}) {
+    ASSERT_TRUE(publish(one_.get(), name, "x").ok());
+  }
+  std::string into(bytes.size(), '\0');
+  std::string spare(3 * kBytes, '\0');
+  std::vector<SharedRequest> requests = {
+      {Kind::read, "objects/f/none", 0, {{spare.data(), kBytes}}},
+      {Kind::read, "objects/f/read", bytes.size() - 1, {{spare.data() + kBytes, kBytes}}},
+      {Kind::read, "objects/f/read", bytes.size(), {{spare.data() + 2 * kBytes, kBytes}}},
+      {Kind::list, "objects/f"},
+      {Kind::list, "objects/none"},
+      {Kind::remove, "objects/g/a"},
+      {Kind::destroy, "objects/g/b"}};
+  for (size_t at = 0; at < bytes.size(); at += kBytes) {
+    requests.push_back(
+        {Kind::read, "objects/f/read", at, {{&into[at], 10}, {&into[at + 10], kBytes - 10}}});
+  }
+  other_->run(requests);
+  EXPECT_EQ(requests[0].result.code(), StatusCode::kNotFound);
+  EXPECT_EQ(requests[1].result.code(), StatusCode::kOutOfRange);
+  EXPECT_EQ(requests[2].result.code(), StatusCode::kOutOfRange);
+  for (size_t i = 3; i < requests.size(); ++i) EXPECT_EQ(requests[i].result.to_string(), "OK") << i;
+  EXPECT_EQ(requests[3].names, std::vector<std::string>{"read"});
+  EXPECT_TRUE(requests[4].names.empty());
+  EXPECT_TRUE(into == bytes);
+  EXPECT_TRUE(one_->list("objects/g", 10)->empty());
 }
 
 TEST_P(SharedMediumContract, what_is_not_there) {

@@ -7,51 +7,37 @@
 #include <thread>
 
 #include "base/limits.h"
-#include "base/system/crc32c.h"
-#include "storage/shared/medium/shared_object.h"
 #include "storage/shared/s3/s3_client.h"
+#include "storage/shared/segments/range_reads.h"
 #include "tests/s3/fault_proxy.h"
 #include "tests/s3/s3_place.h"
+#include "tests/sim/shared_copies.h"
 
 namespace terrace {
 namespace {
 
 constexpr uint64_t kBytes = 300'000;
 
-/// An object in the format that a store publishes.
+/// A segment file with one object.
 struct Sample {
-  SharedName name;
-  ObjectHeader header;
-  std::vector<std::byte> data;
-  explicit Sample(uint64_t seed) {
-    Prng chance(seed);
-    name.ns.digest.fill(std::byte{1});
-    chance.fill(name.key.digest);
-    name.generation = SharedGeneration::of(1'800'000'000, kBytes);
-    header.key = name.key;
-    header.sections = {{SectionKind::raw, Codec::identity, 0, kBytes}};
-    data.resize((kBytes + kSectorBytes - 1) / kSectorBytes * kSectorBytes);
-    chance.fill(std::span(data).first(kBytes));
-    for (uint64_t at = 0; at < kBytes; at += kCrcUnitBytes) {
-      const uint64_t length = std::min<uint64_t>(kCrcUnitBytes, kBytes - at);
-      const auto unit = static_cast<uint32_t>(at / kCrcUnitBytes);
-      header.unit_crcs.push_back(
-          crc32c(std::span(data).subspan(at, length), unit_crc_seed(header.key, 0, unit)));
-    }
-  }
+  explicit Sample(uint64_t seed) : sample(seed, {kBytes}) {}
   Status publish(SharedMedium* medium) const {
-    const iovec piece{const_cast<std::byte*>(data.data()), data.size()};
-    return publish_shared(medium, name, header, {&piece, 1});
+    const SegmentObject* const object = &sample.object;
+    return write_segment(medium, {sample.name.ns}, true, {&object, 1}, &index);
   }
-  /// OK: the right bytes. kInternal: wrong bytes.
+  /// Of the last publish. OK: the right bytes. kInternal: wrong bytes.
   Status load(SharedMedium* medium) const {
-    TERRACE_ASSIGN_OR_RETURN(const SharedHeader found, read_shared_header(medium, name));
-    std::vector<std::byte> into(data.size());
-    const iovec piece{into.data(), into.size()};
-    TERRACE_RETURN_IF_ERROR(load_shared(medium, name, found, {&piece, 1}));
-    const bool same = std::equal(data.begin(), data.begin() + kBytes, into.begin());
+    std::vector<std::byte> into(sample.data.size());
+    RangeRead range{{{index->place_of(0), 0, {{into.data(), into.size()}}}}};
+    read_ranges(medium, {&range, 1});
+    TERRACE_RETURN_IF_ERROR(range.copies.front().result);
+    const bool same = std::equal(into.begin(), into.begin() + kBytes, sample.data.begin());
     return same ? ok_status() : error(StatusCode::kInternal, "wrong bytes");
   }
+  std::string path() const { return segment_path(index->name); }
+
+  testing::SampleObject sample;
+  mutable std::shared_ptr<const SegmentIndex> index;
 };
 
 class S3Faults : public ::testing::Test {
@@ -116,9 +102,9 @@ TEST_F(S3Faults, timed_a_fault_that_stays_is_an_error_in_time) {
     const Status loaded = sample.load(medium_.get());
     EXPECT_LT(clock_.now() - begin, seconds(5)) << i;
     EXPECT_NE(loaded.code(), StatusCode::kInternal) << i << loaded.to_string();
-    // The wrong bit may be in the padding.
-    EXPECT_TRUE(!loaded.ok() || fault == Fault::flip) << i;
-    EXPECT_TRUE(loaded.code() != StatusCode::kNotFound || fault == Fault::wrong_etag) << i;
+    // The wrong bit may be in the padding. The name of a file says more than its ETag.
+    EXPECT_TRUE(!loaded.ok() || fault == Fault::flip || fault == Fault::wrong_etag) << i;
+    EXPECT_NE(loaded.code(), StatusCode::kNotFound) << i;
   }
   always(Fault::none);
   EXPECT_EQ(sample.load(medium_.get()), ok_status());
@@ -235,8 +221,9 @@ TEST_F(S3Faults, over_tls_only_who_it_says_it_is) {
   options.config.ca_file = server_->certificate;
   const auto known = *open_s3_medium(options, &clock_);
   EXPECT_EQ(known->check(), ok_status());
-  EXPECT_EQ(Sample(8).publish(known.get()), ok_status());
-  EXPECT_EQ(Sample(8).load(direct_.get()), ok_status());
+  const Sample sample(8);
+  EXPECT_EQ(sample.publish(known.get()), ok_status());
+  EXPECT_EQ(sample.load(direct_.get()), ok_status());
   options.config.url = s3_options(*server_, prefix_, "https://localhost" + port).config.url;
   const Status elsewhere = (*open_s3_medium(options, &clock_))->probe();
   EXPECT_EQ(elsewhere.code(), StatusCode::kFailedPrecondition) << elsewhere.to_string();
@@ -256,8 +243,8 @@ TEST_F(S3Faults, from_seeds) {
       const Status first = sample.load(medium_.get());
       EXPECT_NE(first.code(), StatusCode::kInternal) << "seed " << seed;
       if (first.ok()) ++loaded;
-      (void)medium_->touch(shared_path(sample.name));
-      (void)medium_->list_facts(shared_folder_path(sample.name.ns, 1), 100);
+      (void)medium_->touch(sample.path());
+      (void)medium_->list_facts(segment_folder(sample.sample.name.ns), 100);
       // An acknowledged object is complete.
       const Status there = sample.load(direct_.get());
       EXPECT_TRUE(!published.ok() || there.ok()) << "seed " << seed << " " << there.to_string();
@@ -270,12 +257,12 @@ TEST_F(S3Faults, the_canary_sees_a_wrong_byte) {
   const Sample sample(5);
   ASSERT_EQ(sample.publish(direct_.get()), ok_status());
   always(Fault::flip);
-  const auto object = medium_->open(shared_path(sample.name));
+  const auto object = medium_->open(sample.path());
   ASSERT_TRUE(object.ok());
   std::vector<std::byte> into(200'000);
   const uint64_t at = 100'000;
   ASSERT_TRUE((*object)->read(at, into).ok());
-  const auto clean = *direct_->open(shared_path(sample.name));
+  const auto clean = *direct_->open(sample.path());
   std::vector<std::byte> right(into.size());
   ASSERT_TRUE(clean->read(at, right).ok());
   EXPECT_FALSE(into == right);

@@ -107,7 +107,6 @@ TEST_F(S3Nodes, the_sweeper_brings_it_below_its_size) {
     ASSERT_EQ(client.put("s" + std::to_string(i), kBytes, Durability::shared), StatusCode::kOk);
   }
   ASSERT_TRUE(eventually([&] { return node->counter("shared_swept_objects") >= 5; }));
-  ASSERT_TRUE(eventually([&] { return node->counter("shared_trash_emptied") >= 5; }));
   // The remaining objects are complete.
   const auto other = start();
   TestClient reader(other->endpoint());
@@ -179,7 +178,7 @@ TEST_F(S3Nodes, damaged_answers_are_counted_misses) {
   }
   for (int i = 0; i < 16; ++i) ASSERT_TRUE(wait_for(&client, "d" + std::to_string(i)));
   proxy.choose([chance](const std::string& line) {
-    if (!line.starts_with("GET") || line.find("objects") == std::string::npos ||
+    if (!line.starts_with("GET") || line.find("segments") == std::string::npos ||
         line.find("list-type") != std::string::npos || chance->chance(30)) {
       return Fault::none;
     }

@@ -5,7 +5,7 @@
 
 #include <atomic>
 
-#include "storage/shared/medium/shared_purge.h"
+#include "storage/shared/passes/shared_purge.h"
 #include "storage/shared/s3/s3_client.h"
 #include "tests/s3/fault_proxy.h"
 #include "tests/s3/s3_place.h"

@@ -4,7 +4,7 @@
 
 #include <set>
 
-#include "storage/shared/medium/shared_verify.h"
+#include "storage/shared/passes/shared_verify.h"
 #include "tests/s3/s3_place.h"
 #include "tests/sim/shared_copies.h"
 
@@ -51,9 +51,9 @@ class S3Verify : public ::testing::Test {
       out.bytes += verify.last().bytes;
       const auto& bad = verify.last().damaged;
       if (!bad) continue;
-      out.damaged.insert(shared_path(*bad));
-      EXPECT_TRUE(
-          medium_->move(shared_path(*bad), shared_aside_path(kSharedQuarantine, *bad)).ok());
+      const std::string path = bad->place().path;
+      out.damaged.insert(path);
+      EXPECT_TRUE(medium_->move(path, shared_aside_path(kSharedQuarantine, bad->name)).ok());
     }
     EXPECT_TRUE(verify.incomplete().ok()) << verify.incomplete().to_string();
     return out;

@@ -32,6 +32,7 @@ struct FileFaults {
   size_t write_max = ~size_t{0};  // upper limit of one write
   bool hang = false;
   std::atomic<bool> renames_wait = false;  // other calls go on
+  std::atomic<int> segment_files_opened = 0;
   int hanging = 0;
   std::string root;            // of the file system with files_max
   uint64_t files_max = ~0ull;  // files and directories below root, as the inodes of a disk
@@ -92,6 +93,9 @@ class FaultyFiles final : public FileCalls {
   explicit FaultyFiles(std::shared_ptr<FileFaults> faults) : faults_(std::move(faults)) {}
   int open(const std::string& path, int flags, mode_t mode) override {
     if (const int failed = enter(); failed != 0) return failed;
+    if ((flags & O_DIRECTORY) == 0 && path.find("/segments/") != std::string::npos) {
+      ++faults_->segment_files_opened;
+    }
     if ((flags & O_CREAT) != 0 && no_room_for(path)) return -faults_->full;
     return FileCalls::open(path, flags, mode);
   }

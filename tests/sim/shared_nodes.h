@@ -5,6 +5,7 @@
 
 #include <cstdlib>
 #include <filesystem>
+#include <fstream>
 #include <memory>
 #include <string>
 #include <vector>
@@ -50,6 +51,7 @@ class SharedNodesTest : public ::testing::Test {
     config_.slab_bytes = 16 * kMiB;
     config_.populate_memory = false;
     config_.shared_bytes_max = kGiB;
+    config_.shared_threads = 4;
     config_.shared_list_period = milliseconds(20);
     config_.shared_timeout = milliseconds(1'000);  // for real files on a busy machine
   }
@@ -74,10 +76,31 @@ class SharedNodesTest : public ::testing::Test {
   }
   /// The path of the only published file, or an empty string if there is none.
   std::string file() const {
-    for (const auto& each : std::filesystem::recursive_directory_iterator(path_ + "/objects")) {
+    for (const auto& each : std::filesystem::recursive_directory_iterator(path_ + "/segments")) {
       if (each.is_regular_file()) return each.path();
     }
     return "";
+  }
+  /// Replaces the only published file, which has one object, by an object file as releases up to
+  /// 0.4.0 wrote it. Returns its path.
+  std::string make_object_file() const {
+    namespace fs = std::filesystem;
+    const fs::path segment = file();
+    std::string bytes(fs::file_size(segment), '\0');
+    std::ifstream(segment).read(bytes.data(), std::ssize(bytes));
+    const SegmentName name = name_in_segment_head(bytes).value_or(SegmentName());
+    const SharedPlace place = decode_segment_head(bytes.substr(0, kSectorBytes), name)->place_of(0);
+    const fs::path object = path_ + "/" + shared_path(place.name);
+    fs::create_directories(object.parent_path());
+    std::ofstream(object) << bytes.substr(place.offset);
+    fs::remove(segment);
+    fs::remove_all(path_ + "/manifests");
+    return object;
+  }
+  /// Waits until the node has read what the manifests and the object files are now.
+  static void listed_anew(TestNode& node) {
+    const uint64_t before = node.metrics().listings.get();
+    ASSERT_TRUE(node.driver->until([&] { return node.metrics().listings.get() >= before + 4; }));
   }
   size_t files_in(const std::string& folder) const {
     size_t count = 0;

@@ -21,18 +21,23 @@ using testing::Waiting;
 
 class SharedEraseTest : public testing::SharedNodesTest {
  protected:
-  /// Adds an older version of the only published object.
-  void add_generation() {
-    const std::string newest = file();
+  /// Adds an older version of an object file.
+  static void add_generation(const std::string& newest) {
     std::string older = newest;
     older[older.size() - 16] = '0';
     older[older.size() - 10] = older[older.size() - 10] == '0' ? '1' : '0';
     ASSERT_NE(newest, older);
     std::filesystem::copy_file(newest, older);
   }
-  static void listed_anew(TestNode& node) {
-    const uint64_t before = node.metrics().listings.get();
-    ASSERT_TRUE(node.driver->until([&] { return node.metrics().listings.get() >= before + 4; }));
+  /// Leaves the object in an object file, and in no node.
+  std::string publish_object_file(const TestObject& object, std::chrono::seconds ttl = {}) {
+    TestNode& writer = node();
+    PutSpec spec = writer.driver->spec_of(object, Durability::shared);
+    spec.retention.ttl = ttl;
+    EXPECT_TRUE(writer.driver->put(object, spec).ok());
+    EXPECT_TRUE(writer.driver->close().ok());
+    nodes_.pop_back();
+    return make_object_file();
   }
   static Status commit(TestNode& node, const TestObject& object, ChunkWriter* writer,
                        Waiting* committed) {
@@ -46,16 +51,17 @@ class SharedEraseTest : public testing::SharedNodesTest {
 };
 
 TEST_F(SharedEraseTest, every_generation_goes) {
+  const TestObject object(1);
+  add_generation(publish_object_file(object));
   TestNode& one = node();
   TestNode& other = node();
-  const TestObject object(1);
   ASSERT_TRUE(one.driver->put(object, Durability::shared).ok());
-  add_generation();
   ASSERT_EQ(files_in("objects"), 2u);
+  ASSERT_EQ(files_in("segments"), 1u);
   ASSERT_TRUE(knows(other, object));
   EXPECT_TRUE(other.driver->erase(object).ok());
-  EXPECT_EQ(files_in("objects"), 0u);
-  EXPECT_EQ(files_in("trash"), 2u);
+  EXPECT_EQ(files_in("objects") + files_in("segments"), 0u);
+  EXPECT_EQ(files_in("trash"), 3u);
   listed_anew(other);
   EXPECT_FALSE(other.store->find(other.driver->ns, object.key));
   EXPECT_EQ(other.driver->get(object).code(), StatusCode::kNotFound);
@@ -66,7 +72,7 @@ TEST_F(SharedEraseTest, a_node_need_not_have_heard_of_it) {
   config_.shared_list_period = seconds(100);
   TestNode& one = node();
   TestNode& other = node();
-  ASSERT_TRUE(other.driver->until([&] { return other.metrics().listings.get() >= 2; }));
+  ASSERT_TRUE(other.driver->until([&] { return other.metrics().listings.get() >= 1; }));
   for (const bool here : {false, true}) {
     const TestObject object(here ? 2 : 1);
     ASSERT_TRUE(one.driver->put(object, Durability::shared).ok());
@@ -74,7 +80,7 @@ TEST_F(SharedEraseTest, a_node_need_not_have_heard_of_it) {
       ASSERT_TRUE(other.driver->put(object, Durability::memory).ok());
     }
     EXPECT_TRUE(other.driver->erase(object).ok());
-    EXPECT_EQ(files_in("objects"), 0u);
+    EXPECT_EQ(files_in("segments"), 0u);
     EXPECT_EQ(other.driver->erase(object).code(), StatusCode::kNotFound);
   }
   const uint64_t erased = other.store->metrics().erases.get();
@@ -118,7 +124,7 @@ TEST_F(SharedEraseTest, a_put_that_is_being_published_is_told) {
     }
     EXPECT_TRUE(one.driver->erase(object).ok());
     EXPECT_EQ(one.driver->wait(&put).code(), StatusCode::kAborted);
-    EXPECT_EQ(files_in("objects"), 0u);
+    EXPECT_EQ(files_in("segments"), 0u);
     listed_anew(one);
     EXPECT_FALSE(one.store->find(one.driver->ns, object.key));
     EXPECT_TRUE(one.driver->put(object, Durability::shared).ok());
@@ -132,11 +138,13 @@ TEST_F(SharedEraseTest, a_publish_that_hung_takes_its_copy_away) {
     TestNode& one = node();
     const TestObject object(late ? 2 : 1);
     ASSERT_TRUE(one.driver->put(TestObject(9), Durability::shared).ok());  // creates the folders
-    const size_t before = files_in("objects");
+    const size_t before = files_in("segments");
     one.faults->set_hang(true);
     ChunkWriter writer;
     Waiting put;
     ASSERT_TRUE(commit(one, object, &writer, &put).ok());
+    const Nanos sent = clock_.now() + milliseconds(50);  // it waits for further puts
+    ASSERT_TRUE(one.driver->until([&] { return clock_.now() >= sent; }));
     Waiting erased;
     if (late) {
       EXPECT_FALSE(one.driver->wait(&put).ok());
@@ -147,7 +155,7 @@ TEST_F(SharedEraseTest, a_publish_that_hung_takes_its_copy_away) {
     one.faults->set_hang(false);
     ASSERT_TRUE(one.driver->until(
         [&] { return one.metrics().fenced.get() == 0 && one.metrics().hanging.get() == 0; }));
-    EXPECT_EQ(files_in("objects"), before);
+    EXPECT_EQ(files_in("segments"), before);
     listed_anew(one);
     EXPECT_FALSE(one.store->find(one.driver->ns, object.key));
   }
@@ -155,10 +163,9 @@ TEST_F(SharedEraseTest, a_publish_that_hung_takes_its_copy_away) {
 
 TEST_F(SharedEraseTest, no_listing_brings_it_back_meanwhile) {
   config_.shared_timeout = seconds(20);
-  TestNode& one = node();
   const TestObject object(1);
   const NamespaceId ns{1};
-  ASSERT_TRUE(one.driver->put(object, Durability::shared).ok());
+  publish_object_file(object);
   const auto hold = std::make_shared<testing::Hold>();
   config_.shared_directory = path_;
   const auto store = *ChunkStore::open(
@@ -199,9 +206,9 @@ TEST_F(SharedEraseTest, a_copy_that_another_node_took_away_is_published_again) {
   const TestObject object(1);
   ASSERT_TRUE(one.driver->put(object, Durability::shared).ok());
   ASSERT_TRUE(other.driver->erase(object).ok());
-  ASSERT_EQ(files_in("objects"), 0u);
+  ASSERT_EQ(files_in("segments"), 0u);
   EXPECT_EQ(one.driver->put(object, Durability::shared).code(), StatusCode::kAlreadyExists);
-  EXPECT_EQ(files_in("objects"), 1u);
+  EXPECT_EQ(files_in("segments"), 1u);
   EXPECT_EQ(one.metrics().publishes.get(), 2u);
   EXPECT_EQ(one.driver->put(object, Durability::shared).code(), StatusCode::kAlreadyExists);
   EXPECT_EQ(one.metrics().publishes.get(), 2u);
@@ -214,10 +221,10 @@ TEST_F(SharedEraseTest, an_erase_that_failed_says_so) {
   one.faults->fail(0, EIO, true);
   EXPECT_EQ(one.driver->erase(object).code(), StatusCode::kUnavailable);
   one.faults->reset();
-  EXPECT_EQ(files_in("objects"), 1u);
+  EXPECT_EQ(files_in("segments"), 1u);
   ASSERT_TRUE(knows(one, object));
   EXPECT_TRUE(one.driver->erase(object).ok());
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
 }
 
 TEST_F(SharedEraseTest, a_full_set_has_nothing_demoted_twice) {
@@ -250,7 +257,7 @@ TEST_F(SharedEraseTest, a_ttl_that_ends_here_leaves_what_another_node_put_withou
     return !other.store->admin().explain(other.driver->ns, object.key).removals.empty();
   }));
   listed_anew(other);
-  EXPECT_EQ(files_in("objects"), 1u);
+  EXPECT_EQ(files_in("segments"), 1u);
   EXPECT_EQ(files_in("trash"), 0u);
   EXPECT_TRUE(other.driver->get(object).ok());
 }
@@ -281,7 +288,7 @@ TEST_F(SharedEraseTest, an_erase_that_a_power_cut_could_undo_is_not_acknowledged
   ASSERT_TRUE(node().driver->put(object, Durability::shared).ok());
   const std::shared_ptr<SharedMedium> medium =
       SharedDirectory::make(path_, std::make_unique<NoSync>(), &clock_);
-  EXPECT_EQ(medium->settle("objects").code(), StatusCode::kUnavailable);
+  EXPECT_EQ(medium->settle("segments").code(), StatusCode::kUnavailable);
   config_.shared_directory = path_;
   const auto store = *ChunkStore::open(config_, loop_.get(), {}, nullptr, medium);
   store->name_namespace(NamespaceId{1}, ChunkKey{{std::byte{1}}});
@@ -301,24 +308,20 @@ TEST_F(SharedEraseTest, where_nothing_is_mounted_nothing_is_erased) {
   std::filesystem::rename(path_, path_ + ".away");
   EXPECT_EQ(one.driver->erase(object).code(), StatusCode::kUnavailable);
   std::filesystem::rename(path_ + ".away", path_);
-  EXPECT_EQ(files_in("objects"), 1u);
+  EXPECT_EQ(files_in("segments"), 1u);
   ASSERT_TRUE(knows(one, object));
   EXPECT_TRUE(one.driver->erase(object).ok());
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
 }
 
 TEST_F(SharedEraseTest, who_opens_a_copy_whose_ttl_is_over_removes_that_copy_only) {
-  TestNode& one = node();
-  TestNode& other = node();
   const TestObject object(1);
-  PutSpec brief = one.driver->spec_of(object, Durability::shared);
-  brief.retention.ttl = std::chrono::seconds(1);
-  ASSERT_TRUE(one.driver->put(object, brief).ok());
-  const std::string brief_one = file();
-  add_generation();
+  const std::string brief_one = publish_object_file(object, seconds(1));
+  const int64_t expires_s = unix_seconds() + 1;
+  add_generation(brief_one);
+  TestNode& other = node();
   ASSERT_TRUE(knows(other, object));
-  ASSERT_TRUE(one.driver->until(
-      [&] { return !one.store->admin().explain(one.driver->ns, object.key).removals.empty(); }));
+  ASSERT_TRUE(other.driver->until([&] { return unix_seconds() >= expires_s; }));
   EXPECT_EQ(files_in("objects"), 2u) << "nobody opened it yet";
   EXPECT_EQ(other.driver->get(object).code(), StatusCode::kNotFound);
   ASSERT_TRUE(other.driver->until([&] { return files_in("trash") == 1; }));
@@ -339,21 +342,20 @@ TEST_F(SharedEraseTest, a_namespace_is_cleared_without_refusals) {
   ASSERT_TRUE(other.driver->until([&] { return other.store->admin().clear_step(scan.get()); }));
   EXPECT_EQ(scan->cleared, kObjects);
   EXPECT_EQ(scan->failed, 0u);
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
 }
 
-TEST_F(SharedEraseTest, what_is_loaded_becomes_young_behind_its_reader) {
-  TestNode& one = node();
-  TestNode& other = node();
+TEST_F(SharedEraseTest, an_object_file_is_read_and_becomes_young_behind_its_reader) {
   const TestObject object(1);
-  ASSERT_TRUE(one.driver->put(object, Durability::shared).ok());
+  const std::string path = publish_object_file(object);
   using std::filesystem::last_write_time;
-  const auto old = last_write_time(file()) - std::chrono::hours(1);
-  last_write_time(file(), old);
+  const auto old = last_write_time(path) - std::chrono::hours(1);
+  last_write_time(path, old);
+  TestNode& other = node();
   ASSERT_TRUE(knows(other, object));
   ASSERT_TRUE(other.driver->get(object).ok());
-  EXPECT_TRUE(other.driver->until(
-      [&] { return last_write_time(file()) > old + std::chrono::minutes(30); }));
+  EXPECT_TRUE(
+      other.driver->until([&] { return last_write_time(path) > old + std::chrono::minutes(30); }));
   EXPECT_EQ(other.metrics().touch_failures.get(), 0u);
 }
 }  // namespace

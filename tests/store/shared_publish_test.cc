@@ -136,6 +136,7 @@ TEST_F(SharedShareTest, a_rotten_source_is_its_owners) {
   size_t i = 0;
   for (OnePut& put : puts_) EXPECT_EQ(world_.driver->wait(&put.over).code(), wanted[i++]);
   EXPECT_EQ(world_.store->metrics().quarantined_objects.get(), 1u);
+  EXPECT_EQ(world_.store->metrics().shared.files_written.get(), 1u) << "only that of hold()";
 }
 
 TEST_F(SharedShareTest, what_is_erased_while_it_is_read_is_not_published) {
@@ -194,9 +195,10 @@ class SharedFullTest : public testing::SharedNodesTest {
     return n;
   }
   /// Puts a new object every 20 ms until `settled` returns true for the result.
-  bool retry(TestNode& node, const std::function<bool(const Status&)>& settled) {
+  bool retry(TestNode& node, const std::function<bool(const Status&)>& settled,
+             uint64_t first = 10'000) {
     const Nanos until = clock_.now() + seconds(20);
-    for (uint64_t n = 10'000; clock_.now() < until; ++n) {
+    for (uint64_t n = first; clock_.now() < until; ++n) {
       if (settled(node.driver->put(small(n), Durability::shared))) return true;
       const Nanos next = clock_.now() + milliseconds(20);
       node.driver->until([&] { return clock_.now() >= next; });
@@ -225,8 +227,9 @@ TEST_F(SharedFullTest, without_inodes_the_oldest_make_room) {
   TestNode& one = node();
   one.faults->limit_files(path_, 150);
   expect_room_is_made(one, SharedShortage::files);
-  // The sweeper counts at the end of its pass; there was room before.
-  EXPECT_TRUE(one.driver->until([&] { return one.metrics().swept_objects.get() > 0; }));
+  // A compaction of the manifests may have made that room.
+  EXPECT_TRUE(retry(
+      one, [&](const Status&) { return one.metrics().swept_objects.get() > 0; }, 20'000));
 }
 
 TEST_F(SharedFullTest, a_quota_that_only_one_node_notices) {
@@ -254,7 +257,7 @@ TEST_F(SharedFullTest, a_node_that_starts_there_sweeps_and_erases) {
   late.faults->limit_files(path_, 1);  // nothing can be created, not even a folder or a lease
   ASSERT_TRUE(knows(late, small(1)));
   EXPECT_EQ(late.driver->erase(small(1)).to_string(), ok_status().to_string());
-  EXPECT_EQ(files_in("objects"), 59u);
+  EXPECT_EQ(files_in("segments"), 59u);
   EXPECT_TRUE(retry(late, [&](const Status&) { return late.metrics().swept_objects.get() > 0; }));
 }
 

@@ -93,14 +93,14 @@ TEST_F(SharedTierTest, a_damaged_copy_is_a_miss_and_set_aside) {
     if (kind == 0) std::filesystem::resize_file(file(), 100'000);
     if (kind > 0) {
       std::fstream open(file(), std::ios::in | std::ios::out | std::ios::binary);
-      open.seekp(kind == 1 ? 150'000 : 60);
+      open.seekp(kind == 1 ? 150'000 : kSectorBytes + 60);  // or in the header, after the index
       open.put('\x5a').put('\xa5').put('\x5a');
     }
     EXPECT_EQ(other.driver->get(object).code(), StatusCode::kDataLoss) << kind;
     const uint64_t set_aside = static_cast<uint64_t>(kind) + 1;
     ASSERT_TRUE(
         other.driver->until([&] { return other.metrics().quarantined.get() == set_aside; }));
-    EXPECT_EQ(files_in("objects"), 0u);
+    EXPECT_EQ(files_in("segments"), 0u);
     EXPECT_EQ(files_in("quarantine"), set_aside);
     EXPECT_EQ(other.misses(SharedFailure::damaged), set_aside);
     EXPECT_EQ(other.driver->get(object).code(), StatusCode::kNotFound);
@@ -116,7 +116,7 @@ TEST_F(SharedTierTest, what_another_node_removed_is_a_miss) {
   ASSERT_TRUE(knows(other, object));
   EXPECT_TRUE(one.driver->erase(object).ok());
   EXPECT_EQ(one.driver->get(object).code(), StatusCode::kNotFound);
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
   EXPECT_EQ(other.driver->get(object).code(), StatusCode::kNotFound);
   EXPECT_EQ(other.misses(SharedFailure::absent), 1u);
   EXPECT_FALSE(other.store->find(other.driver->ns, object.key));
@@ -126,9 +126,9 @@ TEST_F(SharedTierTest, a_duplicate_is_published_without_its_bytes) {
   TestNode& one = node();
   const TestObject object(1);
   ASSERT_TRUE(one.driver->put(object, Durability::memory).ok());
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
   EXPECT_EQ(one.driver->put(object, Durability::shared).code(), StatusCode::kAlreadyExists);
-  EXPECT_EQ(files_in("objects"), 1u);
+  EXPECT_EQ(files_in("segments"), 1u);
   EXPECT_EQ(one.driver->put(object, Durability::shared).code(), StatusCode::kAlreadyExists);
   EXPECT_EQ(one.metrics().publishes.get(), 1u);  // it has a shared copy already
 }
@@ -340,11 +340,12 @@ TEST_F(SharedTierTest, one_of_the_nodes_sweeps) {
   const auto swept = [&] {
     return one.metrics().swept_objects.get() + other.metrics().swept_objects.get();
   };
-  ASSERT_TRUE(one.driver->until([&] { return swept() >= 20; }));
-  EXPECT_EQ(one.metrics().sweeper.get() + other.metrics().sweeper.get(), 1u);
-  EXPECT_LE(files_in("objects"), 10u);
-  EXPECT_GE(files_in("objects"), 8u);
-  ASSERT_TRUE(one.driver->until([&] { return files_in("trash") == 0; }));
+  ASSERT_TRUE(one.driver->until([&] { return swept() >= 21; }));  // 9 files fit
+  ASSERT_TRUE(one.driver->until(
+      [&] { return one.metrics().sweeper.get() + other.metrics().sweeper.get() == 1; }));
+  EXPECT_LE(files_in("segments"), 10u);
+  EXPECT_GE(files_in("segments"), 8u);
+  EXPECT_EQ(files_in("trash"), 0u);
   // When the sweeper's store closes, the other node becomes the sweeper.
   const bool first = one.metrics().sweeper.get() == 1;
   TestNode& sweeper = first ? one : other;

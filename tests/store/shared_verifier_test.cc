@@ -36,8 +36,11 @@ class SharedVerifierTest : public testing::SharedNodesTest {
   }
   /// The published file of an object.
   std::string file_of(const TestObject& object) const {
-    for (const auto& each : fs::recursive_directory_iterator(path_ + "/objects")) {
-      if (each.path().filename().string().starts_with(object.key.hex())) return each.path();
+    const std::string key(reinterpret_cast<const char*>(&object.key), sizeof(object.key));
+    for (const auto& each : fs::recursive_directory_iterator(path_ + "/segments")) {
+      std::string index(kSectorBytes, '\0');
+      if (each.is_regular_file()) std::ifstream(each.path()).read(index.data(), kSectorBytes);
+      if (index.find(key) != std::string::npos) return each.path();
     }
     return "";
   }
@@ -55,7 +58,7 @@ class SharedVerifierTest : public testing::SharedNodesTest {
     for (const auto& each : fs::directory_iterator("/proc/self/fd")) {
       std::error_code gone;
       const std::string to = fs::read_symlink(each.path(), gone).string();
-      count += !gone && to.starts_with(path_ + "/objects/") && to.find('.') != std::string::npos;
+      count += !gone && to.starts_with(path_ + "/segments/") && to.find('.') != std::string::npos;
     }
     return count;
   }
@@ -72,7 +75,7 @@ TEST_F(SharedVerifierTest, what_is_damaged_is_set_aside_for_everybody) {
   }
   ASSERT_TRUE(knows(other, TestObject(4, {200'000})));
   for (const uint64_t n : {4u, 5u}) flip(TestObject(n, {200'000}));
-  std::ofstream(path_ + "/objects/README") << "not ours";
+  std::ofstream(path_ + "/segments/README") << "not ours";
   const auto first = verify(other);
   EXPECT_TRUE(first->result.ok()) << first->result.to_string();
   EXPECT_EQ(first->objects, 12u);
@@ -106,7 +109,6 @@ TEST_F(SharedVerifierTest, a_namespace_that_the_node_does_not_know_is_checked_to
   nodes_.push_back(std::make_unique<TestNode>(path_, loop_.get(), &clock_, config_,
                                               std::vector<NamespaceDigest>()));
   const auto done = verify(*nodes_.back());
-  EXPECT_EQ(done->expected, 0u);
   EXPECT_EQ(done->objects, 2u);
   EXPECT_EQ(done->bad, 1u);
   EXPECT_EQ(files_in("quarantine"), 1u);

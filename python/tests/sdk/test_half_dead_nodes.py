@@ -84,7 +84,7 @@ class Fleet(Cluster):
             self.nodes[-1].freeze()
         elif fault == "shared":
             for i in range(NODES) if is_common else [NODES - 1]:
-                (self.folder / f"n{i}.is").write_text(f"1000000 0 {self.folder}/shared/objects/")
+                (self.folder / f"n{i}.is").write_text(f"1000000 0 {self.folder}/shared/segments/")
         else:
             how = "1000000 0" if fault == "drive" else f"0 {errno.ENOSPC}"
             (self.folder / f"{BAD}.is").write_text(f"{how} {self.folder}/{BAD}/")

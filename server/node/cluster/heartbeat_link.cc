@@ -23,12 +23,13 @@ constexpr char kClusterFile[] = "CLUSTER";
 }  // namespace
 
 HeartbeatLink::HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor,
-                             NodePurges* purges, NodeTenants* tenants)
+                             NodePurges* purges, NodeTenants* tenants, Task on_drain)
     : config_(config),
       loop_(loop),
       advisor_(advisor),
       purges_(purges),
       tenants_(tenants),
+      on_drain_(std::move(on_drain)),
       controller_(std::make_unique<RemoteController>(config, joined_controllers(config))),
       file_(config.store.data_directory, kClusterFile) {
   const auto saved = file_.load();
@@ -79,6 +80,7 @@ void HeartbeatLink::beat() {
   // A controller that has lost its data learns from this that the node is draining.
   const ClusterMember* const shown = newest == nullptr ? nullptr : newest->find(member_.name);
   const bool draining = shown != nullptr && shown->state == NodeState::draining;
+  if (draining && member_.state != NodeState::draining) on_drain_();
   member_.state = draining ? NodeState::draining : NodeState::up;
   const ChunkStore::TierUse use = advisor_->own_use();
   const double gib = static_cast<double>(std::max(use.capacity, kMiB)) / kGiB;

@@ -37,9 +37,9 @@ struct HeartbeatMetrics {
 class HeartbeatLink {
  public:
   /// Reads the view of the previous run. All arguments outlive the link. Loop thread only, like all
-  /// functions that do not say otherwise.
+  /// functions that do not say otherwise. `on_drain` runs when the node learns that it drains.
   HeartbeatLink(const NodeConfig& config, Loop* loop, PromptAdvisor* advisor, NodePurges* purges,
-                NodeTenants* tenants);
+                NodeTenants* tenants, Task on_drain);
   ~HeartbeatLink();
   /// Sends heartbeats from the next turn of the loop on.
   /// `has_index`: the index service answers on the control port.
@@ -64,6 +64,7 @@ class HeartbeatLink {
   PromptAdvisor* const advisor_;
   NodePurges* const purges_;
   NodeTenants* const tenants_;
+  const Task on_drain_;
   const std::unique_ptr<RemoteController> controller_;
   HeartbeatMetrics metrics_;
 

@@ -117,11 +117,14 @@ std::vector<Option> shared_options(StoreConfig* s) {
              "Limit of concurrent calls to the shared tier, up to 64. Background work uses half of "
              "them",
              &s->shared_threads),
+      bytes("shared-read-bytes",
+            "Size of a read from the shared tier. It includes a prompt's neighbouring objects",
+            &s->shared_read_bytes),
       duration("shared-timeout-ms",
                "Deadline of a call to the shared tier, plus 1 s for each 16 MiB",
                &s->shared_timeout),
       duration("shared-list-period-ms",
-               "Interval for listing the objects that other nodes wrote to the shared tier",
+               "Interval for reading what other nodes have written to the shared tier",
                &s->shared_list_period),
       duration("shared-sweep-period-ms",
                "Interval for measuring the shared tier and evicting from it",
@@ -130,7 +133,7 @@ std::vector<Option> shared_options(StoreConfig* s) {
                "Time until another node may compute the chunk of a node that died",
                &s->shared_generate_lease),
       duration("shared-grace-s",
-               "Time after its last use in which the sweeper does not evict an object",
+               "Time after its last use in which the sweeper does not evict a durable object",
                &s->shared_grace),
   };
 }

@@ -29,8 +29,7 @@ std::vector<NamespaceState> states_in(const ChunkStore& store,
   for (const NamespaceTable::Use& use : uses) {
     const NamespaceUsage usage = store.usage(use.id);
     states.push_back({use.id, use.weights, use.idle, use.open, usage.objects == 0,
-                      usage.pins_bytes > 0 || store.may_be_shared(use.id), use.label,
-                      usage.newest});
+                      usage.pins_bytes > 0, use.label, usage.newest, store.may_be_shared(use.id)});
   }
   return states;
 }

@@ -48,6 +48,8 @@ void count_shared(const SharedMetrics& m, Counters* out) {
   (*out)["shared_publishes"] = m.publishes.get();
   (*out)["shared_demotions"] = m.demotions.get();
   (*out)["shared_evictions_unshared"] = m.evictions_unshared.get();
+  (*out)["shared_files_written"] = m.files_written.get();
+  (*out)["shared_prompts_skipped"] = m.prompts_skipped.get();
   (*out)["shared_quarantined"] = m.quarantined.get();
   (*out)["shared_listings"] = m.listings.get();
   (*out)["shared_generations_granted"] = m.generations_granted.get();

@@ -187,7 +187,20 @@ void add_shared(const SharedMetrics& m, MetricSink* out) {
       {"hits", "Objects loaded from the shared tier and verified.", &m.hits},
       {"publishes", "Objects that this node wrote to the shared tier.", &m.publishes},
       {"publish_bytes", "Bytes that this node wrote to the shared tier.", &m.publish_bytes},
-      {"demotions", "Objects written to the shared tier before their eviction.", &m.demotions},
+      {"demotions", "Objects written to the shared tier without a request.", &m.demotions},
+      {"files_written", "Segment files that this node wrote.", &m.files_written},
+      {"ranges_read", "Read requests for objects of the shared tier.", &m.ranges_read},
+      {"prompts_skipped",
+       "Prompts not published, because the shared tier was slow, full or failing.",
+       &m.prompts_skipped},
+      {"manifests_damaged", "Damaged manifests that this node removed.", &m.manifests_damaged},
+      {"manifest_failures", "Writes and compactions of manifests that failed.",
+       &m.manifest_failures},
+      {"compactions", "Compactions of manifests by this node.", &m.compactions},
+      {"files_added", "Segment files without a manifest that this node's sweeps found.",
+       &m.files_added},
+      {"early_evictions", "Times that this node evicted from the shared tier between sweeps.",
+       &m.early_evictions},
       {"evictions_unshared", "Objects evicted before they were written to the shared tier.",
        &m.evictions_unshared},
       {"quarantined", "Damaged objects that the node removed from the shared tier.",
@@ -201,12 +214,13 @@ void add_shared(const SharedMetrics& m, MetricSink* out) {
        "Objects of the shared tier that the node read, but could not mark as used.",
        &m.touch_failures},
       {"fences", "Times that the node fenced the shared tier.", &m.fences},
-      {"listings", "Listings of a namespace in the shared tier.", &m.listings},
+      {"listings", "Listings of the shared tier's manifests.", &m.listings},
       {"listing_failures", "Listings of the shared tier that failed.", &m.listing_failures}};
   for (const auto& [name, help, count] : counters) {
     out->counter(std::string("terrace_storage_shared_") + name + "_total", help, *count);
   }
   out->gauge("terrace_storage_shared_fenced", "1 while the shared tier is fenced.", m.fenced);
+  out->gauge("terrace_storage_shared_manifests", "Manifests in the shared tier.", m.manifests);
   out->gauge("terrace_storage_shared_sweeper", "1 if this node is the sweeper.", m.sweeper);
   out->gauge("terrace_storage_shared_directory_bytes", "Size of the shared tier at its last sweep.",
              m.directory_bytes);

@@ -27,7 +27,7 @@ std::vector<Model> models_of(std::span<const NamespaceState> tenant) {
     model.idle = std::min(model.idle, ns.open ? Nanos(0) : ns.idle);
     model.newest = std::max(model.newest, ns.newest);
     model.open |= ns.open;
-    model.empty &= ns.empty && !ns.pinned;
+    model.empty &= ns.empty && !ns.pinned && !ns.shared;
     model.namespaces.push_back(&ns);
   }
   return models;

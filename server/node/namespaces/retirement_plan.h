@@ -18,9 +18,12 @@ struct NamespaceState {
   Nanos idle{0};        // since its last session ended
   bool open = false;    // a session has it
   bool empty = false;   // on this node
-  bool pinned = false;  // it has pinned objects, or copies in the shared tier
+  bool pinned = false;  // it has pinned objects
   bool label = false;   // it only names its model, so it leaves last
   uint64_t newest = 0;  // the highest generation of its objects; decides after a restart
+  /// It has copies in the shared tier. A model then retires only for a new namespace, because
+  /// administrators find and purge it by its namespaces.
+  bool shared = false;
 };
 
 /// The namespaces that are empty and have been idle for `idle`, as all others of their model.

@@ -72,9 +72,11 @@ void ObjectOpener::open_more() {
   const bool first_of_many = next_ == 0 && items_.size() > kResidentPerTurn;
   const uint32_t resident_max = first_of_many ? kResidentPerTurn / 4 : kResidentPerTurn;
   uint32_t resident = 0;
-  while (cancelled_ == StatusCode::kOk && running_ < kRunningMax && next_ < items_.size()) {
+  uint32_t shared = 0;
+  while (cancelled_ == StatusCode::kOk && local_running_ < kLocalRunningMax &&
+         next_ < items_.size()) {
     const Item& item = items_[next_];
-    if (resident == resident_max) {
+    if (resident == resident_max || shared == kSharedPerTurn) {
       return context_->loop->arm(&next_turn_, context_->loop->now());
     }
     if (next_ % kPrefetched == 0) context_->store->will_open(ns_, keys(next_, kPrefetched));
@@ -90,6 +92,8 @@ void ObjectOpener::open_more() {
     if (started.ok()) {
       ++running_;
       op->running = true;
+      op->is_local = !item.reader->waits_for_shared_tier();
+      ++(op->is_local ? local_running_ : shared);
       if (past_half_deadline_)
         context_->store->cancel_open(item.reader, StatusCode::kDeadlineExceeded);
     } else {

@@ -40,18 +40,21 @@ class ObjectOpener {
   std::optional<DelayCause> delay() const;
 
  private:
-  static constexpr uint32_t kRunningMax = 32;
+  static constexpr uint32_t kLocalRunningMax = 32;
+  static constexpr uint32_t kSharedPerTurn = 1024;  // all wait in the tier's queue at once
   static constexpr uint32_t kResidentPerTurn = 64;  // opened at once, each in 1 to 2 µs
   static constexpr size_t kPrefetched = 32;
   struct OpenOp final : Op {
     OpenOp(ObjectOpener* o, size_t i) : owner(o), index(i) {}
     void done(Status result) override {
       running = false;
+      if (is_local) --owner->local_running_;
       owner->opened(index, result.code());
     }
     ObjectOpener* const owner;
     const size_t index;
     bool running = false;
+    bool is_local = false;
   };
   std::vector<ChunkKey> keys(size_t first, size_t count_max) const;
   DelayCause tier_of(size_t index) const;
@@ -71,6 +74,7 @@ class ObjectOpener {
   std::function<void(uint32_t item)> each_;
   size_t next_ = 0;
   uint32_t running_ = 0;
+  uint32_t local_running_ = 0;  // of those, from this node's own tiers
   bool touched_ = false;
   bool first_turn_ = true;
   bool past_half_deadline_ = false;

@@ -27,6 +27,7 @@ class PrefetchOp final : public Operation {
  private:
   /// Keys that the store has at a time, so that the requests of all clients take turns.
   static constexpr size_t kRunningMax = 16;
+  static constexpr size_t kSharedRunningMax = 256;  // many objects share a request to that tier
   struct KeyOp final : Op {
     KeyOp(PrefetchOp* o, size_t i) : owner(o), index(i) {}
     void done(Status result) override { owner->key_done(index, result.code()); }
@@ -34,6 +35,7 @@ class PrefetchOp final : public Operation {
     const size_t index;
   };
   void key_done(size_t index, StatusCode code);
+  uint64_t shared_bytes_read() const;
   void advance();
   void answer();
 
@@ -43,12 +45,15 @@ class PrefetchOp final : public Operation {
   std::vector<std::optional<StatusCode>> codes_;  // nullopt: not known yet
   std::deque<KeyOp> key_ops_;                     // of the first keys; they do not move
   size_t running_ = 0;
+  TierMask sources_ = 0;  // the slowest tier that each key needed
+  uint64_t shared_bytes_before_ = 0;
   bool answered_ = false;
   StatusCode cancelled_ = StatusCode::kOk;
 };
 
 void PrefetchOp::start() {
   arm_deadline(deadline_ms_);
+  shared_bytes_before_ = shared_bytes_read();
   advance();
 }
 
@@ -64,9 +69,19 @@ void PrefetchOp::key_done(size_t index, StatusCode code) {
   advance();
 }
 
+uint64_t PrefetchOp::shared_bytes_read() const {
+  return context_->store->metrics().read_bytes[static_cast<size_t>(Tier::shared)].get();
+}
+
 void PrefetchOp::advance() {
-  while (!answered_ && running_ < kRunningMax && key_ops_.size() < keys_.size()) {
+  while (!answered_ && key_ops_.size() < keys_.size()) {
     const size_t index = key_ops_.size();
+    const std::optional<ObjectInfo> found = context_->store->find(ns_, keys_[index]);
+    const bool is_shared = found && found->tiers == mask_of(Tier::shared);
+    if (running_ >= (is_shared ? kSharedRunningMax : kRunningMax)) break;
+    const bool is_on_nvme = found && !is_shared && (found->tiers & mask_of(Tier::dram)) == 0;
+    if (is_shared) sources_ |= mask_of(Tier::shared);
+    if (is_on_nvme) sources_ |= mask_of(Tier::nvme);
     const Status started =
         context_->store->prefetch(ns_, keys_[index], &key_ops_.emplace_back(this, index));
     if (started.ok()) {
@@ -86,6 +101,9 @@ void PrefetchOp::answer() {
   body.mutable_outcome()->set_code(0);
   for (const std::optional<StatusCode> code : codes_) {
     body.mutable_codes()->push_back(static_cast<char>(code.value_or(cancelled_)));
+  }
+  if (sources_ == mask_of(Tier::shared)) {
+    body.set_shared_bytes(shared_bytes_read() - shared_bytes_before_);
   }
   reply(MessageKind::prefetch_reply, body);
 }

@@ -6,6 +6,42 @@
 #include "base/limits.h"
 
 namespace terrace {
+namespace {
+
+Status run_one(SharedMedium* medium, SharedRequest* request) {
+  switch (request->kind) {
+    case SharedRequest::Kind::read: {
+      TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<SharedBytes> file,
+                               medium->open(request->name));
+      return file->read_pieces(request->offset, request->into);
+    }
+    case SharedRequest::Kind::list: {
+      TERRACE_ASSIGN_OR_RETURN(request->names,
+                               medium->list(request->name, SharedRequest::kNamesMax));
+      return ok_status();
+    }
+    case SharedRequest::Kind::remove:
+      return medium->remove(request->name);
+    case SharedRequest::Kind::destroy:
+      return medium->destroy(request->name);
+  }
+  return StatusCode::kInternal;
+}
+}  // namespace
+
+uint64_t bytes_of(std::span<const iovec> pieces) {
+  uint64_t bytes = 0;
+  for (const iovec& piece : pieces) bytes += piece.iov_len;
+  return bytes;
+}
+
+void SharedMedium::run(std::span<SharedRequest> requests) {
+  for (SharedRequest& request : requests) {
+    request.result = run_one(this, &request);
+    if (request.result.code() != StatusCode::kNotFound) continue;
+    if (Status mounted = check_mounted(); !mounted.ok()) request.result = std::move(mounted);
+  }
+}
 
 const char* name_of(SharedShortage shortage) {
   static constexpr const char* kNames[] = {"nothing", "files", "bytes", "quota"};

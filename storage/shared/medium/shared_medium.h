@@ -62,6 +62,22 @@ class SharedPages {
   virtual bool over() const = 0;
 };
 
+/// One of several requests that a medium may work on at once, and its answer.
+struct SharedRequest {
+  /// read: as SharedMedium::open() and SharedBytes::read_pieces(), for an object that is never
+  /// replaced by other bytes. The others: as the functions of SharedMedium, but a removal may also
+  /// succeed if there is no such object.
+  enum class Kind : uint8_t { read, list, remove, destroy };
+  static constexpr size_t kNamesMax = 65536;  // of a listing
+
+  Kind kind = Kind::read;
+  std::string name;  // of the object or the folder
+  uint64_t offset = 0;
+  std::vector<iovec> into{};  // at least one byte
+  Status result{};            // kNotFound only if the medium itself is there
+  std::vector<std::string> names{};
+};
+
 /// Names are relative paths of letters, digits, '.', '-' and '_', with at most four components.
 /// Folders are created as needed. Every call can return these errors: kUnavailable (the medium
 /// failed; try later), kDeadlineExceeded (no answer; the operation may still take effect),
@@ -119,6 +135,10 @@ class SharedMedium {
   virtual StatusOr<std::vector<Listed>> list_facts(const std::string& folder, size_t max);
   /// As list(), without a limit. The medium must outlive the result.
   virtual StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) = 0;
+  /// Sets the result of each request, and returns when all have ended.
+  virtual void run(std::span<SharedRequest> requests);
+  /// How many requests run() works on at once, without a thread for each.
+  virtual size_t requests_at_once() const { return 1; }
   /// kFailedPrecondition: the medium may keep removed objects as old versions.
   virtual Status check_unversioned() { return ok_status(); }
   /// kUnavailable: the whole medium is missing, so kNotFound says nothing about a name.
@@ -128,4 +148,6 @@ class SharedMedium {
   /// The requests to the server. Null: the medium has no server, or does not count them.
   virtual const S3Metrics* requests() const { return nullptr; }
 };
+
+uint64_t bytes_of(std::span<const iovec> pieces);
 }  // namespace terrace

@@ -27,6 +27,9 @@ struct SharedMetrics {
   Counter hits;
   std::array<Counter, kSharedFailures> misses, publish_failures;  // by SharedFailure
   Counter publishes, publish_bytes, demotions, evictions_unshared;
+  Counter files_written, ranges_read, prompts_skipped;
+  Counter manifests;  // current value
+  Counter manifests_damaged, manifest_failures, compactions, files_added, early_evictions;
   Counter quarantined, quarantine_failures;
   Counter touch_failures;
   Counter timeouts, fences;

@@ -19,31 +19,39 @@ std::string_view text_of_digest(const ChunkKey& digest) {
   return {reinterpret_cast<const char*>(digest.digest.data()), digest.digest.size()};
 }
 
-Status damaged_copy(const SharedName& name, const std::string& what) {
-  return error(StatusCode::kDataLoss, "shared object " + shared_path(name) + ": " + what);
-}
-
-/// Changes kFailedPrecondition of a medium to kUnavailable, because for a copy this code means that
-/// a later version wrote it.
-Status of_medium(Status said) {
-  if (said.code() != StatusCode::kFailedPrecondition) return said;
-  return error(StatusCode::kUnavailable, said.message());
-}
-
 /// kDataLoss: the copy ends early. Other errors come from the medium and do not mean damage.
-Status read_whole(const SharedName& name, SharedBytes* from, uint64_t offset,
+Status read_whole(const SharedPlace& place, SharedBytes* from, uint64_t offset,
                   std::span<std::byte> into) {
   Status read = of_medium(from->read(offset, into));
-  return read.code() == StatusCode::kOutOfRange ? damaged_copy(name, read.message()) : read;
+  return read.code() == StatusCode::kOutOfRange ? damaged_copy(place, read.message()) : read;
 }
 
+/// The bytes of one copy in a segment file.
+class PartOfFile final : public SharedBytes {
+ public:
+  PartOfFile(std::unique_ptr<SharedBytes> file, const SharedPlace& place)
+      : file_(std::move(file)), offset_(place.offset), bytes_(place.bytes) {}
+  uint64_t size() const override {
+    return std::min(bytes_, file_->size() - std::min(offset_, file_->size()));
+  }
+  Status read(uint64_t offset, std::span<std::byte> into) override {
+    return file_->read(offset_ + offset, into);
+  }
+
+ private:
+  const std::unique_ptr<SharedBytes> file_;
+  const uint64_t offset_;
+  const uint64_t bytes_;
+};
+
 /// `again`: drops this machine's cached bytes of the copy, because they may be what is damaged.
-StatusOr<std::unique_ptr<SharedBytes>> open_copy(SharedMedium* medium, const SharedName& name,
+StatusOr<std::unique_ptr<SharedBytes>> open_copy(SharedMedium* medium, const SharedPlace& place,
                                                  bool again) {
-  StatusOr<std::unique_ptr<SharedBytes>> file = medium->open(shared_path(name));
-  if (file.ok() && again) (*file)->forget();
-  if (file.ok()) return file;
-  return of_medium(file.status());
+  StatusOr<std::unique_ptr<SharedBytes>> file = medium->open(place.path);
+  if (!file.ok()) return of_medium(file.status());
+  if (again) (*file)->forget();
+  if (place.bytes == 0) return file;
+  return std::unique_ptr<SharedBytes>(std::make_unique<PartOfFile>(std::move(*file), place));
 }
 
 /// Iterates over several pieces of memory in order.
@@ -79,7 +87,39 @@ Status read_twice(const Read& read) {
   return first.code() == StatusCode::kDataLoss ? read(true) : first;
 }
 
-Status verify(const ObjectHeader& header, std::span<const iovec> data) {
+/// The bytes of the header.
+StatusOr<std::vector<std::byte>> read_head(SharedBytes* file, const SharedPlace& place) {
+  const uint64_t size = file->size();
+  if (size < kSectorBytes) {
+    return damaged_copy(place, std::to_string(size) + " bytes are no object");
+  }
+  std::vector<std::byte> head(kSectorBytes);
+  TERRACE_RETURN_IF_ERROR(read_whole(place, file, 0, head));
+  TERRACE_ASSIGN_OR_RETURN(const uint64_t bytes, header_size_of(head));
+  if (bytes < kSectorBytes || bytes > size) return damaged_copy(place, "ends inside its header");
+  head.resize(bytes);
+  const std::span<std::byte> rest = std::span(head).subspan(kSectorBytes);
+  if (!rest.empty()) TERRACE_RETURN_IF_ERROR(read_whole(place, file, kSectorBytes, rest));
+  return head;
+}
+
+StatusOr<SharedHeader> read_header(SharedBytes* file, const SharedPlace& place) {
+  TERRACE_ASSIGN_OR_RETURN(const std::vector<std::byte> head, read_head(file, place));
+  return check_shared_header(head, place, file->size());
+}
+}  // namespace
+
+Status damaged_copy(const SharedPlace& place, const std::string& what) {
+  const std::string at = place.bytes == 0 ? "" : " at " + std::to_string(place.offset);
+  return error(StatusCode::kDataLoss, "shared object " + place.path + at + ": " + what);
+}
+
+Status of_medium(Status said) {
+  if (said.code() != StatusCode::kFailedPrecondition) return said;
+  return error(StatusCode::kUnavailable, said.message());
+}
+
+Status verify_units(const ObjectHeader& header, std::span<const iovec> data) {
   Gathered memory(data);
   const ObjectLayout layout(0, header);
   size_t index = 0;
@@ -108,7 +148,6 @@ Status verify(const ObjectHeader& header, std::span<const iovec> data) {
   }
   return ok_status();
 }
-}  // namespace
 
 Status trash_copy(SharedMedium* medium, const SharedName& copy) {
   const std::string path = shared_path(copy);
@@ -116,86 +155,52 @@ Status trash_copy(SharedMedium* medium, const SharedName& copy) {
   return moved.code() == StatusCode::kResourceExhausted ? medium->remove(path) : moved;
 }
 
-Status publish_shared(SharedMedium* medium, const SharedName& name, const ObjectHeader& header,
-                      std::span<const iovec> data) {
-  if (Status bad = verify(header, data); !bad.ok()) return damaged_copy(name, bad.message());
-  ObjectHeader shared = header;
+ObjectHeader shared_header_of(const ObjectHeader& local, const SharedName& name) {
+  ObjectHeader shared = local;
   shared.ns = NamespaceId{0};
   shared.generation = name.generation.number;
   shared.extents.clear();
   shared.optional_features = kFeatureNamespaceDigest;
   shared.optional_fields = text_of_digest(name.ns);
-  add_shared_hints(&shared, hints_of(header));
-  std::vector<std::byte> head(header_bytes(shared, 0));
-  encode(shared, head);
-  std::vector<iovec> pieces{{head.data(), head.size()}};
-  pieces.insert(pieces.end(), data.begin(), data.end());
-  return medium->publish(shared_path(name), pieces);
+  add_shared_hints(&shared, hints_of(local));
+  return shared;
 }
 
-namespace {
-
-StatusOr<SharedHeader> decode_header(SharedBytes* file, const SharedName& name) {
-  const uint64_t size = file->size();
-  if (size < kSectorBytes) return damaged_copy(name, std::to_string(size) + " bytes are no object");
-  std::vector<std::byte> head(kSectorBytes);
-  TERRACE_RETURN_IF_ERROR(read_whole(name, file, 0, head));
+StatusOr<SharedHeader> check_shared_header(std::span<const std::byte> head,
+                                           const SharedPlace& place, uint64_t stored_bytes) {
   TERRACE_ASSIGN_OR_RETURN(const uint64_t bytes, header_size_of(head));
-  if (bytes < kSectorBytes || bytes > size) return damaged_copy(name, "ends inside its header");
-  head.resize(bytes);
-  const std::span<std::byte> rest = std::span(head).subspan(kSectorBytes);
-  if (!rest.empty()) TERRACE_RETURN_IF_ERROR(read_whole(name, file, kSectorBytes, rest));
-  SharedHeader out;
-  TERRACE_ASSIGN_OR_RETURN(out.header, decode_object_header(head));
-  out.bytes = bytes;
-  out.age = file->age();
-  return out;
-}
-
-StatusOr<SharedHeader> read_header(SharedBytes* file, const SharedName& name) {
-  TERRACE_ASSIGN_OR_RETURN(SharedHeader out, decode_header(file, name));
-  const uint64_t size = file->size(), bytes = out.bytes;
-  const ObjectHeader& header = out.header;
+  if (bytes != head.size()) return damaged_copy(place, "its header has another size");
+  TERRACE_ASSIGN_OR_RETURN(ObjectHeader header, decode_object_header(head));
+  const SharedName& name = place.name;
   const bool named = (header.optional_features & kFeatureNamespaceDigest) != 0 &&
                      std::string_view(header.optional_fields).starts_with(text_of_digest(name.ns));
   if (header.key != name.key || header.generation != name.generation.number || !named) {
-    return damaged_copy(name, "its header names key " + header.key.hex() + " generation " +
-                                  std::to_string(header.generation) + ", or another namespace");
+    return damaged_copy(place, "its header names key " + header.key.hex() + " generation " +
+                                   std::to_string(header.generation) + ", or another namespace");
   }
   const bool empty_section =
       std::any_of(header.sections.begin(), header.sections.end(),
                   [](const SectionSpec& section) { return section.bytes == 0; });
   if (!header.extents.empty() || empty_section) {
-    return damaged_copy(name, "its header has extents, or an empty section");
+    return damaged_copy(place, "its header has extents, or an empty section");
   }
   const ObjectLayout layout(bytes, header);
   if (header.sections.empty() || layout.logical_bytes() != name.generation.logical_bytes()) {
-    return damaged_copy(name, std::to_string(layout.logical_bytes()) + " bytes in its header");
+    return damaged_copy(place, std::to_string(layout.logical_bytes()) + " bytes in its header");
   }
-  if (layout.stored_bytes() != size) {
-    return damaged_copy(
-        name, std::to_string(size) + " bytes instead of " + std::to_string(layout.stored_bytes()));
+  if (layout.stored_bytes() != stored_bytes) {
+    return damaged_copy(place, std::to_string(stored_bytes) + " bytes instead of " +
+                                   std::to_string(layout.stored_bytes()));
   }
-  return out;
+  return SharedHeader{std::move(header), bytes};
 }
 
-Status read_data(SharedMedium* medium, const SharedName& name, const SharedHeader& header,
-                 std::span<const iovec> data, bool again) {
-  TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<SharedBytes> file, open_copy(medium, name, again));
-  Status read = file->read_pieces(header.bytes, data);
-  if (read.code() == StatusCode::kOutOfRange) return damaged_copy(name, read.message());
-  TERRACE_RETURN_IF_ERROR(std::move(read));
-  const Status bad = verify(header.header, data);
-  return bad.ok() ? bad : damaged_copy(name, bad.message());
-}
-}  // namespace
-
-StatusOr<SharedHeader> read_shared_header(SharedMedium* medium, const SharedName& name) {
+StatusOr<SharedHeader> read_shared_header(SharedMedium* medium, const SharedPlace& place) {
   SharedHeader out;
   TERRACE_RETURN_IF_ERROR(read_twice([&](bool again) -> Status {
     TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<SharedBytes> file,
-                             open_copy(medium, name, again));
-    TERRACE_ASSIGN_OR_RETURN(out, read_header(file.get(), name));
+                             open_copy(medium, place, again));
+    TERRACE_ASSIGN_OR_RETURN(out, read_header(file.get(), place));
     return ok_status();
   }));
   return out;
@@ -204,14 +209,10 @@ StatusOr<SharedHeader> read_shared_header(SharedMedium* medium, const SharedName
 StatusOr<ObjectHeader> read_unpublished_header(SharedMedium* medium, const std::string& path,
                                                NamespaceDigest* ns) {
   TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<SharedBytes> file, medium->open(path));
-  TERRACE_ASSIGN_OR_RETURN(SharedHeader read, decode_header(file.get(), {}));
-  ByteReader(read.header.optional_fields).raw(ns->digest.data(), ns->digest.size());
-  return std::move(read.header);
-}
-
-Status load_shared(SharedMedium* medium, const SharedName& name, const SharedHeader& header,
-                   std::span<const iovec> data) {
-  return read_twice([&](bool again) { return read_data(medium, name, header, data, again); });
+  TERRACE_ASSIGN_OR_RETURN(const std::vector<std::byte> head, read_head(file.get(), {{}, path}));
+  TERRACE_ASSIGN_OR_RETURN(ObjectHeader header, decode_object_header(head));
+  ByteReader(header.optional_fields).raw(ns->digest.data(), ns->digest.size());
+  return header;
 }
 
 Status SharedCheck::step(uint64_t bytes_max, uint64_t* bytes) {
@@ -227,8 +228,8 @@ Status SharedCheck::piece(uint64_t bytes_max, bool again, uint64_t* bytes) {
 }
 
 Status SharedCheck::open(bool again, uint64_t* bytes) {
-  TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<SharedBytes> file, open_copy(medium_, name_, again));
-  TERRACE_ASSIGN_OR_RETURN(SharedHeader found, read_header(file.get(), name_));
+  TERRACE_ASSIGN_OR_RETURN(std::unique_ptr<SharedBytes> file, open_copy(medium_, place_, again));
+  TERRACE_ASSIGN_OR_RETURN(SharedHeader found, read_header(file.get(), place_));
   *bytes += found.bytes;
   if (!layout_ || found.header != header_.header) {  // the copy was replaced: start again
     section_ = 0;
@@ -263,14 +264,14 @@ Status SharedCheck::read_units(uint64_t bytes_max, uint64_t* bytes) {
   }
   const uint64_t begin = units.front().offset;
   memory_.resize(units.back().offset + units.back().bytes - begin);
-  TERRACE_RETURN_IF_ERROR(read_whole(name_, file_.get(), begin, memory_));
+  TERRACE_RETURN_IF_ERROR(read_whole(place_, file_.get(), begin, memory_));
   *bytes += memory_.size();
   for (const Unit& each : units) {
     const auto read = std::span<const std::byte>(memory_).subspan(each.offset - begin, each.bytes);
     const uint32_t crc = unit_crc(header_.header.key, each.section, each.unit, read);
     if (crc == header_.header.unit_crcs[layout_->first_unit(each.section) + each.unit]) continue;
-    return damaged_copy(name_, "section " + std::to_string(each.section) + " unit " +
-                                   std::to_string(each.unit) + ": checksum differs");
+    return damaged_copy(place_, "section " + std::to_string(each.section) + " unit " +
+                                    std::to_string(each.unit) + ": checksum differs");
   }
   section_ = next.section;
   unit_ = next.unit;

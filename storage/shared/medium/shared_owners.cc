@@ -40,8 +40,18 @@ StatusOr<NamespaceOwner> read_owner_record(SharedMedium* medium, const std::stri
   return error(StatusCode::kDataLoss, path + " is damaged");
 }
 
+Status remove_unused_owner_record(SharedMedium* medium, const std::string& name) {
+  constexpr Nanos kUnusedRecordAge = 24 * kOwnerRecordPeriod;
+  const std::string path = std::string(kSharedOwners) + "/" + name;
+  TERRACE_ASSIGN_OR_RETURN(const SharedMedium::Facts record, medium->facts(path));
+  return record.age > kUnusedRecordAge ? medium->remove(path) : ok_status();
+}
+
 Status OwnerRecord::write(SharedMedium* medium, Nanos now) {
-  if (now < due_.load()) return ok_status();
+  const uint64_t ended_before = writes_ended_.load();
+  const MutexLock lock(&mutex_);
+  if (now < due_) return ok_status();
+  if (writes_ended_.load() != ended_before) return last_result_;
   ByteWriter out;
   for (const std::string* text : {&owner_.tenant, &owner_.name, &owner_.blocks_name}) {
     out.text(*text);
@@ -49,8 +59,9 @@ Status OwnerRecord::write(SharedMedium* medium, Nanos now) {
   std::string names = out.take();
   uint32_t crc = crc32c(names);
   const iovec pieces[] = {{&crc, sizeof(crc)}, {names.data(), names.size()}};
-  TERRACE_RETURN_IF_ERROR(medium->publish(owner_record_path(owner_.tenant, ns_), pieces));
-  due_.store(now + kOwnerRecordPeriod);
-  return ok_status();
+  last_result_ = medium->publish(owner_record_path(owner_.tenant, ns_), pieces);
+  if (last_result_.ok()) due_ = now + kOwnerRecordPeriod;
+  ++writes_ended_;
+  return last_result_;
 }
 }  // namespace terrace

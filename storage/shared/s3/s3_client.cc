@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/digest.h"
+#include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/s3/s3_xml.h"
 
 namespace terrace {
@@ -40,12 +41,6 @@ S3Outcome outcome_of(int status) {
   if (status == 412 || status == 409 || status == 304) return S3Outcome::condition;
   if (throttled(status)) return S3Outcome::throttled;
   return status / 100 == 5 ? S3Outcome::failed : S3Outcome::refused;
-}
-
-uint64_t bytes_of(std::span<const iovec> pieces) {
-  uint64_t bytes = 0;
-  for (const iovec& piece : pieces) bytes += piece.iov_len;
-  return bytes;
 }
 
 uint64_t seed() {
@@ -143,17 +138,33 @@ Status S3Client::judge(const S3Request& request, const HttpAnswer& answer, Retry
   return error(StatusCode::kUnavailable, what);
 }
 
-StatusOr<HttpAnswer> S3Client::once(const S3Request& request, Nanos until, Retry* retry) {
+void S3Client::attempt(std::span<Call> calls, Nanos until) {
   const StatusOr<S3Credentials> who = credentials_.get(until);
   if (!who.ok()) {
-    retry->wanted = who.status().code() == StatusCode::kUnavailable;
-    return who.status();
+    for (Call& call : calls) {
+      call.retry = {.wanted = who.status().code() == StatusCode::kUnavailable};
+      *call.answer = who.status();
+    }
+    return;
   }
-  HttpRequest http = sign(request, *who);
-  http.timeout = std::max<Nanos>(until - clock_->now(), milliseconds(1));
-  http.patience = options_.patience;
-  http.works_silently = request.works_silently;
-  StatusOr<HttpAnswer> answer = http_.send(http);
+  std::vector<HttpRequest> requests;
+  requests.reserve(calls.size());
+  for (const Call& call : calls) {
+    HttpRequest& http = requests.emplace_back(sign(*call.request, *who));
+    http.patience = options_.patience;
+    http.works_silently = call.request->works_silently;
+  }
+  const Nanos timeout = std::max<Nanos>(until - clock_->now(), milliseconds(1));
+  for (HttpRequest& http : requests) http.timeout = timeout;
+  std::vector<StatusOr<HttpAnswer>> answers = http_.send_all(requests);
+  for (size_t i = 0; i < calls.size(); ++i) {
+    calls[i].retry = {};
+    *calls[i].answer = accept(*calls[i].request, std::move(answers[i]), &calls[i].retry);
+  }
+}
+
+StatusOr<HttpAnswer> S3Client::accept(const S3Request& request, StatusOr<HttpAnswer> answer,
+                                      Retry* retry) {
   if (!answer.ok()) {
     const StatusCode code = answer.status().code();
     const bool silent = code == StatusCode::kDeadlineExceeded;
@@ -189,25 +200,48 @@ void S3Client::rest(Nanos pause) {
   never_.wait_for(lock, pause, [] { return false; });
 }
 
-StatusOr<HttpAnswer> S3Client::call(const S3Request& request, Nanos until) {
-  int failures = 0;
-  Status earlier;
-  for (int attempt = 0;; ++attempt) {
-    if (attempt > 0) metrics_.retries.fetch_add(1, std::memory_order_relaxed);
-    const bool is_short = until - clock_->now() < options_.patience;
-    Retry retry;
-    StatusOr<HttpAnswer> answer = once(request, until, &retry);
-    if (answer.ok()) return answer;
-    // A short retry does not show that the server is silent, and its error would hide the cause.
-    const bool is_late = answer.status().code() == StatusCode::kDeadlineExceeded;
-    const bool has_failed_before = earlier.code() == StatusCode::kUnavailable;
-    if (is_short && is_late && has_failed_before && !request.once_silent) return earlier;
-    earlier = answer.status();
-    if (!retry.busy) ++failures;
-    const Nanos pause = pause_before(attempt, retry);
-    const bool last = failures >= options_.attempts_max || clock_->now() + pause >= until;
-    if (!retry.wanted || last) return answer;
-    rest(pause);
+std::optional<Nanos> S3Client::pause_after(Call* call, int attempt, bool is_short, Nanos until) {
+  if (call->answer->ok()) return std::nullopt;
+  // A short retry does not show that the server is silent, and its error would hide the cause.
+  const bool is_late = call->answer->status().code() == StatusCode::kDeadlineExceeded;
+  const bool has_failed_before = call->earlier.code() == StatusCode::kUnavailable;
+  if (is_short && is_late && has_failed_before && !call->request->once_silent) {
+    *call->answer = call->earlier;
+    return std::nullopt;
   }
+  call->earlier = call->answer->status();
+  if (!call->retry.busy) ++call->failures;
+  const Nanos pause = pause_before(attempt, call->retry);
+  const bool last = call->failures >= options_.attempts_max || clock_->now() + pause >= until;
+  if (!call->retry.wanted || last) return std::nullopt;
+  return pause;
+}
+
+StatusOr<HttpAnswer> S3Client::call(const S3Request& request, Nanos until) {
+  return std::move(call_all({&request, 1}, until).front());
+}
+
+std::vector<StatusOr<HttpAnswer>> S3Client::call_all(std::span<const S3Request> requests,
+                                                     Nanos until) {
+  std::vector<StatusOr<HttpAnswer>> answers(requests.size(), StatusCode::kUnavailable);
+  std::vector<Call> calls;
+  calls.reserve(requests.size());
+  for (size_t i = 0; i < requests.size(); ++i) calls.push_back({&requests[i], &answers[i]});
+  for (int number = 0; !calls.empty(); ++number) {
+    const bool is_short = until - clock_->now() < options_.patience;
+    attempt(calls, until);
+    Nanos longest{0};
+    std::vector<Call> again;
+    for (Call& call : calls) {
+      const std::optional<Nanos> pause = pause_after(&call, number, is_short, until);
+      if (!pause) continue;
+      longest = std::max(longest, *pause);
+      again.push_back(std::move(call));
+    }
+    calls = std::move(again);
+    metrics_.retries.fetch_add(calls.size(), std::memory_order_relaxed);
+    if (!calls.empty()) rest(longest);
+  }
+  return answers;
 }
 }  // namespace terrace

@@ -9,8 +9,10 @@
 #include <functional>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <span>
 #include <string>
+#include <vector>
 
 #include "base/clock.h"
 #include "base/status.h"
@@ -60,6 +62,8 @@ class S3Client {
   /// (the server fails, or sends an invalid answer), kDeadlineExceeded (no answer: the server may
   /// still execute the request). Without `once_silent`, it may also do so after another error.
   StatusOr<HttpAnswer> call(const S3Request& request, Nanos until);
+  /// The same for several requests, which run at once. Those that fail are retried together.
+  std::vector<StatusOr<HttpAnswer>> call_all(std::span<const S3Request> requests, Nanos until);
 
   const S3Place& place() const { return place_; }
   /// "/BUCKET/KEY", encoded: the source of a copy.
@@ -76,8 +80,19 @@ class S3Client {
     bool busy = false;  // the server throttles: the attempt does not count
     Nanos after{0};     // the server's Retry-After; 0: none
   };
-  /// Makes one attempt and fills `retry`.
-  StatusOr<HttpAnswer> once(const S3Request& request, Nanos until, Retry* retry);
+  /// A request that has not ended, and its latest attempt.
+  struct Call {
+    const S3Request* request = nullptr;
+    StatusOr<HttpAnswer>* answer = nullptr;
+    Retry retry{};
+    int failures = 0;
+    Status earlier{};  // of the attempt before
+  };
+  /// Makes one attempt of each call, and sets its answer and its `retry`.
+  void attempt(std::span<Call> calls, Nanos until);
+  StatusOr<HttpAnswer> accept(const S3Request& request, StatusOr<HttpAnswer> answer, Retry* retry);
+  /// Nullopt: the call has ended. `is_short`: the attempt had less time than the patience.
+  std::optional<Nanos> pause_after(Call* call, int attempt, bool is_short, Nanos until);
   Status judge(const S3Request& request, const HttpAnswer& answer, Retry* retry);
   /// A random time between half of a pause and all of it, so that clients that failed together do
   /// not retry together. The pause doubles with each attempt. `busy`: four times as long.

@@ -5,6 +5,7 @@
 #include <algorithm>
 #include <cctype>
 #include <cstring>
+#include <list>
 #include <mutex>
 #include <string_view>
 #include <utility>
@@ -18,6 +19,8 @@ constexpr size_t kHeadersMax = 64;
 constexpr size_t kHttpHeaderBytesMax = 4096;
 constexpr long kConnectionIdleSeconds = 50;  // many servers close idle ones after 60
 constexpr long kBufferBytes = 256L << 10;
+constexpr long kIdleConnectionsMax = 32;  // of one multi handle
+constexpr int kPollMs = 1000;             // libcurl waits less if one of its timers is due
 
 /// The state that the callbacks of one exchange share.
 struct Exchange {
@@ -165,7 +168,7 @@ Headers headers_of(const HttpRequest& request) {
 /// or the state of the handle, so a refusal fails the exchange and not the process.
 class Setup {
  public:
-  explicit Setup(CURL* curl) : curl_(curl) { ::curl_easy_reset(curl); }  // connections stay
+  explicit Setup(CURL* curl) : curl_(curl) {}
   /// The first refusal.
   const Status& status() const { return status_; }
 
@@ -190,7 +193,6 @@ class Setup {
     set(CURLOPT_SSL_VERIFYPEER, 1L);
     set(CURLOPT_SSL_VERIFYHOST, 2L);
     set(CURLOPT_TCP_NODELAY, 1L);
-    set(CURLOPT_MAXCONNECTS, 2L);
     set(CURLOPT_MAXAGE_CONN, kConnectionIdleSeconds);
     set(CURLOPT_BUFFERSIZE, kBufferBytes);
     set(CURLOPT_UPLOAD_BUFFERSIZE, kBufferBytes);
@@ -231,13 +233,88 @@ class Setup {
   CURL* const curl_;
   Status status_;
 };
+
+Status out_of_memory() {
+  return error(StatusCode::kUnavailable, "s3: libcurl cannot start a request: out of memory?");
+}
+
+/// One request in a multi handle. It has a new easy handle, because a failed exchange can leave a
+/// handle in a state in which libcurl refuses options. It must not move.
+class HttpTransfer {
+ public:
+  HttpTransfer(CURLM* multi, const HttpRequest& request, const std::string& ca_file)
+      : multi_(multi), headers_(headers_of(request)) {
+    exchange_.request = &request;
+    started_ = start(ca_file);
+  }
+  ~HttpTransfer() {
+    if (started_.ok()) ::curl_multi_remove_handle(multi_, curl_);
+    ::curl_easy_cleanup(curl_);
+  }
+  HttpTransfer(const HttpTransfer&) = delete;
+  HttpTransfer& operator=(const HttpTransfer&) = delete;
+
+  void note(const CURLMsg& message) {
+    if (message.msg == CURLMSG_DONE && message.easy_handle == curl_) code_ = message.data.result;
+  }
+  StatusOr<HttpAnswer> take_answer() {
+    if (!started_.ok()) return started_;
+    long status = 0;
+    ::curl_easy_getinfo(curl_, CURLINFO_RESPONSE_CODE, &status);
+    // The server sent an error before it received the whole body, and closed the connection.
+    const bool said = code_ == CURLE_SEND_ERROR && status >= 400;
+    if (code_ != CURLE_OK && !said) return transfer_status(code_, exchange_);
+    exchange_.answer.status = static_cast<int>(status);
+    return std::move(exchange_.answer);
+  }
+
+ private:
+  Status start(const std::string& ca_file) {
+    if (multi_ != nullptr && headers_ != nullptr) curl_ = ::curl_easy_init();
+    if (curl_ == nullptr) return out_of_memory();
+    const HttpRequest& request = *exchange_.request;
+    sink_ = {&exchange_, curl_};
+    Setup setup(curl_);
+    setup.common(ca_file);
+    setup.method(request, &exchange_);
+    setup.times(request);
+    setup.set(CURLOPT_URL, request.url.c_str());
+    setup.set(CURLOPT_HEADERFUNCTION, on_header);
+    setup.set(CURLOPT_HEADERDATA, &exchange_);
+    setup.set(CURLOPT_WRITEFUNCTION, on_body);
+    setup.set(CURLOPT_WRITEDATA, &sink_);
+    setup.set(CURLOPT_HTTPHEADER, headers_.get());
+    TERRACE_RETURN_IF_ERROR(setup.status());
+    return ::curl_multi_add_handle(multi_, curl_) == CURLM_OK ? ok_status() : out_of_memory();
+  }
+
+  CURLM* const multi_;
+  const Headers headers_;
+  CURL* curl_ = nullptr;
+  Exchange exchange_;
+  Sink sink_{};
+  Status started_;
+  CURLcode code_ = CURLE_OUT_OF_MEMORY;  // stays if the multi handle fails
+};
+
+/// Each transfer has a timeout, so this ends.
+void run_transfers(CURLM* multi, std::list<HttpTransfer>* transfers) {
+  int running = 0;
+  while (::curl_multi_perform(multi, &running) == CURLM_OK && running > 0) {
+    if (::curl_multi_poll(multi, nullptr, 0, kPollMs, nullptr) != CURLM_OK) break;
+  }
+  int left = 0;
+  while (const CURLMsg* const message = ::curl_multi_info_read(multi, &left)) {
+    for (HttpTransfer& transfer : *transfers) transfer.note(*message);
+  }
+}
 }  // namespace
 
 int64_t parse_http_date(const std::string& text) {
   return static_cast<int64_t>(::curl_getdate(text.c_str(), nullptr));
 }
 
-/// libcurl handles: one for each exchange that runs now. Each keeps its connections open.
+/// libcurl's multi handles: one for each thread that sends now. Each keeps its connections open.
 class S3Http::Connections {
  public:
   Connections() {
@@ -245,32 +322,31 @@ class S3Http::Connections {
     ready_ = ready;
   }
   ~Connections() {
-    for (CURL* const each : free_) ::curl_easy_cleanup(each);
+    for (CURLM* const each : free_) ::curl_multi_cleanup(each);
   }
   /// Null: libcurl is out of memory, or its initialisation failed.
-  CURL* take() {
+  CURLM* take() {
     {
       const std::lock_guard lock(mutex_);
       if (!free_.empty()) {
-        CURL* const last = free_.back();
+        CURLM* const last = free_.back();
         free_.pop_back();
         return last;
       }
     }
-    return ready_ ? ::curl_easy_init() : nullptr;
+    CURLM* const multi = ready_ ? ::curl_multi_init() : nullptr;
+    if (multi != nullptr) ::curl_multi_setopt(multi, CURLMOPT_MAXCONNECTS, kIdleConnectionsMax);
+    return multi;
   }
-  /// A failed exchange can leave a handle in a state in which libcurl refuses options: after a
-  /// failed name lookup, it refuses the buffer size. So a failed handle is not used again.
-  void give_back(CURL* curl, bool usable) {
-    if (!usable) return ::curl_easy_cleanup(curl);
+  void give_back(CURLM* multi) {
     const std::lock_guard lock(mutex_);
-    free_.push_back(curl);
+    free_.push_back(multi);
   }
 
  private:
   bool ready_ = false;
   std::mutex mutex_;
-  std::vector<CURL*> free_;  // guarded by mutex_
+  std::vector<CURLM*> free_;  // guarded by mutex_
 };
 
 S3Http::S3Http(std::string ca_file)
@@ -279,36 +355,19 @@ S3Http::S3Http(std::string ca_file)
 S3Http::~S3Http() = default;
 
 StatusOr<HttpAnswer> S3Http::send(const HttpRequest& request) {
-  const Headers headers = headers_of(request);
-  CURL* const curl = headers == nullptr ? nullptr : connections_->take();
-  if (curl == nullptr) {
-    return error(StatusCode::kUnavailable, "s3: libcurl cannot start a request: out of memory?");
-  }
-  Exchange exchange;
-  exchange.request = &request;
-  Sink sink{&exchange, curl};
-  Setup setup(curl);
-  setup.common(ca_file_);
-  setup.method(request, &exchange);
-  setup.times(request);
-  setup.set(CURLOPT_URL, request.url.c_str());
-  setup.set(CURLOPT_HEADERFUNCTION, on_header);
-  setup.set(CURLOPT_HEADERDATA, &exchange);
-  setup.set(CURLOPT_WRITEFUNCTION, on_body);
-  setup.set(CURLOPT_WRITEDATA, &sink);
-  setup.set(CURLOPT_HTTPHEADER, headers.get());
-  if (!setup.status().ok()) {
-    connections_->give_back(curl, false);
-    return setup.status();
-  }
-  const CURLcode code = ::curl_easy_perform(curl);
-  long status = 0;
-  ::curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &status);
-  connections_->give_back(curl, code == CURLE_OK);
-  // The server sent an error before it received the whole body, and closed the connection.
-  const bool said = code == CURLE_SEND_ERROR && status >= 400;
-  if (code != CURLE_OK && !said) return transfer_status(code, exchange);
-  exchange.answer.status = static_cast<int>(status);
-  return std::move(exchange.answer);
+  return std::move(send_all({&request, 1}).front());
+}
+
+std::vector<StatusOr<HttpAnswer>> S3Http::send_all(std::span<const HttpRequest> requests) {
+  CURLM* const multi = connections_->take();
+  std::list<HttpTransfer> transfers;
+  for (const HttpRequest& request : requests) transfers.emplace_back(multi, request, ca_file_);
+  if (multi != nullptr) run_transfers(multi, &transfers);
+  std::vector<StatusOr<HttpAnswer>> answers;
+  answers.reserve(requests.size());
+  for (HttpTransfer& transfer : transfers) answers.push_back(transfer.take_answer());
+  transfers.clear();  // before another thread takes the handle
+  if (multi != nullptr) connections_->give_back(multi);
+  return answers;
 }
 }  // namespace terrace

@@ -1,4 +1,4 @@
-// Sends an HTTP request and receives the answer, over connections that stay open. The only file
+// Sends HTTP requests and receives the answers, over connections that stay open. The only file
 // that uses libcurl is s3_http.cc. Blocking; any thread, several at once.
 #pragma once
 #include <sys/uio.h>
@@ -50,6 +50,8 @@ class S3Http {
   /// long or not HTTP, or libcurl could not start the exchange. kFailedPrecondition: the server's
   /// certificate is not trusted.
   StatusOr<HttpAnswer> send(const HttpRequest& request);
+  /// The same for several requests. They run at once on this thread, each on its own connection.
+  std::vector<StatusOr<HttpAnswer>> send_all(std::span<const HttpRequest> requests);
 
  private:
   class Connections;

@@ -4,8 +4,6 @@
 #include <array>
 #include <charconv>
 #include <cstring>
-#include <system_error>
-#include <thread>
 #include <utility>
 
 #include "base/chunk_key.h"
@@ -22,8 +20,7 @@ namespace {
 constexpr const char* kTemporaryPrefix = "tmp";
 constexpr size_t kPageMax = 1000;     // the maximum of S3
 constexpr size_t kEmptyPagesMax = 8;  // some servers send empty pages before the last one
-constexpr int kRaces = 3;
-constexpr int kRacers = 4;
+constexpr size_t kRaces = 5;
 
 Status no_conditions(const std::string& what) {
   return error(StatusCode::kFailedPrecondition,
@@ -55,6 +52,45 @@ bool is_name(std::string_view text) {
     return (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' ||
            c == '-' || c == '_';
   });
+}
+
+/// `piece` outlives the request.
+S3Request creation_of(const std::string& name, const std::string& id, const iovec& piece) {
+  S3Request request;
+  request.kind = S3Kind::put;
+  request.method = "PUT";
+  request.key = name;
+  request.headers = {{"if-none-match", "*"}, {kS3IdHeader, id}};
+  request.body = {&piece, 1};
+  request.check = s3_has_etag;
+  return request;
+}
+
+S3Request removal_of(const std::string& name) {
+  S3Request request;
+  request.kind = S3Kind::remove;
+  request.method = "DELETE";
+  request.key = name;
+  return request;
+}
+
+/// `now_s`: by the server's clock.
+std::vector<SharedMedium::Listed> names_below(const std::string& prefix, const S3Listing& listing,
+                                              int64_t now_s) {
+  std::vector<SharedMedium::Listed> listed;
+  const auto add = [&](std::string_view key, std::optional<SharedMedium::Facts> facts) {
+    if (!key.starts_with(prefix)) return;
+    const std::string_view name = key.substr(prefix.size());
+    if (is_name(name)) listed.push_back({std::string(name), facts});
+  };
+  for (const S3Listing::Object& each : listing.objects) {
+    const Nanos age = milliseconds(std::max<int64_t>(0, now_s * 1000 - each.modified_ms));
+    add(each.key, SharedMedium::Facts{each.bytes, age});
+  }
+  for (const std::string& each : listing.prefixes) {
+    if (each.ends_with('/')) add(std::string_view(each).substr(0, each.size() - 1), std::nullopt);
+  }
+  return listed;
 }
 
 std::string random_name() {
@@ -110,24 +146,16 @@ Status S3Medium::put(const std::string& name, std::span<const iovec> pieces, Nan
 }
 
 Status S3Medium::publish(const std::string& name, std::span<const iovec> pieces) {
-  uint64_t bytes = 0;
-  for (const iovec& piece : pieces) bytes += piece.iov_len;
+  const uint64_t bytes = bytes_of(pieces);
   if (bytes <= options_.single_put_max) return put(name, pieces, until(bytes));
-  return put_in_parts(name, pieces, bytes, until(bytes));
+  return put_in_parts(name, pieces, until(bytes));
 }
 
 Status S3Medium::create_once(const std::string& name, std::string_view bytes, Nanos until) {
   std::string copy(bytes);
   const iovec piece{copy.data(), copy.size()};
   const std::string id = fresh_id();
-  S3Request request;
-  request.kind = S3Kind::put;
-  request.method = "PUT";
-  request.key = name;
-  request.headers = {{"if-none-match", "*"}, {kS3IdHeader, id}};
-  request.body = {&piece, 1};
-  request.check = s3_has_etag;
-  Status made = client_->call(request, until).status();
+  Status made = client_->call(creation_of(name, id, piece), until).status();
   if (made.code() != StatusCode::kAborted) return made;
   // This request may have created the object itself: an earlier attempt whose answer got lost, or a
   // request that libcurl sent twice because the server had closed the connection.
@@ -206,13 +234,12 @@ Status S3Medium::move(const std::string& from, const std::string& to) {
 }
 
 Status S3Medium::erase(const std::string& name, Nanos until) {
-  S3Request request;
-  request.kind = S3Kind::remove;
-  request.method = "DELETE";
-  request.key = name;
-  TERRACE_ASSIGN_OR_RETURN(const HttpAnswer answer, client_->call(request, until));
-  if (shows_versioning(answer)) note_versioning();
-  return ok_status();
+  return removal_result(client_->call(removal_of(name), until));
+}
+
+Status S3Medium::removal_result(const StatusOr<HttpAnswer>& answer) {
+  if (answer.ok() && shows_versioning(*answer)) note_versioning();
+  return answer.status();
 }
 
 void S3Medium::note_versioning() {
@@ -250,8 +277,8 @@ Status S3Medium::remove(const std::string& name) {
   return erase(name, end);
 }
 
-StatusOr<S3Medium::Page> S3Medium::list_page(const std::string& folder, const std::string& token,
-                                             size_t max) {
+S3Request S3Medium::page_request(const std::string& folder, const std::string& token, size_t max,
+                                 Page* page) const {
   const std::string prefix = client_->place().prefix + folder + "/";
   S3Request request;
   request.kind = S3Kind::list;
@@ -263,29 +290,71 @@ StatusOr<S3Medium::Page> S3Medium::list_page(const std::string& folder, const st
                    {"encoding-type", "url"},
                    {"max-keys", std::to_string(std::min(max, kPageMax))}};
   if (!token.empty()) request.query.emplace_back("continuation-token", token);
-  S3Listing listing;
-  int64_t now_s = -1;
-  request.check = [&](const HttpAnswer& answer) -> Status {
-    TERRACE_ASSIGN_OR_RETURN(listing, parse_s3_listing(answer.text));
-    now_s = s3_time_of(answer, "date");
-    return now_s >= 0 ? ok_status() : error(StatusCode::kUnavailable, "s3: a listing without Date");
+  request.check = [prefix, page](const HttpAnswer& answer) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(const S3Listing listing, parse_s3_listing(answer.text));
+    const int64_t now_s = s3_time_of(answer, "date");
+    if (now_s < 0) return error(StatusCode::kUnavailable, "s3: a listing without Date");
+    *page = {names_below(prefix, listing, now_s), listing.truncated ? listing.next : ""};
+    return ok_status();
   };
-  TERRACE_RETURN_IF_ERROR(client_->call(request, until(0)).status());
+  return request;
+}
+
+StatusOr<S3Medium::Page> S3Medium::list_page(const std::string& folder, const std::string& token,
+                                             size_t max) {
   Page page;
-  const auto add = [&](std::string_view key, std::optional<Facts> facts) {
-    if (!key.starts_with(prefix)) return;
-    const std::string_view name = key.substr(prefix.size());
-    if (is_name(name)) page.listed.push_back({std::string(name), facts});
-  };
-  for (const S3Listing::Object& each : listing.objects) {
-    const Nanos age = milliseconds(std::max<int64_t>(0, now_s * 1000 - each.modified_ms));
-    add(each.key, Facts{each.bytes, age});
-  }
-  for (const std::string& each : listing.prefixes) {
-    if (each.ends_with('/')) add(std::string_view(each).substr(0, each.size() - 1), std::nullopt);
-  }
-  if (listing.truncated) page.next_token = std::move(listing.next);
+  const S3Request request = page_request(folder, token, max, &page);
+  TERRACE_RETURN_IF_ERROR(client_->call(request, until(0)).status());
   return page;
+}
+
+void S3Medium::run(std::span<SharedRequest> requests) {
+  while (!requests.empty()) {
+    const size_t count = std::min(requests.size(), kRequestsAtOnce);
+    run_at_once(requests.first(count));
+    requests = requests.subspan(count);
+  }
+}
+
+void S3Medium::run_at_once(std::span<SharedRequest> requests) {
+  using Kind = SharedRequest::Kind;
+  std::vector<Page> pages(requests.size());
+  std::vector<S3Request> sent;
+  uint64_t bytes = 0;
+  for (size_t i = 0; i < requests.size(); ++i) {
+    const SharedRequest& request = requests[i];
+    bytes += bytes_of(request.into);
+    if (request.kind == Kind::read) {
+      sent.push_back(s3_range_request(request.name, request.offset, request.into));
+    } else if (request.kind == Kind::list) {
+      sent.push_back(page_request(request.name, "", kPageMax, &pages[i]));
+    } else {
+      sent.push_back(removal_of(request.name));
+    }
+  }
+  const std::vector<StatusOr<HttpAnswer>> answers = client_->call_all(sent, until(bytes));
+  for (size_t i = 0; i < requests.size(); ++i) {
+    SharedRequest& request = requests[i];
+    if (request.kind == Kind::read) {
+      request.result = s3_range_result(sent[i], answers[i]);
+    } else if (request.kind != Kind::list) {
+      request.result = removal_result(answers[i]);
+    } else {
+      request.result = answers[i].status();
+      if (request.result.ok()) request.result = finish_listing(&request, std::move(pages[i]));
+    }
+  }
+}
+
+/// Few folders have a second page, so such a listing begins again alone.
+Status S3Medium::finish_listing(SharedRequest* request, Page first) {
+  if (!first.next_token.empty()) {
+    TERRACE_ASSIGN_OR_RETURN(request->names, list(request->name, SharedRequest::kNamesMax));
+    return ok_status();
+  }
+  request->names.clear();
+  for (Listed& each : first.listed) request->names.push_back(std::move(each.name));
+  return ok_status();
 }
 
 class S3Medium::Pages final : public SharedPages {
@@ -344,31 +413,35 @@ StatusOr<std::vector<std::string>> S3Medium::list(const std::string& folder, siz
   return names;
 }
 
-/// Creates one name from several threads at once. A server that checks the condition before it
-/// writes, but not atomically, lets two of them succeed.
-Status S3Medium::check_race(int round) {
-  const std::string name = std::string(kTemporaryPrefix) + "/race." + fresh_id();
-  std::array<Status, kRacers> made;
-  std::vector<std::thread> threads;
+/// Creates each of some names with two requests at once. A server that checks the condition before
+/// it writes, but not atomically, lets both succeed. SeaweedFS delays a loser for a second, and
+/// several losers one after the other. So all races run at the same time.
+Status S3Medium::check_races() {
+  std::byte content{'r'};
+  const iovec piece{&content, 1};
+  std::vector<std::string> names(kRaces);
+  std::vector<S3Request> racers;
+  for (std::string& name : names) {
+    name = std::string(kTemporaryPrefix) + "/race." + fresh_id();
+    racers.push_back(creation_of(name, fresh_id(), piece));
+    racers.push_back(creation_of(name, fresh_id(), piece));
+  }
   const Nanos end = until(0);
-  for (Status& each : made) {
-    try {
-      threads.emplace_back([&, this] { each = create_once(name, std::to_string(round), end); });
-    } catch (const std::system_error& refused) {
-      each = error(StatusCode::kResourceExhausted,
-                   std::string("shared_s3: cannot start a thread to check the server: ") +
-                       refused.what() + "; raise the limit of tasks (ulimit -u, pids.max)");
+  const std::vector<StatusOr<HttpAnswer>> answers = client_->call_all(racers, end);
+  for (const StatusOr<HttpAnswer>& made : answers) {
+    if (!made.ok() && made.status().code() != StatusCode::kAborted) return made.status();
+  }
+  Status result;
+  for (size_t race = 0; race < kRaces; ++race) {
+    int won = (answers[2 * race].ok() ? 1 : 0) + (answers[2 * race + 1].ok() ? 1 : 0);
+    // The winner's answer may have got lost, so that its retry was refused.
+    if (won == 0 && head(names[race], end).ok()) won = 1;
+    if (won != 1) {
+      result.update(no_conditions("created one name " + std::to_string(won) + " times at once"));
     }
+    result.update(erase(names[race], end));
   }
-  for (std::thread& each : threads) each.join();
-  int won = 0;
-  for (const Status& each : made) {
-    if (each.ok()) ++won;
-    if (!each.ok() && each.code() != StatusCode::kAlreadyExists) return each;
-  }
-  Status removed = erase(name, end);
-  if (won != 1) return no_conditions("created one name " + std::to_string(won) + " times at once");
-  return removed;
+  return result;
 }
 
 Status S3Medium::check() {
@@ -381,7 +454,7 @@ Status S3Medium::check() {
   if (again.ok() && versioned_) return versioned_bucket(client_->place());
   if (again.ok()) return no_conditions("ignores If-None-Match");
   if (again.code() != StatusCode::kAlreadyExists) return again;
-  for (int round = 0; round < kRaces; ++round) TERRACE_RETURN_IF_ERROR(check_race(round));
+  TERRACE_RETURN_IF_ERROR(check_races());
   creates_once_ = true;
   return ok_status();
 }

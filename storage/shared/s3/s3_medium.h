@@ -17,7 +17,9 @@
 namespace terrace {
 
 class S3Client;
+struct HttpAnswer;
 struct S3Head;
+struct S3Request;
 
 struct S3Options {
   S3Config config;
@@ -53,12 +55,15 @@ class S3Medium final : public SharedMedium {
   StatusOr<std::vector<std::string>> list(const std::string& folder, size_t max) override;
   StatusOr<std::vector<Listed>> list_facts(const std::string& folder, size_t max) override;
   StatusOr<std::unique_ptr<SharedPages>> list_pages(const std::string& folder) override;
+  void run(std::span<SharedRequest> requests) override;
+  size_t requests_at_once() const override { return kRequestsAtOnce; }
   /// Suspended versioning fails too, because the bucket keeps its earlier versions.
   Status check_unversioned() override;
   bool copies() const override { return true; }
   const S3Metrics* requests() const override;
 
  private:
+  static constexpr size_t kRequestsAtOnce = 16;
   class Pages;
   struct Page {
     std::vector<Listed> listed;
@@ -77,15 +82,22 @@ class S3Medium final : public SharedMedium {
   Status erase(const std::string& name, Nanos until);
   /// Asks for `max` names with one request. `token` is empty for the first page.
   StatusOr<Page> list_page(const std::string& folder, const std::string& token, size_t max);
+  /// The same request. Its answer fills `page`.
+  S3Request page_request(const std::string& folder, const std::string& token, size_t max,
+                         Page* page) const;
+  /// At most kRequestsAtOnce.
+  void run_at_once(std::span<SharedRequest> requests);
+  Status finish_listing(SharedRequest* request, Page first);
+  Status removal_result(const StatusOr<HttpAnswer>& answer);
   /// False also if the server does not say, for example without s3:GetBucketVersioning.
   bool reports_versioning();
   void note_versioning();
-  Status check_race(int round);
+  Status check_races();
   // s3_multipart.cc
-  Status put_in_parts(const std::string& name, std::span<const iovec> pieces, uint64_t bytes,
-                      Nanos until);
-  StatusOr<std::string> put_part(const std::string& name, const std::string& upload,
-                                 uint32_t number, std::span<const iovec> part, Nanos until);
+  Status put_in_parts(const std::string& name, std::span<const iovec> pieces, Nanos until);
+  /// Returns the ETags of the parts.
+  StatusOr<std::vector<std::string>> put_parts(const std::string& name, const std::string& upload,
+                                               std::span<const iovec> pieces, Nanos until);
   Status complete(const std::string& name, const std::string& upload,
                   const std::vector<std::string>& etags, const std::string& id, Nanos until);
 

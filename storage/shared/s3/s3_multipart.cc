@@ -49,8 +49,7 @@ std::string escaped(const std::string& text) {
 }
 }  // namespace
 
-Status S3Medium::put_in_parts(const std::string& name, std::span<const iovec> pieces,
-                              uint64_t bytes, Nanos until) {
+Status S3Medium::put_in_parts(const std::string& name, std::span<const iovec> pieces, Nanos until) {
   S3Request begin;
   begin.kind = S3Kind::multipart;
   begin.method = "POST";
@@ -65,17 +64,8 @@ Status S3Medium::put_in_parts(const std::string& name, std::span<const iovec> pi
     return ok_status();
   };
   TERRACE_RETURN_IF_ERROR(client_->call(begin, until).status());
-  Parts parts(pieces);
-  std::vector<std::string> etags;
-  Status done;
-  for (uint64_t at = 0; at < bytes && done.ok(); at += options_.part_bytes) {
-    const std::vector<iovec> part = parts.next(std::min(options_.part_bytes, bytes - at));
-    const auto number = static_cast<uint32_t>(etags.size() + 1);
-    StatusOr<std::string> etag = put_part(name, upload, number, part, until);
-    done = etag.status();
-    if (etag.ok()) etags.push_back(std::move(*etag));
-  }
-  if (done.ok()) done = complete(name, upload, etags, id, until);
+  const StatusOr<std::vector<std::string>> etags = put_parts(name, upload, pieces, until);
+  Status done = etags.ok() ? complete(name, upload, *etags, id, until) : etags.status();
   if (done.ok()) return done;
   S3Request abort;
   abort.kind = S3Kind::multipart;
@@ -90,18 +80,30 @@ Status S3Medium::put_in_parts(const std::string& name, std::span<const iovec> pi
   return done;
 }
 
-StatusOr<std::string> S3Medium::put_part(const std::string& name, const std::string& upload,
-                                         uint32_t number, std::span<const iovec> part,
-                                         Nanos until) {
-  S3Request request;
-  request.kind = S3Kind::multipart;
-  request.method = "PUT";
-  request.key = name;
-  request.query = {{"partNumber", std::to_string(number)}, {"uploadId", upload}};
-  request.body = part;
-  request.check = s3_has_etag;
-  TERRACE_ASSIGN_OR_RETURN(const HttpAnswer answer, client_->call(request, until));
-  return answer.headers.at("etag");
+StatusOr<std::vector<std::string>> S3Medium::put_parts(const std::string& name,
+                                                       const std::string& upload,
+                                                       std::span<const iovec> pieces, Nanos until) {
+  Parts parts(pieces);
+  std::vector<std::vector<iovec>> bodies((bytes_of(pieces) - 1) / options_.part_bytes + 1);
+  for (std::vector<iovec>& body : bodies) body = parts.next(options_.part_bytes);
+  std::vector<std::string> etags;
+  while (etags.size() < bodies.size()) {
+    std::vector<S3Request> requests(std::min(kRequestsAtOnce, bodies.size() - etags.size()));
+    size_t part = etags.size();
+    for (S3Request& request : requests) {
+      request.kind = S3Kind::multipart;
+      request.method = "PUT";
+      request.key = name;
+      request.query = {{"partNumber", std::to_string(part + 1)}, {"uploadId", upload}};
+      request.body = bodies[part++];
+      request.check = s3_has_etag;
+    }
+    for (const StatusOr<HttpAnswer>& answer : client_->call_all(requests, until)) {
+      if (!answer.ok()) return answer.status();
+      etags.push_back(answer->headers.at("etag"));
+    }
+  }
+  return etags;
 }
 
 Status S3Medium::complete(const std::string& name, const std::string& upload,

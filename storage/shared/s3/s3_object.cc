@@ -180,6 +180,27 @@ Status parse_s3_head(const HttpAnswer& answer, S3Head* out) {
   return ok_status();
 }
 
+S3Request s3_range_request(const std::string& name, uint64_t offset, std::span<const iovec> into) {
+  const uint64_t last = offset + bytes_of(into) - 1;
+  S3Request request;
+  request.key = name;
+  request.headers = {{"range", "bytes=" + std::to_string(offset) + "-" + std::to_string(last)}};
+  request.into = into;
+  request.check = [offset, last](const HttpAnswer& answer) {
+    const auto range = range_of(header(answer, "content-range"));
+    const bool exact = answer.status == 206 && range && range->first == offset &&
+                       range->last == std::min(last, range->total - 1) &&
+                       answer.placed == range->last - offset + 1;
+    return exact ? ok_status() : nonsense("a part that was not asked for");
+  };
+  return request;
+}
+
+Status s3_range_result(const S3Request& request, const StatusOr<HttpAnswer>& answer) {
+  if (!answer.ok() || answer->placed == bytes_of(request.into)) return answer.status();
+  return error(StatusCode::kOutOfRange, "s3 " + request.key + " ends early");
+}
+
 StatusOr<std::unique_ptr<SharedBytes>> open_s3_object(std::shared_ptr<S3Client> client,
                                                       const std::string& name,
                                                       std::function<Nanos(uint64_t)> until) {

@@ -25,6 +25,11 @@ Status s3_has_etag(const HttpAnswer& answer);
 /// The date in a header, in seconds since 1970; -1: none.
 int64_t s3_time_of(const HttpAnswer& answer, const std::string& header);
 
+/// One GET for these bytes of whatever object has the name. `into` outlives the request.
+S3Request s3_range_request(const std::string& name, uint64_t offset, std::span<const iovec> into);
+/// The result of that request. kOutOfRange: the object ends early.
+Status s3_range_result(const S3Request& request, const StatusOr<HttpAnswer>& answer);
+
 /// Opens an object with a GET of its first 64 KiB. Later reads use If-Match, so they return bytes
 /// of the same object. When a touch or a move has changed the ETag, the id identifies the object.
 /// `until` returns the deadline of a request for so many bytes. Errors: those of S3Client::call().

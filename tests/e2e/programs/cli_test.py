@@ -4,6 +4,7 @@
 Method: a real node with DRAM and NVMe in a scratch directory. Each test runs real commands.
 
 Usage: cli_test.py DIRECTORY_OF_PROGRAMS"""
+
 import json
 import os
 import pathlib
@@ -85,17 +86,25 @@ class CliTest(CliCase):
         status = self.run_json("node", "status")
         self.assertIn("dram", json.dumps(status))
         text = self.node.metrics().text
-        for name in ("terrace_server_operations_total", "terrace_storage_used_bytes",
-                     "terrace_server_operation_latency_seconds_bucket",
-                     "terrace_storage_crc_failures_total", "terrace_server_uptime_seconds",
-                     "terrace_storage_recovery_seconds", "terrace_storage_evictions_total",
-                     "terrace_storage_departures_total",
-                     "terrace_storage_key_misses_total", "terrace_storage_evicted_value_total",
-                     "terrace_storage_eviction_idle_seconds_bucket",
-                     "terrace_transport_queued_bytes", "terrace_storage_device_requests", "terrace_server_fetch_misses_total"):
+        for name in (
+            "terrace_server_operations_total",
+            "terrace_storage_used_bytes",
+            "terrace_server_operation_latency_seconds_bucket",
+            "terrace_storage_crc_failures_total",
+            "terrace_server_uptime_seconds",
+            "terrace_storage_recovery_seconds",
+            "terrace_storage_evictions_total",
+            "terrace_storage_departures_total",
+            "terrace_storage_key_misses_total",
+            "terrace_storage_evicted_value_total",
+            "terrace_storage_eviction_idle_seconds_bucket",
+            "terrace_transport_queued_bytes",
+            "terrace_storage_device_requests",
+            "terrace_server_fetch_misses_total",
+        ):
             self.assertRegex(text, rf"(?m)^{name}\b", name)
         for line in text.splitlines():
-            self.assertRegex(line, r'^(#.*|[a-z_]+(\{.*\})? [-+0-9.eEinfNa]+)$')
+            self.assertRegex(line, r"^(#.*|[a-z_]+(\{.*\})? [-+0-9.eEinfNa]+)$")
 
     def test_explain_says_where_and_why(self):
         path = self.write_file("explained", 5000)
@@ -121,19 +130,40 @@ class CliTest(CliCase):
 
     def test_retention_is_kept_and_explained(self):
         path = self.write_file("dear", 5000)
-        self.run_terrace("put", path, "--key", "dear", "--priority", "high", "--ttl-s", "3600",
-                         "--pin", "--type", "system", "--turn", "3", "--session", "s-1")
+        self.run_terrace(
+            "put",
+            path,
+            "--key",
+            "dear",
+            "--priority",
+            "high",
+            "--ttl-s",
+            "3600",
+            "--pin",
+            "--type",
+            "system",
+            "--turn",
+            "3",
+            "--session",
+            "s-1",
+        )
         said = self.run_json("explain", "dear")["nodes"][0]
-        self.assertEqual((said["priority"], said["pinned"], said["type"], said["turn"],
-                          said["session"]), ("high", True, "system", 3, "s-1"))
+        self.assertEqual(
+            (said["priority"], said["pinned"], said["type"], said["turn"], said["session"]),
+            ("high", True, "system", 3, "s-1"),
+        )
         self.assertGreater(said["expires_unix_s"], 0)
         self.assertGreaterEqual(said["namespace_pinned_bytes"], 5000)
         self.assertIn(b"pinned", self.run_terrace("explain", "dear").stdout)
         self.run_terrace("unpin", "dear")
         self.assertFalse(self.run_json("explain", "dear")["nodes"][0]["pinned"])
         self.run_terrace("put", path, "--key", "brief", "--ttl-s", "1")
-        until(lambda: not self.run_json("explain", "brief", code=None)["ok"], "it has expired", 20,
-              pause=0.1)
+        until(
+            lambda: not self.run_json("explain", "brief", code=None)["ok"],
+            "it has expired",
+            20,
+            pause=0.1,
+        )
         gone = self.run_json("explain", "brief", code=1)["nodes"][0]
         self.assertEqual(gone["departures"][0]["reason"], "expired")
         self.run_terrace("get", "brief", "-o", self.root / "none", code=1)
@@ -142,19 +172,30 @@ class CliTest(CliCase):
     def test_pins_moves_and_clears(self):
         for tenant in ("anna", "bert"):
             for name in ("a/1", "a/2", "b/1"):
-                self.run_terrace("--tenant", tenant, "put", self.write_file("moved", 5000),
-                                 "--key", name, "--durability", "memory")
+                self.run_terrace(
+                    "--tenant",
+                    tenant,
+                    "put",
+                    self.write_file("moved", 5000),
+                    "--key",
+                    name,
+                    "--durability",
+                    "memory",
+                )
         mine = ("--tenant", "anna")
         moved = self.run_json(*mine, "move", "a/1", "b/1", "--to", "nvme")
         self.assertTrue(moved["ok"])
-        copies = lambda name: [copy["tier"] for copy in self.run_json(
-            *mine, "explain", name)["nodes"][0]["copies"]]
+        copies = lambda name: [
+            copy["tier"] for copy in self.run_json(*mine, "explain", name)["nodes"][0]["copies"]
+        ]
         self.assertEqual(copies("a/1"), ["nvme"])
         self.run_terrace(*mine, "move", "a/1", "--to", "dram")
         self.assertEqual(copies("a/1"), ["dram", "nvme"])
         self.run_terrace(*mine, "move", "a/1", "--to", "tape", code=2)
-        self.assertIn(b"no shared tier", self.run_terrace(*mine, "move", "a/1", "--to", "shared",
-                                                           code=1).stdout)
+        self.assertIn(
+            b"no shared tier",
+            self.run_terrace(*mine, "move", "a/1", "--to", "shared", code=1).stdout,
+        )
         self.run_terrace(*mine, "move", "nothing", "--to", "nvme", code=1)
         self.run_terrace(*mine, "pin", "a/2")
         clear = (*mine, "clear", "--namespace", "files")
@@ -175,7 +216,9 @@ class CliTest(CliCase):
     def test_tier_status(self):
         path = self.write_file("status", 5000)
         self.run_terrace("put", path, "--key", "status")
-        tiers = {tier["tier"]: tier for tier in self.run_json("tier", "status")["nodes"][0]["tiers"]}
+        tiers = {
+            tier["tier"]: tier for tier in self.run_json("tier", "status")["nodes"][0]["tiers"]
+        }
         self.assertEqual(set(tiers), {"dram", "nvme"})
         for tier in tiers.values():
             self.assertEqual(tier["health"], "ok")
@@ -196,8 +239,12 @@ class CliTest(CliCase):
     def test_tier_status_counts_objects(self):
         def counts():
             node = self.run_json("tier", "status")["nodes"][0]
-            return (sum(tier["hits"] for tier in node["tiers"]), node["objects_found"],
-                    node["objects_missed"], node["misses"]["unknown"])
+            return (
+                sum(tier["hits"] for tier in node["tiers"]),
+                node["objects_found"],
+                node["objects_missed"],
+                node["misses"]["unknown"],
+            )
 
         path = self.write_file("counted", 33 << 20)  # more than one fetch of `terrace get`
         hits, found, missed, unknown = counts()
@@ -233,8 +280,10 @@ class CliTest(CliCase):
         node = Node(directory)
         path = self.write_file("resized", 3_000_000)
         resize = ("tier", "resize")
+
         def terrace(*arguments, code=0):
             return self.run_terrace("--node", node.name, *arguments, node=False, code=code)
+
         try:
             terrace("put", path, "--key", "resized", "--durability", "nvme")
             terrace(*resize, "dram", "192MiB")
@@ -270,16 +319,29 @@ class CliTest(CliCase):
             node = Node(directory)
             try:
                 if life == 0:
-                    self.run_terrace("--node", node.name, "put", *paths, "--durability",
-                                     "nvme", node=False)
+                    self.run_terrace(
+                        "--node", node.name, "put", *paths, "--durability", "nvme", node=False
+                    )
                 for path in paths:
-                    self.run_terrace("--node", node.name, "get", path, "-o", self.root / "out",
-                                     node=False)
+                    self.run_terrace(
+                        "--node", node.name, "get", path, "-o", self.root / "out", node=False
+                    )
                     self.assertEqual((self.root / "out").read_bytes(), path.read_bytes())
                 resizing = subprocess.Popen(
-                    [PROGRAMS / "terrace", "--node", node.name, "tier", "resize", "nvme",
-                     sizes[life % len(sizes)], "--device", "0"],
-                    stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                    [
+                        PROGRAMS / "terrace",
+                        "--node",
+                        node.name,
+                        "tier",
+                        "resize",
+                        "nvme",
+                        sizes[life % len(sizes)],
+                        "--device",
+                        "0",
+                    ],
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                )
                 time.sleep(0.02 * life)
                 node.process.kill()
                 resizing.wait(timeout=60)
@@ -290,14 +352,22 @@ class CliTest(CliCase):
     def test_the_shared_tier_is_verified(self):
         shared = self.root / "shared"
         shared.mkdir()
-        node = Node(self.root / "beside-shared", "--shared-directory", shared,
-                    "--shared-bytes-max", "1GiB", "--shared-list-period-ms", "100")
+        node = Node(
+            self.root / "beside-shared",
+            "--shared-directory",
+            shared,
+            "--shared-bytes-max",
+            "1GiB",
+            "--shared-list-period-ms",
+            "100",
+        )
         self.addCleanup(node.stop)
         to = ("--node", node.name)
         verify = (*to, "tier", "verify", "shared", "--mib-per-s", "10000")
 
         def files(folder):
             return [path for path in (shared / folder).rglob("*") if path.is_file()]
+
         path = self.write_file("published", 300_000)
         for key in ("p/1", "p/2", "p/3"):
             self.run_terrace(*to, "put", path, "--key", key, "--durability", "shared", node=False)
@@ -306,27 +376,39 @@ class CliTest(CliCase):
         self.assertTrue(done["ok"] and whole["ok"])
         self.assertEqual((whole["objects"], whole["bad"], whole["skipped"]), (3, 0, 0))
         self.assertGreaterEqual(whole["bytes"], 900_000)
-        with open(files("objects")[0], "r+b") as file:
+        with open(files("segments")[0], "r+b") as file:
             file.seek(100_000)
             file.write(b"rot")
-        (shared / "objects" / "README").write_text("not an object")
+        (shared / "segments" / "README").write_text("not an object")
         done = self.run_json(*verify, node=False, code=1)
         found = done["nodes"][0]
         self.assertFalse(done["ok"])
         self.assertEqual((found["objects"], found["bad"], found["skipped"]), (3, 1, 1))
-        self.assertEqual((len(files("quarantine")), len(files("objects"))), (1, 3))
+        self.assertEqual((len(files("quarantine")), len(files("segments"))), (1, 3))
         text = self.run_terrace(*verify, node=False).stdout
         self.assertIn(b"2 objects of shared read and checked", text)
         self.assertIn(b"1 skipped", text)
-        (shared / "objects" / ("0" * 64)).write_text("where a namespace would be")
+        (shared / "segments" / ("0" * 64)).write_text("where a namespace would be")
         self.assertIn(b"incomplete: list", self.run_terrace(*verify, node=False, code=2).stdout)
         # Only one pass runs at a time, and it ends with its command.
-        self.run_terrace(*to, "put", self.write_file("large", 30_000_000), "--key", "p/large",
-                         "--durability", "shared", node=False)
+        self.run_terrace(
+            *to,
+            "put",
+            self.write_file("large", 30_000_000),
+            "--key",
+            "p/large",
+            "--durability",
+            "shared",
+            node=False,
+        )
 
         def begin():
-            return subprocess.Popen([PROGRAMS / "terrace", *verify[:-1], "1"],
-                                    stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            return subprocess.Popen(
+                [PROGRAMS / "terrace", *verify[:-1], "1"],
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+            )
+
         slow = begin()
         refused = b"another pass runs"
         while refused not in self.run_terrace(*verify, node=False, code=None).stderr:
@@ -334,13 +416,17 @@ class CliTest(CliCase):
                 slow = begin()
         slow.kill()
         slow.wait()
-        until(lambda: refused not in self.run_terrace(*verify, node=False, code=None).stderr,
-              "another verification may begin", pause=0.1)
+        until(
+            lambda: refused not in self.run_terrace(*verify, node=False, code=None).stderr,
+            "another verification may begin",
+            pause=0.1,
+        )
         self.assertEqual(self.run_json(*verify, node=False, code=2)["nodes"][0]["objects"], 3)
 
     def test_a_device_is_drained_and_comes_back(self):
         def health():
             return [d["health"] for d in self.run_json("tier", "status")["nodes"][0]["devices"]]
+
         self.assertEqual(health(), ["ok"])
         self.run_terrace("tier", "drain", "nvme", "--device", "0")
         self.assertEqual(health(), ["draining"])
@@ -356,8 +442,10 @@ class CliTest(CliCase):
         self.assertFalse(done["ok"] or device["ok"])
         self.assertEqual(device["bytes"], 0)
         self.assertIn("only block devices", device["error"])
-        self.assertIn(b"only block devices",
-                      self.run_terrace("tier", "trim", "nvme", "--device", "0", code=1).stdout)
+        self.assertIn(
+            b"only block devices",
+            self.run_terrace("tier", "trim", "nvme", "--device", "0", code=1).stdout,
+        )
         self.run_terrace("tier", "trim", "nvme", "--device", "7", code=1)
         self.run_terrace("tier", "trim", "dram", code=2)
 
@@ -365,8 +453,13 @@ class CliTest(CliCase):
         backing = self.root / "backing"
         with open(backing, "wb") as file:
             file.truncate(256 << 20)
-        made = subprocess.run(["losetup", "--find", "--show", str(backing)], capture_output=True,
-                              check=False) if shutil.which("losetup") else None
+        made = (
+            subprocess.run(
+                ["losetup", "--find", "--show", str(backing)], capture_output=True, check=False
+            )
+            if shutil.which("losetup")
+            else None
+        )
         if made is None or made.returncode != 0:
             self.skipTest("no loop device can be made here")
         device = made.stdout.decode().strip()
@@ -376,8 +469,10 @@ class CliTest(CliCase):
         to = ("--node", node.name)
 
         def terrace(*arguments, code=0):
-            return json.loads(self.run_terrace(*to, "--json", *arguments, node=False,
-                                               code=code).stdout)
+            return json.loads(
+                self.run_terrace(*to, "--json", *arguments, node=False, code=code).stdout
+            )
+
         path = self.write_file("large", 40 << 20)
         for key in ("stays", "goes"):
             terrace("put", path, "--key", key, "--durability", "nvme")
@@ -403,8 +498,11 @@ class CliTest(CliCase):
 
     def test_small_pages_have_a_warning_a_metric_and_a_line_of_the_doctor(self):
         refuse = "ctypes.CDLL(None).prctl(41, *map(ctypes.c_ulong, (1, 0, 0, 0)))"  # THP_DISABLE
-        before = (sys.executable, "-c",
-                  f"import ctypes, os, sys; {refuse}; os.execv(sys.argv[1], sys.argv[1:])")
+        before = (
+            sys.executable,
+            "-c",
+            f"import ctypes, os, sys; {refuse}; os.execv(sys.argv[1], sys.argv[1:])",
+        )
         report = self.run_json("doctor", "--directory", self.root, before=before, code=None)
         [line] = [check for check in report["checks"] if check["check"] == "huge pages"]
         self.assertIn("transparent ones are refused", line["found"])
@@ -436,6 +534,7 @@ class CliTest(CliCase):
             for name in names:
                 check(*command, name)
             return names
+
         self.assertIn("put", check())
 
     def test_an_unknown_word_is_refused_with_those_there_are(self):
@@ -481,8 +580,16 @@ class OwnNodeTest(unittest.TestCase):
                 self.node = Node(data)
                 content = os.urandom(300_000)
                 (root / "file").write_bytes(content)
-                self.run_terrace("--tenant", "alice", "put", root / "file", "--key", "secret",
-                                 "--durability", "nvme")
+                self.run_terrace(
+                    "--tenant",
+                    "alice",
+                    "put",
+                    root / "file",
+                    "--key",
+                    "secret",
+                    "--durability",
+                    "nvme",
+                )
                 self.assertEqual(self.node.stop(), 0)
                 if loss == "deleted":
                     shutil.rmtree(data / "index")
@@ -498,8 +605,15 @@ class OwnNodeTest(unittest.TestCase):
                 (root / "other").write_bytes(b"bob's")
                 self.run_terrace("--tenant", "bob", "put", root / "other", "--key", "new")
                 self.assertNotIn("secret", json.dumps(self.run_json("--tenant", "bob", "ls")))
-                self.run_terrace("--tenant", "alice", "get", "secret", "-o", root / "back",
-                                 code=1 if loss == "names too" else 0)
+                self.run_terrace(
+                    "--tenant",
+                    "alice",
+                    "get",
+                    "secret",
+                    "-o",
+                    root / "back",
+                    code=1 if loss == "names too" else 0,
+                )
                 if loss != "names too":
                     self.assertEqual((root / "back").read_bytes(), content)
                 self.node.stop()

@@ -70,7 +70,7 @@ class SharedTest : public ::testing::Test {
   }
   std::string file() const {
     for (const auto& each :
-         std::filesystem::recursive_directory_iterator(shared_.path() + "/objects")) {
+         std::filesystem::recursive_directory_iterator(shared_.path() + "/segments")) {
       if (each.is_regular_file()) return each.path();
     }
     return "";

@@ -105,7 +105,7 @@ TEST(PurgerTest, an_overwrite_spares_the_objects_that_stay_and_those_that_come) 
 
 using SharedPurgeTest = testing::SharedNodesTest;
 
-TEST_F(SharedPurgeTest, a_copy_that_cannot_be_read_delays_the_purge_until_it_can) {
+TEST_F(SharedPurgeTest, a_file_that_cannot_be_removed_delays_the_purge_until_it_can) {
   testing::TestNode& member = node();
   own_first_namespace(member.store.get());
   for (uint64_t n = 0; n < 10; ++n) {
@@ -114,16 +114,17 @@ TEST_F(SharedPurgeTest, a_copy_that_cannot_be_read_delays_the_purge_until_it_can
   const std::string unreadable = file();
   const std::string aside = path_ + "/aside";
   std::filesystem::rename(unreadable, aside);
-  std::filesystem::create_symlink(aside, unreadable);  // the medium follows no link
+  std::filesystem::create_directory(unreadable);  // which cannot be unlinked
   const Purge purge{"t", 1};
   Purger& purger = member.store->purger();
   purger.learn(PurgeLog(purge));
   ASSERT_TRUE(member.driver->until([&] { return !purger.failure().ok(); }));
   EXPECT_NE(purger.failure().message().find(unreadable), std::string::npos);
   EXPECT_EQ(purger.progress(purge).value_or(PurgeProgress()).stage, PurgeStage::shared_tier);
+  std::filesystem::remove(unreadable);
   std::filesystem::rename(aside, unreadable);
   EXPECT_EQ(purge_fully(member.store.get(), member.driver.get(), purge).shared_objects, 10u);
-  EXPECT_EQ(files_in("objects"), 0u);
+  EXPECT_EQ(files_in("segments"), 0u);
 }
 
 TEST_F(SharedPurgeTest, a_node_that_has_missed_the_purge_publishes_in_vain) {
@@ -138,7 +139,7 @@ TEST_F(SharedPurgeTest, a_node_that_has_missed_the_purge_publishes_in_vain) {
   for (uint64_t n = 0; n < 10; ++n) ASSERT_TRUE(publish(away, n).ok());
   const Purge purge{.tenant = "t", .number = 1, .session = "even", .overwrite = true};
   EXPECT_EQ(purge_fully(member.store.get(), member.driver.get(), purge).shared_objects, 5u);
-  EXPECT_EQ(files_in("objects"), 5u);
+  EXPECT_EQ(files_in("segments"), 5u);
   EXPECT_EQ(files_in("trash"), 0u);
   for (uint64_t n = 10; n < 12; ++n) ASSERT_TRUE(publish(away, n).ok());
   ASSERT_TRUE(knows(member, TestObject(11)));

@@ -1,7 +1,7 @@
 // Goal: a purge ends although the trash is large or a call fails once, and never ends while
 // selected bytes remain. Method: real files behind calls that fail on request. Hard links show the
 // bytes of the removed files.
-#include "storage/shared/medium/shared_purge.h"
+#include "storage/shared/passes/shared_purge.h"
 
 #include <gtest/gtest.h>
 
@@ -18,7 +18,8 @@
 namespace terrace {
 namespace {
 
-/// A shared directory with a selected copy in each of objects/, trash/ and tmp/.
+/// A shared directory with a selected copy in each of objects/, trash/ and tmp/, and a selected
+/// segment file in each of segments/, quarantine/, trash/ and tmp/.
 class PurgedDirectory {
  public:
   PurgedDirectory() {
@@ -29,6 +30,11 @@ class PurgedDirectory {
     publish(0);
     EXPECT_TRUE(trash_copy(medium_.get(), publish(3)).ok());
     EXPECT_TRUE(medium_->move(shared_path(publish(6)), "tmp/dead.1").ok());
+    publish_segment();
+    EXPECT_TRUE(quarantine_segment(medium_.get(), publish_segment()).ok());
+    EXPECT_TRUE(medium_->move(segment_path(publish_segment()), "tmp/dead.2").ok());
+    const SegmentIndex erased{.name = publish_segment(), .members = {}};
+    EXPECT_TRUE(erase_members(medium_.get(), erased, {0}, EmptyFile::removed).ok());
     faults->write_max = kSectorBytes;  // so that an overwrite can fail behind the header
     const Purge purge{
         .tenant = "t", .number = next_purge_number(0, unix_seconds()), .overwrite = true};
@@ -58,6 +64,12 @@ class PurgedDirectory {
     links_.push_back(root / std::to_string(n));
     std::filesystem::create_hard_link(root / shared_path(copy), links_.back());
     return copy;
+  }
+  SegmentName publish_segment() {
+    const SegmentName name = testing::publish_segment(medium_.get(), {ns}, 0, 1, 100)->name;
+    links_.push_back(root / ("segment" + std::to_string(links_.size())));
+    std::filesystem::create_hard_link(root / segment_path(name), links_.back());
+    return name;
   }
   SystemClock clock_;
   std::shared_ptr<SharedMedium> medium_;

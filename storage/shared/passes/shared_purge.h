@@ -1,6 +1,6 @@
 // Removes the copies that purges select from the shared tier. It finds their namespaces in the
-// medium, and reads the header of each copy there. Blocking, so run it on a thread of
-// storage/shared/medium/shared_calls.h.
+// medium. It judges a segment file by its name, and an object file by its header. Blocking, so run
+// it on a thread of storage/shared/medium/shared_calls.h.
 #pragma once
 #include <cstdint>
 #include <map>
@@ -15,6 +15,7 @@
 #include "storage/format/object_format.h"
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_names.h"
+#include "storage/shared/segments/manifest.h"
 
 namespace terrace {
 
@@ -33,6 +34,9 @@ class SharedPurge {
   uint64_t removed(const Purge& purge) const;
   /// As PurgeProgress::unowned_folder.
   const std::string& unowned_folder() const { return unowned_folder_; }
+  /// Once the pass is over: records for the files that it has removed, and for those of `known`
+  /// that the purges select. Other nodes have removed these.
+  Manifest changes(const std::vector<std::shared_ptr<const SegmentIndex>>& known) const;
 
  private:
   enum class Phase : uint8_t { namespaces, records, folders, copies, leftovers, over };
@@ -41,6 +45,11 @@ class SharedPurge {
     std::optional<NamespaceOwner> owner{};  // nullopt: the medium has no record of it
     bool overwrite = false;
     bool has_copies = false;  // that stay
+  };
+  /// A selected segment file that is still there.
+  struct Doomed {
+    SegmentName name;
+    Purge purge;
   };
   Status list_page();
   Status leave_folder();
@@ -54,7 +63,13 @@ class SharedPurge {
   Status look_at_record(const std::string& name);
   void add_target(const NamespaceDigest& ns, const NamespaceOwner& owner);
   const Purge* selecting(const Target& target, const ObjectHeader& header) const;
+  const Purge* selecting(const Target& target, const SegmentTags& tags) const;
+  const Purge* selecting(const Target& target, const RetentionRecord& kept, uint64_t stamp) const;
+  void look_at_segment(const std::string& name, Target* target);
+  Status remove_doomed();
   Status look_at_copy(const std::string& name, Target* target);
+  /// The namespace of a temporary file that a purge must overwrite. Nullopt: it is another file.
+  StatusOr<std::optional<NamespaceDigest>> selected_temporary(const std::string& path);
   Status look_at_temporary(const std::string& name);
   Status look_at_leftover(const std::string& name);
 
@@ -64,16 +79,21 @@ class SharedPurge {
   PurgeIndex index_;
   PurgeIndex of_any_owner_;                // the same purges without their tenants and namespaces
   std::set<std::string> record_prefixes_;  // of the purges' tenants
+  std::map<uint64_t, std::string> sessions_;  // of the purges, by session_tag_of()
   // The namespaces come before the records, because a node writes a record before the first copy.
   Phase phase_ = Phase::namespaces;
   std::set<NamespaceDigest> unrecorded_;  // have a folder, but no record so far
   std::set<std::string> target_folders_;  // found so far in Phase::folders
   std::vector<Target> targets_;           // the last one is the current one, as in the next two
-  std::vector<std::string> folders_{kSharedObjects};  // that the phase has yet to visit
-  std::vector<std::string> names_;                    // the rest of the current page
+  std::vector<std::string> folders_{kSharedObjects,
+                                    kSharedSegments};  // that the phase has yet to visit
+  std::vector<std::string> names_;                     // the rest of the current page
   std::unique_ptr<SharedPages> pages_;  // of the current folder; null before its first page
-  std::map<NamespaceDigest, Target> overwritten_;  // targets that may have leftovers
-  bool retried_ = false;                           // since the last progress
+  std::vector<Doomed> doomed_;          // of the current folder
+  std::map<NamespaceDigest, Target> finished_;
+  bool has_overwritten_ = false;  // so there may be leftovers
+  Manifest removed_files_;
+  bool retried_ = false;         // since the last progress
   bool listing_failed_ = false;  // the folder's names are repeated, so they are no progress
   bool folder_changed_ = false;
   std::map<Purge, uint64_t> removed_;

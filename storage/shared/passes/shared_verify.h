@@ -1,7 +1,7 @@
 // One pass over the shared tier that reads and verifies every copy, of all namespaces and nodes.
 // Blocking, in short steps; one thread at a time.
 //
-// It lists the medium itself, and does not use this node's set of copies. Copies that are published
+// It lists the medium itself, and does not use the manifests. Copies that are published
 // in folders already visited are not checked. A copy that is swept, erased or replaced before its
 // turn does not count as damaged: the name contains the generation, so the copy is just missing.
 #pragma once
@@ -17,6 +17,8 @@
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_names.h"
 #include "storage/shared/medium/shared_object.h"
+#include "storage/shared/segments/segment_files.h"
+#include "storage/shared/segments/shared_copy.h"
 
 namespace terrace {
 
@@ -34,7 +36,9 @@ class SharedVerify {
     uint64_t bytes = 0;                 // read
     uint64_t objects = 0;               // checked to the end, or found damaged
     uint64_t skipped = 0;               // not of Terrace, of a later version, or unreadable now
-    std::optional<SharedName> damaged;  // at most one, because the step then ends
+    std::optional<SharedCopy> damaged;  // at most one, because the step then ends
+    std::optional<SegmentName> damaged_file;  // the same for a file whose index is damaged
+    bool has_damage() const { return damaged || damaged_file; }
   };
   /// `clock` must exist until this object is destroyed or abandon() has been called.
   SharedVerify(std::shared_ptr<SharedMedium> medium, const SharedVerifyOptions& options,
@@ -60,6 +64,8 @@ class SharedVerify {
   void look_at_medium();
   Status list_folders();
   Status list_copies();
+  Status list_segments();
+  Status open_segment();
   Status check_some(uint64_t bytes_max);
   StatusOr<std::vector<std::string>> list(const std::string& folder, size_t names_max);
   /// Counts a file that cannot be read. Returns an error if the pass must end.
@@ -75,13 +81,19 @@ class SharedVerify {
   Step step_;
   Status incomplete_;
   int unreadable_in_a_row_ = 0;
-  bool read_last_ = false;                   // the last read was successful, so the medium works
-  bool listed_ = false;                      // `namespaces_` has been filled
-  bool folders_listed_ = false;              // `folders_` has been filled for the current namespace
-  std::vector<NamespaceDigest> namespaces_;  // remaining ones; the last one is being visited
-  std::vector<uint32_t> folders_;            // remaining ones of that namespace
-  std::vector<SharedLeaf> copies_;           // remaining ones of the current folder
-  std::optional<SharedCheck> check_;         // of the copy that is being read
+  bool read_last_ = false;       // the last read was successful, so the medium works
+  bool listed_ = false;          // `namespaces_` has been filled
+  bool folders_listed_ = false;  // `folders_` has been filled for the current namespace
+  struct Folder {
+    NamespaceDigest ns;
+    bool has_segments = false;  // or object files
+  };
+  std::vector<Folder> namespaces_;         // remaining ones; the last one is being visited
+  std::vector<uint32_t> folders_;          // remaining ones of that namespace
+  std::optional<SegmentListing> listing_;  // of that namespace
+  std::vector<SegmentName> segments_;      // remaining ones of the current page
+  std::vector<SharedCopy> copies_;         // remaining ones of the current folder or file
+  std::optional<SharedCheck> check_;       // of the last of those
   FaultLog damage_log_;
 };
 }  // namespace terrace

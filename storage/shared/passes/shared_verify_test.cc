@@ -1,7 +1,7 @@
 // Goal: a pass reads every byte in the shared tier, of all namespaces. It reports the damaged
 // copies and no others, and what it could not check. Method: real files that are corrupted,
 // truncated, renamed, removed or foreign; a file system that fails, or flips a bit in one read.
-#include "storage/shared/medium/shared_verify.h"
+#include "storage/shared/passes/shared_verify.h"
 
 #include <gtest/gtest.h>
 
@@ -122,7 +122,8 @@ class SharedVerifyTest : public ::testing::Test {
       out.most = std::max(out.most, did.bytes);
       out.objects += did.objects;
       out.skipped += did.skipped;
-      if (did.damaged) out.damaged.insert(shared_path(*did.damaged));
+      if (did.damaged) out.damaged.insert(did.damaged->place().path);
+      if (did.damaged_file) out.damaged.insert(segment_path(*did.damaged_file));
       if (between) between(out);
     }
     EXPECT_FALSE(verify.open() && verify.over());
@@ -208,6 +209,28 @@ TEST_F(SharedVerifyTest, each_kind_of_damage_is_found_and_only_that) {
     EXPECT_EQ(done.skipped, 0u);
     EXPECT_EQ(done.damaged, bad);
   }
+}
+
+TEST_F(SharedVerifyTest, each_object_of_a_segment_file_is_checked_unless_it_is_erased) {
+  std::vector<std::shared_ptr<const SegmentIndex>> files;
+  for (uint64_t n = 0; n < 5; ++n) {
+    files.push_back(testing::publish_segment(medium_.get(), {}, 4 * n, 4, 100'000));
+  }
+  const auto spoil = [&](size_t n, uint64_t at) {
+    std::fstream(path_ + "/" + segment_path(files[n]->name))
+        .seekp(static_cast<std::streamoff>(at))
+        .write("rot", 3);
+  };
+  spoil(1, files[1]->members[2].offset + 50'000);
+  spoil(2, 100);  // its index
+  spoil(3, files[3]->members[1].offset + 50'000);
+  ASSERT_TRUE(erase_members(medium_.get(), *files[3], {1}, EmptyFile::removed).ok());
+  fs::resize_file(path_ + "/" + segment_path(files[4]->name), files[4]->file_bytes() - 1);
+  const Result done = run();
+  EXPECT_TRUE(done.status.ok() && done.incomplete.ok()) << done.incomplete.to_string();
+  EXPECT_EQ(done.objects, 19u);
+  EXPECT_EQ(done.damaged, (std::set{segment_path(files[1]->name), segment_path(files[2]->name),
+                                    segment_path(files[4]->name)}));
 }
 
 TEST_F(SharedVerifyTest, damage_that_a_second_reading_has_not_got_is_none) {

@@ -1,29 +1,33 @@
-// One pass of the elected sweeper over the shared tier. It measures the tier, evicts copies until
-// the tier is below its capacity, and deletes old files. Blocking, in short steps; one thread at a
-// time.
+// One pass of a sweeper over the shared tier. It repairs the manifests, removes expired files,
+// evicts files until the tier is below its capacity, and deletes leftovers. Blocking, in short
+// steps; one thread at a time.
 //
-// It evicts only copies that are older than the grace and were not used since. A copy is first
-// renamed into the trash, and deleted after it has been there for the grace. Each step applies to
-// an exact generation. So two sweepers at once, or one that has lost its lease, do no harm: the
-// second one finds nothing to rename.
+// Durable objects and object files stay until the grace after their last use has passed. Files are
+// immutable, and all sweepers choose their victims in the same order. So two sweepers at once, or
+// one that has lost its lease, do no harm: the second one finds nothing to remove.
 //
 // If the medium has no room for new objects, a pass first empties the trash, however young it is.
-// If that is too little, it deletes the oldest copies until 95 % of the files and bytes remain.
+// If that is too little, it deletes the oldest files until 95 % of the files and bytes remain.
 #pragma once
+#include <chrono>
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <optional>
 #include <queue>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "storage/shared/medium/shared_lease.h"
 #include "storage/shared/medium/shared_medium.h"
 #include "storage/shared/medium/shared_names.h"
+#include "storage/shared/passes/segment_survey.h"
 
 namespace terrace {
 
-inline constexpr const char* kSweeperLease = "sweeper";
+/// Releases up to 0.4.0 elect a sweeper under another name, which sees only the object files.
+inline constexpr const char* kSweeperLease = "segment-sweeper";
 
 struct SweepOptions {
   uint64_t bytes_max = 0;
@@ -32,13 +36,20 @@ struct SweepOptions {
   Nanos quarantine_kept = seconds(7 * 24 * 3600);
   Nanos step = seconds(1);  // a step starts no more calls after this time
   bool full = false;        // the medium refuses new objects
+  /// The pass only evicts the segment files that the manifests name, so it lists no files.
+  bool only_evicts = false;
+  std::map<std::string, std::chrono::seconds> max_ages{};  // by tenant
 };
 
 /// The results of a pass so far.
 struct SweepResult {
   uint64_t bytes = 0;  // of all objects, before the pass removed any
   uint64_t objects = 0;
-  uint64_t swept_objects = 0;
+  uint64_t files = 0;
+  uint64_t bytes_left = 0;   // once all its victims are gone
+  uint64_t files_added = 0;  // to the manifests
+  uint64_t files_quarantined = 0;
+  uint64_t swept_objects = 0;  // evicted or expired
   uint64_t swept_bytes = 0;
   uint64_t trash_emptied = 0;
   uint64_t leftovers_removed = 0;  // temporaries, leases, old quarantine
@@ -48,8 +59,8 @@ struct SweepResult {
 
 class SharedSweep {
  public:
-  /// The caller must hold `lease`. nullopt: it needs none, because the medium is full and its
-  /// sweeper makes no room. `clock` must outlive this object.
+  /// The caller must hold `lease`. nullopt: the pass cannot wait for the elected sweeper. `clock`
+  /// must outlive this object.
   SharedSweep(std::shared_ptr<SharedMedium> medium, const SweepOptions& options,
               std::optional<SharedLease> lease, const Clock* clock);
   /// Runs a bounded part of the pass. kAborted: the lease is lost, and nothing more is removed.
@@ -58,29 +69,40 @@ class SharedSweep {
   Status step();
   bool over() const { return phase_ == Phase::over; }
   const SweepResult& result() const { return result_; }
+  /// What the pass has found or done since the last call, for a manifest.
+  Manifest take_changes() { return std::exchange(changes_, {}); }
 
  private:
   static constexpr size_t kListMax = 65536;
   static constexpr size_t kLooksPerStep = 512;
   static constexpr size_t kErrorsInARowMax = 8;
-  static constexpr size_t kMovesPerStep = 64;
-  static constexpr size_t kCandidatesMax = 65536;   // the oldest copies; the next pass finds more
-  static constexpr uint64_t kTargetPermille = 950;  // of the capacity: the target if it is exceeded
+  static constexpr size_t kRemovalsPerStep = 64;
+  static constexpr size_t kCandidatesMax = 65536;  // the oldest object files; a later pass has more
+  static constexpr uint64_t kTargetPermille = 970;      // of the capacity, if it is exceeded
+  static constexpr uint64_t kFullTargetPermille = 950;  // of what a full medium has
   enum class Phase : uint8_t {
     empty_trash,
+    manifests,
+    survey,
+    owners,
     namespaces,
     folders,
     look,
     judge,
     remove,
     clean,
+    markers,
+    retire,
     leases,
     over
   };
+  /// A file that may leave.
   struct Candidate {
     Nanos age{0};
     uint64_t bytes = 0;
-    SharedName name;
+    uint64_t objects = 0;
+    std::string path;
+    std::optional<SegmentId> segment{};
     bool operator>(const Candidate& other) const { return age > other.age; }
   };
   Status run_phase();
@@ -88,12 +110,21 @@ class SharedSweep {
   /// Whether the current step may start another call to the medium. A whole step is one SharedCall,
   /// so it must end before the deadline even if the file system is slow.
   bool has_time() const { return clock_->now() < step_until_; }
+  Status read_manifests();
+  Status survey();
+  Status list_owners();
   Status list_namespaces();
   Status list_folders();
   Status look();
+  std::chrono::seconds max_age_of(const NamespaceDigest& ns) const;
+  bool is_over(const SegmentRecord& record, int64_t now_s) const;
+  /// Counts the segment files, and selects those that must go. Returns the others that may go, the
+  /// next victim first.
+  std::vector<Candidate> judge_segments();
   void judge();
   Status remove_some();
-  bool take_away(const Candidate& victim);
+  Status remove_markers();
+  Status retire_owner();
   Status empty_trash();
   Status clean_one();
   struct Cleaned {
@@ -111,9 +142,16 @@ class SharedSweep {
   const Clock* const clock_;
   Nanos lease_until_{0};
   Nanos step_until_{0};
-  Phase phase_ = Phase::namespaces;
+  Phase phase_;
   SweepResult result_;
-  std::vector<NamespaceDigest> namespaces_;  // remaining ones; the last one is being visited
+  Manifest segments_;
+  Manifest changes_;
+  SegmentSurvey survey_{medium_.get(), &segments_, &changes_};
+  std::map<NamespaceDigest, std::chrono::seconds> max_ages_;
+  /// The owners' records of namespaces that have no folder, as far as the pass knows so far.
+  std::map<NamespaceDigest, std::string> unused_owners_;
+  size_t markers_removed_ = 0;               // folders of the survey
+  std::vector<NamespaceDigest> namespaces_;  // with object files; the last one is being visited
   std::vector<uint32_t> folders_;            // of that namespace, likewise
   struct Leaf {
     SharedLeaf leaf;

@@ -2,7 +2,7 @@
 // remove copies that are young, were used again, or have another generation. It deletes the
 // leftovers of dead publishers. A sweeper that has lost its lease removes nothing more. A medium
 // that is full gets room, whatever its capacity. Method: real files, and a grace of 0.2 s.
-#include "storage/shared/medium/shared_sweep_pass.h"
+#include "storage/shared/passes/shared_sweep_pass.h"
 
 #include <gtest/gtest.h>
 
@@ -14,7 +14,10 @@
 #include "base/system/prng.h"
 #include "storage/shared/medium/shared_directory.h"
 #include "storage/shared/medium/shared_object.h"
+#include "storage/shared/medium/shared_owners.h"
+#include "storage/shared/segments/manifest_files.h"
 #include "tests/sim/faulty_files.h"
+#include "tests/sim/shared_copies.h"
 
 namespace terrace {
 namespace {
@@ -92,13 +95,15 @@ TEST_F(SharedSweepTest, the_oldest_go_and_what_was_used_stays) {
   const SweepResult result = run();
   EXPECT_EQ(result.objects, 20u);
   EXPECT_EQ(result.bytes, 20 * kSweptBytes);
-  EXPECT_EQ(result.swept_objects, 11u);  // below 95 % of ten
+  EXPECT_EQ(result.swept_objects, 11u);  // below 97 % of ten
   for (uint64_t n = 0; n < 20; ++n) EXPECT_EQ(there(n), n < 2 || n >= 13) << n;
-  EXPECT_EQ(files_in("trash"), 11u);
+  EXPECT_EQ(files_in("trash"), 0u) << "the trash would take space beyond the capacity";
+  ASSERT_TRUE(trash_copy(medium_.get(), name(1)).ok());
+  ASSERT_TRUE(medium_->touch(shared_aside_path(kSharedTrash, name(1))).ok());
   EXPECT_EQ(run().trash_emptied, 0u);
   pass_time(kGrace + milliseconds(10));
   const SweepResult later = run();
-  EXPECT_EQ(later.trash_emptied, 11u);
+  EXPECT_EQ(later.trash_emptied, 1u);
   EXPECT_EQ(later.swept_objects, 0u);
   EXPECT_EQ(files_in("trash"), 0u);
 }
@@ -161,7 +166,9 @@ TEST_F(SharedSweepTest, a_sweeper_that_lost_its_lease_stops) {
   EXPECT_EQ(sweep.step().code(), StatusCode::kAborted);
   EXPECT_EQ(sweep.step().code(), StatusCode::kAborted);
   EXPECT_EQ(sweep.result().swept_objects, before);
-  EXPECT_EQ(files_in("trash"), before);
+  uint64_t left = 0;
+  for (uint64_t n = 0; n < 200; ++n) left += there(n) ? 1 : 0;
+  EXPECT_EQ(left, 200 - before);
 }
 
 TEST_F(SharedSweepTest, a_full_medium_gets_room_at_once) {
@@ -187,6 +194,65 @@ TEST_F(SharedSweepTest, a_full_medium_gets_room_at_once) {
   EXPECT_EQ(result.swept_objects, 0u);
   const size_t folders = files_in("objects/" + name(0).ns.hex());
   EXPECT_LE(folders, 19u) << "empty folders take files, too";
+}
+
+TEST_F(SharedSweepTest, segment_files_need_no_grace_and_share_the_capacity_with_object_files) {
+  options_.grace = seconds(60);
+  for (uint64_t n = 0; n < 5; ++n) publish(n);
+  for (uint64_t n = 0; n < 10; ++n) {
+    ASSERT_NE(testing::publish_segment(medium_.get(), {name(0).ns}, 2 * n, 2, 45'000), nullptr);
+  }
+  const SweepResult result = run();
+  EXPECT_EQ(result.files_added, 10u) << "no manifest has them";
+  EXPECT_EQ(result.objects, 25u);
+  EXPECT_EQ(files_in(segment_folder(name(0).ns)), 4u);
+  for (uint64_t n = 0; n < 5; ++n) EXPECT_TRUE(there(n));
+}
+
+TEST_F(SharedSweepTest, a_maximum_age_removes_only_its_tenants_files) {
+  options_.bytes_max = kGiB;
+  for (uint64_t n = 0; n < 2; ++n) {
+    const NamespaceOwner owner{n == 0 ? "brief" : "other", "model"};
+    ASSERT_TRUE(OwnerRecord(name(n).ns, owner).write(medium_.get(), Nanos(0)).ok());
+    ASSERT_NE(testing::publish_segment(medium_.get(), {name(n).ns}, 0, 3, 100), nullptr);
+    publish(n);
+  }
+  options_.max_ages = {{"brief", seconds(1)}};
+  pass_time(seconds(1));
+  EXPECT_EQ(run().swept_objects, 4u);
+  for (uint64_t n = 0; n < 2; ++n) {
+    EXPECT_EQ(files_in(segment_folder(name(n).ns)), n);
+    EXPECT_EQ(there(n), n == 1);
+  }
+}
+
+TEST_F(SharedSweepTest, a_removed_file_that_returns_is_set_aside) {
+  const NamespaceDigest ns = name(0).ns;
+  const auto index = testing::publish_segment(medium_.get(), {ns}, 0, 3, 100);
+  ASSERT_TRUE(write_manifest(medium_.get(), {{index->name.id, {.is_removed = true}}}).ok());
+  EXPECT_EQ(run().files_quarantined, 1u);
+  EXPECT_EQ(files_in(segment_folder(ns)), 0u);
+  EXPECT_EQ(files_in(kSharedQuarantine), 1u);
+}
+
+TEST_F(SharedSweepTest, a_retired_model_leaves_nothing) {
+  namespace fs = std::filesystem;
+  const NamespaceDigest ns = name(0).ns;
+  ASSERT_TRUE(OwnerRecord(ns, {"t", "model"}).write(medium_.get(), Nanos(0)).ok());
+  const auto index = testing::publish_segment(medium_.get(), {ns}, 0, 3, 100);
+  ASSERT_TRUE(erase_members(medium_.get(), *index, {1}, EmptyFile::removed).ok());
+  publish(0);
+  const std::string record = path_ + "/" + owner_record_path("t", ns);
+  fs::last_write_time(record, fs::last_write_time(record) - std::chrono::hours(25));
+  run();
+  EXPECT_TRUE(fs::exists(record)) << "the namespace has files";
+  EXPECT_EQ(files_in(erased_folder(index->name.id)), 1u);
+  options_.bytes_max = 1;
+  pass_time(kGrace + milliseconds(10));
+  for (int pass = 0; pass < 4; ++pass) run();  // the files, two levels of folders, the record
+  for (const char* folder : {kSharedSegments, kSharedObjects, kSharedErased, kSharedOwners}) {
+    EXPECT_EQ(files_in(folder), 0u) << folder;
+  }
 }
 
 TEST_F(SharedSweepTest, leftovers_of_the_dead_go) {

@@ -1,4 +1,4 @@
-#include "storage/shared/medium/shared_verify.h"
+#include "storage/shared/passes/shared_verify.h"
 
 #include <utility>
 
@@ -12,7 +12,7 @@ Status SharedVerify::step(uint64_t bytes_max) {
   step_ = {};
   if (!abandoned_) until_ = clock_->now() + options_.step;
   Status result;
-  while (result.ok() && !over() && !step_.damaged && step_.bytes < bytes_max && has_time()) {
+  while (result.ok() && !over() && !step_.has_damage() && step_.bytes < bytes_max && has_time()) {
     result = advance(bytes_max - step_.bytes);
   }
   if (abandoned_) close();
@@ -23,12 +23,11 @@ Status SharedVerify::advance(uint64_t bytes_max) {
   if (!listed_) return list_namespaces();
   if (check_) return check_some(bytes_max);
   if (!copies_.empty()) {
-    const SharedLeaf next = copies_.back();
-    copies_.pop_back();
-    check_.emplace(medium_.get(), SharedName{namespaces_.back(), next.key, next.generation});
+    check_.emplace(medium_.get(), copies_.back().place());
     return ok_status();
   }
-  if (!folders_listed_) return list_folders();
+  if (!segments_.empty()) return open_segment();
+  if (!folders_listed_) return namespaces_.back().has_segments ? list_segments() : list_folders();
   if (!folders_.empty()) return list_copies();
   folders_listed_ = false;
   namespaces_.pop_back();
@@ -68,12 +67,15 @@ StatusOr<std::vector<std::string>> SharedVerify::list(const std::string& folder,
 }
 
 Status SharedVerify::list_namespaces() {
-  TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
-                           list(kSharedObjects, options_.names_max));
-  for (const std::string& name : names) {
-    const std::optional<NamespaceDigest> digest = parse_shared_namespace(name);
-    if (digest) namespaces_.push_back(*digest);
-    if (!digest) ++step_.skipped;
+  for (const bool has_segments : {false, true}) {
+    const char* const folder = has_segments ? kSharedSegments : kSharedObjects;
+    TERRACE_ASSIGN_OR_RETURN(const std::vector<std::string> names,
+                             list(folder, options_.names_max));
+    for (const std::string& name : names) {
+      const std::optional<NamespaceDigest> digest = parse_shared_namespace(name);
+      if (digest) namespaces_.push_back({*digest, has_segments});
+      if (!digest) ++step_.skipped;
+    }
   }
   listed_ = true;
   if (namespaces_.empty()) look_at_medium();
@@ -82,7 +84,7 @@ Status SharedVerify::list_namespaces() {
 
 Status SharedVerify::list_folders() {
   folders_listed_ = true;
-  const std::string path = std::string(kSharedObjects) + "/" + namespaces_.back().hex();
+  const std::string path = std::string(kSharedObjects) + "/" + namespaces_.back().ns.hex();
   const auto names = list(path, options_.names_max);
   if (!names.ok()) return unreadable(names.status());
   for (const std::string& name : *names) {
@@ -96,14 +98,48 @@ Status SharedVerify::list_folders() {
 Status SharedVerify::list_copies() {
   const uint32_t folder = folders_.back();
   folders_.pop_back();
-  const auto names = list(shared_folder_path(namespaces_.back(), folder), options_.names_max);
+  const NamespaceDigest& ns = namespaces_.back().ns;
+  const auto names = list(shared_folder_path(ns, folder), options_.names_max);
   if (!names.ok()) return unreadable(names.status());
   for (const std::string& name : *names) {
     const std::optional<SharedLeaf> leaf = parse_shared_leaf(name);
     // A copy in the wrong folder is never found, so it does not count as one of ours.
     const bool ours = leaf && shared_folder_of(leaf->key) == folder;
-    if (ours) copies_.push_back(*leaf);
+    if (ours) copies_.push_back({{ns, leaf->key, leaf->generation}});
     if (!ours) ++step_.skipped;
+  }
+  return ok_status();
+}
+
+Status SharedVerify::list_segments() {
+  if (!listing_) listing_.emplace(medium_.get(), namespaces_.back().ns);
+  StatusOr<std::vector<SegmentName>> page = listing_->next();
+  if (page.ok()) segments_ = std::move(*page);
+  folders_listed_ = !page.ok() || listing_->over();
+  if (folders_listed_) {
+    step_.skipped += listing_->foreign();
+    listing_.reset();
+  }
+  return page.ok() ? ok_status() : unreadable(page.status());
+}
+
+Status SharedVerify::open_segment() {
+  const SegmentName name = segments_.back();
+  segments_.pop_back();
+  const StatusOr<SegmentRecord> record = read_segment_records(medium_.get(), {&name, 1}).front();
+  step_.bytes += segment_head_bytes(name.objects);
+  read_last_ = record.ok();
+  if (record.ok()) {
+    for (uint32_t member = name.objects; member > 0; --member) {
+      if (record->has_erased(member - 1)) continue;
+      copies_.push_back(SharedCopy::in_segment({record->index, member - 1}));
+    }
+  } else if (record.status().code() == StatusCode::kDataLoss) {
+    damage_log_.warning("event=shared_verify error=\"{}\"", record.status().message());
+    step_.objects += name.objects;
+    step_.damaged_file = name;
+  } else if (record.status().code() != StatusCode::kNotFound) {
+    return unreadable(record.status());
   }
   return ok_status();
 }
@@ -115,17 +151,19 @@ Status SharedVerify::check_some(uint64_t bytes_max) {
     unreadable_in_a_row_ = 0;
     if (!check_->over()) return ok_status();
     ++step_.objects;
+    copies_.pop_back();
     close();
     return ok_status();
   }
-  const SharedName name = check_->name();
+  const SharedCopy copy = std::move(copies_.back());
+  const SharedPlace place = copy.place();
+  copies_.pop_back();
   close();
   switch (read.code()) {
     case StatusCode::kDataLoss:
-      damage_log_.warning("event=shared_verify copy={} error=\"{}\"", shared_path(name),
-                          read.message());
+      damage_log_.warning("event=shared_verify copy={} error=\"{}\"", place.path, read.message());
       ++step_.objects;
-      step_.damaged = name;
+      step_.damaged = copy;
       return ok_status();
     case StatusCode::kNotFound:
       return ok_status();
