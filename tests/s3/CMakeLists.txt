@@ -30,3 +30,16 @@ terrace_s3_test(s3_nodes_test SOURCES fault_proxy.cc DEPS terrace_e2e terrace::s
 terrace_s3_test(s3_outage_test SOURCES fault_proxy.cc DEPS terrace_e2e terrace::storage_media)
 terrace_s3_test(s3_purge_test SOURCES fault_proxy.cc DEPS terrace::storage_media)
 terrace_s3_test(s3_verify_test DEPS terrace::storage_media)
+
+# The contract and the nodes on a second implementation of S3 (tools/dev/seaweedfs).
+set(where ${CMAKE_CURRENT_BINARY_DIR}/seaweedfs)
+add_test(NAME seaweedfs_starts COMMAND Python3::Interpreter ${server} start ${where} seaweedfs)
+add_test(NAME seaweedfs_stops COMMAND Python3::Interpreter ${server} stop ${where})
+add_test(NAME seaweedfs_test COMMAND s3_tests --gtest_brief=1
+         --gtest_filter=*/SharedMediumContract.*:S3Nodes.*:S3Verify.*-*.timed_*:*_is_refused_at_start
+         --gtest_output=xml:${TERRACE_REPORTS}/seaweedfs_test.xml)
+set_tests_properties(seaweedfs_starts PROPERTIES FIXTURES_SETUP seaweedfs SKIP_RETURN_CODE 77 TIMEOUT 240)
+set_tests_properties(seaweedfs_stops PROPERTIES FIXTURES_CLEANUP seaweedfs)
+set_tests_properties(seaweedfs_test PROPERTIES FIXTURES_REQUIRED seaweedfs TIMEOUT 600
+                     ENVIRONMENT TERRACE_S3_SERVER=${where})
+set_tests_properties(seaweedfs_starts seaweedfs_stops seaweedfs_test PROPERTIES LABELS system_part)

@@ -1,5 +1,6 @@
 // The S3 server that tests/s3/s3-server started, with one prefix of its bucket for each test. The
-// file TERRACE_S3_SERVER/endpoint has its address; without the file the tests are skipped.
+// file TERRACE_S3_SERVER/endpoint has its address; without the file the tests are skipped. The
+// environment variable of that name chooses another server's folder.
 #pragma once
 #include <cstdlib>
 #include <fstream>
@@ -21,13 +22,15 @@ struct S3Server {
 };
 
 inline std::optional<S3Server> s3_server() {
-  std::ifstream file(std::string(TERRACE_S3_SERVER) + "/endpoint");
+  const char* const other = std::getenv("TERRACE_S3_SERVER");
+  const std::string folder = other != nullptr ? other : TERRACE_S3_SERVER;
+  std::ifstream file(folder + "/endpoint");
   S3Server out;
   if (!(file >> out.host >> out.bucket >> out.credentials.access_key >>
         out.credentials.secret_key >> out.tls_port)) {
     return std::nullopt;
   }
-  out.certificate = std::string(TERRACE_S3_SERVER) + "/certificate.pem";
+  out.certificate = folder + "/certificate.pem";
   return out;
 }
 
