@@ -175,6 +175,7 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
     asked.infos[first + i] = reply.keys[i];
     if (reply.keys[i].code != StatusCode::kOk || found_[first + i]) continue;
     found_[first + i] = true;
+    has_shared_copies_ |= prompts_ && !in_own_tier(reply.keys[i]);
     --missing_;
   }
   if (piece.part == 0) {
@@ -243,7 +244,8 @@ void ClusterSearch::add_facts(const Piece& piece, const proto::PromptFacts& fact
 }
 
 void ClusterSearch::advance() {
-  if (missing_ == 0 && !query_.request) return finish();
+  // Each node reports the shared tier's copies, but another one may have them in a faster tier.
+  if (missing_ == 0 && !query_.request && !has_shared_copies_) return finish();
   const auto waits = [](const auto& entry) {
     return entry.second.waits() && !entry.second.overdue;
   };

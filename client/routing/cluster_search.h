@@ -129,6 +129,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   std::map<uint32_t, Asked> asked_;  // by node
   std::vector<bool> found_;          // by key, in any tier
   size_t missing_ = 0;
+  bool has_shared_copies_ = false;  // the first answer for some key of a prompt was such a copy
   Timer silence_{[this] { check_silent_nodes(); }};
   bool confirming_ = false;  // silence_ is armed for a second look
   bool over_ = false;
