@@ -1,6 +1,7 @@
 """A full cluster of an earlier release is upgraded node by node, while an engine uses it.
 `tools/check-long upgrade` builds that release, and names its folder in TERRACE_EARLIER_BUILD."""
 
+import contextlib
 import os
 import random
 import threading
@@ -63,3 +64,30 @@ def test_it_keeps_the_hits_and_the_purges(tmp_path, controller_first):
         assert not any(revived)
         assert engine.turn(purged, store=False) == 0
         until(lambda: cluster.terrace("cluster", "status")["ok"], "all is well")
+
+
+def test_nodes_of_both_releases_share_a_medium(tmp_path):
+    options = "--shared-directory", str(tmp_path), "--shared-bytes-max", "1GiB"
+    options += "--shared-list-period-ms", "200"
+    earlier = mock.patch.dict(os.environ, TERRACE_LIBRARY=f"{EARLIER}/libterrace.so")
+    with Cluster() as old_cluster, Cluster() as new_cluster:
+        with earlier:
+            old_cluster.add(*options)
+        new_cluster.add(*options)
+        old, new = Engine(old_cluster), Engine(new_cluster)
+        kept, purged, erased, of_new = (range(first, first + 5) for first in (0, 10, 20, 30))
+        old.turn([*kept, *erased], durability="shared")
+        old.turn(purged, durability="shared", retention=terrace.Retention(session="gone"))
+        new.turn(of_new, durability="shared")
+        all_old = [*kept, *purged, *erased]
+        until(lambda: new.turn(all_old, store=False) == 1, "the new node reads the earlier copies")
+        assert new_cluster.terrace("purge", "--session", "gone", "--yes")["ok"]
+        for chat in erased:
+            new.worker.erase(new.keys(chat)).wait().check()
+        for cluster in old_cluster, new_cluster:
+            with earlier if cluster is old_cluster else contextlib.nullcontext():
+                cluster.nodes[0].restart()
+            engine = Engine(cluster)
+            until(lambda own=engine: own.turn(kept, store=False) == 1, "the others remain")
+            assert engine.turn([*purged, *erased], store=False) == 0
+        assert engine.turn(of_new, store=False) == 1

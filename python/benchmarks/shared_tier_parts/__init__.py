@@ -1,0 +1,1 @@
+"""The parts of shared_tier.py."""
