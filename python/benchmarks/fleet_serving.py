@@ -10,6 +10,7 @@ another seed. docs/design/fleet-benchmark.md has the method and its limits.
     $python python/benchmarks/fleet_serving.py TRACE --events restart new-replica
     $python python/benchmarks/fleet_serving.py TRACE --models 8b --users 8 16 24 --chart 8b.svg
     $python python/benchmarks/fleet_serving.py TRACE --drives 0 --users 12 20 --latency-bound 20
+    $python python/benchmarks/fleet_serving.py TRACE --bucket --events none replace
     $python python/benchmarks/fleet_serving.py half-misses --users 4 16
     $(tools/engine-environment sglang) python/benchmarks/fleet_serving.py TRACE --engine sglang"""
 
@@ -27,7 +28,16 @@ from typing import TextIO
 import bench_report
 from fleet_parts import caches
 from fleet_parts.capacity import users_at
-from fleet_parts.case import COLD_REPLICAS, EVENTS, GENERATED, NO_REUSE, SGLANG, VLLM, Case
+from fleet_parts.case import (
+    COLD_REPLICAS,
+    EVENTS,
+    GENERATED,
+    NO_REUSE,
+    REPLACE,
+    SGLANG,
+    VLLM,
+    Case,
+)
 from fleet_parts.chart import Point, chart
 from fleet_parts.demand import Sizes, sizes_for
 from fleet_parts.figures import Figures, medians_of
@@ -96,12 +106,24 @@ def check_options(options: argparse.Namespace) -> None:
         raise bench_report.Unmeasurable("vLLM's caches with drives need --drives 1 or more")
     if options.drives and caches.ONE_NODE in (options.caches or ()):
         raise bench_report.Unmeasurable(f"the cache {caches.ONE_NODE} needs --drives 0")
+    if not options.bucket and caches.NO_BUCKET in (options.caches or ()):
+        raise bench_report.Unmeasurable(f"the cache {caches.NO_BUCKET} needs --bucket")
+    if REPLACE in options.events:
+        check_replacement(options)
     if options.latency_bound is not None and len(options.users or ()) < 2:
         raise bench_report.Unmeasurable("--latency-bound needs two or more numbers of --users")
     if options.chart and not options.chart.parent.is_dir():
         raise bench_report.Unmeasurable(f"the folder of --chart {options.chart} does not exist")
     if options.traffic not in GENERATED:
         check_trace(pathlib.Path(options.traffic))
+
+
+def check_replacement(options: argparse.Namespace) -> None:
+    if options.engine == SGLANG:
+        raise bench_report.Unmeasurable(f"the event {REPLACE} needs --engine {VLLM}")
+    if {caches.ONE_NODE, caches.SHARED_DRIVES} & set(options.caches or ()):
+        names = f"{caches.ONE_NODE} and {caches.SHARED_DRIVES}"
+        raise bench_report.Unmeasurable(f"the event {REPLACE} cannot replace the hosts of {names}")
 
 
 def check_engine(options: argparse.Namespace) -> None:
@@ -125,7 +147,8 @@ def check_trace(path: pathlib.Path) -> None:
 def default_sizes(traffic: str, model: str, event: str) -> Sizes:
     if traffic in GENERATED:
         return _SIZES_OF_GENERATED
-    return sizes_for(traffic_demand(traffic, HOSTS[model]), has_cold_replica=event in COLD_REPLICAS)
+    has_cold_replica = event in (*COLD_REPLICAS, REPLACE)
+    return sizes_for(traffic_demand(traffic, HOSTS[model]), has_cold_replica=has_cold_replica)
 
 
 def warn_if_short(case: Case) -> None:

@@ -17,6 +17,7 @@ TERRACE = "terrace"
 ALWAYS_LOAD = "always-load"
 NO_CLAIMS = "no-claims"
 ONE_NODE = "one-node"
+NO_BUCKET = "no-bucket"  # Terrace without the bucket of its case
 NONE = "none"
 UNLIMITED = "unlimited"
 DRAM = "dram"
@@ -30,6 +31,7 @@ OF_TERRACE: dict[str, dict[str, Any]] = {
     ALWAYS_LOAD: {"always_load": True},
     NO_CLAIMS: {"claims": False},
     ONE_NODE: {},
+    NO_BUCKET: {},
 }
 BY_LAYER = "by-layer"
 # With the linker's options.
@@ -47,7 +49,7 @@ WRITE_POLICIES = {
     "selective": "write_through_selective",
 }
 OF_ENGINES = {
-    "vllm": (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE),
+    "vllm": (TERRACE, ALWAYS_LOAD, NONE, *OF_VLLM, UNLIMITED, NO_CLAIMS, ONE_NODE, NO_BUCKET),
     "sglang": (*OF_LINKER, BACKEND, NONE, *WRITE_POLICIES),
 }
 NAMES = tuple(dict.fromkeys(name for names in OF_ENGINES.values() for name in names))
@@ -59,6 +61,14 @@ class Hardware:
     host: Host  # all are alike
     links: Sequence[HostLinks]  # by host
     has_bucket: bool
+    clusters: int = 1  # the hosts form so many of the same size
+
+    @property
+    def cluster_size(self) -> int:
+        return len(self.links) // self.clusters
+
+    def as_one_cluster(self, hosts: slice) -> Hardware:
+        return replace(self, links=self.links[hosts], clusters=1)
 
     def as_one_host(self, replica: int) -> Hardware:
         """That has the DRAM of all hosts, and the PCIe of this replica."""
@@ -90,3 +100,6 @@ class Cache(contextlib.ExitStack):
 
     def freeze(self, host: int) -> None:
         """Stops the cache's own process on that host, if it has one."""
+
+    def retire_first_cluster(self) -> None:
+        """Stops the cache's own processes on those hosts in order, if it has some."""

@@ -11,7 +11,8 @@ from fleet_parts.hosts import HOSTS, Host
 RESTARTS = ("restart", "kill")
 COLD_REPLICAS = (*RESTARTS, "new-replica")
 FAULTS = ("slow-drive", "frozen-node")
-EVENTS = ("none", *COLD_REPLICAS, *FAULTS)
+REPLACE = "replace"  # it meets all hosts: empty ones in a new cluster take their place
+EVENTS = ("none", *COLD_REPLICAS, *FAULTS, REPLACE)
 VLLM = "vllm"
 SGLANG = "sglang"
 HITS = "hits"
@@ -45,6 +46,11 @@ class Case:
         if self.dram is not None:
             host = host.with_dram(self.dram)
         return host.in_detail() if self.traffic == NO_REUSE else host
+
+    @property
+    def clusters(self) -> int:
+        """Each has `replicas` hosts. They have only the bucket in common."""
+        return 2 if self.event == REPLACE else 1
 
     @property
     def first_replica(self) -> int:

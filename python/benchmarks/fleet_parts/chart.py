@@ -33,6 +33,7 @@ _PALETTE = (
     "#999933",
     "#aa4499",
     "#661100",
+    "#6699cc",
 )
 _COLORS = dict(zip(caches.NAMES, _PALETTE, strict=True))
 

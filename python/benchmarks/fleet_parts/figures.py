@@ -26,6 +26,9 @@ class Figures:
     between_tokens_mean: float
     in_flight: float  # the mean number of requests in the fleet
     computed: float  # tokens of prompts, divided by those that no earlier prompt had
+    # The share of the reusable tokens that were not computed again:
+    hits_before: float  # in the requests before the measurement
+    hits_first: float  # in each user's first request of the measurement
     counters: Mapping[str, float]  # of the connectors and the cache
 
 
@@ -51,6 +54,7 @@ def figures_of(
     first_tokens = [(each.first_token or end) - each.sent for each in waited]
     between_tokens = list(map(_between_tokens, answered))
     stays = [max(each.answered or end, begin) - max(each.sent, begin) for each in requests]
+    firsts = {each.user: each for each in reversed(requests) if each.sent >= begin}
     return Figures(
         requests=len(answered),
         raw_throughput=tokens / gpu_seconds,
@@ -62,6 +66,8 @@ def figures_of(
         between_tokens_mean=statistics.fmean(between_tokens),
         in_flight=sum(stays) / (end - begin),
         computed=counters["computed_tokens"] / counters["new_tokens"],
+        hits_before=_hit_share(each for each in requests if each.sent < begin),
+        hits_first=_hit_share(firsts.values()),
         counters=dict(counters),
     )
 
@@ -71,6 +77,13 @@ def medians_of(runs: Sequence[Figures]) -> dict[str, float]:
     rows = [{**vars(each), **each.counters} for each in runs]
     names = sorted({name for row in rows for name in row} - {"counters"})
     return {name: statistics.median(row.get(name, 0) for row in rows) for name in names}
+
+
+def _hit_share(requests: Iterable[Request]) -> float:
+    served = [each for each in requests if each.first_token is not None]
+    reusable = sum(each.reusable_tokens for each in served)
+    hits = sum(max(0, each.reusable_tokens - each.recomputed_tokens) for each in served)
+    return hits / reusable if reusable else 0
 
 
 def _between_tokens(request: Request) -> float:

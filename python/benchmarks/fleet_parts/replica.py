@@ -30,8 +30,13 @@ class Request:
     known_tokens: int  # that an earlier prompt had, or that this request has reached
     sent: float
     on_answer: Callback
+    user: int
     first_token: float | None = None
     answered: float | None = None
+    recomputed_tokens: int = 0  # known ones that an engine has computed for it
+
+    def __post_init__(self) -> None:
+        self.reusable_tokens = self.known_tokens  # that an earlier prompt had
 
 
 def count_chunk(
@@ -42,6 +47,7 @@ def count_chunk(
     if len(chunk) > 1:
         counters["computed_tokens"] += len(chunk)
         counters["new_tokens"] += len(new)
+        request.recomputed_tokens += len(chunk) - len(new)
     if not new:
         return 0
     request.known_tokens = new.stop

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import RESTARTS, SGLANG, Case
+from fleet_parts.case import REPLACE, RESTARTS, SGLANG, Case
 from fleet_parts.events import Events
 from fleet_parts.figures import Figures, figures_of
 from fleet_parts.hosts import BLOCK_TOKENS
@@ -55,12 +55,13 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
     """Call it in a process of its own. Raises Unmeasurable."""
     events = Events()
     host = case.host
-    links = [HostLinks(events, host) for _ in range(case.replicas)]
-    hardware = caches.Hardware(events, host, links, case.has_bucket)
+    links = [HostLinks(events, host) for _ in range(case.clusters * case.replicas)]
+    has_bucket = case.has_bucket and cache_name != caches.NO_BUCKET
+    hardware = caches.Hardware(events, host, links, has_bucket, case.clusters)
     open_cache = _open_sglang_cache if case.engine == SGLANG else _open_vllm_cache
     with open_cache(cache_name, hardware, case) as cache:
         # The engine that follows a restart starts now, and stays idle until then.
-        numbers = [*range(case.replicas), *([0] if case.event in RESTARTS else [])]
+        numbers = [*range(len(links)), *([0] if case.event in RESTARTS else [])]
         replicas = [cache.start_replica(number) for number in numbers]
         router = Router(case.router, replicas[case.first_replica : case.replicas])
         clock.follow(events)
@@ -84,6 +85,11 @@ def run(case: Case, cache_name: str, seed: int, clock: PythonClock) -> Figures:
             links[0].drive.slow_down(_SLOW_DRIVE_FACTOR)
         elif case.event == "frozen-node":
             cache.freeze(0)
+        elif case.event == REPLACE:
+            for replica in router.replicas:
+                replica.stop()
+            router.replicas = replicas[case.replicas :]
+            cache.retire_first_cluster()
         events.run_for(case.seconds)
         counted = _counters(replicas, cache)
     if counted["unexpected_errors"]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 import bench_report
 
 from fleet_parts import caches
-from fleet_parts.case import COLD_REPLICAS, FAULTS, GENERATED, NO_REUSE, SGLANG, Case
+from fleet_parts.case import COLD_REPLICAS, FAULTS, GENERATED, NO_REUSE, REPLACE, SGLANG, Case
 from fleet_parts.figures import Figures, medians_of
 
 _THROUGHPUT_MIN = 0.99
@@ -19,6 +19,8 @@ _FILTERED_WRITES_MAX = 0.6
 _FILTER_SECONDS = 4800  # until a node's write filter has most of its effect
 _COLD_REPLICA_LATENCY_MAX = 0.1
 _NO_REUSE_LATENCY_MAX = 1.01
+_BUCKET_LATENCY_MAX = 1.02  # of Terrace without it
+_REMAINING_HITS_MIN = 0.9
 _SGLANG_LATENCY_MAX = 1.02  # of SGLang alone, in every case
 _SGLANG_COLD_REPLICA_LATENCY_MAX = 0.2
 _USERS_MIN = 1.3  # with DRAM alone
@@ -33,9 +35,13 @@ def judged_caches(case: Case) -> list[str]:
     if case.engine == SGLANG:
         has_peers = case.traffic != NO_REUSE and case.event not in FAULTS
         return [caches.TERRACE, caches.NONE, *(caches.WRITE_POLICIES if has_peers else ())]
+    if case.has_bucket:
+        return [caches.TERRACE, caches.NO_BUCKET]
     if case.traffic in GENERATED:
         return [caches.TERRACE, caches.NONE if case.traffic == NO_REUSE else caches.DRAM]
     peers = [caches.OWN_DRIVES, caches.SHARED_DRIVES] if case.drives else [caches.DRAM]
+    if case.event == REPLACE:
+        return [caches.TERRACE, peers[0]]
     usual = [caches.TERRACE, *peers]
     if case.event in COLD_REPLICAS:
         return [*usual, caches.UNLIMITED]
@@ -55,6 +61,8 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
     if case.engine == SGLANG:
         _judge_sglang(report, case, runs, ratio)
         return
+    if case.has_bucket:
+        _judge_bucket(report, title, case, runs, ratio)
     if case.traffic == NO_REUSE:
         if caches.NONE in runs:
             for figure in ("first_token_mean", "between_tokens_mean"):
@@ -80,6 +88,23 @@ def judge(report: bench_report.Report, title: str, case: Case, runs: Runs) -> No
         report.at_most(*ratio("first_token_p90", caches.NONE), 1)
     if event in COLD_REPLICAS and caches.OWN_DRIVES in runs:
         report.at_most(*ratio("first_token_p90", caches.OWN_DRIVES), _COLD_REPLICA_LATENCY_MAX)
+
+
+def _judge_bucket(
+    report: bench_report.Report,
+    title: str,
+    case: Case,
+    runs: Runs,
+    ratio: Callable[[str, str], tuple[str, float]],
+) -> None:
+    if caches.NO_BUCKET in runs:
+        report.at_least(*ratio("throughput", caches.NO_BUCKET), _THROUGHPUT_MIN)
+        report.at_most(*ratio("first_token_mean", caches.NO_BUCKET), _BUCKET_LATENCY_MAX)
+    if case.event == REPLACE:
+        after = [each.hits_first for each in runs[caches.TERRACE]]
+        before = [each.hits_before or 1 for each in runs[caches.TERRACE]]
+        remaining = report.ratio(after, before)
+        report.at_least(f"{title}: hits after / before", remaining, _REMAINING_HITS_MIN)
 
 
 def _judge_sglang(

@@ -13,7 +13,7 @@ from typing import Any
 from model_free import engine as rig
 from support.waiting import until
 from terrace.engines.core import options as adapter_options
-from terrace.engines.vllm.connector.scheduler import prefetch
+from terrace.engines.vllm.connector.scheduler import lookup, prefetch
 from terrace.engines.vllm.connector.worker import loads as worker_loads
 
 from fleet_parts.caches import Cache, Hardware
@@ -132,11 +132,8 @@ class _Connector(CacheHooks):
         self._side._timer.begin_step((), time.monotonic())
 
     def _prefetch(self, question: Any, answer: Any, begin: int) -> threading.Event:
-        """The node promotes what the simulated drive has read by the deadline or by the load."""
+        """The node promotes what the simulated links have read by the deadline or by the load."""
         has_ended = threading.Event()
-        if self._hardware.has_bucket:  # the answer does not say which link the node would use
-            has_ended.set()
-            return has_ended
         host = self._hardware.host
         events = self._hardware.events
         name = question.hashes[-1]
@@ -159,7 +156,13 @@ class _Connector(CacheHooks):
             self._note_news()
 
         size = host.hit_bytes(len(on_disk) * BLOCK_TOKENS)
-        read = Transfer({self._links.get(answer.holder, self._own).drive: size}, end)
+        in_bucket = sum(answer.tiers[block] == lookup._ONLY_SHARED for block in on_disk)
+        of_bucket = size * in_bucket / max(1, len(on_disk))
+        holder = self._links.get(answer.holder, self._own)
+        sizes = {holder.drive: size - of_bucket}
+        if in_bucket:
+            sizes |= {holder.bucket: of_bucket, holder.receiving: of_bucket}
+        read = Transfer(sizes, end)
         self._prefetches[name] = end
         events.at(events.now + prefetch._DEADLINE_SECONDS, end)
         return has_ended
@@ -198,13 +201,17 @@ class TerraceCache(Cache):
 
     def start_engine(self, host: int) -> tuple[Any, CacheHooks]:
         """The engine ends with the process, because its shutdown would wait for the clock."""
-        hardware = self._hardware
+        clock = self._cluster.clock
+        clock.enter_host(0 if self._has_one_node else host)
+        size = self._hardware.cluster_size
+        first = host - host % size
+        hosts = slice(first, first + size)
+        hardware = self._hardware.as_one_cluster(hosts)
+        nodes = self._cluster.nodes[hosts]
+        host -= first
         if self._has_one_node:
             hardware = hardware.as_one_host(host)
             host = 0
-        clock = self._cluster.clock
-        nodes = self._cluster.nodes
-        clock.enter_host(host)
         engine = start_engine(self._hardware.host, rig.terrace(nodes, **self._options))
         endpoints = [node.endpoint for node in nodes]
         self._connectors.append(_Connector(hardware, clock, engine, host, endpoints))
@@ -219,3 +226,6 @@ class TerraceCache(Cache):
 
     def freeze(self, host: int) -> None:
         self._cluster.freeze(host)
+
+    def retire_first_cluster(self) -> None:
+        self._hardware.events.start(self._cluster.retire_first_cluster())

@@ -23,7 +23,9 @@ _HEARTBEAT_SECONDS = 1
 _WRITE_PERIOD_SECONDS = 10  # between two looks at what the nodes have written
 # These only save the benchmark's own time.
 _NODE_OPTIONS = ("--io-threads", "1", "--scrub-period-s", "0")
-_BUCKET_SIZE = "8GiB"  # no run fills it
+# No run fills the bucket. A tiny block stands for more than a node reads with one request.
+_BUCKET_OPTIONS = ("--shared-bytes-max", "8GiB", "--shared-read-bytes", "8KiB")
+_STOP_SECONDS = 30  # that a host's engine gets, and then its node
 
 
 def reach_nodes(client: terrace.Client, endpoints: Sequence[str], own_host: int) -> dict[int, int]:
@@ -47,19 +49,23 @@ class Cluster(contextlib.ExitStack):
         self._folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
         self.clock = SharedClock(str(self._folder))
         self.nodes: list[LocalNode] = []  # by host
+        self._controllers: list[LocalNode] = []  # by cluster
         self._frozen: set[int] = set()
         self._written = [collections.Counter[str]() for _ in hardware.links]  # by host
 
     def start(self, node_options: Sequence[str]) -> None:
         """Raises Unmeasurable if a node refuses these options, or they change its sizes."""
-        self._controller = self._start_server(program="terrace-controller")
-        options = [*_NODE_OPTIONS, "--join", self._controller.endpoint]
+        for _ in range(self._hardware.clusters):
+            self._controllers.append(self._start_server(program="terrace-controller"))
+        options = list(_NODE_OPTIONS)
         if self._hardware.has_bucket:
             bucket = self._folder / "bucket"
             bucket.mkdir()
-            options += ["--shared-directory", str(bucket), "--shared-bytes-max", _BUCKET_SIZE]
+            options += ["--shared-directory", str(bucket), *_BUCKET_OPTIONS]
         for host in range(len(self._hardware.links)):
-            self.nodes.append(self._start_node(host, [*options, *node_options]))
+            controller = self._controllers[host // self._hardware.cluster_size]
+            join = ("--join", controller.endpoint)
+            self.nodes.append(self._start_node(host, [*options, *join, *node_options]))
         self._hardware.events.start(self._let_heartbeats_pass())
         self._hardware.events.start(self._follow_writes())
 
@@ -137,7 +143,7 @@ class Cluster(contextlib.ExitStack):
 
     def counters(self) -> collections.Counter[str]:
         self._charge_writes()
-        metrics = scrape(self._controller.metrics_port)
+        metrics = scrape(self._controllers[-1].metrics_port)
         of_controller = collections.Counter(
             controller_reports=int(metrics.total("terrace_controller_reports_total")),
             cluster_views=int(metrics.total("terrace_controller_cluster_epoch")),
@@ -151,3 +157,16 @@ class Cluster(contextlib.ExitStack):
     def freeze(self, host: int) -> None:
         self._frozen.add(host)
         self.nodes[host].freeze()
+
+    def retire_first_cluster(self) -> Process:
+        """With signals, as an autoscaler does."""
+        hosts = range(self._hardware.cluster_size)
+        yield self._hardware.events.now + _STOP_SECONDS
+        self._charge_writes()
+        self._frozen.update(hosts)
+        for host in hosts:
+            self.nodes[host].process.terminate()
+        yield self._hardware.events.now + _STOP_SECONDS
+        for host in hosts:
+            self.clock.processes.remove(self.nodes[host].process.pid)
+            self.nodes[host].kill()

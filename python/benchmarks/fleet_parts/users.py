@@ -60,5 +60,5 @@ class Users:
 
     def _send(self, user: int, turn: Turn, on_answer: Callback) -> None:
         known_tokens = turn.prompt_tokens - self._seen.add(turn)
-        self.requests.append(Request(turn, known_tokens, self._events.now, on_answer))
+        self.requests.append(Request(turn, known_tokens, self._events.now, on_answer, user))
         self._router.route(user).send(self.requests[-1])

@@ -50,6 +50,15 @@ def test_busy_replicas_compute_no_stored_token_and_copy_no_conversation(tmp_path
     assert 0 < figures["terrace: blocks_written"] <= 1.1 * figures["terrace: blocks_saved"], figures
 
 
+def test_empty_hosts_hit_what_the_replaced_ones_have_computed(tmp_path):
+    trace = tmp_path / "generated.kvt"
+    trace.write_text("\n".join(generated_trace()))
+    figures = measure(trace, "--users 4 --seconds 100 --fill 0 --events replace --bucket")
+    assert figures["terrace: blocks_from_shared"] > 100, figures
+    assert figures["terrace: hits_first"] >= 0.9 * figures["terrace: hits_before"] > 0.5, figures
+    assert figures["no-bucket: hits_first"] < 0.5, figures
+
+
 def test_a_frozen_node_is_no_worse_than_no_cache():
     figures = measure("hits", "--users 4 --events frozen-node --caches terrace none")
     assert figures["terrace: lookups_failed"] > 50, figures
@@ -73,6 +82,8 @@ def test_the_throughput_is_that_of_the_answers_if_all_turns_are_alike():
         ("hits --chart missing/chart.svg", "does not exist"),
         ("hits --drives 0 --caches own-drives", "need --drives 1"),
         ("hits --caches one-node", "needs --drives 0"),
+        ("hits --caches no-bucket", "needs --bucket"),
+        ("hits --events replace --engine sglang", "needs --engine vllm"),
         ("hits --latency-bound 5", "two or more numbers"),
         ("hit", "is no file, and none of hits"),
     ],
