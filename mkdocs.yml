@@ -58,6 +58,7 @@ nav:
   - Design:
       - design/architecture.md
       - design/storage.md
+      - design/shared-tier.md
       - design/transports.md
       - design/ordering.md
       - design/placement.md
