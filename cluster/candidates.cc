@@ -9,6 +9,9 @@
 namespace terrace {
 namespace {
 
+/// All clients must have the same one.
+constexpr uint64_t kHintKeepersSeed = 0x68696E7473;
+
 /// Uniform in (0, 1).
 double uniform_score(const Candidate& node, const ChunkKey& key) {
   const uint64_t score = rendezvous_score(key, static_cast<uint64_t>(node.id));
@@ -42,8 +45,33 @@ std::vector<uint32_t> rank_nodes(Candidates nodes, const ChunkKey& key, size_t c
   return first;
 }
 
+void choose_hint_keepers(std::span<Candidate> nodes) {
+  const bool all = nodes.size() <= kConnectToAllMax;
+  for (Candidate& node : nodes) node.keeps_hints = all;
+  if (all) return;
+  const auto any = [](const Candidate&) { return true; };
+  for (const uint32_t node : rank_nodes(nodes, key_of_seed(kHintKeepersSeed), kHintKeepers, any)) {
+    nodes[node].keeps_hints = true;
+  }
+}
+
 std::vector<uint32_t> hint_owners(Candidates nodes, const ChunkKey& key) {
-  return rank_nodes(nodes, key, 2, [](const Candidate& node) { return node.reachable; });
+  return rank_nodes(nodes, key, 2,
+                    [](const Candidate& node) { return node.keeps_hints && node.reachable; });
+}
+
+std::vector<uint32_t> some_neighbours(Candidates nodes, uint32_t own, const ChunkKey& seed,
+                                      size_t count) {
+  const auto is_other = [](const Candidate& node) { return !node.local; };
+  const ChunkKey own_key = key_of_seed(static_cast<uint64_t>(nodes[own].id));
+  const std::vector<uint32_t> all = rank_nodes(nodes, own_key, kNeighbours, is_other);
+  std::vector<Candidate> neighbours;
+  neighbours.reserve(all.size());
+  for (const uint32_t node : all) neighbours.push_back(nodes[node]);
+  const auto is_usable = [](const Candidate& node) { return node.reachable && node.takes_puts; };
+  std::vector<uint32_t> chosen = rank_nodes(neighbours, seed, count, is_usable);
+  for (uint32_t& node : chosen) node = all[node];
+  return chosen;
 }
 
 ChunkKey key_of_seed(uint64_t seed) {

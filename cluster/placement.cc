@@ -10,11 +10,6 @@
 namespace terrace {
 namespace {
 
-/// A block with fewer different successors is a turn of one conversation, not a shared prefix.
-constexpr uint32_t kForksOfSharedMin = 3;
-/// A prompt that has at most this share stored begins a conversation. The stored blocks may be a
-/// system prompt that has too few forks yet, and their copy adds little to the new blocks.
-constexpr double kStoredShareOfNewMax = 0.25;
 /// A new conversation goes to its second choice if the first one is so much fuller.
 constexpr double kFillMargin = 1.05;
 /// A node that is emptier has evicted nothing, so a block that it lacks is still on its way.
@@ -119,7 +114,7 @@ Favoured favoured_of(Candidates nodes, const PromptSearch& search, const Eligibl
   double weights = 0;
   for (const NodeAnswer& answer : search.answers()) {
     const Candidate& node = nodes[answer.node];
-    if (!possible(node)) continue;
+    if (!possible(node) || !search.may_be_home(answer.node)) continue;
     const bool better = is_better(answer);
     (better ? favoured.nodes : favoured.others).insert(node.id);
     favoured.share += better ? node.weight : 0;
@@ -230,6 +225,17 @@ void add_hints(Candidates nodes, std::span<const ChunkKey> keys, const PromptSea
   }
 }
 
+/// Tells the holders of a conversation that it goes on elsewhere, so that their answers are no
+/// longer final.
+void add_forwarding_hints(size_t keys, const PromptSearch& search, uint32_t home,
+                          std::vector<HintToSend>* hints) {
+  if (search.depth() == 0 || search.depth() == keys) return;
+  for (const NodeAnswer& answer : search.answers()) {
+    if (answer.node != home && answer.held[search.depth() - 1] && answer.forks < kForksOfSharedMin)
+      hints->push_back({answer.node, search.depth()});
+  }
+}
+
 /// The hint that former_home() reads. It is near the end, so that few other prompts have its block,
 /// but not at the end, which the next turn often changes.
 HintToSend own_hint(size_t keys, const PromptSearch& search, uint32_t home) {
@@ -265,7 +271,9 @@ PromptPlan plan_prompt(Candidates nodes, std::span<const ChunkKey> keys, const P
   if (prefix > (at_home == nullptr ? 0 : held_count(*at_home, prefix))) {
     plan.copies.push_back({*plan.home, prefix});
   }
-  replicate(nodes, keys, search, &plan);
+  // Each next turn would copy its hot prefix again, because it has not asked the other holders.
+  if (!search.ended_at_home() || search.found_all()) replicate(nodes, keys, search, &plan);
+  add_forwarding_hints(keys.size(), search, *plan.home, &plan.hints);
   const bool had_a_choice = std::count_if(nodes.begin(), nodes.end(), usable) > 1;
   if (had_a_choice && search.depth() < keys.size()) {
     plan.hints.push_back(own_hint(keys.size(), search, *plan.home));

@@ -235,6 +235,20 @@ TEST(PlacementTest, a_popular_prefix_does_not_draw_all_messages_to_its_hint_owne
   for (const auto& [node, count] : messages) EXPECT_LT(count, 100) << node;
 }
 
+TEST(PlacementTest, the_full_hosts_of_a_large_cluster_fill_all_other_nodes_alike) {
+  constexpr uint32_t kHosts = 400, kFull = kHosts / 2, kPromptsOfHost = 40;
+  TestCluster cluster(kHosts);
+  for (uint32_t i = 0; i < kHosts; ++i) cluster.nodes[i].facts.pressure = Pressure{i >= kFull, 1};
+  std::map<uint32_t, uint32_t> taken;
+  for (uint32_t i = 0; i < kFull * kPromptsOfHost; ++i) {
+    cluster.move_client(i % kFull);
+    const uint32_t home = cluster.plan(prompt_of({}, i, 4)).home.value_or(0);
+    if (home >= kFull) ++taken[home];
+  }
+  EXPECT_GE(taken.size(), (kHosts - kFull) * 95 / 100);
+  for (const auto& [node, count] : taken) EXPECT_LE(count, 2 * kPromptsOfHost) << node;
+}
+
 TEST(PlacementTest, reads_prefer_the_own_node_then_an_idle_one_then_a_near_one) {
   TestCluster cluster(5);
   cluster.members[4].local = true;

@@ -7,6 +7,9 @@
 #include "base/limits.h"
 
 namespace terrace {
+namespace {
+constexpr size_t kNeighboursAsked = 4;
+}  // namespace
 
 std::vector<uint32_t> anchors_of(size_t keys) {
   if (keys < 2) return {};
@@ -38,6 +41,34 @@ void PromptSearch::add(NodeAnswer answer) {
   answers_.push_back(std::move(answer));
 }
 
+bool PromptSearch::was_named(uint32_t node) const {
+  return std::ranges::count(named_, node) > 0;
+}
+
+bool PromptSearch::may_be_home(uint32_t node) const {
+  return neighbours_.empty() || nodes_[node].local || std::ranges::count(neighbours_, node) > 0;
+}
+
+bool PromptSearch::found_conversation() const {
+  if (depth_ <= kStoredShareOfNewMax * static_cast<double>(keys_.size())) return false;
+  return std::ranges::none_of(answers_, [this](const NodeAnswer& answer) {
+    return answer.held[depth_ - 1] && answer.forks >= kForksOfSharedMin;
+  });
+}
+
+/// A client that has moved the conversation to another node has left a hint.
+bool PromptSearch::is_final(const NodeAnswer& answer) const {
+  const Candidate& node = nodes_[answer.node];
+  const std::optional<EarlierTurn>& earlier = options_.earlier;
+  if (!earlier || node.id != earlier->home) return false;
+  if (!node.takes_puts || answer.link != LinkHealth::good) return false;
+  const bool has_moved = std::ranges::any_of(answer.hints, [&](const HolderHint& hint) {
+    return hint.position >= earlier->keys && hint.holder != node.id;
+  });
+  return !has_moved && answer.held[earlier->keys - 1] && answer.held[depth_ - 1] &&
+         found_conversation();
+}
+
 void PromptSearch::ask(uint32_t node) {
   if (asked_[node]) return;
   asked_[node] = true;
@@ -56,15 +87,19 @@ void PromptSearch::ask_all() {
 }
 
 std::vector<uint32_t> PromptSearch::next_round() {
-  const bool first = !std::exchange(begun_, true);
-  if (first) ask_first();
-  if (!round_.empty() || found_all()) return std::exchange(round_, {});
+  if (++rounds_ == 1) ask_first();
+  if (rounds_ == 2) {
+    ended_at_home_ = std::ranges::any_of(answers_, [this](const auto& a) { return is_final(a); });
+  }
+  const bool is_over = found_all() || ended_at_home_ || options_.expects_only;
+  if (!round_.empty() || is_over) return std::exchange(round_, {});
   const auto is_scattered = [this](const NodeAnswer& answer) { return scattered(answer); };
   if (nodes_.size() <= kAskAllNodesMax || options_.unrelated ||
       (nodes_.size() <= kNodesMax && std::any_of(answers_.begin(), answers_.end(), is_scattered))) {
     ask_all();
   } else {
     follow_hints();
+    ask_neighbours();
   }
   return std::exchange(round_, {});
 }
@@ -78,18 +113,40 @@ void PromptSearch::ask_first() {
   constexpr size_t kOwnNodesAskedMax = 4;
   if (nodes_.size() > kAskAllNodesMax && own.size() > kOwnNodesAskedMax) own.clear();
   for (const uint32_t node : own) ask(node);
+  const auto home = options_.earlier ? index_of(nodes_, options_.earlier->home) : std::nullopt;
+  if (home && nodes_[*home].reachable) {
+    named_.push_back(*home);
+    ask(*home);
+  }
   for (const NodeId id : options_.expected) {
     const auto node = index_of(nodes_, id);
     if (node && may_ask_more()) ask(*node);
   }
-  if (!own.empty() || options_.expects_all) return;
-  if (nodes_.size() <= kAskAllNodesMax) {
-    ask_all();
-  } else if (!options_.unrelated) {
-    // They are the choices for a new conversation, and they probably have a popular prefix.
-    for (const uint32_t node : hint_owners(nodes_, keys_.back())) {
-      if (may_ask_more()) ask(node);
-    }
+  if (!own.empty() || options_.expects_all || options_.expects_only) return;
+  if (named_.empty()) ask_possible_homes();
+}
+
+/// For a client without a node on its host.
+void PromptSearch::ask_possible_homes() {
+  if (nodes_.size() <= kAskAllNodesMax) return ask_all();
+  if (options_.unrelated) return;
+  // They are the choices for a new conversation, and they probably have a popular prefix.
+  const auto is_reachable = [](const Candidate& node) { return node.reachable; };
+  for (const uint32_t node : rank_nodes(nodes_, keys_.back(), 2, is_reachable)) {
+    if (may_ask_more()) ask(node);
+  }
+}
+
+/// Where all nodes keep hints, the search meets enough other nodes by chance.
+void PromptSearch::ask_neighbours() {
+  if (nodes_.size() <= kConnectToAllMax || !neighbours_.empty() || found_conversation()) return;
+  const auto own = std::ranges::find_if(answers_, [this](const NodeAnswer& answer) {
+    return nodes_[answer.node].local && answer.pressure && !answer.pressure->has_room;
+  });
+  if (own == answers_.end()) return;
+  neighbours_ = some_neighbours(nodes_, own->node, keys_.back(), kNeighboursAsked);
+  for (const uint32_t node : neighbours_) {
+    if (may_ask_more()) ask(node);
   }
 }
 
@@ -129,7 +186,9 @@ void PromptSearch::follow_hints() {
   for (const HolderHint& hint : hints) {
     if (!may_ask_more() || round_.size() == kHoldersPerRound) break;
     const auto node = index_of(nodes_, hint.holder);
-    if (node && nodes_[*node].reachable) ask(*node);
+    if (!node || !nodes_[*node].reachable || asked_[*node]) continue;
+    named_.push_back(*node);
+    ask(*node);
   }
   if (!round_.empty()) return;
   if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());

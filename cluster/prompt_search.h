@@ -36,6 +36,18 @@ struct NodeAnswer {
 /// A prefix with so many different successors is popular: many nodes hold it.
 inline constexpr uint32_t kForksOfPopular = 8;
 
+/// A block with fewer different successors is a turn of one conversation, not a shared prefix.
+inline constexpr uint32_t kForksOfSharedMin = 3;
+/// A prompt that has at most this share stored begins a conversation. The stored blocks may be a
+/// system prompt that has too few forks yet, and their copy adds little to the new blocks.
+inline constexpr double kStoredShareOfNewMax = 0.25;
+
+/// An earlier prompt of this client, with which the present one begins.
+struct EarlierTurn {
+  NodeId home{};
+  uint32_t keys = 0;  // at least 1
+};
+
 class PromptSearch {
  public:
   /// In a cluster of more than kAskAllNodesMax nodes, a search asks at most so many. It asks
@@ -49,6 +61,11 @@ class PromptSearch {
     bool expects_all = false;
     /// The keys are no prompt. They have no hints, so the search asks all nodes if it must.
     bool unrelated = false;
+    /// Its home is asked first. If the conversation is still there, that answer is final.
+    std::optional<EarlierTurn> earlier{};
+    /// An earlier search has found the conversation on the expected nodes, so this one asks no
+    /// others, except for those of the client's host.
+    bool expects_only = false;
   };
   /// `nodes` and `keys` outlive this object. At least one key.
   PromptSearch(Candidates nodes, std::span<const ChunkKey> keys, Options options);
@@ -61,6 +78,15 @@ class PromptSearch {
 
   const std::vector<NodeAnswer>& answers() const { return answers_; }
   bool asked(uint32_t node) const { return asked_[node]; }
+  /// Whether a hint or the earlier turn has named the node as a holder.
+  bool was_named(uint32_t node) const;
+  /// Whether a new conversation may go to the node. Those that keep the hints of a large cluster
+  /// answer most searches, and must not get all conversations that leave full hosts.
+  bool may_be_home(uint32_t node) const;
+  /// The stored blocks are one conversation, which all clients continue on their holder.
+  bool found_conversation() const;
+  /// The answer of the earlier turn's home has ended the search.
+  bool ended_at_home() const { return ended_at_home_; }
   /// Whether some node holds the key.
   bool found(size_t key) const { return found_[key]; }
   bool found_all() const { return found_count_ == found_.size(); }
@@ -78,6 +104,9 @@ class PromptSearch {
   bool may_ask_more() const;
   void ask_all();
   void ask_first();
+  void ask_possible_homes();
+  void ask_neighbours();
+  bool is_final(const NodeAnswer& answer) const;
   void follow_hints();
   bool needs_hint(uint32_t position) const;
   bool scattered(const NodeAnswer& answer) const;
@@ -86,9 +115,11 @@ class PromptSearch {
   const std::span<const ChunkKey> keys_;
   const Options options_;
   std::vector<bool> asked_;
+  std::vector<uint32_t> named_, neighbours_;
   std::vector<uint32_t> round_;
   uint32_t asked_count_ = 0;
-  bool begun_ = false;
+  uint32_t rounds_ = 0;
+  bool ended_at_home_ = false;
   std::vector<NodeAnswer> answers_;
   std::vector<bool> found_;
   size_t found_count_ = 0;

@@ -3,6 +3,8 @@
 #include <gtest/gtest.h>
 
 #include <algorithm>
+#include <functional>
+#include <map>
 
 #include "cluster/test_cluster.h"
 
@@ -118,6 +120,87 @@ TEST(PromptSearchTest, no_hints_or_expectations_make_it_ask_too_many_or_one_twic
     for (const auto& asked : cluster.rounds) different.insert(asked.begin(), asked.end());
     EXPECT_EQ(different.size(), cluster.asked()) << round;
     EXPECT_LE(cluster.asked(), PromptSearch::kAskedMax) << round;
+  }
+}
+
+/// Node 1 has the first six of eight keys, from an earlier turn of the client on host 0.
+struct NextTurn {
+  NextTurn() {
+    cluster.move_client(0);
+    cluster.nodes[1].store(keys, 0, 6);
+  }
+  size_t asked() {
+    cluster.search(keys, {.earlier = EarlierTurn{cluster.members[1].id, 6}});
+    return cluster.asked();
+  }
+  TestCluster cluster{8};
+  PromptKeys keys = prompt_of({}, 1, 8);
+};
+
+TEST(PromptSearchTest, the_answer_of_a_conversations_home_is_final) {
+  NextTurn turn;
+  EXPECT_EQ(turn.asked(), 2u);
+  EXPECT_EQ(turn.cluster.rounds, (AskedRounds{{0, 1}}));
+}
+
+TEST(PromptSearchTest, no_answer_is_final_if_the_conversation_may_be_elsewhere) {
+  const std::vector<std::function<void(NextTurn*)>> changes = {
+      [](NextTurn* turn) { turn->cluster.members[1].takes_puts = false; },
+      [](NextTurn* turn) { turn->cluster.nodes[1].facts.link = LinkHealth::doubtful; },
+      [](NextTurn* turn) { turn->cluster.nodes[1].held.erase(ChunkKeyHash()(turn->keys[5])); },
+      [](NextTurn* turn) { turn->cluster.nodes[0].store(turn->keys, 0, 7); },
+      [](NextTurn* turn) { turn->keys = prompt_of(turn->keys, 2, 16); },
+      [](NextTurn* turn) {
+        const PromptKeys stored(turn->keys.begin(), turn->keys.begin() + 6);
+        for (const uint64_t branch : {2u, 3u}) turn->cluster.search(prompt_of(stored, branch, 1));
+      },
+      [](NextTurn* turn) {  // another host's client has found the link to the home slow
+        turn->cluster.members[1].takes_puts = false;
+        turn->cluster.move_client(5);
+        EXPECT_EQ(turn->cluster.serve(turn->keys), 5u);
+        turn->cluster.move_client(0);
+        turn->cluster.members[1].takes_puts = true;
+      }};
+  for (size_t i = 0; i < changes.size(); ++i) {
+    NextTurn turn;
+    changes[i](&turn);
+    EXPECT_EQ(turn.asked(), 8u) << i;
+  }
+}
+
+TEST(PromptSearchTest, a_host_of_a_large_cluster_always_asks_the_same_few_nodes) {
+  TestCluster cluster(1000);
+  for (KeysOfNode& node : cluster.nodes) node.facts.pressure = Pressure{false, 1};
+  cluster.move_client(7);
+  std::map<uint32_t, uint64_t> searches;
+  constexpr uint64_t kPrompts = 1000;
+  for (uint64_t i = 0; i < kPrompts; ++i) {
+    cluster.search(prompt_of({}, i, 20));
+    for (const auto& round : cluster.rounds) {
+      for (const uint32_t node : round) ++searches[node];
+    }
+    ASSERT_EQ(cluster.rounds.size(), 2u);
+  }
+  EXPECT_LE(searches.size(), 1 + kHintKeepers + kNeighbours);
+  searches.erase(7);
+  for (const auto& [node, count] : searches) EXPECT_LT(count, kPrompts / 2) << node;
+}
+
+TEST(PromptSearchTest, a_prompt_is_found_after_a_keeper_of_hints_has_died_or_left) {
+  TestCluster cluster(100);
+  cluster.move_client(0);
+  const PromptKeys first = prompt_of({}, 1, 9);
+  ASSERT_EQ(cluster.serve(first), 0u);
+  const PromptKeys second = prompt_of(first, 2, 3);
+  for (uint32_t dead = 2; dead < cluster.members.size(); ++dead) {
+    TestCluster other = cluster;
+    other.move_client(1);
+    other.members[dead].reachable = false;
+    EXPECT_EQ(other.search(second).prefix(), 9u) << dead;
+    other.members[dead].weight = 1e-9;  // so another node takes its place among the keepers
+    choose_hint_keepers(other.members);
+    EXPECT_FALSE(other.members[dead].keeps_hints);
+    EXPECT_EQ(other.search(second).prefix(), 9u) << dead;
   }
 }
 

@@ -51,6 +51,7 @@ struct TestCluster {
     for (uint32_t i = 0; i < count; ++i) {
       members.push_back({.id = node_id_of("node-" + std::to_string(i)), .domain = i});
     }
+    choose_hint_keepers(members);
   }
 
   /// Runs a search to its end. `rounds` has whom it asked.

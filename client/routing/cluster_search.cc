@@ -93,6 +93,8 @@ PromptSearch::Options ClusterSearch::expectations() {
     if (node && !avoided(*node)) expect(*node);
   }
   options.expects_all = !options.expected.empty();
+  options.expects_only = query_.expects_only && options.expects_all;
+  options.earlier = query_.earlier;
   options.unrelated = !prompts_;
   expected_.assign(keys.size(), kNoNode);
   std::optional<uint32_t> node;
@@ -152,6 +154,9 @@ void ClusterSearch::send_more(uint32_t node) {
 void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
                          const proto::PromptFacts& facts) {
   Asked& asked = asked_[node];
+  if (reply.status.ok() && piece.part == 0 && piece.first == 0) {
+    context_.operations->links().session(nodes_.slots[node]).record_lookup(asked.since);
+  }
   if (over_ || !asked.failure.ok()) return context_.operations->grants().release(reply.lease);
   if (!reply.status.ok()) {
     asked.failure = reply.status;
@@ -256,6 +261,7 @@ void ClusterSearch::advance() {
   for (const uint32_t node : round) {
     if (asked_.contains(node)) continue;
     const bool likely = nodes_.candidates[node].local || nodes_.slots.size() == 1 ||
+                        lead_->was_named(node) || query_.expects_only ||
                         std::find(expected_.begin(), expected_.end(), node) != expected_.end();
     ask(node, likely ? pieces_.size() : lead_pieces_);
   }
@@ -278,6 +284,7 @@ bool ClusterSearch::ask_for_other_parts() {
   bool lacks = false;
   for (size_t p = 1; p < query_.parts.size() && !lacks; ++p) {
     const SearchPart& part = query_.parts[p];
+    if (part.tail && lead_->ended_at_home()) continue;  // its end is new
     const size_t count = part.cold ? 0 : part.keys_for(query_.parts[0], lead_->prefix());
     for (size_t i = 0; i < count && part.trailing == 0; ++i) lacks |= !found_[first_keys_[p] + i];
   }

@@ -47,7 +47,9 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     std::vector<uint32_t> avoided_slots{};
     /// The caller believes that the keys exist, so any silent node may hold the missing ones.
     bool expects_keys = false;
-    bool reads_fill = true;  // false: all nodes count as equally full
+    bool reads_fill = true;                // false: all nodes count as equally full
+    std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next
+    bool expects_only = false;
   };
   /// `done` runs once, on a later turn, by `head.deadline`.
   static std::shared_ptr<ClusterSearch> start(const RoutingContext& context,

@@ -84,13 +84,49 @@ class RoutedLookup final : public RoutedOp {
  private:
   void on_start() override { search_for(runs_.next_search()); }
 
+  /// Ranks that look up separately remember different turns, and must still choose the same home.
+  bool remembers_turns() const {
+    const SearchPart& lead = runs_.parts()[0];
+    return options_.seed == 0 && lead.block_tokens > 0 && lead.trailing == 0 &&
+           !context().nodes->only_slot();
+  }
+
+  EarlierTurns::Prompt prompt() {
+    return {runs_.parts()[0].keys.size(), lead_chunks(),
+            [this](size_t chunk) { return *runs_.key_at(0, chunk); }};
+  }
+
+  /// While its home had no session, other clients may have stored the conversation elsewhere.
+  std::optional<EarlierTurn> earlier_turn() {
+    if (!remembers_turns()) return std::nullopt;
+    const std::optional<EarlierTurns::Turn> turn = context().turns->find(prompt());
+    if (!turn) return std::nullopt;
+    const NodeList nodes = context().nodes->list();
+    const std::optional<uint32_t> home = index_of(nodes.candidates, turn->home);
+    if (!home) return std::nullopt;
+    const NodeSession& session = operations().links().session(nodes.slots[*home]);
+    if (session.epoch() != turn->session_epoch) return std::nullopt;
+    const auto keys = static_cast<uint32_t>(turn->chunks / lead_chunks());
+    if (keys == 0) return std::nullopt;
+    return EarlierTurn{turn->home, keys};
+  }
+
+  /// The first search has found the runs of one conversation. Their holders have its chunks too.
+  bool found_conversation() const {
+    return lead_chunks() > 1 && searches_.front()->lead().found_conversation();
+  }
+
   /// Later searches begin at the holders that are known, and skip the nodes that have failed.
-  ClusterSearch::Query query_for(std::vector<SearchPart> parts) const {
+  ClusterSearch::Query query_for(std::vector<SearchPart> parts) {
     ClusterSearch::Query query{std::move(parts), 0, !options_.uncounted, options_.place};
     // Ranks that look up separately see different fills, and must still choose the same home.
     query.reads_fill = options_.seed == 0;
-    if (searches_.empty()) return query;
+    if (searches_.empty()) {
+      query.earlier = earlier_turn();
+      return query;
+    }
     name_holders(searches_, &query.place);
+    query.expects_only = found_conversation();
     const NodeList& nodes = searches_.back()->nodes();
     for (size_t node = 0; node < nodes.slots.size(); ++node) {
       if (!nodes.candidates[node].reachable) query.avoided_slots.push_back(nodes.slots[node]);
@@ -113,7 +149,7 @@ class RoutedLookup final : public RoutedOp {
     if (!status_.ok() || operations().loop()->now() >= head().deadline) return conclude();
     if (auto next = runs_.next_search(); !next.empty()) return search_for(std::move(next));
     std::optional<SearchPart> tail = runs_.stored_tail();
-    if (!tail || search.nodes().slots.size() == 1) return conclude();
+    if (!tail || search.nodes().slots.size() == 1 || found_conversation()) return conclude();
     // Only of the first part of a search do the nodes say whether many conversations share it.
     tail_search_ = ClusterSearch::start(context(), head(), query_for({*std::move(tail)}),
                                         [this](ClusterSearch*) { conclude(); });
@@ -214,6 +250,10 @@ class RoutedLookup final : public RoutedOp {
                                     {&lead.keys[hint.position], 1}, home_id);
     }
     if (options_.uncounted) return;
+    if (remembers_turns()) {
+      const NodeSession& session = operations().links().session(nodes.slots[*plan.home]);
+      context().turns->add(prompt(), home_id, session.epoch());
+    }
     report(search, *plan.home, chunks);
     if (!context().copy) return;
     for (const PrefixCopy& copy : plan.copies) ask_for(search, copy);

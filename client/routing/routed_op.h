@@ -8,6 +8,7 @@
 
 #include "client/ops/operations.h"
 #include "client/routing/copy_job.h"
+#include "client/routing/earlier_turns.h"
 #include "client/routing/key_places.h"
 #include "client/session/node_set.h"
 
@@ -21,6 +22,7 @@ struct RoutingContext {
   Operations* operations = nullptr;
   const NodeSet* nodes = nullptr;
   KeyPlaces* places = nullptr;
+  EarlierTurns* turns = nullptr;
   Nanos patience{0};                  // ClientConfig::node_patience
   std::function<void(CopyJob)> copy;  // empty: the client makes no copies
   uint64_t client_number = 0;         // PromptUsed::client

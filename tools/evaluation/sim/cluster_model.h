@@ -51,7 +51,8 @@ struct ClusterCounts {
   uint64_t rounds = 0;
   uint64_t rounds_max = 0;
   uint64_t hint_messages = 0;
-  uint64_t connections = 0;      // of all nodes, at the end
+  uint64_t connections = 0;  // of all nodes, at the end
+  uint64_t sessions_opened = 0;
   uint64_t connections_max = 0;  // of one node at one time
 };
 

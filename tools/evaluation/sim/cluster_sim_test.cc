@@ -7,6 +7,7 @@
 
 #include <cstdlib>
 
+#include "cluster/candidates.h"
 #include "tools/trace/trace_generator.h"
 #include "tools/trace/trace_reader.h"
 
@@ -85,7 +86,8 @@ TEST(ClusterSimTest, a_thousand_nodes_need_no_more_messages_than_a_few) {
   EXPECT_GE(counts.hit_tokens, counts.held_tokens * 995 / 1000);
   EXPECT_LE(counts.asked_max, 16u);
   EXPECT_LE(counts.asked + counts.hint_messages, 16 * counts.requests);
-  EXPECT_EQ(counts.connections, 10 * 64u);
+  // Each client needs the keepers of hints, its own node, and the nine other homes.
+  EXPECT_LE(counts.sessions_opened, 10 * (kHintKeepers + 10));
 }
 
 TEST(ClusterSimTest, the_targets_hold_on_the_conversation_trace) {

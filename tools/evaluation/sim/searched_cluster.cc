@@ -16,7 +16,6 @@ namespace terrace {
 namespace {
 constexpr size_t kSimulatedIndexEntries = 1 << 20;  // of a node
 constexpr size_t kSimulatedPlaces = 1 << 16;        // blocks whose node a client remembers
-constexpr size_t kSimulatedSessionsMax = 64;        // of a client
 constexpr float kSimulatedCopyWeight = 0.25f;       // as in a node
 /// A router that prefers the longest prefix lets a host get so many requests more than the mean.
 constexpr uint64_t kRouterLeadMax = 32;
@@ -50,11 +49,13 @@ class SearchedCluster final : public ClusterModel {
         clients_(options.clients == 0 ? options.nodes : options.clients),
         routed_(options.nodes) {
     for (uint32_t i = 0; i < options.nodes; ++i) add_member();
+    choose_hint_keepers(members_);
   }
 
   void join() override {
     ClusterModel::join();
     add_member();
+    choose_hint_keepers(members_);
   }
   void set_alive(uint32_t node, bool alive) override {
     ClusterModel::set_alive(node, alive);
@@ -127,10 +128,11 @@ void SearchedCluster::connect(size_t client, uint32_t node) {
   std::vector<uint32_t>& sessions = clients_[client].sessions;
   if (std::erase(sessions, node) == 0) {
     ++count()->connections;
+    ++count()->sessions_opened;
     count()->connections_max = std::max(counts().connections_max, ++connections_[node]);
   }
   sessions.push_back(node);
-  if (sessions.size() <= kSimulatedSessionsMax) return;
+  if (sessions.size() <= kSessionsKept) return;
   --count()->connections;
   --connections_[sessions.front()];
   sessions.erase(sessions.begin());
