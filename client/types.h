@@ -81,9 +81,9 @@ struct ClientConfig {
   std::string tls_key_file{};
   /// The name in the nodes' certificates. Empty: the host of each endpoint.
   std::string tls_name{};
-  /// Client::open() succeeds also when no node answers within open_timeout, and open_namespace()
-  /// without a node. Operations then end at once with kUnavailable until a node answers. For
-  /// engines that must start without their cache.
+  /// Client::open() succeeds also when no node answers within open_timeout or all nodes are full,
+  /// and open_namespace() without a node. Operations then end at once with kUnavailable until a
+  /// node answers. For engines that must start without their cache.
   bool open_without_node = false;
   /// File in which the client keeps the measured speeds of nodes and engine (Client::estimate) from
   /// one run to the next. It reads the file when it opens, and writes it when it closes and every

@@ -9,6 +9,8 @@ constexpr Nanos kLinkDoubt = seconds(60);  // after a single late load
 // The time until clients try the node again doubles with each late load from the second one on.
 constexpr Nanos kLinkPauseFirst = seconds(5);
 constexpr Nanos kLinkPauseMax = seconds(60);
+/// It outlasts the longest pause, after which a link that is still slow has its next late load.
+constexpr Nanos kLinkReportTime = kLinkPauseMax + seconds(20);
 constexpr uint32_t kLinkStrikesMax = 6;
 constexpr double kFailedShareMax = 0.1;
 constexpr Nanos kSavePauseFirst = seconds(10);
@@ -30,6 +32,10 @@ LinkHealth LinkRecord::health(Nanos now) const {
   if (strikes_ == 1) return since < kLinkDoubt ? LinkHealth::doubtful : LinkHealth::good;
   const Nanos pause = std::min(kLinkPauseFirst * (1 << (strikes_ - 2)), kLinkPauseMax);
   return since < pause ? LinkHealth::avoided : LinkHealth::slow;
+}
+
+bool LinkRecord::is_recent(Nanos now) const {
+  return strikes_ > 0 && now - struck_at_ < kLinkReportTime;
 }
 
 bool LinkRecord::forgotten(Nanos now) const {

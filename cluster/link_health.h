@@ -26,6 +26,8 @@ class LinkRecord {
   /// A load has arrived in time since.
   void recovered() { recovered_ = true; }
   LinkHealth health(Nanos now) const;
+  /// The latest late load is so recent that an administrator should hear of it.
+  bool is_recent(Nanos now) const;
   /// The record equals a new one.
   bool forgotten(Nanos now) const;
 

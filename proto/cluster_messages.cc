@@ -76,4 +76,19 @@ StatusOr<ClusterView> unpack_cluster_view(const proto::ClusterView& message) {
   std::sort(view.copy_rates.begin(), view.copy_rates.end());
   return view;
 }
+
+void pack_link_fault(const LinkFault& fault, proto::LinkFault* out) {
+  out->set_kind(static_cast<uint32_t>(fault.kind));
+  out->set_host(fault.host);
+  out->set_node(fault.node);
+  out->set_detail(fault.detail);
+}
+
+std::optional<LinkFault> unpack_link_fault(const proto::LinkFault& message) {
+  constexpr size_t kTextBytesMax = 256;
+  if (message.kind() >= LinkFault::kKinds) return std::nullopt;
+  return LinkFault{static_cast<LinkFault::Kind>(message.kind()),
+                   message.host().substr(0, kTextBytesMax), message.node().substr(0, kTextBytesMax),
+                   message.detail().substr(0, kTextBytesMax)};
+}
 }  // namespace terrace

@@ -53,6 +53,7 @@ enum class MessageKind : uint16_t {
   prefetch_request = 30,
   prefetch_reply = 31,
   load_report = 32,
+  leave_request = 33,  // from a full node to its idlest client; it has no body
 };
 
 /// True for requests whose reply a step of the engine waits for, and for these replies.

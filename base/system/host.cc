@@ -1,8 +1,11 @@
 #include "base/system/host.h"
 
 #include <sys/stat.h>
+#include <unistd.h>
 
+#include <array>
 #include <cerrno>
+#include <climits>
 #include <fstream>
 
 namespace terrace {
@@ -16,5 +19,10 @@ std::string host_identity(bool network) {
     return identity + "/" + std::to_string(space.st_ino);
   // A kernel without network namespaces has one network.
   return errno == ENOENT && ::stat("/proc/self/ns/mnt", &space) == 0 ? identity + "/0" : "";
+}
+
+std::string host_name() {
+  std::array<char, HOST_NAME_MAX + 1> name{};
+  return ::gethostname(name.data(), name.size() - 1) == 0 ? name.data() : "localhost";
 }
 }  // namespace terrace

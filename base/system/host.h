@@ -8,4 +8,6 @@ namespace terrace {
 /// to which abstract sockets belong. Empty if /proc is not readable. Blocks while it reads one or
 /// two files.
 std::string host_identity(bool network);
+/// What `hostname` prints, or "localhost".
+std::string host_name();
 }  // namespace terrace

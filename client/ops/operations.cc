@@ -19,6 +19,12 @@ constexpr double kSlowBytesPerS = 250e6;
 Status out_of_reach() {
   return error(StatusCode::kFailedPrecondition, "its session does not reach the device's memory");
 }
+
+Status no_session(const NodeSession& session) {
+  const std::string& why = session.watch().failure();
+  return error(StatusCode::kUnavailable,
+               "node " + session.endpoint() + " does not answer" + (why.empty() ? "" : ": " + why));
+}
 }  // namespace
 
 Operations::Operations(Parts parts)
@@ -68,8 +74,7 @@ void Operations::submit(std::unique_ptr<ClientOp> owned) {
     case NodeSession::State::idle:
     case NodeSession::State::skipped:
     case NodeSession::State::closed:
-      return op->end(
-          error(StatusCode::kUnavailable, "node " + session.endpoint() + " does not answer"));
+      return op->end(no_session(session));
   }
 }
 
@@ -309,6 +314,9 @@ void Operations::on_peer(PeerId, std::span<const std::byte, 16>) {}  // the clie
 void Operations::on_message(PeerId peer, const Message& message) {
   const std::optional<uint32_t> node = links_.record_message_from(peer);
   if (!node) return;
+  if (message.kind == static_cast<uint16_t>(MessageKind::leave_request)) {
+    return links_.session(*node).leave();
+  }
   const TagOwner* owner = find_tag(*node, message.tag);
   if (owner != nullptr) return owner->op->on_message(owner->sub, message);
   grants_.handle_unmatched(*node, message);

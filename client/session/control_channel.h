@@ -15,6 +15,7 @@
 #include "client/events.h"
 #include "client/terrace.h"
 #include "cluster/cluster_view.h"
+#include "cluster/link_faults.h"
 #include "transport/tcp/tcp_options.h"
 
 namespace terrace {
@@ -47,10 +48,12 @@ class ControlChannel {
   /// kPermissionDenied. kFailedPrecondition: another protocol version; the message names both.
   virtual StatusOr<SessionOffer> open_session(const std::string& tenant, uint64_t cluster_epoch,
                                               Nanos timeout) = 0;
-  /// The node's cluster view, if it is newer than `epoch`. Only for a node that joins. Errors as
-  /// above.
+  /// The node's cluster view, if it is newer than `epoch`. The node gets the client's `faults`.
+  /// Errors as above.
   virtual StatusOr<std::optional<ClusterView>> cluster_view(const SessionSecret& /*secret*/,
-                                                            uint64_t /*epoch*/, Nanos /*timeout*/) {
+                                                            uint64_t /*epoch*/,
+                                                            std::span<const LinkFault> /*faults*/,
+                                                            Nanos /*timeout*/) {
     return std::optional<ClusterView>();
   }
   /// Returns the node's id of the namespace. `canonical` is canonical_bytes of the fingerprint.

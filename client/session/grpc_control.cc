@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "base/host_port.h"
+#include "base/system/host.h"
 #include "base/version.h"
 #include "client/session/grpc_caller.h"
 #include "proto/cluster_messages.h"
@@ -50,6 +51,7 @@ class GrpcControl final : public ControlChannel {
     request.set_tenant(tenant);
     request.set_client(std::string("terrace/") + kVersion);
     request.set_client_name(client_name_);
+    request.set_host(host_identity(false));
     request.set_cluster_epoch(cluster_epoch);
     proto::OpenSessionReply reply;
     std::string reached;
@@ -93,12 +95,14 @@ class GrpcControl final : public ControlChannel {
   }
 
   StatusOr<std::optional<ClusterView>> cluster_view(const SessionSecret& secret, uint64_t epoch,
+                                                    std::span<const LinkFault> faults,
                                                     Nanos timeout) override {
     const std::shared_ptr<proto::Control::Stub> stub = caller_.current();
     if (stub == nullptr) return error(StatusCode::kUnavailable, "no session with " + endpoint_);
     proto::GetClusterViewRequest request;
     request.set_secret(secret.data(), secret.size());
     request.set_cluster_epoch(epoch);
+    for (const LinkFault& fault : faults) pack_link_fault(fault, request.add_faults());
     proto::GetClusterViewReply reply;
     TERRACE_RETURN_IF_ERROR(caller_.call(timeout, [&](grpc::ClientContext* context) {
       return stub->GetClusterView(context, request, &reply);

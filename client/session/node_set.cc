@@ -34,7 +34,10 @@ void NodeList::spare_from_puts(std::span<const uint32_t> slow) {
 }
 
 NodeSet::NodeSet(const ClientConfig& config, std::vector<std::unique_ptr<ControlChannel>> controls)
-    : config_(config), host_(host_identity(false)), single_(config.endpoints.size() == 1) {
+    : config_(config),
+      host_(host_identity(false)),
+      host_name_(host_name()),
+      single_(config.endpoints.size() == 1) {
   TERRACE_CHECK(controls.size() == config.endpoints.size());
   for (size_t i = 0; i < controls.size(); ++i) {
     seeds_.push_back(add_slot(config.endpoints[i], std::move(controls[i])));
@@ -116,11 +119,13 @@ Status NodeSet::wait_for_first_answers() {
   const MutexLock lock(&mutex_);
   bool good = false;
   while (true) {
+    if (had_session_ && !std::exchange(good, true)) {
+      end = std::min(end, clock.now() + NodeSession::kOtherNodesTimeout);
+    }
     bool all = true;
     for (const auto& [slot, answer] : first_answers_) {
-      all &= answer.has_value();
-      if (!answer || !answer->ok() || std::exchange(good, true)) continue;
-      end = std::min(end, clock.now() + NodeSession::kOtherNodesTimeout);
+      const bool is_full = answer && answer->code() == StatusCode::kResourceExhausted;
+      all &= answer.has_value() && (good || !is_full || config_.open_without_node);
     }
     if (all || clock.now() >= end) break;
     answered_.wait_for(mutex_, end - clock.now());
@@ -180,9 +185,19 @@ std::vector<NodeSet::Member> NodeSet::choose_members() {
   return members;
 }
 
+void NodeSet::mark_hint_keepers(std::vector<Member>* members) {
+  std::vector<Candidate> nodes;
+  nodes.reserve(members->size());
+  for (const Member& member : *members) nodes.push_back({member.id, member.about.weight});
+  choose_hint_keepers(nodes);
+  for (size_t i = 0; i < nodes.size(); ++i) (*members)[i].keeps_hints = nodes[i].keeps_hints;
+}
+
 void NodeSet::update_roster() {
   if (closed_) return;
-  const auto members = std::make_shared<const std::vector<Member>>(choose_members());
+  std::vector<Member> chosen = choose_members();
+  mark_hint_keepers(&chosen);
+  const auto members = std::make_shared<const std::vector<Member>>(std::move(chosen));
   {
     const MutexLock lock(&mutex_);
     roster_ = members;
@@ -192,7 +207,7 @@ void NodeSet::update_roster() {
   for (const Member& member : *members) {
     used.insert(member.slot);
     const bool here = !host_.empty() && member.about.host == host_;
-    if (members->size() <= kSessionsKept || here) connect(member.slot);
+    if (members->size() <= kConnectToAllMax || here) connect(member.slot);
   }
   for (NodeSlot* const slot : slots()) {
     // An endpoint that never answered may still turn out to be a node outside the cluster.
@@ -216,6 +231,15 @@ void NodeSet::session_up(uint32_t slot, const std::optional<ClusterView>& view) 
   parts_.listener->session_up(slot);
   if (view && config_.follow_cluster) adopt(*view);
   if (slot < seeds_.size() && view_.epoch > 0) update_roster();
+  const MutexLock lock(&mutex_);
+  had_session_ = true;
+  answered_.notify_all();
+}
+
+bool NodeSet::has_session_besides(uint32_t slot) const {
+  return std::ranges::any_of(slots(), [slot](const NodeSlot* other) {
+    return other->index != slot && other->session->up();
+  });
 }
 
 void NodeSet::session_skipped(uint32_t slot, const Status& why) {
@@ -228,11 +252,31 @@ void NodeSet::tick() {
   if (view_.epoch > 0) close_unused_sessions();
 }
 
-/// Asks the nodes in turn, because one of them may be cut off from the controller.
+/// Without the nodes that the controller suspects. All clients would report those.
+std::vector<LinkFault> NodeSet::link_faults() const {
+  std::vector<LinkFault> faults;
+  const Roster members = roster();
+  for (const Member& member : *members) {
+    const NodeSession& session = *member.slot->session;
+    if (member.about.state == NodeState::suspect) continue;
+    if (session.state() == NodeSession::State::idle) continue;
+    std::optional<LinkFault> fault = session.watch().fault(parts_.loop->now());
+    if (!fault) continue;
+    fault->host = host_name_;
+    fault->node = member.about.name;
+    faults.push_back(*std::move(fault));
+  }
+  return faults;
+}
+
+/// Asks the nodes in turn, because one of them may be cut off from the controller. The nodes of a
+/// fixed list have no view, so the client calls them only to report faults.
 void NodeSet::ask_for_view() {
+  const std::vector<LinkFault> faults = link_faults();
+  const bool reports_to_list = view_.epoch == 0 && !faults.empty();
   std::vector<NodeSlot*> sources;
   for (NodeSlot* const slot : slots()) {
-    if (slot->session->up() && slot->session->joins()) sources.push_back(slot);
+    if (slot->session->up() && (slot->session->joins() || reports_to_list)) sources.push_back(slot);
   }
   if (sources.empty()) {
     if (view_.epoch == 0) return;
@@ -248,9 +292,9 @@ void NodeSet::ask_for_view() {
   if (std::any_of(members->begin(), members->end(), lost_its_node)) update_roster();
   NodeSlot* const source = sources[polls_++ % sources.size()];
   // After any failure, the next period asks another node.
-  (void)source->worker->post([this, source] {
-    const auto view =
-        source->control->cluster_view(source->session->secret(), epoch_.load(), kViewPeriod);
+  (void)source->worker->post([this, source, faults] {
+    const auto view = source->control->cluster_view(source->session->secret(), epoch_.load(),
+                                                    faults, kViewPeriod);
     if (view.ok() && *view) (void)parts_.loop->post([this, view] { adopt(**view); });
   });
 }
@@ -284,7 +328,7 @@ std::optional<uint32_t> NodeSet::only_slot() const {
 
 NodeList NodeSet::list() const {
   const Roster members = roster();
-  const bool on_demand = members->size() > kSessionsKept;
+  const bool on_demand = members->size() > kConnectToAllMax;
   NodeList list;
   std::set<uint64_t> near;
   std::vector<uint32_t> slow;
@@ -299,7 +343,8 @@ NodeList NodeSet::list() const {
                                ? !session.late()
                                : connects && member.about.state != NodeState::suspect;
     list.candidates.push_back({member.id, member.about.weight, member.domain, session.local(),
-                               false, reachable, member.about.state == NodeState::up});
+                               false, reachable, member.about.state == NodeState::up,
+                               member.keeps_hints});
     list.slots.push_back(member.slot->index);
     if (session.local()) near.insert(member.domain);
   }

@@ -44,9 +44,6 @@ struct NodeList {
 
 class NodeSet final : public NodeSession::Listener {
  public:
-  /// With more members, a client connects to a node when it needs it, and keeps so many sessions.
-  static constexpr size_t kSessionsKept = 64;
-
   /// Called on the loop thread.
   class Listener {
    public:
@@ -80,7 +77,7 @@ class NodeSet final : public NodeSession::Listener {
 
   // Any thread, between start() and stop().
   /// Waits until a node has answered, and then a moment for the others. Returns the first error if
-  /// none has.
+  /// none has. A full node has the whole time to make room, unless the client opens without a node.
   Status wait_for_first_answers();
   /// After close(): ends the control calls and their threads.
   void stop_workers();
@@ -101,6 +98,7 @@ class NodeSet final : public NodeSession::Listener {
   void session_skipped(uint32_t slot, const Status& why) override;
   void first_attempt(uint32_t slot, const Status& result) override;
   bool has_other_nodes() const override { return !only_slot(); }
+  bool has_session_besides(uint32_t slot) const override;
   uint64_t cluster_epoch() const override;
 
  private:
@@ -109,6 +107,7 @@ class NodeSet final : public NodeSession::Listener {
     ClusterMember about;
     NodeId id{};
     uint64_t domain = 0;
+    bool keeps_hints = true;
   };
   using Roster = std::shared_ptr<const std::vector<Member>>;
   Roster roster() const;
@@ -117,14 +116,17 @@ class NodeSet final : public NodeSession::Listener {
   void connect(NodeSlot* slot);
   NodeSlot* slot_for(const ClusterMember& member);
   std::vector<Member> choose_members();
+  static void mark_hint_keepers(std::vector<Member>* members);
   void update_roster();
   void adopt(const ClusterView& view);
   void tick();
+  std::vector<LinkFault> link_faults() const;
   void ask_for_view();
   void close_unused_sessions();
 
   const ClientConfig& config_;
   const std::string host_;
+  const std::string host_name_;
   std::atomic<bool> single_;
   std::atomic<uint64_t> epoch_{0};
 
@@ -145,5 +147,6 @@ class NodeSet final : public NodeSession::Listener {
   /// By slot, of those that were asked to connect: the outcome of the first attempt.
   std::map<uint32_t, std::optional<Status>> first_answers_ TERRACE_GUARDED_BY(mutex_);
   Status first_error_ TERRACE_GUARDED_BY(mutex_);
+  bool had_session_ TERRACE_GUARDED_BY(mutex_) = false;
 };
 }  // namespace terrace

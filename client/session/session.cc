@@ -10,6 +10,7 @@ namespace {
 
 constexpr Nanos kRetryFirst = milliseconds(20);
 constexpr Nanos kRetryLongest = milliseconds(500);
+constexpr Nanos kRetryOfFullNodeLongest = seconds(8);
 constexpr Nanos kProbeTimeout = seconds(2);
 constexpr Nanos kMailboxRetry = milliseconds(1);
 constexpr uint32_t kBackoffDoublingsMax = 5;
@@ -53,8 +54,13 @@ void NodeSession::disconnect() {
   const Status why = error(StatusCode::kUnavailable, "the client has left node " + endpoint_);
   const bool was_up = up();
   set_state(State::idle);
+  watch_ = {};
   if (was_up) parts_.transports->all.close_peer(peer_, why);
   parts_.listener->session_skipped(parts_.node, why);
+}
+
+void NodeSession::leave() {
+  if (up() && !in_use() && parts_.listener->has_session_besides(parts_.node)) disconnect();
 }
 
 void NodeSession::become_inactive() {
@@ -261,7 +267,8 @@ void NodeSession::connected(Status result) {
   takes_prompts_ = offer_.takes_prompts;
   takes_prefetch_ = offer_.takes_prefetch;
   takes_reports_ = offer_.takes_reports;
-  timeouts_ = 0;
+  timeouts_ = refusals_ = 0;
+  watch_.connected(parts_.loop->now());
   takes_packed_fetch_ = offer_.takes_packed_fetch;
   maps_save_ring_ = offer_.maps_save_ring;
   joins_ = offer_.joins;
@@ -305,6 +312,8 @@ void NodeSession::failed(const Status& why) {
   if (state() == State::closed) return;
   ++failures_;
   timeouts_ = why.code() == StatusCode::kDeadlineExceeded ? timeouts_ + 1 : 0;
+  refusals_ = why.code() == StatusCode::kResourceExhausted ? refusals_ + 1 : 0;
+  watch_.failed(why.message(), parts_.loop->now());
   if (first_) {
     first_ = false;
     parts_.listener->first_attempt(parts_.node, why);
@@ -321,7 +330,11 @@ void NodeSession::failed(const Status& why) {
 
 void NodeSession::retry_later() {
   const uint32_t doublings = std::min(failures_, kBackoffDoublingsMax);
-  const Nanos longest = std::min<Nanos>(kRetryFirst * (1u << doublings), kRetryLongest);
+  Nanos longest = std::min<Nanos>(kRetryFirst * (1u << doublings), kRetryLongest);
+  if (refusals_ > 0) {
+    const uint32_t factor = 1u << std::min(refusals_ - 1, kBackoffDoublingsMax);
+    longest = std::min<Nanos>(kRetryLongest * factor, kRetryOfFullNodeLongest);
+  }
   // Half of the delay is random, so that many clients do not reconnect together.
   const auto half = static_cast<uint64_t>(longest.count() / 2);
   const Nanos wait(static_cast<int64_t>(half + prng_.below(half + 1)));
@@ -357,6 +370,10 @@ bool NodeSession::avoided() const {
   return parts_.loop->now() < avoided_until_;
 }
 
+void NodeSession::record_lookup(Nanos asked) {
+  if (asked >= up_since_) watch_.answered(asked, parts_.loop->now(), config_.node_patience / 2);
+}
+
 void NodeSession::expect_answer() {
   if (up() && !awaits_answer())
     parts_.loop->arm(&answer_timer_, parts_.loop->now() + kAnswerTimeout);
@@ -380,6 +397,7 @@ void NodeSession::record_expiry(Nanos begun) {
 void NodeSession::drop(const Status& why) {
   if (!up()) return;
   failures_ = kFailuresMax;
+  watch_.failed(why.message(), parts_.loop->now());
   set_state(State::skipped);
   parts_.transports->all.close_peer(peer_, why);
   parts_.listener->session_skipped(parts_.node, why);

@@ -14,6 +14,7 @@
 #include "client/session/frame_sizer.h"
 #include "client/session/namespaces.h"
 #include "client/session/worker.h"
+#include "cluster/link_watch.h"
 
 namespace terrace {
 
@@ -50,6 +51,7 @@ class NodeSession {
     /// The outcome of the first attempt to connect. Called once.
     virtual void first_attempt(uint32_t node, const Status& result) = 0;
     virtual bool has_other_nodes() const = 0;
+    virtual bool has_session_besides(uint32_t node) const = 0;
     /// Of the view that the client has. Any thread.
     virtual uint64_t cluster_epoch() const = 0;
 
@@ -74,6 +76,9 @@ class NodeSession {
   void connect(bool opening);
   /// Closes the connection and makes no attempts, until connect().
   void disconnect();
+  /// The node has too many sessions, and will close this one. The client connects again when it
+  /// needs the node, or at once if it has no other session.
+  void leave();
   /// Makes no attempts from now on. The transport's close() ends the peer.
   void close();
   /// Skips the node until it is up, because the client has other nodes.
@@ -99,6 +104,9 @@ class NodeSession {
   /// What the node has said in a lookup: whether its link is LinkHealth::avoided.
   void set_avoided(bool avoided);
   bool avoided() const;
+  /// A lookup that was sent at `asked` has its answer.
+  void record_lookup(Nanos asked);
+  const LinkWatch& watch() const { return watch_; }
   /// An operation on this node begins, or ends.
   void begin_use();
   void end_use() { --uses_; }
@@ -171,6 +179,8 @@ class NodeSession {
   bool active_ = false;  // an attempt, a peer or a retry is under way, also for a while when idle
   bool takes_prompts_ = false, takes_prefetch_ = false, takes_packed_fetch_ = false, joins_ = false;
   bool maps_save_ring_ = false, takes_reports_ = false;
+  LinkWatch watch_;
+  uint32_t refusals_ = 0;               // attempts in a row that found the node full
   std::optional<uint64_t> late_bytes_;  // until a larger load is in time
   Nanos avoided_until_ = Nanos::min();
   uint32_t timeouts_ = 0;  // attempts in a row that ran out of time

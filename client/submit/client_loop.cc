@@ -73,8 +73,9 @@ Status ClientLoop::open(std::function<void(CopyJob)> copy) {
   }
   closed_ = false;
   Status answer = tables_.nodes.wait_for_first_answers();
-  if (!answer.ok() && !(tables_.config.open_without_node && is_absent(answer.code())))
-    return answer;
+  const bool may_serve_later =
+      is_absent(answer.code()) || answer.code() == StatusCode::kResourceExhausted;
+  if (!answer.ok() && !(tables_.config.open_without_node && may_serve_later)) return answer;
   // Operations must not wait for nodes that have not answered.
   on_loop([&] { tables_.nodes.end_opening(!answer.ok() || !tables_.nodes.only_slot()); });
   resume();
@@ -111,8 +112,9 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
     operations.bind(&transports);
     uint64_t client_number = 0;
     secure_random(std::as_writable_bytes(std::span(&client_number, 1)));
-    RoutedOps routed({&operations, &tables_.nodes, &tables_.places, tables_.config.node_patience,
-                      std::move(copy), client_number});
+    EarlierTurns turns;
+    RoutedOps routed({&operations, &tables_.nodes, &tables_.places, &turns,
+                      tables_.config.node_patience, std::move(copy), client_number});
     tables_.nodes.start({loop_, &transports, &tables_.namespaces, &tables_.counters, &operations});
     routed_ = &routed;
     operations_ = &operations;

@@ -1,12 +1,9 @@
 #include "server/controller/controller.h"
 
-#include <unistd.h>
-
-#include <array>
-#include <climits>
 #include <utility>
 
 #include "base/host_port.h"
+#include "base/system/host.h"
 #include "server/controller/controller_metrics.h"
 #include "server/controller/exchange/controller_service.h"
 #include "server/controller/node_tokens.h"
@@ -20,11 +17,6 @@
 namespace terrace {
 namespace {
 constexpr Nanos kStoreCheckPeriod = seconds(1);
-
-std::string host_name() {
-  std::array<char, HOST_NAME_MAX + 1> name{};
-  return ::gethostname(name.data(), name.size() - 1) == 0 ? name.data() : "localhost";
-}
 }  // namespace
 
 /// Members are declared in the order in which they start, and are destroyed in reverse.

@@ -12,6 +12,7 @@ terrace_library(node
           views/device_loan_table.cc views/view_board.cc views/view_table.cc
   COLD_SOURCES node.cc cluster/checked_file.cc cluster/heartbeat_link.cc cluster/node_purges.cc
           access/revocations.cc cluster/node_tenants.cc control/node_problems.cc
+          cluster/reported_faults.cc
           config/config.cc config/config_check.cc config/config_option.cc config/node_devices.cc
           config/node_identity.cc config/open_accelerator.cc config/open_index_service.cc
           config/open_shared_medium.cc control/call_service.cc control/control_service.cc
@@ -29,6 +30,7 @@ terrace_library(node
 terrace_binary(terraced COLD_SOURCES main.cc DEPS terrace::node)
 terrace_test(shutdown_step_test DEPS terrace::node)
 terrace_test(accounting/accounting_test DEPS terrace::node)
+terrace_test(cluster/reported_faults_test DEPS terrace::node)
 terrace_test(events/event_logs_test DEPS terrace::node)
 terrace_test(events/node_events_test DEPS terrace::node terrace::sim LABELS uninstrumented)
 terrace_test(warm_restart/keeper_test DEPS terrace::node)

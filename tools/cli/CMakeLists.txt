@@ -38,7 +38,7 @@ terrace_binary(terrace
           fleet/activity.cc fleet/events.cc fleet/http_server.cc fleet/locate.cc fleet/locator.cc
           fleet/top.cc
           node/controller.cc node/doctor.cc node/fsck.cc node/machine_checks.cc node/node.cc node/tier.cc
-          node/rdma_checks.cc node/tier_actions.cc node/tier_resize.cc node/tier_trim.cc
+          node/rdma_checks.cc node/ready.cc node/tier_actions.cc node/tier_resize.cc node/tier_trim.cc
           objects/clear.cc objects/explain.cc objects/get.cc objects/ls.cc objects/models.cc objects/pin_move.cc
           objects/purge.cc objects/purge_list.cc objects/purge_run.cc
           objects/put.cc objects/rm.cc objects/stat.cc objects/tier_objects.cc

@@ -145,6 +145,14 @@ StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient) 
   return client;
 }
 
+Status try_data_session(const Globals& globals, const std::string& node) {
+  Globals one = globals;
+  one.node = node;
+  one.scope = Scope::named;
+  if (one.data_path == DataPath::automatic) one.data_path = DataPath::tcp;
+  return connect(one).status();
+}
+
 std::vector<std::string> nodes_without_session(const Client& client) {
   const std::vector<NodeInfo> nodes = client.nodes();
   std::vector<std::string> endpoints;

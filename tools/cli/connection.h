@@ -26,6 +26,10 @@ std::vector<std::string> node_names(const Globals& globals);
 StatusOr<ClientConfig> client_config(const Globals& globals);
 /// `patient`: each node may take all of --timeout-ms to connect.
 StatusOr<std::unique_ptr<Client>> connect(const Globals& globals, bool patient = false);
+/// Opens a session with one node as an engine of another host does, and closes it. The data port
+/// may be blocked while the control port answers. kPermissionDenied: the token is not one of
+/// --tenant.
+Status try_data_session(const Globals& globals, const std::string& node);
 /// Their endpoints. None in a cluster so large that the client connects to a node only on demand.
 std::vector<std::string> nodes_without_session(const Client& client);
 /// kNotFound. The message names the nodes that could not be asked.

@@ -44,6 +44,7 @@ void LinkReports::late(const Link& link, Nanos waited, uint64_t bytes) {
                     link.second, waited / milliseconds(1), name_of(cause));
   // A tenant's limit delays all its loads from this node, as a slow link does.
   if (cause > DelayCause::tenant_limit) return;
+  records.load_cause = cause;
   records.loads.late(waited, loop_->now(), bytes);
   loop_->arm(&timer_, loop_->now());
 }
@@ -69,6 +70,7 @@ void LinkReports::save_late(const Link& link, DelayCause cause) {
   latest_.late_save_cause = cause;
   Records& records = records_of(link);
   records.saves_are_late = true;
+  records.save_cause = cause;
   records.saves.failed(true, loop_->now());
 }
 
@@ -102,6 +104,22 @@ LinkReports::Troubles LinkReports::troubles() const {
   return now;
 }
 
+std::vector<LinkFault> LinkReports::link_faults() const {
+  const Nanos now = loop_->now();
+  const bool has_several_late_loads = delays_loads(DelayCause::link);
+  std::vector<LinkFault> faults;
+  for (const auto& [link, its] : links_) {
+    const bool has_late_loads = its.load_cause == DelayCause::link && its.loads.is_recent(now);
+    if (has_late_loads && (has_several_late_loads || its.loads.health(now) >= LinkHealth::slow)) {
+      faults.push_back({LinkFault::Kind::late_loads, link.second});
+    }
+    if (its.saves.fails(now) && its.saves_are_late && its.save_cause == DelayCause::link) {
+      faults.push_back({LinkFault::Kind::late_saves, link.second});
+    }
+  }
+  return faults;
+}
+
 void LinkReports::count_slow_links() {
   const Nanos now = loop_->now();
   std::erase_if(links_, [now](const auto& each) {
@@ -111,7 +129,8 @@ void LinkReports::count_slow_links() {
   });
   metrics_.slow_links.set(
       static_cast<uint64_t>(std::ranges::count_if(links_, [now](const auto& each) {
-        return each.second.loads.health(now) >= LinkHealth::slow;
+        const LinkRecord& loads = each.second.loads;
+        return loads.health(now) >= LinkHealth::slow && loads.is_recent(now);
       })));
   if (!links_.empty()) loop_->arm(&timer_, next_period_start(now, kLinksPollPeriod));
 }

@@ -6,10 +6,12 @@
 #include <map>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "base/loop/counter.h"
 #include "base/loop/loop.h"
 #include "base/system/log.h"
+#include "cluster/link_faults.h"
 #include "cluster/link_health.h"
 #include "server/node/cluster/delay_cause.h"
 
@@ -22,7 +24,7 @@ struct LinkReportMetrics {
   std::array<Counter, kDelayCauses> late_saves;   // objects, like the next two
   Counter refused_saves;
   Counter damaged;
-  Counter slow_links;  // whose clients store elsewhere now, because of late loads
+  Counter slow_links;  // whose clients store elsewhere now, because of recent late loads
 };
 
 class LinkReports {
@@ -64,6 +66,9 @@ class LinkReports {
     Status refusal;
   };
   Troubles troubles() const;
+  /// The hosts whose loads or saves were late because of their link to this node. One late load is
+  /// no fault. The faults have no node.
+  std::vector<LinkFault> link_faults() const;
   const LinkReportMetrics& metrics() const { return metrics_; }
 
  private:
@@ -77,7 +82,9 @@ class LinkReports {
   struct Records {
     LinkRecord loads;
     SaveRecord saves;
-    bool saves_are_late = false;  // the latest one that failed; else it was refused
+    bool saves_are_late = false;               // the latest one that failed; else it was refused
+    DelayCause load_cause = DelayCause::link;  // of the latest one that `loads` has
+    DelayCause save_cause = DelayCause::link;  // of the latest late one
     Stops stops;
   };
   /// A record that is not kept, if there are too many.

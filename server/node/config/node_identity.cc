@@ -10,6 +10,7 @@
 
 #include "base/host_port.h"
 #include "base/identity.h"
+#include "base/system/host.h"
 #include "base/system/prng.h"
 #include "base/text/printable.h"
 #include "proto/index_limits.h"
@@ -19,11 +20,6 @@ namespace terrace {
 namespace {
 constexpr uint16_t kJoinPort = 7413;
 constexpr size_t kMemberTextBytesMax = 128;
-
-std::string name_of_this_host() {
-  std::array<char, 256> name{};
-  return ::gethostname(name.data(), name.size() - 1) == 0 ? name.data() : "localhost";
-}
 
 /// Without brackets.
 std::string bare_host(const std::string& text) {
@@ -46,7 +42,7 @@ bool is_loopback_host(const std::string& host) {
 HostPort advertised_parts(const NodeConfig& config, uint16_t control_port) {
   if (!config.advertise.empty()) return *split_host_port(config.advertise, control_port);
   const std::string host = bare_host(config.listen_host);
-  return {is_every_address(host) ? name_of_this_host() : host, control_port};
+  return {is_every_address(host) ? host_name() : host, control_port};
 }
 
 /// Whether the text is one HOST[:PORT] to which a program can connect.
@@ -134,7 +130,7 @@ std::string unique_node_name(const NodeConfig& config) {
   if (config.node_id_given) return config.node_id;
   HostPort parts = advertised_parts(config, config.control_port);
   // Nodes that only learn together may each listen on the loopback address of their host.
-  if (config.join.empty() && is_loopback_host(parts.host)) parts.host = name_of_this_host();
+  if (config.join.empty() && is_loopback_host(parts.host)) parts.host = host_name();
   if (parts.port != 0) return join_host_port(parts.host, parts.port);
   std::string distinction(16, '\0');
   if (config.store.data_directory.empty()) {

@@ -9,6 +9,8 @@
 #include "proto/cluster_messages.h"
 #include "proto/control.grpc.pb.h"
 #include "server/node/cluster/heartbeat_link.h"
+#include "server/node/cluster/link_reports.h"
+#include "server/node/cluster/reported_faults.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/control/call_service.h"
 #include "server/node/control/event_service.h"
@@ -28,8 +30,9 @@ namespace {
 
 class ControlService final : public proto::Control::Service {
  public:
-  ControlService(NodeContext* context, Router* router, const ControlServer::Facts& facts)
-      : context_(context), router_(router), facts_(facts), retirer_(context) {}
+  ControlService(NodeContext* context, Router* router, ReportedFaults* reported,
+                 const ControlServer::Facts& facts)
+      : context_(context), router_(router), reported_(reported), facts_(facts), retirer_(context) {}
 
   grpc::Status OpenSession(grpc::ServerContext* call, const proto::OpenSessionRequest* request,
                            proto::OpenSessionReply* reply) override {
@@ -46,11 +49,7 @@ class ControlService final : public proto::Control::Service {
   grpc::Status GetClusterView(grpc::ServerContext* call,
                               const proto::GetClusterViewRequest* request,
                               proto::GetClusterViewReply* reply) override {
-    std::string tenant;  // commands of administrators have a token, but no session
-    const Status known = request->secret().empty() ? authenticate(*context_, *call, "", &tenant)
-                                                   : tenant_of_session(request->secret()).status();
-    if (known.ok()) add_cluster_view(request->cluster_epoch(), reply);
-    return to_grpc(known);
+    return to_grpc(get_cluster_view(*call, *request, reply));
   }
   grpc::Status ReadEvents(grpc::ServerContext* call, const proto::ReadEventsRequest* request,
                           proto::ReadEventsReply* reply) override {
@@ -65,6 +64,34 @@ class ControlService final : public proto::Control::Service {
     if (view != nullptr && view->epoch > client_epoch) {
       pack_cluster_view(*view, reply->mutable_cluster());
     }
+  }
+
+  Status get_cluster_view(const grpc::ServerContext& call,
+                          const proto::GetClusterViewRequest& request,
+                          proto::GetClusterViewReply* reply) {
+    if (request.secret().empty()) {  // commands of administrators have a token, but no session
+      std::string tenant;
+      TERRACE_RETURN_IF_ERROR(authenticate(*context_, call, "", &tenant));
+    } else {
+      TERRACE_ASSIGN_OR_RETURN(const std::string tenant, tenant_of_session(request.secret()));
+      TERRACE_RETURN_IF_ERROR(take_faults(tenant, request));
+    }
+    add_cluster_view(request.cluster_epoch(), reply);
+    return ok_status();
+  }
+
+  Status take_faults(const std::string& tenant, const proto::GetClusterViewRequest& request) {
+    std::vector<LinkFault> faults;
+    for (const proto::LinkFault& message : request.faults()) {
+      if (faults.size() == ReportedFaults::kFaultsOfTenantMax) break;
+      if (auto fault = unpack_link_fault(message)) faults.push_back(*std::move(fault));
+    }
+    if (faults.empty()) return ok_status();
+    const auto taken = on_loop(context_->loop, [this, tenant, faults] {
+      for (const LinkFault& fault : faults) reported_->add(tenant, fault, context_->loop->now());
+      return true;
+    });
+    return taken.status();
   }
 
   StatusOr<std::string> tenant_of_session(const std::string& secret) {
@@ -94,6 +121,7 @@ class ControlService final : public proto::Control::Service {
     caller.client = request.client().substr(0, 128);
     caller.host = host_of_peer(call.peer());
     caller.name = request.client_name().empty() ? caller.host : request.client_name();
+    caller.is_on_own_host = !host_.empty() && request.host() == host_;
     auto opened = on_loop(context_->loop,
                           [router = router_, caller] { return router->open_session(caller); });
     if (!opened.ok()) return opened.status();
@@ -197,14 +225,17 @@ class ControlService final : public proto::Control::Service {
 
   NodeContext* const context_;
   Router* const router_;
+  ReportedFaults* const reported_;  // loop thread
   const ControlServer::Facts facts_;
+  const std::string host_ = host_identity(false);
   NamespaceRetirer retirer_;
 };
 
 class AdminService final : public proto::Admin::Service {
  public:
-  AdminService(NodeContext* context, Router* router, const ControlServer::Facts& facts)
-      : context_(context), router_(router), facts_(facts) {}
+  AdminService(NodeContext* context, Router* router, ReportedFaults* reported,
+               const ControlServer::Facts& facts)
+      : context_(context), router_(router), reported_(reported), facts_(facts) {}
 
   grpc::Status NodeStatus(grpc::ServerContext* call, const proto::NodeStatusRequest* request,
                           proto::NodeStatusReply* reply) override {
@@ -212,10 +243,16 @@ class AdminService final : public proto::Admin::Service {
     const Status authenticated = authenticate(*context_, *call, "", &tenant);
     if (!authenticated.ok()) return to_grpc(authenticated);
     std::optional<std::string> only_tenant;
-    if (request->activity() && !is_administrator(*context_, *call)) only_tenant = tenant;
-    auto answer = on_loop(context_->loop, [this, activity = request->activity(), only_tenant] {
+    if (!is_administrator(*context_, *call)) only_tenant = tenant;
+    auto answer = on_loop(context_->loop, [this, asked = *request, only_tenant] {
       proto::NodeStatusReply out = status();
-      if (activity) fill_activity(*context_, only_tenant, out.mutable_activity());
+      std::vector<LinkFault> own;
+      if (asked.link_faults() && !only_tenant) own = context_->reports->link_faults();
+      for (const std::string& problem : context_->problems->update(own)) out.add_problems(problem);
+      for (const LinkFault& fault : own) pack_link_fault(fault, out.add_link_faults());
+      if (asked.link_faults()) add_reported_faults(only_tenant, &out);
+      add_settings(&out);
+      if (asked.activity()) fill_activity(*context_, only_tenant, out.mutable_activity());
       return out;
     });
     if (!answer.ok()) return to_grpc(answer.status());
@@ -264,12 +301,22 @@ class AdminService final : public proto::Admin::Service {
     out.set_recovery_us(m.recovery_us.get());
     out.set_effective_config(to_toml(*context_->config));
     fill_counters(*context_, &out);
-    for (const std::string& problem : context_->problems->update()) out.add_problems(problem);
+    return out;
+  }
+
+  void add_reported_faults(const std::optional<std::string>& tenant,
+                           proto::NodeStatusReply* out) const {
+    for (const LinkFault& fault : reported_->list(tenant, context_->loop->now())) {
+      pack_link_fault(fault, out->add_link_faults());
+    }
+  }
+
+  /// After NodeProblems::update(), which computes the digests.
+  void add_settings(proto::NodeStatusReply* out) const {
     for (size_t i = 0; i < kSettingNames.size(); ++i) {
       const uint64_t digest = context_->counters->health.settings[i].get();
-      if (digest != 0) (*out.mutable_settings())[kSettingNames[i]] = digest;
+      if (digest != 0) (*out->mutable_settings())[kSettingNames[i]] = digest;
     }
-    return out;
   }
 
   proto::ListNamespacesReply list(const std::string& tenant, bool all) const {
@@ -297,6 +344,7 @@ class AdminService final : public proto::Admin::Service {
 
   NodeContext* const context_;
   Router* const router_;
+  ReportedFaults* const reported_;  // loop thread
   const ControlServer::Facts facts_;
 };
 }  // namespace
@@ -304,8 +352,8 @@ class AdminService final : public proto::Admin::Service {
 class ControlServer::Core {
  public:
   Core(NodeContext* context, Router* router, const Facts& facts)
-      : control_(context, router, facts),
-        admin_(context, router, facts),
+      : control_(context, router, &reported_, facts),
+        admin_(context, router, &reported_, facts),
         tiers_(make_tier_service(context, facts.node_id)) {}
   Status listen(const NodeContext& context, const Facts& facts) {
     const NodeConfig& config = *context.config;
@@ -322,6 +370,7 @@ class ControlServer::Core {
   uint16_t port() const { return server_->port(); }
 
  private:
+  ReportedFaults reported_;
   ControlService control_;
   AdminService admin_;
   std::unique_ptr<grpc::Service> tiers_;

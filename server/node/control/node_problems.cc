@@ -36,7 +36,7 @@ const char* late_save_reason(DelayCause cause) {
 }
 }  // namespace
 
-std::vector<std::string> NodeProblems::update() {
+std::vector<std::string> NodeProblems::update(std::span<const LinkFault> explained) {
   check_loads();
   check_saves();
   check_tiers();
@@ -48,7 +48,7 @@ std::vector<std::string> NodeProblems::update() {
   std::vector<std::string> texts;
   for (auto& [kind, text] : std::exchange(found_, {})) {
     has[static_cast<size_t>(kind)] = true;
-    texts.push_back(std::move(text));
+    if (!is_explained(kind, explained)) texts.push_back(std::move(text));
   }
   HealthGauges& gauges = context_.counters->health;
   for (size_t i = 0; i < has.size(); ++i) gauges.problems[i].set(has[i] ? 1 : 0);
@@ -65,6 +65,15 @@ void NodeProblems::note_index_repairs(uint64_t repairs) {
 
 void NodeProblems::add(Problem kind, std::string text) {
   found_.emplace_back(kind, std::move(text));
+}
+
+bool NodeProblems::is_explained(Problem kind, std::span<const LinkFault> faults) const {
+  const auto has = [faults](LinkFault::Kind wanted) {
+    return std::ranges::count(faults, wanted, &LinkFault::kind) > 0;
+  };
+  if (kind == Problem::slow_link) return has(LinkFault::Kind::late_loads);
+  return kind == Problem::late_saves && has(LinkFault::Kind::late_saves) &&
+         context_.reports->troubles().late_save_cause == DelayCause::link;
 }
 
 void NodeProblems::check_loads() {

@@ -1,11 +1,13 @@
 // Finds what keeps clients from getting what they should of this node, now or soon.
 // `terrace cluster status` prints the texts, and the alerts read the gauges. Loop thread only.
 #pragma once
+#include <span>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "base/loop/decaying_sum.h"
+#include "cluster/link_faults.h"
 #include "server/node/requests/session.h"
 #include "server/service/server_credentials.h"
 
@@ -17,13 +19,14 @@ class NodeProblems {
   explicit NodeProblems(const NodeContext* context) : context_(*context) {}
 
   /// Sets the node's HealthGauges, and returns the texts of NodeStatusReply.problems. Call it about
-  /// once a second.
-  std::vector<std::string> update();
+  /// once a second. The texts leave out what the faults in `explained` say.
+  std::vector<std::string> update(std::span<const LinkFault> explained = {});
   /// Takes MetadataStore::log_repairs(). Each new repair is a problem for an hour.
   void note_index_repairs(uint64_t repairs);
 
  private:
   void add(Problem kind, std::string text);
+  bool is_explained(Problem kind, std::span<const LinkFault> faults) const;
   void check_loads();
   void check_saves();
   void check_tiers();

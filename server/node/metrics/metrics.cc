@@ -77,6 +77,9 @@ void add_operations(const NodeCounters& c, MetricSink* out) {
   out->counter("terrace_server_sessions_opened_total", "Sessions opened.", c.sessions_opened);
   out->counter("terrace_server_sessions_refused_total", "Sessions refused because of sessions_max.",
                c.sessions_refused);
+  out->counter("terrace_server_sessions_displaced_total",
+               "Idle sessions of other hosts that were closed because of sessions_max.",
+               c.sessions_displaced);
   out->gauge("terrace_server_operations_in_flight", "Operations running.", c.operations_in_flight);
   for (size_t l = 0; l < kPriorities; ++l) {
     out->counter("terrace_server_overload_refusals_total", "Operations refused for overload.",

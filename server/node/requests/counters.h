@@ -42,7 +42,7 @@ struct NodeCounters {
   Counter put_mapped_bytes;  // of these, copied from the memory of a client
   Counter leases_refused;
   Counter leases, leases_granted, leases_lost;
-  Counter sessions, sessions_opened, sessions_refused, operations_in_flight;
+  Counter sessions, sessions_opened, sessions_refused, sessions_displaced, operations_in_flight;
   std::array<Counter, 3> overload_refusals;  // by priority
   Counter protocol_errors;
   Counter sessions_revoked;

@@ -1,5 +1,7 @@
 #include "server/node/requests/router.h"
 
+#include <optional>
+
 #include "base/limits.h"
 #include "base/loop/period.h"
 #include "base/system/log.h"
@@ -27,6 +29,10 @@ namespace {
 
 constexpr Nanos kConnectTimeout = seconds(30);
 constexpr Nanos kTokenCheckPeriod = milliseconds(500);
+/// Clients of earlier releases return at once. So this limits how often they displace each other.
+constexpr Nanos kDisplacedIdleMin = seconds(10);
+/// A displaced client closes its session by itself. After this time, the node does.
+constexpr Nanos kLeaveTimeout = milliseconds(500);
 
 template <class T>
 Status parse(const Message& message, T* into) {
@@ -132,7 +138,11 @@ struct Router::Entry {
   Entry(std::unique_ptr<Session> s, std::function<void()> timed_out)
       : session(std::move(s)), timer(std::move(timed_out)) {}
   std::unique_ptr<Session> session;
-  Timer timer;  // until the client connects
+  Timer timer;  // until the client connects, or leaves
+  bool is_on_own_host = false;
+  bool is_leaving = false;
+  Nanos used_at{0};
+  std::optional<std::list<Entry*>::iterator> rank;  // in displaceable_
 };
 
 Router::Router(NodeContext* context)
@@ -152,21 +162,62 @@ StatusOr<Secret> Router::open_session(const SessionCaller& caller) {
   if (!context_->config->dev) end_revoked_sessions();
   if (revocations_.revoked(caller.token))
     return error(StatusCode::kUnauthenticated, "unknown token");
-  if (sessions_.size() >= context_->config->sessions_max) {
+  if (!make_room(caller)) {
     context_->counters->sessions_refused.add();
     return error(StatusCode::kResourceExhausted,
-                 "node has " + std::to_string(sessions_.size()) + " sessions; at most " +
-                     std::to_string(context_->config->sessions_max));
+                 "node has " + std::to_string(sessions_.size() - leaving_) + " sessions; at most " +
+                     std::to_string(context_->config->sessions_max) + ": raise sessions_max");
   }
   Secret secret;
   secure_random(secret);
   const Key key = text_of_bytes(secret);
   auto entry = std::make_unique<Entry>(std::make_unique<Session>(context_, caller, secret),
-                                       [this, key] { remove(key); });
+                                       [this, key] { time_out(key); });
+  entry->is_on_own_host = caller.is_on_own_host;
   context_->loop->arm(&entry->timer, context_->loop->now() + kConnectTimeout);
   sessions_.emplace(key, std::move(entry));
   context_->counters->sessions_opened.add();
   return secret;
+}
+
+/// An engine has no cache without the node of its host, so it displaces any session without work.
+bool Router::make_room(const SessionCaller& caller) {
+  if (sessions_.size() - leaving_ < context_->config->sessions_max) return true;
+  const Nanos idle_min = caller.is_on_own_host ? Nanos(0) : kDisplacedIdleMin;
+  for (Entry* const entry : displaceable_) {
+    if (context_->loop->now() - entry->used_at < idle_min) return false;
+    const Session& session = *entry->session;
+    if (!session.connected() || session.operations() > 0 || session.rights() > 0) continue;
+    displace(entry);
+    return true;
+  }
+  return false;
+}
+
+void Router::displace(Entry* entry) {
+  displaceable_.erase(*entry->rank);
+  entry->rank.reset();
+  entry->is_leaving = true;
+  ++leaving_;
+  context_->counters->sessions_displaced.add();
+  // If the message is lost, the timer ends the session.
+  (void)context_->transport->send_message(
+      entry->session->peer(), {static_cast<uint16_t>(MessageKind::leave_request), 0, {}});
+  context_->loop->arm(&entry->timer, context_->loop->now() + kLeaveTimeout);
+}
+
+void Router::time_out(const Key& key) {
+  const Session& session = *sessions_.at(key)->session;
+  if (!session.was_connected()) return remove(key);
+  if (!session.connected()) return;
+  context_->transport->close_peer(
+      session.peer(), error(StatusCode::kResourceExhausted, "the node has too many sessions"));
+}
+
+void Router::note_use(Entry* entry) {
+  if (!entry->rank) return;
+  entry->used_at = context_->loop->now();
+  displaceable_.splice(displaceable_.end(), displaceable_, *entry->rank);
 }
 
 void Router::end_revoked_sessions() {
@@ -227,6 +278,8 @@ void Router::remove(const Key& key) {
   // This may run inside the entry's own timer, so the entry is destroyed on a later turn.
   const std::shared_ptr<Entry> gone = std::move(found->second);
   sessions_.erase(found);
+  if (gone->rank) displaceable_.erase(*gone->rank);
+  if (gone->is_leaving) --leaving_;
   context_->loop->disarm(&gone->timer);
   context_->loop->defer([gone] {});
   if (sessions_.empty() && closed_ != nullptr) {
@@ -242,9 +295,14 @@ void Router::on_peer(PeerId peer, std::span<const std::byte, 16> secret) {
     return context_->transport->close_peer(
         peer, error(StatusCode::kUnauthenticated, "unknown or used session secret"));
   }
-  context_->loop->disarm(&found->second->timer);
-  Session& session = *found->second->session;
+  Entry* const entry = found->second.get();
+  context_->loop->disarm(&entry->timer);
+  Session& session = *entry->session;
   session.connected_as(peer);
+  if (!entry->is_on_own_host && kind_of(peer) != TransportKind::shm) {
+    entry->rank = displaceable_.insert(displaceable_.end(), entry);
+    note_use(entry);
+  }
   if (kind_of(peer) == TransportKind::shm)
     revocations_.note_mapping(session.token(), session.tenant());
   by_peer_[static_cast<uint64_t>(peer)] = key;
@@ -253,7 +311,9 @@ void Router::on_peer(PeerId peer, std::span<const std::byte, 16> secret) {
 void Router::on_message(PeerId peer, const Message& message) {
   const auto found = by_peer_.find(static_cast<uint64_t>(peer));
   if (found == by_peer_.end()) return;  // the connection is being closed
-  Session* session = sessions_.at(found->second)->session.get();
+  Entry* const entry = sessions_.at(found->second).get();
+  note_use(entry);
+  Session* session = entry->session.get();
   const Status status = dispatch(session, message);
   if (status.ok()) return;
   context_->counters->protocol_errors.add();

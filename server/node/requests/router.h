@@ -2,6 +2,7 @@
 // from a peer without a session. Loop thread only.
 #pragma once
 #include <functional>
+#include <list>
 #include <memory>
 #include <unordered_map>
 
@@ -18,7 +19,8 @@ class Router final : public TransportHandler {
   ~Router();
 
   /// Creates a session, which ends if the client does not connect within 30 s, and within a second
-  /// after the node has lost its token. kResourceExhausted: there are sessions_max sessions.
+  /// after the node has lost its token. With sessions_max sessions, the idlest session of another
+  /// host makes room. kResourceExhausted: none is idle enough.
   /// kUnauthenticated: the token has just been removed.
   StatusOr<Secret> open_session(const SessionCaller& caller);
   /// Null: there is no such session.
@@ -49,12 +51,18 @@ class Router final : public TransportHandler {
   Status dispatch(Session* session, const Message& message);
   Status dispatch_quick(Session* session, const Message& message);
   Status dispatch_release(Session* session, const Message& message);
+  bool make_room(const SessionCaller& caller);
+  void displace(Entry* entry);
+  void time_out(const Key& key);
+  void note_use(Entry* entry);
   void remove(const Key& key);
   void end_revoked_sessions();
 
   NodeContext* const context_;
   std::unordered_map<Key, std::unique_ptr<Entry>> sessions_;
   std::unordered_map<uint64_t, Key> by_peer_;
+  std::list<Entry*> displaceable_;  // the idlest one first
+  size_t leaving_ = 0;              // sessions that were displaced, and have not ended yet
   Op* closed_ = nullptr;
   FaultLog errors_log_;
   Revocations revocations_;

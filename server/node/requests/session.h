@@ -81,10 +81,11 @@ using Secret = std::array<std::byte, 16>;
 /// Who has opened a session.
 struct SessionCaller {
   std::string tenant;
-  std::string client{};  // for logs
-  std::string name{};    // for metrics
-  std::string host{};    // its address
-  TokenConfig token{};   // without a digest if the node needs no tokens
+  std::string client{};         // for logs
+  std::string name{};           // for metrics
+  std::string host{};           // its address
+  TokenConfig token{};          // without a digest if the node needs no tokens
+  bool is_on_own_host = false;  // as the client says
 };
 
 class Session;

@@ -1,5 +1,5 @@
 // `terrace cluster status`: shows the controllers and each member, as the controller and this
-// machine see them.
+// machine see them, and the faults that clients have with the members.
 #include <algorithm>
 #include <cstdio>
 #include <map>
@@ -9,6 +9,10 @@
 
 #include "base/text/printable.h"
 #include "cluster/certificate_warning.h"
+#include "cluster/link_faults.h"
+#include "proto/cluster_messages.h"
+#include "proto/control.grpc.pb.h"
+#include "tools/cli/admin_call.h"
 #include "tools/cli/cluster/cluster_commands.h"
 #include "tools/cli/cluster/controller_calls.h"
 #include "tools/cli/connection.h"
@@ -17,6 +21,9 @@
 
 namespace terrace {
 namespace {
+
+/// Clients reconnect, and their sessions must last before they stop reporting a fault.
+constexpr Nanos kUptimeOfReportedMin = kFaultReportLifetime + seconds(9);
 
 struct MemberRow {
   std::string endpoint;
@@ -29,6 +36,7 @@ struct MemberRow {
   uint64_t capacity_bytes = 0;
   std::string version{};
   bool lost = false;
+  Nanos uptime{0};
   // What clients have reported to the node since it started.
   uint64_t late_loads = 0;
   uint64_t damaged_loads = 0;
@@ -71,6 +79,7 @@ class ClusterSurvey {
       if (!is_listed(node)) add_row({node});
     }
     if (is_cluster_) compare_settings();
+    name_common_ends();
     return ok_status();
   }
 
@@ -90,8 +99,12 @@ class ClusterSurvey {
   void ask_nodes(std::vector<std::string> nodes) {
     std::erase_if(nodes, [this](const std::string& node) { return statuses_.contains(node); });
     NodeRound round(globals_, std::move(nodes));
-    for (auto& [node, status] : round.ask<proto::NodeStatusReply>(
-             [this](const std::string& name) { return node_status_at(globals_, name); })) {
+    proto::NodeStatusRequest request;
+    request.set_link_faults(true);
+    const auto ask = [&](const std::string& node) {
+      return admin_call<proto::Admin>(globals_, node, request, &proto::Admin::Stub::NodeStatus);
+    };
+    for (auto& [node, status] : round.ask<proto::NodeStatusReply>(ask)) {
       statuses_.emplace(node, std::move(status));
     }
     for (const auto& [node, failure] : round.failures()) {
@@ -99,7 +112,6 @@ class ClusterSurvey {
     }
   }
 
-  /// As an engine does, because the data port may be blocked while the control port answers.
   void open_sessions() {
     std::vector<std::string> nodes;
     for (const auto& [node, status] : statuses_) {
@@ -107,11 +119,7 @@ class ClusterSurvey {
     }
     NodeRound round(globals_, std::move(nodes));
     round.ask<bool>([this](const std::string& node) -> StatusOr<bool> {
-      Globals one = globals_;
-      one.node = node;
-      one.scope = Scope::named;
-      if (one.data_path == DataPath::automatic) one.data_path = DataPath::tcp;  // as other hosts
-      TERRACE_RETURN_IF_ERROR(connect(one).status());
+      TERRACE_RETURN_IF_ERROR(try_data_session(globals_, node));
       return true;
     });
     session_failures_ = round.failures();
@@ -203,6 +211,13 @@ class ClusterSurvey {
     for (const std::string& problem : status.problems()) {
       problems_.push_back("node " + row->name + " " + problem);
     }
+    for (const proto::LinkFault& message : status.link_faults()) {
+      std::optional<LinkFault> fault = unpack_link_fault(message);
+      if (!fault) continue;
+      if (fault->node.empty()) fault->node = row->name;
+      link_faults_.push_back(*std::move(fault));
+    }
+    row->uptime = milliseconds(status.uptime_ms());
     for (const auto& [setting, digest] : status.settings()) {
       settings_[setting][digest].push_back(row->name);
     }
@@ -243,6 +258,20 @@ class ClusterSurvey {
     }
   }
 
+  /// Clients also report a node that is down, which has its own line, and one that was down lately.
+  void name_common_ends() {
+    std::set<std::string> down;
+    for (const MemberRow& row : rows_) {
+      if (row.reachable && row.uptime >= kUptimeOfReportedMin) continue;
+      down.insert({row.name, row.endpoint});
+    }
+    std::erase_if(link_faults_, [&down](const LinkFault& fault) {
+      return fault.kind == LinkFault::Kind::no_session && down.contains(fault.node);
+    });
+    common_ends_ = find_common_ends(link_faults_, rows_.size());
+    for (const CommonEnd& end : common_ends_) problems_.push_back(describe(end));
+  }
+
   std::string state_of(const MemberRow& row) const {
     if (row.member) return name_of(row.member->state);
     return is_cluster_ ? "no member" : "listed";
@@ -276,9 +305,13 @@ class ClusterSurvey {
       if (!row.failure.ok()) entry["error"] = json_of(row.failure);
       nodes.push_back(entry);
     }
+    Json faults = Json::array();
+    for (const CommonEnd& end : common_ends_) {
+      faults.push_back({{"kind", name_of(end.kind)}, {"hosts", end.hosts}, {"nodes", end.nodes}});
+    }
     return {{"command", "cluster status"}, {"ok", problems_.empty()},    {"epoch", view_.epoch},
             {"view_from", view_from_},     {"controllers", controllers}, {"nodes", nodes},
-            {"problems", problems_}};
+            {"link_faults", faults},       {"problems", problems_}};
   }
 
   static std::string fill_of(const MemberRow& row) {
@@ -346,6 +379,8 @@ class ClusterSurvey {
   /// The names of the nodes, by setting and by its digest.
   std::map<std::string, std::map<uint64_t, std::vector<std::string>>> settings_;
   std::vector<MemberRow> rows_;
+  std::vector<LinkFault> link_faults_;
+  std::vector<CommonEnd> common_ends_;
   std::vector<std::string> problems_;
 };
 
@@ -362,10 +397,10 @@ void add_cluster_status(Command cluster, Invocation* invocation) {
       cluster.add_command("status", "Show the controllers and all nodes, including dead nodes");
   auto arguments = std::make_shared<ControllerArguments>();
   add_controller_arguments(command, arguments.get());
-  command.footer(
-      examples("  terrace cluster status\n"
-               "  terrace --node cache-1 cluster status --json\n"
-               "Exit code 1: a node or a controller is not well. 2: nothing answers.\n"));
+  command.footer(examples(
+      "  terrace cluster status\n"
+      "  terrace --node cache-1 cluster status --json\n"
+      "Exit code 1: a node, a controller or a client's link is not well. 2: nothing answers.\n"));
   command.when_chosen([arguments, invocation] {
     invocation->run = [arguments](const Globals& globals) {
       return run_cluster_status(*arguments, globals);

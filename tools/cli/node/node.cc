@@ -7,6 +7,7 @@
 #include "tools/cli/admin_call.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/connection.h"
+#include "tools/cli/node/ready.h"
 #include "tools/cli/node_round.h"
 #include "tools/cli/output.h"
 
@@ -167,6 +168,7 @@ void add_node(Command app, Invocation* invocation) {
                "  terrace --node 10.0.0.7:7410 node status --all\n"
                "  terrace node status --json\n"));
   add_node_health(command, invocation);
+  add_node_ready(command, invocation);
   command.footer(examples("  terrace node status\n"));
   status.when_chosen([all, invocation] {
     invocation->run = [all](const Globals& globals) { return run_node_status(globals, *all); };
