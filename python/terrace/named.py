@@ -121,6 +121,12 @@ def pack_batches(batches: Sequence[NamedBlocks]) -> Any:
     return (ctypes.POINTER(_abi.NamedBlocks) * len(batches))(*packed)
 
 
+def place_on(node: int) -> Place | None:
+    """Names the node with this Node.id as the home and as the only holder. None for 0."""
+    home_and_holder = node.to_bytes(8, "little") * 2
+    return Place(home_and_holder.ljust(ctypes.sizeof(_abi.Place), b"\0")) if node else None
+
+
 def pack_place(place: Place | None) -> _abi.Place:
     if place is None:
         return _abi.Place()

@@ -3,6 +3,8 @@
 Each engine keeps a small record of its identity on the nodes, and reads those of the others. A
 record has a digest of each field, because options can hold secrets. A list would make each node
 scan its index, so a model has a fixed number of slots, and an engine takes the first free one.
+
+A lookup of a free slot asks all nodes. So in a large cluster, one node keeps all records.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import terrace
 from terrace import Status
 from terrace._library import KEY_BYTES
 from terrace.engines.core.identity.settings import digest_of
+from terrace.named import place_on
 
 NAMESPACE, FINGERPRINT = "terrace-identities", terrace.Fingerprint("identities of engines")
 _RETENTION = terrace.Retention(priority="high", ttl=7 * 24 * 3600)
@@ -26,6 +29,7 @@ _PERIOD_SECONDS = 60.0  # a node may evict a record, and other engines start lat
 _PAUSE_SECONDS = 1.0  # between rounds that look_again() asks for
 _DEADLINE_SECONDS = 2.0
 _SLOTS = 32
+_ASKED_NODES_MAX = 16  # as for a prompt
 _RECORD_BYTES_MAX = 1 << 20
 _FIELDS_NAMED_MAX = 12
 _DEPTH = 3  # as in model_config.hf_config.rope_parameters
@@ -62,6 +66,13 @@ def _flat(values: Mapping[str, Any], path: str, depth: int) -> Iterator[tuple[st
             yield from _flat(value, f"{path}{name}.", depth - 1)
         else:
             yield f"{path}{name}", _short(value)
+
+
+def _keeper_of_records(nodes: Sequence[terrace.Node]) -> int:
+    """Its Node.id. 0: each record is on the owner of its key."""
+    if len(nodes) <= _ASKED_NODES_MAX:
+        return 0
+    return min((node.id for node in nodes if node.state == "up"), default=0)
 
 
 class _Record(NamedTuple):
@@ -121,7 +132,8 @@ class IdentityRecords:
         own, wanted = _Record(self._own.fields, self._role), self._wanted
         names = [name for place in self._places for name in place]
         names += f"prefill/{self._own.digest}", wanted
-        found = self._read(records, list(dict.fromkeys(names)))
+        keeper = _keeper_of_records(self._client.nodes())
+        found = self._read(records, list(dict.fromkeys(names)), keeper)
         free = [
             next((name for name in place if name not in found), "")
             for place in self._places
@@ -129,7 +141,9 @@ class IdentityRecords:
         ]
         if keys := self._keys(records, list(filter(None, free))):
             copies = [json.dumps(own).encode()] * (len(keys) // KEY_BYTES)
-            put = records.put(keys, copies, retention=_RETENTION, deadline=_DEADLINE_SECONDS).wait()
+            put = records.put(
+                keys, copies, retention=_RETENTION, deadline=_DEADLINE_SECONDS, place=place_on(keeper)
+            ).wait()
             if Status.ALREADY_EXISTS in put.codes:  # another engine has taken the slot meanwhile
                 self._wake.set()
         others = {_short(each.fields): each for each in found.values() if each is not None}
@@ -142,10 +156,11 @@ class IdentityRecords:
     def _keys(self, records: terrace.Namespace, names: Sequence[str]) -> bytes:
         return records.raw_keys([f"{self._own.engine}/{name}".encode() for name in names])
 
-    def _read(self, records: terrace.Namespace, names: Sequence[str]) -> dict[str, _Record | None]:
+    def _read(self, records: terrace.Namespace, names: Sequence[str], keeper: int) -> dict[str, _Record | None]:
         """The records that exist. None: it is unreadable."""
         keys = self._keys(records, names)
-        lookup = records.lookup(keys, deadline=_DEADLINE_SECONDS, counted=False).wait().check()
+        asked = records.lookup(keys, deadline=_DEADLINE_SECONDS, counted=False, node=keeper)
+        lookup = asked.wait().check()
         sizes = {name: info.bytes for name, info in zip(names, lookup.infos, strict=False)}
         found: dict[str, _Record | None] = {
             name: None for name, code in zip(names, lookup.codes, strict=False) if code == Status.OK
@@ -153,7 +168,8 @@ class IdentityRecords:
         texts = {name: bytearray(sizes[name]) for name in found if sizes[name] <= _RECORD_BYTES_MAX}
         if texts:
             keys = self._keys(records, list(texts))
-            records.fetch(keys, list(texts.values()), deadline=_DEADLINE_SECONDS).wait().check()
+            buffers, place = list(texts.values()), place_on(keeper)
+            records.fetch(keys, buffers, deadline=_DEADLINE_SECONDS, place=place).wait().check()
         for name, text in texts.items():
             with contextlib.suppress(ValueError, TypeError):
                 fields, role = json.loads(text)
