@@ -8,10 +8,13 @@ import ctypes
 import os
 import secrets
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from wire import Wire, open_tap
+
 CLONE_NEWNET = 0x40000000
+UNUSED_MAC = "02:00:00:00:ff:ff"
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -30,10 +33,11 @@ def enter(namespace: int) -> None:
 
 class Network:
     """`hosts` gives the bridges of each host. No host forwards packets, so a host has no route to
-    the hosts of other bridges."""
+    the hosts of other bridges. A host in `wired` has one bridge, and a Wire to it in `wires`."""
 
-    def __init__(self, hosts: Mapping[str, Sequence[str]]) -> None:
+    def __init__(self, hosts: Mapping[str, Sequence[str]], wired: Collection[str] = ()) -> None:
         self.hosts = hosts
+        self.wires: dict[str, Wire] = {}
         self.bridges = sorted({bridge for bridges in hosts.values() for bridge in bridges})
         self.processes: list[subprocess.Popen[str]] = []
         self.namespaces: dict[str, int] = {}
@@ -50,7 +54,7 @@ class Network:
                     raise NotPermittedError(made.stderr.strip())
                 names.callback(ip, f"netns delete {prefix}{host}")
                 self.namespaces[host] = os.open(f"/run/netns/{prefix}{host}", os.O_RDONLY)
-            self._make_links(prefix)
+            self._make_links(prefix, wired)
         for host in hosts:
             self._configure(host)
 
@@ -59,6 +63,8 @@ class Network:
             process.kill()
         for process in self.processes:
             process.communicate()
+        for wire in self.wires.values():
+            wire.close()
         for namespace in self.namespaces.values():
             os.close(namespace)
 
@@ -95,6 +101,21 @@ class Network:
             with self.on("switch"):
                 ip(*(f"link set dev {port} master {bridge}" for port, bridge in ports.items()))
 
+    @contextlib.contextmanager
+    def block(self, host: str, others: Collection[str], bridge: str) -> Iterator[None]:
+        """Drops the packets from the host to these others, as a wrong rule of a firewall does."""
+
+        def send_to(macs: Mapping[str, str]) -> None:
+            entry = "neighbour replace {} lladdr {} dev {} nud permanent"
+            with self.on(host):
+                ip(*(entry.format(self.address(to, bridge), macs[to], bridge) for to in others))
+
+        send_to(dict.fromkeys(others, UNUSED_MAC))
+        try:
+            yield
+        finally:
+            send_to({other: self._mac(other, bridge) for other in others})
+
     def _numbers(self, host: str, bridge: str) -> tuple[int, int]:
         return self.bridges.index(bridge) + 1, list(self.hosts).index(host) + 1
 
@@ -104,18 +125,28 @@ class Network:
     def _mac(self, host: str, bridge: str) -> str:
         return "02:00:00:00:{:02x}:{:02x}".format(*self._numbers(host, bridge))
 
-    def _make_links(self, prefix: str) -> None:
+    def _make_links(self, prefix: str, wired: Collection[str]) -> None:
         commands = [f"link add name {bridge} up type bridge" for bridge in self.bridges]
         for host, bridges in self.hosts.items():
             for bridge in bridges:
                 port, mac = self._port(host, bridge), self._mac(host, bridge)
-                commands += [
-                    f"link add name {port} type veth"
-                    f" peer name {bridge} address {mac} netns {prefix}{host}",
-                    f"link set dev {port} master {bridge} up",
-                ]
+                if host in wired:
+                    self._make_wire(host, bridge)
+                else:
+                    commands.append(
+                        f"link add name {port} type veth"
+                        f" peer name {bridge} address {mac} netns {prefix}{host}"
+                    )
+                commands.append(f"link set dev {port} master {bridge} up")
         with self.on("switch"):
             ip(*commands)
+
+    def _make_wire(self, host: str, bridge: str) -> None:
+        with self.on("switch"):
+            port = open_tap(self._port(host, bridge))
+        with self.on(host):
+            self.wires[host] = Wire(port, open_tap(bridge))
+            ip(f"link set dev {bridge} address {self._mac(host, bridge)}")
 
     def _configure(self, host: str) -> None:
         commands = ["link set dev lo up"]

@@ -1,0 +1,119 @@
+"""Makes the calls of an adapter for a dense model, with tiny blocks and without a model. It reads
+one call from each line of its input, and prints the result. Both are JSON.
+
+Usage: fleet_engine.py OPTIONS_AS_JSON"""
+
+import ctypes
+import hashlib
+import json
+import logging
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+import terrace
+from terrace.engines.core.identity.records import Identity, IdentityRecords
+
+BLOCK_TOKENS = 64
+RUN_BLOCKS = 4
+PROMPT_BLOCKS_MAX = 256
+RING_BYTES = 16 << 20
+
+
+def prefix_of(codes: Sequence[int]) -> int:
+    return next((i for i, code in enumerate(codes) if code), len(codes))
+
+
+class Calls:
+    """A prompt is the first blocks of a numbered conversation."""
+
+    def __init__(
+        self, block_bytes: int = 256, shards: int = 2, deadline: float = 30, **options: Any
+    ) -> None:
+        self._block_bytes, self._deadline = block_bytes, deadline
+        rings = {"load_ring_bytes": RING_BYTES, "save_ring_bytes": RING_BYTES}
+        self._client = terrace.Client(device="cpu", **rings, **{"node_patience": 10} | options)
+        layers = [terrace.Layer.opaque(block_bytes // BLOCK_TOKENS)]
+        model = terrace.Fingerprint("any", tokens_per_chunk=BLOCK_TOKENS, layers=layers)
+        namespace = self._client.namespace("model", model)
+        namespace.open_runs(RUN_BLOCKS)
+        pool_type = ctypes.c_char * (PROMPT_BLOCKS_MAX * block_bytes)
+        self._pools = [pool_type() for _ in range(shards)]
+        self._shards = terrace.Shards(
+            [terrace.Shard(namespace, bytes([i]), self._pool(i)) for i in range(shards)]
+        )
+
+    def _pool(self, shard: int) -> terrace.Pool:
+        address, size = ctypes.addressof(self._pools[shard]), self._block_bytes
+        return terrace.Pool([terrace.Plane(address, size, size, PROMPT_BLOCKS_MAX, 0)])
+
+    def sessions(self) -> int:
+        return sum(node.up for node in self._client.nodes())
+
+    def members(self) -> int:
+        return sum(node.state == "up" for node in self._client.nodes())
+
+    def compare_identities(self, dtype: str) -> None:
+        """Starts the thread that every adapter runs. Its warnings go to the host's log."""
+        identity = Identity.of("vllm", "any", {"weights": "w", "dtype": dtype})
+        IdentityRecords(self._client, identity, logging.getLogger())
+
+    def requests(self, conversations: Sequence[int], blocks: int, store: bool = True) -> list[int]:
+        """Returns for each prompt how many blocks were loaded."""
+        prompts = ([b"%d.%d" % (each, i) for i in range(blocks)] for each in conversations)
+        return [self._request(names, store) for names in prompts]
+
+    def _request(self, names: list[bytes], store: bool) -> int:
+        part = terrace.NamedPart(self._shards, terrace.Names.of(names))
+        found = self._client.lookup_named([part], deadline=self._deadline).wait()
+        hit = self._load(names[: prefix_of(found.codes)], found)
+        if store and hit < len(names):
+            self._save(names, hit, found)
+        return hit
+
+    def _kv(self, names: Sequence[bytes], shard: int) -> bytes:
+        seeds = (hashlib.shake_128(name + bytes([shard])) for name in names)
+        return b"".join(seed.digest(self._block_bytes) for seed in seeds)
+
+    def _load(self, names: list[bytes], found: terrace.Result) -> int:
+        if not names:
+            return 0
+        for pool in self._pools:
+            ctypes.memset(pool, 0, len(pool))
+        batch = self._batch(names, 0, found.runs, place=found.place)
+        hit = prefix_of(self._client.load_named([batch], deadline=self._deadline).wait().codes)
+        for shard, pool in enumerate(self._pools):
+            assert pool[: hit * self._block_bytes] == self._kv(names[:hit], shard)
+        return hit
+
+    def _save(self, names: list[bytes], hit: int, found: terrace.Result) -> None:
+        for shard, pool in enumerate(self._pools):
+            pool.raw = self._kv(names, shard)
+        runs = len(names) // RUN_BLOCKS
+        begin = hit - hit % RUN_BLOCKS if hit // RUN_BLOCKS < runs else hit
+        parent = names[begin - 1] if begin else None
+        batch = self._batch(names, begin, [True] * runs, place=found.place, parent=parent)
+        self._client.save_named([batch], deadline=self._deadline).wait()
+
+    def _batch(
+        self, names: list[bytes], begin: int, is_run: Sequence[int], **options: Any
+    ) -> terrace.NamedBlocks:
+        last_names, run_blocks, end = [], [], begin
+        while end < len(names):
+            fits = end % RUN_BLOCKS == 0 and end + RUN_BLOCKS <= len(names)
+            run_blocks.append(RUN_BLOCKS if fits and is_run[end // RUN_BLOCKS] else 0)
+            end += run_blocks[-1] or 1
+            last_names.append(names[end - 1])
+        objects = terrace.Names.of(last_names)
+        return terrace.NamedBlocks(self._shards, objects, run_blocks, range(begin, end), **options)
+
+
+def main() -> None:
+    calls = Calls(**json.loads(sys.argv[1]))
+    for line in sys.stdin:
+        method, arguments, options = json.loads(line)
+        print(json.dumps(getattr(calls, method)(*arguments, **options)), flush=True)
+
+
+if __name__ == "__main__":
+    main()
