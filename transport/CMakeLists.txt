@@ -17,7 +17,7 @@ terrace_library(transport
           shm/shm_connection.cc shm/shm_copier.cc shm/shm_listener.cc shm/shm_memory.cc
           shm/shm_peer.cc shm/shm_peer_receive.cc shm/shm_transport.cc
           tcp/socket_request.cc tcp/tcp_connection.cc
-          tcp/tcp_listener.cc tcp/tcp_peer.cc tcp/tcp_peer_receive.cc
+          tcp/tcp_listener.cc tcp/tcp_peer.cc tcp/tcp_peer_open.cc tcp/tcp_peer_receive.cc
           tcp/tcp_send_queue.cc tcp/tcp_transport.cc tls/tls_credentials.cc tls/tls_stream.cc ${rdma_sources}
   DEPS terrace::base
   PRIVATE_DEPS OpenSSL::SSL ${CMAKE_DL_LIBS})
@@ -37,6 +37,7 @@ terrace_test(frames/shm_format_test DEPS terrace::transport)
 terrace_test(shm/shm_copier_test DEPS terrace::transport)
 terrace_test(shm/shm_reset_test DEPS terrace::transport)
 terrace_test(shm/shm_transport_test DEPS terrace::transport)
+terrace_test(tcp/tcp_on_demand_test DEPS terrace::transport)
 terrace_test(tcp/tcp_send_queue_test DEPS terrace::transport)
 terrace_test(tcp/tcp_transport_test DEPS terrace::transport)
 terrace_test(tls/tls_stream_test DEPS terrace::transport)

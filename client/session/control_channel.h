@@ -35,6 +35,7 @@ struct SessionOffer {
   bool takes_prefetch = false;
   bool takes_reports = false;
   bool takes_packed_fetch = false;
+  bool takes_data_on_demand = false;
   bool maps_save_ring = false;
   uint32_t rdma_paths_max = 4;
   bool joins = false;                  // it is a member of a cluster, or will be

@@ -85,6 +85,7 @@ class GrpcControl final : public ControlChannel {
     offer.takes_prefetch = reply.takes_prefetch();
     offer.takes_reports = reply.takes_reports();
     offer.takes_packed_fetch = reply.takes_packed_fetch();
+    offer.takes_data_on_demand = reply.takes_data_on_demand();
     offer.maps_save_ring = reply.maps_save_ring();
     if (reply.rdma_paths_max() > 0) offer.rdma_paths_max = reply.rdma_paths_max();
     offer.joins = reply.joins();

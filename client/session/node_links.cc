@@ -29,6 +29,9 @@ std::optional<uint32_t> NodeLinks::record_message_from(PeerId peer) {
 Status NodeLinks::send(uint32_t node, MessageKind kind, uint64_t tag,
                        const google::protobuf::MessageLite& body) {
   if (!session(node).up()) return error(StatusCode::kUnavailable, "session is down");
+  if (kind == MessageKind::fetch_request || kind == MessageKind::put_request) {
+    TERRACE_RETURN_IF_ERROR(session(node).open_data_connections());
+  }
   const std::string bytes = body.SerializeAsString();
   TERRACE_RETURN_IF_ERROR(transports_->all.send_message(
       peer(node), {static_cast<uint16_t>(kind), tag, bytes_of(bytes), is_urgent(kind)}));

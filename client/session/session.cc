@@ -172,9 +172,21 @@ StatusOr<PeerId> NodeSession::connect_tcp() {
   // The addresses share the time that is left.
   const Nanos now = parts_.loop->now();
   const auto left = static_cast<int64_t>(offer_.data_addresses.size() - address_);
+  // After data connections have failed, the node is not up until they work. Otherwise its lookups
+  // would promise hits that cannot be loaded.
+  lacks_data_connections_ = offer_.takes_data_on_demand && !data_opened_.failed;
   return parts_.transports->tcp.connect(
       offer_.data_addresses.at(address_), offer_.secret, config_.data_connections + 1,
-      now + (connect_by_ - now) / left, &connected_op_, offer_.tls);
+      now + (connect_by_ - now) / left, &connected_op_, offer_.tls,
+      lacks_data_connections_ ? DataConnections::on_demand : DataConnections::at_once);
+}
+
+Status NodeSession::open_data_connections() {
+  if (trying_ != DataPath::tcp || !lacks_data_connections_) return ok_status();
+  lacks_data_connections_ = false;
+  Status begun = parts_.transports->tcp.open_data_connections(peer_, &data_opened_);
+  data_opened_.failed = !begun.ok();
+  return begun;
 }
 
 bool NodeSession::try_next_address(const Status& why) {
@@ -261,6 +273,7 @@ void NodeSession::connected(Status result) {
     node_.data_path = trying_;
   }
   has_peer_ = true;
+  data_opened_.failed = false;
   if (state() == State::idle) {
     return parts_.transports->all.close_peer(peer_, error(StatusCode::kCancelled, "not needed"));
   }
@@ -411,7 +424,7 @@ bool NodeSession::peer_closed(PeerId peer) {
   short_sessions_ = trying_ == DataPath::shm && is_short ? short_sessions_ + 1 : 0;
   if (short_sessions_ >= kShortSessionsMax) avoid_shm_until_ = parts_.loop->now() + kAvoidShm;
   if (state() == State::up) {  // otherwise it was skipped for its silence, which has been counted
-    failures_ = is_short ? failures_ + 1 : 0;
+    failures_ = is_short || data_opened_.failed ? failures_ + 1 : 0;
     set_state(State::connecting);
     if (parts_.listener->has_other_nodes())
       parts_.loop->arm(&skip_timer_, parts_.loop->now() + kReconnectTimeout);

@@ -124,6 +124,9 @@ class NodeSession {
   void record_expiry(Nanos begun);
   /// Returns true if `peer` was this session's peer.
   bool peer_closed(PeerId peer);
+  /// Before each request that moves bytes: begins to open the data connections, if the session has
+  /// none yet. kUnavailable: the session ends.
+  Status open_data_connections();
   /// Sets reaches_device() from the paths that work now.
   void update_reach();
 
@@ -146,6 +149,10 @@ class NodeSession {
     explicit Connected(NodeSession* s) : owner(s) {}
     void done(Status result) override { owner->connected(std::move(result)); }
     NodeSession* const owner;
+  };
+  struct DataOpened final : Op {
+    void done(Status result) override { failed = !result.ok(); }
+    bool failed = false;  // until the next session is up
   };
   void begin_attempt();
   Nanos attempt_timeout() const;
@@ -191,6 +198,8 @@ class NodeSession {
   Timer answer_timer_;
   Timer slow_timer_{[this] { slow_.store(false, std::memory_order_relaxed); }};
   Connected connected_op_;
+  DataOpened data_opened_;
+  bool lacks_data_connections_ = false;  // of a session over TCP
   Prng prng_;
   PeerId peer_{};
   bool has_peer_ = false;  // from a successful connect until the peer is closed

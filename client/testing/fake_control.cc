@@ -25,6 +25,7 @@ StatusOr<SessionOffer> FakeControl::open_session(const std::string&, uint64_t, N
   offer.secret[1] = static_cast<std::byte>(shared_->sessions >> 8 & 0xFF);
   offer.data_addresses = shared_->other_addresses;
   offer.data_addresses.push_back(shared_->node->address());
+  offer.takes_data_on_demand = true;
   offer.node = {"fake", "0", 1};
   return offer;
 }

@@ -20,7 +20,8 @@ TlsCredentials::Shared credentials_of(TlsCredentials::Side side) {
 }
 
 TransportFactory tcp(uint32_t connections, bool zero_copy, Tls tls = Tls::off,
-                     bool with_io_threads = false) {
+                     bool with_io_threads = false,
+                     DataConnections data = DataConnections::at_once) {
   const auto connect = [=](TestPeer* a, TestPeer* b, uint32_t queue_max) {
     TcpOptions options;
     options.zero_copy = zero_copy;
@@ -42,19 +43,26 @@ TransportFactory tcp(uint32_t connections, bool zero_copy, Tls tls = Tls::off,
     CountingOp connected;
     const StatusOr<PeerId> peer =
         client->connect("127.0.0.1:" + std::to_string(*port), {}, connections,
-                        a->loop->now() + seconds(5), &connected, node);
+                        a->loop->now() + seconds(5), &connected, node, data);
     ASSERT_TRUE(peer.ok()) << peer.status().to_string();
-    while (connected.runs == 0) {
-      a->loop->turn(microseconds(50));
-      b->loop->turn(microseconds(50));
-    }
-    ASSERT_TRUE(connected.result.ok()) << connected.result.to_string();
+    const auto await = [a, b](const CountingOp& op) {
+      while (op.runs == 0) {
+        a->loop->turn(microseconds(50));
+        b->loop->turn(microseconds(50));
+      }
+      ASSERT_TRUE(op.result.ok()) << op.result.to_string();
+    };
+    ASSERT_NO_FATAL_FAILURE(await(connected));
+    CountingOp opened;
+    ASSERT_TRUE(client->open_data_connections(*peer, &opened).ok());
+    ASSERT_NO_FATAL_FAILURE(await(opened));
     a->peer = *peer;
     a->transport = std::move(client);
     b->transport = std::move(server);
   };
   return {.name = "tcp" + std::to_string(connections) + (zero_copy ? "zc" : "") +
-                  (tls == Tls::on ? "_tls" : "") + (with_io_threads ? "_io_threads" : ""),
+                  (tls == Tls::on ? "_tls" : "") + (with_io_threads ? "_io_threads" : "") +
+                  (data == DataConnections::on_demand ? "_on_demand" : ""),
           .connect = connect};
 }
 
@@ -113,8 +121,9 @@ INSTANTIATE_TEST_SUITE_P(All, TransportContract,
                          ::testing::Values(tcp(2, false), tcp(3, true), tcp(5, false),
                                            tcp(3, false, Tls::on), tcp(3, false, Tls::on, true),
                                            tcp(3, false, Tls::off, true),
-                                           tcp(3, true, Tls::off, true), shm(true), shm(false),
-                                           shm(true, true),
+                                           tcp(3, true, Tls::off, true),
+                                           tcp(3, false, Tls::on, true, DataConnections::on_demand),
+                                           shm(true), shm(false), shm(true, true),
                                            in_a_set(TransportKind::tcp, tcp(3, false))),
                          [](const auto& param_info) { return param_info.param.name; });
 }  // namespace

@@ -14,6 +14,7 @@ terrace_test(blocks/large_host_test DEPS terrace_e2e LABELS uninstrumented thoro
 terrace_test(blocks/named_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks/runs_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(blocks/load_contract_test SHARDS 3 DEPS terrace_e2e LABELS uninstrumented)
+terrace_test(protocol/connections_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(protocol/data_path_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(views/device_view_test DEPS terrace_e2e LABELS uninstrumented)
 terrace_test(tiers/devices_test DEPS terrace_e2e LABELS uninstrumented)

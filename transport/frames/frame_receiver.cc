@@ -13,6 +13,7 @@ namespace {
 
 constexpr size_t kPiecesPerReceiveMax = 256;
 constexpr size_t kMessageReadAheadBytes = 32 * kKiB;  // many small messages in one receive
+constexpr size_t kRestingReadAheadBytes = kKiB;
 constexpr size_t kDataReadAheadBytesMax = 8 * kKiB;
 constexpr size_t kDataReadAheadBytesFirst = 512;
 constexpr size_t kBodyKeptBytesMax = 256 * kKiB;
@@ -108,6 +109,7 @@ FrameReceiver::FrameReceiver(FrameSink* sink, std::span<std::byte> discard,
 /// body as long as the last one, because payload that arrives in this buffer has to be copied
 /// again.
 size_t FrameReceiver::read_ahead_bytes() const {
+  if (mode_ == ReceiveMode::messages && resting_) return kRestingReadAheadBytes;
   if (mode_ == ReceiveMode::messages || mode_ == ReceiveMode::shm) return kMessageReadAheadBytes;
   if (frame_number_ <= 1) return kDataReadAheadBytesFirst;
   return std::min(kFrameHeaderBytes + header_.body_bytes, kDataReadAheadBytesMax);
@@ -143,7 +145,17 @@ std::span<iovec> FrameReceiver::next_buffers(size_t bytes_max) {
   return buffers_;
 }
 
+void FrameReceiver::rest() {
+  TERRACE_CHECK(!mid_frame());
+  resting_ = true;
+  unparsed_begin_ = 0;
+  unparsed_end_ = 0;
+  std::vector<std::byte>().swap(read_ahead_);
+  std::vector<std::byte>().swap(body_);
+}
+
 Status FrameReceiver::received(size_t count) {
+  if (count > 0 && mode_ == ReceiveMode::messages) resting_ = false;
   if (state_ == State::body) {
     TERRACE_CHECK(count <= body_.size() - body_filled_);
     body_filled_ += count;

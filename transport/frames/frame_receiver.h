@@ -59,6 +59,12 @@ class FrameReceiver {
   /// the sink; after an error the stream cannot be used any more.
   Status received(size_t count);
 
+  /// Frees the buffers. The next receive of messages gets a small one. Only between frames, and no
+  /// receive may be in flight.
+  void rest();
+  /// Replaces the constructor's `discard`, before the first payload.
+  void set_discard(std::span<std::byte> discard) { discard_ = discard; }
+
   /// Whether a part of a frame has arrived.
   bool mid_frame() const { return state_ != State::header || unparsed_end_ > unparsed_begin_; }
   /// Payload of the current frame that has not arrived.
@@ -87,10 +93,11 @@ class FrameReceiver {
   size_t read_ahead_bytes() const;
 
   FrameSink* const sink_;
-  const std::span<std::byte> discard_;
+  std::span<std::byte> discard_;
   const uint32_t payload_bytes_max_;
   ReceiveMode mode_ = ReceiveMode::nothing;
   State state_ = State::header;
+  bool resting_ = false;  // no bytes of a message have arrived since rest()
   FrameHeader header_;
   uint64_t frame_number_ = 0;
 

@@ -66,6 +66,9 @@ struct Hello {
   uint32_t connections = 0;            // number of connections of the session
 };
 inline constexpr size_t kHelloBytes = 24;
+/// A bit in the `immediate` of a hello over TCP: connection 0 opens the session alone, and each
+/// other one joins it later. Without the bit, the session opens when all have arrived.
+inline constexpr uint32_t kHelloOnDemand = 1;
 std::array<std::byte, kHelloBytes> encode(const Hello& hello);
 StatusOr<Hello> decode_hello(std::span<const std::byte> body);
 

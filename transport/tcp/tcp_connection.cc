@@ -57,7 +57,11 @@ void reset_connection(int fd) {
 }  // namespace
 
 TcpShared::TcpShared(Loop* the_loop, TransportHandler* the_handler, const TcpOptions& the_options)
-    : loop(the_loop), handler(the_handler), options(the_options), scheduler(this) {
+    : loop(the_loop),
+      handler(the_handler),
+      options(the_options),
+      scheduler(this),
+      discard(std::make_unique_for_overwrite<std::byte[]>(kDiscardBytes)) {
   TERRACE_CHECK(options.turn_bytes_max > 0 && options.turn_bytes_urgent > 0);
 }
 
@@ -94,24 +98,27 @@ TcpConnection::TcpConnection(TcpShared* shared, Fd fd, uint32_t index, Owner* ow
       fd_(std::move(fd)),
       index_(index),
       owner_(owner),
-      discard_(std::make_unique_for_overwrite<std::byte[]>(kDiscardBytes)),
-      receiver_(this, {discard_.get(), kDiscardBytes}, shared->options.payload_bytes_max),
+      receiver_(this, {shared->discard.get(), kDiscardBytes}, shared->options.payload_bytes_max),
       zero_copy_(shared->options.zero_copy && shared->loop->has_zero_copy_send()),
       receive_(shared->loop, [this](int32_t result) { on_received(result); }),
       send_(shared->loop, [this](int32_t result) { on_sent(result); }) {
+  if (!has_socket()) return;
+  receiver_.rest();
   set_up_socket(fd_.get(), shared_->options);
   shared_->metrics.connections.add();
 }
 
 TcpConnection::~TcpConnection() {
   TERRACE_CHECK(idle());
-  shared_->scheduler.remove(this);
-  shared_->metrics.connections.sub();
+  if (scheduled_) shared_->scheduler.remove(this);
+  if (has_socket()) shared_->metrics.connections.sub();
 }
 
 void TcpConnection::use_io_thread() {
   if (shared_->options.io_threads == nullptr) return;
   Loop* const thread = shared_->options.io_threads->next();
+  discard_ = std::make_unique_for_overwrite<std::byte[]>(kDiscardBytes);
+  receiver_.set_discard({discard_.get(), kDiscardBytes});
   receive_.move_to(thread);
   if (tls_ == nullptr || !receive_.in_flight()) return send_.move_to(thread);
   next_thread_ = thread;  // one thread at a time may use the stream
@@ -170,6 +177,7 @@ void TcpConnection::arm_receive() {
 
 void TcpConnection::on_received(int32_t result) {
   const uint64_t release = std::exchange(release_frame_, 0);
+  const bool rests = std::exchange(rest_wanted_, false) && result <= 0;
   if (closing_) {
     if (idle()) owner_->closed(this);
     return;
@@ -187,6 +195,7 @@ void TcpConnection::on_received(int32_t result) {
     shared_->metrics.bytes_in.add(static_cast<uint64_t>(result));
     status = receiver_.received(static_cast<size_t>(result));
     reason = CloseReason::bad_frame;
+    owner_->bytes_arrived(this);
   } else if (result == 0) {
     status = error(StatusCode::kUnavailable, receiver_.mid_frame()
                                                  ? "the peer closed in the middle of a frame"
@@ -204,7 +213,15 @@ void TcpConnection::on_received(int32_t result) {
     return;
   }
   if (!status.ok()) return owner_->failed(this, reason, std::move(status));
+  if (rests) receiver_.rest();
   arm_receive();
+}
+
+void TcpConnection::rest() {
+  TERRACE_CHECK(index_ == 0 && !send_.in_flight() && !receiver_.mid_frame());
+  if (tls_ != nullptr) tls_->rest();
+  rest_wanted_ = receive_.in_flight();
+  receive_.cancel();
 }
 
 bool TcpConnection::release_payload() {
@@ -240,6 +257,7 @@ void TcpConnection::push(OutFrame frame) {
 
 void TcpConnection::pump() {
   if (closing_ || scheduled_ || send_.in_flight() || next_thread_ != nullptr) return;
+  if (!has_socket() || connect_.in_flight() || shaking_hands_) return;
   if (turn_end_.armed() || !has_bytes_to_send()) return;
   if (index_ == 0 || send_.moved()) {
     send_now(request_bytes(send_));
@@ -341,6 +359,7 @@ void TcpConnection::on_release_step() {
 void TcpConnection::begin_close() {
   if (closing_) return;
   closing_ = true;
+  if (!has_socket()) return;
   shared_->loop->disarm(&turn_end_);
   shared_->loop->disarm(&release_timer_);
   if (sending_zero_copy_ && send_.in_flight()) {
@@ -364,10 +383,12 @@ TcpConnection::Stall TcpConnection::tick() {
   if (receiver_.mid_frame() && receive_.in_flight()) ++stall_.receive_ticks;
   const uint64_t sent = send_.progress();
   const uint64_t received = receive_.progress();
-  if (sent != std::exchange(sent_at_tick_, sent) || !send_.in_flight()) stall_.send_ticks = 0;
-  if (received != std::exchange(received_at_tick_, received) || !receiver_.mid_frame()) {
-    stall_.receive_ticks = 0;
-  }
+  const bool has_sent = sent != std::exchange(sent_at_tick_, sent);
+  const bool has_received = received != std::exchange(received_at_tick_, received);
+  if (has_sent || !send_.in_flight()) stall_.send_ticks = 0;
+  if (has_received || !receiver_.mid_frame()) stall_.receive_ticks = 0;
+  const bool unfinished = send_.in_flight() || has_bytes_to_send() || receiver_.mid_frame();
+  stall_.quiet = !has_sent && !has_received && !unfinished;
   return stall_;
 }
 }  // namespace terrace

@@ -3,6 +3,7 @@
 #pragma once
 #include <sys/socket.h>
 
+#include <array>
 #include <cstddef>
 #include <cstdint>
 #include <deque>
@@ -10,6 +11,7 @@
 #include <memory>
 #include <span>
 #include <string>
+#include <unordered_map>
 #include <vector>
 
 #include "base/loop/loop.h"
@@ -25,6 +27,8 @@
 #include "transport/transport.h"
 
 namespace terrace {
+
+using SessionSecret = std::array<std::byte, 16>;
 
 class TcpConnection;
 struct TcpShared;
@@ -57,6 +61,10 @@ struct TcpShared {
   TcpMetrics metrics;
   RegionTable regions;
   SendScheduler scheduler;
+  /// The peer of each write and read that has not ended.
+  std::unordered_map<const Op*, PeerId> peer_of_op;
+  /// Takes the payload that connections on `loop` drop, and is never read.
+  const std::unique_ptr<std::byte[]> discard;
   std::vector<uint32_t> crc_runs;  // scratch
   Nanos urgent_until{0};           // until then, turns copy less for the sake of urgent messages
   uint64_t frames = 0;             // number of frames queued so far
@@ -82,6 +90,8 @@ class TcpConnection final : private FrameSink {
     /// After release_payload() returned false: the memory is free now.
     virtual void payload_released(TcpConnection* connection) = 0;
     virtual void connected(TcpConnection* connection) = 0;
+    /// Bytes have arrived. The owner calls tick() until the connection is quiet.
+    virtual void bytes_arrived(TcpConnection* connection) = 0;
     /// The connection failed. The owner calls begin_close().
     virtual void failed(TcpConnection* connection, CloseReason reason, Status why) = 0;
     /// After begin_close(): the kernel does not use memory of this side any more.
@@ -91,7 +101,8 @@ class TcpConnection final : private FrameSink {
     ~Owner() = default;
   };
 
-  /// `fd` is a TCP socket, connected or new. The constructor sets its options.
+  /// `fd` is a TCP socket, connected or new. The constructor sets its options. Without a socket,
+  /// the object only queues frames for a connection that has yet to join.
   TcpConnection(TcpShared* shared, Fd fd, uint32_t index, Owner* owner);
   ~TcpConnection();
 
@@ -102,6 +113,7 @@ class TcpConnection final : private FrameSink {
   void use_io_thread();
   /// Number within the session. Connection 0 carries messages.
   uint32_t index() const { return index_; }
+  bool has_socket() const { return static_cast<bool>(fd_); }
 
   /// Encrypts the connection. Before connect() or receive(). `peer_name`: see TlsStream::open().
   Status use_tls(TlsCredentials::Shared credentials, const std::string& peer_name);
@@ -120,7 +132,10 @@ class TcpConnection final : private FrameSink {
   const TcpSendQueue& queue() const { return queue_; }
   /// Queues a frame; pump() sends it.
   void push(OutFrame frame);
-  /// Sends queued frames unless a send is in flight. Data waits for its turn in SendScheduler.
+  /// Queues all frames of `other`, which has no socket.
+  void take_frames(TcpConnection* other) { queue_.append(&other->queue_); }
+  /// Sends queued frames, unless a send is in flight or the socket is not connected yet. Data waits
+  /// for its turn in SendScheduler.
   void pump();
   /// For SendScheduler: starts a send of about `bytes_max` bytes and returns how many.
   size_t send_now(size_t bytes_max);
@@ -142,8 +157,11 @@ class TcpConnection final : private FrameSink {
   struct Stall {
     uint32_t send_ticks = 0;
     uint32_t receive_ticks = 0;
+    bool quiet = false;  // it has moved nothing since the last call, and has no unfinished frame
   };
   Stall tick();
+  /// Frees the buffers of a quiet message connection. They return with its next frames.
+  void rest();
 
  private:
   Status frame_begins(const FrameHeader& header, std::span<const std::byte> body,
@@ -168,7 +186,7 @@ class TcpConnection final : private FrameSink {
   bool closing_ = false;
   SocketAddress address_;
 
-  /// Takes dropped payload, and is never read. Uses no memory before.
+  /// Replaces TcpShared::discard on an I/O thread. Uses no memory until payload is dropped.
   std::unique_ptr<std::byte[]> discard_;
   FrameReceiver receiver_;
   TcpSendQueue queue_;
@@ -180,6 +198,7 @@ class TcpConnection final : private FrameSink {
   Loop* next_thread_ = nullptr;     // of `send_`, which waits until `receive_` has left this loop
   std::unique_ptr<TlsStream> tls_;  // only the requests use it; null: without TLS
   bool shaking_hands_ = false;
+  bool rest_wanted_ = false;    // rest() has cancelled the receive, whose buffer it frees
   uint64_t release_frame_ = 0;  // the frame whose payload is to be released; 0: none
   Stall stall_;
 

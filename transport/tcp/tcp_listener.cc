@@ -1,6 +1,5 @@
 #include "transport/tcp/tcp_listener.h"
 
-#include <algorithm>
 #include <cerrno>
 #include <utility>
 
@@ -9,7 +8,8 @@
 namespace terrace {
 namespace {
 
-constexpr int kTcpBacklog = 1024;
+// For all clients of a node that has restarted. The kernel lowers it to net.core.somaxconn.
+constexpr int kTcpBacklog = 16384;
 }  // namespace
 
 TcpListener::~TcpListener() {
@@ -22,11 +22,13 @@ StatusOr<uint16_t> TcpListener::listen(Fd bound) {
   }
   TERRACE_ASSIGN_OR_RETURN(const uint16_t port, port_of(bound.get()));
   fd_ = std::move(bound);
-  arm_accept();
+  accept_next();
   return port;
 }
 
-void TcpListener::arm_accept() {
+void TcpListener::accept_next() {
+  if (closing_ || accept_paused_ || accept_.in_flight()) return;
+  if (unauthenticated_.size() >= kUnauthenticatedMax) return;
   shared_->loop->accept(fd_.get(), &accept_);
 }
 
@@ -37,79 +39,92 @@ void TcpListener::on_accepted(int32_t result) {
     return;
   }
   if (result >= 0) {
-    Fd fd(result);
     shared_->metrics.accepted.add();
-    if (unauthenticated_.size() >= kUnauthenticatedMax) {
-      shared_->metrics.closes[static_cast<size_t>(CloseReason::over_limit)].add();
-    } else {
-      auto connection = std::make_unique<TcpConnection>(shared_, std::move(fd), 0u, this);
-      Status encrypted;
-      if (shared_->options.tls) encrypted = connection->use_tls(shared_->options.tls(), "");
-      if (encrypted.ok()) {
-        unauthenticated_.push_back({.connection = std::move(connection)});
-        unauthenticated_.back().connection->receive(ReceiveMode::hello);
-      }
+    auto made = std::make_unique<TcpConnection>(shared_, Fd(result), 0u, this);
+    Status encrypted;
+    if (shared_->options.tls) encrypted = made->use_tls(shared_->options.tls(), "");
+    if (encrypted.ok()) {
+      TcpConnection* const connection = made.get();
+      unauthenticated_[connection].connection = std::move(made);
+      connection->receive(ReceiveMode::hello);
     }
   }
   // Out of descriptors or memory: accepting again at once would spin.
   accept_paused_ =
       result == -EMFILE || result == -ENFILE || result == -ENOBUFS || result == -ENOMEM;
-  if (!accept_paused_) arm_accept();
+  accept_next();
 }
 
 TcpListener::UnauthenticatedConnection* TcpListener::find(const TcpConnection* connection) {
-  const auto it = std::find_if(unauthenticated_.begin(), unauthenticated_.end(),
-                               [&](const UnauthenticatedConnection& client) {
-                                 return client.connection.get() == connection;
-                               });
+  const auto it = unauthenticated_.find(connection);
   TERRACE_CHECK(it != unauthenticated_.end());
-  return &*it;
+  return &it->second;
 }
 
-Status TcpListener::frame_begins(TcpConnection* connection, const FrameHeader&,
+Status TcpListener::frame_begins(TcpConnection* connection, const FrameHeader& header,
                                  std::span<const std::byte> body, std::vector<iovec>*) {
-  TERRACE_ASSIGN_OR_RETURN(const Hello hello, decode_hello(body));
+  UnauthenticatedConnection* client = find(connection);
+  TERRACE_ASSIGN_OR_RETURN(client->hello, decode_hello(body));
+  const bool on_demand = (header.immediate & kHelloOnDemand) != 0;
+  const Status allowed = check_hello(client->hello, on_demand);
+  if (allowed.code() == StatusCode::kUnauthenticated) reject(client, CloseReason::unknown_secret);
+  TERRACE_RETURN_IF_ERROR(allowed);
+  connection->set_index(client->hello.connection);
+  connection->set_receive_mode(ReceiveMode::nothing);
+  return on_demand ? ok_status() : add_to_group(client);
+}
+
+Status TcpListener::check_hello(const Hello& hello, bool on_demand) {
   if (hello.connections < 2) {
     return error(StatusCode::kInvalidArgument, "a session over TCP has at least 2 connections");
   }
-  UnauthenticatedConnection* client = find(connection);
-  if (!host_->secret_known(hello.secret)) {
-    reject(client, CloseReason::unknown_secret);
-    return StatusCode::kUnauthenticated;
-  }
-  TERRACE_RETURN_IF_ERROR(host_->may_open(hello.secret));
+  if (on_demand && hello.connection > 0) return host_->may_join(hello);
+  if (!host_->secret_known(hello.secret)) return StatusCode::kUnauthenticated;
+  return host_->may_open(hello.secret);
+}
+
+Status TcpListener::add_to_group(UnauthenticatedConnection* client) {
+  const Hello& hello = client->hello;
   Group& group = groups_[hello.secret];
   if (group.members.empty()) group.members.resize(hello.connections);
   if (group.members.size() != hello.connections || group.members[hello.connection] != nullptr) {
     return error(StatusCode::kInvalidArgument, "a second connection with this number");
   }
-  group.members[hello.connection] = connection;
+  group.members[hello.connection] = client->connection.get();
   ++group.present;
   client->grouped = true;
-  client->secret = hello.secret;
-  connection->set_index(hello.connection);
-  connection->set_receive_mode(ReceiveMode::nothing);
   return ok_status();
 }
 
-/// The group is passed on here and not in frame_begins(), because the receiver still used the hello
-/// there.
+/// Connections are passed on here and not in frame_begins(), because the receiver still used the
+/// hello there.
 Status TcpListener::frame_ends(TcpConnection* connection, const FrameHeader&,
                                std::span<const std::byte>) {
-  const SessionSecret secret = find(connection)->secret;
-  const Group& group = groups_.at(secret);
-  if (group.present == group.members.size()) host_->group_complete(secret, take_group(secret));
+  const UnauthenticatedConnection* client = find(connection);
+  const Hello hello = client->hello;
+  if (client->grouped) {
+    const Group& group = groups_.at(hello.secret);
+    if (group.present == group.members.size()) host_->open(hello, take_group(hello.secret));
+  } else if (hello.connection == 0) {
+    Connections alone;
+    alone.push_back(take(connection));
+    host_->open(hello, std::move(alone));
+  } else {
+    host_->join(hello, take(connection));
+  }
   return ok_status();
+}
+
+std::unique_ptr<TcpConnection> TcpListener::take(const TcpConnection* connection) {
+  std::unique_ptr<TcpConnection> taken = std::move(find(connection)->connection);
+  unauthenticated_.erase(connection);
+  accept_next();
+  return taken;
 }
 
 TcpListener::Connections TcpListener::take_group(const SessionSecret& secret) {
   Connections out;
-  for (const TcpConnection* member : groups_.at(secret).members) {
-    UnauthenticatedConnection* client = find(member);
-    out.push_back(std::move(client->connection));
-    *client = std::move(unauthenticated_.back());
-    unauthenticated_.pop_back();
-  }
+  for (const TcpConnection* member : groups_.at(secret).members) out.push_back(take(member));
   groups_.erase(secret);
   return out;
 }
@@ -117,7 +132,7 @@ TcpListener::Connections TcpListener::take_group(const SessionSecret& secret) {
 void TcpListener::failed(TcpConnection* connection, CloseReason reason, Status) {
   UnauthenticatedConnection* client = find(connection);
   if (client->closing) return;
-  if (client->grouped) return break_group(client->secret, CloseReason::handshake);
+  if (client->grouped) return break_group(client->hello.secret, CloseReason::handshake);
   reject(client, reason);
 }
 
@@ -125,7 +140,7 @@ void TcpListener::reject(UnauthenticatedConnection* client, CloseReason reason) 
   if (std::exchange(client->closing, true)) return;
   shared_->metrics.closes[static_cast<size_t>(reason)].add();
   client->connection->begin_close();
-  if (client->connection->idle()) host_->schedule_reap();
+  if (client->connection->idle()) closed(client->connection.get());
 }
 
 void TcpListener::break_group(const SessionSecret& secret, CloseReason reason) {
@@ -138,24 +153,27 @@ void TcpListener::break_group(const SessionSecret& secret, CloseReason reason) {
   }
 }
 
-void TcpListener::closed(TcpConnection*) {
+void TcpListener::closed(TcpConnection* connection) {
+  to_reap_.push_back(connection);
   host_->schedule_reap();
 }
 
 void TcpListener::reap() {
-  std::erase_if(unauthenticated_, [](const UnauthenticatedConnection& client) {
-    return client.closing && client.connection->idle();
-  });
+  if (to_reap_.empty()) return;
+  for (const TcpConnection* connection : std::exchange(to_reap_, {})) {
+    unauthenticated_.erase(connection);
+  }
+  accept_next();
 }
 
 void TcpListener::tick(Nanos interval) {
   if (closing_) return;
-  if (std::exchange(accept_paused_, false)) arm_accept();
+  if (std::exchange(accept_paused_, false)) accept_next();
   std::vector<SessionSecret> late;
-  for (UnauthenticatedConnection& client : unauthenticated_) {
+  for (auto& [connection, client] : unauthenticated_) {
     if (++client.ticks * interval <= shared_->options.handshake_timeout) continue;
     if (client.grouped) {
-      late.push_back(client.secret);
+      late.push_back(client.hello.secret);
     } else {
       reject(&client, CloseReason::handshake);
     }
@@ -167,7 +185,6 @@ void TcpListener::close() {
   if (std::exchange(closing_, true)) return;
   shared_->loop->cancel(&accept_);
   groups_.clear();
-  for (UnauthenticatedConnection& client : unauthenticated_)
-    reject(&client, CloseReason::closed_here);
+  for (auto& [connection, client] : unauthenticated_) reject(&client, CloseReason::closed_here);
 }
 }  // namespace terrace

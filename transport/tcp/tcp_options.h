@@ -12,6 +12,7 @@
 #include "base/loop/counter.h"
 #include "base/loop/io_threads.h"
 #include "transport/frames/close_reason.h"
+#include "transport/frames/peer_limit.h"
 #include "transport/tls/tls_credentials.h"
 
 namespace terrace {
@@ -22,7 +23,8 @@ struct TcpOptions {
   /// Of a frame in either direction, at most kLongFrameBytesMax. The layer above must know that a
   /// peer takes long frames before it sends one.
   uint32_t payload_bytes_max = kFramePayloadBytesMax;
-  uint32_t peers_max = 4096;
+  uint32_t peers_max = kPeersMax;
+  /// For the hello of an accepted connection, and for data connections that open on demand.
   Nanos handshake_timeout = seconds(5);
   /// A peer that accepts no byte of a non-empty queue for this long is closed (it stopped reading).
   Nanos send_stall_timeout = seconds(30);
@@ -53,6 +55,12 @@ struct TcpOptions {
 struct TlsPeer {
   TlsCredentials::Shared credentials;  // null: without TLS
   std::string name;                    // host name or address that the node's certificate must have
+};
+
+/// When a client opens the data connections of a session.
+enum class DataConnections : uint8_t {
+  at_once,    // with the message connection; every node accepts this
+  on_demand,  // before the first transfer
 };
 
 /// The loop writes these. Any thread may read them.

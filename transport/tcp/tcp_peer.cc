@@ -17,8 +17,14 @@ namespace {
 constexpr Nanos kCancelPatienceMin = seconds(1);
 }  // namespace
 
-TcpPeer::TcpPeer(PeerId id, TcpShared* shared, Host* host)
-    : id_(id), shared_(shared), host_(host), deadline_([this] {
+TcpPeer::TcpPeer(PeerId id, const SessionSecret& secret, uint32_t connections, TcpShared* shared,
+                 Host* host)
+    : id_(id),
+      secret_(secret),
+      connections_(connections),
+      shared_(shared),
+      host_(host),
+      deadline_([this] {
         close(CloseReason::handshake,
               error(StatusCode::kDeadlineExceeded, "the handshake did not end by the deadline"));
       }) {
@@ -28,67 +34,6 @@ TcpPeer::TcpPeer(PeerId id, TcpShared* shared, Host* host)
 TcpPeer::~TcpPeer() {
   TERRACE_CHECK(state_ == State::finished);
   shared_->metrics.peers.sub();
-}
-
-Status TcpPeer::connect(const SocketAddress& address, const std::array<std::byte, 16>& secret,
-                        uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls) {
-  std::vector<Fd> sockets;
-  for (uint32_t i = 0; i < connections; ++i) {
-    StatusOr<Fd> fd = make_tcp_socket(address);
-    if (!fd.ok()) {
-      state_ = State::finished;
-      return std::move(fd).status();
-    }
-    sockets.push_back(*std::move(fd));
-  }
-  secret_ = secret;
-  connect_op_ = op;
-  channels_.resize(connections);
-  for (uint32_t i = 0; i < connections; ++i) {
-    channels_[i].connection =
-        std::make_unique<TcpConnection>(shared_, std::move(sockets[i]), i, this);
-    if (tls.credentials == nullptr) continue;
-    Status encrypted = channels_[i].connection->use_tls(tls.credentials, tls.name);
-    if (encrypted.ok()) continue;
-    state_ = State::finished;
-    return encrypted;
-  }
-  for (Channel& channel : channels_) {
-    if (channel.connection->index() > 0) channel.connection->use_io_thread();
-    channel.connection->connect(address);
-  }
-  shared_->loop->arm(&deadline_, deadline);
-  return ok_status();
-}
-
-void TcpPeer::connected(TcpConnection* connection) {
-  const Hello hello{.secret = secret_,
-                    .connection = connection->index(),
-                    .connections = static_cast<uint32_t>(channels_.size())};
-  connection->push(
-      make_frame({.type = FrameType::hello, .body_bytes = kHelloBytes}, {}, encode(hello)));
-  connection->pump();
-  connection->receive(ReceiveMode::hello_ok);
-}
-
-void TcpPeer::open(Connections connections) {
-  state_ = State::open;
-  was_open_ = true;
-  channels_.resize(connections.size());
-  for (size_t i = 0; i < connections.size(); ++i) {
-    channels_[i].connection = std::move(connections[i]);
-    TcpConnection& connection = *channels_[i].connection;
-    connection.set_owner(this);
-    connection.set_receive_mode(i == 0 ? ReceiveMode::messages : ReceiveMode::data);
-    if (i > 0) connection.use_io_thread();
-    connection.push(make_frame({.type = FrameType::hello_ok}, {}, {}));
-  }
-  schedule_pump();
-}
-
-void TcpPeer::end_connect(Status result) {
-  shared_->loop->disarm(&deadline_);
-  if (Op* op = std::exchange(connect_op_, nullptr)) op->done(std::move(result));
 }
 
 Status TcpPeer::send_message(const Message& message) {
@@ -127,6 +72,7 @@ Status TcpPeer::write(const Transport::Write& write, Op* op) {
   if (queued > 0 && queued + bytes > shared_->options.send_queue_bytes_max) {
     return error(StatusCode::kResourceExhausted, "the peer's send queue is full");
   }
+  TERRACE_RETURN_IF_ERROR(expect_data_connections());
   OutFrame frame = make_frame({.type = FrameType::write,
                                .kind = static_cast<uint16_t>(write.targets.size()),
                                .tag = write.tag,
@@ -137,6 +83,7 @@ Status TcpPeer::write(const Transport::Write& write, Op* op) {
   frame.payload = std::move(payload);
   frame.payload_bytes = bytes;
   frame.op = op;
+  shared_->peer_of_op[op] = id_;
   least_busy_data_channel()->connection->push(std::move(frame));
   schedule_pump();
   return ok_status();
@@ -154,6 +101,8 @@ Status TcpPeer::read(const Transport::Read& read, Op* op) {
     return error(StatusCode::kResourceExhausted,
                  std::to_string(kReadsOutstandingMax) + " reads are outstanding");
   }
+  TERRACE_RETURN_IF_ERROR(expect_data_connections());
+  shared_->peer_of_op[op] = id_;
   Channel* channel = least_busy_data_channel();
   channel->connection->push(
       make_frame({.type = FrameType::read,
@@ -179,7 +128,12 @@ TcpPeer::Channel* TcpPeer::least_busy_data_channel() {
       });
 }
 
-bool TcpPeer::cancel(Op* op) {
+Op* TcpPeer::forget(Op* op) {
+  if (op != nullptr) shared_->peer_of_op.erase(op);
+  return op;
+}
+
+void TcpPeer::cancel(Op* op) {
   for (Channel& channel : channels_) {
     for (PendingRead& read : channel.reads) {
       if (read.op != op) continue;
@@ -188,13 +142,13 @@ bool TcpPeer::cancel(Op* op) {
                           !channel.incoming.dropped;
       if (coming) {
         read.cancel = true;
-        if (!channel.connection->release_payload()) return true;
+        if (!channel.connection->release_payload()) return;
         channel.incoming.dropped = true;
       }
       read.op = nullptr;
       read.into.clear();
-      shared_->loop->defer(op, StatusCode::kCancelled);
-      return true;
+      shared_->loop->defer(forget(op), StatusCode::kCancelled);
+      return;
     }
     if (channel.connection->queue().holds(op)) {
       defer_completions_ = true;
@@ -202,10 +156,9 @@ bool TcpPeer::cancel(Op* op) {
           [op](const OutFrame& frame) { return frame.op == op; },
           std::max(shared_->options.zero_copy_release_timeout, kCancelPatienceMin));
       defer_completions_ = false;
-      return true;
+      return;
     }
   }
-  return false;
 }
 
 void TcpPeer::quiesce(uint64_t tag, Op* op) {
@@ -260,7 +213,8 @@ void TcpPeer::payload_released(TcpConnection* connection) {
     read.cancel = false;
     read.into.clear();
     incoming.dropped = true;
-    if (Op* op = std::exchange(read.op, nullptr)) shared_->loop->defer(op, StatusCode::kCancelled);
+    Op* const op = forget(std::exchange(read.op, nullptr));
+    if (op != nullptr) shared_->loop->defer(op, StatusCode::kCancelled);
   }
   complete_quiesces();
 }
@@ -270,6 +224,7 @@ void TcpPeer::frames_ended(std::span<EndedFrame> ended) {
     shared_->regions.unpin(frame.pinned);
     if (frame.answered_read) --reads_serving_;
     if (frame.op == nullptr) continue;
+    forget(frame.op);
     if (defer_completions_) {
       shared_->loop->defer(frame.op, std::move(frame.result));
     } else {
@@ -295,6 +250,7 @@ bool TcpPeer::borrows(std::span<const std::byte> memory) const {
 
 void TcpPeer::schedule_pump() {
   host_->schedule_pump(this);
+  host_->schedule_ticks(this);
 }
 
 void TcpPeer::pump_messages() {
@@ -306,8 +262,10 @@ void TcpPeer::pump_data() {
 }
 
 void TcpPeer::failed(TcpConnection* connection, CloseReason reason, Status why) {
-  close(reason, error(why.code(),
-                      "connection " + std::to_string(connection->index()) + ": " + why.message()));
+  const std::string text =
+      "connection " + std::to_string(connection->index()) + ": " + why.message();
+  close(reason,
+        awaits_data_connections() ? data_connections_failed(text) : error(why.code(), text));
 }
 
 void TcpPeer::close(CloseReason reason, Status why) {
@@ -317,7 +275,7 @@ void TcpPeer::close(CloseReason reason, Status why) {
   shared_->loop->disarm(&deadline_);
   shared_->metrics.closes[static_cast<size_t>(reason)].add();
   for (Channel& channel : channels_) channel.connection->begin_close();
-  if (drained()) host_->schedule_finish();
+  if (drained()) host_->schedule_finish(this);
 }
 
 bool TcpPeer::drained() const {
@@ -327,7 +285,7 @@ bool TcpPeer::drained() const {
 }
 
 void TcpPeer::closed(TcpConnection*) {
-  if (drained()) host_->schedule_finish();
+  if (drained()) host_->schedule_finish(this);
 }
 
 void TcpPeer::finish() {
@@ -341,31 +299,37 @@ void TcpPeer::finish() {
   }
   for (EndedFrame& frame : ended) {
     shared_->regions.unpin(frame.pinned);
-    if (frame.op != nullptr) frame.op->done(gone);
+    if (frame.op != nullptr) forget(frame.op)->done(gone);
   }
   for (Channel& channel : channels_) {
     for (PendingRead& read : std::exchange(channel.reads, {})) {
-      if (read.op != nullptr) read.op->done(gone);
+      if (read.op != nullptr) forget(read.op)->done(gone);
     }
   }
   for (const Quiesce& quiesce : std::exchange(quiesces_, {})) quiesce.op->done(ok_status());
-  if (was_open_) return shared_->handler->on_peer_closed(id_, why_);
   const bool late = why_.code() == StatusCode::kDeadlineExceeded;
   end_connect(late ? why_ : gone);
+  if (was_open_) shared_->handler->on_peer_closed(id_, why_);
 }
 
-void TcpPeer::tick(Nanos interval) {
-  if (state_ == State::closing || state_ == State::finished) return;
+bool TcpPeer::tick(Nanos interval) {
+  if (awaits_data_connections()) tick_data_connections(interval);
+  if (state_ != State::open) return true;
+  bool quiet = reads_outstanding_ == 0 && !awaits_data_connections();
   for (Channel& channel : channels_) {
     const TcpConnection::Stall stall = channel.connection->tick();
     if (stall.send_ticks * interval > shared_->options.send_stall_timeout) {
-      return close(CloseReason::stalled,
-                   error(StatusCode::kUnavailable, "the peer stopped reading"));
+      close(CloseReason::stalled, error(StatusCode::kUnavailable, "the peer stopped reading"));
+      return true;
     }
     if (stall.receive_ticks * interval > shared_->options.receive_stall_timeout) {
-      return close(CloseReason::stalled,
-                   error(StatusCode::kUnavailable, "the peer stopped in the middle of a frame"));
+      close(CloseReason::stalled,
+            error(StatusCode::kUnavailable, "the peer stopped in the middle of a frame"));
+      return true;
     }
+    quiet = quiet && stall.quiet;
   }
+  if (quiet) channels_[0].connection->rest();
+  return !quiet;
 }
 }  // namespace terrace

@@ -1,9 +1,9 @@
-// The connections of one session: the client's handshake, messages, the writes and reads of both
-// sides, and closing. Thread-confined to the loop.
+// The connections of one session: their handshakes, messages, the writes and reads of both sides,
+// and closing. Thread-confined to the loop.
 #pragma once
-#include <array>
 #include <deque>
 #include <memory>
+#include <string>
 #include <vector>
 
 #include "transport/tcp/tcp_connection.h"
@@ -20,22 +20,38 @@ class TcpPeer final : public TcpConnection::Owner {
     /// The peer has something to send: call pump_messages() and pump_data() later.
     virtual void schedule_pump(TcpPeer* peer) = 0;
     /// drained() may be true now: then call finish() later and delete the peer.
-    virtual void schedule_finish() = 0;
+    virtual void schedule_finish(TcpPeer* peer) = 0;
+    /// Call tick() from now on, until it returns false.
+    virtual void schedule_ticks(TcpPeer* peer) = 0;
 
    protected:
     ~Host() = default;
   };
 
-  TcpPeer(PeerId id, TcpShared* shared, Host* host);
+  /// `connections`: of the whole session, also those that open on demand.
+  TcpPeer(PeerId id, const SessionSecret& secret, uint32_t connections, TcpShared* shared,
+          Host* host);
   ~TcpPeer();
 
-  /// Client: connects `connections` sockets; `op` completes with the result. on_peer_closed() is
-  /// not called for a peer that was never connected.
-  Status connect(const SocketAddress& address, const std::array<std::byte, 16>& secret,
-                 uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls);
-  /// Node: takes over the authenticated connections of a session.
+  /// Where and how a client connects.
+  struct Target {
+    SocketAddress address;
+    TlsPeer tls;
+    DataConnections data = DataConnections::at_once;
+  };
+  /// Client: `op` completes with the result. on_peer_closed() is not called for a peer that was
+  /// never connected.
+  Status connect(const Target& target, Nanos deadline, Op* op);
+  /// Client: as in TcpTransport.
+  Status open_data_connections(Op* op);
+  /// Node: takes over the authenticated connections of a session: all, or only number 0.
   void open(Connections connections);
+  /// Node: whether the data connection that sent this hello, with the right secret, may join.
+  Status may_join(const Hello& hello) const;
+  /// Node: takes over a connection that may_join() has just accepted.
+  void join(std::unique_ptr<TcpConnection> connection);
 
+  const SessionSecret& secret() const { return secret_; }
   PeerId id() const { return id_; }
   bool is_open() const { return state_ == State::open; }
 
@@ -43,8 +59,7 @@ class TcpPeer final : public TcpConnection::Owner {
   Status send_message(const Message& message);
   Status write(const Transport::Write& write, Op* op);
   Status read(const Transport::Read& read, Op* op);
-  /// Whether `op` was found.
-  bool cancel(Op* op);
+  void cancel(Op* op);
   void quiesce(uint64_t tag, Op* op);
   uint64_t queued_bytes() const;
   /// Whether an operation of this side borrows part of `memory`.
@@ -53,15 +68,17 @@ class TcpPeer final : public TcpConnection::Owner {
   /// Sends queued messages, and queued data.
   void pump_messages();
   void pump_data();
-  bool pump_scheduled = false;  // set by the Host
+  bool pump_scheduled = false;   // set by the Host
+  bool ticks_scheduled = false;  // likewise; true whenever the peer borrows memory
 
   void close(CloseReason reason, Status why);
   /// Closed, and the kernel uses no memory of this side.
   bool drained() const;
   /// Completes every operation, then calls on_peer_closed(). Once, when drained().
   void finish();
-  /// Called every `interval`: closes a peer that makes no progress.
-  void tick(Nanos interval);
+  /// Called every `interval`: closes a peer that makes no progress. False: the peer is idle, has
+  /// freed its buffers, and needs no further calls.
+  bool tick(Nanos interval);
 
  private:
   enum class State : uint8_t { connecting, open, closing, finished };
@@ -102,11 +119,26 @@ class TcpPeer final : public TcpConnection::Owner {
   void frames_ended(std::span<EndedFrame> ended) override;
   void payload_released(TcpConnection* connection) override;
   void connected(TcpConnection* connection) override;
+  void bytes_arrived(TcpConnection*) override { host_->schedule_ticks(this); }
   void failed(TcpConnection* connection, CloseReason reason, Status why) override;
   void closed(TcpConnection* connection) override;
 
-  // tcp_peer_receive.cc: handles the frames of the peer
+  // tcp_peer_open.cc: opens the connections
+  /// Client: connects the next sockets, until the session has `count`.
+  Status dial(uint32_t count);
   Status hello_answered(TcpConnection* connection);
+  void greet(TcpConnection* connection);
+  /// Gives each data connection a channel, in which frames wait until it is open. An error has
+  /// closed the peer.
+  Status expect_data_connections();
+  bool awaits_data_connections() const {
+    return state_ == State::open && greeted_ < channels_.size();
+  }
+  Status data_connections_failed(const std::string& why) const;
+  void tick_data_connections(Nanos interval);
+  void end_connect(Status result);
+
+  // tcp_peer_receive.cc: handles the frames of the peer
   Status message_begins(const FrameHeader& header, std::span<const std::byte> body);
   Status write_begins(Channel* channel, const FrameHeader& header, std::span<const std::byte> body,
                       std::vector<iovec>* destinations);
@@ -126,16 +158,21 @@ class TcpPeer final : public TcpConnection::Owner {
   void schedule_pump();
   bool may_access_memory(uint64_t tag) const;
   void complete_quiesces();
-  void end_connect(Status result);
+  /// Every write and read ends through this. Returns `op`, which may be null.
+  Op* forget(Op* op);
 
   const PeerId id_;
+  const SessionSecret secret_;
+  const uint32_t connections_;
   TcpShared* const shared_;
   Host* const host_;
   State state_ = State::connecting;
-  std::vector<Channel> channels_;  // by connection number
-  std::array<std::byte, 16> secret_{};
-  Op* connect_op_ = nullptr;
-  uint32_t hellos_answered_ = 0;
+  /// By connection number. One, until data connections that open on demand are needed.
+  std::vector<Channel> channels_;
+  std::unique_ptr<const Target> target_;  // null on a node
+  Op* connect_op_ = nullptr;              // of connect(), and then of open_data_connections()
+  uint32_t greeted_ = 0;                  // connections whose hello is answered
+  uint32_t awaiting_ticks_ = 0;           // while awaits_data_connections()
   bool was_open_ = false;
   uint32_t reads_outstanding_ = 0;  // of this side
   uint32_t reads_serving_ = 0;      // of the peer

@@ -51,27 +51,6 @@ Status TcpPeer::frame_ends(TcpConnection* connection, const FrameHeader& header,
   return ok_status();
 }
 
-/// Delivers no frame before all hellos are answered and connect() has completed.
-Status TcpPeer::hello_answered(TcpConnection* connection) {
-  connection->set_receive_mode(ReceiveMode::paused);
-  if (++hellos_answered_ < channels_.size()) return ok_status();
-  state_ = State::open;
-  was_open_ = true;
-  end_connect(ok_status());
-  for (Channel& channel : channels_) {
-    if (state_ != State::open) break;
-    TcpConnection* each = channel.connection.get();
-    const ReceiveMode mode = each->index() == 0 ? ReceiveMode::messages : ReceiveMode::data;
-    // This connection is inside its own receive and continues by itself.
-    if (each == connection) {
-      each->set_receive_mode(mode);
-    } else {
-      each->receive(mode);
-    }
-  }
-  return still_open();
-}
-
 Status TcpPeer::message_begins(const FrameHeader& header, std::span<const std::byte> body) {
   shared_->metrics.messages_in.add();
   shared_->handler->on_message(id_, {.kind = header.kind, .tag = header.tag, .body = body});
@@ -201,7 +180,7 @@ Status TcpPeer::read_data_ends(Channel* channel, const FrameHeader& header) {
   PendingRead& read = channel->reads.front();
   read.received += header.payload_bytes;
   if (read.received < read.bytes) return ok_status();
-  Op* const op = read.op;
+  Op* const op = forget(read.op);
   channel->reads.pop_front();
   --reads_outstanding_;
   if (op != nullptr) op->done(ok_status());
@@ -212,7 +191,7 @@ Status TcpPeer::read_refused(Channel* channel, const FrameHeader& header) {
   if (channel->reads.empty() || channel->reads.front().tag != header.tag) {
     return protocol_error("an answer to an unknown read");
   }
-  Op* const op = channel->reads.front().op;
+  Op* const op = forget(channel->reads.front().op);
   channel->reads.pop_front();
   --reads_outstanding_;
   const StatusCode code = status_code_of(static_cast<int32_t>(header.immediate));

@@ -76,6 +76,12 @@ void TcpSendQueue::push(OutFrame frame) {
   frames_.push_back(std::move(frame));
 }
 
+void TcpSendQueue::append(TcpSendQueue* other) {
+  TERRACE_CHECK(other->with_kernel_ == 0);
+  for (OutFrame& frame : other->frames_) push(std::move(frame));
+  *other = {};
+}
+
 std::span<iovec> TcpSendQueue::gather(size_t bytes_max) {
   TERRACE_CHECK(with_kernel_ == 0);
   pieces_.clear();

@@ -48,6 +48,8 @@ struct EndedFrame {
 class TcpSendQueue {
  public:
   void push(OutFrame frame);
+  /// Moves all frames of `other`, which has sent nothing, to the end of this queue.
+  void append(TcpSendQueue* other);
   bool empty() const { return frames_.empty(); }
   size_t frames() const { return frames_.size(); }
   /// Order and unsent bytes of the next frame; 0 if the queue is empty.

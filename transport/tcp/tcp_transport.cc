@@ -1,12 +1,14 @@
 #include "transport/tcp/tcp_transport.h"
 
 #include <algorithm>
+#include <cstring>
 #include <unordered_map>
 #include <utility>
 #include <vector>
 
 #include "base/check.h"
 #include "base/limits.h"
+#include "transport/frames/peer_status.h"
 #include "transport/frames/socket_address.h"
 #include "transport/tcp/tcp_listener.h"
 #include "transport/tcp/tcp_peer.h"
@@ -20,6 +22,15 @@ Nanos tcp_tick_interval(const TcpOptions& options) {
       {options.handshake_timeout, options.send_stall_timeout, options.receive_stall_timeout});
   return std::clamp<Nanos>(least / 4, milliseconds(5), seconds(1));
 }
+
+/// Secrets are random, so their first bytes are a good hash.
+struct SecretHash {
+  size_t operator()(const SessionSecret& secret) const {
+    size_t hash = 0;
+    std::memcpy(&hash, secret.data(), sizeof(hash));
+    return hash;
+  }
+};
 }  // namespace
 
 class TcpTransport::Core final : public TcpPeer::Host, public TcpListener::Host {
@@ -31,16 +42,17 @@ class TcpTransport::Core final : public TcpPeer::Host, public TcpListener::Host 
         listener_(&shared_, this) {
     loop->arm(&tick_, loop->now() + interval_);
   }
-  ~Core() { TERRACE_CHECK(closed_); }
+  ~Core() { TERRACE_CHECK(closed_ && shared_.peer_of_op.empty()); }
 
   StatusOr<uint16_t> listen(Fd bound,
                             std::function<bool(std::span<const std::byte, 16>)> secret_known);
   StatusOr<PeerId> connect(const std::string& address, const SessionSecret& secret,
-                           uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls);
+                           uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls,
+                           DataConnections data);
   void close(Op* op);
   TcpPeer* find(PeerId id) const {
     const auto it = peers_.find(static_cast<uint64_t>(id));
-    return it == peers_.end() ? nullptr : it->second.peer.get();
+    return it == peers_.end() ? nullptr : it->second.get();
   }
   bool borrows(RegionId region) const;
   Status unregister_region(RegionId region);
@@ -49,21 +61,20 @@ class TcpTransport::Core final : public TcpPeer::Host, public TcpListener::Host 
 
   // TcpPeer::Host
   void schedule_pump(TcpPeer* peer) override;
-  void schedule_finish() override { schedule_reap(); }
+  void schedule_finish(TcpPeer* peer) override;
+  void schedule_ticks(TcpPeer* peer) override;
 
   // TcpListener::Host
   bool secret_known(const SessionSecret& secret) override { return secret_known_(secret); }
   Status may_open(const SessionSecret& secret) override;
-  void group_complete(const SessionSecret& secret, TcpListener::Connections connections) override;
+  void open(const Hello& hello, TcpListener::Connections connections) override;
+  Status may_join(const Hello& hello) override;
+  void join(const Hello& hello, std::unique_ptr<TcpConnection> connection) override;
   void schedule_reap() override;
 
  private:
-  struct Entry {
-    std::unique_ptr<TcpPeer> peer;
-    SessionSecret secret{};
-    bool accepted = false;
-  };
-  PeerId add_peer(const SessionSecret& secret, bool accepted);
+  Status check_room() const;
+  TcpPeer* add_peer(const SessionSecret& secret, uint32_t connections);
   void pump();
   void reap();
   void tick();
@@ -74,8 +85,12 @@ class TcpTransport::Core final : public TcpPeer::Host, public TcpListener::Host 
   Timer tick_;
   TcpListener listener_;
   std::function<bool(std::span<const std::byte, 16>)> secret_known_;
-  std::unordered_map<uint64_t, Entry> peers_;
+  std::unordered_map<uint64_t, std::unique_ptr<TcpPeer>> peers_;
+  std::unordered_map<SessionSecret, TcpPeer*, SecretHash> accepted_;
+  // These three may name peers that are gone.
   std::vector<uint64_t> to_pump_;
+  std::vector<PeerId> to_finish_;
+  std::vector<PeerId> to_tick_;
   bool pump_scheduled_ = false;
   bool reap_scheduled_ = false;
   bool closing_ = false;
@@ -91,29 +106,34 @@ StatusOr<uint16_t> TcpTransport::Core::listen(
   return port;
 }
 
-PeerId TcpTransport::Core::add_peer(const SessionSecret& secret, bool accepted) {
+Status TcpTransport::Core::check_room() const {
+  if (peers_.size() < shared_.options.peers_max) return ok_status();
+  return error(StatusCode::kResourceExhausted,
+               "too many peers: tcp_peers_max is " + std::to_string(shared_.options.peers_max));
+}
+
+TcpPeer* TcpTransport::Core::add_peer(const SessionSecret& secret, uint32_t connections) {
   const PeerId id = make_peer_id(TransportKind::tcp);
-  peers_[static_cast<uint64_t>(id)] = {.peer = std::make_unique<TcpPeer>(id, &shared_, this),
-                                       .secret = secret,
-                                       .accepted = accepted};
-  return id;
+  std::unique_ptr<TcpPeer>& peer = peers_[static_cast<uint64_t>(id)];
+  peer = std::make_unique<TcpPeer>(id, secret, connections, &shared_, this);
+  return peer.get();
 }
 
 StatusOr<PeerId> TcpTransport::Core::connect(const std::string& address,
                                              const SessionSecret& secret, uint32_t connections,
-                                             Nanos deadline, Op* op, const TlsPeer& tls) {
+                                             Nanos deadline, Op* op, const TlsPeer& tls,
+                                             DataConnections data) {
   if (closing_) return error(StatusCode::kUnavailable, "the transport is closing");
   if (connections < 2 || connections > kConnectionsPerSessionMax) {
     return error(StatusCode::kInvalidArgument,
                  "a session has 2 to " + std::to_string(kConnectionsPerSessionMax) +
                      " connections, not " + std::to_string(connections));
   }
-  if (peers_.size() >= shared_.options.peers_max) {
-    return error(StatusCode::kResourceExhausted, "too many peers");
-  }
+  TERRACE_RETURN_IF_ERROR(check_room());
   TERRACE_ASSIGN_OR_RETURN(const SocketAddress parsed, parse_address(address));
-  const PeerId id = add_peer(secret, false);
-  const Status started = find(id)->connect(parsed, secret, connections, deadline, op, tls);
+  TcpPeer* const peer = add_peer(secret, connections);
+  const PeerId id = peer->id();
+  const Status started = peer->connect({.address = parsed, .tls = tls, .data = data}, deadline, op);
   if (started.ok()) return id;
   peers_.erase(static_cast<uint64_t>(id));
   return started;
@@ -121,22 +141,35 @@ StatusOr<PeerId> TcpTransport::Core::connect(const std::string& address,
 
 Status TcpTransport::Core::may_open(const SessionSecret& secret) {
   if (closing_) return StatusCode::kUnavailable;
-  if (peers_.size() >= shared_.options.peers_max) {
-    return error(StatusCode::kResourceExhausted, "too many peers");
-  }
-  for (const auto& [id, entry] : peers_) {
-    if (entry.accepted && entry.secret == secret) {
-      return error(StatusCode::kAlreadyExists, "this session is connected already");
-    }
-  }
-  return ok_status();
+  TERRACE_RETURN_IF_ERROR(check_room());
+  if (!accepted_.contains(secret)) return ok_status();
+  return error(StatusCode::kAlreadyExists, "this session is connected already");
 }
 
-void TcpTransport::Core::group_complete(const SessionSecret& secret,
-                                        TcpListener::Connections connections) {
-  const PeerId id = add_peer(secret, true);
-  find(id)->open(std::move(connections));
-  shared_.handler->on_peer(id, secret);
+void TcpTransport::Core::open(const Hello& hello, TcpListener::Connections connections) {
+  TcpPeer* const peer = add_peer(hello.secret, hello.connections);
+  accepted_[hello.secret] = peer;
+  peer->open(std::move(connections));
+  shared_.handler->on_peer(peer->id(), hello.secret);
+}
+
+Status TcpTransport::Core::may_join(const Hello& hello) {
+  const auto it = accepted_.find(hello.secret);
+  if (it == accepted_.end()) return StatusCode::kUnauthenticated;
+  return it->second->may_join(hello);
+}
+
+void TcpTransport::Core::join(const Hello& hello, std::unique_ptr<TcpConnection> connection) {
+  accepted_.at(hello.secret)->join(std::move(connection));
+}
+
+void TcpTransport::Core::schedule_finish(TcpPeer* peer) {
+  to_finish_.push_back(peer->id());
+  schedule_reap();
+}
+
+void TcpTransport::Core::schedule_ticks(TcpPeer* peer) {
+  if (!std::exchange(peer->ticks_scheduled, true)) to_tick_.push_back(peer->id());
 }
 
 void TcpTransport::Core::schedule_pump(TcpPeer* peer) {
@@ -169,15 +202,14 @@ void TcpTransport::Core::schedule_reap() {
 void TcpTransport::Core::reap() {
   reap_scheduled_ = false;
   listener_.reap();
-  std::vector<uint64_t> drained;
-  for (const auto& [id, entry] : peers_) {
-    if (entry.peer->drained()) drained.push_back(id);
-  }
-  for (const uint64_t id : drained) {
-    // Removed from the table first, because its last callbacks must not find it.
-    const auto it = peers_.find(id);
-    const std::unique_ptr<TcpPeer> peer = std::move(it->second.peer);
+  for (const PeerId id : std::exchange(to_finish_, {})) {
+    const auto it = peers_.find(static_cast<uint64_t>(id));
+    if (it == peers_.end()) continue;
+    // Removed from the tables first, because its last callbacks must not find it.
+    const std::unique_ptr<TcpPeer> peer = std::move(it->second);
     peers_.erase(it);
+    const auto accepted = accepted_.find(peer->secret());
+    if (accepted != accepted_.end() && accepted->second == peer.get()) accepted_.erase(accepted);
     peer->finish();
   }
   if (closing_) finish_close();
@@ -186,14 +218,20 @@ void TcpTransport::Core::reap() {
 void TcpTransport::Core::tick() {
   shared_.loop->arm(&tick_, shared_.loop->now() + interval_);
   listener_.tick(interval_);
-  for (const auto& [id, entry] : peers_) entry.peer->tick(interval_);
+  for (const PeerId id : std::exchange(to_tick_, {})) {
+    TcpPeer* peer = find(id);
+    if (peer == nullptr) continue;
+    peer->ticks_scheduled = false;
+    if (peer->tick(interval_)) schedule_ticks(peer);
+  }
 }
 
 /// Whether an operation of this side uses the region. RegionTable knows the operations of peers.
 bool TcpTransport::Core::borrows(RegionId region) const {
   const std::span<std::byte> memory = shared_.regions.find(region);
-  return !memory.empty() && std::any_of(peers_.begin(), peers_.end(), [memory](const auto& entry) {
-    return entry.second.peer->borrows(memory);
+  return !memory.empty() && std::ranges::any_of(to_tick_, [this, memory](PeerId id) {
+    const TcpPeer* peer = find(id);
+    return peer != nullptr && peer->borrows(memory);
   });
 }
 
@@ -207,9 +245,9 @@ Status TcpTransport::Core::unregister_region(RegionId region) {
 }
 
 void TcpTransport::Core::cancel(Op* op) {
-  for (const auto& [id, entry] : peers_) {
-    if (entry.peer->cancel(op)) return;
-  }
+  const auto it = shared_.peer_of_op.find(op);
+  if (it == shared_.peer_of_op.end()) return;
+  if (TcpPeer* peer = find(it->second)) peer->cancel(op);
 }
 
 void TcpTransport::Core::close(Op* op) {
@@ -217,9 +255,8 @@ void TcpTransport::Core::close(Op* op) {
   closing_ = true;
   close_op_ = op;
   listener_.close();
-  for (const auto& [id, entry] : peers_) {
-    entry.peer->close(CloseReason::closed_here,
-                      error(StatusCode::kUnavailable, "closed by this side"));
+  for (const auto& [id, peer] : peers_) {
+    peer->close(CloseReason::closed_here, error(StatusCode::kUnavailable, "closed by this side"));
   }
   schedule_reap();
 }
@@ -254,8 +291,13 @@ StatusOr<uint16_t> TcpTransport::listen(
 
 StatusOr<PeerId> TcpTransport::connect(const std::string& address, std::array<std::byte, 16> secret,
                                        uint32_t connections, Nanos deadline, Op* op,
-                                       const TlsPeer& tls) {
-  return core_->connect(address, secret, connections, deadline, op, tls);
+                                       const TlsPeer& tls, DataConnections data) {
+  return core_->connect(address, secret, connections, deadline, op, tls, data);
+}
+
+Status TcpTransport::open_data_connections(PeerId peer_id, Op* op) {
+  TcpPeer* peer = core_->find(peer_id);
+  return peer == nullptr ? not_connected() : peer->open_data_connections(op);
 }
 
 void TcpTransport::close(Op* op) {

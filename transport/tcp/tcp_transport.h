@@ -1,5 +1,6 @@
 // The transport over TCP. A peer is a group of connections: number 0 carries messages (so that
-// lookups never wait behind data), the others data.
+// lookups never wait behind data), the others data. Those may open later, on demand. An idle peer
+// costs no work.
 #pragma once
 #include <array>
 #include <functional>
@@ -20,7 +21,8 @@ class TcpTransport final : public Transport {
   ~TcpTransport() override;
 
   /// Accepts sessions whose secret `secret_known` accepts. `secret_known` runs on the loop for each
-  /// hello, and nothing else is parsed before it has returned true. `bound` is from
+  /// hello that would open a session, and nothing else is parsed before it has returned true. A
+  /// data connection that opens on demand needs the secret of an open peer. `bound` is from
   /// bind_tcp_socket(). Returns the port. May be called once only. kUnavailable: in use.
   StatusOr<uint16_t> listen(Fd bound,
                             std::function<bool(std::span<const std::byte, 16>)> secret_known);
@@ -32,9 +34,17 @@ class TcpTransport final : public Transport {
   /// authenticates. `op` completes with OK when the peer can be used, else with kUnavailable or
   /// kDeadlineExceeded; then on_peer_closed() is not called. `deadline` is a time of the loop's
   /// clock. The returned PeerId is valid at once for close_peer(); all other calls return
-  /// kUnavailable until the peer is connected.
+  /// kUnavailable until the peer is connected. With DataConnections::on_demand, which the node must
+  /// support, only the message connection opens now.
   StatusOr<PeerId> connect(const std::string& address, std::array<std::byte, 16> secret,
-                           uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls = {});
+                           uint32_t connections, Nanos deadline, Op* op, const TlsPeer& tls = {},
+                           DataConnections data = DataConnections::at_once);
+  /// Opens the data connections of a peer from connect(). Call it once, with the first message that
+  /// makes the node write or read. Writes and reads of both sides wait for these connections. `op`
+  /// completes with OK when all are open. If one fails or takes longer than `handshake_timeout`,
+  /// the peer closes, and `op` completes with the reason before on_peer_closed(). kUnavailable: the
+  /// peer is closed, or closes now because this process cannot create the sockets.
+  Status open_data_connections(PeerId peer, Op* op);
   const TcpMetrics& metrics() const;
 
   StatusOr<RegionId> register_region(std::span<std::byte> memory) override;

@@ -199,4 +199,12 @@ std::span<const std::byte> TlsStream::next_to_send() {
   }
   return std::span(sending_).subspan(sent_);
 }
+
+void TlsStream::rest() {
+  if (has_unsent()) return;
+  sent_ = 0;
+  std::vector<std::byte>().swap(out_);
+  std::vector<std::byte>().swap(sending_);
+  std::vector<std::byte>().swap(staged_);
+}
 }  // namespace terrace

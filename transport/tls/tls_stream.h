@@ -43,6 +43,8 @@ class TlsStream {
   std::span<const std::byte> next_to_send();
   void sent(size_t count) { sent_ += count; }
   bool has_unsent() const { return sent_ < sending_.size() || !out_.empty(); }
+  /// Frees the buffers for sending, unless they have ciphertext to send.
+  void rest();
 
  private:
   friend struct TlsSocket;  // OpenSSL's view of the socket

@@ -140,6 +140,7 @@ class ControlService final : public proto::Control::Service {
     reply->set_takes_prompts(true);
     reply->set_takes_prefetch(true);
     reply->set_takes_packed_fetch(true);
+    reply->set_takes_data_on_demand(true);
     reply->set_rdma_paths_max(RdmaOptions().paths_max);
     reply->set_maps_save_ring(true);
     reply->set_takes_reports(true);
