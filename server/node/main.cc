@@ -2,6 +2,7 @@
 #include <malloc.h>
 
 #include "server/node/node.h"
+#include "server/node/session_limits.h"
 #include "server/node/warm_restart/keeper_process.h"
 #include "server/service/server_main.h"
 
@@ -27,6 +28,7 @@ Status serve_as_node(NodeConfig config, char** environment) {
   }
   keep_freed_memory();
   raise_descriptor_limit();  // one per slab, and two during warm recovery
+  warn_of_few_open_files(config);
   TERRACE_ASSIGN_OR_RETURN(const std::unique_ptr<Node> node, Node::start(config));
   const StopOnSignal signals(node.get());
   // Programs that start a node wait for this line. It contains the ports.

@@ -26,6 +26,7 @@
 #include "server/node/metrics/metrics.h"
 #include "server/node/requests/index_scan_queue.h"
 #include "server/node/requests/router.h"
+#include "server/node/session_limits.h"
 #include "server/node/shutdown_step.h"
 #include "server/node/slab_exporter.h"
 #include "server/node/views/device_loan_table.h"
@@ -309,11 +310,7 @@ Status Node::Core::open_rdma() {
   TERRACE_ASSIGN_OR_RETURN(rdma, RdmaTransport::create(loop.get(), router.get(), options));
   for (const RdmaPortReport& port : rdma->ports()) {
     log_info("event=rdma_port port={} state=\"{}\"", port.name, port.text);
-    if (!port.active || port.peers_max >= std::min(options.peers_max, config.sessions_max))
-      continue;
-    log_warning(
-        "event=rdma_few_peers port={} peers_max={} why=\"its queues have room for no more\"",
-        port.name, port.peers_max);
+    if (port.active) warn_of_few_rdma_peers(config, port);
   }
   transports->add(TransportKind::rdma, rdma.get());
   context.rdma = rdma.get();

@@ -168,7 +168,8 @@ std::vector<TransportOption> rdma_network_options(RdmaOptions* o) {
 
 std::vector<TransportOption> rdma_queue_options(RdmaOptions* o) {
   return {
-      ranged({"rdma_peers_max", 1, kQueueEntriesMax}, &o->peers_max, "Limit of concurrent peers"),
+      ranged({"rdma_peers_max", 1, kPeersMax}, &o->peers_max,
+             "Limit of concurrent peers, in addition to sessions_max"),
       ranged({"rdma_receive_buffers_max", 2 * kRdmaFrameWindow, kQueueEntriesMax},
              &o->receive_buffers_max, "Buffers of 8 KiB that the peers of a port share"),
       ranged({"rdma_send_queue_bytes_max", kMiB, kGiB}, &o->send_queue_bytes_max,
@@ -200,7 +201,8 @@ std::vector<TransportOption> rdma_queue_options(RdmaOptions* o) {
 
 std::vector<TransportOption> tcp_option_table(TcpOptions* o) {
   return {
-      ranged({"tcp_peers_max", 1, kQueueEntriesMax}, &o->peers_max, "Limit of concurrent peers"),
+      ranged({"tcp_peers_max", 1, kPeersMax}, &o->peers_max,
+             "Limit of concurrent peers, in addition to sessions_max"),
       ranged({"tcp_socket_buffer_bytes", 0, kGiB}, &o->socket_buffer_bytes,
              "Send and receive buffer of a connection. 0: the kernel's own tuning"),
       on_or_off("tcp_zero_copy", &o->zero_copy, "Send without a copy where the kernel can"),
@@ -214,7 +216,7 @@ std::vector<TransportOption> tcp_option_table(TcpOptions* o) {
       ranged({"tcp_message_queue_max", 64, kQueueEntriesMax}, &o->message_queue_max,
              "Limit of unsent messages for one peer"),
       ranged({"tcp_handshake_timeout_ms", 10, kHourMs}, &o->handshake_timeout,
-             "Time in which a new client must greet the node"),
+             "Time in which a new client must greet the node, and data connections must open"),
       ranged({"tcp_send_stall_timeout_ms", 10, kHourMs}, &o->send_stall_timeout,
              "Time after which a peer that reads nothing is closed"),
       ranged({"tcp_receive_stall_timeout_ms", 10, kHourMs}, &o->receive_stall_timeout,
@@ -230,7 +232,8 @@ std::vector<TransportOption> tcp_option_table(TcpOptions* o) {
 
 std::vector<TransportOption> shm_option_table(ShmOptions* o) {
   return {
-      ranged({"shm_peers_max", 1, kQueueEntriesMax}, &o->peers_max, "Limit of concurrent peers"),
+      ranged({"shm_peers_max", 1, kPeersMax}, &o->peers_max,
+             "Limit of concurrent peers, in addition to sessions_max"),
       ranged({"shm_send_queue_bytes_max", kMiB, kGiB}, &o->send_queue_bytes_max,
              "Limit of bytes that one peer has not copied yet"),
       ranged({"shm_message_bytes_max", kBodyBytesMax, kGiB}, &o->message_bytes_max,

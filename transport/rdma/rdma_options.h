@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/loop/counter.h"
 #include "transport/frames/close_reason.h"
+#include "transport/frames/peer_limit.h"
 
 namespace terrace {
 
@@ -30,7 +31,7 @@ struct RdmaOptions {
   Nanos path_retry_interval = seconds(5);  // the client tries a failed path again after this time
   uint32_t send_queue_bytes_max = 64u << 20;  // per peer, accepted by write() and not yet done
   uint32_t message_queue_max = 4096;          // per peer
-  uint32_t peers_max = 4096;
+  uint32_t peers_max = kPeersMax;
   uint32_t transfers_queued_max = 4096;  // per peer, of any size
   /// The node drops an accepted peer that sends nothing for this long.
   Nanos handshake_timeout = seconds(5);

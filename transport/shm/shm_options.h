@@ -7,13 +7,14 @@
 #include "base/loop/counter.h"
 #include "base/loop/io_threads.h"
 #include "transport/frames/close_reason.h"
+#include "transport/frames/peer_limit.h"
 
 namespace terrace {
 
 struct ShmOptions {
   uint64_t send_queue_bytes_max = uint64_t{64} << 20;  // per peer, accepted and not yet copied
   uint64_t message_bytes_max = uint64_t{16} << 20;     // per peer, not yet taken by the kernel
-  uint32_t peers_max = 4096;
+  uint32_t peers_max = kPeersMax;
   Nanos handshake_timeout = seconds(5);
   /// A peer that reads or copies nothing for this long, while something waits for it, is closed.
   Nanos stall_timeout = seconds(30);

@@ -55,7 +55,7 @@ struct NodeConfig {
   std::string keeper_socket;                // of the keeper; empty: KEEPER in the data directory
   std::chrono::seconds keeper_linger{300};  // how long the keeper waits for the next node
   SystemdEnvironment systemd;               // of this process, not an option
-  uint32_t sessions_max = 1024;
+  uint32_t sessions_max = 16384;
   uint32_t operations_in_flight_max = 4096;  // of the node; further operations are refused
   uint64_t fetch_window_bytes = 0;           // per operation, read ahead of the connection
   uint64_t wire_window_bytes = 0;            // of all operations, in flight at once
