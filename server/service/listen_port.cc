@@ -22,7 +22,7 @@ Status cannot_bind(int failed, const std::string& option, const std::string& add
                          "names it), or choose another port with --" + option);
     case EADDRNOTAVAIL:
       return unavailable("listen-host " + address + " is not an address of this machine; " +
-                         "0.0.0.0 stands for all IPv4 addresses, :: for IPv6 too");
+                         "0.0.0.0 stands for all its addresses");
     case EAFNOSUPPORT:
       return unavailable("listen-host " + address + ": this machine has no IPv6");
     case EACCES:

@@ -9,11 +9,43 @@
 #include <cerrno>
 #include <cstring>
 #include <memory>
+#include <optional>
 #include <utility>
 
 #include "base/host_port.h"
 
 namespace terrace {
+namespace {
+/// [::] with the port of `address`, if that is 0.0.0.0.
+std::optional<SocketAddress> with_both_families(const SocketAddress& address) {
+  if (address.storage.ss_family != AF_INET) return std::nullopt;
+  sockaddr_in v4{};
+  std::memcpy(&v4, &address.storage, sizeof(v4));
+  if (v4.sin_addr.s_addr != htonl(INADDR_ANY)) return std::nullopt;
+  sockaddr_in6 v6{};
+  v6.sin6_family = AF_INET6;
+  v6.sin6_port = v4.sin_port;
+  SocketAddress both;
+  std::memcpy(&both.storage, &v6, sizeof(v6));
+  both.length = sizeof(v6);
+  return both;
+}
+
+/// Results as bind_tcp_socket().
+int bind_exactly(const SocketAddress& address, Fd* socket) {
+  Fd fd(::socket(address.storage.ss_family, SOCK_STREAM | SOCK_CLOEXEC, IPPROTO_TCP));
+  if (!fd) return errno;
+  const int on = 1, off = 0;
+  (void)::setsockopt(fd.get(), SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
+  if (address.storage.ss_family == AF_INET6 &&
+      ::setsockopt(fd.get(), IPPROTO_IPV6, IPV6_V6ONLY, &off, sizeof(off)) != 0) {
+    return errno;
+  }
+  if (::bind(fd.get(), address.get(), address.length) != 0) return errno;
+  *socket = std::move(fd);
+  return 0;
+}
+}  // namespace
 
 StatusOr<SocketAddress> parse_address(const std::string& text) {
   TERRACE_ASSIGN_OR_RETURN(const HostPort parts, split_host_port(text, 0));
@@ -80,16 +112,9 @@ StatusOr<Fd> make_tcp_socket(const SocketAddress& address) {
 }
 
 int bind_tcp_socket(const SocketAddress& address, Fd* socket) {
-  Fd fd(::socket(address.storage.ss_family, SOCK_STREAM | SOCK_CLOEXEC, IPPROTO_TCP));
-  if (!fd) return errno;
-  const int on = 1, off = 0;
-  (void)::setsockopt(fd.get(), SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
-  if (address.storage.ss_family == AF_INET6) {
-    (void)::setsockopt(fd.get(), IPPROTO_IPV6, IPV6_V6ONLY, &off, sizeof(off));
-  }
-  if (::bind(fd.get(), address.get(), address.length) != 0) return errno;
-  *socket = std::move(fd);
-  return 0;
+  const std::optional<SocketAddress> both = with_both_families(address);
+  if (both && bind_exactly(*both, socket) == 0) return 0;
+  return bind_exactly(address, socket);
 }
 
 StatusOr<uint16_t> port_of(int fd) {

@@ -26,7 +26,8 @@ StatusOr<std::vector<std::string>> look_up_host(const std::string& host);
 /// A TCP socket of the address's family; blocking, because the loop waits instead.
 StatusOr<Fd> make_tcp_socket(const SocketAddress& address);
 /// Sets `socket` to a TCP socket that is bound to the address and can listen. Returns 0 or the
-/// error number of the kernel. The unspecified IPv6 address includes IPv4.
+/// error number of the kernel. Both 0.0.0.0 and :: stand for all addresses of IPv4 and
+/// IPv6, as in gRPC. If the port is not available in IPv6, 0.0.0.0 stands for those of IPv4.
 int bind_tcp_socket(const SocketAddress& address, Fd* socket);
 /// The port to which a socket is bound. kInternal.
 StatusOr<uint16_t> port_of(int fd);

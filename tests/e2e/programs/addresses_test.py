@@ -5,6 +5,7 @@ Method: real nodes on the addresses of this machine, and ports on which the test
 
 Usage: addresses_test.py DIRECTORY_OF_PROGRAMS"""
 import os
+import pathlib
 import signal
 import socket
 import subprocess
@@ -13,6 +14,8 @@ import unittest
 
 from cli_harness import PROGRAMS, CliCase, Node
 from support.metrics import scrape
+
+WITHOUT_IPV6 = [sys.executable, str(pathlib.Path(__file__).with_name("without_ipv6.py"))]
 
 
 def has_ipv6():
@@ -32,9 +35,10 @@ def start_refused(*flags):
 
 
 class AddressesTest(CliCase):
-    def works_at(self, listen_host, *reached_as):
+    def works_at(self, listen_host, *reached_as, before=()):
+        """Returns the node's metrics."""
         node = Node(self.root / f"data{len(list(self.root.iterdir()))}", "--listen-host",
-                    listen_host)
+                    listen_host, before=before)
         try:
             for host in reached_as:
                 name = f"{host}:{node.ready['control_port']}"
@@ -47,6 +51,7 @@ class AddressesTest(CliCase):
                     self.run_terrace(*flags, "tier", "status", node=False)
                     page = scrape(node.ready["metrics_port"], host, seconds=10)
                     self.assertIn("terrace_server_build_info", page.text)
+            return scrape(node.ready["metrics_port"], reached_as[0], seconds=10)
         finally:
             node.stop()
 
@@ -59,6 +64,18 @@ class AddressesTest(CliCase):
         self.works_at("::1", "[::1]")
         self.works_at("[::1]", "[::1]")
         self.works_at("::", "[::1]", "127.0.0.1")
+
+    @unittest.skipUnless(has_ipv6(), "this machine has no IPv6")
+    def test_all_addresses_include_ipv6_and_clients_keep_their_plain_addresses(self):
+        page = self.works_at("0.0.0.0", "[::1]", "127.0.0.1")
+        clients = {each.labels["client"] for each in page.all_series() if "client" in each.labels}
+        self.assertEqual(clients - {"other"}, {"::1", "127.0.0.1"})
+
+    def test_all_addresses_work_on_a_kernel_without_ipv6(self):
+        self.works_at("0.0.0.0", "127.0.0.1", before=WITHOUT_IPV6)
+        command = [*WITHOUT_IPV6, PROGRAMS / "terraced", "--dev", "--listen-host", "::"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        self.assertIn("this machine has no IPv6", done.stderr)
 
     def test_a_bad_listen_host_is_refused(self):
         for host, why in (("", "is empty"), ("127.0.0.1:7410", "ports have options of their own"),

@@ -33,6 +33,11 @@ def deny_io_uring():
         program += instruction(BPF_JUMP_IF_EQUAL, call, if_true=left + 1)
     program += instruction(BPF_RETURN, SECCOMP_RET_ALLOW)
     program += instruction(BPF_RETURN, SECCOMP_RET_ERRNO | EPERM)
+    install_filter(program)
+
+
+def install_filter(program):
+    """`program`: the instructions of a seccomp filter."""
     code = ctypes.create_string_buffer(program, len(program))
     filter_program = struct.pack("@HP", len(program) // 8, ctypes.addressof(code))
     libc = ctypes.CDLL(None, use_errno=True)

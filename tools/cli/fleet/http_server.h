@@ -34,11 +34,12 @@ class HttpServer {
   static StatusOr<std::unique_ptr<HttpServer>> start(const HostPort& address, Handler handler);
   /// Waits for running requests.
   ~HttpServer();
-  uint16_t port() const;
+  uint16_t port() const { return port_; }
 
  private:
   explicit HttpServer(Handler handler) : handler_(std::move(handler)) {}
   Handler handler_;
   MHD_Daemon* daemon_ = nullptr;
+  uint16_t port_ = 0;
 };
 }  // namespace terrace
