@@ -387,4 +387,9 @@ const Membership::Report* Membership::report_of(const std::string& name) const {
   const std::optional<Report>& report = found->second.report;
   return report ? &*report : nullptr;
 }
+
+NodeState Membership::state_of(const std::string& name) const {
+  const auto found = entries_.find(name);
+  return found == entries_.end() ? NodeState::gone : found->second.state();
+}
 }  // namespace terrace

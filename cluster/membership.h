@@ -98,6 +98,8 @@ class Membership {
   };
   /// The member's latest heartbeat. Null: this object got none. Valid until the next change.
   const Report* report_of(const std::string& name) const;
+  /// The state that the next view will show; gone for an unknown node. O(log members).
+  NodeState state_of(const std::string& name) const;
 
  private:
   enum class Health : uint8_t { live, suspect, gone };

@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <cstdint>
 #include <optional>
+#include <unordered_map>
 
 #include "base/clock.h"
 #include "base/loop/decaying_sum.h"
@@ -40,10 +41,37 @@ class PressureMeter {
 
  private:
   static constexpr double kFillOfFull = 0.9;
-  /// A node may evict below that fill, because of a quota or of the slabs of other tenants.
+  /// A node may evict below that fill, because of its own quotas or of the slabs of other tenants.
   static constexpr Nanos kCalmAfter = seconds(60);
 
   DecayingSum turnover_{seconds(1200)};
   Nanos evicts_until_ = Nanos::min();
+};
+
+/// The pressure that a node shows to each tenant. Below the fill of a full node, only a tenant that
+/// has lost objects lacks room. `Tenant` is a key of a hash table.
+template <class Tenant>
+class TenantPressures {
+ public:
+  /// The tenant has lost this `share` of the node's capacity, because a tier lacked space.
+  void evicted_for_space(Tenant tenant, double share, Nanos now) {
+    for_space_.evicted(share, now);
+    own_[tenant].evicted(0, now);
+  }
+  /// The same because of a quota of this node, which concerns no other tenant.
+  void evicted_for_quota(Tenant tenant, double share, Nanos now) {
+    own_[tenant].evicted(share, now);
+  }
+  /// As PressureMeter::at().
+  Pressure at(Tenant tenant, double fill, Nanos now) const {
+    const auto own = own_.find(tenant);
+    Pressure pressure = (own == own_.end() ? PressureMeter() : own->second).at(fill, now);
+    pressure.turnover += for_space_.at(fill, now).turnover;
+    return pressure;
+  }
+
+ private:
+  PressureMeter for_space_;
+  std::unordered_map<Tenant, PressureMeter> own_;
 };
 }  // namespace terrace

@@ -125,8 +125,16 @@ size_t ChunkStore::stale_slabs() const {
   return store_.balancer->stale();
 }
 
-void ChunkStore::limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max) {
-  store_.quota->limit_tenants(std::move(bytes_max));
+void ChunkStore::limit_tenants(TenantLimits limits) {
+  store_.quota->limit_tenants(std::move(limits));
+}
+
+Displacements ChunkStore::take_displacements() {
+  return std::exchange(store_.displacements, {});
+}
+
+DomainId ChunkStore::domain_of(NamespaceId ns) const {
+  return store_.domains.of(ns);
 }
 
 Status ChunkStore::index_failure() const {

@@ -40,6 +40,7 @@
 #include "storage/types/shadow_gains.h"
 #include "storage/types/store_config.h"
 #include "storage/types/store_metrics.h"
+#include "storage/types/tenant_limit.h"
 #include "storage/types/usage_table.h"
 
 namespace terrace {
@@ -111,8 +112,10 @@ class ChunkStore {
   /// nothing without a shared tier.
   void name_namespace(NamespaceId ns, const NamespaceDigest& digest);
   /// Limits the stored bytes of these domains, beside config.tenant_bytes_max, and of no others.
-  /// A domain that has more loses objects in the background.
-  void limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max);
+  void limit_tenants(TenantLimits limits);
+  /// What each domain has lost since the last call.
+  Displacements take_displacements();
+  DomainId domain_of(NamespaceId ns) const;
   /// The parent of a block in `blocks` may be a run in `runs`.
   void assign_runs(NamespaceId blocks, NamespaceId runs);
   /// Returns the slab that contains an address of resident bytes (ReadBuffer::pieces, memory()).

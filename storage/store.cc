@@ -204,7 +204,6 @@ void Store::subscribe() {
   catalog.subscribe(&owned_->write_back);
   catalog.subscribe(&owned_->checkpoints);
   if (owned_->shared->present()) catalog.subscribe(&owned_->shared_write_back);
-  catalog.subscribe(&owned_->evictor);
   catalog.subscribe(&owned_->reclaimer);
   catalog.subscribe(&owned_->guard);
   catalog.subscribe(&owned_->quota);

@@ -189,9 +189,8 @@ Status Node::Core::start() {
 
 /// The maximum ages come first, because the recovery of the purges erases by them too.
 void Node::Core::recover_rules() {
-  tenants = std::make_unique<NodeTenants>(NodeTenants::Parts{
-      &config, loop.get(), credentials.get(), store.get(),
-      [this](const std::string& tenant) { return namespaces->domain_of(tenant); }});
+  tenants = std::make_unique<NodeTenants>(
+      NodeTenants::Parts{&config, loop.get(), credentials.get(), store.get(), namespaces.get()});
   tenants->recover();
   purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
   context.purges = purges.get();

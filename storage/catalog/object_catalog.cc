@@ -148,11 +148,12 @@ void ObjectCatalog::unpin(uint32_t id) {
   if (entry.has(IndexEntry::unlinked)) release_if_unused(id);
 }
 
-void ObjectCatalog::evict(uint32_t id, Then gone) {
+void ObjectCatalog::evict(uint32_t id, RemovalReason reason, Then gone) {
   if (store_.policy->units().is_claimed(id, store_.loop->now())) {
     store_.metrics.claimed_evictions.add();
-  } else {
-    store_.metrics.evicted_from_node_bytes.add(index_[id].stored_bytes());
+  } else if (reason == RemovalReason::evicted) {
+    const DomainId domain = store_.domains.of(index_[id].ns);
+    store_.displacements[domain].for_space += index_[id].stored_bytes();
   }
   for (CatalogObserver* const observer : observers_) observer->object_evicted(id);
   unlink(id, false, std::move(gone));

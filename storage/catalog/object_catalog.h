@@ -50,7 +50,7 @@ class ObjectCatalog {
   /// before a restart. `gone` runs on a later turn, when a restart cannot find the object any more.
   void unlink(uint32_t id, bool withhold, Then gone);
   /// As unlink(), and reports the eviction to the observers.
-  void evict(uint32_t id, Then gone);
+  void evict(uint32_t id, RemovalReason reason, Then gone);
   /// Called when a write of the object to NVMe has ended. Continues an unlink() that waited for it.
   void settle(uint32_t id);
   /// The copy in `tier` failed a check and is never read again. The object stays if it has another

@@ -18,6 +18,7 @@
 #include "storage/types/store_config.h"
 #include "storage/types/store_metrics.h"
 #include "storage/types/tenant_domain.h"
+#include "storage/types/tenant_limit.h"
 #include "storage/types/usage_table.h"
 
 namespace terrace {
@@ -89,6 +90,7 @@ struct StoreParts {
   Index index;
   DramCopies dram_copies;
   UsageTable usage;
+  Displacements displacements;  // for ChunkStore::take_displacements()
   RemovalLog removals;
   TenantDomains domains;
   /// Its lists: in DRAM one per sharing domain, on NVMe ObjectCatalog::nvme_list_of, in HBM

@@ -150,7 +150,8 @@ void Evictor::evict(uint32_t id, RemovalReason reason, std::function<void(Status
   if (!has_other_users && !is_elsewhere) {
     units.lose(units.of(id), block_name(entry.ns, entry.key), now);
   }
-  parts_.catalog->evict(id, std::move(gone));
+  evict_cold_part(id, reason);
+  parts_.catalog->evict(id, reason, std::move(gone));
 }
 
 /// The price of the space that evicting these objects frees: the highest of their values.
@@ -283,13 +284,13 @@ void Evictor::drop_from_node(uint32_t id, RemovalReason reason, double price,
 
 /// A cold part on NVMe does not keep its hot part in DRAM, which may leave without being written.
 /// The cold part would stay, and not fit a hot part that an engine computes again.
-void Evictor::object_evicted(uint32_t id) {
+void Evictor::evict_cold_part(uint32_t id, RemovalReason reason) {
   const std::optional<uint32_t> cold = parts_.catalog->cold_part_of(id);
   if (!cold) return;
-  parts_.later([this, part = *cold, generation = index_[*cold].generation] {
+  parts_.later([this, reason, part = *cold, generation = index_[*cold].generation] {
     if (parts_.gate->closed() || index_.same(part, generation) == nullptr) return;
     if (quota_candidate(part).pinned) return;
-    drop_from_node(part, RemovalReason::evicted, parts_.policy->value(part, parts_.clock->now()));
+    drop_from_node(part, reason, parts_.policy->value(part, parts_.clock->now()));
     parts_.space_changed();
   });
 }

@@ -10,7 +10,6 @@
 
 #include "base/loop/gate.h"
 #include "base/loop/loop.h"
-#include "storage/catalog/catalog_observer.h"
 #include "storage/catalog/dram_copies.h"
 #include "storage/dram/arena.h"
 #include "storage/index/index.h"
@@ -29,7 +28,7 @@ class SharedTier;
 class TierPrices;
 class WriteBack;
 
-class Evictor final : public CatalogObserver {
+class Evictor {
  public:
   /// All outlive the object. The functions are those of StoreParts.
   struct Parts {
@@ -83,8 +82,6 @@ class Evictor final : public CatalogObserver {
   /// As evict_from_namespace(), for an object that may leave. `gone` runs when a restart cannot
   /// find it any more.
   void evict_for_quota(uint32_t id, std::function<void(Status)> gone);
-  /// Evicts the cold part of a hot part too, on a later turn.
-  void object_evicted(uint32_t id) override;
 
   /// Evicted objects whose rows are being deleted. Their space is free afterwards.
   struct Leaving {
@@ -124,6 +121,8 @@ class Evictor final : public CatalogObserver {
                       std::optional<uint16_t> device) const;
   bool spans_namespaces(uint32_t id) const;
   void evict(uint32_t id, RemovalReason reason, std::function<void(Status)> gone);
+  /// Evicts the cold part of a hot part too, on a later turn.
+  void evict_cold_part(uint32_t id, RemovalReason reason);
   double price_of(Tier tier, const std::vector<uint32_t>& ids) const;
   /// Counts why NVMe has no copy of a victim that leaves DRAM.
   void count_unwritten(uint32_t id, Demotion* to_nvme);

@@ -19,18 +19,21 @@ void NamespaceQuota::object_unlinked(uint32_t id) {
   if (id < listed_end_) store_.policy->left(kQuotaLists, id);
 }
 
-void NamespaceQuota::limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max) {
-  if (bytes_max == own_limits_) return;
-  own_limits_ = std::move(bytes_max);
+void NamespaceQuota::limit_tenants(TenantLimits limits) {
+  own_limits_ = std::move(limits);
+  trimmed_.clear();
+  if (own_limits_.empty()) return;
   store_.has_quota = true;
-  store_.loop->arm(&timer_, store_.loop->now());
+  for (const auto& [domain, limit] : own_limits_) {
+    if (store_.usage.of(domain).usage.bytes > limit.kept_bytes) trimmed_.insert(domain);
+  }
+  if (listed_end_ != kNoEntry || !trimmed_.empty()) store_.loop->arm(&timer_, store_.loop->now());
 }
 
 /// A store without quotas keeps no lists for them, so they are filled first. Then the tenants that
 /// are over their limits lose objects, also if they store nothing more.
 void NamespaceQuota::step() {
   constexpr uint32_t kListedMax = 1024;  // in one step
-  constexpr uint64_t kEvictedBytesMax = 16 * kMiB;
   if (store_.closing()) return;
   bool goes_on = listed_end_ != kNoEntry;
   if (goes_on) {
@@ -43,21 +46,37 @@ void NamespaceQuota::step() {
     }
     if (listed_end_ == store_.index.ids_end()) listed_end_ = kNoEntry;
   } else {
-    for (const auto& [domain, max] : own_limits_) {
-      const uint64_t bytes = store_.usage.of(domain).usage.bytes;
-      goes_on |= bytes > max && evict_from_tenant(domain, std::min(bytes - max, kEvictedBytesMax));
-    }
+    goes_on = trim_tenants();
   }
   if (goes_on) store_.loop->arm(&timer_, store_.loop->now());
 }
 
-NamespaceQuota::Limit NamespaceQuota::limit_of(NamespaceId ns, bool of_tenant) const {
+bool NamespaceQuota::trim_tenants() {
+  constexpr uint64_t kEvictedBytesMax = 16 * kMiB;  // of one tenant in one step
+  for (const DomainId domain : std::exchange(trimmed_, {})) {
+    const UsageTable::Domain& tenant = store_.usage.of(domain);
+    const uint64_t kept = own_limits_.at(domain).kept_bytes;
+    if (tenant.usage.bytes <= kept) continue;
+    for (const NamespaceId ns : tenant.namespaces) scarce_.insert(static_cast<uint32_t>(ns));
+    const uint64_t need = std::min(tenant.usage.bytes - kept, kEvictedBytesMax);
+    const uint64_t won = evict_from_tenant(domain, need);
+    if (won > 0 && tenant.usage.bytes > kept) trimmed_.insert(domain);
+  }
+  return !trimmed_.empty();
+}
+
+NamespaceQuota::Limit NamespaceQuota::limit_of(NamespaceId ns, bool of_tenant,
+                                               uint64_t bytes) const {
   if (!of_tenant) return {false, store_.config.namespace_bytes_max, store_.usage.of(ns)};
   const DomainId domain = store_.domains.of(ns);
-  const uint64_t max = store_.config.tenant_bytes_max;
+  const Limit of_node{true, store_.config.tenant_bytes_max, store_.usage.of(domain).usage};
   const auto own = own_limits_.find(domain);
-  const bool is_own = own != own_limits_.end() && (max == 0 || own->second < max);
-  return {true, is_own ? own->second : max, store_.usage.of(domain).usage, is_own};
+  if (own == own_limits_.end()) return of_node;
+  // The cluster makes room only for bytes that a node has stored, so one object must always fit.
+  const uint64_t one_object = std::min(bytes, own->second.quota);
+  const uint64_t max = std::max(own->second.bytes_max, one_object);
+  if (of_node.max > 0 && of_node.max <= max) return of_node;
+  return {true, max, of_node.usage, true};
 }
 
 /// Without the present object of this name, which the new one replaces.
@@ -75,7 +94,7 @@ QuotaUse NamespaceQuota::use_beside(const ObjectName& name, const NamespaceUsage
 Status NamespaceQuota::refusal(NamespaceId ns, uint64_t bytes, const Limit& limit) {
   const std::string whose = limit.of_tenant ? "tenant" : "namespace";
   const std::string option =
-      limit.is_own ? "the node's share of the tenant's bytes_max" : whose + "_bytes_max";
+      limit.is_own ? "the node's part of the tenant's bytes_max" : whose + "_bytes_max";
   const std::string what =
       (limit.of_tenant ? "quota of the tenant"
                        : "quota of namespace " + std::to_string(static_cast<uint32_t>(ns))) +
@@ -115,12 +134,12 @@ uint64_t NamespaceQuota::evict_from_tenant(DomainId domain, uint64_t need) {
 Status NamespaceQuota::make_room(const ObjectName& name, uint64_t bytes) {
   if (listed_end_ != kNoEntry) return ok_status();
   for (const bool of_tenant : {false, true}) {
-    const Limit limit = limit_of(name.ns, of_tenant);
+    const Limit limit = limit_of(name.ns, of_tenant, bytes);
     if (limit.max > 0 && !plan_quota(use_beside(name, limit.usage), bytes, limit.max))
       return refusal(name.ns, bytes, limit);
   }
-  TERRACE_RETURN_IF_ERROR(make_room(name, bytes, limit_of(name.ns, false)));
-  return make_room(name, bytes, limit_of(name.ns, true));
+  TERRACE_RETURN_IF_ERROR(make_room(name, bytes, limit_of(name.ns, false, bytes)));
+  return make_room(name, bytes, limit_of(name.ns, true, bytes));
 }
 
 Status NamespaceQuota::make_room(const ObjectName& name, uint64_t bytes, const Limit& limit) {
@@ -143,6 +162,7 @@ Status NamespaceQuota::make_room(const ObjectName& name, uint64_t bytes, const L
     won += now;
   }
   if (old != kNoEntry) store_.catalog->unpin(old);
+  if (won > 0 && !limit.is_own) store_.displacements[domain].for_node_quota += won;
   return won >= need ? ok_status() : refusal(name.ns, bytes, limit);
 }
 
@@ -151,7 +171,7 @@ std::shared_ptr<void> NamespaceQuota::reserve(NamespaceId ns, uint64_t bytes) {
   store_.usage.add(ns, &NamespaceUsage::reserved_bytes, bytes);
   for (const bool of_tenant : {false, true}) {
     constexpr uint64_t kScarce = 8;
-    const Limit limit = limit_of(ns, of_tenant);
+    const Limit limit = limit_of(ns, of_tenant, bytes);
     const uint64_t used = limit.usage.bytes + limit.usage.reserved_bytes;
     if (limit.max > 0 && used > limit.max - limit.max / kScarce)
       scarce_.insert(static_cast<uint32_t>(ns));

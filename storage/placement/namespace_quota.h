@@ -4,7 +4,6 @@
 #pragma once
 #include <cstdint>
 #include <memory>
-#include <unordered_map>
 #include <unordered_set>
 #include <vector>
 
@@ -12,6 +11,7 @@
 #include "storage/catalog/store_parts.h"
 #include "storage/policy/quota_plan.h"
 #include "storage/types/object_name.h"
+#include "storage/types/tenant_limit.h"
 
 namespace terrace {
 
@@ -22,7 +22,7 @@ class NamespaceQuota final : public CatalogObserver {
   ~NamespaceQuota() override { store_.loop->disarm(&timer_); }
 
   /// As ChunkStore::limit_tenants.
-  void limit_tenants(std::unordered_map<DomainId, uint64_t> bytes_max);
+  void limit_tenants(TenantLimits limits);
 
   /// Evicts objects until a new object of this name and size fits. kResourceExhausted: it does not
   /// fit beside the objects that must stay, and nothing was evicted. Evicts nothing either if DRAM
@@ -47,7 +47,10 @@ class NamespaceQuota final : public CatalogObserver {
     bool is_own = false;  // of limit_tenants()
   };
   void step();
-  Limit limit_of(NamespaceId ns, bool of_tenant) const;
+  /// Returns whether some tenant may have more to lose.
+  bool trim_tenants();
+  /// `bytes`: of the object that wants room.
+  Limit limit_of(NamespaceId ns, bool of_tenant, uint64_t bytes) const;
   Status make_room(const ObjectName& name, uint64_t bytes, const Limit& limit);
   QuotaUse use_beside(const ObjectName& name, const NamespaceUsage& usage) const;
   uint64_t evict_from_tenant(DomainId domain, uint64_t need);
@@ -56,7 +59,8 @@ class NamespaceQuota final : public CatalogObserver {
   StoreParts& store_;
   /// Objects with lower index ids are in the lists of the quotas. kNoEntry: all are.
   uint32_t listed_end_;
-  std::unordered_map<DomainId, uint64_t> own_limits_;
+  TenantLimits own_limits_;
+  std::unordered_set<DomainId> trimmed_;  // they have more than their kept_bytes
   Timer timer_{[this] { step(); }};
   std::unordered_set<uint32_t> scarce_;  // namespaces for take_scarce()
 };

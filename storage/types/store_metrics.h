@@ -96,7 +96,6 @@ struct StoreMetrics {
   // Of a sample of the blocks that requests asked for: hits of this store, of an LRU cache of its
   // size, and of one of twice its size.
   Counter sampled_blocks, sampled_hits, sampled_lru_hits, sampled_twice_hits;
-  Counter evicted_from_node_bytes;      // of unclaimed objects that eviction took from the node
   Counter lru_order, lru_order_begins;  // 1 since the learned order has lost hits; how often
   Counter learned_order;                // 1 while objects leave the node in that order
   Counter learned_hits_permille;        // of LRU's hits, lately, in shadow caches

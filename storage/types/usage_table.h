@@ -16,6 +16,7 @@ namespace terrace {
 struct NamespaceUsage {
   uint64_t bytes = 0;  // stored, with headers and padding
   uint64_t objects = 0;
+  uint64_t added_bytes = 0;  // all that `bytes` has gained in this run
   // The part of `bytes` that eviction may not remove. Counted only with a quota.
   uint64_t pinned_bytes = 0;
   uint64_t in_use_bytes = 0;
@@ -51,6 +52,7 @@ class UsageTable {
   void stored(NamespaceId ns, uint64_t bytes, uint64_t generation) {
     Entry& entry = namespaces_[ns];
     entry.add(&NamespaceUsage::bytes, bytes);
+    entry.add(&NamespaceUsage::added_bytes, bytes);
     entry.add(&NamespaceUsage::objects, 1);
     entry.usage.newest = std::max(entry.usage.newest, generation);
   }
@@ -60,9 +62,10 @@ class UsageTable {
     if (entry.domain != nullptr) return;
     entry.domain = &domains_[domain];
     entry.domain->namespaces.insert(ns);
-    for (const Field field : {&NamespaceUsage::bytes, &NamespaceUsage::objects,
-                              &NamespaceUsage::pinned_bytes, &NamespaceUsage::in_use_bytes,
-                              &NamespaceUsage::reserved_bytes, &NamespaceUsage::pins_bytes}) {
+    for (const Field field :
+         {&NamespaceUsage::bytes, &NamespaceUsage::objects, &NamespaceUsage::pinned_bytes,
+          &NamespaceUsage::in_use_bytes, &NamespaceUsage::reserved_bytes,
+          &NamespaceUsage::pins_bytes, &NamespaceUsage::added_bytes}) {
       entry.domain->usage.*field += entry.usage.*field;
     }
   }

@@ -204,5 +204,40 @@ TEST_F(NamespaceQuotaTest, a_tenant_evicts_the_oldest_objects_of_all_its_namespa
   const Status refused = driver_->put(TestObject(99, {8 * kMiB}), Durability::memory);
   EXPECT_NE(refused.message().find("tenant_bytes_max=8388608"), std::string::npos);
 }
+
+TEST_F(NamespaceQuotaTest, a_quota_of_the_node_displaces_only_its_own_tenant) {
+  open_with_quota(8);
+  store_->assign_domain(driver_->ns, DomainId{1});
+  put(0, 11);
+  const Displacements lost = store_->take_displacements();
+  ASSERT_EQ(lost.size(), 1U);
+  EXPECT_EQ(lost.at(DomainId{1}).for_node_quota, 3 * kMiB);
+  EXPECT_EQ(lost.at(DomainId{1}).for_space, 0U);
+  EXPECT_TRUE(store_->take_displacements().empty());
+}
+
+TEST_F(NamespaceQuotaTest, a_limit_of_the_cluster_cuts_once_and_displaces_nothing) {
+  open_with_quota(64);
+  store_->assign_domain(driver_->ns, DomainId{1});
+  put(0, 8);
+  store_->limit_tenants(
+      {{DomainId{1}, {.quota = 16 * kMiB, .bytes_max = 6 * kMiB, .kept_bytes = 3 * kMiB}}});
+  for (int turns = 0; turns < 10; ++turns) loop_->turn(Nanos(0));
+  EXPECT_EQ(present(8), (std::vector<uint64_t>{5, 6, 7}));
+  put(8, 12);
+  EXPECT_EQ(present(12), (std::vector<uint64_t>{6, 7, 8, 9, 10, 11}));
+  EXPECT_EQ(store_->usage(DomainId{1}).added_bytes, 12 * kMiB);
+  EXPECT_TRUE(store_->take_displacements().empty());
+}
+
+TEST_F(NamespaceQuotaTest, one_object_within_the_quota_of_the_cluster_fits_without_a_grant) {
+  open_with_quota(64);
+  store_->assign_domain(driver_->ns, DomainId{1});
+  store_->limit_tenants({{DomainId{1}, {.quota = 2 * kMiB, .bytes_max = 0, .kept_bytes = 0}}});
+  put(0, 3);
+  EXPECT_EQ(present(3), (std::vector<uint64_t>{2}));
+  const Status refused = driver_->put(TestObject(99, {2 * kMiB}), Durability::memory);
+  EXPECT_NE(refused.message().find("bytes_max=2097152"), std::string::npos) << refused.message();
+}
 }  // namespace
 }  // namespace terrace

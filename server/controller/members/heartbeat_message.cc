@@ -51,4 +51,39 @@ StatusOr<NodeHeartbeat> unpack_heartbeat(const proto::HeartbeatRequest& request)
             beat.load.bytes_by_rate.begin());
   return beat;
 }
+
+StatusOr<QuotaLedger::Report> unpack_quota_report(const proto::HeartbeatRequest& request,
+                                                  const NodeHeartbeat& beat) {
+  const auto wrong = [&beat](const std::string& what) {
+    return error(StatusCode::kInvalidArgument,
+                 "node \"" + beat.member.name + "\" reports " + what + ": restart it");
+  };
+  QuotaLedger::Report report{std::nullopt, beat.member.weight, beat.load.used_bytes};
+  if (!request.reports_tenants()) return report;
+  if (request.tenant_uses().size() > kReportedTenantsMax) {
+    return wrong("more than " + std::to_string(kReportedTenantsMax) + " tenants");
+  }
+  TenantUses& uses = report.uses.emplace();
+  for (const auto& [tenant, use] : request.tenant_uses()) {
+    if (tenant.size() > TenantRules::kNameBytesMax) {
+      return wrong("a tenant whose name has more than " +
+                   std::to_string(TenantRules::kNameBytesMax) + " bytes");
+    }
+    if (use.bytes() > kReportedBytesMax) {
+      return wrong("more than " + std::to_string(kReportedBytesMax) + " bytes of one tenant");
+    }
+    uses[tenant] = {use.bytes(), use.pinned_bytes(), use.added_bytes()};
+  }
+  return report;
+}
+
+void pack_quota_answer(const QuotaAnswer& answer, proto::HeartbeatReply* reply) {
+  reply->set_grants_quotas(answer.kind == QuotaAnswer::Kind::granted);
+  for (const auto& [tenant, grant] : answer.grants) {
+    proto::HeartbeatReply::QuotaGrant& packed = (*reply->mutable_quota_grants())[tenant];
+    packed.set_quota(grant.quota);
+    packed.set_kept_bytes(grant.kept_bytes);
+    packed.set_bytes_max(grant.bytes_max);
+  }
+}
 }  // namespace terrace

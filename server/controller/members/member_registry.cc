@@ -92,6 +92,8 @@ Status MemberRegistry::heartbeat(const proto::HeartbeatRequest& request,
   };
   StatusOr<NodeHeartbeat> beat = unpack_heartbeat(request);
   if (!beat.ok()) return refuse(beat.status());
+  const StatusOr<QuotaLedger::Report> report = unpack_quota_report(request, *beat);
+  if (!report.ok()) return refuse(report.status());
   Lock lock(mutex_);
   TERRACE_ASSIGN_OR_RETURN(*reply->mutable_leader(), other_leader(&lock));
   if (!reply->leader().empty()) return ok_status();
@@ -107,7 +109,19 @@ Status MemberRegistry::heartbeat(const proto::HeartbeatRequest& request,
   }
   reply->set_wants_view(membership_->wants_view(*beat));
   if (*outdated) reply->set_view(encoded_view_);
+  pack_quota_answer(count_tenants(beat->member.name, *report), reply);
   return ok_status();
+}
+
+/// A draining node does not count, because its objects would count again with their copies.
+QuotaAnswer MemberRegistry::count_tenants(const std::string& node,
+                                          const QuotaLedger::Report& report) {
+  const NodeState state = membership_->state_of(node);
+  if (state == NodeState::draining || state == NodeState::gone) {
+    quotas_.forget(node);
+    return {QuotaAnswer::Kind::withheld};
+  }
+  return quotas_.report(node, report, tenants_.stored.bytes_max, clock_->now());
 }
 
 Status MemberRegistry::status(proto::ClusterStatusReply* reply) {
@@ -211,12 +225,16 @@ void MemberRegistry::fill_status(proto::ClusterStatusReply* reply) const {
     proto::ClusterStatusReply::Node* const node = reply->add_nodes();
     node->set_name(member.name);
     node->set_lost(lost.contains(member.name));
+    node->set_reports_tenants(quotas_.has_uses_of(member.name));
     const Membership::Report* const report = membership_->report_of(member.name);
     if (report == nullptr) continue;
     node->set_seen_ms_ago(static_cast<uint64_t>((now - report->at) / milliseconds(1)));
     node->set_used_bytes(report->load.used_bytes);
     node->set_capacity_bytes(report->load.capacity_bytes);
     node->set_version(report->version);
+  }
+  for (const auto& [tenant, bytes] : quotas_.bytes_by_tenant()) {
+    (*reply->mutable_tenant_bytes())[tenant] = bytes;
   }
 }
 
@@ -267,6 +285,7 @@ StatusOr<Record> MemberRegistry::load(StoredPart part,
 
 void MemberRegistry::take_over(uint64_t term, Lock* lock) {
   membership_.reset();
+  quotas_ = QuotaLedger();
   if (term == 0) {
     store_status_ = ok_status();
     return;
@@ -321,6 +340,7 @@ void MemberRegistry::store_news(Lock* lock) {
 }
 
 void MemberRegistry::advance(Lock* lock) {
+  quotas_.tick(clock_->now());
   const bool was_cut_off = membership_->cut_off();
   std::optional<MembershipRecord> next = membership_->tick(clock_->now());
   if (membership_->cut_off() && !was_cut_off) {

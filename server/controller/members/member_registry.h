@@ -11,6 +11,7 @@
 #include "base/purge/purge_log.h"
 #include "base/system/log.h"
 #include "cluster/membership.h"
+#include "cluster/quota_ledger.h"
 #include "cluster/tenant_rules.h"
 #include "server/controller/stores/state_store.h"
 
@@ -73,6 +74,7 @@ class MemberRegistry {
   bool has_members() const;
   /// Waits until the store has what the parts have as `unstored` now.
   Status await_store(const char* what, Lock* lock);
+  QuotaAnswer count_tenants(const std::string& node, const QuotaLedger::Report& report);
   void fill_status(proto::ClusterStatusReply* reply) const;
 
   // Of the storing thread. They release the lock while they call the store.
@@ -101,6 +103,7 @@ class MemberRegistry {
   std::string encoded_view_;                // made once for all replies
   Merged<PurgeLog> purges_;
   Merged<TenantRules> tenants_;
+  QuotaLedger quotas_;
   uint64_t merges_ = 0;  // into `unstored` of either
   uint64_t stored_merges_ = 0;
   Status store_status_;

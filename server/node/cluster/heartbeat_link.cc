@@ -95,6 +95,7 @@ void HeartbeatLink::beat() {
   heartbeat->set_version(kVersion);
   heartbeat->set_purges(purges_->carried_out());
   heartbeat->set_tenants(tenants_->digest());
+  tenants_->report(heartbeat.get());
   for (const uint64_t bytes : advisor_->bytes_by_rate()) heartbeat->add_bytes_by_rate(bytes);
   {
     const MutexLock lock(&mutex_);
@@ -132,6 +133,7 @@ Status HeartbeatLink::send(proto::HeartbeatRequest* heartbeat) {
   const Status synced = reply.tenants_differ() ? tenants_->sync(controller_.get()) : ok_status();
   synced.ok() ? tenant_faults_.over()
               : tenant_faults_.warning("event=tenants_not_synced error=\"{}\"", synced);
+  tenants_->note_answer(*heartbeat, reply);
   if (reply.view().empty()) return ok_status();
   TERRACE_RETURN_IF_ERROR(adopt(reply.view()));
   if (metrics_.epoch.get() > heartbeat->cluster_epoch()) unsaved_view_ = reply.view();

@@ -22,7 +22,7 @@ std::vector<uint64_t> names_of(NamespaceId ns, std::span<const ChunkKey> keys) {
 }
 }  // namespace
 
-PromptAdvisor::PromptAdvisor(const ChunkStore* store, const Loop* loop, std::string data_directory)
+PromptAdvisor::PromptAdvisor(ChunkStore* store, const Loop* loop, std::string data_directory)
     : store_(store),
       loop_(loop),
       data_directory_(std::move(data_directory)),
@@ -91,7 +91,7 @@ void PromptAdvisor::note_search(NamespaceId ns, uint64_t engine, std::span<const
 std::optional<uint64_t> PromptAdvisor::claim_stamp(NamespaceId ns) {
   if (!claim_rule_.claims_pay(ns)) return std::nullopt;
   note_evictions();
-  if (pressure_.at(fill(), loop_->now()).has_room) return std::nullopt;
+  if (pressure_.at(store_->domain_of(ns), fill(), loop_->now()).has_room) return std::nullopt;
   return store_->claim_stamp(ns);
 }
 
@@ -101,17 +101,19 @@ void PromptAdvisor::forget(NamespaceId ns) {
 }
 
 void PromptAdvisor::note_evictions() {
-  const uint64_t all = store_->metrics().evicted_from_node_bytes.get();
-  const auto fresh = static_cast<double>(all - std::exchange(evicted_bytes_, all));
-  if (fresh == 0) return;
-  pressure_.evicted(fresh / static_cast<double>(std::max<uint64_t>(own_use().capacity, 1)),
-                    loop_->now());
+  for (const auto& [tenant, lost] : store_->take_displacements()) {
+    const auto capacity = static_cast<double>(std::max<uint64_t>(own_use().capacity, 1));
+    const double for_space = static_cast<double>(lost.for_space) / capacity;
+    const double for_quota = static_cast<double>(lost.for_node_quota) / capacity;
+    pressure_.evicted_for_space(tenant, for_space, loop_->now());
+    pressure_.evicted_for_quota(tenant, for_quota, loop_->now());
+  }
 }
 
 void PromptAdvisor::add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts) {
   note_evictions();
   const Nanos now = loop_->now();
-  const Pressure pressure = pressure_.at(facts->fill(), now);
+  const Pressure pressure = pressure_.at(store_->domain_of(ns), facts->fill(), now);
   proto::PromptFacts::Pressure* const out = facts->mutable_pressure();
   out->set_has_room(pressure.has_room);
   out->set_turnover(static_cast<float>(pressure.turnover));

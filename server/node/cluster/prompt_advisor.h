@@ -21,7 +21,7 @@ class PromptAdvisor {
  public:
   /// Reads the hints that the previous run left in `data_directory`, which may be empty. `store`
   /// and `loop` outlive the advisor.
-  PromptAdvisor(const ChunkStore* store, const Loop* loop, std::string data_directory);
+  PromptAdvisor(ChunkStore* store, const Loop* loop, std::string data_directory);
   /// Writes the hints for the next run. Blocks.
   void save_hints() const;
 
@@ -55,14 +55,13 @@ class PromptAdvisor {
                 bool counts, proto::PromptFacts* facts);
   void add_pressure(NamespaceId ns, uint64_t fresh_blocks, proto::PromptFacts* facts);
 
-  const ChunkStore* const store_;
+  ChunkStore* const store_;
   const Loop* const loop_;
   const std::string data_directory_;
   PromptIndex index_;
   PromptHeat heat_;
-  PressureMeter pressure_;
+  TenantPressures<DomainId> pressure_;
   ClaimRule claim_rule_;
-  uint64_t evicted_bytes_ = 0;  // that the meter knows of
   // The price of one victim serves many lookups.
   NamespaceId priced_ns_{};
   Nanos priced_until_{0};

@@ -82,7 +82,7 @@ TEST_P(ClaimsTest, a_claimed_prefix_leaves_first_and_its_end_stays_reachable) {
   put({20, 21, 22});
   EXPECT_EQ(stored(), (Units{1, 2, 3, 4, 8}));
   EXPECT_EQ(store_->metrics().claimed_evictions.get(), 3 * kShards);
-  EXPECT_EQ(store_->metrics().evicted_from_node_bytes.get(), 0U);
+  EXPECT_TRUE(store_->take_displacements().empty());
   put({5, 6, 7});
   EXPECT_EQ(stored(), (Units{1, 5, 6, 7, 8}));
 }
