@@ -66,6 +66,35 @@ def test_it_keeps_the_hits_and_the_purges(tmp_path, controller_first):
         until(lambda: cluster.terrace("cluster", "status")["ok"], "all is well")
 
 
+@pytest.mark.parametrize("controller_is_earlier", [True, False])
+def test_nodes_of_both_releases_share_a_quota(controller_is_earlier):
+    def await_halves():
+        def used():
+            return [node["used_bytes"] for node in cluster.terrace("cluster", "status")["nodes"]]
+
+        def fit():
+            return all(quota * 0.4 < each <= quota / 2 for each in used())
+
+        until(fit, "each node has half of the quota", details=used)
+
+    earlier = mock.patch.dict(os.environ, TERRACE_LIBRARY=f"{EARLIER}/libterrace.so")
+    with earlier if controller_is_earlier else contextlib.nullcontext():
+        cluster = Cluster()
+    with cluster:
+        with earlier:
+            cluster.add(dram="16MiB")
+        cluster.add(dram="16MiB")
+        Engine(cluster).turn(range(160))
+        for quota in (8 << 20, 4 << 20):
+            limits = ("--bytes-max", str(quota))
+            assert cluster.terrace("cluster", "tenant", "set", "default", *limits)["ok"]
+            await_halves()
+        listed = cluster.terrace("cluster", "tenant", "ls")
+        assert listed["uncounted_nodes"] == (2 if controller_is_earlier else 1)
+        with earlier:
+            assert cluster.terrace("cluster", "tenant", "ls")["tenants"][0]["bytes_max"] == quota
+
+
 def test_nodes_of_both_releases_share_a_medium(tmp_path):
     options = "--shared-directory", str(tmp_path), "--shared-bytes-max", "1GiB"
     options += "--shared-list-period-ms", "200"

@@ -44,6 +44,7 @@ StatusOr<LeaderAnswer> unpack_answer(const proto::ClusterStatusReply& reply,
   answer.certificate_end_s = reply.certificate_end_s();
   answer.missing = std::move(lost.members);
   for (const auto& node : reply.nodes()) answer.nodes[node.name()] = node;
+  answer.tenant_bytes.insert(reply.tenant_bytes().begin(), reply.tenant_bytes().end());
   return answer;
 }
 }  // namespace

@@ -29,8 +29,9 @@ struct LeaderAnswer {
   std::string leader;  // HOST:PORT
   ClusterView view;
   std::map<std::string, proto::ClusterStatusReply::Node> nodes;  // by name
-  std::vector<ClusterMember> missing;  // lost members that have left the view
-  int64_t certificate_end_s = 0;       // as in ClusterStatusReply
+  std::vector<ClusterMember> missing;            // lost members that have left the view
+  int64_t certificate_end_s = 0;                 // as in ClusterStatusReply
+  std::map<std::string, uint64_t> tenant_bytes;  // likewise
 };
 
 class ControllerCalls {
