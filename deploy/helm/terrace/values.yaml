@@ -46,7 +46,7 @@ controller:
   volume: 0
   storageClassName: ""  # empty: the default class
   resources:
-    requests: {cpu: 50m, memory: 128Mi}
+    requests: {cpu: 800m, memory: 128Mi}  # for 1,000 nodes: each takes about 0.8m of CPU
     limits: {memory: 256Mi}
   nodeSelector: {}
   tolerations: []

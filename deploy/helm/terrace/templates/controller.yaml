@@ -2,7 +2,7 @@
 {{- $labels := include "terrace.labels" (list . "terrace-controller") }}
 {{- /* An upgrade with --reuse-values may lack these values. */}}
 {{- $own := .Values.controller | default dict }}
-{{- $usual := dict "requests" (dict "cpu" "50m" "memory" "128Mi") "limits" (dict "memory" "256Mi") }}
+{{- $usual := dict "requests" (dict "cpu" "800m" "memory" "128Mi") "limits" (dict "memory" "256Mi") }}
 {{- $volume := include "terrace.mib" (list "controller.volume" ($own.volume | default 0)) | int64 }}
 {{- if $volume }}
 apiVersion: v1

@@ -60,7 +60,7 @@ spec:
             drop: [ALL]
         resources:
           requests:
-            cpu: 50m
+            cpu: 800m  # for 1,000 nodes: each takes about 0.8m
             memory: 128Mi
           limits:
             memory: 256Mi
