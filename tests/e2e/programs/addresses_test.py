@@ -12,19 +12,10 @@ import subprocess
 import sys
 import unittest
 
-from cli_harness import PROGRAMS, CliCase, Node
+from cli_harness import PROGRAMS, CliCase, Node, has_ipv6
 from support.metrics import scrape
 
 WITHOUT_IPV6 = [sys.executable, str(pathlib.Path(__file__).with_name("without_ipv6.py"))]
-
-
-def has_ipv6():
-    try:
-        with socket.socket(socket.AF_INET6) as probe:
-            probe.bind(("::1", 0))
-            return True
-    except OSError:
-        return False
 
 
 def start_refused(*flags):

@@ -10,13 +10,15 @@ import json
 import os
 import pty
 import signal
+import socket
 import subprocess
 import termios
 import unittest
 import urllib.error
+import urllib.parse
 import urllib.request
 
-from cli_harness import PROGRAMS, CliCase, Node
+from cli_harness import PROGRAMS, CliCase, Node, has_ipv6
 from support.ports import reserved_port
 
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -134,6 +136,16 @@ class FleetTest(CliCase):
             self.assertNotEqual(termios.tcgetattr(terminal), before)
             os.write(outside, b"q")
         self.assertEqual((process.returncode, termios.tcgetattr(terminal)), (0, before))
+
+    @unittest.skipUnless(has_ipv6(), "this machine has no IPv6")
+    def test_locate_listens_in_both_families_on_all_addresses(self):
+        options = ("--port", "0", "--access-token-file", self.root / "code")
+        with self.running("chat", "locate", *options, "--listen-host", "0.0.0.0") as line:
+            port = urllib.parse.urlsplit(line()["url"]).port
+            for host in ("127.0.0.1", "::1"):
+                with socket.create_connection((host, port), timeout=60) as connection:
+                    connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
+                    self.assertEqual(connection.recv(4), b"HTTP")
 
     def test_locate_answers_for_keys_and_names_what_is_wrong(self):
         for name in ("one", "two"):

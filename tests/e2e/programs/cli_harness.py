@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import re
+import socket
 import subprocess
 import sys
 import tempfile
@@ -16,6 +17,15 @@ PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 for _name in list(os.environ):
     if re.fullmatch("TERRACE_(ENDPOINTS|TENANT|TOKEN.*|NAME|DATA_PATH|TLS_.*)", _name):
         del os.environ[_name]
+
+
+def has_ipv6():
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::1", 0))
+            return True
+    except OSError:
+        return False
 
 
 class Node(Server):

@@ -4,9 +4,6 @@
 #include <netdb.h>
 
 #include <cerrno>
-#include <cstring>
-
-#include "transport/frames/socket_address.h"
 
 namespace terrace {
 namespace {
@@ -53,6 +50,10 @@ void on_http_end(void*, MHD_Connection*, void** state, MHD_RequestTerminationCod
 }  // namespace
 
 StatusOr<std::unique_ptr<HttpServer>> HttpServer::start(const HostPort& address, Handler handler) {
+  if (address.host == "0.0.0.0") {
+    StatusOr<std::unique_ptr<HttpServer>> both_families = start({"::", address.port}, handler);
+    if (both_families.ok()) return both_families;
+  }
   const std::string name = join_host_port(address.host, address.port);
   addrinfo* found = nullptr;
   const int unknown =
@@ -62,29 +63,23 @@ StatusOr<std::unique_ptr<HttpServer>> HttpServer::start(const HostPort& address,
                  "cannot listen on " + name + ": " + ::gai_strerror(unknown));
   }
   const std::unique_ptr<addrinfo, decltype(&::freeaddrinfo)> owned(found, &::freeaddrinfo);
-  SocketAddress own;
-  std::memcpy(&own.storage, found->ai_addr, found->ai_addrlen);
-  own.length = found->ai_addrlen;
-  const auto cannot_listen = [&name](int failed) {
-    const Status cause = errno_status(failed, "cannot listen on " + name);
-    return error(StatusCode::kUnavailable, cause.message());
-  };
-  Fd bound;
-  if (const int failed = bind_tcp_socket(own, &bound); failed != 0) return cannot_listen(failed);
-  if (::listen(bound.get(), SOMAXCONN) != 0) return cannot_listen(errno);
+  unsigned flags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD;
+  if (found->ai_family == AF_INET6) flags |= MHD_USE_DUAL_STACK;
   std::unique_ptr<HttpServer> server(new HttpServer(std::move(handler)));
-  TERRACE_ASSIGN_OR_RETURN(server->port_, port_of(bound.get()));
-  constexpr unsigned kFlags = MHD_USE_THREAD_PER_CONNECTION | MHD_USE_POLL_INTERNAL_THREAD;
-  server->daemon_ = MHD_start_daemon(
-      kFlags, 0, nullptr, nullptr, &on_http_request, &server->handler_, MHD_OPTION_LISTEN_SOCKET,
-      bound.get(), MHD_OPTION_NOTIFY_COMPLETED, &on_http_end, nullptr, MHD_OPTION_CONNECTION_LIMIT,
-      kHttpConnectionsMax, MHD_OPTION_CONNECTION_TIMEOUT, kHttpIdleS, MHD_OPTION_END);
-  if (server->daemon_ == nullptr) return cannot_listen(errno);
-  (void)bound.release();  // the daemon's now
-  return server;
+  server->daemon_ =
+      MHD_start_daemon(flags, 0, nullptr, nullptr, &on_http_request, &server->handler_,
+                       MHD_OPTION_SOCK_ADDR, found->ai_addr, MHD_OPTION_NOTIFY_COMPLETED,
+                       &on_http_end, nullptr, MHD_OPTION_CONNECTION_LIMIT, kHttpConnectionsMax,
+                       MHD_OPTION_CONNECTION_TIMEOUT, kHttpIdleS, MHD_OPTION_END);
+  if (server->daemon_ != nullptr) return server;
+  return error(StatusCode::kUnavailable, errno_status(errno, "cannot listen on " + name).message());
 }
 
 HttpServer::~HttpServer() {
   if (daemon_ != nullptr) MHD_stop_daemon(daemon_);
+}
+
+uint16_t HttpServer::port() const {
+  return MHD_get_daemon_info(daemon_, MHD_DAEMON_INFO_BIND_PORT)->port;
 }
 }  // namespace terrace

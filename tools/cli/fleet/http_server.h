@@ -30,16 +30,15 @@ class HttpServer {
   /// Runs on several threads at once.
   using Handler = std::function<ServedAnswer(const ServedRequest&)>;
   /// Port 0 picks a free one. kInvalidArgument: the host is unknown. kUnavailable: the port is
-  /// taken, or the address is not of this machine.
+  /// taken, or the address is not of this machine. 0.0.0.0 includes IPv6, if the machine has it.
   static StatusOr<std::unique_ptr<HttpServer>> start(const HostPort& address, Handler handler);
   /// Waits for running requests.
   ~HttpServer();
-  uint16_t port() const { return port_; }
+  uint16_t port() const;
 
  private:
   explicit HttpServer(Handler handler) : handler_(std::move(handler)) {}
   Handler handler_;
   MHD_Daemon* daemon_ = nullptr;
-  uint16_t port_ = 0;
 };
 }  // namespace terrace
