@@ -189,8 +189,16 @@ Status Node::Core::start() {
 
 /// The maximum ages come first, because the recovery of the purges erases by them too.
 void Node::Core::recover_rules() {
-  tenants = std::make_unique<NodeTenants>(
-      NodeTenants::Parts{&config, loop.get(), credentials.get(), store.get(), namespaces.get()});
+  const auto domain_of = [this](const std::string& tenant) {
+    return namespaces->domain_of(tenant);
+  };
+  const auto with_namespaces = [this] {
+    std::set<std::string> names;
+    for (const auto& ns : namespaces->all()) names.insert(ns->tenant);
+    return names;
+  };
+  tenants = std::make_unique<NodeTenants>(NodeTenants::Parts{
+      &config, loop.get(), credentials.get(), store.get(), domain_of, with_namespaces});
   tenants->recover();
   purges = std::make_unique<NodePurges>(config, loop.get(), &store->purger());
   context.purges = purges.get();

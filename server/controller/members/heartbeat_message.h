@@ -2,7 +2,7 @@
 #pragma once
 #include "base/status.h"
 #include "cluster/membership.h"
-#include "cluster/quota_ledger.h"
+#include "cluster/quota/quota_ledger.h"
 
 namespace terrace {
 namespace proto {

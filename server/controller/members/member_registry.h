@@ -11,7 +11,7 @@
 #include "base/purge/purge_log.h"
 #include "base/system/log.h"
 #include "cluster/membership.h"
-#include "cluster/quota_ledger.h"
+#include "cluster/quota/quota_ledger.h"
 #include "cluster/tenant_rules.h"
 #include "server/controller/stores/state_store.h"
 

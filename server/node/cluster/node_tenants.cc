@@ -9,7 +9,6 @@
 #include "proto/controller.pb.h"
 #include "server/node/config/node_identity.h"
 #include "server/node/learning/remote_controller.h"
-#include "server/node/requests/namespace_table.h"
 #include "storage/chunk_store.h"
 #include "storage/maintenance/purger.h"
 
@@ -96,8 +95,7 @@ TenantUse NodeTenants::use_of(DomainId domain) const {
 }
 
 void NodeTenants::report(proto::HeartbeatRequest* heartbeat) const {
-  std::set<std::string> known;
-  for (const auto& ns : parts_.namespaces->all()) known.insert(ns->tenant);
+  std::set<std::string> known = parts_.tenants_with_namespaces();
   const ServerCredentials::Tokens tokens = parts_.credentials->tokens();
   for (const TokenConfig& token : *tokens) {
     if (!applied_->tokens.contains(token.sha256)) known.insert(token.tenant);
@@ -111,7 +109,7 @@ void NodeTenants::report(proto::HeartbeatRequest* heartbeat) const {
 
   heartbeat->set_reports_tenants(true);
   for (const std::string& tenant : tenants) {
-    const TenantUse use = use_of(parts_.namespaces->domain_of(tenant));
+    const TenantUse use = use_of(parts_.domain_of(tenant));
     proto::HeartbeatRequest::TenantUse& packed = (*heartbeat->mutable_tenant_uses())[tenant];
     packed.set_bytes(use.bytes);
     packed.set_pinned_bytes(use.pinned_bytes);
@@ -178,7 +176,7 @@ void NodeTenants::limit_bytes() {
   for (const auto& [tenant, rule] : applied_->bytes_max) {
     const uint64_t quota = rule.value;
     if (quota == 0) continue;
-    const DomainId domain = parts_.namespaces->domain_of(tenant);
+    const DomainId domain = parts_.domain_of(tenant);
     const TenantUse use = use_of(domain);
     const QuotaLimit limit = quotas_.limit(tenant, quota, use, share_, parts_.loop->now());
     limits[domain] = {quota, limit.bytes_max, limit.kept_bytes};

@@ -3,13 +3,15 @@
 // and teaches them to a controller that has lost them. Loop thread only, except for sync() and
 // note_answer().
 #pragma once
+#include <functional>
 #include <memory>
 #include <optional>
+#include <set>
 #include <string>
 
 #include "base/loop/loop.h"
 #include "cluster/cluster_view.h"
-#include "cluster/quota_follower.h"
+#include "cluster/quota/quota_follower.h"
 #include "cluster/tenant_rules.h"
 #include "kernels/mutex.h"
 #include "server/node/cluster/checked_file.h"
@@ -20,7 +22,6 @@
 namespace terrace {
 
 class ChunkStore;
-class NamespaceTable;
 class RemoteController;
 namespace proto {
 class HeartbeatReply;
@@ -35,7 +36,8 @@ class NodeTenants {
     Loop* loop;
     ServerCredentials* credentials;
     ChunkStore* store;
-    NamespaceTable* namespaces;
+    std::function<DomainId(const std::string& tenant)> domain_of;
+    std::function<std::set<std::string>()> tenants_with_namespaces;
   };
   explicit NodeTenants(Parts parts);
   ~NodeTenants() { parts_.loop->disarm(&timer_); }

@@ -11,8 +11,8 @@
 
 #include "base/limits.h"
 #include "base/system/prng.h"
-#include "cluster/quota_follower.h"
-#include "cluster/quota_ledger.h"
+#include "cluster/quota/quota_follower.h"
+#include "cluster/quota/quota_ledger.h"
 
 namespace terrace {
 namespace {

@@ -1,4 +1,4 @@
-#include "cluster/quota_follower.h"
+#include "cluster/quota/quota_follower.h"
 
 #include <algorithm>
 #include <utility>

@@ -1,4 +1,4 @@
-#include "cluster/quota_ledger.h"
+#include "cluster/quota/quota_ledger.h"
 
 #include <algorithm>
 #include <cmath>

@@ -7,7 +7,7 @@
 #include <string>
 
 #include "base/clock.h"
-#include "cluster/quota_messages.h"
+#include "cluster/quota/quota_messages.h"
 
 namespace terrace {
 

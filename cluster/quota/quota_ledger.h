@@ -11,7 +11,7 @@
 #include <unordered_map>
 
 #include "base/clock.h"
-#include "cluster/quota_messages.h"
+#include "cluster/quota/quota_messages.h"
 #include "cluster/tenant_rules.h"
 
 namespace terrace {
