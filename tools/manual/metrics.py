@@ -147,19 +147,29 @@ def _of_index_tenants() -> Metrics:
     }
 
 
+def _of_adapter(engine: str, counters: dict[str, str]) -> Metrics:
+    """`counters`: their meanings by name. The other metrics are the same in each adapter."""
+    tables = (
+        (constant_of("terrace.engines.core.counters", "TIER_COUNTERS"), "counter", ("tier",)),
+        (counters, "counter", ()),
+        (constant_of("terrace.engines.core.counters", "GAUGES"), "gauge", ()),
+    )
+    return {
+        f"{engine}:terrace_{name}": Metric(kind, labels, text)
+        for meanings, kind, labels in tables
+        for name, text in meanings.items()
+    }
+
+
 def _of_connector() -> Metrics:
-    counters = constant_of("terrace.engines.core.counters", "COUNTERS")
-    return {f"vllm:terrace_{name}": Metric("counter", (), text) for name, text in counters.items()}
+    return _of_adapter("vllm", constant_of("terrace.engines.core.counters", "COUNTERS"))
 
 
 def _of_linker() -> Metrics:
     counters = constant_of("terrace.engines.core.counters", "COUNTERS")
     names = constant_of("terrace.engines.sglang.linker.metrics", "NAMES")
     own = constant_of("terrace.engines.sglang.linker.metrics", "OWN_COUNTERS")
-    meanings = {name: counters[name] for name in names} | own
-    return {
-        f"sglang:terrace_{name}": Metric("counter", (), text) for name, text in meanings.items()
-    }
+    return _of_adapter("sglang", {name: counters[name] for name in names} | own)
 
 
 @functools.cache

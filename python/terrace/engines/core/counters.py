@@ -1,4 +1,4 @@
-"""The meaning of each counter that an adapter exports as ENGINE:terrace_NAME."""
+"""The meaning of each metric that an adapter exports as ENGINE:terrace_NAME."""
 
 COUNTERS = {
     "lookups": "Requests for which the engine asked the nodes what is stored.",
@@ -11,6 +11,8 @@ COUNTERS = {
     "requests_with_nans": "Requests that stopped saving, because vLLM found NaN in their logits.",
     "bytes_loaded": "Bytes of KV loaded from the nodes.",
     "load_seconds": "Time that requests waited for their blocks, added up.",
+    "prefill_seconds_saved": "Time that the engine would have taken to compute the loaded tokens, "
+    "at the speed that it has measured.",
     "tokens_not_worth_loading": "Stored tokens that the engine computed, because loading takes "
     "longer.",
     "loads_plain": "Loads for whose end a request waited.",
@@ -61,4 +63,13 @@ COUNTERS = {
     "The engine's log says why.",
     "document_requests_refused": "Requests that named documents and got an exact answer instead. "
     "Their response says why.",
+}
+# These have the label `tier`.
+TIER_COUNTERS = {
+    "tokens_loaded": "Tokens of prefixes that the engine loaded instead of computing them, by the "
+    "fastest tier that had them at the lookup.",
+}
+GAUGES = {
+    "nodes_known": "Nodes in the engine's cluster view, or else its endpoints.",
+    "nodes_up": "Nodes with which the engine has a session.",
 }

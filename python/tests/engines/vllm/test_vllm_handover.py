@@ -65,6 +65,7 @@ def test_decode_computes_one_token_of_any_prompt_and_all_that_does_not_come(mode
             computed = 1 if length > BLOCK_TOKENS else length
             assert decode(engine, one, said) == (right, computed), length
         assert engine.counters()["handovers"] == 11
+        assert engine.counters()["tokens_loaded"] == 0  # the prefill engine has computed them
         assert engine.counters()["handovers_incomplete"] == 0
 
         # The same full blocks with another end must not get the stored partial block.

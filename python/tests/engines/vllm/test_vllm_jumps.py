@@ -153,6 +153,7 @@ def test_each_link_gets_its_way_and_beats_loading_and_computing(own_node, model)
             (seconds,) = rig.ask(PROMPT)
             loading = ratio * prefill_seconds(STORED) + prefill_seconds(9)
             assert rig.ways() == {"plain" if ratio == 0.02 else "with_jump"}
+            assert rig.counters["tokens_loaded_dram"] == len(PROMPT) - rig.prefill_tokens, ratio
             assert seconds < min(loading, PREFILL) * (1 / 1.8 if ratio == 1 else 1.1), ratio
             # A split that is known beforehand, and of any number of tokens.
             assert seconds < 1.1 * (PREFILL * ratio / (1 + ratio) + 2 * STEP_SECONDS), ratio

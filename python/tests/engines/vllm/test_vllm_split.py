@@ -136,6 +136,8 @@ def test_gaps_are_computed_and_stored_again(own_node, tmp_path, options, erased,
         assert reply.cached == STORED
         assert counts["blocks_loaded"] == BLOCKS - 2 - lost
         assert counts["tokens_computed_beside_loads"] == lost * BLOCK_TOKENS
+        assert counts["tokens_loaded"] == counts["blocks_loaded"] * BLOCK_TOKENS
+        assert counts["prefill_seconds_saved"] > 0
         settle(rig.engine)
         assert are_back()
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from terrace.engines.core.features import CACHE, Features, Refusal
 from terrace.engines.core.guard import Guard
+from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.late_nodes import LateNodes
 from terrace.engines.sglang.internals import hidden_state, identity, memory_saver, needs
 from terrace.engines.sglang.internals.device_pools import groups_of
@@ -89,6 +90,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         self._retraction: Retraction | None = None
         self._queued: dict[str, Load | None] = {}  # by request. None: it has failed already
         self._started = False  # all loads of the current batch
+        self._running: list[Load | None] = []  # those loads
         self._unmap_hook: memory_saver.UnmapHook | None = None
         self._rejected = rejected_pages()
         self._rejected.note_attach()
@@ -142,6 +144,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
             *parts, late, caches.former_groups, rank=tree.rank, ranks=tree.ranks
         )
         self._saves = Saves(*parts, self.forward_stream, scheduler, several_ranks=tree.ranks > 1)
+        self._hits = HitCounter(counters().add, counts=tree.rank == 0)
         self._salt = SaveSalt(tree, self._guard, always_asks_ranks=bool(self._restricted))
         self._new_loads = functools.partial(Loads, *parts, self.forward_stream, late)
         self._loads = self.layer_done_counter = self._new_loads()
@@ -156,7 +159,7 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         claims = self._open_claims(queue, options)
         self._admission = Admission(
             queue, self._tree, self._scheduler, self._lookups, choice=choice,
-            loads=self._background, claims=claims, guard=self._guard,
+            loads=self._background, claims=claims, hits=self._hits, guard=self._guard,
         )  # fmt: skip
         queue.open(self._admission)
         self._queue = queue
@@ -203,7 +206,10 @@ class TerraceLinker(Linker):  # type: ignore[misc]
             self._queued[rid] = load
             return True
         started = self._start([load], by_layer=False)
-        return self._tree.on_all_ranks(self._loads.finish() and started)
+        has_loaded = self._tree.on_all_ranks(self._loads.finish() and started)
+        if has_loaded:
+            self._count_hits([load])
+        return has_loaded
 
     def cancel_queued_load(self, rid: str) -> bool:
         is_queued = rid in self._queued
@@ -215,11 +221,23 @@ class TerraceLinker(Linker):  # type: ignore[misc]
         queued, self._queued = self._queued, {}
         if not queued:
             return -1
-        self._started = self._start(list(queued.values()), by_layer=True)
+        self._running = list(queued.values())
+        self._started = self._start(self._running, by_layer=True)
         return 0
 
     def finish_layer_wise_loading(self, counter_index: int) -> bool:
-        return self._loads.finish() and self._started
+        loads, self._running = self._running, []
+        has_loaded = self._loads.finish() and self._started
+        if has_loaded:
+            self._count_hits(loads)
+        return has_loaded
+
+    def _count_hits(self, loads: Iterable[Load | None]) -> None:
+        with self._guard:
+            size = self._tree.page_tokens
+            for load in filter(None, loads):
+                tokens = range(load.hit.first * size, load.end * size)
+                self._hits.count(load.hit.stored.tiers, size, tokens)
 
     def _start(self, loads: list[Load | None], *, by_layer: bool) -> bool:
         with self._guard:

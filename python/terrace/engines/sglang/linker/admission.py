@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from terrace.engines.core.guard import Guard
+from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.load_rule import OtherRequests
 from terrace.engines.sglang.internals.linker import Tree
 from terrace.engines.sglang.internals.memory import Memory
@@ -142,7 +143,7 @@ class Admission:
 
     def __init__(
         self, queue: Queue, tree: Tree, scheduler: SchedulerView, lookups: Lookups, *,
-        choice: LoadChoice, loads: BackgroundLoads, claims: Claims, guard: Guard,
+        choice: LoadChoice, loads: BackgroundLoads, claims: Claims, hits: HitCounter, guard: Guard,
     ) -> None:  # fmt: skip
         self._queue = queue
         self._tree = tree
@@ -151,6 +152,7 @@ class Admission:
         self._choice = choice
         self._loads = loads
         self._claims = claims
+        self._hits = hits
         self._guard = guard
         self._waiters: dict[str, _Waiter] = {}  # by request id
         self._under_way: list[_Waiter] = []  # with a search or a load in flight
@@ -291,7 +293,14 @@ class Admission:
         else:
             state = self._lookups.state_of(waiter.request)
             self._claims.claim_load(waiter.request, state, range(waiter.cached, end))
+            self._count_hit(waiter, end)
         return True
+
+    def _count_hit(self, waiter: _Waiter, end: int) -> None:
+        if waiter.hit is not None:
+            size = self._tree.page_tokens
+            self._hits.speed = self._choice.speed
+            self._hits.count(waiter.hit.stored.tiers, size, range(waiter.cached * size, end * size))
 
     # The plan.
 

@@ -40,6 +40,10 @@ class LoadChoice:
         self._planned_at = 0.0
         self._running_chunks: list[range] = []
 
+    @property
+    def speed(self) -> PrefillSpeed | None:
+        return self._speed
+
     def time_steps(self) -> bool:
         """Call it whenever SGLang begins to plan a step. Returns whether the step since the last
         call computes prompts."""

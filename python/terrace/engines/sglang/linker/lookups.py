@@ -10,6 +10,7 @@ from dataclasses import replace
 import terrace
 from terrace.engines.core.engine_client import EngineClient
 from terrace.engines.core.late_nodes import LateNodes
+from terrace.engines.core.node_gauges import NodeGauges
 from terrace.engines.core.options import Options
 from terrace.engines.core.prompts import seed_of
 from terrace.engines.core.runs import PageNames
@@ -81,6 +82,7 @@ class Lookups:
         self._former_groups = former_groups
         self._options = options
         self._late = late
+        self._node_gauges = NodeGauges(client, counters().set_gauge)
         self._leads = rank == 0
         self._several_ranks = ranks > 1
         self._page_tokens = groups[0].looked_up.rule.block_tokens
@@ -104,6 +106,7 @@ class Lookups:
 
     def search(self, question: Question, salt: bytes, claimed_pages: int = 0) -> Search:
         """Does not block. The nodes count the first `claimed_pages` as hits."""
+        self._node_gauges.update()
         seed = seed_of(question.hashes[-1]) if self._several_ranks else 0
         probe = PromptProbe(
             self._client, PromptFacts(salt, seed=seed), self._options.find_deadline,

@@ -1,4 +1,4 @@
-"""The linker's counters in SGLang's /metrics."""
+"""The linker's metrics in SGLang's /metrics."""
 
 from __future__ import annotations
 
@@ -8,14 +8,18 @@ from collections.abc import Mapping
 from typing import Any
 
 from terrace import Result, Status
-from terrace.engines.core.counters import COUNTERS
+from terrace.engines.core.counters import COUNTERS, GAUGES, TIER_COUNTERS
+from terrace.engines.core.hit_counter import name_in_tier
+from terrace.operation import TIERS
 
-# Each is sglang:terrace_NAME. A block is a page.
+_PREFIX = "sglang:terrace_"
+# Of COUNTERS. A block is a page.
 NAMES = (
     "lookups", "lookups_failed", "blocks_loaded", "blocks_load_failed", "unexpected_errors",
     "bytes_loaded", "load_seconds", "tokens_not_worth_loading", "loads_plain", "loads_by_layer",
     "loads_late", "loads_shared", "blocks_saved", "blocks_save_failed", "blocks_save_dropped",
     "bytes_saved", "prompts_claimed", "blocks_second_save", "blocks_second_save_late",
+    "prefill_seconds_saved",
 )  # fmt: skip
 OWN_COUNTERS = {"lookups_skipped": "Short prompts that a busy step computed without a lookup."}
 
@@ -29,18 +33,35 @@ class Counters:
 
     def export(self, labels: Mapping[str, object]) -> None:
         """SGLang's server collects the counters of all its processes."""
-        from prometheus_client import Counter  # after SGLang has chosen their folder
+        from prometheus_client import Counter, Gauge  # after SGLang has chosen their folder
 
+        if self._exported:
+            return
+
+        def series_of(metric: Any) -> Any:
+            return metric.labels(**labels) if labels else metric
+
+        exported = {}
         meanings = {name: COUNTERS[name] for name in NAMES} | OWN_COUNTERS
         for name, meaning in meanings.items():
-            if name not in self._exported:
-                counter = Counter(f"sglang:terrace_{name}", meaning, list(labels))
-                self._exported[name] = counter.labels(**labels) if labels else counter
+            exported[name] = series_of(Counter(_PREFIX + name, meaning, list(labels)))
+        for name, meaning in TIER_COUNTERS.items():
+            counter = Counter(_PREFIX + name, meaning, [*labels, "tier"])
+            for tier in TIERS:
+                exported[name_in_tier(name, tier)] = counter.labels(**labels, tier=tier)
+        for name, meaning in GAUGES.items():
+            gauge = Gauge(_PREFIX + name, meaning, list(labels), multiprocess_mode="mostrecent")
+            exported[name] = series_of(gauge)
+        self._exported = exported
 
     def add(self, name: str, count: float = 1) -> None:
         self.totals[name] += count
         if count and self._exported:
             self._exported[name].inc(count)
+
+    def set_gauge(self, name: str, value: float) -> None:
+        if self._exported:
+            self._exported[name].set(value)
 
 
 counters = functools.cache(Counters)

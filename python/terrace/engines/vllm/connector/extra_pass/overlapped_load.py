@@ -10,6 +10,8 @@ import torch
 
 import terrace
 from terrace.engines.core.documents.repair import Steps
+from terrace.engines.core.hit_counter import HitCounter
+from terrace.engines.core.prefill_timer import PrefillSpeed
 from terrace.engines.vllm.connector.extra_pass.batches import batch_to_load
 from terrace.engines.vllm.connector.extra_pass.jobs import Job
 from terrace.engines.vllm.connector.extra_pass.layer_inputs import LayerInputs
@@ -42,6 +44,7 @@ class OverlappedLoadJob:
         (self._blocks,), self._computed = load.blocks, load.overlapped.ready
         tokens = parts.budget.step_tokens((len(self._blocks.ids) - self._computed) * self._size)
         self._step = max(1, tokens // self._size)
+        self._computed_count = 0  # the blocks before `_computed` may also be loaded ones
         self._ids = self._blocks.ids.tolist()
         self._tokens = torch.frombuffer(load.overlapped.tokens, dtype=torch.int32).long()
         self._table = torch.tensor(self._ids)
@@ -64,6 +67,7 @@ class OverlappedLoadJob:
         if not job.failed:
             spared = (len(self._ids) - ready) * self._size
             self._parts.statistics.add("tokens_not_worth_loading", spared * self._parts.ranks.first)
+        self._count_hit(ready)
         job.release(ready - self._overlapped.ready)
 
     def _check(self, block: int) -> Steps:
@@ -132,6 +136,16 @@ class OverlappedLoadJob:
         yield from self._run(first, end)
         self._parts.statistics.add("tokens_computed_beside_loads", (end - first) * self._size)
         self._computed = end
+        self._computed_count += end - first
+
+    def _count_hit(self, ready: int) -> None:
+        """The loaded blocks count as the last ones before `ready`. Without gaps, they are."""
+        split = self._overlapped
+        hits = HitCounter(self._parts.statistics.add, counts=self._parts.ranks.first)
+        hits.speed = PrefillSpeed(split.seconds / split.prompt_tokens, pair_seconds=0)
+        first = split.ready + self._computed_count
+        tokens = range(first * self._size, ready * self._size)
+        hits.count(split.found.tier_masks, self._size, tokens)
 
     def _count(self, job: Job, report: LoadReport) -> None:
         statistics = self._parts.statistics

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from terrace.engines.core.guard import Guard
+from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.search.rules import GroupRule
 from terrace.engines.vllm.connector.metadata import ConnectorMetadata
 from terrace.engines.vllm.connector.metrics import Statistics
@@ -72,11 +73,14 @@ class Jumps:
         statistics: Statistics,
         guard: Guard,
         ended: Callable[[RequestState, bool], None],
+        *,
+        hits: HitCounter,
     ) -> None:
         """Calls ended(state, has_failed) when a request needs its lookup for a jump no more."""
         self._engine, self._pool, self._block = engine, engine.blocks, engine.resume.alignment
         self._identity, self._statistics = identity, statistics
         self._guard, self._ended = guard, ended
+        self._hits = hits
         self.runs = RunRule()
         self.watched: dict[str, _Jump] = {}  # by request
         self.loads: dict[str, _Loan] = {}  # in flight, by name
@@ -230,6 +234,7 @@ class Jumps:
         self._resuming.append((jump.state, request.num_tokens - jump.end))
         tokens = jump.answer.sources(front, jump.end)
         self._engine.prefills.resume_from_cache(request.theirs, jump.fronts[0].start, tokens)
+        self._hits.count(jump.answer.tiers, jump.answer.block_tokens, range(front, jump.end))
 
     def after_step(self) -> None:
         while self._resuming:  # one that has not resumed may have to load again

@@ -52,7 +52,9 @@ class Offers:
         state.hashes.exact = best.exact_hashes
         if state.remote_prefill is not None:
             end = self._handed_over(state, question, best, local)
-            return None if end is None else Offer(best, local, end, is_legacy=is_legacy)
+            if end is None:
+                return None
+            return Offer(best, local, end, is_legacy=is_legacy, is_handover=True)
         stored = best.hit_tokens
         worth, overlap = best.choice.worth_tokens, best.choice.overlap if overlaps else None
         end = end_max = 0 if overlap else self._end_without_late_tiers(best, local)

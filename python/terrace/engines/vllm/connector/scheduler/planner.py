@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping, Sized
 from dataclasses import replace
 
 from terrace.engines.core.features import Features
+from terrace.engines.core.hit_counter import HitCounter
 from terrace.engines.core.load_rule import OtherRequests
 from terrace.engines.vllm.connector.metrics import Statistics
 from terrace.engines.vllm.connector.options import Options
@@ -53,11 +54,14 @@ class Planner:
         jumps: Jumps,
         claims: Sized,
         statistics: Statistics,
+        *,
+        hits: HitCounter,
     ) -> None:
         self._engine, self._queue, self._options = engine, engine.queue, options
         self._features, self._statistics = features, statistics
         self._lookups, self._offers, self._jumps = lookups, offers, jumps
         self._claims = claims
+        self._hits = hits
         self._loads = LoadsInFlight(engine.hash_tokens, resumes_anywhere=engine.keeps_prefix)
         self._disk_hits = DiskHits(lookups, statistics)
         self._admission = Admission(
@@ -333,8 +337,16 @@ class Planner:
         offer, state.load.offer = state.load.offer, None
         if offer is not None and not state.reuses_documents:
             self._offers.load_ended(offer, late=late)
+            if not gives_up:
+                self._count_hit(offer)
         state.load.gave_up |= gives_up
         self._lookups.release(state)
+
+    def _count_hit(self, offer: Offer) -> None:
+        """A handover saves no prefill. Of an overlap, only the workers know what they loaded."""
+        answer = offer.answer
+        if answer.missing and not (offer.is_handover or offer.overlaps):
+            self._hits.count(answer.tiers, answer.block_tokens, range(offer.begin, offer.end))
 
     def end_transfers(self, request_ids: set[str], states: Mapping[str, RequestState]) -> None:
         """No worker writes to the blocks of these requests any more."""
@@ -351,6 +363,9 @@ class Planner:
             self._busy_until = time.monotonic() + _BUSY_SECONDS
 
     def remove(self, state: RequestState) -> None:
+        offer = state.load.offer
+        if offer is not None and offer.by_layer and state.request.num_output_tokens:
+            self._count_hit(offer)  # it has ended in the step of its load
         self._admission.remove(state.request.request_id)
         if self._loads.remove(state.request.request_id) and state.load.is_in_flight:
             self._abandoned.add(state.request.request_id)

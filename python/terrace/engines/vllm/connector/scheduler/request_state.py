@@ -64,6 +64,7 @@ class Offer:
     is_legacy: bool = False  # they are stored under the legacy identity
     overlaps: bool = False  # by the plan in answer.choice
     by_layer: bool = False  # the request runs while they arrive
+    is_handover: bool = False  # a prefill engine has just computed them
     end_max: int = 0  # of a plain load that may be slower than computing; 0: `end` is final
 
     @staticmethod

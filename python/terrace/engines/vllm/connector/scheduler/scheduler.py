@@ -14,6 +14,8 @@ from typing import Any
 
 from terrace.engines.core.features import CACHE, Features
 from terrace.engines.core.guard import Guard
+from terrace.engines.core.hit_counter import HitCounter
+from terrace.engines.core.node_gauges import NodeGauges
 from terrace.engines.core.prefill_timer import PrefillSpeed, PrefillTimer
 from terrace.engines.vllm.connector.documents.queue_watcher import QueueWatcher
 from terrace.engines.vllm.connector.documents.requests import DocumentRequests
@@ -82,6 +84,8 @@ class SchedulerSide:
         media = EngineMedia(config, engine.hash_tokens, features, unnamed)
         self._client = options.connect()
         self._tasks = TaskThread(self._client)
+        self._node_gauges = NodeGauges(self._client, statistics.set_gauge)
+        self._hits = HitCounter(statistics.add)
         self._identity = EngineIdentity()
         self._timer = PrefillTimer(engine.steps_in_flight)
         self._service = LookupService(
@@ -98,10 +102,13 @@ class SchedulerSide:
         offers = Offers(
             self._identity, statistics, tails=resume.tails, marks_branches=engine.adds_checkpoints
         )
-        self._jumps = Jumps(engine, self._identity, statistics, self._guard, self._end_jump)
-        self._planner = Planner(
-            engine, options, features, self._lookups, offers, self._jumps, claims, statistics
+        self._jumps = Jumps(
+            engine, self._identity, statistics, self._guard, self._end_jump, hits=self._hits
         )
+        self._planner = Planner(
+            engine, options, features, self._lookups, offers, self._jumps, claims, statistics,
+            hits=self._hits,
+        )  # fmt: skip
         self._saves = SavePlanner(engine, resume, self._lookups, statistics)
         self._claims = ClaimPlanner(engine, claims, self._lookups, self._saves, statistics)
         self._unverified = UnverifiedBlocks(
@@ -224,6 +231,7 @@ class SchedulerSide:
             has_adapter = request.has_adapter
             if CACHE not in self.features or (has_adapter and needs.ADAPTERS not in self.features):
                 return
+            self._node_gauges.update()
             state = self._reader.read(request, by_layer=self._is_layerwise)
             if not (self._engine.wraps_resets or self._states) and self._may_fill_cache(request):
                 self._notice_reset()  # a reset of an empty cache leaves no other trace
@@ -481,6 +489,7 @@ class SchedulerSide:
                 self._report_prefill(speed)
 
     def _report_prefill(self, speed: PrefillSpeed) -> None:
+        self._hits.speed = speed
         for tokens in _TIMED_LENGTHS:
             self._client.report_compute(tokens, speed.seconds(tokens))
 
