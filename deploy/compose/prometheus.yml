@@ -11,3 +11,6 @@ scrape_configs:
 - job_name: terrace-controller
   static_configs:
   - targets: ["controller:7414"]
+- job_name: engines  # add the HTTP ports of vLLM, and of SGLang with --enable-metrics
+  static_configs:
+  - targets: []

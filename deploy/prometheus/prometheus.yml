@@ -1,4 +1,4 @@
-# An example: Prometheus reads the metrics of two nodes and a controller, and evaluates the rules.
+# An example: Prometheus reads the metrics of nodes, a controller and engines, and evaluates the rules.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -14,3 +14,6 @@ scrape_configs:
   - job_name: terrace-index  # if you run index services
     static_configs:
       - targets: ["10.0.0.1:7417"]
+  - job_name: engines  # any name. The HTTP ports of vLLM, and of SGLang with --enable-metrics
+    static_configs:
+      - targets: ["10.0.0.1:8000", "10.0.0.2:30000"]

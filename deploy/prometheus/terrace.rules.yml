@@ -1,6 +1,6 @@
 # Recording and alert rules. docs/operate/monitor.md says what to do about each alert. The job of the nodes
 # must be "terrace", that of the controllers "terrace-controller", and that of the index services
-# "terrace-index" (deploy/prometheus/prometheus.yml).
+# "terrace-index" (deploy/prometheus/prometheus.yml). The jobs of the engines may have any names.
 groups:
   - name: terrace-recorded
     rules:
@@ -175,6 +175,45 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No node of {{ $labels.job }} sweeps the shared tier, so it will fill up."
+
+  # Each rank of SGLang counts the same requests, so its highest rank stands for all.
+  - name: terrace-engines
+    rules:
+      # With more than 64 nodes, a client connects only to those that it needs. A busy one then
+      # reaches at least two. Dead nodes have their own alert, and an idle engine has old gauges.
+      - alert: TerraceEngineCutOff
+        expr: >-
+          max by (job, instance) (
+            ((vllm:terrace_nodes_known or sglang:terrace_nodes_known) <= 64)
+              - (vllm:terrace_nodes_up or sglang:terrace_nodes_up)
+            or (vllm:terrace_nodes_known or sglang:terrace_nodes_known)
+              - ((vllm:terrace_nodes_up or sglang:terrace_nodes_up) < 2)
+          ) > scalar(count(up{job="terrace"} == 0) or vector(0))
+          and on (job, instance)
+          (rate(vllm:terrace_lookups_total[5m]) or rate(sglang:terrace_lookups_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The engine {{ $labels.instance }} does not reach {{ $value }} of its nodes, and misses their prompts."
+      # A few late loads are no fault, however few loads an engine has.
+      - alert: TerraceEngineLoadsLate
+        expr: >-
+          (sum by (job, instance) (
+            increase(vllm:terrace_loads_late_total[10m])
+            or max without (tp_rank) (increase(sglang:terrace_loads_late_total[10m]))
+          ) >= 5)
+          / sum by (job, instance) (
+            increase(vllm:terrace_loads_plain_total[10m])
+              + increase(vllm:terrace_loads_by_layer_total[10m])
+              + increase(vllm:terrace_loads_with_jump_total[10m])
+            or max without (tp_rank) (
+              increase(sglang:terrace_loads_plain_total[10m])
+                + increase(sglang:terrace_loads_by_layer_total[10m]))
+          ) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the loads of the engine {{ $labels.instance }} are late."
 
   - name: terrace-cluster
     rules:

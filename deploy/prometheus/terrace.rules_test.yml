@@ -371,3 +371,84 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: terrace, instance: a, path: /busy}
             exp_annotations: {summary: "/busy of a gets 9 drive writes a day."}
+
+  - name: engines lose nodes, and after 30 minutes one node dies
+    interval: 1m
+    input_series:
+      - {series: 'up{job="terrace", instance="a"}', values: "1x30 0x30"}
+      - {series: 'vllm:terrace_nodes_known{job="engines", instance="well", engine="0"}', values: "4x60"}
+      - {series: 'vllm:terrace_nodes_up{job="engines", instance="well", engine="0"}', values: "4x30 3x30"}
+      - {series: 'vllm:terrace_lookups_total{job="engines", instance="well", engine="0"}', values: "0+60x60"}
+      - {series: 'vllm:terrace_nodes_known{job="engines", instance="cut", engine="0"}', values: "4x60"}
+      - {series: 'vllm:terrace_nodes_up{job="engines", instance="cut", engine="0"}', values: "1x60"}
+      - {series: 'vllm:terrace_lookups_total{job="engines", instance="cut", engine="0"}', values: "0+60x60"}
+      - {series: 'vllm:terrace_nodes_known{job="engines", instance="idle", engine="0"}', values: "4x60"}
+      - {series: 'vllm:terrace_nodes_up{job="engines", instance="idle", engine="0"}', values: "1x60"}
+      - {series: 'vllm:terrace_lookups_total{job="engines", instance="idle", engine="0"}', values: "7x60"}
+      - {series: 'vllm:terrace_nodes_known{job="engines", instance="brief", engine="0"}', values: "4x60"}
+      - {series: 'vllm:terrace_nodes_up{job="engines", instance="brief", engine="0"}', values: "4x12 1x6 4x40"}
+      - {series: 'vllm:terrace_lookups_total{job="engines", instance="brief", engine="0"}', values: "0+60x60"}
+      # Only the second rank has lost a node.
+      - {series: 'sglang:terrace_nodes_known{job="engines", instance="rank", tp_rank="0"}', values: "4x60"}
+      - {series: 'sglang:terrace_nodes_up{job="engines", instance="rank", tp_rank="0"}', values: "4x60"}
+      - {series: 'sglang:terrace_lookups_total{job="engines", instance="rank", tp_rank="0"}', values: "0+60x60"}
+      - {series: 'sglang:terrace_nodes_known{job="engines", instance="rank", tp_rank="1"}', values: "4x60"}
+      - {series: 'sglang:terrace_nodes_up{job="engines", instance="rank", tp_rank="1"}', values: "3x60"}
+      - {series: 'sglang:terrace_lookups_total{job="engines", instance="rank", tp_rank="1"}', values: "0+60x60"}
+      # In a large cluster, sessions open on demand.
+      - {series: 'vllm:terrace_nodes_known{job="engines", instance="large", engine="0"}', values: "1000x60"}
+      - {series: 'vllm:terrace_nodes_up{job="engines", instance="large", engine="0"}', values: "17x60"}
+      - {series: 'vllm:terrace_lookups_total{job="engines", instance="large", engine="0"}', values: "0+60x60"}
+      - {series: 'sglang:terrace_nodes_known{job="engines", instance="alone", tp_rank="0"}', values: "1000x60"}
+      - {series: 'sglang:terrace_nodes_up{job="engines", instance="alone", tp_rank="0"}', values: "1x60"}
+      - {series: 'sglang:terrace_lookups_total{job="engines", instance="alone", tp_rank="0"}', values: "0+60x60"}
+    alert_rule_test:
+      - {alertname: TerraceEngineCutOff, eval_time: 5m}
+      - alertname: TerraceEngineCutOff
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: engines, instance: cut}
+            exp_annotations: {summary: "The engine cut does not reach 3 of its nodes, and misses their prompts."}
+          - exp_labels: {severity: warning, job: engines, instance: rank}
+            exp_annotations: {summary: "The engine rank does not reach 1 of its nodes, and misses their prompts."}
+          - exp_labels: {severity: warning, job: engines, instance: alone}
+            exp_annotations: {summary: "The engine alone does not reach 999 of its nodes, and misses their prompts."}
+      - alertname: TerraceEngineCutOff
+        eval_time: 55m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: engines, instance: cut}
+            exp_annotations: {summary: "The engine cut does not reach 3 of its nodes, and misses their prompts."}
+          - exp_labels: {severity: warning, job: engines, instance: alone}
+            exp_annotations: {summary: "The engine alone does not reach 999 of its nodes, and misses their prompts."}
+
+  - name: the loads of some engines are late
+    interval: 1m
+    input_series:
+      - {series: 'vllm:terrace_loads_late_total{job="engines", instance="well", engine="0"}', values: "0+5x60"}
+      - {series: 'vllm:terrace_loads_plain_total{job="engines", instance="well", engine="0"}', values: "0+20x60"}
+      - {series: 'vllm:terrace_loads_by_layer_total{job="engines", instance="well", engine="0"}', values: "0+20x60"}
+      - {series: 'vllm:terrace_loads_with_jump_total{job="engines", instance="well", engine="0"}', values: "0+20x60"}
+      - {series: 'vllm:terrace_loads_late_total{job="engines", instance="quiet", engine="0"}', values: "0+0.2x60"}
+      - {series: 'vllm:terrace_loads_plain_total{job="engines", instance="quiet", engine="0"}', values: "0+0.4x60"}
+      - {series: 'vllm:terrace_loads_by_layer_total{job="engines", instance="quiet", engine="0"}', values: "0+0x60"}
+      - {series: 'vllm:terrace_loads_with_jump_total{job="engines", instance="quiet", engine="0"}', values: "0+0x60"}
+      - {series: 'vllm:terrace_loads_late_total{job="engines", instance="late", engine="0"}', values: "0+15x60"}
+      - {series: 'vllm:terrace_loads_plain_total{job="engines", instance="late", engine="0"}', values: "0+20x60"}
+      - {series: 'vllm:terrace_loads_by_layer_total{job="engines", instance="late", engine="0"}', values: "0+20x60"}
+      - {series: 'vllm:terrace_loads_with_jump_total{job="engines", instance="late", engine="0"}', values: "0+20x60"}
+      # Two ranks count the same loads. Only those of the second are late.
+      - {series: 'sglang:terrace_loads_late_total{job="engines", instance="rank", tp_rank="0"}', values: "0+0x60"}
+      - {series: 'sglang:terrace_loads_plain_total{job="engines", instance="rank", tp_rank="0"}', values: "0+40x60"}
+      - {series: 'sglang:terrace_loads_by_layer_total{job="engines", instance="rank", tp_rank="0"}', values: "0+20x60"}
+      - {series: 'sglang:terrace_loads_late_total{job="engines", instance="rank", tp_rank="1"}', values: "0+9x60"}
+      - {series: 'sglang:terrace_loads_plain_total{job="engines", instance="rank", tp_rank="1"}', values: "0+40x60"}
+      - {series: 'sglang:terrace_loads_by_layer_total{job="engines", instance="rank", tp_rank="1"}', values: "0+20x60"}
+    alert_rule_test:
+      - {alertname: TerraceEngineLoadsLate, eval_time: 5m}
+      - alertname: TerraceEngineLoadsLate
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: engines, instance: late}
+            exp_annotations: {summary: "25% of the loads of the engine late are late."}
+          - exp_labels: {severity: warning, job: engines, instance: rank}
+            exp_annotations: {summary: "15% of the loads of the engine rank are late."}
