@@ -3,6 +3,7 @@
 from grafana_foundation_sdk.builders import dashboard, timeseries
 from panels import NEUTRAL, NONE_IS_GOOD, bars, lines, number
 from queries import RATE, nodes_up, of_controllers, of_index_services, of_leader, rate, series
+from worst import Worst, grows_with_fleet
 
 DAY_S = 86400
 TIME_LEFT = [(0, "red"), (3 * DAY_S, "orange"), (30 * DAY_S, "green")]
@@ -26,7 +27,7 @@ def controller_rate(metric: str, by: str) -> str:
 
 
 def add_state(board: dashboard.Dashboard) -> None:
-    """The first row of this dashboard and of the overview."""
+    """A row of this dashboard and of the overview."""
     board.with_row(dashboard.Row("Is the cluster whole?"))
     board.with_panel(
         number(
@@ -153,7 +154,8 @@ def add_problems(board: dashboard.Dashboard) -> None:
             ],
         ),
     ):
-        board.with_panel(lines(title, description, unit, queries, NONE_IS_GOOD))
+        stacked = grows_with_fleet(queries)  # so the height is that of all nodes
+        board.with_panel(lines(title, description, unit, queries, NONE_IS_GOOD, stacked=stacked))
 
 
 def add_members(board: dashboard.Dashboard) -> None:
@@ -205,6 +207,7 @@ def add_controllers(board: dashboard.Dashboard) -> None:
                 (of_controllers("terrace_controller_cut_off"), "{{instance}} is cut off"),
             ],
             stacked=True,
+            worst=None,
         )
     )
     board.with_panel(
@@ -219,6 +222,7 @@ def add_controllers(board: dashboard.Dashboard) -> None:
                 )
             ],
             NONE_IS_GOOD,
+            worst=None,
         )
     )
     board.with_panel(
@@ -237,6 +241,7 @@ def add_controllers(board: dashboard.Dashboard) -> None:
             "s",
             [(certificate_seconds_left(), "{{instance}}")],
             TIME_LEFT,
+            worst=Worst.LOWEST,
         )
     )
 

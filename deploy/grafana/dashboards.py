@@ -18,6 +18,7 @@ from grafana_foundation_sdk.models.dashboard import (
 )
 
 import cluster
+import engines
 import node
 import overview
 import tenants_and_clients
@@ -72,9 +73,10 @@ def make_shares(label: str, title: str, description: str) -> dashboard.Dashboard
 
 
 def all_dashboards() -> list[dashboard.Dashboard]:
+    first = make("overview", "Terrace: overview", "Does the cache help, and what limits it?",
+                 overview.add_panels)
     return [
-        with_other_servers(make("overview", "Terrace: overview",
-                                "Does the cache help, and what limits it?", overview.add_panels)),
+        with_other_servers(first.with_variable(choice("engines", "Job of the engines", engines.JOBS))),
         with_other_servers(make("cluster", "Terrace: cluster",
                                 "Members, controllers, index services and certificates.",
                                 cluster.add_panels)),

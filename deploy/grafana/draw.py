@@ -31,7 +31,7 @@ def text_of(value: float, unit: str) -> str:
     if unit == "percentunit":
         return f"{value * 100:.3g} %"
     suffix = SUFFIXES.get(unit, unit.partition("suffix:")[2])
-    if abs(value) < 1 and (unit in COUNTS or value == 0):
+    if abs(value) < 1 and (unit in COUNTS or unit.startswith("suffix:") or value == 0):
         return f"{value:.3g} {suffix}".strip()
     scale, prefix = next((step for step in PREFIXES if abs(value) >= step[0]), PREFIXES[-1])
     return f"{value / scale:.3g} {prefix}{suffix}".strip()
@@ -49,7 +49,7 @@ class Answers:
         """Seconds since the beginning and values, by the text of the legend."""
         expression = target["expr"].replace("$__range", f"{self.seconds}s")
         expression = expression.replace("$__rate_interval", "20s").replace("$__interval", "2s")
-        for variable in ("job", "node", "controller", "tenant", "client"):
+        for variable in ("job", "node", "engines", "controller", "tenant", "client"):
             expression = expression.replace(f"${variable}", ".*")
         begin = self.end - self.seconds
         asked = {"query": expression, "start": begin, "end": self.end, "step": self.seconds / POINTS}
@@ -80,8 +80,8 @@ def draw_number(axes: Axes, panel: Panel, answers: Answers) -> None:
         value = lines[0][-1][1]
         text, color = text_of(value, unit), color_of(panel, value)
     axes.add_patch(Rectangle((0, 0), 1, 1, color=color, transform=axes.transAxes))
-    axes.text(0.5, 0.42, text, color="white", size=13, weight="bold", ha="center", va="center",
-              transform=axes.transAxes)
+    axes.text(0.5, 0.42, text, color="white", size=13 if lines else 7, weight="bold", ha="center",
+              va="center", transform=axes.transAxes)
 
 
 def draw_lines(axes: Axes, panel: Panel, answers: Answers) -> None:
@@ -104,7 +104,8 @@ def draw_lines(axes: Axes, panel: Panel, answers: Answers) -> None:
     if drawn:
         axes.legend(loc="upper left", frameon=False, fontsize=6, ncols=2)
     else:
-        axes.text(0.5, 0.5, "none", transform=axes.transAxes, ha="center", color="grey")
+        axes.text(0.5, 0.5, panel["fieldConfig"]["defaults"]["noValue"], transform=axes.transAxes,
+                  ha="center", color="grey")
 
 
 def draw(board: dict[str, Any], answers: Answers, picture: pathlib.Path) -> None:

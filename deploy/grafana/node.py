@@ -1,8 +1,9 @@
-"""What each node does: requests, clients, puts, traffic. Every series names its node."""
+"""What each node does: requests, clients, puts, traffic. Every line names its node."""
 from grafana_foundation_sdk.builders import dashboard
 
 from panels import NEUTRAL, NONE_IS_GOOD, bars, lines, number
 from queries import hit_ratio, nodes_up, quantile, rate, ratio, series, total
+from worst import Worst
 
 NODE = "{{instance}}"
 
@@ -18,7 +19,7 @@ def add_shares(board: dashboard.Dashboard) -> None:
     board.with_panel(lines(
         "Tokens found", "Of the prompts whose new blocks a node gets, the share of the tokens that "
                         "engines could load.",
-        "percentunit", [(hit_ratio(by="instance"), NODE)]))
+        "percentunit", [(hit_ratio(by="instance"), NODE)], worst=Worst.LOWEST))
     full = ratio(total("terrace_storage_used_bytes", 'tier!="shared"', by="instance"),
                  total("terrace_storage_capacity_bytes", 'tier!="shared"', by="instance"))
     board.with_panel(lines(
@@ -30,17 +31,23 @@ def add_requests(board: dashboard.Dashboard) -> None:
     board.with_panel(lines(
         "Requests", "Requests per second that each node answered, by kind.",
         "reqps", [node_rate("terrace_server_operations_total", by="op")]))
-    latency = quantile(0.99, "terrace_server_operation_latency_seconds", by="instance, op")
+    latency, slow = "terrace_server_operation_latency_seconds", [(0, "blue"), (1, "orange")]
+    average = ratio(*(rate(f"{latency}_{part}", by="instance, op") for part in ("sum", "count")))
     board.with_panel(lines(
-        "Slowest hundredth", "99 % of the requests of a kind were answered faster than this.",
-        "s", [(latency, NODE + " {{op}}")], [(0, "blue"), (1, "orange")]))
+        "Time to answer", "Average time in which each node answered the requests of a kind.",
+        "s", [(average, NODE + " {{op}}")], slow))
+    # As lines, the buckets of a large fleet would exceed Prometheus' limit of samples.
+    board.with_panel(bars(
+        "Slowest hundredth",
+        "In the last five minutes, 99 % of the requests of a kind were answered faster than this.",
+        "s", [(quantile(0.99, latency, by="instance, op", over="5m"), NODE + " {{op}}")], slow))
     board.with_panel(lines(
         "Results", "Requests per second by status code. NOT_FOUND is a miss, not a failure.",
         "reqps", [node_rate("terrace_server_operations_total", by="code")]))
     board.with_panel(lines(
         "Running and waiting", "Requests that run, and those that wait for room on the network.",
         "short", [(series("terrace_server_operations_in_flight"), NODE + " running"),
-                  (series("terrace_server_paced_waiting"), NODE + " waiting: {{lane}}")]))
+                  (series("terrace_server_paced_waiting"), NODE + " waiting: {{lane}}")], width=24))
 
 
 def add_clients(board: dashboard.Dashboard) -> None:
@@ -74,15 +81,19 @@ def add_puts(board: dashboard.Dashboard) -> None:
     board.with_row(dashboard.Row("Learning together"))
     board.with_panel(lines(
         "Versions", "Version of the fleet's learned parameters that each node uses.",
-        "short", [(series("terrace_server_controller_parameters_version"), NODE)]))
+        "short", [(series("terrace_server_controller_parameters_version"), NODE)],
+        worst=Worst.LOWEST))
     board.with_panel(lines(
         "Nodes without a controller", "1 for a node that no controller answers. It learns alone.",
         "short", [(series("terrace_server_controller_silent"), NODE)], stacked=True))
     board.with_row(dashboard.Row("Event loop"))
     board.with_panel(bars(
-        "Event loops", "What the event loop of each node uses. Containers often deny io_uring.",
-        "short", [(series("terrace_server_event_loop_info"), NODE + " {{backend}}")], NEUTRAL,
-        width=24))
+        "Event loops", "Nodes by what their event loop uses. Containers often deny io_uring.",
+        "short", [(total("terrace_server_event_loop_info", by="backend"), "{{backend}}")], NEUTRAL))
+    fallbacks = series("terrace_server_event_loop_info", 'backend!="io_uring"')
+    board.with_panel(lines(
+        "Nodes without io_uring", "1 for a node whose event loop uses epoll.",
+        "short", [(fallbacks, NODE)], stacked=True))
 
 
 def add_panels(board: dashboard.Dashboard) -> None:

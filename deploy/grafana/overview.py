@@ -2,6 +2,7 @@
 from grafana_foundation_sdk.builders import dashboard
 
 import cluster
+import engines
 from panels import NONE_IS_GOOD, lines, number
 from queries import (
     SHOWN,
@@ -37,7 +38,7 @@ def failed_share() -> str:
 
 
 def add_answers(board: dashboard.Dashboard) -> None:
-    board.with_row(dashboard.Row("Does the cache help?"))
+    board.with_row(dashboard.Row("What do the nodes find and serve?"))
     board.with_panel(number(
         "Tokens found now", "The share of the last five minutes, which shows an outage at once.",
         "percentunit", hit_ratio(over="5m"), HITS, 4))
@@ -52,7 +53,8 @@ def add_answers(board: dashboard.Dashboard) -> None:
         "s", saved_per_load(over=SHOWN), [(0, "red"), (1e-9, "green")]))
     computing = rate("terrace_server_saved_computation_seconds_total", over=SHOWN)
     board.with_panel(number(
-        "Computation avoided", "Engine time that the served tokens would have taken, per second.",
+        "Computation avoided",
+        "Engine time that the served tokens would have taken, per second, as the nodes estimate it.",
         "suffix: s/s", computing, [(0, "blue"), (1, "green")], 5))
     board.with_panel(number(
         "Served", "Bytes per second that engines received from the cache, from all tiers.",
@@ -138,6 +140,7 @@ def add_lines(board: dashboard.Dashboard) -> None:
 
 
 def add_panels(board: dashboard.Dashboard) -> None:
+    engines.add_panels(board)
     cluster.add_state(board)
     add_answers(board)
     add_limits(board)

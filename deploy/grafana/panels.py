@@ -30,6 +30,7 @@ from grafana_foundation_sdk.models.dashboard import (
 )
 
 from queries import unless_always_zero
+from worst import Worst, grows_with_fleet, note, worst_lines, worst_values
 
 DATA_SOURCE = DataSourceRef(type_val="prometheus", uid="${datasource}")
 Steps = Sequence[tuple[float, str]]  # from this value on, the colour
@@ -38,6 +39,9 @@ Queries = Sequence[tuple[str, str]]  # expression and legend
 
 NEUTRAL: Steps = [(0, "blue")]
 SMALLEST = 1e-9
+# Prometheus holds each series at each point in memory. A rate still covers the time between points.
+POINTS_MAX = 500
+RATE_POINTS_MAX = 120
 NONE_IS_GOOD: Steps = [(0, "green"), (SMALLEST, "orange")]
 
 
@@ -68,8 +72,11 @@ def number(title: str, description: str, unit: str, expression: str, steps: Step
 
 
 def bars(title: str, description: str, unit: str, queries: Queries, steps: Steps, width: int = 12,
-         most: float | None = None) -> bargauge.Panel:
-    """A bar for each series."""
+         most: float | None = None, worst: Worst = Worst.HIGHEST) -> bargauge.Panel:
+    """A bar for each series, or for the `worst` ones if their number grows with the fleet."""
+    if grows_with_fleet(queries):
+        description += f" {note(queries, worst)}"
+        queries = worst_values(queries, worst)
     panel = described(bargauge.Panel(), title, description, unit, steps, width, 8)
     if most is not None:
         panel.min(0).max(most)
@@ -80,19 +87,28 @@ def bars(title: str, description: str, unit: str, queries: Queries, steps: Steps
 
 
 def lines(title: str, description: str, unit: str, queries: Queries, steps: Steps = NEUTRAL,
-          width: int = 12, stacked: bool = False) -> timeseries.Panel:
+          width: int = 12, stacked: bool = False, worst: Worst | None = Worst.HIGHEST,
+          absent: str = "none") -> timeseries.Panel:
     """Lines over time. Thresholds are drawn as dashed lines. A line that is always 0 is left out,
-    unless it is a share: no hits at all is what an operator must see."""
+    unless it is a share: no hits at all is what an operator must see. If the number of lines grows
+    with the fleet, it draws the `worst` ones. None: they are few all the same."""
+    is_share = unit == "percentunit"
+    if worst and grows_with_fleet(queries):
+        description += f" {note(queries, worst)}"
+        queries = worst_lines(queries, worst, stacked=stacked, keeps_zeros=is_share)
+    elif not is_share:
+        queries = [(unless_always_zero(expression), legend) for expression, legend in queries]
     panel = described(timeseries.Panel(), title, description, unit, steps, width, 8)
     for i, (expression, legend) in enumerate(queries):
-        shown = expression if unit == "percentunit" else unless_always_zero(expression)
-        panel.with_target(query(shown, legend, i))
+        panel.with_target(query(expression, legend, i))
+    has_rates = any("rate(" in expression for expression, _ in queries)
+    panel.max_data_points(RATE_POINTS_MAX if has_rates else POINTS_MAX)
     if stacked:
         panel.stacking(common.StackingConfig().mode(StackingMode.NORMAL).group("A"))
     if any(value > SMALLEST for value, _ in steps):
         panel.thresholds_style(
             common.GraphThresholdsStyleConfig().mode(GraphTresholdsStyleMode.DASHED))
-    return (panel.fill_opacity(30 if stacked else 5).line_width(1).no_value("none")
+    return (panel.fill_opacity(30 if stacked else 5).line_width(1).no_value(absent)
             .color_scheme(dashboard.FieldColor().mode(FieldColorModeId.PALETTE_CLASSIC))
             .tooltip(common.VizTooltipOptions().mode(TooltipDisplayMode.MULTI))
             .legend(common.VizLegendOptions().display_mode(LegendDisplayMode.LIST)

@@ -32,9 +32,9 @@ def ratio(part: str, whole: str) -> str:
     return f"{part} / ({whole} > 0)"
 
 
-def quantile(share: float, histogram: str, *filters: str, by: str) -> str:
+def quantile(share: float, histogram: str, *filters: str, by: str, over: str = RATE) -> str:
     """A quantile of a histogram. The comparison drops the quantiles of nothing, which are NaN."""
-    buckets = rate(f"{histogram}_bucket", *filters, by=f"le, {by}")
+    buckets = rate(f"{histogram}_bucket", *filters, by=f"le, {by}", over=over)
     return f"histogram_quantile({share}, {buckets}) >= 0"
 
 

@@ -3,6 +3,7 @@ from grafana_foundation_sdk.builders import dashboard
 
 from panels import NEUTRAL, bars, lines
 from queries import SHOWN, hit_ratio, rate, saved_per_load
+from worst import Worst
 
 
 def add_panels(board: dashboard.Dashboard, label: str) -> None:
@@ -13,15 +14,15 @@ def add_panels(board: dashboard.Dashboard, label: str) -> None:
     board.with_panel(bars(
         "Tokens found", f"Share of the tokens that each {label} asked for and the cache had.",
         "percentunit", [(hit_ratio(chosen, by=label, over=SHOWN), legend)],
-        [(0, "red"), (0.1, "orange"), (0.3, "green")], most=1))
+        [(0, "red"), (0.1, "orange"), (0.3, "green")], most=1, worst=Worst.LOWEST))
     board.with_panel(bars(
         "Time to first token saved", "Average per load: computing time avoided, less loading time.",
         "s", [(saved_per_load(chosen, by=label, over=SHOWN), legend)],
-        [(0, "red"), (1e-9, "green")]))
+        [(0, "red"), (1e-9, "green")], worst=Worst.LOWEST))
     board.with_panel(lines(
         "Tokens found over time", f"Share of the tokens that each {label} asked for.",
         "percentunit", [(hit_ratio(chosen, by=label), legend)],
-        [(0, "red"), (0.1, "orange"), (0.3, "green")]))
+        [(0, "red"), (0.1, "orange"), (0.3, "green")], worst=Worst.LOWEST))
     board.with_panel(lines(
         "Computation avoided", "Engine time that the served tokens would have taken, per second.",
         "suffix: s/s", [(rate("terrace_server_saved_computation_seconds_total", chosen, by=label), legend)]))
