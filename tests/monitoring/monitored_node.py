@@ -1,26 +1,21 @@
-"""A real node with three tiers, a real Prometheus that reads it, and load from several tenants.
-
-By itself it keeps both under load for a while, then runs a command with Prometheus' address, for
-example to draw the picture in docs/operate/monitor.md:
-
-Usage: monitored_node.py DIRECTORY_OF_PROGRAMS SECONDS COMMAND [ARGUMENT]...   ({url}: the address)"""
+"""A real node with three tiers, a real Prometheus that reads it, and load from several tenants."""
 import json
 import pathlib
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "python/tests"))  # this file also runs by itself
+sys.path.append(str(ROOT / "python/tests"))  # for monitored_engines.py, which runs by itself
 from support.ports import free_port
 from support.servers import ANY_NODE_PORTS, Server
 from support.waiting import until
 
 RULES = ROOT / "deploy/prometheus/terrace.rules.yml"
+QUERY_SECONDS = 120  # Prometheus' own limit
 CONFIG = """
 global: {{scrape_interval: {interval}, evaluation_interval: {interval}}}
 rule_files: ["{rules}"]
@@ -32,6 +27,18 @@ ENGINES = (
     ("chat", "engine-2", "memory", "layers=4,kv_heads=1,head_dim=32,tokens=512"),
     ("agents", "engine-3", "shared", "layers=4,kv_heads=2,head_dim=32,tokens=512"),
 )
+
+
+def ask(server: str, path: str, **parameters: object) -> dict:
+    """`data` of an answer of Prometheus. ValueError: it refuses the question."""
+    url = f"{server}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
+    try:
+        with urllib.request.urlopen(url, timeout=QUERY_SECONDS) as answer:
+            return json.load(answer)["data"]
+    except urllib.error.HTTPError as refused:
+        if refused.code == 503:  # Prometheus still starts
+            raise
+        raise ValueError(f"{parameters}: {refused.read().decode()}") from refused
 
 
 class MonitoredNode:
@@ -76,15 +83,7 @@ class MonitoredNode:
         until(condition, what, seconds)
 
     def ask(self, path: str, **parameters: str) -> object:
-        """`data` of an answer of Prometheus. ValueError: it refuses the question."""
-        url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
-        try:
-            with urllib.request.urlopen(url, timeout=10) as answer:
-                return json.load(answer)["data"]
-        except urllib.error.HTTPError as refused:
-            if refused.code == 503:  # Prometheus still starts
-                raise
-            raise ValueError(f"{parameters}: {refused.read().decode()}") from refused
+        return ask(self.url, path, **parameters)
 
     def query(self, expression: str) -> list[tuple[dict[str, str], float]]:
         """Labels and value of each series of an expression, at `asked_at`."""
@@ -111,22 +110,3 @@ class MonitoredNode:
     def load(self, seed: int, requests: int) -> list[dict]:
         """The reports of the engines."""
         return [json.loads(engine.communicate()[0]) for engine in self.start_load(seed, requests)]
-
-
-def main(arguments: list[str]) -> int:
-    if len(arguments) < 3:
-        print(__doc__, file=sys.stderr)
-        return 2
-    monitored = MonitoredNode(pathlib.Path(arguments[0]).resolve(), "2s")
-    try:
-        end = time.monotonic() + float(arguments[1])
-        seed = 0
-        while time.monotonic() < end:
-            monitored.load(seed := seed + 1, 60)
-        return subprocess.call([part.replace("{url}", monitored.url) for part in arguments[2:]])
-    finally:
-        monitored.stop()
-
-
-if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))

@@ -4,7 +4,8 @@ and the dashboards show an outage.
 Method: a real Prometheus reads a real node while engines of two tenants use three tiers and miss
 some chunks. Then it answers every query. The node's counters are compared with what the engines
 report themselves. The same Prometheus reads a cluster, of which first a node and then the
-controller is killed.
+controller is killed. It also reads imitations of a vLLM and an SGLang. A second Prometheus has
+copies of all these series for 1,000 nodes and 8,000 engines.
 
 Usage: prometheus_test.py DIRECTORY_OF_PROGRAMS"""
 import json
@@ -15,6 +16,8 @@ import sys
 import time
 import unittest
 
+import imitated_engines
+import large_fleet
 from monitored_cluster import (
     BLOCK_TOKENS,
     CERTIFICATE_DAYS,
@@ -30,18 +33,25 @@ WINDOW = "30s"  # about as long as the load takes
 DASHBOARDS = sorted((ROOT / "deploy/grafana/dashboards").glob("*.json"))
 # A sum by tier must be equal to another counter of the same bytes.
 SAME_BYTES = {"terrace_server_served_bytes_total": "terrace_server_fetch_bytes_total"}
+SERIES_MAX = 25  # that a legend can show
+EMPTY_WITH_IO_URING = "Nodes without io_uring"
+SAMPLES_MAX = 50_000_000  # Prometheus' default for what a query holds in memory
+GRAFANA_ROUNDING = 1.75  # it rounds the step, so a query has up to so many times its points
 
 
-def filled(expression, job=".*", window=WINDOW):
+def filled(expression, job=".*", window=WINDOW, step="1s", engines=".*"):
     """The expression with a value for each variable of a dashboard."""
     expression = re.sub(r"\$__(rate_interval|range)\b", window, expression)
-    expression = expression.replace("$__interval", "1s").replace("$job", job)
+    expression = expression.replace("$__interval", step).replace("$job", job)
+    expression = expression.replace("$engines", engines)
     return re.sub(r'"\$\w+"', '".*"', expression)
 
 
 def with_zeros(expression):
-    """The expression without its filter for series that are always 0."""
-    filtered = re.fullmatch(r"\((.+)\) and \(max_over_time\(\(\1\).+ > 0\)", expression)
+    """The expression without its filter for series that are always 0, or not among the worst."""
+    choice = r"\((?:\w+k\(\d+, )?\w+_over_time\(\(\1\).+"
+    filtered = (re.fullmatch(rf"\((.+)\) and {choice}", expression)
+                or re.fullmatch(rf"sum \(\((.+)\) unless {choice}", expression))
     return filtered[1] if filtered else expression
 
 
@@ -52,7 +62,7 @@ def panels_of(name):
 
 def selectors(expression):
     """(metric, its matchers) of an expression."""
-    return re.findall(r"\b((?:\w+:)?terrace_[\w:]+|up)\b(?:\{([^}]*)\})?", expression)
+    return re.findall(r"\b((?:vllm|sglang):\w+|(?:\w+:)?terrace_[\w:]+|up)\b(?:\{([^}]*)\})?", expression)
 
 
 class PrometheusTest(unittest.TestCase):
@@ -60,7 +70,11 @@ class PrometheusTest(unittest.TestCase):
     def setUpClass(cls):
         cls.cluster = MonitoredCluster(PROGRAMS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.node = MonitoredNode(PROGRAMS, other_jobs=cls.cluster.start())
+        cls.engines = [imitated_engines.ImitatedEngine(name) for name in ("vllm", "sglang")]
+        for engine in cls.engines:
+            cls.addClassCleanup(engine.stop)
+        jobs = cls.cluster.start() | {imitated_engines.JOB: [each.address for each in cls.engines]}
+        cls.node = MonitoredNode(PROGRAMS, other_jobs=jobs)
         cls.addClassCleanup(cls.node.stop)
         cls.wait_for_value('terrace_controller_members{state="up"}', 3)
         cls.wait_for_value("count(terrace_cluster_epoch == scalar(terrace_controller_cluster_epoch))", 3)
@@ -73,7 +87,7 @@ class PrometheusTest(unittest.TestCase):
             # The node counts a lookup before its fetch, so no single counter shows the end.
             cls.wait_for_value(f'timestamp(up{{job="terrace"}}) > bool {time.time()} '
                                'and up{job="terrace"} == 1', 1)
-        cls.whole_at = cls.moment_with(targets_up=7)
+        cls.whole_at = cls.moment_with(targets_up=9)
         cls.cause_outage()
 
     @classmethod
@@ -88,10 +102,10 @@ class PrometheusTest(unittest.TestCase):
         cls.wait_for_value('terrace_controller_members{state="suspect"}', 1)
         cls.hits_after = cls.cluster.ask_prompts()
         cls.wait_for_value(asked, 3 * tokens)
-        cls.node_dead_at = cls.moment_with(targets_up=6)
+        cls.node_dead_at = cls.moment_with(targets_up=8)
         cls.cluster.kill("controller")
         cls.wait_for_value("sum(terrace_cluster_controller_silent)", 2)
-        cls.controller_dead_at = cls.moment_with(targets_up=5)
+        cls.controller_dead_at = cls.moment_with(targets_up=7)
 
     @classmethod
     def moment_with(cls, targets_up):
@@ -166,13 +180,15 @@ class PrometheusTest(unittest.TestCase):
                     queries += 1
                     unit = panel["fieldConfig"]["defaults"]["unit"]
                     for problem in self.problems_of(with_zeros(filled(target["expr"])), unit):
+                        if (panel["title"], problem) == (EMPTY_WITH_IO_URING, "an empty answer"):
+                            continue
                         found.append(f"{path.name}, {panel['title']}: {problem}\n  {target['expr']}")
         self.assertGreater(queries, 50)
         self.assertFalse(found, "\n".join(["", *found]))
 
     def test_the_overview_shows_a_killed_node_and_the_hits_of_the_client(self):
         titles = "Nodes", "Dead nodes", "Suspect nodes", "Draining nodes", "Leading controllers"
-        self.assertEqual(self.numbers(*titles), [4, 0, 0, 0, 1])  # of seven targets
+        self.assertEqual(self.numbers(*titles), [4, 0, 0, 0, 1])  # of nine targets
         self.assertFalse(any(self.shown("overview", "Nodes that are not up").values()))
         self.node.asked_at = self.node_dead_at
         self.assertEqual(self.numbers(*titles), [3, 1, 1, 0, 1])
@@ -184,6 +200,88 @@ class PrometheusTest(unittest.TestCase):
         since_the_kill = f"{(self.node_dead_at - self.killed_at) * 1000:.0f}ms"
         found = self.shown("overview", "Tokens found", job=JOB, window=since_the_kill)
         self.assertAlmostEqual(found[""], self.hits_after, delta=0.03)
+
+    def test_the_overview_begins_with_the_engines_and_counts_no_rank_twice(self):
+        right = {"Engines": 2, "Prompt tokens loaded": 0.4, "Prefill time saved": 0.8,
+                 "Late loads": 4 / 50, "Declined tokens": 0.2, "Engines cut off": 2}
+        self.assertEqual(list(panels_of("overview"))[:6], list(right))
+        vllm, sglang = (engine.address for engine in self.engines)
+        right = {title: {"": value} for title, value in right.items()} | {
+            "Hit tokens by tier": {"dram": 6000, "nvme": 1800, "shared": 200, "documents": 70},
+            "Prefill time saved over time": {imitated_engines.JOB: 0.8},
+            "Late loads and declined tokens":
+                {"late loads": 4 / 50, "declined tokens": 0.2, "failed lookups": 0.02},
+            "Second saves": {"sent": 60, "late": 6},
+            "Engines with late loads": {vllm: 2, sglang: 2},
+            "Nodes that engines do not reach": {vllm: 1, sglang: 1},
+        }
+        for title, values in right.items():
+            shown = self.shown("overview", title, window="3s")  # the engines are older than that
+            self.assertEqual(shown.keys(), values.keys(), title)
+            for legend, value in values.items():
+                self.assertAlmostEqual(shown[legend] / value, 1, delta=0.01, msg=title)
+        self.node.asked_at = self.node_dead_at  # which explains the node that they miss
+        self.assertEqual(self.numbers("Engines cut off"), [0])
+
+    def test_without_engines_their_panels_say_so(self):
+        panels = {title: panel for title, panel in panels_of("overview").items()
+                  if "$engines" in panel["targets"][0]["expr"]}
+        self.assertGreater(len(panels), 10)
+        for title, panel in panels.items():
+            self.assertEqual(self.shown("overview", title, engines="other"), {}, title)
+            self.assertIn("no engine", panel["fieldConfig"]["defaults"]["noValue"], title)
+
+    def series_of_one_of_each(self):
+        """Those that the dashboards read, as if there were one node, client, tenant and member."""
+        names = {name for path in DASHBOARDS for panel in panels_of(path.stem).values()
+                 for target in panel["targets"] for name, _ in selectors(target["expr"])}
+        chosen = f'{{__name__=~"{"|".join(names)}", job!="prometheus"}}'
+        found = set()
+        for labels in self.node.ask("series", **{"match[]": chosen}):
+            labels |= {label: "one" for label in ("instance", "client", "tenant", "node")
+                       if label in labels}
+            if "backend" in labels:
+                labels["backend"] = "epoll"
+            if labels["job"] == JOB:
+                labels["job"] = "terrace"
+            if labels["__name__"] != "up" or labels["job"] == "terrace":
+                found.add(tuple(sorted(labels.items())))
+        return [dict(labels) for labels in sorted(found)]
+
+    def test_every_panel_stays_readable_in_a_large_fleet(self):
+        fleet = large_fleet.LargeFleet(self.series_of_one_of_each())
+        self.addCleanup(fleet.stop)
+        step = large_fleet.SAMPLE_SECONDS
+
+        def answer_to(expression, is_instant=False):
+            expression = expression.replace("$__range", f"{fleet.end - fleet.begin}s")
+            return fleet.answer(filled(expression, window=f"{2 * step}s", step=f"{step}s"),
+                                is_instant=is_instant)
+
+        def size_of(expression):
+            return len(answer_to(expression)["result"])
+
+        self.assertEqual(size_of("terrace_server_sessions"), 1000)
+        self.assertEqual(size_of("vllm:terrace_nodes_up or sglang:terrace_nodes_up"), 8000)
+        self.assertEqual(size_of("sum by (client) (terrace_server_loads_total)"), 8000)
+        self.assertGreater(size_of("topk(12, terrace_server_sessions)"), SERIES_MAX)
+        for path in DASHBOARDS:
+            for title, panel in panels_of(path.stem).items():
+                answers = [answer_to(each["expr"], each.get("instant")) for each in panel["targets"]]
+                series = sum(len(each["result"]) for each in answers)
+                samples = max(each["stats"]["samples"]["peakSamples"] for each in answers)
+                if panel["type"] == "timeseries":
+                    points = panel["maxDataPoints"] * GRAFANA_ROUNDING
+                    samples *= points / (large_fleet.SAMPLES - 1)
+                print("FLEET", path.stem, title, series, round(samples/1e6,1), round(sum(e["stats"]["timings"]["evalTotalTime"] for e in answers),2))
+                with self.subTest(f"{path.stem}: {title}"):
+                    self.assertIn(series, range(1, 2 if panel["type"] == "stat" else SERIES_MAX + 1))
+                    self.assertLess(samples, SAMPLES_MAX)
+        named, others = (answer_to(each["expr"], is_instant=True)["result"]
+                         for each in panels_of("clients")["Bytes served"]["targets"])
+        (whole,) = answer_to("sum(rate(terrace_server_served_bytes_total[2m]))", True)["result"]
+        height = sum(float(each["value"][1]) for each in named + others)
+        self.assertAlmostEqual(height / float(whole["value"][1]), 1)
 
     def test_the_overview_shows_a_killed_controller(self):
         self.node.asked_at = self.controller_dead_at
@@ -206,11 +304,11 @@ class PrometheusTest(unittest.TestCase):
                          {labels["__name__"] for labels, _ in served})
 
     def test_each_graph_of_the_nodes_is_per_node(self):
-        graphs = {title: panel for title, panel in panels_of("node").items() if panel["type"] != "stat"}
+        graphs = {title: panel for title, panel in panels_of("node").items() if panel["type"] == "timeseries"}
         self.assertGreater(len(graphs), 10)
         for title, panel in graphs.items():
             for target in panel["targets"]:
-                self.assertIn("{{instance}}", target["legendFormat"], title)
+                self.assertRegex(target["legendFormat"], "{{instance}}|others", title)
                 for labels, _ in self.node.query(with_zeros(filled(target["expr"]))):
                     self.assertIn("instance", labels, title)
 
