@@ -7,6 +7,7 @@ if(unsanitized IN_LIST TERRACE_TESTS)  # no build changes their result, so one r
   set_tests_properties(crc32c_on_arm PROPERTIES SKIP_RETURN_CODE 77 TIMEOUT 600 LABELS extended)
 endif()
 terrace_python_test(checks_test UNSANITIZED LABELS extended)
+terrace_python_test(benchmarks/make_traces_test UNSANITIZED LABELS extended)
 terrace_python_test(ordering/ordering_test UNSANITIZED LABELS extended)
 terrace_python_test(ci_test UNSANITIZED LABELS thorough)
 foreach(tests quick_tests extended_tests system_part)
