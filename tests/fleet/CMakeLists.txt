@@ -11,7 +11,7 @@ terrace_test(etcd_test DEPS terrace_controller_processes terrace::controller
 terrace_test(fleet_learning_test DEPS terrace_controller_processes LABELS uninstrumented)
 terrace_test(members_test DEPS terrace_controller_processes terrace::controller
              LABELS uninstrumented)
-# A measurement; tools/bench/studies.md has its command.
+# A measurement; docs/operate/controller.md has its command.
 add_executable(controller_load EXCLUDE_FROM_ALL controller_load.cc)
 target_link_libraries(controller_load PRIVATE terrace_controller_processes terrace::controller
                       terrace_warnings)
