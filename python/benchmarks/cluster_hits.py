@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures how much of the learned policy's lead over LRU a cluster keeps. Real nodes and a real
-controller serve a trace, with the calls of the vLLM connector: one node, and a cluster with the
-same total memory; one request at a time, and 64.
+controller serve a trace: one node, and a cluster with the same total memory; one request at a time,
+and 64. The engine puts and fetches single blocks. Unlike the vLLM connector, it saves no runs and
+states no positions.
 
 python python/benchmarks/cluster_hits.py --trace mooncake_conversation.kvt.zst
 
