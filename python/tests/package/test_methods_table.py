@@ -1,4 +1,4 @@
-"""Each row of docs/reference/methods.md has a status, and names tests that exist."""
+"""Each row of docs/reference/methods.md has a status and an engine, and names tests that exist."""
 
 import pathlib
 import re
@@ -16,7 +16,7 @@ ROWS = [
 def test_each_method_names_tests_that_exist():
     files = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*test*")]
     assert ROWS
-    for method, _, _, tests, _ in ROWS:
+    for method, _, _, _, tests, _ in ROWS:
         for test in tests.split(";"):
             file, name = re.findall("`(.*?)`", test)
             paths = [path for path in files if path.match(file)]
@@ -29,9 +29,24 @@ def test_each_method_names_tests_that_exist():
 def test_each_status_is_defined_and_only_an_implemented_method_may_name_no_difference():
     defined = re.findall(r"^- \*(.*?)\*: ", TABLE, re.MULTILINE)
     assert defined == ["implemented", "variant", "storage support"]
-    for method, status, _, _, differences in ROWS:
+    for method, status, _, _, _, differences in ROWS:
         assert status in defined, f"{method}: {status!r}"
         assert differences or status == "implemented", f"{method} must say what differs"
+
+
+def test_each_method_names_the_engine_that_its_tests_run() -> None:
+    for method, _, engines, _, tests, _ in ROWS:
+        assert re.match("vLLM|SGLang|transformers|simulator|none: |any: ", engines), method
+        for engine in "vLLM", "SGLang", "transformers":
+            # The kernels' tests call no engine.
+            if re.search(rf"`test_{engine.lower()}_(?!kernels)", tests):
+                assert engine in engines, f"{method} is tested under {engine}"
+
+
+def test_a_method_that_lacks_the_training_of_its_paper_is_not_implemented() -> None:
+    for method, status, _, _, _, differences in ROWS:
+        if re.search("fine-tuned|no trained", differences):
+            assert status != "implemented", method
 
 
 def test_each_importance_method_has_a_row():
