@@ -11,7 +11,9 @@ from manual.pages import CODE_BLOCK, GENERATED, ROOT, Pages, code_spans, prose_o
 from manual.programs import FLAG, Programs
 
 _PRODUCT = ("base", "client", "cluster", "kernels", "server", "storage", "tools", "transport")
-_SCRIPT_FOLDERS = ("tools/checks/*", "tools/dev/*", "python/benchmarks/*", "tests/vectors/*")
+_SCRIPT_FOLDERS = (
+    "tools/bench/*", "tools/checks/*", "tools/dev/*", "python/benchmarks/*", "tests/vectors/*",
+)  # fmt: skip
 _SNAKE = r"[a-z][a-z0-9]*(?:_[a-z0-9]+)+"
 _ADVICE = re.compile(rf"(?i:\b(?:raise|lower|set|option|unset|enlarge|give)) [`\"]?({_SNAKE})\b")
 _NAMED_TEST = re.compile(r"`[\w/]+\.(?:cc|py)` `\w+`|`\w+_test`")
