@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "cluster/candidates.h"
-#include "cluster/link_health.h"
+#include "cluster/links/link_health.h"
 #include "cluster/pressure.h"
 
 namespace terrace {

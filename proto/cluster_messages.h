@@ -4,7 +4,7 @@
 
 #include "base/status.h"
 #include "cluster/cluster_view.h"
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 #include "proto/cluster.pb.h"
 
 namespace terrace {

@@ -15,7 +15,7 @@
 #include "client/events.h"
 #include "client/terrace.h"
 #include "cluster/cluster_view.h"
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 #include "transport/tcp/tcp_options.h"
 
 namespace terrace {

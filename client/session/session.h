@@ -14,7 +14,7 @@
 #include "client/session/frame_sizer.h"
 #include "client/session/namespaces.h"
 #include "client/session/worker.h"
-#include "cluster/link_watch.h"
+#include "cluster/links/link_watch.h"
 
 namespace terrace {
 

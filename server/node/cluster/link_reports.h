@@ -11,8 +11,8 @@
 #include "base/loop/counter.h"
 #include "base/loop/loop.h"
 #include "base/system/log.h"
-#include "cluster/link_faults.h"
-#include "cluster/link_health.h"
+#include "cluster/links/link_faults.h"
+#include "cluster/links/link_health.h"
 #include "server/node/cluster/delay_cause.h"
 
 namespace terrace {

@@ -6,7 +6,7 @@
 #include <tuple>
 #include <vector>
 
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 
 namespace terrace {
 

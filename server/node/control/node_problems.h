@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "base/loop/decaying_sum.h"
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 #include "server/node/requests/session.h"
 #include "server/service/server_credentials.h"
 

@@ -9,7 +9,7 @@
 
 #include "base/text/printable.h"
 #include "cluster/certificate_warning.h"
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 #include "proto/cluster_messages.h"
 #include "proto/control.grpc.pb.h"
 #include "tools/cli/admin_call.h"

@@ -1,4 +1,4 @@
-#include "cluster/link_watch.h"
+#include "cluster/links/link_watch.h"
 
 #include <algorithm>
 #include <utility>

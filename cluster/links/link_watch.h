@@ -6,7 +6,7 @@
 #include <string>
 
 #include "base/clock.h"
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 
 namespace terrace {
 

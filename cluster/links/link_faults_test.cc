@@ -1,4 +1,4 @@
-#include "cluster/link_faults.h"
+#include "cluster/links/link_faults.h"
 
 #include <gtest/gtest.h>
 

@@ -1,4 +1,4 @@
-#include "cluster/link_health.h"
+#include "cluster/links/link_health.h"
 
 #include <gtest/gtest.h>
 
