@@ -3,9 +3,9 @@
 #include <cstdio>
 #include <map>
 #include <memory>
-#include <thread>
 
 #include "base/text/printable.h"
+#include "tools/cli/child_process.h"
 #include "tools/cli/cluster/controller_calls.h"
 #include "tools/cli/connection.h"
 #include "tools/cli/node_round.h"
@@ -14,7 +14,7 @@
 namespace terrace {
 namespace {
 
-constexpr Nanos kReadyPollPeriod = milliseconds(500);
+constexpr milliseconds kReadyPollPeriod{500};
 constexpr int64_t kReadyWaitSecondsMax = int64_t{24} * 3600;
 
 /// Engines save only to a node that is up in their view.
@@ -48,7 +48,7 @@ Status await_readiness(const Globals& globals, const std::string& node, Nanos wa
   while (true) {
     Status status = check_readiness(globals, node);
     if (status.ok() || is_wrong_call(status) || clock.now() >= end) return status;
-    std::this_thread::sleep_for(kReadyPollPeriod);
+    pause_for(kReadyPollPeriod);
   }
 }
 
