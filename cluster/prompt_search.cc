@@ -56,17 +56,32 @@ bool PromptSearch::found_conversation() const {
   });
 }
 
+/// Any other hint may be old, or lead to a new copy of a shared prefix.
+bool PromptSearch::is_named_at_anchor(NodeId node) const {
+  const std::vector<uint32_t> anchors = anchors_of(keys_.size());
+  const auto names_it = [&](const HolderHint& hint) {
+    return hint.holder == node && std::ranges::count(anchors, hint.position) > 0;
+  };
+  const auto has_such_hint = [&](const NodeAnswer& its) {
+    return std::ranges::any_of(its.hints, names_it);
+  };
+  const bool has_asked_keepers = !gaps_.empty();
+  return has_asked_keepers && std::ranges::any_of(answers_, has_such_hint);
+}
+
 /// A client that has moved the conversation to another node has left a hint.
 bool PromptSearch::is_final(const NodeAnswer& answer) const {
   const Candidate& node = nodes_[answer.node];
+  if (!was_named(answer.node) || !node.takes_puts || answer.link != LinkHealth::good) return false;
+  if (!found_conversation() || !answer.held[depth_ - 1]) return false;
   const std::optional<EarlierTurn>& earlier = options_.earlier;
-  if (!earlier || node.id != earlier->home) return false;
-  if (!node.takes_puts || answer.link != LinkHealth::good) return false;
+  if (!earlier || node.id != earlier->home) {
+    return is_named_at_anchor(node.id) && prefix() == depth_ && hinted_nodes().empty();
+  }
   const bool has_moved = std::ranges::any_of(answer.hints, [&](const HolderHint& hint) {
     return hint.position >= earlier->keys && hint.holder != node.id;
   });
-  return !has_moved && answer.held[earlier->keys - 1] && answer.held[depth_ - 1] &&
-         found_conversation();
+  return !has_moved && answer.held[earlier->keys - 1];
 }
 
 void PromptSearch::ask(uint32_t node) {
@@ -88,7 +103,7 @@ void PromptSearch::ask_all() {
 
 std::vector<uint32_t> PromptSearch::next_round() {
   if (++rounds_ == 1) ask_first();
-  if (rounds_ == 2) {
+  if (rounds_ > 1 && !ended_at_home_) {
     ended_at_home_ = std::ranges::any_of(answers_, [this](const auto& a) { return is_final(a); });
   }
   const bool is_over = found_all() || ended_at_home_ || options_.expects_only;
@@ -170,9 +185,8 @@ bool PromptSearch::needs_hint(uint32_t position) const {
   return is_anchor && position >= popular_;
 }
 
-/// Asks the holders that hints name for missing blocks. Without any, asks for hints: at the first
-/// missing block, where the conversation may have left a shared prefix, and at the anchors.
-void PromptSearch::follow_hints() {
+/// The reachable nodes that useful hints name, and that were not asked yet. The latest block first.
+std::vector<uint32_t> PromptSearch::hinted_nodes() const {
   std::vector<HolderHint> hints;
   for (const NodeAnswer& answer : answers_) {
     for (const HolderHint& hint : answer.hints) {
@@ -182,13 +196,23 @@ void PromptSearch::follow_hints() {
   std::stable_sort(hints.begin(), hints.end(), [](const HolderHint& a, const HolderHint& b) {
     return a.position > b.position;
   });
-  constexpr size_t kHoldersPerRound = 3;
+  std::vector<uint32_t> hinted;
   for (const HolderHint& hint : hints) {
-    if (!may_ask_more() || round_.size() == kHoldersPerRound) break;
     const auto node = index_of(nodes_, hint.holder);
     if (!node || !nodes_[*node].reachable || asked_[*node]) continue;
-    named_.push_back(*node);
-    ask(*node);
+    if (std::ranges::count(hinted, *node) == 0) hinted.push_back(*node);
+  }
+  return hinted;
+}
+
+/// Asks the holders that hints name for missing blocks. Without any, asks for hints: at the first
+/// missing block, where the conversation may have left a shared prefix, and at the anchors.
+void PromptSearch::follow_hints() {
+  constexpr size_t kHoldersPerRound = 3;
+  for (const uint32_t node : hinted_nodes()) {
+    if (!may_ask_more() || round_.size() == kHoldersPerRound) break;
+    named_.push_back(node);
+    ask(node);
   }
   if (!round_.empty()) return;
   if (gaps_.empty() || gaps_.back() != prefix()) gaps_.push_back(prefix());

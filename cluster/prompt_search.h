@@ -85,7 +85,8 @@ class PromptSearch {
   bool may_be_home(uint32_t node) const;
   /// The stored blocks are one conversation, which all clients continue on their holder.
   bool found_conversation() const;
-  /// The answer of the earlier turn's home has ended the search.
+  /// The answer of the conversation's home, which the earlier turn or a hint has named, has ended
+  /// the search.
   bool ended_at_home() const { return ended_at_home_; }
   /// Whether some node holds the key.
   bool found(size_t key) const { return found_[key]; }
@@ -106,7 +107,9 @@ class PromptSearch {
   void ask_first();
   void ask_possible_homes();
   void ask_neighbours();
+  bool is_named_at_anchor(NodeId node) const;
   bool is_final(const NodeAnswer& answer) const;
+  std::vector<uint32_t> hinted_nodes() const;
   void follow_hints();
   bool needs_hint(uint32_t position) const;
   bool scattered(const NodeAnswer& answer) const;

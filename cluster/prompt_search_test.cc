@@ -168,6 +168,18 @@ TEST(PromptSearchTest, no_answer_is_final_if_the_conversation_may_be_elsewhere) 
   }
 }
 
+TEST(PromptSearchTest, the_answer_of_a_holder_that_a_hint_names_is_final) {
+  TestCluster cluster(1000);
+  for (uint32_t talk = 1; talk < 100; ++talk) {
+    cluster.move_client(talk);
+    const PromptKeys first = prompt_of({}, talk, 20);
+    cluster.serve(first);
+    cluster.move_client(500 + talk);
+    EXPECT_EQ(cluster.search(prompt_of(first, 1000 + talk, 5)).prefix(), 20u);
+    EXPECT_LE(cluster.rounds.size(), 3u) << "its host's node, the keepers and the holder";
+  }
+}
+
 TEST(PromptSearchTest, a_host_of_a_large_cluster_always_asks_the_same_few_nodes) {
   TestCluster cluster(1000);
   for (KeysOfNode& node : cluster.nodes) node.facts.pressure = Pressure{false, 1};
