@@ -36,11 +36,12 @@ terrace_messages(controller_messages PROTOS controller.proto etcd.proto
 terrace_cold(terrace_controller_messages)
 
 terrace_library(proto SOURCES cluster_messages.cc fetch_items.cc field_count.cc fragment_map.cc message_kind.cc
-                request_fragments.cc retention_hints.cc
+                request_fragments.cc retention_hints.cc run_chunks.cc
                 DEPS terrace::base terrace::cluster terrace::control_messages)
 terrace_library(library_logs SOURCES library_logs.cc DEPS protobuf::libprotobuf gRPC::grpc++)
 terrace_test(fetch_items_test DEPS terrace::proto)
 terrace_test(field_count_test DEPS terrace::proto)
 terrace_test(fragment_map_test DEPS terrace::proto)
 terrace_test(request_fragments_test DEPS terrace::proto)
+terrace_test(run_chunks_test DEPS terrace::proto)
 terrace_test(message_kind_test DEPS terrace::proto)

@@ -27,15 +27,18 @@ Status read_infos(const std::string& packed, size_t keys, Completion* out) {
   return ok_status();
 }
 
-Status read_lookup(size_t keys, Operations* operations, uint32_t node, const Message& message,
-                   Completion* out, proto::PromptFacts* facts) {
+StatusOr<proto::LookupReply> parse_lookup(const Message& message) {
   proto::LookupReply reply;
   if (!reply.ParseFromArray(message.body.data(), static_cast<int>(message.body.size()))) {
     return malformed_lookup("does not parse");
   }
   TERRACE_RETURN_IF_ERROR(status_of(reply.outcome()));
+  return reply;
+}
+
+Status read_lookup(const proto::LookupReply& reply, size_t keys, Operations* operations,
+                   uint32_t node, Completion* out) {
   TERRACE_RETURN_IF_ERROR(read_infos(reply.infos(), keys, out));
-  if (facts != nullptr) facts->Swap(reply.mutable_prompt());
   out->lease = operations->grants().lease_of(node, reply.lease());
   return ok_status();
 }
@@ -103,8 +106,32 @@ std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> requ
   parts.request_kind = MessageKind::lookup_request;
   parts.reply_kind = MessageKind::lookup_reply;
   parts.read = [count, facts = std::move(facts)](Operations* operations, uint32_t node,
-                                                 const Message& message, Completion* out) {
-    return read_lookup(count, operations, node, message, out, facts.get());
+                                                 const Message& message,
+                                                 Completion* out) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(proto::LookupReply reply, parse_lookup(message));
+    if (facts != nullptr) facts->Swap(reply.mutable_prompt());
+    return read_lookup(reply, count, operations, node, out);
+  };
+  return std::make_unique<RequestOp>(std::move(parts));
+}
+
+std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
+                                            NamespaceId runs_ns, size_t keys,
+                                            std::shared_ptr<std::optional<uint32_t>> run) {
+  RequestOp::Parts parts = parts_of(request, 0);
+  parts.request_kind = MessageKind::lookup_request;
+  parts.reply_kind = MessageKind::lookup_reply;
+  parts.prepare = [request = std::move(request), runs_ns](Operations* operations,
+                                                          uint32_t node) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(const uint32_t id, operations->remote_id(runs_ns, node));
+    request->mutable_chunks()->set_runs_namespace_id(id);
+    return ok_status();
+  };
+  parts.read = [keys, run = std::move(run)](Operations* operations, uint32_t node,
+                                            const Message& message, Completion* out) -> Status {
+    TERRACE_ASSIGN_OR_RETURN(const proto::LookupReply reply, parse_lookup(message));
+    if (reply.has_run()) *run = reply.run();
+    return read_lookup(reply, reply.has_run() ? keys : 0, operations, node, out);
   };
   return std::make_unique<RequestOp>(std::move(parts));
 }

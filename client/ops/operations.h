@@ -50,6 +50,11 @@ class Operations final : public TransportHandler, public NodeSet::Listener {
   /// Hands the completion of a whole operation to the engine.
   void publish(Completion completion);
 
+  /// The node's id of the namespace. kUnavailable: the node has not opened it yet.
+  StatusOr<uint32_t> remote_id(NamespaceId ns, uint32_t node) const {
+    return parts_.namespaces->remote_id(ns, node);
+  }
+
   // Messages without an answer. They may get lost.
   /// Sent only if the session is up.
   template <class Body>

@@ -128,6 +128,7 @@ Status RequestOp::on_start(uint32_t ns) {
     return error(StatusCode::kFailedPrecondition,
                  "the node is too old for prefetch: upgrade it, or fetch without a prefetch");
   }
+  if (parts_.prepare) TERRACE_RETURN_IF_ERROR(parts_.prepare(operations(), head.node));
   tag_ = open_tag(0, false);
   return operations()->links().send(head.node, parts_.request_kind, tag_, parts_.request(ns));
 }

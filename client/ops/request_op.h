@@ -3,6 +3,7 @@
 #pragma once
 #include <functional>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string>
 
@@ -24,6 +25,8 @@ class RequestOp final : public ClientOp {
   struct Parts {
     MessageKind request_kind{};
     MessageKind reply_kind{};
+    /// Optional. It runs before `request`, when the session is up. An error ends the operation.
+    std::function<Status(Operations*, uint32_t node)> prepare;
     /// Fills in the node's id of the namespace, and returns the request.
     std::function<const google::protobuf::MessageLite&(uint32_t ns)> request;
     /// kInternal: the reply does not match the request.
@@ -51,6 +54,11 @@ std::unique_ptr<ClientOp> make_lookup(std::span<const ChunkKey> keys, uint32_t l
 /// A lookup of a search. `facts` gets what the node says of the prompt; it may be null.
 std::unique_ptr<ClientOp> make_search(std::shared_ptr<proto::LookupRequest> request,
                                       std::shared_ptr<proto::PromptFacts> facts);
+/// A lookup with LookupRequest.chunks, whose runs are in `runs_ns`. If the node names a run, `run`
+/// gets it, and the completion has `keys` infos.
+std::unique_ptr<ClientOp> make_chunk_search(std::shared_ptr<proto::LookupRequest> request,
+                                            NamespaceId runs_ns, size_t keys,
+                                            std::shared_ptr<std::optional<uint32_t>> run);
 std::unique_ptr<ClientOp> make_describe(std::span<const ChunkKey> keys, uint32_t deadline_ms);
 std::unique_ptr<ClientOp> make_match(std::span<const GroupKeys> groups, uint32_t lease_ms,
                                      bool uncounted);

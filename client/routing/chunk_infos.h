@@ -3,7 +3,8 @@
 #include <span>
 #include <vector>
 
-#include "client/routing/cluster_search.h"
+#include "client/prompt_types.h"
+#include "client/routing/search_part.h"
 
 namespace terrace {
 

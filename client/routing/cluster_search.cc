@@ -15,21 +15,14 @@ constexpr size_t kPiecesInFlightMax = 32;  // per node
 /// A node that must be connected first gets so many times the patience. So does any node for
 /// objects that belong to no prompt, because no engine computes them again.
 constexpr int kLongPatience = 5;
-/// The last eighth of the patience is a second look. If this process was not running meanwhile, it
-/// reads the answers first.
-constexpr int kSecondLookShare = 8;
+/// The search looks for silent nodes so many times within the patience, and acts on every second
+/// look. If this process was not running meanwhile, it then has read the answers.
+constexpr int kLooksPerPatience = 8;
 
 bool in_own_tier(const KeyInfo& info) {
   return info.code == StatusCode::kOk && info.tiers != mask_of(Tier::shared);
 }
 }  // namespace
-
-size_t SearchPart::keys_for(const SearchPart& lead, size_t blocks) const {
-  if (blocks >= lead.keys.size()) return keys.size();
-  if (tail) return 0;
-  const size_t count = block_tokens == 0 ? blocks : blocks * lead.block_tokens / block_tokens;
-  return std::min(count - std::min<size_t>(count, first), keys.size());
-}
 
 std::shared_ptr<ClusterSearch> ClusterSearch::start(const RoutingContext& context,
                                                     const ClientOp::Head& head, Query query,
@@ -115,6 +108,7 @@ void ClusterSearch::ask(uint32_t node, size_t pieces) {
   const bool cold = session.state() == NodeSession::State::idle || !session.was_up();
   asked.answer.node = node;
   asked.wanted = pieces;
+  asked.unlikely = false;
   asked.infos.resize(pieces == pieces_.size() ? first_keys_.back() : first_keys_[1]);
   asked.since = context_.operations->loop()->now();
   asked.patience = context_.patience * (cold || !prompts_ ? kLongPatience : 1);
@@ -163,7 +157,7 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
     return advance();
   }
   ++asked.answered;
-  asked.overdue = false;
+  asked.overdue = asked.unlikely = false;
   if (reply.lease != kNoLease) asked.leases.push_back(reply.lease);
   if (piece.part == 0) asked.answer.link = link_to(node, facts);
   if (piece.part == 0 && piece.first == 0 && query_.request) {
@@ -188,13 +182,54 @@ void ClusterSearch::take(uint32_t node, const Piece& piece, Completion reply,
     if (++asked.lead_answered == lead_pieces_) {
       lead_->add(asked.answer);
       const auto has = [](const KeyInfo& info) { return info.code == StatusCode::kOk; };
-      if (asked.wanted < pieces_.size() &&
-          std::any_of(asked.infos.begin(), asked.infos.end(), has)) {
-        ask(node, pieces_.size());
-      }
+      if (std::any_of(asked.infos.begin(), asked.infos.end(), has)) ask_holder(node);
     }
   }
   send_more(node);
+  advance();
+}
+
+/// The node has answered for the first part, and has some keys.
+void ClusterSearch::ask_holder(uint32_t node) {
+  const Asked& asked = asked_[node];
+  if (asked.wanted < pieces_.size()) ask(node, pieces_.size());
+  const std::vector<bool>& held = asked.answer.held;
+  const auto depth = static_cast<size_t>(held.rend() - std::find(held.rbegin(), held.rend(), true));
+  const bool has_conversation = depth > 0 && asked.answer.forks < kForksOfSharedMin;
+  if (query_.chunks && has_conversation && depth < held.size()) {
+    ask_for_chunks(node, {depth, depth + 1});
+  }
+}
+
+void ClusterSearch::ask_for_chunks(uint32_t node, ChunkQuestion::Runs runs) {
+  Asked& asked = asked_[node];
+  if (runs.first == runs.end || std::exchange(asked.asked_for_chunks, true)) return;
+  asked.awaits_chunks = true;
+  auto request = std::make_shared<proto::LookupRequest>();
+  request->set_lease_ms(query_.lease_ms);
+  request->set_uncounted(true);
+  const SearchPart& lead = query_.parts[0];
+  query_.chunks->write(runs, lead.keys, request->mutable_chunks());
+  const auto run = std::make_shared<std::optional<uint32_t>>();
+  ClientOp::Head head = head_;
+  head.ns = query_.chunks->chunks_namespace();
+  head.node = nodes_.slots[node];
+  context_.operations->submit_part(
+      make_chunk_search(std::move(request), lead.ns, query_.chunks->keys(), run), head,
+      [self = shared_from_this(), node, first = runs.first, run](Completion reply) {
+        const bool has_run = reply.status.ok() && run->has_value();
+        self->take_chunks(node, std::move(reply),
+                          has_run ? std::optional(first + **run) : std::nullopt);
+      });
+}
+
+/// Without an answer, the caller searches for the chunks by their keys.
+void ClusterSearch::take_chunks(uint32_t node, Completion reply, std::optional<size_t> run) {
+  Asked& asked = asked_[node];
+  if (over_ || !asked.failure.ok()) return context_.operations->grants().release(reply.lease);
+  asked.awaits_chunks = false;
+  if (reply.lease != kNoLease) asked.leases.push_back(reply.lease);
+  if (run) asked.chunks = {*run, std::move(reply.keys)};
   advance();
 }
 
@@ -259,11 +294,7 @@ void ClusterSearch::advance() {
   if (loop->now() >= head_.deadline && !asked_.empty()) return finish();
   const std::vector<uint32_t> round = lead_->next_round();
   for (const uint32_t node : round) {
-    if (asked_.contains(node)) continue;
-    const bool likely = nodes_.candidates[node].local || nodes_.slots.size() == 1 ||
-                        lead_->was_named(node) || query_.expects_only ||
-                        std::find(expected_.begin(), expected_.end(), node) != expected_.end();
-    ask(node, likely ? pieces_.size() : lead_pieces_);
+    if (!asked_.contains(node)) ask_first_time(node);
   }
   if (round.empty() && !ask_for_other_parts()) {
     const auto needed = [this](const auto& entry) {
@@ -275,7 +306,18 @@ void ClusterSearch::advance() {
   if (std::none_of(asked_.begin(), asked_.end(), waits)) return advance();
   confirming_ = false;
   if (nodes_.slots.size() == 1) return;
-  loop->arm(&silence_, loop->now() + context_.patience - context_.patience / kSecondLookShare);
+  loop->arm(&silence_, loop->now() + context_.patience / kLooksPerPatience);
+}
+
+void ClusterSearch::ask_first_time(uint32_t node) {
+  const bool likely = nodes_.candidates[node].local || nodes_.slots.size() == 1 ||
+                      lead_->was_named(node) || query_.expects_only ||
+                      std::find(expected_.begin(), expected_.end(), node) != expected_.end();
+  ask(node, likely ? pieces_.size() : lead_pieces_);
+  asked_[node].unlikely = !likely;
+  if (!likely || !query_.chunks) return;
+  const auto earlier = query_.earlier ? std::optional<size_t>(query_.earlier->keys) : std::nullopt;
+  ask_for_chunks(node, query_.chunks->runs_from(earlier));
 }
 
 /// A rank may have stored on another node than the first one did: after a failover, or as a client
@@ -315,25 +357,40 @@ bool ClusterSearch::expected(uint32_t node) const {
   return false;
 }
 
+/// What a longer hit could save at most. The single chunks behind the first part are less than one
+/// of its keys.
+Nanos ClusterSearch::time_to_compute_missing() const {
+  if (!query_.prefill.known()) return Nanos::max();
+  const SearchPart& lead = query_.parts[0];
+  const double begin = static_cast<double>(lead_->prefix()) * lead.block_tokens;
+  const double end = static_cast<double>(lead.keys.size() + 1) * lead.block_tokens;
+  const std::chrono::duration<double> time(query_.prefill.of_range(begin, end));
+  return time < context_.patience * kLongPatience ? std::chrono::round<Nanos>(time) : Nanos::max();
+}
+
 void ClusterSearch::check_silent_nodes() {
   Operations& operations = *context_.operations;
   const Nanos now = operations.loop()->now();
   const bool second_look = std::exchange(confirming_, !confirming_);
-  operations.loop()->arm(&silence_, now + context_.patience / kSecondLookShare);
+  operations.loop()->arm(&silence_, now + context_.patience / kLooksPerPatience);
   if (!second_look) return;
   bool others = !lead_->answers().empty();  // that have answered, or can still be asked
   for (uint32_t node = 0; node < nodes_.slots.size(); ++node) {
     others |= nodes_.candidates[node].reachable && !asked_.contains(node);
   }
+  const bool computing_is_faster =
+      !lead_->answers().empty() && now - head_.submitted >= time_to_compute_missing();
   bool changed = false;
   for (auto& [node, asked] : asked_) {
     NodeSession& session = operations.links().session(nodes_.slots[node]);
     const Nanos silent = now - std::max(asked.since, session.last_heard());
-    if (!asked.waits() || asked.overdue || silent < asked.patience) continue;
+    const bool is_late = silent >= asked.patience;
+    const bool is_dispensable = asked.unlikely && computing_is_faster;
+    if (!asked.waits() || asked.overdue || !(is_late || is_dispensable)) continue;
     session.expect_answer();
     if (!others) continue;
     if (!session.late()) operations.counters()->nodes_late.add();
-    session.set_late();
+    if (is_late) session.set_late();
     changed = asked.overdue = true;
   }
   if (changed) advance();
@@ -428,6 +485,13 @@ void ClusterSearch::explain_missing_keys() {
 std::optional<uint64_t> ClusterSearch::claim_stamp(uint32_t node) const {
   const auto found = asked_.find(node);
   return found == asked_.end() ? std::nullopt : found->second.claim_stamp;
+}
+
+const ChunkAnswer* ClusterSearch::chunks_of(uint32_t node) const {
+  const auto found = asked_.find(node);
+  if (found == asked_.end() || !found->second.chunks) return nullptr;
+  const Asked& asked = found->second;
+  return asked.failure.ok() && !asked.hidden ? &*asked.chunks : nullptr;
 }
 
 bool ClusterSearch::holds(uint32_t node, size_t key) const {

@@ -1,6 +1,8 @@
 // Asks nodes for the keys of a prompt. cluster/prompt_search.h says whom to ask for the first part;
 // a node that has any of it is asked for the other parts. A silent node delays the search only by
-// the client's patience, unless it is known to hold keys that are still missing. Loop thread.
+// the client's patience, unless it is known to hold keys that are still missing. The search waits
+// less for a node that probably has nothing, if the engine computes the missing keys sooner. Loop
+// thread.
 #pragma once
 #include <functional>
 #include <map>
@@ -8,32 +10,13 @@
 #include <optional>
 #include <vector>
 
+#include "client/plan/prefill_time.h"
+#include "client/routing/chunk_question.h"
 #include "client/routing/routed_op.h"
+#include "client/routing/search_part.h"
 #include "cluster/prompt_search.h"
 
 namespace terrace {
-
-struct SearchPart {
-  NamespaceId ns{};
-  std::vector<ChunkKey> keys;
-  uint32_t trailing = 0;
-  uint32_t block_tokens = 0;  // 0: its objects belong to no prompt
-  uint64_t whole_bytes = 0;   // in a coded namespace: a smaller object is a hot part
-  bool cold = false;          // the cold parts of the part before it, on the same nodes
-  bool tail = false;          // its keys come behind the last run of the prompt
-  /// Where its chunks may be stored as runs. Only prompt_runs.h reads it.
-  OpenedNamespaces::Listed runs{};
-  /// The prompt's chunk behind `keys`. By it the nodes tell a shared prefix from a conversation.
-  std::optional<ChunkKey> next{};
-  uint32_t first = 0;  // the prompt's blocks before `keys`
-  /// For prompt_runs.h. If it is set, `keys` are zero until a search needs them.
-  std::function<ChunkKey(size_t)> derive{};
-  bool further_shard = false;  // it has the same blocks as the part before
-  size_t claimed = 0;          // as in NamedPart; at most all its keys
-
-  /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
-  size_t keys_for(const SearchPart& lead, size_t blocks) const;
-};
 
 class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
  public:
@@ -50,6 +33,9 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     bool reads_fill = true;                // false: all nodes count as equally full
     std::optional<EarlierTurn> earlier{};  // as in PromptSearch::Options, like the next
     bool expects_only = false;
+    /// For the probable holders. The first part has the prompt's runs.
+    std::optional<ChunkQuestion> chunks{};
+    PrefillTime prefill{};  // of the engine that computes the missing keys; may be unknown
   };
   /// `done` runs once, on a later turn, by `head.deadline`.
   static std::shared_ptr<ClusterSearch> start(const RoutingContext& context,
@@ -76,6 +62,8 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
   bool holds(uint32_t node, size_t key) const;
   /// PromptFacts::claim_stamp of the node, for the first part.
   std::optional<uint64_t> claim_stamp(uint32_t node) const;
+  /// The node's answer to Query::chunks. Null: it has given none.
+  const ChunkAnswer* chunks_of(uint32_t node) const;
   /// One lease for the keys on their holders. The caller must release it.
   LeaseId lease() const { return lease_; }
 
@@ -90,6 +78,7 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     std::vector<KeyInfo> infos;  // of the keys that it was asked for
     NodeAnswer answer;
     std::optional<uint64_t> claim_stamp;
+    std::optional<ChunkAnswer> chunks;
     std::vector<LeaseId> leases;
     size_t wanted = 0;  // pieces, from the first one on
     size_t sent = 0;
@@ -97,22 +86,29 @@ class ClusterSearch : public std::enable_shared_from_this<ClusterSearch> {
     size_t lead_answered = 0;
     Nanos since{0};
     Nanos patience{0};
+    bool unlikely = false;  // nothing says that it has keys
+    bool asked_for_chunks = false, awaits_chunks = false;
     bool overdue = false;  // it holds up no round any more, only the end of the search
     bool hidden = false;   // its keys count as missing
     Status failure;
-    bool waits() const { return failure.ok() && answered < wanted; }
+    bool waits() const { return failure.ok() && (answered < wanted || awaits_chunks); }
   };
   void begin();
   PromptSearch::Options expectations();
   void ask(uint32_t node, size_t pieces);
   void send_more(uint32_t node);
   void take(uint32_t node, const Piece& piece, Completion reply, const proto::PromptFacts& facts);
+  void ask_holder(uint32_t node);
+  void ask_for_chunks(uint32_t node, ChunkQuestion::Runs runs);
+  void take_chunks(uint32_t node, Completion reply, std::optional<size_t> run);
   LinkHealth link_to(uint32_t node, const proto::PromptFacts& facts) const;
   bool hides(std::span<const KeyInfo> keys, const proto::PromptFacts& facts) const;
   void add_facts(const Piece& piece, const proto::PromptFacts& facts, Asked* asked) const;
   void advance();
+  void ask_first_time(uint32_t node);
   bool ask_for_other_parts();
   bool expected(uint32_t node) const;
+  Nanos time_to_compute_missing() const;
   void check_silent_nodes();
   void finish();
   void choose_holders();

@@ -187,6 +187,28 @@ TEST_F(PromptRoutingTest, timed_a_frozen_node_delays_one_lookup_and_is_then_skip
   }
 }
 
+TEST_F(PromptRoutingTest, timed_a_lookup_waits_for_other_nodes_no_longer_than_computing_takes) {
+  store_on(0, blocks(0, 4));
+  config_.node_patience = seconds(2);
+  open_another();
+  nodes_[1]->set(Fault::frozen);
+  client_->report_compute(100, milliseconds(1));
+  const Completion found = look_up(blocks(0, 6));
+  EXPECT_EQ(hits(found), 4u);
+  EXPECT_LT(found.elapsed, config_.node_patience / 2);
+  EXPECT_EQ(client_->statistics().nodes_late, 1u);
+
+  store_on(1, blocks(100, 4));
+  nodes_[1]->set(Fault::none);
+  open_another();
+  nodes_[1]->set(Fault::frozen);
+  client_->report_compute(100, seconds(10));
+  const auto op = client_->lookup(ns_, keys_of(blocks(100, 6)), {});
+  std::this_thread::sleep_for(config_.node_patience / 2);
+  nodes_[1]->set(Fault::none);
+  EXPECT_EQ(hits(finish(op)), 4u);
+}
+
 TEST_F(PromptRoutingTest, a_fetch_without_a_lookup_waits_for_a_slow_holder) {
   store_on(1, blocks(0, 4));
   config_.node_patience = milliseconds(20);

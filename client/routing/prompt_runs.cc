@@ -26,7 +26,7 @@ PromptRuns::PromptRuns(std::vector<SearchPart> parts) : parts_(std::move(parts))
 std::optional<ChunkKey> PromptRuns::key_at(size_t part, size_t index) {
   SearchPart& its = parts_[part];
   if (index >= its.keys.size()) return std::nullopt;
-  if (its.derive && its.keys[index] == ChunkKey{}) its.keys[index] = its.derive(index);
+  if (its.named && its.keys[index] == ChunkKey{}) its.keys[index] = its.named->key(index);
   return its.keys[index];
 }
 
@@ -80,6 +80,14 @@ std::vector<SearchPart> PromptRuns::ask_for_chunks(size_t first_run, size_t end_
     }
   }
   return parts;
+}
+
+std::optional<size_t> PromptRuns::only_run_asked() const {
+  if (searches_ != 2 || asked_.empty()) return std::nullopt;
+  const size_t run = asked_runs_ - 1;
+  const size_t its_first_chunk = run * run_chunks(0);
+  return asked_.front().first == its_first_chunk && !stored_[run] ? std::optional(run)
+                                                                  : std::nullopt;
 }
 
 void PromptRuns::add_chunks(size_t part, size_t first, size_t count, SearchPart* to) {

@@ -9,7 +9,8 @@
 #include <span>
 #include <vector>
 
-#include "client/routing/cluster_search.h"
+#include "client/estimate_types.h"
+#include "client/routing/search_part.h"
 
 namespace terrace {
 
@@ -23,6 +24,8 @@ class PromptRuns {
 
   /// The parts of the next search. Empty: the lookup is over.
   std::vector<SearchPart> next_search();
+  /// If that search is the second one, and has the chunks of one run only: that run.
+  std::optional<size_t> only_run_asked() const;
   /// Its result, for each key.
   void take(std::span<const KeyInfo> found);
 

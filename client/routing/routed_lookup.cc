@@ -8,6 +8,7 @@
 #include "base/limits.h"
 #include "base/prefix_rule.h"
 #include "client/routing/chunk_infos.h"
+#include "client/routing/cluster_search.h"
 #include "client/routing/prompt_runs.h"
 #include "cluster/placement.h"
 #include "proto/data.pb.h"
@@ -121,8 +122,13 @@ class RoutedLookup final : public RoutedOp {
     ClusterSearch::Query query{std::move(parts), 0, !options_.uncounted, options_.place};
     // Ranks that look up separately see different fills, and must still choose the same home.
     query.reads_fill = options_.seed == 0;
+    // The library's own lookups ask for objects that no engine computes instead.
+    if (options_.observer == nullptr && query.parts[0].block_tokens > 0) {
+      query.prefill = context().measurements->prefill().times();
+    }
     if (searches_.empty()) {
       query.earlier = earlier_turn();
+      query.chunks = ChunkQuestion::of(runs_.parts());
       return query;
     }
     name_holders(searches_, &query.place);
@@ -147,12 +153,36 @@ class RoutedLookup final : public RoutedOp {
     runs_.take(chunks.infos);
     status_.update(search.status());
     if (!status_.ok() || operations().loop()->now() >= head().deadline) return conclude();
-    if (auto next = runs_.next_search(); !next.empty()) return search_for(std::move(next));
+    std::vector<SearchPart> next = runs_.next_search();
+    if (!next.empty() && !take_answered_chunks(next)) return search_for(std::move(next));
     std::optional<SearchPart> tail = runs_.stored_tail();
     if (!tail || search.nodes().slots.size() == 1 || found_conversation()) return conclude();
     // Only of the first part of a search do the nodes say whether many conversations share it.
     tail_search_ = ClusterSearch::start(context(), head(), query_for({*std::move(tail)}),
                                         [this](ClusterSearch*) { conclude(); });
+  }
+
+  /// Takes the result of the second search from the first one, if the conversation's holder has
+  /// given it already. A run that has all its chunks is no end of a turn, and needs the search.
+  bool take_answered_chunks(std::span<const SearchPart> parts) {
+    const ClusterSearch& search = *searches_.front();
+    const std::optional<size_t> run = runs_.only_run_asked();
+    const bool is_alone = search.nodes().slots.size() == 1;
+    if (!run || !(is_alone || (*run > 0 && found_conversation()))) return false;
+    const uint32_t holder = is_alone ? 0 : search.holders()[*run - 1];
+    const ChunkAnswer* const answer = search.chunks_of(holder);
+    if (answer == nullptr || answer->run != *run) return false;
+    const auto is_found = [](const KeyInfo& info) { return info.code == StatusCode::kOk; };
+    if (std::ranges::all_of(answer->infos, is_found)) return false;
+    auto info = answer->infos.begin();
+    for (const SearchPart& part : parts) {
+      std::vector<uint32_t> slots(part.keys.size());
+      for (uint32_t& slot : slots)
+        slot = is_found(*info++) ? search.nodes().slots[holder] : kNoSlot;
+      context().places->set_holders(part.keys, slots);
+    }
+    runs_.take(answer->infos);
+    return true;
   }
 
   /// Of the chunks of the prompt's first part.
@@ -212,7 +242,7 @@ class RoutedLookup final : public RoutedOp {
   /// Client::estimate() asks for the node of each chunk. Named chunks have the key of their run.
   void remember_holders_of_runs(const ClusterSearch& search) {
     const size_t each = lead_chunks();
-    if (each == 1 || search.nodes().slots.size() == 1 || runs_.parts()[0].derive) return;
+    if (each == 1 || search.nodes().slots.size() == 1 || runs_.parts()[0].named) return;
     for (size_t run = 0; run < runs_.stored().size(); ++run) {
       if (!runs_.stored()[run]) continue;
       context().places->set_holders(std::span(runs_.parts()[0].keys).subspan(run * each, each),

@@ -23,6 +23,7 @@ struct RoutingContext {
   const NodeSet* nodes = nullptr;
   KeyPlaces* places = nullptr;
   EarlierTurns* turns = nullptr;
+  const Measurements* measurements = nullptr;
   Nanos patience{0};                  // ClientConfig::node_patience
   std::function<void(CopyJob)> copy;  // empty: the client makes no copies
   uint64_t client_number = 0;         // PromptUsed::client

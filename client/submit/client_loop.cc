@@ -113,7 +113,7 @@ void ClientLoop::run(std::function<void(CopyJob)> copy, std::promise<Status>* st
     uint64_t client_number = 0;
     secure_random(std::as_writable_bytes(std::span(&client_number, 1)));
     EarlierTurns turns;
-    RoutedOps routed({&operations, &tables_.nodes, &tables_.places, &turns,
+    RoutedOps routed({&operations, &tables_.nodes, &tables_.places, &turns, &tables_.measurements,
                       tables_.config.node_patience, std::move(copy), client_number});
     tables_.nodes.start({loop_, &transports, &tables_.namespaces, &tables_.counters, &operations});
     routed_ = &routed;

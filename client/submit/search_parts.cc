@@ -37,9 +37,7 @@ StatusOr<std::vector<SearchPart>> search_parts(const OpenedNamespaces& namespace
       its.first = part.first;
       its.claimed = std::min<size_t>(part.claimed, names->size());
       its.further_shard = &shard != part.shards.data();
-      its.derive = [ns, tenant, names, suffix = shard.suffix](size_t i) {
-        return *ns->raw_key(tenant, std::string((*names)[i]) + suffix);
-      };
+      its.named = KeyNames{ns, std::string(tenant), names, longest, shard.suffix};
     }
   }
   return own;

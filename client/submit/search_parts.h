@@ -5,7 +5,7 @@
 
 #include "client/named_types.h"
 #include "client/prompt_types.h"
-#include "client/routing/cluster_search.h"
+#include "client/routing/search_part.h"
 
 namespace terrace {
 

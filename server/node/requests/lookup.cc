@@ -6,6 +6,7 @@
 #include "base/limits.h"
 #include "base/prefix_rule.h"
 #include "proto/outcome.h"
+#include "proto/run_chunks.h"
 #include "server/node/cluster/link_reports.h"
 #include "server/node/cluster/node_purges.h"
 #include "server/node/cluster/prompt_advisor.h"
@@ -99,10 +100,29 @@ void offer_claim(NodeContext* context, NamespaceId ns, proto::LookupReply* reply
   if (stamp && context->purges->informed()) reply->mutable_prompt()->set_claim_stamp(*stamp);
 }
 
+/// Names the run in `reply`. Empty: the node has the last run.
+StatusOr<std::vector<ChunkKey>> keys_behind_runs(const NodeContext& context, Session* session,
+                                                 const proto::ChunksBehindRuns& chunks,
+                                                 proto::LookupReply* reply) {
+  TERRACE_ASSIGN_OR_RETURN(const Namespace* ns,
+                           session->opened_namespace(chunks.runs_namespace_id()));
+  TERRACE_ASSIGN_OR_RETURN(const auto runs, view_keys(chunks.runs(), kKeysPerRequestMax));
+  size_t depth = runs.size();
+  while (depth > 0 && !context.store->find(ns->id, runs[depth - 1])) --depth;
+  if (depth == runs.size()) return std::vector<ChunkKey>();
+  reply->set_run(static_cast<uint32_t>(depth));
+  return keys_of_run(chunks, depth);
+}
+
 Status fill(NodeContext* context, Session* session, const proto::LookupRequest& request,
             proto::LookupReply* reply) {
   TERRACE_ASSIGN_OR_RETURN(const Namespace* ns, session->opened_namespace(request.namespace_id()));
-  TERRACE_ASSIGN_OR_RETURN(const auto keys, view_keys(request.keys(), kKeysPerRequestMax));
+  TERRACE_ASSIGN_OR_RETURN(auto keys, view_keys(request.keys(), kKeysPerRequestMax));
+  std::vector<ChunkKey> derived;
+  if (request.has_chunks()) {
+    TERRACE_ASSIGN_OR_RETURN(derived, keys_behind_runs(*context, session, request.chunks(), reply));
+    keys = derived;
+  }
   FoundBlocks found;
   std::vector<uint64_t> held;
   const std::vector<bool> present = probe(context, ns->asked, keys, reply->mutable_infos(), &found,

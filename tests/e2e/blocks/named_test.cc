@@ -110,6 +110,19 @@ TEST_F(NamedTest, a_lookup_finds_the_single_blocks_where_an_earlier_turn_ended) 
   EXPECT_EQ(std::ranges::count(found.keys, StatusCode::kOk, &KeyInfo::code), kBlocks);
 }
 
+TEST_F(NamedTest, the_node_finds_the_single_blocks_of_a_turn_in_each_shard) {
+  save_all();
+  const ChunkKey lost = key(2 * kRun + 1, 1);
+  ASSERT_TRUE(pool_.end(*pool_.sdk().erase(ns_, {&lost, 1}, {})).status.ok());
+  const uint64_t before = node_.counter("keys_looked_up");
+  const Completion found = look_up(5 * kRun);
+  std::vector codes(5 * kRun, StatusCode::kNotFound);
+  std::fill_n(codes.begin(), 2 * kRun + 1, StatusCode::kOk);
+  EXPECT_TRUE(std::ranges::equal(found.keys, codes, {}, &KeyInfo::code));
+  // Five runs and the blocks of one, each once: no second search has asked for those.
+  EXPECT_EQ(node_.counter("keys_looked_up") - before, (5 + kRun) * kSuffixes.size());
+}
+
 TEST_F(NamedTest, wrong_batches_are_refused_and_touch_no_block) {
   save_all();
   const auto refused = [this](const std::function<void(NamedBlocks*)>& spoil) {

@@ -1,0 +1,45 @@
+// The keys that a search looks for in one namespace. Values only.
+#pragma once
+#include <memory>
+#include <optional>
+#include <string>
+#include <vector>
+
+#include "client/named_types.h"
+#include "client/session/namespaces.h"
+
+namespace terrace {
+
+/// What the keys of one shard of a NamedPart are made of.
+struct KeyNames {
+  std::shared_ptr<const NamespaceInfo> ns;
+  std::string tenant;
+  std::shared_ptr<const Names> names;  // all shards share them
+  size_t longest_name = 0;             // in bytes
+  std::string suffix;                  // with any of the names, it is no longer than a raw key
+
+  ChunkKey key(size_t index) const;
+};
+
+struct SearchPart {
+  NamespaceId ns{};
+  std::vector<ChunkKey> keys;
+  uint32_t trailing = 0;
+  uint32_t block_tokens = 0;  // 0: its objects belong to no prompt
+  uint64_t whole_bytes = 0;   // in a coded namespace: a smaller object is a hot part
+  bool cold = false;          // the cold parts of the part before it, on the same nodes
+  bool tail = false;          // its keys come behind the last run of the prompt
+  /// Where its chunks may be stored as runs. Only prompt_runs.h reads it.
+  OpenedNamespaces::Listed runs{};
+  /// The prompt's chunk behind `keys`. By it the nodes tell a shared prefix from a conversation.
+  std::optional<ChunkKey> next{};
+  uint32_t first = 0;  // the prompt's blocks before `keys`
+  /// For prompt_runs.h. If it is set, `keys` are zero until a search needs them.
+  std::optional<KeyNames> named{};
+  bool further_shard = false;  // it has the same blocks as the part before
+  size_t claimed = 0;          // as in NamedPart; at most all its keys
+
+  /// The number of its keys that cover as many tokens as `blocks` keys of `lead`.
+  size_t keys_for(const SearchPart& lead, size_t blocks) const;
+};
+}  // namespace terrace
