@@ -8,20 +8,34 @@ import hashlib
 import json
 import logging
 import sys
+import time
 from collections.abc import Sequence
 from typing import Any
 
 import terrace
 from terrace.engines.core.identity.records import Identity, IdentityRecords
+from terrace.engines.core.search.group_namespace import GroupNamespace
+from terrace.engines.core.search.prefix_search import PrefixSearch
+from terrace.engines.core.search.prompt_probe import PromptFacts, PromptProbe
+from terrace.engines.core.search.rules import GroupRule, ResumeRule
+from terrace.engines.core.search.stored import Stored
 
 BLOCK_TOKENS = 64
 RUN_BLOCKS = 4
-PROMPT_BLOCKS_MAX = 256
+PROMPT_BLOCKS_MAX = 1024
 RING_BYTES = 16 << 20
 
 
 def prefix_of(codes: Sequence[int]) -> int:
     return next((i for i, code in enumerate(codes) if code), len(codes))
+
+
+def names_of(conversation: int, blocks: int) -> list[bytes]:
+    return [b"%d.%d" % (conversation, block) for block in range(blocks)]
+
+
+def ignore(_: int) -> None:
+    pass
 
 
 class Calls:
@@ -42,6 +56,9 @@ class Calls:
         self._shards = terrace.Shards(
             [terrace.Shard(namespace, bytes([i]), self._pool(i)) for i in range(shards)]
         )
+        suffixes = tuple(shard.suffix for shard in self._shards.shards)
+        rule = GroupRule(0, BLOCK_TOKENS, full=True)
+        self._group = GroupNamespace(rule, suffixes, namespace, block_bytes, shards, RUN_BLOCKS)
 
     def _pool(self, shard: int) -> terrace.Pool:
         address, size = ctypes.addressof(self._pools[shard]), self._block_bytes
@@ -60,13 +77,31 @@ class Calls:
 
     def requests(self, conversations: Sequence[int], blocks: int, store: bool = True) -> list[int]:
         """Returns for each prompt how many blocks were loaded."""
-        prompts = ([b"%d.%d" % (each, i) for i in range(blocks)] for each in conversations)
-        return [self._request(names, store) for names in prompts]
+        return [self._request(names_of(each, blocks), store) for each in conversations]
+
+    def timed_lookup(self, conversation: int, blocks: int) -> tuple[int, float]:
+        """Returns the found blocks, and the seconds."""
+        names = names_of(conversation, blocks)
+        begin = time.monotonic()
+        found = self._look_up(names)
+        return found.hit_tokens // BLOCK_TOKENS, time.monotonic() - begin
+
+    def report_compute(self, tokens: int, seconds: float) -> None:
+        self._client.report_compute(tokens, seconds)
+
+    def _look_up(self, names: list[bytes]) -> Stored:
+        """As the vLLM connector does, which wants an early bound of the hit."""
+        tokens = len(names) * BLOCK_TOKENS
+        probe = PromptProbe(self._client, PromptFacts(b"", tokens), self._deadline)
+        search = PrefixSearch(probe, [self._group], names, BLOCK_TOKENS, ResumeRule(BLOCK_TOKENS))
+        for operations in search.find(tokens, tokens, counted=True, lease=0, tell_bound=ignore):
+            for operation in operations:
+                operation.wait()
+        return search.answer(tokens)
 
     def _request(self, names: list[bytes], store: bool) -> int:
-        part = terrace.NamedPart(self._shards, terrace.Names.of(names))
-        found = self._client.lookup_named([part], deadline=self._deadline).wait()
-        hit = self._load(names[: prefix_of(found.codes)], found)
+        found = self._look_up(names)
+        hit = self._load(names[: found.hit_tokens // BLOCK_TOKENS], found)
         if store and hit < len(names):
             self._save(names, hit, found)
         return hit
@@ -75,7 +110,7 @@ class Calls:
         seeds = (hashlib.shake_128(name + bytes([shard])) for name in names)
         return b"".join(seed.digest(self._block_bytes) for seed in seeds)
 
-    def _load(self, names: list[bytes], found: terrace.Result) -> int:
+    def _load(self, names: list[bytes], found: Stored) -> int:
         if not names:
             return 0
         for pool in self._pools:
@@ -86,7 +121,7 @@ class Calls:
             assert pool[: hit * self._block_bytes] == self._kv(names[:hit], shard)
         return hit
 
-    def _save(self, names: list[bytes], hit: int, found: terrace.Result) -> None:
+    def _save(self, names: list[bytes], hit: int, found: Stored) -> None:
         for shard, pool in enumerate(self._pools):
             pool.raw = self._kv(names, shard)
         runs = len(names) // RUN_BLOCKS

@@ -20,6 +20,7 @@ PROGRAMS = pathlib.Path(sys.argv.pop(1)).resolve()
 NAMED_WITHIN_S = 60
 WELL_WITHIN_S = 90
 LOOKUPS = 'terrace_server_operations_total{op="lookup"}'
+ROUND_TRIP_S = 0.2  # far longer than any work of a lookup
 NUMBERS = itertools.count()
 
 
@@ -88,6 +89,52 @@ class Lookups(FleetCase):
         logs = [self.lab.folder / f"{each}.log" for each in (host, other)]
         until(lambda: any("differ: dtype" in log.read_text() for log in logs), "one has compared")
         self.assertLessEqual(self.lab.connections_opened(host) - before, 10)
+
+
+class RoundTrips(FleetCase):
+    def start_engines(self, nodes):
+        """The link of the first engine's host can be slow."""
+        self.start_fleet(nodes, "--policy", "lru", wired=["node-0"])
+        self.wire = self.lab.network.wires["node-0"]
+        options = {"shards": 8, "block_bytes": 64}
+        engines = [self.lab.engine(host, **options) for host in self.nodes[:2]]
+        for each in engines:
+            until(lambda each=each: each.call("members") == nodes, "the engine knows all nodes")
+        # The first engine then has its sessions with the keepers of hints, and with the other host.
+        chats = conversations(100)
+        engines[1].call("requests", chats, 9)
+        engines[0].call("requests", chats, 9)
+        return engines
+
+    def round_trips(self, engine, chat, blocks, stored):
+        self.wire.round_trip_seconds = ROUND_TRIP_S
+        found, seconds = engine.call("timed_lookup", chat, blocks)
+        self.wire.round_trip_seconds = 0
+        self.assertEqual(found, stored)
+        return int(seconds / ROUND_TRIP_S)
+
+    def count_round_trips(self, nodes):
+        here, there = self.start_engines(nodes)
+        for blocks in 66, 642:
+            new, own, other = conversations(3)
+            stored = blocks - 16
+            here.call("requests", [own], stored)
+            there.call("requests", [other], stored)
+            with self.subTest(blocks=blocks):
+                self.assertLessEqual(self.round_trips(here, new, blocks, 0), 2)
+                self.assertEqual(self.round_trips(here, own, blocks, stored), 0)
+                self.assertLessEqual(self.round_trips(here, other, blocks, stored), 2)
+                there.call("requests", [other], blocks + 8)
+                self.assertEqual(self.round_trips(here, other, blocks + 40, blocks + 8), 1)
+
+    def test_with_4_nodes(self):
+        self.count_round_trips(4)
+
+    def test_with_32_nodes(self):
+        self.count_round_trips(32)
+
+    def test_with_96_nodes(self):
+        self.count_round_trips(96)
 
 
 class Sessions(FleetCase):

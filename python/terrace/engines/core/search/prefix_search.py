@@ -4,6 +4,7 @@ Full attention needs every block, and has one key for each run. Windows and stat
 each block, but a prompt resumes only at a checkpoint: the last blocks of each window, and the
 states. So a long prompt is searched in stages. One shard shows where full attention ends. Then all
 shards are asked, and the windows only there. If they are missing, a scan finds earlier ones.
+Without windows the second stage does not depend on the first one, and both share a round trip.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from terrace.engines.core.search.prompt_probe import (
     Asks,
     PromptProbe,
     Sample,
+    begun,
     either,
     merged,
     missing_of,
@@ -26,7 +28,6 @@ from terrace.engines.core.search.rules import GroupRule, ResumeRule, restorable_
 from terrace.engines.core.search.stored import Stored
 
 _KEYS_AT_ONCE = 512  # cost less than the round trip of a further stage
-_BEGINNING_TOKENS = 16 << 10
 _FIRST_SCAN_KEYS = 2048  # it begins at the end, because a block may have only one token
 _SCAN_GROWTH = 4
 _SCANNED_WINDOWS = 8  # the last ones that a scan has met
@@ -105,10 +106,14 @@ class PrefixSearch:
         if keys <= _KEYS_AT_ONCE or not has_first_stage:
             self._has_asked_all = True
             windows = [(group, range(len(self._missing[group.rule]))) for group in self._windows]
+        elif not self._windows:
+            first_stage = begun(self._end_in_one_shard(limit, tell_bound))
+            second_stage = begun(self._ask(whole, counted=counted, lease=lease))
+            yield from first_stage
+            yield from second_stage
+            return
         else:
-            end = yield from self._end_in_one_shard(limit)
-            if tell_bound is not None:
-                tell_bound(end)
+            end = yield from self._end_in_one_shard(limit, tell_bound)
             if self.probe.failure is not None:
                 return
             # The nodes also learn of the checkpoint that the request is about to store.
@@ -116,19 +121,14 @@ class PrefixSearch:
             windows = self._windows_at(points, self._resume.reach)
         yield from self._ask(whole + windows, counted=counted, lease=lease)
 
-    def _end_in_one_shard(self, limit: int) -> Asks[int]:
-        """The scheduler waits for this, so a long prompt asks for its beginning first."""
-        lead, place = self.groups[0], self.probe.place
-        size, hashes = lead.rule.block_tokens * lead.run_blocks, self.hashes_of(lead.rule)
-        first = -(-_BEGINNING_TOKENS // size) * lead.run_blocks
-        for blocks in (first, len(hashes)) if len(hashes) > 2 * first else (len(hashes),):
-            self.probe.place = place  # the node of the beginning may not have the rest
-            (found,) = yield from self.probe.ask(
-                [Sample(lead, hashes[:blocks], has_all_shards=False)]
-            )
-            if 1 in (missing := self._missing_of(lead.rule, found)):
-                break
-        return restorable_tokens({lead.rule: missing}, limit)
+    def _end_in_one_shard(self, limit: int, tell_bound: Callable[[int], None] | None) -> Asks[int]:
+        lead = self.groups[0]
+        sample = Sample(lead, self.hashes_of(lead.rule), has_all_shards=False)
+        (found,) = yield from self.probe.ask([sample])
+        end = restorable_tokens({lead.rule: self._missing_of(lead.rule, found)}, limit)
+        if tell_bound is not None:
+            tell_bound(end)
+        return end
 
     def _missing_of(self, rule: GroupRule, found: terrace.Result) -> bytes:
         """A lookup for full attention begins at the first block. The engine has some itself."""

@@ -19,6 +19,23 @@ _IS_ERROR = bytes([0] + [1] * 255)
 _SHARDS_MAX = _library.PROMPT_PARTS_MAX // 2  # of an operation; a coded one counts twice
 
 
+def begun(task: Asks[_T]) -> Asks[_T]:
+    """Submits the first operations of the task now. The result continues the task."""
+
+    def continued(operations: list[terrace.Operation]) -> Asks[_T]:
+        yield operations
+        return (yield from task)
+
+    def ended(result: _T) -> Asks[_T]:
+        yield from ()
+        return result
+
+    try:
+        return continued(next(task))
+    except StopIteration as end:
+        return ended(end.value)
+
+
 def missing_of(found: terrace.Result) -> bytes:
     """For each key 0 if it was found, else 1."""
     return found.codes.tobytes()[:: found.codes.itemsize].translate(_IS_ERROR)
