@@ -55,8 +55,7 @@ class Fleet(Cluster):
     def grow(self, own_host=False):
         name = f"n{len(self.nodes)}"
         options = [*self.options(own_host=own_host), "--data-directory", str(self.folder / name)]
-        # The caches turn over within seconds, which is too soon for the learned policy.
-        options += "--nvme-bytes", "16MiB", "--policy", "lru"
+        options += "--nvme-bytes", "16MiB"
         options += self.shared
         fault = {"LD_PRELOAD": str(self.library), "TERRACE_FILE_FAULT": f"{self.folder}/{name}.is"}
         with mock.patch.dict(os.environ, fault):
