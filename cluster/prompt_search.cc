@@ -72,7 +72,7 @@ bool PromptSearch::is_named_at_anchor(NodeId node) const {
 /// A client that has moved the conversation to another node has left a hint.
 bool PromptSearch::is_final(const NodeAnswer& answer) const {
   const Candidate& node = nodes_[answer.node];
-  if (!was_named(answer.node) || !node.takes_puts || answer.link != LinkHealth::good) return false;
+  if (!node.takes_puts || answer.link != LinkHealth::good) return false;
   if (!found_conversation() || !answer.held[depth_ - 1]) return false;
   const std::optional<EarlierTurn>& earlier = options_.earlier;
   if (!earlier || node.id != earlier->home) {

@@ -23,17 +23,20 @@ class EarlierTurns {
   struct Turn {
     NodeId home{};
     uint16_t session_epoch = 0;  // NodeSession::epoch() of the home
-    size_t chunks = 0;
+    /// The first chunks that the home must have if the conversation is still there: those that it
+    /// had then, or else all. The engine may have dropped the request before it saved.
+    size_t stored_chunks = 0;
   };
 
   /// Replaces an earlier prompt that ends in the same run. Ignores a prompt without a whole run.
-  void add(const Prompt& prompt, NodeId home, uint16_t session_epoch);
+  void add(const Prompt& prompt, const Turn& turn);
   /// The longest of the prompts with which this one begins.
   std::optional<Turn> find(const Prompt& prompt) const;
 
  private:
   struct Entry {
     Turn turn;
+    size_t chunks = 0;
     uint64_t last_chunk = 0;  // the hash of its key
   };
   static constexpr size_t kTurnsKept = size_t{1} << 13;

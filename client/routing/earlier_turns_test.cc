@@ -15,12 +15,12 @@ EarlierTurns::Prompt turn_of(size_t chunks, size_t branch = SIZE_MAX) {
 }
 
 size_t known_chunks(const EarlierTurns& turns, const EarlierTurns::Prompt& prompt) {
-  return turns.find(prompt).value_or(EarlierTurns::Turn()).chunks;
+  return turns.find(prompt).value_or(EarlierTurns::Turn()).stored_chunks;
 }
 
 TEST(EarlierTurnsTest, finds_the_longest_whole_prompt_at_the_beginning) {
   EarlierTurns turns;
-  for (const size_t chunks : {3u, 6u, 13u}) turns.add(turn_of(chunks), NodeId{chunks}, 1);
+  for (const size_t chunks : {3u, 6u, 13u}) turns.add(turn_of(chunks), {NodeId{chunks}, 1, chunks});
   EXPECT_EQ(known_chunks(turns, turn_of(40)), 13u);
   EXPECT_EQ(known_chunks(turns, turn_of(13)), 13u);
   EXPECT_EQ(known_chunks(turns, turn_of(12)), 6u);
@@ -29,7 +29,7 @@ TEST(EarlierTurnsTest, finds_the_longest_whole_prompt_at_the_beginning) {
 
 TEST(EarlierTurnsTest, a_common_run_does_not_make_a_next_turn) {
   EarlierTurns turns;
-  turns.add(turn_of(10), NodeId{1}, 1);
+  turns.add(turn_of(10), {NodeId{1}, 1, 10});
   EXPECT_EQ(known_chunks(turns, turn_of(40, 9)), 0u);
   EXPECT_EQ(known_chunks(turns, turn_of(40, 10)), 10u);
 }

@@ -107,9 +107,18 @@ class RoutedLookup final : public RoutedOp {
     if (!home) return std::nullopt;
     const NodeSession& session = operations().links().session(nodes.slots[*home]);
     if (session.epoch() != turn->session_epoch) return std::nullopt;
-    const auto keys = static_cast<uint32_t>(turn->chunks / lead_chunks());
+    const auto keys = static_cast<uint32_t>(turn->stored_chunks / lead_chunks());
     if (keys == 0) return std::nullopt;
     return EarlierTurn{turn->home, keys};
+  }
+
+  /// As EarlierTurns::Turn::stored_chunks.
+  size_t lasting_chunks(uint32_t home) const {
+    const ClusterSearch& search = *searches_.front();
+    const size_t depth = search.lead().depth();
+    const bool has_conversation =
+        search.lead().found_conversation() && search.holds(home, depth - 1);
+    return has_conversation ? depth * lead_chunks() : runs_.parts()[0].keys.size();
   }
 
   /// The first search has found the runs of one conversation. Their holders have its chunks too.
@@ -282,7 +291,7 @@ class RoutedLookup final : public RoutedOp {
     if (options_.uncounted) return;
     if (remembers_turns()) {
       const NodeSession& session = operations().links().session(nodes.slots[*plan.home]);
-      context().turns->add(prompt(), home_id, session.epoch());
+      context().turns->add(prompt(), {home_id, session.epoch(), lasting_chunks(*plan.home)});
     }
     report(search, *plan.home, chunks);
     if (!context().copy) return;

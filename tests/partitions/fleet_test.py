@@ -59,6 +59,8 @@ class Lookups(FleetCase):
         self.assertGreater(before, 0)
         for engine, stored, blocks in (first, 23, 30), (second, 30, 31), (first, 31, 48):
             self.assertEqual(engine.call("requests", chats, blocks), [stored] * 8)
+        for _ in range(2):  # as requests that end before they save
+            self.assertEqual(first.call("requests", chats, 60, store=False), [48] * 8)
         self.assertEqual(self.lookups_on(self.nodes[2:]), before)
 
     def test_a_conversation_that_has_moved_is_found_on_its_new_home(self):
