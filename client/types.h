@@ -104,6 +104,8 @@ struct ClientConfig {
   uint64_t save_ring_bytes = uint64_t{1} << 30;
   bool follow_cluster = true;  // false: use only the endpoints, also if they belong to a cluster
   /// How long a lookup waits for a silent node that is not known to hold its keys; 1 ms to 10 s.
+  /// After Client::report_compute() it waits only as long as computing the missing tokens takes,
+  /// but at least a quarter of this time.
   std::chrono::milliseconds node_patience{40};
   /// Memory through which the client copies stored prefixes to the node that gets the rest of their
   /// prompt, and hot ones to other nodes. Allocated for the first copy. 0: it copies nothing.
