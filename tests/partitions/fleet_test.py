@@ -200,7 +200,9 @@ class Status(FleetCase):
 
         with self.lab.network.block("bad", self.nodes[1:], BRIDGE):
             faults = self.faults_during(work)
-        self.assertEqual(faults, [{"kind": "no_session", "hosts": ["bad"], "nodes": self.nodes[1:]}])
+        self.assertEqual(
+            faults, [{"kind": "no_session", "hosts": ["bad"], "nodes": self.nodes[1:]}]
+        )
         self.await_well()
 
     def test_names_a_distant_node_and_then_a_distant_host(self):

@@ -142,7 +142,11 @@ class IdentityRecords:
         if keys := self._keys(records, list(filter(None, free))):
             copies = [json.dumps(own).encode()] * (len(keys) // KEY_BYTES)
             put = records.put(
-                keys, copies, retention=_RETENTION, deadline=_DEADLINE_SECONDS, place=place_on(keeper)
+                keys,
+                copies,
+                retention=_RETENTION,
+                deadline=_DEADLINE_SECONDS,
+                place=place_on(keeper),
             ).wait()
             if Status.ALREADY_EXISTS in put.codes:  # another engine has taken the slot meanwhile
                 self._wake.set()
@@ -156,7 +160,9 @@ class IdentityRecords:
     def _keys(self, records: terrace.Namespace, names: Sequence[str]) -> bytes:
         return records.raw_keys([f"{self._own.engine}/{name}".encode() for name in names])
 
-    def _read(self, records: terrace.Namespace, names: Sequence[str], keeper: int) -> dict[str, _Record | None]:
+    def _read(
+        self, records: terrace.Namespace, names: Sequence[str], keeper: int
+    ) -> dict[str, _Record | None]:
         """The records that exist. None: it is unreadable."""
         keys = self._keys(records, names)
         asked = records.lookup(keys, deadline=_DEADLINE_SECONDS, counted=False, node=keeper)
