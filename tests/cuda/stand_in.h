@@ -26,6 +26,7 @@ extern "C" {
 ///   guard         1: a CPU or a new RDMA registration faults on allocated device memory
 ///   flips         so many of the next checksum launches find one bit of their bytes flipped
 ///   skip_barrier  each thread skips the barrier with this number in a launch, counted from 1
+///   skip_work     1: copies and launches do nothing, so they cost the CPU as little as on a GPU
 ///   capture       1: another thread captures a graph, so only calls in relaxed mode work
 ///   fail          functions that fail, joined by "+". Earlier work goes on, as does half a batch
 ///   fail_after    so many of their calls succeed first

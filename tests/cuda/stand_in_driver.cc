@@ -28,7 +28,7 @@ const std::map<std::string, int64_t> kDefaults = {
     {"free_mib", 8192},          {"lag_ms", 1},     {"pin_ms", 13},    {"hold_pins", 0},
     {"refuse_pins", 0},          {"no_kernels", 0}, {"guard", 0},      {"flips", 0},
     {"skip_barrier", 0},         {"capture", 0},    {"fail_after", 0}, {"fail_calls", 1},
-    {"fail_code", kOutOfMemory}, {"unpin_ms", 13}};
+    {"fail_code", kOutOfMemory}, {"unpin_ms", 13},  {"skip_work", 0}};
 constexpr int kGpus = 8;
 
 thread_local int contexts = 0;  // on the thread's stack
@@ -85,6 +85,7 @@ struct Driver {
     return kCaptureUnsupported;
   }
   void add(void* on, std::function<void()> work) {
+    if (settings["skip_work"] != 0) work = [] {};
     ++counts["pending"];
     stream(on).add([this, work = std::move(work)] {
       work();
@@ -111,7 +112,7 @@ struct Driver {
     return allows({{nullptr, launch.table.data(), launch.table.size()}}) && allows(launch.moves());
   }
   void poison(void* on, const std::vector<Move>& moves) {
-    if (!stream(on).idle()) return;
+    if (!stream(on).idle() || settings["skip_work"] != 0) return;
     on_device([&] {
       for (const Move& move : moves) {
         if (move.to != nullptr && memory.allows(move))
