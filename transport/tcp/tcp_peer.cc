@@ -1,6 +1,7 @@
 #include "transport/tcp/tcp_peer.h"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 
 #include "base/check.h"
@@ -84,7 +85,9 @@ Status TcpPeer::write(const Transport::Write& write, Op* op) {
   frame.payload_bytes = bytes;
   frame.op = op;
   shared_->peer_of_op[op] = id_;
-  least_busy_data_channel()->connection->push(std::move(frame));
+  Channel* const channel = least_busy_data_channel();
+  channel->carried += bytes;
+  channel->connection->push(std::move(frame));
   schedule_pump();
   return ok_status();
 }
@@ -111,6 +114,7 @@ Status TcpPeer::read(const Transport::Read& read, Op* op) {
                   .body_bytes = static_cast<uint32_t>(read.sources.size() * kRemoteSpanBytes),
                   .immediate = static_cast<uint32_t>(pending.bytes)},
                  read.sources, {}));
+  channel->carried += pending.bytes;
   channel->reads.push_back(std::move(pending));
   ++reads_outstanding_;
   schedule_pump();
@@ -118,14 +122,13 @@ Status TcpPeer::read(const Transport::Read& read, Op* op) {
 }
 
 /// The connection with the shortest queue. Of equal ones it is the one with the fewest reads,
-/// because their answers will arrive there.
+/// because their answers will arrive there. Then it is the one that has carried the least: each has
+/// a thread at the peer, and the busiest of them limits the session.
 TcpPeer::Channel* TcpPeer::least_busy_data_channel() {
-  return &*std::min_element(
-      channels_.begin() + 1, channels_.end(), [](const Channel& a, const Channel& b) {
-        const uint64_t a_bytes = a.connection->queue().bytes();
-        const uint64_t b_bytes = b.connection->queue().bytes();
-        return a_bytes != b_bytes ? a_bytes < b_bytes : a.reads.size() < b.reads.size();
-      });
+  const auto load_of = [](const Channel& channel) {
+    return std::tuple(channel.connection->queue().bytes(), channel.reads.size(), channel.carried);
+  };
+  return &*std::ranges::min_element(channels_.begin() + 1, channels_.end(), {}, load_of);
 }
 
 Op* TcpPeer::forget(Op* op) {

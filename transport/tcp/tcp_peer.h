@@ -105,6 +105,7 @@ class TcpPeer final : public TcpConnection::Owner {
     std::unique_ptr<TcpConnection> connection;
     Incoming incoming;
     std::deque<PendingRead> reads;
+    uint64_t carried = 0;  // payload of all writes and reads of this side
   };
   struct Quiesce {
     uint64_t tag = 0;
