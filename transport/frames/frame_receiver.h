@@ -69,6 +69,8 @@ class FrameReceiver {
   bool mid_frame() const { return state_ != State::header || unparsed_end_ > unparsed_begin_; }
   /// Payload of the current frame that has not arrived.
   size_t payload_left() const { return state_ == State::payload ? payload_left_ : 0; }
+  /// Of the current frame, or between frames of the last one.
+  const FrameHeader& header() const { return header_; }
   /// Number of the current frame, from 1.
   uint64_t frame_number() const { return frame_number_; }
   /// Drops the rest of the current payload. No receive may be in flight.

@@ -11,7 +11,6 @@ namespace terrace {
 namespace {
 
 constexpr size_t kTlsRecordBytesMax = 17 * kKiB;
-constexpr size_t kLowWaterMax = 256 * kKiB;
 constexpr size_t kPartBytes = 256 * kKiB;  // fits into the L2 cache of every server CPU
 
 /// Removes the first `bytes` from the pieces of `message`.
@@ -36,7 +35,9 @@ SocketRequest::~SocketRequest() {
   TERRACE_CHECK(!in_flight());
 }
 
-void SocketRequest::receive(int fd, msghdr* message, size_t payload, RunSums* sums) {
+void SocketRequest::receive(int fd, msghdr* message, size_t payload, size_t low_water_max,
+                            RunSums* sums) {
+  low_water_max_ = low_water_max;
   sums_ = sums;
   start(RequestKind::receive, fd, message, payload);
 }
@@ -73,10 +74,37 @@ void SocketRequest::proceed() {
 void SocketRequest::start_kernel_request() {
   if (kind_ == RequestKind::send) return where_->send(fd_, message_, &kernel_);
   if (kind_ == RequestKind::send_zero_copy) return where_->send_zero_copy(fd_, message_, &kernel_);
+  if (!at_home()) return receive_parts();
   set_low_water(payload_left_);
-  // What follows the payload comes with its last part.
-  if (!at_home()) cut_part(payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX);
-  where_->receive(fd_, at_home() ? message_ : &part_, &kernel_);
+  where_->receive(fd_, message_, &kernel_);
+}
+
+/// Takes what the socket has, and then waits for a large amount. A receive in place of that wait
+/// would take each segment as it arrives, and acknowledge it.
+void SocketRequest::receive_parts() {
+  for (size_t taken = 0; taken < turn_bytes();) {
+    // What follows the payload comes with its last part.
+    const size_t wanted = cut_part(payload_left_ > kPartBytes ? kPartBytes : SIZE_MAX);
+    const ssize_t got = ::recvmsg(fd_, &part_, MSG_DONTWAIT);
+    const int32_t result = got < 0 ? -errno : static_cast<int32_t>(got);
+    if (result == -EAGAIN || result == -EINTR) break;
+    add_progress(result);
+    if (!goes_on(result)) return end_there(result);
+    if (static_cast<size_t>(got) < wanted) break;
+    taken += wanted;
+  }
+  set_low_water(payload_left_);
+  where_->poll_readable(fd_, &kernel_);
+}
+
+/// What a receive takes before the other connections of its thread have their turn. If it left
+/// bytes that the kernel has reported, the next wait would end after a fraction of the mark.
+size_t SocketRequest::turn_bytes() const {
+  return at_home() ? kPartBytes : 2 * low_water_max_;
+}
+
+void SocketRequest::add_progress(int32_t result) {
+  if (result > 0) progress_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
 }
 
 void SocketRequest::poll_for_records() {
@@ -88,7 +116,7 @@ void SocketRequest::poll_for_records() {
 /// The mark never exceeds the rest of the payload, because the kernel would not report its last
 /// bytes then.
 void SocketRequest::set_low_water(size_t expected) {
-  const auto bytes = static_cast<int>(std::clamp<size_t>(expected, 1, kLowWaterMax));
+  const auto bytes = static_cast<int>(std::clamp<size_t>(expected, 1, low_water_max_));
   if (bytes == std::exchange(low_water_, bytes)) return;
   // Errors are ignored: the mark only saves work.
   (void)::setsockopt(fd_, SOL_SOCKET, SO_RCVLOWAT, &bytes, sizeof(bytes));
@@ -96,13 +124,16 @@ void SocketRequest::set_low_water(size_t expected) {
 
 void SocketRequest::kernel_ended(int32_t result) {
   zero_copy_copied_ = kernel_.zero_copy_copied();
+  if (tls_ == nullptr && kind_ == RequestKind::receive && !at_home()) return wait_ended(result);
   const bool shakes_hands = tls_ != nullptr && message_ == nullptr;
-  if (result > 0 && !shakes_hands) {
-    progress_.fetch_add(static_cast<uint64_t>(result), std::memory_order_relaxed);
-  }
+  if (!shakes_hands) add_progress(result);
   if (tls_ == nullptr) return !at_home() && goes_on(result) ? proceed() : end_there(result);
+  if (result >= 0 && unsent_) tls_->sent(static_cast<size_t>(result));
+  wait_ended(result);
+}
+
+void SocketRequest::wait_ended(int32_t result) {
   if (result < 0) return end_there(result);
-  if (unsent_) tls_->sent(static_cast<size_t>(result));
   cancelled_ ? end_there(-ECANCELED) : proceed();
 }
 
@@ -135,7 +166,7 @@ void SocketRequest::continue_handshake() {
 }
 
 void SocketRequest::decrypt() {
-  tls_->allow(kPartBytes);  // then the other connections of this thread have their turn
+  tls_->allow(turn_bytes());
   while (true) {
     const StatusOr<size_t> bytes = tls_->read({message_->msg_iov, message_->msg_iovlen});
     if (bytes.status().code() == StatusCode::kUnavailable) return end_there(0);  // peer closed

@@ -38,10 +38,10 @@ class SocketRequest {
   // both.
 
   /// The first `payload` bytes of `message` are the rest of a payload, and the kernel reports them
-  /// in large pieces, not every segment. A request that goes on waits for all of them, and adds
-  /// them to `sums` while they are still in its cache. Otherwise, and after an error, the request
-  /// ends with fewer.
-  void receive(int fd, msghdr* message, size_t payload, RunSums* sums);
+  /// in pieces of `low_water_max`, not every segment. A request that goes on waits for all of them,
+  /// and adds them to `sums` while they are still in its cache. Otherwise, and after an error, the
+  /// request ends with fewer.
+  void receive(int fd, msghdr* message, size_t payload, size_t low_water_max, RunSums* sums);
   void send(int fd, msghdr* message);
   /// As Loop::send_zero_copy().
   void send_zero_copy(int fd, msghdr* message);
@@ -70,9 +70,13 @@ class SocketRequest {
   // On the loop that runs the request:
   void proceed();
   void start_kernel_request();
+  void receive_parts();
+  size_t turn_bytes() const;
+  void add_progress(int32_t result);
   void set_low_water(size_t expected);
   void poll_for_records();
   void kernel_ended(int32_t result);
+  void wait_ended(int32_t result);
   void cancel_there();
   size_t cut_part(size_t bytes_max);
   void add_payload(size_t bytes);
@@ -105,10 +109,11 @@ class SocketRequest {
   int32_t result_ = 0;
   bool cancelled_ = false;
   bool zero_copy_copied_ = false;
-  bool unsent_ = false;  // while a request runs: the kernel is sending ciphertext
-  Status tls_failure_;   // the first; the stream cannot be used after it
-  int low_water_ = 1;    // of the socket
-  msghdr part_{};        // of `message_`, for one step
+  bool unsent_ = false;       // while a request runs: the kernel is sending ciphertext
+  Status tls_failure_;        // the first; the stream cannot be used after it
+  int low_water_ = 1;         // of the socket
+  size_t low_water_max_ = 1;  // of the last receive
+  msghdr part_{};             // of `message_`, for one step
   std::vector<iovec> pieces_;
   std::atomic<uint64_t> progress_{0};
 

@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <sys/ioctl.h>
 
 #include <algorithm>
 #include <cerrno>
@@ -19,6 +20,8 @@ constexpr size_t kDiscardBytes = 256 * kKiB;
 constexpr size_t kSendBytesMin = 512 * kKiB;  // of several frames; less costs too much CPU
 constexpr size_t kIoThreadBytes =
     64 * kMiB;  // of one request on an I/O thread; each wakes the loop
+constexpr size_t kLowWaterBytes = 256 * kKiB;
+constexpr size_t kLongFrameLowWaterBytes = 2 * kMiB;
 
 constexpr int kReleaseSteps = 4;  // in zero_copy_release_timeout
 
@@ -172,7 +175,27 @@ void TcpConnection::arm_receive() {
   receive_message_ = {};
   receive_message_.msg_iov = pieces.data();
   receive_message_.msg_iovlen = pieces.size();
-  receive_.receive(fd_.get(), &receive_message_, receiver_.payload_left(), receiver_.sums());
+  receive_.receive(fd_.get(), &receive_message_, receiver_.payload_left(), low_water_max(),
+                   receiver_.sums());
+}
+
+/// How much of a payload may gather in the socket before the receiver wakes. Each wake costs both
+/// sides CPU time, but what has gathered is copied after the frame's last byte has arrived.
+size_t TcpConnection::low_water_max() const {
+  const FrameHeader& frame = receiver_.header();
+  const bool is_long = frame.payload_bytes > kFramePayloadBytesMax;
+  if (is_long && receive_.moved()) return kLongFrameLowWaterBytes;
+  if (tls_ != nullptr) return kLowWaterBytes;  // OpenSSL takes no more than that in a turn
+  // Short writes may belong to a first layer, which an engine waits for.
+  const bool is_put = frame.type == FrameType::read_data;
+  return is_long || is_put ? kFramePayloadBytesMax : kLowWaterBytes;
+}
+
+/// Includes the bytes that gather below the low-water mark, so that a slow peer does not stall.
+uint64_t TcpConnection::receive_progress() const {
+  int gathered = 0;
+  if (receiver_.payload_left() > 0) (void)::ioctl(fd_.get(), FIONREAD, &gathered);
+  return receive_.progress() + static_cast<uint64_t>(gathered);
 }
 
 void TcpConnection::on_received(int32_t result) {
@@ -382,7 +405,7 @@ TcpConnection::Stall TcpConnection::tick() {
   if (send_.in_flight()) ++stall_.send_ticks;
   if (receiver_.mid_frame() && receive_.in_flight()) ++stall_.receive_ticks;
   const uint64_t sent = send_.progress();
-  const uint64_t received = receive_.progress();
+  const uint64_t received = receive_progress();
   const bool has_sent = sent != std::exchange(sent_at_tick_, sent);
   const bool has_received = received != std::exchange(received_at_tick_, received);
   if (has_sent || !send_.in_flight()) stall_.send_ticks = 0;

@@ -171,6 +171,8 @@ class TcpConnection final : private FrameSink {
   void on_received(int32_t result);
   void on_sent(int32_t result);
   void arm_receive();
+  size_t low_water_max() const;
+  uint64_t receive_progress() const;
   Nanos release_step() const;
   void on_release_step();
   bool has_bytes_to_send() const { return !queue_.empty() || send_.has_unsent(); }
@@ -206,7 +208,7 @@ class TcpConnection final : private FrameSink {
   Nanos release_left_{0};                               // of the peer's time to release it
   Timer turn_end_{[this] { pump(); }};
 
-  uint64_t sent_at_tick_ = 0;  // SocketRequest::progress() at the last tick()
+  uint64_t sent_at_tick_ = 0;  // the progress at the last tick()
   uint64_t received_at_tick_ = 0;
 
   MethodOp<TcpConnection, &TcpConnection::on_connected> connect_{this};

@@ -5,6 +5,7 @@
 
 #include <gtest/gtest.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <poll.h>
 #include <sys/socket.h>
 
@@ -273,6 +274,56 @@ TEST_F(TcpTransportTest, a_truncated_frame_times_out_and_an_idle_peer_does_not) 
   EXPECT_EQ(server->metrics().closes[static_cast<size_t>(CloseReason::stalled)].get(), 1u);
   EXPECT_TRUE(server->metrics().peers.get() == 1);
   expect_served(correct);
+}
+
+TEST_F(TcpTransportTest, bytes_below_the_low_water_mark_count_as_progress) {
+  const std::vector<Fd> session = raw_session(2);
+  const int on = 1;
+  ASSERT_EQ(::setsockopt(session[1].get(), IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)), 0);
+  constexpr uint32_t kPayloadBytes = 32 * kKiB;
+  const RemoteSpan span{RegionId{1}, 0, kPayloadBytes};
+  std::vector<std::byte> body(kRemoteSpanBytes);
+  encode({&span, 1}, body);
+  put(session[1], FrameHeader{.type = FrameType::write,
+                              .kind = 1,
+                              .body_bytes = kRemoteSpanBytes,
+                              .payload_bytes = kPayloadBytes});
+  put(session[1], body);
+  size_t sent = 0;
+  const Nanos end = clock.now() + milliseconds(800);  // four timeouts
+  for (; clock.now() < end && sent < kPayloadBytes; ++sent) {
+    put(session[1], std::vector<std::byte>(1));
+    loop->turn(milliseconds(1));
+  }
+  put(session[1], std::vector<std::byte>(kPayloadBytes - sent));
+  EXPECT_TRUE(turn_until([&] { return handler.writes == 1; }));
+  EXPECT_TRUE(handler.closed.empty());
+}
+
+TEST_F(TcpTransportTest, writes_that_follow_each_other_use_all_connections) {
+  std::vector<Fd> session;
+  constexpr uint32_t kConnections = 4;
+  for (uint32_t i = 0; i < kConnections; ++i) {
+    session.push_back(raw_socket());
+    put_hello(session[i], 2, i, kConnections);
+  }
+  const uint64_t greetings = kConnections * kFrameHeaderBytes;
+  ASSERT_TRUE(turn_until([&] { return server->metrics().bytes_out.get() == greetings; }));
+  const RemoteSpan target{RegionId{1}, 0, kKiB};
+  const iovec from{memory.data(), kKiB};
+  const Transport::Write write{.tag = 1, .body = {}, .targets = {&target, 1}, .from = {&from, 1}};
+  for (uint32_t i = 1; i < kConnections; ++i) {
+    TestOp op;
+    ASSERT_TRUE(server->write(handler.peers.back(), write, &op).ok());
+    ASSERT_TRUE(turn_until([&] { return op.runs == 1; }));
+  }
+  for (const Fd& data : std::span(session).subspan(1)) {
+    std::byte start[kKiB];
+    const auto has_payload = [&] {
+      return ::recv(data.get(), start, kKiB, MSG_PEEK | MSG_DONTWAIT) == ssize_t{kKiB};
+    };
+    EXPECT_TRUE(turn_until(has_payload));
+  }
 }
 
 TEST_F(TcpTransportTest, a_peer_that_stops_reading_is_closed) {
